@@ -6,10 +6,8 @@ import {
   type Attempt,
   type Call,
   type CallBase,
-  type CallMethod,
   type CallResult,
   type ChangeRequest,
-  type CoordinatorEffect,
   type CoordinatorEvent,
   type CoordinatorOptions,
   type CoordinatorState,
@@ -19,6 +17,7 @@ import {
   type TimerName,
 } from "./coordinator-types.ts";
 import { backoffMs, describe, recruitTimeoutMs } from "./coordinator-words.ts";
+import { Work } from "./coordinator-work.ts";
 import { leaseWaitMs } from "./lease.ts";
 import { explainShortage, furtherNodes, judge, type Shortage, type Verdict } from "./recruitment.ts";
 import { formatRule, type Rule } from "./rule.ts";
@@ -31,7 +30,6 @@ import {
   maxTerm,
   type NodeId,
   noTerm,
-  type Term,
   term,
 } from "./types.ts";
 
@@ -90,63 +88,6 @@ export function stepCoordinator(state: CoordinatorState, event: CoordinatorEvent
       assertNever(event);
   }
   return work.done();
-}
-
-/** Collects the changes of one step; the values inside are immutable. */
-class Work {
-  state: CoordinatorState;
-  readonly effects: CoordinatorEffect[] = [];
-
-  constructor(state: CoordinatorState) {
-    this.state = state;
-  }
-
-  get attempt(): Attempt {
-    assert(this.state.attempt !== null, "an attempt is under way");
-    return this.state.attempt;
-  }
-
-  change(attempt: Partial<Attempt>): void {
-    this.state = { ...this.state, attempt: { ...this.attempt, ...attempt } };
-  }
-
-  call(method: CallMethod, node: NodeId, make: (base: CallBase) => Call, timeoutMs: number): void {
-    const id = `${this.attempt.term}/${method}/${node}`;
-    const call = make({ id, term: this.attempt.term, coordinator: this.state.id, node, timeoutMs });
-    this.change({ pendingCalls: new Map(this.attempt.pendingCalls).set(id, { method, node }) });
-    this.effects.push({ kind: "call", call });
-  }
-
-  timer(name: TimerName, afterMs: number): void {
-    const timerId = `${this.attempt.term}/${name}`;
-    this.change({ pendingTimers: new Set(this.attempt.pendingTimers).add(timerId) });
-    this.effects.push({ kind: "timer", timerId, afterMs });
-  }
-
-  /** Should it go off nevertheless, it is stale. */
-  cancel(name: TimerName): void {
-    const pendingTimers = new Set(this.attempt.pendingTimers);
-    pendingTimers.delete(`${this.attempt.term}/${name}`);
-    this.change({ pendingTimers });
-  }
-
-  waitsFor(name: TimerName): boolean {
-    return this.attempt.pendingTimers.has(`${this.attempt.term}/${name}`);
-  }
-
-  note(text: string): void {
-    this.effects.push({ kind: "note", text });
-  }
-
-  sawTerm(seen: Term | undefined): void {
-    if (seen !== undefined && seen > this.state.highestTerm) {
-      this.state = { ...this.state, highestTerm: seen };
-    }
-  }
-
-  done(): CoordinatorStep {
-    return { state: this.state, effects: this.effects };
-  }
 }
 
 function begin(work: Work, request: ChangeRequest): void {

@@ -36,14 +36,13 @@ export { failureTable } from "./failure-rows.ts";
 export { leaseLeftMs } from "./lease.ts";
 export {
   attachRequestId,
-  bootstrapProblem,
   initialNode,
   isOwnRequest,
-  refusalToTell,
   type Stored,
   stepNode,
 } from "./node.ts";
 export { type ControlFor, controlProblem } from "./node-control.ts";
+export { bootstrapProblem, refusalToTell } from "./node-refusals.ts";
 export type { ExtensionState } from "./node-status.ts";
 export type {
   ControlCommand,

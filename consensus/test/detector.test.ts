@@ -1,133 +1,34 @@
 import t from "tap";
-import type { RowName } from "../src/detector-types.ts";
 import {
-  compilePolicy,
   type Decision,
-  type DetectorState,
-  defaultDetectorOptions,
   detect,
   failureTable,
-  findPolicy,
   initialDetector,
   type Link,
   lsn,
-  type NodeId,
   type NodeView,
   nodeId,
   type Observation,
-  type Observed,
-  type Policy,
   type Ruleset,
   term,
 } from "../src/index.ts";
 import { isMember } from "../src/observation.ts";
 import { whyNotStopped } from "../src/spare.ts";
-
-const ids = ["n1", "n2", "n3"].map(nodeId);
-const now = 100_000;
-const options = defaultDetectorOptions;
-
-function majority(): Ruleset {
-  const nodes = ids.map((id) => ({ id, zone: id, region: "" }));
-  const compiled = compilePolicy({ policy: findPolicy("majority") as Policy, nodes, version: 1 });
-  if (!compiled.ok) {
-    throw new Error("majority of three");
-  }
-  return compiled.ruleset;
-}
-
-const base: NodeView = {
-  postgres: "running",
-  state: "follower",
-  term: term(7),
-  promisedTerm: term(7),
-  inRecovery: true,
-  leader: nodeId("n1"),
-  receiver: { state: "streaming", timeline: term(7), lastMessageAgeMs: 10 },
-  followers: [],
-  ruleset: null,
-  wasLeader: false,
-  operatorStopped: false,
-};
-const leads: Partial<NodeView> = {
-  state: "leader",
-  inRecovery: false,
-  receiver: null,
-  followers: ["n2", "n3"].map((id) => ({ node: nodeId(id), member: true, timeline: term(7), replyAgeMs: 5 })),
-};
-const broken: Partial<NodeView> = {
-  receiver: { state: "connecting", timeline: term(7), lastMessageAgeMs: 5_000 },
-};
-const crashed: Partial<NodeView> = { postgres: "crashed", state: "", receiver: null, wasLeader: true };
-
-interface Case {
-  readonly view?: Partial<NodeView>;
-  readonly link?: Link;
-  readonly sinceMs?: number;
-  readonly viewAtMs?: number;
-  readonly promiseRoseAtMs?: number;
-}
-
-function observation(cases: Readonly<Record<string, Case>>, more: Partial<Observation> = {}): Observation {
-  const nodes = new Map<NodeId, Observed>();
-  for (const [name, given] of Object.entries(cases)) {
-    const id = nodeId(name);
-    nodes.set(id, {
-      id,
-      link: given.link ?? "connected",
-      linkSinceMs: given.sinceMs ?? now - 50_000,
-      view: { ...base, ...given.view },
-      viewAtMs: given.viewAtMs ?? now - 10,
-      promiseRoseAtMs: given.promiseRoseAtMs ?? now - 60_000,
-    });
-  }
-  return { nowMs: now, nodes, rulesets: [majority()], rank: 0, busy: new Set(), ...more };
-}
-
-const seenRows = new Set<RowName>();
-
-function decide(given: Observation, state: DetectorState = initialDetector): readonly Decision[] {
-  const { decisions } = detect(state, given);
-  for (const decision of decisions) {
-    seenRows.add(decision.row);
-  }
-  return decisions;
-}
-
-function brief(decisions: readonly Decision[]): string[] {
-  return decisions.map((decision) => {
-    switch (decision.kind) {
-      case "repair":
-        return `${decision.row} ${decision.action} ${decision.node}`;
-      case "waitUntil":
-        return `${decision.row} wait ${decision.atMs - now}`;
-      case "nothing":
-      case "changeLeader":
-        return `${decision.row} ${decision.kind}`;
-      default:
-        return decision satisfies never;
-    }
-  });
-}
-
-/** The same observation again and again, as time passes; returns when the leader was changed. */
-function changedAfterMs(given: Observation, limitMs: number): number | null {
-  let state = initialDetector;
-  for (let passedMs = 0; passedMs <= limitMs; passedMs += 50) {
-    const nodes = new Map<NodeId, Observed>();
-    for (const [id, observed] of given.nodes) {
-      const aging = observed.link === "connected" ? passedMs : 0;
-      nodes.set(id, { ...observed, viewAtMs: observed.viewAtMs + aging });
-    }
-    const step = detect(state, { ...given, nodes, nowMs: given.nowMs + passedMs });
-    state = step.state;
-    if (step.decisions[0]?.kind === "changeLeader") {
-      seenRows.add(step.decisions[0].row);
-      return passedMs;
-    }
-  }
-  return null;
-}
+import {
+  brief,
+  broken,
+  type Case,
+  changedAfterMs,
+  crashed,
+  decide,
+  ids,
+  leads,
+  majority,
+  now,
+  observation,
+  options,
+  seenRows,
+} from "./observations.ts";
 
 t.test("all is well", (t) => {
   const given = observation({ n1: { view: leads }, n2: {}, n3: {} });
@@ -516,17 +417,6 @@ t.test("who knows only rules that name it stays a member", (t) => {
   t.end();
 });
 
-t.test("a leader cut from its followers: the patience counts from the last that they heard", (t) => {
-  const quiet = (lastMessageAgeMs: number): Partial<NodeView> => ({
-    receiver: { state: "streaming", timeline: term(7), lastMessageAgeMs },
-  });
-  const cut = (ageMs: number) =>
-    observation({ n1: { view: leads }, n2: { view: quiet(ageMs) }, n3: { view: quiet(ageMs + 500) } });
-  t.equal(brief(decide(cut(options.silentMs + 10)))[0], "leader_without_quorum changeLeader");
-  t.equal(brief(decide(cut(options.silentMs - 100)))[0], "leader_well nothing", "one of them still hears it");
-  t.end();
-});
-
 t.test("a leader whose disk hangs goes on to send heartbeats, and is replaced", (t) => {
   const hung = (diskStuckMs: number) =>
     observation({ n1: { view: { ...leads, diskStuckMs } }, n2: {}, n3: {} });
@@ -574,39 +464,6 @@ t.test("a leader change that fetches a long log is left alone as long as the log
   t.match(brief(growing.decisions)[0], /change_under_way wait/);
   const still = detect(growing.state, fetching(200, now + 2 * options.attemptMs), options);
   t.match(brief(still.decisions)[0], /leader_postgres_down change/);
-  t.end();
-});
-
-t.test("guesses get more patience when the leader has changed often; reports don't", (t) => {
-  const led = (byTerm: number, more: Partial<NodeView> = {}): Observation => {
-    const of = { term: term(byTerm), promisedTerm: term(byTerm) };
-    const receiver = { state: "streaming" as const, timeline: term(byTerm), lastMessageAgeMs: 10 };
-    const cases = {
-      n1: { view: { ...leads, ...of, ...more } },
-      n2: { view: { ...of, receiver } },
-      n3: { view: { ...of, receiver } },
-    };
-    return observation(cases);
-  };
-  let { state } = detect(initialDetector, led(7), options);
-  for (const next of [8, 9, 10, 11]) {
-    ({ state } = detect(state, led(next), options));
-  }
-  const isolated = (ms: number): Observation => {
-    const of = { term: term(11), promisedTerm: term(11) };
-    const seen = observation({
-      n1: { view: { ...leads, ...of }, link: "silent" },
-      n2: { view: { ...of, ...broken } },
-      n3: { view: { ...of, ...broken } },
-    });
-    return { ...seen, nowMs: now + ms };
-  };
-  const patience = 4 * options.silentMs;
-  const early = detect(state, isolated(0), options);
-  t.match(brief(detect(early.state, isolated(patience - 100), options).decisions)[0], /leader_silent wait/);
-  t.match(brief(detect(early.state, isolated(patience), options).decisions)[0], /leader_silent change/);
-  const { decisions } = detect(state, led(11, { ...crashed, term: term(11) }), options);
-  t.match(brief(decisions)[0], /leader_postgres_down change/, "what is reported is acted on at once");
   t.end();
 });
 

@@ -4,7 +4,8 @@
 
 import { parseArgs } from "node:util";
 import { Worker } from "node:worker_threads";
-import { type Mutation, mutations } from "../src/mutations.ts";
+import type { Mutation } from "../src/mutation.ts";
+import { mutations } from "../src/mutations.ts";
 import type { MutationFinding, MutationTask } from "./mutation-worker.ts";
 
 const { values } = parseArgs({

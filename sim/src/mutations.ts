@@ -2,24 +2,13 @@
 // promise), applied while they are loaded. The simulator has to find every one of them; an edit whose text is no
 // longer there, or is there twice, is an error of this list.
 
-export interface Edit {
-  /** Path from the root of the repository. */
-  readonly file: string;
-  readonly find: string;
-  readonly put: string;
-}
-
-export interface Mutation {
-  readonly name: string;
-  readonly what: string;
-  readonly edits: readonly Edit[];
-  /** The first seed to try; 1 unless only a rare kind of world shows it. */
-  readonly fromSeed?: number;
-}
+import { type Mutation, one } from "./mutation.ts";
+import { postgresMutations } from "./postgres-mutations.ts";
 
 const recruitment = "consensus/src/recruitment.ts";
 const coordinator = "consensus/src/coordinator.ts";
 const node = "consensus/src/node.ts";
+const refusals = "consensus/src/node-refusals.ts";
 const types = "consensus/src/types.ts";
 const leaderRows = "consensus/src/leader-rows.ts";
 const nodeRows = "consensus/src/node-rows.ts";
@@ -32,14 +21,9 @@ const status = "sim/src/machine-status.ts";
 const spare = "consensus/src/spare.ts";
 const processes = "sim/src/machine-processes.ts";
 const orchestrator = "sim/src/orchestrator-host.ts";
-const receiver = "sim/src/postgres-receiver.ts";
 const reads = "sim/src/postgres-reads.ts";
 const observation = "consensus/src/observation.ts";
 const lease = "consensus/src/lease.ts";
-
-function one(name: string, what: string, file: string, find: string, put: string): Mutation {
-  return { name, what, edits: [{ file, find, put }] };
-}
 
 export const mutations: readonly Mutation[] = [
   // ---- the node
@@ -60,14 +44,14 @@ export const mutations: readonly Mutation[] = [
   one(
     "promise-lowered",
     "a node honours a term below the one it promised",
-    node,
+    refusals,
     "if (promise !== null && request.term < promise.term) {",
     "if (promise !== null && request.term < 0) {",
   ),
   one(
     "two-coordinators-one-term",
     "a node gives the same term to two coordinators",
-    node,
+    refusals,
     "if (sameTerm && promise.coordinator !== request.coordinator) {",
     "if (sameTerm && request.coordinator === undefined) {",
   ),
@@ -166,135 +150,7 @@ export const mutations: readonly Mutation[] = [
       },
     ],
   },
-  // ---- what Postgres promises
-  one(
-    "commit-below-term-record",
-    "D is published before the term record is durable (figure 8)",
-    quorum,
-    "if (durable < leading.begin.lsn || durable <= this.limitLsn) {",
-    "if (durable <= this.limitLsn) {",
-  ),
-  one(
-    "fenced-leader-commits",
-    "a recruited leader goes on publishing commits",
-    postgres,
-    'this.stopLeading("superseded");\n    }\n    for',
-    "}\n    for",
-  ),
-  one(
-    "ack-of-old-log-counts",
-    "a follower's position in its old log counts before it has followed",
-    postgres,
-    "flushed: 0,\n      beat: 0,",
-    "flushed: hello.history.at(-1)?.endLsn ?? 0,\n      beat: 0,",
-  ),
-  {
-    name: "sends-unflushed",
-    what: "the leader sends, and calls committed, what is not on its own disk",
-    edits: [
-      {
-        file: quorum,
-        find: "const upTo = follower.member ? flushed",
-        put: "const upTo = follower.member ? records.length",
-      },
-      {
-        file: quorum,
-        find: "return Math.min(durable, own);",
-        put: "return Math.min(durable, lastLsn(records));",
-      },
-    ],
-  },
-  one(
-    "acks-unflushed",
-    "a follower acknowledges what is not on its disk",
-    receiver,
-    "const flushed = lastLsn(this.disk.records, this.disk.flushed) + this.partOfNext();",
-    "const flushed = lastLsn(this.disk.records);",
-  ),
-  {
-    name: "reports-unflushed",
-    what: "a recruited node reports a position that is not on its disk",
-    edits: [
-      {
-        file: postgres,
-        find: 'if (this.disk.flushed < this.disk.records.length || this.state === "starting") {',
-        put: 'if (this.state === "starting") {',
-      },
-      {
-        file: postgres,
-        find: "const { records, flushed } = this.disk;\n      this.host.checker",
-        put: "const { records } = this.disk;\n      const flushed = records.length;\n      this.host.checker",
-      },
-      {
-        file: node,
-        find: "|| state.recruitedTerm !== request.term) {",
-        put: ") {",
-      },
-    ],
-  },
-  one(
-    "replays-everything",
-    "a follower replays what it received, committed or not",
-    postgresLog,
-    "const count = Math.min(countUpTo(records, this.limitLsn), flushed);",
-    "const count = flushed;",
-  ),
-  one(
-    "recovery-point-too-far",
-    "the persisted replay limit runs ahead of the commit LSN",
-    postgresLog,
-    "this.disk.limit = this.applied;",
-    "this.disk.limit = flushed;",
-  ),
-  one(
-    "new-rules-at-once",
-    "a new ruleset counts alone before it is durable",
-    postgres,
-    "leading.pending = { record, rule: rule.rule, requestId };",
-    "leading.rule = rule.rule;\n    leading.pending = { record, rule: rule.rule, requestId };",
-  ),
-  one(
-    "old-rules-until-durable",
-    "a new ruleset's record needs the old rule only",
-    quorum,
-    "durable = Math.max(lastLsn(records, pending.record.index), Math.min(durable, under(pending.rule)));",
-    "durable = Math.max(lastLsn(records, pending.record.index), durable);",
-  ),
-  one(
-    "joint-dropped-early",
-    "the joint rules end with the term record instead of the ruleset record",
-    quorum,
-    "this.inRecovery = false;\n    const record",
-    "this.inRecovery = false;\n    leading.joint = [];\n    const record",
-  ),
-  one(
-    "tail-kept",
-    "a follower keeps the tail that its leader's history contradicts",
-    receiver,
-    "this.truncate(message.fork);",
-    "",
-  ),
-  one(
-    "reads-unconfirmed",
-    "a leader answers reads without asking its followers",
-    quorum,
-    "leading.reads.push({ beat: leading.beat + 1, answer });",
-    "leading.reads.push({ beat: 0, answer });",
-  ),
-  one(
-    "admits-before-establishment",
-    "clients are admitted as soon as the term record is on the leader's own disk",
-    postgres,
-    'this.state = "elected";',
-    'this.state = "elected";\n        leading.admits = true;\n        this.host.checker.admits(this.host.id, leading.term, leading.begin, [leading.rule]);',
-  ),
-  one(
-    "partial-record-applied",
-    "a record of which only a part is committed is applied",
-    postgresLog,
-    "Math.min(countUpTo(records, this.limitLsn), flushed)",
-    "Math.min(countUpTo(records, this.limitLsn + 1), flushed)",
-  ),
+  ...postgresMutations,
   // ---- reads, leases, clocks
   one(
     "lease-not-waited",
@@ -562,18 +418,3 @@ export const mutations: readonly Mutation[] = [
     "if (this.core === undefined) {\n      this.startPostgresSoon();",
   ),
 ];
-
-export function applyEdits(mutation: Mutation, path: string, source: string): string {
-  let text = source;
-  for (const edit of mutation.edits) {
-    if (!path.endsWith(`/${edit.file}`)) {
-      continue;
-    }
-    const at = text.indexOf(edit.find);
-    if (at < 0 || text.indexOf(edit.find, at + 1) >= 0) {
-      throw new Error(`mutation ${mutation.name}: "${edit.find}" is not exactly once in ${edit.file}`);
-    }
-    text = text.slice(0, at) + edit.put + text.slice(at + edit.find.length);
-  }
-  return text;
-}

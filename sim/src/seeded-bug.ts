@@ -1,7 +1,8 @@
 // Loads the sources with one seeded bug in them. To be called before anything else of the simulator is imported.
 
 import { registerHooks } from "node:module";
-import { applyEdits, mutations } from "./mutations.ts";
+import { applyEdits } from "./mutation.ts";
+import { mutations } from "./mutations.ts";
 
 /** Returns how many files were edited so far. */
 export function seedBug(name: string): () => number {

@@ -14,9 +14,10 @@ import { Random } from "@quorate/lab/random.ts";
 import { Checker, InvariantViolation } from "./checker.ts";
 import { Clients } from "./clients.ts";
 import { Clock } from "./clock.ts";
+import { describeMachines, hasConverged } from "./convergence.ts";
 import { Faults } from "./faults.ts";
 import { History } from "./history.ts";
-import { countUpTo, forkOf, historyOf, type LogRecord, lastLsn } from "./log.ts";
+import { countUpTo, forkOf, historyOf, type LogRecord } from "./log.ts";
 import type { MachineHost, MachineProcesses, Volume } from "./machine-processes.ts";
 import type { Status } from "./machine-status.ts";
 import type { StreamMessage } from "./messages.ts";
@@ -458,7 +459,7 @@ export class World {
     const before = this.history.acknowledged;
     for (;;) {
       this.#runUntil(Math.min(this.queue.nowMs + 50, deadlineMs));
-      if (this.history.acknowledged > before && this.#converged()) {
+      if (this.history.acknowledged > before && hasConverged(this.machines, this.leader())) {
         return;
       }
       if (this.#attempts > livenessAttempts) {
@@ -467,7 +468,7 @@ export class World {
       if (this.queue.nowMs >= deadlineMs) {
         throw new InvariantViolation(
           this.leader() === null ? "I8" : "I9",
-          `not converged: ${this.#describe()}`,
+          `not converged: ${describeMachines(this.machines, this.leader())}`,
         );
       }
     }
@@ -480,56 +481,5 @@ export class World {
     );
     leaders.sort((a, b) => (b.postgres?.leading?.term ?? 0) - (a.postgres?.leading?.term ?? 0));
     return leaders[0] ?? null;
-  }
-
-  #converged(): boolean {
-    const leader = this.leader();
-    const records = leader?.postgres?.disk.records;
-    const ruleset = leader?.postgres?.appliedRuleset ?? null;
-    if (
-      leader === null ||
-      records === undefined ||
-      ruleset === null ||
-      !this.#cohortSettled(leader, ruleset)
-    ) {
-      return false;
-    }
-    for (const machine of this.machines.values()) {
-      const { postgres, disk } = machine;
-      if (machine === leader) {
-        continue;
-      }
-      const follows = postgres?.receiver?.streaming === true && postgres.receiver.leader === leader.id;
-      const last = disk?.records.at(-1);
-      if (
-        !follows ||
-        last === undefined ||
-        records[last.index] !== last ||
-        records.length - last.index > 30
-      ) {
-        return false;
-      }
-    }
-    return true;
-  }
-
-  /** No change of the rules is left half done, and every counted node still has the life that was counted. */
-  #cohortSettled(leader: Machine, ruleset: Ruleset): boolean {
-    if (ruleset.intent !== undefined || leader.postgres?.leading?.pending !== null) {
-      return false;
-    }
-    return ruleset.cohort.every(({ id, incarnation }) => this.machines.get(id)?.incarnation === incarnation);
-  }
-
-  #describe(): string {
-    const rules = this.leader()?.postgres?.appliedRuleset;
-    const unfinished = rules?.intent === undefined ? "" : `ruleset ${rules.version} is a step only; `;
-    const nodes = [...this.machines.values()]
-      .map((machine) => {
-        const { postgres, disk } = machine;
-        return `${machine.id} ${postgres?.state ?? "down"} ${lastLsn(disk?.records ?? [])} promised ${machine.promisedTerm}`;
-      })
-      .join("; ");
-    return `${unfinished}${nodes}`;
   }
 }

@@ -1,87 +1,24 @@
 // What can go wrong, one entry each: how it is brought about, and what is expected while it lasts.
+
 import { setTimeout as delay } from "node:timers/promises";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { bringBackOld, hideData, lockState, setBack } from "@quorate/lab/clusters/disks.ts";
 import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
-import type { Block } from "@quorate/lab/clusters/netlab.ts";
 import type { Random } from "@quorate/lab/random.ts";
 import pg from "pg";
-
-export interface Situation {
-  readonly lab: LabCluster;
-  readonly random: Random;
-  readonly leader: string;
-  /** The other nodes, in random order. */
-  readonly followers: readonly string[];
-}
-
-/** Undoes the fault. */
-export type Heal = () => Promise<void>;
-
-export interface Fault {
-  readonly name: string;
-  /** The write gap that the project aims at, for the table; null: no aim (no client can write in the meantime). */
-  readonly aimMs: number | null;
-  /** While it lasts, clients can write after a pause. */
-  readonly survivable: boolean;
-  /** Clients must be able to write after this time, if it is shorter than usual. */
-  readonly mostMs?: number;
-  /** Drawn about so much more often. */
-  readonly weight: number;
-  readonly strike: (situation: Situation) => Promise<Heal>;
-}
-
-const nothing: Heal = async () => undefined;
-
-function both(a: string, b: string, port?: number): Block[] {
-  const only = port === undefined ? {} : { port };
-  return [
-    { from: a, to: b, ...only },
-    { from: b, to: a, ...only },
-  ];
-}
-
-function healAll(...heals: readonly Heal[]): Heal {
-  return async () => {
-    for (const heal of heals) {
-      await heal();
-    }
-  };
-}
-
-function first(names: readonly string[]): string {
-  const [name] = names;
-  if (name === undefined) {
-    throw new Error("a cluster of one has no followers");
-  }
-  return name;
-}
-
-/** How many nodes may fail at once. */
-function minority({ lab, followers }: Situation): string[] {
-  return followers.slice(0, Math.floor((lab.ids.length - 1) / 2));
-}
-
-function freezePids(lab: LabCluster, pids: () => number[]): Heal {
-  const frozen = pids();
-  lab.signal(frozen, "SIGSTOP");
-  return async () => lab.signal(frozen, "SIGCONT");
-}
-
-function killNode(lab: LabCluster, id: string): void {
-  lab.signal([lab.pid(id), ...lab.postgresPids(id)], "SIGKILL");
-}
-
-async function restartOrchestrators(lab: LabCluster, ids: readonly string[]): Promise<void> {
-  for (const id of ids) {
-    lab.startOrchestrator(id);
-  }
-  await lab.waitForOrchestrators(ids);
-}
-
-async function powerOff(lab: LabCluster, ids: readonly string[]): Promise<Heal> {
-  return healAll(...(await Promise.all(ids.map((id) => lab.powerOff(id)))));
-}
+import {
+  both,
+  type Fault,
+  first,
+  freezePids,
+  type Heal,
+  healAll,
+  killNode,
+  minority,
+  nothing,
+  powerOff,
+  restartOrchestrators,
+} from "./fault.ts";
 
 const kills: readonly Fault[] = [
   {

@@ -10,7 +10,8 @@ import { LabCluster, type LabOptions } from "@quorate/lab/clusters/lab-cluster.t
 import { expectedSum, schema, Workload } from "@quorate/lab/load/lists.ts";
 import { Random } from "@quorate/lab/random.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
-import { type Fault, type Heal, schedule } from "./faults.ts";
+import type { Fault, Heal } from "./fault.ts";
+import { schedule } from "./faults.ts";
 
 export interface TortureOptions extends LabOptions {
   readonly seed: number;

@@ -5,9 +5,9 @@
  * One look at everything every `tickMs`; one piece of work at a time. What to do is decided in backup-schedule.ts and
  * backup-turn.ts.
  */
-import { readFile } from "node:fs/promises";
+
 import { copyCertificates, prepareBackup, serveRepository } from "@quorate/backup/backup-environment.ts";
-import { type BackupReport, readReport, shownBackup } from "@quorate/backup/backup-report.ts";
+import { type BackupReport, readReport } from "@quorate/backup/backup-report.ts";
 import {
   type BackupWork,
   type Outcome,
@@ -24,8 +24,7 @@ import {
   type RemotePostgres,
 } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
-import type { Backup, RepositoryInfo } from "@quorate/backup/repository-info.ts";
-import { type Logger, type PostgresOwner, writeDurable } from "@quorate/common";
+import type { Logger, PostgresOwner } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -37,7 +36,8 @@ import { type Due, dueBackup, isMadeGood, isTaskDue, isTooOld, nextRunMs } from 
 import { backupTurn, type Turn } from "./backup-turn.ts";
 import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
-import { gapOfLeader, newestSeenMs, seenNodes, streamsFrom, whoSeesBackups } from "./seen-nodes.ts";
+import { RepositoryView } from "./repository-view.ts";
+import { gapOfLeader, seenNodes, streamsFrom } from "./seen-nodes.ts";
 import { TlsServer } from "./tls-server.ts";
 
 export type BackupServiceOptions = {
@@ -51,7 +51,6 @@ export type BackupServiceOptions = {
 };
 
 const tickMs = 2_000;
-const infoIntervalMs = 30_000;
 const retryMs = 10_000;
 const checkpointTimeoutMs = 600_000;
 
@@ -67,6 +66,7 @@ export class BackupService {
   readonly #clock: () => number;
   readonly #trail: BackupTrail;
   readonly #alarms: Alarms;
+  readonly #repository: RepositoryView;
   readonly #archive: ArchiveKeeper;
   readonly #server: TlsServer | null;
   readonly #shutdown = new AbortController();
@@ -74,8 +74,6 @@ export class BackupService {
   #host: BackupHost | null = null;
   #timer: NodeJS.Timeout | undefined;
   #ticking: Promise<void> = Promise.resolve();
-  #info: RepositoryInfo = { kind: "absent" };
-  #infoAtMs: number | null = null;
   #seen: readonly NodeStatus[] = [];
   #dueKey = "";
   #dueSeenAtMs = 0;
@@ -105,6 +103,13 @@ export class BackupService {
     this.#peers = options.peers ?? new Peers();
     this.#clock = options.clock ?? Date.now;
     this.#startedAtMs = this.#clock();
+    this.#repository = new RepositoryView({
+      pgbackrest: this.#pgbackrest,
+      stanza: this.#stanza,
+      repository: config.backup.repository,
+      seenFile: this.#paths.seenFile,
+      clock: this.#clock,
+    });
     this.#trail = new BackupTrail(this.#peers, logger);
     this.#alarms = new Alarms((change) => {
       const { code, message, todo } = change.alarm;
@@ -183,7 +188,6 @@ export class BackupService {
   report(): BackupReport {
     const { config } = this.#options;
     const { dataDirectory, socketDirectory } = this.#local();
-    const info = this.#info.kind === "ok" ? this.#info : null;
     return {
       place: {
         dataDirectory,
@@ -194,15 +198,7 @@ export class BackupService {
       },
       running: this.#working,
       lastRun: this.#lastRun,
-      repository:
-        info === null || this.#infoAtMs === null
-          ? null
-          : {
-              seenAt: new Date(this.#infoAtMs).toISOString(),
-              count: info.backups.length,
-              oldest: shownBackup(info.backups[0]),
-              newest: shownBackup(info.backups.at(-1)),
-            },
+      repository: this.#repository.report(),
       archive: this.#archive.report(),
       restoreTest: this.#tasks.restoreTest,
       verify: this.#tasks.verify,
@@ -215,8 +211,7 @@ export class BackupService {
   /** Makes this node's data from backup and archive, or brings it up to date. */
   get nodeData(): NodeData {
     const { config, paths: nodePaths, owner, logger } = this.#options;
-    const paths = this.#paths;
-    const place = { config, stanza: this.#stanza, paths, nodePaths, owner };
+    const place = { config, stanza: this.#stanza, paths: this.#paths, nodePaths, owner };
     return new NodeData({ ...place, pgbackrest: this.#pgbackrest, logger }, (event) => this.#tell(event));
   }
 
@@ -238,10 +233,6 @@ export class BackupService {
     return { dataDirectory: paths.data, socketDirectory: paths.run, port: config.ports.postgres };
   }
 
-  get #backups(): readonly Backup[] {
-    return this.#info.kind === "ok" ? this.#info.backups : [];
-  }
-
   async #tick(status: NodeStatus): Promise<void> {
     this.#renewCertificates();
     const running = status.postgres === "running";
@@ -258,14 +249,14 @@ export class BackupService {
         await this.#archive.look(status, nowMs);
       }
       this.#seen = await this.#peers.ask(status);
-      if (this.#isOutdated(nowMs)) {
-        await this.#look();
+      if (this.#repository.isOutdated(nowMs, this.#seen)) {
+        await this.#repository.look();
       }
-      await this.#mustBeThePlace(status.node);
+      await this.#repository.mustBeThePlace(status.node, this.#seen);
       if (leads) {
-        await this.#archive.tend(status, this.#info, nowMs);
+        await this.#archive.tend(status, this.#repository.info, nowMs);
       } else if (this.#backup.tls !== undefined && this.#holdsRepository) {
-        await this.#archive.prepareRepository(this.#info);
+        await this.#archive.prepareRepository(this.#repository.info);
       }
       this.#alarms.clear("repository");
     } catch (error) {
@@ -278,56 +269,6 @@ export class BackupService {
     if (this.#working === null && nowMs >= this.#notBeforeMs) {
       await this.#decide(status, nowMs);
     }
-  }
-
-  /** What is known of the repository: by age, or because another node has seen a newer backup. */
-  #isOutdated(nowMs: number): boolean {
-    const newest = this.#backups.at(-1);
-    if (this.#infoAtMs === null || nowMs - this.#infoAtMs >= infoIntervalMs || newest === undefined) {
-      return true;
-    }
-    return newestSeenMs(this.#seen) > newest.stoppedAtMs;
-  }
-
-  async #look(): Promise<void> {
-    this.#infoAtMs = null;
-    this.#info = await this.#pgbackrest.info();
-    this.#infoAtMs = this.#clock();
-    const { seenFile } = this.#paths;
-    if (this.#info.kind === "ok" && !(await this.#hasSeenBackups())) {
-      await writeDurable(seenFile, this.#place);
-    }
-  }
-
-  get #place(): string {
-    return JSON.stringify([this.#stanza, this.#backup.repository]);
-  }
-
-  async #hasSeenBackups(): Promise<boolean> {
-    return (await readFile(this.#paths.seenFile, "utf8").catch(() => null)) === this.#place;
-  }
-
-  /** No second archive is begun where the cluster's isn't mounted: here only, or everywhere at once. */
-  async #mustBeThePlace(self: string): Promise<void> {
-    if (this.#info.kind !== "absent") {
-      return;
-    }
-    const seer = whoSeesBackups(self, this.#seen);
-    if (seer === null && !(await this.#hasSeenBackups())) {
-      return;
-    }
-    const failure = {
-      code: "repository_unreachable",
-      message:
-        seer === null
-          ? "the repository is empty, but was not empty before"
-          : `the repository is empty here, but ${seer} sees backups in it`,
-      todo:
-        seer === null
-          ? `mount the repository's disk; to start with an empty repository instead, remove ${this.#paths.seenFile} on every node; until then WAL waits`
-          : "mount the repository's disk, or correct backup.repository in sidecar.json; until then WAL waits",
-    } as const;
-    throw new BackupError(failure, "reading the repository");
   }
 
   #renewCertificates(): void {
@@ -356,8 +297,8 @@ export class BackupService {
 
   /** How old the newest backup is; and what others have done since this node failed at it. */
   #judge(nowMs: number): void {
-    const newest = this.#backups.at(-1);
-    const tooOld = newest !== undefined && isTooOld(this.#backup.schedule, this.#backups, nowMs);
+    const newest = this.#repository.backups.at(-1);
+    const tooOld = newest !== undefined && isTooOld(this.#backup.schedule, this.#repository.backups, nowMs);
     this.#alarms.set(
       "age",
       tooOld
@@ -388,7 +329,7 @@ export class BackupService {
 
   #due(nowMs: number): Due | null {
     const gap = this.#archive.gap ?? gapOfLeader(this.#seen);
-    return dueBackup({ schedule: this.#backup.schedule, backups: this.#backups, nowMs, gap });
+    return dueBackup({ schedule: this.#backup.schedule, backups: this.#repository.backups, nowMs, gap });
   }
 
   async #decide(status: NodeStatus, nowMs: number): Promise<void> {
@@ -397,7 +338,7 @@ export class BackupService {
     if (turn.kind === "run") {
       // The last look at the repository may be half a minute old. Another node may have made the backup since.
       this.#seen = await this.#peers.ask(status);
-      await this.#look();
+      await this.#repository.look();
       due = this.#due(nowMs);
       turn = this.#turn(status, due, nowMs);
     }
@@ -406,7 +347,7 @@ export class BackupService {
     }
     if (due !== null && turn.kind === "run") {
       this.#beginBackup(due, turn.leader, status);
-    } else if (due === null && this.#backups.length > 0) {
+    } else if (due === null && this.#repository.backups.length > 0) {
       this.#decideTasks(status, nowMs);
     }
   }
@@ -552,7 +493,7 @@ export class BackupService {
       .catch((error: unknown) => logger.error({ err: error, what }, "backups: failed"))
       .finally(() => {
         this.#working = null;
-        this.#infoAtMs = null;
+        this.#repository.outdate();
         this.#host?.changed();
       });
   }

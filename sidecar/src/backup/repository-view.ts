@@ -1,0 +1,106 @@
+/** What this node last saw in the repository of backups, and whether that is the cluster's repository. */
+import { readFile } from "node:fs/promises";
+import { type BackupReport, shownBackup } from "@quorate/backup/backup-report.ts";
+import { BackupError, type Pgbackrest } from "@quorate/backup/pgbackrest.ts";
+import type { Backup, RepositoryInfo } from "@quorate/backup/repository-info.ts";
+import { writeDurable } from "@quorate/common";
+import type { BackupConfig } from "@quorate/config/backup-config.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { newestSeenMs, whoSeesBackups } from "./seen-nodes.ts";
+
+const infoIntervalMs = 30_000;
+
+type Options = {
+  readonly pgbackrest: Pgbackrest;
+  readonly stanza: string;
+  readonly repository: BackupConfig["repository"];
+  /** Names the repository, once this node has found it in use. */
+  readonly seenFile: string;
+  readonly clock: () => number;
+};
+
+export class RepositoryView {
+  readonly #options: Options;
+  #info: RepositoryInfo = { kind: "absent" };
+  #seenAtMs: number | null = null;
+
+  constructor(options: Options) {
+    this.#options = options;
+  }
+
+  get info(): RepositoryInfo {
+    return this.#info;
+  }
+
+  get backups(): readonly Backup[] {
+    return this.#info.kind === "ok" ? this.#info.backups : [];
+  }
+
+  report(): BackupReport["repository"] {
+    if (this.#info.kind !== "ok" || this.#seenAtMs === null) {
+      return null;
+    }
+    const { backups } = this.#info;
+    return {
+      seenAt: new Date(this.#seenAtMs).toISOString(),
+      count: backups.length,
+      oldest: shownBackup(backups[0]),
+      newest: shownBackup(backups.at(-1)),
+    };
+  }
+
+  /** The repository may have changed. */
+  outdate(): void {
+    this.#seenAtMs = null;
+  }
+
+  /** By age, or because another node has seen a newer backup. */
+  isOutdated(nowMs: number, seen: readonly NodeStatus[]): boolean {
+    const newest = this.backups.at(-1);
+    if (this.#seenAtMs === null || nowMs - this.#seenAtMs >= infoIntervalMs || newest === undefined) {
+      return true;
+    }
+    return newestSeenMs(seen) > newest.stoppedAtMs;
+  }
+
+  async look(): Promise<void> {
+    this.#seenAtMs = null;
+    this.#info = await this.#options.pgbackrest.info();
+    this.#seenAtMs = this.#options.clock();
+    const { seenFile } = this.#options;
+    if (this.#info.kind === "ok" && !(await this.#hasSeenBackups())) {
+      await writeDurable(seenFile, this.#place);
+    }
+  }
+
+  get #place(): string {
+    return JSON.stringify([this.#options.stanza, this.#options.repository]);
+  }
+
+  async #hasSeenBackups(): Promise<boolean> {
+    return (await readFile(this.#options.seenFile, "utf8").catch(() => null)) === this.#place;
+  }
+
+  /** No second archive is begun where the cluster's isn't mounted: here only, or everywhere at once. */
+  async mustBeThePlace(self: string, seen: readonly NodeStatus[]): Promise<void> {
+    if (this.#info.kind !== "absent") {
+      return;
+    }
+    const seer = whoSeesBackups(self, seen);
+    if (seer === null && !(await this.#hasSeenBackups())) {
+      return;
+    }
+    const failure = {
+      code: "repository_unreachable",
+      message:
+        seer === null
+          ? "the repository is empty, but was not empty before"
+          : `the repository is empty here, but ${seer} sees backups in it`,
+      todo:
+        seer === null
+          ? `mount the repository's disk; to start with an empty repository instead, remove ${this.#options.seenFile} on every node; until then WAL waits`
+          : "mount the repository's disk, or correct backup.repository in sidecar.json; until then WAL waits",
+    } as const;
+    throw new BackupError(failure, "reading the repository");
+  }
+}

@@ -1,0 +1,139 @@
+/** Seeded bugs in the model of what Postgres must promise. */
+import { type Mutation, one } from "./mutation.ts";
+
+const refusals = "consensus/src/node-refusals.ts";
+const postgres = "sim/src/postgres.ts";
+const postgresLog = "sim/src/postgres-log.ts";
+const quorum = "sim/src/postgres-quorum.ts";
+const receiver = "sim/src/postgres-receiver.ts";
+
+export const postgresMutations: readonly Mutation[] = [
+  one(
+    "commit-below-term-record",
+    "D is published before the term record is durable (figure 8)",
+    quorum,
+    "if (durable < leading.begin.lsn || durable <= this.limitLsn) {",
+    "if (durable <= this.limitLsn) {",
+  ),
+  one(
+    "fenced-leader-commits",
+    "a recruited leader goes on publishing commits",
+    postgres,
+    'this.stopLeading("superseded");\n    }\n    for',
+    "}\n    for",
+  ),
+  one(
+    "ack-of-old-log-counts",
+    "a follower's position in its old log counts before it has followed",
+    postgres,
+    "flushed: 0,\n      beat: 0,",
+    "flushed: hello.history.at(-1)?.endLsn ?? 0,\n      beat: 0,",
+  ),
+  {
+    name: "sends-unflushed",
+    what: "the leader sends, and calls committed, what is not on its own disk",
+    edits: [
+      {
+        file: quorum,
+        find: "const upTo = follower.member ? flushed",
+        put: "const upTo = follower.member ? records.length",
+      },
+      {
+        file: quorum,
+        find: "return Math.min(durable, own);",
+        put: "return Math.min(durable, lastLsn(records));",
+      },
+    ],
+  },
+  one(
+    "acks-unflushed",
+    "a follower acknowledges what is not on its disk",
+    receiver,
+    "const flushed = lastLsn(this.disk.records, this.disk.flushed) + this.partOfNext();",
+    "const flushed = lastLsn(this.disk.records);",
+  ),
+  {
+    name: "reports-unflushed",
+    what: "a recruited node reports a position that is not on its disk",
+    edits: [
+      {
+        file: postgres,
+        find: 'if (this.disk.flushed < this.disk.records.length || this.state === "starting") {',
+        put: 'if (this.state === "starting") {',
+      },
+      {
+        file: postgres,
+        find: "const { records, flushed } = this.disk;\n      this.host.checker",
+        put: "const { records } = this.disk;\n      const flushed = records.length;\n      this.host.checker",
+      },
+      {
+        file: refusals,
+        find: "|| state.recruitedTerm !== request.term) {",
+        put: ") {",
+      },
+    ],
+  },
+  one(
+    "replays-everything",
+    "a follower replays what it received, committed or not",
+    postgresLog,
+    "const count = Math.min(countUpTo(records, this.limitLsn), flushed);",
+    "const count = flushed;",
+  ),
+  one(
+    "recovery-point-too-far",
+    "the persisted replay limit runs ahead of the commit LSN",
+    postgresLog,
+    "this.disk.limit = this.applied;",
+    "this.disk.limit = flushed;",
+  ),
+  one(
+    "new-rules-at-once",
+    "a new ruleset counts alone before it is durable",
+    postgres,
+    "leading.pending = { record, rule: rule.rule, requestId };",
+    "leading.rule = rule.rule;\n    leading.pending = { record, rule: rule.rule, requestId };",
+  ),
+  one(
+    "old-rules-until-durable",
+    "a new ruleset's record needs the old rule only",
+    quorum,
+    "durable = Math.max(lastLsn(records, pending.record.index), Math.min(durable, under(pending.rule)));",
+    "durable = Math.max(lastLsn(records, pending.record.index), durable);",
+  ),
+  one(
+    "joint-dropped-early",
+    "the joint rules end with the term record instead of the ruleset record",
+    quorum,
+    "this.inRecovery = false;\n    const record",
+    "this.inRecovery = false;\n    leading.joint = [];\n    const record",
+  ),
+  one(
+    "tail-kept",
+    "a follower keeps the tail that its leader's history contradicts",
+    receiver,
+    "this.truncate(message.fork);",
+    "",
+  ),
+  one(
+    "reads-unconfirmed",
+    "a leader answers reads without asking its followers",
+    quorum,
+    "leading.reads.push({ beat: leading.beat + 1, answer });",
+    "leading.reads.push({ beat: 0, answer });",
+  ),
+  one(
+    "admits-before-establishment",
+    "clients are admitted as soon as the term record is on the leader's own disk",
+    postgres,
+    'this.state = "elected";',
+    'this.state = "elected";\n        leading.admits = true;\n        this.host.checker.admits(this.host.id, leading.term, leading.begin, [leading.rule]);',
+  ),
+  one(
+    "partial-record-applied",
+    "a record of which only a part is committed is applied",
+    postgresLog,
+    "Math.min(countUpTo(records, this.limitLsn), flushed)",
+    "Math.min(countUpTo(records, this.limitLsn + 1), flushed)",
+  ),
+];

@@ -1,0 +1,80 @@
+/** What a fault consists of, and the steps that several faults share. The faults are listed in faults.ts. */
+import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
+import type { Block } from "@quorate/lab/clusters/netlab.ts";
+import type { Random } from "@quorate/lab/random.ts";
+
+export interface Situation {
+  readonly lab: LabCluster;
+  readonly random: Random;
+  readonly leader: string;
+  /** The other nodes, in random order. */
+  readonly followers: readonly string[];
+}
+
+/** Undoes the fault. */
+export type Heal = () => Promise<void>;
+
+export interface Fault {
+  readonly name: string;
+  /** The write gap that the project aims at, for the table; null: no aim (no client can write in the meantime). */
+  readonly aimMs: number | null;
+  /** While it lasts, clients can write after a pause. */
+  readonly survivable: boolean;
+  /** Clients must be able to write after this time, if it is shorter than usual. */
+  readonly mostMs?: number;
+  /** Drawn about so much more often. */
+  readonly weight: number;
+  readonly strike: (situation: Situation) => Promise<Heal>;
+}
+
+export const nothing: Heal = async () => undefined;
+
+export function both(a: string, b: string, port?: number): Block[] {
+  const only = port === undefined ? {} : { port };
+  return [
+    { from: a, to: b, ...only },
+    { from: b, to: a, ...only },
+  ];
+}
+
+export function healAll(...heals: readonly Heal[]): Heal {
+  return async () => {
+    for (const heal of heals) {
+      await heal();
+    }
+  };
+}
+
+export function first(names: readonly string[]): string {
+  const [name] = names;
+  if (name === undefined) {
+    throw new Error("a cluster of one has no followers");
+  }
+  return name;
+}
+
+/** How many nodes may fail at once. */
+export function minority({ lab, followers }: Situation): string[] {
+  return followers.slice(0, Math.floor((lab.ids.length - 1) / 2));
+}
+
+export function freezePids(lab: LabCluster, pids: () => number[]): Heal {
+  const frozen = pids();
+  lab.signal(frozen, "SIGSTOP");
+  return async () => lab.signal(frozen, "SIGCONT");
+}
+
+export function killNode(lab: LabCluster, id: string): void {
+  lab.signal([lab.pid(id), ...lab.postgresPids(id)], "SIGKILL");
+}
+
+export async function restartOrchestrators(lab: LabCluster, ids: readonly string[]): Promise<void> {
+  for (const id of ids) {
+    lab.startOrchestrator(id);
+  }
+  await lab.waitForOrchestrators(ids);
+}
+
+export async function powerOff(lab: LabCluster, ids: readonly string[]): Promise<Heal> {
+  return healAll(...(await Promise.all(ids.map((id) => lab.powerOff(id)))));
+}
