@@ -35,20 +35,20 @@ import { Command } from "commander";
 const parts = ["throughput", "tps", "node", "moment"] as const;
 type Part = (typeof parts)[number];
 
-interface Options {
+type Options = {
   readonly sizeMb: number;
   readonly rounds: number;
   readonly tpsSeconds: number;
   readonly only: readonly Part[];
-}
+};
 
 const scaleMb = 15; // of pgbench's scale 1
 const longMs = 3_600_000;
 
-interface Cost {
+type Cost = {
   readonly seconds: number;
   readonly cpuSeconds: number;
-}
+};
 
 /** Of this process and of the programs that it ran and that have ended, with theirs. */
 function cpuSeconds(): number {

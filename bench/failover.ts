@@ -16,7 +16,7 @@ import { Pgbench } from "@quorate/lab/load/pgbench.ts";
 import { formatRow, summarize } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";
 
-interface Options {
+type Options = {
   readonly kills: number;
   readonly nodes: number;
   readonly clients: number;
@@ -25,14 +25,14 @@ interface Options {
   readonly stories: boolean;
   readonly planned: boolean;
   readonly json: boolean;
-}
+};
 
-interface Kill {
+type Kill = {
   readonly from: string;
   readonly to: string;
   readonly gapMs: number;
   readonly rejoinMs: number;
-}
+};
 
 const killTimeoutMs = 60_000;
 const storyLines = 250;

@@ -1,5 +1,7 @@
-// Nodes that were away until nobody has the WAL any more that they would need: nobody kept it for them. When they are back
-// they are brought up to date from the archive, or, where there is none, made anew, by themselves.
+/**
+ * Nodes that were away until nobody has the WAL any more that they would need: nobody kept it for them. When they are back
+ * they are brought up to date from the archive, or, where there is none, made anew, by themselves.
+ */
 import { paths } from "@quorate/cli/cluster/files.ts";
 import { livePid } from "@quorate/cli/cluster/processes.ts";
 import { poll } from "@quorate/common";

@@ -1,5 +1,7 @@
-// Nodes on different hosts, the repository on the disk of one of them: everything goes over pgBackRest's own TLS, with
-// the certificates of `quorate certs`, and nobody else is let in.
+/**
+ * Nodes on different hosts, the repository on the disk of one of them: everything goes over pgBackRest's own TLS, with
+ * the certificates of `quorate certs`, and nobody else is let in.
+ */
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { rm, writeFile } from "node:fs/promises";

@@ -1,4 +1,6 @@
-// A repository in S3-compatible storage: a real server of that kind (s3rver), over TLS, with an authority of its own.
+/**
+ * A repository in S3-compatible storage: a real server of that kind (s3rver), over TLS, with an authority of its own.
+ */
 import { type ChildProcess, spawn } from "node:child_process";
 import { mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";

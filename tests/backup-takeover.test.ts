@@ -1,5 +1,7 @@
-// Whose turn it is, on real processes: one node makes a backup, dies at it, and another one takes over. And what a dead
-// leader left out of the archive, its successor makes up for.
+/**
+ * Whose turn it is, on real processes: one node makes a backup, dies at it, and another one takes over. And what a dead
+ * leader left out of the archive, its successor makes up for.
+ */
 import { chmodSync, existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { paths } from "@quorate/cli/cluster/files.ts";

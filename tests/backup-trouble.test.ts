@@ -1,5 +1,7 @@
-// A repository that is away: the leader goes on, the alarm comes long before WAL is dropped, what was dropped is made up
-// for, and what can't be made up for is a gap that a new backup closes. All of it in status, events and metrics.
+/**
+ * A repository that is away: the leader goes on, the alarm comes long before WAL is dropped, what was dropped is made up
+ * for, and what can't be made up for is a gap that a new backup closes. All of it in status, events and metrics.
+ */
 import { readdirSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
 import { paths } from "@quorate/cli/cluster/files.ts";

@@ -1,5 +1,7 @@
-// Backups end to end: made without a command, restored over several terms, without what the quorum never had; and a
-// node that lost its disk.
+/**
+ * Backups end to end: made without a command, restored over several terms, without what the quorum never had; and a
+ * node that lost its disk.
+ */
 import { readdirSync, readFileSync, rmSync } from "node:fs";
 import path from "node:path";
 import { paths } from "@quorate/cli/cluster/files.ts";

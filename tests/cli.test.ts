@@ -1,4 +1,4 @@
-// The CLI as its users and their programs see it: what --json has, and that wrong input changes nothing.
+/** The CLI as its users and their programs see it: what --json has, and that wrong input changes nothing. */
 import { spawn, spawnSync } from "node:child_process";
 import {
   appendFileSync,

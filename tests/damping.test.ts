@@ -1,5 +1,7 @@
-// A link that comes and goes, of whoever leads, makes no storm of leader changes (docs/operating.md, "Flapping links");
-// and a control without the rule, in which it does.
+/**
+ * A link that comes and goes, of whoever leads, makes no storm of leader changes (docs/operating.md, "Flapping links");
+ * and a control without the rule, in which it does.
+ */
 import { readFileSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
 import { paths } from "@quorate/cli/cluster/files.ts";

@@ -1,5 +1,7 @@
-// Everything of a cluster is on one small disk, which is full for a while. No program ends because of its log, the
-// status says what is wrong, and the node continues by itself when there is room again.
+/**
+ * Everything of a cluster is on one small disk, which is full for a while. No program ends because of its log, the
+ * status says what is wrong, and the node continues by itself when there is room again.
+ */
 import { execFile } from "node:child_process";
 import {
   appendFileSync,

@@ -1,4 +1,6 @@
-// Reads on followers through the gateway. Each level has its control: where the guard is off, the same read is stale.
+/**
+ * Reads on followers through the gateway. Each level has its control: where the guard is off, the same read is stale.
+ */
 import { execFile } from "node:child_process";
 import path from "node:path";
 import { promisify } from "node:util";

@@ -1,5 +1,7 @@
-// The gateway that `npm start` puts in front of a cluster: what its clients see while leaders die, stand still and
-// hand over. Each claim has its control: the same clients without the gateway do notice.
+/**
+ * The gateway that `npm start` puts in front of a cluster: what its clients see while leaders die, stand still and
+ * hand over. Each claim has its control: the same clients without the gateway do notice.
+ */
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import path from "node:path";
 import { promisify } from "node:util";

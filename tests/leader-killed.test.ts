@@ -1,4 +1,4 @@
-// kill -9 of the leader's Postgres, alone and together with its sidecar, under load.
+/** kill -9 of the leader's Postgres, alone and together with its sidecar, under load. */
 import { isAlive, poll } from "@quorate/common";
 import t from "tap";
 import { checkNotCopied, nextAck, type Scenario, scenario } from "./lib/scenario.ts";

@@ -1,5 +1,7 @@
-// A program that streams logical changes (failover slot) goes on at every next leader: nothing is missing, and what comes
-// again is the end of what it had already got. Also when an ex-leader comes back with the slot that it made itself.
+/**
+ * A program that streams logical changes (failover slot) goes on at every next leader: nothing is missing, and what comes
+ * again is the end of what it had already got. Also when an ex-leader comes back with the slot that it made itself.
+ */
 import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";

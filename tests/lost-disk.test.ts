@@ -1,5 +1,7 @@
-// A node that lost its disk comes back under its old id, and has forgotten what it promised and acknowledged. It streams,
-// but counts only once the ruleset names its new life. The control switches that off and loses an acknowledged commit.
+/**
+ * A node that lost its disk comes back under its old id, and has forgotten what it promised and acknowledged. It streams,
+ * but counts only once the ruleset names its new life. The control switches that off and loses an acknowledged commit.
+ */
 import { fileURLToPath } from "node:url";
 import { coordinatorId, formatRuleset, judge, nodeId, noLsn, parseLsn, term } from "@quorate/consensus";
 import type { SeededBug } from "@quorate/lab/sidecars/harness.ts";
@@ -16,13 +18,13 @@ const countsAtOnce: SeededBug = {
   preload: fileURLToPath(new URL("lib/seed-bug.ts", import.meta.url)),
 };
 
-interface Siege {
+type Siege = {
   readonly cluster: RealCluster;
   /** What a slow coordinator heard of n3 before the disk was lost. */
   readonly heard: Recruited;
   /** Of a row that the leader wrote when it had nobody but n3's new life. */
   readonly write: Promise<boolean>;
-}
+};
 
 /** Alone with a follower that has forgotten that it promised a later term. */
 async function siege(test: Test, bug?: SeededBug): Promise<Siege> {

@@ -1,5 +1,7 @@
-// Two of three nodes come up without a volume. Nothing is lost, and nobody makes it so: what is there stays until the
-// volumes are back, and then the cluster goes on by itself with the data that it had. Where it can't, an operator can.
+/**
+ * Two of three nodes come up without a volume. Nothing is lost, and nobody makes it so: what is there stays until the
+ * volumes are back, and then the cluster goes on by itself with the data that it had. Where it can't, an operator can.
+ */
 import { existsSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { paths } from "@quorate/cli/cluster/files.ts";

@@ -1,5 +1,7 @@
-// The gateway that each sidecar runs for its node's clients: whichever node one connects to, any transaction works; and
-// nothing that happens to a gateway happens to its sidecar.
+/**
+ * The gateway that each sidecar runs for its node's clients: whichever node one connects to, any transaction works; and
+ * nothing that happens to a gateway happens to its sidecar.
+ */
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { paths } from "@quorate/cli/cluster/files.ts";

@@ -1,5 +1,7 @@
-// A wrong setting must not reach the nodes; one that only a start finds out goes away again; and one that got into the
-// files all the same can be removed with the same command, also when no node leads any more.
+/**
+ * A wrong setting must not reach the nodes; one that only a start finds out goes away again; and one that got into the
+ * files all the same can be removed with the same command, also when no node leads any more.
+ */
 import { readFileSync, writeFileSync } from "node:fs";
 import { paths } from "@quorate/cli/cluster/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";

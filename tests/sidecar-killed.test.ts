@@ -1,4 +1,4 @@
-// kill -9 of a sidecar alone: Postgres goes on, the next sidecar adopts it, nobody else notices.
+/** kill -9 of a sidecar alone: Postgres goes on, the next sidecar adopts it, nobody else notices. */
 import { poll } from "@quorate/common";
 import t from "tap";
 import { checkNotCopied, nextAck, scenario } from "./lib/scenario.ts";

@@ -1,4 +1,6 @@
-// The processes of a local cluster, over fake programs of Postgres: whoever dies, the rest goes on and is taken over.
+/**
+ * The processes of a local cluster, over fake programs of Postgres: whoever dies, the rest goes on and is taken over.
+ */
 import { execFile } from "node:child_process";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -1,4 +1,4 @@
-// A planned change of the leader, and the stop and start of the whole cluster.
+/** A planned change of the leader, and the stop and start of the whole cluster. */
 
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";

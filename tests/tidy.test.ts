@@ -112,21 +112,37 @@ test("each invariant of the protocol is named where it is kept", async (t) => {
 });
 
 test("files stay short enough to read", async (t) => {
-  // The aim is some 500 lines; these are the limits at which a file must be split.
   const limits = [
-    { pattern: /\.(ts|js)$/, lines: 700 },
-    { pattern: /\.[ch]$/, lines: 1300 },
+    { pattern: /\.(ts|js)$/, lines: 500 },
+    { pattern: /\.[ch]$/, lines: 1200 },
   ];
-  // Too long already, to be split: they may shrink, not grow.
-  const known: Readonly<Record<string, number>> = { "sim/src/postgres.ts": 1000 };
   for (const file of files) {
-    const limit = known[file] ?? limits.find(({ pattern }) => pattern.test(file))?.lines;
-    const lines = limit === undefined ? 0 : read(file).split("\n").length;
+    const limit = limits.find(({ pattern }) => pattern.test(file))?.lines;
+    const lines = limit === undefined ? 0 : read(file).trimEnd().split("\n").length;
     if (limit !== undefined && lines > limit) {
       t.fail(`${file} has ${lines} lines, limit ${limit}`);
     }
   }
   t.ok(files.length > 0);
+});
+
+test("one dialect: a file begins by saying what it is for, and data is a type", async (t) => {
+  const sources = files.filter((file) => file.endsWith(".ts"));
+  const hasHeader = (source: string): boolean => /^(#!.*\n)?\/\*\*/.test(source);
+  t.same(
+    sources.filter((file) => !file.endsWith(".test.ts") && !hasHeader(read(file))),
+    [],
+  );
+  t.notOk(hasHeader("export {};\n/** Too late. */"), "control");
+  const withoutMethods = (source: string): string[] =>
+    [...source.matchAll(/^(?:export )?interface (\w+)[\s\S]*?^}/gm)]
+      .filter(([body]) => !/^ {2}(get )?\w+\??[(<]/m.test(body))
+      .map(([, name = ""]) => name);
+  t.same(
+    sources.flatMap((file) => withoutMethods(read(file))),
+    [],
+  );
+  t.same(withoutMethods("interface A {\n  a: 1;\n}\ninterface B {\n  b(): 1;\n}"), ["A"], "control");
 });
 
 test("no regular expression takes long, whatever strangers send", async (t) => {
@@ -169,9 +185,8 @@ function fieldsOf(source: string): Map<string, string[]> {
 }
 
 test("what the gateway consists of stays small, and nothing changes another one's fields", async (t) => {
-  const troubles = (source: string): string[] => [
-    ...(source.split("\n").length > 501 ? ["it has more than 500 lines"] : []),
-    ...[...fieldsOf(source)].flatMap(([name, fields]) => [
+  const troubles = (source: string): string[] =>
+    [...fieldsOf(source)].flatMap(([name, fields]) => [
       ...(fields.length > 15 ? [`${name} has ${fields.length} fields`] : []),
       ...(fields.filter((each) => /: boolean;$| = (true|false);$/.test(each)).length > 3
         ? [`${name} has more than 3 booleans`]
@@ -179,8 +194,7 @@ test("what the gateway consists of stays small, and nothing changes another one'
       ...fields
         .filter((each) => !/^(static )?(readonly |#)/.test(each))
         .map((each) => `${name}: anybody may assign ${each}`),
-    ]),
-  ];
+    ]);
   const sources = files.filter((file) => /^gateway\/src\/.*\.ts$/.test(file));
   t.same(
     sources.flatMap((file) => troubles(read(file))),

@@ -1,4 +1,4 @@
-// Mutual TLS: with certificates nobody else is answered, and renewed ones are taken without a restart.
+/** Mutual TLS: with certificates nobody else is answered, and renewed ones are taken without a restart. */
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import * as https from "node:https";

@@ -1,5 +1,7 @@
-// The short form of `npm run torture`: a few faults on real nodes in network namespaces, and a control run in which a
-// guard is gone, which the checkers must notice.
+/**
+ * The short form of `npm run torture`: a few faults on real nodes in network namespaces, and a control run in which a
+ * guard is gone, which the checkers must notice.
+ */
 
 import { once } from "node:events";
 import { connect } from "node:net";

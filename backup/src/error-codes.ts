@@ -1,3 +1,4 @@
+/** Errors of backups and restores. */
 import { defineErrors } from "@quorate/common";
 
 export const backupErrors = defineErrors({

@@ -1,3 +1,4 @@
+/** Assertions. */
 import { QuorateError } from "./errors.ts";
 
 /** Stays on in production: a broken invariant must stop the operation, not be guessed around. */

@@ -1,6 +1,6 @@
+/** Errors of the shared library. */
 import { defineErrors } from "./errors.ts";
 
-/** Errors of the shared library. */
 export const commonErrors = defineErrors({
   assertion_failed: {
     means: "The program found a mistake in itself and stopped the operation.",

@@ -10,19 +10,19 @@ import { messageOf } from "./errors.ts";
 import { hasToken } from "./secret-file.ts";
 import { readTlsFiles, type TlsFiles, type TlsTexts, watchTlsFiles } from "./tls-files.ts";
 
-export interface HttpAnswer {
+export type HttpAnswer = {
   readonly code?: number;
   readonly type: string;
   readonly body: string;
-}
+};
 
-export interface HttpRoute {
+export type HttpRoute = {
   /** Open to everybody; `known` is false for callers that aren't authenticated. */
   readonly open?: boolean;
   readonly answer: (known: boolean) => HttpAnswer | Promise<HttpAnswer>;
-}
+};
 
-export interface GuardedHttpOptions {
+export type GuardedHttpOptions = {
   readonly host: string;
   /** 0: any free port. */
   readonly port: number;
@@ -32,7 +32,7 @@ export interface GuardedHttpOptions {
   /** Read at each request. With neither this nor TLS, everybody gets an answer. */
   readonly token?: (() => string) | undefined;
   readonly onError?: (error: unknown) => void;
-}
+};
 
 export interface GuardedHttp {
   readonly port: number;
@@ -142,7 +142,7 @@ function send(response: ServerResponse, { code = 200, type, body }: HttpAnswer):
   response.writeHead(code, { "content-type": type, "cache-control": "no-store", ...challenge }).end(body);
 }
 
-export interface HttpRequest {
+export type HttpRequest = {
   readonly host: string;
   readonly port: number;
   readonly path: string;
@@ -151,7 +151,7 @@ export interface HttpRequest {
   readonly tls?: TlsFiles | undefined;
   readonly token?: string | undefined;
   readonly timeoutMs: number;
-}
+};
 
 /** GET as one of the cluster. */
 export async function guardedGet(

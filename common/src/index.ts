@@ -1,3 +1,4 @@
+/** What other packages may use of the shared library. */
 export { assert, assertNever } from "./assert.ts";
 export { fullDirectory } from "./disk-room.ts";
 export * from "./durable-file.ts";

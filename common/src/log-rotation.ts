@@ -2,11 +2,11 @@
 import { copyFile, rename, rm, stat, truncate } from "node:fs/promises";
 import { codeOf } from "./errors.ts";
 
-export interface LogBounds {
+export type LogBounds = {
   /** A file that is larger becomes `file.1` … `file.<kept>`. */
   readonly maxBytes: number;
   readonly kept: number;
-}
+};
 
 export const defaultLogBounds: LogBounds = { maxBytes: 64 * 2 ** 20, kept: 3 };
 

@@ -1,9 +1,9 @@
-// One supervised child process: restarted at once when it ends, with a pause only when it ends again and again.
+/** One supervised child process: restarted at once when it ends, with a pause only when it ends again and again. */
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, openSync } from "node:fs";
 import type { Logger } from "./logging.ts";
 
-export interface ChildSpec {
+export type ChildSpec = {
   readonly name: string;
   readonly args: readonly string[];
   /** What the program is started through (nsenter, nice …); usually nothing. */
@@ -12,15 +12,15 @@ export interface ChildSpec {
   readonly logFile?: string;
   /** What the child says on a channel to its parent, which ends with either of them. */
   readonly heard?: (message: unknown) => void;
-}
+};
 
-export interface SupervisedOptions {
+export type SupervisedOptions = {
   readonly log: Logger;
   /** Exit codes by which a child says that something must be fixed first: a configuration, a volume, a port. */
   readonly fatalCodes: ReadonlySet<number>;
   /** Pause between attempts when the program says what to fix: there is no other way to start it afterwards. */
   readonly fatalPauseMs?: number;
-}
+};
 
 /** A child that lived this long has earned an immediate restart. */
 const healthyAfterMs = 2_000;

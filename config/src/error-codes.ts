@@ -1,3 +1,4 @@
+/** Errors in the files that describe a cluster. */
 import { defineErrors } from "@quorate/common";
 
 export const configErrors = defineErrors({

@@ -1,6 +1,8 @@
-// Adding, removing and replacing nodes; members and observers; another policy. A goal says what the cluster should
-// become, and the next step follows from what is seen. So any coordinator can continue a change, and asking for the
-// old state undoes it. Nothing here remembers anything, so there is no state to lose.
+/**
+ * Adding, removing and replacing nodes; members and observers; another policy. A goal says what the cluster should
+ * become, and the next step follows from what is seen. So any coordinator can continue a change, and asking for the
+ * old state undoes it. Nothing here remembers anything, so there is no state to lose.
+ */
 
 import { isCounted } from "./node-status.ts";
 import {
@@ -27,7 +29,7 @@ import { planRulesetChange } from "./ruleset-change.ts";
 import { whyNeeded } from "./spare.ts";
 import { compareIds, type Lsn, type NodeId, noLsn, type Term } from "./types.ts";
 
-export interface CohortGoal {
+export type CohortGoal = {
   readonly policy: Policy;
   readonly options: { readonly [key: string]: Json };
   /** The cohort wanted. The incarnation of each is taken from what the node says. */
@@ -36,16 +38,16 @@ export interface CohortGoal {
   readonly observers: readonly NodeId[];
   /** Nodes that are stopped as soon as they no longer count. */
   readonly leaving: readonly NodeId[];
-}
+};
 
-export interface CohortChangeOptions {
+export type CohortChangeOptions = {
   /**
    * A new node that is no further behind than this counts as caught up. It gets the rest while the record becomes
    * durable.
    */
   readonly catchUpBytes: number;
   readonly silentMs: number;
-}
+};
 
 export const defaultCohortChangeOptions: CohortChangeOptions = {
   catchUpBytes: 16 * 1024 * 1024,
@@ -110,14 +112,14 @@ export function goalOfRepair(ruleset: Ruleset, policies: readonly Policy[]): Coh
   );
 }
 
-interface Situation {
+type Situation = {
   readonly goal: CohortGoal;
   readonly observation: Observation;
   readonly options: CohortChangeOptions;
   readonly leader: LeaderFact;
   readonly current: Ruleset;
   readonly term: Term;
-}
+};
 
 function wait(reason: string): CohortStep {
   return { kind: "wait", reason };

@@ -1,4 +1,4 @@
-// `--dry-run` of a change of the cohort: the steps that would follow each other if each succeeded at once.
+/** `--dry-run` of a change of the cohort: the steps that would follow each other if each succeeded at once. */
 
 import {
   type CohortChangeOptions,
@@ -11,11 +11,11 @@ import {
 import { isLost, type NodeView, type Observation } from "./observation.ts";
 import { assert, type NodeId, type Term } from "./types.ts";
 
-export interface DryRun {
+export type DryRun = {
   readonly steps: readonly CohortStep[];
   /** How it would end: done, refused, or the wait that nothing here resolves. */
   readonly end: CohortStep;
-}
+};
 
 /** `--dry-run`: what would be done if each step succeeded at once. */
 export function dryRunCohortChange(

@@ -1,11 +1,11 @@
-// The words of the coordinator: what it is asked, what it answers with, what it remembers between two steps.
+/** The words of the coordinator: what it is asked, what it answers with, what it remembers between two steps. */
 
 import type { LeaderClaim } from "./observation.ts";
 import type { Report, Reports, Shortage } from "./recruitment.ts";
 import type { Ruleset } from "./ruleset.ts";
 import type { CoordinatorId, NodeId, Position, Term } from "./types.ts";
 
-export interface CoordinatorOptions {
+export type CoordinatorOptions = {
   /** How long to wait for the remaining reports once those at hand suffice. */
   readonly graceMs: number;
   readonly recruitTimeoutMs: number;
@@ -16,7 +16,7 @@ export interface CoordinatorOptions {
   readonly establishTimeoutMs: number;
   readonly backoffMinMs: number;
   readonly backoffMaxMs: number;
-}
+};
 
 export const defaultCoordinatorOptions: CoordinatorOptions = {
   graceMs: 20,
@@ -29,7 +29,7 @@ export const defaultCoordinatorOptions: CoordinatorOptions = {
   backoffMaxMs: 5_000,
 };
 
-export interface ChangeRequest {
+export type ChangeRequest = {
   readonly reason: string;
   /** Every ruleset that the shell has seen; the nodes of all of them are recruited. */
   readonly rulesets: readonly Ruleset[];
@@ -52,18 +52,18 @@ export interface ChangeRequest {
   readonly leader?: LeaderClaim;
   /** 0 ≤ jitter < 1, random, from the shell: used when the attempt fails. */
   readonly jitter: number;
-}
+};
 
 export type CallMethod = "recruit" | "fetch" | "elect" | "follow";
 
-export interface CallBase {
+export type CallBase = {
   /** Unique within this coordinator's life; the reply carries it. */
   readonly id: string;
   readonly term: Term;
   readonly coordinator: CoordinatorId;
   readonly node: NodeId;
   readonly timeoutMs: number;
-}
+};
 
 export type Call = CallBase &
   (
@@ -84,13 +84,13 @@ export type Call = CallBase &
       }
   );
 
-export interface Refusal {
+export type Refusal = {
   readonly code: string;
   readonly message: string;
   readonly promisedTerm?: Term;
   /** Which life of the node refuses; null: none, or not distinguished. */
   readonly incarnation?: string | null;
-}
+};
 
 export type CallResult =
   | { readonly kind: "recruited"; readonly report: Report }
@@ -144,16 +144,16 @@ export type Phase =
   | { readonly kind: "establishing"; readonly plan: Plan };
 
 /** Fixed once the recruited set was judged sufficient. */
-export interface Plan {
+export type Plan = {
   readonly candidate: NodeId;
   readonly newest: NodeId;
   readonly target: Position;
   readonly ruleset: Ruleset;
   readonly rulesets: readonly Ruleset[];
   readonly needsFetch: boolean;
-}
+};
 
-export interface Attempt {
+export type Attempt = {
   readonly term: Term;
   readonly request: ChangeRequest;
   readonly phase: Phase;
@@ -167,18 +167,18 @@ export interface Attempt {
   readonly left: ReadonlyMap<NodeId, string | null>;
   readonly pendingCalls: ReadonlyMap<string, { readonly method: CallMethod; readonly node: NodeId }>;
   readonly pendingTimers: ReadonlySet<string>;
-}
+};
 
-export interface CoordinatorState {
+export type CoordinatorState = {
   readonly id: CoordinatorId;
   readonly options: CoordinatorOptions;
   /** The highest term seen or used: an own term is never used twice. */
   readonly highestTerm: Term;
   readonly failedAttempts: number;
   readonly attempt: Attempt | null;
-}
+};
 
-export interface CoordinatorStep {
+export type CoordinatorStep = {
   readonly state: CoordinatorState;
   readonly effects: readonly CoordinatorEffect[];
-}
+};

@@ -1,4 +1,4 @@
-// Small words of the coordinator: pauses, and answers as text.
+/** Small words of the coordinator: pauses, and answers as text. */
 
 import type { CallResult, CoordinatorOptions } from "./coordinator-types.ts";
 import { assertNever } from "./types.ts";

@@ -1,6 +1,8 @@
-// One leader change, from the term number to a leader that admits writes, as a step machine. An attempt is one
-// term: when it fails nothing is lost, and the next attempt takes a higher term. The shell performs the effects,
-// and hands every answer back with the id of the call that it answers.
+/**
+ * One leader change, from the term number to a leader that admits writes, as a step machine. An attempt is one
+ * term: when it fails nothing is lost, and the next attempt takes a higher term. The shell performs the effects,
+ * and hands every answer back with the id of the call that it answers.
+ */
 
 import {
   type Attempt,

@@ -1,9 +1,9 @@
-// What the failure table is made of: patience, decisions, and rows that look at facts.
+/** What the failure table is made of: patience, decisions, and rows that look at facts. */
 
 import type { LeaderFact, NodeView, Observation, Observed } from "./observation.ts";
 import { type NodeId, noTerm, type Term } from "./types.ts";
 
-export interface DetectorOptions {
+export type DetectorOptions = {
   /** After this time without a word, a leader counts as isolated or frozen. */
   readonly silentMs: number;
   /** Without any leader: time for the rest of a starting cluster to appear. */
@@ -38,7 +38,7 @@ export interface DetectorOptions {
   readonly dampMax: number;
   /** Each rank waits so much longer than the one before. */
   readonly staggerMs: number;
-}
+};
 
 export const defaultDetectorOptions: DetectorOptions = {
   silentMs: 2_500,
@@ -102,39 +102,39 @@ export type Decision =
     };
 
 /** Since when each situation has lasted; carried from one look to the next. */
-export interface DetectorState {
+export type DetectorState = {
   readonly since: ReadonlyMap<string, number>;
   /** The newest leader's term, and when it rose lately. */
   readonly term: Term;
   readonly changesAtMs: readonly number[];
-}
+};
 
 export const initialDetector: DetectorState = { since: new Map(), term: noTerm, changesAtMs: [] };
 
-export interface Facts {
+export type Facts = {
   readonly observation: Observation;
   readonly options: DetectorOptions;
   readonly leader: LeaderFact | null;
   /** When it began. That is remembered as long as every look asks for it. */
   readonly since: (situation: string, startedAtMs?: number) => number;
-}
+};
 
 /** There is a leader to follow. */
-export interface LedFacts extends Facts {
+export type LedFacts = Facts & {
   readonly leader: LeaderFact;
-}
+};
 
 /** A node in reach, beside its leader. */
-export interface NodeFacts extends LedFacts {
+export type NodeFacts = LedFacts & {
   readonly node: Observed;
   readonly view: NodeView;
   readonly member: boolean;
   /** Its data is not what the rules count on. */
   readonly lost: boolean;
-}
+};
 
 /** What a row says when it applies. */
-export interface Finding {
+export type Finding = {
   readonly reason: string;
   /** How long it must have lasted; default: it is acted on at once. */
   readonly holdMs?: number;
@@ -154,9 +154,9 @@ export interface Finding {
   readonly busy?: string | null;
   /** Until its time has come, the rows below decide. */
   readonly meanwhileBelow?: boolean;
-}
+};
 
-export interface Row<F extends Facts = never> {
+export type Row<F extends Facts = never> = {
   readonly name: RowName;
   /** For people: docs/failure-table.md and `quorate explain` print these. */
   readonly situation: string;
@@ -173,7 +173,7 @@ export interface Row<F extends Facts = never> {
     | "repair: finish";
   readonly patience: string;
   readonly look: (facts: F) => Finding | null;
-}
+};
 
 export type RowName =
   | "no_ruleset"

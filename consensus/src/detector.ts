@@ -1,5 +1,7 @@
-// The failure table: from what is seen to what is done, with reasons in words. The first row that applies to the
-// leader decides about the leader; each other node is then looked at by itself. Nothing here acts or waits.
+/**
+ * The failure table: from what is seen to what is done, with reasons in words. The first row that applies to the
+ * leader decides about the leader; each other node is then looked at by itself. Nothing here acts or waits.
+ */
 
 import {
   type Decision,
@@ -26,11 +28,11 @@ import {
 import { rulesetsOver } from "./spare.ts";
 import { type NodeId, noTerm, type Term } from "./types.ts";
 
-export interface DetectorStep {
+export type DetectorStep = {
   readonly state: DetectorState;
   /** The first is about the leader; the others are about one node each. */
   readonly decisions: readonly Decision[];
-}
+};
 
 export function detect(
   state: DetectorState,

@@ -1,46 +1,48 @@
-// What a ruleset means for an operator: which failures it survives for writes and for a leader change, and the
-// smallest sets of nodes whose loss stops each. Sizes up to a bound are searched completely.
+/**
+ * What a ruleset means for an operator: which failures it survives for writes and for a leader change, and the
+ * smallest sets of nodes whose loss stops each. Sizes up to a bound are searched completely.
+ */
 
 import { changeProblem } from "./observation.ts";
 import { canFulfil, formatRule, type Rule, ruleNodes } from "./rule.ts";
 import { cohortIds, eligibleLeaders, type Ruleset } from "./ruleset.ts";
 import { compareIds, type NodeId } from "./types.ts";
 
-export interface Tolerance {
+export type Tolerance = {
   /** Any so many nodes may be lost. */
   readonly any: number;
   /** False: perhaps more; the sets were too many to look at all. */
   readonly exact: boolean;
   /** The smallest sets whose loss is too much; empty when none was found within the bound. */
   readonly smallest: readonly (readonly NodeId[])[];
-}
+};
 
-export interface LeaderExplanation {
+export type LeaderExplanation = {
   readonly leader: NodeId;
   readonly rule: string;
   /** How many nodes hold every acknowledged transaction at least, the leader included. */
   readonly copies: number;
   /** Other nodes that may be lost while this leader continues to write. */
   readonly writes: Tolerance;
-}
+};
 
-export interface ZoneExplanation {
+export type ZoneExplanation = {
   readonly zone: string;
   readonly nodes: readonly NodeId[];
   /** Leaders outside the zone that continue to write without it. */
   readonly writers: readonly NodeId[];
   /** Without the zone, can a leader be changed or appointed? Null when yes; else why not. */
   readonly failoverProblem: string | null;
-}
+};
 
-export interface RulesetExplanation {
+export type RulesetExplanation = {
   readonly ruleset: Ruleset;
   readonly leaders: readonly LeaderExplanation[];
   /** Nodes, the old leader among them, that may be lost while a new leader can still be appointed. */
   readonly failover: Tolerance;
   readonly zones: readonly ZoneExplanation[];
   readonly warnings: readonly string[];
-}
+};
 
 const maxSets = 20_000;
 const maxShown = 12;

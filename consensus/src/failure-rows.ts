@@ -1,4 +1,4 @@
-// The failure table as a whole, for people and diagrams: every row, once.
+/** The failure table as a whole, for people and diagrams: every row, once. */
 
 import type { Row } from "./detector-types.ts";
 import { changeImpossible, leaderRows, rulesetRows } from "./leader-rows.ts";

@@ -1,4 +1,4 @@
-// The failure table for people: as lines, as a Markdown table, as a diagram. All from the rows that decide.
+/** The failure table for people: as lines, as a Markdown table, as a diagram. All from the rows that decide. */
 
 import { failureTable, type TableRow } from "./failure-rows.ts";
 

@@ -1,4 +1,4 @@
-// About the leader: the first row whose time has come decides. Each looks at facts, and says when it applies.
+/** About the leader: the first row whose time has come decides. Each looks at facts, and says when it applies. */
 
 import type { Facts, Finding, LedFacts, Row } from "./detector-types.ts";
 import {

@@ -1,7 +1,9 @@
-// Read leases, as a coordinator must respect them. A leader may answer reads by itself while a quorum of its rule has
-// confirmed a heartbeat that was sent within the lease, on its own monotonic clock. A coordinator that revokes it
-// without recruiting it has recruited a node of every such quorum, so the lease can't be extended. Once the lease has
-// passed, on any clock whose rate is right within the margin, no node answers reads under an older term.
+/**
+ * Read leases, as a coordinator must respect them. A leader may answer reads by itself while a quorum of its rule has
+ * confirmed a heartbeat that was sent within the lease, on its own monotonic clock. A coordinator that revokes it
+ * without recruiting it has recruited a node of every such quorum, so the lease can't be extended. Once the lease has
+ * passed, on any clock whose rate is right within the margin, no node answers reads under an older term.
+ */
 
 import type { Attempt, Plan } from "./coordinator-types.ts";
 import { countsUnder, eligibleLeaders, type Ruleset } from "./ruleset.ts";

@@ -1,14 +1,14 @@
-// May a request that isn't of the protocol (stop, restart, put aside …) still do what was meant when it was sent?
+/** May a request that isn't of the protocol (stop, restart, put aside …) still do what was meant when it was sent? */
 
 import type { NodeState } from "./node-types.ts";
 import type { Term } from "./types.ts";
 
-export interface ControlFor {
+export type ControlFor = {
   /** Of the leader for whose sake it is asked; absent: an operator asks. */
   readonly term?: Term;
   /** The life of the node that was looked at; absent: whichever is there. */
   readonly incarnation?: string;
-}
+};
 
 /** Null when it may. A late request must not hit what has come since. */
 export function controlProblem(

@@ -1,5 +1,7 @@
-// A promise that couldn't be written is obeyed anyway, and written again until it is on disk. Otherwise this node
-// would refuse leaders of older terms now, and forget the reason at its next start.
+/**
+ * A promise that couldn't be written is obeyed anyway, and written again until it is on disk. Otherwise this node
+ * would refuse leaders of older terms now, and forget the reason at its next start.
+ */
 
 import type { NodeEvent, NodeState, NodeStep, Promised } from "./node-types.ts";
 

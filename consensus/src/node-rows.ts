@@ -1,4 +1,4 @@
-// About a node that isn't the leader: the first row that applies decides.
+/** About a node that isn't the leader: the first row that applies decides. */
 
 import type { LedFacts, NodeFacts, Row } from "./detector-types.ts";
 import type { Follower } from "./node-status.ts";

@@ -1,4 +1,4 @@
-// What is said of one node, in the words that the wire, the control socket and the failure table share.
+/** What is said of one node, in the words that the wire, the control socket and the failure table share. */
 
 import type { Lsn, NodeId, Term } from "./types.ts";
 
@@ -29,13 +29,13 @@ export const extensionStates = [
 /** Empty while Postgres doesn't run, or doesn't speak. */
 export type ExtensionState = "" | (typeof extensionStates)[number];
 
-export interface Receiver {
+export type Receiver = {
   readonly state: "streaming" | "connecting" | "stopped";
   readonly timeline: Term;
   readonly lastMessageAgeMs: number;
-}
+};
 
-export interface Follower {
+export type Follower = {
   readonly node: NodeId;
   /** Gets everything, not only what is committed: without that its acknowledgement of a commit never comes. */
   readonly member: boolean;
@@ -47,13 +47,13 @@ export interface Follower {
   readonly timeline: Term;
   readonly replyAgeMs: number;
   readonly flushedLsn?: Lsn | null;
-}
+};
 
 /** It asked for log that this node has removed. */
-export interface RefusedNode {
+export type RefusedNode = {
   readonly node: NodeId;
   readonly ageMs: number;
-}
+};
 
 /** It streams as a member, and the leader counts it where it is named. */
 export function isCounted({ member, ignored = null }: Follower): boolean {

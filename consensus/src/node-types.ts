@@ -1,20 +1,20 @@
-// The words of the node: what it is asked, what it asks of the disk and of Postgres, what it remembers.
+/** The words of the node: what it is asked, what it asks of the disk and of Postgres, what it remembers. */
 
 import type { ExtensionState, PostgresState } from "./node-status.ts";
 import type { Ruleset } from "./ruleset.ts";
 import type { CoordinatorId, Lsn, NodeId, Position, Term } from "./types.ts";
 
-export interface Promised {
+export type Promised = {
   readonly term: Term;
   readonly coordinator: CoordinatorId;
-}
+};
 
-export interface RulesetText {
+export type RulesetText = {
   readonly version: number;
   readonly text: string;
   /** In reports: term and end of its record in the log. */
   readonly recordedAt?: Position;
-}
+};
 
 export type NodeRequest =
   | {
@@ -77,7 +77,7 @@ export type ControlCommand =
     }
   | { readonly cmd: "quiesce"; readonly on: boolean; readonly timeoutMs: number };
 
-export interface FenceReport {
+export type FenceReport = {
   readonly position: Position;
   readonly commitLsn: Lsn;
   readonly ruleset: RulesetText | null;
@@ -91,7 +91,7 @@ export interface FenceReport {
   readonly leaseMs?: number;
   /** For how long its Postgres has been running; 0 while it isn't consistent. Absent: long. */
   readonly upMs?: number;
-}
+};
 
 export type ControlResult =
   | { readonly ok: true; readonly report?: FenceReport; readonly position?: Position; readonly lsn?: Lsn }
@@ -109,14 +109,14 @@ export type NodeRefusalCode =
   | "persist_failed"
   | "postgres";
 
-export interface NodeRefusal {
+export type NodeRefusal = {
   readonly code: NodeRefusalCode;
   readonly message: string;
   /** Of docs/control-socket.md, when Postgres refused. */
   readonly controlCode?: string;
   readonly promised: Promised | null;
   readonly incarnation: string | null;
-}
+};
 
 export type NodeAnswer =
   | { readonly kind: "recruited"; readonly report: FenceReport }
@@ -172,21 +172,21 @@ export type NodeEffect =
 /** `rechecking`: an ex-leader was restarted to lead, and is asked again what it holds. */
 export type Stage = "persisting" | "controlling" | "preparing" | "rechecking";
 
-export interface Operation {
+export type Operation = {
   readonly request: NodeRequest;
   readonly stage: Stage;
   /** A follow that has already restarted or cloned once doesn't do so again. */
   readonly prepared: boolean;
-}
+};
 
-export interface Following {
+export type Following = {
   readonly term: Term;
   readonly leader: NodeId;
   /** As asked for. */
   readonly member: boolean;
-}
+};
 
-export interface NodeState {
+export type NodeState = {
   readonly id: NodeId;
   /** Obeyed from the moment it was decided, even before it is on disk. */
   readonly promise: Promised | null;
@@ -213,9 +213,9 @@ export interface NodeState {
   /** How many requests it has made of itself. */
   readonly ownRequests: number;
   readonly operations: ReadonlyMap<string, Operation>;
-}
+};
 
-export interface NodeStep {
+export type NodeStep = {
   readonly state: NodeState;
   readonly effects: readonly NodeEffect[];
-}
+};

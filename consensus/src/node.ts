@@ -1,7 +1,9 @@
-// The node's side: which requests the sidecar honours, and what must be durable before what is answered.
-// The order is always: promise on disk, then fence Postgres, then report. The promise is all that a node must
-// remember; a Postgres that has just been started has no grant and acknowledges nothing.
-// I1 to I9 are the invariants of docs/protocol.md, named where they are kept.
+/**
+ * The node's side: which requests the sidecar honours, and what must be durable before what is answered.
+ * The order is always: promise on disk, then fence Postgres, then report. The promise is all that a node must
+ * remember; a Postgres that has just been started has no grant and acknowledges nothing.
+ * I1 to I9 are the invariants of docs/protocol.md, named where they are kept.
+ */
 
 import { refusalFor } from "./node-refusals.ts";
 import { onRewrite, onRewritten, rewriteRequestId, samePromise } from "./node-rewrite.ts";
@@ -26,13 +28,13 @@ import { countsUnder, memberOf, type Ruleset } from "./ruleset.ts";
 import { assert, assertNever, comparePositions, type NodeId, noTerm } from "./types.ts";
 
 /** What the disk holds when the sidecar starts. */
-export interface Stored {
+export type Stored = {
   readonly promise: Promised | null;
   readonly incarnation?: string | null;
   /** Absent: this life has always counted. */
   readonly admitted?: boolean;
   readonly following?: Following | null;
-}
+};
 
 export function initialNode(id: NodeId, stored: Stored, postgres: PostgresState): NodeState {
   const { promise, incarnation = null, admitted = true, following = null } = stored;

@@ -1,4 +1,4 @@
-// What an orchestrator sees of the nodes, and the facts that follow from it. Ages and times are data.
+/** What an orchestrator sees of the nodes, and the facts that follow from it. Ages and times are data. */
 
 import type { ExtensionState, Follower, PostgresState, Receiver, RefusedNode } from "./node-status.ts";
 import { canBlock, canFulfil, type NodeSet, type Rule } from "./rule.ts";
@@ -6,7 +6,7 @@ import { cohortIds, countsUnder, distinctRulesets, memberOf, type Ruleset } from
 import { compareIds, type Lsn, type NodeId, noTerm, type Term, term } from "./types.ts";
 
 /** The parts of NodeStatus (proto/quorate.proto) that decisions depend on. */
-export interface NodeView {
+export type NodeView = {
   readonly postgres: PostgresState;
   readonly state: ExtensionState;
   readonly term: Term;
@@ -38,12 +38,12 @@ export interface NodeView {
   readonly operatorStopped: boolean;
   /** Its Postgres fails at every start, and its sidecar has seen that the data is the reason: what is wrong with it. */
   readonly damage?: string | null;
-}
+};
 
 /** The orchestrator's connection to the sidecar. `reset`: broken by the other side; `silent`: open, but nothing arrives. */
 export type Link = "connected" | "reset" | "silent" | "unknown";
 
-export interface Observed {
+export type Observed = {
   readonly id: NodeId;
   readonly link: Link;
   readonly linkSinceMs: number;
@@ -52,9 +52,9 @@ export interface Observed {
   readonly viewAtMs: number;
   /** When this node's promised term was last seen to rise. */
   readonly promiseRoseAtMs: number;
-}
+};
 
-export interface Observation {
+export type Observation = {
   readonly nowMs: number;
   readonly nodes: ReadonlyMap<NodeId, Observed>;
   /** The rulesets that this orchestrator believes to be in force, oldest first; usually one. */
@@ -65,16 +65,16 @@ export interface Observation {
   readonly endedTerm?: Term;
   /** Nodes that a repair of this orchestrator is working on. */
   readonly busy: NodeSet;
-}
+};
 
 /** The newest claim to leadership, alive or dead. */
-export interface LeaderFact {
+export type LeaderFact = {
   readonly id: NodeId;
   readonly term: Term;
   readonly observed: Observed;
   readonly view: NodeView;
   readonly standing: "leads" | "establishing" | "gone";
-}
+};
 
 const claimingStates: ReadonlySet<ExtensionState> = new Set(["leader", "elected", "candidate"]);
 
@@ -102,7 +102,7 @@ export function leaderOf(observation: Observation): LeaderFact | null {
 }
 
 /** What a coordinator may know of the newest claim to leadership when it begins. */
-export interface LeaderClaim {
+export type LeaderClaim = {
   readonly node: NodeId;
   readonly term: Term;
   /**
@@ -110,7 +110,7 @@ export interface LeaderClaim {
    * more: so has whatever lease it held.
    */
   readonly ended?: boolean;
-}
+};
 
 const noPostgres: ReadonlySet<PostgresState> = new Set(["absent", "stopped", "crashed", "failed"]);
 const notLeading: ReadonlySet<ExtensionState> = new Set(["starting", "fenced", "follower", "fetching"]);

@@ -1,27 +1,29 @@
-// A planned leader change. The leader holds new transactions and finishes the running ones, and the next leader
-// catches up. Then follows an ordinary leader change with that candidate. If anything fails before the recruitment,
-// the old leader continues. After it, the rules of an ordinary leader change apply.
+/**
+ * A planned leader change. The leader holds new transactions and finishes the running ones, and the next leader
+ * catches up. Then follows an ordinary leader change with that candidate. If anything fails before the recruitment,
+ * the old leader continues. After it, the rules of an ordinary leader change apply.
+ */
 
 import type { Outcome } from "./coordinator-types.ts";
 import { assertNever, formatLsn, type Lsn, type NodeId, type Term } from "./types.ts";
 
-export interface PlannedChangeOptions {
+export type PlannedChangeOptions = {
   readonly quiesceTimeoutMs: number;
   readonly catchUpTimeoutMs: number;
-}
+};
 
 export const defaultPlannedChangeOptions: PlannedChangeOptions = {
   quiesceTimeoutMs: 5_000,
   catchUpTimeoutMs: 5_000,
 };
 
-export interface PlannedChangeRequest {
+export type PlannedChangeRequest = {
   readonly leader: NodeId;
   readonly term: Term;
   readonly to: NodeId;
   readonly reason: string;
   readonly options: PlannedChangeOptions;
-}
+};
 
 export type PlannedChangeState =
   | { readonly kind: "quiescing"; readonly request: PlannedChangeRequest }
@@ -65,10 +67,10 @@ export type PlannedChangeEffect =
   | { readonly kind: "changeLeader"; readonly candidate: NodeId; readonly reason: string }
   | { readonly kind: "finished"; readonly ok: boolean; readonly reason: string };
 
-export interface PlannedChangeStep {
+export type PlannedChangeStep = {
   readonly state: PlannedChangeState;
   readonly effects: readonly PlannedChangeEffect[];
-}
+};
 
 export function beginPlannedChange(request: PlannedChangeRequest): PlannedChangeStep {
   if (request.to === request.leader) {

@@ -1,5 +1,7 @@
-// A policy is a wish ("survive one zone"); applied to a list of nodes it gives a ruleset. Policies are plug-ins:
-// pure functions of the nodes. Loading a user's module is a shell's work; everything else about it is here.
+/**
+ * A policy is a wish ("survive one zone"); applied to a list of nodes it gives a ruleset. Policies are plug-ins:
+ * pure functions of the nodes. Loading a user's module is a shell's work; everything else about it is here.
+ */
 
 import { all, any, atLeast, maxRuleDepth, maxRuleSize, node, parseRule, type Rule } from "./rule.ts";
 import { type CohortNode, checkRuleset, formatRuleset, type Json, type Ruleset } from "./ruleset.ts";
@@ -18,10 +20,10 @@ export interface Policy {
   compile(nodes: readonly CohortNode[], options: PolicyOptions): { readonly leaders: PolicyLeaders };
 }
 
-export interface PolicyRefusal {
+export type PolicyRefusal = {
   readonly code: "unknown_policy" | "policy_refused" | "policy_impure" | "policy_result" | "ruleset_refused";
   readonly message: string;
-}
+};
 
 export type CompiledPolicy =
   | { readonly ok: true; readonly ruleset: Ruleset }
@@ -177,12 +179,12 @@ export function policyFromModule(exports: unknown, path: string): Policy | Polic
   };
 }
 
-export interface CompileRequest {
+export type CompileRequest = {
   readonly policy: Policy;
   readonly nodes: readonly CohortNode[];
   readonly options?: PolicyOptions;
   readonly version: number;
-}
+};
 
 /** Runs the policy twice, on separate frozen copies, and compares: it must be a pure function of the set of nodes. */
 export function compilePolicy({ policy, nodes, options = {}, version }: CompileRequest): CompiledPolicy {

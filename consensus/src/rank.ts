@@ -1,5 +1,7 @@
-// Which orchestrator acts first. They don't talk to each other, so the order follows from what all of them see:
-// the zones of the cohort by name, the leader's zone last (it may be the one that is in trouble).
+/**
+ * Which orchestrator acts first. They don't talk to each other, so the order follows from what all of them see:
+ * the zones of the cohort by name, the leader's zone last (it may be the one that is in trouble).
+ */
 
 import type { Observed } from "./observation.ts";
 import type { Ruleset } from "./ruleset.ts";

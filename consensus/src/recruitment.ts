@@ -1,5 +1,7 @@
-// What a set of recruited nodes allows: revocation (no leader of an older term can commit anything more), candidacy
-// (one of them can lead), discovery (the newest log), and the choice of the candidate.
+/**
+ * What a set of recruited nodes allows: revocation (no leader of an older term can commit anything more), candidacy
+ * (one of them can lead), discovery (the newest log), and the choice of the candidate.
+ */
 
 import type { FenceReport, RulesetText } from "./node-types.ts";
 import { canBlock, canFulfil, formatRule, type Rule, ruleNodes } from "./rule.ts";
@@ -22,7 +24,7 @@ import {
 } from "./types.ts";
 
 /** What a recruited node holds; it can't change under any older term, since the promise came first. */
-export interface Report {
+export type Report = {
   readonly node: NodeId;
   readonly position: Position;
   readonly commitLsn: Lsn;
@@ -40,19 +42,19 @@ export interface Report {
   readonly leaseMs?: number;
   /** For how long its Postgres has been running; 0 while it isn't consistent. Absent: long. */
   readonly upMs?: number;
-}
+};
 
 /** `recordedAt`: term and end of its record, as far as the node tells. */
 export type RecordedRuleset = Ruleset & { readonly recordedAt?: Position };
 
 export type Reports = ReadonlyMap<NodeId, Report>;
 
-export interface CandidateWish {
+export type CandidateWish = {
   /** The operator's choice: this node or none. */
   readonly only?: NodeId;
   /** Tie-break: a node in this zone is preferred. */
   readonly zone?: string;
-}
+};
 
 export type Shortage =
   | { readonly kind: "no_report" }
@@ -66,12 +68,12 @@ export type Shortage =
     }
   | { readonly kind: "candidacy"; readonly candidates: readonly CandidateShortage[] };
 
-export interface CandidateShortage {
+export type CandidateShortage = {
   readonly node: NodeId;
   readonly version: number;
   readonly why: "not_recruited" | "replaced" | "not_eligible" | "too_few";
   readonly missing: readonly NodeId[];
-}
+};
 
 export type Verdict =
   | {
@@ -149,12 +151,12 @@ export function countingRulesets(newest: Report, reports: Reports): Ruleset[] {
   return first < 0 ? rulesetsOf(newest) : distinctRulesets(newest.tailRulesets.slice(first));
 }
 
-export interface JudgeInput {
+export type JudgeInput = {
   readonly reports: Reports;
   /** The ruleset that this leader change introduces. It is checked like those that were found. */
   readonly newRuleset?: Ruleset | undefined;
   readonly wish?: CandidateWish | undefined;
-}
+};
 
 /**
  * The validation of a leader change. When the candidate would have to fetch what only some of the recruited nodes hold,
@@ -288,10 +290,10 @@ function steadyOnes(reports: Reports): ReadonlySet<Report> {
   return new Set(all.filter(({ upMs = steadyMs }) => upMs >= enoughMs));
 }
 
-export interface RankOrder {
+export type RankOrder = {
   /** Whether steadiness comes before the newest log. Absent: yes. */
   readonly steadyFirst?: boolean;
-}
+};
 
 /** The valid candidates, best first: no restart needed, steady, newest log, the wished zone, priority, id. */
 export function rankCandidates(

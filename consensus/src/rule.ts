@@ -1,7 +1,9 @@
-// A durability rule is a monotone threshold tree. One evaluator answers three questions: how far is the log durable
-// (commitLsn), could these nodes make something durable (canFulfil), and could these nodes, by refusing, prevent all
-// others from it (canBlock). C evaluates the same tree at every acknowledgement; testdata/rules.txt proves that both
-// give the same answers.
+/**
+ * A durability rule is a monotone threshold tree. One evaluator answers three questions: how far is the log durable
+ * (commitLsn), could these nodes make something durable (canFulfil), and could these nodes, by refusing, prevent all
+ * others from it (canBlock). C evaluates the same tree at every acknowledgement; testdata/rules.txt proves that both
+ * give the same answers.
+ */
 
 import { assertNever, isNodeId, type Lsn, type NodeId, noLsn } from "./types.ts";
 

@@ -1,5 +1,7 @@
-// Changing the rules through the leader: it writes a ruleset record, the term stays the same, and no client waits.
-// This file checks the request before. Durability under both rules is the leader's own work.
+/**
+ * Changing the rules through the leader: it writes a ruleset record, the term stays the same, and no client waits.
+ * This file checks the request before. Durability under both rules is the leader's own work.
+ */
 
 import { canFulfil, formatRule } from "./rule.ts";
 import {
@@ -13,7 +15,7 @@ import {
 } from "./ruleset.ts";
 import type { NodeId, Term } from "./types.ts";
 
-export interface RulesetChangeInput {
+export type RulesetChangeInput = {
   readonly leader: NodeId;
   readonly term: Term;
   /** In force on the leader, applied. */
@@ -25,7 +27,7 @@ export interface RulesetChangeInput {
   readonly streaming: ReadonlySet<NodeId>;
   /** Do it although a new cohort node doesn't stream. */
   readonly force?: boolean;
-}
+};
 
 export type RulesetChangeRefusalCode =
   | "not_valid"

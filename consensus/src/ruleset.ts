@@ -1,5 +1,7 @@
-// A ruleset is one versioned decision in the log: the nodes of the cohort, and for each node that may lead, the rule
-// that makes a record durable under it.
+/**
+ * A ruleset is one versioned decision in the log: the nodes of the cohort, and for each node that may lead, the rule
+ * that makes a record durable under it.
+ */
 
 import { checkRule, formatRule, parseRule, type Rule, ruleNodes } from "./rule.ts";
 import { compareIds, isNodeId, type NodeId } from "./types.ts";
@@ -7,7 +9,7 @@ import { compareIds, isNodeId, type NodeId } from "./types.ts";
 export type Property = string | number | boolean;
 
 /** Static properties only: a rule may depend on them, never on load or time. */
-export interface CohortNode {
+export type CohortNode = {
   readonly id: NodeId;
   readonly zone: string;
   readonly region: string;
@@ -19,7 +21,7 @@ export interface CohortNode {
    */
   readonly incarnation?: string;
   readonly properties?: Readonly<Record<string, Property>>;
-}
+};
 
 /** A value of JSON: what can travel in a ruleset. */
 export type Json = string | number | boolean | null | readonly Json[] | { readonly [key: string]: Json };
@@ -28,13 +30,13 @@ export type Json = string | number | boolean | null | readonly Json[] | { readon
  * In a ruleset that is only a step: the goal. With it, any coordinator can finish the change, or undo it by asking
  * for something else.
  */
-export interface Intent {
+export type Intent = {
   readonly policy: string;
   readonly options: { readonly [key: string]: Json };
   readonly nodes: readonly CohortNode[];
-}
+};
 
-export interface Ruleset {
+export type Ruleset = {
   readonly version: number;
   /** Name of the policy that made it. */
   readonly name: string;
@@ -43,7 +45,7 @@ export interface Ruleset {
   /** The options that the policy was given, so that it can be applied again to other nodes. */
   readonly options?: { readonly [key: string]: Json };
   readonly intent?: Intent;
-}
+};
 
 export type RulesetRefusalCode =
   | "not_json"
@@ -59,10 +61,10 @@ export type RulesetRefusalCode =
   | "bad_rule"
   | "too_large";
 
-export interface RulesetRefusal {
+export type RulesetRefusal = {
   readonly code: RulesetRefusalCode;
   readonly message: string;
-}
+};
 
 export type CheckedRuleset =
   | { readonly ok: true; readonly ruleset: Ruleset }

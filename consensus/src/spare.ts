@@ -1,6 +1,8 @@
-// Can the cluster spare the data of one node? Every repair that puts data aside or copies a node again asks this
-// first. The sign that triggers the repair may be false, and two nodes may show it at once, for example when a volume
-// isn't mounted.
+/**
+ * Can the cluster spare the data of one node? Every repair that puts data aside or copies a node again asks this
+ * first. The sign that triggers the repair may be false, and two nodes may show it at once, for example when a volume
+ * isn't mounted.
+ */
 
 import { isCounted } from "./node-status.ts";
 import {

@@ -1,4 +1,4 @@
-// The vocabulary of the whole project: terms, log positions, node names. Everything here is a plain value.
+/** The vocabulary of the whole project: terms, log positions, node names. Everything here is a plain value. */
 
 declare const brand: unique symbol;
 type Branded<Base, Name extends string> = Base & { readonly [brand]: Name };
@@ -71,10 +71,10 @@ export function formatLsn(value: Lsn): string {
 }
 
 /** Term of the last record in a log and the LSN where that record ends: Raft's (lastLogTerm, lastLogIndex). */
-export interface Position {
+export type Position = {
   readonly term: Term;
   readonly lsn: Lsn;
-}
+};
 
 export const noPosition: Position = { term: noTerm, lsn: noLsn };
 

@@ -1,4 +1,6 @@
-// Whom a leader change chooses among those who could lead: who has just been started comes last, unless only his log counts.
+/**
+ * Whom a leader change chooses among those who could lead: who has just been started comes last, unless only his log counts.
+ */
 
 import t from "tap";
 import { atLeast, judge, lsn, node, nodeId, type Report, type Ruleset, term } from "../src/index.ts";

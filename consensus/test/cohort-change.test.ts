@@ -1,4 +1,4 @@
-// Goals and their next steps, against an imagined cluster in which every step succeeds, or is left half done.
+/** Goals and their next steps, against an imagined cluster in which every step succeeds, or is left half done. */
 
 import t from "tap";
 import { bridgeRuleset } from "../src/cohort-change.ts";

@@ -1,5 +1,7 @@
-// The dumb second implementation: a rule as the explicit list of node groups that fulfil it. Explodes with size;
-// shares nothing with src/rule.ts but the shape of the tree.
+/**
+ * The dumb second implementation: a rule as the explicit list of node groups that fulfil it. Explodes with size;
+ * shares nothing with src/rule.ts but the shape of the tree.
+ */
 
 import type { Lsn, NodeId, Rule } from "../src/index.ts";
 

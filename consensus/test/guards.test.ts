@@ -1,4 +1,6 @@
-// Guards behind which other guards stand: no world shows that one of them is missing, so each is held here by itself.
+/**
+ * Guards behind which other guards stand: no world shows that one of them is missing, so each is held here by itself.
+ */
 
 import t from "tap";
 import {

@@ -1,4 +1,4 @@
-// When a coordinator waits for read leases, and for how long.
+/** When a coordinator waits for read leases, and for how long. */
 
 import t from "tap";
 import {

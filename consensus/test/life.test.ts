@@ -1,4 +1,4 @@
-// Which life of a node a coordinator tells to count.
+/** Which life of a node a coordinator tells to count. */
 
 import t from "tap";
 import {

@@ -1,5 +1,7 @@
-// Repairs that put data aside or make it anew: never by a sign that two nodes can show at once, never where the data may
-// be newer than the leader's, never while the cluster can't do without it.
+/**
+ * Repairs that put data aside or make it anew: never by a sign that two nodes can show at once, never where the data may
+ * be newer than the leader's, never while the cluster can't do without it.
+ */
 import t from "tap";
 import {
   compilePolicy,

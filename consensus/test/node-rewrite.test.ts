@@ -1,4 +1,4 @@
-// A promise that couldn't be written is obeyed, told, and written again; a late request hits nothing newer.
+/** A promise that couldn't be written is obeyed, told, and written again; a late request hits nothing newer. */
 import t from "tap";
 import {
   controlProblem,

@@ -1,4 +1,4 @@
-// The node core step by step: what the scenario files can't reach.
+/** The node core step by step: what the scenario files can't reach. */
 
 import t from "tap";
 import {

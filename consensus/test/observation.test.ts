@@ -1,4 +1,4 @@
-// What a coordinator may conclude from the newest claim to leadership.
+/** What a coordinator may conclude from the newest claim to leadership. */
 
 import t from "tap";
 import {

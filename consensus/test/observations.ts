@@ -56,13 +56,13 @@ export const broken: Partial<NodeView> = {
 };
 export const crashed: Partial<NodeView> = { postgres: "crashed", state: "", receiver: null, wasLeader: true };
 
-export interface Case {
+export type Case = {
   readonly view?: Partial<NodeView>;
   readonly link?: Link;
   readonly sinceMs?: number;
   readonly viewAtMs?: number;
   readonly promiseRoseAtMs?: number;
-}
+};
 
 export function observation(
   cases: Readonly<Record<string, Case>>,

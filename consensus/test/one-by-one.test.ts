@@ -1,5 +1,7 @@
-// Nodes whose data must be made anew, two at once, where a leader could do without either: one after the other, for a
-// new life can't help to make the next leader until rules name it.
+/**
+ * Nodes whose data must be made anew, two at once, where a leader could do without either: one after the other, for a
+ * new life can't help to make the next leader until rules name it.
+ */
 import t from "tap";
 import {
   compilePolicy,

@@ -1,5 +1,7 @@
-// docs/failure-table.md says what becomes of everything that other tools call a problem: no code may be missing, and the
-// rows that the page names must exist.
+/**
+ * docs/failure-table.md says what becomes of everything that other tools call a problem: no code may be missing, and the
+ * rows that the page names must exist.
+ */
 import { readFileSync } from "node:fs";
 import t from "tap";
 import { failureTable } from "../src/index.ts";

@@ -1,4 +1,4 @@
-// Reads testdata/rules.txt, which the C evaluator runs too, and writes its generated part: `npm run vectors`.
+/** Reads testdata/rules.txt, which the C evaluator runs too, and writes its generated part: `npm run vectors`. */
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
@@ -18,13 +18,13 @@ import { dumbBlock, dumbCommit, dumbFulfil, groupsOf } from "./dumb-rule.ts";
 export const vectorsPath = fileURLToPath(new URL("../testdata/rules.txt", import.meta.url));
 const marker = "# generated from here on";
 
-export interface Vector {
+export type Vector = {
   readonly line: number;
   readonly verb: string;
   readonly subject: string;
   readonly argument: string;
   readonly expected: string;
-}
+};
 
 export function readVectors(): Vector[] {
   const vectors: Vector[] = [];

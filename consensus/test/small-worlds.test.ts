@@ -1,6 +1,8 @@
-// Every cohort of up to five nodes with every threshold tree up to a bound, and mixed rulesets, against explicit
-// sets of nodes: any two valid recruitments share a node; what a leader could have made durable is seen by every
-// valid recruitment; and `judge` says exactly what the explicit sets say.
+/**
+ * Every cohort of up to five nodes with every threshold tree up to a bound, and mixed rulesets, against explicit
+ * sets of nodes: any two valid recruitments share a node; what a leader could have made durable is seen by every
+ * valid recruitment; and `judge` says exactly what the explicit sets say.
+ */
 
 import t from "tap";
 import {
@@ -39,9 +41,9 @@ function nestedOver(ids: readonly NodeId[]): Rule[] {
   return subsets(inner, 2).flatMap((two) => [atLeast(1, two), atLeast(2, two)]);
 }
 
-interface DumbRuleset {
+type DumbRuleset = {
   readonly leaders: readonly { readonly id: NodeId; readonly groups: Groups }[];
-}
+};
 
 function dumbOf(ruleset: Ruleset): DumbRuleset {
   return { leaders: [...ruleset.leaders].map(([id, rule]) => ({ id, groups: groupsOf(rule) })) };
@@ -81,11 +83,11 @@ function rulesetOf(
   };
 }
 
-interface Counted {
+type Counted = {
   rulesets: number;
   valid: number;
   problems: string[];
-}
+};
 
 function examine(ids: readonly NodeId[], rulesets: readonly Ruleset[], counted: Counted): void {
   const dumb = rulesets.map(dumbOf);

@@ -1,6 +1,8 @@
-// State that a statement's text doesn't show: triggers, views, operators and functions that leave settings, temporary
-// tables, locks, channels, plans, cursors or a role behind. With the extension on the server nothing of it reaches
-// another client. GATEWAY_FUZZ_PROGRAMS and GATEWAY_FUZZ_SEED as in session-fuzz.test.ts.
+/**
+ * State that a statement's text doesn't show: triggers, views, operators and functions that leave settings, temporary
+ * tables, locks, channels, plans, cursors or a role behind. With the extension on the server nothing of it reaches
+ * another client. GATEWAY_FUZZ_PROGRAMS and GATEWAY_FUZZ_SEED as in session-fuzz.test.ts.
+ */
 import path from "node:path";
 import { runAsPostgres } from "@quorate/common";
 import type { Random } from "@quorate/lab/random.ts";

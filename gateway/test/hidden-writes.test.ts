@@ -1,5 +1,7 @@
-// A server connection is lost after the commit, before its answer. What only reads is made again; what writes, though
-// its text doesn't show it, is not.
+/**
+ * A server connection is lost after the commit, before its answer. What only reads is made again; what writes, though
+ * its text doesn't show it, is not.
+ */
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";

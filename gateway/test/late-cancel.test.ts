@@ -1,5 +1,7 @@
-// A cancel request names a process, not a request: as long as one may still reach it, the process must be doing nothing
-// for anybody else. With a control: without that rule it hits another client.
+/**
+ * A cancel request names a process, not a request: as long as one may still reach it, the process must be doing nothing
+ * for anybody else. With a control: without that rule it hits another client.
+ */
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { cancelRequest, startup } from "@quorate/wire/build.ts";

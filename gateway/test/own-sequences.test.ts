@@ -1,5 +1,7 @@
-// currval() and lastval() show what the client has drawn itself, or nothing: also where no text shows the draw or the
-// call, and also on servers without the extension.
+/**
+ * currval() and lastval() show what the client has drawn itself, or nothing: also where no text shows the draw or the
+ * call, and also on servers without the extension.
+ */
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import type pg from "pg";
 import t, { type Test } from "tap";

@@ -1,4 +1,4 @@
-// Process ids, and clients with a server connection of their own: quorate.pool=session, login event triggers.
+/** Process ids, and clients with a server connection of their own: quorate.pool=session, login event triggers. */
 import { connect } from "node:net";
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";

@@ -1,4 +1,4 @@
-// Giving up root. What it does needs root to be seen; others only see that nothing happens.
+/** Giving up root. What it does needs root to be seen; others only see that nothing happens. */
 import { chmod, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";

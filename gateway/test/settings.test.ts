@@ -1,5 +1,7 @@
-// Settings that are set in parts, or mean what they meant when they were set: on one server connection that several
-// clients share, each must see what it would see on a connection of its own.
+/**
+ * Settings that are set in parts, or mean what they meant when they were set: on one server connection that several
+ * clients share, each must see what it would see on a connection of its own.
+ */
 
 import { Random } from "@quorate/lab/random.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";

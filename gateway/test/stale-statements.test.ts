@@ -1,4 +1,4 @@
-// Statements are shared by their texts: whoever parses one anew gets a new plan, as on a connection of its own.
+/** Statements are shared by their texts: whoever parses one anew gets a new plan, as on a connection of its own. */
 
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { message } from "@quorate/wire/build.ts";

@@ -1,5 +1,7 @@
-// What names of prepared statements stand for after errors, in failed transactions, and when SQL's own PREPARE comes
-// in: each case was once found by the fuzzer. The same messages go to a direct connection and through the gateway.
+/**
+ * What names of prepared statements stand for after errors, in failed transactions, and when SQL's own PREPARE comes
+ * in: each case was once found by the fuzzer. The same messages go to a direct connection and through the gateway.
+ */
 
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";

@@ -1,11 +1,11 @@
 /** Pure: a few figures out of many. */
 
-export interface Summary {
+export type Summary = {
   readonly min: number;
   readonly p50: number;
   readonly p99: number;
   readonly max: number;
-}
+};
 
 /** Nearest rank: the smallest value that at least this share of all values doesn't exceed. */
 export function percentile(sorted: readonly number[], share: number): number {

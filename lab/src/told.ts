@@ -1,5 +1,7 @@
-// What a failed test tells: the end of its cluster's story first, since runners and CI show the beginning of what a
-// failed test prints, then all of it.
+/**
+ * What a failed test tells: the end of its cluster's story first, since runners and CI show the beginning of what a
+ * failed test prints, then all of it.
+ */
 
 /** What tap's and the benchmark's tests have in common. */
 export interface Teardown {

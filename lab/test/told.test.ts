@@ -1,4 +1,4 @@
-// What a failed test of a cluster tells.
+/** What a failed test of a cluster tells. */
 import { poll } from "@quorate/common";
 import { test } from "tap";
 import { endOfStory, tellIfFailed } from "../src/told.ts";

@@ -1,14 +1,16 @@
-// Pure: where the nodes of a ruleset are reached. The addresses travel in the ruleset as static properties, so that a
-// coordinator that knows one node finds them all.
+/**
+ * Pure: where the nodes of a ruleset are reached. The addresses travel in the ruleset as static properties, so that a
+ * coordinator that knows one node finds them all.
+ */
 import type { CohortNode, NodeId, Ruleset } from "@quorate/consensus";
 
-export interface NodeAddress {
+export type NodeAddress = {
   readonly id: NodeId;
   /** host:port of the sidecar's gRPC service. */
   readonly grpc: string;
   readonly host: string;
   readonly port: number;
-}
+};
 
 export function addressProperties(host: string, postgres: number, grpc: number): Record<string, string> {
   return { grpc: `${host}:${grpc}`, postgres: `${host}:${postgres}` };

@@ -1,6 +1,6 @@
+/** Errors of the orchestrator, and of programs that read its configuration. */
 import { defineErrors } from "@quorate/common";
 
-/** Errors of the orchestrator, and of programs that read its configuration. */
 export const orchestratorErrors = defineErrors({
   bad_option: {
     means: "An option or argument of the command has a wrong value. Nothing was changed.",

@@ -1,18 +1,20 @@
-// The audit trail: what was decided and done, by which program, why, and from which inputs. Pure, except for sending
-// the events.
+/**
+ * The audit trail: what was decided and done, by which program, why, and from which inputs. Pure, except for sending
+ * the events.
+ */
 import type { NodeId, Observation } from "@quorate/consensus";
 import type { SidecarClient } from "@quorate/proto";
 
-export interface SeenNode {
+export type SeenNode = {
   readonly link: string;
   readonly postgres: string | null;
   readonly state: string | null;
   readonly term: number | null;
   readonly promisedTerm: number | null;
   readonly hears: string | null;
-}
+};
 
-export interface AuditEvent {
+export type AuditEvent = {
   /** The same on every node that keeps it. */
   readonly id: string;
   readonly at: string;
@@ -29,7 +31,7 @@ export interface AuditEvent {
   /** Of a failure or an alarm, as in errors.md. */
   readonly code?: string;
   readonly inputs?: { readonly rank: number; readonly nodes: Readonly<Record<string, SeenNode>> };
-}
+};
 
 /** What the decision was made from. */
 export function inputsOf(observation: Observation): NonNullable<AuditEvent["inputs"]> {
@@ -93,13 +95,13 @@ export function explainEvent(event: AuditEvent): string {
 
 const tellTimeoutMs = 3_000;
 
-export interface Recorder {
+export type Recorder = {
   readonly by: string;
   /** Unique for this process. */
   readonly coordinator: string;
   readonly nodes: () => readonly NodeId[];
   readonly client: (node: NodeId) => SidecarClient | undefined;
-}
+};
 
 export class AuditTrail {
   readonly #recorder: Recorder;

@@ -1,4 +1,4 @@
-// GET /health, /status and /metrics of one orchestrator.
+/** GET /health, /status and /metrics of one orchestrator. */
 import { type GuardedHttp, type GuardedHttpOptions, jsonAnswer, startGuardedHttp } from "@quorate/common";
 import type { Decision, Observation, RowName } from "@quorate/consensus";
 
@@ -21,11 +21,11 @@ export function healthOf(
   return { ok: reached > 0, reason: `hears ${reached} of ${nodes.length} nodes` };
 }
 
-export interface HttpRoutes {
+export type HttpRoutes = {
   readonly health: () => { readonly ok: boolean; readonly reason: string };
   readonly status: () => unknown;
   readonly metrics: () => Promise<string>;
-}
+};
 
 /** LSNs are bigint, node sets and maps don't print by themselves. */
 function plain(_key: string, value: unknown): unknown {

@@ -1,4 +1,4 @@
-// Pure: what the watcher hears becomes the observation that the failure table looks at.
+/** Pure: what the watcher hears becomes the observation that the failure table looks at. */
 import {
   type Link,
   type NodeId,
@@ -16,20 +16,20 @@ import type { NodeStatus, WatchEnd } from "@quorate/proto";
 import { speakers } from "./speakers.ts";
 
 /** One address as the watcher sees it (shell/cohort-watcher.ts). */
-export interface WatchedFacts {
+export type WatchedFacts = {
   readonly reachable: boolean;
   readonly sinceMs: number;
   readonly heardAtMs: number | undefined;
   readonly status: NodeStatus | undefined;
   readonly lastEnd: WatchEnd | undefined;
-}
+};
 
 /** Carried from one look to the next. */
-export interface Memory {
+export type Memory = {
   readonly promises: ReadonlyMap<NodeId, { readonly term: number; readonly roseAtMs: number }>;
   /** Texts that were read before: a ruleset rarely changes and is looked at often. */
   readonly rulesets: ReadonlyMap<string, Ruleset | null>;
-}
+};
 
 export const noMemory: Memory = { promises: new Map(), rulesets: new Map() };
 
@@ -77,20 +77,20 @@ export function viewOf(status: NodeStatus, ruleset: Ruleset | null, pending: Rul
   };
 }
 
-export interface Look {
+export type Look = {
   readonly nowMs: number;
   readonly watched: readonly WatchedFacts[];
   readonly zone: string;
   readonly busy: NodeSet;
   readonly endedTerm?: Term | undefined;
-}
+};
 
-export interface LookResult {
+export type LookResult = {
   readonly memory: Memory;
   readonly observation: Observation;
   /** Rulesets that came as a text that can't be read. */
   readonly unreadable: readonly string[];
-}
+};
 
 export function look(memory: Memory, { nowMs, watched, zone, busy, endedTerm }: Look): LookResult {
   const promises = new Map(memory.promises);

@@ -1,4 +1,4 @@
-// orchestrator.json: what one orchestrator needs to know. One node's address is enough; the others are found.
+/** orchestrator.json: what one orchestrator needs to know. One node's address is enough; the others are found. */
 import { readFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf } from "@quorate/common";

@@ -1,4 +1,4 @@
-// One orchestrator as a process: node orchestrator/src/orchestrator-main.ts --config orchestrator.json
+/** One orchestrator as a process: node orchestrator/src/orchestrator-main.ts --config orchestrator.json */
 import { randomBytes } from "node:crypto";
 import { rmSync, writeFileSync } from "node:fs";
 import path from "node:path";

@@ -1,6 +1,8 @@
-// One orchestrator: observe → decide → act, over and over, on events. What it observes comes from the watcher, what it
-// decides from the core's failure table, and what it does is either a leader change (the core's coordinator) or the
-// repair of one node. It shares nothing with the others; the term decides.
+/**
+ * One orchestrator: observe → decide → act, over and over, on events. What it observes comes from the watcher, what it
+ * decides from the core's failure table, and what it does is either a leader change (the core's coordinator) or the
+ * repair of one node. It shares nothing with the others; the term decides.
+ */
 import { type Logger, messageOf } from "@quorate/common";
 import {
   builtInPolicies,
@@ -29,14 +31,14 @@ import { type CohortEvent, CohortWatcher } from "./shell/cohort-watcher.ts";
 import { type CallRecord, CoordinatorShell, type NodeDirectory } from "./shell/coordinator-shell.ts";
 
 /** For metrics and /status. The orchestrator calls these, and needs no answer. */
-export interface Listener {
+export type Listener = {
   readonly call: (record: CallRecord) => void;
   readonly change: (outcome: Outcome, durationMs: number) => void;
   readonly repair: (node: NodeId, action: string, ok: boolean) => void;
   readonly decisions: (decisions: readonly Decision[]) => void;
-}
+};
 
-export interface OrchestratorOptions {
+export type OrchestratorOptions = {
   readonly id: CoordinatorId;
   /** For people: the id without what makes it unique. */
   readonly name?: string;
@@ -51,15 +53,15 @@ export interface OrchestratorOptions {
   readonly nowMs?: () => number;
   /** In [0, 1). */
   readonly random?: () => number;
-}
+};
 
-interface Busy {
+type Busy = {
   readonly untilMs: number;
   /** How often in a row a repair failed, or changed nothing. */
   readonly failures: number;
   /** Why the last one was made, and what came of it. */
   readonly last?: string;
-}
+};
 
 /** After a repair's answer, until the node's own status tells the result. */
 const repairSettleMs = 150;

@@ -1,6 +1,8 @@
-// Loads a user's policy from a file. A policy must be a function of the nodes and its options alone, so while its code
-// runs there is no clock, no chance and no environment, and it may leave nothing behind in the global object. The core
-// adds the rest: frozen copies, two runs, equal answers.
+/**
+ * Loads a user's policy from a file. A policy must be a function of the nodes and its options alone, so while its code
+ * runs there is no clock, no chance and no environment, and it may leave nothing behind in the global object. The core
+ * adds the rest: frozen copies, two runs, equal answers.
+ */
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { createRequire, registerHooks, stripTypeScriptTypes } from "node:module";
 import path from "node:path";
@@ -11,10 +13,10 @@ import { orchestratorErrors } from "./error-codes.ts";
 
 const modulePattern = /^(.*\.[mc]?[jt]s)(?::(.*))?$/s;
 
-export interface PolicyPath {
+export type PolicyPath = {
   readonly path: string;
   readonly options: string | undefined;
-}
+};
 
 /** `./mine.ts:n=2` is a path and its options; `any-n:n=2` is a name. */
 export function policyPath(text: string): PolicyPath | null {

@@ -1,5 +1,7 @@
-// What stands behind --policy becomes a policy of the core and its options: a name, `majority` or `any-n:n=2`, or the
-// path of a user's module, `./mine.ts:n=2`.
+/**
+ * What stands behind --policy becomes a policy of the core and its options: a name, `majority` or `any-n:n=2`, or the
+ * path of a user's module, `./mine.ts:n=2`.
+ */
 import {
   builtInPolicies,
   type CohortNode,
@@ -12,10 +14,10 @@ import {
 import { orchestratorErrors } from "./error-codes.ts";
 import { loadPolicy, policyPath } from "./policy-module.ts";
 
-export interface ChosenPolicy {
+export type ChosenPolicy = {
   readonly policy: Policy;
   readonly options: PolicyOptions;
-}
+};
 
 export function parsePolicy(text: string): ChosenPolicy {
   const module = policyPath(text);

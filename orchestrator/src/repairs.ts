@@ -1,5 +1,7 @@
-// Repairs of one node, and of a change of the cohort that stands still. Each call does one step. The next observation
-// decides the next step, here or in another orchestrator.
+/**
+ * Repairs of one node, and of a change of the cohort that stands still. Each call does one step. The next observation
+ * decides the next step, here or in another orchestrator.
+ */
 import { assertNever } from "@quorate/common";
 import {
   type CohortGoal,
@@ -21,11 +23,11 @@ import {
 
 export type Repair = Extract<Decision, { kind: "repair" }>;
 
-export interface RepairResult {
+export type RepairResult = {
   /** What was done, in words; undefined when there was nothing to do yet. */
   readonly did: string | undefined;
   readonly problem: string | undefined;
-}
+};
 
 export async function repair(
   decision: Repair,

@@ -1,13 +1,15 @@
-// Pure: which machine speaks for a node. A machine that was replaced may be switched on again, at its old address, and
-// says that it is the same node: it must not be taken for the one that counts.
+/**
+ * Pure: which machine speaks for a node. A machine that was replaced may be switched on again, at its old address, and
+ * says that it is the same node: it must not be taken for the one that counts.
+ */
 import { memberOf, parseRuleset } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 
-export interface Heard {
+export type Heard = {
   readonly reachable: boolean;
   readonly heardAtMs: number | undefined;
   readonly status: NodeStatus | undefined;
-}
+};
 
 /** One for each node: first a reachable one, then the one whose life the newest ruleset counts, then the latest. */
 export function speakers<T extends Heard>(watched: readonly T[]): readonly T[] {

@@ -15,11 +15,11 @@ import type {
   Term,
 } from "@quorate/proto";
 
-export interface Entry {
+export type Entry = {
   readonly term: Term;
   readonly what: "data" | "term" | "ruleset";
   readonly ruleset?: RulesetText;
-}
+};
 
 export const firstLsn = 0x1000;
 export const entryBytes = 16;

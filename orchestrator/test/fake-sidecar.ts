@@ -1,5 +1,7 @@
-// A cluster in memory that speaks the real gRPC contract: sidecars with a promise, a log of entries, a grant to follow,
-// and "replication" that happens at once. No Postgres, no files, no waiting.
+/**
+ * A cluster in memory that speaks the real gRPC contract: sidecars with a promise, a log of entries, a grant to follow,
+ * and "replication" that happens at once. No Postgres, no files, no waiting.
+ */
 
 import { commitLsn, lsn, noTerm, parseRule, parseRuleset, type Ruleset, term } from "@quorate/consensus";
 import {

@@ -1,4 +1,4 @@
-// A user's own policy: found by its path, and refused when it depends on anything but the nodes and its options.
+/** A user's own policy: found by its path, and refused when it depends on anything but the nodes and its options. */
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";

@@ -1,4 +1,4 @@
-// The coordinator's end: one connection to one sidecar, promise methods, and the status stream.
+/** The coordinator's end: one connection to one sidecar, promise methods, and the status stream. */
 
 import {
   type CallOptions,

@@ -1,6 +1,6 @@
+/** A call to a sidecar got no answer; what the sidecar refuses comes as a value instead. */
 import { defineErrors } from "@quorate/common";
 
-/** A call to a sidecar got no answer; what the sidecar refuses comes as a value instead. */
 export const protoErrors = defineErrors({
   rpc_refused: {
     means: "No program listens at the sidecar's address.",

@@ -1,3 +1,4 @@
+/** What other packages may use of the gRPC contract. */
 export type {
   CallLimits,
   ConnectOptions,

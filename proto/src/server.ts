@@ -1,4 +1,4 @@
-// The sidecar's end: typed handlers behind a gRPC server.
+/** The sidecar's end: typed handlers behind a gRPC server. */
 
 import {
   type Metadata,

@@ -1,6 +1,8 @@
-// Which callers a sidecar answers. With certificates: mutual TLS, with certificates of the cluster's own authority at
-// both ends. Without: callers that send the cluster's token. All others are refused. The files are watched, so new
-// connections use a renewed certificate without a restart.
+/**
+ * Which callers a sidecar answers. With certificates: mutual TLS, with certificates of the cluster's own authority at
+ * both ends. Without: callers that send the cluster's token. All others are refused. The files are watched, so new
+ * connections use a renewed certificate without a restart.
+ */
 import { isIP } from "node:net";
 import { checkServerIdentity, type PeerCertificate } from "node:tls";
 import { type ChannelCredentials, credentials, experimental, ServerCredentials } from "@grpc/grpc-js";

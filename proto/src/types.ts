@@ -1,5 +1,7 @@
-// What coordinators and sidecars say to each other, as TypeScript. Written by hand; wire.ts turns the
-// loader's objects into these and back, so nothing of the wire passes beyond the adapters.
+/**
+ * What coordinators and sidecars say to each other, as TypeScript. Written by hand; wire.ts turns the
+ * loader's objects into these and back, so nothing of the wire passes beyond the adapters.
+ */
 
 import {
   type Follower as CoreFollower,

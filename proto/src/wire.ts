@@ -1,5 +1,7 @@
-// The only file that knows how the loader represents messages. `decode` checks the input, because both ends are
-// separate processes, perhaps of different versions. `encode` is its inverse.
+/**
+ * The only file that knows how the loader represents messages. `decode` checks the input, because both ends are
+ * separate processes, perhaps of different versions. `encode` is its inverse.
+ */
 
 import { fileURLToPath } from "node:url";
 import { loadPackageDefinition, type ServiceClientConstructor } from "@grpc/grpc-js";

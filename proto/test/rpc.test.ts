@@ -1,4 +1,4 @@
-// The typed client against the typed server, over a real socket.
+/** The typed client against the typed server, over a real socket. */
 
 import { once } from "node:events";
 import { connect } from "node:http2";

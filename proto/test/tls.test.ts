@@ -1,4 +1,4 @@
-// A caller checks that the certificate has the address that it has called.
+/** A caller checks that the certificate has the address that it has called. */
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";

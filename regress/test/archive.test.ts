@@ -1,5 +1,7 @@
-// A segment goes into the archive when the record with which it ends is committed as a whole: members confirm bytes, and a
-// timeline may end before a record of which the quorum has only the beginning.
+/**
+ * A segment goes into the archive when the record with which it ends is committed as a whole: members confirm bytes, and a
+ * timeline may end before a record of which the quorum has only the beginning.
+ */
 import { readdir, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { makePostgresTempDirectory, poll, runAsPostgres, sendSignal } from "@quorate/common";

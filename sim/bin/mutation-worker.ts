@@ -1,20 +1,20 @@
-// Loads the sources with one mutation in them, and runs seeds until one fails.
+/** Loads the sources with one mutation in them, and runs seeds until one fails. */
 
 import { parentPort, workerData } from "node:worker_threads";
 import { mutations } from "../src/mutations.ts";
 import { seedBug } from "../src/seeded-bug.ts";
 
-export interface MutationTask {
+export type MutationTask = {
   readonly name: string;
   readonly maxSeeds: number;
-}
+};
 
-export interface MutationFinding {
+export type MutationFinding = {
   readonly seed: number | null;
   readonly seeds: number;
   readonly invariant: string;
   readonly message: string;
-}
+};
 
 const { name, maxSeeds } = workerData as MutationTask;
 const edited = seedBug(name);

@@ -1,6 +1,8 @@
 #!/usr/bin/env node
-// npm run sim:mutations [-- --only NAME] [--max-seeds N] [--workers W]
-// Every seeded bug must be found by the simulator; prints a table, fails if one survives.
+/**
+ * npm run sim:mutations [-- --only NAME] [--max-seeds N] [--workers W]
+ * Every seeded bug must be found by the simulator; prints a table, fails if one survives.
+ */
 
 import { parseArgs } from "node:util";
 import { Worker } from "node:worker_threads";

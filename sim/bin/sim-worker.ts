@@ -1,16 +1,16 @@
-// Runs ranges of seeds in its own thread.
+/** Runs ranges of seeds in its own thread. */
 
 import { parentPort, workerData } from "node:worker_threads";
 import { seedBug } from "../src/seeded-bug.ts";
 
-export interface WorkerTask {
+export type WorkerTask = {
   readonly from: number;
   readonly to: number;
   readonly long: boolean;
   readonly twice: boolean;
-}
+};
 
-export interface Finding {
+export type Finding = {
   readonly seeds: number;
   readonly events: number;
   readonly elections: number;
@@ -18,7 +18,7 @@ export interface Finding {
   readonly acknowledged: number;
   readonly reads: number;
   readonly failed: readonly number[];
-}
+};
 
 const { mutation } = (workerData ?? {}) as { readonly mutation?: string };
 if (mutation !== undefined) {

@@ -1,6 +1,8 @@
 #!/usr/bin/env node
-// npm run sim -- --seeds N [--from S] [--workers W] [--minutes M] [--long] [--twice]
-// npm run sim -- --seed S [--long]          replays one seed and prints its trace
+/**
+ * npm run sim -- --seeds N [--from S] [--workers W] [--minutes M] [--long] [--twice]
+ * npm run sim -- --seed S [--long]          replays one seed and prints its trace
+ */
 
 import { execFileSync } from "node:child_process";
 import { parseArgs } from "node:util";

@@ -1,4 +1,4 @@
-// What faults and operators do in a script, at random.
+/** What faults and operators do in a script, at random. */
 
 import type { CohortNode } from "@quorate/consensus";
 import type { Random } from "@quorate/lab/random.ts";

@@ -1,4 +1,4 @@
-// The all-seeing witness: asserts the invariants of docs/protocol.md after everything that happens.
+/** The all-seeing witness: asserts the invariants of docs/protocol.md after everything that happens. */
 
 import { canFulfil, type NodeId, type Rule } from "@quorate/consensus";
 import type { LogRecord } from "./log.ts";
@@ -11,11 +11,11 @@ export class InvariantViolation extends Error {
   }
 }
 
-interface Election {
+type Election = {
   readonly term: number;
   readonly node: string;
   readonly log: readonly LogRecord[];
-}
+};
 
 /** What the witness may look at: every node's disk. */
 export interface Disks {

@@ -1,5 +1,7 @@
-// Clients: they write and read through every node that seems to lead, and read on followers and observers at every
-// level.
+/**
+ * Clients: they write and read through every node that seems to lead, and read on followers and observers at every
+ * level.
+ */
 
 import { Random } from "@quorate/lab/random.ts";
 import type { History } from "./history.ts";
@@ -9,19 +11,19 @@ import type { Seen } from "./postgres-types.ts";
 import type { EventQueue } from "./queue.ts";
 import type { WorldPlan } from "./script.ts";
 
-export interface ClientWorld {
+export type ClientWorld = {
   readonly plan: WorldPlan;
   readonly queue: EventQueue;
   readonly history: History;
   readonly machines: ReadonlyMap<string, Machine>;
   readonly twins: ReadonlyMap<string, Machine>;
-}
+};
 
-interface Client {
+type Client = {
   readonly random: Random;
   /** The newest commit LSN that this client has written or seen. */
   session: number;
-}
+};
 
 type FollowerRead = "session" | "asked" | "bounded";
 

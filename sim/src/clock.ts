@@ -1,4 +1,6 @@
-// The clock of one machine: its monotonic time runs a little faster or slower than the world's, its wall clock jumps.
+/**
+ * The clock of one machine: its monotonic time runs a little faster or slower than the world's, its wall clock jumps.
+ */
 
 export class Clock {
   /** Local milliseconds per millisecond of the world. */

@@ -1,4 +1,4 @@
-// What a script's actions do to a world: faults, and the wishes of operators.
+/** What a script's actions do to a world: faults, and the wishes of operators. */
 
 import {
   term as asTerm,
@@ -25,7 +25,7 @@ import type { EventQueue } from "./queue.ts";
 import { policyOf, rulesetOf } from "./rulesets.ts";
 import type { Action, WorldPlan } from "./script.ts";
 
-export interface FaultWorld {
+export type FaultWorld = {
   readonly plan: WorldPlan;
   readonly queue: EventQueue;
   readonly network: Network;
@@ -38,7 +38,7 @@ export interface FaultWorld {
   readonly networkOptions: () => NetworkOptions;
   readonly clock: (name: string) => Clock;
   readonly leader: () => Machine | null;
-}
+};
 
 type ActionOf<Kind extends Action["kind"]> = Extract<Action, { readonly kind: Kind }>;
 

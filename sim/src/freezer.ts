@@ -1,5 +1,7 @@
-// A process that may be stopped for a while (SIGSTOP, a long pause): what should happen in it meanwhile happens
-// afterwards, in the same order.
+/**
+ * A process that may be stopped for a while (SIGSTOP, a long pause): what should happen in it meanwhile happens
+ * afterwards, in the same order.
+ */
 
 import type { EventQueue } from "./queue.ts";
 

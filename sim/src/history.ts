@@ -1,20 +1,22 @@
-// What the clients saw, checked against the one committed history. Writes are ordered by the log, so a history is
-// linearizable exactly when that order agrees with real time: no operation may take effect before one that had
-// been answered when it was asked.
+/**
+ * What the clients saw, checked against the one committed history. Writes are ordered by the log, so a history is
+ * linearizable exactly when that order agrees with real time: no operation may take effect before one that had
+ * been answered when it was asked.
+ */
 
 import { InvariantViolation } from "./checker.ts";
 import type { LogRecord } from "./log.ts";
 
-interface WriteOperation {
+type WriteOperation = {
   readonly askedMs: number;
   answeredMs: number | null;
-}
+};
 
-interface ReadOperation {
+type ReadOperation = {
   readonly askedMs: number;
   readonly answeredMs: number;
   readonly lsn: number;
-}
+};
 
 export class History {
   readonly writes: WriteOperation[] = [];

@@ -1,5 +1,7 @@
-// Write-ahead log as records. A record is one object shared by all logs that hold it, and points to the one before
-// it: two logs agree up to a record exactly when it is the same object. LSNs are plain numbers here.
+/**
+ * Write-ahead log as records. A record is one object shared by all logs that hold it, and points to the one before
+ * it: two logs agree up to a record exactly when it is the same object. LSNs are plain numbers here.
+ */
 
 import type { Ruleset } from "@quorate/consensus";
 
@@ -8,7 +10,7 @@ export type Body =
   | { readonly kind: "data"; readonly write: number }
   | { readonly kind: "ruleset"; readonly ruleset: Ruleset };
 
-export interface LogRecord {
+export type LogRecord = {
   readonly term: number;
   /** Where it ends. */
   readonly lsn: number;
@@ -16,12 +18,12 @@ export interface LogRecord {
   readonly index: number;
   readonly prev: LogRecord | null;
   readonly body: Body;
-}
+};
 
-export interface Span {
+export type Span = {
   readonly term: number;
   readonly endLsn: number;
-}
+};
 
 export function lastLsn(records: readonly LogRecord[], count: number = records.length): number {
   return count === 0 ? 0 : (records[count - 1] as LogRecord).lsn;

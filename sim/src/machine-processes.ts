@@ -1,4 +1,4 @@
-// One machine: its disk and its processes, how they start, freeze, end and lose what was not written.
+/** One machine: its disk and its processes, how they start, freeze, end and lose what was not written. */
 
 import {
   term as asTerm,
@@ -23,7 +23,7 @@ import { Postgres } from "./postgres.ts";
 import type { Disk, Seen, Timing } from "./postgres-types.ts";
 import type { EventQueue } from "./queue.ts";
 
-export interface MachineHost {
+export type MachineHost = {
   readonly queue: EventQueue;
   readonly checker: Checker;
   readonly timing: Timing;
@@ -39,10 +39,10 @@ export interface MachineHost {
   /** A repair for the sake of that leader takes a node's data away: was it needed? */
   readonly putsAside: (machine: MachineProcesses, leader: NodeId) => void;
   readonly trace: (text: string) => void;
-}
+};
 
 /** All that a node remembers: the data, and what its sidecar keeps beside it. */
-export interface Volume {
+export type Volume = {
   readonly disk: Disk | null;
   readonly promise: Promised | null;
   readonly incarnation: string | null;
@@ -50,13 +50,13 @@ export interface Volume {
   readonly following?: Following | null;
   /** For the witness: set apart from another disk that says it is the same life. */
   readonly forged?: string;
-}
+};
 
-export interface MachineKit extends Volume {
+export type MachineKit = Volume & {
   readonly clock?: Clock;
   /** Absent: the node's name. */
   readonly address?: string;
-}
+};
 
 /** Its log isn't there for now; or its data is damaged for good. */
 export type Unstartable = "not mounted" | "damaged";

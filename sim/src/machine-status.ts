@@ -1,4 +1,4 @@
-// What a machine's sidecar says of itself.
+/** What a machine's sidecar says of itself. */
 
 import { type NodeId, type NodeView, noTerm, type Term } from "@quorate/consensus";
 import { lastLsn } from "./log.ts";
@@ -6,13 +6,13 @@ import type { Unstartable } from "./machine-processes.ts";
 import type { Postgres } from "./postgres.ts";
 import type { Disk } from "./postgres-types.ts";
 
-export interface Status {
+export type Status = {
   readonly view: NodeView;
   readonly flushedLsn: number;
   readonly seq: number;
-}
+};
 
-export interface MachineFacts {
+export type MachineFacts = {
   readonly postgres: Postgres | null;
   /** Its control socket answers this sidecar. */
   readonly attached: boolean;
@@ -24,7 +24,7 @@ export interface MachineFacts {
   readonly cloning: boolean;
   /** The term that it led, if it has followed no leader since; 0: none. */
   readonly ledTerm: Term;
-}
+};
 
 export function statusOf(facts: MachineFacts): Omit<Status, "seq"> {
   const { postgres, disk, unstartable, ledTerm, promisedTerm, operatorStopped } = facts;

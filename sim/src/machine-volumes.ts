@@ -1,15 +1,15 @@
-// What becomes of a machine's disks: lost, back again, not mounted for a while, damaged, put aside by a repair.
+/** What becomes of a machine's disks: lost, back again, not mounted for a while, damaged, put aside by a repair. */
 
 import { controlProblem, type NodeId, noTerm } from "@quorate/consensus";
 import { MachineProcesses, type Volume } from "./machine-processes.ts";
 import type { Disk } from "./postgres-types.ts";
 
 /** A request that isn't of the protocol, for the sake of a leader and about one life of the node. */
-export interface RepairRequest {
+export type RepairRequest = {
   readonly action: "discard" | "remake";
   readonly term: number;
   readonly incarnation?: string;
-}
+};
 
 /** It remembers whose promises it belongs to. */
 type Data = Pick<Volume, "disk" | "incarnation" | "admitted"> & { readonly promiseFile: number };

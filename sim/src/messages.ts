@@ -1,4 +1,4 @@
-// What goes over the simulated network between two Postgres processes: one replication connection.
+/** What goes over the simulated network between two Postgres processes: one replication connection. */
 
 import type { NodeId } from "@quorate/consensus";
 import type { LogRecord, Span } from "./log.ts";

@@ -1,19 +1,19 @@
 /** What a seeded bug consists of, and how it gets into a source. The bugs are listed in mutations.ts. */
 
-export interface Edit {
+export type Edit = {
   /** Path from the root of the repository. */
   readonly file: string;
   readonly find: string;
   readonly put: string;
-}
+};
 
-export interface Mutation {
+export type Mutation = {
   readonly name: string;
   readonly what: string;
   readonly edits: readonly Edit[];
   /** The first seed to try; 1 unless only a rare kind of world shows it. */
   readonly fromSeed?: number;
-}
+};
 
 export function one(name: string, what: string, file: string, find: string, put: string): Mutation {
   return { name, what, edits: [{ file, find, put }] };

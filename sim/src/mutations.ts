@@ -1,6 +1,8 @@
-// Seeded protocol bugs: each is a small edit of the real sources (the core, or the model of what Postgres must
-// promise), applied while they are loaded. The simulator has to find every one of them; an edit whose text is no
-// longer there, or is there twice, is an error of this list.
+/**
+ * Seeded protocol bugs: each is a small edit of the real sources (the core, or the model of what Postgres must
+ * promise), applied while they are loaded. The simulator has to find every one of them; an edit whose text is no
+ * longer there, or is there twice, is an error of this list.
+ */
 
 import { type Mutation, one } from "./mutation.ts";
 import { postgresMutations } from "./postgres-mutations.ts";

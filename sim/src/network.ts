@@ -1,17 +1,19 @@
-// The network: loss, delay, duplicates, reordering, partitions by direction. Replication connections keep their
-// order, and break as a whole when one of their messages is lost.
+/**
+ * The network: loss, delay, duplicates, reordering, partitions by direction. Replication connections keep their
+ * order, and break as a whole when one of their messages is lost.
+ */
 
 import { Random } from "@quorate/lab/random.ts";
 import type { EventQueue } from "./queue.ts";
 
-export interface NetworkOptions {
+export type NetworkOptions = {
   readonly loss: number;
   readonly duplicate: number;
   readonly delayMs: number;
   /** Probability and length of a long delay. */
   readonly stall: number;
   readonly stallMs: number;
-}
+};
 
 export class Network {
   readonly #queue: EventQueue;

@@ -1,4 +1,4 @@
-// One machine's sidecar: its decisions are the real core (stepNode), its effects go to the disk and to Postgres.
+/** One machine's sidecar: its decisions are the real core (stepNode), its effects go to the disk and to Postgres. */
 
 import {
   term as asTerm,

@@ -1,5 +1,7 @@
-// What operators ask of one orchestrator: hand over the lead, change the rules, add, remove and replace nodes. The
-// decisions are the core's (planned-change.ts, ruleset-change.ts, cohort-change.ts); this performs their effects.
+/**
+ * What operators ask of one orchestrator: hand over the lead, change the rules, add, remove and replace nodes. The
+ * decisions are the core's (planned-change.ts, ruleset-change.ts, cohort-change.ts); this performs their effects.
+ */
 
 import {
   beginPlannedChange,
@@ -25,7 +27,7 @@ import {
 } from "@quorate/consensus";
 import { simCohortOptions } from "./sim-options.ts";
 
-export interface DeskHost {
+export type DeskHost = {
   readonly name: string;
   readonly nowMs: () => number;
   readonly after: (localMs: number, action: () => void) => void;
@@ -43,7 +45,7 @@ export interface DeskHost {
   ) => void;
   readonly stop: (node: NodeId) => void;
   readonly trace: (text: string) => void;
-}
+};
 
 const lookAgainMs = 50;
 

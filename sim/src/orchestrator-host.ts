@@ -1,5 +1,7 @@
-// One orchestrator process: the real failure table (detect), the real coordinator (stepCoordinator) and the real
-// planned change, over the simulated network.
+/**
+ * One orchestrator process: the real failure table (detect), the real coordinator (stepCoordinator) and the real
+ * planned change, over the simulated network.
+ */
 
 import {
   builtInPolicies,
@@ -47,7 +49,7 @@ import {
   simDetectorOptions,
 } from "./sim-options.ts";
 
-export interface OrchestratorHost {
+export type OrchestratorHost = {
   readonly queue: EventQueue;
   readonly nodes: readonly NodeId[];
   readonly call: (from: string, call: Call, done: (result: CallResult) => void) => void;
@@ -66,16 +68,16 @@ export interface OrchestratorHost {
   readonly stop: (node: NodeId) => void;
   readonly restart: (node: NodeId) => void;
   readonly repair: (from: string, node: NodeId, request: RepairRequest, leader: NodeId) => void;
-}
+};
 
-interface Seen {
+type Seen = {
   status: Status | null;
   atMs: number;
   connected: boolean;
   linkSinceMs: number;
   promiseRoseAtMs: number;
   resetAtMs: number;
-}
+};
 
 export class Orchestrator {
   readonly name: string;

@@ -1,4 +1,4 @@
-// From a seed to a world and its script.
+/** From a seed to a world and its script. */
 
 import { type CohortNode, nodeId } from "@quorate/consensus";
 import { Random } from "@quorate/lab/random.ts";
@@ -53,10 +53,10 @@ function nodesOf(count: number): CohortNode[] {
   }));
 }
 
-export interface PlanOptions {
+export type PlanOptions = {
   /** Shorter safety phases: many small runs find more than a few long ones. */
   readonly short: boolean;
-}
+};
 
 export function planOf(seed: number, options: PlanOptions = { short: true }): WorldPlan {
   const random = Random.stream(seed, "plan");

@@ -1,4 +1,4 @@
-// The log of a simulated Postgres: records, fsync, what is applied, which rulesets it names.
+/** The log of a simulated Postgres: records, fsync, what is applied, which rulesets it names. */
 
 import {
   term as asTerm,

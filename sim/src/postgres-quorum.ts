@@ -1,4 +1,4 @@
-// The leading side: followers, the commit LSN under every rule that counts, what waits for it.
+/** The leading side: followers, the commit LSN under every rule that counts, what waits for it. */
 
 import { commitLsn, type Lsn, lsn, type NodeId, type Rule } from "@quorate/consensus";
 import { countUpTo, lastLsn } from "./log.ts";

@@ -1,15 +1,15 @@
-// Reads on nodes that don't lead, observers among them: each level answers what it promises or not at all.
+/** Reads on nodes that don't lead, observers among them: each level answers what it promises or not at all. */
 
 import { countUpTo, lastLsn } from "./log.ts";
 import type { StreamMessage } from "./messages.ts";
 import { PostgresReceiver } from "./postgres-receiver.ts";
 import type { Receiver } from "./postgres-types.ts";
 
-interface Waiting {
+type Waiting = {
   readonly read: number;
   /** Answered when this much is applied. */
   readonly lsn: number;
-}
+};
 
 export abstract class PostgresReads extends PostgresReceiver {
   #waiting: Waiting[] = [];

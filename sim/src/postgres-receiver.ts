@@ -1,5 +1,7 @@
-// The following side: the connection to a leader (or to the source of a fetch), what comes over it, what is kept of
-// it, dropped, applied and acknowledged.
+/**
+ * The following side: the connection to a leader (or to the source of a fetch), what comes over it, what is kept of
+ * it, dropped, applied and acknowledged.
+ */
 
 import { term as asTerm, lsn, type NodeId } from "@quorate/consensus";
 import { countUpTo, historyOf, lastLsn, lastTerm } from "./log.ts";

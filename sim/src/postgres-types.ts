@@ -1,4 +1,4 @@
-// What a simulated Postgres is made of, and what it gets from its host.
+/** What a simulated Postgres is made of, and what it gets from its host. */
 
 import type { ControlResult, NodeId, Rule, Ruleset } from "@quorate/consensus";
 import type { Random } from "@quorate/lab/random.ts";
@@ -7,7 +7,7 @@ import type { LogRecord } from "./log.ts";
 import type { StreamMessage } from "./messages.ts";
 import type { Speakers } from "./speakers.ts";
 
-export interface Timing {
+export type Timing = {
   readonly startMs: number;
   /** So long at most it then replays its own log, before it asks anybody for more of it. */
   readonly replayMs: number;
@@ -19,7 +19,7 @@ export interface Timing {
   readonly leaseMs: number;
   /** In LSNs. */
   readonly maxRecordSize: number;
-}
+};
 
 export const defaultTiming: Timing = {
   startMs: 40,
@@ -33,7 +33,7 @@ export const defaultTiming: Timing = {
 };
 
 /** What survives: the log (its first `flushed` records even a power cut) and the persisted replay limit. */
-export interface Disk {
+export type Disk = {
   records: LogRecord[];
   flushed: number;
   /** Index of the first record that has not been removed. The model needs the others all the same. */
@@ -42,9 +42,9 @@ export interface Disk {
   limit: number;
   /** The log before a truncation that no fsync has confirmed yet. */
   undo: { records: LogRecord[]; flushed: number } | null;
-}
+};
 
-export interface PostgresHost {
+export type PostgresHost = {
   readonly id: NodeId;
   /** The life of the data directory. Acknowledgements and promises are counted by it. */
   readonly life: string;
@@ -70,21 +70,21 @@ export interface PostgresHost {
   /** `lsnOf` is the LSN that an acknowledged write got. */
   readonly finishWrite: (write: number, lsnOf: number | null) => void;
   readonly finishRead: (read: number, seen: Seen | null) => void;
-}
+};
 
 /** What a read saw: the log up to an LSN; by the witness's time, not older than `freshMs`. */
-export interface Seen {
+export type Seen = {
   readonly lsn: number;
   readonly freshMs?: number;
-}
+};
 
-export interface Beat {
+export type Beat = {
   /** On the leader's own clock. */
   readonly sentMs: number;
   readonly trueMs: number;
-}
+};
 
-export interface Follower {
+export type Follower = {
   readonly node: NodeId;
   readonly life: string;
   /** The machine that is connected: two may say that they are the same node. */
@@ -98,9 +98,9 @@ export interface Follower {
   flushed: number;
   beat: number;
   repliedAtMs: number;
-}
+};
 
-export interface Receiver {
+export type Receiver = {
   readonly purpose: "follow" | "fetch";
   readonly leader: NodeId;
   readonly term: number;
@@ -116,9 +116,9 @@ export interface Receiver {
   readonly requestId: string;
   readonly targetLsn: number;
   readonly targetTerm: number;
-}
+};
 
-export interface Leading {
+export type Leading = {
   readonly term: number;
   readonly begin: LogRecord;
   rule: Rule;
@@ -137,10 +137,10 @@ export interface Leading {
   reads: LeaderRead[];
   beat: number;
   readonly beats: Map<number, Beat>;
-}
+};
 
 /** Waits until a round that began after it is confirmed. */
-export interface LeaderRead {
+export type LeaderRead = {
   readonly beat: number;
   readonly answer: (lsnSeen: number | null) => void;
-}
+};

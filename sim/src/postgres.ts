@@ -1,5 +1,7 @@
-// A model of a patched Postgres with the extension, as docs/control-socket.md promises it: log, fence, grant,
-// term record, quorum, replay limit, restart. It decides nothing that the sidecar should decide.
+/**
+ * A model of a patched Postgres with the extension, as docs/control-socket.md promises it: log, fence, grant,
+ * term record, quorum, replay limit, restart. It decides nothing that the sidecar should decide.
+ */
 
 import {
   term as asTerm,

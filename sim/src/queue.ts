@@ -1,10 +1,10 @@
-// The future: a binary heap of events by time, then by the order in which they were made.
+/** The future: a binary heap of events by time, then by the order in which they were made. */
 
-export interface Scheduled {
+export type Scheduled = {
   readonly atMs: number;
   readonly order: number;
   readonly run: () => void;
-}
+};
 
 export class EventQueue {
   readonly #heap: Scheduled[] = [];

@@ -1,4 +1,4 @@
-// Worlds in which a disk is back that should not be: one that was taken for lost, a copy, an older state.
+/** Worlds in which a disk is back that should not be: one that was taken for lost, a copy, an older state. */
 
 import type { CohortNode, NodeId } from "@quorate/consensus";
 import type { Random } from "@quorate/lab/random.ts";
@@ -19,11 +19,11 @@ function changeBy(at: number): Action {
   return { kind: "change", at, candidate: null, lease: false };
 }
 
-interface Scene {
+type Scene = {
   readonly node: NodeId;
   readonly ids: readonly NodeId[];
   readonly atMs: number;
-}
+};
 
 /**
  * A second machine runs under the node's name: with the disk that was taken for lost, or with a copy. Then it is alone

@@ -1,5 +1,7 @@
-// Rulesets for scripts, by number, so that a script stays plain data: the built-in policies, the examples of the
-// papers, and strange rules.
+/**
+ * Rulesets for scripts, by number, so that a script stays plain data: the built-in policies, the examples of the
+ * papers, and strange rules.
+ */
 
 import {
   atLeast,
@@ -28,10 +30,10 @@ export function rulesetOf(policy: number, nodes: readonly CohortNode[], version:
   return compiled.ok ? compiled.ruleset : null;
 }
 
-export interface NumberedPolicy {
+export type NumberedPolicy = {
   readonly policy: Policy;
   readonly options: { readonly [key: string]: Json };
-}
+};
 
 /** Below `randomRules`. */
 export function policyOf(policy: number, nodes: readonly CohortNode[]): NumberedPolicy | null {

@@ -1,4 +1,4 @@
-// One seed, and making a failing script smaller.
+/** One seed, and making a failing script smaller. */
 
 import { planOf } from "./plans.ts";
 import type { WorldPlan } from "./script.ts";

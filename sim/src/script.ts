@@ -1,5 +1,7 @@
-// A run is a world and a script: what faults and operators do, and when. Everything is made from the seed before
-// the run begins, so that a failing script can be cut down.
+/**
+ * A run is a world and a script: what faults and operators do, and when. Everything is made from the seed before
+ * the run begins, so that a failing script can be cut down.
+ */
 
 import type { CohortNode, NodeId } from "@quorate/consensus";
 
@@ -86,12 +88,12 @@ export type Action =
   /** The node that leads at that moment gets the request directly: an operator without an orchestrator. */
   | { readonly kind: "rulesNow"; readonly policy: number; readonly without: readonly NodeId[] };
 
-export interface Step {
+export type Step = {
   readonly atMs: number;
   readonly action: Action;
-}
+};
 
-export interface WorldPlan {
+export type WorldPlan = {
   readonly seed: number;
   readonly nodes: readonly CohortNode[];
   /** Nodes that have data and are in the cohort from the start; the others are empty. */
@@ -118,7 +120,7 @@ export interface WorldPlan {
   readonly stall: number;
   readonly stallMs: number;
   readonly steps: readonly Step[];
-}
+};
 
 export function orchestratorNames(count: number): string[] {
   return Array.from({ length: count }, (_, index) => `o${index + 1}`);

@@ -1,4 +1,4 @@
-// Loads the sources with one seeded bug in them. To be called before anything else of the simulator is imported.
+/** Loads the sources with one seeded bug in them. To be called before anything else of the simulator is imported. */
 
 import { registerHooks } from "node:module";
 import { applyEdits } from "./mutation.ts";

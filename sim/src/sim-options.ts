@@ -1,4 +1,4 @@
-// How patient the simulated orchestrators are: everything scaled down, so that a run is short.
+/** How patient the simulated orchestrators are: everything scaled down, so that a run is short. */
 
 import type { CohortChangeOptions, CoordinatorOptions, DetectorOptions } from "@quorate/consensus";
 

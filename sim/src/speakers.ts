@@ -1,4 +1,4 @@
-// Which connection speaks for a node of a rule, as extension/src/lives.c decides it.
+/** Which connection speaks for a node of a rule, as extension/src/lives.c decides it. */
 
 import type { NodeId, Rule } from "@quorate/consensus";
 import type { Follower } from "./postgres-types.ts";
@@ -6,10 +6,10 @@ import type { Follower } from "./postgres-types.ts";
 export type LifeTrouble = "two_machines" | "set_back";
 
 /** A node as a rule names it; without a life any counts. */
-export interface Leaf {
+export type Leaf = {
   readonly id: NodeId;
   readonly life?: string;
-}
+};
 
 const known = new WeakMap<Rule, readonly Leaf[]>();
 

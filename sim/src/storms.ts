@@ -1,4 +1,4 @@
-// Worlds without a failure table: storms of coordinators, duels between two, and disks lost behind their backs.
+/** Worlds without a failure table: storms of coordinators, duels between two, and disks lost behind their backs. */
 
 import type { CohortNode, NodeId } from "@quorate/consensus";
 import type { Random } from "@quorate/lab/random.ts";

@@ -1,4 +1,4 @@
-// Worlds in which several nodes have the same trouble at once, and repairs are tempted to make it permanent.
+/** Worlds in which several nodes have the same trouble at once, and repairs are tempted to make it permanent. */
 
 import type { CohortNode, NodeId } from "@quorate/consensus";
 import type { Random } from "@quorate/lab/random.ts";

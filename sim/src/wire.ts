@@ -1,4 +1,4 @@
-// Between a coordinator's calls and a node's requests: what the wire would carry.
+/** Between a coordinator's calls and a node's requests: what the wire would carry. */
 
 import {
   type Call,

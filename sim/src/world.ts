@@ -1,5 +1,7 @@
-// One simulated cluster: machines, orchestrators, clients, and a script of faults; a safety phase, then a liveness
-// phase in which everything heals and a leader must be established and everybody converge.
+/**
+ * One simulated cluster: machines, orchestrators, clients, and a script of faults; a safety phase, then a liveness
+ * phase in which everything heals and a leader must be established and everybody converge.
+ */
 
 import {
   term as asTerm,
@@ -30,7 +32,7 @@ import { rulesetOf } from "./rulesets.ts";
 import { orchestratorNames, type WorldPlan } from "./script.ts";
 import { requestOf, resultOf } from "./wire.ts";
 
-export interface RunResult {
+export type RunResult = {
   readonly seed: number;
   readonly failure: { readonly invariant: string; readonly message: string; readonly atMs: number } | null;
   readonly events: number;
@@ -42,7 +44,7 @@ export interface RunResult {
   /** Hash of everything that was traced: equal for equal runs. */
   readonly traceHash: number;
   readonly trace: readonly string[];
-}
+};
 
 /** After the faults end: the time until a leader must lead, all nodes must stream, and the logs must be equal. */
 const livenessMs = 20_000;

@@ -1,4 +1,4 @@
-// Scenario files: comments, commands, "----", what they must print. REWRITE=1 writes what they do print.
+/** Scenario files: comments, commands, "----", what they must print. REWRITE=1 writes what they do print. */
 
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
@@ -20,12 +20,12 @@ export const scenarioDirectory = fileURLToPath(
   new URL("../../consensus/testdata/scenarios/", import.meta.url),
 );
 
-export interface Block {
+export type Block = {
   readonly line: number;
   readonly comment: readonly string[];
   readonly commands: readonly string[];
   readonly expected: readonly string[];
-}
+};
 
 export function readScenario(text: string): Block[] {
   const blocks: Block[] = [];
@@ -226,11 +226,11 @@ export class ScenarioRun {
   }
 }
 
-export interface ScenarioFile {
+export type ScenarioFile = {
   readonly name: string;
   readonly path: string;
   readonly text: string;
-}
+};
 
 export function scenarioFiles(): ScenarioFile[] {
   return readdirSync(scenarioDirectory)

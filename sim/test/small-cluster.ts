@@ -1,5 +1,7 @@
-// A small cluster in which a scenario file decides who sees whom and when: the real node and coordinator cores
-// over the simulator's model of Postgres, without luck or faults of their own.
+/**
+ * A small cluster in which a scenario file decides who sees whom and when: the real node and coordinator cores
+ * over the simulator's model of Postgres, without luck or faults of their own.
+ */
 
 import {
   type Call,
@@ -45,13 +47,13 @@ const timing: Timing = {
   maxRecordSize: 1,
 };
 
-interface Coordinator {
+type Coordinator = {
   state: CoordinatorState;
   reach: ReadonlySet<string>;
   crashAt: string | null;
   crashed: boolean;
   lines: string[];
-}
+};
 
 export class Lab {
   readonly queue = new EventQueue();

@@ -1,4 +1,4 @@
-// A leader that fills its log without its quorum, and dies.
+/** A leader that fills its log without its quorum, and dies. */
 import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import type { TestCluster } from "@quorate/lab/clusters/cluster.ts";

@@ -1,12 +1,14 @@
-// A planned change that is interrupted at every step (orchestrator/cli/src/interrupt.ts): after each interruption clients
-// can write, and the same command brings it to its end.
+/**
+ * A planned change that is interrupted at every step (orchestrator/cli/src/interrupt.ts): after each interruption clients
+ * can write, and the same command brings it to its end.
+ */
 import { execFile } from "node:child_process";
 import { quorate, quorateBin, type TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import type { AppendClient } from "@quorate/lab/load/append-client.ts";
 import type { Test } from "tap";
 import { nextAck } from "./scenario.ts";
 
-export interface Interrupted {
+export type Interrupted = {
   readonly cluster: TestCluster;
   readonly append: AppendClient;
   readonly verb: readonly string[];
@@ -16,7 +18,7 @@ export interface Interrupted {
   readonly undo: () => Promise<unknown>;
   /** Only these; default: all, until the verb ends without being interrupted. */
   readonly steps?: readonly number[];
-}
+};
 
 const most = 60;
 

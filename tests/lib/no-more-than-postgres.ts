@@ -1,4 +1,4 @@
-// Who a gateway is: where root starts it, it becomes the user that Postgres runs as.
+/** Who a gateway is: where root starts it, it becomes the user that Postgres runs as. */
 import { readFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { postgresUser, runAsPostgres } from "@quorate/common";

@@ -1,4 +1,4 @@
-// A cluster under load, something happens to it, and afterwards every claim is checked.
+/** A cluster under load, something happens to it, and afterwards every claim is checked. */
 
 import { createAppendLog, forEach, judgeCluster } from "@quorate/lab/checkers/cluster.ts";
 import { TestCluster, type TestClusterOptions } from "@quorate/lab/clusters/cluster.ts";
@@ -6,13 +6,13 @@ import { AppendClient } from "@quorate/lab/load/append-client.ts";
 import { Pgbench } from "@quorate/lab/load/pgbench.ts";
 import type { Test } from "tap";
 
-export interface Scenario {
+export type Scenario = {
   readonly cluster: TestCluster;
   readonly append: AppendClient;
   readonly pgbench: Pgbench;
   /** As they were before anything happened. */
   readonly identities: Readonly<Record<string, string>>;
-}
+};
 
 const firstAckTimeoutMs = 30_000;
 

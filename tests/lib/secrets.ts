@@ -1,4 +1,6 @@
-// Do secrets stay where they belong? Looks at the arguments of all processes while a cluster works, and at its logs.
+/**
+ * Do secrets stay where they belong? Looks at the arguments of all processes while a cluster works, and at its logs.
+ */
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import path from "node:path";
 

@@ -10,7 +10,7 @@ import { allFaults } from "../src/faults.ts";
 import { isClean, rowsOf, summaryOf, tableOf, withTable } from "../src/report.ts";
 import { type Result, type TortureOptions, torture } from "../src/run.ts";
 
-interface Options {
+type Options = {
   readonly seed: number;
   readonly faults: number;
   /** Sizes of clusters, used in turn. */
@@ -30,7 +30,7 @@ interface Options {
   /** What --out of earlier runs has written; nothing is run then. */
   readonly table?: readonly string[];
   readonly page?: string;
-}
+};
 
 const exitNotPossible = 3;
 

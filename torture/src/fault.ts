@@ -3,18 +3,18 @@ import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import type { Block } from "@quorate/lab/clusters/netlab.ts";
 import type { Random } from "@quorate/lab/random.ts";
 
-export interface Situation {
+export type Situation = {
   readonly lab: LabCluster;
   readonly random: Random;
   readonly leader: string;
   /** The other nodes, in random order. */
   readonly followers: readonly string[];
-}
+};
 
 /** Undoes the fault. */
 export type Heal = () => Promise<void>;
 
-export interface Fault {
+export type Fault = {
   readonly name: string;
   /** The write gap that the project aims at, for the table; null: no aim (no client can write in the meantime). */
   readonly aimMs: number | null;
@@ -25,7 +25,7 @@ export interface Fault {
   /** Drawn about so much more often. */
   readonly weight: number;
   readonly strike: (situation: Situation) => Promise<Heal>;
-}
+};
 
 export const nothing: Heal = async () => undefined;
 

@@ -1,4 +1,4 @@
-// What can go wrong, one entry each: how it is brought about, and what is expected while it lasts.
+/** What can go wrong, one entry each: how it is brought about, and what is expected while it lasts. */
 
 import { setTimeout as delay } from "node:timers/promises";
 import { withClient } from "@quorate/lab/checkers/contents.ts";

@@ -1,8 +1,8 @@
-// Pure: the table fault × (count, gap p50/p99, aim, time until whole).
+/** Pure: the table fault × (count, gap p50/p99, aim, time until whole). */
 import { summarize } from "@quorate/lab/statistics.ts";
 import type { Result, Strike } from "./run.ts";
 
-export interface Row {
+export type Row = {
   readonly fault: string;
   readonly count: number;
   readonly gapP50Ms: number;
@@ -11,7 +11,7 @@ export interface Row {
   readonly wholeP50Ms: number;
   /** Null: it was not noted. */
   readonly loadP50: number | null;
-}
+};
 
 export function rowsOf(strikes: readonly Strike[]): Row[] {
   const byFault = new Map<string, Strike[]>();

@@ -1,4 +1,4 @@
-// One cluster, many faults: strikes, waits, heals, waits, judges.
+/** One cluster, many faults: strikes, waits, heals, waits, judges. */
 import { loadavg } from "node:os";
 import { setTimeout as delay } from "node:timers/promises";
 import type { ClusterPicture } from "@quorate/cli/view.ts";
@@ -13,7 +13,7 @@ import type { Teardown } from "@quorate/lab/told.ts";
 import type { Fault, Heal } from "./fault.ts";
 import { schedule } from "./faults.ts";
 
-export interface TortureOptions extends LabOptions {
+export type TortureOptions = LabOptions & {
   readonly seed: number;
   readonly count: number;
   readonly faults: readonly Fault[];
@@ -22,9 +22,9 @@ export interface TortureOptions extends LabOptions {
   readonly holdMs?: readonly [number, number];
   /** Tell what all components said when a gap was longer than its aim. */
   readonly stories?: boolean;
-}
+};
 
-export interface Strike {
+export type Strike = {
   readonly fault: string;
   readonly aimMs: number | null;
   readonly gapMs: number;
@@ -32,16 +32,16 @@ export interface Strike {
   readonly wholeMs: number;
   /** The machine's own load in the minute before, which shows other work. */
   readonly load?: number;
-}
+};
 
-export interface Result {
+export type Result = {
   readonly strikes: readonly Strike[];
   readonly acknowledged: number;
   readonly reads: number;
   readonly lost: readonly string[];
   readonly seenThenLost: readonly string[];
   readonly other: readonly string[];
-}
+};
 
 /** With a quorum connected, clients must be able to write again within this time. */
 const writableTimeoutMs = 30_000;

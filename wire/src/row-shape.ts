@@ -1,3 +1,4 @@
+/** Compares descriptions of rows. */
 import { int32, zeroAt } from "./codec.ts";
 
 /**

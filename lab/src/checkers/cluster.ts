@@ -1,18 +1,18 @@
-// The claims of the project, as checks: nothing acknowledged is lost, all nodes hold the same, no file is damaged.
+/** The claims of the project, as checks: nothing acknowledged is lost, all nodes hold the same, no file is damaged. */
 import { poll } from "@quorate/common";
 import { parseLsn } from "@quorate/consensus/types.ts";
 import type { TestCluster } from "../clusters/cluster.ts";
 import type { AppendClient } from "../load/append-client.ts";
 import { amcheck, type Contents, contentsOf, withClient } from "./contents.ts";
 
-export interface Verdict {
+export type Verdict = {
   /** Acknowledged ids that a node lacks. */
   readonly lost: Readonly<Record<string, readonly number[]>>;
   /** Ids that are there although no client sent them, or although the server said that it didn't execute them. */
   readonly unexplained: Readonly<Record<string, readonly number[]>>;
   readonly contents: Readonly<Record<string, Contents>>;
   readonly damage: Readonly<Record<string, readonly string[]>>;
-}
+};
 
 export async function createAppendLog(cluster: TestCluster): Promise<void> {
   const leader = await cluster.leader();

@@ -1,4 +1,4 @@
-// What a database holds, as one comparable value: a hash per table, independent of physical order and file sizes.
+/** What a database holds, as one comparable value: a hash per table, independent of physical order and file sizes. */
 import pg, { type ClientConfig } from "pg";
 
 export type Contents = Readonly<Record<string, string>>;

@@ -1,7 +1,9 @@
-// Pure: what must hold of a history, whatever happened meanwhile. Each violation is a sentence.
-//
-// The append workload writes lists: each append adds one number, never used again, to one list. So the final list
-// orders all appends that happened, and whatever anybody read at any time on any node must be a beginning of it.
+/**
+ * Pure: what must hold of a history, whatever happened meanwhile. Each violation is a sentence.
+ *
+ * The append workload writes lists: each append adds one number, never used again, to one list. So the final list
+ * orders all appends that happened, and whatever anybody read at any time on any node must be a beginning of it.
+ */
 
 export type Append = {
   readonly list: number;

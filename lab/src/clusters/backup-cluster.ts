@@ -1,4 +1,4 @@
-// Clusters whose backups are configured otherwise than `quorate up` does it, and what tests of backups look for.
+/** Clusters whose backups are configured otherwise than `quorate up` does it, and what tests of backups look for. */
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
@@ -23,12 +23,12 @@ import { quorate, TestCluster } from "./cluster.ts";
 
 export type BackupSection = NonNullable<SidecarConfigInput["backup"]>;
 
-export interface BackupClusterOptions {
+export type BackupClusterOptions = {
   /** The default: all nodes on 127.0.0.1. */
   readonly hosts?: readonly string[];
   readonly settings?: Readonly<Record<string, string>>;
   readonly backup: (usual: BackupSection, dir: string) => BackupSection;
-}
+};
 
 const calmMs = 20_000;
 /** A test that runs at one in the morning is to see the same as any other. */

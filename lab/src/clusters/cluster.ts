@@ -1,5 +1,7 @@
-// A real cluster in a temporary directory, started and stopped through the CLI like a user would, and always cleaned up
-// by process id, also after a failure.
+/**
+ * A real cluster in a temporary directory, started and stopped through the CLI like a user would, and always cleaned up
+ * by process id, also after a failure.
+ */
 import { execFile } from "node:child_process";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -26,11 +28,11 @@ export const quorateBin: string = fileURLToPath(
   new URL("../../../orchestrator/cli/bin/quorate.js", import.meta.url),
 );
 
-export interface Run {
+export type Run = {
   readonly code: number;
   readonly stdout: string;
   readonly stderr: string;
-}
+};
 
 const runFile = promisify(execFile);
 const cliTimeoutMs = 240_000;
@@ -49,7 +51,7 @@ export async function quorate(...args: string[]): Promise<Run> {
   }
 }
 
-export interface TestClusterOptions {
+export type TestClusterOptions = {
   readonly nodes?: number;
   readonly zones?: string;
   readonly policy?: string;
@@ -58,7 +60,7 @@ export interface TestClusterOptions {
   readonly backup?: boolean;
   /** With a gateway, as users have it; only tests of the gateway have it. */
   readonly gateway?: boolean;
-}
+};
 
 /** A verb that must succeed; it may have changed which nodes there are. Returns what it said. */
 export async function done(test: Test, cluster: TestCluster, ...args: string[]): Promise<string> {

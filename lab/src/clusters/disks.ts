@@ -1,5 +1,7 @@
-// Disks that aren't what they were: set back to a copy, of a machine that had been replaced, away for a while, or not to
-// be written to where promises are kept.
+/**
+ * Disks that aren't what they were: set back to a copy, of a machine that had been replaced, away for a while, or not to
+ * be written to where promises are kept.
+ */
 import { execFile } from "node:child_process";
 import { existsSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";

@@ -1,5 +1,7 @@
-// A cluster whose nodes and orchestrators are machines of a NetLab, each node with a disk of its own (an ext4 file
-// system in a file), kept running the way a supervisor would, and broken in every way that a test asks for.
+/**
+ * A cluster whose nodes and orchestrators are machines of a NetLab, each node with a disk of its own (an ext4 file
+ * system in a file), kept running the way a supervisor would, and broken in every way that a test asks for.
+ */
 import { execFile } from "node:child_process";
 import {
   chmodSync,
@@ -65,7 +67,7 @@ const labSettings = {
   max_slot_wal_keep_size: "128MB",
 } as const;
 
-export interface LabOptions {
+export type LabOptions = {
   readonly nodes?: number;
   readonly zones?: readonly string[];
   readonly policy?: string;
@@ -73,7 +75,7 @@ export interface LabOptions {
   readonly damping?: boolean;
   /** As in production: certificates everywhere. Without them the token alone, in the clear. */
   readonly certificates?: boolean;
-}
+};
 
 export class LabCluster {
   open: OpenCluster;

@@ -1,6 +1,8 @@
-// A network in a box: each machine is a network namespace, wired to a router in a namespace of its own, and the router
-// drops what a test tells it to, the way a broken network does: silently. The test's own process is the machine "host".
-// Zones are subnets: 10.<lab>.<zone>.<number>.
+/**
+ * A network in a box: each machine is a network namespace, wired to a router in a namespace of its own, and the router
+ * drops what a test tells it to, the way a broken network does: silently. The test's own process is the machine "host".
+ * Zones are subnets: 10.<lab>.<zone>.<number>.
+ */
 import { execFile, spawn } from "node:child_process";
 import { accessSync, constants, existsSync } from "node:fs";
 import path from "node:path";
@@ -22,19 +24,19 @@ const neededPrograms = [
 ];
 const programDirectories = ["/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
-export interface Machine {
+export type Machine = {
   readonly name: string;
   /** From 1: the third part of its address. */
   readonly zone: number;
-}
+};
 
 /** Packets from one machine to another are dropped; "*" stands for every machine. */
-export interface Block {
+export type Block = {
   readonly from: string;
   readonly to: string;
   /** Only TCP with this port on either side, in both halves of a connection. */
   readonly port?: number;
-}
+};
 
 /** Why there can be no lab here; undefined when there can be one. */
 export async function whyNoLab(): Promise<string | undefined> {

@@ -1,18 +1,20 @@
-// The workload that decides what "lost" means: one client that appends ids one at a time and remembers which were
-// acknowledged, when, and which ended in doubt. It tries every node and never repeats an id.
+/**
+ * The workload that decides what "lost" means: one client that appends ids one at a time and remembers which were
+ * acknowledged, when, and which ended in doubt. It tries every node and never repeats an id.
+ */
 import pg from "pg";
 
-export interface Ack {
+export type Ack = {
   readonly id: number;
   /** performance.now() when the answer to COMMIT arrived. */
   readonly atMs: number;
-}
+};
 
-export interface Gap {
+export type Gap = {
   readonly lastBeforeMs: number;
   readonly firstAfterMs: number;
   readonly gapMs: number;
-}
+};
 
 /** Errors by which a server says that it certainly didn't execute the statement. */
 const notExecuted = new Set(["25006", "57P03", "53300", "3D000", "42P01"]);

@@ -1,15 +1,17 @@
-// The load under which faults happen: clients that append to lists and move money, and readers on every node. What
-// they were told is the history that the checkers judge.
+/**
+ * The load under which faults happen: clients that append to lists and move money, and readers on every node. What
+ * they were told is the history that the checkers judge.
+ */
 import pg, { type ClientConfig } from "pg";
 import type { Append, ListRead, SumRead } from "../checkers/lists.ts";
 import type { Random } from "../random.ts";
 
-export interface Place {
+export type Place = {
   /** Where the clients find each node. */
   readonly nodes: ReadonlyMap<string, string>;
   /** Who leads, as far as one can tell from outside. */
   readonly leader: () => string | null;
-}
+};
 
 export const accounts = 20;
 export const startBalance = 100;

@@ -1,4 +1,6 @@
-// pgbench as load. It gives up when its server dies, so it is started again until it is stopped; libpq finds the leader.
+/**
+ * pgbench as load. It gives up when its server dies, so it is started again until it is stopped; libpq finds the leader.
+ */
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import path from "node:path";
 import { promisify } from "node:util";
@@ -6,10 +8,10 @@ import type { TestCluster } from "../clusters/cluster.ts";
 
 const initTimeoutMs = 120_000;
 
-export interface PgbenchOptions {
+export type PgbenchOptions = {
   readonly scale?: number;
   readonly clients?: number;
-}
+};
 
 export class Pgbench {
   readonly #cluster: TestCluster;

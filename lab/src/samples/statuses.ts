@@ -1,4 +1,4 @@
-// Statuses for tests of pure code: a sensible node, with the fields that matter overwritten.
+/** Statuses for tests of pure code: a sensible node, with the fields that matter overwritten. */
 import { lsn, nodeId, term } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 

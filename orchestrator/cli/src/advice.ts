@@ -1,4 +1,4 @@
-// Pure: what an operator must know when the cluster can't go on, and what he should not do.
+/** Pure: what an operator must know when the cluster can't go on, and what he should not do. */
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { canFulfil, parseRule, type Rule, ruleNodes, sayRule } from "@quorate/consensus";
 import { type NodeId, nodeId, parseLsn } from "@quorate/consensus/types.ts";

@@ -1,6 +1,8 @@
-// Certificates for pgBackRest's own TLS. With it, nodes on different machines read each other's data, and a
-// repository on one of them. All nodes share one common name, because pgBackRest admits clients by name, and a new
-// node is on no list yet.
+/**
+ * Certificates for pgBackRest's own TLS. With it, nodes on different machines read each other's data, and a
+ * repository on one of them. All nodes share one common name, because pgBackRest admits clients by name, and a new
+ * node is on no list yet.
+ */
 import { readFileSync } from "node:fs";
 import path from "node:path";
 import { defaultTlsPort } from "@quorate/config/backup-config.ts";
@@ -9,12 +11,12 @@ import { type ClusterNode, type OpenCluster, paths, writeJson } from "./cluster/
 
 export const backupClient = "quorate-backup";
 
-export interface BackupHolder {
+export type BackupHolder = {
   readonly name: string;
   readonly node: string;
   readonly host: string;
   readonly dir: string;
-}
+};
 
 function configOf(dir: string, id: string): SidecarConfigInput {
   return JSON.parse(readFileSync(paths.sidecarConfig(dir, id), "utf8")) as SidecarConfigInput;

@@ -1,4 +1,4 @@
-// quorate backup list | now | verify
+/** quorate backup list | now | verify */
 import path from "node:path";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { type BackupWork, type Outcome, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
@@ -17,9 +17,9 @@ import { grpcAddress, takeLivePicture, takeSightings } from "./sightings.ts";
 
 const checkpointTimeoutMs = 600_000;
 
-export interface JsonOption {
+export type JsonOption = {
   readonly json?: boolean;
-}
+};
 
 export async function backupList(dir: string, { json }: JsonOption): Promise<void> {
   await withBackupSource(openCluster(dir), async ({ pgbackrest }) => {

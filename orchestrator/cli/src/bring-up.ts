@@ -1,4 +1,4 @@
-// Performs the steps of cluster/bring-up-step.ts until the cluster is whole, and says what it does.
+/** Performs the steps of cluster/bring-up-step.ts until the cluster is whole, and says what it does. */
 import { createLogger, messageOf } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import {
@@ -25,9 +25,9 @@ const electTimeoutMs = 30_000;
 const rulesetTimeoutMs = 30_000;
 const followTimeoutMs = 60_000;
 
-export interface BroughtUp {
+export type BroughtUp = {
   readonly leader: string;
-}
+};
 
 function isVoter(node: ClusterFile["nodes"][number]): boolean {
   return node.observer !== true;

@@ -1,5 +1,7 @@
-// quorate certs init, quorate certs renew: an authority of the cluster's own, and a certificate for each node,
-// orchestrator and the CLI. Keys never leave their files (0600; a gateway's may be read by its user) and are no argument of any program.
+/**
+ * quorate certs init, quorate certs renew: an authority of the cluster's own, and a certificate for each node,
+ * orchestrator and the CLI. Keys never leave their files (0600; a gateway's may be read by its user) and are no argument of any program.
+ */
 import {
   chmodSync,
   existsSync,
@@ -31,7 +33,7 @@ export const defaultDays = 365;
 const authorityDays = 3_650;
 const timeoutMs = 30_000;
 
-interface Holder {
+type Holder = {
   readonly name: string;
   /** Where it is reached; undefined: it only calls others. */
   readonly host: string | undefined;
@@ -43,7 +45,7 @@ interface Holder {
   readonly node?: string;
   /** It runs as the user that Postgres runs as. */
   readonly postgresReads?: boolean;
-}
+};
 
 function holders(cluster: OpenCluster): Holder[] {
   const { dir, file } = cluster;
@@ -136,11 +138,11 @@ function useForGateway(file: string, host: string): void {
 
 const beside = { ca: "tls/ca.pem", cert: "tls/cert.pem", key: "tls/key.pem" };
 
-export interface CertsOptions {
+export type CertsOptions = {
   readonly days?: number;
   /** For the certificates of gateways; without them the former ones stay. */
   readonly gatewayNames?: readonly string[];
-}
+};
 
 function withNames(cluster: OpenCluster, names: readonly string[] | undefined): OpenCluster {
   if (names === undefined) {

@@ -1,4 +1,6 @@
-// quorate switchover, quorate failover: this process is a coordinator like the orchestrators, and runs the same core.
+/**
+ * quorate switchover, quorate failover: this process is a coordinator like the orchestrators, and runs the same core.
+ */
 import { setTimeout as delay } from "node:timers/promises";
 import { createLogger, messageOf } from "@quorate/common";
 import {
@@ -27,12 +29,12 @@ const regroupTimeoutMs = 15_000;
 const progressDeadlineMs = 500;
 const progressIntervalMs = 5;
 
-interface Situation {
+type Situation = {
   readonly session: CohortSession;
   readonly leader: NodeStatus | undefined;
   readonly to: NodeId;
   readonly startedMs: number;
-}
+};
 
 async function withSituation(
   verb: LeaderPlanInput["verb"],
@@ -98,10 +100,10 @@ async function regroup({ session, to, startedMs }: Situation): Promise<void> {
   }
 }
 
-export interface LeaderOptions {
+export type LeaderOptions = {
   readonly to?: string;
   readonly dryRun?: boolean;
-}
+};
 
 /** Changes nothing. */
 function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: Situation): void {

@@ -1,6 +1,8 @@
-// quorate node add|remove|replace, quorate policy set: a goal for the cohort, and then the core's next step until it
-// is reached. Ctrl-C is safe at any moment: the same command continues, and the orchestrators finish what is half
-// done.
+/**
+ * quorate node add|remove|replace, quorate policy set: a goal for the cohort, and then the core's next step until it
+ * is reached. Ctrl-C is safe at any moment: the same command continues, and the orchestrators finish what is half
+ * done.
+ */
 import { existsSync } from "node:fs";
 import { createLogger, messageOf, poll } from "@quorate/common";
 import {
@@ -48,10 +50,10 @@ const reachTimeoutMs = 600_000;
 const lookAgainMs = 1_000;
 const afterStepMs = 300;
 
-export interface ChangeOptions {
+export type ChangeOptions = {
   readonly dryRun?: boolean;
   readonly json?: boolean;
-}
+};
 
 export async function withSession<T>(
   cluster: OpenCluster,
@@ -75,12 +77,12 @@ export async function withSession<T>(
   }
 }
 
-interface Wish {
+type Wish = {
   readonly policy: string;
   readonly nodes: readonly CohortNode[];
   readonly observers?: readonly NodeId[];
   readonly leaving?: readonly NodeId[];
-}
+};
 
 function goalOf({ policy: text, nodes, observers = [], leaving = [] }: Wish): CohortGoal {
   const { policy, options } = parsePolicy(text);

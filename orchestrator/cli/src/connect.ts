@@ -1,4 +1,4 @@
-// quorate url, quorate psql
+/** quorate url, quorate psql */
 import { spawn } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
@@ -17,10 +17,10 @@ import { cliErrors } from "./error-codes.ts";
 import { leaderNode, takeLivePicture } from "./sightings.ts";
 import { answer } from "./voice.ts";
 
-export interface TargetOptions {
+export type TargetOptions = {
   readonly role?: string;
   readonly node?: string;
-}
+};
 
 async function chooseNode(cluster: OpenCluster, { role, node }: TargetOptions): Promise<ClusterNode> {
   if (node !== undefined && role !== undefined) {

@@ -1,4 +1,4 @@
-// quorate down [--purge]
+/** quorate down [--purge] */
 import { existsSync, readdirSync, rmdirSync, rmSync } from "node:fs";
 import path from "node:path";
 import { isAlive, poll, sendSignal } from "@quorate/common";

@@ -1,6 +1,6 @@
+/** Errors of the command line. */
 import { defineErrors } from "@quorate/common";
 
-/** Errors of the command line. */
 export const cliErrors = defineErrors({
   bootstrap_failed: {
     means: "A new cluster did not get its first leader or its complete ruleset.",

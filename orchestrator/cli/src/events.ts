@@ -1,4 +1,4 @@
-// quorate events: the audit trail, put together from all nodes in reach.
+/** quorate events: the audit trail, put together from all nodes in reach. */
 import { messageOf } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { type AuditEvent, explainEvent, formatEvent, mergeEvents } from "@quorate/orchestrator/events.ts";
@@ -9,11 +9,11 @@ import { grpcAddress } from "./sightings.ts";
 
 const maxEvents = 100_000;
 
-interface Kept {
+type Kept = {
   readonly node: string;
   readonly lines: readonly string[];
   readonly problem?: string;
-}
+};
 
 async function ask(node: ClusterNode): Promise<Kept> {
   const client = connectSidecar(grpcAddress(node));
@@ -29,10 +29,10 @@ async function ask(node: ClusterNode): Promise<Kept> {
   }
 }
 
-export interface EventsOptions {
+export type EventsOptions = {
   readonly json?: boolean;
   readonly lines?: number;
-}
+};
 
 const defaultLines = 50;
 

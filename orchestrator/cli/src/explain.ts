@@ -1,4 +1,6 @@
-// quorate explain: why is done what is done, in words. quorate policy: what a policy is good for, before it is chosen.
+/**
+ * quorate explain: why is done what is done, in words. quorate policy: what a policy is good for, before it is chosen.
+ */
 import { guardedGet, messageOf, SecretFile } from "@quorate/common";
 import {
   builtInPolicies,
@@ -27,9 +29,9 @@ import { takeSightings } from "./sightings.ts";
 const askTimeoutMs = 2_000;
 
 /** The part of an orchestrator's /status that is shown. */
-interface OrchestratorStatus {
+type OrchestratorStatus = {
   readonly decisions: readonly { readonly kind: string; readonly row: string; readonly reason: string }[];
-}
+};
 
 async function decisionsOf(
   { file, dir }: OpenCluster,
@@ -128,10 +130,10 @@ async function rulesetInForce(dir: string): Promise<Ruleset> {
   throw cliErrors.error("not_running", `no node tells its ruleset: start the cluster with "quorate up"`);
 }
 
-export interface PolicyExplainOptions extends UpOptions {
+export type PolicyExplainOptions = UpOptions & {
   readonly cohort?: readonly CohortNode[];
   readonly json?: boolean;
-}
+};
 
 /** `n1=eu/a,n2=eu/b`: nodes with their region and zone, or with a zone alone. */
 export function parseCohort(text: string): CohortNode[] {

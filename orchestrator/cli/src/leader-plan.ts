@@ -1,8 +1,8 @@
-// Pure: what a switchover or a failover would do, for --dry-run.
+/** Pure: what a switchover or a failover would do, for --dry-run. */
 import type { NodeId } from "@quorate/consensus";
 import type { Term } from "@quorate/consensus/types.ts";
 
-export interface LeaderPlanInput {
+export type LeaderPlanInput = {
   readonly verb: "switchover" | "failover";
   /** The present leader, or null. */
   readonly leader: { readonly id: NodeId; readonly term: Term } | null;
@@ -11,12 +11,12 @@ export interface LeaderPlanInput {
   readonly others: readonly NodeId[];
   /** Of the present leader's log. */
   readonly lacksBytes: bigint;
-}
+};
 
-export interface PlannedStep {
+export type PlannedStep = {
   readonly kind: "quiesce" | "catchUp" | "recruit" | "elect" | "follow";
   readonly what: string;
-}
+};
 
 export function leaderPlan({ verb, leader, to, others, lacksBytes }: LeaderPlanInput): PlannedStep[] {
   const log =

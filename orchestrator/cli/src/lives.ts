@@ -1,4 +1,6 @@
-// quorate node lives|accept|put-back|clear: which data is there, which counts, and the way out when too little does.
+/**
+ * quorate node lives|accept|put-back|clear: which data is there, which counts, and the way out when too little does.
+ */
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import { lacksBytes, whyKeepAside, whyNotPutBack } from "./advice.ts";

@@ -1,4 +1,4 @@
-// quorate logs [ID]: without an ID the story of the whole cluster, merged by time.
+/** quorate logs [ID]: without an ID the story of the whole cluster, merged by time. */
 import { closeSync, existsSync, fstatSync, openSync, readSync, watch } from "node:fs";
 import { type OpenCluster, openCluster, paths } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
@@ -10,19 +10,19 @@ import {
   type StoryLine,
 } from "./story.ts";
 
-export interface LogOptions {
+export type LogOptions = {
   readonly lines?: number;
   readonly follow?: boolean;
   readonly postgres?: boolean;
   /** A line of JSON each. */
   readonly json?: boolean;
-}
+};
 
-interface LogSource {
+type LogSource = {
   readonly source: string;
   readonly file: string;
   readonly read: (source: string, line: string, previousMs: number) => StoryLine;
-}
+};
 
 const maxTailBytes = 4 << 20;
 

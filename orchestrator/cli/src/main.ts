@@ -1,4 +1,4 @@
-// The CLI. Only this file ends the process.
+/** The CLI. Only this file ends the process. */
 import { codeOf, messageOf, QuorateError } from "@quorate/common";
 import { buildProgram } from "./program.ts";
 

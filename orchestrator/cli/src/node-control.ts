@@ -1,4 +1,4 @@
-// quorate node stop|start|restart|kill
+/** quorate node stop|start|restart|kill */
 import { messageOf } from "@quorate/common";
 import { defaultDetectorOptions, whyNotStopped } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";

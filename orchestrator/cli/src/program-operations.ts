@@ -1,4 +1,4 @@
-// The verbs that change a running cluster: nodes that come and go, its policy, its settings, its restarts.
+/** The verbs that change a running cluster: nodes that come and go, its policy, its settings, its restarts. */
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
 import { resolveDir } from "./cluster/files.ts";

@@ -1,4 +1,4 @@
-// What the verbs have in common.
+/** What the verbs have in common. */
 import { isIP } from "node:net";
 import { type Command, InvalidArgumentError, Option } from "commander";
 

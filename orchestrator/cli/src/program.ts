@@ -1,4 +1,4 @@
-// The verbs of `quorate`, their options and their help; what they do is in the files beside this one.
+/** The verbs of `quorate`, their options and their help; what they do is in the files beside this one. */
 
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, Command, Option } from "commander";
@@ -20,9 +20,9 @@ import { speakTo } from "./voice.ts";
 /** Sets the exit code; a verb that throws ends with 1. */
 export type Exit = (code: number) => void;
 
-interface DirOption {
+type DirOption = {
   readonly dir?: string;
-}
+};
 
 /** bin/quorate.js starts them. */
 const programsHelp = `

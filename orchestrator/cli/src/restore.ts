@@ -1,4 +1,4 @@
-// quorate restore: a new cluster from the backups of another one. The original is only read.
+/** quorate restore: a new cluster from the backups of another one. The original is only read. */
 import { randomInt } from "node:crypto";
 import { chownSync, existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
@@ -28,7 +28,7 @@ import { isPortFree } from "./cluster/processes.ts";
 import { cliErrors } from "./error-codes.ts";
 import { takePicture } from "./sightings.ts";
 
-export interface RestoreRequest {
+export type RestoreRequest = {
   readonly dir: string;
   readonly into?: string;
   readonly toTime?: string;
@@ -42,7 +42,7 @@ export interface RestoreRequest {
   readonly check?: boolean;
   readonly dryRun?: boolean;
   readonly json?: boolean;
-}
+};
 
 const archiveWaitMs = 30_000;
 const portDistance = 100;
@@ -234,13 +234,13 @@ function showPlan({ plan }: RestoreSource, request: RestoreRequest, say: (line: 
   say(`to ${describe(plan.target)}; the archive reaches ${new Date(plan.archivedUntilMs).toISOString()}`);
 }
 
-export interface RestoredCluster {
+export type RestoredCluster = {
   readonly cluster: string;
   readonly dir: string;
   readonly systemIdentifier: string;
   readonly timeline: number;
   readonly backup: string;
-}
+};
 
 async function restoreInto(
   original: OpenCluster,

@@ -1,5 +1,7 @@
-// quorate cluster restart: one node after the other, the leader last and after it has handed over,
-// so that clients notice one short pause and no error.
+/**
+ * quorate cluster restart: one node after the other, the leader last and after it has handed over,
+ * so that clients notice one short pause and no error.
+ */
 import { messageOf } from "@quorate/common";
 import { type NodeId, nodeId, noLsn } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";

@@ -1,5 +1,7 @@
-// quorate cluster set: first PostgreSQL itself reads the new values, then they are written, and then one node after the
-// other restarts with them. If one can't, the old values come back everywhere.
+/**
+ * quorate cluster set: first PostgreSQL itself reads the new values, then they are written, and then one node after the
+ * other restarts with them. If one can't, the old values come back everywhere.
+ */
 import { existsSync } from "node:fs";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";

@@ -1,4 +1,4 @@
-// Asks every sidecar of the cluster once, all at the same time.
+/** Asks every sidecar of the cluster once, all at the same time. */
 import { fullDirectory, messageOf } from "@quorate/common";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import { type ClusterNode, findNode, type OpenCluster, paths } from "./cluster/files.ts";

@@ -1,4 +1,4 @@
-// quorate status [--json] [--watch]
+/** quorate status [--json] [--watch] */
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import { type OpenCluster, openCluster } from "./cluster/files.ts";
 import { grpcAddress, isDown, sightingOf, takePicture } from "./sightings.ts";

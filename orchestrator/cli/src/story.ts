@@ -1,10 +1,10 @@
-// Pure: log lines of all components become one readable story, ordered by time.
+/** Pure: log lines of all components become one readable story, ordered by time. */
 
-export interface StoryLine {
+export type StoryLine = {
   readonly timeMs: number;
   readonly source: string;
   readonly text: string;
-}
+};
 
 const shownElsewhere = new Set([
   "time",

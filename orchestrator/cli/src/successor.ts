@@ -1,16 +1,16 @@
-// Pure: which node an operator's leader change should choose, and what to say if that node can't lead.
+/** Pure: which node an operator's leader change should choose, and what to say if that node can't lead. */
 import { type NodeId, type Observation, successors } from "@quorate/consensus";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { cliErrors } from "./error-codes.ts";
 
-export interface SuccessorInput {
+export type SuccessorInput = {
   readonly observation: Observation;
   readonly leader: NodeId | undefined;
   /** The operator's choice. */
   readonly to?: string;
   /** How far each node has the log. */
   readonly flushed: ReadonlyMap<NodeId, bigint>;
-}
+};
 
 export function chooseSuccessor(input: SuccessorInput): NodeId {
   const { observation, leader, to, flushed } = input;

@@ -1,6 +1,8 @@
-// The background process of a local cluster. It keeps one sidecar per node and one orchestrator per zone running. It
-// stops them all on SIGTERM, or when its lifeline (standard input) ends. If it is killed, its children continue, and
-// the next supervisor takes over. (A sidecar's death doesn't touch Postgres.)
+/**
+ * The background process of a local cluster. It keeps one sidecar per node and one orchestrator per zone running. It
+ * stops them all on SIGTERM, or when its lifeline (standard input) ends. If it is killed, its children continue, and
+ * the next supervisor takes over. (A sidecar's death doesn't touch Postgres.)
+ */
 import { unlinkSync, writeFileSync } from "node:fs";
 import { connect } from "node:net";
 import { parseArgs } from "node:util";

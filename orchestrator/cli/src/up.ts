@@ -1,4 +1,4 @@
-// quorate up: from nothing, or from a stopped cluster, to a running one.
+/** quorate up: from nothing, or from a stopped cluster, to a running one. */
 import { spawn } from "node:child_process";
 import { existsSync, openSync, readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
@@ -31,13 +31,13 @@ import { cliErrors } from "./error-codes.ts";
 import { watchUntilSignal } from "./status.ts";
 import { answer, say } from "./voice.ts";
 
-export interface UpRequest extends UpOptions {
+export type UpRequest = UpOptions & {
   readonly dir: string;
   readonly detach: boolean;
   /** False: without backups; a file: with this section instead of the usual one. */
   readonly backup?: boolean | string;
   readonly settings?: Readonly<Record<string, string>>;
-}
+};
 
 const clusterName = "main";
 const supervisorStartTimeoutMs = 60_000;

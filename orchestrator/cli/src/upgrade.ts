@@ -1,4 +1,4 @@
-// quorate cluster upgrade: the nodes go over to other programs of the same major version, one after the other.
+/** quorate cluster upgrade: the nodes go over to other programs of the same major version, one after the other. */
 import { existsSync } from "node:fs";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
@@ -11,10 +11,10 @@ import { say } from "./voice.ts";
 
 const versionTimeoutMs = 10_000;
 
-interface Version {
+type Version = {
   readonly major: string;
   readonly text: string;
-}
+};
 
 /** Of "postgres (PostgreSQL) 18.6 (Debian …)"; undefined if it says something else. */
 export function readVersion(output: string): Version | undefined {

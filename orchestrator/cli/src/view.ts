@@ -1,4 +1,4 @@
-// Pure: what the nodes say about themselves becomes one picture of the cluster, for people and for --json.
+/** Pure: what the nodes say about themselves becomes one picture of the cluster, for people and for --json. */
 import {
   type BackupPicture,
   backupPicture,
@@ -11,7 +11,7 @@ import type { Aside, NodeStatus } from "@quorate/proto";
 import { adviceOn, alarmsOn } from "./advice.ts";
 
 /** A node as the files know it, with what its sidecar answered (undefined: it didn't). */
-export interface Sighting {
+export type Sighting = {
   readonly id: string;
   readonly zone: string;
   readonly host: string;
@@ -21,9 +21,9 @@ export interface Sighting {
   readonly problem?: string;
   /** Of a node whose sidecar doesn't answer, if that can be seen from here. */
   readonly diskFull?: string | null;
-}
+};
 
-export interface NodePicture {
+export type NodePicture = {
   readonly id: string;
   readonly zone: string;
   readonly region: string | null;
@@ -61,9 +61,9 @@ export interface NodePicture {
   readonly clone: { readonly from: string; readonly doneBytes: number; readonly totalBytes: number } | null;
   readonly lastExit: string | null;
   readonly problem: string | null;
-}
+};
 
-export interface ClusterPicture {
+export type ClusterPicture = {
   readonly cluster: string;
   readonly leader: string | null;
   readonly term: number;
@@ -79,7 +79,7 @@ export interface ClusterPicture {
   readonly nodes: readonly NodePicture[];
   /** Null: the cluster makes no backups, or no node answers. */
   readonly backup: BackupPicture | null;
-}
+};
 
 const lsn = (value: NodeStatus["commitLsn"]): string | null => (value === null ? null : formatLsn(value));
 

@@ -1,5 +1,7 @@
-// What a verb says: to people line by line while it works; to programs (--json) one object when it is done, the lines
-// on the error output meanwhile.
+/**
+ * What a verb says: to people line by line while it works; to programs (--json) one object when it is done, the lines
+ * on the error output meanwhile.
+ */
 
 let forPrograms = false;
 let lines: string[] = [];

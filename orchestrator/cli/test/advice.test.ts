@@ -1,4 +1,6 @@
-// What a person reads who finds the cluster in a dead end: it must lead out of it, and never to the last copy's removal.
+/**
+ * What a person reads who finds the cluster in a dead end: it must lead out of it, and never to the last copy's removal.
+ */
 import { lsn, nodeId } from "@quorate/consensus";
 import {
   absentStatus,

@@ -1,4 +1,4 @@
-// The names in a gateway's certificate, without a running cluster.
+/** The names in a gateway's certificate, without a running cluster. */
 import { X509Certificate } from "node:crypto";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

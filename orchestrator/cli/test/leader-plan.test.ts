@@ -1,4 +1,4 @@
-// What --dry-run of switchover and failover says.
+/** What --dry-run of switchover and failover says. */
 import { nodeId } from "@quorate/consensus";
 import { term } from "@quorate/consensus/types.ts";
 import t from "tap";

@@ -1,5 +1,7 @@
-// Every verb of the command line, by walking the tree of commands: it explains itself with an example, speaks JSON, and
-// docs/cli.md shows it with options that exist.
+/**
+ * Every verb of the command line, by walking the tree of commands: it explains itself with an example, speaks JSON, and
+ * docs/cli.md shows it with options that exist.
+ */
 import { spawnSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
@@ -11,10 +13,10 @@ const documentation = readFileSync(new URL("../../../docs/cli.md", import.meta.u
 /** psql prints what psql prints; it has options of its own for other forms. */
 const withoutJson: ReadonlySet<string> = new Set(["psql"]);
 
-interface Verb {
+type Verb = {
   readonly words: string;
   readonly command: Command;
-}
+};
 
 function verbsOf(command: Command, words: readonly string[] = []): { verbs: Verb[]; groups: Verb[] } {
   const here = { words: words.join(" "), command };

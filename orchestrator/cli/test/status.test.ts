@@ -1,4 +1,4 @@
-// `quorate status` of a cluster that has its files, but no process.
+/** `quorate status` of a cluster that has its files, but no process. */
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";

@@ -1,5 +1,7 @@
-// A coordinator for one errand: watches the cohort, waits for conditions, changes the leader. The CLI uses it; it is a
-// coordinator like the orchestrators, with a name of its own.
+/**
+ * A coordinator for one errand: watches the cohort, waits for conditions, changes the leader. The CLI uses it; it is a
+ * coordinator like the orchestrators, with a name of its own.
+ */
 import { randomBytes } from "node:crypto";
 import { commonErrors, type Logger } from "@quorate/common";
 import {
@@ -23,11 +25,11 @@ const slowTimeoutMs = 20_000;
 /** No program listens there, or it refuses us. */
 const isDown: ReadonlySet<WatchEnd["reason"]> = new Set(["refused", "protocol"]);
 
-export interface SessionOptions {
+export type SessionOptions = {
   readonly addresses: readonly string[];
   readonly log: Logger;
   readonly onNote?: (text: string) => void;
-}
+};
 
 export class CohortSession {
   readonly id: CoordinatorId;

@@ -1,15 +1,17 @@
-// Performs one step of a change of the cohort; the core's cohort-change.ts decides which. Repairs of orchestrators
-// and the command line use it. Nothing is remembered here, so any of them can continue what another began.
+/**
+ * Performs one step of a change of the cohort; the core's cohort-change.ts decides which. Repairs of orchestrators
+ * and the command line use it. Nothing is remembered here, so any of them can continue what another began.
+ */
 import { assertNever } from "@quorate/common";
 import type { CohortStep, ControlFor, CoordinatorId, NodeId, Term } from "@quorate/consensus";
 import type { NodeDirectory } from "./coordinator-shell.ts";
 
-export interface StepTools {
+export type StepTools = {
   readonly directory: NodeDirectory;
   readonly coordinator: CoordinatorId;
   /** A planned leader change; undefined when it worked, else why not. */
   readonly changeLeader: (from: NodeId, to: NodeId, reason: string) => Promise<string | undefined>;
-}
+};
 
 export type CohortAction = Exclude<CohortStep, { kind: "done" | "wait" | "refused" }>;
 
@@ -48,12 +50,12 @@ export async function performStep(step: CohortAction, tools: StepTools): Promise
   }
 }
 
-export interface FollowOrder {
+export type FollowOrder = {
   readonly node: NodeId;
   readonly leader: NodeId;
   readonly term: Term;
   readonly member: boolean;
-}
+};
 
 export async function follow(tools: StepTools, order: FollowOrder): Promise<string | undefined> {
   const { node, leader, term, member } = order;

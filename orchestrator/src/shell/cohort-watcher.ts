@@ -1,10 +1,12 @@
-// Watches every node of the cohort through its sidecar's status stream. A stream's end is an event (the sidecar died,
-// or became unreachable); it is reopened at once, then with growing pauses. Decides nothing.
+/**
+ * Watches every node of the cohort through its sidecar's status stream. A stream's end is an event (the sidecar died,
+ * or became unreachable); it is reopened at once, then with growing pauses. Decides nothing.
+ */
 import { connectSidecar, type NodeStatus, type SidecarClient, type WatchEnd } from "@quorate/proto";
 import { speakers } from "../speakers.ts";
 
 /** What is known of one address. `status` is the last one heard, however old. */
-export interface WatchedNode {
+export type WatchedNode = {
   readonly address: string;
   readonly reachable: boolean;
   /** On the watcher's clock: when `reachable` last changed. */
@@ -13,20 +15,20 @@ export interface WatchedNode {
   readonly heardAtMs: number | undefined;
   readonly status: NodeStatus | undefined;
   readonly lastEnd: WatchEnd | undefined;
-}
+};
 
 export type CohortEvent =
   | { readonly kind: "status"; readonly view: WatchedNode; readonly previous: NodeStatus | undefined }
   | { readonly kind: "unreachable"; readonly view: WatchedNode; readonly end: WatchEnd };
 
-export interface WatcherOptions {
+export type WatcherOptions = {
   readonly watcher: string;
   readonly nowMs: () => number;
   readonly onEvent: (event: CohortEvent) => void;
   readonly intervalMs?: number;
   readonly silenceMs?: number;
   readonly connect?: (address: string) => SidecarClient;
-}
+};
 
 const defaultIntervalMs = 300;
 const defaultSilenceMs = 1_000;
@@ -56,7 +58,7 @@ export function isForeign({ systemIdentifier }: Identity, others: readonly Ident
   return Math.max(...counts.values()) > (counts.get(systemIdentifier) ?? 0);
 }
 
-interface Entry {
+type Entry = {
   readonly address: string;
   readonly expected: string | undefined;
   readonly client: SidecarClient;
@@ -66,7 +68,7 @@ interface Entry {
   failures: number;
   timer: NodeJS.Timeout | undefined;
   cancel: (() => void) | undefined;
-}
+};
 
 export class CohortWatcher {
   readonly #options: WatcherOptions;

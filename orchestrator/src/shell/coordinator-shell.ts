@@ -1,5 +1,7 @@
-// The thin shell around the coordinator's step machine: performs its calls over gRPC, starts its timers, hands every
-// answer back. Decides nothing. Used by the orchestrators and, in-process, by the CLI.
+/**
+ * The thin shell around the coordinator's step machine: performs its calls over gRPC, starts its timers, hands every
+ * answer back. Decides nothing. Used by the orchestrators and, in-process, by the CLI.
+ */
 import { assertNever, type Logger, messageOf } from "@quorate/common";
 import {
   type Call,
@@ -31,13 +33,13 @@ export interface NodeDirectory {
 }
 
 /** One finished call, for metrics and the log. */
-export interface CallRecord {
+export type CallRecord = {
   readonly call: Call;
   readonly result: CallResult;
   readonly durationMs: number;
-}
+};
 
-export interface CoordinatorShellOptions {
+export type CoordinatorShellOptions = {
   readonly id: CoordinatorId;
   readonly directory: NodeDirectory;
   readonly log: Logger;
@@ -45,7 +47,7 @@ export interface CoordinatorShellOptions {
   readonly options?: CoordinatorOptions;
   readonly onCall?: (record: CallRecord) => void;
   readonly onNote?: (text: string) => void;
-}
+};
 
 export class CoordinatorShell {
   readonly #shell: CoordinatorShellOptions;

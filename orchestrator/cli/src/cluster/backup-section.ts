@@ -1,4 +1,4 @@
-// The backup section of a new cluster's sidecar.json: the local default, or what a file of the operator's says.
+/** The backup section of a new cluster's sidecar.json: the local default, or what a file of the operator's says. */
 import { readFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf } from "@quorate/common";

@@ -1,5 +1,7 @@
-// The backups of a cluster as the CLI reaches them: with a pgBackRest configuration of its own in a temporary
-// directory, so that nothing of the cluster's own files is touched.
+/**
+ * The backups of a cluster as the CLI reaches them: with a pgBackRest configuration of its own in a temporary
+ * directory, so that nothing of the cluster's own files is touched.
+ */
 import { mkdtempSync, rmSync } from "node:fs";
 import { chown, mkdir } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -13,13 +15,13 @@ import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-c
 import { cliErrors } from "../error-codes.ts";
 import { type OpenCluster, paths } from "./files.ts";
 
-export interface BackupSource {
+export type BackupSource = {
   readonly config: SidecarConfig & { readonly backup: BackupConfig };
   readonly stanza: string;
   readonly paths: BackupPaths;
   readonly owner: ReturnType<typeof postgresUser>;
   readonly pgbackrest: Pgbackrest;
-}
+};
 
 /** The first node that has backups configured and the repository in its reach, as its sidecar.json says. */
 export function backupConfigOf(cluster: OpenCluster): BackupSource["config"] {

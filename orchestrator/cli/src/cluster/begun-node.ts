@@ -1,14 +1,14 @@
-// Pure: which node an interrupted `quorate node add` or `node replace` had begun.
+/** Pure: which node an interrupted `quorate node add` or `node replace` had begun. */
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { ClusterNode } from "./files.ts";
 import type { NewNode } from "./membership.ts";
 
-export interface Seen {
+export type Seen = {
   /** In any ruleset that is known; empty: none is. */
   readonly cohort: ReadonlySet<string>;
   /** They stream from the leader. */
   readonly followers: ReadonlySet<string>;
-}
+};
 
 /**
  * A node that fits the request, and that is marked as being added, or is in cluster.json but not yet where it should

@@ -1,4 +1,4 @@
-// Pure: the next step that makes a new or stopped local cluster complete.
+/** Pure: the next step that makes a new or stopped local cluster complete. */
 import { type NodeId, nodeId } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { isStreaming } from "../view.ts";
@@ -15,13 +15,13 @@ export type BringUpStep =
   | { readonly kind: "changeRuleset"; readonly leader: NodeStatus; readonly version: number }
   | { readonly kind: "done"; readonly leader: NodeId; readonly missing: readonly NodeId[] };
 
-export interface BringUpInput {
+export type BringUpInput = {
   /** All nodes of cluster.json, the first leads first. */
   readonly ids: readonly string[];
   readonly statuses: readonly NodeStatus[];
   /** Members of the ruleset in force; undefined when none is known. */
   readonly cohort: readonly string[] | undefined;
-}
+};
 
 /** The node whose leadership of the newest term is established. */
 export function leaderAmong(statuses: readonly NodeStatus[]): NodeStatus | undefined {

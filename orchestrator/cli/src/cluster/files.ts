@@ -1,4 +1,4 @@
-// The directory of a local cluster (docs/data-root.md): where it is, what the CLI writes into it.
+/** The directory of a local cluster (docs/data-root.md): where it is, what the CLI writes into it. */
 import { randomBytes } from "node:crypto";
 import {
   chmodSync,
@@ -20,10 +20,10 @@ import { type ClientAccess, useClientAccess } from "@quorate/proto";
 import { cliErrors } from "../error-codes.ts";
 import { sidecarConfigFor } from "./plan.ts";
 
-export interface OpenCluster {
+export type OpenCluster = {
   readonly dir: string;
   readonly file: ClusterFile;
-}
+};
 
 export type ClusterNode = ClusterFile["nodes"][number];
 export type ClusterOrchestrator = ClusterFile["orchestrators"][number];

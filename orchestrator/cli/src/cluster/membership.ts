@@ -1,4 +1,4 @@
-// The files of a local cluster when nodes come and go, and the supervisor's attention.
+/** The files of a local cluster when nodes come and go, and the supervisor's attention. */
 import { existsSync, mkdirSync, readFileSync, rmSync } from "node:fs";
 import path from "node:path";
 import { sendSignal } from "@quorate/common";
@@ -19,11 +19,11 @@ import {
 import { allPorts } from "./plan.ts";
 import { livePid } from "./processes.ts";
 
-export interface NewNode {
+export type NewNode = {
   readonly id?: string;
   readonly zone?: string;
   readonly observer?: boolean;
-}
+};
 
 /** Pure: the node that would be added: the next free name, the zone with the fewest nodes, the next free ports. */
 export function planNode({ file }: Pick<OpenCluster, "file">, wish: NewNode): ClusterNode {
@@ -144,11 +144,11 @@ export function tellSupervisor(dir: string): void {
 
 export type Settings = Readonly<Record<string, string | number | boolean>>;
 
-export interface SettingsChange {
+export type SettingsChange = {
   readonly value: Settings;
   /** As if they had never been set. */
   readonly unset: readonly string[];
-}
+};
 
 /** The settings in a node's configuration after the change. */
 export function changedSettings(dir: string, id: string, { value, unset }: SettingsChange): Settings {

@@ -1,11 +1,13 @@
-// A restored data directory becomes the beginning of another cluster: a system identifier of its own, no history, no
-// ruleset, and a promise that makes its first term higher than all terms that were.
+/**
+ * A restored data directory becomes the beginning of another cluster: a system identifier of its own, no history, no
+ * ruleset, and a promise that makes its first term higher than all terms that were.
+ */
 import { readdir, readFile, rm } from "node:fs/promises";
 import path from "node:path";
 import { newSystemIdentifier, withSystemIdentifier } from "@quorate/backup/control-file.ts";
 import { run, writeCheckedJson, writeDurable } from "@quorate/common";
 
-export interface NewIdentityOptions {
+export type NewIdentityOptions = {
   readonly data: string;
   readonly binDir: string;
   readonly owner:
@@ -13,13 +15,13 @@ export interface NewIdentityOptions {
     | undefined;
   readonly nowMs: number;
   readonly random: number;
-}
+};
 
-export interface NewIdentity {
+export type NewIdentity = {
   readonly systemIdentifier: string;
   /** On which its new log begins; every term of the new cluster is higher. */
   readonly timeline: number;
-}
+};
 
 /** Of a server that was shut down in good order. */
 export async function giveNewIdentity(options: NewIdentityOptions): Promise<NewIdentity> {

@@ -1,23 +1,23 @@
-// Pure: the options of `quorate up` become the contents of cluster.json and of each sidecar.json.
+/** Pure: the options of `quorate up` become the contents of cluster.json and of each sidecar.json. */
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 
-export interface UpOptions {
+export type UpOptions = {
   readonly nodes?: number;
   readonly zones?: readonly string[];
   readonly policy?: string;
   readonly basePort?: number;
   /** False: without a gateway. */
   readonly gateway?: boolean;
-}
+};
 
-export interface PlanInput extends UpOptions {
+export type PlanInput = UpOptions & {
   readonly cluster: string;
   readonly binDir: string;
   readonly settings?: Readonly<Record<string, string | number | boolean>>;
-}
+};
 
 export const defaultNodes = 3;
 export const defaultZones: readonly string[] = ["a", "b", "c"];

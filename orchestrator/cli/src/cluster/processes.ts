@@ -1,4 +1,4 @@
-// Ports of this machine.
+/** Ports of this machine. */
 import { createServer } from "node:net";
 
 export { commandLine, livePid } from "@quorate/common";

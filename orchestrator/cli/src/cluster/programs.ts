@@ -1,4 +1,4 @@
-// Where the programs of this project lie.
+/** Where the programs of this project lie. */
 import { fileURLToPath } from "node:url";
 
 export const sidecarMain: string = fileURLToPath(import.meta.resolve("@quorate/sidecar/main.ts"));
