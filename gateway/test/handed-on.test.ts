@@ -2,7 +2,7 @@
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
-import { answerOf, extended, type Scene, scene, told, wire } from "./lib/scene.ts";
+import { answerOf, extended, type Scene, scene, told, unsynced, wire } from "./lib/scene.ts";
 
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
@@ -125,4 +125,20 @@ t.test("temp_buffers can be set after others have had temporary tables", async (
   await useTemp();
   const other = await login({ temp_buffers: "2000" });
   t.equal(answerOf(await other.query("show temp_buffers")), "16000kB");
+});
+
+t.test("set_config() counts also if the client fetches only its one row", async (t) => {
+  const { login } = await scene(t, postgres, { pool: { size: 1 } });
+  const [one, other] = [await login(), await login()];
+  const tenant = "select current_setting('app.tenant', true)";
+  const parse = wire.parse("", "select set_config('app.tenant', 'one', false)");
+  const firstRow = [parse, wire.bind("p", ""), wire.execute("p", 1)];
+  one.send(...firstRow, wire.sync());
+  t.equal(told(await one.until(1)), "1 2 D s Z");
+  t.equal(answerOf(await other.query(tenant)), "");
+  t.equal(answerOf(await one.query(tenant)), "one");
+  one.send(...firstRow, unsynced("set app.tenant = 'later'"), wire.execute("p"), wire.sync());
+  await one.until(1);
+  await other.query(tenant);
+  t.equal(answerOf(await one.query(tenant)), "later", "the portal's end sets nothing");
 });

@@ -96,6 +96,7 @@ export function handleMessage(
     case be.emptyQuery:
     case be.portalSuspended:
       if (head === owed.execute) {
+        takeEffect(connection, bytes, start, end); // set_config() has run when its row has come
         connection.ran(type === be.portalSuspended ? "paused" : "done");
         ledger.pop();
       }
@@ -176,12 +177,22 @@ export function handleNotification(
   return false;
 }
 
-function complete(connection: Connection, bytes: Buffer, start: number, end: number): void {
-  const { ledger, holder } = connection;
+/** The message in [start, end) says that a statement has been executed. */
+function takeEffect({ ledger, holder }: Connection, bytes: Buffer, start: number, end: number): void {
   const effect = ledger.completed();
-  if (effect !== undefined && effect.kind !== "none") {
-    holder?.completed(effect, bytes.latin1Slice(start + 5, end - 1) === "ROLLBACK");
+  if (effect === undefined || effect.kind === "none") {
+    return;
   }
+  const tag = bytes[start] === be.commandComplete ? bytes.latin1Slice(start + 5, end - 1) : "";
+  // Without a row, an earlier Execute of this portal has had the effect.
+  if (tag !== "SELECT 0") {
+    holder?.completed(effect, tag === "ROLLBACK");
+  }
+}
+
+function complete(connection: Connection, bytes: Buffer, start: number, end: number): void {
+  const { ledger } = connection;
+  takeEffect(connection, bytes, start, end);
   if (ledger.head === owed.execute) {
     connection.ran("done");
     ledger.pop();
