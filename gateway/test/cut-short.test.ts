@@ -7,6 +7,7 @@ import { afterEnd, leftOf, mayRepeat } from "../src/session/cut-short.ts";
 import { type Loss, lossRowOf, lossRows, lossTableMarkdown, type Remedy } from "../src/session/loss-rows.ts";
 
 const idle: Loss = {
+  torn: false,
   untouched: false,
   ended: false,
   repeatable: false,
@@ -85,7 +86,7 @@ t.test("what is called rolled back can't have been committed", async (t) => {
 
 t.test("each row of the table is needed, and the page shows them", async (t) => {
   const flags = [false, true];
-  const fitting = new Set<unknown>();
+  const fitting = new Set([lossRowOf({ ...idle, torn: true })]);
   for (const untouched of flags) {
     for (const ended of flags) {
       for (const repeatable of flags) {
@@ -97,6 +98,7 @@ t.test("each row of the table is needed, and the page shows them", async (t) => 
                   for (const worst of Object.values(nature)) {
                     fitting.add(
                       lossRowOf({
+                        torn: false,
                         untouched,
                         ended,
                         repeatable,

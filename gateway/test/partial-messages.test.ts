@@ -9,6 +9,7 @@ import t from "tap";
 import { Inbox } from "../src/session/inbox.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
+import { scene, told } from "./lib/scene.ts";
 
 t.setTimeout(120_000);
 const postgres = await startPostgres();
@@ -103,4 +104,24 @@ t.test("what is announced takes no room before it comes", async (t) => {
   const taken = inbox.take();
   t.ok(taken.length < 1_000_000);
   t.equal(taken[250_006], 2);
+});
+
+t.test("a server is lost in the middle of a row", async (t) => {
+  const change = (chunk: Buffer): Buffer => {
+    const at = chunk.indexOf("~");
+    if (at < 0) {
+      return chunk;
+    }
+    const passage = proxy.passages.at(-1);
+    passage?.up.pause();
+    queueMicrotask(() => passage?.down.end());
+    return chunk.subarray(0, at);
+  };
+  const { login, proxy } = await scene(t, postgres, { pool: { size: 1 } }, { change });
+  const client = await login();
+  const rows = (length: number) => client.query(`values ('whole'), (repeat(chr(126), ${length}))`);
+  t.equal(told(await rows(1_000)), "T D E40001 Z", "the client has none of a short row");
+  t.equal(told(await client.query("select 1")), "T D C Z");
+  t.equal(told(await rows(100_000)), "T D", "no message can follow a part of a long row");
+  t.ok(client.closed);
 });

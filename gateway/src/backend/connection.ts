@@ -229,6 +229,11 @@ export class Connection implements LinkOwner {
     }
   }
 
+  /** Its holder has the beginning of a message, but not its end. */
+  get inMessage(): boolean {
+    return this.#frames.inMessage;
+  }
+
   resumeReading(): void {
     this.#frames.resume();
   }

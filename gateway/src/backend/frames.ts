@@ -32,6 +32,8 @@ for (const type of [
 }
 /** A server that sends a longer control message than this is broken. */
 const longestControl = 16 * 1024 * 1024;
+/** Up to this length, other messages are passed on whole, too: if the server is lost, no error can follow a part of one. */
+const longestHeld = 32 * 1024;
 
 export class Frames {
   readonly #connection: Connection;
@@ -57,6 +59,11 @@ export class Frames {
     if (at < end && this.#connection.phase !== "closed") {
       this.#keep(bytes, at, end);
     }
+  }
+
+  /** The client has the beginning of a message, but not its end. */
+  get inMessage(): boolean {
+    return this.#passing > 0 && this.#passOn;
   }
 
   /** The client takes its answers too slowly. */
@@ -113,6 +120,7 @@ export class Frames {
     }
     const total = int32(this.#carry, 1) + 1;
     const needsAll =
+      total <= longestHeld ||
       whole[this.#carry[0] as number] === 1 ||
       this.#connection.ledger.head === owed.internal ||
       this.#connection.phase === "login";
@@ -166,6 +174,9 @@ export class Frames {
         answers.forward(bytes, run, at);
         run = at;
         connection.sendMade();
+      }
+      if (next > end && next - at <= longestHeld) {
+        break;
       }
       const internal = ledger.head === owed.internal;
       if ((type === be.dataRow || type === be.copyData) && !internal) {

@@ -8,6 +8,8 @@ import { nature } from "../facts/nature.ts";
 
 /** What is known of the session at that moment. */
 export type Loss = {
+  /** The client has a part of a message: it would take whatever follows for the rest. */
+  readonly torn: boolean;
   /** Nothing of its request had been sent there. */
   readonly untouched: boolean;
   /** The server has ended the request before its commit. */
@@ -74,6 +76,12 @@ function lostAgain(reason: string): WireError {
 }
 
 export const lossRows: readonly LossRow[] = [
+  {
+    client: "in the middle of receiving a row of more than 32 kB",
+    gets: "the end of the connection, because no error can follow a part of a row",
+    fits: ({ torn }) => torn,
+    remedy: "session ends",
+  },
   {
     client: "waiting for a connection, or for a follower to catch up",
     gets: "no error: the request goes to another server, after a wait of up to `pool.waitMs`",

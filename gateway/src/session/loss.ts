@@ -67,7 +67,7 @@ export function serverLost(
       repeat(branch);
       return;
     case "session ends":
-      if (lastError === undefined) {
+      if (lastError === undefined && !loss.torn) {
         session.send(errorBytes(pinnedSessionLost(reason, isInFlight(loss, server))));
       }
       session.link.close();
@@ -83,6 +83,7 @@ function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
   const redo = request?.redo;
   const worst = request?.nature ?? nature.reads;
   return {
+    torn: server.inMessage,
     untouched: phase.kind === "catching up" || request?.asksFirst === true,
     ended: redo === "ended",
     repeatable: redo === "elsewhere" || repeatable(branch, server, "lost"),
