@@ -187,3 +187,14 @@ t.test("blanks take as long as they are many, not as their square", async (t) =>
   t.notOk(factsOf(" ; ;; ").probe, "nothing at all");
   t.ok(process.cpuUsage(before).user < 1_000_000);
 });
+
+t.test("texts that are nested too deeply don't spoil the parser for others", async (t) => {
+  for (let each = 0; each < 50; each++) {
+    factsOf(`explain select ${each}${"+1".repeat(30_000)}`);
+  }
+  t.same(factsOf("savepoint after_them").effects, [{ kind: "savepoint", name: "after_them" }]);
+  const long = `begin${" ".repeat(5_000)}`;
+  factsOf(long);
+  await Facts.load();
+  t.same(factsOf(long).effects, [{ kind: "begin" }]);
+});

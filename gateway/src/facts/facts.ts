@@ -1,10 +1,10 @@
 /** Text in, facts out: the lexer first, then a cache of what the parser said. One per worker. */
 import "@quorate/wire/buffer.ts";
-import { loadModule, parseSync } from "libpg-query";
 import { customNamesIn, setsUnknownNames } from "../backend/probe.ts";
 import { analyse } from "./analyse.ts";
 import { fingerprintOf } from "./fingerprint.ts";
 import { quickLook } from "./lexer.ts";
+import { canParse, loadParser, statementsOf } from "./parser.ts";
 import { constants, type Known, Patterns } from "./patterns.ts";
 import { longestShape, shapeOf } from "./shape.ts";
 import {
@@ -36,7 +36,7 @@ export class Facts {
   #holdsFor: keyof typeof constants = "these";
 
   static async load(): Promise<Facts> {
-    await loadModule();
+    await loadParser();
     return new Facts();
   }
 
@@ -105,6 +105,9 @@ export class Facts {
       this.#hits++;
       return known;
     }
+    if (!canParse(end - start)) {
+      return this.#older.get(key) ?? unparsed; // only this time
+    }
     const facts = this.#older.get(key) ?? this.#parse(bytes.utf8Slice(start, end));
     this.#bytes += key.length + 200;
     if (this.#bytes > cacheBytes / 2) {
@@ -122,7 +125,7 @@ export class Facts {
       return plainWrite;
     }
     try {
-      const facts = analyse(parseSync(text).stmts as never, (name) => this.#safeNames.has(name));
+      const facts = analyse(statementsOf(text) as never, (name) => this.#safeNames.has(name));
       if (!facts.probe || !/set/i.test(text)) {
         return facts;
       }

@@ -2,7 +2,7 @@
  * Where a text names processes: arguments of functions that take a process id, and what is compared with the `pid` of a
  * view of processes. Numbers anywhere else are the client's own matter.
  */
-import { parseSync } from "libpg-query";
+import { statementsOf } from "./parser.ts";
 
 type Tree = { readonly [key: string]: unknown };
 
@@ -51,7 +51,7 @@ export function processNumbersIn(bytes: Buffer, start: number, end: number): Pro
   const text = bytes.latin1Slice(start, end).replace(/[\x80-\xff]/g, "_");
   const found = new Finder();
   try {
-    found.walk(parseSync(text).stmts, nowhere);
+    found.walk(statementsOf(text), nowhere);
   } catch {
     return none; // the server won't understand it either
   }
