@@ -6,6 +6,7 @@ import { fe } from "@quorate/wire/codec.ts";
 import t from "tap";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, type Received, wire } from "./lib/raw-client.ts";
+import { answerOf } from "./lib/scene.ts";
 
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
@@ -245,4 +246,14 @@ t.test("parameters have the types that the client was told of", async (t) => {
 t.teardown(() => {
   first.close();
   owner.close();
+});
+
+t.test("'now' and 'today' mean the time of each Parse", async (t) => {
+  const client = await login();
+  const sql = "select 'now'::timestamptz = now()";
+  for (const name of ["", "", "", "one", "another"]) {
+    client.send(wire.parse(name, sql), wire.bind("", name), wire.execute(""), wire.sync());
+    t.equal(answerOf(await client.until(1)), "t", `as "${name}"`);
+  }
+  client.close();
 });

@@ -5,6 +5,10 @@
 import { fingerprintOf } from "../facts/fingerprint.ts";
 import type { StatementFacts } from "../facts/statement-facts.ts";
 
+/** PostgreSQL turns 'now' and 'today' into constants when it parses. A text that only looks so costs a Parse. */
+const namesMoment = (text: string): boolean =>
+  /(?<![a-z_])(now|today|tomorrow|yesterday)(?![a-z_(])/i.test(text) && /'|\$\D/.test(text);
+
 export class Statement {
   /** What follows the name in Parse: text, zero, parameter types. */
   readonly body: Buffer;
@@ -16,6 +20,8 @@ export class Statement {
   #seen = 0;
   /** The settings that its text depends on. */
   readonly parseKey: string;
+  /** False: its text means something else each time that it is parsed. */
+  readonly shared: boolean;
   #current = true;
 
   constructor(id: number, key: string, parseKey: string, body: Buffer, facts: StatementFacts) {
@@ -25,6 +31,7 @@ export class Statement {
     this.serverName = Buffer.from(`${serverNamePrefix}${id}`);
     this.facts = facts;
     this.fingerprint = fingerprintOf(body, 0, body.indexOf(0));
+    this.shared = !namesMoment(key);
   }
 
   /** How often it was parsed; a text that comes only once isn't worth a name. */
@@ -53,14 +60,14 @@ export class Statement {
 
 /** Whether this text in [start, end) is the statement's: cheaper than to look it up. */
 export function isText(
-  { body, parseKey, current }: Statement,
+  { body, parseKey, current, shared }: Statement,
   key: string,
   bytes: Buffer,
   start: number,
   end: number,
 ): boolean {
   const { length } = body;
-  if (!current || end - start !== length || parseKey !== key || length > mostCompared) {
+  if (!current || !shared || end - start !== length || parseKey !== key || length > mostCompared) {
     return false;
   }
   // From the end: what texts have in common is rather their beginning.
@@ -142,7 +149,10 @@ export class Statements {
   }
 
   #remember(statement: Statement): void {
-    const { key } = statement;
+    const { key, shared } = statement;
+    if (!shared) {
+      return;
+    }
     if (!this.#known.has(key)) {
       this.#bytes += key.length;
       if (this.#known.size >= mostStatements / 2 || this.#bytes > mostBytes / 2) {
