@@ -156,3 +156,16 @@ t.test("a shared statement that was to be closed behind an error can be prepared
     t.equal(answerOf(await client.until(1)), String(at));
   }
 });
+
+t.test("a write behind ROLLBACK isn't called rolled back when its server is lost", async (t) => {
+  const { login } = await scene(t, postgres, {}, { cut: (chunk) => chunk.includes("INSERT 0 1") });
+  await postgres.sql("create table behind (n int)");
+  const insert = "insert into behind values (1)";
+  for (const request of [[wire.query(`rollback; ${insert}`)], [unsynced("rollback"), extended(insert)]]) {
+    const client = await login();
+    await client.query("begin");
+    client.send(...request);
+    t.match(told(await client.until(1)), /E08007 Z$/);
+  }
+  t.equal(await postgres.sql("select count(*) from behind"), "2", "control: both were committed");
+});

@@ -5,7 +5,7 @@ import { closeCompleteBytes } from "@quorate/wire/build.ts";
 import { fe, putInt32, txIdle, zeroAt } from "@quorate/wire/codec.ts";
 import { owed } from "../backend/ledger.ts";
 import type { Statement } from "../backend/statements.ts";
-import { nature } from "../facts/nature.ts";
+import { unparsed } from "../facts/statement-facts.ts";
 import { doubt, mustDrain, note, noteOther } from "./admission.ts";
 import { aimParameters, aimStatement } from "./aim.ts";
 import { asTold } from "./descriptions.ts";
@@ -171,7 +171,7 @@ export function handleExecute(session: Session, bytes: Buffer, at: number, next:
     noteOther(session.branch, server, facts);
   }
   const request = session.ensureRequest();
-  request.noteNature(facts?.nature ?? nature.commits);
+  request.executes(facts ?? unparsed);
   request.keep(server.status !== txIdle, bytes, at, next, next);
   request.extend();
   session.activity.count();

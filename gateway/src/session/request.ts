@@ -6,6 +6,7 @@ import { nothingSeen, type Seen } from "../backend/answers.ts";
 import type { Endpoint } from "../backend/endpoint.ts";
 import type { Statement } from "../backend/statements.ts";
 import { nature } from "../facts/nature.ts";
+import type { StatementFacts } from "../facts/statement-facts.ts";
 
 /** Largest request of extended-protocol messages that is kept for making it again. */
 const keptRequestBytes = 16 * 1024;
@@ -37,6 +38,8 @@ export type Redo =
  */
 export class Request {
   #nature: number = nature.reads;
+  /** The last one of these that it executes. */
+  #border: "begin" | "rollback" | undefined;
   #lostAtMs = Number.POSITIVE_INFINITY;
   #copy: Buffer | undefined;
   /** -1: it can't be made again. */
@@ -56,9 +59,28 @@ export class Request {
     return this.#nature;
   }
 
-  noteNature(found: number): void {
+  /** A text is sent to be executed. */
+  executes({ nature: found, effects }: StatementFacts): void {
     if (found > this.#nature) {
       this.#nature = found;
+    }
+    if (effects === null) {
+      this.#works(found);
+      return;
+    }
+    for (const { kind } of effects) {
+      if (kind === "begin" || kind === "rollback") {
+        this.#border = kind;
+      } else if (kind === "none") {
+        this.#works(found);
+      }
+    }
+  }
+
+  /** Behind ROLLBACK a write commits by itself, though the server's last word was that a transaction is open. */
+  #works(found: number): void {
+    if (this.#border === "rollback" && found !== nature.reads) {
+      this.#nature = nature.commits;
     }
   }
 

@@ -6,9 +6,8 @@
 import { fe, int32, maxMessageBytes, maxSmallMessageBytes, txIdle } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import { owed } from "../backend/ledger.ts";
-import { nature } from "../facts/nature.ts";
 import type { Known } from "../facts/patterns.ts";
-import { opaque } from "../facts/statement-facts.ts";
+import { opaque, plainWrite } from "../facts/statement-facts.ts";
 import { admit, doubt, noteOther, wantsFreshTemp } from "./admission.ts";
 import { aimText } from "./aim.ts";
 import { handleBind, handleClose, handleDescribe, handleExecute } from "./execute.ts";
@@ -182,7 +181,7 @@ function handleFunctionCall(session: Session, bytes: Buffer, at: number, next: n
   noteOther(branch, server, undefined);
   const request = session.ensureRequest();
   request.onlyOnce();
-  request.noteNature(nature.atomic);
+  request.executes(plainWrite);
   server.ledger.push(owed.functionCall);
   server.link.send(bytes, at, next);
   return done;
@@ -227,7 +226,7 @@ function handleQuery(session: Session, bytes: Buffer, at: number, next: number, 
   }
   transaction.bind("", undefined);
   const request = session.ensureRequest();
-  request.noteNature(facts.nature);
+  request.executes(facts);
   request.keep(server.status !== txIdle, bytes, at, next, end);
   request.synced();
   if (facts.signals) {
