@@ -169,3 +169,19 @@ t.test("a write behind ROLLBACK isn't called rolled back when its server is lost
   }
   t.equal(await postgres.sql("select count(*) from behind"), "2", "control: both were committed");
 });
+
+t.test("a BEGIN that is only prepared doesn't let a hidden write be repeated", async (t) => {
+  await postgres.sql(`create table logbook (what text);
+    create function log(text) returns text language sql as 'insert into logbook values ($1) returning what'`);
+  let cuts = 0;
+  const { login } = await scene(
+    t,
+    postgres,
+    {},
+    { cut: (chunk) => chunk.includes("logged") && cuts++ === 0 },
+  );
+  const client = await login();
+  client.send(wire.parse("later", "begin"), extended("select log('logged')"));
+  t.match(told(await client.until(1)), /E08007 Z$/);
+  t.equal(await postgres.sql("select count(*) from logbook"), "1");
+});

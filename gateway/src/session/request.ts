@@ -84,6 +84,11 @@ export class Request {
     }
   }
 
+  /** It leaves a transaction open: its COMMIT comes later. */
+  get begins(): boolean {
+    return this.#border === "begin";
+  }
+
   /** When a server was last lost over it, planned changes of the leader aside. */
   get lostAtMs(): number {
     return this.#lostAtMs;
@@ -279,6 +284,7 @@ export class Request {
     const rest = new Request();
     rest.#sent = this.#sent;
     rest.#waiting = this.#waiting;
+    rest.#border = this.#waiting === undefined ? undefined : this.#border;
     rest.#seen = this.#seen;
     rest.#endedAt = this.#endedAt;
     rest.#mayHaveRun = this.#mayHaveRun;

@@ -37,7 +37,7 @@ export function findWriter(
   const { host, known } = pool;
   const text = textsOf(session, request);
   const writers = known.writers(sinceMs);
-  const isUndone = beginsTransaction.test(text);
+  const isUndone = session.request?.begins === true; // whatever it has written went with the server
   if (isUndone || writers !== undefined) {
     done(isUndone ? undefined : writerIn(text, writers ?? []));
     return;
@@ -70,9 +70,6 @@ export function findWriter(
     known.writersAnswered(asking, error !== undefined && !lost);
   });
 }
-
-/** Its COMMIT would have come later: whatever the request has written went with the server. */
-const beginsTransaction = /^\s*(begin|start)\b/i;
 
 /** The request can only have used what was there when its server was lost. */
 function lostAtMsOf({ session, pool }: Branch): number {
