@@ -9,6 +9,9 @@ import { writerIn } from "../src/session/writers.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { startProxy } from "./lib/proxy.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
+import { answerOf, scene } from "./lib/scene.ts";
+
+t.setTimeout(120_000);
 
 const writes = (what: string) => `language sql as 'insert into logbook values (''${what}'')`;
 
@@ -142,4 +145,29 @@ t.test("names are found however they are written", async (t) => {
   t.equal(found("select a@@@b", "@@@"), "@@@");
   t.equal(found("select 1", ""), "", "nothing can be trusted");
   t.equal(found("select 'x' from logbook, log_it", "log", "gr\u00f6\u00dfe", "+"), undefined, "control");
+});
+
+t.test("clients that await another one's question go on when that one's server is lost", async (t) => {
+  const postgres = await startPostgres();
+  const { gateway, proxy, login } = await scene(t, postgres);
+  t.teardown(() => postgres.stop());
+  const clients = [await login(), await login(), await login()];
+  const locker = await RawClient.login(postgres.port, { user: "postgres", database: "postgres" });
+  await locker.query("begin; lock pg_policy"); // the question reads it, too
+  for (const client of clients) {
+    client.send(wire.query("select count(*) from pg_policy"));
+  }
+  const waiting = "select count(*) from pg_locks where not granted";
+  await poll(async () => (await postgres.sql(waiting)) === "3", { timeoutMs: 20_000, what: "all to run" });
+  for (const passage of proxy.passages) {
+    passage.lose();
+  }
+  const asker = () => proxy.passages.find(({ sent }) => sent.includes("WITH RECURSIVE said"));
+  const allWait = () => [...gateway.worker.clients.values()].every(({ phase }) => phase.kind === "preparing");
+  await poll(() => allWait() && asker() !== undefined, { timeoutMs: 20_000, what: "the question" });
+  asker()?.lose();
+  locker.close();
+  for (const client of clients) {
+    t.equal(answerOf(await client.until(1)), "0");
+  }
 });

@@ -42,7 +42,9 @@ export function findWriter(
     done(isUndone ? undefined : writerIn(text, writers ?? []));
     return;
   }
-  session.to(preparing);
+  if (session.phase !== preparing) {
+    session.to(preparing); // else it has awaited an answer that never came
+  }
   const goOn = (refused: boolean): void => {
     if (server.phase === "closed" || branch.server !== server) {
       return;
