@@ -14,6 +14,7 @@ import { fingerprintOf } from "../src/facts/fingerprint.ts";
 import { startGateway } from "../src/start.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
+import { told } from "./lib/scene.ts";
 
 t.setTimeout(240_000);
 const postgres = await startPostgres();
@@ -247,6 +248,8 @@ t.test("pipelined requests behind a banned one get their own answers", async (t)
     const rest = ["57000", "Z", ...answered, "Z", "57000", "Z", "T", "D", "C", "Z"];
     t.same(types, first.length === 0 ? rest : [...answered, ...rest]);
   }
+  raw.send(wire.query("discard all"), wire.query("select 'z' as banned"), wire.query("select 'last'"));
+  t.equal(told(await raw.until(3)), "C Z E57000 Z T D C Z", "behind a reset");
   raw.close();
 });
 

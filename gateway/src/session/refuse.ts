@@ -3,13 +3,16 @@
 import { syncBytes } from "@quorate/wire/build.ts";
 import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
 import type { StatementFacts } from "../facts/statement-facts.ts";
-import { done, fail, type Outcome, readyIdle } from "./outcome.ts";
+import { blocked, done, fail, type Outcome, readyIdle } from "./outcome.ts";
 import { skipping } from "./phase.ts";
 import type { Session } from "./session.ts";
 
 /** Nothing of it reaches a server unless there is a transaction that has to fail. `whole`: it is a simple query. */
 export function refuse(session: Session, error: WireError, whole: boolean): Outcome {
   const server = session.branch.server && session.branch.need();
+  if (session.phase.keeps) {
+    return blocked; // what is in front of it is answered first
+  }
   if (server === undefined) {
     session.send(errorBytes(error));
     if (whole) {
