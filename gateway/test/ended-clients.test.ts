@@ -83,3 +83,17 @@ t.test("control: neither a client of another database nor pg_cancel_backend() en
     await each.client.end();
   }
 });
+
+t.test("a call that the server doesn't execute ends nobody", async (t) => {
+  await postgres.sql("create role weak; revoke execute on function pg_terminate_backend from public");
+  for (const before of ["select 1", "begin"]) {
+    const [victim, caller] = [await login(gateway.port), await login(gateway.port)];
+    await victim.client.query(before);
+    const call = `select pg_terminate_backend(${victim.processID})`;
+    await t.rejects(caller.client.query(`set local role weak; ${call}`), { code: "42501" });
+    await caller.client.query(`${call} where false`);
+    await caller.client.query(`explain ${call}`);
+    await t.resolves(victim.client.query("select 1"), `after ${before}`);
+    await Promise.all([victim.client.end(), caller.client.end()]);
+  }
+});

@@ -1,7 +1,7 @@
 /** What a server's messages tell of its session, and which of them are for the client. */
 
 import { be, int32 } from "@quorate/wire/codec.ts";
-import { readError, severityAt } from "@quorate/wire/errors.ts";
+import { readErrorFields, severityAt } from "@quorate/wire/errors.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import { parseLsn } from "../session/position.ts";
 import type { Connection } from "./connection.ts";
@@ -113,13 +113,21 @@ export function handleMessage(
     case be.notification:
       return handleNotification(connection, bytes, start, end);
     case be.notice:
-      // A warning of a server that is being stopped: what it means for the client is told when it's gone.
-      return severityAt(bytes, start) !== 0x57 || !stopping.test(readError(bytes, start, end).code);
+      return severityAt(bytes, start) !== 0x57 || handleWarning(connection, bytes, start, end);
     case be.parameterStatus:
       return handleStatus(connection, bytes, start, end);
     default:
       return true;
   }
+}
+
+function handleWarning({ holder }: Connection, bytes: Buffer, start: number, end: number): boolean {
+  const fields = readErrorFields(bytes, start, end);
+  if (fields.get("R") === "pg_signal_backend") {
+    holder?.takesCareOf({ kind: "no process", processId: Number(fields.get("M")?.match(/\d+/)?.[0]) });
+  }
+  // Of a server that is being stopped: what it means for the client is told when it's gone.
+  return !stopping.test(fields.get("C") ?? "");
 }
 
 /** The client is told just before ReadyForQuery. */

@@ -7,6 +7,7 @@ export class Tenancy {
   #turns = 0;
   #drawer: Holder | undefined;
   #usedAtMs = 0;
+  #endsHolder = false;
 
   constructor(nowMs: number) {
     this.#connectedAtMs = nowMs;
@@ -44,6 +45,17 @@ export class Tenancy {
 
   ends(nowMs: number): void {
     this.#usedAtMs = nowMs;
+    this.#endsHolder = false;
+  }
+
+  /** Somebody has named its holder in pg_terminate_backend(). */
+  mayBeEnded(): void {
+    this.#endsHolder = true;
+  }
+
+  /** If the process ends, so does its holder's session. */
+  get endsHolder(): boolean {
+    return this.#endsHolder;
   }
 
   /** The holder has drawn from a sequence, or may have: `currval` and `lastval` show that from now on. */

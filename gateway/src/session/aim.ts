@@ -111,7 +111,7 @@ const write = (bytes: Buffer, at: number, length: number, processId: number): vo
   void bytes.write(String(processId).padEnd(length), at, "latin1");
 
 /** As PostgreSQL says it. */
-const terminated = wireError("FATAL", "57P01", "terminating connection due to administrator command");
+export const terminated = wireError("FATAL", "57P01", "terminating connection due to administrator command");
 
 function processOf(session: Session, told: number, signals: boolean, ends: boolean): number | undefined {
   const target = told > aboveProcessIds ? session.host.branchOf(told) : undefined;
@@ -120,19 +120,27 @@ function processOf(session: Session, told: number, signals: boolean, ends: boole
     return undefined;
   }
   const { server } = target;
-  if (ends && target !== session.branch) {
-    // The process isn't the client's for long, or it has none: the client itself has to go.
-    session.ensureRequest().whenOver(() => target.session.fatal(terminated));
-  }
-  if (server === undefined) {
+  // The client itself has to go, but only if the server executes the call: it then ends the process, or finds none.
+  if (server === undefined || !sameEndpoint(server.endpoint, session.branch.server?.endpoint)) {
+    if (ends) {
+      session.ensureRequest().mayEnd(told);
+    }
     return undefined;
   }
-  if (!sameEndpoint(server.endpoint, session.branch.server?.endpoint)) {
-    return undefined; // a process of another node
+  if (ends && target !== session.branch) {
+    server.tenancy.mayBeEnded();
+    server.cancels.beLate();
   }
   if (signals && target !== session.branch) {
     server.cancels.sent();
     session.ensureRequest().whenOver(() => target.cancelDone(server));
   }
   return server.processId;
+}
+
+/** The server was to signal a process with this number, and has none. */
+export function noSuchProcess({ request, host }: Session, told: number): void {
+  if (request?.ends(told)) {
+    host.branchOf(told)?.session.fatal(terminated);
+  }
 }

@@ -5,6 +5,7 @@ import { txFailed, txIdle } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import { nature } from "../facts/nature.ts";
+import { terminated } from "./aim.ts";
 import type { Branch } from "./branch.ts";
 import { type Loss, type LossRow, lossRowOf } from "./loss-rows.ts";
 import { lost, skipping } from "./phase.ts";
@@ -45,6 +46,10 @@ export function serverLost(
     session.host.clientGone(session);
   }
   if (server === undefined || session.gone) {
+    return;
+  }
+  if (server.tenancy.endsHolder && lastError === undefined && !server.inMessage) {
+    session.fatal(terminated);
     return;
   }
   const loss = lossOf(branch, server, lastError !== undefined);

@@ -8,6 +8,7 @@ import type { Trouble } from "../backend/holder.ts";
 import { owed } from "../backend/ledger.ts";
 import type { Statement } from "../backend/statements.ts";
 import { nature } from "../facts/nature.ts";
+import { noSuchProcess } from "./aim.ts";
 import type { Branch } from "./branch.ts";
 import { afterEnd, type Cut, leftOf, mayRepeat } from "./cut-short.ts";
 import { endedAlone } from "./loss.ts";
@@ -65,6 +66,9 @@ export function takesCareOf(branch: Branch, server: Connection, trouble: Trouble
       }
       request.willBe("elsewhere");
       return true;
+    case "no process":
+      noSuchProcess(branch.session, trouble.processId);
+      return false;
     case "taken back":
       if (!repeatable(branch, server, "refused")) {
         return false;

@@ -52,6 +52,7 @@ export class Request {
   #endedAt: Endpoint | undefined;
   #mayHaveRun = false;
   #whenOver: (() => void)[] | undefined;
+  #mayEnd: Set<number> | undefined;
   #asked: { readonly statement: Statement; readonly first: boolean } | undefined;
 
   /** The worst nature of all that is in flight. */
@@ -260,6 +261,16 @@ export class Request {
   waitsNoMore(): void {
     this.#waiting = undefined;
     this.#endedAt = undefined;
+  }
+
+  /** It gives this number to pg_terminate_backend(): that of a client without a process on its server. */
+  mayEnd(processId: number): void {
+    this.#mayEnd ??= new Set();
+    this.#mayEnd.add(processId);
+  }
+
+  ends(processId: number): boolean {
+    return this.#mayEnd?.has(processId) === true;
   }
 
   /** When it has been answered, or never will be. */
