@@ -1,7 +1,11 @@
 /** Requests that are sent before the one in front of them is answered: by drivers that reset, and around lost servers. */
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { parameterStatus } from "@quorate/wire/build.ts";
 import t from "tap";
+import { SettableLeaderSource } from "../src/route/leader-source.ts";
+import { startTestGateway } from "./lib/gateway.ts";
+import { startProxy } from "./lib/proxy.ts";
 import { RawClient } from "./lib/raw-client.ts";
 import { answerOf, extended, scene, told, unsynced, wire } from "./lib/scene.ts";
 
@@ -184,4 +188,38 @@ t.test("a BEGIN that is only prepared doesn't let a hidden write be repeated", a
   client.send(wire.parse("later", "begin"), extended("select log('logged')"));
   t.match(told(await client.until(1)), /E08007 Z$/);
   t.equal(await postgres.sql("select count(*) from logbook"), "1");
+});
+
+t.test("a write right behind a read on a follower goes to the leader", async (t) => {
+  // This server has no extension that would report the level.
+  const level = parameterStatus("quorate.read", "eventual");
+  const change = (chunk: Buffer): Buffer =>
+    chunk.includes("server_version\0")
+      ? Buffer.concat([chunk.subarray(0, -6), level, chunk.subarray(-6)])
+      : chunk;
+  const [leader, follower] = [
+    await startProxy(postgres.port, { change }),
+    await startProxy(postgres.port, { change }),
+  ];
+  const at = (node: string, port: number) => ({ node, term: 1, host: "127.0.0.1", port });
+  const leaders = new SettableLeaderSource({
+    leader: at("n1", leader.port),
+    holding: false,
+    followers: [{ ...at("n2", follower.port), zone: "a", appliedLsn: 0n, lagBytes: 0, seenAtMs: 0 }],
+  });
+  const gateway = await startTestGateway({ host: "127.0.0.1", port: leader.port }, {}, leaders);
+  t.teardown(async () => {
+    await gateway.close();
+    leader.close();
+    follower.close();
+  });
+  const client = await RawClient.login(gateway.port, { user: "postgres", database: "postgres" });
+  for (const request of [wire.query, extended]) {
+    client.send(request("select 'first'"), request("select 'second'"), request("delete from t where false"));
+    t.notMatch(told(await client.until(3)), /E/);
+  }
+  const got = ({ passages }: typeof leader) =>
+    passages.flatMap(({ sent }) => sent.match(/first|second|delete/g) ?? []);
+  t.same(got(follower), ["first", "second", "first", "second"]);
+  t.same(got(leader), ["delete", "delete"]);
 });

@@ -18,7 +18,7 @@ import { serverLost } from "./loss.ts";
 import { withOwnSequences } from "./own-sequences.ts";
 import { catchingUp, draining, leaving, open, waiting } from "./phase.ts";
 import { waitForLsnSql } from "./position.ts";
-import { afterReady, beforeReady } from "./ready.ts";
+import { afterReady, awaitsReady, beforeReady } from "./ready.ts";
 import { repeatWaiting, takeBack, takesCareOf } from "./repeats.ts";
 import type { Session } from "./session.ts";
 import { type Change, isAscii, type Reported, type Settings } from "./settings.ts";
@@ -105,7 +105,7 @@ export class Branch implements Waiter {
     const { host, activity } = session;
     const held = this.#server;
     if (held !== undefined) {
-      if (held.ledger.setsBack && !session.unsynced) {
+      if (awaitsReady(this, held, reads)) {
         session.to(draining);
         return undefined;
       }

@@ -11,6 +11,12 @@ import { leaveFailing, makeAgain, repeat } from "./repeats.ts";
 import { restoreAll, restoreInTransaction } from "./restore.ts";
 import { failTransaction } from "./too-large.ts";
 
+/** The next request waits for the answers to those in front of it: they reset the session, or it may need the leader. */
+export function awaitsReady({ session }: Branch, { ledger, reader }: Connection, reads: boolean): boolean {
+  const needsLeader = reader && !reads && !session.readOnly && ledger.countReady() > 0;
+  return (needsLeader || ledger.setsBack) && !session.unsynced;
+}
+
 /** ReadyForQuery has come; true holds it back, the client will be told later. */
 export function beforeReady(branch: Branch, server: Connection, status: number): boolean {
   const { session, ties, pool } = branch;
@@ -86,6 +92,11 @@ export function afterReady(branch: Branch): void {
   }
   if (session.phase.kind === "draining" && server.ledger.countReady() === 0) {
     request?.namesKnown();
+    if (server.reader && server.idle && !session.unsynced) {
+      session.to(open);
+      goOnAfter(branch); // what waits chooses its own server
+      return;
+    }
     if (server.ledger.length === 0) {
       session.requestOver(); // what waits now isn't made again together with it
     }

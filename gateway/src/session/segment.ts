@@ -10,7 +10,8 @@ export function segmentReads(session: Session, bytes: Buffer, at: number, end: n
   if (session.readOnly) {
     return true;
   }
-  if (session.branch.server !== undefined) {
+  const { server } = session.branch;
+  if (server !== undefined && (!server.reader || session.unsynced)) {
     return false;
   }
   for (let start = at; end - start >= 5; ) {
