@@ -142,3 +142,22 @@ t.test("set_config() counts also if the client fetches only its one row", async 
   await other.query(tenant);
   t.equal(answerOf(await one.query(tenant)), "later", "the portal's end sets nothing");
 });
+
+t.test("settings that the gateway can't spell stay with their client", async (t) => {
+  await postgres.sql("create database latin encoding 'LATIN1' template template0");
+  const { login } = await scene(t, postgres);
+  const inLatin = Buffer.from(wire.query("set app.who = '_'"));
+  inLatin[inLatin.lastIndexOf("_")] = 0xe9;
+  for (const [parameters, set, name] of [
+    [{}, wire.query(`set app."Über" = 'x'`), "app.Über"],
+    [{ standard_conforming_strings: "off" }, wire.query("set app.who = '\\\\'"), "app.who"],
+    [{ database: "latin" }, inLatin, "app.who"],
+  ] as const) {
+    const [one, other] = [await login(parameters), await login(parameters)];
+    const length = `select length(coalesce(current_setting('${name}', true), ''))`;
+    one.send(set);
+    await one.until(1);
+    t.equal(answerOf(await other.query(length)), "0");
+    t.equal(answerOf(await one.query(length)), "1");
+  }
+});

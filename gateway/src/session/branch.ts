@@ -21,7 +21,7 @@ import { waitForLsnSql } from "./position.ts";
 import { afterReady, awaitsReady, beforeReady } from "./ready.ts";
 import { repeatWaiting, takeBack, takesCareOf } from "./repeats.ts";
 import type { Session } from "./session.ts";
-import { type Change, isAscii, type Reported, type Settings } from "./settings.ts";
+import { type Change, mayBeMisread, type Reported, type Settings } from "./settings.ts";
 import { Ties } from "./ties.ts";
 import { noteParts, tooLarge } from "./too-large.ts";
 
@@ -382,8 +382,8 @@ export class Branch implements Waiter {
         if (changes !== undefined) {
           this.apply(changes);
         }
-        if (effect.kind === "set" && !this.settings.utf8 && !isAscii(effect.value ?? "")) {
-          ties.pin(pins.opaque); // the text was read as UTF-8
+        if (effect.kind === "set" && mayBeMisread(effect.name, effect.value, this.settings, this.reported)) {
+          ties.pin(pins.opaque);
         }
       }
     }

@@ -3,7 +3,7 @@ import type { Connection } from "../backend/connection.ts";
 import { customNamesIn, type ProbeResult, probeSql, readProbe } from "../backend/probe.ts";
 import { pins, probedPins } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
-import { isAscii, settingsOf } from "./settings.ts";
+import { mayBeMisread, settingsOf } from "./settings.ts";
 
 /** `done` isn't called if the server is lost over it. */
 export function look(branch: Branch, server: Connection, done: () => void): void {
@@ -40,8 +40,10 @@ function found({ session, pool, ties }: Branch, server: Connection, result: Prob
     server.statements.clear();
   }
   const settings = settingsOf(result.settings);
-  if (!settings.utf8 && [...result.settings.values()].some((value) => !isAscii(value))) {
-    ties.pin(pins.opaque); // they were read as UTF-8
+  if (
+    [...result.settings].some(([name, value]) => mayBeMisread(name, value, settings, server.state.reported))
+  ) {
+    ties.pin(pins.opaque);
   }
   server.state.found(settings, result.usedTemp);
   session.settings.found(settings);

@@ -85,7 +85,24 @@ export function changeSettings(from: Settings, changes: readonly Change[], defau
   return settingsOf(values);
 }
 
-export const isAscii = (text: string): boolean => !/[\u0080-\uffff]/.test(text);
+const isAscii = (text: string): boolean => !/[\u0080-\uffff]/.test(text);
+
+/**
+ * The gateway can't reset this setting, or make it again on another connection. It has read the value as UTF-8 and as
+ * a standard string, and has put the name in lower case, which PostgreSQL does only with ASCII.
+ */
+export function mayBeMisread(
+  name: string,
+  value: string | null,
+  settings: Settings,
+  reported: Reported,
+): boolean {
+  const utf8 = settings.utf8 && /^(UTF8|UNICODE)$/.test(reported.get(encoding) ?? "");
+  const escapes = reported.get("standard_conforming_strings") === "off";
+  return (
+    !isAscii(name) || (value !== null && ((!utf8 && !isAscii(value)) || (escapes && value.includes("\\"))))
+  );
+}
 
 /** ASCII only: the server may still have the client_encoding of the client before. */
 function literal(text: string): string {
