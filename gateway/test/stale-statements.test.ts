@@ -1,5 +1,6 @@
 /** Statements are shared by their texts: whoever parses one anew gets a new plan, as on a connection of its own. */
 
+import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
@@ -255,5 +256,19 @@ t.test("'now' and 'today' mean the time of each Parse", async (t) => {
     client.send(wire.parse(name, sql), wire.bind("", name), wire.execute(""), wire.sync());
     t.equal(answerOf(await client.until(1)), "t", `as "${name}"`);
   }
+  client.close();
+});
+
+t.test("parameters get a column's new type, also if it was changed past the gateway", async (t) => {
+  await postgres.sql("create table codes (code int)");
+  const client = await login();
+  const insert = () => {
+    const parse = wire.parse("", "insert into codes values ($1) returning code::text");
+    client.send(parse, wire.bind("", "", ["007"]), wire.execute(""), wire.sync());
+    return client.until(1).then(answerOf);
+  };
+  t.same([await insert(), await insert()], ["7", "7"]);
+  await postgres.sql("alter table codes alter code type text");
+  await t.resolves(poll(async () => (await insert()) === "007", { what: "the new type", timeoutMs: 10_000 }));
   client.close();
 });

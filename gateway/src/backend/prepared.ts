@@ -2,9 +2,15 @@
 import type { Statement } from "./statements.ts";
 
 const mostStatements = 500;
+/**
+ * PostgreSQL keeps the types that it has found for parameters, and converts silently when a column has got another one.
+ * Nothing tells us of such a change if it is made elsewhere. So a client's Parse relies on ours only for this long.
+ */
+const typesGoodForMs = 1_000;
 
 export class Prepared {
-  readonly #here = new Set<Statement>();
+  /** With the time at which each was prepared. */
+  readonly #here = new Map<Statement, number>();
   /** The shapes of their rows here, as far as they were described. */
   readonly #rows = new Map<Statement, number>();
   /** The types of their parameters here, likewise: what stands in ParameterDescription. */
@@ -41,9 +47,16 @@ export class Prepared {
     return this.#here.has(statement);
   }
 
-  add(statement: Statement): void {
+  add(statement: Statement, nowMs: number): void {
     this.#forget(statement);
-    this.#here.add(statement);
+    this.#here.set(statement, nowMs);
+  }
+
+  /** A client parses it: it is prepared again if its parameters might get other types now. */
+  dropIfOld(statement: Statement, nowMs: number): void {
+    if (statement.infersTypes && nowMs - (this.#here.get(statement) ?? nowMs) > typesGoodForMs) {
+      this.drop(statement);
+    }
   }
 
   /** Its plan is stale. It will be prepared again when it's needed. */
@@ -67,7 +80,7 @@ export class Prepared {
 
   /** All that stand under names of ours, which the caller closes. */
   takeAll(): ReadonlySet<Statement> {
-    const all = new Set([...this.#here, ...this.#stale]);
+    const all = new Set([...this.#here.keys(), ...this.#stale]);
     this.clear();
     this.#stale.clear();
     return all;
@@ -78,7 +91,7 @@ export class Prepared {
     if (this.#here.size < mostStatements) {
       return undefined;
     }
-    for (const oldest of this.#here) {
+    for (const oldest of this.#here.keys()) {
       this.#here.delete(oldest);
       this.#forget(oldest);
       return oldest;
@@ -95,7 +108,7 @@ export class Prepared {
   outdated(statement: Statement, epoch: number): boolean {
     if (this.#epoch !== epoch) {
       this.#epoch = epoch;
-      this.#suspects = new Set(this.#here);
+      this.#suspects = new Set(this.#here.keys());
     }
     return this.#suspects?.delete(statement) ?? false;
   }

@@ -9,6 +9,17 @@ import type { StatementFacts } from "../facts/statement-facts.ts";
 const namesMoment = (text: string): boolean =>
   /(?<![a-z_])(now|today|tomorrow|yesterday)(?![a-z_(])/i.test(text) && /'|\$\D/.test(text);
 
+function lacksType(body: Buffer): boolean {
+  const end = body.indexOf(0);
+  for (const [, number] of body.latin1Slice(0, end).matchAll(/\$([1-9]\d{0,4})/g)) {
+    const at = end + 3 + (Number(number) - 1) * 4; // behind the zero and the number of types
+    if (at + 4 > body.length || body.readUInt32BE(at) === 0) {
+      return true;
+    }
+  }
+  return false;
+}
+
 export class Statement {
   /** What follows the name in Parse: text, zero, parameter types. */
   readonly body: Buffer;
@@ -22,6 +33,8 @@ export class Statement {
   readonly parseKey: string;
   /** False: its text means something else each time that it is parsed. */
   readonly shared: boolean;
+  /** The server chooses the type of a parameter. */
+  readonly infersTypes: boolean;
   #current = true;
 
   constructor(id: number, key: string, parseKey: string, body: Buffer, facts: StatementFacts) {
@@ -32,6 +45,7 @@ export class Statement {
     this.facts = facts;
     this.fingerprint = fingerprintOf(body, 0, body.indexOf(0));
     this.shared = !namesMoment(key);
+    this.infersTypes = lacksType(body);
   }
 
   /** How often it was parsed; a text that comes only once isn't worth a name. */

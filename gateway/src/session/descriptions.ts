@@ -79,7 +79,7 @@ function withTypes(session: Session, { body, parseKey, facts }: Statement, types
 
 function ask(session: Session, server: Connection, statement: Statement, prepared: boolean): void {
   if (!prepared) {
-    sendParse(server, statement);
+    sendParse(session, server, statement);
     server.ledger.push(owed.parseHidden, undefined, statement);
   }
   const describe = describeStatement(statement.serverName.toString());

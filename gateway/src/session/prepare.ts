@@ -83,12 +83,13 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
     if (server.statements.outdated(statement, pool.host.statements.epoch)) {
       statement = pool.host.statements.renew(statement);
     }
+    server.statements.dropIfOld(statement, pool.host.nowMs());
   }
   const isThere = !ties.verbatim || ties.notMade?.get(name) === previous;
   if (name !== "" && previous !== undefined && isThere && request.redo !== "sending") {
     if (!server.statements.has(statement)) {
       // Postgres looks at the name last: other errors come first.
-      sendParse(server, statement);
+      sendParse(session, server, statement);
       server.ledger.push(owed.parseHidden, undefined, statement);
     } else if (server.status === txFailed) {
       tryParse(server, statement, () => server.ledger.push(owed.parseHidden));
@@ -109,7 +110,7 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
       server.ledger.push(owed.parseMade, undefined, statement, name, previous);
     }
   } else {
-    sendParse(server, statement);
+    sendParse(session, server, statement);
     server.ledger.push(owed.parse, undefined, statement, name, previous);
   }
   session.statements.set(name, statement);
@@ -131,7 +132,7 @@ function tryParse(server: Connection, { body }: Statement, note: () => void): vo
 }
 const tried = `${serverNamePrefix}tried`;
 
-export function sendParse(server: Connection, statement: Statement): void {
+export function sendParse({ host }: Session, server: Connection, statement: Statement): void {
   const { serverName, body } = statement;
   const evicted = server.statements.evict();
   if (evicted !== undefined) {
@@ -150,7 +151,7 @@ export function sendParse(server: Connection, statement: Statement): void {
   scratch[5 + serverName.length] = 0;
   server.link.send(scratch, 0, 6 + serverName.length);
   server.link.send(body, 0, body.length);
-  server.statements.add(statement);
+  server.statements.add(statement, host.nowMs());
 }
 
 export const nameless: Buffer = Buffer.alloc(0);
@@ -186,7 +187,7 @@ export function nameOnServer(
   if (name === "" && server.statements.unnamed === statement) {
     return nameless;
   }
-  sendParse(server, statement);
+  sendParse(session, server, statement);
   server.ledger.push(owed.parseHidden, undefined, statement);
   return statement.serverName;
 }
