@@ -7,7 +7,7 @@ import { fe } from "@quorate/wire/codec.ts";
 import t from "tap";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, type Received, wire } from "./lib/raw-client.ts";
-import { answerOf } from "./lib/scene.ts";
+import { answerOf, extended } from "./lib/scene.ts";
 
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
@@ -271,4 +271,20 @@ t.test("parameters get a column's new type, also if it was changed past the gate
   await postgres.sql("alter table codes alter code type text");
   await t.resolves(poll(async () => (await insert()) === "007", { what: "the new type", timeoutMs: 10_000 }));
   client.close();
+});
+
+t.test("DEALLOCATE ALL in one client's function doesn't take statements from others", async (t) => {
+  await postgres.sql("create function forget() returns void language sql as 'deallocate all'");
+  const [client, other] = [await login(), await login()];
+  const run = (sql: string) => {
+    client.send(extended(sql));
+    return client.until(1).then(answerOf);
+  };
+  for (const sql of ["select 5", "select 5", "select 5"]) {
+    await run(sql);
+  }
+  await other.query("select forget()");
+  t.equal(await run("select 5"), "5");
+  client.close();
+  other.close();
 });

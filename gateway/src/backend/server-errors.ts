@@ -103,6 +103,15 @@ function isForClient(connection: Connection, bytes: Buffer, start: number, end: 
   if (!fields.get("M")?.includes(serverNamePrefix)) {
     return true;
   }
+  if (fields.get("R") === "FetchPreparedStatement" && ledger.head !== owed.execute) {
+    // A function has run DEALLOCATE ALL.
+    for (const statement of connection.statements.takeAll()) {
+      connection.statements.drop(statement);
+    }
+    if (holder?.takesCareOf({ kind: "stale", statement: ledger.statement(0) })) {
+      return false;
+    }
+  }
   // It names a shared statement: the client gets it with its own name.
   const text = bytes.utf8Slice(start + 5, end).replace(sharedName, ledger.name(0) ?? "");
   answers.replace(message(be.error, text));
