@@ -20,8 +20,8 @@ const program = new Command("quorate-gateway")
   .option("--port <port>", "port to listen on")
   .option("--authentication <method>", "scram or trust")
   .option("--pool-size <count>", "server connections per database and user")
-  .option("--take-over", "take the place of the gateway that runs with this configuration, and its clients")
-  .option("--check", "say whether the configuration can be used, and end")
+  .option("--take-over", "replace the running gateway: take over its ports and clients")
+  .option("--check", "check the configuration and exit")
   .parse();
 
 const given = program.opts<{

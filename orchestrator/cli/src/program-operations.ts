@@ -171,7 +171,7 @@ function addLives(node: Command): void {
       await acceptLife(resolveDir(dir), id, options);
     },
   );
-  about("put-back", "give a node its data back that was put aside first").action(
+  about("put-back", "restore the oldest data that a node has put aside").action(
     async (id: string, { dir, ...options }) => {
       const { putBack } = await import("./lives.ts");
       await putBack(resolveDir(dir), id, options);

@@ -262,7 +262,7 @@ function addNodes(program: Command): void {
         await nodeControl(resolveDir(dir), action, id, options);
       });
     if (action === "stop") {
-      command.option("--force", "also if no write is possible without it");
+      command.option("--force", "even if the cluster can't write without this node");
     }
   }
 }
@@ -271,7 +271,7 @@ function addBackups(program: Command): void {
   verb(
     program,
     "restore",
-    "make a new cluster from the backups of this one, which is only read",
+    "make a new cluster from this cluster's backups; this cluster isn't changed",
     'quorate restore --to-time "2026-11-21 13:05:31" --into /srv/restored',
   )
     .argument("[target]", 'the word "latest": everything that is in the archive')
