@@ -103,6 +103,10 @@ function kill(worker: Worker, what: string, id: number): Table {
     if (client === undefined) {
       throw new Error(`there is no client ${id}`);
     }
+    const { branch } = client;
+    if (branch.server !== undefined) {
+      worker.clients.cancelRequest(branch, branch.server);
+    }
     client.fatal(wireError("FATAL", "57P01", "terminating connection due to administrator command"));
     return done("KILL");
   }
@@ -112,7 +116,7 @@ function kill(worker: Worker, what: string, id: number): Table {
         if (server.id !== id) {
           continue;
         }
-        server.close("killed by an administrator");
+        worker.clients.cancelAndClose(server, "killed by an administrator");
         return done("KILL");
       }
     }

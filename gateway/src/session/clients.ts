@@ -232,6 +232,15 @@ export class Clients implements SessionHost {
     });
   }
 
+  /** Closing alone would leave the statement running: PostgreSQL notices only when it has something to send. */
+  cancelAndClose(server: Connection, reason: string): void {
+    const { endpoint, login, ledger } = server;
+    if (ledger.length > 0 && login.cancelKey !== undefined) {
+      this.sendCancel(endpoint, login.cancelKey, () => {});
+    }
+    server.close(reason);
+  }
+
   sendCancel(endpoint: Endpoint, key: Buffer, done: () => void): void {
     const bytes = cancelRequest(key);
     const link = this.shared.options.transport.connect(this.shared.wayTo(endpoint), {

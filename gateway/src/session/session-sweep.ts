@@ -14,6 +14,8 @@ const everySo = 8;
 export class SessionSweep {
   readonly #clients: Clients;
   readonly #pools: Pools;
+  /** When a sweep first saw that the client had left. */
+  readonly #leftAtMs = new WeakMap<Session, number>();
   #round = 0;
 
   constructor(clients: Clients, pools: Pools) {
@@ -35,13 +37,24 @@ export class SessionSweep {
     }
   }
 
+  /** The request of a client that has left may finish, within `abandonedMs` and the client's own limits. */
+  #isAbandoned(session: Session, nowMs: number): boolean {
+    const { abandonedMs } = this.#clients.shared.config.limits;
+    const leftAtMs = this.#leftAtMs.get(session) ?? nowMs;
+    this.#leftAtMs.set(session, leftAtMs);
+    return (
+      (abandonedMs > 0 && nowMs - leftAtMs > abandonedMs) ||
+      judgeTimes(timesOf(session), session.branch.pool.limits, nowMs).kind !== "none"
+    );
+  }
+
   #look(session: Session, nowMs: number): void {
-    const { config, draining } = this.#clients.shared;
+    const { draining } = this.#clients.shared;
     const { branch, activity } = session;
     const { server } = branch;
     if (session.gone) {
-      if (server !== undefined && nowMs - activity.requestSinceMs > config.limits.abandonedMs) {
-        server.close("abandoned by its client");
+      if (server !== undefined && this.#isAbandoned(session, nowMs)) {
+        this.#clients.cancelAndClose(server, "abandoned by its client");
       }
       return;
     }

@@ -1,0 +1,81 @@
+/** A request that the gateway gives up stops on the server, too: PostgreSQL doesn't notice a closed connection. */
+import { poll } from "@quorate/common";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import t, { type Test } from "tap";
+import { startTestGateway } from "./lib/gateway.ts";
+import { RawClient, wire } from "./lib/raw-client.ts";
+
+t.setTimeout(180_000);
+const postgres = await startPostgres();
+t.teardown(() => postgres.stop());
+await postgres.sql("create table written (n int)");
+
+const sleepers = "from pg_stat_activity where wait_event = 'PgSleep'";
+const until = (what: string, holds: () => Promise<boolean>) => poll(holds, { what, timeoutMs: 20_000 });
+const running = (count: number) =>
+  until(`${count} run`, async () => (await postgres.sql(`select count(*) ${sleepers}`)) === `${count}`);
+const hourMs = 3_600_000;
+
+/** A client in a write that takes an hour. */
+async function runaway(t: Test, limits: object) {
+  const gateway = await startTestGateway({ host: "127.0.0.1", port: postgres.port }, { limits });
+  const client = await RawClient.login(gateway.port, { user: "postgres", database: "postgres" });
+  const operator = await gateway.client({ database: "quorate" });
+  t.teardown(async () => {
+    client.close();
+    await operator.end();
+    await gateway.close();
+    await postgres.sql(`select pg_terminate_backend(pid, 20000) ${sleepers}`);
+  });
+  client.send(wire.query("insert into written select 1 from pg_sleep(3600)"));
+  await running(1);
+  const shown = async () => (await operator.query("show clients")).rows[0];
+  const { clients, options } = gateway.worker;
+  return {
+    operator,
+    shown,
+    async leave() {
+      client.close();
+      await until("it has left", async () => (await shown())?.address === "gone");
+    },
+    /** Checks the limits as if this much time had passed. Not every sweep looks at clients that have left. */
+    sweepAfter(ms: number) {
+      clients.nowMs = () => gateway.worker.nowMs() + ms;
+      for (let round = 0; round < 8; round++) {
+        options.transport.turn(() => clients.sweep());
+      }
+    },
+  };
+}
+
+for (const [what, column] of [
+  ["client", "id"],
+  ["server", "server"],
+] as const) {
+  t.test(`kill ${what} cancels the request`, async (t) => {
+    const { operator, shown } = await runaway(t, { abandonedMs: hourMs });
+    await operator.query(`kill ${what} ${(await shown())[column]}`);
+    await t.resolves(running(0));
+  });
+}
+
+for (const limit of ["abandonedMs", "requestMs", "transactionMs"]) {
+  t.test(`${limit} cancels the request of a client that has left`, async (t) => {
+    const { leave, shown, sweepAfter } = await runaway(t, { abandonedMs: 9 * hourMs, [limit]: hourMs });
+    await leave();
+    sweepAfter(0);
+    t.ok(await shown(), "control: within the limit it continues");
+    sweepAfter(2 * hourMs);
+    await t.resolves(running(0));
+  });
+}
+
+for (const abandonedMs of [hourMs, 0]) {
+  t.test(`abandonedMs ${abandonedMs}: the time before the client left doesn't count`, async (t) => {
+    const { leave, shown, sweepAfter } = await runaway(t, { abandonedMs });
+    sweepAfter(2 * hourMs);
+    await leave();
+    sweepAfter(2.5 * hourMs);
+    t.ok(await shown());
+  });
+}
