@@ -74,10 +74,11 @@ export function whileRunning(now: Config, fresh: Config): { config: Config; wait
 }
 
 /** Other machines can connect to it, and what they send can be read on the way. */
-export function isOpenWithoutTls({ listen: { host }, tls }: Config): boolean {
+export function isOpenWithoutTls({ listen: { host }, tls, access, authentication }: Config): boolean {
   const address = readAddress(host);
   const isLocal =
     address === undefined ? host === "localhost" : ownAddresses.some((own) => isIn(address, own));
-  return tls === undefined && !isLocal;
+  const rulesDecide = authentication.pgHba || access?.some(({ type }) => type !== "host");
+  return !isLocal && (tls === undefined || !(tls.required || rulesDecide));
 }
 const ownAddresses = ["127.0.0.0/8", "::1"].map(readNetwork);

@@ -230,7 +230,7 @@ async function around(
   if (isOpenWithoutTls(config)) {
     log.warn(
       { host: config.listen.host },
-      "other machines can connect without TLS: set tls, or listen on 127.0.0.1",
+      "other machines can connect without TLS: set tls with tls.required, or listen on 127.0.0.1",
     );
   }
   const renewed = (): void => {

@@ -89,6 +89,9 @@ t.test("who listens for other machines without TLS is warned", (t) => {
     ["127.0.0.1", "127.0.0.2", "::1", "localhost"].map((host) => open(host)),
     [false, false, false, false],
   );
-  t.notOk(open("0.0.0.0", { tls: { certFile: "a", keyFile: "b" } }));
+  const tls = { certFile: "a", keyFile: "b" };
+  t.ok(open("0.0.0.0", { tls }), "TLS is only offered");
+  t.notOk(open("0.0.0.0", { tls: { ...tls, required: true } }));
+  t.notOk(open("0.0.0.0", { tls, access: [{ type: "hostssl", action: "allow" }] }), "rules decide");
   t.end();
 });

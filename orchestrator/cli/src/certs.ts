@@ -130,9 +130,10 @@ function use(file: string, tls: object): void {
 }
 
 /** A gateway shows it to sidecars and to its clients, unless an operator has given it another one for those. */
-function useForGateway(file: string, host: string): void {
-  const config = JSON.parse(readFileSync(file, "utf8")) as object;
-  const tls = { certFile: beside.cert, keyFile: beside.key, required: !isLoopback(host) };
+function useForGateway(file: string, names: readonly string[]): void {
+  const config = JSON.parse(readFileSync(file, "utf8")) as { listen?: { host?: string } };
+  const required = ![config.listen?.host ?? "127.0.0.1", ...names].every(isLoopback);
+  const tls = { certFile: beside.cert, keyFile: beside.key, required };
   writeJson(file, { tls, ...config, sidecarTls: beside });
 }
 
@@ -195,8 +196,8 @@ export async function certsInit(
   for (const { id } of cluster.file.orchestrators) {
     use(paths.orchestratorConfig(dir, id), beside);
   }
-  for (const { id, host } of cluster.file.gateways) {
-    useForGateway(paths.gatewayConfig(dir, id), host);
+  for (const { id, host, names = [] } of cluster.file.gateways) {
+    useForGateway(paths.gatewayConfig(dir, id), [host, ...names]);
   }
   const cli = { ca: "tls/cli/ca.pem", cert: "tls/cli/cert.pem", key: "tls/cli/key.pem" };
   writeClusterFile(dir, { ...cluster.file, tls: cli });

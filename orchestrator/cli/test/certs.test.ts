@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import t from "tap";
 import { certsInit, certsRenew } from "../src/certs.ts";
-import { openCluster, paths, writeCluster } from "../src/cluster/files.ts";
+import { openCluster, paths, writeCluster, writeJson } from "../src/cluster/files.ts";
 import { planCluster } from "../src/cluster/plan.ts";
 import { buildProgram } from "../src/program.ts";
 
@@ -29,6 +29,23 @@ t.test("certificates have the names by which clients reach the gateway", async (
   test.equal(namesOf(gateway), "DNS:g1, IP Address:127.0.0.1, DNS:other.example.com", "or others");
   test.same(openCluster(dir).file.gateways[0]?.names, ["other.example.com"]);
 });
+
+for (const [what, host, gatewayNames, required] of [
+  ["listens for other machines", "0.0.0.0", [], true],
+  ["gets a name for other machines", "127.0.0.1", ["db.example.com"], true],
+  ["is only for this machine", "127.0.0.1", ["localhost"], false],
+] as const) {
+  t.test(`a gateway that ${what}: tls.required is ${required}`, async (test) => {
+    const dir = mkdtempSync(path.join(tmpdir(), "quorate-certs-"));
+    test.teardown(() => rmSync(dir, { recursive: true }));
+    writeCluster(dir, planCluster({ cluster: "main", binDir: "/bin", nodes: 1 }));
+    const file = paths.gatewayConfig(dir, "g1");
+    const read = () => JSON.parse(readFileSync(file, "utf8"));
+    writeJson(file, { ...read(), listen: { host } });
+    await certsInit(dir, { gatewayNames: [...gatewayNames] });
+    test.equal(read().tls.required, required);
+  });
+}
 
 t.test("what isn't a name is refused before anything is made", async (test) => {
   const program = buildProgram(() => undefined);
