@@ -52,7 +52,10 @@ function sourcesOf(cluster: OpenCluster, id: string | undefined, options: LogOpt
   if (file.orchestrators.some((each) => each.id === id)) {
     return [orchestrator(id)];
   }
-  const known = [...file.nodes, ...file.orchestrators].map((each) => each.id).join(", ");
+  if (file.gateways.some((each) => each.id === id)) {
+    return [{ source: id, file: paths.gatewayLog(dir, id), read: readComponentLine }];
+  }
+  const known = [...file.nodes, ...file.orchestrators, ...file.gateways].map((each) => each.id).join(", ");
   throw cliErrors.error("unknown_node", `there are no logs of "${id}": choose one of ${known}`);
 }
 

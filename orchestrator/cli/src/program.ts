@@ -119,10 +119,13 @@ function addLooking(program: Command, exit: Exit): void {
   verb(
     program,
     "logs",
-    "show the log of the whole cluster, or of one node or orchestrator",
+    "show the log of the whole cluster, or of one node, orchestrator or gateway",
     "quorate logs n1 --lines 50",
   )
-    .argument("[id]", "a node (n1) or an orchestrator (o1); default: all of them, merged by time")
+    .argument(
+      "[id]",
+      "a node (n1), an orchestrator (o1) or a gateway (g1); default: all nodes and orchestrators, merged by time",
+    )
     .addOption(new Option("-n, --lines <count>", "number of lines (default: 100)").argParser(positiveInteger))
     .option("-f, --follow", "keep running, and show new lines")
     .option("--postgres", "also show the log of Postgres (default for one node)")

@@ -1,0 +1,20 @@
+/** Whose logs `quorate logs` shows, without a running cluster. */
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import t from "tap";
+import { paths, writeCluster } from "../src/cluster/files.ts";
+import { planCluster } from "../src/cluster/plan.ts";
+import { logs } from "../src/logs.ts";
+
+t.test("the gateway's log is shown by its id", async (t) => {
+  const dir = mkdtempSync(path.join(tmpdir(), "quorate-logs-"));
+  t.teardown(() => rmSync(dir, { recursive: true }));
+  writeCluster(dir, planCluster({ cluster: "main", binDir: "/bin" }));
+  const line = { level: "info", time: new Date(), component: "gateway", msg: "a login failed" };
+  writeFileSync(paths.gatewayLog(dir, "g1"), `${JSON.stringify(line)}\n`);
+  const printed = t.capture(console, "log");
+  await logs(dir, "g1", {});
+  t.match(printed.args(), [[/g1 .*a login failed/]]);
+  await t.rejects(logs(dir, "g9", {}), /o3, g1/);
+});
