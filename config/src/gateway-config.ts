@@ -96,7 +96,7 @@ export const gatewayConfigSchema = z.strictObject({
     .optional(),
   pool: z
     .strictObject({
-      /** Server connections per database and user, in each worker. */
+      /** Server connections per database and user, divided among the workers. */
       size: z.int().min(1).max(10_000).default(20),
       /** Server connections in all; 90 where they are not leased. */
       total: z.int().min(1).max(100_000).optional(),

@@ -179,7 +179,7 @@ async function around(
       budget.reconfigure(fresh);
       leaders.follow?.(fresh.sidecars);
       log.info(waiting.length === 0 ? {} : { waiting }, "configuration read again");
-      const notice = `These settings count only after a restart of the gateway: ${waiting.join(", ")}.`;
+      const notice = `These settings take effect only after a restart of the gateway: ${waiting.join(", ")}.`;
       return { ...done("RELOAD"), ...(waiting.length > 0 && { notice }) };
     } catch (error) {
       log.warn({ error }, "the new configuration can't be used; the old one stays");

@@ -117,7 +117,8 @@ export class AdminSession implements LinkOwner {
         continue;
       }
       if (this.#onlyLooks && words[0]?.toUpperCase() !== "SHOW") {
-        const hint = "Name it in admin.users of the gateway's configuration, instead of admin.viewers.";
+        const hint =
+          "Log in as a role in admin.users. To add one, edit the gateway's configuration and send it SIGHUP.";
         this.#send(errorBytes(wireError("ERROR", "42501", "this user may only use SHOW", { hint })));
         break;
       }

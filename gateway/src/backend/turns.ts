@@ -137,7 +137,7 @@ const tooMany = (running: number, waitMs: number) =>
   wireError(
     "ERROR",
     "57P03",
-    `${running} transactions were under way for ${Math.round(waitMs / 1000)} s; the request was not executed`,
+    `only ${running} ${running === 1 ? "transaction" : "transactions"} may run at once: the request waited for ${waitMs / 1000} s and was not executed`,
     {
       hint: "Nothing was executed. Raise running in the gateway's overrides for this user or database, or see SHOW CLIENTS on the console for what takes so long.",
     },
