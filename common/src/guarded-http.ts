@@ -2,13 +2,16 @@
  * Small HTTP servers for monitoring. They require a client certificate of the cluster's own authority, or the
  * cluster's token as `Authorization: Bearer …`. Each route says whether it is open to everybody.
  */
-import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
+import type { IncomingMessage, ServerResponse } from "node:http";
 import * as https from "node:https";
 import type { AddressInfo } from "node:net";
 import { TLSSocket } from "node:tls";
 import { messageOf } from "./errors.ts";
 import { hasToken } from "./secret-file.ts";
 import { readTlsFiles, type TlsFiles, type TlsTexts, watchTlsFiles } from "./tls-files.ts";
+
+// An import would also load Node's whole HTTP client, at the start of every program.
+const { createServer } = process.getBuiltinModule("node:http");
 
 export type HttpAnswer = {
   readonly code?: number;

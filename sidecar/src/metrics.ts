@@ -14,7 +14,15 @@ export class SidecarMetrics {
     const { registry } = this;
     const registers = [registry];
     registry.setDefaultLabels(labels);
-    collectDefaultMetrics({ register: registry, prefix: "quorate_sidecar_" });
+    // The statistics of the event loop's lag would wake the process every 10 ms. The lag at each scrape remains.
+    collectDefaultMetrics({
+      register: registry,
+      prefix: "quorate_sidecar_",
+      eventLoopMonitoringPrecision: 3_600_000,
+    });
+    for (const statistic of ["min", "max", "mean", "stddev", "p50", "p90", "p99"]) {
+      registry.removeSingleMetric(`quorate_sidecar_nodejs_eventloop_lag_${statistic}_seconds`);
+    }
     this.#crashes = new Counter({
       name: "quorate_postgres_crashes_total",
       help: "How often Postgres ended without a request",

@@ -8,7 +8,8 @@ const minIntervalMs = 20;
 
 export class Watchers {
   readonly #current: () => NodeStatus;
-  readonly #subscriptions = new Set<Subscription>();
+  /** Each with the timer that fires when it has been sent nothing for its interval. */
+  readonly #subscriptions = new Map<Subscription, NodeJS.Timeout>();
 
   /** `current` makes a new status (with a new seq) each time. */
   constructor(current: () => NodeStatus) {
@@ -20,11 +21,11 @@ export class Watchers {
   }
 
   add(request: WatchRequest, subscription: Subscription): void {
-    this.#subscriptions.add(subscription);
     const interval = setInterval(
       () => subscription.send(this.#current()),
       Math.max(request.intervalMs, minIntervalMs),
     );
+    this.#subscriptions.set(subscription, interval);
     subscription.signal.addEventListener(
       "abort",
       () => {
@@ -41,13 +42,14 @@ export class Watchers {
       return;
     }
     const status = this.#current();
-    for (const subscription of this.#subscriptions) {
+    for (const [subscription, interval] of this.#subscriptions) {
+      interval.refresh();
       subscription.send(status);
     }
   }
 
   end(): void {
-    for (const subscription of this.#subscriptions) {
+    for (const subscription of this.#subscriptions.keys()) {
       subscription.end();
     }
   }
