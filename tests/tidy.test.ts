@@ -1,10 +1,12 @@
 /** The rules of the repository, as tests: what a reviewer would otherwise have to remember. */
+
 import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
+import { allTestFiles } from "../scripts/lib/test-files.ts";
 import { isSlow, patternsIn } from "./lib/slow-patterns.ts";
 
 const files = execFileSync("git", ["ls-files", "-z"], { cwd: repoRoot, encoding: "utf8" })
@@ -70,27 +72,16 @@ test("no test is switched off or runs alone", async (t) => {
   );
 });
 
-/** The patterns of a list in .taprc. */
-function patternsOf(list: "include" | "exclude"): string[] {
-  const [, block = ""] = new RegExp(`^${list}:\\n((?: +- .*\\n)+)`, "m").exec(read(".taprc")) ?? [];
-  return [...block.matchAll(/- "(.+)"/g)].flatMap(([, pattern]) => pattern ?? []);
-}
-
 test("every test runs", async (t) => {
-  const included = patternsOf("include");
-  const excluded = patternsOf("exclude");
-  const runs = (file: string): boolean =>
-    included.some((pattern) => path.matchesGlob(file, pattern)) &&
-    !excluded.some((pattern) => path.matchesGlob(file, pattern));
   const tests = files.filter((file) => /\.test\.[cm]?[jt]sx?$/.test(file));
+  const scheduled = new Set(allTestFiles());
+  const forgotten = "sim/src/forgotten.test.ts";
   t.ok(tests.length > 0);
   t.same(
-    tests.filter((file) => !runs(file)),
-    [],
-    "each is in the include of .taprc, and not excluded",
+    [...tests, forgotten].filter((file) => !scheduled.has(file)),
+    [forgotten],
+    "all but the control",
   );
-  t.notOk(runs("elsewhere/test/forgotten.test.ts"), "control: another directory is in no run");
-  t.notOk(runs("sim/test/fixtures/x.test.ts"), "control: what is excluded doesn't run");
 });
 
 test("each invariant of the protocol is named where it is kept", async (t) => {

@@ -16,6 +16,7 @@ export type PollOptions = {
   /** What is waited for, for the error's text: "the follower to stream". */
   readonly what: string;
   readonly timeoutMs: number;
+  /** Default: a tenth of the time waited so far, from 20 to 200 ms. */
   readonly intervalMs?: number;
   readonly signal?: AbortSignal;
   /** What was seen last, for the error's text. */
@@ -45,6 +46,7 @@ export async function poll<T>(
         `timed out after ${options.timeoutMs} ms waiting for ${options.what}${seen}`,
       );
     }
-    await sleep(Math.min(options.intervalMs ?? 20, leftMs), options.signal);
+    const intervalMs = options.intervalMs ?? Math.min(200, Math.max(20, (options.timeoutMs - leftMs) / 10));
+    await sleep(Math.min(intervalMs, leftMs), options.signal);
   }
 }

@@ -3,15 +3,15 @@
  * The last line is `N passed, N failed`.
  */
 import { spawn } from "node:child_process";
-import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { appendFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
 import { Command } from "commander";
 import { ensurePostgres } from "../build-postgres.ts";
 import { runSuite } from "./postgres/suites.ts";
 import { repoRoot } from "./repo.ts";
-import { tapDigest } from "./tap-digest.ts";
-import { add, nodeTapTotals, nothing, plainTotals, type Totals } from "./totals.ts";
+import { allTestFiles, digestOf, runTestFiles } from "./test-files.ts";
+import { add, judged, nothing, type Outcome, plainTotals, type Totals } from "./totals.ts";
 
 type Stage = {
   readonly name: string;
@@ -19,20 +19,14 @@ type Stage = {
   readonly run: () => Promise<Totals>;
 };
 
-type Outcome = { readonly code: number; readonly output: string };
-
 /** Runs a program in the clone; shows and returns its output. */
-function execute(
-  command: string,
-  args: readonly string[],
-  show: (text: string) => void = (text) => process.stdout.write(text),
-): Promise<Outcome> {
+function execute(command: string, args: readonly string[]): Promise<Outcome> {
   return new Promise((resolve, reject) => {
     const child = spawn(command, args, { cwd: repoRoot, stdio: ["ignore", "pipe", "pipe"] });
     let output = "";
     const listen = (chunk: Buffer) => {
       output += chunk.toString("utf8");
-      show(chunk.toString("utf8"));
+      process.stdout.write(chunk);
     };
     child.stdout.on("data", listen);
     child.stderr.on("data", listen);
@@ -45,15 +39,6 @@ function execute(
 async function check(command: string, args: readonly string[]): Promise<Totals> {
   const { code } = await execute(command, args);
   return code === 0 ? { passed: 1, failed: 0 } : { passed: 0, failed: 1 };
-}
-
-/** What the runner counted; if it ended badly or counted nothing, that is a failure whatever it says. */
-function judged(outcome: Outcome, totals: Totals | undefined): Totals {
-  if (totals === undefined) {
-    return { passed: 0, failed: 1 };
-  }
-  const brokeOff = outcome.code !== 0 && totals.failed === 0;
-  return { passed: totals.passed, failed: totals.failed + (brokeOff || totals.passed === 0 ? 1 : 0) };
 }
 
 /**
@@ -69,16 +54,17 @@ async function buildTapWithoutTypeScript(): Promise<number> {
   return outcome.code;
 }
 
-async function tap(args: readonly string[]): Promise<Totals> {
+async function tap(files: readonly string[]): Promise<Totals> {
   if ((await buildTapWithoutTypeScript()) !== 0) {
     return { passed: 0, failed: 1 };
   }
-  const digest = tapDigest((line) => console.log(line));
-  const outcome = await execute("tap", ["run", "--reporter=tap", ...args], (text) => digest.write(text));
-  digest.end();
-  mkdirSync(path.join(repoRoot, "build"), { recursive: true });
-  writeFileSync(path.join(repoRoot, "build/test-results.tap"), outcome.output);
-  return judged(outcome, nodeTapTotals(outcome.output));
+  const log = path.join(repoRoot, "build/test-results.tap");
+  mkdirSync(path.dirname(log), { recursive: true });
+  writeFileSync(log, "");
+  return runTestFiles(files.length > 0 ? files : allTestFiles(), (result) => {
+    console.log(digestOf(result));
+    appendFileSync(log, `# ${result.file}\n${result.output}`);
+  });
 }
 
 async function unitTestsInC(): Promise<Totals> {
@@ -95,7 +81,7 @@ async function coreSuite(): Promise<Totals> {
   return result.totals;
 }
 
-function stages(tapArgs: readonly string[]): Stage[] {
+function stages(files: readonly string[]): Stage[] {
   const list: Stage[] = [
     { name: "types", what: "type check", run: () => check("tsc", ["-p", "tsconfig.json"]) },
     {
@@ -110,7 +96,7 @@ function stages(tapArgs: readonly string[]): Stage[] {
   }
   list.push(
     { name: "postgres", what: "PostgreSQL's own core regression tests", run: coreSuite },
-    { name: "tap", what: "unit, scenario and cluster tests", run: () => tap(tapArgs) },
+    { name: "tap", what: "unit, scenario and cluster tests", run: () => tap(files) },
   );
   return list;
 }

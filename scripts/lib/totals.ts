@@ -40,3 +40,14 @@ export function proveTotals(output: string): Totals {
   const failed = [...output.matchAll(/^(?:# )?t\/\S+\.pl \.+ (?!ok$|skipped)/gm)].length;
   return { passed, failed };
 }
+
+export type Outcome = { readonly code: number; readonly output: string };
+
+/** What the runner counted; if it ended badly or counted nothing, that is a failure whatever it says. */
+export function judged(outcome: Outcome, totals: Totals | undefined): Totals {
+  if (totals === undefined) {
+    return { passed: 0, failed: 1 };
+  }
+  const brokeOff = outcome.code !== 0 && totals.failed === 0;
+  return { passed: totals.passed, failed: totals.failed + (brokeOff || totals.passed === 0 ? 1 : 0) };
+}

@@ -19,7 +19,15 @@ import {
 import { livePid } from "@quorate/cli/cluster/processes.ts";
 import { takePicture } from "@quorate/cli/sightings.ts";
 import { type ClusterPicture, formatPicture, isWhole, type NodePicture } from "@quorate/cli/view.ts";
-import { dropSharedMemory, freePortRange, isAlive, killTree, poll, sendSignal } from "@quorate/common";
+import {
+  dropSharedMemory,
+  freePortRange,
+  isAlive,
+  killTree,
+  type PollOptions,
+  poll,
+  sendSignal,
+} from "@quorate/common";
 import type { ClientConfig } from "pg";
 import type { Test } from "tap";
 import { type Teardown, tellIfFailed } from "../told.ts";
@@ -220,21 +228,21 @@ export class TestCluster {
     const { leader } = await this.waitForPicture(
       "a leader",
       (picture) => picture.leader !== null && like(picture.leader),
-      { timeoutMs, intervalMs: 20 },
+      { timeoutMs },
     );
     return leader ?? "";
   }
 
   /** One leader, and everybody else streams from it. */
   async waitUntilWhole(timeoutMs = 60_000): Promise<ClusterPicture> {
-    return this.waitForPicture("the cluster to be whole", isWhole, { timeoutMs, intervalMs: 50 });
+    return this.waitForPicture("the cluster to be whole", isWhole, { timeoutMs });
   }
 
   /** The first picture that meets the condition. After a timeout, the error shows the last one. */
   async waitForPicture(
     what: string,
     like: (picture: ClusterPicture) => boolean,
-    { timeoutMs, intervalMs }: { readonly timeoutMs: number; readonly intervalMs: number },
+    limits: Pick<PollOptions, "timeoutMs" | "intervalMs">,
   ): Promise<ClusterPicture> {
     let last: ClusterPicture | undefined;
     const seen = (): string => (last === undefined ? "nothing" : `\n${formatPicture(last)}`);
@@ -243,7 +251,7 @@ export class TestCluster {
         last = await this.picture();
         return like(last) && last;
       },
-      { what: `${what} in ${this.dir}`, timeoutMs, intervalMs, seen },
+      { what: `${what} in ${this.dir}`, ...limits, seen },
     );
   }
 

@@ -28,11 +28,10 @@ t.test("a module in TypeScript, by the command line", (t) => {
      }`,
   );
   const program = path.join(import.meta.dirname, "../src/main.ts");
-  const { NODE_OPTIONS: _, ...env } = process.env;
   const output = execFileSync(
     process.execPath,
     [program, "policy", "explain", file, "--cohort", "n1=frankfurt/a,n2=frankfurt/b,n3=paris/c", "--json"],
-    { env, encoding: "utf8" },
+    { encoding: "utf8" },
   );
   t.match(output, /"typed"/);
   t.match(output, /2\(n1,n2,n3\)/);

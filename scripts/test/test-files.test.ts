@@ -1,0 +1,44 @@
+/** The runner of `npm test`: however a file fails, it is counted as failed. */
+import path from "node:path";
+import { test } from "tap";
+import { digestOf, runTestFiles } from "../lib/test-files.ts";
+
+const withTap = (source: string): string => `import t from "${import.meta.resolve("tap")}";\n${source}`;
+
+test("files that pass, fail, break off, or check nothing", async (t) => {
+  const sources = {
+    "good.mjs": withTap('t.pass("fine"); t.pass("also");'),
+    "skipped.mjs": withTap('t.test("for root", { skip: process.pid > 0 }, async () => {});'),
+    "bad.mjs": withTap('t.pass("fine"); t.fail("broken");'),
+    "killed.mjs": withTap('t.pass("fine"); process.kill(process.pid, "SIGKILL");'),
+    "unfinished.mjs": withTap('t.test("waits", () => new Promise(() => process.exit(0)));'),
+    "silent.mjs": "",
+  };
+  const directory = t.testdir(sources);
+  const said: Record<string, string> = {};
+  const totals = await runTestFiles(
+    Object.keys(sources).map((name) => path.join(directory, name)),
+    (result) => {
+      said[path.parse(result.file).name] = digestOf(result);
+    },
+  );
+  t.match(said, {
+    good: /^ {2}ok .* s\)$/,
+    skipped: /^ {2}skipped /,
+    bad: /^ {2}FAILED .*not ok 2 - broken/s,
+    killed: /^ {2}FAILED .*SIGKILL/s,
+    unfinished: /^ {2}FAILED /,
+    silent: /^ {2}FAILED /,
+  });
+  t.notMatch(said["bad"], /ok 1 - fine/);
+  t.same(totals, { passed: 3, failed: 5 }, "tap counts two failures in the unfinished file");
+});
+
+test("a file that never ends", async (t) => {
+  const file = path.join(t.testdir({ "hangs.mjs": "setInterval(() => {}, 1000);" }), "hangs.mjs");
+  const totals = await runTestFiles([file], ({ output }) => t.match(output, /not done after 200 ms/), {
+    jobs: 1,
+    timeoutMs: 200,
+  });
+  t.same(totals, { passed: 0, failed: 1 });
+});
