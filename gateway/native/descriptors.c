@@ -52,17 +52,19 @@ js_connect_to(napi_env env, napi_callback_info info)
 	return number(env, socket_connect(path, 0));
 }
 
-/* pair(two integers): sockets that are connected to each other, and keep messages apart */
+/* pair(two integers, stream): connected sockets; they keep messages apart, or are a non-blocking stream */
 static napi_value
 js_pair(napi_env env, napi_callback_info info)
 {
-	napi_value	args[1];
+	napi_value	args[2];
 	void	   *fds;
 	size_t		size;
+	int			type;
 
-	get_arguments(env, info, 1, args);
+	get_arguments(env, info, 2, args);
+	type = integer(env, args[1]) ? SOCK_STREAM | SOCK_NONBLOCK : SOCK_SEQPACKET;
 	napi_get_buffer_info(env, args[0], &fds, &size);
-	return number(env, socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, fds) == 0 ? 0 : -errno);
+	return number(env, socketpair(AF_UNIX, type | SOCK_CLOEXEC, 0, fds) == 0 ? 0 : -errno);
 }
 
 /* duplicate(descriptor) -> another one of the same socket, or -errno */

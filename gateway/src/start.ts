@@ -69,6 +69,8 @@ type Body = {
   adopt(parcel: Parcel): Promise<readonly boolean[]>;
   /** The other way round; ends when no client is left, or the time is over. */
   handOver(pass: Pass): Promise<void>;
+  /** After that; ends when the last client with TLS has left. */
+  relay(): Promise<void>;
   drain(): Promise<void>;
   close(): void | Promise<void>;
 };
@@ -138,6 +140,7 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
       new Promise<void>((done) => transport.turn(() => worker.clients.cancel(key, done, true))),
     adopt: async (parcel) => worker.clients.unload(parcel),
     handOver: (pass) => worker.handOver(pass),
+    relay: () => worker.relay(),
     metrics: () => metricsText(worker),
     reconfigure,
     limitsChanged: () => transport.turn(() => worker.pools.room.changed()),
@@ -166,6 +169,7 @@ async function around(
   const leaders = options.leaders ?? leadersOf(config);
   const budget = budgetOf(config, leaders, log, () => started?.limitsChanged());
   let draining = false;
+  let ended: Promise<void> | undefined;
   let present = config;
   let files = readFiles(config);
   const reload = (): Answered => {
@@ -238,12 +242,16 @@ async function around(
     body.reconfigure(present, files);
   };
   const unwatch = watchCertificate(config, renewed, log);
-  const end = async (): Promise<void> => {
+  const release = async (): Promise<void> => {
     unwatch();
     monitoring.close();
     door?.close();
     await budget.close();
     leaders.close();
+  };
+  const end = (): Promise<void> => {
+    ended ??= release();
+    return ended;
   };
   await door?.serve({
     get ports() {
@@ -267,7 +275,14 @@ async function around(
       monitoring.close(); // its port is the next process's, too
       log.info("another process has taken over the port; clients follow");
       // Without clients it would end before the other process has heard that it may go on.
-      setImmediate(() => void body.handOver(pass).then(end).then(options.replaced));
+      setImmediate(
+        () =>
+          void body
+            .handOver(pass)
+            .then(end)
+            .then(() => body.relay())
+            .then(options.replaced),
+      );
     },
     stop: shutdown,
   });
@@ -277,7 +292,12 @@ async function around(
     readPort: body.readPort,
     metricsPort: monitoring.port,
     metrics,
-    reload: () => void reload(),
+    reload() {
+      // A process that only relays must not begin to watch or lease again.
+      if (ended === undefined) {
+        reload();
+      }
+    },
     async drain() {
       draining = true;
       door?.stopOlder();

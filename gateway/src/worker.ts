@@ -9,6 +9,7 @@ import { Departures, type Pass } from "./session/departures.ts";
 import { Reception } from "./session/reception.ts";
 import { Shared, type WorkerOptions } from "./shared.ts";
 import type { OpenPort } from "./succession/ports.ts";
+import { Relays } from "./succession/relays.ts";
 import type { Listener } from "./transport/transport.ts";
 
 const sweepEveryMs = 250;
@@ -24,10 +25,13 @@ export class Worker {
   readonly pools: Pools;
   readonly clients: Clients;
   readonly #reception: Reception;
+  readonly #relays: Relays;
   readonly #listeners: Listener[] = [];
   readonly #ports: OpenPort[] = [];
   readonly #unsubscribe: () => void;
   #sweeper: NodeJS.Timeout | undefined;
+  /** At most relays are left. */
+  #stopped = false;
 
   constructor(options: WorkerOptions) {
     this.options = options;
@@ -35,6 +39,7 @@ export class Worker {
     this.pools = new Pools(this.shared, () => this.clients.tunnels.size);
     this.clients = new Clients(this.shared, this.pools);
     this.#reception = new Reception(this);
+    this.#relays = new Relays(options.transport);
     this.#unsubscribe = options.leaders.subscribe((view) => {
       options.transport.turn(() => {
         this.pools.follow(view);
@@ -104,6 +109,9 @@ export class Worker {
   }
 
   #sweep(): void {
+    if (this.#stopped) {
+      return;
+    }
     this.pools.sweep();
     this.#reception.sweep();
     this.clients.sweep();
@@ -122,7 +130,7 @@ export class Worker {
    */
   async handOver(pass: Pass): Promise<void> {
     this.#stopListening();
-    const departures = new Departures(this.clients, pass);
+    const departures = new Departures(this.clients, pass, this.#relays);
     this.clients.leaveBy(departures);
     const sinceMs = this.nowMs();
     while (this.#busy && this.nowMs() - sinceMs < this.config.drainMs) {
@@ -133,19 +141,31 @@ export class Worker {
       }
       this.options.transport.turn(() => this.pools.shrink());
     }
-    this.close();
+    this.#stopServing();
+  }
+
+  /** After `handOver`: ends when the last client with TLS has left. */
+  async relay(): Promise<void> {
+    this.options.transport.turn(() => this.#reception.close("another gateway process has taken over"));
+    if (this.#relays.size > 0) {
+      this.options.log.info({ clients: this.#relays.size }, "this process stays to relay clients with TLS");
+    }
+    while (this.#relays.size > 0) {
+      await new Promise((resolve) => setTimeout(resolve, sweepEveryMs));
+      this.options.transport.turn(() => this.#relays.sweep(this.nowMs()));
+    }
   }
 
   get #busy(): boolean {
     return this.clients.size + this.clients.tunnels.size + this.#reception.size > 0;
   }
 
-  /** No new clients; those that are here may finish their transactions. */
+  /** No new clients; those that are here may finish their transactions. A relay sees none, so it gets the whole time. */
   async drain(): Promise<void> {
     this.shared.drain();
     this.#stopListening();
     const sinceMs = this.nowMs();
-    while (this.clients.size > 0 && this.nowMs() - sinceMs < this.config.drainMs) {
+    while (this.clients.size + this.#relays.size > 0 && this.nowMs() - sinceMs < this.config.drainMs) {
       this.options.transport.turn(() => this.#sweep());
       await new Promise((resolve) => setTimeout(resolve, lookAgainMs));
     }
@@ -153,6 +173,15 @@ export class Worker {
   }
 
   close(): void {
+    this.#stopServing();
+    this.options.transport.turn(() => this.#relays.close());
+  }
+
+  #stopServing(): void {
+    if (this.#stopped) {
+      return;
+    }
+    this.#stopped = true;
     this.#unsubscribe();
     clearInterval(this.#sweeper);
     this.#stopListening();

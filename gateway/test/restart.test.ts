@@ -205,6 +205,7 @@ for (const transport of transports) {
     const { port } = first;
     const secure = await connect(port, { ssl: { rejectUnauthorized: false } });
     await secure.query("set work_mem = '7MB'");
+    await secure.query("listen pinned");
     const pinned = await connect(port);
     await pinned.query("create temp table mine as select 42 as n");
     const idle = await connect(port);

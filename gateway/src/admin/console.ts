@@ -57,6 +57,16 @@ export class AdminSession implements LinkOwner {
     this.#send(readyForQuery(txIdle));
   }
 
+  get over(): boolean {
+    return this.#over;
+  }
+
+  end(reason: string): void {
+    if (!this.#over) {
+      this.#fatal(wireError("FATAL", "57P01", reason));
+    }
+  }
+
   #send(bytes: Buffer): void {
     this.#link.send(bytes, 0, bytes.length);
   }

@@ -1,6 +1,8 @@
 /** Sends clients to the process that has taken over the ports, as soon as they rest. */
 import { closeSync } from "node:fs";
 import { serialize } from "node:v8";
+import type { Relays } from "../succession/relays.ts";
+import { deadLink, type Link, type ServerSideLink } from "../transport/transport.ts";
 import type { Clients } from "./clients.ts";
 import { type MovedClient, rests, weightOf } from "./moving.ts";
 import type { Session } from "./session.ts";
@@ -22,25 +24,27 @@ const mostTries = 50;
 
 type Leaving = { readonly session: Session; readonly peer: string; readonly fd: number };
 
+const hasTls = (link: Link): link is ServerSideLink => "alpn" in link && link.alpn !== null;
+
 export class Departures {
   readonly #clients: Clients;
   readonly #pass: Pass;
+  readonly #relays: Relays;
   /** They were not taken. */
   readonly #staying = new WeakSet<Session>();
   /** How often those who wait to go could not. */
   readonly #tries = new WeakMap<Session, number>();
   #over = false;
 
-  constructor(clients: Clients, pass: Pass) {
+  constructor(clients: Clients, pass: Pass, relays: Relays) {
     this.#clients = clients;
     this.#pass = pass;
+    this.#relays = relays;
   }
 
   /** It is between transactions, and can go: a busy client would otherwise never be found at rest. */
   takes(session: Session): boolean {
-    const { link } = session;
-    const plain = "alpn" in link && link.alpn === null;
-    return plain && !this.#over && !this.#staying.has(session) && rests(session);
+    return session.link !== deadLink && !this.#over && !this.#staying.has(session) && rests(session);
   }
 
   /** Gives how many have gone. */
@@ -75,9 +79,11 @@ export class Departures {
       if (!this.takes(session)) {
         continue;
       }
-      const { peer } = session.link;
-      const fd = session.link.detach();
+      const { link } = session;
+      const { peer } = link;
+      const fd = hasTls(link) ? this.#relays.detach(link) : link.detach();
       if (fd !== undefined) {
+        session.has(deadLink); // a relayed link lives on, and only the next owner may write to it
         leaving.push({ session, peer, fd });
         const client = this.#clients.packUp(session, peer);
         packed.push(client);

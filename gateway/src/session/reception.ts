@@ -25,6 +25,7 @@ export class Reception implements LoginHost {
   readonly #worker: Worker;
   readonly #directory: Directory;
   readonly #logins = new Set<Login>();
+  readonly #consoles = new Set<AdminSession>();
   readonly #ownNetworks: ReturnType<typeof ownNetworks>;
   readonly #hostNames: HostNames;
   /** The others are for clients and servers. */
@@ -90,6 +91,23 @@ export class Reception implements LoginHost {
       if (login.over) {
         this.#logins.delete(login);
       }
+    }
+    for (const session of this.#consoles) {
+      if (session.over) {
+        this.#consoles.delete(session);
+      }
+    }
+  }
+
+  /** Ends logins and consoles: a process that only relays can't serve them. */
+  close(reason: string): void {
+    for (const login of this.#logins) {
+      if (!login.over) {
+        login.timeOut();
+      }
+    }
+    for (const session of this.#consoles) {
+      session.end(reason);
     }
   }
 
@@ -222,7 +240,9 @@ export class Reception implements LoginHost {
     const { shared, clients, config } = this.#worker;
     shared.tally.connected();
     if (request.database === config.admin.database) {
-      return new AdminSession(this.#worker, link, request);
+      const session = new AdminSession(this.#worker, link, request);
+      this.#consoles.add(session);
+      return session;
     }
     if (request.replication !== undefined) {
       return clients.beginTunnel(link, request, proof);

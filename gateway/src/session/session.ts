@@ -149,7 +149,7 @@ export class Session implements LinkOwner {
     this.#link.send(bytes, 0, bytes.length);
   }
 
-  /** The same connection, after it could not go elsewhere. */
+  /** None while it moves; the same connection again if it could not go. */
   has(link: Link): void {
     this.#link = link;
   }

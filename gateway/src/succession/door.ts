@@ -174,7 +174,7 @@ export class Door {
     void older.closed.then(() => {
       this.#older = undefined;
       closeSync(side);
-      this.#log.info({ oldPid: pid }, "the process before this one has ended");
+      this.#log.info({ oldPid: pid }, "the process before this one has ended, or only relays");
     });
     if ((await older.ask({ kind: "serve", version: movingVersion })) !== true) {
       throw new Error(`process ${pid} doesn't hand over: another one takes its place, or it has ended`);

@@ -5,7 +5,7 @@ import { buildNative } from "./native-build.ts";
 type Addon = {
   listenAt(path: string): number;
   connectTo(path: string): number;
-  pair(fds: Buffer): number;
+  pair(fds: Buffer, stream: number): number;
   duplicate(fd: number): number;
   pass(socket: number, bytes: Buffer, fds: Buffer, timeoutMs: number): number;
   take(socket: number, bytes: Buffer, fds: Buffer, timeoutMs: number): number;
@@ -49,9 +49,22 @@ export class Descriptors {
 
   /** Two sockets, each the other's other end. */
   pair(): readonly [number, number] {
-    const room = Buffer.alloc(8);
-    if (this.#addon.pair(room) < 0) {
+    const pair = this.#pair(false);
+    if (pair === undefined) {
       throw new Error("there are no descriptors left");
+    }
+    return pair;
+  }
+
+  /** The same for a stream of bytes, which a transport can adopt. Undefined: no descriptors are left. */
+  streamPair(): readonly [number, number] | undefined {
+    return this.#pair(true);
+  }
+
+  #pair(stream: boolean): readonly [number, number] | undefined {
+    const room = Buffer.alloc(8);
+    if (this.#addon.pair(room, stream ? 1 : 0) < 0) {
+      return undefined;
     }
     const [left, right] = new Int32Array(room.buffer, room.byteOffset, 2);
     return [left as number, right as number];

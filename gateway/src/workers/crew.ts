@@ -20,7 +20,7 @@ import type { Spread } from "../succession/shared-commands.ts";
 import { Descriptors } from "../transport/descriptors.ts";
 import { Counters } from "./counters.ts";
 import { mergeMetrics, mergeTables, type Part } from "./merge.ts";
-import type { Answer, FromThread, ThreadData, ToThread } from "./messages.ts";
+import type { Answer, Ending, FromThread, ThreadData, ToThread } from "./messages.ts";
 
 export type CrewOptions = {
   readonly config: Config;
@@ -55,8 +55,6 @@ export class Crew {
   #nextId = 0;
   #port = 0;
   #over = false;
-  #drained = 0;
-  #whenDrained: (() => void) | undefined;
   #pass: Pass | undefined;
   /** Where each worker listens. */
   readonly #ports: (readonly OpenPort[])[] = [];
@@ -195,12 +193,6 @@ export class Crew {
           .spread(message.words, (words) => this.command(words))
           .then((answer) => tell(from, { kind: "result", id: message.id, answer }));
         return;
-      case "drained":
-        this.#drained++;
-        if (this.#drained >= this.#threads.filter((each) => each !== undefined).length) {
-          this.#whenDrained?.();
-        }
-        return;
       case "log":
         log[message.level](message.fields, message.text);
         return;
@@ -312,21 +304,22 @@ export class Crew {
 
   handOver(pass: Pass): Promise<void> {
     this.#pass = pass;
-    return this.#end({ kind: "hand-over" });
+    return this.#end("hand-over");
   }
 
-  drain(): Promise<void> {
-    return this.#end({ kind: "drain" });
-  }
-
-  async #end(how: ToThread): Promise<void> {
-    this.#stop();
-    const drained = new Promise<void>((resolve) => {
-      this.#whenDrained = resolve;
-    });
-    this.#tellAll(how);
-    await drained;
+  async relay(): Promise<void> {
+    await this.#end("relay");
     await this.close();
+  }
+
+  async drain(): Promise<void> {
+    await this.#end("drain");
+    await this.close();
+  }
+
+  async #end(what: Ending): Promise<void> {
+    this.#stop();
+    await Promise.all(this.#threads.map((each) => each && carryOut(each, what)));
   }
 
   /** No worker is started any more, so what they would listen on is let go. */
@@ -352,6 +345,19 @@ function copiesOf(ports: readonly OpenPort[]): OpenPort[] {
   return ports.flatMap((port) => {
     const fd = Descriptors.get()?.duplicate(port.fd);
     return fd === undefined ? [] : [{ ...port, fd }];
+  });
+}
+
+/** Resolves when the thread has done it, or has ended. */
+function carryOut(thread: Thread, what: Ending): Promise<void> {
+  return new Promise((resolve) => {
+    thread.once("exit", () => resolve());
+    thread.on("message", (message: FromThread) => {
+      if (message.kind === "done" && message.what === what) {
+        resolve();
+      }
+    });
+    tell(thread, { kind: what });
   });
 }
 

@@ -35,6 +35,9 @@ export type Answer =
   /** Which clients of another process go on here. */
   | { readonly taken: readonly boolean[] };
 
+/** The last things that a worker does: `Worker.drain`, or `handOver` and then `relay`. */
+export type Ending = "drain" | "hand-over" | "relay";
+
 export type ToThread =
   | { readonly kind: "view"; readonly view: View; readonly slots: NodeSlots }
   /** Shares of servers' connections have changed. */
@@ -51,9 +54,7 @@ export type ToThread =
   | { readonly kind: "metrics"; readonly id: number }
   /** What came of a command that this thread's console gave. */
   | { readonly kind: "result"; readonly id: number; readonly answer: Answered }
-  | { readonly kind: "drain" }
-  /** Another process takes over the ports, and clients as they are passed on. */
-  | { readonly kind: "hand-over" }
+  | { readonly kind: Ending }
   | { readonly kind: "adopt"; readonly id: number; readonly parcel: Parcel }
   /** Which of the clients that this thread has passed on were taken. */
   | { readonly kind: "passed"; readonly id: number; readonly taken: readonly boolean[] | undefined };
@@ -67,7 +68,7 @@ export type FromThread =
   | { readonly kind: "answer"; readonly id: number; readonly answer: Answer }
   /** A console asks for a command to be carried out by all. */
   | { readonly kind: "everywhere"; readonly id: number; readonly words: readonly string[] }
-  | { readonly kind: "drained" }
+  | { readonly kind: "done"; readonly what: Ending }
   | { readonly kind: "pass"; readonly id: number; readonly parcel: Parcel }
   | {
       readonly kind: "log";

@@ -136,10 +136,13 @@ port.on("message", (message: ToThread) => {
       return;
     }
     case "drain":
-      worker.drain().then(() => say({ kind: "drained" }));
+      worker.drain().then(() => say({ kind: "done", what: "drain" }));
       return;
     case "hand-over":
-      worker.handOver(pass).then(() => say({ kind: "drained" }));
+      worker.handOver(pass).then(() => say({ kind: "done", what: "hand-over" }));
+      return;
+    case "relay":
+      worker.relay().then(() => say({ kind: "done", what: "relay" }));
       return;
     case "adopt":
       say({ kind: "answer", id: message.id, answer: { taken: worker.clients.unload(message.parcel) } });

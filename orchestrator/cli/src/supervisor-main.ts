@@ -3,7 +3,7 @@
  * stops them all on SIGTERM, or when its lifeline (standard input) ends. If it is killed, its children continue, and
  * the next supervisor takes over. (A sidecar's death doesn't touch Postgres.)
  */
-import { unlinkSync, writeFileSync } from "node:fs";
+import { statSync, unlinkSync, writeFileSync } from "node:fs";
 import { connect } from "node:net";
 import { parseArgs } from "node:util";
 import {
@@ -13,12 +13,13 @@ import {
   killLeftover,
   type Logger,
   messageOf,
+  poll,
   Supervised,
   sendSignal,
 } from "@quorate/common";
 import { connectSidecar } from "@quorate/proto";
 import { type OpenCluster, openCluster, paths } from "./cluster/files.ts";
-import { livePid } from "./cluster/processes.ts";
+import { commandLine, livePid } from "./cluster/processes.ts";
 import { gatewayMain, orchestratorMain, sidecarMain } from "./cluster/programs.ts";
 
 const sidecarStopTimeoutMs = 45_000;
@@ -129,7 +130,20 @@ class Supervisor {
     }
     for (const child of this.#gateways.values()) {
       child.hangUp();
+      const successor = this.#successorOf(child);
+      if (successor !== undefined) {
+        sendSignal(successor, "SIGHUP");
+      }
     }
+  }
+
+  /** A gateway that somebody else has started. It serves as long as our own one relays clients with TLS to it. */
+  #successorOf({ spec: { name }, pid }: Supervised): number | undefined {
+    const file = paths.gatewayPid(this.#cluster.dir, name);
+    // Its command line may have a relative path. An old file could name another cluster's gateway.
+    const serving = livePid(file, "--take-over");
+    const isFresh = (statSync(file, { throwIfNoEntry: false })?.mtimeMs ?? 0) > performance.timeOrigin;
+    return isFresh && serving !== pid ? serving : undefined;
   }
 
   async #startSidecar(id: string): Promise<void> {
@@ -186,7 +200,12 @@ class Supervisor {
     await Promise.all(
       [...this.#orchestrators.values()].map((child) => child.stop(orchestratorStopTimeoutMs)),
     );
-    await Promise.all([...this.#gateways.values()].map(stopGateway));
+    await Promise.all(
+      [...this.#gateways.values()].flatMap((child) => [
+        stopSuccessor(this.#successorOf(child)),
+        stopGateway(child),
+      ]),
+    );
     const leader = await leaderOf(this.#cluster);
     if (leader !== undefined) {
       await this.#sidecars.get(leader)?.stop(sidecarStopTimeoutMs);
@@ -206,6 +225,25 @@ async function stopGateway(child: Supervised): Promise<void> {
   }, gatewayPatienceMs);
   await child.stop(gatewayStopTimeoutMs);
   clearTimeout(again);
+}
+
+/** The same for a gateway that is not our child. */
+async function stopSuccessor(pid: number | undefined): Promise<void> {
+  if (pid === undefined) {
+    return;
+  }
+  const isGone = () => !commandLine(pid).includes("--take-over");
+  const steps = [
+    ["SIGTERM", gatewayPatienceMs],
+    ["SIGTERM", gatewayStopTimeoutMs - gatewayPatienceMs],
+    ["SIGKILL", gatewayPatienceMs],
+  ] as const;
+  for (const [signal, timeoutMs] of steps) {
+    if (!isGone()) {
+      sendSignal(pid, signal);
+      await poll(isGone, { what: "the gateway to end", timeoutMs }).catch(() => undefined);
+    }
+  }
 }
 
 async function main(): Promise<void> {
