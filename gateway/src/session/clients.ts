@@ -134,6 +134,7 @@ export class Clients implements SessionHost {
       this.#cancelKeys.take(id, moved.cancelKey);
       this.#count();
       pool.account.clientComes();
+      this.#pools.countClients(pool);
       unpack(session, pool, moved);
       arrived = session;
       return session;

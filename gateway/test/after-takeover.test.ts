@@ -1,0 +1,42 @@
+/** What limits, logs and the console say after a takeover. */
+import { poll } from "@quorate/common";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import pg from "pg";
+import t from "tap";
+import { GatewayProcesses } from "./lib/gateway-process.ts";
+
+t.setTimeout(600_000);
+const postgres = await startPostgres();
+t.teardown(() => postgres.stop());
+
+async function connect(port: number, database: string): Promise<pg.Client> {
+  const client = new pg.Client({ host: "127.0.0.1", port, user: "postgres", database });
+  client.on("error", () => undefined);
+  await client.connect();
+  return client;
+}
+
+for (const workers of [1, 2]) {
+  t.test(`from ${workers} workers`, async (t) => {
+    const processes = new GatewayProcesses();
+    t.teardown(() => processes.end());
+    const config = {
+      listen: { port: 0 },
+      server: { host: "127.0.0.1", port: postgres.port },
+      authentication: { method: "trust" },
+      overrides: [{ database: "postgres", clients: 1 }],
+      drainMs: 600_000,
+    };
+    processes.configure({ ...config, workers });
+    const old = await processes.start();
+    const client = await connect(old.port, "postgres");
+    await client.query("select now()");
+
+    processes.configure(config);
+    const { port } = await processes.start("--take-over");
+    const operator = await connect(port, "quorate");
+    const hasMoved = async () => (await operator.query("show clients")).rows.length === 1;
+    await poll(hasMoved, { what: "the client to move", timeoutMs: 60_000 });
+    await t.rejects(connect(port, "postgres"), { code: "53300" }, "a client that has moved counts");
+  });
+}
