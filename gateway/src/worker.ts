@@ -18,6 +18,8 @@ const stopping = "the gateway is shutting down";
 const departMs = 5;
 /** While clients are waited for. */
 const lookAgainMs = 20;
+/** Of the clients that could not move. */
+const mostLogged = 20;
 
 export class Worker {
   readonly options: WorkerOptions;
@@ -141,7 +143,25 @@ export class Worker {
       }
       this.options.transport.turn(() => this.pools.shrink());
     }
+    this.#logStayers();
     this.#stopServing();
+  }
+
+  #logStayers(): void {
+    const sessions = [...this.clients.values()].filter(({ gone }) => !gone);
+    const replicating = this.clients.tunnels.size;
+    const count = sessions.length + replicating;
+    if (count === 0) {
+      return;
+    }
+    const clients = sessions.slice(0, mostLogged).map(({ link, branch }) => {
+      const { database, user } = branch.pool.account;
+      return { peer: link.peer, database, user, pinned: branch.own || !branch.ties.none };
+    });
+    this.options.log.warn(
+      { count, replicating, clients },
+      "drainMs is over: disconnecting clients that could not move",
+    );
   }
 
   /** After `handOver`: ends when the last client with TLS has left. */

@@ -31,6 +31,7 @@ for (const workers of [1, 2]) {
     const old = await processes.start();
     const client = await connect(old.port, "postgres");
     await client.query("select now()");
+    await (await connect(old.port, "template1")).query("listen pinned");
 
     processes.configure(config);
     const { port } = await processes.start("--take-over");
@@ -38,5 +39,16 @@ for (const workers of [1, 2]) {
     const hasMoved = async () => (await operator.query("show clients")).rows.length === 1;
     await poll(hasMoved, { what: "the client to move", timeoutMs: 60_000 });
     await t.rejects(connect(port, "postgres"), { code: "53300" }, "a client that has moved counts");
+
+    const closed = new Promise((resolve) => old.child.once("close", resolve));
+    processes.configure({ ...config, workers, drainMs: 0 });
+    old.child.kill("SIGHUP");
+    await closed;
+    const cut = old.lines.filter((line) => line.includes("could not move")).map((line) => JSON.parse(line));
+    t.match(
+      cut,
+      { length: 1, 0: { count: 1, clients: [{ database: "template1" }] } },
+      "who is cut is logged",
+    );
   });
 }
