@@ -31,6 +31,9 @@ for (const workers of [1, 2]) {
     const old = await processes.start();
     const client = await connect(old.port, "postgres");
     await client.query("select now()");
+    const first = await connect(old.port, "quorate");
+    const { rows } = await first.query("show queries");
+    await first.query(`ban query ${rows.find(({ query }) => query === "select now()").fingerprint}`);
     await (await connect(old.port, "template1")).query("listen pinned");
 
     processes.configure(config);
@@ -39,6 +42,7 @@ for (const workers of [1, 2]) {
     const hasMoved = async () => (await operator.query("show clients")).rows.length === 1;
     await poll(hasMoved, { what: "the client to move", timeoutMs: 60_000 });
     await t.rejects(connect(port, "postgres"), { code: "53300" }, "a client that has moved counts");
+    t.match((await operator.query("show bans")).rows, [{ query: "select now()" }], "a ban keeps its text");
 
     const closed = new Promise((resolve) => old.child.once("close", resolve));
     processes.configure({ ...config, workers, drainMs: 0 });

@@ -10,6 +10,8 @@ export type Ban = {
   readonly sinceMs: number;
   /** Infinity: until somebody lifts it. */
   readonly untilMs: number;
+  /** The query, for workers and processes that have never seen it. */
+  readonly text?: string;
 };
 
 const mostBans = 1_000;
@@ -42,7 +44,15 @@ export class Bans {
     if (!this.has(ban.fingerprint) && this.values().length >= mostBans) {
       throw new Error(`there are ${mostBans} bans already: lift one first`);
     }
-    this.#all.set(ban.fingerprint, ban);
+    this.#all.set(ban.fingerprint, { ...this.#all.get(ban.fingerprint), ...ban });
+  }
+
+  /** An empty text is unknown, and changes nothing. */
+  noteText(fingerprint: number, text: string): void {
+    const ban = this.#all.get(fingerprint);
+    if (ban !== undefined && text !== "") {
+      this.#all.set(fingerprint, { ...ban, text });
+    }
   }
 
   /** As another worker or process has them. */

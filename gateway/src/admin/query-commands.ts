@@ -67,13 +67,13 @@ export function showBans({ pools }: Worker): Table {
     ["fingerprint", "banned_by", "since", "until", "refused", "query"],
     queries.bans
       .values()
-      .map(({ fingerprint, by, sinceMs, untilMs }) => [
+      .map(({ fingerprint, by, sinceMs, untilMs, text = "" }) => [
         fingerprintName(fingerprint),
         by,
         time(sinceMs),
         time(untilMs),
         queries.bans.refused(fingerprint),
-        queries.get(fingerprint)?.text ?? "",
+        queries.get(fingerprint)?.text || text,
       ]),
   );
 }

@@ -163,7 +163,10 @@ export class Pools implements PoolHost {
   }
 
   get orders(): Orders {
-    return { paused: this.pauses.state, bans: this.queries.bans.values() };
+    const bans = this.queries.bans
+      .values()
+      .map((ban) => ({ ...ban, text: this.queries.get(ban.fingerprint)?.text || (ban.text ?? "") }));
+    return { paused: this.pauses.state, bans };
   }
 
   /** As another worker or process has them. */

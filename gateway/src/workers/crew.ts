@@ -7,8 +7,9 @@ import path from "node:path";
 import { Worker as Thread } from "node:worker_threads";
 import type { Logger } from "@quorate/common";
 import { Bans, changeBans } from "../admin/bans.ts";
-import type { Answered, Refused } from "../admin/commands.ts";
+import type { Answered, Refused, Table } from "../admin/commands.ts";
 import type { Orders } from "../admin/orders.ts";
+import { readFingerprint } from "../admin/query.ts";
 import { Pauses } from "../backend/pauses.ts";
 import { NodeLimits } from "../budget/node-limits.ts";
 import type { Config } from "../config.ts";
@@ -263,10 +264,21 @@ export class Crew {
     }
     const parts = answers.filter((each): each is Part => "table" in each);
     if (parts.length > 0) {
-      return mergeTables(words, parts);
+      const table = mergeTables(words, parts);
+      if (verb === "SHOW" && words[1]?.toUpperCase() === "BANS") {
+        this.#noteTexts(table);
+      }
+      return table;
     }
     const refusal = answers.find((each): each is Refused => "error" in each);
     return refusal ?? { error: "no worker has answered" };
+  }
+
+  /** Only workers know the texts of banned queries. The console asks for them after each BAN. */
+  #noteTexts({ columns, rows }: Table): void {
+    for (const row of rows) {
+      this.#bans.noteText(readFingerprint(String(row[0])), String(row[columns.indexOf("query")]));
+    }
   }
 
   async metrics(): Promise<string> {
