@@ -62,7 +62,7 @@ t.test("what is called rolled back can't have been committed", async (t) => {
   const cases: [string, Partial<Loss>, Remedy][] = [
     ["nothing asked", {}, "nothing was open"],
     ["a write by itself", { requests: 1, worst: nature.atomic }, "unknown"],
-    ["a read by itself", { requests: 1 }, "rolled back"],
+    ["a read by itself", { requests: 1 }, "unknown"],
     ["a write whose Sync has not been sent", { unsynced: true, worst: nature.atomic }, "rolled back"],
     [
       "the same behind a write whose Sync has",

@@ -389,7 +389,7 @@ t.test("rows that have come don't come again", async (t) => {
   const answer = await client.until(1);
   const rows = answer.filter(({ type }) => type === "D").map(({ body }) => body.toString("latin1", 6, 7));
   t.equal(new Set(rows).size, rows.length);
-  t.same(errorsOf(readable(answer)), ["40001"], "the client may ask again");
+  t.same(errorsOf(readable(answer)), ["08007"], "it may have called a function that writes");
   client.close();
 });
 

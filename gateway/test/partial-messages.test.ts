@@ -120,7 +120,7 @@ t.test("a server is lost in the middle of a row", async (t) => {
   const { login, proxy } = await scene(t, postgres, { pool: { size: 1 } }, { change });
   const client = await login();
   const rows = (length: number) => client.query(`values ('whole'), (repeat(chr(126), ${length}))`);
-  t.equal(told(await rows(1_000)), "T D E40001 Z", "the client has none of a short row");
+  t.equal(told(await rows(1_000)), "T D E08007 Z", "the client has none of a short row");
   t.equal(told(await client.query("select 1")), "T D C Z");
   t.equal(told(await rows(100_000)), "T D", "no message can follow a part of a long row");
   t.ok(client.closed);

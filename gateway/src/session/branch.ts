@@ -24,6 +24,7 @@ import type { Session } from "./session.ts";
 import { type Change, mayBeMisread, type Reported, type Settings } from "./settings.ts";
 import { Ties } from "./ties.ts";
 import { noteParts, tooLarge } from "./too-large.ts";
+import { waitedInVain } from "./writers.ts";
 
 export class Branch implements Waiter {
   readonly session: Session;
@@ -217,7 +218,7 @@ export class Branch implements Waiter {
       phase.greeted(error, raw);
       return;
     }
-    this.session.failRequest({ ...error, severity: "ERROR" });
+    this.session.failRequest(waitedInVain(this.session, error));
     this.goOn();
   }
 

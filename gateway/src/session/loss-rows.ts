@@ -39,7 +39,7 @@ export type Remedy =
   | "repeated if it stops"
   | "session ends"
   | "nothing was open"
-  /** The client is told that nothing of it was committed. */
+  /** The request fails, and with it the transaction that was open. */
   | "rolled back"
   /** The client is told that the outcome is unknown. */
   | "unknown";
@@ -70,7 +70,8 @@ function outcomeUnknown(reason: string, detail: string | undefined): WireError {
 function lostAgain(reason: string): WireError {
   const text = `a second server was lost during this request (${reason}): the gateway does not try a third one`;
   return wireError("ERROR", "57P02", text, {
-    detail: "The request only reads, so nothing was changed.",
+    detail:
+      "The request seems to only read. If it calls a function that writes, that may have been committed.",
     hint: "The request may be what crashes the servers. Check their logs before you repeat it.",
   });
 }
@@ -122,7 +123,7 @@ export const lossRows: readonly LossRow[] = [
   },
   {
     client: "in a request that only reads, and a second server is lost during it",
-    gets: "`57P02`: no third server gets the request, because it may be what crashes them (planned leader changes don't count)",
+    gets: "`57P02`: no third server gets the request, because it may be what crashes them (planned leader changes don't count). Outside of a transaction, what a function has written may have been committed",
     fits: ({ worst, second }) => worst === nature.reads && second,
     remedy: "rolled back",
     error: lostAgain,
@@ -135,15 +136,9 @@ export const lossRows: readonly LossRow[] = [
     error: rolledBack,
   },
   {
-    client: "in a request that only reads, and rows have arrived",
-    gets: "`40001`: the client can repeat the request",
-    fits: ({ worst }) => worst === nature.reads,
-    remedy: "rolled back",
-    error: rolledBack,
-  },
-  {
-    client: "in a write",
-    gets: "`08007` *outcome unknown*; the session continues",
+    client:
+      "in a write, or in a read that the gateway can't repeat: rows have arrived, it has more than 16 kB, or other requests are in flight",
+    gets: "`08007` *outcome unknown*, because a read may call a function that writes; the session continues",
     fits: () => true,
     remedy: "unknown",
     error: outcomeUnknown,

@@ -66,21 +66,21 @@ export class Request {
       this.#nature = found;
     }
     if (effects === null) {
-      this.#works(found);
+      this.#works();
       return;
     }
     for (const { kind } of effects) {
       if (kind === "begin" || kind === "rollback") {
         this.#border = kind;
       } else if (kind === "none") {
-        this.#works(found);
+        this.#works();
       }
     }
   }
 
-  /** Behind ROLLBACK a write commits by itself, though the server's last word was that a transaction is open. */
-  #works(found: number): void {
-    if (this.#border === "rollback" && found !== nature.reads) {
+  /** Behind ROLLBACK a write, also a hidden one, commits by itself, though the server last said that a transaction is open. */
+  #works(): void {
+    if (this.#border === "rollback") {
       this.#nature = nature.commits;
     }
   }

@@ -25,6 +25,15 @@ export function mayHaveWritten(name: string): WireError {
   });
 }
 
+/** The error of a request that waits in vain. If it waits to be repeated, it may have been executed before. */
+export function waitedInVain({ request }: Session, error: WireError): WireError {
+  if (request?.mayHaveRun !== true || request.begins) {
+    return { ...error, severity: "ERROR" };
+  }
+  const unknown = mayHaveWritten(unknownWriter);
+  return { ...unknown, message: `${unknown.message}, and the request was not repeated (${error.message})` };
+}
+
 /** `done` gets the name of what may have written, if there is such a thing; it isn't called if the server is lost. */
 export function findWriter(
   branch: Branch,
