@@ -57,7 +57,7 @@ export function analyse(statements: readonly Statement[], isSafeFunction: IsSafe
     read,
     nature: found.commits ? nature.commits : onlyReads || begins ? nature.reads : nature.atomic,
     readOnly: effects.length === 1 && readOnlyBegin(statements[0]?.stmt),
-    pure: effects.length > 0 && effects.every((each) => each.kind !== "none"),
+    pure: !found.probe && effects.length > 0 && effects.every((each) => each.kind !== "none"),
     probe: found.probe,
     pins: found.pins,
     effects: effects.some((each) => each.kind !== "none") ? effects : null,
@@ -268,7 +268,10 @@ function analyseSet(node: Tree, found: Findings): Effect {
   if (ofTransaction.has(name)) {
     return noEffect;
   }
-  if (name === "role" || name === "session_authorization") {
+  if (name === "role") {
+    found.probe = true; // for the pin; the effect is for RESET, which goes back to a startup parameter
+  }
+  if (name === "session_authorization") {
     found.probe = true;
     return noEffect;
   }
@@ -351,7 +354,10 @@ function setConfigAlone(select: Tree, found: Findings): Effect | undefined {
   if (local["boolval"] === true) {
     return noEffect;
   }
-  if (plain === "role" || plain === "session_authorization" || plain === "seed" || ofTransaction.has(plain)) {
+  if (plain === "role") {
+    found.probe = true;
+  }
+  if (plain === "session_authorization" || plain === "seed" || ofTransaction.has(plain)) {
     return undefined;
   }
   if (meansOfTheMoment.has(plain)) {

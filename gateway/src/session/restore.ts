@@ -6,7 +6,7 @@ import type { Connection } from "../backend/connection.ts";
 import type { Branch } from "./branch.ts";
 import { open, restoring } from "./phase.ts";
 import { goOnAfter } from "./ready.ts";
-import { noSettings, settingsChangeSql, settingsOf } from "./settings.ts";
+import { localRoleSql, noSettings, settingsChangeSql, settingsOf } from "./settings.ts";
 
 /** True: the client will be told later that its request is done. */
 export function restoreAll(branch: Branch, server: Connection): boolean {
@@ -32,15 +32,18 @@ export function restoreInTransaction(branch: Branch, server: Connection): boolea
   if (session.unsynced || server.ledger.length > 0) {
     return false;
   }
-  const wanted = session.settings.resetTooFar(resets, transaction.changes);
+  const wanted = new Map(session.settings.resetTooFar(resets, transaction.changes));
   if (wanted.size === 0) {
     return false;
   }
-  // They are explicit from now on: at the commit nothing has to be set back once more.
+  const role = wanted.get("role");
+  wanted.delete("role");
+  // The others are explicit from now on: at the commit nothing has to be set back once more.
   for (const [name, value] of wanted) {
     transaction.completed({ kind: "set", name, value }, false);
   }
-  restore(branch, server, settingsChangeSql(noSettings, settingsOf(wanted)), txOpen);
+  const sql = settingsChangeSql(noSettings, settingsOf(wanted));
+  restore(branch, server, role === undefined ? sql : `${sql};${localRoleSql(role)}`, txOpen);
   return true;
 }
 
