@@ -11,6 +11,21 @@ const factsOf = (sql: string): StatementFacts => {
   return facts.of(bytes, 0, bytes.length);
 };
 
+t.test("a text of very many parts isn't parsed", async (t) => {
+  const list = "1,".repeat(20_000);
+  const { parses } = facts.counts;
+  for (const first of ["", "E'\\'',", "1 as a$$,", "/* ' */", "-- '\n", "$a$'$a$,", `"'",`]) {
+    const found = factsOf(`explain select ${first}${list}'' as b$$`);
+    t.match(found, { read: false, probe: true, nature: nature.commits, pins: 0 }, first);
+  }
+  factsOf(`explain select ${"+".repeat(19_000)}1`);
+  factsOf(`explain select '${"x".repeat(2_000_000)}'`);
+  t.equal(factsOf(`select ${list}1; load 'x'`).pins, pins.opaque);
+  t.equal(factsOf(`select ${list}setseed(0)`).pins, pins.opaque);
+  t.equal(facts.counts.parses, parses);
+  t.equal(factsOf(`explain select '${list}', $$${list}$$`).probe, false, "control: a string is one part");
+});
+
 t.test("settings become effects that can be replayed", async (t) => {
   const effects = (sql: string) => factsOf(sql).effects;
   t.same(effects("set work_mem = '64MB'"), [{ kind: "set", name: "work_mem", value: "64MB" }]);
@@ -190,7 +205,7 @@ t.test("blanks take as long as they are many, not as their square", async (t) =>
 
 t.test("texts that are nested too deeply don't spoil the parser for others", async (t) => {
   for (let each = 0; each < 50; each++) {
-    factsOf(`explain select ${each}${"+1".repeat(30_000)}`);
+    factsOf(`explain select ${each}${"+1".repeat(9_900)}`);
   }
   t.same(factsOf("savepoint after_them").effects, [{ kind: "savepoint", name: "after_them" }]);
   const long = `begin${" ".repeat(5_000)}`;

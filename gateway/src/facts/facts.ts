@@ -3,6 +3,7 @@ import "@quorate/wire/buffer.ts";
 import { customNamesIn, setsUnknownNames } from "../backend/probe.ts";
 import { analyse } from "./analyse.ts";
 import { fingerprintOf } from "./fingerprint.ts";
+import { factsIfTooLarge } from "./large-texts.ts";
 import { quickLook } from "./lexer.ts";
 import { canParse, loadParser, statementsOf } from "./parser.ts";
 import { constants, type Known, Patterns } from "./patterns.ts";
@@ -108,7 +109,8 @@ export class Facts {
     if (!canParse(end - start)) {
       return this.#older.get(key) ?? unparsed; // only this time
     }
-    const facts = this.#older.get(key) ?? this.#parse(bytes.utf8Slice(start, end));
+    const facts =
+      this.#older.get(key) ?? factsIfTooLarge(bytes, start, end) ?? this.#parse(bytes.utf8Slice(start, end));
     this.#bytes += key.length + 200;
     if (this.#bytes > cacheBytes / 2) {
       this.#older = this.#cache;

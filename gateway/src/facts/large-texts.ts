@@ -1,0 +1,71 @@
+/**
+ * Texts that would keep the parser, and so all clients of the worker, busy for too long. Its time and memory grow with
+ * the number of words and signs. Long strings cost little.
+ */
+import { skipComment, skipLine } from "./lexer.ts";
+import { opaque, type StatementFacts, unparsed } from "./statement-facts.ts";
+
+const mostParts = 20_000;
+const longestParsed = 1024 * 1024;
+const longestHarmless = 2048;
+/** A run of signs takes quadratic time. */
+const manySigns = /[-+*/<>=~!@#%^&|`?]{64}/y;
+
+/** Space, a parameter, a dollar quote, a word or number, the start of a comment, or any sign. */
+const part = /[ \t\r\n]+|\$\d+|\$[\w\x80-\xff]*\$|[\w\x80-\xff][\w$\x80-\xff]*|--|\/\*|./sy;
+
+/** What has to be assumed of a text that is too large; undefined: it may be parsed. */
+export function factsIfTooLarge(bytes: Buffer, start: number, end: number): StatementFacts | undefined {
+  if (end - start <= longestHarmless) {
+    return undefined;
+  }
+  const text = bytes.toString("latin1", start, end);
+  if (text.length <= longestParsed && countParts(text, bytes.subarray(start, end)) <= mostParts) {
+    return undefined;
+  }
+  // A look at the server finds all that one such statement can leave behind.
+  const onlyRows =
+    /^\s*(select|insert|update|delete|merge|with|values|explain)\b/i.test(text) &&
+    !/;\s*\S|set_config|setseed|currval|lastval|\bpg_|u&"/i.test(text);
+  return onlyRows ? unparsed : { ...opaque, ddl: true };
+}
+
+/** Stops beyond the limit. From where the parser might read the text otherwise, each byte counts. */
+function countParts(text: string, bytes: Buffer): number {
+  let parts = 0;
+  let at = 0;
+  while (at < text.length && parts <= mostParts) {
+    part.lastIndex = at;
+    const found = part.exec(text)?.[0] ?? " ";
+    const next = endOf(found, text, bytes, at);
+    manySigns.lastIndex = at;
+    if ((found === "+" || found === "-") && manySigns.test(text)) {
+      return Number.POSITIVE_INFINITY;
+    }
+    if (next < 0) {
+      return parts + text.length - at;
+    }
+    if (found === "/*") {
+      parts += next - at; // nested comments take quadratic time
+    } else if (!/^[ \t\r\n]/.test(found)) {
+      parts++;
+    }
+    at = next;
+  }
+  return parts;
+}
+
+/** Of the part that begins with `found`; -1: unsure. */
+function endOf(found: string, text: string, bytes: Buffer, at: number): number {
+  if (found === "--") {
+    return skipLine(bytes, at, bytes.length);
+  }
+  if (found === "/*") {
+    return skipComment(bytes, at, bytes.length);
+  }
+  if (/^(['"]|\$[^$]{0,63}\$)$/.test(found)) {
+    const close = text.indexOf(found, at + found.length);
+    return close < 0 || (found === "'" && text[close - 1] === "\\") ? -1 : close + found.length;
+  }
+  return found.includes("$", 1) ? -1 : at + found.length;
+}
