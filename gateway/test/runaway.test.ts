@@ -4,6 +4,7 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t, { type Test } from "tap";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, wire } from "./lib/raw-client.ts";
+import { extended, unsynced } from "./lib/scene.ts";
 
 t.setTimeout(180_000);
 const postgres = await startPostgres();
@@ -15,9 +16,10 @@ const until = (what: string, holds: () => Promise<boolean>) => poll(holds, { wha
 const running = (count: number) =>
   until(`${count} run`, async () => (await postgres.sql(`select count(*) ${sleepers}`)) === `${count}`);
 const hourMs = 3_600_000;
+const slowWrite = "insert into written select 1 from pg_sleep(3600)";
 
 /** A client in a write that takes an hour. */
-async function runaway(t: Test, limits: object) {
+async function runaway(t: Test, limits: object, messages = [wire.query(slowWrite)]) {
   const gateway = await startTestGateway({ host: "127.0.0.1", port: postgres.port }, { limits });
   const client = await RawClient.login(gateway.port, { user: "postgres", database: "postgres" });
   const operator = await gateway.client({ database: "quorate" });
@@ -27,11 +29,12 @@ async function runaway(t: Test, limits: object) {
     await gateway.close();
     await postgres.sql(`select pg_terminate_backend(pid, 20000) ${sleepers}`);
   });
-  client.send(wire.query("insert into written select 1 from pg_sleep(3600)"));
+  client.send(...messages);
   await running(1);
   const shown = async () => (await operator.query("show clients")).rows[0];
   const { clients, options } = gateway.worker;
   return {
+    client,
     operator,
     shown,
     async leave() {
@@ -79,3 +82,27 @@ for (const abandonedMs of [hourMs, 0]) {
     t.ok(await shown());
   });
 }
+
+t.test("a request without its Sync is cancelled when its client leaves", async (t) => {
+  const { client } = await runaway(t, { abandonedMs: hourMs }, [unsynced(slowWrite)]);
+  client.close();
+  await t.resolves(running(0));
+});
+
+const pipeline = [extended(slowWrite), unsynced("insert into written values (2)")];
+
+t.test("the limits apply to a whole request in front of it", async (t) => {
+  const { leave, sweepAfter } = await runaway(t, { abandonedMs: hourMs }, pipeline);
+  await leave();
+  sweepAfter(0);
+  sweepAfter(2 * hourMs);
+  await t.resolves(running(0));
+});
+
+t.test("when that one has ended, the rest is dropped", async (t) => {
+  const { leave, shown } = await runaway(t, { abandonedMs: hourMs }, pipeline);
+  await leave();
+  await postgres.sql(`select pg_cancel_backend(pid) ${sleepers}`);
+  await until("it is forgotten", async () => (await shown()) === undefined);
+  t.equal(await postgres.sql("select count(*) from written"), "0");
+});

@@ -13,7 +13,7 @@ import type { Statement } from "../backend/statements.ts";
 import type { Waiter } from "../backend/waiters.ts";
 import { type Effect, pins } from "../facts/statement-facts.ts";
 import type { Link } from "../transport/transport.ts";
-import { hasTempBuffers, leave } from "./leaving.ts";
+import { dropUnfinished, hasTempBuffers, leave } from "./leaving.ts";
 import { serverLost } from "./loss.ts";
 import { withOwnSequences } from "./own-sequences.ts";
 import { catchingUp, draining, leaving, open, waiting } from "./phase.ts";
@@ -301,9 +301,7 @@ export class Branch implements Waiter {
       session.host.clientGone(session);
       return;
     }
-    if (session.unsynced || session.input.goesTo !== undefined || server.ledger.mode !== "answering") {
-      this.swap("its client left in the middle of a request");
-      session.host.clientGone(session);
+    if (dropUnfinished(this, server)) {
       return;
     }
     server.resumeReading();

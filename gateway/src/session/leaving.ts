@@ -2,6 +2,7 @@
 
 import { txIdle } from "@quorate/wire/codec.ts";
 import type { Connection } from "../backend/connection.ts";
+import { owed } from "../backend/ledger.ts";
 import { pins } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
 
@@ -10,6 +11,22 @@ const forGood = pins.load | pins.opaque | pins.seed | pins.replication | pins.se
 
 /** Once it has had temporary objects, its process keeps as many buffers for them, whatever is set later. */
 export const hasTempBuffers = ({ state }: Connection): boolean => state.settings.values.has("temp_buffers");
+
+/**
+ * A request that the client has left unfinished can never end: it is cancelled, and the connection is closed (true).
+ * Whole requests in front of it may finish first, within the limits (session-sweep.ts).
+ */
+export function dropUnfinished({ session }: Branch, server: Connection): boolean {
+  const { ledger } = server;
+  const isNext = session.unsynced
+    ? ledger.count(owed.sync) + ledger.count(owed.query) + ledger.count(owed.functionCall) === 0
+    : session.input.goesTo !== undefined;
+  if (!isNext && ledger.mode === "answering") {
+    return false;
+  }
+  session.host.cancelAndClose(server, "its client left in the middle of a request");
+  return true;
+}
 
 export function leave(branch: Branch): void {
   const { server, session, ties } = branch;

@@ -4,7 +4,7 @@ import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Connection } from "../backend/connection.ts";
 import { pins, probedPins } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
-import { leave } from "./leaving.ts";
+import { dropUnfinished, leave } from "./leaving.ts";
 import { look } from "./look.ts";
 import { looking, open } from "./phase.ts";
 import { leaveFailing, makeAgain, repeat } from "./repeats.ts";
@@ -104,6 +104,9 @@ export function afterReady(branch: Branch): void {
     return;
   }
   if (server.ledger.length > 0) {
+    if (session.gone) {
+      dropUnfinished(branch, server);
+    }
     return;
   }
   if (server.cancels.barred && !server.retired && !session.gone) {
@@ -124,7 +127,7 @@ export function afterReady(branch: Branch): void {
   activity.answered(nowMs, server.status !== txIdle);
   session.requestOver();
   if (session.gone) {
-    if (!server.skipping) {
+    if (!dropUnfinished(branch, server)) {
       leave(branch);
     }
   } else if (server.retired) {

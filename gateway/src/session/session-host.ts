@@ -16,6 +16,8 @@ export type SessionHost = {
   reader(branch: Branch): Pool | undefined;
   /** Asks the server to cancel what it is doing for this session. */
   cancelRequest(branch: Branch, server: Connection): void;
+  /** The same, and the connection ends. */
+  cancelAndClose(server: Connection, reason: string): void;
   /** How long a request took, for the statistics. */
   requestDone(ms: number): void;
 };
