@@ -18,6 +18,7 @@ function after(first: string, sql: string) {
   };
   find(first);
   patterns.keep(known);
+  find(first); // now it is a recent one, too
   return find(sql);
 }
 
@@ -109,4 +110,9 @@ t.test("functions that turn out to be safe are looked at again", async (t) => {
   t.not(facts.query(bytes, 0, bytes.length).facts, plainRead);
   facts.addSafeFunctions(safe);
   t.equal(facts.query(bytes, 0, bytes.length).facts, plainRead);
+});
+
+t.test("no byte in a quoted name stands for a constant", async (t) => {
+  t.equal(after('select "\x01"', 'select "7"'), undefined);
+  t.equal(after('select "abc\x02"', `select "abc''"`), undefined);
 });

@@ -141,6 +141,9 @@ export class Patterns {
         }
         for (at--; at < close; at++) {
           const each = bytes[at] as number;
+          if (each <= anyString) {
+            return false;
+          }
           hash = hashStep(hash, each);
           text[length++] = each;
         }
