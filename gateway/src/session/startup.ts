@@ -30,7 +30,7 @@ export class Startup {
   ) {
     const flag = parameters.get("replication");
     this.user = asName(parameters.get("user") ?? "");
-    this.database = asName(parameters.get("database") ?? this.user);
+    this.database = asName(parameters.get("database") || this.user);
     this.replication = flag === undefined || no.test(flag) ? undefined : flag;
     this.parameters = parameters;
     this.minorVersion = Math.min(minor, 2);

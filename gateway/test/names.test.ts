@@ -1,0 +1,14 @@
+/** How names and addresses are read. */
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { startup } from "@quorate/wire/build.ts";
+import t from "tap";
+import { Startups } from "../src/session/startup.ts";
+
+t.setTimeout(180_000);
+const postgres = await startPostgres();
+t.teardown(() => postgres.stop());
+
+t.test("an empty database is the user's", async (t) => {
+  const packet = startup(Object.entries({ user: "app", database: "" }));
+  t.match(new Startups(false).read(packet), { request: { database: "app" } });
+});
