@@ -263,3 +263,16 @@ t.test("metrics of several workers", (t) => {
   ]);
   t.end();
 });
+
+t.test("the size of an override is divided among the workers", async (t) => {
+  const config = parseConfig({
+    listen: { port: 0 },
+    server: { host: "127.0.0.1", port: postgres.port },
+    authentication: { method: "trust" },
+    workers: 2,
+    overrides: [{ user: "postgres", size: 6 }],
+  });
+  const gateway = await startGateway({ config, log: createLogger({ name: "gateway", level: "warn" }) });
+  t.teardown(() => gateway.close());
+  t.match((await consoleRows(gateway.port, "show config")).join(), /"size":3/);
+});

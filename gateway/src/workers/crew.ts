@@ -76,8 +76,9 @@ export class Crew {
   /** Each worker has its part of a pool's connections, and of what may run at once; clients are counted together. */
   #share(config: Config): Config {
     const { workers, pool } = config;
-    const overrides = config.overrides.map(({ running, ...others }) => ({
+    const overrides = config.overrides.map(({ running, size, ...others }) => ({
       ...others,
+      ...(size !== undefined && { size: Math.ceil(size / workers) }),
       ...(running !== undefined && { running: Math.ceil(running / workers) }),
     }));
     return { ...config, overrides, pool: { ...pool, size: Math.ceil(pool.size / workers) } };
