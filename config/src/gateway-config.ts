@@ -22,9 +22,14 @@ function isNetwork(text: string): boolean {
 const ruleName = z
   .string()
   .refine((name) => !/^([+/]?$|@)/.test(name), "must be a name, +role or /regular expression, and no @file");
-const hostName = z
+/** The words all, samehost and samenet have this form, too. */
+const hostName = /^\.?([a-z0-9_-]+\.)*[a-z][a-z0-9_-]*$/i;
+const ruleAddress = z
   .string()
-  .regex(/^\.?([a-z0-9_-]+\.)*[a-z][a-z0-9_-]*$/i, "must be an address, a network or the name of a host");
+  .refine(
+    (text) => isNetwork(text) || hostName.test(text),
+    "must be an address (10.1.2.3), a network (10.0.0.0/8), the name of a host, all, samehost or samenet",
+  );
 const oneOrMore = <T extends z.ZodType>(each: T) => z.union([each, z.array(each).min(1).max(1_000)]);
 
 /** As a line of pg_hba.conf: the first that fits counts, and if none does, nobody gets in. */
@@ -37,7 +42,7 @@ const accessRule = z.strictObject({
    */
   database: oneOrMore(ruleName).default("all"),
   user: oneOrMore(ruleName).default("all"),
-  address: oneOrMore(z.union([z.enum(["all", "samehost", "samenet"]), network, hostName])).default("all"),
+  address: oneOrMore(ruleAddress).default("all"),
   action: z.enum(["allow", "reject"]),
 });
 

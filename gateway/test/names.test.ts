@@ -2,6 +2,7 @@
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { startup } from "@quorate/wire/build.ts";
 import t from "tap";
+import { parseConfig } from "../src/config.ts";
 import { Startups } from "../src/session/startup.ts";
 
 t.setTimeout(180_000);
@@ -11,4 +12,10 @@ t.teardown(() => postgres.stop());
 t.test("an empty database is the user's", async (t) => {
   const packet = startup(Object.entries({ user: "app", database: "" }));
   t.match(new Startups(false).read(packet), { request: { database: "app" } });
+});
+
+t.test("the error of a bad network says what is expected", async (t) => {
+  for (const address of ["10.0.0.0/33", ["all", "10.0.0/8"]]) {
+    t.throws(() => parseConfig({ access: [{ address, action: "allow" }] }), /address.*must be .* a network/);
+  }
 });
