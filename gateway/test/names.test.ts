@@ -4,6 +4,7 @@ import { startup } from "@quorate/wire/build.ts";
 import t from "tap";
 import { parseConfig } from "../src/config.ts";
 import { Startups } from "../src/session/startup.ts";
+import { scene, told } from "./lib/scene.ts";
 
 t.setTimeout(180_000);
 const postgres = await startPostgres();
@@ -18,4 +19,13 @@ t.test("the error of a bad network says what is expected", async (t) => {
   for (const address of ["10.0.0.0/33", ["all", "10.0.0/8"]]) {
     t.throws(() => parseConfig({ access: [{ address, action: "allow" }] }), /address.*must be .* a network/);
   }
+});
+
+t.test("the console takes quoted names", async (t) => {
+  const name = '"My ""shop""; 2"';
+  await postgres.sql(`create database ${name}`);
+  const { login, gateway } = await scene(t, postgres);
+  const operator = await login({ database: "quorate" });
+  t.notMatch(told(await operator.query(`reconnect "postgres"; pause ${name};`)), "E");
+  t.ok(gateway.worker.pools.pauses.has('My "shop"; 2'));
 });

@@ -111,7 +111,7 @@ export class AdminSession implements LinkOwner {
       if (type === fe.terminate) {
         this.#link.close();
       } else if (type === fe.query) {
-        this.#commands(text.split(";"));
+        this.#commands(commandsIn(text));
       } else if (type === fe.sync) {
         this.#send(readyForQuery(txIdle));
       } else if (type === fe.parse) {
@@ -120,10 +120,9 @@ export class AdminSession implements LinkOwner {
     }
   }
 
-  #commands(texts: readonly string[]): void {
-    for (const [at, each] of texts.entries()) {
-      const words = each.trim().split(/\s+/);
-      if (words[0] === "") {
+  #commands(commands: readonly (readonly string[])[]): void {
+    for (const [at, words] of commands.entries()) {
+      if (words.length === 0) {
         continue;
       }
       if (this.#onlyLooks && words[0]?.toUpperCase() !== "SHOW") {
@@ -137,7 +136,7 @@ export class AdminSession implements LinkOwner {
         this.#nextTurn(() => {
           this.#busy = false;
           if (this.#answer(result)) {
-            this.#commands(texts.slice(at + 1));
+            this.#commands(commands.slice(at + 1));
           } else {
             this.#send(readyForQuery(txIdle));
           }
@@ -194,6 +193,32 @@ export class AdminSession implements LinkOwner {
   closed(): void {
     this.#over = true;
   }
+}
+
+/** The words of each command. A word in double quotes may have spaces, semicolons and doubled quotes. */
+function commandsIn(text: string): string[][] {
+  const commands: string[][] = [[]];
+  let word = "";
+  let quoted = false;
+  for (const sign of `${text} `) {
+    quoted = quoted !== (sign === '"');
+    if (quoted || !/[\s;]/.test(sign)) {
+      word += sign;
+      continue;
+    }
+    if (word !== "") {
+      const isName = word.length > 2 && word.startsWith('"') && word.endsWith('"');
+      commands.at(-1)?.push(isName ? word.slice(1, -1).replaceAll('""', '"') : word);
+    }
+    word = "";
+    if (sign === ";") {
+      commands.push([]);
+    }
+  }
+  if (quoted) {
+    commands.at(-1)?.push(word.trimEnd()); // without it, PAUSE would mean all databases
+  }
+  return commands;
 }
 
 function same(left: string, right: string): boolean {
