@@ -18,7 +18,9 @@ import type { PoolHost, PoolStart } from "./pool-host.ts";
 import { Statements } from "./statements.ts";
 import { Turns } from "./turns.ts";
 
-const ownPool = "";
+/** Names of the gateway's own pools begin with this. No client's does: a user has a name. */
+const ownPrefix = "\0\0";
+const isOwn = (name: string): boolean => name.startsWith(ownPrefix);
 
 export class Pools implements PoolHost {
   readonly facts: Facts;
@@ -31,7 +33,7 @@ export class Pools implements PoolHost {
   readonly #all = new Map<string, Pool>();
   readonly pauses = new Pauses();
   #nextServer: number;
-  #ownPassword: string | undefined;
+  readonly #ownPasswords = new WeakMap<Pool, string | undefined>();
 
   /** `others`: server connections that belong to no pool. */
   constructor(shared: Shared, others: () => number) {
@@ -71,7 +73,7 @@ export class Pools implements PoolHost {
       const limits = limitsFor(this.#shared.config, database, user);
       pool = new Pool({ host: this, database, user, keys, limits, node, identity });
       this.#all.set(name, pool);
-      if (name !== ownPool && this.pauses.has(database)) {
+      if (!isOwn(name) && this.pauses.has(database)) {
         pool.pause();
       }
       pool.follow(this.#shared.options.leaders.view);
@@ -82,14 +84,17 @@ export class Pools implements PoolHost {
   }
 
   /** The one that logins are looked up through. It is nobody else's, and isn't paused: RESUME needs a login. */
-  ofGateway(): Pool {
+  ofGateway(node?: string): Pool {
     const { user, database } = this.#shared.config.authentication;
-    const pool = this.#named(ownPool, { database, user, keys: undefined });
+    const pool = this.#named(ownPrefix + (node ?? ""), { database, user, keys: undefined, node });
     const password = this.#shared.options.ownPassword();
-    if (password !== undefined && (pool.account.keys === undefined || password !== this.#ownPassword)) {
+    if (
+      password !== undefined &&
+      (pool.account.keys === undefined || password !== this.#ownPasswords.get(pool))
+    ) {
       pool.account.useKeys({ password });
     }
-    this.#ownPassword = password;
+    this.#ownPasswords.set(pool, password);
     return pool;
   }
 
@@ -154,7 +159,7 @@ export class Pools implements PoolHost {
       }
       if (!paused) {
         pool.resume();
-      } else if (name === ownPool) {
+      } else if (isOwn(name)) {
         pool.reconnect(); // until the next login
       } else {
         pool.pause();
@@ -174,7 +179,7 @@ export class Pools implements PoolHost {
     this.queries.bans.restore(bans);
     this.pauses.restore(paused);
     for (const [name, pool] of this.#all) {
-      if (name !== ownPool && this.pauses.has(pool.account.database)) {
+      if (!isOwn(name) && this.pauses.has(pool.account.database)) {
         pool.pause();
       } else {
         pool.resume();
@@ -186,7 +191,7 @@ export class Pools implements PoolHost {
   leftOfPaused(database: string | undefined): number {
     let left = 0;
     for (const [name, { account, servers }] of this.#all) {
-      if (name !== ownPool && (database === undefined || account.database === database)) {
+      if (!isOwn(name) && (database === undefined || account.database === database)) {
         left += servers.size;
       }
     }
@@ -208,7 +213,7 @@ export class Pools implements PoolHost {
   sweep(): void {
     this.turns.sweep(this.nowMs());
     for (const [name, pool] of this.#all) {
-      pool.sweep(name !== ownPool && this.#isLonely(pool));
+      pool.sweep(!isOwn(name) && this.#isLonely(pool));
       if (pool.forsaken) {
         this.#all.delete(name);
       }

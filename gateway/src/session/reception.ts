@@ -12,12 +12,20 @@ import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import type { Worker } from "../worker.ts";
 import type { Counted } from "../workers/counters.ts";
 import { refusalOf, type UserEntry } from "./access.ts";
+import { askLeaderOrFollowers, type Told } from "./ask-followers.ts";
 import { Directory } from "./directory.ts";
 import { type From, Login, type LoginHost, type Proof, type Tls } from "./login.ts";
 import { type Startup, Startups } from "./startup.ts";
 
 /** So many clients there may be. */
 type Limit = { readonly of: Counted; readonly most: number };
+
+/** What decides about logins, with the knowledge of one server. */
+type Checks = {
+  readonly rules: AccessRules;
+  readonly serverRules: ServerRules;
+  readonly directory: Directory;
+};
 
 export class Reception implements LoginHost {
   readonly startups = new Startups(false);
@@ -30,30 +38,58 @@ export class Reception implements LoginHost {
   readonly #hostNames: HostNames;
   /** The others are for clients and servers. */
   readonly #descriptors = mostDescriptors() / 4;
-  #rules!: AccessRules;
-  #serverRules!: ServerRules;
+  /** By follower; undefined: the leader. */
+  readonly #checks = new Map<string | undefined, Checks>();
   #proxies: readonly Network[] = [];
 
   constructor(worker: Worker) {
     this.#worker = worker;
     this.#ownNetworks = ownNetworks(() => worker.nowMs());
     this.#hostNames = new HostNames(worker.options.transport);
-    this.reconfigure();
     const { keepMs } = worker.config.authentication;
     this.#directory = new Directory(() => worker.pools.ofGateway(), keepMs);
+    this.reconfigure();
   }
 
   reconfigure(): void {
-    const { access, proxyFrom, authentication } = this.#worker.config;
+    this.#checks.clear();
+    this.#checksOf(undefined);
+    this.#proxies = this.#worker.config.proxyFrom.map(readNetwork);
+  }
+
+  #checksOf(follower: string | undefined): Checks {
+    const known = this.#checks.get(follower);
+    if (known !== undefined) {
+      return known;
+    }
+    const { access, authentication } = this.#worker.config;
     const options = {
-      pool: () => this.#worker.pools.ofGateway(),
+      pool: () => this.#worker.pools.ofGateway(follower),
       keepMs: authentication.keepMs,
       own: this.#ownNetworks,
       hostNames: this.#hostNames,
     };
-    this.#rules = new AccessRules(access, options);
-    this.#serverRules = new ServerRules(options);
-    this.#proxies = proxyFrom.map(readNetwork);
+    const checks = {
+      rules: new AccessRules(access, options),
+      serverRules: new ServerRules(options),
+      directory: follower === undefined ? this.#directory : new Directory(options.pool, options.keepMs),
+    };
+    this.#checks.set(follower, checks);
+    return checks;
+  }
+
+  /** Only for the console may a follower answer: it may not know of the last changes. */
+  #ask<Found>(
+    { database }: Startup,
+    ask: (checks: Checks, told: Told<Found>) => void,
+    done: Told<Found>,
+  ): void {
+    const { config, shared } = this.#worker;
+    if (database === config.admin.database) {
+      askLeaderOrFollowers(shared, (follower, told) => ask(this.#checksOf(follower), told), done);
+    } else {
+      ask(this.#checksOf(undefined), done);
+    }
   }
 
   /** `readOnly`: on the port for reads. */
@@ -137,13 +173,17 @@ export class Reception implements LoginHost {
     return this.#worker.config.authentication.method;
   }
 
-  findUser(request: Startup, from: From, done: Parameters<Directory["find"]>[2]): void {
-    const find = () => this.#directory.find(request.user, request.database, done);
+  findUser(request: Startup, from: From, done: Told<UserEntry>): void {
+    this.#ask(request, (checks, told) => this.#findUser(checks, request, from, told), done);
+  }
+
+  #findUser({ directory, serverRules }: Checks, request: Startup, from: From, done: Told<UserEntry>): void {
+    const find = () => directory.find(request.user, request.database, done);
     if (!this.#worker.config.authentication.pgHba) {
       find();
       return;
     }
-    this.#serverRules.judge(this.#visitor(request, from), (refusal) => {
+    serverRules.judge(this.#visitor(request, from), (refusal) => {
       if (refusal === undefined) {
         find();
       } else {
@@ -165,7 +205,11 @@ export class Reception implements LoginHost {
   }
 
   admit(request: Startup, from: From, done: (refusal: Refusal | undefined) => void): void {
-    this.#rules.judge(this.#visitor(request, from), (refusal) => done(refusal ?? this.#roomFor(request)));
+    this.#ask(
+      request,
+      ({ rules }, told) => rules.judge(this.#visitor(request, from), (refusal) => told(undefined, refusal)),
+      (_, refusal) => done(refusal ?? this.#roomFor(request)),
+    );
   }
 
   #roomFor(request: Startup): WireError | undefined {

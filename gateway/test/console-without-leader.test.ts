@@ -1,0 +1,33 @@
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import t from "tap";
+import { SettableLeaderSource } from "../src/route/leader-source.ts";
+import { startTestGateway } from "./lib/gateway.ts";
+
+t.setTimeout(180_000);
+const postgres = await startPostgres();
+t.teardown(() => postgres.stop());
+await postgres.sql("create role staff; create role boss login password 'secret' in role staff");
+
+const server = { host: "127.0.0.1", port: postgres.port };
+const followers = [{ ...server, node: "n2", term: 1, zone: "", appliedLsn: 0n, lagBytes: 0, seenAtMs: 0 }];
+
+for (const leader of [undefined, { ...server, node: "n1", term: 1, port: 1 }]) {
+  t.test(`a follower checks a console login: ${leader ? "the leader is dead" : "none leads"}`, async (t) => {
+    const settings = {
+      authentication: { method: "scram", user: "postgres" },
+      admin: { users: ["boss"] },
+      access: [{ user: "+staff", action: "allow" }],
+    };
+    const leaders = new SettableLeaderSource({ leader, holding: false, followers });
+    const gateway = await startTestGateway(server, settings, leaders);
+    t.teardown(() => gateway.close());
+    const boss = { database: "quorate", user: "boss", password: "secret" };
+    for (const command of ["pause", "resume"]) {
+      const operator = await gateway.client(boss);
+      await t.resolves(operator.query(command));
+      await operator.end();
+    }
+    await t.rejects(gateway.client({ ...boss, password: "wrong" }), { code: "28P01" });
+    await t.rejects(gateway.client({ ...boss, user: "postgres" }), { code: "28000" });
+  });
+}
