@@ -9,11 +9,16 @@ t.setTimeout(120_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql("create database elsewhere");
-const gateway = await startTestGateway({ host: "127.0.0.1", port: postgres.port });
+await postgres.sql("alter role postgres password 'secret'");
+await postgres.sql("create role app login password 'secret'; create role stranger login password 'secret'");
+const gateway = await startTestGateway(
+  { host: "127.0.0.1", port: postgres.port },
+  { authentication: { method: "scram" } },
+);
 t.teardown(() => gateway.close());
 
-const login = async (port: number, database = "postgres") => {
-  const client = new pg.Client({ host: "127.0.0.1", port, user: "postgres", database });
+const login = async (port: number, user = "postgres", database = "postgres") => {
+  const client = new pg.Client({ host: "127.0.0.1", port, user, password: "secret", database });
   const errors: pg.DatabaseError[] = [];
   client.on("error", (error) => errors.push(error as pg.DatabaseError));
   const ended = new Promise<void>((resolve) => client.once("end", resolve));
@@ -52,9 +57,17 @@ for (const [port, how] of [
   [gateway.port, "through the gateway"],
 ] as const) {
   for (const [what, begin] of Object.entries(doing)) {
+    t.test(`${how}: a superuser ends a client of another role and database with ${what}`, async (t) => {
+      const [victim, caller] = [await login(port, "app", "elsewhere"), await login(port)];
+      const errorOf = await begin(victim);
+      await caller.client.query("select pg_terminate_backend($1)", [victim.processID]);
+      await poll(async () => victim.errors.length > 0, { what: "its end", timeoutMs: 10_000 });
+      t.equal((await errorOf())?.code, "57P01");
+      await caller.client.end();
+    });
     for (const values of [undefined, "a parameter"]) {
       t.test(`${how}: a client with ${what} is ended, by ${values ?? "a number"}`, async (t) => {
-        const [victim, caller] = [await login(port), await login(port)];
+        const [victim, caller] = [await login(port, "app"), await login(port, "app")];
         const errorOf = await begin(victim);
         const id = victim.processID;
         await (values === undefined
@@ -69,10 +82,10 @@ for (const [port, how] of [
   }
 }
 
-t.test("control: neither a client of another database nor pg_cancel_backend() ends it", async (t) => {
+t.test("control: neither a client of another role nor pg_cancel_backend() ends it", async (t) => {
   const [victim, stranger, friend] = [
     await login(gateway.port),
-    await login(gateway.port, "elsewhere"),
+    await login(gateway.port, "stranger"),
     await login(gateway.port),
   ];
   await stranger.client.query(`select pg_terminate_backend(${victim.processID})`);
@@ -80,6 +93,22 @@ t.test("control: neither a client of another database nor pg_cancel_backend() en
   t.equal((await victim.client.query("select 1 as n")).rows[0]?.n, 1);
   t.same(victim.errors, []);
   for (const each of [victim, stranger, friend]) {
+    await each.client.end();
+  }
+});
+
+t.test("control: a superuser who has taken another role, or is none any more, ends nobody", async (t) => {
+  await postgres.sql("create role boss superuser login password 'secret'");
+  const [victim, before] = [await login(gateway.port, "app"), await login(gateway.port, "boss")];
+  const end = `select pg_terminate_backend(${victim.processID})`;
+  for (const text of ["set role stranger", end, "reset role"]) {
+    await before.client.query(text);
+  }
+  await postgres.sql("alter role boss nosuperuser");
+  const after = await login(gateway.port, "boss");
+  await after.client.query(end);
+  t.equal((await victim.client.query("select 1 as n")).rows[0]?.n, 1);
+  for (const each of [victim, before, after]) {
     await each.client.end();
   }
 });

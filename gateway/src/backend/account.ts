@@ -10,6 +10,7 @@ export class Account {
   #keys: Secret | undefined;
   #keysReadAtMs = Number.NEGATIVE_INFINITY;
   #identity: string | undefined;
+  #mayBeSuperuser = true;
   #clients = 0;
 
   constructor(database: string, user: string, keys: Secret | undefined, identity: string | undefined) {
@@ -47,6 +48,15 @@ export class Account {
 
   learn(identity: string | undefined): void {
     this.#identity ??= identity;
+  }
+
+  /** False if the role was no superuser at its last login. An older server connection may still report that it is. */
+  get mayBeSuperuser(): boolean {
+    return this.#mayBeSuperuser;
+  }
+
+  noteSuperuser(superuser: boolean): void {
+    this.#mayBeSuperuser = superuser;
   }
 
   get clients(): number {

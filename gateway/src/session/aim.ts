@@ -12,6 +12,7 @@ import { owed } from "../backend/ledger.ts";
 import { type Statement, serverNamePrefix } from "../backend/statements.ts";
 import { processNumbersIn } from "../facts/process-numbers.ts";
 import { aboveProcessIds } from "../shared.ts";
+import type { Branch } from "./branch.ts";
 import type { Session } from "./session.ts";
 
 /** The numbers in the text at [start, end) of a request that is about to be sent. */
@@ -113,10 +114,14 @@ const write = (bytes: Buffer, at: number, length: number, processId: number): vo
 /** As PostgreSQL says it. */
 const terminated = wireError("FATAL", "57P01", "terminating connection due to administrator command");
 
+/** Who may end another client, or keep its connection from being let go: its own role in its database, and superusers. */
+const mayReach = ({ pool, server }: Branch, target: Branch): boolean =>
+  pool === target.pool ||
+  (pool.account.mayBeSuperuser && server?.state.reported.get("is_superuser") === "on");
+
 function processOf(session: Session, told: number, signals: boolean, ends: boolean): number | undefined {
   const target = told > aboveProcessIds ? session.host.branchOf(told) : undefined;
-  // Only clients of the same role may end another one, or keep its connection from being let go.
-  if (target === undefined || target.pool !== session.branch.pool) {
+  if (target === undefined || !mayReach(session.branch, target)) {
     return undefined;
   }
   const { server } = target;

@@ -58,6 +58,7 @@ export class Clients implements SessionHost {
     const pool = this.#pools.of(database, user, undefined, undefined, proof && identityOf(proof.entry));
     if (proof !== undefined) {
       pool.account.useKeys(proof.keys, proof.entry.readAtMs);
+      pool.account.noteSuperuser(proof.entry.superuser);
     }
     if (proof !== undefined && pool.servers.size > mostConnections(proof.entry)) {
       pool.giveUp(pool.servers.size - mostConnections(proof.entry));
