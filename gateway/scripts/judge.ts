@@ -2,10 +2,12 @@
  * Suites that others wrote, unchanged, on a direct connection and through the gateway: `npm run judge:gateway`.
  * Fails if a test ends differently for a reason that docs/gateway-differences.md doesn't give.
  */
+import { mkdir, writeFile } from "node:fs/promises";
+import path from "node:path";
 import { messageOf } from "@quorate/common";
 import { Command, Option } from "commander";
 import { suiteOf } from "./judge/checkout.ts";
-import type { Given, Suite } from "./judge/context.ts";
+import type { Given, Suite, Way } from "./judge/context.ts";
 import { libpq } from "./judge/libpq.ts";
 import { drizzle, knex, kysely, sequelize, typeorm } from "./judge/libraries.ts";
 import { nodePostgres } from "./judge/node-postgres.ts";
@@ -15,7 +17,14 @@ import { psycopg } from "./judge/psycopg.ts";
 import { psycopg3 } from "./judge/psycopg3.ts";
 import { asyncpg, pgjdbc, pgx, sqlalchemy } from "./judge/registries.ts";
 import { core, isolation } from "./judge/regress.ts";
-import { afterRepetition, compare, passed, unexplained, type Verdict } from "./judge/verdict.ts";
+import {
+  afterRepetition,
+  compare,
+  passed,
+  type Results,
+  unexplained,
+  type Verdict,
+} from "./judge/verdict.ts";
 
 const suites: Readonly<Record<string, Suite>> = {
   core,
@@ -58,14 +67,24 @@ const given = command.opts<Given & { suite: string; transport: string; json?: bo
 /** Of tests that differ: many of them have time limits. */
 const repetitions = 3;
 
+/** With --keep, the results of a whole run stay in a file, whatever happens to the next run. */
+async function runOneWay(name: string, suite: Suite, way: Way): Promise<Results> {
+  const results = await suite.run(way, command.args);
+  if (given.keep !== undefined && command.args.length === 0) {
+    await mkdir(given.keep, { recursive: true });
+    await writeFile(path.join(given.keep, `${name}-${way}.json`), JSON.stringify([...results]));
+  }
+  return results;
+}
+
 async function judge(name: string, suite: Suite): Promise<Said> {
   const startedMs = Date.now();
   const reason = await suite.prepare?.(given);
   if (reason !== undefined) {
     return { name, kind: "not-run", reason };
   }
-  const direct = await suite.run("direct", command.args);
-  const through = await suite.run("through", command.args);
+  const direct = await runOneWay(name, suite, "direct");
+  const through = await runOneWay(name, suite, "through");
   let verdict = compare(name, direct, through, suite.known);
   for (let count = 1; count <= repetitions && unexplained(verdict).length > 0; count++) {
     const names = unexplained(verdict).map(({ test }) => test);

@@ -1,13 +1,12 @@
 /**
- * Suites of libraries for Node.js: npm's packages have no tests, so these and the library itself come from a checkout
- * in the directory of sources, which stays as it is. What they need comes from npm.
+ * Suites of libraries for Node.js. The library is npm's package. Packages have no tests, so the test files are copied
+ * from a checkout of the same release, and handed to their test runner. Nothing is built.
  */
 import { existsSync } from "node:fs";
 import { cp, readFile, rm, writeFile } from "node:fs/promises";
-import { createRequire } from "node:module";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
-import { madeReady, type Suite, type Target, withNode } from "./context.ts";
+import { type Given, madeReady, type Suite, suiteTimeoutMs, type Target, withNode } from "./context.ts";
 import { type Known, type Results, resultLines } from "./verdict.ts";
 
 export type Place = {
@@ -17,17 +16,31 @@ export type Place = {
   readonly results: string;
 };
 
-export type Library = {
-  readonly title: string;
+export type Published = {
+  readonly name: string;
+  readonly version: string;
+  /** Where the tests look for it, if they don't use its name: the package is copied there. */
+  readonly at?: string;
+  /** Only this folder of it. */
+  readonly folder?: string;
+};
+
+export type Ingredients = {
+  /** The packages under test. The checkout must be of the first one's release. */
+  readonly published: readonly [Published, ...Published[]];
   /** Its folder in the directory of sources. */
   readonly checkout: string;
-  /** What is copied of it, and the package.json that knows the versions. */
+  /** The folders with tests and their data, and the package.json that knows the versions of their tools. */
   readonly parts: readonly string[];
   readonly manifest?: string;
-  /** From npm; one without a version gets the one that the manifest names. */
+  /** What the tests need from npm; one without a version gets the one that the manifest names. */
   readonly packages: readonly string[];
+  configure?(directory: string): Promise<void>;
+};
+
+export type Library = Ingredients & {
+  readonly title: string;
   readonly known?: readonly Known[];
-  build?(directory: string): Promise<void>;
   run(target: Target, place: Place, tests: readonly string[]): Promise<void>;
 };
 
@@ -39,22 +52,10 @@ async function install(directory: string, from: Manifest, names: readonly string
     return version === undefined ? name : `${name}@${version}`;
   });
   const options = ["--no-audit", "--no-fund", "--no-save", "--ignore-scripts", "--legacy-peer-deps"];
-  await run("npm", ["install", ...options, ...wanted], { cwd: directory, timeoutMs: 600_000 });
-}
-
-/** Makes JavaScript of TypeScript, without a look at the types: that's not what is judged. */
-export async function compile(
-  folder: string,
-  {
-    include,
-    ...compilerOptions
-  }: { readonly include: readonly string[]; readonly [option: string]: unknown },
-): Promise<void> {
-  const file = path.join(folder, "tsconfig.judge.json");
-  const options = { noCheck: true, skipLibCheck: true, types: [], target: "es2022", esModuleInterop: true };
-  await writeFile(file, JSON.stringify({ include, compilerOptions: { ...options, ...compilerOptions } }));
-  const compiler = createRequire(file).resolve("typescript/bin/tsc");
-  await run(process.execPath, [compiler, "-p", file], { timeoutMs: 600_000 });
+  await run("npm", ["install", "--prefix", directory, ...options, ...wanted], {
+    cwd: directory,
+    timeoutMs: 600_000,
+  });
 }
 
 /** Puts another text in place of one that must be there: where the suite has its server's address. */
@@ -85,11 +86,12 @@ export async function mocha(
   const reporter = path.join(import.meta.dirname, "mocha-reporter.ts");
   const { stdout, stderr } = await run(
     process.execPath,
-    [program, "--exit", "--reporter", reporter, ...only, ...args],
+    // The reporter is loaded first: a suite's own loader of TypeScript can't read it.
+    ["--require", reporter, program, "--exit", "--reporter", reporter, ...only, ...args],
     {
       cwd: path.join(directory, cwd),
       env: { JUDGE_RESULTS: results, NODE_OPTIONS: "--disable-warning=ExperimentalWarning", ...env },
-      timeoutMs: 1_800_000,
+      timeoutMs: suiteTimeoutMs,
       okCodes: Array.from({ length: 256 }, (_, code) => code), // how many tests have failed
     },
   );
@@ -98,15 +100,35 @@ export async function mocha(
   }
 }
 
-async function prepare(library: Library, checkout: string, directory: string): Promise<void> {
+async function assemble(library: Ingredients, checkout: string, directory: string): Promise<void> {
   const manifest = JSON.parse(
     await readFile(path.join(checkout, library.manifest ?? "package.json"), "utf8"),
   ) as Manifest;
-  await install(directory, manifest, library.packages);
+  const releases = library.published.map(({ name, version }) => `${name}@${version}`);
+  await install(directory, manifest, [...releases, ...library.packages]);
+  for (const { name, at, folder = "." } of library.published) {
+    if (at !== undefined) {
+      await cp(path.join(directory, "node_modules", name, folder), path.join(directory, at), {
+        recursive: true,
+      });
+    }
+  }
   for (const part of library.parts) {
     await cp(path.join(checkout, part), path.join(directory, part), { recursive: true });
   }
-  await library.build?.(directory);
+  await library.configure?.(directory);
+}
+
+/** A directory with the packages and the tests. */
+export async function assembled(library: Ingredients, { sources, keep }: Given): Promise<string> {
+  const [{ name, version }] = library.published;
+  const checkout = path.resolve(sources ?? "", library.checkout);
+  if (sources === undefined || !existsSync(checkout)) {
+    throw new Error(
+      `npm's package has no tests: name a directory with a checkout "${library.checkout}" of ${name} ${version} (--sources)`,
+    );
+  }
+  return await madeReady(`${name}-${version}`, keep, (made) => assemble(library, checkout, made));
 }
 
 export function suiteOf(library: Library): Suite {
@@ -114,16 +136,9 @@ export function suiteOf(library: Library): Suite {
   return {
     title: library.title,
     known: library.known ?? [],
-    async prepare({ sources, keep }) {
-      if (sources === undefined) {
-        return `npm's package has no tests: name a directory with a checkout "${library.checkout}" (--sources)`;
-      }
-      const checkout = path.join(path.resolve(sources), library.checkout);
-      if (!existsSync(checkout)) {
-        return `no ${library.checkout} in ${sources}`;
-      }
+    async prepare(given) {
       try {
-        directory = await madeReady(library.checkout, keep, (made) => prepare(library, checkout, made));
+        directory = await assembled(library, given);
         return undefined;
       } catch (error) {
         return messageOf(error).slice(-1_000);

@@ -12,6 +12,9 @@ import type { Known, Results } from "./verdict.ts";
 
 export type Way = "direct" | "through";
 
+/** For one run of a long suite. Its tests have limits of their own, so this one only ends a runner that hangs. */
+export const suiteTimeoutMs = 7_200_000;
+
 type Server = Pick<TestPostgres, "build" | "port" | "socket" | "sql" | "stop">;
 
 export type Target = {

@@ -2,8 +2,8 @@
 import { readFile, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { compile, type Library, mocha, replaceIn } from "./checkout.ts";
-import { password } from "./context.ts";
+import { type Library, mocha, replaceIn } from "./checkout.ts";
+import { password, suiteTimeoutMs } from "./context.ts";
 
 /** Tests whose time limits a busy machine would miss. */
 const patience = ["--timeout", "60000"];
@@ -11,13 +11,12 @@ const patience = ["--timeout", "60000"];
 export const knex: Library = {
   title: "Knex's suite",
   checkout: "knex",
-  parts: ["lib", "test", "knex.js", "package.json"],
+  published: [{ name: "knex", version: "3.3.0", at: "." }],
+  parts: ["test"],
   packages: [
-    ...["colorette", "debug", "get-package-type", "lodash", "pg-connection-string", "tarn", "tildify"],
     ...["pg", "pg-query-stream", "chai", "chai-as-promised", "chai-subset-in-order", "sinon", "sinon-chai"],
-    ...["mocha", "cli-testlab", "rimraf", "source-map-support", "semver", "typescript@5", "JSONStream"],
+    ...["mocha", "cli-testlab", "rimraf", "source-map-support", "semver", "JSONStream"],
   ],
-  build: (directory) => compile(directory, { include: ["lib/**/*.ts"], module: "commonjs" }),
   async run({ postgres, port }, place, tests) {
     await postgres.sql("create database knex_test");
     const settings = path.join(place.directory, "judge.json");
@@ -40,64 +39,41 @@ export const knex: Library = {
 export const kysely: Library = {
   title: "Kysely's suite",
   checkout: "kysely",
-  parts: ["src", "test/node", "package.json"],
+  published: [{ name: "kysely", version: "0.29.5", at: "." }],
+  parts: ["test/node/src"],
   packages: [
     ...["pg", "pg-cursor", "mysql2", "better-sqlite3", "tarn", "tedious", "@electric-sql/pglite"],
-    ...[
-      "chai",
-      "chai-as-promised",
-      "sinon",
-      "mocha",
-      "semver",
-      "std-env",
-      "pathe",
-      "remeda",
-      "typescript@5",
-      "tsx",
-    ],
+    ...["chai", "chai-as-promised", "sinon", "mocha", "semver", "std-env", "pathe", "remeda", "tsx"],
     "prototype-pollution-vulnerable-lodash.merge-dont-upgrade",
   ],
-  async build(directory) {
+  async configure(directory) {
     await replaceIn(
       path.join(directory, "test/node/src/test-setup.ts"),
       "port: 5434",
       "port: Number(process.env.PGPORT)",
     );
-    const options = { module: "nodenext", moduleResolution: "nodenext", outDir: "dist" };
-    await compile(directory, { ...options, include: ["src"], rootDir: "src" });
-    await compile(path.join(directory, "test/node"), { ...options, include: ["src"], rootDir: "src" });
   },
   async run({ postgres, port }, place, tests) {
     await postgres.sql("create role kysely superuser login password 'kysely'");
     await postgres.sql("create database kysely_test owner kysely");
     const env = { DIALECTS: "postgres", PGPORT: String(port) };
-    await mocha(place, { args: [...patience, "test/node/dist/**/*.test.js"], env }, tests);
+    await mocha(place, { args: [...patience, "--import", "tsx", "test/node/src/**/*.test.ts"], env }, tests);
   },
 };
 
 export const sequelize: Library = {
   title: "Sequelize's suite",
   checkout: "sequelize",
-  parts: ["src", "test", "package.json", "index.js"],
+  published: [{ name: "sequelize", version: "6.37.8", at: "." }],
+  parts: ["test"],
   packages: [
-    ...["debug", "dottie", "inflection", "lodash", "moment", "moment-timezone", "pg-connection-string"],
-    ...["retry-as-promised", "semver", "sequelize-pool", "toposort-class", "uuid", "validator", "wkx"],
     ...["pg", "pg-hstore", "chai", "chai-as-promised", "chai-datetime", "sinon", "sinon-chai", "mocha"],
     ...["delay", "p-map", "p-props", "p-settle", "p-timeout", "js-combinatorics", "fs-jetpack", "cls-hooked"],
-    ...["node-hook", "esbuild@0.25", "module-alias", "source-map-support", "typescript@5"],
+    ...["node-hook", "esbuild@0.25", "module-alias", "source-map-support"],
   ],
-  build: (directory) =>
-    compile(directory, {
-      include: ["src"],
-      allowJs: true,
-      module: "commonjs",
-      rootDir: "src",
-      outDir: "lib",
-      esModuleInterop: false,
-    }),
   async run({ postgres, port }, place, tests) {
     await postgres.sql("create database sequelize_test");
-    await postgres.sql("create extension if not exists hstore", "sequelize_test").catch(() => undefined);
+    await postgres.sql("create extension hstore; create extension btree_gist", "sequelize_test");
     const env = {
       DIALECT: "postgres",
       SEQ_PG_USER: "postgres",
@@ -111,29 +87,30 @@ export const sequelize: Library = {
   },
 };
 
+/** How mocha reads TypeORM's tests, which have decorators. */
+const withDecorators = {
+  TS_NODE_SKIP_PROJECT: "true",
+  TS_NODE_COMPILER_OPTIONS: JSON.stringify({
+    module: "commonjs",
+    moduleResolution: "node",
+    target: "es2023",
+    esModuleInterop: true,
+    emitDecoratorMetadata: true,
+    experimentalDecorators: true,
+    strictNullChecks: true,
+    useDefineForClassFields: false,
+  }),
+};
+
 export const typeorm: Library = {
   title: "TypeORM's suite",
   checkout: "typeorm",
-  parts: ["src", "test", "extra", "package.json"],
+  published: [{ name: "typeorm", version: "1.1.0", at: "src" }],
+  parts: ["test"],
   packages: [
-    ...["@sqltools/formatter", "ansis", "dayjs", "debug", "dedent", "reflect-metadata", "sql-highlight"],
-    ...["tinyglobby", "tslib", "yargs", "pg", "pg-query-stream", "mocha", "chai", "chai-as-promised"],
-    ...["sinon", "sinon-chai", "class-transformer", "source-map-support", "mongodb", "typescript@5"],
+    ...["pg", "pg-query-stream", "mocha", "chai", "chai-as-promised", "sinon", "sinon-chai"],
+    ...["source-map-support", "mongodb", "ts-node", "typescript"],
   ],
-  async build(directory) {
-    await compile(directory, {
-      include: ["src", "test", "extra"],
-      module: "commonjs",
-      target: "es2023",
-      rootDir: ".",
-      outDir: "build/compiled",
-      emitDecoratorMetadata: true,
-      experimentalDecorators: true,
-      importHelpers: true,
-      resolveJsonModule: true,
-      useDefineForClassFields: false,
-    });
-  },
   async run({ postgres, port }, place, tests) {
     await postgres.sql("create database typeorm");
     const connection = { host: "127.0.0.1", port, username: "postgres", password, database: "typeorm" };
@@ -141,10 +118,20 @@ export const typeorm: Library = {
       path.join(place.directory, "ormconfig.json"),
       JSON.stringify([{ type: "postgres", skip: false, logging: false, ...connection }]),
     );
-    const folder = "build/compiled/test";
-    const redis = `${folder}/functional/cache/redis-cache-integration.test.js`;
-    const args = ["--file", `${folder}/utils/test-setup.js`, "--ignore", redis, "--timeout", "90000"];
-    await mocha(place, { args: [...args, `${folder}/{functional,github-issues}/**/*.test.js`] }, tests);
+    // The first needs Redis. The others import files that only a build makes or finds.
+    const without = [
+      "test/functional/cache/redis-*",
+      "test/functional/commands/migration-generate.*",
+      "test/github-issues/4219/*",
+      "test/github-issues/9984/*",
+    ];
+    const args = [
+      ...["-r", "ts-node/register/transpile-only"],
+      ...["--file", "test/utils/test-setup.ts", "--timeout", "90000"],
+      ...without.flatMap((files) => ["--ignore", files]),
+      "test/{functional,github-issues,other-issues}/**/*.test.ts",
+    ];
+    await mocha(place, { args, env: withDecorators }, tests);
   },
 };
 
@@ -181,22 +168,14 @@ async function vitestLines(report: string): Promise<string> {
 export const drizzle: Library = {
   title: "Drizzle's suite, with pg and postgres.js",
   checkout: "drizzle-orm",
+  published: [{ name: "drizzle-orm", version: "0.45.2" }],
   manifest: "integration-tests/package.json",
   parts: ["integration-tests/tests", "integration-tests/drizzle2"],
   packages: [
-    ...[
-      "drizzle-orm@0",
-      "drizzle-seed@0",
-      "pg",
-      "postgres",
-      "vitest",
-      "async-retry",
-      "dockerode",
-      "get-port",
-    ],
+    ...["pg", "postgres", "vitest", "async-retry", "dockerode", "get-port"],
     ...["uuid", "keyv", "dotenv", "@electric-sql/pglite", "@neondatabase/serverless"],
   ],
-  build: (directory) =>
+  configure: (directory) =>
     writeFile(
       path.join(directory, "integration-tests/vitest.config.mjs"),
       `import path from "node:path";
@@ -209,7 +188,14 @@ export default {
   async run({ postgres, port }, { directory, results }, tests) {
     await postgres.sql("create database drizzle");
     const folder = path.join(directory, "integration-tests");
-    const files = ["pg/node-postgres", "pg/postgres-js", "relational/pg", "replicas/postgres"];
+    const files = [
+      "pg/node-postgres",
+      "pg/postgres-js",
+      "pg/pg-custom",
+      "relational/pg",
+      "relational/pg.postgresjs",
+      "replicas/postgres",
+    ];
     const output = path.join(directory, "vitest.json");
     const titles = tests.map((test) => test.replace(/^[\w.-]+: /, "").replaceAll(/[^\w\s]/g, "\\$&"));
     await run(
@@ -223,7 +209,7 @@ export default {
       {
         cwd: folder,
         env: { PG_CONNECTION_STRING: `postgres://postgres:${password}@127.0.0.1:${port}/drizzle` },
-        timeoutMs: 1_200_000,
+        timeoutMs: suiteTimeoutMs,
         okCodes: [0, 1],
       },
     );

@@ -2,7 +2,7 @@
 import { appendFile, readdir } from "node:fs/promises";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { compile, type Library, mocha, type Place } from "./checkout.ts";
+import { type Library, mocha, type Place } from "./checkout.ts";
 import { password, type Target } from "./context.ts";
 
 const environment = (port: number) => ({
@@ -54,7 +54,7 @@ async function runAll({ postgres, port }: Target, place: Place, tests: readonly 
   for (const name of ["pg-pool", "pg-cursor"]) {
     await mocha(place, { cwd: `packages/${name}`, args: ["test/*.js"], env }, tests);
   }
-  await mocha(place, { cwd: "packages/pg-query-stream", args: ["built/test/*.js"], env }, tests);
+  await mocha(place, { cwd: "packages/pg-query-stream", args: ["-r", "tsx/cjs", "test/*.ts"], env }, tests);
 }
 
 export const nodePostgres: Library = {
@@ -67,20 +67,18 @@ export const nodePostgres: Library = {
         "it wants 5,000 statements in 5 s, which a busy machine may miss with one more program in between",
     },
   ],
+  published: [
+    { name: "pg", version: "8.23.0", at: "packages/pg" },
+    { name: "pg-pool", version: "3.14.0", at: "packages/pg-pool" },
+    { name: "pg-cursor", version: "2.22.0", at: "packages/pg-cursor" },
+    { name: "pg-query-stream", version: "4.17.0", at: "packages/pg-query-stream/src", folder: "dist" },
+  ],
   manifest: "packages/pg/package.json",
-  parts: ["pg", "pg-pool", "pg-cursor", "pg-query-stream"].map((name) => `packages/${name}`),
+  parts: ["pg", "pg-pool", "pg-cursor", "pg-query-stream"].map((name) => `packages/${name}/test`),
   packages: [
-    ...["pg", "pg-connection-string", "pg-pool", "pg-protocol", "pg-types", "pgpass", "pg-cursor"],
     ...["async", "bluebird", "co", "pg-copy-streams"],
     ...["expect.js@0.3.1", "lodash@4", "mocha@11"],
-    ...["JSONStream@1.3", "concat-stream@1.0", "stream-spec@0.3", "typescript@5"],
+    ...["JSONStream@1.3", "concat-stream@1.0", "stream-spec@0.3", "tsx@4"],
   ],
-  build: (directory) =>
-    compile(path.join(directory, "packages/pg-query-stream"), {
-      include: ["src", "test"],
-      outDir: "built",
-      rootDir: ".",
-      module: "commonjs",
-    }),
   run: runAll,
 };

@@ -1,12 +1,13 @@
 /**
- * postgres.js's suite, unchanged, from the checkout "postgres" in the directory of sources: its package has no tests.
+ * postgres.js's suite, unchanged, with npm's package. The tests come from the checkout "postgres".
  * Only its harness is replaced, which would stop at the first failure (postgresjs-harness.ts).
  */
 import { existsSync } from "node:fs";
 import { readFile, rm } from "node:fs/promises";
 import * as net from "node:net";
 import path from "node:path";
-import { makePostgresTempDirectory, run } from "@quorate/common";
+import { makePostgresTempDirectory, messageOf, run } from "@quorate/common";
+import { assembled, type Ingredients } from "./checkout.ts";
 import { admit, makeCertificate, type Suite, type Target, withTarget } from "./context.ts";
 import { type Results, resultLines } from "./verdict.ts";
 
@@ -53,6 +54,13 @@ async function read(file: string): Promise<Results> {
   return resultLines(lines);
 }
 
+const ingredients: Ingredients = {
+  published: [{ name: "postgres", version: "3.4.9", at: "." }],
+  checkout: "postgres",
+  parts: ["tests"],
+  packages: [],
+};
+
 let source = "";
 
 export const postgresjs: Suite = {
@@ -72,12 +80,13 @@ export const postgresjs: Suite = {
       reason: "some of the suite's users have no password: the gateway of this judge asks nobody for one",
     },
   ],
-  async prepare({ sources }) {
-    if (sources === undefined) {
-      return 'npm\'s package has no tests: name a directory with a checkout "postgres" (--sources)';
+  async prepare(given) {
+    try {
+      source = await assembled(ingredients, given);
+      return undefined;
+    } catch (error) {
+      return messageOf(error).slice(-1_000);
     }
-    source = path.resolve(sources, "postgres");
-    return existsSync(path.join(source, "tests/index.js")) ? undefined : `no tests/index.js in ${source}`;
   },
   async run(way) {
     const certificates = await makePostgresTempDirectory("gateway-postgresjs-");

@@ -34,7 +34,7 @@ async function build(): Promise<NonNullable<typeof built>> {
   const directory = await mkdtemp(path.join(tmpdir(), "gateway-psycopg-"));
   process.once("exit", () => rmSync(directory, { recursive: true, force: true })); // both runs use it
   const source = await sourcePackage("psycopg2", "PSYCOPG_SOURCE", directory);
-  const { bin } = await ensurePostgres({ flavour: "stock" });
+  const { bin } = await ensurePostgres({ flavour: "patched" });
   const env = { PATH: `${bin}:${process.env["PATH"]}` };
   const args = ["setup.py", "-q", "build", "--build-base", path.join(directory, "build")];
   await run("python3", args, { cwd: source, env, timeoutMs: 300_000 });

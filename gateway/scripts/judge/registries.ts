@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { cp, mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
-import { madeReady, password, type Suite, type Target, withNode } from "./context.ts";
+import { madeReady, password, type Suite, suiteTimeoutMs, type Target, withNode } from "./context.ts";
 import { pytestPlugin } from "./pytest.ts";
 import { goResults, type Known, type Results, resultLines, surefireResults } from "./verdict.ts";
 
@@ -79,7 +79,7 @@ async function pytest(
     {
       cwd: path.join(directory, "source"),
       env: { PYTHONPATH: directory, PYTHONDONTWRITEBYTECODE: "1", JUDGE_RESULTS: results, ...env },
-      timeoutMs: 2_400_000,
+      timeoutMs: suiteTimeoutMs,
       okCodes: [0, 1],
     },
   );
@@ -92,12 +92,6 @@ async function pytest(
 export const asyncpg = suiteOf({
   name: "asyncpg",
   title: "asyncpg's suite",
-  known: [
-    {
-      test: /::test_pool_min_size_restored_after_idle_connection_loss$/,
-      reason: "it ends an idle client by its process id: between transactions a client has no process",
-    },
-  ],
   needs: "python3",
   async prepare(directory) {
     await python(directory, "asyncpg", ["distro"]);
@@ -120,7 +114,8 @@ export const sqlalchemy = suiteOf({
   needs: "python3",
   async prepare(directory) {
     await python(directory, "sqlalchemy", ["psycopg[binary]", "greenlet", "asyncpg"]);
-    await rm(path.join(directory, "source/lib"), { recursive: true });
+    // Of the library's sources, the tests need only their plugin. They are to find the package that is installed.
+    await rm(path.join(directory, "source/lib/sqlalchemy/__init__.py"));
   },
   async run({ postgres, port }, directory, tests) {
     await postgres.sql("create database test");
@@ -134,16 +129,6 @@ export const sqlalchemy = suiteOf({
     return await pytest(directory, ["--backend-only", "--dburi", uri, ...which], {});
   },
 });
-
-/** They end a connection by the process id that it was told, and look whether it notices. */
-const ownSessions = [
-  "TestCheckIdleConn",
-  "TestConnCheckConn",
-  "TestConnPing",
-  "TestFatalRxError",
-  "TestFatalTxError",
-  "TestPoolAcquireChecksIdleConns",
-];
 
 export const pgx = suiteOf({
   name: "pgx",
@@ -166,35 +151,21 @@ export const pgx = suiteOf({
     const schema = "create extension hstore; create extension ltree; create domain uint64 as numeric(20,0)";
     await postgres.sql(`${schema}; ${role}`, "pgx_test");
     const names = tests.map((test) => test.replace(/^.* /, "").replace(/\/.*/, ""));
-    const only = (which: readonly string[]) => ["-run", `^(${which.join("|")})$`];
-    const own = names.length === 0 ? ownSessions : ownSessions.filter((name) => names.includes(name));
-    const others = names.filter((name) => !ownSessions.includes(name));
-    const runs: { options: string; which: string[] }[] = [];
-    if (names.length === 0 || others.length > 0) {
-      const which = names.length === 0 ? ["-skip", `^(${ownSessions.join("|")})$`] : only(others);
-      runs.push({ options: "", which });
-    }
-    if (own.length > 0) {
-      runs.push({ options: " options='-c quorate.pool=session'", which: only(own) });
-    }
-    let output = "";
-    for (const { options, which } of runs) {
-      const address = `host=127.0.0.1 port=${port} user=postgres password=${password} dbname=pgx_test${options}`;
-      const { stdout } = await run("go", ["test", "-json", "-count=1", "-p", "1", ...which, "./..."], {
-        cwd: path.join(directory, "source"),
-        env: {
-          PGX_TEST_DATABASE: address,
-          PGX_TEST_TCP_CONN_STRING: address,
-          PGX_TEST_SCRAM_PASSWORD_CONN_STRING: address,
-          PGX_TEST_TLS_CONN_STRING: `${address} sslmode=require`,
-        },
-        timeoutMs: 1_800_000,
-        okCodes: [0, 1],
-        maxOutputBytes: 256 << 20,
-      });
-      output += stdout;
-    }
-    return goResults(output);
+    const only = names.length === 0 ? [] : ["-run", `^(${names.join("|")})$`];
+    const address = `host=127.0.0.1 port=${port} user=postgres password=${password} dbname=pgx_test`;
+    const { stdout } = await run("go", ["test", "-json", "-count=1", "-p", "1", ...only, "./..."], {
+      cwd: path.join(directory, "source"),
+      env: {
+        PGX_TEST_DATABASE: address,
+        PGX_TEST_TCP_CONN_STRING: address,
+        PGX_TEST_SCRAM_PASSWORD_CONN_STRING: address,
+        PGX_TEST_TLS_CONN_STRING: `${address} sslmode=require`,
+      },
+      timeoutMs: suiteTimeoutMs,
+      okCodes: [0, 1],
+      maxOutputBytes: 256 << 20,
+    });
+    return goResults(stdout);
   },
 });
 
@@ -242,7 +213,7 @@ export const pgjdbc = suiteOf({
     const only = names.length > 0 ? [`-Dtest=${names.join(",")}`] : [];
     await run("mvn", [...surefire, "surefire:test", ...only], {
       cwd: source,
-      timeoutMs: 2_400_000,
+      timeoutMs: suiteTimeoutMs,
       okCodes: [0, 1],
     });
     const files = (await readdir(reports)).filter((file) => file.endsWith(".xml")).sort();
