@@ -2,12 +2,14 @@
  * `npm test`: every check in turn, from fast to slow. A failed one doesn't keep the rest from running.
  * The last line is `N passed, N failed`.
  */
+
 import { spawn } from "node:child_process";
 import { appendFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
 import { Command } from "commander";
 import { ensurePostgres } from "../build-postgres.ts";
+import { shareTemplates } from "./postgres/new-data.ts";
 import { runSuite } from "./postgres/suites.ts";
 import { repoRoot } from "./repo.ts";
 import { allTestFiles, digestOf, runTestFiles } from "./test-files.ts";
@@ -61,6 +63,7 @@ async function tap(files: readonly string[]): Promise<Totals> {
   const log = path.join(repoRoot, "build/test-results.tap");
   mkdirSync(path.dirname(log), { recursive: true });
   writeFileSync(log, "");
+  await shareTemplates();
   return runTestFiles(files.length > 0 ? files : allTestFiles(), (result) => {
     console.log(digestOf(result));
     appendFileSync(log, `# ${result.file}\n${result.output}`);

@@ -1,6 +1,7 @@
 /** Raw cohorts for tests of the extension: servers and their control sockets, without sidecars or coordinators. */
+
 import { spawn } from "node:child_process";
-import { readFileSync, rmSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { appendFile, open, readFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import {
@@ -17,6 +18,7 @@ import {
 } from "@quorate/common";
 import pg from "pg";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
+import { makeDataDirectory } from "../../../scripts/lib/postgres/new-data.ts";
 import type { Variant } from "../../../scripts/lib/postgres/plan.ts";
 import { type Control, connectControl, type Response, type Status } from "./control.ts";
 import { type Disk, makeDisk } from "./disk.ts";
@@ -309,28 +311,6 @@ function readCommandLine(pid: number): string {
   }
 }
 
-const templates = new Map<string, Promise<string>>();
-
-/** A data directory to copy, made once per process and installation. */
-function dataTemplate(bin: string): Promise<string> {
-  const known = templates.get(bin);
-  if (known !== undefined) {
-    return known;
-  }
-  const template = (async () => {
-    const dir = await makePostgresTempDirectory("qrt-template-");
-    process.once("exit", () => rmSync(dir, { recursive: true, force: true }));
-    const data = path.join(dir, "data");
-    await runAsPostgres(path.join(bin, "initdb"), [
-      ...["-D", data, "-U", "postgres", "-A", "trust"],
-      ...["-E", "UTF8", "--locale=C", "--no-sync"],
-    ]);
-    return data;
-  })();
-  templates.set(bin, template);
-  return template;
-}
-
 /** Nodes n1, n2, … with the same contents, fenced and not started. */
 export async function makeCluster(options: ClusterOptions) {
   const bin = options.bin ?? (await binDirectory(options.variant));
@@ -341,7 +321,7 @@ export async function makeCluster(options: ClusterOptions) {
     await runAsPostgres("mkdir", ["-m", "700", path.join(dir, id)]);
     const disk = options.disks === true ? await makeDisk(dir, id) : undefined;
     const server = makeServer(bin, dir, id, disk);
-    await runAsPostgres("cp", ["-a", await dataTemplate(bin), server.data]);
+    await makeDataDirectory(bin, server.data);
     await server.configure(configuration(dir, id, options.settings ?? []));
     await disk?.sync();
     servers.push(server);

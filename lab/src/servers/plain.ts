@@ -2,10 +2,12 @@
  * The project's Postgres without the extension, which behaves as stock does, in a temporary directory, for the gateway's
  * tests and benchmarks.
  */
+
 import { appendFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { freePort, makePostgresTempDirectory, runAsPostgres } from "@quorate/common";
 import { ensurePostgres, type PostgresBuild } from "../../../scripts/build-postgres.ts";
+import { makeDataDirectory } from "../../../scripts/lib/postgres/new-data.ts";
 
 export type TestPostgres = {
   readonly build: PostgresBuild;
@@ -25,18 +27,7 @@ export async function startPostgres(settings: Record<string, string | number> = 
   const data = path.join(directory, "data");
   const port = await freePort();
   const program = (name: string) => path.join(build.bin, name);
-  await runAsPostgres(program("initdb"), [
-    "-D",
-    data,
-    "-U",
-    "postgres",
-    "-A",
-    "trust",
-    "--no-sync",
-    "-E",
-    "UTF8",
-    "--locale=C",
-  ]);
+  await makeDataDirectory(build.bin, data);
   const all = {
     port,
     listen_addresses: "'127.0.0.1'",

@@ -2,10 +2,12 @@
  * An installation in which PostgreSQL's own test suites run with quorate loaded: `pg_ctl` makes each primary that a
  * test starts the leader of a cohort of one, and each standby a stock one. One server runs for suites that want one.
  */
+
 import { mkdir, readdir, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { makePostgresTempDirectory, runAsPostgres } from "@quorate/common";
 import type { PostgresBuild } from "../../build-postgres.ts";
+import { makeDataDirectory } from "./new-data.ts";
 
 export type LoadedServer = {
   /** Programs of the build, but with that pg_ctl. */
@@ -69,9 +71,7 @@ export async function startLoadedServer(
   const env = { PGHOST: work, PGPORT: String(port), PGUSER: "postgres" };
   const pgCtl = (args: readonly string[]) =>
     runAsPostgres(path.join(bin, "pg_ctl"), ["-D", data, ...args], { timeoutMs: 180_000, env });
-  await runAsPostgres(path.join(build.bin, "initdb"), [
-    ...["-D", data, "-U", "postgres", "-A", "trust", "--no-locale", "-E", "UTF8", "--no-sync"],
-  ]);
+  await makeDataDirectory(build.bin, data);
   const file = path.join(data, "postgresql.conf");
   const own = `unix_socket_directories = '${work}'\nport = ${port}\n`;
   await writeFile(file, `${serverSettings}${own}${more}`, { flag: "a" });
