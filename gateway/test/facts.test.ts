@@ -213,3 +213,11 @@ t.test("texts that are nested too deeply don't spoil the parser for others", asy
   await Facts.load();
   t.same(factsOf(long).effects, [{ kind: "begin" }]);
 });
+
+t.test("while the parser is replaced, a long text that may leave hidden state pins its client", async (t) => {
+  const blanks = " ".repeat(5_000);
+  factsOf(`explain select 'deep'${"+1".repeat(9_900)}`);
+  t.equal(factsOf(`set app.tenant = 'secret'${blanks}`).pins, pins.opaque);
+  t.equal(factsOf(`explain select 1${blanks}`).pins, 0, "control: one statement about rows");
+  await Facts.load();
+});

@@ -3,7 +3,7 @@ import "@quorate/wire/buffer.ts";
 import { customNamesIn, setsUnknownNames } from "../backend/probe.ts";
 import { analyse } from "./analyse.ts";
 import { fingerprintOf } from "./fingerprint.ts";
-import { factsIfTooLarge } from "./large-texts.ts";
+import { factsIfTooLarge, factsWithoutParser } from "./large-texts.ts";
 import { quickLook } from "./lexer.ts";
 import { canParse, loadParser, statementsOf } from "./parser.ts";
 import { constants, type Known, Patterns } from "./patterns.ts";
@@ -107,7 +107,7 @@ export class Facts {
       return known;
     }
     if (!canParse(end - start)) {
-      return this.#older.get(key) ?? unparsed; // only this time
+      return this.#older.get(key) ?? factsWithoutParser(bytes.latin1Slice(start, end)); // only this time
     }
     const facts =
       this.#older.get(key) ?? factsIfTooLarge(bytes, start, end) ?? this.#parse(bytes.utf8Slice(start, end));

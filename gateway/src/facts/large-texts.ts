@@ -23,6 +23,11 @@ export function factsIfTooLarge(bytes: Buffer, start: number, end: number): Stat
   if (text.length <= longestParsed && countParts(text, bytes.subarray(start, end)) <= mostParts) {
     return undefined;
   }
+  return factsWithoutParser(text);
+}
+
+/** What has to be assumed of a text that the server may understand, but that isn't parsed here. */
+export function factsWithoutParser(text: string): StatementFacts {
   // A look at the server finds all that one such statement can leave behind.
   const onlyRows =
     /^\s*(select|insert|update|delete|merge|with|values|explain)\b/i.test(text) &&
