@@ -19,6 +19,8 @@ t.test("RESET ROLE goes back to the role of the startup packet, as on a direct c
     ["set role x", "begin", "reset role", "rollback", "begin", "reset role", "commit"],
     ["begin; reset role; set local role x", "commit"],
     ["set role x", "reset role; select 1/0"],
+    ["begin", "reset role", "commit and chain", "commit"],
+    ["begin", "reset role", "select set_config('role', lower('X'), false)", "commit"],
   ]) {
     const direct = await RawClient.login(postgres.port, parameters);
     const client = await login(parameters);

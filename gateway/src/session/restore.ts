@@ -6,7 +6,7 @@ import type { Connection } from "../backend/connection.ts";
 import type { Branch } from "./branch.ts";
 import { open, restoring } from "./phase.ts";
 import { goOnAfter } from "./ready.ts";
-import { localRoleSql, noSettings, settingsChangeSql, settingsOf } from "./settings.ts";
+import { noSettings, settingsChangeSql, settingsOf, takeRoleSql } from "./settings.ts";
 
 /** True: the client will be told later that its request is done. */
 export function restoreAll(branch: Branch, server: Connection): boolean {
@@ -43,7 +43,17 @@ export function restoreInTransaction(branch: Branch, server: Connection): boolea
     transaction.completed({ kind: "set", name, value }, false);
   }
   const sql = settingsChangeSql(noSettings, settingsOf(wanted));
-  restore(branch, server, role === undefined ? sql : `${sql};${localRoleSql(role)}`, txOpen);
+  if (role === undefined) {
+    restore(branch, server, sql, txOpen);
+    return true;
+  }
+  server.internal(sql, () => {}); // first, because the role may not be allowed to set them
+  server.internal(takeRoleSql(role), ({ rows }) => {
+    if (rows.length > 0) {
+      transaction.completed({ kind: "set", name: "role", value: role }, false);
+    }
+  });
+  restore(branch, server, "", txOpen);
   return true;
 }
 

@@ -164,9 +164,9 @@ export function settingsChangeSql(from: Settings, to: Settings, optional = mayBe
   return resets.join(";");
 }
 
-/** Takes this role until the transaction ends, unless SET LOCAL or a function has chosen one. */
-export const localRoleSql = (role: string): string =>
-  `SELECT pg_catalog.set_config('role',${literal(role)},true) WHERE pg_catalog.current_setting('role') OPERATOR(pg_catalog.=) 'none'`;
+/** Takes this role and returns a row, unless SET LOCAL or a function has chosen one. */
+export const takeRoleSql = (role: string): string =>
+  `SELECT pg_catalog.set_config('role',${literal(role)},false) WHERE pg_catalog.current_setting('role') OPERATOR(pg_catalog.=) 'none'`;
 
 /** Of a prefix that an extension has reserved, unknown names can't even be made. NULL: back to the default. */
 function setIfKnown(name: string, value: string): string {
