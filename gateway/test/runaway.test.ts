@@ -106,3 +106,12 @@ t.test("when that one has ended, the rest is dropped", async (t) => {
   await until("it is forgotten", async () => (await shown()) === undefined);
   t.equal(await postgres.sql("select count(*) from written"), "0");
 });
+
+t.test("a whole request in front of a part of a message may finish, too", async (t) => {
+  const part = wire.copyData("2\n3\n").subarray(0, 7);
+  const messages = [wire.query(slowWrite), wire.query("copy written from stdin"), part];
+  const { leave, shown } = await runaway(t, { abandonedMs: hourMs }, messages);
+  await leave();
+  t.equal(await postgres.sql(`select pg_cancel_backend(pid) ${sleepers}`), "t");
+  await until("it is forgotten", async () => (await shown()) === undefined);
+});

@@ -2,7 +2,6 @@
 
 import { txIdle } from "@quorate/wire/codec.ts";
 import type { Connection } from "../backend/connection.ts";
-import { owed } from "../backend/ledger.ts";
 import { pins } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
 
@@ -19,8 +18,8 @@ export const hasTempBuffers = ({ state }: Connection): boolean => state.settings
 export function dropUnfinished({ session }: Branch, server: Connection): boolean {
   const { ledger } = server;
   const isNext = session.unsynced
-    ? ledger.count(owed.sync) + ledger.count(owed.query) + ledger.count(owed.functionCall) === 0
-    : session.input.goesTo !== undefined;
+    ? ledger.countReady() === 0
+    : session.input.goesTo !== undefined && ledger.countReady() <= 1;
   if (!isNext && ledger.mode === "answering") {
     return false;
   }
