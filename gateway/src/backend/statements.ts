@@ -10,7 +10,7 @@ const namesMoment = (text: string): boolean =>
   /(?<![a-z_])(now|today|tomorrow|yesterday)(?![a-z_(])/i.test(text) && /'|\$\D/.test(text);
 
 function lacksType(body: Buffer): boolean {
-  const end = body.indexOf(0);
+  const end = Math.max(0, body.indexOf(0)); // the server refuses a text without an end
   for (const [, number] of body.latin1Slice(0, end).matchAll(/\$([1-9]\d{0,4})/g)) {
     const at = end + 3 + (Number(number) - 1) * 4; // behind the zero and the number of types
     if (at + 4 > body.length || body.readUInt32BE(at) === 0) {
