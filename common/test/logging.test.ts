@@ -179,7 +179,8 @@ async function pausesOf(
   const stdout = child.stdout ?? reader;
   const told = once(child, "message");
   await once(stdout, "readable"); // it has begun
-  await new Promise((resolve) => setTimeout(resolve, stillMs));
+  // Ours must say everything without a reader, however long that takes on a busy machine.
+  await Promise.all([new Promise((resolve) => setTimeout(resolve, stillMs)), logger === ours && told]);
   const output = text(stdout);
   const [longestMs] = await told;
   child.send("end");

@@ -5,6 +5,7 @@ import type { Connection } from "../src/backend/connection.ts";
 import type { Pool } from "../src/backend/pool.ts";
 import { SettableLeaderSource, type View } from "../src/route/leader-source.ts";
 import type { Session } from "../src/session/session.ts";
+import { closeBarrier } from "./lib/barrier.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, type Received, readable, wire } from "./lib/raw-client.ts";
 
@@ -13,7 +14,7 @@ t.setTimeout(180_000);
 const [first, second] = await Promise.all([startPostgres(), startPostgres()]);
 t.teardown(() => Promise.all([first.stop(), second.stop()]));
 for (const each of [first, second]) {
-  await each.sql("create table notes (id int primary key, by_whom text)");
+  await each.sql("create table notes (id int primary key, by_whom text); create table barrier as select");
 }
 
 const at = (server: typeof first, term: number): View => ({
@@ -51,13 +52,10 @@ t.test("the leader is killed", async (t) => {
   await committing.query("insert into notes values (2, 'committing')");
   prepared.send(wire.parse("p", "select count(*)::int from notes where id > $1::int"), wire.sync());
   await prepared.until(1);
-  writing.send(wire.query("insert into notes select 3, pg_sleep(60)::text"));
-  reading.send(wire.query("select pg_sleep(1), 'read'"));
-  const busy =
-    "select count(*) from pg_stat_activity where state = 'active' and query ~ 'pg_sleep' and pid <> pg_backend_pid()";
-  while ((await first.sql(busy)) !== "2") {
-    await new Promise((resolve) => setTimeout(resolve, 20));
-  }
+  const barrier = await closeBarrier(first);
+  writing.send(wire.query("insert into notes select 3 from barrier"));
+  reading.send(wire.query("select 'read' from barrier"));
+  await barrier.reached(2);
 
   leaders.set(nobody);
   await first.kill();
@@ -146,13 +144,13 @@ t.test("COMMIT of a transaction that was lost meanwhile is no success, however i
 
 t.test("a function call that is lost may have been committed", async (t) => {
   const client = await login();
-  await second.sql(
-    "create or replace function slow() returns int language sql as 'select 1 from pg_sleep(1)'",
-  );
+  await second.sql("create or replace function slow() returns int language sql as 'select 1 from barrier'");
+  const barrier = await closeBarrier(second);
   client.send(wire.functionCall(Number(await second.sql("select 'slow'::regproc::oid"))));
-  await until("select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'");
+  await barrier.reached();
   const own = [...gateway.worker.clients.values()].find(({ branch }) => branch.server !== undefined);
   gateway.worker.options.transport.turn(() => own?.branch.server?.close("lost"));
+  await barrier.open();
   t.same(errorsOf(readable(await client.until(1))), ["08007"]);
   client.close();
 });
@@ -166,16 +164,18 @@ t.test("what has been answered isn't made again with what had to wait for it", a
     wire.execute(""),
     wire.sync(),
   ];
+  const barrier = await closeBarrier(second);
   client.send(
     ...run("one", "insert into halves values (1)"),
-    ...run("two", "insert into halves select 2 from pg_sleep(1)"),
+    ...run("two", "insert into halves select 2 from barrier"),
   );
-  await until(sleeps("into halves select 2"));
+  await barrier.reached();
   leaders.set({ ...at(second, 2), holding: true });
   const pool = gateway.worker.pools.get("postgres\0postgres") as Pool;
   while (pool.waitingCount === 0) {
     await new Promise((resolve) => setTimeout(resolve, 10));
   }
+  await barrier.open();
   leaders.set(at(second, 2));
   t.same(errorsOf(readable(await client.until(2))), []);
   t.equal(await second.sql("select string_agg(n::text, ',' order by n) from halves"), "1,2");
@@ -185,16 +185,18 @@ t.test("what has been answered isn't made again with what had to wait for it", a
 t.test("COPY isn't made again: its data isn't kept", async (t) => {
   await second.sql(
     "create table slowly (n int); create function wait() returns trigger language plpgsql as " +
-      "$$ begin perform pg_sleep(1); return null; end $$; " +
+      "$$ begin perform from barrier; return null; end $$; " +
       "create trigger wait after insert on slowly execute function wait()",
   );
   const client = await login();
+  const barrier = await closeBarrier(second);
   client.send(wire.query("copy slowly from stdin"));
   await client.find("G");
   client.send(wire.copyData("1\n"), wire.copyDone());
-  await until(sleeps("copy slowly"));
+  await barrier.reached();
   leaders.set({ ...at(second, 2), holding: true });
-  t.match(readable(await client.until(1, 5_000)), ["C COPY 1\0", "Z I"]);
+  await barrier.open();
+  t.match(readable(await client.until(1)), ["C COPY 1\0", "Z I"]);
   leaders.set(at(second, 2));
   client.close();
 });
@@ -218,10 +220,12 @@ const stepByStep =
 
 t.test("a fast shutdown says what it ended: such requests are made again", async (t) => {
   const client = await login();
-  client.send(wire.query("insert into notes select 6, pg_sleep(2)::text"));
-  await until("select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'");
+  const barrier = await closeBarrier(second);
+  client.send(wire.query("insert into notes select 6 from barrier"));
+  await barrier.reached();
   await end("select 6");
   leaders.set(at(second, 3)); // by the next status of its sidecar
+  await barrier.open();
   t.match(readable(await client.until(1)), ["C INSERT 0 1\0", "Z I"]);
   t.equal(await second.sql("select count(*) from notes where id = 6"), "1");
   client.close();
@@ -279,10 +283,10 @@ t.test("what commits on its way is never made again", async (t) => {
   );
   const client = await login();
   const requests = {
-    "CALL many": [wire.query("call many(100)")],
-    "DO many": [wire.query(`do /* many */ $$ ${stepByStep.replace("N", "100")} $$`)],
+    "CALL many": [wire.query("call many(3000)")],
+    "DO many": [wire.query(`do /* many */ $$ ${stepByStep.replace("N", "3000")} $$`)],
     "CALL many, extended": [
-      wire.parse("", "call many(100)"),
+      wire.parse("", "call many(3000)"),
       wire.bind("", ""),
       wire.execute(""),
       wire.sync(),
@@ -316,13 +320,15 @@ t.test(
       ["Nothing of the request was committed.", []],
       ["Part of the request was committed.", ["08007"]],
     ] as const) {
-      client.send(wire.query("do $$ begin perform pg_sleep(0.5); end $$"));
-      await until("select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'");
+      const barrier = await closeBarrier(second);
+      client.send(wire.query("do $$ begin perform from barrier; end $$"));
+      await barrier.reached();
       const words = errorBytes(wireError("FATAL", "57P01", "it leads no more", { detail: left }));
       const [own] = [...gateway.worker.clients.values()].filter(({ branch }) => branch.server !== undefined);
       gateway.worker.options.transport.turn(() => own?.branch.server?.data(words, 0, words.length));
       gateway.worker.options.transport.turn(() => own?.branch.server?.closed("connection closed"));
       leaders.set(at(second, 4));
+      await barrier.open();
       const answer = readable(await client.until(1));
       t.same(errorsOf(answer), wanted, left);
       if (wanted.length > 0) {
@@ -334,30 +340,18 @@ t.test(
   },
 );
 
-t.test("a planned change in the middle of a request of several statements", async (t) => {
-  const client = await login();
-  await second.sql("truncate steps");
-  client.send(wire.query("insert into steps values (1); insert into steps select 2 from pg_sleep(5)"));
-  await until(sleeps("into steps select 2"));
-  leaders.set({ ...at(second, 3), holding: true });
-  t.same(errorsOf(readable(await client.until(1))), ["40001"], "it says that it was rolled back, and was");
-  leaders.set(at(second, 3));
-  t.equal(await second.sql("select count(*) from steps"), "0");
-  client.close();
-});
-
 t.test("what was told to be unknown isn't made with the next request", async (t) => {
   const client = await login();
   await second.sql("truncate steps");
-  const requests = ["insert into steps select 1 from pg_sleep(0.5)", "select 'read' from pg_sleep(0.5)"];
+  const requests = ["insert into steps select 1 from barrier", "select 'read' from barrier"];
   const answers: string[][] = [];
   for (const request of requests) {
+    const barrier = await closeBarrier(second);
     client.send(wire.query(request));
-    await until(
-      `select count(*) = 1 from pg_stat_activity where state = 'active' and query = $$${request}$$`,
-    );
+    await barrier.reached();
     const [own] = [...gateway.worker.clients.values()].filter(({ branch }) => branch.server !== undefined);
     gateway.worker.options.transport.turn(() => own?.branch.server?.close("lost without a word"));
+    await barrier.open();
     answers.push(readable(await client.until(1)));
   }
   t.same(errorsOf(answers[0] ?? []), ["08007"]);
@@ -383,7 +377,7 @@ t.test("a request behind another one isn't made again with it", async (t) => {
 t.test("rows that have come don't come again", async (t) => {
   const client = await login();
   // The first four wait in the server's buffer, and come with its last words.
-  client.send(wire.query("select i, case i when 5 then pg_sleep(2) end from generate_series(1, 9) i"));
+  client.send(wire.query("select i, case i when 5 then pg_sleep(60) end from generate_series(1, 9) i"));
   await until("select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'");
   await end("generate_series");
   const answer = await client.until(1);
@@ -395,7 +389,7 @@ t.test("rows that have come don't come again", async (t) => {
 
 t.test("COPY that has begun to answer doesn't begin again", async (t) => {
   const client = await login();
-  client.send(wire.query("copy (select pg_sleep(2)) to stdout"));
+  client.send(wire.query("copy (select pg_sleep(60)) to stdout"));
   await until(sleeps("to stdout"));
   await end("to stdout");
   leaders.set(at(second, 4));
@@ -454,9 +448,10 @@ t.test(
   "a server that is lost just after it has called a statement stale: its request is made once more",
   async (t) => {
     const client = await login();
-    const text = "select 'stale' from pg_sleep(0.5)";
+    const text = "select 'stale' from barrier";
+    const barrier = await closeBarrier(second);
     client.send(wire.parse("", text), wire.bind("", ""), wire.execute(""), wire.sync());
-    await until("select count(*) = 1 from pg_stat_activity where wait_event = 'PgSleep'");
+    await barrier.reached();
     const own = [...gateway.worker.clients.values()].find(({ branch }) => branch.server !== undefined);
     const stale = errorBytes(
       wireError("ERROR", "0A000", "cached plan must not change result type", {
@@ -465,6 +460,7 @@ t.test(
     );
     gateway.worker.options.transport.turn(() => own?.branch.server?.data(stale, 0, stale.length));
     gateway.worker.options.transport.turn(() => own?.branch.server?.close("lost"));
+    await barrier.open();
     t.equal(types(await client.until(1)), "1 2 D C Z");
     t.equal(types(await client.query("select 1")), "T D C Z", "and nothing comes behind it");
     client.close();

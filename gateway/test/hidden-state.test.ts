@@ -226,6 +226,7 @@ async function callFunctions(client: pg.Client): Promise<void> {
 
 t.test("functions that leave nothing behind cost no question", async (t) => {
   const client = await gateway.client({ database: "pooled" });
+  await client.query("select 1"); // the pool may have closed its idle connections, and a new one is asked questions
   t.equal(await questionsDuring(() => callFunctions(client)), 0);
   await client.query("select leave('lock')");
   const after = await questionsDuring(() => client.query("select 1"));

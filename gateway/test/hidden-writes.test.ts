@@ -2,10 +2,12 @@
  * A server connection is lost after the commit, before its answer. What only reads is made again; what writes, though
  * its text doesn't show it, is not.
  */
+
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import { writerIn } from "../src/session/writers.ts";
+import { closeBarrier } from "./lib/barrier.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { startProxy } from "./lib/proxy.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
@@ -102,12 +104,13 @@ t.test("many clients that lose their server at once ask one question", async (t)
   const gateway = await startTestGateway({ host: "127.0.0.1", port: proxy.port });
   t.teardown(() => gateway.close());
   const clients = await Promise.all(Array.from({ length: 10 }, () => gateway.client()));
-  const answers = clients.map((client) => client.query("select 'read' as what, pg_sleep(1)"));
-  const sleeping = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
-  await poll(async () => (await postgres.sql(sleeping)) === "10", { timeoutMs: 20_000, what: "all to run" });
+  const barrier = await closeBarrier(postgres);
+  const answers = clients.map((client) => client.query("select 'read' as what from barrier"));
+  await barrier.reached(10);
   for (const passage of proxy.passages) {
     passage.lose();
   }
+  await barrier.open();
   t.same(
     (await Promise.all(answers)).map(({ rows }) => rows[0].what),
     Array(10).fill("read"),
@@ -123,11 +126,13 @@ t.test("many clients that lose their server at once ask one question", async (t)
 create function log(what text) returns int ${writes("transaction")} returning 1'`);
   const client = await RawClient.login(gateway.port, { user: "postgres", database: "postgres" });
   const run = (text: string) => [wire.parse("", text), wire.bind("", ""), wire.execute("")];
-  client.send(...run("begin"), ...run("select log('x'), pg_sleep(1)"), wire.sync());
-  await poll(async () => (await postgres.sql(sleeping)) === "1", { timeoutMs: 20_000, what: "it to run" });
+  const again = await closeBarrier(postgres);
+  client.send(...run("begin"), ...run("select log('x') from barrier"), wire.sync());
+  await again.reached();
   for (const passage of proxy.passages) {
     passage.lose();
   }
+  await again.open();
   t.equal(readable(await client.until(1)).at(-1), "Z T", "a transaction that had only begun is begun again");
   await client.query("commit");
   t.equal(await postgres.sql("select count(*) from logbook"), "1");

@@ -2,6 +2,7 @@
  * A cancel request names a process, not a request: as long as one may still reach it, the process must be doing nothing
  * for anybody else. With a control: without that rule it hits another client.
  */
+
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { cancelRequest, startup } from "@quorate/wire/build.ts";
@@ -11,6 +12,7 @@ import type { Connection } from "../src/backend/connection.ts";
 import type { Pool } from "../src/backend/pool.ts";
 import { SettableLeaderSource } from "../src/route/leader-source.ts";
 import type { Clients } from "../src/session/clients.ts";
+import { closeBarrier } from "./lib/barrier.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 
@@ -155,7 +157,7 @@ t.test("control: who gets it at once is hit", async (t) => {
   const { victim, other, server, sendIt } = await cancelledTooLate(t);
   server.cancels.delivered();
   await victim.query("select 'let go'");
-  other.send(slow("fourth"));
+  other.send(wire.query("select pg_sleep(60) /* fourth */"));
   await poll(() => isRunning("fourth"), { timeoutMs: 10_000, what: "the other one's request runs" });
   sendIt();
   t.match(readable(await other.until(1)).join(), /57014/);
@@ -198,11 +200,9 @@ t.test("what waits for a server can be cancelled, also a read that waits for a f
   for (const each of gateway.worker.clients.values()) {
     Object.defineProperty(each, "routes", { value: true });
   }
-  first.client.send(slow("on the follower"));
-  await poll(() => isRunning("on the follower"), {
-    timeoutMs: 10_000,
-    what: "the follower's connection is taken",
-  });
+  const barrier = await closeBarrier(postgres);
+  first.client.send(wire.query("select from barrier"));
+  await barrier.reached();
   second.client.send(slow("cancelled"));
   const pool = gateway.worker.pools.get("postgres\0postgres\0n2") as Pool;
   await poll(() => pool.waitingCount === 1, { timeoutMs: 10_000, what: "the other read waits" });
@@ -214,6 +214,7 @@ t.test("what waits for a server can be cancelled, also a read that waits for a f
   };
   await cancel();
   t.equal(pool.waitingCount, 0);
+  await barrier.open();
   await first.client.until(1);
   await first.client.query("begin");
   second.client.send(wire.functionCall(2026)); // pg_backend_pid()

@@ -1,8 +1,10 @@
 /** A planned change of the leader: requests are held or taken back. One server plays each leader in turn. */
+
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import type { Pool } from "../src/backend/pool.ts";
 import { SettableLeaderSource, type View } from "../src/route/leader-source.ts";
+import { closeBarrier } from "./lib/barrier.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 
@@ -37,6 +39,24 @@ t.test("a planned change: new transactions wait, open ones end", async (t) => {
   other.close();
 });
 
+t.test("a planned change in the middle of a request of several statements", async (t) => {
+  const client = await login();
+  await postgres.sql("create table steps (n int)");
+  const barrier = await closeBarrier(postgres);
+  client.send(wire.query("insert into steps values (1); insert into steps select 2 from barrier"));
+  await barrier.reached();
+  leaders.set({ ...at(3), holding: true });
+  t.match(
+    readable(await client.until(1)).slice(-2),
+    [/\|C40001\|/, "Z I"],
+    "it says that it was rolled back, and was",
+  );
+  await barrier.open();
+  leaders.set(at(3));
+  t.equal(await postgres.sql("select count(*) from steps"), "0");
+  client.close();
+});
+
 /** The gateway's cancel requests are held until they are let go. */
 function holdCancels(): () => void {
   const { worker } = gateway;
@@ -55,12 +75,11 @@ t.test("a cancel request that comes late doesn't hit the client's next request",
   const client = await login();
   const pool = gateway.worker.pools.get("postgres\0postgres");
   const letGo = holdCancels();
-  const busy = "select count(*) from pg_stat_activity where query ~ 'select 8' and pid <> pg_backend_pid()";
-  client.send(wire.query("insert into notes select 8, pg_sleep(0.5)::text"));
-  while ((await postgres.sql(busy)) !== "1") {
-    await new Promise((resolve) => setTimeout(resolve, 10));
-  }
+  const barrier = await closeBarrier(postgres);
+  client.send(wire.query("insert into notes select 8 from barrier"));
+  await barrier.reached();
   leaders.set({ ...at(3), holding: true });
+  await barrier.open();
   t.match(
     readable(await client.until(1)),
     ["C INSERT 0 1\0", "Z I"],
@@ -80,11 +99,10 @@ t.test("a cancel request that comes late doesn't hit the client's next request",
 });
 
 t.test("a request that was taken back is made once, whatever is in its way", async (t) => {
-  const busy = "select count(*) from pg_stat_activity where state = 'active' and query ~ 'taken back'";
   let term = 3;
   for (const [text, what] of [
-    ["insert into notes select $, nextval('seq') || pg_sleep(2)::text /* taken back */", "a sequence"],
-    ["insert into notes select $, pg_sleep(2)::text /* taken back */", "settings to be changed"],
+    ["insert into notes select $, nextval('seq') from barrier /* taken back */", "a sequence"],
+    ["insert into notes select $ from barrier /* taken back */", "settings to be changed"],
   ] as const) {
     await postgres.sql("create sequence if not exists seq; delete from notes");
     const client = await RawClient.login(gateway.port, {
@@ -92,15 +110,15 @@ t.test("a request that was taken back is made once, whatever is in its way", asy
       database: "postgres",
       work_mem: "5MB",
     });
+    const barrier = await closeBarrier(postgres);
     client.send(wire.query(text.replace("$", "10")));
-    while ((await postgres.sql(`${busy} and pid <> pg_backend_pid()`)) !== "1") {
-      await new Promise((resolve) => setTimeout(resolve, 10));
-    }
+    await barrier.reached();
     leaders.set({ ...at(term), holding: true });
     const pool = gateway.worker.pools.get("postgres\0postgres") as Pool;
     while (pool.waitingCount === 0) {
       await new Promise((resolve) => setTimeout(resolve, 10));
     }
+    await barrier.open();
     // The leader changes again while the next connection is being given the client's settings.
     const { release } = pool;
     pool.release = (server) => {

@@ -1,4 +1,5 @@
 /** The queries that cost most, and how an operator stops one: SHOW QUERIES, KILL, BAN and UNBAN QUERY. */
+
 import type { Worker as Thread } from "node:worker_threads";
 import { createLogger, poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
@@ -12,6 +13,7 @@ import { Result } from "../src/backend/result.ts";
 import { parseConfig } from "../src/config.ts";
 import { fingerprintOf } from "../src/facts/fingerprint.ts";
 import { startGateway } from "../src/start.ts";
+import { closeBarrier } from "./lib/barrier.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 import { told } from "./lib/scene.ts";
@@ -119,11 +121,12 @@ t.test("KILL QUERY ends it wherever it runs, and nothing else", async (t) => {
   const { gateway, operator, find } = await start(t);
   const [simple, extended, other] = await Promise.all([gateway.client(), gateway.client(), gateway.client()]);
   await simple.query("begin");
+  const barrier = await closeBarrier(postgres);
   const running = [
     errorOf(simple.query("select pg_sleep(20) as victim")),
     errorOf(extended.query({ name: "victim", text: "select pg_sleep($1) as victim", values: [20] })),
   ];
-  const spared = other.query("select pg_sleep(1) as spared");
+  const spared = other.query("select 1 from barrier as spared");
   const active = async () =>
     postgres.sql(
       "select count(*) from pg_stat_activity where query ~ 'as (victim|spared)$' and state = 'active'",
@@ -134,6 +137,7 @@ t.test("KILL QUERY ends it wherever it runs, and nothing else", async (t) => {
   for (const each of running) {
     t.match(await each, { code: "57014", message: new RegExp(`an operator has ended.*${fingerprint}`) });
   }
+  await barrier.open();
   t.equal((await spared).rows.length, 1, "control: another query goes on");
   t.match(
     await errorOf(simple.query("select 1")),
