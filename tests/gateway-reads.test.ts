@@ -11,7 +11,6 @@ import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import t from "tap";
 
-t.setTimeout(540_000);
 const cluster = await TestCluster.start(t, { gateway: true });
 await cluster.waitUntilWhole();
 const url = gatewayUrl(cluster.open) ?? "";

@@ -9,7 +9,6 @@ import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import t from "tap";
 
-t.setTimeout(540_000);
 const cluster = await TestCluster.prepare(t, { nodes: 1, zones: "a", gateway: true });
 await cluster.up();
 

@@ -13,7 +13,6 @@ import pg from "pg";
 import t from "tap";
 import { isNoMoreThanPostgres } from "./lib/no-more-than-postgres.ts";
 
-t.setTimeout(540_000);
 const cluster = await TestCluster.prepare(t, { gateway: true });
 const started = await cluster.up();
 await cluster.waitUntilWhole();

@@ -21,7 +21,6 @@ import { ConnectionBudget } from "@quorate/sidecar/budget/connection-budget.ts";
 import pg from "pg";
 import t, { type Test } from "tap";
 
-t.setTimeout(240_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 const sampler = new pg.Client({

@@ -12,7 +12,6 @@ import pg from "pg";
 import t from "tap";
 import { isNoMoreThanPostgres } from "./lib/no-more-than-postgres.ts";
 
-t.setTimeout(480_000);
 const cluster = await TestCluster.prepare(t, { gateway: true });
 const started = await cluster.up();
 await cluster.waitUntilWhole();

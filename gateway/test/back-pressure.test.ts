@@ -8,7 +8,6 @@ import t from "tap";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 
-t.setTimeout(240_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 const parameters = { user: "postgres", database: "postgres" };

@@ -3,7 +3,6 @@ import t from "tap";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, wire } from "./lib/raw-client.ts";
 
-t.setTimeout(240_000);
 const perMessage = 800;
 const flood = wire.query("show config;".repeat(perMessage));
 

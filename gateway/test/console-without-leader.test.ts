@@ -3,7 +3,6 @@ import t from "tap";
 import { SettableLeaderSource } from "../src/route/leader-source.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 
-t.setTimeout(180_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql("create role staff; create role boss login password 'secret' in role staff");

@@ -3,7 +3,6 @@ import t from "tap";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 
-t.setTimeout(120_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql("create table lines (line text)");

@@ -4,8 +4,6 @@ import t from "tap";
 import { GatewayProcesses } from "./lib/gateway-process.ts";
 import { RawClient } from "./lib/raw-client.ts";
 
-t.setTimeout(240_000);
-
 for (const transport of ["native", "net"]) {
   t.test(`${transport}: when no descriptor is left`, async (t) => {
     const processes = new GatewayProcesses();

@@ -5,7 +5,6 @@ import pg from "pg";
 import t from "tap";
 import { startTestGateway } from "./lib/gateway.ts";
 
-t.setTimeout(120_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql("create database elsewhere");

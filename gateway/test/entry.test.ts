@@ -15,7 +15,6 @@ import { binaryHeader, startBalancer } from "./lib/balancer.ts";
 import { startTestGateway, type TestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 
-t.setTimeout(300_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql(

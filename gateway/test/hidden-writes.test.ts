@@ -13,8 +13,6 @@ import { startProxy } from "./lib/proxy.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 import { answerOf, scene } from "./lib/scene.ts";
 
-t.setTimeout(120_000);
-
 const writes = (what: string) => `language sql as 'insert into logbook values (''${what}'')`;
 
 t.test("what was executed isn't made again if it may have written", async (t) => {

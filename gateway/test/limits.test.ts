@@ -9,8 +9,6 @@ import { judgeTimes, type TimeLimits } from "../src/session/time-limits.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient } from "./lib/raw-client.ts";
 
-t.setTimeout(120_000);
-
 const none: TimeLimits = { requestMs: 0, transactionMs: 0, idleInTransactionMs: 0, clientIdleMs: 0 };
 const since = { requestSinceMs: 100, transactionSinceMs: 50, idleSinceMs: 200 };
 

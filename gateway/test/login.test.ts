@@ -11,7 +11,6 @@ import { SettableLeaderSource, type View } from "../src/route/leader-source.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 
-t.setTimeout(180_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql(

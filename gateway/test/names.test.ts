@@ -6,7 +6,6 @@ import { parseConfig } from "../src/config.ts";
 import { Startups } from "../src/session/startup.ts";
 import { scene, told } from "./lib/scene.ts";
 
-t.setTimeout(180_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 

@@ -6,7 +6,6 @@ import t from "tap";
 import { isOpenWithoutTls, parseConfig } from "../src/config.ts";
 import { startGateway } from "../src/start.ts";
 
-t.setTimeout(120_000);
 const server = { host: "127.0.0.1", port: 5432 };
 
 for (const workers of [1, 2]) {

@@ -11,7 +11,6 @@ import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 import { scene, told } from "./lib/scene.ts";
 
-t.setTimeout(120_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 const parameters = { user: "postgres", database: "postgres" };

@@ -5,7 +5,6 @@ import pg from "pg";
 import t from "tap";
 import { GatewayProcesses } from "./lib/gateway-process.ts";
 
-t.setTimeout(600_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql("create database shop");

@@ -18,7 +18,6 @@ import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 import { told } from "./lib/scene.ts";
 
-t.setTimeout(240_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 const server = { host: "127.0.0.1", port: postgres.port };

@@ -12,7 +12,6 @@ import { poll } from "@quorate/common";
 import t, { type Test } from "tap";
 import type { Burst, BurstOptions, BurstOrder } from "./lib/burst.ts";
 
-t.setTimeout(120_000);
 const clients = 40;
 const mostLarge = 2;
 const native = path.join(import.meta.dirname, "../native");

@@ -10,7 +10,6 @@ import { Random } from "@quorate/lab/random.ts";
 import t from "tap";
 import type { RelayOptions, RelayReport } from "./lib/relay.ts";
 
-t.setTimeout(120_000);
 const clients = 40;
 const rounds = 60;
 

@@ -10,7 +10,6 @@ import t from "tap";
 import { parseConfig } from "../src/config.ts";
 import { startGateway } from "../src/start.ts";
 
-t.setTimeout(120_000);
 const main = fileURLToPath(new URL("../src/main.ts", import.meta.url));
 const directory = mkdtempSync(path.join(tmpdir(), "gateway-reload-"));
 t.teardown(() => rmSync(directory, { recursive: true }));

@@ -11,7 +11,6 @@ import t from "tap";
 import { GatewayProcesses } from "./lib/gateway-process.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 
-t.setTimeout(600_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql("create role alice login password 'wonderland'; create table notes (who text, what text)");

@@ -9,7 +9,6 @@ import t from "tap";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, type Received, readable, wire } from "./lib/raw-client.ts";
 
-t.setTimeout(240_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 for (const database of ["rows", "bytes"]) {

@@ -6,7 +6,6 @@ import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, wire } from "./lib/raw-client.ts";
 import { extended, unsynced } from "./lib/scene.ts";
 
-t.setTimeout(180_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql("create table written (n int)");

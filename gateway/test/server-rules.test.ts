@@ -13,8 +13,6 @@ import { readLine } from "../src/entry/server-lines.ts";
 import { startBalancer } from "./lib/balancer.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 
-t.setTimeout(300_000);
-
 t.test("on a direct connection and through the gateway the same lines let the same clients in", async (t) => {
   const postgres = await startPostgres();
   t.teardown(() => postgres.stop());

@@ -15,7 +15,6 @@ import { startGateway, startSingle } from "../src/start.ts";
 import { NetTransport } from "../src/transport/net-transport.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 
-t.setTimeout(180_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 const directory = mkdtempSync(path.join(tmpdir(), "gateway-server-tls-"));

@@ -3,7 +3,6 @@ import t from "tap";
 import { RawClient } from "./lib/raw-client.ts";
 import { answerOf, scene } from "./lib/scene.ts";
 
-t.setTimeout(180_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 

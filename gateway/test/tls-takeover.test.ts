@@ -7,7 +7,6 @@ import pg from "pg";
 import t, { type Test } from "tap";
 import { type GatewayProcess, GatewayProcesses } from "./lib/gateway-process.ts";
 
-t.setTimeout(600_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 

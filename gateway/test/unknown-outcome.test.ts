@@ -3,7 +3,6 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import { extended, scene, told, unsynced } from "./lib/scene.ts";
 
-t.setTimeout(180_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql(`create table logbook (what text);

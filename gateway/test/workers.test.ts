@@ -11,7 +11,6 @@ import { Counters } from "../src/workers/counters.ts";
 import { mergeMetrics } from "../src/workers/merge.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 
-t.setTimeout(240_000);
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql("create role trusted login");

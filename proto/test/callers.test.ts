@@ -9,7 +9,6 @@ import t, { type Test } from "tap";
 import { Callers, type UnknownLimits } from "../src/callers.ts";
 import { clientCredentials, connectSidecar, type SidecarClient, type TlsFiles } from "../src/index.ts";
 
-t.setTimeout(120_000);
 const program = fileURLToPath(new URL("crowded-sidecar.ts", import.meta.url));
 /** More than the sidecar has files for. */
 const strangers = 1_200;
