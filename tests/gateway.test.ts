@@ -2,7 +2,7 @@
  * The gateway that `npm start` puts in front of a cluster: what its clients see while leaders die, stand still and
  * hand over. Each claim has its control: the same clients without the gateway do notice.
  */
-import { type ChildProcess, execFile, spawn } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import path from "node:path";
 import { promisify } from "node:util";
 import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
@@ -10,7 +10,7 @@ import { gatewayMain } from "@quorate/cli/cluster/programs.ts";
 import { livePid, poll, sendSignal } from "@quorate/common";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
-import t from "tap";
+import t, { type Test } from "tap";
 import { isNoMoreThanPostgres } from "./lib/no-more-than-postgres.ts";
 
 const cluster = await TestCluster.prepare(t, { gateway: true });
@@ -51,26 +51,38 @@ t.test("it is no more than Postgres is, where root starts it", async (test) => {
   await isNoMoreThanPostgres(test, livePid(paths.gatewayPid(cluster.dir, id), config), config);
 });
 
-type Bench = { readonly child: ChildProcess; readonly ended: Promise<{ code: number | null; text: string }> };
+type Ended = { readonly code: number | null; readonly text: string };
 
-function pgbench(to: string, seconds: number): Bench {
-  const args = ["-n", "-M", "prepared", "-c", "8", "-T", String(seconds), to];
+/** Resolves when the load runs, with what ends it. */
+async function pgbench(test: Test, to: string): Promise<() => Promise<Ended>> {
+  const args = ["-n", "-M", "prepared", "-c", "8", "-P", "1", "-T", "3600", to];
   const child = spawn(program("pgbench"), args, { stdio: ["ignore", "pipe", "pipe"] });
   let text = "";
   for (const stream of [child.stdout, child.stderr]) {
     stream.on("data", (chunk) => (text += chunk));
   }
-  const ended = new Promise<{ code: number | null; text: string }>((resolve) =>
-    child.once("exit", (code) => resolve({ code, text })),
-  );
-  return { child, ended };
+  const ended = new Promise<Ended>((resolve) => child.once("close", (code) => resolve({ code, text })));
+  test.teardown(() => child.kill("SIGKILL"));
+  const reports = (): number => text.split("progress: ").length - 1;
+  const reported = (count: number) =>
+    poll(() => reports() >= count || child.exitCode !== null, {
+      what: "pgbench",
+      timeoutMs: 60_000,
+      seen: () => text,
+    });
+  await reported(1);
+  return async () => {
+    await reported(reports() + 1);
+    child.kill("SIGALRM"); // its time is up
+    return ended;
+  };
 }
 
 t.test("a planned switchover under load: no error at all", async (test) => {
   await promisify(execFile)(program("pgbench"), ["-i", "-q", "-s", "2", url], { timeout: 60_000 });
-  const through = pgbench(url, 15);
+  const endThrough = await pgbench(test, url);
   const first = await cluster.leader();
-  const direct = pgbench(cluster.url(first), 15);
+  const endDirect = await pgbench(test, cluster.url(first));
   const others = cluster.ids.filter((id) => id !== first);
   for (const to of [...others, first]) {
     // On a busy machine a node may be asked in vain: then again.
@@ -83,11 +95,11 @@ t.test("a planned switchover under load: no error at all", async (test) => {
     );
     await cluster.waitUntilWhole();
   }
-  const { code, text } = await through.ended;
+  const { code, text } = await endThrough();
   test.equal(code, 0, text);
   test.match(text, /number of failed transactions: 0 /);
   test.notMatch(text, /error|aborted/i);
-  test.not((await direct.ended).code, 0, "control: without the gateway all clients lose their connections");
+  test.not((await endDirect()).code, 0, "control: without the gateway all clients lose their connections");
 });
 
 t.test(
@@ -99,12 +111,12 @@ t.test(
     const first = running();
     const idle = await connect();
     await idle.query("set work_mem = '7MB'");
-    const through = pgbench(url, 20);
+    const endThrough = await pgbench(test, url);
     const second = spawn(process.execPath, [gatewayMain, "--config", config, "--take-over"], {
       stdio: "ignore",
     });
     test.equal(await new Promise((resolve) => second.once("exit", resolve)), 0);
-    const { code, text } = await through.ended;
+    const { code, text } = await endThrough();
     test.equal(code, 0, text);
     test.match(text, /number of failed transactions: 0 /);
     test.notMatch(text, /error|aborted/i);

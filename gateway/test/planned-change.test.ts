@@ -1,5 +1,6 @@
 /** A planned change of the leader: requests are held or taken back. One server plays each leader in turn. */
 
+import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import type { Pool } from "../src/backend/pool.ts";
@@ -74,22 +75,20 @@ function holdCancels(): () => void {
 t.test("a cancel request that comes late doesn't hit the client's next request", async (t) => {
   const client = await login();
   const pool = gateway.worker.pools.get("postgres\0postgres");
+  const cancelled = () => [...(pool?.servers ?? [])].filter((each) => each.cancels.pending).length;
   const letGo = holdCancels();
   const barrier = await closeBarrier(postgres);
   client.send(wire.query("insert into notes select 8 from barrier"));
   await barrier.reached();
   leaders.set({ ...at(3), holding: true });
+  await poll(() => cancelled() === 1, { what: "it to be taken back", timeoutMs: 60_000 });
   await barrier.open();
   t.match(
     readable(await client.until(1)),
     ["C INSERT 0 1\0", "Z I"],
     "it is answered before it is cancelled",
   );
-  t.equal(
-    [...(pool?.servers ?? [])].filter((each) => each.cancels.pending).length,
-    1,
-    "its cancel is on its way",
-  );
+  t.equal(cancelled(), 1, "its cancel is on its way");
   client.send(wire.query("insert into notes select 9, pg_sleep(0.5)::text"));
   await new Promise((resolve) => setTimeout(resolve, 100));
   letGo();
