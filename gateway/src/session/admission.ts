@@ -18,7 +18,11 @@ export function admit(branch: Branch, server: Connection, facts: StatementFacts)
   }
   if (
     facts === plainWrite ||
-    (!facts.probe && facts.pins === 0 && !facts.sqlPrepare && !facts.changesParsing)
+    (!facts.probe &&
+      facts.pins === 0 &&
+      !facts.sqlPrepare &&
+      !facts.changesParsing &&
+      !session.transaction?.parsingChanges)
   ) {
     return true;
   }
@@ -161,16 +165,20 @@ function enterVerbatimUnsynced({ session, ties }: Branch, server: Connection): v
 /** Of a key for parsing: what decides whether a text can be read at all. */
 function readsAs(key: string): string {
   if (!key.startsWith("[")) {
-    return key;
+    return key.replace(/\/\d+$/, ""); // most changes within a transaction are only calls of functions
   }
   const decisive = (JSON.parse(key) as [string, string][]).filter(([name]) => decidesReading.has(name));
   return decisive.length === 0 ? "" : JSON.stringify(decisive);
 }
 const decidesReading = new Set(["search_path", "datestyle", "standard_conforming_strings"]);
 
-/** What a text means depends on this. Inside a transaction that has changed it, nothing is shared. */
+/**
+ * What a text means depends on this. Inside a transaction that has changed it, nothing is shared: neither with other
+ * clients, nor with what was parsed before the last change.
+ */
 export function parseKeyOf({ id, transaction, activity, settings }: Session): string {
-  return transaction?.changesParsing ? `${id} ${activity.transactions}` : settings.now.parseKey;
+  const changes = transaction?.parsingChanges ?? 0;
+  return changes > 0 ? `${id} ${activity.transactions}/${changes}` : settings.now.parseKey;
 }
 
 /** Prepares it under a name of the client, which is kept as its bytes. */

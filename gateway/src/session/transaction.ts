@@ -8,17 +8,20 @@ import type { Change } from "./settings.ts";
 const does = {
   /** Something else than effects that are known. */
   other: 1,
-  /** It changes settings that texts depend on. */
-  parsing: 2,
   /** It changes definitions of any kind. */
-  definitions: 4,
+  definitions: 2,
   /** It changes what sessions begin with. */
-  defaults: 8,
+  defaults: 4,
 } as const;
+
+/** Settings may go back to earlier values with it. */
+const undoes = ({ kind }: Effect): boolean =>
+  kind === "rollback-to" || kind === "rollback" || kind === "commit";
 
 /** A client may send the next transaction before this one has ended: then both are one of these. */
 export class Transaction {
   #does = 0;
+  #parsingChanges = 0;
   #pending: PendingSettings | undefined;
   /** Settings that went back to their defaults since the last ReadyForQuery; "*": all. */
   #resets: Set<string> | undefined;
@@ -27,8 +30,8 @@ export class Transaction {
 
   /** A statement is sent. */
   note(facts: StatementFacts): void {
-    if (facts.changesParsing) {
-      this.#does |= does.parsing;
+    if (facts.changesParsing || (this.#parsingChanges > 0 && facts.effects?.some(undoes))) {
+      this.#parsingChanges++;
     }
     if (facts.ddl) {
       this.#does |= does.definitions;
@@ -46,8 +49,9 @@ export class Transaction {
     return (this.#does & does.other) !== 0;
   }
 
-  get changesParsing(): boolean {
-    return (this.#does & does.parsing) !== 0;
+  /** How many of its statements may have changed settings that texts depend on. */
+  get parsingChanges(): number {
+    return this.#parsingChanges;
   }
 
   get changesDefinitions(): boolean {
