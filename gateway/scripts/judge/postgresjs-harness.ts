@@ -29,6 +29,8 @@ async function judge(test: (typeof tests)[number]): Promise<readonly [string, st
   try {
     const late = new Promise<never>((_, reject) => {
       timer = setTimeout(() => reject(new Error("timed out")), test.mostMs);
+      // An error that nobody waits for fails the test that runs, and doesn't end the suite.
+      process.removeAllListeners("unhandledRejection").on("unhandledRejection", reject);
     });
     const [expected, got] = await Promise.all(await Promise.race([test.run(), late]));
     return expected === got ? ["ok", ""] : ["failed", `${inspect(expected)} is not ${inspect(got)}`];

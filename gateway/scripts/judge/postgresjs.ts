@@ -67,11 +67,6 @@ export const postgresjs: Suite = {
   title: "postgres.js's suite",
   known: [
     {
-      test: /^listen (reconnects|result reports correct connection state after reconnection)$/,
-      reason:
-        "the process id of the protocol is of the gateway's making: nothing to terminate by pg_terminate_backend",
-    },
-    {
       test: "requests works after single connect_timeout",
       reason: "it gives a connection a millisecond, within which the gateway may have let it in",
     },

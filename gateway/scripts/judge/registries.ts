@@ -134,6 +134,10 @@ export const pgx = suiteOf({
   name: "pgx",
   known: [
     { test: / TestConnectTLS(\/|$)/, reason: "pg_stat_ssl shows the gateway's connection to the server" },
+    {
+      test: / (TestCheckIdleConn|TestPoolAcquireChecksIdleConns)$/,
+      reason: "the server computes the process ids that are to end, so the gateway doesn't see them",
+    },
   ],
   title: "pgx's suite",
   needs: "go",
@@ -174,6 +178,12 @@ const surefire = ["-B", "-q", "-Dmaven.test.failure.ignore=true", "-DtrimStackTr
 export const pgjdbc = suiteOf({
   name: "pgjdbc",
   title: "pgjdbc's suite",
+  known: [
+    {
+      test: /^IsValidTest\.testIsValidRemoteClose/,
+      reason: "pg_terminate_backend() ends an idle client, but returns false: the client has no process",
+    },
+  ],
   needs: "mvn",
   async prepare(directory) {
     const artifact = `org.postgresql:postgresql:${versions.pgjdbc}:tar.gz:jdbc-src`;
