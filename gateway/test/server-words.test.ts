@@ -54,6 +54,7 @@ t.test("a view that writes isn't read twice when its answer is lost", async (t) 
   };
   const { login } = await scene(t, postgres, {}, { cut });
   const client = await login();
+  await client.query("select 1"); // the gateway's own first questions have such answers, too
   for (const [text, answer] of [
     ["select * from visit", "E08007"],
     ["select * from nested", "E08007"],
