@@ -57,7 +57,7 @@ export const kysely: Library = {
     await postgres.sql("create role kysely superuser login password 'kysely'");
     await postgres.sql("create database kysely_test owner kysely");
     const env = { DIALECTS: "postgres", PGPORT: String(port) };
-    await mocha(place, { args: [...patience, "--import", "tsx", "test/node/src/**/*.test.ts"], env }, tests);
+    await mocha(place, { args: [...patience, "-r", "tsx", "test/node/src/**/*.test.ts"], env }, tests);
   },
 };
 
