@@ -198,6 +198,8 @@ export const pgjdbc = suiteOf({
     await run("tar", ["xf", path.join(directory, tarball), "--strip-components=1", "-C", source], {
       timeoutMs: 60_000,
     });
+    // It connects to an address outside of this machine, and never to the server.
+    await rm(path.join(source, "src/test/java/org/postgresql/test/jdbc2/ConnectTimeoutTest.java"));
     await run("mvn", [...surefire, "test", "-Dtest=ServerErrorTest", "-DskipTests"], {
       cwd: source,
       timeoutMs: 1_200_000,
