@@ -134,7 +134,8 @@ test("a line of 1 MiB is read, a longer one ends the connection, others go on", 
   };
   control.raw(`${padded(maxLine)}\n`);
   t.match(await control.nextResponse(), { id: "pad", ok: true });
-  control.raw(padded(maxLine + 100_000));
+  // No more than that: a write to the closed connection would end our socket before it has read the answer.
+  control.raw(padded(maxLine + 1));
   t.match(await control.nextResponse(), { id: null, ok: false, code: "bad_request", message: /at most/ });
   t.ok(await control.closed(), "closed");
   t.match(await other.request({ cmd: "status" }), { ok: true });

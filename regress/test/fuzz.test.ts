@@ -167,7 +167,9 @@ test("a walreceiver that talks nonsense", async (t) => {
     receiver.close();
   }
   await noCrash(t, n1);
-  t.match(await n1.status(), { waiting: 1 });
+  // The status would also count processes that wait to write a page.
+  const waitEvent = "select wait_event from pg_stat_activity where query = 'insert into t values (1)'";
+  t.equal(await n1.value(waitEvent), "QuorumWait", "the commit still waits");
   t.equal(await n1.value("select count(*) from t"), "0", "nothing was committed by it");
 
   // a member that claims more than there is: no more than what is on the leader's own disk becomes committed
