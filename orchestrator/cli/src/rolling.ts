@@ -107,12 +107,23 @@ async function leave(session: CohortSession, id: NodeId): Promise<void> {
   await whole(session, `${to} leads now`);
 }
 
-/** Says why a Postgres that is being started can't. What was so before says nothing about this start. */
-export function failureOf(session: CohortSession, id: NodeId): () => string | undefined {
-  let began = session.status(id)?.postgres !== "failed";
+/**
+ * Says why a Postgres that is being started can't. What was so before says nothing about this start. A restart begins
+ * with a stop: until then the sidecar may still be trying by itself, with the old settings.
+ */
+export function failureOf(
+  session: Pick<CohortSession, "status">,
+  id: NodeId,
+  action: "start" | "restart" = "start",
+): () => string | undefined {
+  const begins = (): boolean =>
+    action === "restart"
+      ? session.status(id)?.postgres === "stopped"
+      : session.status(id)?.postgres !== "failed";
+  let began = begins();
   return () => {
     const status = session.status(id);
-    began ||= status?.postgres !== "failed";
+    began ||= begins();
     return began && status?.postgres === "failed"
       ? `Postgres of ${id} can't start: ${status.lastExit}`
       : undefined;
@@ -135,7 +146,7 @@ export async function startAgain(session: CohortSession, id: NodeId): Promise<vo
       refusal = messageOf(error);
     },
   );
-  const failure = failureOf(session, id);
+  const failure = failureOf(session, id, "restart");
   const problem = await session.waitFor(() => {
     const status = session.status(id);
     if (status?.postgres === "running" && status.pid !== before?.pid) {
