@@ -1,9 +1,11 @@
 /** The servers that `bench:commit` compares, each with three nodes, fsync on, the network's delay in between. */
+
 import { type ChildProcess, spawn } from "node:child_process";
 import { rm, stat } from "node:fs/promises";
 import path from "node:path";
 import { asPostgres, poll, run, runAsPostgres } from "@quorate/common";
 import { type Cluster, expectOk, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
+import type { SlowFlush } from "@quorate/lab/servers/slow-flush.ts";
 import { stockCluster } from "@quorate/lab/servers/stock.ts";
 
 export const modes = ["quorate", "on", "remote_apply", "async"] as const;
@@ -13,6 +15,13 @@ export type Contestants = {
   /** The server to load in that mode, ready for it. */
   readonly use: (mode: Mode) => Promise<Server>;
   readonly dispose: () => Promise<void>;
+};
+
+/** The same for all contestants. */
+export type Setup = {
+  readonly scale: number;
+  readonly roundTripMs: number;
+  readonly flush: SlowFlush | undefined;
 };
 
 const settings = [
@@ -51,8 +60,8 @@ async function initialize(cluster: Cluster, leader: Server, scale: number): Prom
   await leader.sql("checkpoint", 120_000);
 }
 
-async function ours(scale: number, roundTripMs: number): Promise<{ cluster: Cluster; proxies: Proxy[] }> {
-  const cluster = await makeCluster({ nodes: 3, settings });
+async function ours({ scale, roundTripMs, flush }: Setup): Promise<{ cluster: Cluster; proxies: Proxy[] }> {
+  const cluster = await makeCluster({ nodes: 3, settings, flush });
   await Promise.all(cluster.servers.map((server) => server.start()));
   const leader = cluster.node("n1");
   const proxies: Proxy[] = [];
@@ -73,10 +82,9 @@ async function ours(scale: number, roundTripMs: number): Promise<{ cluster: Clus
 
 async function theirs(
   bin: string,
-  scale: number,
-  roundTripMs: number,
+  { scale, roundTripMs, flush }: Setup,
 ): Promise<{ cluster: Cluster; proxies: Proxy[] }> {
-  const cluster = await stockCluster({ teardown: () => undefined }, { bin, names: "", settings });
+  const cluster = await stockCluster({ teardown: () => undefined }, { bin, names: "", settings, flush });
   const leader = cluster.node("n1");
   const proxies: Proxy[] = [];
   await initialize(cluster, leader, scale);
@@ -118,13 +126,9 @@ async function followed(leader: Server): Promise<void> {
 }
 
 /** All contestants run all the time. Those that aren't measured are idle. */
-export async function contestants(
-  stockBin: string,
-  scale: number,
-  roundTripMs: number,
-): Promise<Contestants> {
-  const own = await ours(scale, roundTripMs);
-  const stock = await theirs(stockBin, scale, roundTripMs);
+export async function contestants(stockBin: string, setup: Setup): Promise<Contestants> {
+  const own = await ours(setup);
+  const stock = await theirs(stockBin, setup);
   return {
     async use(mode) {
       const { cluster } = mode === "quorate" ? own : stock;

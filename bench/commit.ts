@@ -2,11 +2,13 @@
  * npm run bench:commit — commits per second and their latency, against stock synchronous replication (`ANY 1`, on and
  * remote_apply) and against asynchronous replication: interleaved in random order, medians of the ratios of each round.
  */
+
 import path from "node:path";
 import { messageOf, runAsPostgres } from "@quorate/common";
 import { Random } from "@quorate/lab/random.ts";
 import { binDirectory, type Server } from "@quorate/lab/servers/cluster.ts";
-import { formatRow } from "@quorate/lab/statistics.ts";
+import { parseFlush } from "@quorate/lab/servers/slow-flush.ts";
+import { formatRatio, formatRow, median } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";
 import { ensurePostgres } from "../scripts/build-postgres.ts";
 import { type Contestants, contestants, type Mode, modes } from "./commit-modes.ts";
@@ -22,12 +24,6 @@ type Line = {
 
 const scripts = { "tpcb-like": "TPC-B", "simple-update": "simple update" } as const;
 type Script = keyof typeof scripts;
-
-const median = (values: readonly number[]): number => {
-  const sorted = [...values].sort((a, b) => a - b);
-  const middle = (sorted.length - 1) / 2;
-  return ((sorted[Math.floor(middle)] ?? Number.NaN) + (sorted[Math.ceil(middle)] ?? Number.NaN)) / 2;
-};
 
 async function pgbench(bin: string, server: Server, script: Script, clients: number, seconds: number) {
   const { stdout } = await runAsPostgres(
@@ -74,11 +70,11 @@ async function measure(all: Contestants, plan: Plan, roundTripMs: number): Promi
   return lines;
 }
 
-const ratioTo = (line: Line, peer: Mode): number =>
-  median(line.runs.quorate.map(({ tps }, round) => tps / (line.runs[peer][round]?.tps ?? Number.NaN)));
+const ratiosTo = (line: Line, peer: Mode): number[] =>
+  line.runs.quorate.map(({ tps }, round) => tps / (line.runs[peer][round]?.tps ?? Number.NaN));
 
 function lineText(peers: readonly Mode[], line: Line): string {
-  const ratios = peers.map((peer) => ratioTo(line, peer).toFixed(2));
+  const ratios = peers.map((peer) => formatRatio(ratiosTo(line, peer)).padStart(20));
   const figures = (["quorate", ...peers] as const).map((mode) => {
     const runs = line.runs[mode];
     return `${Math.round(median(runs.map(({ tps }) => tps)))} (${median(runs.map(({ latencyMs }) => latencyMs)).toFixed(2)} ms)`;
@@ -110,12 +106,15 @@ async function main(): Promise<void> {
     .option("--seconds <n>", "per run", "10")
     .option("--clients <list>", "numbers of clients", "1,8,32")
     .option("--rtt <list>", "round trips between the nodes in ms", "0,1")
+    .option("--flush <time>", "every flush of WAL, on all servers, is a wait of this length, for example 1ms")
     .option("--scale <n>", "of pgbench", "20")
     .option("--against <list>", "whom to compare with", modes.slice(1).join(","))
     .option("--seed <n>", "of the order", String(Date.now() % 100_000))
     .option("--json", "print all runs as JSON at the end")
     .parse();
   const options = command.opts<Record<string, string> & { json?: boolean }>();
+  const flush =
+    options["flush"] === undefined ? undefined : { ...parseFlush(options["flush"]), pretended: true };
   const bin = await binDirectory();
   const stockBin = process.env["QUORATE_STOCK_BIN"] ?? (await ensurePostgres({ flavour: "stock" })).bin;
   const plan: Plan = {
@@ -128,13 +127,13 @@ async function main(): Promise<void> {
   };
   console.log(
     formatRow("script clients, rtt".padEnd(26), [
-      ...plan.peers.map((mode) => `÷${mode}`.slice(0, 8)),
+      ...plan.peers.map((mode) => `÷${mode}`.padStart(20)),
       ...(["quorate", ...plan.peers] as const).map((mode) => mode.padStart(20)),
     ]),
   );
   const lines: Line[] = [];
   for (const roundTripMs of numbers(options["rtt"] ?? "")) {
-    const all = await contestants(stockBin, Number(options["scale"]), roundTripMs);
+    const all = await contestants(stockBin, { scale: Number(options["scale"]), roundTripMs, flush });
     try {
       lines.push(...(await measure(all, plan, roundTripMs)));
     } finally {

@@ -113,6 +113,7 @@ export async function idleMemory(
     for (const { port } of targets) {
       holders.push(await hold(port, 1, address++, tls));
     }
+    await sleep(calmMs); // what the start has left behind would be reused, or given back, and hide their cost
     const before = pids.map(privateKb);
     for (const { port } of targets) {
       for (let held = 0; held < count; held += perHolder) {

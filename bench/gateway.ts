@@ -8,7 +8,7 @@ import { chmod, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { percentile } from "@quorate/lab/statistics.ts";
+import { formatRatio, percentile } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";
 import { type Case, idleMemory, measure, type Result } from "./gateway-measure.ts";
 import { type BenchServer, startServer } from "./gateway-server.ts";
@@ -169,6 +169,10 @@ async function compare(targets: readonly Target[], postgres: BenchServer, each: 
   }
   const cpuOf = (name: string) => median((results.get(name) ?? []).map((result) => result.cpu));
   const tpsOf = (name: string) => median((results.get(name) ?? []).map((result) => result.tps));
+  // Round by round, so that a machine whose speed drifts treats both alike.
+  const base = targets.find(({ pid }) => pid !== undefined)?.name ?? "";
+  const paired = (name: string): number[] =>
+    (results.get(name) ?? []).map(({ cpu }, round) => Number(cpu) / Number(results.get(base)?.[round]?.cpu));
   for (const { name } of targets) {
     const [cpu, tps] = [cpuOf(name), tpsOf(name)];
     const p99 = median((results.get(name) ?? []).map((result) => result.p99));
@@ -181,7 +185,7 @@ async function compare(targets: readonly Target[], postgres: BenchServer, each: 
         `÷direct ${ratio(tps, tpsOf("direct"))}`,
         cpu === undefined
           ? ""
-          : `cpu ${cpu.toFixed(1).padStart(6)} µs  ÷pgbouncer ${ratio(cpu, cpuOf("pgbouncer"))}`,
+          : `cpu ${cpu.toFixed(1).padStart(6)} µs  ÷${base} ${formatRatio(paired(name))}`,
         p99 === undefined ? "" : `p99 ${p99.toFixed(1)} ms`,
       ].join("  "),
     );

@@ -1,5 +1,7 @@
 /** `npm run loop -- --rounds N --seed S …`: failover after failover, with everything compared after each. */
+
 import { messageOf } from "@quorate/common";
+import { parseFlush } from "@quorate/lab/servers/slow-flush.ts";
 import { Command, Option } from "commander";
 import type { Variant } from "../scripts/lib/postgres/plan.ts";
 import { type LoopRule, loopRules, runLoop } from "./lib/failover-loop.ts";
@@ -13,6 +15,7 @@ type Options = {
   readonly rule: LoopRule;
   readonly variant: Variant;
   readonly powerCut?: boolean;
+  readonly flush?: string;
   readonly rows: string;
   readonly set: readonly string[];
   readonly trap?: string;
@@ -49,6 +52,7 @@ async function main(): Promise<void> {
       new Option("--variant <name>", "which build").choices(["release", "assert"]).default("release"),
     )
     .option("--power-cut", "also cut the power of nodes: un-fsynced data is lost (needs root)")
+    .option("--flush <time>", "delay each flush of WAL, for example by 0-30ms")
     .option("--rows <n>", "acknowledged rows per round, at least", "100")
     .option(
       "--set <line>",
@@ -77,6 +81,7 @@ async function main(): Promise<void> {
     rule: options.rule,
     variant: options.variant,
     powerCut: options.powerCut ?? false,
+    flush: options.flush === undefined ? undefined : parseFlush(options.flush),
     rowsPerRound: wholeNumber(options.rows, "rows", 1),
     settings: options.set,
     ...(trap === undefined ? {} : { trap }),

@@ -146,6 +146,9 @@ QuorumShmemInit(void)
 		pg_atomic_init_u32(&QuorumCtl->throttling, 0);
 		ConditionVariableInit(&QuorumCtl->throttleCv);
 		pg_atomic_init_u64(&QuorumCtl->writingSince, 0);
+		pg_atomic_init_u64(&QuorumCtl->flushingLsn, 0);
+		pg_atomic_init_u64(&QuorumCtl->flushWanted, 0);
+		pg_atomic_init_u32(&QuorumCtl->hasFlusher, 0);
 		pg_atomic_init_u32(&QuorumCtl->knownXid, InvalidTransactionId);
 		pg_atomic_init_u64(&QuorumCtl->nwaits, 0);
 		pg_atomic_init_u64(&QuorumCtl->npagewaits, 0);
@@ -563,6 +566,12 @@ QuorumNeedsStartup(void)
 	return false;
 }
 
+bool
+QuorumIsFenced(void)
+{
+	return QuorumEnabled() && quorum_state() == QUORUM_FENCED;
+}
+
 /* Does the quorum wait for this server to replay the log and lead? */
 bool
 QuorumIsElected(void)
@@ -774,17 +783,13 @@ QuorumWaitForLSN(XLogRecPtr lsn, bool commit)
 	if (!commit)
 		pg_atomic_fetch_add_u64(&QuorumCtl->npagewaits, 1);
 
-	/* A rule that we meet alone is met by the flush that precedes this. */
-	if (pg_atomic_read_u32(&QuorumCtl->selfSufficient))
-	{
-		/*
-		 * Commits end by themselves then.  We had better not end them: we
-		 * may hold locks that come after ProcArrayLock.
-		 */
-		(void) quorum_publish();
-		if (lsn <= pg_atomic_read_u64(&QuorumCtl->commitLsn))
-			goto done;
-	}
+	/*
+	 * The flush that precedes this may have been all that was missing.  We
+	 * can't end the commits that it covers, because we may hold locks that
+	 * come after ProcArrayLock.  Their own backends can.
+	 */
+	if (quorum_publish())
+		quorum_wake_committed();
 
 	HOLD_INTERRUPTS();
 	LWLockAcquire(SyncRepLock, LW_EXCLUSIVE);
@@ -985,7 +990,7 @@ QuorumProve(uint64 since, int timeoutMs)
 	return result;
 }
 
-/* The holder of WALWriteLock begins or ends to write WAL. */
+/* The holder of WALWriteLock, or the walreceiver, begins or ends a write. */
 void
 QuorumWritingWAL(bool begins)
 {
@@ -1047,14 +1052,6 @@ QuorumStaleness(void)
 	return asOf == 0 ? -1 : (int64) (QuorumClock() - asOf);
 }
 
-/* After a local flush: only needed for a rule that we can meet alone. */
-void
-QuorumEvaluateLocal(void)
-{
-	if (QuorumEnabled() && pg_atomic_read_u32(&QuorumCtl->selfSufficient))
-		QuorumEvaluate();
-}
-
 /*
  * Evaluate the rule, publish what it yields and wake those who wait in
  * QuorumWaitForLSN().  Returns whether there was anything new.
@@ -1090,6 +1087,11 @@ quorum_publish(void)
 
 	n = collect_peers(peers, QUORUM_MAX_PEERS, true, tli);
 	lsn = quorum_routine->evaluate(tli, local, n, peers);
+
+	/*
+	 * I2: members may be ahead of our disk.  But a coordinator that recruits
+	 * us needs none of them, so what we commit must be in our own log.
+	 */
 	if (lsn > local)
 		lsn = local;
 
@@ -1126,8 +1128,7 @@ quorum_publish(void)
 	{
 		if (state == QUORUM_ELECTED)
 			QuorumAdvanceReplayLimit(lsn);
-		/* tell the followers */
-		WalSndWakeup(true, true);
+		WalSndWakeupCommitted();
 
 		/* writers that were held up may go on */
 		if (pg_atomic_exchange_u32(&QuorumCtl->throttling, 0) != 0)

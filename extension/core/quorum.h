@@ -169,14 +169,13 @@ extern QuorumResult QuorumFollow(uint32 term, const char *leader,
 extern QuorumResult QuorumElect(uint32 term);
 
 /*
- * Tell whether the rule in force can be met by this server alone, so that
- * local flushes have to evaluate it too.
+ * Tell whether the rule in force can be met by this server alone.  Then no
+ * member's reply proves its leadership.
  */
 extern void QuorumSetSelfSufficient(bool on);
 
 /* Evaluate the rule and publish what it yields; cheap if nothing is new. */
 extern void QuorumEvaluate(void);
-extern void QuorumEvaluateLocal(void);
 
 /*
  * Heartbeats.  A leader's message with the commit LSN carries the time at
@@ -254,8 +253,13 @@ extern void QuorumSee(XLogRecPtr lsn);
 extern void QuorumBeginXids(void);
 extern void QuorumShowXid(TransactionId xid);
 
-/* XLogFlush() without that wait. */
+/* XLogFlush() without that wait.  The caller evaluates the rule afterwards. */
 extern void QuorumFlushLocal(XLogRecPtr lsn);
+
+/* Members get WAL while it is on its way to our disk: see quorumcommit.c. */
+extern bool QuorumAnnounceFlush(XLogRecPtr upto);
+extern XLogRecPtr QuorumFlushingLSN(void);
+extern void QuorumFlushCommit(XLogRecPtr lsn);
 
 /*
  * Find the end of the log of a server in recovery: the timeline of the last
@@ -307,6 +311,7 @@ extern void QuorumProofGiven(void);
 extern void QuorumReceiverStarted(void);
 extern bool QuorumNeedsStartup(void);
 extern bool QuorumInterruptsReplay(void);
+extern bool QuorumIsFenced(void);
 extern bool QuorumIsElected(void);
 extern void QuorumEndConflictWait(void);
 extern void QuorumWritingWAL(bool begins);
@@ -326,6 +331,8 @@ extern void QuorumChanged(void);
 /* access/transam/xlogquorum.c */
 extern XLogRecPtr XLogBeginTerm(TimeLineID oldTLI, XLogRecPtr lastRec,
 								XLogRecPtr end, TimeLineID newTLI);
+extern void XLogCopyAhead(int srcfd, XLogRecPtr replayed);
+extern int	XLogTakeCopyAhead(XLogSegNo segno, int upto, const char *path);
 extern XLogRecPtr XLogCheckpointRecordEnd(XLogRecPtr start);
 extern TimeLineID XLogSegmentTimeLine(XLogSegNo segno, List *history);
 extern XLogRecPtr XLogForkPoint(List *history, TimeLineID tli);

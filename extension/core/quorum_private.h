@@ -47,6 +47,11 @@ typedef struct QuorumCtlData
 	/* QuorumClock() when the write of WAL that is under way began, or 0 */
 	pg_atomic_uint64 writingSince;
 
+	/* early sending, see quorumcommit.c */
+	pg_atomic_uint64 flushingLsn;	/* end of the last flush that was begun */
+	pg_atomic_uint64 flushWanted;	/* end of the last commit that needs one */
+	pg_atomic_uint32 hasFlusher;	/* is a backend about to flush that? */
+
 	/* leader: a transaction ID that no later leader assigns */
 	pg_atomic_uint32 knownXid;
 
@@ -121,5 +126,6 @@ pg_noreturn extern void quorum_abandon(void);
 
 /* quorumcommit.c */
 extern void quorum_release_commits(void);
+extern void quorum_wake_committed(void);
 
 #endif							/* QUORUM_PRIVATE_H */

@@ -2,8 +2,8 @@
  *
  * quorumcommit.c
  *	  What transactions of a leader meet in two-phase replication besides the
- *	  wait itself: the order in which they become visible, the IDs that their
- *	  clients are told of, and back-pressure.
+ *	  wait itself: their flush, the order in which they become visible, the IDs
+ *	  that their clients are told of, and back-pressure.
  *
  * See quorum.c for the design, and the sections below for locks.
  *
@@ -25,6 +25,7 @@
 #include "miscadmin.h"
 #include "replication/quorum.h"
 #include "replication/quorum_private.h"
+#include "replication/walsender.h"
 #include "storage/bufmgr.h"
 #include "storage/condition_variable.h"
 #include "storage/latch.h"
@@ -33,6 +34,74 @@
 #include "storage/procarray.h"
 #include "storage/standby.h"
 #include "utils/wait_event.h"
+
+/* ------------------------------------------------------------------------
+ * Early sending
+ *
+ * Members are sent WAL as soon as our flush of it begins, so their disks work
+ * at the same time as ours.  If we crash, they may hold more than we do.  That
+ * is an uncommitted tail like any other: the commit LSN never exceeds what is
+ * flushed here, and a restarted server never writes its old timeline again.
+ *
+ * The rule must be evaluated after whichever comes last, our flush or the
+ * reply that completes the quorum.  So a walsender evaluates it after each
+ * reply, and a process that waits for the quorum after its flush.  Both publish
+ * their own position before they read the other one.
+ *
+ * Of the commits that arrive during a flush, only one waits for WALWriteLock.
+ * That backend, the flusher, flushes and evaluates for all of them.  The others
+ * go straight to their wait for the commit LSN, and so sleep only once.
+ * ------------------------------------------------------------------------
+ */
+
+/*
+ * WAL is written up to "upto", and the caller, which holds WALWriteLock, is
+ * about to flush it.  Returns true if no walsender needs to be woken after the
+ * flush: members have it by then, and all others wait for the commit LSN.
+ */
+bool
+QuorumAnnounceFlush(XLogRecPtr upto)
+{
+	if (!QuorumEnabled() || quorum_state() != QUORUM_LEADER)
+		return false;
+	pg_atomic_write_membarrier_u64(&QuorumCtl->flushingLsn, upto);
+	WalSndWakeup(true, false);
+	return true;
+}
+
+/* It never falls, not even when we are fenced. */
+XLogRecPtr
+QuorumFlushingLSN(void)
+{
+	return pg_atomic_read_membarrier_u64(&QuorumCtl->flushingLsn);
+}
+
+/*
+ * Make sure that a commit record is going to be flushed.  The caller is in a
+ * critical section, so nothing but a crash keeps a flusher from its duty.  It
+ * calls QuorumWaitForCommit() next.
+ */
+void
+QuorumFlushCommit(XLogRecPtr lsn)
+{
+	Assert(CritSectionCount > 0);
+
+	/* As a flusher we would wait for a second flush that we don't need. */
+	if (lsn <= QuorumFlushingLSN())
+	{
+		QuorumFlushLocal(lsn);
+		return;
+	}
+
+	/* A flusher reads flushWanted after it has given up the office. */
+	pg_atomic_monotonic_advance_u64(&QuorumCtl->flushWanted, lsn);
+	if (pg_atomic_exchange_u32(&QuorumCtl->hasFlusher, 1) != 0)
+		return;
+	if (LWLockAcquireOrWait(WALWriteLock, LW_EXCLUSIVE))
+		LWLockRelease(WALWriteLock);
+	pg_atomic_write_membarrier_u32(&QuorumCtl->hasFlusher, 0);
+	QuorumFlushLocal(pg_atomic_read_u64(&QuorumCtl->flushWanted));
+}
 
 /* ------------------------------------------------------------------------
  * The order of commits
@@ -93,12 +162,9 @@ wait_for_release(XLogRecPtr lsn, uint64 flags, uint64 until, bool files)
 	pg_atomic_fetch_add_u64(&QuorumCtl->nwaits, 1);
 	pg_atomic_write_membarrier_u64(mine, lsn | flags);
 
-	if (pg_atomic_read_u32(&QuorumCtl->selfSufficient))
-		(void) quorum_publish();
-
-	/* The publisher may have gone by before we were ready. */
-	if (lsn <= pg_atomic_read_u64(&QuorumCtl->commitLsn))
-		quorum_release_commits();
+	/* Members may have been faster than our disk.  Not flushed: see flusher. */
+	if (lsn <= GetFlushRecPtr(NULL))
+		QuorumEvaluate();
 
 	pg_atomic_fetch_add_u32(&QuorumCtl->nwaiting, 1);
 	HOLD_INTERRUPTS();
@@ -108,6 +174,11 @@ wait_for_release(XLogRecPtr lsn, uint64 flags, uint64 until, bool files)
 		int			rc;
 
 		ResetLatch(MyLatch);
+
+		/* The publisher came before we were ready, or could not end commits. */
+		if (QuorumIsCommitted(lsn) && pg_atomic_read_u64(mine) == (lsn | flags))
+			quorum_release_commits();
+
 		now = pg_atomic_read_membarrier_u64(mine);
 		if (now == 0 || (now & until) != 0)
 			break;
@@ -234,7 +305,7 @@ QuorumShowXid(TransactionId xid)
 	/* This record says which ID comes next.  Whoever waits for it may give up. */
 	lsn = LogStandbySnapshot();
 	QuorumFlushLocal(lsn);
-	QuorumEvaluateLocal();
+	QuorumEvaluate();
 	for (;;)
 	{
 		/* first, so that a publisher from here on wakes us */
@@ -247,6 +318,21 @@ QuorumShowXid(TransactionId xid)
 	}
 	ConditionVariableCancelSleep();
 	advance_known_xid(xid);
+}
+
+/* For a publisher that can't end commits: let their backends do it. */
+void
+quorum_wake_committed(void)
+{
+	XLogRecPtr	committed = pg_atomic_read_membarrier_u64(&QuorumCtl->commitLsn);
+
+	for (int i = 0; i < QuorumCtl->nslots; i++)
+	{
+		uint64		c = pg_atomic_read_u64(&QuorumCtl->commits[i]);
+
+		if ((c & COMMIT_READY) != 0 && COMMIT_LSN(c) <= committed)
+			SetLatch(&GetPGProcByNumber(i)->procLatch);
+	}
 }
 
 /*
@@ -447,7 +533,7 @@ QuorumThrottle(void)
 		{
 			/* what isn't flushed here can't be committed */
 			QuorumFlushLocal(lsn);
-			QuorumEvaluateLocal();
+			QuorumEvaluate();
 			flushed = true;
 			continue;
 		}

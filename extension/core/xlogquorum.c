@@ -25,6 +25,7 @@
  */
 #include "postgres.h"
 
+#include <fcntl.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -46,6 +47,7 @@
 #include "storage/smgr.h"
 #include "storage/sync.h"
 #include "utils/memutils.h"
+#include "utils/wait_event.h"
 
 static bool
 segment_exists(TimeLineID tli, XLogSegNo segno)
@@ -1028,4 +1030,87 @@ XLogBeginTerm(TimeLineID oldTLI, XLogRecPtr lastRec, XLogRecPtr end,
 
 	writeTimeLineHistory(newTLI, oldTLI, end, "begin of a term");
 	return MAXALIGN64(w.pos);
+}
+
+/* ------------------------------------------------------------------------
+ * The first segment of the next timeline
+ *
+ * It begins as a copy of its parent's, on the new leader and then on each
+ * follower.  What a server has replayed is committed, hence the same in every
+ * later log (I2, I5).  So all servers can copy that while the leader is still
+ * being chosen.  This only saves time: after any failure, XLogFileCopy() copies
+ * everything.  Runs in the startup process.
+ * ------------------------------------------------------------------------
+ */
+#define AHEAD_PATH		XLOGDIR "/xlogtemp.ahead"
+#define AHEAD_CHUNK		(32 * XLOG_BLCKSZ)
+
+static XLogSegNo aheadSegno = 0;	/* for which it was tried, or 0 */
+static int	aheadBytes = 0;		/* whole pages that are on disk */
+
+static bool
+copy_and_sync(int srcfd, int fd, int nbytes)
+{
+	char	   *buffer = palloc(AHEAD_CHUNK);
+	bool		ok = true;
+
+	for (int offset = 0; ok && offset < nbytes; offset += AHEAD_CHUNK)
+	{
+		int			len = Min(AHEAD_CHUNK, nbytes - offset);
+
+		ok = pg_pread(srcfd, buffer, len, offset) == len &&
+			pg_pwrite(fd, buffer, len, offset) == len;
+#ifdef HAVE_SYNC_FILE_RANGE
+		/* Let the disk begin.  pg_flush_data() would panic on an error. */
+		(void) sync_file_range(fd, offset, len, SYNC_FILE_RANGE_WRITE);
+#endif
+	}
+	pfree(buffer);
+	return ok && pg_fsync(fd) == 0;
+}
+
+/* "srcfd" is the segment from which the log was replayed up to "replayed". */
+void
+XLogCopyAhead(int srcfd, XLogRecPtr replayed)
+{
+	int			nbytes = TYPEALIGN_DOWN(XLOG_BLCKSZ,
+										XLogSegmentOffset(replayed, wal_segment_size));
+	int			fd;
+
+	if (nbytes < AHEAD_CHUNK || XLByteInSeg(replayed, aheadSegno, wal_segment_size))
+		return;
+	XLByteToSeg(replayed, aheadSegno, wal_segment_size);
+	aheadBytes = 0;
+
+	unlink(AHEAD_PATH);
+	fd = OpenTransientFile(AHEAD_PATH, O_RDWR | O_CREAT | O_EXCL | PG_BINARY);
+	if (fd < 0)
+		return;
+	pgstat_report_wait_start(WAIT_EVENT_WAL_COPY_WRITE);
+	if (copy_and_sync(srcfd, fd, nbytes))
+		aheadBytes = nbytes;
+	pgstat_report_wait_end();
+	if (CloseTransientFile(fd) != 0)
+		aheadBytes = 0;
+	if (aheadBytes == 0)
+		unlink(AHEAD_PATH);
+}
+
+/*
+ * A copy of this segment's first "upto" bytes is needed at "path".  Returns how
+ * many of them are there now; if 0, there is no such file.
+ */
+int
+XLogTakeCopyAhead(XLogSegNo segno, int upto, const char *path)
+{
+	int			nbytes = segno == aheadSegno && aheadBytes <= upto ? aheadBytes : 0;
+
+	if (!QuorumEnabled())
+		return 0;
+	aheadSegno = 0;
+	aheadBytes = 0;
+	if (nbytes > 0 && rename(AHEAD_PATH, path) == 0)
+		return nbytes;
+	unlink(AHEAD_PATH);
+	return 0;
 }

@@ -5,6 +5,7 @@
  * blocks the rule of the last leader and can meet the rule of the next one. The rest goes on with the old term for a
  * while, clients and readers included.
  */
+
 import { rm } from "node:fs/promises";
 import path from "node:path";
 import { makePostgresTempDirectory, messageOf, poll, runAsPostgres, sleep } from "@quorate/common";
@@ -13,6 +14,7 @@ import { checkArchive, verify, watchLogs } from "@quorate/lab/checkers/rows.ts";
 import { type Known, knowsNothing, mostSpaces } from "@quorate/lab/load/known.ts";
 import { createLoadTables, type Load, startLoad, startReaders } from "@quorate/lab/load/rows.ts";
 import { makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
+import type { SlowFlush } from "@quorate/lab/servers/slow-flush.ts";
 import type { Variant } from "../../scripts/lib/postgres/plan.ts";
 import { Choices } from "./choices.ts";
 import { chooseTraps, playDroppedTail } from "./directed-round.ts";
@@ -39,6 +41,7 @@ export type LoopOptions = {
   readonly rule: LoopRule;
   readonly variant?: Variant;
   readonly powerCut?: boolean;
+  readonly flush?: SlowFlush | undefined;
   /** Acknowledged rows between two faults, at least. */
   readonly rowsPerRound?: number;
   /** More lines for postgresql.conf. */
@@ -227,6 +230,7 @@ export async function runLoop(options: LoopOptions): Promise<LoopResult> {
     nodes: options.nodes,
     settings: [...loopSettings(archive), ...(options.settings ?? [])],
     variant: options.variant ?? "release",
+    flush: options.flush,
     disks: options.powerCut ?? false,
   });
   const known = knowsNothing();

@@ -1,6 +1,8 @@
 /** What a term begins with: the first segment of its timeline, and the main forks of unlogged relations. */
+
 import { open, readFile, stat } from "node:fs/promises";
 import path from "node:path";
+import { poll } from "@quorate/common";
 import { parseLsn } from "@quorate/consensus";
 import { expectOk, type Server } from "@quorate/lab/servers/cluster.ts";
 import { majority, threeNodes } from "@quorate/lab/servers/three-nodes.ts";
@@ -83,4 +85,30 @@ test("unlogged relations are empty and usable in the next term, and the one afte
   t.equal(await n3.value("select count(*) from u"), "0");
   await n3.sql("insert into u values (1)");
   t.equal(await n3.value("select count(*) from u where a = 1"), "1");
+});
+
+test("a recruited node copies what it has replayed of that segment in advance", async (t) => {
+  const cluster = await threeNodes(t);
+  const [n1, n2, n3] = ["n1", "n2", "n3"].map((id) => cluster.node(id)) as [Server, Server, Server];
+  const ahead = ({ data }: Server) =>
+    stat(path.join(data, "pg_wal", "xlogtemp.ahead")).catch(() => undefined);
+  const recruit = async (server: Server, rows: string) => {
+    await n1.sql("insert into t select generate_series(1, 10000)");
+    await server.untilValue("select count(*) from t", rows);
+    const { position } = expectOk(await server.ask({ cmd: "fence", term: 5 }));
+    const { ino } = await poll(() => ahead(server), { what: "the copy", timeoutMs: 60_000 });
+    return { server, ino, end: parseLsn(position?.lsn ?? "") ?? 0n };
+  };
+  await n1.sql("select pg_switch_wal()");
+  // n3 copies less than it will need.
+  const [early, late] = [await recruit(n3, "10000"), await recruit(n2, "20000")];
+  await n1.kill9();
+  await cluster.lead("n2", 5, majority, ["n3"]);
+  const copied = async (server: Server, timeline: number) =>
+    (await readFile(firstSegment(server, timeline, late.end))).subarray(0, Number(late.end) % segmentBytes);
+  for (const { server, ino } of [early, late]) {
+    t.equal((await stat(firstSegment(server, 5, late.end))).ino, ino, `${server.id} has used it`);
+    t.ok((await copied(server, 5)).equals(await copied(n1, 2)), "and has completed it");
+    t.equal(await ahead(server), undefined);
+  }
 });

@@ -29,6 +29,8 @@ export abstract class PostgresLog {
   protected held = false;
   readonly #startedAtMs: number;
   #flushing = false;
+  /** A leader's records whose flush has begun. It must restart before its log can be cut. */
+  #announced = 0;
   #lookedAt = 0;
   #appliedRuleset: Ruleset | null = null;
   protected electRequest: string | null = null;
@@ -99,6 +101,17 @@ export abstract class PostgresLog {
       this.flushedMore();
       this.startFlush();
     });
+    if (this.state === "leader") {
+      this.#announced = upTo;
+      for (const follower of this.followers) {
+        this.stream(follower);
+      }
+    }
+  }
+
+  /** How many records members may have. */
+  protected get sendable(): number {
+    return Math.max(this.disk.flushed, this.#announced);
   }
 
   /** An idle reader: the next record that conflicts with it waits. */
@@ -182,6 +195,8 @@ export abstract class PostgresLog {
   get appliedLsn(): number {
     return lastLsn(this.disk.records, this.applied);
   }
+
+  protected abstract stream(follower: Follower): void;
 
   /** Its own log is replayed. */
   protected abstract replayed(): void;

@@ -29,22 +29,13 @@ export const postgresMutations: readonly Mutation[] = [
     "flushed: 0,\n      beat: 0,",
     "flushed: hello.history.at(-1)?.endLsn ?? 0,\n      beat: 0,",
   ),
-  {
-    name: "sends-unflushed",
-    what: "the leader sends, and calls committed, what is not on its own disk",
-    edits: [
-      {
-        file: quorum,
-        find: "const upTo = follower.member ? flushed",
-        put: "const upTo = follower.member ? records.length",
-      },
-      {
-        file: quorum,
-        find: "return Math.min(durable, own);",
-        put: "return Math.min(durable, lastLsn(records));",
-      },
-    ],
-  },
+  one(
+    "commits-unflushed",
+    "the leader calls committed what its followers have, but its own disk hasn't",
+    quorum,
+    "return Math.min(durable, own);",
+    "return Math.min(durable, lastLsn(records));",
+  ),
   one(
     "acks-unflushed",
     "a follower acknowledges what is not on its disk",

@@ -231,10 +231,10 @@ export abstract class PostgresQuorum extends PostgresLog {
     return leading === null || this.limitLsn < leading.begin.lsn ? 0 : this.limitLsn;
   }
 
-  /** Only what is on this disk is sent; to non-members only what is committed. */
-  protected stream(follower: Follower): void {
+  /** Members get what is on this disk or on its way there. Others get only what is committed. */
+  protected override stream(follower: Follower): void {
     const { records, flushed } = this.disk;
-    const upTo = follower.member ? flushed : Math.min(flushed, countUpTo(records, this.limitLsn));
+    const upTo = follower.member ? this.sendable : Math.min(flushed, countUpTo(records, this.limitLsn));
     if (upTo <= follower.sent) {
       return;
     }

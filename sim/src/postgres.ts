@@ -335,8 +335,8 @@ export class Postgres extends PostgresReads {
       this.host.send(from, { kind: "reject", conn: hello.conn });
       return;
     }
-    const { records, flushed } = this.disk;
-    const fork = forkOf(hello.history, historyOf(records, flushed));
+    const { records } = this.disk;
+    const fork = forkOf(hello.history, historyOf(records, this.sendable));
     if (hello.purpose === "follow" && countUpTo(records, fork) < this.disk.oldest) {
       this.#refused.set(hello.node, this.host.nowMs());
       this.host.send(from, { kind: "reject", conn: hello.conn });

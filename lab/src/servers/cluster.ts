@@ -22,6 +22,7 @@ import { makeDataDirectory } from "../../../scripts/lib/postgres/new-data.ts";
 import type { Variant } from "../../../scripts/lib/postgres/plan.ts";
 import { type Control, connectControl, type Response, type Status } from "./control.ts";
 import { type Disk, makeDisk } from "./disk.ts";
+import { type SlowFlush, slowFlushEnvironment } from "./slow-flush.ts";
 
 /** QUORATE_TEST_BIN: use that installation, which must have the extension, instead of the cached build. */
 export async function binDirectory(variant: Variant = "release"): Promise<string> {
@@ -37,6 +38,8 @@ export type ClusterOptions = {
   readonly bin?: string;
   /** Each data directory on a file system of its own, whose power can be cut. Needs root. */
   readonly disks?: boolean;
+  /** Also needed for `holdFlushes()`. */
+  readonly flush?: SlowFlush | undefined;
 };
 
 export type Server = ReturnType<typeof makeServer>;
@@ -77,10 +80,12 @@ function configuration(dir: string, id: string, settings: readonly string[]): st
   ].join("\n");
 }
 
-function makeServer(bin: string, dir: string, id: string, disk?: Disk) {
+function makeServer(bin: string, dir: string, id: string, environment: NodeJS.ProcessEnv, disk?: Disk) {
   const data = disk === undefined ? path.join(dir, `${id}.data`) : path.join(disk.directory, "data");
   const socketDirectory = path.join(dir, id);
   const logFile = path.join(dir, `${id}.log`);
+  const holdFile = path.join(dir, `${id}.hold`);
+  const env = { ...process.env, ...environment, QUORATE_FLUSH_HOLD: holdFile };
   let pid: number | undefined;
   let exit: Promise<number> = Promise.resolve(0);
   let connections: (Control | pg.Client)[] = [];
@@ -115,7 +120,7 @@ function makeServer(bin: string, dir: string, id: string, disk?: Disk) {
       const child = spawn(
         path.join(bin, "postgres"),
         ["-D", data],
-        asPostgres({ stdio: ["ignore", log.fd, log.fd], detached: true }),
+        asPostgres({ stdio: ["ignore", log.fd, log.fd], detached: true, env }),
       );
       exit = new Promise((resolve) => child.once("exit", (code) => resolve(code ?? -1)));
       await new Promise((resolve, reject) => {
@@ -164,6 +169,12 @@ function makeServer(bin: string, dir: string, id: string, disk?: Disk) {
       }
       await disk.cutPower(() => server.killAll());
       await server.forgetLocks();
+    },
+
+    /** From now on no flush of WAL begins. Returns what ends that. */
+    async holdFlushes(): Promise<() => Promise<void>> {
+      await writeFile(holdFile, "");
+      return () => rm(holdFile);
     },
 
     async forgetLocks() {
@@ -316,11 +327,12 @@ export async function makeCluster(options: ClusterOptions) {
   const bin = options.bin ?? (await binDirectory(options.variant));
   const dir = await makePostgresTempDirectory("qrt-");
   const ids = Array.from({ length: options.nodes }, (_, i) => `n${i + 1}`);
+  const environment = options.flush === undefined ? {} : await slowFlushEnvironment(dir, options.flush);
   const servers: Server[] = [];
   for (const id of ids) {
     await runAsPostgres("mkdir", ["-m", "700", path.join(dir, id)]);
     const disk = options.disks === true ? await makeDisk(dir, id) : undefined;
-    const server = makeServer(bin, dir, id, disk);
+    const server = makeServer(bin, dir, id, environment, disk);
     await makeDataDirectory(bin, server.data);
     await server.configure(configuration(dir, id, options.settings ?? []));
     await disk?.sync();

@@ -44,6 +44,7 @@ export type Status = {
   readonly refused: readonly { readonly node: string; readonly ageMs: number }[];
   readonly quiesced: boolean;
   readonly waiting: number;
+  readonly walWriteAgeMs: number | null;
   readonly stalenessMs: number | null;
 };
 

@@ -165,7 +165,7 @@ export type FakeReceiver = {
 export async function fakeReceiver(
   socketPath: string,
   name: string,
-  start: { readonly lsn: string; readonly timeline: number },
+  start: { readonly lsn: string; readonly timeline: number; readonly slot?: string },
   options = "-cquorate.member=on",
 ): Promise<FakeReceiver> {
   const socket = connect(socketPath);
@@ -178,7 +178,10 @@ export async function fakeReceiver(
       "data",
       splitter("typed", (type, body) => {
         if (type === "Z") {
-          socket.write(message("Q", text(`START_REPLICATION ${start.lsn} TIMELINE ${start.timeline}`)));
+          const slot = start.slot === undefined ? "" : `SLOT ${start.slot} `;
+          socket.write(
+            message("Q", text(`START_REPLICATION ${slot}${start.lsn} TIMELINE ${start.timeline}`)),
+          );
         }
         if (type === "W") {
           resolve();

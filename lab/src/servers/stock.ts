@@ -2,8 +2,10 @@
  * The control of the anomaly tests: the same programs without the extension, n1 as primary, the others as standbys,
  * stock synchronous replication in between.
  */
+
 import { poll } from "@quorate/common";
 import { type Cluster, makeCluster, type Server } from "./cluster.ts";
+import type { SlowFlush } from "./slow-flush.ts";
 
 type Teardown = { readonly teardown: (fn: () => Promise<void>) => void };
 
@@ -14,6 +16,7 @@ export type StockOptions = {
   readonly settings?: readonly string[];
   /** Another installation than ours without the extension. */
   readonly bin?: string;
+  readonly flush?: SlowFlush | undefined;
 };
 
 const conninfoOf = (primary: Server, standby: Server): string =>
@@ -35,8 +38,12 @@ const untilStreaming = (primary: Server, count: number): Promise<unknown> =>
   );
 
 export async function stockCluster(t: Teardown, options: StockOptions = {}): Promise<Cluster> {
-  const { bin } = options;
-  const cluster = await makeCluster({ nodes: options.nodes ?? 3, ...(bin === undefined ? {} : { bin }) });
+  const { bin, flush } = options;
+  const cluster = await makeCluster({
+    nodes: options.nodes ?? 3,
+    flush,
+    ...(bin === undefined ? {} : { bin }),
+  });
   t.teardown(() => cluster.dispose());
   const [primary, ...standbys] = cluster.servers;
   if (primary === undefined) {
