@@ -86,6 +86,7 @@ typedef struct
 	int32_t    *counts;			/* events for JavaScript; ranges from it, and whether it began something asynchronous */
 	bool		unsettled;		/* if it was wrong about that, it waits for settle_javascript() */
 	uint64_t	settled_ms;
+	uint64_t	trimmed_ms;		/* settled_ms when memory was last given back */
 	uint32_t   *queued;			/* per connection, read by JavaScript */
 	int32_t		most;
 	Conn	   *conns;

@@ -16,7 +16,14 @@
 #include "batch.h"
 
 #include <fcntl.h>
+#include <malloc.h>
 #include <stdlib.h>
+
+/* A scope of handles costs two allocations, and each call leaves one handle in it. */
+#define TURNS_PER_SCOPE 900
+
+/* After this long without a turn, free memory goes back to the system. */
+#define TRIM_AFTER_MS 3000
 
 static void
 nothing(void *handle)
@@ -26,18 +33,13 @@ nothing(void *handle)
 
 /* A plain call: promises and what waits for the next tick go on only with settle_javascript(). */
 static void
-call_javascript(Batch *b)
+call_javascript(Batch *b, napi_value wake)
 {
-	napi_handle_scope scope;
-	napi_value	wake,
-				error;
+	napi_value	error;
 
-	napi_open_handle_scope(b->env, &scope);
-	napi_get_reference_value(b->env, b->wake, &wake);
 	if (napi_call_function(b->env, wake, wake, 0, NULL, NULL) == NAPI_PENDING_EXCEPTION &&
 		napi_get_and_clear_last_exception(b->env, &error) == 0)
 		napi_fatal_exception(b->env, error);
-	napi_close_handle_scope(b->env, scope);
 }
 
 /* A turn without events, called in the way that costs more. */
@@ -126,12 +128,20 @@ prepare_wait(Batch *b)
 	uv_update_time(b->loop);
 	if (b->unsettled && uv_now(b->loop) - b->settled_ms >= SETTLE_MS)
 		settle_javascript(b);
-	uv_idle_stop(b->idle);		/* it would make the timeout 0 */
 	timeout_ms = uv_backend_timeout(b->loop);
-	uv_idle_start(b->idle, nothing);
 	if (b->unsettled && (timeout_ms < 0 || timeout_ms > SETTLE_MS))
 		timeout_ms = SETTLE_MS;
 	return timeout_ms;
+}
+
+/* V8's compilers and the queues of slow clients leave megabytes free in the middle of malloc's heaps. */
+static void
+trim(Batch *b)
+{
+	b->trimmed_ms = b->settled_ms;
+#ifdef __GLIBC__
+	malloc_trim(0);
+#endif
 }
 
 static void
@@ -139,8 +149,13 @@ on_check(void *handle)
 {
 	Batch	   *b = uv_handle_get_data(handle);
 	bool		back = false;
+	napi_handle_scope scope;
+	napi_value	wake;
 
-	while (b->running && !back)
+	napi_open_handle_scope(b->env, &scope);
+	napi_get_reference_value(b->env, b->wake, &wake);
+	uv_idle_stop(b->idle);		/* it would make the timeout 0 */
+	for (int turns = 0; b->running && !back && turns < TURNS_PER_SCOPE; turns++)
 	{
 		int32_t		events = wait_turn(b, prepare_wait(b), &back);
 
@@ -149,7 +164,7 @@ on_check(void *handle)
 		b->counts[0] = events;
 		b->counts[1] = 0;
 		b->counts[2] = 1;
-		call_javascript(b);
+		call_javascript(b, wake);
 		if (b->uring != NULL)
 			uring_send(b, b->counts[1]);
 		else
@@ -158,6 +173,13 @@ on_check(void *handle)
 		if (b->counts[2] != 0)
 			settle_javascript(b);
 	}
+	if (b->running)
+		uv_idle_start(b->idle, nothing);
+	napi_close_handle_scope(b->env, scope);
+
+	if (!b->unsettled && b->trimmed_ms != b->settled_ms && uv_now(b->loop) - b->settled_ms >= TRIM_AFTER_MS)
+		trim(b);
+
 	/* Whoever runs next may close what is to be sent to, and write where it lies. */
 	if (b->uring != NULL)
 		uring_settle(b);
@@ -180,6 +202,7 @@ loop_start(Batch *b)
 	uv_check_init(b->loop, b->check);
 	uv_idle_init(b->loop, b->idle);
 	uv_handle_set_data(b->check, b);
+	trim(b);
 	return true;
 }
 

@@ -25,3 +25,13 @@ t.test("young objects get no more room than they need", async (t) => {
   t.ok(small <= 8 * 1024 * 1024, `${small} bytes`); // as a rule 2 MB, at times 4
   t.ok(without >= 4 * small, `without it: ${without} bytes`);
 });
+
+t.test("the parser doesn't take hundreds of megabytes when it gets busy", async (t) => {
+  const program = `
+    import { loadParser, statementsOf } from ${JSON.stringify(import.meta.resolve("../src/facts/parser.ts"))};
+    await loadParser();
+    for (let each = 0; each < 20_000; each++) statementsOf("select f(a) from t join u using (b) group by 1");
+    console.log(process.resourceUsage().maxRSS >> 10);`;
+  const { stdout } = await promisify(execFile)(process.execPath, ["--input-type=module", "-e", program]);
+  t.ok(Number(stdout) < 200, `${stdout.trim()} MB at most`);
+});

@@ -8,13 +8,45 @@ declare global {
 
 /** Copies short pieces byte by byte: cheaper than a call out of JavaScript. */
 export function copyBytes(from: Buffer, start: number, end: number, to: Buffer, at: number): void {
-  if (end - start > 128) {
+  if (end - start > longestShort) {
     from.copy(to, at, start, end);
   } else {
     for (let next = start, into = at; next < end; next++, into++) {
       to[into] = from[next] as number;
     }
   }
+}
+
+let input: Uint8Array | undefined;
+let inputWords: DataView = new DataView(new ArrayBuffer(0));
+
+export const wordsOf = (bytes: Uint8Array): DataView =>
+  new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+
+/** Most of what this thread copies is received into this buffer. */
+export function receivesInto(bytes: Uint8Array): void {
+  input = bytes;
+  inputWords = wordsOf(bytes);
+}
+
+/** Up to this length a loop is cheaper than a call out of JavaScript. */
+export const longestShort = 128;
+
+/** Copies a short piece; out of that buffer, four bytes at a time. */
+export function copyShort(from: Uint8Array, start: number, end: number, to: DataView, at: number): void {
+  const shift = at - start;
+  if (from !== input || end - start < 4) {
+    for (let next = start; next < end; next++) {
+      to.setUint8(next + shift, from[next] as number);
+    }
+    return;
+  }
+  const words = inputWords;
+  const last = end - 4;
+  for (let next = start; next < last; next += 4) {
+    to.setInt32(next + shift, words.getInt32(next, true), true);
+  }
+  to.setInt32(last + shift, words.getInt32(last, true), true);
 }
 
 const spareBytes = 1024;

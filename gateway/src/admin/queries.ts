@@ -12,6 +12,7 @@ const mostQueries = 1_000;
 export class Queries {
   readonly bans = new Bans();
   readonly #all = new Map<number, Query>();
+  #last: Query | undefined;
 
   /** The text in [start, end), of this fingerprint, is to be executed. Gives its fingerprint in this database. */
   begins(account: Account, fingerprint: number, bytes: Buffer, start: number, end: number): number {
@@ -24,7 +25,7 @@ export class Queries {
   }
 
   #list(fingerprint: number, { database }: Account, bytes: Buffer, start: number, end: number): number {
-    const known = this.#all.get(fingerprint);
+    const known = this.get(fingerprint);
     if (known === undefined || known.text === "") {
       const zero = bytes.subarray(start, end).indexOf(0);
       const text = withoutConstants(bytes, start, zero < 0 ? end : start + zero);
@@ -35,6 +36,7 @@ export class Queries {
 
   #add(fingerprint: number, database: string): Query {
     if (this.#all.size >= mostQueries) {
+      this.#last = undefined;
       for (const each of this.hottest().slice(mostQueries / 2)) {
         this.#all.delete(each.fingerprint);
       }
@@ -52,12 +54,15 @@ export class Queries {
     { rows, bytes }: Result,
     failed: boolean,
   ): void {
-    const query = this.#all.get(fingerprint) ?? this.#add(fingerprint, database);
+    const query = this.get(fingerprint) ?? this.#add(fingerprint, database);
     query.ran(ms, rows, bytes, failed);
   }
 
   get(fingerprint: number): Query | undefined {
-    return this.#all.get(fingerprint);
+    if (this.#last?.fingerprint !== fingerprint) {
+      this.#last = this.#all.get(fingerprint);
+    }
+    return this.#last;
   }
 
   /** Those with the longest time in all first. */

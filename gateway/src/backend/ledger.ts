@@ -202,8 +202,9 @@ export class Ledger {
     (this.#counts[this.#kinds[this.#head] as number] as number)--;
     this.#statements[this.#head] = undefined;
     this.#previous[this.#head] = undefined;
-    this.#head = (this.#head + 1) & this.#mask;
     this.#length--;
+    // The next request uses the same places, which are still in the processor's cache.
+    this.#head = this.#length === 0 ? 0 : (this.#head + 1) & this.#mask;
   }
 
   /** A statement of the first entry has completed: what that does to the session, if anything. */

@@ -8,13 +8,19 @@ const mostStatements = 500;
  */
 const typesGoodForMs = 1_000;
 
+type Entry = {
+  readonly statement: Statement;
+  readonly preparedAtMs: number;
+  /** The shape of its rows here, if it was described. */
+  readonly rows: number | undefined;
+  /** The types of its parameters here, likewise: what stands in ParameterDescription. */
+  readonly types: Buffer | undefined;
+};
+
 export class Prepared {
-  /** With the time at which each was prepared. */
-  readonly #here = new Map<Statement, number>();
-  /** The shapes of their rows here, as far as they were described. */
-  readonly #rows = new Map<Statement, number>();
-  /** The types of their parameters here, likewise: what stands in ParameterDescription. */
-  readonly #types = new Map<Statement, Buffer>();
+  readonly #here = new Map<Statement, Entry>();
+  /** One request asks for the same statement half a dozen times. */
+  #last: Entry | undefined;
   /** Their old plans are still here under their names. */
   readonly #stale = new Set<Statement>();
   #epoch = 0;
@@ -44,38 +50,47 @@ export class Prepared {
   }
 
   has(statement: Statement): boolean {
-    return this.#here.has(statement);
+    return this.#find(statement) !== undefined;
   }
 
   add(statement: Statement, nowMs: number): void {
-    this.#forget(statement);
-    this.#here.set(statement, nowMs);
+    this.#keep({ statement, preparedAtMs: nowMs, rows: undefined, types: undefined });
+  }
+
+  #keep(entry: Entry): void {
+    this.#here.set(entry.statement, entry);
+    this.#last = entry;
+  }
+
+  #find(statement: Statement): Entry | undefined {
+    if (this.#last?.statement !== statement) {
+      this.#last = this.#here.get(statement);
+    }
+    return this.#last;
   }
 
   /** A client parses it: it is prepared again if its parameters might get other types now. */
   dropIfOld(statement: Statement, nowMs: number): void {
-    if (statement.infersTypes && nowMs - (this.#here.get(statement) ?? nowMs) > typesGoodForMs) {
+    if (statement.infersTypes && nowMs - (this.#find(statement)?.preparedAtMs ?? nowMs) > typesGoodForMs) {
       this.drop(statement);
     }
   }
 
   /** Its plan is stale. It will be prepared again when it's needed. */
   drop(statement: Statement): void {
-    this.#here.delete(statement);
     this.#forget(statement);
     this.#stale.add(statement);
   }
 
   #forget(statement: Statement): void {
-    this.#rows.delete(statement);
-    this.#types.delete(statement);
+    this.#here.delete(statement);
+    this.#last = undefined;
   }
 
   /** None of them is there any more. */
   clear(): void {
     this.#here.clear();
-    this.#rows.clear();
-    this.#types.clear();
+    this.#last = undefined;
   }
 
   /** All that stand under names of ours, which the caller closes. */
@@ -92,7 +107,6 @@ export class Prepared {
       return undefined;
     }
     for (const oldest of this.#here.keys()) {
-      this.#here.delete(oldest);
       this.#forget(oldest);
       return oldest;
     }
@@ -114,17 +128,18 @@ export class Prepared {
   }
 
   rows(statement: Statement): number | undefined {
-    return this.#rows.get(statement);
+    return this.#find(statement)?.rows;
   }
 
   noteRows(statement: Statement, shape: number): void {
-    if (this.#rows.get(statement) !== shape && this.#here.has(statement)) {
-      this.#rows.set(statement, shape);
+    const entry = this.#find(statement);
+    if (entry !== undefined && entry.rows !== shape) {
+      this.#keep({ ...entry, rows: shape });
     }
   }
 
   types(statement: Statement): Buffer | undefined {
-    return this.#types.get(statement);
+    return this.#find(statement)?.types;
   }
 
   /** What a ParameterDescription in [start, end) says; undefined if there are no parameters. */
@@ -132,13 +147,14 @@ export class Prepared {
     if (end - start <= 7) {
       return undefined;
     }
-    const known = this.#types.get(statement);
+    const entry = this.#find(statement);
+    const known = entry?.types;
     if (known?.compare(bytes, start + 5, end) === 0) {
       return known;
     }
     const types = Buffer.from(bytes.subarray(start + 5, end));
-    if (this.#here.has(statement)) {
-      this.#types.set(statement, types);
+    if (entry !== undefined) {
+      this.#keep({ ...entry, types });
     }
     return types;
   }

@@ -2,7 +2,9 @@
  * libpg-query, replaced whenever a text has broken it. A deeply nested text overflows the stack inside its WebAssembly,
  * which then never gets its stack and memory back. After some dozens of these it can't parse anything.
  */
+
 import { createRequire } from "node:module";
+import { setFlagsFromString } from "node:v8";
 import type * as Library from "libpg-query";
 
 /** A text of this length can't be nested deeply enough. */
@@ -13,6 +15,9 @@ let damaged = false;
 let loading: Promise<void> | undefined;
 
 async function replace(): Promise<void> {
+  // V8's optimizer needs over 500 MB and a second for the grammar, which is one huge function, and gains next to nothing.
+  setFlagsFromString("--no-wasm-dynamic-tiering");
+  setFlagsFromString("--no-wasm-tier-up");
   const require = createRequire(import.meta.url);
   const fresh: typeof Library = require("libpg-query");
   delete require.cache[require.resolve("libpg-query")]; // the module has one instance

@@ -27,7 +27,9 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
     return ended;
   }
   const nameEnd = zeroAt(bytes, at + 5, next);
-  if (nameEnd < 0 || zeroAt(bytes, nameEnd + 1, next) < 0) {
+  // Without types of parameters the message ends with a zero, so there is no need to look for one.
+  const hasEnd = nameEnd < next - 1 && (bytes[next - 1] === 0 || zeroAt(bytes, nameEnd + 1, next) >= 0);
+  if (nameEnd < 0 || !hasEnd) {
     return malformed(session);
   }
   if (!session.branch.pool.host.queries.bans.none) {

@@ -1,12 +1,12 @@
 /** What a client has under way, and a copy of it for as long as it might have to be made again. */
 
-import { copyBytes, giveBuffer, takeBuffer } from "@quorate/wire/buffer.ts";
 import { fe, int32, zeroAt } from "@quorate/wire/codec.ts";
 import { nothingSeen, type Seen } from "../backend/answers.ts";
 import type { Endpoint } from "../backend/endpoint.ts";
 import type { Statement } from "../backend/statements.ts";
 import { nature } from "../facts/nature.ts";
 import type { StatementFacts } from "../facts/statement-facts.ts";
+import { RequestCopy } from "./request-copy.ts";
 
 /** Largest request of extended-protocol messages that is kept for making it again. */
 const keptRequestBytes = 16 * 1024;
@@ -40,8 +40,8 @@ export class Request {
   #nature: number = nature.reads;
   /** The last one of these that it executes. */
   #border: "begin" | "rollback" | undefined;
-  #lostAtMs = Number.POSITIVE_INFINITY;
-  #copy: Buffer | undefined;
+  #lostAtMs: number | undefined;
+  #copy: RequestCopy | undefined;
   /** -1: it can't be made again. */
   #copied = 0;
   #sent = 0;
@@ -92,7 +92,7 @@ export class Request {
 
   /** When a server was last lost over it, planned changes of the leader aside. */
   get lostAtMs(): number {
-    return this.#lostAtMs;
+    return this.#lostAtMs ?? Number.POSITIVE_INFINITY;
   }
 
   serverLost(nowMs: number): void {
@@ -179,16 +179,16 @@ export class Request {
       return;
     }
     let copy = this.#copy;
-    if (copy === undefined || copy.length < length) {
-      const larger = takeBuffer(length * 2);
+    if (copy === undefined || copy.size < length) {
+      const larger = RequestCopy.take(length * 2);
       if (copy !== undefined) {
-        copyBytes(copy, 0, this.#copied, larger, 0);
-        giveBuffer(copy);
+        larger.put(copy.bytes, 0, this.#copied, 0);
+        copy.giveBack();
       }
       copy = larger;
       this.#copy = larger;
     }
-    copyBytes(bytes, at, next, copy, this.#copied);
+    copy.put(bytes, at, next, this.#copied);
     this.#copied = length;
   }
 
@@ -203,7 +203,7 @@ export class Request {
 
   /** Valid until more is kept. */
   get copy(): Buffer {
-    return (this.#copy as Buffer).subarray(0, this.#copied);
+    return (this.#copy as RequestCopy).bytes.subarray(0, this.#copied);
   }
 
   get redo(): Redo {
@@ -281,14 +281,14 @@ export class Request {
 
   /** Everything has been answered. Returns what comes next: messages whose Sync has not come yet, or waiting ones. */
   end(): Request | undefined {
-    if (this.#copy !== undefined) {
-      giveBuffer(this.#copy);
-    }
+    this.#copy?.giveBack();
     this.#copy = undefined;
-    for (const action of this.#whenOver ?? []) {
-      action();
+    if (this.#whenOver !== undefined) {
+      for (const action of this.#whenOver) {
+        action();
+      }
+      this.#whenOver = undefined;
     }
-    this.#whenOver = undefined;
     if (this.#sent === 0 && this.#waiting === undefined) {
       return undefined;
     }

@@ -69,7 +69,7 @@ export class Told {
   #lastShape = 0;
 
   rows(statement: Statement): number | undefined {
-    return this.#rows?.get(statement);
+    return statement === this.#last ? this.#lastShape : this.#rows?.get(statement);
   }
 
   types(statement: Statement): Buffer | undefined {
@@ -103,6 +103,7 @@ export class Told {
     const [shape, types] = [this.rows(old), this.types(old)];
     if (shape !== undefined) {
       this.#rows?.set(made, shape);
+      this.#last = undefined;
     }
     if (types !== undefined) {
       this.#types?.set(made, types);

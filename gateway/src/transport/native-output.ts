@@ -1,9 +1,9 @@
 /** What is sent in a turn: bytes of all links, one behind the other where the addon reads them, and whose they are. */
 
+import { copyShort, longestShort } from "@quorate/wire/buffer.ts";
+
 const outputBytes = 512 * 1024;
 const mostRanges = 8192;
-/** Shorter pieces are copied byte by byte: cheaper than a call. */
-const copiedInLoop = 128;
 /** Makes no view, as `set(subarray)` does; works on any Uint8Array. */
 const copy = Buffer.prototype.copy as (
   this: Uint8Array,
@@ -18,6 +18,7 @@ export class NativeOutput {
   /** Of each piece: the link's number, its start and its end. */
   readonly ranges = new ArrayBuffer(mostRanges * 12);
   readonly #output = Buffer.from(this.bytes);
+  readonly #words = new DataView(this.bytes);
   readonly #ranges = new Int32Array(this.ranges);
   /** Sends so many pieces. */
   readonly #send: (ranges: number) => void;
@@ -46,13 +47,10 @@ export class NativeOutput {
       return;
     }
     const to = this.#length;
-    const output = this.#output;
-    if (length <= copiedInLoop) {
-      for (let from = start, at = to; from < end; from++, at++) {
-        output[at] = bytes[from] as number;
-      }
+    if (length <= longestShort) {
+      copyShort(bytes, start, end, this.#words, to);
     } else {
-      copy.call(bytes, output, to, start, end);
+      copy.call(bytes, this.#output, to, start, end);
     }
     this.#length = to + length;
     const ranges = this.#ranges;

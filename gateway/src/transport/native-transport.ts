@@ -3,11 +3,13 @@
  * JavaScript per turn of the loop. TLS is done by the addon with the OpenSSL that Node has in it; where a Node doesn't
  * offer it, such connections move to Node's sockets when their handshake begins.
  */
+
 import dns from "node:dns";
 import { createRequire } from "node:module";
 import * as net from "node:net";
 import type { SecureContext } from "node:tls";
 import { getSystemErrorName } from "node:util";
+import { receivesInto } from "@quorate/wire/buffer.ts";
 import { pemOf } from "@quorate/wire/secure-context.ts";
 import { NativeLink } from "./native-link.ts";
 import { NativeLinks } from "./native-links.ts";
@@ -96,6 +98,7 @@ export class NativeTransport implements Transport {
     const queued = new ArrayBuffer(mostLinks * 4);
     const counts = new ArrayBuffer(12);
     this.#input = Buffer.from(input);
+    receivesInto(this.#input);
     this.#output = new NativeOutput((ranges) => this.#addon.send(ranges));
     this.#events = new Int32Array(events);
     this.queued = new Uint32Array(queued);

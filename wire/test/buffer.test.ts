@@ -1,0 +1,16 @@
+import { randomBytes } from "node:crypto";
+import t from "tap";
+import { copyShort, receivesInto, wordsOf } from "../src/buffer.ts";
+
+t.test("a short copy moves the bytes that Buffer.copy moves, and no others", async (t) => {
+  const input = randomBytes(40).subarray(3);
+  receivesInto(input);
+  for (const from of [input, randomBytes(37)]) {
+    for (let length = 0; length < 14; length++) {
+      const [ours, theirs] = [Buffer.alloc(21).subarray(1), Buffer.alloc(20)];
+      copyShort(from, 5, 5 + length, wordsOf(ours), 2);
+      from.copy(theirs, 2, 5, 5 + length);
+      t.same(ours, theirs);
+    }
+  }
+});
