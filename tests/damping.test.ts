@@ -13,12 +13,12 @@ const why = await whyNoLab();
 if (why !== undefined) {
   t.comment(`not run: ${why}`);
 }
-/** Longer than the patience with a silent leader (1.2 s). */
+/** Longer than the patience with a silent leader (0.6 s). */
 const cutMs = 1_600;
 /** Longer than TCP needs after such a cut: its next attempt comes 3 s after the last that got through. */
 const wellMs = 2_400;
 const flaps = 8;
-/** Three are free, the next needs a silence of 2.4 s, then of 4.8 s, then of 9.6 s, which no flap lasts. */
+/** Three are free, the next needs a silence of 1.2 s, then of 2.4 s, then of 4.8 s, which no flap lasts. */
 const mostChanges = 5;
 const flapsOfControl = 40;
 

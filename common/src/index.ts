@@ -10,6 +10,7 @@ export { createLogger, createLoggerTo, type Logger, type LoggerOptions } from ".
 export * from "./os-user.ts";
 export { freePort, freePortRange, freePorts } from "./ports.ts";
 export * from "./processes.ts";
+export { ProcessorWait, RecentPeak } from "./recent-delays.ts";
 export { redact, redactText } from "./redaction.ts";
 export { lowerPriority, type RunOptions, type RunResult, run } from "./run.ts";
 export { hasToken, SecretFile } from "./secret-file.ts";

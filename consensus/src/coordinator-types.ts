@@ -50,6 +50,8 @@ export type ChangeRequest = {
   readonly leaseWaitMs?: number;
   /** The newest claim to leadership that was seen: only that node can hold a lease, unless the log tells of a later one. */
   readonly leader?: LeaderClaim;
+  /** How slow the hosts are now (strain.ts). Nodes get more time by it. */
+  readonly strainMs?: number;
   /** 0 ≤ jitter < 1, random, from the shell: used when the attempt fails. */
   readonly jitter: number;
 };

@@ -1,4 +1,5 @@
 /** One step of a coordinator, while it is being put together. */
+
 import type {
   Attempt,
   Call,
@@ -9,6 +10,7 @@ import type {
   CoordinatorStep,
   TimerName,
 } from "./coordinator-types.ts";
+import { recruitTimeoutMs } from "./coordinator-words.ts";
 import { assert, type NodeId, type Term } from "./types.ts";
 
 /** Collects the changes of one step; the values inside are immutable. */
@@ -23,6 +25,15 @@ export class Work {
   get attempt(): Attempt {
     assert(this.state.attempt !== null, "an attempt is under way");
     return this.state.attempt;
+  }
+
+  /** A time limit for nodes, on hosts as slow as they are now. */
+  allowed(usualMs: number): number {
+    return usualMs + 4 * (this.attempt.request.strainMs ?? 0);
+  }
+
+  get recruitTimeoutMs(): number {
+    return this.allowed(recruitTimeoutMs(this.state.failedAttempts, this.state.options));
   }
 
   change(attempt: Partial<Attempt>): void {

@@ -18,7 +18,7 @@ import {
   type Plan,
   type TimerName,
 } from "./coordinator-types.ts";
-import { backoffMs, describe, recruitTimeoutMs } from "./coordinator-words.ts";
+import { backoffMs, describe } from "./coordinator-words.ts";
 import { Work } from "./coordinator-work.ts";
 import { leaseWaitMs } from "./lease.ts";
 import { explainShortage, furtherNodes, judge, type Shortage, type Verdict } from "./recruitment.ts";
@@ -120,12 +120,11 @@ function begin(work: Work, request: ChangeRequest): void {
     fail(work, "no ruleset is known, so there are no nodes to recruit", [{ kind: "no_report" }]);
     return;
   }
-  work.timer("recruit", recruitTimeoutMs(work.state.failedAttempts, work.state.options));
+  work.timer("recruit", work.recruitTimeoutMs);
 }
 
 function recruit(work: Work, nodes: readonly NodeId[]): void {
-  const { failedAttempts, options } = work.state;
-  const timeoutMs = recruitTimeoutMs(failedAttempts, options);
+  const timeoutMs = work.recruitTimeoutMs;
   for (const id of nodes) {
     work.change({ asked: new Set(work.attempt.asked).add(id) });
     const { reason } = work.attempt.request;
@@ -360,7 +359,7 @@ function elect(work: Work, plan: Plan): void {
     joint: [...joint],
     ruleset: { version: plan.ruleset.version, text: formatRuleset(plan.ruleset) },
   });
-  work.call("elect", plan.candidate, make, work.state.options.electTimeoutMs);
+  work.call("elect", plan.candidate, make, work.allowed(work.state.options.electTimeoutMs));
 }
 
 function onElectReply(work: Work, result: CallResult): void {
@@ -378,7 +377,7 @@ function onElectReply(work: Work, result: CallResult): void {
   for (const id of work.attempt.lateRecruits) {
     follow(work, id);
   }
-  work.timer("establish", work.state.options.establishTimeoutMs);
+  work.timer("establish", work.allowed(work.state.options.establishTimeoutMs));
 }
 
 /** I3: every node that can be recruited may get the whole log, because its replay stops at the commit LSN. */
@@ -468,9 +467,7 @@ function failForShortages(work: Work, shortages: readonly Shortage[]): void {
     reasons.push(`${id}: ${failure}`);
   }
   for (const id of unanswered) {
-    reasons.push(
-      `${id}: no answer within ${recruitTimeoutMs(work.state.failedAttempts, work.state.options)} ms`,
-    );
+    reasons.push(`${id}: no answer within ${work.recruitTimeoutMs} ms`);
   }
   fail(work, reasons.join(". "), shortages);
 }

@@ -38,6 +38,8 @@ export type DetectorOptions = {
   readonly dampMax: number;
   /** Each rank waits so much longer than the one before. */
   readonly staggerMs: number;
+  /** Delays that are measured on the hosts add to the patience (strain.ts), but no longer ones than this. */
+  readonly mostStrainMs: number;
 };
 
 export const defaultDetectorOptions: DetectorOptions = {
@@ -59,6 +61,7 @@ export const defaultDetectorOptions: DetectorOptions = {
   dampWindowMs: 60_000,
   dampMax: 16,
   staggerMs: 150,
+  mostStrainMs: 5_000,
 };
 
 export type RepairAction =

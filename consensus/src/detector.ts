@@ -26,6 +26,7 @@ import {
   type Observed,
 } from "./observation.ts";
 import { rulesetsOver } from "./spare.ts";
+import { patienceUnder, strainMs } from "./strain.ts";
 import { type NodeId, noTerm, type Term } from "./types.ts";
 
 export type DetectorStep = {
@@ -37,9 +38,10 @@ export type DetectorStep = {
 export function detect(
   state: DetectorState,
   observation: Observation,
-  options: DetectorOptions = defaultDetectorOptions,
+  usual: DetectorOptions = defaultDetectorOptions,
 ): DetectorStep {
   const leader = leaderOf(observation);
+  const options = patienceUnder(usual, strainMs(observation, leader, usual.mostStrainMs));
   const clock = new Since(state, observation.nowMs, leader, options.dampWindowMs);
   const since: Facts["since"] = (situation, startedAtMs) => clock.of(situation, startedAtMs);
   const facts: Facts = { observation, options, leader, since };

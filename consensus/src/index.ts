@@ -43,7 +43,7 @@ export {
 } from "./node.ts";
 export { type ControlFor, controlProblem } from "./node-control.ts";
 export { bootstrapProblem, refusalToTell } from "./node-refusals.ts";
-export type { ExtensionState } from "./node-status.ts";
+export type { Delays, ExtensionState } from "./node-status.ts";
 export type {
   ControlCommand,
   ControlResult,
@@ -117,6 +117,7 @@ export {
 } from "./ruleset.ts";
 export { planRulesetChange } from "./ruleset-change.ts";
 export { whyNotStopped } from "./spare.ts";
+export { strainMs, strainOf } from "./strain.ts";
 export {
   type CoordinatorId,
   coordinatorId,

@@ -4,6 +4,7 @@ import type { Facts, Finding, LedFacts, Row } from "./detector-types.ts";
 import {
   changeProblem,
   diskHangs,
+  diskHangsAfterMs,
   hearingLeader,
   type LeaderFact,
   leaderCouldComplete,
@@ -82,6 +83,23 @@ function successorWithRoom({ observation, options, since }: Facts, leader: Leade
   );
   const [next] = successors(observation, leader.id, flushed).filter((id) => able.has(id) && hearing.has(id));
   return next !== undefined && changeProblem(observation.rulesets, able) === null ? next : null;
+}
+
+/** Could the nodes whose disks have lately been much better than the leader's go on without it? */
+function betterDisksSuffice({ observation, options }: Facts, { view }: LeaderFact): boolean {
+  const limitMs = ((view.diskStuckMs ?? 0) - diskHangsAfterMs) / 2;
+  const better = [...recruitable(observation)].filter(
+    (id) => Math.min(observation.nodes.get(id)?.view?.delays?.diskMs ?? 0, options.mostStrainMs) <= limitMs,
+  );
+  return changeProblem(observation.rulesets, new Set(better)) === null;
+}
+
+/** Members out of our sight that answered the leader when it last spoke to us. It may be we who are cut off. */
+function vouchedFor({ observation, options }: Facts, { view }: LeaderFact): NodeId[] {
+  return view.followers
+    .filter(({ member, replyAgeMs }) => member && replyAgeMs <= options.silentMs)
+    .map(({ node }) => node)
+    .filter((id) => observation.nodes.get(id)?.link === "silent");
 }
 
 export function establishingSince({ since }: Facts, leader: LeaderFact): number {
@@ -215,7 +233,7 @@ export const leaderRows: readonly Row<Facts>[] = [
   {
     name: "leader_without_quorum",
     situation:
-      "the leader is reachable, but its followers can't stream from it. A follower that still replays its own log after a start doesn't try yet",
+      "the leader's followers can't stream from it, although its sidecar answers or isn't missed yet. A follower that still replays its own log, or waits for its own disk, isn't trying",
     decision: "change the leader",
     patience: "silentMs",
     look: (facts) => {
@@ -232,9 +250,11 @@ export const leaderRows: readonly Row<Facts>[] = [
           observed.view.state === "follower" &&
           // One that has just started replays its own log first: no other leader would have it sooner.
           observed.view.receiver !== null &&
+          (observed.view.diskStuckMs ?? 0) < options.silentMs / 2 &&
           !hearing.has(observed.id),
       );
-      if (trying.length === 0 || leaderCouldComplete(rulesOfLeader(facts), leader.id, hearing)) {
+      const helping = new Set([...hearing, ...vouchedFor(facts, leader)]);
+      if (trying.length === 0 || leaderCouldComplete(rulesOfLeader(facts), leader.id, helping)) {
         return null;
       }
       const names = trying.map((observed) => observed.id).join(", ");
@@ -250,8 +270,10 @@ export const leaderRows: readonly Row<Facts>[] = [
     name: "leader_disk_hangs",
     situation: "a small write to the leader's disk takes too long: nothing is flushed there any more",
     decision: "change the leader",
-    patience: "2 s, counted from the beginning of the write",
-    look: ({ leader, observation }) => {
+    patience:
+      "2 s from the beginning of the write, plus twice the longest recent wait for the other disks that are needed",
+    look: (facts) => {
+      const { leader, observation } = facts;
       if (leader === null || leader.standing !== "leads" || leader.observed.link !== "connected") {
         return null;
       }
@@ -259,7 +281,12 @@ export const leaderRows: readonly Row<Facts>[] = [
         return null;
       }
       const reason = `the disk of ${leader.id}, leader of term ${leader.term}, has accepted no write for ${leader.view.diskStuckMs} ms`;
-      return { reason, holdMs: 0, startedAtMs: observation.nowMs };
+      return betterDisksSuffice(facts, leader) || changeImpossible.look(facts) !== null
+        ? { reason, holdMs: 0, startedAtMs: observation.nowMs }
+        : {
+            reason: `${reason}, but the other disks are no better`,
+            untilMs: observation.nowMs + diskHangsAfterMs,
+          };
     },
   },
   {

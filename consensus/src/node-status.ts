@@ -59,3 +59,9 @@ export type RefusedNode = {
 export function isCounted({ member, ignored = null }: Follower): boolean {
   return member && ignored === null;
 }
+
+/** The longest waits on a host in the last half minute or so. */
+export type Delays = {
+  readonly processorMs: number;
+  readonly diskMs: number;
+};

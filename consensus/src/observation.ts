@@ -1,6 +1,13 @@
 /** What an orchestrator sees of the nodes, and the facts that follow from it. Ages and times are data. */
 
-import type { ExtensionState, Follower, PostgresState, Receiver, RefusedNode } from "./node-status.ts";
+import type {
+  Delays,
+  ExtensionState,
+  Follower,
+  PostgresState,
+  Receiver,
+  RefusedNode,
+} from "./node-status.ts";
 import { canBlock, canFulfil, type NodeSet, type Rule } from "./rule.ts";
 import { cohortIds, countsUnder, distinctRulesets, memberOf, type Ruleset } from "./ruleset.ts";
 import { compareIds, type Lsn, type NodeId, noTerm, type Term, term } from "./types.ts";
@@ -25,6 +32,7 @@ export type NodeView = {
   readonly incarnation?: string | null;
   /** For how long a small write to the node's disk has been waiting; 0 or absent: none is. */
   readonly diskStuckMs?: number;
+  readonly delays?: Delays | undefined;
   /** There is no room for its next file of WAL, or for a promise. */
   readonly diskFull?: boolean;
   /** Age of the last word of Postgres to its sidecar; null or absent: not known. */
@@ -63,6 +71,8 @@ export type Observation = {
   readonly rank: number;
   /** The term of this orchestrator's own last failed attempt: no coordinator is at work behind promises to it. */
   readonly endedTerm?: Term;
+  /** What this orchestrator has waited for: a processor, and the quickest node's durable promise. */
+  readonly ownDelays?: Delays | undefined;
   /** Nodes that a repair of this orchestrator is working on. */
   readonly busy: NodeSet;
 };

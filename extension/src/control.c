@@ -490,11 +490,14 @@ quorate_control_main(Datum arg)
 
 	for (;;)
 	{
+		long		timeout = loop_timeout();
+		uint64		due = QuorumClock() + (uint64) timeout * 1000;
 		int			n;
 
 		MemoryContextSwitchTo(TopMemoryContext);
-		n = WaitEventSetWait(events_set, loop_timeout(), events, nclients + 3,
+		n = WaitEventSetWait(events_set, timeout, events, nclients + 3,
 							 PG_WAIT_EXTENSION);
+		quorate_note_wakeup(due);
 		ResetLatch(MyLatch);
 		CHECK_FOR_INTERRUPTS();
 		if (ConfigReloadPending)

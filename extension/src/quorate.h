@@ -212,6 +212,7 @@ extern void quorate_json_refused(StringInfo buf);
 /* status.c */
 extern const char *quorate_state_name(const QuorumInfo *info, bool stopping);
 extern void quorate_status_json(StringInfo buf, bool stopping);
+extern void quorate_note_wakeup(uint64 due);
 extern uint64 quorate_status_signature(bool stopping);
 extern void quorate_position(const QuorumInfo *info, TimeLineID *tli, XLogRecPtr *lsn);
 extern void quorate_json_lsn(StringInfo buf, const char *key, XLogRecPtr lsn);

@@ -22,6 +22,17 @@
 
 #define MAX_PEERS	64
 
+/* While a leader's silence is between these, watchers hear how it grows. */
+#define SILENCE_FROM_MS		400
+#define SILENCE_UNTIL_MS	2000
+#define SILENCE_STEP_MS		100
+
+#define LATE_KEPT_MS		1000
+
+/* The control worker's latest wake-up in the last second, and when that was */
+static long late_ms = 0;
+static uint64 late_at = 0;
+
 typedef struct Receiver
 {
 	bool		present;		/* has one ever run? */
@@ -37,6 +48,22 @@ since_ms(uint64 then)
 	uint64		now = QuorumClock();
 
 	return then == 0 ? -1 : then >= now ? 0 : (long) ((now - then) / 1000);
+}
+
+/*
+ * The control worker has woken, and wanted to by "due".  If it is late, the
+ * walreceiver probably is, too, and its silence says nothing about the leader.
+ */
+void
+quorate_note_wakeup(uint64 due)
+{
+	long		late = since_ms(due);
+
+	if (late >= late_ms || since_ms(late_at) > LATE_KEPT_MS)
+	{
+		late_ms = late;
+		late_at = QuorumClock();
+	}
 }
 
 /*
@@ -375,6 +402,7 @@ quorate_status_json(StringInfo buf, bool stopping)
 	quorate_json_lsn(buf, "oldestLsn", recovery ? InvalidXLogRecPtr : oldest_here());
 	appendStringInfo(buf, ",\"leaseMs\":%d", quorate_lease_ms);
 	json_ms(buf, "stalenessMs", staleness < 0 ? -1 : (long) (staleness / 1000));
+	json_ms(buf, "lateMs", late_ms);
 	json_ms(buf, "walWriteAgeMs", since_ms(info.writingSince));
 	quorate_json_lsn(buf, "receivedLsn", received);
 	quorate_json_lsn(buf, "flushedLsn", flushed);
@@ -392,7 +420,7 @@ quorate_status_json(StringInfo buf, bool stopping)
 
 /*
  * A hash of what a watcher wants to hear of at once: everything but positions
- * and ages.
+ * and the usual ages.
  */
 uint64
 quorate_status_signature(bool stopping)
@@ -413,6 +441,9 @@ quorate_status_signature(bool stopping)
 					 RecoveryInProgress(), is_consistent(),
 					 quorate_is_quiesced(),
 					 receiver_state_name(receiver.state), receiver.tli);
+	if (receiver.state == WALRCV_STREAMING && receiver.ageMs >= SILENCE_FROM_MS)
+		appendStringInfo(&buf, " silent %ld",
+						 Min(receiver.ageMs, SILENCE_UNTIL_MS) / SILENCE_STEP_MS);
 	LWLockAcquire(quorate_shared->lock, LW_SHARED);
 	hash = quorate_shared->applied_count * 1000 +
 		quorate_shared->rules.njoint * 10 + (int) quorate_shared->stage;

@@ -1,5 +1,6 @@
 /** Pure: what the watcher hears becomes the observation that the failure table looks at. */
 import {
+  type Delays,
   type Link,
   type NodeId,
   type NodeSet,
@@ -70,6 +71,7 @@ export function viewOf(status: NodeStatus, ruleset: Ruleset | null, pending: Rul
     flushedLsn: status.flushedLsn,
     oldestLsn: status.oldestLsn,
     diskStuckMs: status.diskStuckMs,
+    delays: status.delays,
     diskFull: status.diskFull !== null,
     controlAgeMs: status.controlAgeMs,
     damage: status.damage,
@@ -83,6 +85,7 @@ export type Look = {
   readonly zone: string;
   readonly busy: NodeSet;
   readonly endedTerm?: Term | undefined;
+  readonly ownDelays?: Delays;
 };
 
 export type LookResult = {
@@ -92,7 +95,7 @@ export type LookResult = {
   readonly unreadable: readonly string[];
 };
 
-export function look(memory: Memory, { nowMs, watched, zone, busy, endedTerm }: Look): LookResult {
+export function look(memory: Memory, { nowMs, watched, zone, busy, endedTerm, ownDelays }: Look): LookResult {
   const promises = new Map(memory.promises);
   const texts = new Map<string, Ruleset | null>();
   const nodes = new Map<NodeId, Observed>();
@@ -119,7 +122,8 @@ export function look(memory: Memory, { nowMs, watched, zone, busy, endedTerm }: 
       linkSinceMs: facts.sinceMs,
       // Not in force: it must not get among those that are.
       view: viewOf(status, ruleset, status.pending === null ? null : readText(memory, status.pending.text)),
-      viewAtMs: facts.heardAtMs ?? facts.sinceMs,
+      // A node tells at once when an age grows. So only its own word counts, not how late we hear or look.
+      viewAtMs: facts.reachable ? nowMs : (facts.heardAtMs ?? facts.sinceMs),
       promiseRoseAtMs: promises.get(status.node)?.roseAtMs ?? nowMs,
     });
   }
@@ -128,7 +132,15 @@ export function look(memory: Memory, { nowMs, watched, zone, busy, endedTerm }: 
   const unreadable = [...texts].filter(([, ruleset]) => ruleset === null).map(([text]) => text);
   return {
     memory: { promises, rulesets: texts },
-    observation: { nowMs, nodes, rulesets, rank, busy, ...(endedTerm === undefined ? {} : { endedTerm }) },
+    observation: {
+      nowMs,
+      nodes,
+      rulesets,
+      rank,
+      busy,
+      ownDelays,
+      ...(endedTerm === undefined ? {} : { endedTerm }),
+    },
     unreadable,
   };
 }

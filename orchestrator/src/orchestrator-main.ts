@@ -42,7 +42,12 @@ async function main(): Promise<void> {
     log,
     listener: metrics,
     policies: knownPolicies(config.policies),
-    detector: { ...defaultDetectorOptions, silentMs: config.silentMs, dampFree: config.dampFree },
+    detector: {
+      ...defaultDetectorOptions,
+      silentMs: config.silentMs,
+      dampFree: config.dampFree,
+      mostStrainMs: config.mostStrainMs,
+    },
   });
   const secret = config.tokenFile === undefined ? undefined : new SecretFile(config.tokenFile);
   const guarded = {

@@ -3,7 +3,7 @@
  * decides from the core's failure table, and what it does is either a leader change (the core's coordinator) or the
  * repair of one node. It shares nothing with the others; the term decides.
  */
-import { type Logger, messageOf } from "@quorate/common";
+import { type Logger, messageOf, ProcessorWait, RecentPeak } from "@quorate/common";
 import {
   builtInPolicies,
   type CoordinatorId,
@@ -16,11 +16,13 @@ import {
   detect,
   formatPosition,
   initialDetector,
+  leaderOf,
   type NodeId,
   type Observation,
   type Outcome,
   type Policy,
   seenBefore,
+  strainMs,
   type Term,
 } from "@quorate/consensus";
 import { addressesOf } from "./addresses.ts";
@@ -66,6 +68,8 @@ type Busy = {
 /** After a repair's answer, until the node's own status tells the result. */
 const repairSettleMs = 150;
 const maxRepairPauseMs = 5_000;
+/** The heartbeat of an idle node. Its silence isn't how a lost leader is noticed: the followers tell that. */
+const idleMs = 3_000;
 const neverMs = Number.POSITIVE_INFINITY;
 
 /** Pure: the pause after `failures` repairs of one node in a row that failed or changed nothing. */
@@ -82,6 +86,9 @@ export class Orchestrator {
   readonly #busy = new Map<NodeId, Busy>();
   readonly #audit: AuditTrail;
   readonly #told = new Map<string, string>();
+  readonly #processor = new ProcessorWait();
+  /** Of the first promise in each attempt: a round trip and a flush. */
+  readonly #promises = { peak: new RecentPeak(), term: 0 };
   #memory: Memory = noMemory;
   #detector: DetectorState = initialDetector;
   #observation: Observation | undefined;
@@ -98,6 +105,7 @@ export class Orchestrator {
     this.#random = options.random ?? Math.random;
     this.#watcher = new CohortWatcher({
       watcher: options.id,
+      idleMs,
       nowMs: this.#nowMs,
       onEvent: (event) => this.#onEvent(event),
     });
@@ -107,14 +115,13 @@ export class Orchestrator {
       nodes: () => this.#connected(),
       client: (node) => this.#watcher.client(node),
     });
-    const { listener } = options;
     this.#shell = new CoordinatorShell({
       id: options.id,
       directory: this.directory,
       log: options.log,
       nowMs: this.#nowMs,
       options: options.coordinator ?? defaultCoordinatorOptions,
-      ...(listener === undefined ? {} : { onCall: listener.call }),
+      onCall: (record) => this.#onCall(record),
     });
   }
 
@@ -129,6 +136,19 @@ export class Orchestrator {
     clearTimeout(this.#timer);
     this.#shell.abandon("the orchestrator stops");
     this.#watcher.close();
+  }
+
+  #onCall(record: CallRecord): void {
+    if (record.result.kind === "recruited" && record.call.term > this.#promises.term) {
+      this.#promises.term = record.call.term;
+      this.#promises.peak.note(record.durationMs);
+    }
+    this.#options.listener?.call(record);
+  }
+
+  #strainMs(observation: Observation): number {
+    const { mostStrainMs } = this.#options.detector ?? defaultDetectorOptions;
+    return strainMs(observation, leaderOf(observation), mostStrainMs);
   }
 
   #connected(): NodeId[] {
@@ -206,6 +226,7 @@ export class Orchestrator {
       zone: this.#options.zone,
       busy: new Set([...this.#busy].filter(([, { untilMs }]) => untilMs > nowMs).map(([node]) => node)),
       endedTerm: this.#endedTerm,
+      ownDelays: { processorMs: this.#processor.peakMs(), diskMs: this.#promises.peak.note(0) },
     });
     this.#memory = seen.memory;
     this.#observation = seen.observation;
@@ -300,6 +321,7 @@ export class Orchestrator {
       reason: decision.reason,
       ...(decision.candidate === undefined ? {} : { candidate: decision.candidate }),
       ...seenBefore(observation),
+      strainMs: this.#strainMs(observation),
       jitter: this.#random(),
     });
     const durationMs = Math.round(this.#nowMs() - startedMs);
@@ -391,6 +413,7 @@ export class Orchestrator {
       reason,
       candidate: to,
       ...seenBefore(observation),
+      strainMs: this.#strainMs(observation),
       jitter: this.#random(),
     });
     return outcome.kind === "established" ? undefined : outcome.reason;

@@ -47,7 +47,9 @@ export type WatchOptions = {
   readonly watcher: string;
   /** The sidecar sends at least this often. */
   readonly intervalMs: number;
-  /** No message for this long ends the watch with reason `timeout`. */
+  /** Or this often, while all is well with its node and nothing changes. It says so in advance. */
+  readonly idleMs?: number;
+  /** No message for this long, beyond an announced rest, ends the watch with reason `timeout`. */
   readonly silenceMs: number;
   readonly signal?: AbortSignal;
 };
@@ -227,8 +229,8 @@ function watchStatus(
   options: WatchOptions,
   handlers: WatchHandlers,
 ): () => void {
-  const { watcher, intervalMs, silenceMs, signal } = options;
-  const stream = stub.watch(codecs.watch.request.encode({ watcher, intervalMs }), metadata());
+  const { watcher, intervalMs, idleMs = 0, silenceMs, signal } = options;
+  const stream = stub.watch(codecs.watch.request.encode({ watcher, intervalMs, idleMs }), metadata());
   let over = false;
   let messages = 0;
 
@@ -243,22 +245,23 @@ function watchStatus(
     handlers.end({ reason, message });
   };
   const cancel = (): void => finish("cancelled", "cancelled by the watcher");
-  const silence = setTimeout(() => {
-    // It may be this process that was held up: what has come meanwhile is read first.
-    const before = messages;
-    setImmediate(() => {
-      if (messages === before) {
-        finish("timeout", `${address} has sent nothing for ${silenceMs} ms`);
-      }
-    });
-  }, silenceMs);
+  const expectWithin = (ms: number): NodeJS.Timeout =>
+    setTimeout(() => {
+      // It may be this process that was held up: what has come meanwhile is read first.
+      const before = messages;
+      setImmediate(() => {
+        if (messages === before) {
+          finish("timeout", `${address} has sent nothing for ${ms} ms`);
+        }
+      });
+    }, ms);
+  let silence = expectWithin(silenceMs);
 
   stream.on("data", (wire) => {
     if (over) {
       return;
     }
     messages++;
-    silence.refresh();
     let decoded: t.NodeStatus;
     try {
       decoded = codecs.watch.reply.decode(wire);
@@ -266,6 +269,8 @@ function watchStatus(
       finish("protocol", describeProblem(problem));
       return;
     }
+    clearTimeout(silence);
+    silence = expectWithin(silenceMs + Math.min(decoded.restsMs ?? 0, idleMs));
     handlers.status(decoded);
   });
   stream.on("error", (error) => {

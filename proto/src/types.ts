@@ -3,6 +3,7 @@
  * loader's objects into these and back, so nothing of the wire passes beyond the adapters.
  */
 
+import type { Delays } from "@quorate/consensus/node-status.ts";
 import {
   type Follower as CoreFollower,
   type ExtensionState as CoreState,
@@ -153,7 +154,12 @@ export type LeasedConnections = {
   readonly budget: number;
 };
 
-export type WatchRequest = { readonly watcher: string; readonly intervalMs: number };
+export type WatchRequest = {
+  readonly watcher: string;
+  readonly intervalMs: number;
+  /** The interval while all is well with the node and nothing changes. */
+  readonly idleMs?: number;
+};
 
 export type { PostgresState, Receiver, RefusedNode };
 export { extensionStates, postgresStates };
@@ -232,6 +238,10 @@ export type NodeStatus = {
   readonly controlAgeMs: number | null;
   /** For how long a small write to the node's disk has been waiting; 0: none is. */
   readonly diskStuckMs: number;
+  /** Absent from sidecars of older releases. */
+  readonly delays?: Delays;
+  /** In a watch: unless something changes, the next status comes only after this time. */
+  readonly restsMs?: number;
   /** The directory of this node whose disk is full; null: none. */
   readonly diskFull: string | null;
   /** Which life of the node its data is; null: no data, or not distinguished. */

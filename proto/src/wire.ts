@@ -127,6 +127,8 @@ const nodeStatusFields = z.object({
   clone: z.object({ from: nodeId, doneBytes: uint53, totalBytes: uint53 }).nullable(),
   controlAgeMsPlusOne: uint32,
   diskStuckMs: uint32,
+  delays: z.object({ processorMs: uint32, diskMs: uint32 }).nullish(),
+  restsMs: uint32.default(0),
   diskFull: optionalText,
   incarnation: optionalText,
   damage: optionalText,
@@ -136,10 +138,12 @@ const nodeStatusFields = z.object({
 });
 
 const nodeStatus = nodeStatusFields.transform(
-  ({ controlAgeMsPlusOne, backup, ...fields }): t.NodeStatus => ({
+  ({ controlAgeMsPlusOne, backup, delays, restsMs, ...fields }): t.NodeStatus => ({
     ...fields,
     controlAgeMs: controlAgeMsPlusOne === 0 ? null : controlAgeMsPlusOne - 1,
     ...(backup === "" ? {} : { backup }),
+    ...(delays ? { delays } : {}),
+    ...(restsMs === 0 ? {} : { restsMs }),
   }),
 );
 
@@ -367,7 +371,7 @@ export const codecs = {
     ),
   },
   watch: {
-    request: plain<t.WatchRequest>(z.object({ watcher: text, intervalMs: uint32 })),
+    request: plain<t.WatchRequest>(z.object({ watcher: text, intervalMs: uint32, idleMs: uint32 })),
     reply: statusCodec,
   },
 } as const;

@@ -72,6 +72,8 @@ export type ControlStatus = SharedStatus & {
   readonly stalenessMs: number | null;
   /** For how long a write or flush of WAL has been under way; 0: none is. */
   readonly walWriteAgeMs: number;
+  /** By how much the control worker woke too late, at worst, in the last second. */
+  readonly lateMs: number;
 };
 
 /** Absent or null: nothing. */
@@ -156,6 +158,7 @@ export const controlStatusSchema: z.ZodType<ControlStatus, unknown> = z.object({
     .nullish()
     .transform((ms) => (ms === null || ms === undefined || ms < 0 ? null : Math.round(ms))),
   walWriteAgeMs: maybeMs,
+  lateMs: maybeMs,
 });
 
 export const fenceResultSchema = z.object({

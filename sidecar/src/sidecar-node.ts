@@ -1,8 +1,9 @@
 /** One node as its sidecar runs it: Postgres, its data and the node core, and the status that results from them. */
 
-import { keepLogsBounded, type Logger } from "@quorate/common";
+import { keepLogsBounded, type Logger, ProcessorWait, RecentPeak } from "@quorate/common";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
+  changeProblem,
   initialNode,
   type NodeAnswer,
   type NodeRequest,
@@ -30,14 +31,18 @@ import { keepTlsFresh } from "./postgres-tls.ts";
 import type { PromiseStore } from "./promise-store.ts";
 import { postgresArguments } from "./settings.ts";
 import { freshConfig, type SidecarNodeOptions, type SubmitOptions } from "./sidecar-node-types.ts";
+import { overdueMs } from "./status-news.ts";
 import { nodeStatus } from "./status-view.ts";
 import { Supervisor } from "./supervisor.ts";
 import { Watchers } from "./watchers.ts";
 
 const watchIntervalMs = 250;
-const diskCheckIntervalMs = 500;
+const diskCheckIntervalMs = 1_000;
 /** After this time without an answer, report that the running Postgres isn't well. */
 const adoptTimeoutMs = 2_000;
+
+/** A few milliseconds more or less are no news. */
+const roughly = (ms: number): number => ms - (ms % 50);
 
 export class SidecarNode {
   readonly #options: SidecarNodeOptions;
@@ -65,6 +70,9 @@ export class SidecarNode {
   #systemIdentifier: string | null = null;
   readonly #ends: (() => void)[] = [];
   #seq = 0;
+  readonly #delays = { sidecar: new ProcessorWait(), postgres: new RecentPeak(), disk: new RecentPeak() };
+  /** A Postgres that falls silent causes no event, and watchers may be resting. */
+  readonly #overdue = setTimeout(() => this.watchers.publish(), 2 * overdueMs).unref();
 
   private constructor(options: SidecarNodeOptions, stores: NodeStores, stored: Stored) {
     const { config, paths, owner, logger } = options;
@@ -99,6 +107,7 @@ export class SidecarNode {
       },
       configure: () => this.#configure(),
       hasData,
+      hasSuccessor: () => this.#hasSuccessor(),
       stopTimeoutMs: config.stopTimeoutMs,
       watchIntervalMs,
       logger,
@@ -208,6 +217,8 @@ export class SidecarNode {
 
   status(): NodeStatus {
     const { current } = this.memory;
+    const { sidecar, postgres, disk } = this.#delays;
+    const diskStuckMs = Math.max(this.#disk.stuckMs, this.#walWriteMs());
     return nodeStatus({
       config: this.#options.config,
       sidecarVersion: this.#options.sidecarVersion,
@@ -221,7 +232,11 @@ export class SidecarNode {
       ledTerm: current.ledTerm,
       control: this.#control,
       controlAgeMs: Math.round(performance.now() - this.#controlAtMs),
-      diskStuckMs: Math.max(this.#disk.stuckMs, this.#walWriteMs()),
+      diskStuckMs,
+      delays: {
+        processorMs: roughly(Math.max(sidecar.peakMs(), postgres.note(0))),
+        diskMs: roughly(disk.note(diskStuckMs)),
+      },
       diskFull: this.#disk.full,
       systemIdentifier: this.#systemIdentifier,
       clone: this.#copy.progress,
@@ -315,6 +330,17 @@ export class SidecarNode {
     return this.supervisor.connection === null ? 0 : (this.#control?.walWriteAgeMs ?? 0);
   }
 
+  /** By the last word of Postgres. */
+  #hasSuccessor(): boolean {
+    const control = this.#control;
+    if (control?.state !== "leader" || control.ruleset === null) {
+      return false;
+    }
+    const parsed = parseRuleset(control.ruleset.text);
+    const followers = new Set(control.followers.map(({ node }) => node));
+    return parsed.ok && changeProblem([parsed.ruleset], followers) === null;
+  }
+
   // ---- what Postgres does
 
   #onPhase(): void {
@@ -333,6 +359,8 @@ export class SidecarNode {
     const before = this.#control;
     this.#control = status;
     this.#controlAtMs = performance.now();
+    this.#overdue.refresh();
+    this.#delays.postgres.note(status.lateMs);
     if (status.state === "leader" && this.memory.current.ledTerm !== status.term) {
       this.memory.update({ ledTerm: status.term });
     }

@@ -1,7 +1,7 @@
 /** What a coordinator gets to see of this node, from what the sidecar knows. Pure. */
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { type Promised, type Term, term } from "@quorate/consensus";
+import { type Delays, type Promised, type Term, term } from "@quorate/consensus";
 import type { Aside, Clone, NodeStatus, PostgresState } from "@quorate/proto";
 import type { ControlStatus } from "./control-protocol.ts";
 
@@ -21,6 +21,7 @@ export type StatusParts = {
   readonly control: ControlStatus | null;
   readonly controlAgeMs: number | null;
   readonly diskStuckMs: number;
+  readonly delays: Delays;
   readonly diskFull: string | null;
   readonly systemIdentifier: string | null;
   readonly clone: Clone | null;
@@ -93,6 +94,7 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
     incarnation: parts.phase === "absent" || parts.phase === "cloning" ? null : parts.incarnation,
     controlAgeMs: control === null ? null : parts.controlAgeMs,
     diskStuckMs: parts.diskStuckMs,
+    delays: parts.delays,
     diskFull: parts.diskFull,
     ...(parts.backup === undefined ? {} : { backup: JSON.stringify(parts.backup) }),
   };

@@ -26,6 +26,8 @@ export type SupervisorOptions = {
   /** Writes the configuration before each start. */
   readonly configure: () => Promise<void>;
   readonly hasData: () => boolean;
+  /** It led, and its followers can go on without it. */
+  readonly hasSuccessor?: () => boolean;
   readonly stopTimeoutMs: number;
   readonly watchIntervalMs: number;
   readonly logger: Logger;
@@ -34,6 +36,8 @@ export type SupervisorOptions = {
 
 /** A restart is work for this thread too: let the news of the crash leave first. */
 const newsFirstMs = 2;
+/** About one leader change. Crash recovery syncs a whole file system, which holds up other nodes on the same host. */
+const successorFirstMs = 250;
 /** A postmaster that is killed closes its sockets before it has ended for good. */
 const exitFirstMs = 5;
 const attachRetryMs = 10;
@@ -302,6 +306,9 @@ export class Supervisor {
       this.#lastExit = `stopped: ${reason}`;
       this.#setPhase("stopped");
     } else {
+      if (this.#options.hasSuccessor?.() === true) {
+        void this.exclusively(() => sleep(successorFirstMs));
+      }
       this.#onCrash(reason, performance.now() - ended.startedAtMs);
     }
   };

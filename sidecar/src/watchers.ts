@@ -1,15 +1,19 @@
 /**
- * The coordinators that watch this node. Each gets every change at once, and otherwise a status at the interval that
- * it asked for.
+ * The coordinators and gateways that watch this node. Each gets every change at once, and otherwise a status at the
+ * interval that it asked for. While all is well and nothing changes, its longer interval for an idle node counts.
  */
 import type { NodeStatus, Subscription, WatchRequest } from "@quorate/proto";
+import { isCalm, isNews } from "./status-news.ts";
 
 const minIntervalMs = 20;
 
+type Watcher = { readonly request: WatchRequest; timer?: NodeJS.Timeout };
+
 export class Watchers {
   readonly #current: () => NodeStatus;
-  /** Each with the timer that fires when it has been sent nothing for its interval. */
-  readonly #subscriptions = new Map<Subscription, NodeJS.Timeout>();
+  readonly #watchers = new Map<Subscription, Watcher>();
+  /** The last status that all were sent. */
+  #published: NodeStatus | undefined;
 
   /** `current` makes a new status (with a new seq) each time. */
   constructor(current: () => NodeStatus) {
@@ -17,39 +21,58 @@ export class Watchers {
   }
 
   get count(): number {
-    return this.#subscriptions.size;
+    return this.#watchers.size;
   }
 
   add(request: WatchRequest, subscription: Subscription): void {
-    const interval = setInterval(
-      () => subscription.send(this.#current()),
-      Math.max(request.intervalMs, minIntervalMs),
-    );
-    this.#subscriptions.set(subscription, interval);
+    const watcher: Watcher = { request };
+    this.#watchers.set(subscription, watcher);
     subscription.signal.addEventListener(
       "abort",
       () => {
-        clearInterval(interval);
-        this.#subscriptions.delete(subscription);
+        clearTimeout(watcher.timer);
+        this.#watchers.delete(subscription);
       },
       { once: true },
     );
-    subscription.send(this.#current());
+    this.#send(subscription, watcher, this.#current(), 0);
   }
 
+  /** Something may have changed. */
   publish(): void {
-    if (this.#subscriptions.size === 0) {
+    if (this.#watchers.size === 0) {
       return;
     }
     const status = this.#current();
-    for (const [subscription, interval] of this.#subscriptions) {
-      interval.refresh();
-      subscription.send(status);
+    if (this.#rests(status)) {
+      return;
+    }
+    this.#published = status;
+    for (const [subscription, watcher] of this.#watchers) {
+      this.#send(subscription, watcher, status, 0);
     }
   }
 
+  #rests(status: NodeStatus): boolean {
+    const before = this.#published;
+    return before !== undefined && isCalm(before) && isCalm(status) && !isNews(before, status);
+  }
+
+  #send(subscription: Subscription, watcher: Watcher, status: NodeStatus, restsMs: number): void {
+    const { intervalMs, idleMs = 0 } = watcher.request;
+    clearTimeout(watcher.timer);
+    watcher.timer = setTimeout(
+      () => {
+        const next = this.#current();
+        this.#send(subscription, watcher, next, this.#rests(next) ? idleMs : 0);
+      },
+      Math.max(intervalMs, restsMs, minIntervalMs),
+    );
+    subscription.send(restsMs === 0 ? status : { ...status, restsMs });
+  }
+
   end(): void {
-    for (const subscription of this.#subscriptions.keys()) {
+    for (const subscription of this.#watchers.keys()) {
       subscription.end();
     }
   }

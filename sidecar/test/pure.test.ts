@@ -177,6 +177,7 @@ function parts(change: Partial<StatusParts>): StatusParts {
     control: control({ state: "leader", term: 7, leader: "n1", rule: "n1" }),
     controlAgeMs: 3,
     diskStuckMs: 0,
+    delays: { processorMs: 0, diskMs: 0 },
     diskFull: null,
     incarnation: "life1",
     systemIdentifier: null,

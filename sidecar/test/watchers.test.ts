@@ -1,4 +1,6 @@
 /** What a watcher is sent, and when. */
+import { poll } from "@quorate/common";
+import { followerStatus } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { test } from "tap";
 import { Watchers } from "../src/watchers.ts";
@@ -24,4 +26,30 @@ test("the interval counts from the last status that was sent", async (t) => {
   });
   const [, change = 0, heartbeat = 0] = sentAtMs;
   t.ok(heartbeat - change > intervalMs - 10, `${heartbeat - change} ms after the change`);
+});
+
+test("an idle node rests, but tells of changes and of growing ages at once", async (t) => {
+  let status = followerStatus("n2", "n1");
+  const watchers = new Watchers(() => status);
+  const over = new AbortController();
+  t.teardown(() => over.abort());
+  const sent: NodeStatus[] = [];
+  const subscription = { send: (each: NodeStatus) => sent.push(each), end: () => {}, signal: over.signal };
+  watchers.add({ watcher: "test", intervalMs: 20, idleMs: 600_000 }, subscription);
+  watchers.publish();
+  await poll(() => sent.at(-1)?.restsMs === 600_000, { what: "a rest", timeoutMs: 60_000 });
+  const tells = (change: Partial<NodeStatus>): boolean => {
+    const before = sent.length;
+    status = { ...status, ...change };
+    watchers.publish();
+    return sent.length > before;
+  };
+  t.notOk(tells({ seq: 99, controlAgeMs: 200 }), "usual ages");
+  t.ok(tells({ waiting: 3 }), "a change");
+  t.equal(sent.at(-1)?.restsMs, undefined, "which ends the rest");
+  const calm = status;
+  const receiver = calm.receiver && { ...calm.receiver, lastMessageAgeMs: 500 };
+  for (const trouble of [{ controlAgeMs: 800 }, { diskStuckMs: 500 }, { receiver }]) {
+    t.same([tells(trouble), tells(trouble), tells(calm), tells(calm)], [true, true, true, false]);
+  }
 });

@@ -51,6 +51,7 @@ export const simDetectorOptions: DetectorOptions = {
   dampWindowMs: 3_000,
   dampMax: 4,
   staggerMs: 60,
+  mostStrainMs: 500,
 };
 
 export const simCohortOptions: CohortChangeOptions = { catchUpBytes: 20, silentMs: 900 };

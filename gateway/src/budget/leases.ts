@@ -19,6 +19,8 @@ export type LeasesOptions = {
 
 const tickMs = 100;
 const renewMs = 1_000;
+/** Without connections there is nothing to give back. A lease lasts 10 s. */
+const idleRenewMs = 4_000;
 /** When clients wait, or when something has to be given back. */
 const hurryMs = 100;
 const answerMs = 1_500;
@@ -45,7 +47,8 @@ export function isDue(
   }
   const sinceMs = nowMs - lease.askedAtMs;
   const hurries = use.wants > use.limit || use.open > use.limit;
-  return sinceMs >= (hurries ? hurryMs : renewMs);
+  const usualMs = use.wants + use.open === 0 ? idleRenewMs : renewMs;
+  return sinceMs >= (hurries ? hurryMs : usualMs);
 }
 
 export class Leases {

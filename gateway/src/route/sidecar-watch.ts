@@ -6,6 +6,7 @@ import { emptyTable, nodeForgotten, sameView, statusSeen, streamLost, viewOf } f
 export type SidecarAddress = { readonly host: string; readonly grpcPort: number };
 
 const intervalMs = 500;
+const idleMs = 3_000;
 const silenceMs = 3_000;
 const pauseMs = 200;
 /** Listeners hear of mere progress this often. */
@@ -60,7 +61,7 @@ export class SidecarWatch implements LeaderSource {
       return;
     }
     watched.client.watch(
-      { watcher: this.#watcher, intervalMs, silenceMs, signal },
+      { watcher: this.#watcher, intervalMs, idleMs, silenceMs, signal },
       {
         status: (status) => {
           watched.node = status.node;

@@ -73,6 +73,8 @@ export type LabOptions = {
   readonly policy?: string;
   /** Off by default: every fault is to be met without regard to those before. */
   readonly damping?: boolean;
+  /** Patience follows the hosts' delays. Off by default, for the same reason: a frozen node is remembered as slow. */
+  readonly strain?: boolean;
   /** As in production: certificates everywhere. Without them the token alone, in the clear. */
   readonly certificates?: boolean;
 };
@@ -386,8 +388,15 @@ export class LabCluster {
     }
   }
 
+  /** The same for patience that follows the hosts' delays. */
+  heedStrain(heed: boolean): void {
+    for (const id of this.orchestrators) {
+      changeJson(paths.orchestratorConfig(this.open.dir, id), { mostStrainMs: heed ? undefined : 0 });
+    }
+  }
+
   /** Without certificates, because nothing else is on these networks. */
-  #configure({ damping = false, certificates = false }: LabOptions): void {
+  #configure({ damping = false, certificates = false, strain = false }: LabOptions): void {
     const insecure = !certificates;
     for (const id of this.ids) {
       changeJson(paths.sidecarConfig(this.open.dir, id), { insecure });
@@ -396,6 +405,7 @@ export class LabCluster {
       changeJson(paths.orchestratorConfig(this.open.dir, id), { insecure });
     }
     this.damp(damping);
+    this.heedStrain(strain);
   }
 
   /** The file that holds a node's disk; to be touched only while the node is without power. */

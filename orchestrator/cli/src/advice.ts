@@ -1,6 +1,6 @@
 /** Pure: what an operator must know when the cluster can't go on, and what he should not do. */
 import { formatBytes } from "@quorate/backup/backup-report.ts";
-import { canFulfil, parseRule, type Rule, ruleNodes, sayRule } from "@quorate/consensus";
+import { canFulfil, parseRule, type Rule, ruleNodes, sayRule, strainOf } from "@quorate/consensus";
 import { type NodeId, nodeId, parseLsn } from "@quorate/consensus/types.ts";
 import type { ClusterPicture, NodePicture } from "./view.ts";
 
@@ -166,7 +166,23 @@ export function alarmsOn(picture: ClusterPicture): string[] {
   return [...(canGoOn(picture) ? [] : wayOut(picture)), ...full, ...wrongSettings(picture)];
 }
 
-/** What takes room. */
+/** From here on a failover is noticeably slower. */
+const busyMs = 1_000;
+
+function busyHosts({ nodes }: ClusterPicture): string[] {
+  const busy = nodes.flatMap(({ id, delays }) =>
+    delays === null || strainOf(delays) < busyMs
+      ? []
+      : [
+          `HOST TOO BUSY: in the last minute, ${id} waited up to ${delays.processorMs} ms for a processor and ${delays.diskMs} ms for its disk.`,
+        ],
+  );
+  return busy.length === 0
+    ? []
+    : ["", ...busy, "A silent leader is replaced later than usual. Look for other work on these hosts."];
+}
+
+/** What slows the cluster down, and what takes room. */
 export function adviceOn(picture: ClusterPicture): string[] {
   const needed = whyKeepAside(picture) !== null;
   const kept = picture.nodes.flatMap((node) => {
@@ -177,5 +193,5 @@ export function adviceOn(picture: ClusterPicture): string[] {
         `${node.id} keeps ${directory} (${formatBytes(bytes)}), which was put aside${verbs === "" ? "" : `: ${verbs}`}`,
     );
   });
-  return kept.length === 0 ? [] : ["", ...kept];
+  return [...busyHosts(picture), ...(kept.length === 0 ? [] : ["", ...kept])];
 }

@@ -1,4 +1,5 @@
 /** Pure: what the nodes say about themselves becomes one picture of the cluster, for people and for --json. */
+
 import {
   type BackupPicture,
   backupPicture,
@@ -6,6 +7,7 @@ import {
   formatBytes,
   readReport,
 } from "@quorate/backup/backup-report.ts";
+import type { Delays } from "@quorate/consensus";
 import { formatLsn } from "@quorate/consensus/types.ts";
 import type { Aside, NodeStatus } from "@quorate/proto";
 import { adviceOn, alarmsOn } from "./advice.ts";
@@ -57,6 +59,8 @@ export type NodePicture = {
   readonly operatorStopped: boolean;
   /** The directory whose disk is full; null: none that is known. */
   readonly diskFull: string | null;
+  /** Its longest recent waits for a processor and for its disk. */
+  readonly delays: Delays | null;
   /** While its data is made: from "backup", then "archive", or from another node. */
   readonly clone: { readonly from: string; readonly doneBytes: number; readonly totalBytes: number } | null;
   readonly lastExit: string | null;
@@ -172,6 +176,7 @@ function pictureOfNode(
     ignored: leader?.followers.find(({ node, ignored }) => node === id && ignored !== null)?.ignored ?? null,
     operatorStopped: status?.operatorStopped ?? false,
     diskFull: status?.diskFull ?? sighting.diskFull ?? null,
+    delays: status?.delays ?? null,
     clone: status?.clone ?? null,
     lastExit: status?.lastExit ?? null,
     problem: status === undefined ? (sighting.problem ?? "its sidecar doesn't answer") : null,

@@ -8,10 +8,13 @@ import {
   type ChangeRequest,
   type CoordinatorId,
   coordinatorId,
+  defaultDetectorOptions,
+  leaderOf,
   type NodeId,
   type Observation,
   type Outcome,
   seenBefore,
+  strainMs,
 } from "@quorate/consensus";
 import type { NodeStatus, SidecarClient, WatchEnd } from "@quorate/proto";
 import { addressesOf } from "../addresses.ts";
@@ -188,6 +191,11 @@ export class CohortSession {
       const outcome = await this.shell.change({
         ...request,
         ...seenBefore(this.observation()),
+        strainMs: strainMs(
+          this.observation(),
+          leaderOf(this.observation()),
+          defaultDetectorOptions.mostStrainMs,
+        ),
         jitter: Math.random(),
       });
       if (outcome.kind === "established") {

@@ -26,6 +26,7 @@ export type WatcherOptions = {
   readonly nowMs: () => number;
   readonly onEvent: (event: CohortEvent) => void;
   readonly intervalMs?: number;
+  readonly idleMs?: number;
   readonly silenceMs?: number;
   readonly connect?: (address: string) => SidecarClient;
 };
@@ -152,9 +153,14 @@ export class CohortWatcher {
   }
 
   #open(entry: Entry): void {
-    const { watcher, intervalMs = defaultIntervalMs, silenceMs = defaultSilenceMs } = this.#options;
+    const {
+      watcher,
+      intervalMs = defaultIntervalMs,
+      idleMs = 0,
+      silenceMs = defaultSilenceMs,
+    } = this.#options;
     entry.cancel = entry.client.watch(
-      { watcher, intervalMs, silenceMs },
+      { watcher, intervalMs, idleMs, silenceMs },
       { status: (status) => this.#heard(entry, status), end: (end) => this.#ended(entry, end) },
     );
   }

@@ -34,6 +34,8 @@ type SlotKeeperOptions = {
   readonly logger: Logger;
 };
 
+/** A new leader waits for its followers. A backend, a synced file and a reload would hold them up. */
+const settleMs = 300;
 /** Pause between attempts while something can't be done yet. */
 const againMs = 2_000;
 /** Interval for changes that cause no event, for example when an operator has dropped the copier's slot. */
@@ -67,7 +69,7 @@ export class SlotKeeper {
       return;
     }
     this.#situation = situation;
-    this.#plan(0);
+    this.#plan(state === "follower" ? settleMs : 0);
   }
 
   end(): void {

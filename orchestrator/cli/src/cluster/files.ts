@@ -179,11 +179,11 @@ export function writeClusterFile(dir: string, file: ClusterFile): void {
 /** What may have been put there since it was made. */
 function operatorsOwn(
   name: string,
-): Pick<OrchestratorConfigInput, "tls" | "insecure" | "silentMs" | "dampFree"> {
+): Pick<OrchestratorConfigInput, "tls" | "insecure" | "silentMs" | "dampFree" | "mostStrainMs"> {
   if (!existsSync(name)) {
     return {};
   }
-  const { tls, insecure, silentMs, dampFree } = JSON.parse(
+  const { tls, insecure, silentMs, dampFree, mostStrainMs } = JSON.parse(
     readFileSync(name, "utf8"),
   ) as OrchestratorConfigInput;
   return {
@@ -191,6 +191,7 @@ function operatorsOwn(
     ...(insecure === undefined ? {} : { insecure }),
     ...(silentMs === undefined ? {} : { silentMs }),
     ...(dampFree === undefined ? {} : { dampFree }),
+    ...(mostStrainMs === undefined ? {} : { mostStrainMs }),
   };
 }
 

@@ -1,0 +1,82 @@
+import t from "tap";
+import { coordinatorId, initialCoordinator, type NodeView, stepCoordinator, term } from "../src/index.ts";
+import {
+  brief,
+  type Case,
+  crashed,
+  decide,
+  leads,
+  majority,
+  now,
+  observation,
+  options,
+} from "./observations.ts";
+
+const first = (...given: Parameters<typeof observation>) => brief(decide(observation(...given)))[0];
+const slow = { processorMs: 600, diskMs: 0 };
+const deaf = (quietMs: number, view: Partial<NodeView> = {}): Case => ({
+  view: { receiver: { state: "streaming", timeline: term(7), lastMessageAgeMs: quietMs }, ...view },
+});
+const quietMs = options.silentMs + 100;
+const replaced = "leader_without_quorum changeLeader";
+
+t.test("silence counts for less where processors are short", async (t) => {
+  const silent = { n1: { view: leads }, n2: deaf(quietMs), n3: deaf(quietMs) };
+  const starved = deaf(quietMs, { delays: slow });
+  t.equal(first(silent), replaced, "control");
+  t.equal(first(silent, { ownDelays: slow }), "leader_well nothing", "at the orchestrator");
+  t.equal(
+    first({ ...silent, n1: { view: { ...leads, delays: slow } } }),
+    "leader_well nothing",
+    "at the leader",
+  );
+  t.equal(first({ ...silent, n2: starved, n3: starved }), "leader_well nothing", "at all followers");
+  t.equal(first({ ...silent, n2: starved }), replaced, "but not at one of them");
+  const hopeless = deaf(quietMs + 2 * options.mostStrainMs, { delays: { processorMs: 1e6, diskMs: 1e6 } });
+  t.equal(first({ ...silent, n2: hopeless, n3: hopeless }), replaced, "patience has an end");
+});
+
+t.test("a crash is acted on at once, however busy the hosts are", async (t) => {
+  const seen = { n1: { view: crashed }, n2: {}, n3: {} };
+  t.equal(first(seen, { ownDelays: slow }), "leader_postgres_down changeLeader");
+});
+
+t.test("followers that wait for their own disks say nothing about the leader", async (t) => {
+  const writing = deaf(quietMs, { diskStuckMs: 1_900 });
+  t.equal(first({ n1: { view: leads }, n2: writing, n3: writing }), "leader_well nothing");
+});
+
+t.test("an orchestrator that is cut off with one follower leaves the leader alone", async (t) => {
+  const seen = { n1: { view: leads }, n2: deaf(quietMs), n3: { link: "silent" as const } };
+  t.equal(first(seen), "leader_well nothing");
+  t.equal(
+    first({ ...seen, n1: { view: { ...leads, followers: [] } } }),
+    replaced,
+    "unless it lacks the other, too",
+  );
+});
+
+t.test("a leader isn't replaced for its disk by nodes whose disks are no better", async (t) => {
+  const seen = (diskStuckMs: number, diskMs: number) =>
+    first({
+      n1: { view: { ...leads, diskStuckMs } },
+      n2: {},
+      n3: { view: { delays: { processorMs: 0, diskMs } } },
+    });
+  t.equal(seen(4_000, 50), "leader_disk_hangs changeLeader");
+  t.match(seen(4_000, 3_000), /^leader_disk_hangs wait/);
+  t.equal(seen(8_100, 3_000), "leader_disk_hangs changeLeader");
+});
+
+t.test("coordinators give each other and the nodes more time", async (t) => {
+  const promised = { view: { promisedTerm: term(8) }, promiseRoseAtMs: now - options.attemptMs - 100 };
+  const seen = { n1: { view: crashed }, n2: promised, n3: {} };
+  t.equal(first(seen), "leader_postgres_down changeLeader");
+  t.match(first(seen, { ownDelays: slow }), /^change_under_way wait/);
+  const limits = [0, 1_000].flatMap((strainMs) => {
+    const request = { reason: "test", rulesets: [majority()], highestTerm: term(7), jitter: 0, strainMs };
+    const { effects } = stepCoordinator(initialCoordinator(coordinatorId("o1")), { kind: "begin", request });
+    return effects.flatMap((effect) => (effect.kind === "timer" ? [effect.afterMs] : []));
+  });
+  t.same(limits, [1_000, 5_000]);
+});

@@ -1,0 +1,29 @@
+/** Which statuses can wait for the next heartbeat. Pure. */
+import type { NodeStatus } from "@quorate/proto";
+
+/** Postgres reports every 250 ms, and a leader sends a heartbeat every 125 ms. */
+export const overdueMs = 400;
+
+/** No age in it is worth watching. */
+export function isCalm({ controlAgeMs, diskStuckMs, followers, receiver, state }: NodeStatus): boolean {
+  const hears =
+    state === "leader"
+      ? followers.every(({ member, replyAgeMs }) => !member || replyAgeMs < overdueMs)
+      : state === "follower" && receiver?.state === "streaming" && receiver.lastMessageAgeMs < overdueMs;
+  return hears && controlAgeMs !== null && controlAgeMs < overdueMs && diskStuckMs < overdueMs;
+}
+
+/** They differ from one status to the next. */
+const restless = new Set(["seq", "controlAgeMs", "diskStuckMs", "lastMessageAgeMs", "replyAgeMs", "ageMs"]);
+
+/** Has anything changed but ages? */
+export function isNews(before: unknown, now: unknown): boolean {
+  if (typeof before !== "object" || typeof now !== "object" || before === null || now === null) {
+    return before !== now;
+  }
+  const keys = Object.keys(now);
+  return (
+    keys.length !== Object.keys(before).length ||
+    keys.some((key) => !restless.has(key) && isNews(Reflect.get(before, key), Reflect.get(now, key)))
+  );
+}
