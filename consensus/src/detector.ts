@@ -26,7 +26,7 @@ import {
   type Observed,
 } from "./observation.ts";
 import { rulesetsOver } from "./spare.ts";
-import { patienceUnder, strainMs } from "./strain.ts";
+import { patienceFor } from "./strain.ts";
 import { type NodeId, noTerm, type Term } from "./types.ts";
 
 export type DetectorStep = {
@@ -41,11 +41,13 @@ export function detect(
   usual: DetectorOptions = defaultDetectorOptions,
 ): DetectorStep {
   const leader = leaderOf(observation);
-  const options = patienceUnder(usual, strainMs(observation, leader, usual.mostStrainMs));
+  const options = patienceFor(observation, leader, usual);
   const clock = new Since(state, observation.nowMs, leader, options.dampWindowMs);
   const since: Facts["since"] = (situation, startedAtMs) => clock.of(situation, startedAtMs);
   const facts: Facts = { observation, options, leader, since };
-  const first = aboutLeader(facts, clock.damping(options));
+  // Damping and strain don't multiply: the longer patience counts.
+  const damping = Math.ceil((clock.damping(options) * usual.silentMs) / options.silentMs);
+  const first = aboutLeader(facts, damping);
   const decisions = [first];
   if (leader !== null && first.kind !== "changeLeader" && mayBeFollowed(facts, leader)) {
     const led: LedFacts = { ...facts, leader };

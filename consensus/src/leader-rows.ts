@@ -33,6 +33,15 @@ function quietMs({ nowMs }: Observation, { view, viewAtMs }: Observed): number {
   return receiver?.state === "streaming" ? receiver.lastMessageAgeMs + (nowMs - viewAtMs) : 0;
 }
 
+/** An idle leader speaks to us rarely. The followers that miss it know better when it fell silent. */
+function lastHeardMs(observation: Observation, leader: LeaderFact, hearing: ReadonlySet<NodeId>): number {
+  const times = [...observation.nodes.values()]
+    .filter(({ id, link, view }) => link === "connected" && view?.leader === leader.id && !hearing.has(id))
+    .map((observed) => quietMs(observation, observed))
+    .flatMap((ms) => (ms === 0 ? [] : [observation.nowMs - ms]));
+  return Math.max(leader.observed.viewAtMs, ...times);
+}
+
 /** Promises are never taken back: these nodes acknowledge nothing of this term any more. */
 function promisedAbove({ nodes }: Observation, above: Term): ReadonlySet<NodeId> {
   const ids = [...nodes.values()]
@@ -99,7 +108,7 @@ function vouchedFor({ observation, options }: Facts, { view }: LeaderFact): Node
   return view.followers
     .filter(({ member, replyAgeMs }) => member && replyAgeMs <= options.silentMs)
     .map(({ node }) => node)
-    .filter((id) => observation.nodes.get(id)?.link === "silent");
+    .filter((id) => observation.nodes.get(id)?.link !== "connected");
 }
 
 export function establishingSince({ since }: Facts, leader: LeaderFact): number {
@@ -226,7 +235,7 @@ export const leaderRows: readonly Row<Facts>[] = [
         reason: `${leader.id}, leader of term ${leader.term}, is silent, and ${describeHearing(hearing)}`,
         inferred: true,
         holdMs: options.silentMs,
-        startedAtMs: leader.observed.viewAtMs,
+        startedAtMs: lastHeardMs(observation, leader, hearing),
       };
     },
   },
@@ -250,10 +259,13 @@ export const leaderRows: readonly Row<Facts>[] = [
           observed.view.state === "follower" &&
           // One that has just started replays its own log first: no other leader would have it sooner.
           observed.view.receiver !== null &&
-          (observed.view.diskStuckMs ?? 0) < options.silentMs / 2 &&
           !hearing.has(observed.id),
       );
-      const helping = new Set([...hearing, ...vouchedFor(facts, leader)]);
+      // A receiver hears nothing while it writes.
+      const writing = trying.filter(
+        ({ view }) => view !== null && (view.diskStuckMs ?? 0) > options.silentMs / 2 && !diskHangs(view),
+      );
+      const helping = new Set([...hearing, ...writing.map(({ id }) => id), ...vouchedFor(facts, leader)]);
       if (trying.length === 0 || leaderCouldComplete(rulesOfLeader(facts), leader.id, helping)) {
         return null;
       }
@@ -264,6 +276,28 @@ export const leaderRows: readonly Row<Facts>[] = [
         holdMs: options.silentMs,
         startedAtMs: observation.nowMs - Math.min(...trying.map((each) => quietMs(observation, each))),
       };
+    },
+  },
+  {
+    name: "leader_revoked",
+    situation:
+      "a node still claims to lead, but so many nodes of the cohort have promised a higher term that it can't reach a quorum any more, and the coordinator that asked for the promises doesn't continue (two coordinators met, or one died). Or the leader itself has promised a higher term, so it refuses every change, and gateways leave it",
+    decision: "change the leader",
+    patience: "none; attemptMs for a term of another coordinator",
+    look: (facts) => {
+      const { leader, observation } = facts;
+      if (leader === null || leader.standing !== "leads") {
+        return null;
+      }
+      const promised = promisedAbove(observation, leader.term);
+      const free = observation.rulesets.flatMap(cohortIds).filter((id) => !promised.has(id));
+      const rules = rulesOfLeader(facts);
+      if (promised.size === 0 || rules.length === 0 || leaderCouldComplete(rules, leader.id, new Set(free))) {
+        const reason = `${leader.id} leads term ${leader.term} and has promised term ${leader.view.promisedTerm} itself`;
+        return leader.view.promisedTerm > leader.term ? { reason, holdMs: 0 } : null;
+      }
+      const reason = `${[...promised].join(", ")} promised a higher term than term ${leader.term} of ${leader.id}, which can't reach a quorum any more`;
+      return { reason, holdMs: 0 };
     },
   },
   {
@@ -287,28 +321,6 @@ export const leaderRows: readonly Row<Facts>[] = [
             reason: `${reason}, but the other disks are no better`,
             untilMs: observation.nowMs + diskHangsAfterMs,
           };
-    },
-  },
-  {
-    name: "leader_revoked",
-    situation:
-      "a node still claims to lead, but so many nodes of the cohort have promised a higher term that it can't reach a quorum any more, and the coordinator that asked for the promises doesn't continue (two coordinators met, or one died). Or the leader itself has promised a higher term, so it refuses every change, and gateways leave it",
-    decision: "change the leader",
-    patience: "none; attemptMs for a term of another coordinator",
-    look: (facts) => {
-      const { leader, observation } = facts;
-      if (leader === null || leader.standing !== "leads") {
-        return null;
-      }
-      const promised = promisedAbove(observation, leader.term);
-      const free = observation.rulesets.flatMap(cohortIds).filter((id) => !promised.has(id));
-      const rules = rulesOfLeader(facts);
-      if (promised.size === 0 || rules.length === 0 || leaderCouldComplete(rules, leader.id, new Set(free))) {
-        const reason = `${leader.id} leads term ${leader.term} and has promised term ${leader.view.promisedTerm} itself`;
-        return leader.view.promisedTerm > leader.term ? { reason, holdMs: 0 } : null;
-      }
-      const reason = `${[...promised].join(", ")} promised a higher term than term ${leader.term} of ${leader.id}, which can't reach a quorum any more`;
-      return { reason, holdMs: 0 };
     },
   },
   {

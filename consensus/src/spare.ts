@@ -40,7 +40,9 @@ export function whyNeeded(
     return `${leader.id} doesn't lead yet`;
   }
   const hearing = hearingLeader(observation, leader, silentMs);
-  const members = new Set(leader.view.followers.filter(isCounted).map(({ node }) => node));
+  // An idle follower may have died since its last word. Its leader notices that sooner than we do.
+  const answering = leader.view.followers.filter((each) => isCounted(each) && each.replyAgeMs <= silentMs);
+  const members = new Set(answering.map(({ node }) => node));
   for (const ruleset of rulesetsOver(leader, observation)) {
     const rule = ruleset.leaders.get(leader.id);
     const others = [...members].filter(

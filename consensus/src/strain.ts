@@ -6,7 +6,8 @@
 
 import type { DetectorOptions } from "./detector-types.ts";
 import type { Delays } from "./node-status.ts";
-import type { LeaderFact, NodeView, Observation } from "./observation.ts";
+import { changeProblem, type LeaderFact, leaderCouldComplete, type Observation } from "./observation.ts";
+import type { NodeId } from "./types.ts";
 
 /** A healthy host under load has delays like this. */
 const harmlessMs = 200;
@@ -16,36 +17,54 @@ export function strainOf(delays: Delays | undefined): number {
   return delays === undefined ? 0 : Math.max(0, Math.max(2 * delays.processorMs, delays.diskMs) - harmlessMs);
 }
 
-/** The other nodes of the cohort that run and can be reached. */
-function others({ nodes, rulesets }: Observation, leader: LeaderFact | null): NodeView[] {
+/** Of the observer, and of the other nodes from the best one on, until they suffice: one that isn't needed doesn't count. */
+function strainOfNeeded(
+  { nodes, ownDelays, rulesets }: Observation,
+  leader: LeaderFact | null,
+  suffice: (ids: readonly NodeId[]) => boolean,
+): number {
   const cohort = new Set(rulesets.flatMap((ruleset) => ruleset.cohort.map(({ id }) => id)));
-  return [...nodes.values()].flatMap(({ id, link, view }) =>
-    id !== leader?.id && cohort.has(id) && link === "connected" && view?.postgres === "running" ? [view] : [],
+  const others = [...nodes.values()]
+    .filter(({ id, link }) => id !== leader?.id && cohort.has(id) && link === "connected")
+    .map(({ id, view }) => ({ id, strain: strainOf(view?.delays) }))
+    .sort((a, b) => a.strain - b.strain);
+  const worst = others.at(-1)?.strain ?? 0;
+  const last = others.find(
+    ({ strain }, at) => strain === worst || suffice(others.slice(0, at + 1).map(({ id }) => id)),
   );
+  return Math.max(strainOf(ownDelays), last?.strain ?? 0);
 }
 
-/** Of the observer, of the leader, and of the best other node: one slow follower doesn't slow down a failover. */
+/** Of those that would carry out a leader change. The old leader isn't among them. */
 export function strainMs(observation: Observation, leader: LeaderFact | null, mostMs: number): number {
-  const ofOthers = others(observation, leader).map(({ delays }) => strainOf(delays));
-  const measured = Math.max(
-    strainOf(observation.ownDelays),
-    leader?.standing === "gone" ? 0 : strainOf(leader?.view.delays),
-    ofOthers.length === 0 ? 0 : Math.min(...ofOthers),
-  );
-  return Math.min(measured, mostMs);
+  const canChange = (ids: readonly NodeId[]): boolean =>
+    changeProblem(observation.rulesets, new Set(ids)) === null;
+  return Math.min(strainOfNeeded(observation, leader, canChange), mostMs);
 }
 
-export function patienceUnder(options: DetectorOptions, strain: number): DetectorOptions {
-  return strain === 0
-    ? options
-    : {
-        ...options,
-        silentMs: options.silentMs + 2 * strain,
-        repairHoldMs: options.repairHoldMs + 2 * strain,
-        attemptMs: options.attemptMs + 4 * strain,
-        establishMs: options.establishMs + 4 * strain,
-        deadPromiseMs: options.deadPromiseMs + 4 * strain,
-        stuckMs: options.stuckMs + 4 * strain,
-        staggerMs: options.staggerMs + Math.round(strain / 4),
-      };
+/** Of the leader, and of those that must hear it. */
+function strainOfQuorum(observation: Observation, leader: LeaderFact): number {
+  const rules = observation.rulesets.flatMap((ruleset) => ruleset.leaders.get(leader.id) ?? []);
+  const streams = (id: NodeId): boolean => observation.nodes.get(id)?.view?.receiver?.state === "streaming";
+  const canCommit = (ids: readonly NodeId[]): boolean =>
+    leaderCouldComplete(rules, leader.id, new Set(ids.filter(streams)));
+  return Math.max(strainOf(leader.view.delays), strainOfNeeded(observation, leader, canCommit));
+}
+
+export function patienceFor(
+  observation: Observation,
+  leader: LeaderFact | null,
+  usual: DetectorOptions,
+): DetectorOptions {
+  const hearing = leader === null ? 0 : Math.min(strainOfQuorum(observation, leader), usual.mostStrainMs);
+  const acting = strainMs(observation, leader, usual.mostStrainMs);
+  return {
+    ...usual,
+    silentMs: usual.silentMs + 2 * hearing,
+    repairHoldMs: usual.repairHoldMs + 2 * hearing,
+    stuckMs: usual.stuckMs + 4 * hearing,
+    attemptMs: usual.attemptMs + 4 * acting,
+    establishMs: usual.establishMs + 4 * Math.max(acting, hearing),
+    staggerMs: usual.staggerMs + Math.round(acting / 4),
+  };
 }

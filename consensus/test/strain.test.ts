@@ -32,6 +32,12 @@ t.test("silence counts for less where processors are short", async (t) => {
   );
   t.equal(first({ ...silent, n2: starved, n3: starved }), "leader_well nothing", "at all followers");
   t.equal(first({ ...silent, n2: starved }), replaced, "but not at one of them");
+  const replaying = { view: { receiver: null } };
+  t.equal(
+    first({ ...silent, n2: starved, n3: replaying }),
+    "leader_well nothing",
+    "unless that one is needed",
+  );
   const hopeless = deaf(quietMs + 2 * options.mostStrainMs, { delays: { processorMs: 1e6, diskMs: 1e6 } });
   t.equal(first({ ...silent, n2: hopeless, n3: hopeless }), replaced, "patience has an end");
 });
@@ -44,11 +50,13 @@ t.test("a crash is acted on at once, however busy the hosts are", async (t) => {
 t.test("followers that wait for their own disks say nothing about the leader", async (t) => {
   const writing = deaf(quietMs, { diskStuckMs: 1_900 });
   t.equal(first({ n1: { view: leads }, n2: writing, n3: writing }), "leader_well nothing");
+  t.equal(first({ n1: { view: leads }, n2: deaf(30_000), n3: writing }), "leader_well nothing");
 });
 
 t.test("an orchestrator that is cut off with one follower leaves the leader alone", async (t) => {
   const seen = { n1: { view: leads }, n2: deaf(quietMs), n3: { link: "silent" as const } };
   t.equal(first(seen), "leader_well nothing");
+  t.equal(first({ ...seen, n3: { link: "reset" } }), "leader_well nothing");
   t.equal(
     first({ ...seen, n1: { view: { ...leads, followers: [] } } }),
     replaced,
@@ -79,4 +87,25 @@ t.test("coordinators give each other and the nodes more time", async (t) => {
     return effects.flatMap((effect) => (effect.kind === "timer" ? [effect.afterMs] : []));
   });
   t.same(limits, [1_000, 5_000]);
+});
+
+t.test("a failed leader's own strain doesn't hold up those that replace it", async (t) => {
+  const hung = { view: { ...leads, diskStuckMs: 9_000, delays: { processorMs: 0, diskMs: 9_000 } } };
+  const promised = { view: { promisedTerm: term(8) }, promiseRoseAtMs: now - options.attemptMs - 100 };
+  t.equal(first({ n1: hung, n2: promised, n3: promised }), "leader_revoked changeLeader");
+});
+
+t.test("an idle leader's rest doesn't count as silence", async (t) => {
+  const rested: Case = { view: leads, link: "silent", viewAtMs: now - quietMs - 3_000 };
+  t.match(first({ n1: rested, n2: deaf(quietMs), n3: deaf(quietMs) }, { rank: 2 }), /^leader_silent wait/);
+});
+
+t.test("no data is put aside on the last word of a follower that the leader misses", async (t) => {
+  const damaged: Case = { view: { postgres: "failed", state: "", receiver: null, damage: "no pg_control" } };
+  const aboutN2 = (replyAgeMs: number) => {
+    const followers = leads.followers?.slice(1).map((each) => ({ ...each, replyAgeMs })) ?? [];
+    return brief(decide(observation({ n1: { view: { ...leads, followers } }, n2: damaged, n3: {} })))[1];
+  };
+  t.match(aboutN2(5), /^node_damaged wait/);
+  t.equal(aboutN2(quietMs), "node_damaged nothing");
 });

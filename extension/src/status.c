@@ -357,7 +357,11 @@ json_followers(StringInfo buf)
 		quorate_json_lsn(buf, "writtenLsn", peer->write);
 		quorate_json_lsn(buf, "flushedLsn", peer->flush);
 		quorate_json_lsn(buf, "appliedLsn", peer->apply);
-		json_age(buf, "replyAgeMs", peer->replyTime);
+		/* by our own clock where possible: replyTime is by the peer's */
+		if (peer->confirmed != 0)
+			json_ms(buf, "replyAgeMs", since_ms(peer->confirmed));
+		else
+			json_age(buf, "replyAgeMs", peer->replyTime);
 		appendStringInfoChar(buf, '}');
 	}
 	appendStringInfoChar(buf, ']');

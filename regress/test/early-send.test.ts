@@ -1,5 +1,6 @@
 /** Members flush WAL at the same time as their leader, so they may hold more than its disk (patch 0080). */
 
+import { readFile, truncate } from "node:fs/promises";
 import { poll, postgresUser } from "@quorate/common";
 import { parseLsn } from "@quorate/consensus/types.ts";
 import { type Cluster, expectOk, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
@@ -8,6 +9,7 @@ import { freezeReceiver, majority, untilWaiting } from "@quorate/lab/servers/thr
 import t, { type Test } from "tap";
 
 const asRoot = postgresUser() === undefined ? { skip: "power cuts need root" } : {};
+const segmentBytes = 16 * 2 ** 20;
 const count = "select count(*) from t";
 
 async function start(test: Test, disks: boolean): Promise<Cluster> {
@@ -29,13 +31,35 @@ async function everywhere({ servers }: Cluster, rows: string): Promise<void> {
 
 const lsnOf = (text: string | null | undefined): bigint => parseLsn(text ?? "") ?? 0n;
 
+/** In its sleep, where it holds no lock. */
+async function freezeWalWriter(server: Server): Promise<void> {
+  const pid = server.child(/walwriter/);
+  const limits = { what: "the WAL writer to stop in its sleep", timeoutMs: 60_000 };
+  await poll(async () => {
+    process.kill(pid, "SIGSTOP");
+    await poll(async () => /\) T /.test(await readFile(`/proc/${pid}/stat`, "utf8")), limits);
+    const event = await server.value(`select wait_event from pg_stat_activity where pid = ${pid}`);
+    if (event !== "WalWriterMain") {
+      process.kill(pid, "SIGCONT");
+    }
+    return event === "WalWriterMain";
+  }, limits);
+}
+
+/** Before the power was cut, the kernel may have written more than was flushed. Here it hasn't. */
+async function keepOnlyFlushed({ data }: Server, flushedLsn: string | null): Promise<void> {
+  const segment = `${data}/pg_wal/000000020000000000000001`;
+  await truncate(segment, Number(lsnOf(flushedLsn)) - segmentBytes);
+  await truncate(segment, segmentBytes);
+}
+
 /** A commit that these followers have acknowledged, while the leader's flush of it hasn't begun. */
 async function commitAhead(leader: Server, followers: readonly string[]) {
   const client = await leader.connect();
   await client.query("begin; insert into t values (1)");
-  // The flush that is held back must be the commit's. The WAL writer holds no lock when it has nothing to do.
+  // The flush that is held back must be the commit's.
   await leader.sql("checkpoint");
-  process.kill(leader.child(/walwriter/), "SIGSTOP");
+  await freezeWalWriter(leader);
   const release = await leader.holdFlushes();
   const state = { outcome: "waits" };
   const ended = client.query("commit").then(
@@ -121,8 +145,9 @@ t.test("a follower that waits for its disk says so", async (test) => {
 for (const cut of [["n1"], ["n1", "n2", "n3"]]) {
   t.test(`power cut of ${cut}: a follower leads, with what its leader lost`, asRoot, async (test) => {
     const cluster = await start(test, true);
-    const { release, ended } = await commitAhead(cluster.node("n1"), ["n2", "n3"]);
+    const { release, ended, status } = await commitAhead(cluster.node("n1"), ["n2", "n3"]);
     await Promise.all(cut.map((id) => cluster.node(id).cutPower()));
+    await keepOnlyFlushed(cluster.node("n1"), status.flushedLsn);
     await release();
     test.equal((await ended).outcome, "unknown");
     await Promise.all(cut.map((id) => cluster.node(id).start()));
@@ -136,8 +161,9 @@ t.test("the leader leads again without the follower that has more, which drops i
   const cluster = await start(test, true);
   const [n1, n2, n3] = [cluster.node("n1"), cluster.node("n2"), cluster.node("n3")];
   await n3.kill9();
-  const { release } = await commitAhead(n1, ["n2"]);
+  const { release, status } = await commitAhead(n1, ["n2"]);
   await n1.cutPower();
+  await keepOnlyFlushed(n1, status.flushedLsn);
   await release();
   await Promise.all([n1.start(), n3.start()]);
   test.ok((await logEnd(n1, 3)) < lsnOf((await n2.status()).flushedLsn), "n1 has less");

@@ -91,13 +91,15 @@ test("a recruited node copies what it has replayed of that segment in advance", 
   const cluster = await threeNodes(t);
   const [n1, n2, n3] = ["n1", "n2", "n3"].map((id) => cluster.node(id)) as [Server, Server, Server];
   const ahead = ({ data }: Server) =>
-    stat(path.join(data, "pg_wal", "xlogtemp.ahead")).catch(() => undefined);
+    open(path.join(data, "pg_wal", "xlogtemp.ahead")).catch(() => undefined);
   const recruit = async (server: Server, rows: string) => {
     await n1.sql("insert into t select generate_series(1, 10000)");
     await server.untilValue("select count(*) from t", rows);
     const { position } = expectOk(await server.ask({ cmd: "fence", term: 5 }));
-    const { ino } = await poll(() => ahead(server), { what: "the copy", timeoutMs: 60_000 });
-    return { server, ino, end: parseLsn(position?.lsn ?? "") ?? 0n };
+    // Kept open, or another file could get its inode.
+    const file = await poll(() => ahead(server), { what: "the copy", timeoutMs: 60_000 });
+    t.teardown(() => file.close());
+    return { server, ino: (await file.stat()).ino, end: parseLsn(position?.lsn ?? "") ?? 0n };
   };
   await n1.sql("select pg_switch_wal()");
   // n3 copies less than it will need.

@@ -134,7 +134,7 @@ export class LabCluster {
       cluster.open = openCluster(dir);
     }
     cluster.#configure(options);
-    await runFile("sync");
+    await runFile("sync", ["--file-system", ...cluster.ids.map((id) => paths.node(dir, id))]);
     for (const id of cluster.ids) {
       cluster.startSidecar(id);
     }
