@@ -9,7 +9,7 @@ const portSchema = z.number().int().min(1).max(65535);
 export const cronSchema = z.string().refine((text) => {
   try {
     // Five fields: seconds would only invite backups that never end.
-    new Cron(text, { paused: true, timezone: "UTC" }).stop();
+    new Cron(text, { paused: true, utcOffset: 0 }).stop();
     return text.trim().split(/\s+/).length === 5;
   } catch {
     return false;

@@ -9,7 +9,7 @@ export type Due = { readonly type: BackupType; readonly sinceMs: number; readonl
 
 /** The first run of a schedule after a moment. */
 export function nextRunMs(cron: string, afterMs: number): number | null {
-  const next = new Cron(cron, { paused: true, timezone: "UTC" }).nextRun(new Date(afterMs));
+  const next = new Cron(cron, { paused: true, utcOffset: 0 }).nextRun(new Date(afterMs));
   return next === null ? null : next.getTime();
 }
 
