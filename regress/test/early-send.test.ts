@@ -8,7 +8,7 @@ import { fakeReceiver, int64 } from "@quorate/lab/servers/fake-peer.ts";
 import { freezeReceiver, majority, untilWaiting } from "@quorate/lab/servers/three-nodes.ts";
 import t, { type Test } from "tap";
 
-const asRoot = postgresUser() === undefined ? { skip: "power cuts need root" } : {};
+const asRoot = { skip: postgresUser() === undefined && "power cuts need root" };
 const segmentBytes = 16 * 2 ** 20;
 const count = "select count(*) from t";
 
