@@ -90,6 +90,8 @@ function archiving(cluster: TestCluster, leader: string): string {
 /** What was dropped is still in pg_wal: it is archived in portions that don't reach the limit again. */
 async function dropped(t: Test, cluster: TestCluster): Promise<void> {
   const leader = await cluster.leader();
+  await archiveNow(cluster);
+  await poll(() => waiting(cluster, leader) === 0, { what: "no segment to wait", timeoutMs: 120_000 });
   const back = away(cluster);
   await write(cluster, leader, alarmSegments + 1);
   const seen = await waitForBackups(cluster, "the alarms", ({ alarms, archive }) => {
