@@ -64,7 +64,7 @@ export async function withSession<T>(
     log: createLogger({ name: "cli", level: "silent" }),
   });
   try {
-    await session.hear((statuses) => statuses.length > 0);
+    await session.hear((statuses) => statuses.some(({ state }) => state === "leader"));
     if (session.statuses().length === 0) {
       throw cliErrors.error(
         "not_running",

@@ -25,6 +25,8 @@ import { CoordinatorShell, type NodeDirectory } from "./coordinator-shell.ts";
 
 const hearTimeoutMs = 3_000;
 const slowTimeoutMs = 20_000;
+/** A command is in no hurry to give a node up. On a busy host it is often the command that is late. */
+const silenceMs = 5_000;
 /** No program listens there, or it refuses us. */
 const isDown: ReadonlySet<WatchEnd["reason"]> = new Set(["refused", "protocol"]);
 
@@ -46,6 +48,7 @@ export class CohortSession {
     this.id = coordinatorId(`cli-${randomBytes(6).toString("hex")}`);
     const nowMs = (): number => performance.now();
     this.#watcher = new CohortWatcher({
+      silenceMs,
       watcher: this.id,
       nowMs,
       onEvent: (event) => {
