@@ -32,8 +32,6 @@ export const owed = {
 /** The server answers these with ReadyForQuery. */
 const endsRequest: ReadonlySet<number> = new Set([owed.query, owed.sync, owed.functionCall, owed.internal]);
 
-const madeKinds = (1 << owed.parseMade) | (1 << owed.closeMade) | (1 << owed.copyEnd);
-
 /** What the server does with messages that come now. */
 export type Mode =
   | "answering"
@@ -59,8 +57,6 @@ export class Ledger {
   #facts: (StatementFacts | undefined)[] = [];
   #mask = 15;
   #head = 0;
-  /** The kind of the first entry, which is asked for several times per message. */
-  #first: number = owed.none;
   #length = 0;
   /** How many there ever were, and how many when the last one came that sets a session back. */
   #pushed = 0;
@@ -116,7 +112,7 @@ export class Ledger {
   }
 
   get head(): number {
-    return this.#first;
+    return this.#length === 0 ? owed.none : (this.#kinds[this.#head] as number);
   }
 
   /**
@@ -142,9 +138,7 @@ export class Ledger {
     this.#statements[at] = statement;
     this.#names[at] = name;
     this.#previous[at] = previous;
-    if (this.#length++ === 0) {
-      this.#first = kind;
-    }
+    this.#length++;
     this.#pushed++;
     if (facts?.effects?.some(setsBack) === true) {
       this.#lastReset = this.#pushed;
@@ -211,7 +205,6 @@ export class Ledger {
     this.#length--;
     // The next request uses the same places, which are still in the processor's cache.
     this.#head = this.#length === 0 ? 0 : (this.#head + 1) & this.#mask;
-    this.#first = this.#length === 0 ? owed.none : this.kind(0);
   }
 
   /** A statement of the first entry has completed: what that does to the session, if anything. */
@@ -283,7 +276,11 @@ export class Ledger {
 
   /** Answers of our own are due. */
   get headIsMade(): boolean {
-    return ((madeKinds >> this.#first) & 1) === 1;
+    if (this.#length === 0) {
+      return false;
+    }
+    const head = this.#kinds[this.#head] as number;
+    return head === owed.parseMade || head === owed.closeMade || head === owed.copyEnd;
   }
 
   /** Nothing that the server answers is owed. */
@@ -343,13 +340,11 @@ export class Ledger {
     }
     this.#length--;
     this.#pushed--;
-    this.#first = this.#length === 0 ? owed.none : this.kind(0);
   }
 
   clear(): void {
     this.#counts.fill(0);
     this.#length = 0;
-    this.#first = owed.none;
     this.#statements = [];
     this.#previous = [];
   }

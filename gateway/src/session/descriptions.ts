@@ -30,9 +30,6 @@ export function asTold(
   statement: Statement,
   name: string,
 ): Statement | Outcome {
-  if (name === "" && session.request?.parsesUnnamed) {
-    return statement;
-  }
   const { told } = session.statements;
   const rows = told?.rows(statement);
   const types = told?.types(statement);
@@ -41,7 +38,7 @@ export function asTold(
   }
   const here = server.statements.has(statement);
   const request = session.ensureRequest();
-  if (name === "" && !here && server.statements.unnamed === statement) {
+  if (name === "" && (request.parsesUnnamed || (!here && server.statements.unnamed === statement))) {
     return statement;
   }
   const rowsHere = here ? server.statements.rows(statement) : undefined;
