@@ -143,6 +143,8 @@ export type Finding = {
   readonly holdMs?: number;
   /** Concluded from silence rather than reported: its patience grows when the leader changes often. */
   readonly inferred?: boolean;
+  /** `holdMs` is `silentMs`, which strain may have lengthened already. */
+  readonly strained?: boolean;
   /** Started earlier than we saw it: at this time. */
   readonly startedAtMs?: number;
   /** What has to last; default: that this row applies, to this node, under this leader. */

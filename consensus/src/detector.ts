@@ -45,9 +45,7 @@ export function detect(
   const clock = new Since(state, observation.nowMs, leader, options.dampWindowMs);
   const since: Facts["since"] = (situation, startedAtMs) => clock.of(situation, startedAtMs);
   const facts: Facts = { observation, options, leader, since };
-  // Damping and strain don't multiply: the longer patience counts.
-  const damping = Math.ceil((clock.damping(options) * usual.silentMs) / options.silentMs);
-  const first = aboutLeader(facts, damping);
+  const first = aboutLeader(facts, clock.damping(options), usual);
   const decisions = [first];
   if (leader !== null && first.kind !== "changeLeader" && mayBeFollowed(facts, leader)) {
     const led: LedFacts = { ...facts, leader };
@@ -136,7 +134,7 @@ class Since {
   }
 }
 
-function aboutLeader(facts: Facts, damping: number): Decision {
+function aboutLeader(facts: Facts, damping: number, usual: DetectorOptions): Decision {
   const { nowMs, rank } = facts.observation;
   let wait: Decision | null = null;
   for (const { name: row, decision, look } of leaderRows) {
@@ -155,7 +153,10 @@ function aboutLeader(facts: Facts, damping: number): Decision {
     }
     const factor = finding.inferred === true ? damping : 1;
     const since = facts.since(`${row} ${facts.leader?.id} ${facts.leader?.term}`, finding.startedAtMs);
-    const atMs = since + (finding.holdMs ?? 0) * factor + rank * facts.options.staggerMs;
+    const { holdMs = 0, strained } = finding;
+    // Damping and strain don't multiply: the longer patience counts.
+    const dampedMs = (strained === true ? usual.silentMs : holdMs) * factor;
+    const atMs = since + Math.max(holdMs, dampedMs) + rank * facts.options.staggerMs;
     if (nowMs >= atMs) {
       return change(facts, row, finding);
     }

@@ -234,6 +234,7 @@ export const leaderRows: readonly Row<Facts>[] = [
       return {
         reason: `${leader.id}, leader of term ${leader.term}, is silent, and ${describeHearing(hearing)}`,
         inferred: true,
+        strained: true,
         holdMs: options.silentMs,
         startedAtMs: lastHeardMs(observation, leader, hearing),
       };
@@ -273,6 +274,7 @@ export const leaderRows: readonly Row<Facts>[] = [
       return {
         reason: `${names} can't stream from ${leader.id}, which has no quorum in term ${leader.term}`,
         inferred: true,
+        strained: true,
         holdMs: options.silentMs,
         startedAtMs: observation.nowMs - Math.min(...trying.map((each) => quietMs(observation, each))),
       };

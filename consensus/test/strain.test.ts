@@ -109,3 +109,13 @@ t.test("no data is put aside on the last word of a follower that the leader miss
   t.match(aboutN2(5), /^node_damaged wait/);
   t.equal(aboutN2(quietMs), "node_damaged nothing");
 });
+
+t.test("after many leader changes, the longer of the damped and the strained patience counts", async (t) => {
+  const flapped = { since: new Map(), term: term(7), changesAtMs: [now, now, now, now] };
+  const silentForMs = 9_000;
+  const seen = { n1: { view: leads }, n2: deaf(silentForMs - 10), n3: deaf(silentForMs - 10) };
+  for (const diskMs of [0, 3_000]) {
+    const [decision] = brief(decide(observation(seen, { ownDelays: { processorMs: 0, diskMs } }), flapped));
+    t.equal(decision, `leader_without_quorum wait ${4 * options.silentMs - silentForMs}`);
+  }
+});
