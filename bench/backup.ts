@@ -28,7 +28,7 @@ import {
   start,
 } from "@quorate/lab/clusters/backup-cluster.ts";
 import type { TestCluster } from "@quorate/lab/clusters/cluster.ts";
-import { percentile } from "@quorate/lab/statistics.ts";
+import { median } from "@quorate/lab/statistics.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import { Command } from "commander";
 
@@ -64,13 +64,6 @@ async function measured(work: () => Promise<unknown>): Promise<Cost> {
   const cpuBefore = cpuSeconds();
   await work();
   return { seconds: (performance.now() - startedMs) / 1000, cpuSeconds: cpuSeconds() - cpuBefore };
-}
-
-function median(values: readonly number[]): number {
-  return percentile(
-    [...values].sort((a, b) => a - b),
-    0.5,
-  );
 }
 
 async function quietly<T>(work: () => Promise<T>): Promise<T> {

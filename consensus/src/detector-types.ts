@@ -38,7 +38,7 @@ export type DetectorOptions = {
   readonly dampMax: number;
   /** Each rank waits so much longer than the one before. */
   readonly staggerMs: number;
-  /** Delays that are measured on the hosts add to the patience (strain.ts), but no longer ones than this. */
+  /** The upper limit of the strain, which adds to the patience (strain.ts). */
   readonly mostStrainMs: number;
 };
 

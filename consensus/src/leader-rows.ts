@@ -11,21 +11,12 @@ import {
   type Observation,
   type Observed,
   recruitable,
+  rulesOfLeader,
   successors,
 } from "./observation.ts";
-import type { Rule } from "./rule.ts";
 import { cohortIds } from "./ruleset.ts";
 import { whyNoWrites } from "./spare.ts";
 import { formatLsn, type NodeId, noLsn, type Term } from "./types.ts";
-
-function rulesOfLeader({ observation, leader }: Facts): Rule[] {
-  if (leader === null) {
-    return [];
-  }
-  return observation.rulesets
-    .map((ruleset) => ruleset.leaders.get(leader.id))
-    .filter((rule) => rule !== undefined);
-}
 
 /** Since when a follower has heard nothing, as far as its receiver still knows. */
 function quietMs({ nowMs }: Observation, { view, viewAtMs }: Observed): number {

@@ -228,6 +228,21 @@ export function hearingLeader(observation: Observation, leader: LeaderFact, sile
   return hearing;
 }
 
+export function rulesOfLeader({
+  observation,
+  leader,
+}: {
+  observation: Observation;
+  leader: LeaderFact | null;
+}): Rule[] {
+  if (leader === null) {
+    return [];
+  }
+  return observation.rulesets
+    .map((ruleset) => ruleset.leaders.get(leader.id))
+    .filter((rule) => rule !== undefined);
+}
+
 /** Could the leader still complete a request with the nodes out of our sight and those that hear it? */
 export function leaderCouldComplete(
   rules: readonly Rule[],

@@ -6,7 +6,14 @@
 
 import type { DetectorOptions } from "./detector-types.ts";
 import type { Delays } from "./node-status.ts";
-import { changeProblem, type LeaderFact, leaderCouldComplete, type Observation } from "./observation.ts";
+import {
+  changeProblem,
+  type LeaderFact,
+  leaderCouldComplete,
+  leaderOf,
+  type Observation,
+  rulesOfLeader,
+} from "./observation.ts";
 import type { NodeId } from "./types.ts";
 
 /** A healthy host under load has delays like this. */
@@ -17,7 +24,7 @@ export function strainOf(delays: Delays | undefined): number {
   return delays === undefined ? 0 : Math.max(0, Math.max(2 * delays.processorMs, delays.diskMs) - harmlessMs);
 }
 
-/** Of the observer, and of the other nodes from the best one on, until they suffice: one that isn't needed doesn't count. */
+/** The highest strain among this orchestrator and the least strained followers that suffice. */
 function strainOfNeeded(
   { nodes, ownDelays, rulesets }: Observation,
   leader: LeaderFact | null,
@@ -35,16 +42,16 @@ function strainOfNeeded(
   return Math.max(strainOf(ownDelays), last?.strain ?? 0);
 }
 
-/** Of those that would carry out a leader change. The old leader isn't among them. */
-export function strainMs(observation: Observation, leader: LeaderFact | null, mostMs: number): number {
+/** The strain of the nodes that would carry out a leader change. The old leader isn't among them. */
+export function strainMs(observation: Observation, mostMs: number): number {
   const canChange = (ids: readonly NodeId[]): boolean =>
     changeProblem(observation.rulesets, new Set(ids)) === null;
-  return Math.min(strainOfNeeded(observation, leader, canChange), mostMs);
+  return Math.min(strainOfNeeded(observation, leaderOf(observation), canChange), mostMs);
 }
 
-/** Of the leader, and of those that must hear it. */
+/** The strain of the leader, and of the followers that it needs. */
 function strainOfQuorum(observation: Observation, leader: LeaderFact): number {
-  const rules = observation.rulesets.flatMap((ruleset) => ruleset.leaders.get(leader.id) ?? []);
+  const rules = rulesOfLeader({ observation, leader });
   const streams = (id: NodeId): boolean => observation.nodes.get(id)?.view?.receiver?.state === "streaming";
   const canCommit = (ids: readonly NodeId[]): boolean =>
     leaderCouldComplete(rules, leader.id, new Set(ids.filter(streams)));
@@ -57,7 +64,7 @@ export function patienceFor(
   usual: DetectorOptions,
 ): DetectorOptions {
   const hearing = leader === null ? 0 : Math.min(strainOfQuorum(observation, leader), usual.mostStrainMs);
-  const acting = strainMs(observation, leader, usual.mostStrainMs);
+  const acting = strainMs(observation, usual.mostStrainMs);
   return {
     ...usual,
     silentMs: usual.silentMs + 2 * hearing,

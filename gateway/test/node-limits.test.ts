@@ -72,6 +72,8 @@ t.test("it is asked for more than is in use, and soon when clients wait", async 
   const enough = { wants: 3, open: 3, limit: 5 };
   test.notOk(isDue(asked, enough, 999));
   test.ok(isDue(asked, enough, 1_000));
+  const unused = { ...enough, wants: 0, open: 0 };
+  test.same([isDue(asked, unused, 3_999), isDue(asked, unused, 4_000)], [false, true], "without connections");
   test.ok(isDue(asked, { ...enough, wants: 6 }, 100), "clients wait");
   test.ok(isDue(asked, { ...enough, open: 6 }, 100), "something is to be given back");
   test.notOk(isDue({ ...asked, asking: true }, { ...enough, wants: 6 }, 10_000), "one question at a time");

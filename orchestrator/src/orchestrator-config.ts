@@ -24,7 +24,7 @@ export const orchestratorConfigSchema = z.strictObject({
   nodes: z.array(addressSchema).min(1),
   /** After this time of silence a leader is replaced. Members hear from it every 125 ms. */
   silentMs: z.number().int().min(500).max(60_000).default(600),
-  /** Waits for processors and disks add to the patience, but no longer ones than this. 0: the patience is fixed. */
+  /** The upper limit of the hosts' strain, which adds to the patience. 0: the patience is fixed. */
   mostStrainMs: z.number().int().min(0).max(60_000).default(defaultDetectorOptions.mostStrainMs),
   /** So many leader changes within a minute before inferred reasons need more and more patience (a flapping link). */
   dampFree: z.number().int().min(0).max(1_000_000).default(defaultDetectorOptions.dampFree),

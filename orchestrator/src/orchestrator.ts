@@ -16,7 +16,6 @@ import {
   detect,
   formatPosition,
   initialDetector,
-  leaderOf,
   type NodeId,
   type Observation,
   type Outcome,
@@ -148,7 +147,7 @@ export class Orchestrator {
 
   #strainMs(observation: Observation): number {
     const { mostStrainMs } = this.#options.detector ?? defaultDetectorOptions;
-    return strainMs(observation, leaderOf(observation), mostStrainMs);
+    return strainMs(observation, mostStrainMs);
   }
 
   #connected(): NodeId[] {

@@ -1,4 +1,6 @@
 /** When a Postgres that died is started again. Pure. */
+import { changeProblem, parseRuleset } from "@quorate/consensus";
+import type { NodeStatus } from "@quorate/proto";
 
 /** Dying sooner than this after its start, without having come up, counts as a failure in a row. */
 export const healthyAfterMs = 10_000;
@@ -33,4 +35,17 @@ export function planRestart(history: CrashHistory, { ranMs, cameUp }: Life): Res
     delayMs,
     state: failuresInRow >= failedAfter ? "failed" : "crashed",
   };
+}
+
+/** True if this was the status of a leader whose followers can elect another one without it. */
+export function hasSuccessor({
+  state,
+  ruleset,
+  followers,
+}: Pick<NodeStatus, "state" | "ruleset" | "followers">): boolean {
+  if (state !== "leader" || ruleset === null) {
+    return false;
+  }
+  const parsed = parseRuleset(ruleset.text);
+  return parsed.ok && changeProblem([parsed.ruleset], new Set(followers.map(({ node }) => node))) === null;
 }

@@ -3,7 +3,6 @@
 import { keepLogsBounded, type Logger, ProcessorWait, RecentPeak } from "@quorate/common";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
-  changeProblem,
   initialNode,
   type NodeAnswer,
   type NodeRequest,
@@ -29,6 +28,7 @@ import type { MemoryStore } from "./node-memory.ts";
 import { loadStores, type NodeStores } from "./node-stores.ts";
 import { keepTlsFresh } from "./postgres-tls.ts";
 import type { PromiseStore } from "./promise-store.ts";
+import { hasSuccessor } from "./restart-planner.ts";
 import { postgresArguments } from "./settings.ts";
 import { freshConfig, type SidecarNodeOptions, type SubmitOptions } from "./sidecar-node-types.ts";
 import { overdueMs } from "./status-news.ts";
@@ -107,7 +107,7 @@ export class SidecarNode {
       },
       configure: () => this.#configure(),
       hasData,
-      hasSuccessor: () => this.#hasSuccessor(),
+      hasSuccessor: () => this.#control !== null && hasSuccessor(this.#control),
       stopTimeoutMs: config.stopTimeoutMs,
       watchIntervalMs,
       logger,
@@ -328,17 +328,6 @@ export class SidecarNode {
   /** Of a write that was under way when Postgres spoke last: it may have gone on since. */
   #walWriteMs(): number {
     return this.supervisor.connection === null ? 0 : (this.#control?.walWriteAgeMs ?? 0);
-  }
-
-  /** By the last word of Postgres. */
-  #hasSuccessor(): boolean {
-    const control = this.#control;
-    if (control?.state !== "leader" || control.ruleset === null) {
-      return false;
-    }
-    const parsed = parseRuleset(control.ruleset.text);
-    const followers = new Set(control.followers.map(({ node }) => node));
-    return parsed.ok && changeProblem([parsed.ruleset], followers) === null;
   }
 
   // ---- what Postgres does

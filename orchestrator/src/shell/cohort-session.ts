@@ -9,7 +9,6 @@ import {
   type CoordinatorId,
   coordinatorId,
   defaultDetectorOptions,
-  leaderOf,
   type NodeId,
   type Observation,
   type Outcome,
@@ -194,11 +193,7 @@ export class CohortSession {
       const outcome = await this.shell.change({
         ...request,
         ...seenBefore(this.observation()),
-        strainMs: strainMs(
-          this.observation(),
-          leaderOf(this.observation()),
-          defaultDetectorOptions.mostStrainMs,
-        ),
+        strainMs: strainMs(this.observation(), defaultDetectorOptions.mostStrainMs),
         jitter: Math.random(),
       });
       if (outcome.kind === "established") {
