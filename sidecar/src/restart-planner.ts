@@ -1,6 +1,5 @@
 /** When a Postgres that died is started again. Pure. */
-import { changeProblem, parseRuleset } from "@quorate/consensus";
-import type { NodeStatus } from "@quorate/proto";
+import { changeProblem, type NodeId, parseRuleset } from "@quorate/consensus";
 
 /** Dying sooner than this after its start, without having come up, counts as a failure in a row. */
 export const healthyAfterMs = 10_000;
@@ -37,12 +36,14 @@ export function planRestart(history: CrashHistory, { ranMs, cameUp }: Life): Res
   };
 }
 
+type LastStatus = {
+  readonly state: string;
+  readonly ruleset: { readonly text: string } | null;
+  readonly followers: readonly { readonly node: NodeId }[];
+};
+
 /** True if this was the status of a leader whose followers can elect another one without it. */
-export function hasSuccessor({
-  state,
-  ruleset,
-  followers,
-}: Pick<NodeStatus, "state" | "ruleset" | "followers">): boolean {
+export function hasSuccessor({ state, ruleset, followers }: LastStatus): boolean {
   if (state !== "leader" || ruleset === null) {
     return false;
   }
