@@ -245,8 +245,7 @@ async function around(
   const release = async (): Promise<void> => {
     unwatch();
     monitoring.close();
-    door?.close();
-    await budget.close();
+    await Promise.all([door?.close(), budget.close()]);
     leaders.close();
   };
   const end = (): Promise<void> => {

@@ -20,6 +20,8 @@ export type Question =
 type Message = { readonly id: number; readonly question?: Question; readonly answer?: unknown };
 
 const headBytes = 4;
+/** How long a process that closes waits for the other one to close, too. */
+const lingerMs = 5_000;
 
 export class Channel {
   readonly closed: Promise<void>;
@@ -50,7 +52,7 @@ export class Channel {
 
   /** Undefined: the other process is gone. */
   ask(question: Question): Promise<unknown> {
-    if (this.#socket.destroyed) {
+    if (this.over) {
       return Promise.resolve(undefined);
     }
     const id = this.#nextId++;
@@ -61,14 +63,21 @@ export class Channel {
   }
 
   get over(): boolean {
-    return this.#socket.destroyed;
+    return !this.#socket.writable;
   }
 
-  close(): void {
-    this.#socket.destroy();
+  /** Resolves when the other process has read everything. A write to a closed socket would cost it what it has not read yet. */
+  async close(): Promise<void> {
+    this.#socket.end();
+    const timer = setTimeout(() => this.#socket.destroy(), lingerMs);
+    await this.closed;
+    clearTimeout(timer);
   }
 
   #say(message: Message): void {
+    if (this.over) {
+      return;
+    }
     const bytes = serialize(message);
     const head = Buffer.alloc(headBytes);
     head.writeUInt32BE(bytes.length);
@@ -96,6 +105,9 @@ export class Channel {
 
   #handle({ id, question, answer }: Message): void {
     if (question !== undefined) {
+      if (this.over) {
+        return;
+      }
       this.#answer(question).then(
         (answer) => this.#say({ id, answer }),
         () => this.close(),

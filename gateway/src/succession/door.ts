@@ -211,7 +211,7 @@ export class Door {
       }
     });
     if (!greeted) {
-      newer.close();
+      void newer.close();
     }
   }
 
@@ -279,10 +279,9 @@ export class Door {
     void this.#older?.ask({ kind: "stop" });
   }
 
-  close(): void {
+  async close(): Promise<void> {
     this.#server?.close();
-    this.#older?.close();
-    this.#newer?.close();
+    await Promise.all([this.#older?.close(), this.#newer?.close()]);
   }
 }
 
