@@ -47,6 +47,7 @@ async function story(t: Test, cluster: TestCluster): Promise<void> {
   const key = readFileSync(paths.repositoryKey(cluster.dir), "utf8").trim();
   t.equal(up.stdout.split(key).length, 2, "the key is shown, once");
   const spy = spyForSecrets([key, cluster.secret("replication.password"), cluster.secret("app.password")]);
+  t.teardown(spy.end);
   const first = await waitForBackups(cluster, "the first backup", ({ last }) => last ?? undefined);
   t.match(first, { type: "full" }, "a full backup was made without a command");
   const leader = await cluster.leader();

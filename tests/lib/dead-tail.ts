@@ -18,6 +18,8 @@ export async function dieWithTail(
   afterwards: () => void = () => undefined,
 ): Promise<void> {
   const others = cluster.ids.filter((id) => id !== leader);
+  // A running checkpoint could lock a page that `sql` needs, and then wait for the quorum before it writes the page.
+  await withClient(cluster.superuser(leader), (client) => client.query("checkpoint"));
   for (const id of others) {
     process.kill(cluster.sidecarPid(id), "SIGSTOP");
   }
