@@ -17,6 +17,15 @@ export function readTlsFiles(files: TlsFiles): TlsTexts {
   return texts;
 }
 
+/** Not parsed, which would cost far more than reading. Undefined: a file can't be read. */
+function contentsOf({ ca, cert, key }: TlsFiles): string | undefined {
+  try {
+    return [ca, cert, key].map((file) => readFileSync(file, "utf8")).join("\0");
+  } catch {
+    return undefined;
+  }
+}
+
 const lookIntervalMs = 2_000;
 
 /** Looks at the files every two seconds; files that can't be used are looked at again the next time. */
@@ -25,18 +34,16 @@ export function watchTlsFiles(
   changed: (texts: TlsTexts) => void,
   failed: (error: unknown) => void = () => undefined,
 ): () => void {
-  const texts = (): string => JSON.stringify(readTlsFiles(files));
-  let known = texts();
+  let known = contentsOf(files);
   let complained = "";
   const look = (): void => {
     try {
-      const now = texts();
-      complained = "";
-      if (now === known) {
-        return;
+      const now = contentsOf(files);
+      if (now === undefined || now !== known) {
+        changed(readTlsFiles(files));
+        known = now;
       }
-      changed(JSON.parse(now) as TlsTexts);
-      known = now;
+      complained = "";
     } catch (error) {
       if (complained !== String(error)) {
         failed(error);

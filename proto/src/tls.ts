@@ -3,31 +3,23 @@
  * both ends. Without: callers that send the cluster's token. All others are refused. The files are watched, so new
  * connections use a renewed certificate without a restart.
  */
+
 import { isIP } from "node:net";
 import { checkServerIdentity, type PeerCertificate } from "node:tls";
 import { type ChannelCredentials, credentials, experimental, ServerCredentials } from "@grpc/grpc-js";
 import { SecretFile, type TlsFiles } from "@quorate/common";
+import { Certificates } from "./certificates.ts";
 
 export type { TlsFiles };
 
-const refreshIntervalMs = 2_000;
 /** Each call carries the name of the caller's cluster. */
 export const clusterHeader = "quorate-cluster";
-
-function provider({ ca, cert, key }: TlsFiles): experimental.CertificateProvider {
-  return new experimental.FileWatcherCertificateProvider({
-    caCertificateFile: ca,
-    certificateFile: cert,
-    privateKeyFile: key,
-    refreshIntervalMs,
-  });
-}
 
 export function serverCredentials(files: TlsFiles | undefined): ServerCredentials {
   if (files === undefined) {
     return ServerCredentials.createInsecure();
   }
-  const watched = provider(files);
+  const watched = new Certificates(files);
   return experimental.createCertificateProviderServerCredentials(watched, watched, true);
 }
 
@@ -47,7 +39,7 @@ export function clientCredentials(files: TlsFiles | undefined): ChannelCredentia
   if (files === undefined) {
     return credentials.createInsecure();
   }
-  const watched = provider(files);
+  const watched = new Certificates(files);
   return experimental.createCertificateProviderChannelCredentials(watched, watched, {
     checkServerIdentity: checkServer,
   });

@@ -14,7 +14,11 @@ const program = fileURLToPath(new URL("crowded-sidecar.ts", import.meta.url));
 const strangers = 1_200;
 const mostFiles = 800;
 
-type Options = { readonly unknownCallers?: UnknownLimits; readonly tls?: TlsFiles };
+type Options = {
+  readonly unknownCallers?: UnknownLimits;
+  readonly tls?: TlsFiles;
+  readonly busyThreads?: boolean;
+};
 
 async function sidecarWith(test: Test, options: Options): Promise<number> {
   const command = [process.execPath, program, JSON.stringify(options)];
@@ -69,13 +73,23 @@ t.test("control: without limits nobody gets in any more", async (t) => {
   await t.rejects(member(t, port).getStatus({ deadlineMs: 5_000 }));
 });
 
-t.test("a certificate shows as well who belongs to the cluster", async (t) => {
-  const directory = t.testdir();
+function certificate(test: Test): TlsFiles {
+  const directory = test.testdir();
   const [cert, key] = [path.join(directory, "cert.pem"), path.join(directory, "key.pem")];
   const request =
     "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=x -addext subjectAltName=IP:127.0.0.1";
   execFileSync("openssl", [...request.split(" "), "-keyout", key, "-out", cert], { stdio: "ignore" });
-  const tls = { ca: cert, cert, key };
+  return { ca: cert, cert, key };
+}
+
+t.test("the first caller is served, even while Node's threads for files are busy", async (t) => {
+  const tls = certificate(t);
+  const port = await sidecarWith(t, { tls, busyThreads: true });
+  t.equal((await member(t, port, tls).getStatus({ deadlineMs: 20_000 })).node, "n1");
+});
+
+t.test("a certificate shows as well who belongs to the cluster", async (t) => {
+  const tls = certificate(t);
   const port = await sidecarWith(t, { tls, unknownCallers: { fromOne: 1, inAll: 1 } });
   const heard: string[] = [];
   for (const name of ["one", "two", "three"]) {
