@@ -107,7 +107,8 @@ export class PostgresProcess {
         child.removeListener("error", reject);
         child.once("exit", (code, signal) => {
           const how = signal === null ? `exit code ${code}` : `killed by ${signal}`;
-          const why = lastWords(paths.postgresLog, logStart);
+          // Nothing that it has logged explains a SIGKILL.
+          const why = signal === "SIGKILL" ? null : lastWords(paths.postgresLog, logStart);
           postgres.#finish(why === null ? how : `${how}: ${why}`);
         });
         child.unref();
@@ -154,24 +155,24 @@ export class PostgresProcess {
     if (mode === "fast") {
       this.signal("SIGINT");
       const patient = endHangingPrograms(this.pid, programPatienceMs);
-      const ended = await this.#endsWithin(timeoutMs).finally(patient);
+      const ended = await this.endsWithin(timeoutMs).finally(patient);
       if (ended) {
         return "stopped (fast)";
       }
     }
     this.signal("SIGQUIT");
-    if (await this.#endsWithin(quitTimeoutMs)) {
+    if (await this.endsWithin(quitTimeoutMs)) {
       return "stopped (immediate)";
     }
     // A stopped (SIGSTOP) postmaster hears nothing but this.
     this.signal("SIGKILL");
-    if (await this.#endsWithin(killTimeoutMs)) {
+    if (await this.endsWithin(killTimeoutMs)) {
       return "killed because it didn't stop";
     }
     throw new Error(`postmaster ${this.pid} can't be killed`);
   }
 
-  #endsWithin(timeoutMs: number): Promise<boolean> {
+  endsWithin(timeoutMs: number): Promise<boolean> {
     return new Promise((resolve) => {
       const finish = (ended: boolean): void => {
         clearTimeout(timer);

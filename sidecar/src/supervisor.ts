@@ -9,7 +9,7 @@ import type { PostgresState } from "@quorate/proto";
 import { ControlConnection, isNotListening } from "./control-client.ts";
 import { type ControlStatus, statusResultSchema } from "./control-protocol.ts";
 import { killLeftovers, PostgresProcess, type StartOptions } from "./postgres-process.ts";
-import { type CrashHistory, noCrash, planRestart } from "./restart-planner.ts";
+import { type CrashHistory, exitFirstMs, noCrash, planRestart } from "./restart-planner.ts";
 
 export type SupervisorHandlers = {
   /** The phase or the last exit changed; called synchronously, before anything else happens. */
@@ -38,8 +38,6 @@ export type SupervisorOptions = {
 const newsFirstMs = 2;
 /** About one leader change. Crash recovery syncs a whole file system, which holds up other nodes on the same host. */
 const successorFirstMs = 250;
-/** A postmaster that is killed closes its sockets before it has ended for good. */
-const exitFirstMs = 5;
 const attachRetryMs = 10;
 /** After that it is time to say that something is odd: a Postgres without the extension, say. */
 const attachWarnMs = 30_000;
@@ -471,11 +469,11 @@ export class Supervisor {
     this.#connection = null;
     this.#options.logger.debug({ reason }, "the control connection ended");
     if (!to.checkDeath()) {
-      setTimeout(() => this.#attachAgain(to), exitFirstMs);
+      void to.endsWithin(exitFirstMs).then(() => this.#attachAgain(to));
     }
   }
 
-  /** "Starting" would leave open whether it still leads and answers reads; its end is better news, if it is one. */
+  /** "Starting" leaves open whether it still answers reads, so its successor would wait for the whole lease. */
   #attachAgain(to: PostgresProcess): void {
     if (to !== this.#process || to.checkDeath() || this.#stoppedForGood()) {
       return;

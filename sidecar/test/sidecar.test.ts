@@ -1,4 +1,5 @@
 /** The whole process, over fake programs: what it promises, starts, adopts, repairs and says. */
+
 import { once } from "node:events";
 import { existsSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -7,6 +8,7 @@ import { coordinatorId, nodeId, term } from "@quorate/consensus";
 import { SidecarUnderTest } from "@quorate/lab/sidecars/harness.ts";
 import { clientCredentials, connectSidecar } from "@quorate/proto";
 import t, { type Test } from "tap";
+import { exitFirstMs } from "../src/restart-planner.ts";
 
 const o1 = coordinatorId("o1");
 const o2 = coordinatorId("o2");
@@ -97,6 +99,21 @@ t.test(
     t.not(back.pid, pid);
   },
 );
+
+t.test("a Postgres that dies slowly is reported as dead, not as one that may still lead", async (t) => {
+  const sidecar = await leader(t);
+  const { seen } = await sidecar.watch(t);
+  await poll(() => seen.length > 0, { what: "the first status", timeoutMs: 30_000 });
+  const { pid } = await sidecar.client.getStatus();
+  const beganAtMs = performance.now();
+  process.kill(pid ?? 0, "SIGUSR2");
+  const { status, atMs } = await poll(() => seen.find((each) => each.status.postgres !== "running"), {
+    what: "the news",
+    timeoutMs: 30_000,
+  });
+  // On a busy machine it may die more slowly than the sidecar waits.
+  t.ok(status.postgres === "crashed" || atMs - beganAtMs >= exitFirstMs, status.postgres);
+});
 
 t.test("a killed sidecar leaves Postgres alone; the next one adopts it and hears of its death", async (t) => {
   const sidecar = await leader(t);

@@ -8,6 +8,8 @@ import { FakeControl, type FakeState } from "./fake-control.ts";
 
 const [program = "", ...args] = process.argv.slice(2);
 
+const slowDeathMs = 20;
+
 function option(prefix: string): string | undefined {
   return args.find((arg) => arg.startsWith(prefix))?.slice(prefix.length);
 }
@@ -75,6 +77,11 @@ function postgres(): void {
   control.onChange = keepLog;
   const socket = option("quorate.control_socket=") ?? fail("no control socket");
   void control.listen(socket);
+  // A killed postmaster's children can end before the kernel has freed its memory.
+  process.on("SIGUSR2", () => {
+    void control.close();
+    setTimeout(() => process.kill(process.pid, "SIGKILL"), slowDeathMs);
+  });
   for (const signal of ["SIGINT", "SIGQUIT"] as const) {
     process.on(signal, () => {
       keepLog();
