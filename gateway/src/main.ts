@@ -1,14 +1,13 @@
 /** `quorate-gateway --config gateway.json`, or `--server host:port` for a try. */
 import { readFileSync } from "node:fs";
 import path from "node:path";
-import { createLogger, messageOf } from "@quorate/common";
+import { createLogger, keepHeapSmall, messageOf } from "@quorate/common";
 import { Command } from "commander";
 import { type Config, ConfigError, parseConfig } from "./config.ts";
 import { readFiles } from "./config-files.ts";
 import { answerParent } from "./parent.ts";
 import { PidFile } from "./pid-file.ts";
 import { becomeUser } from "./run-as.ts";
-import { keepHeapSmall } from "./small-heap.ts";
 import { startGateway } from "./start.ts";
 import { Door } from "./succession/door.ts";
 import { buildNative } from "./transport/native-build.ts";

@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { parseArgs } from "node:util";
-import { codeOf, createLogger, messageOf, SecretFile } from "@quorate/common";
+import { codeOf, createLogger, keepHeapSmall, messageOf, SecretFile } from "@quorate/common";
 import { coordinatorId, defaultDetectorOptions } from "@quorate/consensus";
 import { useClientAccess } from "@quorate/proto";
 import { healthOf, startHttp } from "./http.ts";
@@ -26,6 +26,7 @@ async function main(): Promise<void> {
   const file = configOption();
   const config = loadOrchestratorConfig(file);
   useClientAccess(config);
+  keepHeapSmall();
   // A restart is a new coordinator: a promise that was made to the old one isn't ours.
   const id = coordinatorId(`${config.id}-${randomBytes(4).toString("hex")}`);
   const log = createLogger({

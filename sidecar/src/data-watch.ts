@@ -40,19 +40,20 @@ export class DataWatch {
   }
 
   start(): void {
-    this.#timer = setInterval(() => this.#lookForData(), intervalMs);
-    this.#timer.unref();
+    this.#timer = setTimeout(() => this.#lookForData(), intervalMs).unref();
     this.lookAside();
   }
 
   stop(): void {
-    clearInterval(this.#timer);
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
   }
 
   /** What was found out stays while Postgres is tried again, and until it runs or its data is another. */
   phaseChanged(): void {
     const { supervisor, directory, logger } = this.#options;
     const { phase, lastExit } = supervisor;
+    this.#timer?.refresh();
     if (phase === "failed") {
       findDamage(directory, lastExit).then(
         (damage) => this.#setDamage(damage),
@@ -84,6 +85,9 @@ export class DataWatch {
   }
 
   #lookForData(): void {
+    if (this.#options.supervisor.phase === "absent") {
+      this.#timer?.refresh();
+    }
     if (this.#found || !this.#isBack()) {
       return;
     }

@@ -16,6 +16,8 @@ if (configFile !== undefined && process.argv.includes("--config") && existsSync(
 }
 
 const { runSidecar } = await import("./run.ts");
-await runSidecar();
+const { keepHeapSmall } = await import("@quorate/common");
 // Now, not at the exit: there may be none.
 flushCompileCache?.();
+keepHeapSmall();
+await runSidecar();

@@ -18,6 +18,8 @@ export type LeasesOptions = {
 };
 
 const tickMs = 100;
+/** While no connection is open or wanted. */
+const idleTickMs = 1_000;
 const renewMs = 1_000;
 /** Without connections there is nothing to give back. A lease lasts 10 s. */
 const idleRenewMs = 4_000;
@@ -54,16 +56,24 @@ export function isDue(
 export class Leases {
   readonly #options: LeasesOptions;
   readonly #leases = new Map<string, Lease>();
-  readonly #ticker: NodeJS.Timeout;
+  #ticker: NodeJS.Timeout | undefined;
+  #idle = false;
 
   constructor(options: LeasesOptions) {
     this.#options = options;
-    this.#ticker = setInterval(() => this.#tick(), tickMs).unref();
+    this.#plan(false);
+  }
+
+  #plan(idle: boolean): void {
+    clearTimeout(this.#ticker);
+    this.#idle = idle;
+    this.#ticker = setTimeout(() => this.#tick(), idle ? idleTickMs : tickMs).unref();
   }
 
   #tick(): void {
     const { limits, sidecars, changed } = this.#options;
     const nowMs = sharedClockMs();
+    let idle = this.#leases.size > 0;
     for (const [node, client] of sidecars()) {
       const lease = this.#leaseOf(node);
       if (lease.share > 0 && lease.expiresAtMs <= nowMs) {
@@ -71,14 +81,19 @@ export class Leases {
         changed();
       }
       const use = { wants: limits.wants(node), open: limits.open(node), limit: limits.limit(node) };
+      idle &&= use.wants + use.open === 0 && lease.share > 0;
       if (isDue(lease, use, nowMs)) {
         void this.#ask(node, client, lease);
       }
     }
+    this.#plan(idle);
   }
 
   /** A client waits, and the limit is reached. */
   wantMore(node: string): void {
+    if (this.#idle) {
+      this.#plan(false);
+    }
     const client = this.#options.sidecars().get(node);
     const lease = this.#leaseOf(node);
     if (client !== undefined && !lease.asking && sharedClockMs() - lease.askedAtMs >= hurryMs / 4) {
@@ -140,7 +155,8 @@ export class Leases {
 
   /** All connections are closed: others may have them. */
   async close(): Promise<void> {
-    clearInterval(this.#ticker);
+    clearTimeout(this.#ticker);
+    this.#idle = false;
     const { holder, sidecars } = this.#options;
     const goodbye = { holder, obeys: 0, open: 0, wants: 0, ends: true };
     await Promise.allSettled(

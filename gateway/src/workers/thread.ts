@@ -1,13 +1,13 @@
 /** The thread of one worker: what Worker needs from outside comes as messages from the main thread. */
 import { parentPort, workerData } from "node:worker_threads";
 import type { Logger } from "@quorate/common";
+import { keepHeapSmall } from "@quorate/common";
 import { type Answered, answerCommand } from "../admin/commands.ts";
 import { metricsText } from "../admin/metrics.ts";
 import { NodeLimits } from "../budget/node-limits.ts";
 import { makeWorker, type WorkerParts } from "../make-worker.ts";
 import { SettableLeaderSource } from "../route/leader-source.ts";
 import type { Pass } from "../session/departures.ts";
-import { keepHeapSmall } from "../small-heap.ts";
 import { Counters } from "./counters.ts";
 import type { Answer, FromThread, ThreadData, ToThread } from "./messages.ts";
 

@@ -2,8 +2,8 @@
  * Backups of one node: prepares pgBackRest, watches the archive while this node leads, makes backups, restore tests
  * and verifications when it is its turn, restores a new node from a backup, and reports all of it.
  *
- * One look at everything every `tickMs`; one piece of work at a time. What to do is decided in backup-schedule.ts and
- * backup-turn.ts.
+ * One look at everything every `tickMs`; one piece of work at a time. What to do is decided in backup-schedule.ts,
+ * backup-turn.ts and rest.ts.
  */
 
 import { copyCertificates, prepareBackup, serveRepository } from "@quorate/backup/backup-environment.ts";
@@ -15,7 +15,6 @@ import {
   runRestoreTest,
   runVerify,
 } from "@quorate/backup/backup-work.ts";
-import { localQuery } from "@quorate/backup/local-sql.ts";
 import { BackupError, Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import {
   type BackupPaths,
@@ -31,12 +30,14 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { Alarms } from "./alarms.ts";
 import { ArchiveKeeper } from "./archive-keeper.ts";
+import { nameTimeline } from "./archive-watch.ts";
 import { alarmEvent, type BackupEvent, type BackupHost, BackupTrail } from "./backup-events.ts";
 import { type Due, dueBackup, isMadeGood, isTaskDue, isTooOld, nextRunMs } from "./backup-schedule.ts";
 import { backupTurn, type Turn } from "./backup-turn.ts";
 import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
 import { RepositoryView } from "./repository-view.ts";
+import { Rest } from "./rest.ts";
 import { gapOfLeader, seenNodes, streamsFrom } from "./seen-nodes.ts";
 import { TlsServer } from "./tls-server.ts";
 
@@ -52,7 +53,6 @@ export type BackupServiceOptions = {
 
 const tickMs = 2_000;
 const retryMs = 10_000;
-const checkpointTimeoutMs = 600_000;
 
 type Task = "restoreTest" | "verify";
 
@@ -69,6 +69,7 @@ export class BackupService {
   readonly #repository: RepositoryView;
   readonly #archive: ArchiveKeeper;
   readonly #server: TlsServer | null;
+  readonly #rest = new Rest();
   readonly #shutdown = new AbortController();
   readonly #startedAtMs: number;
   #host: BackupHost | null = null;
@@ -240,10 +241,10 @@ export class BackupService {
     if (!leads) {
       this.#archive.forget();
     }
-    if (!running) {
+    const nowMs = this.#clock();
+    if (!running || !this.#rest.wakes(status, this.report(), this.#due(nowMs) !== null, nowMs)) {
       return;
     }
-    const nowMs = this.#clock();
     try {
       if (leads) {
         await this.#archive.look(status, nowMs);
@@ -343,7 +344,7 @@ export class BackupService {
       turn = this.#turn(status, due, nowMs);
     }
     if (due !== null && status.state === "leader") {
-      await this.#nameTimeline(status);
+      await nameTimeline(this.#local(), status.term);
     }
     if (due !== null && turn.kind === "run") {
       this.#beginBackup(due, turn.leader, status);
@@ -433,15 +434,6 @@ export class BackupService {
       }
     }
     return "self";
-  }
-
-  /** Until its first checkpoint pg_control names the leader's former timeline, and pgBackRest refuses. */
-  async #nameTimeline(status: NodeStatus): Promise<void> {
-    const local = this.#local();
-    const [row] = await localQuery(local, "select timeline_id from pg_control_checkpoint()");
-    if (Number(row?.["timeline_id"]) !== status.term) {
-      await localQuery(local, "checkpoint", { statementTimeoutMs: checkpointTimeoutMs });
-    }
   }
 
   #begin(

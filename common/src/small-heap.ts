@@ -1,7 +1,7 @@
 /**
  * Keeps a thread's heap near the size of what lives in it. V8 lets the space of young objects grow to 16 MB and more
- * while a program is loaded, and pages that were filled once stay the process's. A gateway makes hardly anything per
- * message, so a small one is as good: idle clients cost half, and a process begins with some MB less.
+ * while a program is loaded, and pages that were filled once stay the process's. Our programs allocate little per
+ * message, so a small one is as good: a gateway's idle clients cost half, and a process begins with 15 MB less.
  */
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
