@@ -1,10 +1,9 @@
 /** The space of young objects stays small, whatever is made and kept; the control without it grows. */
 import { execFile } from "node:child_process";
-import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import t from "tap";
 
-const file = fileURLToPath(new URL("../src/small-heap.ts", import.meta.url));
+const file = import.meta.resolve("@quorate/common");
 
 /** Bytes of that space, in a process of its own, after so much was made of which a part lives for a while. */
 async function youngBytes(small: boolean): Promise<number> {
