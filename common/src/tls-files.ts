@@ -28,13 +28,17 @@ function contentsOf({ ca, cert, key }: TlsFiles): string | undefined {
 
 const lookIntervalMs = 2_000;
 
-/** Looks at the files every two seconds; files that can't be used are looked at again the next time. */
+/**
+ * Looks at the files every two seconds; files that can't be used are looked at again the next time. `atOnce`: the
+ * present files count as a change.
+ */
 export function watchTlsFiles(
   files: TlsFiles,
   changed: (texts: TlsTexts) => void,
   failed: (error: unknown) => void = () => undefined,
+  { atOnce = false } = {},
 ): () => void {
-  let known = contentsOf(files);
+  let known = atOnce ? undefined : contentsOf(files);
   let complained = "";
   const look = (): void => {
     try {
@@ -51,6 +55,9 @@ export function watchTlsFiles(
       complained = String(error);
     }
   };
+  if (atOnce) {
+    look();
+  }
   const timer = setInterval(look, lookIntervalMs).unref();
   return () => clearInterval(timer);
 }

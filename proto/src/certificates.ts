@@ -3,7 +3,7 @@
  * server drops its first callers. It also builds a new TLS context at every look, whether or not anything has changed.
  */
 import type { experimental } from "@grpc/grpc-js";
-import { readTlsFiles, type TlsFiles, type TlsTexts, watchTlsFiles } from "@quorate/common";
+import { type TlsFiles, type TlsTexts, watchTlsFiles } from "@quorate/common";
 
 export class Certificates implements experimental.CertificateProvider {
   readonly #files: TlsFiles;
@@ -52,16 +52,12 @@ export class Certificates implements experimental.CertificateProvider {
   }
 
   #watch(): void {
-    this.#unwatch = watchTlsFiles(this.#files, (texts) => {
+    const changed = (texts: TlsTexts): void => {
       this.#texts = texts;
       for (const tell of this.#listeners.values()) {
         tell();
       }
-    });
-    try {
-      this.#texts = readTlsFiles(this.#files);
-    } catch {
-      // They may be half renewed. The watch reports when they are complete.
-    }
+    };
+    this.#unwatch = watchTlsFiles(this.#files, changed, undefined, { atOnce: true });
   }
 }

@@ -17,7 +17,7 @@ const mostFiles = 800;
 type Options = {
   readonly unknownCallers?: UnknownLimits;
   readonly tls?: TlsFiles;
-  readonly busyThreads?: boolean;
+  readonly silentPipe?: string;
 };
 
 async function sidecarWith(test: Test, options: Options): Promise<number> {
@@ -84,7 +84,9 @@ function certificate(test: Test): TlsFiles {
 
 t.test("the first caller is served, even while Node's threads for files are busy", async (t) => {
   const tls = certificate(t);
-  const port = await sidecarWith(t, { tls, busyThreads: true });
+  const silentPipe = `${tls.key}.pipe`;
+  execFileSync("mkfifo", [silentPipe]);
+  const port = await sidecarWith(t, { tls, silentPipe });
   t.equal((await member(t, port, tls).getStatus({ deadlineMs: 20_000 })).node, "n1");
 });
 

@@ -1,5 +1,5 @@
 /** A sidecar's port in a process of its own, which may have few files: `crowded-sidecar.ts '{"unknownCallers":…}'`. */
-import { pbkdf2 } from "node:crypto";
+import { open } from "node:fs/promises";
 import { statusOf } from "@quorate/lab/samples/statuses.ts";
 import { type SidecarHandlers, serverCredentials, startSidecarServer } from "../src/index.ts";
 
@@ -8,10 +8,10 @@ const handlers: Pick<SidecarHandlers, "getStatus" | "watch"> = {
   getStatus: async () => status,
   watch: (_request, { send }) => send(status),
 };
-const { tls, unknownCallers, busyThreads } = JSON.parse(process.argv[2] ?? "{}");
+const { tls, unknownCallers, silentPipe } = JSON.parse(process.argv[2] ?? "{}");
 const poolSize = 4;
-for (let thread = 0; busyThreads && thread < poolSize; thread++) {
-  pbkdf2("", "", 1e8, 32, "sha256", () => undefined);
+for (let thread = 0; silentPipe !== undefined && thread < poolSize; thread++) {
+  void open(silentPipe); // waits for a writer
 }
 const server = await startSidecarServer(
   {
