@@ -8,7 +8,6 @@ import { coordinatorId, nodeId, term } from "@quorate/consensus";
 import { SidecarUnderTest } from "@quorate/lab/sidecars/harness.ts";
 import { clientCredentials, connectSidecar } from "@quorate/proto";
 import t, { type Test } from "tap";
-import { exitFirstMs } from "../src/restart-planner.ts";
 
 const o1 = coordinatorId("o1");
 const o2 = coordinatorId("o2");
@@ -112,7 +111,7 @@ t.test("a Postgres that dies slowly is reported as dead, not as one that may sti
     timeoutMs: 30_000,
   });
   // On a busy machine it may die more slowly than the sidecar waits.
-  t.ok(status.postgres === "crashed" || atMs - beganAtMs >= exitFirstMs, status.postgres);
+  t.ok(status.postgres === "crashed" || atMs - beganAtMs >= 100, status.postgres);
 });
 
 t.test("a killed sidecar leaves Postgres alone; the next one adopts it and hears of its death", async (t) => {

@@ -73,7 +73,7 @@ export class Leases {
   #tick(): void {
     const { limits, sidecars, changed } = this.#options;
     const nowMs = sharedClockMs();
-    let idle = this.#leases.size > 0;
+    let idle = sidecars().size > 0;
     for (const [node, client] of sidecars()) {
       const lease = this.#leaseOf(node);
       if (lease.share > 0 && lease.expiresAtMs <= nowMs) {

@@ -7,9 +7,13 @@ import { closesGap, type Gap } from "./archive-gap.ts";
 
 export type Due = { readonly type: BackupType; readonly sinceMs: number; readonly reason: string };
 
+const parsed = new Map<string, Cron>();
+
 /** The first run of a schedule after a moment. */
 export function nextRunMs(cron: string, afterMs: number): number | null {
-  const next = new Cron(cron, { paused: true, utcOffset: 0 }).nextRun(new Date(afterMs));
+  const schedule = parsed.get(cron) ?? new Cron(cron, { paused: true, utcOffset: 0 });
+  parsed.set(cron, schedule);
+  const next = schedule.nextRun(new Date(afterMs));
   return next === null ? null : next.getTime();
 }
 

@@ -7,7 +7,7 @@
  */
 
 import { copyCertificates, prepareBackup, serveRepository } from "@quorate/backup/backup-environment.ts";
-import { type BackupReport, readReport } from "@quorate/backup/backup-report.ts";
+import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import {
   type BackupWork,
   type Outcome,
@@ -38,7 +38,7 @@ import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
 import { RepositoryView } from "./repository-view.ts";
 import { Rest } from "./rest.ts";
-import { gapOfLeader, seenNodes, streamsFrom } from "./seen-nodes.ts";
+import { gapOfLeader, newestRun, seenNodes, streamsFrom } from "./seen-nodes.ts";
 import { TlsServer } from "./tls-server.ts";
 
 export type BackupServiceOptions = {
@@ -242,7 +242,7 @@ export class BackupService {
       this.#archive.forget();
     }
     const nowMs = this.#clock();
-    if (!running || !this.#rest.wakes(status, this.report(), this.#due(nowMs) !== null, nowMs)) {
+    if (!running || !this.#rest.wakes(status, this.report(), this.#hasWork(nowMs), nowMs)) {
       return;
     }
     try {
@@ -333,6 +333,16 @@ export class BackupService {
     return dueBackup({ schedule: this.#backup.schedule, backups: this.#repository.backups, nowMs, gap });
   }
 
+  #hasWork(nowMs: number): boolean {
+    const isDue = (task: Task) => isTaskDue(this.#backup[task], this.#lastMs(task), this.#startedAtMs, nowMs);
+    return this.#due(nowMs) !== null || isDue("restoreTest") || isDue("verify");
+  }
+
+  #lastMs(task: Task): number | null {
+    const at = this.#lastOf(task)?.at;
+    return at === undefined ? null : Date.parse(at);
+  }
+
   async #decide(status: NodeStatus, nowMs: number): Promise<void> {
     let due = this.#due(nowMs);
     let turn = this.#turn(status, due, nowMs);
@@ -365,13 +375,8 @@ export class BackupService {
     });
   }
 
-  /** The newest anywhere. */
   #lastOf(task: Task): BackupReport[Task] {
-    const all = [this.#tasks[task], ...this.#seen.map(({ backup }) => readReport(backup)?.[task] ?? null)];
-    return all.reduce(
-      (best, run) => (best === null || (run !== null && run.at > best.at) ? run : best),
-      null,
-    );
+    return newestRun(task, this.#tasks[task], this.#seen);
   }
 
   #decideTasks(status: NodeStatus, nowMs: number): void {
@@ -379,8 +384,7 @@ export class BackupService {
       ["restoreTest", this.#backup.restoreTest, "restore test", "restore_test", "restore_test_failed"],
       ["verify", this.#backup.verify, "verification", "verify", "verify_failed"],
     ] as const) {
-      const lastAt = this.#lastOf(task)?.at;
-      const last = lastAt === undefined ? null : Date.parse(lastAt);
+      const last = this.#lastMs(task);
       if (cron === null || !isTaskDue(cron, last, this.#startedAtMs, nowMs)) {
         continue;
       }

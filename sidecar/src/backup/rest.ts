@@ -2,8 +2,8 @@
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { NodeStatus } from "@quorate/proto";
 
-/** After this long without a change, one look in this time is enough. */
-export const restMs = 30_000;
+/** After this long without a change, one look in this time is enough. Longer than a view of the repository is kept. */
+export const restMs = 35_000;
 
 export class Rest {
   #state = "";
@@ -11,10 +11,10 @@ export class Rest {
   #lookedAtMs = 0;
 
   /** Is it time to look? If so, the look counts as taken. */
-  wakes(status: NodeStatus, report: BackupReport, backupDue: boolean, nowMs: number): boolean {
+  wakes(status: NodeStatus, report: BackupReport, workDue: boolean, nowMs: number): boolean {
     const state = `${status.postgres} ${status.state} ${status.term} ${status.flushedLsn}`;
     const { running, repository, archive, alarms } = report;
-    const works = backupDue || running !== null || (archive?.waitingSegments ?? 0) > 0;
+    const works = workDue || running !== null || (archive?.waitingSegments ?? 0) > 0;
     const troubled = repository === null || alarms.length > 0;
     if (state !== this.#state || works || troubled || nowMs < this.#lookedAtMs) {
       this.#state = state;

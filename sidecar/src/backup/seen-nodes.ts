@@ -1,5 +1,5 @@
 /** What one node knows of the others, for whose turn it is and for how a backup reaches them. Pure. */
-import { readReport } from "@quorate/backup/backup-report.ts";
+import { type BackupReport, readReport } from "@quorate/backup/backup-report.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { type Gap, reportedGap } from "./archive-gap.ts";
 import type { SeenNode } from "./backup-turn.ts";
@@ -94,4 +94,15 @@ function cohortOf(leader: NodeStatus): ReadonlySet<string> {
   } catch {
     return new Set();
   }
+}
+
+/** The newest run of a task on any node. */
+export function newestRun(
+  task: "restoreTest" | "verify",
+  own: BackupReport["verify"],
+  seen: readonly NodeStatus[],
+): BackupReport["verify"] {
+  return seen
+    .map(({ backup }) => readReport(backup)?.[task] ?? null)
+    .reduce((best, run) => (best === null || (run !== null && run.at > best.at) ? run : best), own);
 }
