@@ -3,6 +3,7 @@
  * is reached. Ctrl-C is safe at any moment: the same command continues, and the orchestrators finish what is half
  * done.
  */
+
 import { existsSync } from "node:fs";
 import { createLogger, messageOf, poll } from "@quorate/common";
 import {
@@ -43,7 +44,7 @@ import {
 import { livePid } from "./cluster/processes.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
-import { grpcAddress } from "./sightings.ts";
+import { grpcAddress, isLeaderKnown } from "./sightings.ts";
 import { say } from "./voice.ts";
 
 const reachTimeoutMs = 600_000;
@@ -64,7 +65,7 @@ export async function withSession<T>(
     log: createLogger({ name: "cli", level: "silent" }),
   });
   try {
-    await session.hear((statuses) => statuses.some(({ state }) => state === "leader"));
+    await session.hear((statuses) => isLeaderKnown(statuses, cluster.file.nodes.length));
     if (session.statuses().length === 0) {
       throw cliErrors.error(
         "not_running",

@@ -52,6 +52,16 @@ export function isDown({ nodes }: ClusterPicture): boolean {
   );
 }
 
+/** The leader has answered, or most nodes have and none of them hears one. */
+export function isLeaderKnown(statuses: readonly NodeStatus[], nodeCount: number): boolean {
+  const hearsOne = ({ receiver }: NodeStatus): boolean =>
+    receiver?.state === "streaming" && receiver.lastMessageAgeMs < askTimeoutMs;
+  return (
+    statuses.some(({ state }) => state === "leader") ||
+    (statuses.length > nodeCount / 2 && !statuses.some(hearsOne))
+  );
+}
+
 /** The picture of a cluster of which at least one sidecar answers. */
 export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPicture> {
   const answers = ({ nodes }: ClusterPicture): boolean => nodes.some(({ problem }) => problem === null);
