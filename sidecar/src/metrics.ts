@@ -1,4 +1,5 @@
 /** What /metrics shows; the names are documented in docs/sidecar.md and don't change without a word there. */
+import { strainOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { Counter, collectDefaultMetrics, Gauge, Histogram, Registry } from "prom-client";
 import type { SidecarEvent } from "./sidecar-node-types.ts";
@@ -49,6 +50,7 @@ export class SidecarMetrics {
     this.#gauges = [
       gauge("quorate_postgres_up", "1 if Postgres runs and answers", (s) => Number(s.postgres === "running")),
       gauge("quorate_disk_full", "1 if a disk of this node is full", (s) => Number(s.diskFull !== null)),
+      gauge("quorate_strain_seconds", "How busy the host was lately", (s) => strainOf(s.delays) / 1_000),
       gauge("quorate_leader", "1 if this node leads", (s) => Number(s.state === "leader")),
       gauge("quorate_term", "Term of this node", (s) => s.term),
       gauge("quorate_promised_term", "Highest term that this node promised", (s) => s.promisedTerm),

@@ -142,7 +142,7 @@ export function sidecarHandlers(
 
     async record({ event }) {
       try {
-        await node.events.append(event);
+        await node.record(event);
         return { ok: true, kept: true };
       } catch (error) {
         return refuse("not_recorded", messageOf(error));

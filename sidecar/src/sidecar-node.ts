@@ -259,6 +259,14 @@ export class SidecarNode {
     return this.#runner.submit(request, options);
   }
 
+  /** A line of the audit trail, from a coordinator or another node. */
+  async record(event: string): Promise<void> {
+    await this.events.append(event);
+    if ((JSON.parse(event) as { row?: unknown }).row === "backup") {
+      this.#options.backup?.madeElsewhere();
+    }
+  }
+
   async readSystemIdentifier(): Promise<string> {
     this.#systemIdentifier = await this.data.systemIdentifier();
     return this.#systemIdentifier;

@@ -119,8 +119,18 @@ async function service(
     });
   const answer = (text: string): Promise<void> => writeFile(at("info.json"), text);
   const isSeen = () => readFile(at("backup/repository.seen"), "utf8").catch(() => undefined);
-  return { alarm, over, told, answer, isSeen, metrics: () => registry.metrics() };
+  return { made, alarm, over, told, answer, isSeen, metrics: () => registry.metrics() };
 }
+
+test("a backup that an operator has made is seen without waiting for the next regular look", async (t) => {
+  const startedAtMs = Date.parse("2026-11-15T01:00:00Z");
+  const { made, answer } = await service(t, startedAtMs, () => startedAtMs + 60_000, {});
+  const newest = () => made.report().repository?.newest?.label;
+  const first = await poll(newest, { what: "the first look", timeoutMs: waitMs });
+  await answer(info(startedAtMs).replace(first, "20261115-010030F"));
+  made.madeElsewhere();
+  await t.resolves(poll(() => newest() === "20261115-010030F", { what: "the next look", timeoutMs: waitMs }));
+});
 
 test("a backup that is too old", async (t) => {
   const startedAtMs = Date.parse("2026-11-15T01:00:00Z");

@@ -143,6 +143,15 @@ function wrongSettings({ nodes }: ClusterPicture): string[] {
   });
 }
 
+function frozenNodes({ nodes }: ClusterPicture): string[] {
+  return nodes
+    .filter(({ frozen }) => frozen)
+    .map(
+      ({ id, pid }) =>
+        `FROZEN: Postgres of ${id} (process ${pid}) doesn't answer its sidecar. Check its disk, and whether it was paused. "quorate node kill ${id}" ends it.`,
+    );
+}
+
 /** Writes are refused on a leader without room, but other nodes may have some. */
 function handOverFrom({ leader, nodes, ruleset }: ClusterPicture, { id }: NodePicture): string[] {
   const next = nodes.find(
@@ -163,7 +172,12 @@ export function alarmsOn(picture: ClusterPicture): string[] {
           ...handOverFrom(picture, node),
         ],
   );
-  return [...(canGoOn(picture) ? [] : wayOut(picture)), ...full, ...wrongSettings(picture)];
+  return [
+    ...(canGoOn(picture) ? [] : wayOut(picture)),
+    ...full,
+    ...frozenNodes(picture),
+    ...wrongSettings(picture),
+  ];
 }
 
 /** From here on a failover is noticeably slower. */
@@ -179,7 +193,11 @@ function busyHosts({ nodes }: ClusterPicture): string[] {
   );
   return busy.length === 0
     ? []
-    : ["", ...busy, "A silent leader is replaced later than usual. Look for other work on these hosts."];
+    : [
+        "",
+        ...busy,
+        "A silent leader is replaced later than usual. Look for other work on these hosts, or for paused processes.",
+      ];
 }
 
 /** What slows the cluster down, and what takes room. */

@@ -2,7 +2,7 @@
 import path from "node:path";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { type BackupWork, type Outcome, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
-import { type LocalServer, localQuery } from "@quorate/backup/local-sql.ts";
+import { type LocalServer, nameTimeline } from "@quorate/backup/local-sql.ts";
 import { BackupError } from "@quorate/backup/pgbackrest.ts";
 import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
@@ -14,8 +14,6 @@ import { type BackupSource, backupConfigOf, withBackupSource } from "./cluster/b
 import { findNode, type OpenCluster, openCluster, paths } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
 import { grpcAddress, takeLivePicture, takeSightings } from "./sightings.ts";
-
-const checkpointTimeoutMs = 600_000;
 
 export type JsonOption = {
   readonly json?: boolean;
@@ -120,18 +118,10 @@ export async function backupNow(
   await withBackupSource(reordered(cluster, from), async (source) => {
     const place = other === undefined ? "self" : await placeIn(cluster, other, reach);
     const type = options.type ?? "incr";
-    const due = { type, sinceMs: 0, reason: `requested by an operator on ${from}` };
+    const due = { type, sinceMs: 0, reason: `requested by an operator, taken from ${from}` };
     const outcome = await tell(cluster, "backup", () => runBackup(workOf(source), due, place));
     report(outcome, options.json === true);
   });
-}
-
-/** Until its first checkpoint a new leader's pg_control names its former timeline, and pgBackRest refuses. */
-async function nameTimeline(leader: LocalServer, term: number): Promise<void> {
-  const [row] = await localQuery(leader, "select timeline_id from pg_control_checkpoint()");
-  if (Number(row?.["timeline_id"]) !== term) {
-    await localQuery(leader, "checkpoint", { statementTimeoutMs: checkpointTimeoutMs });
-  }
 }
 
 /** The same cluster with this node first. */

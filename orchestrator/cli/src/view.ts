@@ -59,6 +59,8 @@ export type NodePicture = {
   readonly operatorStopped: boolean;
   /** The directory whose disk is full; null: none that is known. */
   readonly diskFull: string | null;
+  /** Its Postgres runs, but has not answered its sidecar for seconds. */
+  readonly frozen: boolean;
   /** Its longest recent waits for a processor and for its disk. */
   readonly delays: Delays | null;
   /** While its data is made: from "backup", then "archive", or from another node. */
@@ -176,6 +178,7 @@ function pictureOfNode(
     ignored: leader?.followers.find(({ node, ignored }) => node === id && ignored !== null)?.ignored ?? null,
     operatorStopped: status?.operatorStopped ?? false,
     diskFull: status?.diskFull ?? sighting.diskFull ?? null,
+    frozen: status?.postgres === "running" && (status.controlAgeMs ?? 0) >= frozenAfterMs,
     delays: status?.delays ?? null,
     clone: status?.clone ?? null,
     lastExit: status?.lastExit ?? null,

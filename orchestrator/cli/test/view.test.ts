@@ -40,6 +40,13 @@ t.test("a whole cluster", async (test) => {
   test.match(lines[4], /^n2 +a +follower +2 +running +100 +5501 .* streaming$/);
 });
 
+t.test("a frozen Postgres is named", async (test) => {
+  const shown = (controlAgeMs: number): string =>
+    formatPicture(pictureOf("main", [sighting("n2", statusOf("n2", { controlAgeMs }))]));
+  test.match(shown(20_000), /FROZEN: Postgres of n2/);
+  test.notMatch(shown(500), /FROZEN/);
+});
+
 t.test("no leader, a silent node, an older leader", async (test) => {
   const none = pictureOf("main", [sighting("n1", undefined), sighting("n2", statusOf("n2"))]);
   test.match(none, {

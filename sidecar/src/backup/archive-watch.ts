@@ -83,16 +83,6 @@ export async function readArchiveState(
   };
 }
 
-const checkpointTimeoutMs = 600_000;
-
-/** Until its first checkpoint pg_control names the leader's former timeline, and pgBackRest refuses. */
-export async function nameTimeline(postgres: LocalPostgres, timeline: number): Promise<void> {
-  const [row] = await localQuery(postgres, "select timeline_id from pg_control_checkpoint()");
-  if (Number(row?.["timeline_id"]) !== timeline) {
-    await localQuery(postgres, "checkpoint", { statementTimeoutMs: checkpointTimeoutMs });
-  }
-}
-
 /** The history of the timeline on which this server writes. */
 export async function localHistory(dataDirectory: string, timeline: number): Promise<Timeline[]> {
   const file = path.join(dataDirectory, "pg_wal", historyFileName(timeline));

@@ -15,6 +15,7 @@ import {
   runRestoreTest,
   runVerify,
 } from "@quorate/backup/backup-work.ts";
+import { nameTimeline } from "@quorate/backup/local-sql.ts";
 import { BackupError, Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import {
   type BackupPaths,
@@ -30,7 +31,6 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { Alarms } from "./alarms.ts";
 import { ArchiveKeeper } from "./archive-keeper.ts";
-import { nameTimeline } from "./archive-watch.ts";
 import { alarmEvent, type BackupEvent, type BackupHost, BackupTrail } from "./backup-events.ts";
 import { type Due, dueBackup, isMadeGood, isTaskDue, isTooOld, nextRunMs } from "./backup-schedule.ts";
 import { backupTurn, type Turn } from "./backup-turn.ts";
@@ -182,6 +182,10 @@ export class BackupService {
     if (this.#holdsRepository) {
       await this.#archive.makeStanza().catch((error: unknown) => this.#trouble(error));
     }
+  }
+
+  madeElsewhere(): void {
+    this.#repository.expire();
   }
 
   // ---- what others see

@@ -23,6 +23,7 @@ export class RepositoryView {
   readonly #options: Options;
   #info: RepositoryInfo = { kind: "absent" };
   #seenAtMs: number | null = null;
+  #expired = false;
 
   constructor(options: Options) {
     this.#options = options;
@@ -54,16 +55,22 @@ export class RepositoryView {
     this.#seenAtMs = null;
   }
 
+  /** The same, but what was seen is still reported until the next look. */
+  expire(): void {
+    this.#expired = true;
+  }
+
   /** By age, or because another node has seen a newer backup. */
   isOutdated(nowMs: number, seen: readonly NodeStatus[]): boolean {
     const newest = this.backups.at(-1);
     if (this.#seenAtMs === null || nowMs - this.#seenAtMs >= infoIntervalMs || newest === undefined) {
       return true;
     }
-    return newestSeenMs(seen) > newest.stoppedAtMs;
+    return this.#expired || newestSeenMs(seen) > newest.stoppedAtMs;
   }
 
   async look(): Promise<void> {
+    this.#expired = false;
     this.#seenAtMs = null;
     this.#info = await this.#options.pgbackrest.info();
     this.#seenAtMs = this.#options.clock();
