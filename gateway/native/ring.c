@@ -40,10 +40,14 @@ Sqe *
 ring_add(Uring *u, uint8_t opcode, int fd, uint64_t number)
 {
 	Sqe		   *sqe;
+	uint32_t	place;
 
 	if (ring_pending(u) == u->sq_entries)
 		ring_enter(u, 0, 0, 0);
-	sqe = &u->sqes[u->tail++ & u->sq_mask];
+	/* ring_enter() empties the queue, so each turn can use the same entries, which are in the cache. */
+	place = ring_pending(u);
+	u->places[u->tail++ & u->sq_mask] = place;
+	sqe = &u->sqes[place];
 	memset(sqe, 0, sizeof *sqe);
 	sqe->opcode = opcode;
 	sqe->fd = fd;
@@ -51,17 +55,41 @@ ring_add(Uring *u, uint8_t opcode, int fd, uint64_t number)
 	return sqe;
 }
 
-/* The kernel may have the buffers again that JavaScript has looked at. */
+static void
+put_buffer(Uring *u, char *area, uint32_t place, uint16_t number)
+{
+	UringBuffer *buffer = &u->buffers[place & (BUFFERS - 1)];
+
+	buffer->addr = (uint64_t) (uintptr_t) (area + (size_t) number * BUFFER_STRIDE);
+	buffer->len = BUFFER_BYTES;
+	buffer->bid = number;
+}
+
+/*
+ * The kernel may have the buffers again that JavaScript has looked at.
+ *
+ * These are in the cache, so they change places with those that the kernel would take
+ * next.  It takes buffers only within ring_enter() (SETUP_DEFER_TASKRUN).  If no
+ * completion is left, all others are in the ring, right behind the free places.
+ */
 void
 ring_give_back(Uring *u, char *area)
 {
+	bool		to_front = u->held_count <= BUFFERS / 2 &&
+		*u->cq_head == __atomic_load_n(u->cq_tail, __ATOMIC_ACQUIRE);
+
 	for (int32_t i = 0; i < u->held_count; i++)
 	{
-		UringBuffer *buffer = &u->buffers[u->buffers_tail++ & (BUFFERS - 1)];
+		uint32_t	place = u->buffers_tail++;
 
-		buffer->addr = (uint64_t) (uintptr_t) (area + (size_t) u->held[i] * BUFFER_STRIDE);
-		buffer->len = BUFFER_BYTES;
-		buffer->bid = u->held[i];
+		if (to_front)
+		{
+			uint32_t	front = place + (uint32_t) u->held_count;
+
+			put_buffer(u, area, place, u->buffers[front & (BUFFERS - 1)].bid);
+			place = front;
+		}
+		put_buffer(u, area, place, u->held[i]);
 	}
 	if (u->held_count > 0)
 		__atomic_store_n(&u->buffers[0].tail, u->buffers_tail, __ATOMIC_RELEASE);
@@ -73,7 +101,6 @@ map_rings(Uring *u, const UringParams *p)
 {
 	size_t		sq = p->sq_off.array + p->sq_entries * sizeof(uint32_t);
 	size_t		cq = p->cq_off.cqes + p->cq_entries * sizeof(Cqe);
-	uint32_t   *places;
 	void	   *sqes;
 
 	u->rings_size = sq > cq ? sq : cq;
@@ -95,9 +122,7 @@ map_rings(Uring *u, const UringParams *p)
 	u->cq_tail = (uint32_t *) (u->rings + p->cq_off.tail);
 	u->cq_mask = *(uint32_t *) (u->rings + p->cq_off.ring_mask);
 	u->cqes = (Cqe *) (u->rings + p->cq_off.cqes);
-	places = (uint32_t *) (u->rings + p->sq_off.array);
-	for (uint32_t i = 0; i < p->sq_entries; i++)
-		places[i] = i;
+	u->places = (uint32_t *) (u->rings + p->sq_off.array);
 	return true;
 }
 

@@ -48,6 +48,7 @@ struct Uring
 				cq_mask,
 				sq_entries;
 	uint32_t	tail;			/* ours, of the submission queue */
+	uint32_t   *places;			/* the submission queue: indexes into sqes */
 	Sqe		   *sqes;
 	Cqe		   *cqes;
 	UringBuffer *buffers;
