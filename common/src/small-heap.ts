@@ -14,4 +14,6 @@ export function keepHeapSmall(): void {
   // Only this kind of collection makes the space small again; with this factor it doesn't grow any more.
   collect({ type: "major", flavor: "last-resort" });
   setFlagsFromString("--semi-space-growth-factor=1");
+  // So little is collected at a time that waking other threads for it costs more than it saves.
+  setFlagsFromString("--no-parallel-scavenge");
 }

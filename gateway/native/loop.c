@@ -31,12 +31,20 @@ nothing(void *handle)
 	(void) handle;
 }
 
+/* A turn begins.  Its time goes behind the counts, because the clock costs JavaScript three times as much. */
+static void
+tell_time(Batch *b)
+{
+	((double *) b->counts)[2] = (double) uv_hrtime() / 1e6;
+}
+
 /* A plain call: promises and what waits for the next tick go on only with settle_javascript(). */
 static void
 call_javascript(Batch *b, napi_value wake)
 {
 	napi_value	error;
 
+	tell_time(b);
 	if (napi_call_function(b->env, wake, wake, 0, NULL, NULL) == NAPI_PENDING_EXCEPTION &&
 		napi_get_and_clear_last_exception(b->env, &error) == 0)
 		napi_fatal_exception(b->env, error);
@@ -54,6 +62,7 @@ settle_javascript(Batch *b)
 	b->counts[0] = b->counts[1] = 0;
 	napi_open_handle_scope(b->env, &scope);
 	napi_get_reference_value(b->env, b->wake, &wake);
+	tell_time(b);
 	napi_make_callback(b->env, NULL, wake, wake, 0, NULL, NULL);
 	napi_close_handle_scope(b->env, scope);
 	b->settled_ms = uv_now(b->loop);

@@ -61,6 +61,7 @@ extern int	uv_backend_fd(const void *loop);
 extern int	uv_backend_timeout(const void *loop);
 extern void uv_update_time(void *loop);
 extern uint64_t uv_now(const void *loop);
+extern uint64_t uv_hrtime(void);
 extern void uv_close(void *handle, void (*cb) (void *handle));
 extern void uv_handle_set_data(void *handle, void *data);
 extern void *uv_handle_get_data(const void *handle);

@@ -257,6 +257,9 @@ take_completions(Batch *b, int32_t n)
 				if (b->conns[id].stream == LEAVING && b->conns[id].serial == serial)
 					cancel(u, serial, id);
 				break;
+			case OF_ALARM:
+				u->alarm_ms = 0;
+				break;
 			case OF_EPOLL:
 				u->watching = false;
 				u->ready = true;
@@ -267,6 +270,30 @@ take_completions(Batch *b, int32_t n)
 	}
 	__atomic_store_n(u->cq_head, at, __ATOMIC_RELEASE);
 	return n;
+}
+
+/*
+ * Will a completion end the wait within this time?  A wait with a timeout of its own sets
+ * and cancels a timer in the kernel; under load, one alarm serves hundreds of waits.
+ */
+static bool
+alarm_within(Batch *b, int timeout_ms)
+{
+	Uring	   *u = b->uring;
+	uint64_t	due_ms = uv_now(b->loop) + (uint64_t) timeout_ms;
+
+	if (timeout_ms <= 0 || timeout_ms > SETTLE_MS)
+		return false;
+	if (u->alarm_ms == 0)
+	{
+		Sqe		   *sqe = ring_add(u, OP_TIMEOUT, -1, NUMBER(OF_ALARM, 0, 0));
+
+		u->alarm_ms = due_ms;
+		u->alarm_after.nanoseconds = (int64_t) timeout_ms * 1000000;
+		sqe->addr = (uint64_t) (uintptr_t) &u->alarm_after;
+		sqe->len = 1;
+	}
+	return u->alarm_ms <= due_ms;
 }
 
 /*
@@ -291,7 +318,7 @@ uring_wait(Batch *b, int timeout_ms, struct epoll_event *ready, int *count, bool
 	}
 	if (u->later_count > 0)
 		uring_settle(b);		/* these must not wait */
-	ring_enter(u, ENTER_GETEVENTS, wait ? 1 : 0, timeout_ms);
+	ring_enter(u, ENTER_GETEVENTS, wait ? 1 : 0, alarm_within(b, timeout_ms) ? -1 : timeout_ms);
 	sends_done(b);
 
 	conn_free_dead(b);

@@ -28,7 +28,7 @@
 /* What a completion is of, in the highest bits of its number */
 enum
 {
-	OF_NOTHING = 0, OF_SEND, OF_RECV, OF_CANCEL, OF_EPOLL
+	OF_NOTHING = 0, OF_SEND, OF_RECV, OF_CANCEL, OF_ALARM, OF_EPOLL
 };
 #define NUMBER(kind, serial, id) ((uint64_t) (kind) << 60 | (uint64_t) (serial) << 32 | (uint32_t) (id))
 #define SERIALS ((1u << 28) - 1)
@@ -58,6 +58,8 @@ struct Uring
 	int32_t		held_count;
 	uint32_t	serial;
 	bool		watching;		/* the epoll set */
+	uint64_t	alarm_ms;		/* when the alarm goes off, by uv_now(); 0: there is none */
+	UringTime	alarm_after;
 	bool		ready;			/* it has something */
 	int32_t		ranges;			/* of the batch of sends */
 	int32_t		sends;			/* of these in the queue */

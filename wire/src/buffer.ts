@@ -49,6 +49,21 @@ export function copyShort(from: Uint8Array, start: number, end: number, to: Data
   to.setInt32(last + shift, words.getInt32(last, true), true);
 }
 
+/** Whether [start, end) is what `other` begins with. From the end: what texts have in common is rather their beginning. */
+export function sameShort(bytes: Uint8Array, start: number, end: number, other: DataView): boolean {
+  const words = inputWords;
+  let left = end - start;
+  if (bytes === input) {
+    while (left >= 4 && words.getInt32(start + left - 4, true) === other.getInt32(left - 4, true)) {
+      left -= 4;
+    }
+  }
+  while (left > 0 && bytes[start + left - 1] === other.getUint8(left - 1)) {
+    left--;
+  }
+  return left === 0;
+}
+
 const spareBytes = 1024;
 const mostSpares = 256;
 const spares: Buffer[] = [];

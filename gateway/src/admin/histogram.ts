@@ -3,6 +3,17 @@ const perOctave = 4;
 const lowestMs = 0.001;
 const bucketCount = 128;
 
+/** 1 + 4 log2(value), rounded down, without the cost of a logarithm. */
+function bucketOf(value: number): number {
+  if (!(value > 1)) {
+    return 0;
+  }
+  const octave = 31 - Math.clz32(Math.min(value, 2 ** 31));
+  const rest = value / ((1 << octave) >>> 0);
+  const quarter = 31 - Math.clz32(Math.min(rest * rest * rest * rest, 8));
+  return Math.min(bucketCount - 1, octave * perOctave + quarter + 1);
+}
+
 /** As it goes from one thread to another. */
 export type Latency = {
   readonly counts: Float64Array;
@@ -26,9 +37,7 @@ export class Histogram {
   add(ms: number): void {
     this.#count++;
     this.#sumMs += ms;
-    const bucket =
-      ms <= lowestMs ? 0 : Math.min(bucketCount - 1, (Math.log2(ms / lowestMs) * perOctave + 1) | 0);
-    (this.counts[bucket] as number)++;
+    (this.counts[bucketOf(ms / lowestMs)] as number)++;
   }
 
   /** Another one's values. */

@@ -32,6 +32,8 @@ export const owed = {
 /** The server answers these with ReadyForQuery. */
 const endsRequest: ReadonlySet<number> = new Set([owed.query, owed.sync, owed.functionCall, owed.internal]);
 
+const madeKinds = (1 << owed.parseMade) | (1 << owed.closeMade) | (1 << owed.copyEnd);
+
 /** What the server does with messages that come now. */
 export type Mode =
   | "answering"
@@ -57,6 +59,8 @@ export class Ledger {
   #facts: (StatementFacts | undefined)[] = [];
   #mask = 15;
   #head = 0;
+  /** The kind of the first entry, which is asked for several times per message. */
+  #first: number = owed.none;
   #length = 0;
   /** How many there ever were, and how many when the last one came that sets a session back. */
   #pushed = 0;
@@ -112,7 +116,7 @@ export class Ledger {
   }
 
   get head(): number {
-    return this.#length === 0 ? owed.none : (this.#kinds[this.#head] as number);
+    return this.#first;
   }
 
   /**
@@ -138,7 +142,9 @@ export class Ledger {
     this.#statements[at] = statement;
     this.#names[at] = name;
     this.#previous[at] = previous;
-    this.#length++;
+    if (this.#length++ === 0) {
+      this.#first = kind;
+    }
     this.#pushed++;
     if (facts?.effects?.some(setsBack) === true) {
       this.#lastReset = this.#pushed;
@@ -205,6 +211,7 @@ export class Ledger {
     this.#length--;
     // The next request uses the same places, which are still in the processor's cache.
     this.#head = this.#length === 0 ? 0 : (this.#head + 1) & this.#mask;
+    this.#first = this.#length === 0 ? owed.none : this.kind(0);
   }
 
   /** A statement of the first entry has completed: what that does to the session, if anything. */
@@ -276,11 +283,7 @@ export class Ledger {
 
   /** Answers of our own are due. */
   get headIsMade(): boolean {
-    if (this.#length === 0) {
-      return false;
-    }
-    const head = this.#kinds[this.#head] as number;
-    return head === owed.parseMade || head === owed.closeMade || head === owed.copyEnd;
+    return ((madeKinds >> this.#first) & 1) === 1;
   }
 
   /** Nothing that the server answers is owed. */
@@ -340,11 +343,13 @@ export class Ledger {
     }
     this.#length--;
     this.#pushed--;
+    this.#first = this.#length === 0 ? owed.none : this.kind(0);
   }
 
   clear(): void {
     this.#counts.fill(0);
     this.#length = 0;
+    this.#first = owed.none;
     this.#statements = [];
     this.#previous = [];
   }

@@ -2,6 +2,7 @@
  * Prepared statements shared by the clients of a pool: one name on the servers per (text, parameter types, settings
  * that matter for parsing). A client's own names map to these.
  */
+import { sameShort, wordsOf } from "@quorate/wire/buffer.ts";
 import { fingerprintOf } from "../facts/fingerprint.ts";
 import type { StatementFacts } from "../facts/statement-facts.ts";
 
@@ -23,6 +24,7 @@ function lacksType(body: Buffer): boolean {
 export class Statement {
   /** What follows the name in Parse: text, zero, parameter types. */
   readonly body: Buffer;
+  readonly bodyWords: DataView;
   readonly serverName: Buffer;
   readonly facts: StatementFacts;
   /** Of its text, whatever the database. */
@@ -41,6 +43,7 @@ export class Statement {
     this.key = key;
     this.parseKey = parseKey;
     this.body = body;
+    this.bodyWords = wordsOf(body);
     this.serverName = Buffer.from(`${serverNamePrefix}${id}`);
     this.facts = facts;
     this.fingerprint = fingerprintOf(body, 0, body.indexOf(0));
@@ -74,7 +77,7 @@ export class Statement {
 
 /** Whether this text in [start, end) is the statement's: cheaper than to look it up. */
 export function isText(
-  { body, parseKey, current, shared }: Statement,
+  { body, bodyWords, parseKey, current, shared }: Statement,
   key: string,
   bytes: Buffer,
   start: number,
@@ -84,13 +87,7 @@ export function isText(
   if (!current || !shared || end - start !== length || parseKey !== key || length > mostCompared) {
     return false;
   }
-  // From the end: what texts have in common is rather their beginning.
-  for (let at = length - 1, from = end - 1; at >= 0; at--, from--) {
-    if (body[at] !== bytes[from]) {
-      return false;
-    }
-  }
-  return true;
+  return sameShort(bytes, start, end, bodyWords);
 }
 const mostCompared = 512;
 

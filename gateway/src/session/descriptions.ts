@@ -30,6 +30,9 @@ export function asTold(
   statement: Statement,
   name: string,
 ): Statement | Outcome {
+  if (name === "" && session.request?.parsesUnnamed) {
+    return statement;
+  }
   const { told } = session.statements;
   const rows = told?.rows(statement);
   const types = told?.types(statement);
@@ -38,7 +41,7 @@ export function asTold(
   }
   const here = server.statements.has(statement);
   const request = session.ensureRequest();
-  if (name === "" && (request.parsesUnnamed || (!here && server.statements.unnamed === statement))) {
+  if (name === "" && !here && server.statements.unnamed === statement) {
     return statement;
   }
   const rowsHere = here ? server.statements.rows(statement) : undefined;

@@ -72,7 +72,7 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
     session.branch.swap("its temporary buffers are fixed");
     return handleParse(session, bytes, at, next, end);
   }
-  if (server.ledger.parsedBeforeSync(statement) || mightFail(server)) {
+  if (server.ledger.length > 0 && (server.ledger.parsedBeforeSync(statement) || mightFail(server))) {
     statement.notParsed();
     session.to(draining);
     return blocked;

@@ -96,7 +96,7 @@ export class NativeTransport implements Transport {
     const input = new ArrayBuffer(inputBytes);
     const events = new ArrayBuffer(mostEvents * 16);
     const queued = new ArrayBuffer(mostLinks * 4);
-    const counts = new ArrayBuffer(12);
+    const counts = this.#turn.shared;
     this.#input = Buffer.from(input);
     receivesInto(this.#input);
     this.#output = new NativeOutput((ranges) => this.#addon.send(ranges));
@@ -124,8 +124,7 @@ export class NativeTransport implements Transport {
    * before continues.
    */
   #wake(): void {
-    this.#turn.begin();
-    this.#turn.isPlain(true);
+    this.#turn.beginCall();
     const count = this.#counts[0] as number;
     for (let each = 0; each < count; each++) {
       this.#handle(each * 4);
