@@ -105,7 +105,7 @@ const kills: readonly Fault[] = [
 const freezes: readonly Fault[] = [
   {
     name: "freeze the leader's Postgres",
-    aimMs: 2_000,
+    aimMs: 1_000,
     survivable: true,
     weight: 2,
     strike: async ({ lab, leader }) => freezePids(lab, () => lab.postgresPids(leader)),
@@ -119,7 +119,7 @@ const freezes: readonly Fault[] = [
   },
   {
     name: "freeze the leader's machine",
-    aimMs: 2_000,
+    aimMs: 1_000,
     survivable: true,
     weight: 2,
     strike: async ({ lab, leader }) => freezePids(lab, () => [lab.pid(leader), ...lab.postgresPids(leader)]),
@@ -136,7 +136,7 @@ const freezes: readonly Fault[] = [
 const cuts: readonly Fault[] = [
   {
     name: "cut the leader off from everybody",
-    aimMs: 2_000,
+    aimMs: 1_000,
     survivable: true,
     weight: 2,
     strike: ({ lab, leader }) => lab.net.block({ from: leader, to: "*" }, { from: "*", to: leader }),
@@ -150,7 +150,7 @@ const cuts: readonly Fault[] = [
   },
   {
     name: "cut only replication from the leader",
-    aimMs: 2_000,
+    aimMs: 1_000,
     survivable: true,
     weight: 2,
     strike: ({ lab, leader, followers }) =>
