@@ -78,6 +78,10 @@ ring_give_back(Uring *u, char *area)
 	bool		to_front = u->held_count <= BUFFERS / 2 &&
 		*u->cq_head == __atomic_load_n(u->cq_tail, __ATOMIC_ACQUIRE);
 
+	/* Had the kernel kept one without telling us, a change of places would put another in the ring twice. */
+	for (int32_t i = 0; to_front && i < u->held_count; i++)
+		to_front = u->buffers[(u->buffers_tail + i) & (BUFFERS - 1)].bid == u->held[i];
+
 	for (int32_t i = 0; i < u->held_count; i++)
 	{
 		uint32_t	place = u->buffers_tail++;
