@@ -2,8 +2,9 @@
  * ring-buffers.c
  *		Plays the kernel for ring_give_back(); see ring-buffers.test.ts.
  *
- * Prints how many different buffers were used, and how often one was given out twice in
- * a turn.  With an argument, the kernel keeps one buffer without telling.
+ * Prints how many turns began with a buffer that the turn before had not used, and how
+ * often one was given out twice in a turn.  With an argument, the kernel keeps one buffer
+ * without telling.
  */
 #include "../native/ring.c"
 
@@ -18,7 +19,7 @@ main(int argc, char **argv)
 	uint32_t	drained = 0;
 	Uring		u = {.buffers = buffers,.cq_head = &drained,.cq_tail = &drained};
 	uint16_t	head = argc > 1 ? 1 : 0;
-	int			used = 0;
+	int			cold = 0;
 	int			twice = 0;
 
 	(void) argv;
@@ -27,16 +28,16 @@ main(int argc, char **argv)
 	for (int turn = 1; turn < 100000; turn++)
 	{
 		ring_give_back(&u, area);
-		for (int left = rand() % 9; left > 0; left--)
+		for (int left = 1 + rand() % 8; left > 0; left--)
 		{
 			uint16_t	number = buffers[head++ & (BUFFERS - 1)].bid;
 
-			used += used_in[number] == 0;
+			cold += u.held_count == 0 && used_in[number] != turn - 1;
 			twice += used_in[number] == turn;
 			used_in[number] = turn;
 			u.held[u.held_count++] = number;
 		}
 	}
-	printf("{\"used\": %d, \"twice\": %d}\n", used, twice);
+	printf("{\"cold\": %d, \"twice\": %d}\n", cold, twice);
 	return 0;
 }
