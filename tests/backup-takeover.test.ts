@@ -57,7 +57,8 @@ test("the node that makes a backup dies, another takes over; a dead leader's seg
     backup: (usual, dir) => ({
       ...usual,
       pgbackrest: holdable(dir, usual.pgbackrest),
-      schedule: { ...usual.schedule, incr: "0 * * * *" },
+      // The next run is far away: no further backup may fall into the test.
+      schedule: { ...usual.schedule, incr: `${(new Date().getUTCMinutes() + 45) % 60} * * * *` },
       takeoverSeconds,
     }),
   });
