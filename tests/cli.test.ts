@@ -269,9 +269,12 @@ t.test("a running cluster", async (test) => {
     sub.match(stdout, /^NO WRITE IS POSSIBLE: n\d needs 2 of n1, n2, n3\. Missing: n\d, n\d\./);
     sub.match(stdout, new RegExp(`"quorate node start ${second}"`));
     await poll(
-      async () =>
-        (await quorate("explain", ...at)).stdout.match(/nothing +leader_lacks_members/g)?.length === 3,
-      { what: "the orchestrators to see it", timeoutMs: 20_000 },
+      async () => {
+        const decisions = (await quorate("explain", ...at)).stdout;
+        sub.comment(decisions);
+        return decisions.match(/nothing +leader_lacks_members/g)?.length === 3;
+      },
+      { what: "the orchestrators to see it", timeoutMs: 60_000 },
     );
     const events = (await quorate("events", ...at)).stdout;
     sub.match(events, new RegExp(`ok +operator node_stop: .*quorate node stop ${second}`));

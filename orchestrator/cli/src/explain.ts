@@ -26,7 +26,7 @@ import { planCluster, type UpOptions } from "./cluster/plan.ts";
 import { cliErrors } from "./error-codes.ts";
 import { takeSightings } from "./sightings.ts";
 
-const askTimeoutMs = 2_000;
+const askTimeoutMs = 5_000;
 
 /** The part of an orchestrator's /status that is shown. */
 type OrchestratorStatus = {
