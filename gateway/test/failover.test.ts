@@ -254,24 +254,26 @@ function kill9(pid: number): boolean {
 
 t.test("a query that kills its server is given to one more, not to all", async (t) => {
   const client = await login();
-  let killed = 0;
+  // A server that hasn't noticed a kill yet still shows the query. So count its crashes: each brings a new checkpointer.
+  const crashed = new Set<string>();
+  const victim = `select q.pid || ' ' || c.pid from pg_stat_activity q, pg_stat_activity c
+    where q.query ~ 'poison' and q.pid <> pg_backend_pid() and c.backend_type = 'checkpointer'`;
   let answer: string[] | undefined;
   client.send(wire.query("select pg_sleep(5), 'poison'"));
   const answered = client.until(1, 60_000).then((received) => {
     answer = readable(received);
   });
   while (answer === undefined) {
-    const found = await second
-      .sql("select pid from pg_stat_activity where query ~ 'poison' and pid <> pg_backend_pid()")
-      .catch(() => ""); // it is recovering
-    if (found !== "" && kill9(Number(found))) {
-      killed++;
+    const found = await second.sql(victim).catch(() => ""); // it is recovering
+    const [pid, checkpointer] = found.split(/\s/);
+    if (checkpointer !== undefined && kill9(Number(pid))) {
+      crashed.add(checkpointer);
     }
     await new Promise((resolve) => setTimeout(resolve, 20));
   }
   await answered;
   t.same(errorsOf(answer), ["57P02"]);
-  t.equal(killed, 2);
+  t.equal(crashed.size, 2);
   t.match(readable(await client.query("select 'next'")).join(), /next/, "the session goes on");
   client.close();
 });
