@@ -29,8 +29,8 @@ function contentsOf({ ca, cert, key }: TlsFiles): string | undefined {
 const lookIntervalMs = 2_000;
 
 /**
- * Looks at the files every two seconds; files that can't be used are looked at again the next time. `atOnce`: the
- * present files count as a change.
+ * Looks at the files every two seconds; files that can't be used are looked at again the next time. Throws if they
+ * can't be used now. With `atOnce` it doesn't throw, and reports the present files like a change.
  */
 export function watchTlsFiles(
   files: TlsFiles,
@@ -57,6 +57,8 @@ export function watchTlsFiles(
   };
   if (atOnce) {
     look();
+  } else {
+    readTlsFiles(files);
   }
   const timer = setInterval(look, lookIntervalMs).unref();
   return () => clearInterval(timer);

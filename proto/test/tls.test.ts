@@ -1,8 +1,8 @@
 /** A caller checks that the certificate has the address that it has called. */
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { copyFileSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { run } from "@quorate/common";
+import { poll, run, watchTlsFiles } from "@quorate/common";
 import t, { type Test } from "tap";
 import {
   clientCredentials,
@@ -68,4 +68,20 @@ t.test("by address, and without a warning of Node's", async (test) => {
   test.equal(await answers(await certificateFor(test, "IP:127.0.0.1")), true);
   test.equal(await answers(await certificateFor(test, "IP:127.0.0.2,DNS:n1")), false, "another's");
   test.same(warnings, []);
+});
+
+t.test("a key that doesn't belong to its certificate", async (test) => {
+  const good = await certificateFor(test, "IP:127.0.0.1");
+  const mixed = { ...good, key: (await certificateFor(test, "IP:127.0.0.1")).key };
+  test.throws(
+    () => watchTlsFiles(mixed, () => undefined),
+    /don't belong together/,
+    "stops a program's start",
+  );
+  const heard: string[] = [];
+  const hear = (what: string) => () => void heard.push(what);
+  test.teardown(watchTlsFiles(mixed, hear("changed"), hear("failed"), { atOnce: true }));
+  copyFileSync(good.key, mixed.key);
+  await poll(() => heard.length > 1, { what: "the next look", timeoutMs: 20_000 });
+  test.same(heard, ["failed", "changed"], "in a running program, the right key is used when it comes");
 });
