@@ -274,7 +274,7 @@ t.test("a running cluster", async (test) => {
         sub.comment(decisions);
         return decisions.match(/nothing +leader_lacks_members/g)?.length === 3;
       },
-      { what: "the orchestrators to see it", timeoutMs: 60_000 },
+      { what: "the orchestrators to see it", timeoutMs: 20_000 },
     );
     const events = (await quorate("events", ...at)).stdout;
     sub.match(events, new RegExp(`ok +operator node_stop: .*quorate node stop ${second}`));
