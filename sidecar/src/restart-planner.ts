@@ -7,8 +7,6 @@ export const healthyAfterMs = 10_000;
 export const settledAfterMs = 1_000;
 /** From here on the status says `failed`: someone should look. It is still tried. */
 export const failedAfter = 5;
-/** How long a postmaster may take to end after its control socket has closed. */
-export const exitFirstMs = 150;
 const firstDelayMs = 100;
 const maxDelayMs = 10_000;
 

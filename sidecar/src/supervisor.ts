@@ -9,7 +9,7 @@ import type { PostgresState } from "@quorate/proto";
 import { ControlConnection, isNotListening } from "./control-client.ts";
 import { type ControlStatus, statusResultSchema } from "./control-protocol.ts";
 import { killLeftovers, PostgresProcess, type StartOptions } from "./postgres-process.ts";
-import { type CrashHistory, exitFirstMs, noCrash, planRestart } from "./restart-planner.ts";
+import { type CrashHistory, noCrash, planRestart } from "./restart-planner.ts";
 
 export type SupervisorHandlers = {
   /** The phase or the last exit changed; called synchronously, before anything else happens. */
@@ -38,6 +38,8 @@ export type SupervisorOptions = {
 const newsFirstMs = 2;
 /** About one leader change. Crash recovery syncs a whole file system, which holds up other nodes on the same host. */
 const successorFirstMs = 250;
+/** How long a postmaster may take to end after its control socket has closed. */
+const exitFirstMs = 150;
 const attachRetryMs = 10;
 /** After that it is time to say that something is odd: a Postgres without the extension, say. */
 const attachWarnMs = 30_000;

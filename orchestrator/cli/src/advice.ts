@@ -148,7 +148,7 @@ function frozenNodes({ nodes }: ClusterPicture): string[] {
     .filter(({ frozen }) => frozen)
     .map(
       ({ id, pid }) =>
-        `FROZEN: Postgres of ${id} (process ${pid}) doesn't answer its sidecar. Check its disk, and whether it was paused. "quorate node kill ${id}" ends it.`,
+        `FROZEN: Postgres of ${id} (process ${pid}) doesn't answer its sidecar. Check its disk, and whether it was paused. If this lasts and the other nodes are healthy, run "quorate node kill ${id}".`,
     );
 }
 

@@ -2,7 +2,7 @@
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { NodeStatus } from "@quorate/proto";
 
-/** After this long without a change, one look in this time is enough. Longer than a view of the repository is kept. */
+/** A node rests after this long without a change, and then looks at this interval. Must exceed `infoIntervalMs`. */
 export const restMs = 35_000;
 
 export class Rest {
