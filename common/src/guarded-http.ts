@@ -22,7 +22,9 @@ export type HttpAnswer = {
 export type HttpRoute = {
   /** Open to everybody; `known` is false for callers that aren't authenticated. */
   readonly open?: boolean;
-  readonly answer: (known: boolean) => HttpAnswer | Promise<HttpAnswer>;
+  /** It takes POST with a short body, instead of GET. */
+  readonly posted?: boolean;
+  readonly answer: (known: boolean, body: string) => HttpAnswer | Promise<HttpAnswer>;
 };
 
 export type GuardedHttpOptions = {
@@ -45,6 +47,7 @@ export interface GuardedHttp {
 const requestTimeoutMs = 5_000;
 /** How much strangers can have of us: so many connections, for so long, with headers of this length. */
 const mostConnections = 200;
+const mostBodyBytes = 8_192;
 const limits = {
   requestTimeout: requestTimeoutMs,
   headersTimeout: requestTimeoutMs,
@@ -116,13 +119,18 @@ async function answer(options: GuardedHttpOptions, request: IncomingMessage): Pr
   if (!known && route?.open !== true) {
     return text(401, "this needs a client certificate or the cluster's token\n");
   }
+  if (route?.posted === true) {
+    return request.method === "POST" && Number(request.headers["content-length"]) <= mostBodyBytes
+      ? await route.answer(known, Buffer.concat(await request.toArray()).toString("utf8"))
+      : text(405, "only POST with a short body is allowed\n");
+  }
   if (request.method !== "GET" && request.method !== "HEAD") {
     return text(405, "only GET is allowed\n");
   }
   if (route === undefined) {
     return text(404, `there are ${Object.keys(routes).join(", ")}\n`);
   }
-  return await route.answer(known);
+  return await route.answer(known, "");
 }
 
 function isKnown({ tls, token }: GuardedHttpOptions, { socket, headers }: IncomingMessage): boolean {

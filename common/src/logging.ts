@@ -37,7 +37,11 @@ const settings = {
 
 /** Lines are written at once: the last words before a crash are the ones that matter. */
 export function createLogger(options: LoggerOptions): Logger {
-  const destination = new LogDestination({
+  return createLoggerTo(logDestination(options), options);
+}
+
+export function logDestination(options: LoggerOptions): pino.DestinationStream {
+  return new LogDestination({
     to: options.file ?? 1,
     account: (lostLines, reason) => {
       let line = "";
@@ -49,10 +53,9 @@ export function createLogger(options: LoggerOptions): Logger {
       return line;
     },
   });
-  return createLoggerTo(destination, options);
 }
 
-/** The same to any writable, for tests. */
+/** The same to any writable. */
 export function createLoggerTo(
   destination: pino.DestinationStream,
   options: Omit<LoggerOptions, "file">,

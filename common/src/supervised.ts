@@ -1,6 +1,8 @@
 /** One supervised child process: restarted at once when it ends, with a pause only when it ends again and again. */
+
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, openSync } from "node:fs";
+import { createInterface } from "node:readline";
 import type { Logger } from "./logging.ts";
 
 export type ChildSpec = {
@@ -10,6 +12,8 @@ export type ChildSpec = {
   readonly through?: readonly string[];
   /** Without it the child writes where its parent does. */
   readonly logFile?: string;
+  /** Gets the lines of the child's standard output. */
+  readonly wrote?: (line: string) => void;
   /** What the child says on a channel to its parent, which ends with either of them. */
   readonly heard?: (message: unknown) => void;
 };
@@ -51,21 +55,30 @@ export class Supervised {
   }
 
   start(): void {
-    const { through = [], args, logFile, heard } = this.spec;
+    const { through = [], args, logFile, heard, wrote } = this.spec;
     const opened = logFile === undefined ? undefined : this.#openLog(logFile);
     const output = logFile === undefined ? "inherit" : (opened ?? "ignore");
     this.#startedAtMs = performance.now();
     const [program = process.execPath, ...rest] = [...through, process.execPath, ...args];
     const child = spawn(program, rest, {
-      stdio: ["ignore", output, output, ...(heard === undefined ? [] : ["ipc" as const])],
+      stdio: [
+        "ignore",
+        wrote === undefined ? output : "pipe",
+        output,
+        ...(heard === undefined ? [] : ["ipc" as const]),
+      ],
       detached: true, // its own session: a terminal's Ctrl-C must not reach it
       cwd: "/",
+      env: { ...process.env, QUORATE_SUPERVISED: "yes" },
     });
     if (opened !== undefined) {
       closeSync(opened);
     }
     if (heard !== undefined) {
       child.on("message", heard);
+    }
+    if (wrote !== undefined && child.stdout !== null) {
+      createInterface(child.stdout).on("line", wrote);
     }
     this.#child = child;
     child.once("error", (error) => this.#ended(`could not start: ${error.message}`, undefined));
@@ -101,8 +114,8 @@ export class Supervised {
     this.#child?.kill("SIGHUP");
   }
 
-  /** SIGTERM, and SIGKILL when the time is over. Never restarted after this call. */
-  async stop(timeoutMs: number): Promise<void> {
+  /** The signal, and SIGKILL when the time is over. Never restarted after this call. */
+  async stop(timeoutMs: number, signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
     this.#stopping = true;
     clearTimeout(this.#timer);
     const child = this.#child;
@@ -110,7 +123,7 @@ export class Supervised {
       return;
     }
     const gone = new Promise<void>((resolve) => this.#gone.push(resolve));
-    child.kill("SIGTERM");
+    child.kill(signal);
     const force = setTimeout(() => {
       this.#options.log.warn({ child: this.spec.name, timeoutMs }, "did not stop in time and was killed");
       child.kill("SIGKILL");

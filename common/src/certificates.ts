@@ -1,0 +1,91 @@
+/** Keys and certificates of a cluster's own authority, made by openssl. All of them are PEM texts. */
+import { generateKeyPairSync } from "node:crypto";
+import { mkdtemp, rm, writeFile } from "node:fs/promises";
+import { isIP } from "node:net";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { run } from "./run.ts";
+
+export type Authority = { readonly cert: string; readonly key: string };
+
+export type Subject = {
+  readonly name: string;
+  /** Only an operator may manage the cluster. */
+  readonly unit: "authority" | "operator" | "node";
+  /** Names and addresses by which it is reached. Without any, it can only be a client. */
+  readonly hosts: readonly string[];
+  readonly days: number;
+};
+
+const authorityDays = 30 * 365;
+/** Other machines' clocks may be behind. */
+const backdateMs = 24 * 3_600_000;
+
+export function newKey(): string {
+  const { privateKey } = generateKeyPairSync("ec", { namedCurve: "prime256v1" });
+  return privateKey.export({ type: "pkcs8", format: "pem" }).toString();
+}
+
+export function isHostName(name: string): boolean {
+  return isIP(name) !== 0 || /^(\*\.)?[a-z\d][a-z\d._-]{0,252}$/i.test(name);
+}
+
+function extensionsOf({ unit, hosts }: Subject): string[] {
+  if (unit === "authority") {
+    return ["basicConstraints=critical,CA:true", "keyUsage=critical,keyCertSign,cRLSign"];
+  }
+  const names = [...new Set(hosts)].map((name) => `${isIP(name) === 0 ? "DNS" : "IP"}:${name}`);
+  return names.length === 0
+    ? ["extendedKeyUsage=clientAuth"]
+    : ["extendedKeyUsage=serverAuth,clientAuth", `subjectAltName=${names.join(",")}`];
+}
+
+/** A certificate for `key`. Without an authority it signs itself. */
+export async function certify(subject: Subject, key: string, authority?: Authority): Promise<string> {
+  const { name, unit, hosts, days } = subject;
+  const bad = [name, ...hosts].find((each) => !isHostName(each));
+  if (bad !== undefined) {
+    throw new RangeError(`"${bad}" can't be a name in a certificate`);
+  }
+  const configuration = [
+    ["[ca]", "default_ca=own"],
+    ["[own]", "database=index", "new_certs_dir=.", "rand_serial=yes", "default_md=sha256"],
+    ["policy=names", "x509_extensions=extensions"],
+    ["[names]", "organizationalUnitName=supplied", "commonName=supplied"],
+    ["[extensions]", ...extensionsOf(subject), ""],
+  ];
+  const files = {
+    configuration: configuration.flat().join("\n"),
+    index: "",
+    key,
+    "ca.key": authority?.key ?? key,
+    "ca.pem": authority?.cert ?? "",
+  };
+  const cwd = await mkdtemp(path.join(tmpdir(), "quorate-certificate-"));
+  const openssl = (line: string) => run("openssl", line.split(" "), { cwd, timeoutMs: 60_000 });
+  try {
+    for (const [file, text] of Object.entries(files)) {
+      await writeFile(path.join(cwd, file), text, { mode: 0o600 });
+    }
+    await openssl(`req -new -key key -out request -subj /OU=${unit}/CN=${name}`);
+    const start = new Date(Date.now() - backdateMs).toISOString().replace(/\D/g, "").slice(0, 14);
+    const signer = authority === undefined ? "-selfsign" : "-cert ca.pem";
+    const { stdout } = await openssl(
+      `ca -batch -notext -config configuration -in request -keyfile ca.key ${signer} -startdate ${start}Z -days ${days}`,
+    );
+    return stdout;
+  } finally {
+    await rm(cwd, { recursive: true, force: true });
+  }
+}
+
+export async function newAuthority(name: string): Promise<Authority> {
+  const key = newKey();
+  return { key, cert: await certify({ name, unit: "authority", hosts: [], days: authorityDays }, key) };
+}
+
+/** One text with all that an operator needs: certificate, authority, key. */
+export async function operatorCredential(authority: Authority, name: string, days: number): Promise<string> {
+  const key = newKey();
+  return (await certify({ name, unit: "operator", hosts: [], days }, key, authority)) + authority.cert + key;
+}

@@ -1,0 +1,80 @@
+/**
+ * Pid files. A number proves nothing: after a power cut, and in every new container, it soon belongs to another
+ * process or thread. So a program keeps its file open and locked, and the kernel ends that when the program ends.
+ */
+import { spawnSync } from "node:child_process";
+import * as fs from "node:fs";
+import path from "node:path";
+import { commonErrors } from "./error-codes.ts";
+import { commandLine, isAlive, sendSignal, waitForExit } from "./processes.ts";
+
+const takenExitCode = 75;
+
+function isSameFile(stats: fs.Stats, file: string): boolean {
+  try {
+    const other = fs.statSync(file);
+    return other.dev === stats.dev && other.ino === stats.ino;
+  } catch {
+    return false;
+  }
+}
+
+/** Returns what removes the file at an orderly end. Undefined: another process has it, perhaps in another container. */
+export function takePidFile(file: string): (() => void) | undefined {
+  const { O_RDWR, O_CREAT, O_NOFOLLOW } = fs.constants;
+  const fd = fs.openSync(file, O_RDWR | O_CREAT | O_NOFOLLOW, 0o644);
+  // Node has no flock(). The lock belongs to the open file, so it stays with us when this program has ended.
+  const flock = spawnSync("flock", ["--nonblock", `--conflict-exit-code=${takenExitCode}`, "3"], {
+    stdio: ["ignore", "ignore", "pipe", fd],
+  });
+  if (flock.status !== 0) {
+    fs.closeSync(fd);
+    if (flock.status === takenExitCode) {
+      return undefined;
+    }
+    throw commonErrors.error("command_failed", `can't lock ${file}: ${flock.error?.message ?? flock.stderr}`);
+  }
+  if (!isSameFile(fs.fstatSync(fd), file)) {
+    fs.closeSync(fd); // its last owner has just removed it
+    return takePidFile(file);
+  }
+  fs.ftruncateSync(fd, fs.writeSync(fd, `${process.pid}\n`, 0));
+  return () => {
+    fs.rmSync(file, { force: true });
+    fs.closeSync(fd);
+  };
+}
+
+/** PostgreSQL doesn't keep its file open, but it works in that directory. */
+function owns(pid: number, file: string): boolean {
+  if (path.basename(file) === "postmaster.pid") {
+    return isSameFile(fs.statSync(path.dirname(file)), `/proc/${pid}/cwd`);
+  }
+  const stats = fs.statSync(file);
+  return fs.readdirSync(`/proc/${pid}/fd`).some((fd) => isSameFile(stats, `/proc/${pid}/fd/${fd}`));
+}
+
+/** The pid in a pid file, if that process still owns the file, and its command line mentions `mark`. */
+export function livePid(file: string, mark = ""): number | undefined {
+  try {
+    const pid = Number(fs.readFileSync(file, "utf8").split("\n")[0]);
+    return pid > 1 && isAlive(pid) && owns(pid, file) && commandLine(pid).includes(mark) ? pid : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/** Ends the process of a pid file, whose parent has died before it, if it lives. */
+export async function killLeftover(
+  pidFile: string,
+  mark: string,
+  found: (pid: number) => void,
+): Promise<void> {
+  const pid = livePid(pidFile, mark);
+  if (pid === undefined) {
+    return;
+  }
+  found(pid);
+  sendSignal(pid, "SIGKILL");
+  await waitForExit(pid, { timeoutMs: 10_000 });
+}
