@@ -26,7 +26,7 @@ import {
 } from "./pgbackrest-conf.ts";
 
 export type PrepareOptions = {
-  readonly config: Pick<SidecarConfig, "host"> & { readonly backup: BackupConfig };
+  readonly config: Pick<SidecarConfig, "host" | "listen"> & { readonly backup: BackupConfig };
   readonly paths: BackupPaths;
   readonly stanza: string;
   readonly postgres: LocalPostgres;
@@ -90,8 +90,8 @@ export function prepareBackup(options: PrepareOptions): void {
 }
 
 function confText({ config, paths, stanza, postgres }: PrepareOptions, secrets: BackupSecrets): string {
-  const { backup, host } = config;
-  return pgbackrestConf({ config: backup, stanza, paths, postgres, secrets, host });
+  const { backup, host, listen } = config;
+  return pgbackrestConf({ config: backup, stanza, paths, postgres, secrets, host, listen });
 }
 
 /** On the node that has the repository, for those that reach it over TLS. Only its sidecar does this. */

@@ -8,6 +8,8 @@ export type LocalSqlOptions = {
   readonly values?: readonly string[];
   readonly statementTimeoutMs?: number;
   readonly applicationName?: string;
+  /** More settings for the session, as "-c name=value". */
+  readonly options?: string;
 };
 
 /** Of a server's own archive and backups it knows best itself: it need not prove that it still leads. */
@@ -24,6 +26,7 @@ export async function localQuery(
     values = [],
     statementTimeoutMs = defaultStatementTimeoutMs,
     applicationName = "quorate backup",
+    options = "",
   }: LocalSqlOptions = {},
 ): Promise<Record<string, unknown>[]> {
   const client = new pg.Client({
@@ -33,7 +36,7 @@ export async function localQuery(
     database,
     application_name: applicationName,
     connectionTimeoutMillis: connectTimeoutMs,
-    options: readsWithoutProof,
+    options: `${readsWithoutProof} ${options}`,
     statement_timeout: statementTimeoutMs,
   });
   client.on("error", () => undefined);

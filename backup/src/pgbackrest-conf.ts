@@ -139,13 +139,13 @@ function retentionLines({ retention }: BackupConfig): Lines {
   ];
 }
 
-function serverLines({ config, host, paths }: ConfInput): Lines {
+function serverLines({ config, host, listen = host, paths }: ConfInput): Lines {
   const { tls } = config;
   if (tls === undefined) {
     return [];
   }
   return [
-    ["tls-server-address", host],
+    ["tls-server-address", listen],
     ["tls-server-port", tls.port],
     ["tls-server-cert-file", paths.tls.cert],
     ["tls-server-key-file", paths.tls.key],
@@ -161,6 +161,7 @@ export type ConfInput = {
   readonly postgres: LocalPostgres;
   readonly secrets: BackupSecrets;
   readonly host: string;
+  readonly listen?: string | undefined;
 };
 
 export function pgbackrestConf(input: ConfInput): string {

@@ -16,6 +16,8 @@ export const clusterFileSchema = z.strictObject({
   cluster: labelSchema,
   host: z.string().min(1).default("127.0.0.1"),
   policy: z.string().min(1).default("majority"),
+  /** Its nodes were made by init and join, so they have their own orchestrators and certificates. */
+  joined: z.literal(true).optional(),
   binDir: pathSchema,
   app: z.strictObject({ user: sqlNameSchema, database: sqlNameSchema, passwordFile: pathSchema }),
   /** What the CLI shows to sidecars. */

@@ -9,6 +9,9 @@ export const nodeIdSchema = z
   .string()
   .refine(isNodeId, "must be a lower-case letter followed by at most 62 of a-z, 0-9, _ and -");
 export const labelSchema = z.string().regex(/^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/, "must be a short name");
+export const hostSchema = z
+  .string()
+  .regex(/^[a-z\d][a-z\d._-]{0,252}$/i, "must be a host name or an IPv4 address");
 export const portSchema = z.number().int().min(1).max(65535);
 export const portsSchema = z.strictObject({
   postgres: portSchema,

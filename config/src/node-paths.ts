@@ -17,6 +17,10 @@ export type NodePaths = {
   readonly incarnation: string;
   readonly memory: string;
   readonly events: string;
+  /** The node's copy of the cluster's record. */
+  readonly record: string;
+  /** Exists on the first node, until it leads a cluster that others can join. */
+  readonly founding: string;
   /** What gateways hold of Postgres's connections. */
   readonly leases: string;
   /** Written now and then, to see whether the disk works. */
@@ -27,6 +31,7 @@ export type NodePaths = {
   readonly run: string;
   readonly controlSocket: string;
   readonly log: string;
+  readonly sidecarLog: string;
   readonly postgresLog: string;
 };
 
@@ -49,6 +54,8 @@ export function nodePaths(root: string): NodePaths {
     incarnation: join(state, "incarnation.json"),
     memory: join(state, "node.json"),
     events: join(state, "events.jsonl"),
+    record: join(state, "record.json"),
+    founding: join(state, "founding.json"),
     leases: join(state, "leases.json"),
     diskCheck: join(state, "disk-check"),
     passFile: join(run, "replication.pgpass"),
@@ -61,6 +68,7 @@ export function nodePaths(root: string): NodePaths {
     run,
     controlSocket: join(run, "control.sock"),
     log,
+    sidecarLog: join(log, "sidecar.log"),
     postgresLog: join(log, "postgres.log"),
   };
 }

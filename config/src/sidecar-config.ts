@@ -1,7 +1,10 @@
 /** sidecar.json: what a sidecar reads (docs/data-root.md). */
+
 import { dirname, resolve } from "node:path";
+import { isHostName } from "@quorate/common";
 import { z } from "zod";
 import { absoluteBackupConfig, backupConfigSchema } from "./backup-config.ts";
+import { settingsSchema } from "./cluster-record.ts";
 import {
   ConfigError,
   isLoopback,
@@ -26,8 +29,23 @@ export const sidecarConfigSchema = z.strictObject({
   }),
   /** The node's directory (data/, state/, run/, log/ are below it). */
   dir: pathSchema.default("."),
-  /** Where other nodes, coordinators and clients reach this node; Postgres and gRPC listen there. */
+  /** Where other nodes, coordinators and clients reach this node. */
   host: z.string().min(1).default("127.0.0.1"),
+  /** Where all its parts listen, if that isn't `host`: 0.0.0.0 for all addresses of the machine. */
+  listen: z.string().min(1).optional(),
+  /** Of a node that `node init` or `node join` has made. `names`: more names for its certificate. */
+  machine: z
+    .strictObject({ id: z.string().min(1), names: z.array(z.string().refine(isHostName)).default([]) })
+    .optional(),
+  /** Settings of the orchestrator that runs in such a node's sidecar, as in orchestrator.json. */
+  orchestrator: z
+    .strictObject({
+      silentMs: z.int().min(500).max(60_000).optional(),
+      mostStrainMs: z.int().min(0).max(60_000).optional(),
+      dampFree: z.int().min(0).max(1_000_000).optional(),
+      policies: z.array(z.string().min(1)).optional(),
+    })
+    .optional(),
   ports: portsSchema,
   /** Both ends of every gRPC connection must show a certificate of this authority. */
   tls: tlsSchema.optional(),
@@ -42,10 +60,8 @@ export const sidecarConfigSchema = z.strictObject({
     osUser: z.string().min(1).default("postgres"),
     /** With certificates (tls) clients must use TLS, too; true: they needn't. Replication always does. */
     allowPlain: z.boolean().default(false),
-    /** Extra or changed settings for quorate.conf; those that safety rests on can't be changed. */
-    settings: z
-      .record(z.string().regex(/^[a-z_][a-z0-9_.]*$/), z.union([z.string(), z.number(), z.boolean()]))
-      .default({}),
+    /** This node's own settings. The cluster's settings win over them, and those that safety rests on can't be changed. */
+    settings: settingsSchema.default({}),
   }),
   replication: z.strictObject({
     user: sqlNameSchema.default("quorate_replication"),
@@ -111,7 +127,8 @@ export function loadSidecarConfig(file: string): SidecarConfig {
 }
 
 function checkSidecarConfig(file: string, config: SidecarConfig): void {
-  const { tls, tokenFile, host } = config;
+  const { tls, tokenFile } = config;
+  const host = config.listen ?? config.host;
   if (!config.insecure && tls === undefined && (tokenFile === undefined || !isLoopback(host))) {
     throw new ConfigError(
       tokenFile === undefined

@@ -75,6 +75,7 @@ export {
   defaultPlannedChangeOptions,
   type PlannedChangeEffect,
   type PlannedChangeEvent,
+  type PlannedChangeRequest,
   type PlannedChangeState,
   type PlannedChangeStep,
   stepPlannedChange,

@@ -146,7 +146,7 @@ const starting = startGateway({
 process.on("SIGHUP", () => void starting.then((started) => started.reload()));
 const gateway = await starting;
 pidFile?.write();
-answerParent(gateway, () => process.exit(0));
+answerParent(gateway, door !== undefined, () => process.exit(0));
 process.on("SIGTERM", shutdown);
 process.on("SIGINT", shutdown);
 log.info({ port: gateway.port }, "listening");

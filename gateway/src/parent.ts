@@ -1,9 +1,10 @@
 /** A gateway that a sidecar has started: it says where it listens, shows its metrics, and ends with the sidecar. */
+import { runningRelease } from "@quorate/common";
 import { type FromGateway, toGatewaySchema } from "@quorate/proto/gateway-parent.ts";
 import type { RunningGateway } from "./start.ts";
 
 /** Without a channel there is no parent that would listen. */
-export function answerParent(gateway: RunningGateway, ended: () => void): void {
+export function answerParent(gateway: RunningGateway, canHandOver: boolean, ended: () => void): void {
   if (process.send === undefined) {
     return;
   }
@@ -18,8 +19,13 @@ export function answerParent(gateway: RunningGateway, ended: () => void): void {
     if (!message.success) {
       return;
     }
-    void gateway.metrics().then((text) => say({ kind: "metrics", id: message.data.id, text }));
+    const { data } = message;
+    if (data.kind === "metrics") {
+      void gateway.metrics().then((text) => say({ kind: "metrics", id: data.id, text }));
+    } else if (canHandOver) {
+      process.off("disconnect", ended);
+    }
   });
   const { port, readPort } = gateway;
-  say({ kind: "listening", port, ...(readPort === undefined ? {} : { readPort }) });
+  say({ kind: "listening", release: runningRelease, port, ...(readPort === undefined ? {} : { readPort }) });
 }

@@ -83,6 +83,8 @@ export type Look = {
   readonly nowMs: number;
   readonly watched: readonly WatchedFacts[];
   readonly zone: string;
+  /** How many orchestrators of this zone act first. */
+  readonly turn?: number | undefined;
   readonly busy: NodeSet;
   readonly endedTerm?: Term | undefined;
   readonly ownDelays?: Delays;
@@ -95,7 +97,10 @@ export type LookResult = {
   readonly unreadable: readonly string[];
 };
 
-export function look(memory: Memory, { nowMs, watched, zone, busy, endedTerm, ownDelays }: Look): LookResult {
+export function look(
+  memory: Memory,
+  { nowMs, watched, zone, turn = 0, busy, endedTerm, ownDelays }: Look,
+): LookResult {
   const promises = new Map(memory.promises);
   const texts = new Map<string, Ruleset | null>();
   const nodes = new Map<NodeId, Observed>();
@@ -128,7 +133,8 @@ export function look(memory: Memory, { nowMs, watched, zone, busy, endedTerm, ow
     });
   }
   const rulesets = rulesetsInForce([...texts.values()].filter((ruleset) => ruleset !== null));
-  const rank = rankOf(zone, rulesets, [...nodes.values()]);
+  const zones = new Set(rulesets.flatMap(({ cohort }) => cohort.map((member) => member.zone)));
+  const rank = rankOf(zone, rulesets, [...nodes.values()]) + turn * zones.size;
   const unreadable = [...texts].filter(([, ruleset]) => ruleset === null).map(([text]) => text);
   return {
     memory: { promises, rulesets: texts },

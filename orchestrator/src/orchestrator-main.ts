@@ -1,16 +1,13 @@
 /** One orchestrator as a process: node orchestrator/src/orchestrator-main.ts --config orchestrator.json */
-import { randomBytes } from "node:crypto";
-import { rmSync, writeFileSync } from "node:fs";
+
 import path from "node:path";
 import { parseArgs } from "node:util";
-import { codeOf, createLogger, keepHeapSmall, messageOf, SecretFile } from "@quorate/common";
-import { coordinatorId, defaultDetectorOptions } from "@quorate/consensus";
+import { codeOf, createLogger, keepHeapSmall, messageOf, SecretFile, takePidFile } from "@quorate/common";
 import { useClientAccess } from "@quorate/proto";
+import { orchestratorErrors } from "./error-codes.ts";
 import { healthOf, startHttp } from "./http.ts";
-import { Metrics } from "./metrics.ts";
-import { Orchestrator } from "./orchestrator.ts";
 import { loadOrchestratorConfig } from "./orchestrator-config.ts";
-import { knownPolicies } from "./policy-text.ts";
+import { makeOrchestrator } from "./run.ts";
 
 const exitWrongConfig = 2;
 
@@ -27,29 +24,17 @@ async function main(): Promise<void> {
   const config = loadOrchestratorConfig(file);
   useClientAccess(config);
   keepHeapSmall();
-  // A restart is a new coordinator: a promise that was made to the old one isn't ours.
-  const id = coordinatorId(`${config.id}-${randomBytes(4).toString("hex")}`);
-  const log = createLogger({
-    name: "orchestrator",
-    level: config.logLevel,
-    fields: { orchestrator: config.id, coordinator: id },
-  });
-  const metrics = new Metrics({ cluster: config.cluster, orchestrator: config.id, zone: config.zone });
-  const orchestrator = new Orchestrator({
-    id,
-    name: config.id,
-    zone: config.zone,
-    addresses: config.nodes,
-    log,
-    listener: metrics,
-    policies: knownPolicies(config.policies),
-    detector: {
-      ...defaultDetectorOptions,
-      silentMs: config.silentMs,
-      dampFree: config.dampFree,
-      mostStrainMs: config.mostStrainMs,
-    },
-  });
+  const release = takePidFile(path.join(path.dirname(file), "orchestrator.pid"));
+  if (release === undefined) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `another orchestrator runs in ${path.dirname(file)}: stop it first`,
+    );
+  }
+  const { id, log, metrics, orchestrator } = makeOrchestrator(
+    config,
+    createLogger({ name: "orchestrator", level: config.logLevel }),
+  );
   const secret = config.tokenFile === undefined ? undefined : new SecretFile(config.tokenFile);
   const guarded = {
     host: config.host,
@@ -69,8 +54,6 @@ async function main(): Promise<void> {
     }),
     metrics: () => metrics.render(orchestrator.observation),
   });
-  const pidFile = path.join(path.dirname(file), "orchestrator.pid");
-  writeFileSync(pidFile, `${process.pid}\n`);
   orchestrator.start();
   log.info({ zone: config.zone, nodes: config.nodes }, "orchestrator started");
 
@@ -79,7 +62,7 @@ async function main(): Promise<void> {
       log.info({ signal }, "orchestrator stops");
       orchestrator.stop();
       server.close();
-      rmSync(pidFile, { force: true });
+      release();
       process.exit(0);
     });
   }

@@ -44,6 +44,8 @@ export type OrchestratorOptions = {
   /** For people: the id without what makes it unique. */
   readonly name?: string;
   readonly zone: string;
+  /** How many orchestrators of its zone act before it. */
+  readonly turn?: number;
   readonly addresses: readonly string[];
   readonly log: Logger;
   readonly listener?: Listener;
@@ -223,6 +225,7 @@ export class Orchestrator {
       nowMs,
       watched: this.#watcher.views(),
       zone: this.#options.zone,
+      turn: this.#options.turn,
       busy: new Set([...this.#busy].filter(([, { untilMs }]) => untilMs > nowMs).map(([node]) => node)),
       endedTerm: this.#endedTerm,
       ownDelays: { processorMs: this.#processor.peakMs(), diskMs: this.#promises.peak.note(0) },

@@ -4,6 +4,7 @@ import {
   type CallOptions,
   type ChannelCredentials,
   Metadata,
+  type ServiceClientConstructor,
   type ServiceError,
   status,
 } from "@grpc/grpc-js";
@@ -106,6 +107,9 @@ const defaultDeadlineMs = {
 const channelOptions = {
   "grpc.enable_http_proxy": 0,
   "grpc.use_local_subchannel_pool": 1,
+  // A container may come back with another address.
+  "grpc.dns_min_time_between_resolutions_ms": 1_000,
+  "grpc.service_config_disable_resolution": 1,
   "grpc.initial_reconnect_backoff_ms": 50,
   "grpc.min_reconnect_backoff_ms": 50,
   "grpc.max_reconnect_backoff_ms": 250,
@@ -129,14 +133,14 @@ type StreamMethod = (
   cancel(): void;
 };
 
-/** Connects lazily: the first call opens the connection, and a dead one is reopened by the next call. */
-export function connectSidecar(address: string, options: ConnectOptions = {}): SidecarClient {
+/** A client of the loader, and what it shows with each call. */
+export function dial(Service: ServiceClientConstructor, address: string, options: ConnectOptions = {}) {
   const { credentials, token, cluster } =
     options.credentials === undefined
       ? accessTo(address)
       : { credentials: options.credentials, token: options.token, cluster: options.cluster };
   const host = address.slice(0, address.lastIndexOf(":")).replace(/^\[|\]$/g, "");
-  const stub = new SidecarService(address, credentials, {
+  const stub = new Service(address, credentials, {
     ...channelOptions,
     "grpc.ssl_target_name_override": serverNameFor(host),
   });
@@ -154,6 +158,12 @@ export function connectSidecar(address: string, options: ConnectOptions = {}): S
     }
     return shown;
   };
+  return { stub, metadata };
+}
+
+/** Connects lazily: the first call opens the connection, and a dead one is reopened by the next call. */
+export function connectSidecar(address: string, options: ConnectOptions = {}): SidecarClient {
+  const { stub, metadata } = dial(SidecarService, address, options);
   const methods = stub as unknown as Record<string, UnaryMethod>;
 
   function call<Request, Result>(
@@ -296,7 +306,7 @@ function watchStatus(
   return cancel;
 }
 
-function toRpcError(error: ServiceError, address: string, method: string): RpcError {
+export function toRpcError(error: ServiceError, address: string, method: string): RpcError {
   return new RpcError(failureOf(error), address, `${method}: ${error.details || error.message}`);
 }
 

@@ -2,6 +2,14 @@
 import { defineErrors } from "@quorate/common";
 
 export const protoErrors = defineErrors({
+  not_an_operator: {
+    means: "The certificate belongs to the cluster, but not to an operator. Nothing was changed.",
+    todo: 'Make one on a node\'s machine with "quorate certs operator NAME", and pass it with --cert.',
+  },
+  operation_refused: {
+    means: "A node can't do what an operator has asked for. The message has the reason.",
+    todo: "Fix the reason, and run the command again.",
+  },
   rpc_refused: {
     means: "No program listens at the sidecar's address.",
     todo: "Start the sidecar, or correct the address.",

@@ -2,12 +2,21 @@
 import { z } from "zod";
 
 /** To the gateway. */
-export const toGatewaySchema = z.object({ kind: z.literal("metrics"), id: z.number() });
+export const toGatewaySchema = z.discriminatedUnion("kind", [
+  z.object({ kind: z.literal("metrics"), id: z.number() }),
+  /** The sidecar restarts. Its next gateway will take over. */
+  z.object({ kind: z.literal("stay") }),
+]);
 export type ToGateway = z.infer<typeof toGatewaySchema>;
 
 /** From the gateway. */
 export const fromGatewaySchema = z.discriminatedUnion("kind", [
-  z.object({ kind: z.literal("listening"), port: z.number(), readPort: z.number().optional() }),
+  z.object({
+    kind: z.literal("listening"),
+    port: z.number(),
+    readPort: z.number().optional(),
+    release: z.string().optional(),
+  }),
   z.object({ kind: z.literal("metrics"), id: z.number(), text: z.string() }),
 ]);
 export type FromGateway = z.infer<typeof fromGatewaySchema>;

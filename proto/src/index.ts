@@ -9,7 +9,7 @@ export type {
   WatchOptions,
 } from "./client.ts";
 export { connectSidecar, RpcError } from "./client.ts";
-export { errorTable } from "./error-codes.ts";
+export { errorTable, protoErrors } from "./error-codes.ts";
 export type {
   CallContext,
   SidecarHandlers,

@@ -61,6 +61,8 @@ export type SidecarServerOptions = {
   readonly token?: (() => string) | undefined;
   /** Our own cluster: callers that name another one are refused. */
   readonly cluster?: string;
+  /** Adds another service behind the same checks. */
+  readonly more?: (server: Server) => void;
   readonly unknownCallers?: UnknownLimits;
   /** A handler threw: a bug or an unexpected failure; the caller gets INTERNAL. */
   readonly onError: (method: string, error: unknown) => void;
@@ -131,6 +133,7 @@ export async function startSidecarServer(
     ),
     watch: (call: ServerWritableStream<unknown, unknown>) => serveWatch(call, handlers),
   });
+  options.more?.(server);
 
   const injector = server.createConnectionInjector(options.credentials ?? ServerCredentials.createInsecure());
   const callers = new Callers((socket) => injector.injectConnection(socket), options.unknownCallers);

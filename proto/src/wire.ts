@@ -378,7 +378,9 @@ export const codecs = {
 
 export const protoFile: string = fileURLToPath(new URL("../quorate.proto", import.meta.url));
 
-function loadService(): ServiceClientConstructor {
+type Services = Record<"Sidecar" | "Management", ServiceClientConstructor>;
+
+function loadServices(): Services {
   const definition = loadSync(protoFile, {
     keepCase: false,
     longs: Number,
@@ -387,10 +389,10 @@ function loadService(): ServiceClientConstructor {
     objects: false,
   });
   const root = loadPackageDefinition(definition) as unknown as {
-    quorate: { v1: { Sidecar: ServiceClientConstructor } };
+    quorate: { v1: Services };
   };
-  return root.quorate.v1.Sidecar;
+  return root.quorate.v1;
 }
 
-/** The loader's client class and service definition; for client.ts and server.ts only. */
-export const SidecarService: ServiceClientConstructor = loadService();
+/** The loader's client classes and service definitions; for this package only. */
+export const { Sidecar: SidecarService, Management: ManagementService } = loadServices();

@@ -92,10 +92,14 @@ export class DataDirectory {
   async configure(directory = this.#paths.data): Promise<void> {
     const main = join(directory, "postgresql.conf");
     await this.#put(main, withInclude(await readFile(main, "utf8")));
-    await this.#put(join(directory, "quorate.conf"), quorateConf(this.#fresh(), this.#paths));
+    await this.writeSettings(directory);
     await this.#put(join(directory, "pg_hba.conf"), pgHba(this.#config));
     // A node never continues its own timeline: it comes up as a fenced follower, whatever it was before.
     await this.#put(join(directory, "standby.signal"), "");
+  }
+
+  writeSettings(directory = this.#paths.data): Promise<void> {
+    return this.#put(join(directory, "quorate.conf"), quorateConf(this.#fresh(), this.#paths));
   }
 
   /** What is there already need not be made durable again: a restart should be quick. */

@@ -1,18 +1,16 @@
-/** Before anything starts: what must be on the machine, the node's directories, their owners, and the lock. */
+/** Before anything starts: what must be on the machine, the node's directories, and their owners. */
 import {
   accessSync,
   chmodSync,
   chownSync,
   constants,
   mkdirSync,
-  readFileSync,
   renameSync,
-  rmSync,
   statSync,
   writeFileSync,
 } from "node:fs";
 import { dirname, join } from "node:path";
-import { codeOf, isAlive, messageOf, type OsUser, type PostgresOwner, postgresUser } from "@quorate/common";
+import { messageOf, type OsUser, type PostgresOwner, postgresUser } from "@quorate/common";
 import { ConfigError, readSecret } from "@quorate/config/config-file.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -95,44 +93,5 @@ function checkReachable(directory: string, owner: OsUser): void {
     if (at === dirname(at)) {
       return;
     }
-  }
-}
-
-/** One sidecar per node. Throws ConfigError when another one lives; a dead one's file is replaced. */
-export function takePidFile(file: string): void {
-  const other = readPidFile(file);
-  if (other !== null && other !== process.pid && isSidecar(other)) {
-    throw new ConfigError(`another sidecar (pid ${other}, ${file}) serves this node: stop it first`);
-  }
-  writeFileSync(file, `${process.pid}\n`);
-}
-
-export function releasePidFile(file: string): void {
-  if (readPidFile(file) === process.pid) {
-    rmSync(file, { force: true });
-  }
-}
-
-function readPidFile(file: string): number | null {
-  try {
-    const pid = Number(readFileSync(file, "utf8").trim());
-    return Number.isInteger(pid) && pid > 1 ? pid : null;
-  } catch (error) {
-    if (codeOf(error) === "ENOENT") {
-      return null;
-    }
-    throw error;
-  }
-}
-
-/** The pid may have been given to something else since. */
-function isSidecar(pid: number): boolean {
-  if (!isAlive(pid)) {
-    return false;
-  }
-  try {
-    return readFileSync(`/proc/${pid}/cmdline`, "utf8").split("\0").includes("--config");
-  } catch {
-    return false;
   }
 }

@@ -1,10 +1,18 @@
-/** /health, /status and /metrics for people and monitoring. All but /health require authentication. */
-import { type GuardedHttp, type GuardedHttpOptions, jsonAnswer, startGuardedHttp } from "@quorate/common";
+/** For load balancers, people and monitoring. /status and /metrics require authentication. */
+
+import {
+  type GuardedHttp,
+  type GuardedHttpOptions,
+  type HttpRoute,
+  jsonAnswer,
+  startGuardedHttp,
+} from "@quorate/common";
 import { formatLsn } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import type { Registry } from "prom-client";
+import { followsLeader, leadsWithQuorum } from "./roles.ts";
 
-export type HttpOptions = Omit<GuardedHttpOptions, "routes"> & {
+export type HttpOptions = GuardedHttpOptions & {
   readonly status: () => NodeStatus;
   readonly registry: Registry;
   /** What others show below our own metrics. */
@@ -12,6 +20,13 @@ export type HttpOptions = Omit<GuardedHttpOptions, "routes"> & {
 };
 
 export function startHttp({ status, registry, more, ...options }: HttpOptions): Promise<GuardedHttp> {
+  const check = (...roles: ((status: NodeStatus) => boolean)[]): HttpRoute => ({
+    open: true,
+    answer: () => {
+      const ok = roles.some((has) => has(status()));
+      return jsonAnswer(`${JSON.stringify({ ok })}\n`, ok ? 200 : 503);
+    },
+  });
   return startGuardedHttp({
     ...options,
     routes: {
@@ -25,6 +40,10 @@ export function startHttp({ status, registry, more, ...options }: HttpOptions): 
           );
         },
       },
+      "/leader": check(leadsWithQuorum),
+      "/follower": check(followsLeader),
+      "/ready": check(leadsWithQuorum, followsLeader),
+      ...options.routes,
       "/status": { answer: () => jsonAnswer(statusJson(status())) },
       "/metrics": {
         answer: async () => ({

@@ -4,7 +4,9 @@
  * It is a child in its own session, so that it survives us. A child's death is its exit event. An adopted postmaster
  * is not our child, so `checkDeath` is called when the control socket ends (docs/control-socket.md).
  */
+
 import { type ChildProcess, spawn } from "node:child_process";
+import { once } from "node:events";
 import {
   closeSync,
   fstatSync,
@@ -16,12 +18,14 @@ import {
   realpathSync,
   rmSync,
 } from "node:fs";
+import { connect } from "node:net";
 import { join } from "node:path";
 import {
   asPostgres,
   cleanEnvironment,
   codeOf,
   isAlive,
+  livePid,
   type PostgresOwner,
   poll,
   processFacts,
@@ -119,11 +123,8 @@ export class PostgresProcess {
 
   /** The postmaster that works on this data directory, if any. */
   static adopt(paths: NodePaths, onExit: StartOptions["onExit"]): PostgresProcess | null {
-    const pid = postmasterPid(paths.data);
-    if (pid === null || !isAlive(pid) || !worksIn(pid, realpathSync(paths.data))) {
-      return null;
-    }
-    return new PostgresProcess(pid, true, onExit);
+    const pid = livePid(join(paths.data, "postmaster.pid"));
+    return pid === undefined ? null : new PostgresProcess(pid, true, onExit);
   }
 
   get running(): boolean {
@@ -238,6 +239,27 @@ export async function killLeftovers(data: string, timeoutMs: number): Promise<nu
     });
   }
   return found.length;
+}
+
+/**
+ * Postgres refuses to start if the number in one of its lock files belongs to any process of its user. The caller has
+ * the node's lock, and has found no Postgres among the processes. One in another container would answer at its socket.
+ */
+export async function removeStaleLocks({ data, run }: NodePaths): Promise<void> {
+  const locks = readdirSync(run).filter((name) => name.startsWith(".s.PGSQL.") && name.endsWith(".lock"));
+  for (const lock of locks) {
+    const socket = connect(join(run, lock.slice(0, -".lock".length)));
+    const answers = await once(socket, "connect").then(
+      () => true,
+      (error: unknown) => codeOf(error) === "EAGAIN",
+    );
+    socket.destroy();
+    if (answers) {
+      throw new Error(`another Postgres runs in ${data}, perhaps in another container: stop it`);
+    }
+    rmSync(join(run, lock), { force: true });
+  }
+  rmSync(join(data, "postmaster.pid"), { force: true });
 }
 
 /** Every process of Postgres has the data directory as its working directory. */

@@ -1,41 +1,50 @@
 /** The sidecar's process, from its arguments to its exit code (docs/sidecar.md). */
-import { readFileSync } from "node:fs";
+
+import { mkdirSync } from "node:fs";
+import { connect } from "node:net";
 import { parseArgs } from "node:util";
-import { codeOf, createLogger, type GuardedHttp, messageOf, SecretFile } from "@quorate/common";
+import { codeOf, messageOf, runningRelease, SecretFile, takePidFile } from "@quorate/common";
 import { ConfigError } from "@quorate/config/config-file.ts";
-import { nodePaths } from "@quorate/config/node-paths.ts";
+import { renewCertificates } from "@quorate/config/machine-files.ts";
+import { type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { type SidecarServer, serverCredentials, startSidecarServer, useClientAccess } from "@quorate/proto";
+import { type NodeStatus, serverCredentials, startSidecarServer, useClientAccess } from "@quorate/proto";
+import { addManagement } from "@quorate/proto/management.ts";
 import { registerBackupMetrics } from "./backup/backup-metrics.ts";
 import { BackupService } from "./backup/backup-service.ts";
 import { registerBudgetMetrics } from "./budget/budget-metrics.ts";
 import { nodeBudget } from "./budget/node-budget.ts";
-import { prepareEnvironment, releasePidFile, takePidFile } from "./environment.ts";
+import { SettingsOnTrial } from "./cluster/cluster-settings.ts";
+import { joinRoutes } from "./cluster/join-routes.ts";
+import { Membership } from "./cluster/membership.ts";
+import { operationHandlers } from "./cluster/operations.ts";
+import { RecordKeeper } from "./cluster/record-keeper.ts";
+import { prepareEnvironment } from "./environment.ts";
 import { startHttp } from "./http.ts";
 import { SidecarMetrics } from "./metrics.ts";
+import { openNodeLog } from "./node-log.ts";
+import { stopAsPlanned } from "./planned-stop.ts";
 import { Pooler } from "./pooler/pooler.ts";
 import { sidecarHandlers } from "./service.ts";
 import { copiesSlots } from "./settings.ts";
 import { SidecarNode } from "./sidecar-node.ts";
 import { SlotKeeper } from "./slots/slot-keeper.ts";
 
-const usage = "usage: quorate sidecar --config FILE   (docs/data-root.md describes the file)";
+const usage = "usage: quorate sidecar --config FILE [--check]   (docs/data-root.md describes the file)";
 
-function configFile(): string {
+/** keep.sh, or the supervisor of a local cluster, starts the sidecar again. */
+const exitToRestart = 75;
+
+function readArguments(): { readonly file: string; readonly check: boolean } {
   try {
-    const { values } = parseArgs({ options: { config: { type: "string" } } });
+    const { values } = parseArgs({ options: { config: { type: "string" }, check: { type: "boolean" } } });
     if (values.config !== undefined) {
-      return values.config;
+      return { file: values.config, check: values.check === true };
     }
   } catch (error) {
     throw new ConfigError(`${messageOf(error)}\n${usage}`);
   }
   throw new ConfigError(usage);
-}
-
-function version(): string {
-  const file = new URL("../package.json", import.meta.url);
-  return (JSON.parse(readFileSync(file, "utf8")) as { version: string }).version;
 }
 
 async function listening<T>(what: string, start: () => Promise<T>): Promise<T> {
@@ -60,21 +69,47 @@ function tokenOf({ tokenFile }: SidecarConfig): (() => string) | undefined {
   return () => secret.value;
 }
 
+function lock({ root, pidFile }: NodePaths): () => void {
+  let unlock: (() => void) | undefined;
+  try {
+    mkdirSync(root, { recursive: true });
+    unlock = takePidFile(pidFile);
+  } catch (error) {
+    throw new ConfigError(`can't prepare ${root}: ${messageOf(error)}`);
+  }
+  if (unlock === undefined) {
+    throw new ConfigError(`another sidecar serves this node, and has locked ${pidFile}: stop it first`);
+  }
+  return unlock;
+}
+
 async function run(): Promise<void> {
-  const file = configFile();
+  const { file, check } = readArguments();
   const config = loadSidecarConfig(file);
+  if (check) {
+    process.exit(0);
+  }
+  const paths = nodePaths(config.dir);
+  const unlock = lock(paths);
+  if (config.machine !== undefined) {
+    // The machine may have been off for a year. A failure is reported when the next attempt fails, too.
+    await renewCertificates(config, Date.now()).catch(() => undefined);
+  }
   useClientAccess(config);
   const token = tokenOf(config);
-  const paths = nodePaths(config.dir);
   const owner = prepareEnvironment(config, paths);
-  const logger = createLogger({
-    name: "sidecar",
-    level: config.logLevel,
-    fields: { node: config.node.id, cluster: config.cluster },
+  const { loggerOf, wrote, flush } = openNodeLog(config, paths);
+  const logger = loggerOf("sidecar");
+  const status = (): NodeStatus => node.status();
+  const keeper: RecordKeeper = new RecordKeeper({
+    file: paths.record,
+    postgres: { socketDirectory: paths.run, port: config.ports.postgres },
+    status,
+    changed: (before) => membership.recordChanged(before),
+    logger,
   });
-  takePidFile(paths.pidFile);
-
-  const sidecarVersion = version();
+  await keeper.load();
+  const settings = new SettingsOnTrial(() => keeper.record);
   const shutdown = new AbortController();
   let metrics: SidecarMetrics | undefined;
   let slots: SlotKeeper | undefined;
@@ -88,7 +123,8 @@ async function run(): Promise<void> {
     config,
     paths,
     owner,
-    sidecarVersion,
+    sidecarVersion: runningRelease,
+    settings,
     reload: () => loadSidecarConfig(file),
     logger,
     ...(backup === undefined ? {} : { backup }),
@@ -117,12 +153,31 @@ async function run(): Promise<void> {
   const pooler =
     config.ports.pooler === undefined
       ? undefined
-      : new Pooler({ config, root: paths.root, owner, status: () => node.status(), logger });
+      : new Pooler({
+          config,
+          root: paths.root,
+          owner,
+          status,
+          recorded: () => keeper.record.nodes,
+          wrote,
+          logger,
+        });
+  const membership = new Membership({ config, paths, node, keeper, loggerOf });
+  const restart = (): void => end("restart");
+  const management = {
+    handlers: operationHandlers({ file, config, node, keeper, settings, membership, pooler, restart }),
+    openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
+    hasCertificates: config.tls !== undefined,
+    asked: (operator: string, what: string) =>
+      logger[what === "log" ? "debug" : "info"]({ operator }, `an operator asks for: ${what}`),
+  };
+  const listen = config.listen ?? config.host;
   // The ports are a second lock: nothing of Postgres is touched before they are ours.
-  const grpc = await listening(`${config.host}:${config.ports.grpc} (ports.grpc)`, () =>
+  const grpc = await listening(`${listen}:${config.ports.grpc} (ports.grpc)`, () =>
     startSidecarServer(
       {
-        host: config.host,
+        host: listen,
+        more: (server) => addManagement(server, management),
         port: config.ports.grpc,
         credentials: serverCredentials(config.tls),
         // With certificates, other callers don't get this far.
@@ -134,16 +189,20 @@ async function run(): Promise<void> {
     ),
   );
   // In the clear to this machine only.
-  const httpHost = config.tls === undefined ? "127.0.0.1" : config.host;
+  const httpHost = config.tls === undefined ? "127.0.0.1" : listen;
   const http = await listening(`${httpHost}:${config.ports.http} (ports.http)`, () =>
     startHttp({
       host: httpHost,
       port: config.ports.http,
       tls: config.tls,
       token,
-      status: () => node.status(),
+      status,
       registry,
-      ...(pooler === undefined ? {} : { more: () => pooler.metrics() }),
+      routes:
+        config.machine === undefined
+          ? {}
+          : joinRoutes({ config, keeper, status, isFounding: () => membership.isFounding, logger }),
+      more: async () => ((await pooler?.metrics()) ?? "") + (await membership.metrics()),
       onError: (error) => logger.warn({ err: error }, "a request over HTTP failed"),
     }),
   );
@@ -152,7 +211,7 @@ async function run(): Promise<void> {
       config,
       paths,
       owner,
-      status: () => node.status(),
+      status,
       followed: () => node.memory.current.follow,
       reload: () => node.supervisor.reload(),
       logger,
@@ -160,28 +219,41 @@ async function run(): Promise<void> {
   }
   logger.info({ ports: config.ports, term: node.promise?.term ?? 0 }, "the sidecar runs");
 
-  const stop = async (signal: string): Promise<void> => {
-    logger.info({ signal, postgres: config.onTerminate }, "stopping");
-    shutdown.abort();
+  const stop = async (why: string): Promise<void> => {
+    const restarts = why === "restart";
+    logger.info({ why }, "stopping");
+    membership.end();
     slots?.end();
-    await Promise.all([backup?.end(), pooler?.stop()]);
-    await stopAll(node, grpc, http, config.onTerminate);
-    releasePidFile(paths.pidFile);
-    logger.info("stopped");
-    process.exit(0);
-  };
-  let stopping = false;
-  for (const signal of ["SIGTERM", "SIGINT"] as const) {
-    process.on(signal, () => {
-      if (stopping) {
-        return;
-      }
-      stopping = true;
-      stop(signal).catch((error: unknown) => {
-        logger.fatal({ err: error }, "could not stop cleanly");
-        process.exit(1);
+    const others = Promise.all([backup?.end(), restarts ? pooler?.leave() : pooler?.stop()]);
+    if (restarts || config.onTerminate === "leave") {
+      shutdown.abort();
+      await others;
+      await node.end("leave");
+    } else {
+      await stopAsPlanned(node, keeper.peers, why !== "SIGUSR2", async () => {
+        await others;
+        shutdown.abort();
       });
+    }
+    // Watchers see Postgres stop before their streams end.
+    node.watchers.end();
+    await grpc.stop();
+    http.close();
+    logger.info("stopped");
+    await flush();
+    unlock();
+    process.exit(restarts ? exitToRestart : 0);
+  };
+  let stopping: Promise<void> | undefined;
+  const end = (why: string): void => {
+    stopping ??= stop(why).catch((error: unknown) => {
+      logger.fatal({ err: error }, "could not stop cleanly");
+      process.exit(1);
     });
+  };
+  // SIGUSR2: the whole cluster stops, so a leader doesn't hand over.
+  for (const signal of ["SIGTERM", "SIGINT", "SIGUSR2"] as const) {
+    process.on(signal, () => end(signal));
   }
   process.on("SIGHUP", () => undefined); // a closed terminal is no reason to stop
   process.on("uncaughtException", (error) => {
@@ -189,26 +261,17 @@ async function run(): Promise<void> {
     process.exit(1);
   });
   await node.begin();
+  if (stopping !== undefined) {
+    return;
+  }
+  membership.start();
   slots?.noticed();
   await pooler?.start();
   backup?.start({
-    status: () => node.status(),
+    status,
     changed: () => node.watchers.publish(),
     record: (event) => node.events.append(event),
   });
-}
-
-/** Watchers see Postgres stop before their streams end. */
-async function stopAll(
-  node: SidecarNode,
-  grpc: SidecarServer,
-  http: GuardedHttp,
-  postgres: "stop" | "leave",
-): Promise<void> {
-  await node.end(postgres);
-  node.watchers.end();
-  await grpc.stop();
-  http.close();
 }
 
 /** Ends the process if something is wrong. Otherwise the process runs until a signal. */

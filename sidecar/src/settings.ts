@@ -11,7 +11,7 @@ export const controlUser = "quorate_control";
 /** The cluster's safety depends on these. They are on the command line, where ALTER SYSTEM can't change them. */
 export function safetySettings(config: SidecarConfig, paths: NodePaths): Settings {
   return {
-    listen_addresses: config.host,
+    listen_addresses: config.listen ?? config.host,
     port: config.ports.postgres,
     unix_socket_directories: paths.run,
     wal_level: "logical",
@@ -82,7 +82,7 @@ export function quorateConf(config: SidecarConfig, paths: NodePaths): string {
   };
   const lines = Object.entries(settings).map(([name, value]) => `${name} = ${quoteSetting(value)}`);
   return [
-    "# Written by the sidecar at each start of Postgres: change sidecar.json instead.",
+    '# Written by the sidecar: use "quorate cluster set" instead.',
     ...lines,
     `include_if_exists '${leaderConfFile}'`,
     "",
@@ -107,7 +107,7 @@ function settingText(value: Setting): string {
 }
 
 function quoteSetting(value: Setting): string {
-  return `'${settingText(value).replaceAll("'", "''")}'`;
+  return `'${settingText(value).replace(/['\\]/g, "$&$&").replaceAll("\n", "\\n")}'`;
 }
 
 /**

@@ -1,9 +1,11 @@
 /** What a SidecarNode is given, is asked, and tells. */
+
 import type { Logger, PostgresOwner } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeAnswer, NodeRequest } from "@quorate/consensus";
 import type { BackupService } from "./backup/backup-service.ts";
+import type { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import type { Sending } from "./command-sender.ts";
 import type { Peer } from "./conninfo.ts";
 
@@ -14,6 +16,8 @@ export type SidecarNodeOptions = {
   readonly sidecarVersion: string;
   /** sidecar.json as it is now; throws when it can't be used. */
   readonly reload?: () => SidecarConfig;
+  /** The cluster's settings. */
+  readonly settings?: SettingsOnTrial;
   readonly logger: Logger;
   /** Backups of this node; absent: there are none. */
   readonly backup?: BackupService;
@@ -50,15 +54,17 @@ export type Pending = SubmitOptions &
   };
 
 /** Settings and programs of Postgres are read at each start of it, so a restart is enough after a change. */
-export function freshConfig({ config, reload, logger }: SidecarNodeOptions): SidecarConfig {
-  if (reload === undefined) {
-    return config;
-  }
+export function freshConfig({ config, reload, settings, logger }: SidecarNodeOptions): SidecarConfig {
+  let own = config.postgres;
   try {
-    const { settings, binDir } = reload().postgres;
-    return { ...config, postgres: { ...config.postgres, settings, binDir } };
+    own = reload?.().postgres ?? own;
   } catch (error) {
     logger.error({ err: error }, "sidecar.json can't be used: Postgres starts with the previous settings");
-    return config;
   }
+  const postgres = {
+    ...config.postgres,
+    binDir: own.binDir,
+    settings: { ...own.settings, ...settings?.current },
+  };
+  return { ...config, postgres };
 }

@@ -202,7 +202,7 @@ export class SidecarNode {
       return;
     }
     if (!this.data.exists()) {
-      logger.info("no data directory: waiting for Bootstrap or Follow");
+      logger.info("no data yet: waiting until the cluster is made, or this node is told to copy its leader");
       return;
     }
     await this.readSystemIdentifier();
@@ -301,7 +301,18 @@ export class SidecarNode {
     if (incarnation !== this.#runner.state.incarnation) {
       await this.takeLife();
     }
+    this.#options.settings?.beforeStart(this.supervisor.lastExit);
     await this.data.configure();
+  }
+
+  /** A running Postgres reads the present settings. */
+  loadSettings(): Promise<void> {
+    return this.supervisor.exclusively(async () => {
+      if (this.supervisor.phase === "running") {
+        await this.data.writeSettings();
+        this.supervisor.reload();
+      }
+    });
   }
 
   /**
@@ -366,6 +377,9 @@ export class SidecarNode {
         { state: status.state, term: status.term, leader: status.leader, before: before?.state },
         "Postgres's state",
       );
+    }
+    if (status.consistent) {
+      this.#options.settings?.cameUp();
     }
     this.#tellApplied(status);
     this.#options.onEvent({ kind: "status" });

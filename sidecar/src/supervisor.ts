@@ -4,35 +4,14 @@
  *
  * Operations that start, stop or replace Postgres run one after the other (`exclusively`).
  */
-import { assert, type Logger, messageOf, sleep } from "@quorate/common";
+
+import { assert, messageOf, sleep } from "@quorate/common";
 import type { PostgresState } from "@quorate/proto";
 import { ControlConnection, isNotListening } from "./control-client.ts";
 import { type ControlStatus, statusResultSchema } from "./control-protocol.ts";
-import { killLeftovers, PostgresProcess, type StartOptions } from "./postgres-process.ts";
+import { killLeftovers, PostgresProcess, removeStaleLocks } from "./postgres-process.ts";
 import { type CrashHistory, noCrash, planRestart } from "./restart-planner.ts";
-
-export type SupervisorHandlers = {
-  /** The phase or the last exit changed; called synchronously, before anything else happens. */
-  readonly changed: () => void;
-  /** The control socket answers. What is sent here is sent before anything else. */
-  readonly attached: (connection: ControlConnection, status: ControlStatus) => void;
-  readonly status: (status: ControlStatus) => void;
-  /** Postgres ended without having been asked to. */
-  readonly crashed: (reason: string) => void;
-};
-
-export type SupervisorOptions = {
-  readonly startOptions: Omit<StartOptions, "onExit">;
-  /** Writes the configuration before each start. */
-  readonly configure: () => Promise<void>;
-  readonly hasData: () => boolean;
-  /** It led, and its followers can go on without it. */
-  readonly hasSuccessor?: () => boolean;
-  readonly stopTimeoutMs: number;
-  readonly watchIntervalMs: number;
-  readonly logger: Logger;
-  readonly handlers: SupervisorHandlers;
-};
+import type { SupervisorOptions } from "./supervisor-types.ts";
 
 /** A restart is work for this thread too: let the news of the crash leave first. */
 const newsFirstMs = 2;
@@ -55,6 +34,7 @@ export class Supervisor {
   #history: CrashHistory = noCrash;
   #lastExit: string | null = null;
   #stopping = false;
+  #startsNoMore = false;
   /** The Postgres that runs, or ran last, got as far as a consistent state. */
   #cameUp = false;
   #runs = 0;
@@ -107,6 +87,16 @@ export class Supervisor {
     this.#wanted = "down";
     this.#cancelRestarts();
     return this.exclusively(() => this.#stopNow(mode, timeoutMs));
+  }
+
+  /** The sidecar is about to end. */
+  startNoMore(): void {
+    this.#startsNoMore = true;
+  }
+
+  /** A fast stop becomes an immediate one. */
+  hurry(): void {
+    this.#process?.signal("SIGQUIT");
   }
 
   /** Rises with each start and adoption. */
@@ -223,7 +213,7 @@ export class Supervisor {
   }
 
   async #startNow(): Promise<void> {
-    if (this.#process !== null || this.#wanted === "down") {
+    if (this.#process !== null || this.#wanted === "down" || this.#startsNoMore) {
       return;
     }
     const { startOptions, configure, hasData, logger } = this.#options;
@@ -247,6 +237,7 @@ export class Supervisor {
       if (killed > 0) {
         logger.info({ processes: killed }, "killed processes that a dead Postgres had left behind");
       }
+      await removeStaleLocks(startOptions.paths);
       await configure();
       this.#run(await PostgresProcess.start({ ...startOptions, onExit: this.#onExit }));
     } catch (error) {

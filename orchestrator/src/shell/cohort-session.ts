@@ -32,6 +32,8 @@ const isDown: ReadonlySet<WatchEnd["reason"]> = new Set(["refused", "protocol"])
 export type SessionOptions = {
   readonly addresses: readonly string[];
   readonly log: Logger;
+  /** For the audit trail, if it is not an operator. */
+  readonly by?: string;
   readonly onNote?: (text: string) => void;
 };
 
@@ -42,9 +44,11 @@ export class CohortSession {
   readonly #waiters = new Set<() => void>();
   #memory: Memory = noMemory;
   #events = 0;
+  readonly #by: string;
 
   constructor(options: SessionOptions) {
-    this.id = coordinatorId(`cli-${randomBytes(6).toString("hex")}`);
+    this.#by = options.by ?? "operator";
+    this.id = coordinatorId(`${options.by ?? "cli"}-${randomBytes(6).toString("hex")}`);
     const nowMs = (): number => performance.now();
     this.#watcher = new CohortWatcher({
       silenceMs,
@@ -82,7 +86,7 @@ export class CohortSession {
   /** Into the audit trail of every node in reach. */
   async record(event: Parameters<AuditTrail["record"]>[0]): Promise<void> {
     const trail = new AuditTrail({
-      by: "operator",
+      by: this.#by,
       coordinator: coordinatorId(`${this.id}-${this.#events++}`),
       nodes: () => this.statuses().map(({ node }) => node),
       client: (node) => this.client(node),

@@ -69,7 +69,9 @@ export async function follow(tools: StepTools, order: FollowOrder): Promise<stri
   }
   const request = { term, coordinator: tools.coordinator, leader, ...endpoint, member };
   const reply = await client.follow(request, { deadlineMs: followTimeoutMs });
-  return reply.ok ? undefined : `${reply.refusal.code}: ${reply.refusal.message}`;
+  // Another coordinator was faster.
+  const copies = !reply.ok && reply.refusal.message.endsWith(" is cloning");
+  return reply.ok || copies ? undefined : `${reply.refusal.code}: ${reply.refusal.message}`;
 }
 
 export async function control(

@@ -1,4 +1,5 @@
 /** The configuration of a node's own gateway. Pure. */
+import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import type { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -13,12 +14,18 @@ export type SidecarAddress = { readonly host: string; readonly grpcPort: number 
 /** The sidecar waits for it at its own end. */
 const drainMs = 3_000;
 
-/** This node first, then all others in the rules that it has applied. */
-export function sidecarsOf(config: SidecarConfig, rulesetText: string | undefined): SidecarAddress[] {
+/** This node first, then all others in the rules that it has applied, and in the cluster's record. */
+export function sidecarsOf(
+  config: SidecarConfig,
+  rulesetText: string | undefined,
+  recorded: readonly RecordedNode[] = [],
+): SidecarAddress[] {
   const own = { host: config.host, grpcPort: config.ports.grpc };
-  const others = peerAddresses(rulesetText)
-    .filter(({ id }) => id !== config.node.id)
-    .map(({ grpc }) => addressOf(grpc));
+  const byId = new Map([
+    ...peerAddresses(rulesetText).map(({ id, grpc }) => [id, addressOf(grpc)] as const),
+    ...recorded.map(({ id, host, ports }) => [id, { host, grpcPort: ports.grpc }] as const),
+  ]);
+  const others = [...byId].filter(([id]) => id !== config.node.id).map(([, address]) => address);
   return [own, ...others.sort((a, b) => (`${a.host}:${a.grpcPort}` < `${b.host}:${b.grpcPort}` ? -1 : 1))];
 }
 
@@ -28,14 +35,14 @@ function addressOf(text: string): SidecarAddress {
 }
 
 /** Clients of other machines need TLS where Postgres would want it of them. */
-function tlsOf({ tls, host, postgres }: SidecarConfig): GatewayConfigInput["tls"] {
+function tlsOf({ tls, host, listen = host, postgres }: SidecarConfig): GatewayConfigInput["tls"] {
   if (tls === undefined) {
     return undefined;
   }
   return {
     certFile: poolerFiles.cert,
     keyFile: poolerFiles.key,
-    required: !postgres.allowPlain && !isLoopback(host),
+    required: !postgres.allowPlain && !isLoopback(listen),
   };
 }
 
@@ -56,7 +63,7 @@ export function poolerConfig(
     home: node.id,
     zone: node.zone,
     listen: {
-      host,
+      host: config.listen ?? host,
       ...(ports.pooler === undefined ? {} : { port: ports.pooler }),
       ...(ports.poolerRead === undefined ? {} : { readPort: ports.poolerRead }),
     },

@@ -12,6 +12,8 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 export const poolerFiles = {
   config: "gateway.json",
   pid: "gateway.pid",
+  /** The gateway of the last sidecar was asked to stay. */
+  stays: "stays",
   token: "token",
   password: "password",
   ca: "ca.pem",

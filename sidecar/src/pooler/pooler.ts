@@ -6,10 +6,12 @@
  * and libuv's pool for file access. Threads also share the fate of an addon in C. If a separate process fails, or is
  * killed for its memory, only its clients lose their connections.
  */
-import { rmSync } from "node:fs";
+
+import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { killLeftover, type Logger, type PostgresOwner, Supervised, watchTlsFiles } from "@quorate/common";
+import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { type FromGateway, fromGatewaySchema, type ToGateway } from "@quorate/proto/gateway-parent.ts";
@@ -28,6 +30,9 @@ export type PoolerOptions = {
   /** The user that Postgres runs as if we are root. The gateway gets no more rights than that. */
   readonly owner: PostgresOwner;
   readonly status: () => NodeStatus;
+  readonly recorded: () => readonly RecordedNode[];
+  /** Gets the lines of its log; without it they go to our standard output. */
+  readonly wrote: ((line: string) => void) | undefined;
   readonly logger: Logger;
 };
 
@@ -40,6 +45,7 @@ export class Pooler {
   #complained = "";
   #sidecars: readonly SidecarAddress[];
   #nextId = 0;
+  #release: string | undefined;
 
   constructor(options: PoolerOptions) {
     this.#options = options;
@@ -48,7 +54,8 @@ export class Pooler {
     this.#child = new Supervised(
       {
         name: "pooler",
-        args: [gatewayMain, "--config", this.#files.at("config")],
+        args: [gatewayMain, "--config", this.#files.at("config"), "--take-over"],
+        ...(options.wrote && { wrote: options.wrote }),
         heard: (message) => this.#hear(message),
       },
       { log: options.logger, fatalCodes: new Set([2]) },
@@ -57,10 +64,14 @@ export class Pooler {
 
   async start(): Promise<void> {
     const { logger, config } = this.#options;
-    await killLeftover(this.#files.at("pid"), this.#files.at("config"), (pid) =>
-      logger.warn({ pid }, "the pooler of an earlier sidecar is still running: ending it"),
-    );
-    rmSync(this.#files.at("pid"), { force: true }); // it may be another user's
+    if (existsSync(this.#files.at("stays"))) {
+      rmSync(this.#files.at("stays"));
+    } else {
+      await killLeftover(this.#files.at("pid"), this.#files.at("config"), (pid) =>
+        logger.warn({ pid }, "the pooler of an earlier sidecar is still running: ending it"),
+      );
+      rmSync(this.#files.at("pid"), { force: true }); // it may be another user's
+    }
     this.#files.copyTls();
     this.#look();
     this.#child.start();
@@ -86,8 +97,9 @@ export class Pooler {
   #look(): boolean {
     const { config, owner, status } = this.#options;
     const ruleset = status().ruleset?.text;
-    if (ruleset !== undefined) {
-      this.#sidecars = sidecarsOf(config, ruleset);
+    const recorded = this.#options.recorded();
+    if (ruleset !== undefined || recorded.length > 0) {
+      this.#sidecars = sidecarsOf(config, ruleset, recorded);
     }
     const text = `${JSON.stringify(poolerConfig(config, this.#sidecars, owner?.name), undefined, 2)}\n`;
     const copied = this.#copySecrets();
@@ -112,6 +124,18 @@ export class Pooler {
     return this.#child.pid;
   }
 
+  /** Undefined: it doesn't listen. */
+  get release(): string | undefined {
+    return this.pid === undefined ? undefined : this.#release;
+  }
+
+  /** The sidecar restarts. The gateway serves its clients until the next one takes them over. */
+  async leave(): Promise<void> {
+    this.#files.write(poolerFiles.stays, "");
+    this.#child.say({ kind: "stay" } satisfies ToGateway);
+    await this.metrics(); // answered after that
+  }
+
   #hear(raw: unknown): void {
     const parsed = fromGatewaySchema.safeParse(raw);
     if (!parsed.success) {
@@ -121,6 +145,7 @@ export class Pooler {
     if (message.kind === "metrics") {
       this.#asked.get(message.id)?.(message.text);
     } else {
+      this.#release = message.release;
       this.#options.logger.info({ port: message.port }, "the pooler listens");
     }
   }

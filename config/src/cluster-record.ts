@@ -1,0 +1,52 @@
+/**
+ * The cluster's record: what operators have decided for all nodes. It is a row in the database, and each node keeps a
+ * copy (docs/decisions/0015). Fields of a newer release are kept.
+ */
+import { z } from "zod";
+import { hostSchema, labelSchema, nodeIdSchema, portsSchema } from "./config-file.ts";
+
+export const settingsSchema = z.record(
+  z.string().regex(/^[a-z_][a-z0-9_.]*$/),
+  z.union([z.string(), z.number(), z.boolean()]),
+);
+
+export const recordedNodeSchema = z.looseObject({
+  id: nodeIdSchema,
+  zone: labelSchema,
+  region: labelSchema,
+  host: hostSchema,
+  ports: portsSchema.strip(),
+  /** Which machine is this node. A replacement has the same id, but is another machine. */
+  machine: z.string(),
+  observer: z.literal(true).optional(),
+  /** It is being taken out of the cohort, so the leader doesn't bring it back. */
+  leaving: z.literal(true).optional(),
+});
+
+export const clusterRecordSchema = z.looseObject({
+  version: z.int().min(0),
+  settings: settingsSchema,
+  /** While new settings are rolled out: the last ones that worked. */
+  previousSettings: settingsSchema.nullable(),
+  /** Nodes that were away during the last rollout. They restart their Postgres themselves, if that is needed. */
+  missed: z.array(z.string()),
+  /** Empty in a cluster that wasn't made by `node init`. */
+  nodes: z.array(recordedNodeSchema),
+  /** Names of removed nodes. Their machines may come back, so no new node gets one of them. */
+  formerIds: z.array(z.string()),
+});
+
+export type RecordedNode = z.infer<typeof recordedNodeSchema>;
+export type ClusterRecord = z.infer<typeof clusterRecordSchema>;
+
+export const emptyRecord: ClusterRecord = {
+  version: 0,
+  settings: {},
+  previousSettings: null,
+  missed: [],
+  nodes: [],
+  formerIds: [],
+};
+
+/** In the database "postgres"; only superusers can read it. */
+export const recordTable = "quorate_cluster.record";

@@ -1,0 +1,72 @@
+/**
+ * How a machine joins (docs/decisions/0016). It knows only a token. The leader proves with the token's key which
+ * authority is the cluster's. Only then, over a connection that this authority vouches for, the machine shows the token.
+ */
+import { createHash, createHmac, randomBytes } from "node:crypto";
+import { z } from "zod";
+import { clusterRecordSchema, recordedNodeSchema } from "./cluster-record.ts";
+import { hostSchema, labelSchema, nodeIdSchema, portSchema } from "./config-file.ts";
+import { sharedSchema } from "./machine-files.ts";
+
+export const tokenLifeMs = 3_600_000;
+export const shortestToken = 24;
+
+const digest = (purpose: string, text: string): string =>
+  createHash("sha256").update(`quorate ${purpose} ${text}`).digest("hex");
+
+export const newToken = (): string => randomBytes(16).toString("hex");
+/** What the cluster keeps of a token. */
+export const keyOf = (token: string): string => digest("key", token);
+/** Names a token to a server that isn't trusted yet. */
+export const handleOf = (key: string): string => digest("handle", key);
+export const proofOf = (key: string, authority: string): string =>
+  createHmac("sha256", key).update(authority).digest("hex");
+/** The claim is a secret of one machine. With it, that machine may repeat a join whose answer was lost. */
+export const machineOf = (claim: string): string => digest("machine", claim).slice(0, 32);
+
+export const nodeWishSchema = z.object({
+  id: nodeIdSchema.optional(),
+  zone: labelSchema.optional(),
+  region: labelSchema.optional(),
+  observer: z.boolean().optional(),
+});
+
+export const invitationSchema = z.looseObject({
+  key: z.string(),
+  expiresAtMs: z.number(),
+  wish: nodeWishSchema,
+  /** The machine whose place the new one takes. */
+  replaces: z.string().optional(),
+  /** The machine that has used it. */
+  usedBy: z.string().optional(),
+});
+
+export const greetingSchema = z.object({ handle: z.string() });
+export const proofSchema = z.object({ authority: z.string(), proof: z.string() });
+
+export const joinRequestSchema = z.object({
+  token: z.string(),
+  claim: z.string().min(shortestToken),
+  wish: nodeWishSchema,
+  host: hostSchema,
+  ports: recordedNodeSchema.shape.ports,
+  /** The token stays valid, and the answer has no secrets. */
+  dryRun: z.boolean(),
+});
+
+export const welcomeSchema = z.object({
+  shared: sharedSchema,
+  node: recordedNodeSchema,
+  record: clusterRecordSchema,
+});
+
+/** With every other code than 200. */
+export const refusalSchema = z.object({
+  problem: z.string(),
+  leader: z.object({ host: hostSchema, port: portSchema }).optional(),
+});
+
+export type NodeWish = z.infer<typeof nodeWishSchema>;
+export type Invitation = z.infer<typeof invitationSchema>;
+export type JoinRequest = z.infer<typeof joinRequestSchema>;
+export type Welcome = z.infer<typeof welcomeSchema>;

@@ -1,0 +1,141 @@
+/** The files of a node that `node init` or `node join` has made, and what all such nodes of a cluster share. */
+import { X509Certificate } from "node:crypto";
+import { existsSync, readFileSync } from "node:fs";
+import path from "node:path";
+import { type Authority, certify, newKey, operatorCredential, writeDurable } from "@quorate/common";
+import { z } from "zod";
+import type { BackupConfig } from "./backup-config.ts";
+import { labelSchema, readSecret, sqlNameSchema } from "./config-file.ts";
+import type { SidecarConfig } from "./sidecar-config.ts";
+
+/** Below the node's directory. */
+export const machineFiles = {
+  config: "sidecar.json",
+  operator: "tls/operator.pem",
+  tls: { ca: "ca.pem", cert: "tls/cert.pem", key: "tls/key.pem" },
+  backupCert: "tls/backup.pem",
+} as const;
+
+/** `ca.pem` and `s3-ca.pem` are no secrets; programs of other users read them. */
+export const secretFiles = {
+  authority: machineFiles.tls.ca,
+  authorityKey: "secrets/ca.key",
+  app: "secrets/app.password",
+  replication: "secrets/replication.password",
+  monitor: "secrets/monitor.password",
+  gateway: "secrets/gateway.password",
+  monitoring: "secrets/monitoring.token",
+  cipherKey: "secrets/repository.key",
+  s3Key: "secrets/s3.key",
+  s3KeySecret: "secrets/s3.secret",
+  s3Authority: "s3-ca.pem",
+} as const;
+
+export type Secrets = { -readonly [name in keyof typeof secretFiles]?: string };
+
+const section = z.record(z.string(), z.unknown());
+
+/** Also the form of `quorate secret backup`, which has only the repository's secrets. */
+export const sharedSchema = z.object({
+  cluster: labelSchema,
+  app: z.object({ user: sqlNameSchema, database: sqlNameSchema }),
+  secrets: z.record(z.string(), z.string()).transform((secrets): Secrets => secrets),
+  /** Sections of sidecar.json. */
+  backup: section.optional(),
+  pooler: section.optional(),
+  orchestrator: section.optional(),
+});
+
+export type Shared = z.infer<typeof sharedSchema>;
+
+/** pgBackRest admits clients by name, and a new node is on no list yet. So all nodes have this one. */
+export const backupClient = "quorate-backup";
+
+/** The section without what differs between machines, and with the contents of the files that it names. */
+export function portableBackup(config: BackupConfig): Pick<Shared, "backup" | "secrets"> {
+  const { pgbackrest: _program, tls: _tls, repository, cipherKeyFile, ...rest } = config;
+  const secrets: Secrets = {};
+  const take = (name: keyof Secrets, file: string | null | undefined): string | undefined => {
+    if (typeof file !== "string") {
+      return undefined;
+    }
+    secrets[name] = readFileSync(file, "utf8");
+    return secretFiles[name];
+  };
+  const files = repository.type === "s3" && {
+    keyFile: take("s3Key", repository.keyFile),
+    keySecretFile: take("s3KeySecret", repository.keySecretFile),
+    caFile: take("s3Authority", repository.caFile),
+  };
+  return {
+    backup: {
+      ...rest,
+      repository: { ...repository, ...files },
+      cipherKeyFile: take("cipherKey", cipherKeyFile) ?? null,
+    },
+    secrets,
+  };
+}
+
+export function authorityOf({ dir }: SidecarConfig): Authority {
+  const read = (file: string): string => readFileSync(path.join(dir, file), "utf8");
+  return { cert: read(secretFiles.authority), key: read(secretFiles.authorityKey) };
+}
+
+export function sharedOf(config: SidecarConfig): Shared {
+  const { cluster, app, pooler, orchestrator } = config;
+  const { cert, key } = authorityOf(config);
+  const backup = config.backup && portableBackup(config.backup);
+  const secrets: Secrets = { ...backup?.secrets, authority: cert, authorityKey: key };
+  for (const name of ["app", "replication", "monitor", "gateway", "monitoring"] as const) {
+    const file = name === "monitoring" ? config.tokenFile : config[name]?.passwordFile;
+    if (file !== undefined) {
+      secrets[name] = readSecret(file, name);
+    }
+  }
+  return {
+    cluster,
+    app: { user: app.user, database: app.database },
+    ...backup,
+    secrets,
+    pooler,
+    orchestrator,
+  };
+}
+
+const certificateDays = 365;
+const renewBeforeMs = 120 * 86_400_000;
+
+function isGood(file: string, hosts: readonly string[], nowMs: number): boolean {
+  if (!existsSync(file)) {
+    return false;
+  }
+  const { validToDate, subjectAltName = "" } = new X509Certificate(readFileSync(file));
+  const named = subjectAltName.split(", ").map((each) => each.slice(each.indexOf(":") + 1));
+  return validToDate.getTime() - nowMs > renewBeforeMs && hosts.every((host) => named.includes(host));
+}
+
+/** Makes the node's certificates that are missing, end soon, or lack one of its names. Returns how many. */
+export async function renewCertificates(config: SidecarConfig, nowMs: number): Promise<number> {
+  const at = (file: string): string => path.join(config.dir, file);
+  const { tls, operator, backupCert } = machineFiles;
+  if (!existsSync(at(tls.key))) {
+    await writeDurable(at(tls.key), newKey());
+  }
+  // The key stays, so key and certificate belong together whenever the power is cut.
+  const key = readFileSync(at(tls.key), "utf8");
+  const authority = authorityOf(config);
+  const { id } = config.node;
+  const hosts = [config.host, "localhost", "127.0.0.1", ...(config.machine?.names ?? [])];
+  const issue = (name: string) =>
+    certify({ name, unit: "node", hosts, days: certificateDays }, key, authority);
+  const due = [
+    { file: tls.cert, hosts, make: () => issue(id) },
+    { file: backupCert, hosts, make: () => issue(backupClient) },
+    { file: operator, hosts: [], make: () => operatorCredential(authority, id, certificateDays) },
+  ].filter((each) => !isGood(at(each.file), each.hosts, nowMs));
+  for (const { file, make } of due) {
+    await writeDurable(at(file), await make());
+  }
+  return due.length;
+}

@@ -1,0 +1,133 @@
+/** Both ends of the service Management: the operations of operations.ts, and a tunnel to the node's local socket. */
+import type { Duplex } from "node:stream";
+import {
+  type Server,
+  type ServerDuplexStream,
+  type ServerUnaryCall,
+  type ServiceError,
+  type sendUnaryData,
+  status,
+} from "@grpc/grpc-js";
+import { messageOf, QuorateError } from "@quorate/common";
+import { ZodError, z } from "zod";
+import { dial, toRpcError } from "./client.ts";
+import { protoErrors } from "./error-codes.ts";
+import { type Operation, openOperations, operations, type ReplyOf, type RequestOf } from "./operations.ts";
+import { ManagementService } from "./wire.ts";
+
+export type * from "./operations.ts";
+export { secretNames } from "./operations.ts";
+
+/** `signal`: the caller has given up. */
+export type OperationHandlers = {
+  readonly [Name in Operation]: (request: RequestOf<Name>, signal: AbortSignal) => Promise<ReplyOf<Name>>;
+};
+
+export type ManagementOptions = {
+  readonly handlers: OperationHandlers;
+  readonly openSocket: () => Duplex;
+  /** False: there are no certificates, and the cluster's token has admitted the caller. */
+  readonly hasCertificates: boolean;
+  /** For the log: an operator has asked for this. */
+  readonly asked: (operator: string, what: string) => void;
+};
+
+type Asked = { readonly operation: string; readonly json: string };
+type Answered = { readonly json?: string; readonly code?: string; readonly problem?: string };
+type Bytes = { readonly data: Buffer };
+
+/** The operator's name. `quorate certs init` calls its operator "cli". */
+function admit(
+  call: Pick<ServerUnaryCall<Asked, Answered>, "getAuthContext">,
+  options: ManagementOptions,
+): string {
+  if (!options.hasCertificates) {
+    return "token";
+  }
+  const { OU: unit, CN: name } = call.getAuthContext().sslPeerCertificate?.subject ?? {};
+  if (unit === "operator" || (unit === undefined && name === "cli")) {
+    return String(name);
+  }
+  throw protoErrors.error("not_an_operator", `the certificate of ${name} is not an operator's`);
+}
+
+async function perform(call: ServerUnaryCall<Asked, Answered>, options: ManagementOptions): Promise<unknown> {
+  const name = call.request.operation as Operation;
+  if (!Object.hasOwn(operations, name)) {
+    throw protoErrors.error("rpc_protocol", `this node's release has no operation ${name}: upgrade the node`);
+  }
+  if (!openOperations.has(name)) {
+    options.asked(admit(call, options), name);
+  }
+  const abort = new AbortController();
+  call.on("cancelled", () => abort.abort());
+  const request = operations[name][0].parse(JSON.parse(call.request.json));
+  return await options.handlers[name](request as never, abort.signal);
+}
+
+/** Passes bytes both ways, no faster than the receiver takes them. */
+function splice(call: Duplex, socket: Duplex): void {
+  call.on("data", ({ data }: Bytes) => socket.write(data) || call.pause());
+  socket.on("drain", () => call.resume());
+  socket.on("data", (data: Buffer) => call.write({ data }) || socket.pause());
+  call.on("drain", () => socket.resume());
+  call.on("end", () => socket.end());
+  socket.on("close", () => call.end());
+}
+
+export function addManagement(server: Server, options: ManagementOptions): void {
+  server.addService(ManagementService.service, {
+    perform(call: ServerUnaryCall<Asked, Answered>, answer: sendUnaryData<Answered>) {
+      perform(call, options).then(
+        (reply) => answer(null, { json: JSON.stringify(reply) }),
+        (error: unknown) =>
+          answer(null, {
+            code: error instanceof QuorateError ? error.code : "rpc_internal",
+            problem: error instanceof ZodError ? z.prettifyError(error) : messageOf(error),
+          }),
+      );
+    },
+    tunnel(call: ServerDuplexStream<Bytes, Bytes> & Duplex) {
+      const fail = (error: unknown) =>
+        call.emit("error", { code: status.ABORTED, details: messageOf(error) });
+      try {
+        options.asked(admit(call, options), "a superuser's session");
+      } catch (error) {
+        fail(error);
+        return;
+      }
+      const socket = options.openSocket().on("error", fail);
+      call.on("cancelled", () => socket.destroy());
+      splice(call, socket);
+    },
+  });
+}
+
+/** Throws what the node has thrown, with its code, or RpcError. */
+export async function manage<Name extends Operation>(
+  address: string,
+  operation: Name,
+  request: RequestOf<Name>,
+  timeoutMs = 60_000,
+): Promise<ReplyOf<Name>> {
+  const { stub, metadata } = dial(ManagementService, address);
+  const asked: Asked = { operation, json: JSON.stringify(request) };
+  const { json, code, problem } = await new Promise<Required<Answered>>((resolve, reject) => {
+    const answered = (error: ServiceError | null, reply: Required<Answered>): void =>
+      error === null ? resolve(reply) : reject(toRpcError(error, address, operation));
+    stub["perform"]?.(asked, metadata(), { deadline: Date.now() + timeoutMs }, answered);
+  }).finally(() => stub.close());
+  if (code !== "") {
+    throw new QuorateError(code, problem);
+  }
+  return operations[operation][1].parse(JSON.parse(json)) as ReplyOf<Name>;
+}
+
+/** Connects `socket` to the local socket of that node's Postgres. If that fails, `socket` ends with the error. */
+export function tunnel(address: string, socket: Duplex): void {
+  const { stub, metadata } = dial(ManagementService, address);
+  const call: Duplex = stub["tunnel"]?.(metadata());
+  call.on("error", (error: ServiceError) => socket.destroy(toRpcError(error, address, "tunnel")));
+  call.on("status", () => stub.close());
+  splice(call, socket);
+}

@@ -1,0 +1,121 @@
+/**
+ * What operators can ask of a node besides the protocol of terms: one row for each operation, with the forms of its
+ * request and its reply. A later release may add rows and optional fields.
+ */
+import { clusterRecordSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
+import { labelSchema, portsSchema } from "@quorate/config/config-file.ts";
+import { nodeWishSchema } from "@quorate/config/joining.ts";
+import { z } from "zod";
+
+const nothing = z.object({});
+const text = z.string();
+const texts = z.array(text);
+
+export const secretNames = ["app", "monitor", "monitoring", "authority", "backup"] as const;
+
+const description = z.object({
+  cluster: text,
+  node: text,
+  app: z.object({ user: text, database: text }),
+  ports: portsSchema.strip(),
+  /** Another one after each start of the sidecar. */
+  run: text,
+  /** Null: it doesn't run there, or doesn't say. `installed` is the release on disk. */
+  versions: z.object({
+    installed: text,
+    sidecar: text,
+    gateway: text.nullable(),
+    orchestrator: text.nullable(),
+    postgres: text.nullable(),
+  }),
+  /** Of the sidecar's own orchestrator. */
+  decisions: z.array(z.object({ kind: text, row: text, reason: text })).nullable(),
+  policies: texts,
+  warnings: texts,
+  record: clusterRecordSchema,
+});
+
+const otherPostgres = z.object({
+  dataDirectory: text,
+  socketDirectory: text,
+  port: z.number(),
+  tls: z.object({ host: text, port: z.number(), conf: text }).exactOptional(),
+});
+
+const outcome = z.object({
+  run: z.object({ at: text, began: text, ok: z.boolean(), what: text, message: text }),
+  problem: z.object({ code: text, message: text, todo: text }).nullable(),
+});
+
+const backup = z.looseObject({
+  label: text,
+  type: text,
+  stoppedAtMs: z.number(),
+  databaseBytes: z.number(),
+  repositoryBytes: z.number(),
+  lsnStop: text,
+  damaged: z.boolean(),
+});
+
+const restoreTarget = z.union([
+  z.object({ kind: z.enum(["latest", "standby"]) }),
+  z.object({ kind: z.literal("time"), time: text }),
+  z.object({ kind: z.literal("lsn"), lsn: text }),
+  z.object({ kind: z.literal("name"), name: text }),
+]);
+
+export const operations = {
+  describe: [nothing, description],
+  record: [nothing, clusterRecordSchema],
+  /** The node asks the others for a newer record. */
+  refreshRecord: [nothing, clusterRecordSchema],
+
+  /** Refused if this node's Postgres would refuse them. `without`: its own settings that will be removed. */
+  checkSettings: [z.object({ settings: settingsSchema, without: texts }), nothing],
+  /** On the leader, if the settings are still `from`. `missed` ends the rollout. */
+  putSettings: [
+    z.object({ from: settingsSchema, to: settingsSchema, missed: texts.optional() }),
+    clusterRecordSchema,
+  ],
+  /** What a new session sees, after the node has loaded the record of this version. */
+  showSettings: [
+    z.object({ version: z.number(), names: texts }),
+    z.array(z.object({ name: text, value: text.nullable(), needsRestart: z.boolean() })),
+  ],
+
+  /** On the leader. Returns a token. `replaces`: a node's id. */
+  invite: [z.object({ wish: nodeWishSchema, replaces: text.optional() }), text],
+  /** On the leader. */
+  markNode: [z.object({ id: text, as: z.enum(["leaving", "staying", "gone"]) }), clusterRecordSchema],
+  /** The data of a stopped node that has left the cohort. */
+  putAside: [nothing, nothing],
+
+  secret: [z.object({ name: z.enum(secretNames) }), text],
+  issueOperator: [z.object({ name: labelSchema, days: z.int().min(1).max(3_650) }), text],
+  renewCertificates: [nothing, nothing],
+  log: [
+    z.object({ of: z.enum(["sidecar", "postgres"]), offset: z.int().min(0).nullable() }),
+    z.object({ lines: texts, offset: z.number() }),
+  ],
+
+  listBackups: [nothing, z.array(backup)],
+  backUp: [z.object({ type: z.enum(["full", "diff", "incr"]), other: otherPostgres.nullable() }), outcome],
+  verifyBackups: [nothing, outcome],
+  planRestore: [
+    z.object({ target: restoreTarget, set: text.optional() }),
+    z.object({ backup: text, segments: z.number(), archivedUntilMs: z.number() }),
+  ],
+
+  /** The PostgreSQL for the next start; without `binDir`, the configured one. Returns its version. */
+  usePostgres: [z.object({ binDir: text.optional(), dryRun: z.boolean() }), text],
+  /** From the installed files. Postgres continues, and the gateway's clients move to the next gateway. */
+  restartSidecar: [z.object({ dryRun: z.boolean() }), nothing],
+} as const;
+
+export type Operation = keyof typeof operations;
+export type RequestOf<Name extends Operation> = z.output<(typeof operations)[Name][0]>;
+export type ReplyOf<Name extends Operation> = z.output<(typeof operations)[Name][1]>;
+export type Description = ReplyOf<"describe">;
+
+/** For every part of the cluster. All others need an operator's certificate. */
+export const openOperations: ReadonlySet<Operation> = new Set(["describe", "record", "refreshRecord"]);

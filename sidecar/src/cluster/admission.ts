@@ -1,0 +1,118 @@
+/** Who may join, under which name, and which nodes run an orchestrator. Pure. */
+import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
+import {
+  type Invitation,
+  type JoinRequest,
+  keyOf,
+  machineOf,
+  type NodeWish,
+} from "@quorate/config/joining.ts";
+import { nodeId } from "@quorate/consensus";
+import { refuse, type Stored } from "./record-keeper.ts";
+
+export const badToken =
+  'the token is wrong, used, or older than an hour. Get another one with "quorate node add", or with ' +
+  '"quorate node replace ID" if this machine takes the place of a node';
+
+export function checkWish({ nodes, formerIds }: ClusterRecord, { id }: NodeWish): void {
+  if (nodes.some((node) => node.id === id)) {
+    throw refuse(`there is already a node ${id}: choose another name, or use "quorate node replace ${id}"`);
+  }
+  if (id !== undefined && formerIds.includes(id)) {
+    throw refuse(`${id} was the name of a removed node: choose another name`);
+  }
+}
+
+function newNode(
+  record: ClusterRecord,
+  wish: NodeWish,
+): Pick<RecordedNode, "id" | "zone" | "region" | "observer"> {
+  checkWish(record, wish);
+  const taken = new Set([...record.formerIds, ...record.nodes.map(({ id }) => id)]);
+  let number = 1;
+  while (taken.has(`n${number}`)) {
+    number += 1;
+  }
+  const {
+    id = nodeId(`n${number}`),
+    zone = id,
+    region = record.nodes[0]?.region ?? "local",
+    observer,
+  } = wish;
+  return { id, zone, region, ...(observer === true && { observer }) };
+}
+
+function nodeFor(record: ClusterRecord, invitation: Invitation, request: JoinRequest): RecordedNode {
+  const old = record.nodes.find(({ machine }) => machine === invitation.replaces);
+  if (invitation.replaces !== undefined && old === undefined) {
+    throw refuse("the token was made to replace a machine that is no longer part of the cluster");
+  }
+  const wish = { ...request.wish, ...invitation.wish };
+  const { leaving: _, ...place } = { leaving: undefined, ...(old ?? newNode(record, wish)) };
+  for (const name of ["id", "zone", "region", "observer"] as const) {
+    if (request.wish[name] !== undefined && request.wish[name] !== place[name]) {
+      throw refuse(`the token is for a node with ${name} ${place[name] ?? false}: leave out --${name}`);
+    }
+  }
+  return { ...place, host: request.host, ports: request.ports, machine: machineOf(request.claim) };
+}
+
+/** Throws a refusal. The same machine may ask again, and gets the same answer. */
+export function admit(stored: Stored, request: JoinRequest, nowMs: number): Stored {
+  const { record, invitations } = stored;
+  const machine = machineOf(request.claim);
+  const invitation = invitations.find(
+    ({ key, expiresAtMs }) => key === keyOf(request.token) && nowMs < expiresAtMs,
+  );
+  const known = record.nodes.find((node) => node.machine === machine);
+  if (invitation === undefined || (invitation.usedBy !== undefined && invitation.usedBy !== known?.machine)) {
+    throw refuse(badToken);
+  }
+  const node =
+    known === undefined
+      ? nodeFor(record, invitation, request)
+      : { ...known, host: request.host, ports: request.ports };
+  const others = record.nodes.filter(({ id }) => id !== node.id);
+  const there = others.find(({ host, ports }) => host === node.host && ports.grpc === node.ports.grpc);
+  if (there !== undefined) {
+    throw refuse(
+      `${node.host} is the address of ${there.id}. To replace that node, use "quorate node replace ${there.id}"`,
+    );
+  }
+  const nodes = [...others, node].sort((a, b) => a.id.localeCompare(b.id, "en", { numeric: true }));
+  return {
+    record: { ...record, nodes },
+    invitations: invitations.map((each) => (each === invitation ? { ...each, usedBy: machine } : each)),
+  };
+}
+
+export function markNode(
+  record: ClusterRecord,
+  id: string,
+  as: "leaving" | "staying" | "gone",
+): ClusterRecord {
+  if (as === "gone") {
+    const formerIds = [...new Set([...record.formerIds, id])];
+    return { ...record, formerIds, nodes: record.nodes.filter((node) => node.id !== id) };
+  }
+  const marked = ({ leaving: _, ...node }: RecordedNode): RecordedNode =>
+    as === "leaving" ? { ...node, leaving: true } : node;
+  return { ...record, nodes: record.nodes.map((node) => (node.id === id ? marked(node) : node)) };
+}
+
+/**
+ * Three nodes, spread over the zones. A larger cluster has more, so that one is left as long as a majority is.
+ * `turn`: how many of them are before it in its zone.
+ */
+export function orchestrating(
+  nodes: readonly RecordedNode[],
+): { readonly id: string; readonly turn: number }[] {
+  const voters = nodes.filter(({ observer }) => observer !== true);
+  return voters
+    .map(({ id, zone }, at) => ({
+      id,
+      turn: voters.slice(0, at).filter((each) => each.zone === zone).length,
+    }))
+    .sort((a, b) => a.turn - b.turn)
+    .slice(0, Math.max(3, Math.ceil(voters.length / 2)));
+}

@@ -1,0 +1,154 @@
+/** The cluster's settings on one node: checked, loaded, shown, and left out if Postgres can't start with them. */
+import { stat } from "node:fs/promises";
+import path from "node:path";
+import { isDeepStrictEqual } from "node:util";
+import { localQuery } from "@quorate/backup/local-sql.ts";
+import { messageOf, poll, runAsPostgres } from "@quorate/common";
+import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { defaultSettings, protectedSettings, type Settings } from "@quorate/config/postgres-settings.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
+import { safetySettings } from "../settings.ts";
+import { refuse } from "./record-keeper.ts";
+
+const timeoutMs = 20_000;
+
+/**
+ * New settings are on trial until their rollout has ended. If Postgres can't start with them, it starts with the
+ * previous ones. Otherwise a single node, or all nodes after a power cut, could never take them back.
+ */
+export class SettingsOnTrial {
+  readonly #record: () => ClusterRecord;
+  /** Of the start that is under way. */
+  #starting: Settings | undefined;
+  #failed: { readonly settings: Settings; readonly why: string } | undefined;
+
+  constructor(record: () => ClusterRecord) {
+    this.#record = record;
+  }
+
+  /** Why the record's settings are not in use. */
+  get failure(): string | undefined {
+    const { settings, previousSettings } = this.#record();
+    return previousSettings !== null && isDeepStrictEqual(this.#failed?.settings, settings)
+      ? this.#failed?.why
+      : undefined;
+  }
+
+  get current(): Settings {
+    const { settings, previousSettings } = this.#record();
+    return this.failure === undefined ? settings : (previousSettings ?? settings);
+  }
+
+  /** If the previous settings fail, too, both are tried in turn. */
+  beforeStart(lastExit: string | null): void {
+    const refused = lastExit?.startsWith("exit code") === true;
+    this.#failed =
+      this.#starting !== undefined && refused ? { settings: this.#starting, why: lastExit } : undefined;
+    this.#starting = this.current;
+  }
+
+  cameUp(): void {
+    this.#starting = undefined;
+  }
+}
+
+/** Followers can't replay the log of a server that allows more of these. How pg_controldata calls them. */
+const neverLowered = {
+  max_connections: "max_connections",
+  max_locks_per_transaction: "max_locks_per_xact",
+  max_prepared_transactions: "max_prepared_xacts",
+  max_wal_senders: "max_wal_senders",
+  max_worker_processes: "max_worker_processes",
+};
+
+export async function askProgram(
+  { postgres }: SidecarConfig,
+  program: string,
+  args: string[],
+): Promise<string> {
+  const options = { cwd: "/", env: { LC_ALL: "C" }, timeoutMs };
+  return (
+    await runAsPostgres(path.join(postgres.binDir, program), args, options, postgres.osUser)
+  ).stdout.trim();
+}
+
+/** PostgreSQL itself reads them. No server is started. */
+export async function checkSettings(
+  config: SidecarConfig,
+  { settings, without }: RequestOf<"checkSettings">,
+): Promise<void> {
+  const paths = nodePaths(config.dir);
+  const fixed = new Set([...protectedSettings, ...Object.keys(safetySettings(config, paths)), "hba_file"]);
+  const forbidden = Object.keys(settings).find(
+    (name) => fixed.has(name) || /^recovery_(target|min)/.test(name),
+  );
+  if (forbidden !== undefined) {
+    throw refuse(`${forbidden} can't be changed, because the cluster's safety depends on it`);
+  }
+  const own = Object.entries(config.postgres.settings).filter(([name]) => !without.includes(name));
+  const all = { ...defaultSettings, ...Object.fromEntries(own), ...settings, config_file: "/dev/null" };
+  const values = Object.entries(all).flatMap(([name, value]) => ["-c", `${name}=${value}`]);
+  const control = await askProgram(config, "pg_controldata", ["-D", paths.data]).catch(() => "");
+  for (const [name, label] of Object.entries(neverLowered)) {
+    const wanted = await askProgram(config, "postgres", ["-C", name, "-D", "/", ...values]).catch(
+      (error: unknown) => {
+        const said = [...messageOf(error).matchAll(/\b(?:FATAL|DETAIL|HINT): +(.+)/g)].map(
+          ([, text]) => text,
+        );
+        throw refuse(
+          `PostgreSQL refuses the settings of ${config.node.id}: ${said.join("; ") || messageOf(error)}`,
+        );
+      },
+    );
+    const used = new RegExp(`^${label} setting: +(\\d+)`, "m").exec(control)?.[1];
+    if (Number(wanted) < Number(used)) {
+      throw refuse(
+        `${name} is ${used} and can only be raised, because followers can't replay the log of a server with a higher value`,
+      );
+    }
+  }
+}
+
+export function askPostgres({ dir, ports }: SidecarConfig, sql: string, ...values: string[]) {
+  const server = { socketDirectory: nodePaths(dir).run, port: ports.postgres };
+  return localQuery(server, sql, {
+    values,
+    applicationName: "quorate sidecar",
+    statementTimeoutMs: timeoutMs,
+  });
+}
+
+/** A few settings of the asking session are its own. For those, the line that Postgres has accepted is shown. */
+const shownSql = `
+  select n.name, coalesce(s.pending_restart, false) as pending, f.error, f.sourcefile like '%.auto.conf' as altered,
+    case when s.source = 'client' then coalesce(f.setting, s.boot_val) else current_setting(n.name, true) end as value
+  from json_array_elements_text($1) n(name)
+  left join pg_settings s on lower(s.name) = n.name
+  left join lateral (select * from pg_file_settings where lower(name) = n.name order by seqno desc limit 1) f on true`;
+
+/** Waits until Postgres has read quorate.conf as it is now. */
+export async function showSettings(
+  config: SidecarConfig,
+  names: readonly string[],
+): Promise<ReplyOf<"showSettings">> {
+  const { mtimeMs } = await stat(path.join(nodePaths(config.dir).data, "quorate.conf"));
+  const loaded = "select 1 where extract(epoch from pg_conf_load_time()) * 1000 >= $1";
+  await poll(async () => (await askPostgres(config, loaded, String(mtimeMs))).length > 0, {
+    what: `Postgres of ${config.node.id} to read its settings`,
+    timeoutMs,
+  });
+  const rows = await askPostgres(config, shownSql, JSON.stringify(names));
+  return rows.map(({ name, value, pending, error, altered }) => {
+    if (altered === true) {
+      throw refuse(
+        `ALTER SYSTEM has set ${name} on ${config.node.id}: run "ALTER SYSTEM RESET ${name}" there`,
+      );
+    }
+    if (error !== null && pending !== true) {
+      throw refuse(`Postgres of ${config.node.id} refuses ${name}: ${error}`);
+    }
+    return { name: String(name), value: value as string | null, needsRestart: pending === true };
+  });
+}

@@ -1,0 +1,119 @@
+/** What a sidecar does as a coordinator: it founds a cluster, and as the leader it brings new nodes into the cohort. */
+import { isDeepStrictEqual } from "node:util";
+import { type Logger, messageOf } from "@quorate/common";
+import type { RecordedNode } from "@quorate/config/cluster-record.ts";
+import {
+  type CohortNode,
+  goalOfRepair,
+  memberOf,
+  nextCohortStep,
+  type Policy,
+  parseRuleset,
+  type Ruleset,
+  withLife,
+} from "@quorate/consensus";
+import { addressProperties } from "@quorate/orchestrator/addresses.ts";
+import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
+import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { describeStep, isAction, performStep } from "@quorate/orchestrator/shell/cohort-steps.ts";
+import type { NodeStatus } from "@quorate/proto";
+
+const foundTimeoutMs = 120_000;
+
+/** This node, and those others. */
+export function openSession(own: NodeStatus, peers: readonly string[], log: Logger): CohortSession {
+  return new CohortSession({ addresses: [`${own.host}:${own.grpcPort}`, ...peers], log, by: own.node });
+}
+
+function cohortNodeOf({ id, zone, region, host, ports }: RecordedNode): CohortNode {
+  return { id, zone, region, properties: addressProperties(host, ports.postgres, ports.grpc) };
+}
+
+/** From no data, or restored data, to a leader of ruleset 1. It continues wherever it was interrupted. */
+export async function found(session: CohortSession, first: RecordedNode): Promise<void> {
+  const when = (what: string, like: (status: NodeStatus) => boolean): Promise<NodeStatus> =>
+    session.require(what, () => session.statuses().find(like), foundTimeoutMs);
+  const { postgres, cluster } = await when(
+    `this node to answer at its own address ${first.host}`,
+    () => true,
+  );
+  if (postgres === "absent") {
+    await session.client(first.id)?.bootstrap({ cluster });
+  }
+  const { ruleset, incarnation, state } = await when(
+    "Postgres",
+    (now) => now.postgres === "running" && now.consistent,
+  );
+  if (state !== "leader") {
+    const alone = rulesetFor("majority", [withLife(cohortNodeOf(first), null, incarnation)], 1);
+    const outcome = await session.changeLeader(
+      {
+        reason: "a new cluster",
+        candidate: first.id,
+        ...(ruleset === null && { bootstrap: true, newRuleset: alone }),
+      },
+      foundTimeoutMs,
+    );
+    if (outcome.kind === "failed") {
+      throw new Error(outcome.reason);
+    }
+  }
+  await when("the first ruleset", (now) => now.state === "leader" && now.ruleset !== null);
+}
+
+export function rulesetOf(status: NodeStatus): Ruleset | undefined {
+  const parsed = parseRuleset(status.ruleset?.text ?? "");
+  return parsed.ok ? parsed.ruleset : undefined;
+}
+
+/** Nodes of the record that the cohort lacks, or has with another address. Pure. */
+export function awaited(nodes: readonly RecordedNode[], ruleset: Ruleset): CohortNode[] {
+  return nodes
+    .filter(({ observer, leaving }) => observer !== true && leaving !== true)
+    .map(cohortNodeOf)
+    .filter(({ id, properties }) => !isDeepStrictEqual({ ...memberOf(ruleset, id)?.properties }, properties));
+}
+
+/** One step towards a cohort with this node. Returns why it isn't there yet. */
+export async function enrol(
+  session: CohortSession,
+  node: CohortNode,
+  policies: readonly Policy[],
+): Promise<string> {
+  const observation = session.observation();
+  const status = session.status(node.id);
+  const address = node.properties?.["grpc"];
+  if (status === undefined) {
+    return `the leader can't reach it at ${address}`;
+  }
+  if (`${status.host}:${status.grpcPort}` !== address) {
+    return `its former machine ${status.host} still answers: switch that one off`;
+  }
+  const ruleset = observation.rulesets.at(-1);
+  const present = ruleset === undefined ? null : goalOfRepair(ruleset, policies);
+  if (present === null) {
+    return `the leader doesn't know the policy ${ruleset?.name}`;
+  }
+  const nodes = [...present.nodes.filter(({ id }) => id !== node.id), node];
+  const step = nextCohortStep({ ...present, nodes }, observation);
+  if (!isAction(step)) {
+    return step.reason;
+  }
+  const startedMs = performance.now();
+  const problem = await performStep(step, {
+    directory: session.directory,
+    coordinator: session.id,
+    changeLeader: async (_from, to, why) => `${why}: run "quorate switchover --to ${to}"`,
+  }).catch(messageOf);
+  if (step.kind === "changeRuleset" && problem === undefined) {
+    const durationMs = Math.round(performance.now() - startedMs);
+    const event = {
+      row: "join",
+      reason: `${node.id} has joined`,
+      outcome: describeStep(step),
+      node: node.id,
+    };
+    await session.record({ kind: "planned", ...event, ok: true, durationMs });
+  }
+  return problem ?? step.reason;
+}

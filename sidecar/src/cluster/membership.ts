@@ -1,0 +1,221 @@
+/**
+ * The node as a member of its cluster: it keeps the record up to date, and does what the record asks for. One look every
+ * second, which costs nothing while nothing changes.
+ */
+import { existsSync } from "node:fs";
+import { isDeepStrictEqual } from "node:util";
+import { type Logger, messageOf, readCheckedJson, removeDurable } from "@quorate/common";
+import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
+import { tokenLifeMs } from "@quorate/config/joining.ts";
+import { renewCertificates } from "@quorate/config/machine-files.ts";
+import type { NodePaths } from "@quorate/config/node-paths.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { Policy } from "@quorate/consensus";
+import { orchestratorConfigSchema } from "@quorate/orchestrator/orchestrator-config.ts";
+import { knownPolicies } from "@quorate/orchestrator/policy-text.ts";
+import { makeOrchestrator } from "@quorate/orchestrator/run.ts";
+import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { z } from "zod";
+import { followsLeader } from "../roles.ts";
+import type { SidecarNode } from "../sidecar-node.ts";
+import { orchestrating } from "./admission.ts";
+import { askPostgres, showSettings } from "./cluster-settings.ts";
+import { awaited, enrol, found, openSession, rulesetOf } from "./errands.ts";
+import type { RecordKeeper } from "./record-keeper.ts";
+
+export type MembershipOptions = {
+  readonly config: SidecarConfig;
+  readonly paths: NodePaths;
+  readonly node: SidecarNode;
+  readonly keeper: RecordKeeper;
+  readonly loggerOf: (component: string) => Logger;
+};
+
+const lookMs = 1_000;
+const refreshMs = 60_000;
+const renewMs = 3_600_000;
+
+export class Membership {
+  readonly #options: MembershipOptions;
+  readonly policies: readonly Policy[];
+  /** For each duty: the situation in which it was last done. */
+  readonly #done = new Map<string, string>();
+  readonly #failures = new Map<string, string>();
+  #joining: readonly string[] = [];
+  #session: CohortSession | undefined;
+  #running: ReturnType<typeof makeOrchestrator> | undefined;
+  #founding: boolean;
+  #ended = false;
+
+  constructor(options: MembershipOptions) {
+    this.#options = options;
+    this.policies = knownPolicies(options.config.orchestrator?.policies ?? []);
+    this.#founding = existsSync(options.paths.founding);
+  }
+
+  get isFounding(): boolean {
+    return this.#founding;
+  }
+
+  /** The node's orchestrator. */
+  get running(): ReturnType<typeof makeOrchestrator> | undefined {
+    return this.#running;
+  }
+
+  async metrics(): Promise<string> {
+    return (await this.#running?.metrics.render(this.#running.orchestrator.observation)) ?? "";
+  }
+
+  /** For `quorate status`. */
+  get warnings(): string[] {
+    return [...this.#joining, ...this.#failures.values()];
+  }
+
+  start(): void {
+    this.#orchestrate();
+    const next = async (): Promise<void> => {
+      if (!this.#ended) {
+        await this.#look(this.#options.node.status());
+        setTimeout(next, lookMs).unref();
+      }
+    };
+    void next();
+  }
+
+  end(): void {
+    this.#ended = true;
+    this.#orchestrate();
+  }
+
+  recordChanged(before: ClusterRecord): void {
+    if (!isDeepStrictEqual(before.nodes, this.#options.keeper.record.nodes)) {
+      this.#orchestrate();
+    }
+  }
+
+  get #own(): RecordedNode | undefined {
+    const { keeper, config } = this.#options;
+    return keeper.record.nodes.find(({ machine }) => machine === config.machine?.id);
+  }
+
+  /** Whatever coordinates begins again, with the nodes that there are now. */
+  #orchestrate(): void {
+    const { config, keeper, loggerOf } = this.#options;
+    this.#closeSession();
+    this.#running?.orchestrator.stop();
+    this.#running = undefined;
+    const { nodes } = keeper.record;
+    const place = orchestrating(nodes).find(({ id }) => id === this.#own?.id);
+    if (place === undefined || this.#ended || this.#founding) {
+      return;
+    }
+    const own = orchestratorConfigSchema.parse({
+      ...config.orchestrator,
+      cluster: config.cluster,
+      id: config.node.id,
+      zone: config.node.zone,
+      httpPort: config.ports.http,
+      nodes: nodes.map(({ host, ports }) => `${host}:${ports.grpc}`),
+    });
+    this.#running = makeOrchestrator(own, loggerOf("orchestrator"), place.turn);
+    this.#running.orchestrator.start();
+  }
+
+  #closeSession(): void {
+    this.#session?.close();
+    this.#session = undefined;
+  }
+
+  #openSession(): CohortSession {
+    const { node, keeper } = this.#options;
+    this.#session ??= openSession(node.status(), keeper.peers, node.logger);
+    return this.#session;
+  }
+
+  /** Once in each situation; again at the next look if it fails or returns false. */
+  async #duty(what: string, situation: readonly unknown[], work: () => Promise<unknown>): Promise<void> {
+    const key = situation.join(" ");
+    if (this.#done.get(what) === key || this.#ended) {
+      return;
+    }
+    try {
+      this.#done.set(what, (await work()) === false ? "not yet" : key);
+      this.#failures.delete(what);
+    } catch (error) {
+      const text = `can't ${what}: ${messageOf(error)}`;
+      if (this.#failures.get(what) !== text) {
+        this.#options.node.logger.warn(text);
+      }
+      this.#failures.set(what, text);
+    }
+  }
+
+  async #look(status: NodeStatus): Promise<void> {
+    const { config, keeper, node } = this.#options;
+    const { term, state, ruleset, receiver, pid } = status;
+    const every = (ms: number): number => Math.floor(performance.now() / ms);
+    await this.#duty("found the cluster", [], () => this.#found());
+    await this.#duty("read the cluster's record", [term, state, receiver?.state, every(refreshMs)], () =>
+      keeper.fetch(),
+    );
+    const { version, missed } = keeper.record;
+    if (version > 0 && status.consistent) {
+      await this.#duty("load the settings", [version, pid], () => node.loadSettings());
+    }
+    if (missed.includes(status.node) && followsLeader(status)) {
+      await this.#duty("restart with the settings that it missed", [version], () => this.#restartIfNeeded());
+    }
+    if (config.machine !== undefined) {
+      await this.#duty("admit nodes", [version, state, ruleset?.version], () => this.#enrol(status));
+      await this.#duty("renew its certificates", [every(renewMs)], () =>
+        renewCertificates(config, Date.now()),
+      );
+    }
+  }
+
+  async #found(): Promise<void> {
+    const { paths, keeper, node } = this.#options;
+    const own = this.#own;
+    if (!this.#founding || own === undefined) {
+      return;
+    }
+    const read = await readCheckedJson(paths.founding);
+    const keys = z.array(z.string()).parse(read.kind === "ok" ? read.value : []);
+    await found(this.#openSession(), own);
+    const invitations = keys.map((key) => ({ key, expiresAtMs: Date.now() + tokenLifeMs, wish: {} }));
+    await keeper.change(({ record }) => ({ record, invitations }));
+    await removeDurable(paths.founding);
+    this.#founding = false;
+    this.#orchestrate();
+    node.logger.info("the cluster is up, and other machines can join");
+  }
+
+  async #restartIfNeeded(): Promise<void> {
+    const { config, node } = this.#options;
+    await showSettings(config, []);
+    const pending = await askPostgres(config, "select name from pg_settings where pending_restart");
+    if (pending.length > 0 && followsLeader(node.status())) {
+      node.logger.info({ pending }, "restarting Postgres: settings have changed while this node was away");
+      await node.supervisor.restart("fast");
+    }
+  }
+
+  /** True when nothing is left to do. */
+  async #enrol(status: NodeStatus): Promise<boolean> {
+    const { keeper, node } = this.#options;
+    if (this.#own === undefined) {
+      node.logger.error("this machine was removed from its cluster, or replaced: stop its service");
+    }
+    const ruleset = status.state === "leader" ? rulesetOf(status) : undefined;
+    const reasons: string[] = [];
+    for (const each of ruleset === undefined ? [] : awaited((await keeper.refresh()).nodes, ruleset)) {
+      reasons.push(`${each.id} is joining: ${await enrol(this.#openSession(), each, this.policies)}`);
+    }
+    this.#joining = reasons;
+    if (reasons.length === 0) {
+      this.#closeSession();
+    }
+    return reasons.length === 0;
+  }
+}

@@ -1,0 +1,290 @@
+/** What a node does for each row of proto/src/operations.ts. */
+import { randomUUID } from "node:crypto";
+import { existsSync, readFileSync, statSync } from "node:fs";
+import path from "node:path";
+import { isDeepStrictEqual } from "node:util";
+import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
+import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
+import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
+import { lookForRestore } from "@quorate/backup/restore-data.ts";
+import {
+  installedRelease,
+  operatorCredential,
+  poll,
+  postgresUser,
+  readLog,
+  run,
+  runningRelease,
+  writeDurable,
+} from "@quorate/common";
+import { readSecret } from "@quorate/config/config-file.ts";
+import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
+import { authorityOf, portableBackup, renewCertificates } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
+import type { Pooler } from "../pooler/pooler.ts";
+import type { SidecarNode } from "../sidecar-node.ts";
+import { checkWish, markNode } from "./admission.ts";
+import {
+  askPostgres,
+  askProgram,
+  checkSettings,
+  type SettingsOnTrial,
+  showSettings,
+} from "./cluster-settings.ts";
+import type { Membership } from "./membership.ts";
+import { type RecordKeeper, refuse } from "./record-keeper.ts";
+
+export type OperationParts = {
+  /** sidecar.json, and what it said at the start. */
+  readonly file: string;
+  readonly config: SidecarConfig;
+  readonly node: SidecarNode;
+  readonly keeper: RecordKeeper;
+  readonly settings: SettingsOnTrial;
+  readonly membership: Membership;
+  readonly pooler: Pooler | undefined;
+  readonly restart: () => void;
+};
+
+const thisRun = randomUUID();
+/** A description must not wait for a Postgres that hangs. */
+const describeMs = 1_000;
+const factsSql = `select current_setting('server_version') as version,
+  (select string_agg(name, ', ') from pg_settings where pending_restart) as pending`;
+
+function describer({
+  config,
+  node,
+  keeper,
+  settings,
+  membership,
+  pooler,
+}: OperationParts): () => Promise<Description> {
+  let asking: Promise<Record<string, unknown>[]> | undefined;
+  return async () => {
+    asking ??= askPostgres(config, factsSql)
+      .catch(() => [])
+      .finally(() => {
+        asking = undefined;
+      });
+    const late = new Promise<[]>((resolve) => setTimeout(resolve, describeMs, []).unref());
+    const [{ version = null, pending = null } = {}] = await Promise.race([asking, late]);
+    const { running } = membership;
+    const { failure } = settings;
+    return {
+      cluster: config.cluster,
+      node: config.node.id,
+      app: { user: config.app.user, database: config.app.database },
+      ports: config.ports,
+      run: thisRun,
+      versions: {
+        installed: installedRelease(),
+        sidecar: runningRelease,
+        gateway: pooler?.release ?? null,
+        orchestrator: running === undefined ? null : runningRelease,
+        postgres: version as string | null,
+      },
+      decisions:
+        running?.orchestrator.decisions.map(({ kind, row, reason }) => ({ kind, row, reason })) ?? null,
+      policies: membership.policies.map(({ name }) => name),
+      warnings: [
+        ...membership.warnings,
+        ...(failure === undefined ? [] : [`Postgres can't start with the new settings: ${failure}`]),
+        ...(pending === null
+          ? []
+          : [`${pending} takes effect after "quorate cluster restart ${node.status().node}"`]),
+      ],
+      record: keeper.record,
+    };
+  };
+}
+
+function ofMachine(config: SidecarConfig): SidecarConfig {
+  if (config.machine === undefined) {
+    throw refuse(
+      'this needs a cluster that was made by "quorate node init", or by "quorate up --as-machines"',
+    );
+  }
+  return config;
+}
+
+function backupWork(config: SidecarConfig, signal: AbortSignal): BackupWork {
+  const { backup, host, dir } = config;
+  if (backup === undefined) {
+    throw refuse(
+      `${config.node.id} makes no backups: add a backup section to each node's sidecar.json (docs/backup.md)`,
+    );
+  }
+  const owner = postgresUser(config.postgres.osUser);
+  const place = {
+    stanza: backup.stanza ?? config.cluster,
+    paths: backupPaths(dir, backup, host),
+    owner,
+    signal,
+  };
+  const pgbackrest = new Pgbackrest({ ...place, config: backup, host });
+  return {
+    ...place,
+    pgbackrest,
+    config: { ...config, backup },
+    nodePaths: nodePaths(dir),
+    onPercent: () => undefined,
+  };
+}
+
+function secretOf(config: SidecarConfig, { name }: RequestOf<"secret">): string {
+  const { cluster, app, backup, tls, monitor, tokenFile } = config;
+  if (name === "backup" && backup !== undefined) {
+    const shared = { cluster, app: { user: app.user, database: app.database }, ...portableBackup(backup) };
+    return JSON.stringify(shared, undefined, 2);
+  }
+  const files = {
+    app: app.passwordFile,
+    monitor: monitor?.passwordFile,
+    monitoring: tokenFile,
+    authority: tls?.ca,
+    backup: undefined,
+  };
+  const file = files[name];
+  if (file === undefined) {
+    throw refuse(`this cluster has no ${name}`);
+  }
+  return name === "authority" ? readFileSync(file, "utf8").trimEnd() : readSecret(file, name);
+}
+
+async function usePostgres(file: string, request: RequestOf<"usePostgres">): Promise<string> {
+  const config = loadSidecarConfig(file);
+  const { binDir = config.postgres.binDir, dryRun } = request;
+  const bad = (why: string): Error =>
+    refuse(
+      `${binDir} can't be used on ${config.node.id}: ${why}; use the bin directory of patched PostgreSQL with the extension`,
+    );
+  if (!path.isAbsolute(binDir) || !existsSync(path.join(binDir, "postgres"))) {
+    throw bad("there is no postgres in it");
+  }
+  const next = { ...config, postgres: { ...config.postgres, binDir } };
+  const [, version = "", major] =
+    /\(PostgreSQL\) ((\d+)(?:[.a-z]\S*)?)/.exec(await askProgram(next, "postgres", ["--version"])) ?? [];
+  const has = readFileSync(path.join(nodePaths(config.dir).data, "PG_VERSION"), "utf8").trim();
+  if (major !== has) {
+    throw bad(
+      `it is PostgreSQL ${version}, but the data is of ${has}, and an upgrade works only within a major version`,
+    );
+  }
+  if (!existsSync(path.join(await askProgram(next, "pg_config", ["--pkglibdir"]), "quorate.so"))) {
+    throw bad("it lacks the extension");
+  }
+  if (!dryRun && binDir !== config.postgres.binDir) {
+    const written = JSON.parse(readFileSync(file, "utf8")) as { postgres: object };
+    const text = JSON.stringify({ ...written, postgres: { ...written.postgres, binDir } }, undefined, 2);
+    await writeDurable(file, `${text}\n`, { mode: statSync(file).mode & 0o777 });
+  }
+  return version;
+}
+
+async function invite(
+  { config, keeper }: OperationParts,
+  { wish, replaces }: RequestOf<"invite">,
+): Promise<string> {
+  ofMachine(config);
+  const token = newToken();
+  await keeper.change(({ record, invitations }) => {
+    checkWish(record, wish);
+    const old = record.nodes.find(({ id }) => id === replaces);
+    if (replaces !== undefined && old === undefined) {
+      throw refuse(`there is no node ${replaces}`);
+    }
+    const nowMs = Date.now();
+    const fresh = { key: keyOf(token), expiresAtMs: nowMs + tokenLifeMs, wish, replaces: old?.machine };
+    return { record, invitations: [...invitations.filter(({ expiresAtMs }) => expiresAtMs > nowMs), fresh] };
+  });
+  return token;
+}
+
+async function putAside({ config, keeper, node }: OperationParts): Promise<void> {
+  const { nodes } = await keeper.refresh();
+  const leaves = nodes.some(({ id, leaving }) => id === config.node.id && leaving === true);
+  const allowed = (): boolean => leaves && node.memory.current.operatorStopped;
+  if (
+    node.data.exists() &&
+    !(await node.supervisor.changeData(allowed, "fast", () => node.data.setAside()))
+  ) {
+    throw refuse(`${config.node.id} hasn't left the cohort, so its data stays`);
+  }
+  node.dataWatch.lookAside();
+}
+
+export function operationHandlers(parts: OperationParts): OperationHandlers {
+  const { file, config, node, keeper, settings } = parts;
+  const paths = nodePaths(config.dir);
+  const done = () => ({});
+  return {
+    describe: describer(parts),
+    // A new leader may have a newer one in its database.
+    record: async () => (node.status().state === "leader" ? keeper.refresh() : keeper.record),
+    refreshRecord: () => keeper.refresh(),
+
+    checkSettings: async (request) => checkSettings(loadSidecarConfig(file), request).then(done),
+    putSettings: ({ from, to, missed }) =>
+      keeper.change(({ record, invitations }) => {
+        if (!isDeepStrictEqual(record.settings, from)) {
+          throw refuse("somebody else has changed the settings meanwhile");
+        }
+        const previousSettings = missed === undefined ? (record.previousSettings ?? from) : null;
+        return { invitations, record: { ...record, settings: to, previousSettings, missed: missed ?? [] } };
+      }),
+    async showSettings({ version, names }, signal) {
+      const has = async () => keeper.record.version >= version || (await keeper.refresh()).version >= version;
+      await poll(has, { what: `${config.node.id} to get the settings`, timeoutMs: 20_000, signal });
+      if (settings.failure !== undefined) {
+        throw refuse(`Postgres of ${config.node.id} can't start: ${settings.failure}`);
+      }
+      await node.loadSettings();
+      return showSettings(config, names);
+    },
+
+    invite: (request) => invite(parts, request),
+    markNode: ({ id, as }) =>
+      keeper.change((stored) => ({ ...stored, record: markNode(stored.record, id, as) })),
+    putAside: () => putAside(parts).then(done),
+
+    secret: async (request) => secretOf(config, request),
+    issueOperator: async ({ name, days }) => operatorCredential(authorityOf(ofMachine(config)), name, days),
+    renewCertificates: async () =>
+      renewCertificates(ofMachine(loadSidecarConfig(file)), Number.POSITIVE_INFINITY).then(done),
+    log: ({ of, offset }) => readLog(of === "postgres" ? paths.postgresLog : paths.sidecarLog, offset),
+
+    async listBackups(_, signal) {
+      const info = await backupWork(config, signal).pgbackrest.info();
+      return info.kind === "ok" ? [...info.backups] : [];
+    },
+    backUp: async ({ type, other }, signal) =>
+      runBackup(
+        backupWork(config, signal),
+        { type, reason: `requested by an operator, taken from ${config.node.id}` },
+        other ?? "self",
+      ),
+    verifyBackups: async (_, signal) => runVerify(backupWork(config, signal)),
+    async planRestore({ target, set }, signal) {
+      const { plan } = await lookForRestore(backupWork(config, signal).pgbackrest, target, set);
+      return { backup: plan.backup.label, segments: plan.segments, archivedUntilMs: plan.archivedUntilMs };
+    },
+
+    usePostgres: (request) => usePostgres(file, request),
+    async restartSidecar({ dryRun }) {
+      if (process.env["QUORATE_SUPERVISED"] === undefined) {
+        throw refuse(
+          `nothing would start the sidecar of ${config.node.id} again: run it with "quorate node run"`,
+        );
+      }
+      // The installed release must load, and accept the configuration.
+      await run(process.execPath, [...process.argv.slice(1), "--check"], { timeoutMs: 50_000 });
+      if (!dryRun) {
+        setImmediate(parts.restart);
+      }
+      return {};
+    },
+  };
+}

@@ -1,0 +1,180 @@
+/**
+ * The cluster's record on one node. The leader changes it in its database, so a change is as safe as any commit. Every
+ * node keeps a copy in a file, because it needs the settings and the other nodes' addresses before Postgres runs.
+ */
+import { type LocalServer, localQuery } from "@quorate/backup/local-sql.ts";
+import { type Logger, readCheckedJson, writeCheckedJson } from "@quorate/common";
+import {
+  type ClusterRecord,
+  clusterRecordSchema,
+  emptyRecord,
+  recordTable,
+} from "@quorate/config/cluster-record.ts";
+import { invitationSchema } from "@quorate/config/joining.ts";
+import { type NodeStatus, protoErrors } from "@quorate/proto";
+import { manage } from "@quorate/proto/management.ts";
+import { z } from "zod";
+import { peerAddresses } from "../backup/peers.ts";
+import { leadsWithQuorum } from "../roles.ts";
+
+/** Invitations stay in the database and on the leader. */
+const storedSchema = z.object({ record: clusterRecordSchema, invitations: z.array(invitationSchema) });
+export type Stored = z.infer<typeof storedSchema>;
+
+export type RecordKeeperOptions = {
+  readonly file: string;
+  readonly postgres: LocalServer;
+  readonly status: () => NodeStatus;
+  /** A newer record is on disk. */
+  readonly changed: (before: ClusterRecord) => void;
+  readonly logger: Logger;
+};
+
+const askTimeoutMs = 2_000;
+/** No setting may keep operators from taking it back. */
+const ownSettings = [
+  "session_preload_libraries=",
+  "local_preload_libraries=",
+  "default_transaction_read_only=off",
+  "default_tablespace=",
+  "idle_session_timeout=0",
+  "transaction_timeout=0",
+  "search_path=pg_catalog",
+  "log_parameter_max_length=0",
+];
+
+export const refuse = (message: string): Error => protoErrors.error("operation_refused", message);
+
+export class RecordKeeper {
+  readonly #options: RecordKeeperOptions;
+  #record = emptyRecord;
+  /** While this node leads that term. */
+  #read: { readonly term: number; readonly stored: Promise<Stored> } | undefined;
+  #changes: Promise<unknown> = Promise.resolve();
+  #copies: Promise<unknown> = Promise.resolve();
+
+  constructor(options: RecordKeeperOptions) {
+    this.#options = options;
+  }
+
+  get record(): ClusterRecord {
+    return this.#record;
+  }
+
+  async load(): Promise<void> {
+    const { file, logger } = this.#options;
+    const read = await readCheckedJson(file);
+    const parsed = clusterRecordSchema.safeParse(read.kind === "ok" && read.value);
+    if (parsed.success) {
+      this.#record = parsed.data;
+    } else if (read.kind !== "absent") {
+      logger.warn(`${file} can't be used: the other nodes will provide a new copy`);
+    }
+  }
+
+  /** Of the other sidecars. */
+  get peers(): string[] {
+    const { ruleset, host, grpcPort } = this.#options.status();
+    const all = new Set([
+      ...this.#record.nodes.map((node) => `${node.host}:${node.ports.grpc}`),
+      ...peerAddresses(ruleset?.text).map(({ grpc }) => grpc),
+    ]);
+    all.delete(`${host}:${grpcPort}`);
+    return [...all];
+  }
+
+  /** Takes the newest record that anybody has. Doesn't wait for silent nodes once the leader has answered. */
+  async refresh(): Promise<ClusterRecord> {
+    await this.fetch();
+    return this.#record;
+  }
+
+  /** False: it has a leader, which didn't answer. */
+  async fetch(): Promise<boolean> {
+    const { state, leader, ruleset } = this.#options.status();
+    if (state === "leader") {
+      await this.#copy((await this.stored()).record);
+      return true;
+    }
+    const ask = (address: string) => manage(address, "record", {}, askTimeoutMs).catch(() => undefined);
+    const leading = peerAddresses(ruleset?.text).find(({ id }) => id === leader);
+    const first = leading && (await ask(leading.grpc));
+    for (const record of first === undefined ? await Promise.all(this.peers.map(ask)) : [first]) {
+      await this.#copy(record ?? emptyRecord);
+    }
+    return leader === null || first !== undefined;
+  }
+
+  /** On the leader. The database is read once in a term: nobody else writes the row. */
+  stored(): Promise<Stored> {
+    const { term } = this.#options.status();
+    if (this.#read?.term !== term) {
+      this.#read = { term, stored: this.#select() };
+      this.#read.stored.catch(() => {
+        this.#read = undefined;
+      });
+    }
+    return this.#read.stored;
+  }
+
+  /** On the leader. Returns when the change is committed. `edit` may throw; then nothing is changed. */
+  change(edit: (stored: Stored) => Stored): Promise<ClusterRecord> {
+    const status = this.#options.status();
+    if (!leadsWithQuorum(status)) {
+      return Promise.reject(refuse(`${status.node} can't commit anything now: see "quorate status"`));
+    }
+    const done = this.#changes.then(() => this.#change(edit));
+    this.#changes = done.catch(() => undefined);
+    return done;
+  }
+
+  async #change(edit: (stored: Stored) => Stored): Promise<ClusterRecord> {
+    const before = await this.#select();
+    const edited = edit(before);
+    const record = { ...edited.record, version: before.record.version + 1 };
+    await this.#sql(`create schema if not exists quorate_cluster;
+      create table if not exists ${recordTable} (one boolean primary key check (one), record jsonb, invitations jsonb)`);
+    const written = await this.#sql(
+      `insert into ${recordTable} as r values (true, $1, $2) on conflict (one) do update set record = $1, invitations = $2
+       where r.record->'version' < excluded.record->'version' returning one`,
+      [JSON.stringify(record), JSON.stringify(edited.invitations)],
+    ).finally(() => {
+      this.#read = undefined;
+    });
+    if (written.length === 0) {
+      throw refuse("another leader has changed the cluster's record meanwhile: try again");
+    }
+    const former = this.peers;
+    await this.#copy(record);
+    for (const address of new Set([...former, ...this.peers])) {
+      manage(address, "refreshRecord", {}).catch(() => undefined); // it also asks by itself
+    }
+    return record;
+  }
+
+  async #select(): Promise<Stored> {
+    const [table] = await this.#sql(`select to_regclass('${recordTable}') as name`);
+    const [row] = table?.["name"] === null ? [] : await this.#sql(`select * from ${recordTable}`);
+    const found = storedSchema.parse(row ?? { record: emptyRecord, invitations: [] });
+    // The first record of a new or restored cluster is only in the file.
+    return found.record.version < this.#record.version ? { ...found, record: this.#record } : found;
+  }
+
+  #sql(text: string, values: readonly string[] = []): ReturnType<typeof localQuery> {
+    const options = ownSettings.map((each) => `-c ${each}`).join(" ");
+    return localQuery(this.#options.postgres, text, { values, options, applicationName: "quorate record" });
+  }
+
+  #copy(record: ClusterRecord): Promise<void> {
+    const done = this.#copies.then(async () => {
+      const before = this.#record;
+      if (record.version > before.version) {
+        await writeCheckedJson(this.#options.file, record);
+        this.#record = record;
+        this.#options.changed(before);
+      }
+    });
+    this.#copies = done.catch(() => undefined);
+    return done;
+  }
+}

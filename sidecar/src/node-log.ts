@@ -1,0 +1,63 @@
+/**
+ * A node's log. Standard output gets JSON lines of all parts, Postgres included. log/sidecar.log gets the same without
+ * Postgres, for `quorate logs`. If standard output is that file already, nothing is written twice.
+ */
+import { fstatSync, statSync } from "node:fs";
+import { appendFile } from "node:fs/promises";
+import { createLoggerTo, keepLogsBounded, type Logger, logDestination, redact } from "@quorate/common";
+import type { NodePaths } from "@quorate/config/node-paths.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { forwardPostgresLog } from "./postgres-log.ts";
+
+export type NodeLog = {
+  readonly loggerOf: (component: string) => Logger;
+  /** For the gateway's lines. Undefined: it can write them itself. */
+  readonly wrote: ((line: string) => void) | undefined;
+  /** Before the process ends. */
+  readonly flush: () => Promise<unknown>;
+};
+
+const mostWaitingBytes = 1 << 20;
+
+/** Never waits for the disk: a sidecar must be able to report that it hangs. */
+function backgroundFile(file: string) {
+  let waiting = "";
+  let last = Promise.resolve();
+  const append = (): Promise<void> => {
+    const text = waiting;
+    waiting = "";
+    return appendFile(file, text, { mode: 0o640 }).catch(() => undefined);
+  };
+  const write = (line: string): void => {
+    if (waiting === "") {
+      last = last.then(append);
+    }
+    waiting += waiting.length < mostWaitingBytes ? line : "";
+  };
+  return { write, flush: () => last };
+}
+
+export function openNodeLog(config: SidecarConfig, paths: NodePaths): NodeLog {
+  const fields = { node: config.node.id, cluster: config.cluster };
+  const output = logDestination({ name: "sidecar", fields });
+  const loggers = (to: typeof output) => (name: string) =>
+    createLoggerTo(to, { name, level: config.logLevel, fields });
+  const [file, own] = [statSync(paths.sidecarLog, { throwIfNoEntry: false }), fstatSync(1)];
+  if (file?.ino === own.ino && file.dev === own.dev) {
+    return { loggerOf: loggers(output), wrote: undefined, flush: async () => undefined };
+  }
+  const copy = backgroundFile(paths.sidecarLog);
+  const write = (line: string): void => {
+    output.write(line);
+    copy.write(line);
+  };
+  const loggerOf = loggers({ write });
+  keepLogsBounded(
+    () => [paths.sidecarLog],
+    (error) => loggerOf("sidecar").warn({ err: error }, "sidecar.log can't be rotated"),
+  );
+  const rest = forwardPostgresLog(paths.postgresLog, (entry) =>
+    output.write(`${JSON.stringify(redact({ ...entry, ...fields }))}\n`),
+  );
+  return { loggerOf, wrote: (line) => write(`${line}\n`), flush: () => Promise.all([rest(), copy.flush()]) };
+}

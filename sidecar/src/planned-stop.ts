@@ -1,0 +1,86 @@
+/** A node that is asked to stop: a leader hands over first, and Postgres never waits for a quorum that is gone. */
+import { sleep } from "@quorate/common";
+import { changeProblem, type NodeId, noLsn, strainOf, successors } from "@quorate/consensus";
+import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { openSession } from "./cluster/errands.ts";
+import { meetsRule } from "./roles.ts";
+import type { SidecarNode } from "./sidecar-node.ts";
+
+/** `docker stop` waits for ten seconds. A busy host gets more. */
+const hearMs = 1_000;
+const handOverMs = 6_000;
+const options = { quiesceTimeoutMs: 1_000, catchUpTimeoutMs: 1_000 };
+/** The followers' streams also end when the last checkpoint has got its quorum. Then Postgres ends within this time. */
+const lastStepsMs = 500;
+
+function followersOf(session: CohortSession, { node, term }: NodeStatus): NodeId[] {
+  const follows = (each: NodeStatus): boolean =>
+    each.leader === node && each.promisedTerm <= term && each.receiver?.state === "streaming";
+  return session
+    .statuses()
+    .filter(follows)
+    .map((each) => each.node);
+}
+
+/** The others can elect a leader without this node. */
+function isDispensable(session: CohortSession, own: NodeStatus): boolean {
+  const others = session
+    .statuses()
+    .filter(({ node, postgres }) => node !== own.node && postgres === "running");
+  return changeProblem(session.observation().rulesets, new Set(others.map(({ node }) => node))) === null;
+}
+
+async function handOver(session: CohortSession, node: SidecarNode, own: NodeStatus): Promise<void> {
+  const flushed = new Map(session.statuses().map((status) => [status.node, status.flushedLsn ?? noLsn]));
+  const [to] = successors(session.observation(), own.node, flushed);
+  if (to === undefined || !isDispensable(session, own)) {
+    return node.logger.warn("stopping without a successor: no other node can lead");
+  }
+  const reason = `${own.node} is asked to stop`;
+  const request = { leader: own.node, term: own.term, to, reason, options };
+  const problem = await changeAsPlanned(session, request, (line) => node.logger.info(line));
+  if (problem === undefined) {
+    return node.logger.info(`${to} has taken over`);
+  }
+  node.logger.warn({ problem }, "could not hand over as planned: open transactions are cut");
+  if (node.status().state === "leader") {
+    await session.changeLeader({ reason }, 0);
+  }
+}
+
+/** `alone`: the other nodes continue. `clientsGone`: of this node's own gateway. */
+export async function stopAsPlanned(
+  node: SidecarNode,
+  peers: readonly string[],
+  alone: boolean,
+  clientsGone: () => Promise<void>,
+): Promise<void> {
+  node.supervisor.startNoMore();
+  const own = node.status();
+  if (own.inRecovery || peers.length === 0) {
+    await clientsGone();
+    return node.end("stop");
+  }
+  const session = openSession(own, peers, node.logger);
+  const moreMs = 4 * Math.min(5_000, strainOf(own.delays));
+  await session.waitFor(
+    () => session.watched().every((each) => each.reachable || each.lastEnd !== undefined) || undefined,
+    hearMs + moreMs,
+  );
+  if (alone && own.state === "leader") {
+    const inVain = session.waitFor(() => !isDispensable(session, own) || undefined, handOverMs + moreMs);
+    await Promise.race([handOver(session, node, own), inVain]);
+  }
+  await clientsGone();
+  const ended = node.end("stop");
+  const watch = async (): Promise<void> => {
+    if (await session.waitFor(() => !meetsRule(own, followersOf(session, own)) || undefined, 600_000)) {
+      await sleep(node.status().promisedTerm > own.term ? 0 : lastStepsMs);
+      node.supervisor.hurry();
+    }
+  };
+  void watch();
+  await ended.finally(() => session.close());
+}
