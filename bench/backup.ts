@@ -130,7 +130,7 @@ async function throughput(cluster: TestCluster, { rounds }: Options): Promise<vo
     for (let round = 0; round < rounds; round++) {
       await inTurn(round, [
         async () =>
-          cost.ours.push(await measured(() => quietly(() => backupNow(cluster.dir, { type: "full" })))),
+          cost.ours.push(await measured(() => quietly(() => backupNow(cluster.open, { type: "full" })))),
         async () => cost.plain.push(await measured(() => plain(plainBackup(cluster, leader)))),
       ]);
       await inTurn(round, [
@@ -219,7 +219,7 @@ async function tpsDuringBackup(cluster: TestCluster, { rounds, tpsSeconds }: Opt
     let goOn = true;
     const backups = (async () => {
       while (goOn) {
-        await quietly(() => backupNow(cluster.dir, { type: "full" }));
+        await quietly(() => backupNow(cluster.open, { type: "full" }));
       }
     })();
     during.push(await measure());
@@ -312,7 +312,7 @@ async function bench(options: Options): Promise<void> {
     if (wanted("throughput")) {
       await throughput(cluster, options);
     } else {
-      await quietly(() => backupNow(cluster.dir, { type: "full" }));
+      await quietly(() => backupNow(cluster.open, { type: "full" }));
     }
     if (wanted("tps")) {
       await tpsDuringBackup(cluster, options);

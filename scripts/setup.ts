@@ -16,7 +16,11 @@ Usually started by npm start and npm test, which install what is missing first.
 async function start(args: readonly string[]): Promise<number> {
   await ensurePostgres();
   const main = path.join(repoRoot, "orchestrator/cli/src/main.ts");
-  const child = spawn(process.execPath, [main, "up", ...args], { stdio: "inherit" });
+  const child = spawn(
+    process.execPath,
+    [main, "up", ...(args.includes("--no-gateway") ? [] : ["--as-machines"]), ...args],
+    { stdio: "inherit" },
+  );
   process.on("SIGINT", () => {
     if (!process.stdin.isTTY) {
       child.kill("SIGINT");

@@ -135,7 +135,16 @@ t.test("policy, settings and restarts of a running cluster", async (test) => {
     test.equal((await cluster.picture()).term, term, "without a leader change");
     await done(test, cluster, "policy", "set", "majority");
 
-    const set = done(test, cluster, "cluster", "set", "--value", "work_mem=7MB", "--json");
+    const set = done(
+      test,
+      cluster,
+      "cluster",
+      "set",
+      "--value",
+      "work_mem=7MB",
+      "shared_buffers=48MB",
+      "--json",
+    );
     const died = await killingOrchestrators(cluster, set);
     test.ok(died > 0, `${died} orchestrators were killed meanwhile`);
     const { steps, ...rest } = JSON.parse(await set);

@@ -162,8 +162,21 @@ function handOverFrom({ leader, nodes, ruleset }: ClusterPicture, { id }: NodePi
     : [`  ${id} leads, so WRITES FAIL. ${next.id} has room: "quorate switchover --to ${next.id}"`];
 }
 
+/** No leader has answered, but one may work: among the nodes that don't answer, or heard by those that do. */
+export function isLeaderUnknown(picture: ClusterPicture): boolean {
+  const { leader, nodes } = picture;
+  const silent = new Set(nodes.filter(({ problem }) => problem !== null).map(({ id }) => nodeId(id)));
+  const behind = (id: NodeId): NodeId[] =>
+    nodes.filter((node) => node.hearsLeader && node.leader === id).map((node) => nodeId(node.id));
+  const mayWork = rulesOf(picture).some(
+    ({ id, rule }) => silent.has(id) && canFulfil(rule, new Set([...silent, ...behind(id)])),
+  );
+  return leader === null && (silent.size === nodes.length || mayWork);
+}
+
 /** What stops the cluster or a node, and the way out. It is shown first. */
 export function alarmsOn(picture: ClusterPicture): string[] {
+  const stuck = canGoOn(picture) ? [] : wayOut(picture);
   const full = picture.nodes.flatMap((node) =>
     node.diskFull === null
       ? []
@@ -173,7 +186,10 @@ export function alarmsOn(picture: ClusterPicture): string[] {
         ],
   );
   return [
-    ...(canGoOn(picture) ? [] : wayOut(picture)),
+    ...stuck,
+    ...(stuck.length > 0 && isLeaderUnknown(picture)
+      ? ["That is how it looks from here. The nodes that don't answer may still work together."]
+      : []),
     ...full,
     ...frozenNodes(picture),
     ...wrongSettings(picture),

@@ -3,13 +3,13 @@
  * repository on one of them. All nodes share one common name, because pgBackRest admits clients by name, and a new
  * node is on no list yet.
  */
+
 import { readFileSync } from "node:fs";
 import path from "node:path";
 import { defaultTlsPort } from "@quorate/config/backup-config.ts";
+import { backupClient } from "@quorate/config/machine-files.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { type ClusterNode, type OpenCluster, paths, writeJson } from "./cluster/files.ts";
-
-export const backupClient = "quorate-backup";
 
 export type BackupHolder = {
   readonly name: string;

@@ -1,43 +1,56 @@
 /** quorate backup list | now | verify */
+
 import path from "node:path";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
-import { type BackupWork, type Outcome, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
+import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
 import { type LocalServer, nameTimeline } from "@quorate/backup/local-sql.ts";
-import { BackupError } from "@quorate/backup/pgbackrest.ts";
 import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
+import { QuorateError } from "@quorate/common";
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { AuditTrail } from "@quorate/orchestrator/events.ts";
 import { connectSidecar } from "@quorate/proto";
+import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { type BackupSource, backupConfigOf, withBackupSource } from "./cluster/backup-source.ts";
-import { findNode, type OpenCluster, openCluster, paths } from "./cluster/files.ts";
+import { findNode, type OpenCluster, paths } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
-import { grpcAddress, takeLivePicture, takeSightings } from "./sightings.ts";
+import { anyNode, grpcAddress, takeLivePicture, takeSightings } from "./sightings.ts";
+import { withSocketOf } from "./superuser.ts";
 
 export type JsonOption = {
   readonly json?: boolean;
 };
 
-export async function backupList(dir: string, { json }: JsonOption): Promise<void> {
-  await withBackupSource(openCluster(dir), async ({ pgbackrest }) => {
-    const info = await pgbackrest.info();
-    const backups = info.kind === "ok" ? info.backups : [];
-    if (json === true) {
-      console.log(JSON.stringify(backups, undefined, 2));
-      return;
-    }
-    if (backups.length === 0) {
-      console.log("no backup yet");
-    }
-    for (const { label, type, stoppedAtMs, databaseBytes, repositoryBytes, lsnStop, damaged } of backups) {
-      console.log(
-        `${label.padEnd(34)} ${type.padEnd(4)} ${new Date(stoppedAtMs).toISOString().slice(0, 19)}Z ` +
-          `${formatBytes(databaseBytes).padStart(8)} ${formatBytes(repositoryBytes).padStart(8)} ${lsnStop}` +
-          (damaged ? " DAMAGED PAGES" : ""),
-      );
-    }
-  });
+type Outcome = ReplyOf<"backUp">;
+
+const workTimeoutMs = 48 * 3_600_000;
+
+/** A local cluster's backups can be read while it is stopped. */
+async function backupsOf(cluster: OpenCluster): Promise<Readonly<ReplyOf<"listBackups">>> {
+  if (cluster.remote === true) {
+    return manage(grpcAddress(await anyNode(cluster)), "listBackups", {});
+  }
+  const info = await withBackupSource(cluster, ({ pgbackrest }) => pgbackrest.info());
+  return info.kind === "ok" ? info.backups : [];
+}
+
+export async function backupList(cluster: OpenCluster, { json }: JsonOption): Promise<void> {
+  const backups = await backupsOf(cluster);
+  if (json === true) {
+    console.log(JSON.stringify(backups, undefined, 2));
+    return;
+  }
+  if (backups.length === 0) {
+    console.log("no backup yet");
+  }
+  for (const { label, type, stoppedAtMs, databaseBytes, repositoryBytes, lsnStop, damaged } of backups) {
+    console.log(
+      `${label.padEnd(34)} ${type.padEnd(4)} ${new Date(stoppedAtMs).toISOString().slice(0, 19)}Z ` +
+        `${formatBytes(databaseBytes).padStart(8)} ${formatBytes(repositoryBytes).padStart(8)} ${lsnStop}` +
+        (damaged ? " DAMAGED PAGES" : ""),
+    );
+  }
 }
 
 function workOf(source: BackupSource): BackupWork {
@@ -86,38 +99,47 @@ async function tell(
 
 function report({ run, problem }: Outcome, json: boolean): void {
   if (problem !== null) {
-    throw new BackupError(problem, run.what);
+    throw new QuorateError(problem.code, `${run.what}: ${problem.message}; ${problem.todo}`);
   }
   console.log(json ? JSON.stringify(run, undefined, 2) : run.message);
 }
 
-export async function backupVerify(dir: string, { json }: JsonOption): Promise<void> {
-  const cluster = openCluster(dir);
-  await withBackupSource(cluster, async (source) =>
-    report(await tell(cluster, "verify", () => runVerify(workOf(source))), json === true),
-  );
+export async function backupVerify(cluster: OpenCluster, { json }: JsonOption): Promise<void> {
+  const verify = async (): Promise<Outcome> =>
+    cluster.remote === true
+      ? manage(grpcAddress(await anyNode(cluster)), "verifyBackups", {}, workTimeoutMs)
+      : withBackupSource(cluster, (source) => runVerify(workOf(source)));
+  report(await tell(cluster, "verify", verify), json === true);
 }
 
 /** Taken from a follower that streams, else from the leader; by the node that has the repository, if only one has. */
 export async function backupNow(
-  dir: string,
+  cluster: OpenCluster,
   options: JsonOption & { readonly type?: BackupType },
 ): Promise<void> {
-  const cluster = openCluster(dir);
   const { leader, nodes, term } = await takeLivePicture(cluster);
   if (leader === null) {
     throw cliErrors.error("no_leader", 'a backup needs a leader: see "quorate status" for the reason');
   }
+  const follower = nodes.find(({ id, streaming }) => id !== leader && streaming)?.id;
+  const { type = "incr" } = options;
+  if (cluster.remote === true) {
+    const maker = findNode(cluster, follower ?? leader);
+    await withSocketOf(findNode(cluster, leader), (server) => nameTimeline(server, term));
+    const place =
+      follower === undefined ? null : await placeIn(cluster, leader, { host: maker.host, tls: true });
+    console.error(`${maker.id} makes the backup`);
+    const make = () => manage(grpcAddress(maker), "backUp", { type, other: place }, workTimeoutMs);
+    return report(await tell(cluster, "backup", make), options.json === true);
+  }
   const { backup, host, node } = backupConfigOf(cluster);
   const exclusive = backup.repository.type === "posix" && backup.repository.host !== undefined;
-  const follower = nodes.find(({ id, streaming }) => id !== leader && streaming)?.id;
   const from = exclusive ? node.id : (follower ?? leader);
   const other = from === leader ? (exclusive ? follower : undefined) : leader;
   const reach = { host, tls: backup.tls !== undefined };
   await nameTimeline(localServer(cluster, leader), term);
   await withBackupSource(reordered(cluster, from), async (source) => {
     const place = other === undefined ? "self" : await placeIn(cluster, other, reach);
-    const type = options.type ?? "incr";
     const due = { type, sinceMs: 0, reason: `requested by an operator, taken from ${from}` };
     const outcome = await tell(cluster, "backup", () => runBackup(workOf(source), due, place));
     report(outcome, options.json === true);

@@ -158,6 +158,12 @@ export async function certsInit(
   { days = defaultDays, gatewayNames }: CertsOptions = {},
 ): Promise<void> {
   const cluster = withNames(openCluster(dir), gatewayNames);
+  if (cluster.file.joined === true) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      "this cluster already has certificates, and its nodes renew them by themselves",
+    );
+  }
   if (supervisorPid(dir) !== undefined) {
     throw orchestratorErrors.error(
       "bad_option",

@@ -1,33 +1,23 @@
 /**
  * quorate switchover, quorate failover: this process is a coordinator like the orchestrators, and runs the same core.
  */
-import { setTimeout as delay } from "node:timers/promises";
-import { createLogger, messageOf } from "@quorate/common";
-import {
-  beginPlannedChange,
-  defaultPlannedChangeOptions,
-  type NodeId,
-  noLsn,
-  type PlannedChangeEffect,
-  type PlannedChangeEvent,
-  type PlannedChangeState,
-  stepPlannedChange,
-} from "@quorate/consensus";
+
+import { createLogger } from "@quorate/common";
+import { defaultPlannedChangeOptions, type NodeId, noLsn } from "@quorate/consensus";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
-import { findNode, openCluster } from "./cluster/files.ts";
+import { findNode, type OpenCluster } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
 import { type LeaderPlanInput, leaderPlan } from "./leader-plan.ts";
-import { grpcAddress } from "./sightings.ts";
+import { grpcAddress, notRunning } from "./sightings.ts";
 import { chooseSuccessor } from "./successor.ts";
 import { isStreaming } from "./view.ts";
 import { answer, say } from "./voice.ts";
 
 const changeTimeoutMs = 30_000;
 const regroupTimeoutMs = 15_000;
-const progressDeadlineMs = 500;
-const progressIntervalMs = 5;
 
 type Situation = {
   readonly session: CohortSession;
@@ -38,11 +28,10 @@ type Situation = {
 
 async function withSituation(
   verb: LeaderPlanInput["verb"],
-  dir: string,
+  cluster: OpenCluster,
   wished: string | undefined,
   act: (situation: Situation) => Promise<void>,
 ): Promise<void> {
-  const cluster = openCluster(dir);
   if (wished !== undefined) {
     findNode(cluster, wished);
   }
@@ -58,10 +47,7 @@ async function withSituation(
         (wished === undefined || statuses.some(({ node }) => node === wished)),
     );
     if (session.statuses().length === 0) {
-      throw cliErrors.error(
-        "not_running",
-        `the cluster in ${dir} is not running: start it with "quorate up"`,
-      );
+      throw notRunning(cluster);
     }
     const leader = leaderAmong(session.statuses());
     const flushed = new Map(session.statuses().map((status) => [status.node, status.flushedLsn ?? noLsn]));
@@ -123,8 +109,8 @@ function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: Situat
   answer({ steps });
 }
 
-export async function failover(dir: string, options: LeaderOptions): Promise<void> {
-  await withSituation("failover", dir, options.to, async (situation) => {
+export async function failover(cluster: OpenCluster, options: LeaderOptions): Promise<void> {
+  await withSituation("failover", cluster, options.to, async (situation) => {
     const { session, leader, to } = situation;
     if (options.dryRun === true) {
       return showPlan("failover", situation);
@@ -150,8 +136,8 @@ export async function failover(dir: string, options: LeaderOptions): Promise<voi
   });
 }
 
-export async function switchover(dir: string, options: LeaderOptions): Promise<void> {
-  await withSituation("switchover", dir, options.to, async (situation) => {
+export async function switchover(cluster: OpenCluster, options: LeaderOptions): Promise<void> {
+  await withSituation("switchover", cluster, options.to, async (situation) => {
     const { session, leader, to } = situation;
     if (leader === undefined) {
       throw cliErrors.error(
@@ -172,138 +158,18 @@ export async function switchover(dir: string, options: LeaderOptions): Promise<v
 }
 
 /** A planned change. Undefined if it worked, otherwise the reason (then the old leader continues). */
-export async function handOver(
+export function handOver(
   session: CohortSession,
   leader: NodeStatus,
   to: NodeId,
 ): Promise<string | undefined> {
-  const startedMs = performance.now();
-  const problem = await new PlannedChange(session, leader, to).run();
-  await session.record({
-    kind: "planned",
-    row: "switchover",
-    reason: `an operator hands the leadership over from ${leader.node}`,
-    outcome: problem ?? `${to} leads`,
-    ok: problem === undefined,
-    durationMs: Math.round(performance.now() - startedMs),
-    node: to,
-  });
-  return problem;
-}
-
-/** The shell of the core's planned change. */
-class PlannedChange {
-  readonly #session: CohortSession;
-  readonly #leader: NodeStatus;
-  readonly #to: NodeId;
-  #state: PlannedChangeState | undefined;
-  #timer: NodeJS.Timeout | undefined;
-  #finish: (problem: string | undefined) => void = () => undefined;
-  /** Answers that must arrive before the end: the old leader must know that it may continue. */
-  readonly #pending = new Set<Promise<void>>();
-
-  constructor(session: CohortSession, leader: NodeStatus, to: NodeId) {
-    this.#session = session;
-    this.#leader = leader;
-    this.#to = to;
-  }
-
-  async run(): Promise<string | undefined> {
-    const finished = new Promise<string | undefined>((resolve) => {
-      this.#finish = resolve;
-    });
-    const step = beginPlannedChange({
-      leader: this.#leader.node,
-      term: this.#leader.term,
-      to: this.#to,
-      reason: "switchover requested by an operator",
-      options: defaultPlannedChangeOptions,
-    });
-    this.#state = step.state;
-    for (const effect of step.effects) {
-      this.#perform(effect);
-    }
-    const problem = await finished;
-    clearTimeout(this.#timer);
-    await Promise.all(this.#pending);
-    return problem;
-  }
-
-  #dispatch(event: PlannedChangeEvent): void {
-    if (this.#state === undefined) {
-      return;
-    }
-    const { state, effects } = stepPlannedChange(this.#state, event);
-    this.#state = state;
-    for (const effect of effects) {
-      this.#perform(effect);
-    }
-  }
-
-  #perform(effect: PlannedChangeEffect): void {
-    switch (effect.kind) {
-      case "quiesce": {
-        const done = this.#quiesce(effect).finally(() => this.#pending.delete(done));
-        this.#pending.add(done);
-        return;
-      }
-      case "timer":
-        this.#timer = setTimeout(() => this.#dispatch({ kind: "timer" }), effect.afterMs);
-        void this.#reportProgress();
-        return;
-      case "changeLeader":
-        void this.#session
-          .changeLeader({ reason: effect.reason, candidate: effect.candidate }, 0)
-          .then((outcome) => this.#dispatch({ kind: "changed", outcome }));
-        return;
-      case "finished":
-        this.#finish(effect.ok ? undefined : effect.reason);
-        return;
-    }
-  }
-
-  async #quiesce({ node, term, on, timeoutMs }: PlannedChangeEffect & { kind: "quiesce" }): Promise<void> {
-    const client = this.#session.client(node);
-    const failed = (reason: string): void => {
-      if (on) {
-        this.#dispatch({ kind: "quiesceFailed", reason });
-      }
-    };
-    if (client === undefined) {
-      return failed("no connection");
-    }
-    try {
-      const reply = await client.quiesce({ term, on, timeoutMs });
-      if (!reply.ok) {
-        failed(reply.refusal.message);
-      } else if (on && reply.lsn === null) {
-        failed("it didn't report the end of its log");
-      } else if (on && reply.lsn !== null) {
-        say(`  ${node} holds new transactions; the running ones are done`);
-        this.#dispatch({ kind: "quiesced", lsn: reply.lsn });
-      }
-    } catch (error) {
-      failed(messageOf(error));
-    }
-  }
-
-  /**
-   * Feeds the intended leader's statuses to the core until it has caught up. They are asked for: the position in one
-   * that comes by itself may be a quarter of a second old, and all writers wait.
-   */
-  async #reportProgress(): Promise<void> {
-    while (this.#state?.kind === "catchingUp") {
-      const status = await this.#session
-        .client(this.#to)
-        ?.getStatus({ deadlineMs: progressDeadlineMs })
-        .catch(() => undefined);
-      if (status !== undefined && status.flushedLsn !== null) {
-        const { node, leader, term, flushedLsn } = status;
-        this.#dispatch({ kind: "progress", node, leader, term, flushedLsn });
-      }
-      if (this.#state.kind === "catchingUp") {
-        await delay(progressIntervalMs);
-      }
-    }
-  }
+  const reason = `an operator hands the leadership over from ${leader.node}`;
+  const request = {
+    leader: leader.node,
+    term: leader.term,
+    to,
+    reason,
+    options: defaultPlannedChangeOptions,
+  };
+  return changeAsPlanned(session, request, (line) => say(`  ${line}`));
 }

@@ -32,6 +32,7 @@ import {
   addNodeFiles,
   markAdded,
   type NewNode,
+  needSupervisor,
   planNode,
   readReplacement,
   removeNodeData,
@@ -44,7 +45,7 @@ import {
 import { livePid } from "./cluster/processes.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
-import { grpcAddress, isLeaderKnown } from "./sightings.ts";
+import { grpcAddress, isLeaderKnown, notRunning } from "./sightings.ts";
 import { say } from "./voice.ts";
 
 const reachTimeoutMs = 600_000;
@@ -67,10 +68,7 @@ export async function withSession<T>(
   try {
     await session.hear((statuses) => isLeaderKnown(statuses, cluster.file.nodes.length));
     if (session.statuses().length === 0) {
-      throw cliErrors.error(
-        "not_running",
-        `the cluster in ${cluster.dir} is not running: start it with "quorate up"`,
-      );
+      throw notRunning(cluster);
     }
     return await use(session);
   } finally {
@@ -90,8 +88,10 @@ function goalOf({ policy: text, nodes, observers = [], leaving = [] }: Wish): Co
   return { policy, options: options as CohortGoal["options"], nodes, observers, leaving };
 }
 
+type GoalNow = (observation: Observation) => CohortGoal;
+
 /** Performs step after step until the goal is reached. */
-async function reach(session: CohortSession, goal: CohortGoal): Promise<void> {
+async function reach(session: CohortSession, goal: GoalNow): Promise<void> {
   const deadlineMs = performance.now() + reachTimeoutMs;
   let last = "";
   const tell = (line: string): void => {
@@ -101,7 +101,7 @@ async function reach(session: CohortSession, goal: CohortGoal): Promise<void> {
     last = line;
   };
   for (;;) {
-    const step = nextCohortStep(goal, session.observation());
+    const step = nextCohortStep(goal(session.observation()), session.observation());
     if (step.kind === "done") {
       return say(step.reason);
     }
@@ -203,8 +203,10 @@ function wishFor({ file }: OpenCluster, change: { policy?: string; leaving?: str
   };
 }
 
-export async function addNode(dir: string, wish: NewNode, options: ChangeOptions): Promise<void> {
-  const before = openCluster(dir);
+export async function addNode(before: OpenCluster, options: NewNode & ChangeOptions): Promise<void> {
+  const { dir } = before;
+  const wish: NewNode = options;
+  needSupervisor(before);
   const begun = await withSession(before, async (session) =>
     begunNode(before.file, wish, seenBy(session.observation())),
   );
@@ -247,39 +249,39 @@ async function join(dir: string, node: ClusterNode, options: ChangeOptions, goes
     if (session.status(id)?.operatorStopped === true) {
       await session.client(id)?.control({ action: "start" });
     }
-    await reach(session, goal);
+    await reach(session, () => goal);
   });
   markAdded(openCluster(dir), node.id);
 }
 
 /** True when the goal is reached; with `dryRun` only the steps are shown. */
-async function reached(
+export async function reached(
   cluster: OpenCluster,
-  goal: CohortGoal,
+  goal: GoalNow,
   options: ChangeOptions,
-  begin: () => void = () => undefined,
+  begin: () => unknown = () => undefined,
 ): Promise<boolean> {
   const { dryRun = false, json = false } = options;
   await withSession(cluster, async (session) => {
-    const plan = dryRunCohortChange(goal, session.observation());
+    const plan = dryRunCohortChange(goal(session.observation()), session.observation());
     if (dryRun) {
       return printDryRun(plan, json);
     }
     if (plan.end.kind === "refused") {
       throw cliErrors.error("refused", plan.end.reason);
     }
-    begin();
+    await begin();
     await reach(session, goal);
   });
   return !dryRun;
 }
 
 export async function removeNode(
-  dir: string,
+  cluster: OpenCluster,
   id: string,
   options: ChangeOptions & { purge?: boolean },
 ): Promise<void> {
-  const cluster = openCluster(dir);
+  needSupervisor(cluster);
   if (!cluster.file.nodes.some((node) => node.id === id) && isLeftOver(cluster, id)) {
     // Interrupted after it had left.
     if (options.dryRun === true) {
@@ -289,7 +291,7 @@ export async function removeNode(
   }
   findNode(cluster, id);
   const goal = goalOf(wishFor(cluster, { leaving: id }));
-  if (!(await reached(cluster, goal, options))) {
+  if (!(await reached(cluster, () => goal, options))) {
     return;
   }
   betweenSteps();
@@ -300,7 +302,7 @@ function isLeftOver(cluster: OpenCluster, id: string): boolean {
   return isNodeId(id) && existsSync(paths.sidecarConfig(cluster.dir, id));
 }
 
-async function clearAway(cluster: OpenCluster, id: string, purge: boolean): Promise<void> {
+export async function clearAway(cluster: OpenCluster, id: string, purge: boolean): Promise<void> {
   betweenSteps();
   tellSupervisor(cluster.dir);
   betweenSteps();
@@ -324,8 +326,9 @@ async function stopped(cluster: OpenCluster, id: string): Promise<void> {
 }
 
 /** Out, its data away, and in again: for a damaged disk, say. What it was like is kept until it is back. */
-export async function replaceNode(dir: string, id: string, options: ChangeOptions): Promise<void> {
-  const cluster = openCluster(dir);
+export async function replaceNode(cluster: OpenCluster, id: string, options: ChangeOptions): Promise<void> {
+  const { dir } = cluster;
+  needSupervisor(cluster);
   const begun = readReplacement(dir);
   if (begun !== undefined && begun.id !== id) {
     throw orchestratorErrors.error(
@@ -337,7 +340,7 @@ export async function replaceNode(dir: string, id: string, options: ChangeOption
   const isMember = cluster.file.nodes.some((each) => each.id === id);
   if (options.dryRun === true) {
     if (isMember) {
-      await removeNode(dir, id, options);
+      await removeNode(cluster, id, options);
     }
     if (options.json !== true) {
       say(`${id} would then be copied from the leader and join again`);
@@ -350,7 +353,7 @@ export async function replaceNode(dir: string, id: string, options: ChangeOption
   betweenSteps();
   if (begun?.left !== true) {
     if (isMember || isLeftOver(cluster, id)) {
-      await removeNode(dir, id, { purge: true });
+      await removeNode(cluster, id, { purge: true });
     }
     writeReplacement(dir, { ...node, left: true });
     betweenSteps();
@@ -361,14 +364,24 @@ export async function replaceNode(dir: string, id: string, options: ChangeOption
   removeReplacement(dir);
 }
 
-export async function changePolicy(dir: string, policy: string, options: ChangeOptions): Promise<void> {
-  const cluster = openCluster(dir);
+export async function changePolicy(
+  cluster: OpenCluster,
+  policy: string,
+  options: ChangeOptions,
+): Promise<void> {
+  const { dir } = cluster;
+  needSupervisor(cluster);
   const goal = goalOf(wishFor(cluster, { policy }));
-  await reached(cluster, goal, options, () => {
-    // First what is wanted, so that orchestrators and later changes of the cohort know it, too.
-    setPolicy(cluster, policy);
-    betweenSteps();
-    tellSupervisor(dir);
-    betweenSteps();
-  });
+  await reached(
+    cluster,
+    () => goal,
+    options,
+    () => {
+      // First what is wanted, so that orchestrators and later changes of the cohort know it, too.
+      setPolicy(cluster, policy);
+      betweenSteps();
+      tellSupervisor(dir);
+      betweenSteps();
+    },
+  );
 }

@@ -1,8 +1,12 @@
 /** quorate url, quorate psql */
+
 import { spawn } from "node:child_process";
-import { existsSync, readFileSync } from "node:fs";
+import { hash } from "node:crypto";
+import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import path from "node:path";
+import { writeDurable } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { manage } from "@quorate/proto/management.ts";
 import {
   accessOf,
   appUrl,
@@ -10,11 +14,13 @@ import {
   findNode,
   gatewayUrl,
   type OpenCluster,
-  openCluster,
   paths,
 } from "./cluster/files.ts";
+import { packaged } from "./cluster/installation.ts";
+import { configHome } from "./cluster/target.ts";
 import { cliErrors } from "./error-codes.ts";
-import { leaderNode, takeLivePicture } from "./sightings.ts";
+import { anyNode, grpcAddress, leaderNode, takeLivePicture } from "./sightings.ts";
+import { withSocketOf } from "./superuser.ts";
 import { answer } from "./voice.ts";
 
 export type TargetOptions = {
@@ -55,7 +61,42 @@ function urlOfAll(cluster: OpenCluster): string {
   return all.href.replace(single, hosts);
 }
 
+/** The application's password, and a file with the cluster's authority. */
+async function loginOf(cluster: OpenCluster): Promise<{ password: string; ca: string | undefined }> {
+  if (cluster.remote !== true) {
+    const password = readFileSync(path.resolve(cluster.dir, cluster.file.app.passwordFile), "utf8").trimEnd();
+    return { password, ca: accessOf(cluster).tls?.ca };
+  }
+  const address = grpcAddress(await anyNode(cluster));
+  const authority = await manage(address, "secret", { name: "authority" });
+  const ca = path.join(
+    configHome(),
+    `${cluster.file.cluster}-${hash("sha256", authority).slice(0, 8)}-ca.pem`,
+  );
+  mkdirSync(configHome(), { recursive: true, mode: 0o700 });
+  await writeDurable(ca, `${authority}\n`, { mode: 0o644 });
+  return { password: await manage(address, "secret", { name: "app" }), ca };
+}
+
+/** Each gateway leads to the leader, and a client takes the first one that answers. */
+async function urlOfMachines(
+  cluster: OpenCluster,
+  options: TargetOptions & { all?: boolean },
+): Promise<string> {
+  const { nodes, app } = cluster.file;
+  const direct = (options.role ?? options.node) !== undefined;
+  const hosts = (direct ? [await chooseNode(cluster, options)] : nodes).map(
+    ({ host, ports }) => `${host}:${direct ? ports.postgres : ports.pooler}`,
+  );
+  const { password, ca = "" } = await loginOf(cluster);
+  const query = `sslmode=verify-full&sslrootcert=${encodeURI(ca)}&connect_timeout=5`;
+  return `postgresql://${app.user}:${encodeURIComponent(password)}@${hosts.join(",")}/${app.database}?${query}`;
+}
+
 async function wantedUrl(cluster: OpenCluster, options: TargetOptions & { all?: boolean }): Promise<string> {
+  if (cluster.remote === true) {
+    return urlOfMachines(cluster, options);
+  }
   if (options.all === true) {
     return urlOfAll(cluster);
   }
@@ -66,10 +107,10 @@ async function wantedUrl(cluster: OpenCluster, options: TargetOptions & { all?: 
 }
 
 export async function url(
-  dir: string,
+  cluster: OpenCluster,
   options: TargetOptions & { all?: boolean; json?: boolean },
 ): Promise<void> {
-  const wanted = await wantedUrl(openCluster(dir), options);
+  const wanted = await wantedUrl(cluster, options);
   if (options.json === true) {
     answer({ url: wanted });
   } else {
@@ -77,52 +118,43 @@ export async function url(
   }
 }
 
-function findPsql(cluster: OpenCluster): string {
-  const built = path.join(cluster.file.binDir, "psql");
-  return existsSync(built) ? built : "psql";
-}
-
-/** By the node's own socket, the only way in for the superuser. It needs no password. */
-function asSuperuser(cluster: OpenCluster, node: ClusterNode): Record<string, string> {
-  const sockets = path.join(paths.node(cluster.dir, node.id), "run");
-  if (!existsSync(sockets)) {
-    throw orchestratorErrors.error(
-      "bad_option",
-      `the superuser can only connect on the machine of ${node.id}: run the command there`,
-    );
-  }
-  return { PGHOST: sockets, PGUSER: "postgres" };
-}
-
-function asApplication(cluster: OpenCluster, node: ClusterNode): Record<string, string> {
-  const { user, passwordFile } = cluster.file.app;
-  const { tls } = accessOf(cluster);
-  return {
-    PGHOST: node.host,
-    PGUSER: user,
-    // Arguments are visible to every user of the machine.
-    PGPASSWORD: readFileSync(path.resolve(cluster.dir, passwordFile), "utf8").trimEnd(),
-    ...(tls === undefined ? {} : { PGSSLMODE: "verify-full", PGSSLROOTCERT: tls.ca }),
-  };
-}
-
-export async function psql(
-  dir: string,
-  options: TargetOptions & { superuser?: boolean },
+function runPsql(
+  { file }: OpenCluster,
   args: readonly string[],
+  variables: Record<string, string>,
 ): Promise<number> {
-  const cluster = openCluster(dir);
-  const node = await chooseNode(cluster, options);
-  const env = {
-    ...process.env,
-    PGPORT: String(node.ports.postgres),
-    PGDATABASE: cluster.file.app.database,
-    ...(options.superuser === true ? asSuperuser(cluster, node) : asApplication(cluster, node)),
-  };
-  const child = spawn(findPsql(cluster), args, { stdio: "inherit", env });
+  const directories = [file.binDir, process.env["QUORATE_BIN_DIR"], packaged("postgres/bin")];
+  const program = directories.flatMap((each) => (each ? [path.join(each, "psql")] : [])).find(existsSync);
+  const env = { ...process.env, PGDATABASE: file.app.database, ...variables };
+  const child = spawn(program ?? "psql", args, { stdio: "inherit", env });
   process.on("SIGINT", () => undefined); // psql's own business: it cancels the query
   return new Promise((resolve, reject) => {
     child.once("error", (error) => reject(new Error(`could not start psql: ${error.message}`)));
     child.once("exit", (code) => resolve(code ?? 1));
+  });
+}
+
+export async function psql(
+  cluster: OpenCluster,
+  options: TargetOptions & { superuser?: boolean },
+  args: readonly string[],
+): Promise<number> {
+  const node = await chooseNode(cluster, options);
+  const port = { PGPORT: String(node.ports.postgres) };
+  if (options.superuser === true) {
+    const at = (sockets: string) => runPsql(cluster, args, { ...port, PGHOST: sockets, PGUSER: "postgres" });
+    const here = path.join(paths.node(cluster.dir, node.id), "run");
+    return cluster.remote !== true && existsSync(here)
+      ? at(here)
+      : withSocketOf(node, ({ socketDirectory }) => at(socketDirectory));
+  }
+  const { password, ca } = await loginOf(cluster);
+  return runPsql(cluster, args, {
+    ...port,
+    PGHOST: node.host,
+    PGUSER: cluster.file.app.user,
+    // Arguments are visible to every user of the machine.
+    PGPASSWORD: password,
+    ...(ca === undefined ? {} : { PGSSLMODE: "verify-full", PGSSLROOTCERT: ca }),
   });
 }

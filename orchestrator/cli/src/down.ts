@@ -85,7 +85,7 @@ export async function stopCluster(cluster: OpenCluster, progress: Progress): Pro
 
 /** Only what `up` and the nodes have made. Other files stay, and so do their directories. */
 export function purge(dir: string): void {
-  for (const name of ["nodes", "orchestrators", "gateways", "backup", "secrets", "tls"]) {
+  for (const name of ["nodes", "orchestrators", "gateways", "backup", "secrets", "tls", "ca.pem"]) {
     rmSync(path.join(dir, name), { recursive: true, force: true });
   }
   for (const file of [paths.supervisorPid(dir), paths.supervisorLog(dir), paths.clusterFile(dir)]) {

@@ -3,7 +3,7 @@ import { messageOf } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { type AuditEvent, explainEvent, formatEvent, mergeEvents } from "@quorate/orchestrator/events.ts";
 import { connectSidecar } from "@quorate/proto";
-import { type ClusterNode, openCluster } from "./cluster/files.ts";
+import type { ClusterNode, OpenCluster } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
 import { grpcAddress } from "./sightings.ts";
 
@@ -36,8 +36,12 @@ export type EventsOptions = {
 
 const defaultLines = 50;
 
-export async function events(dir: string, id: string | undefined, options: EventsOptions): Promise<void> {
-  const { file } = openCluster(dir);
+export async function events(
+  cluster: OpenCluster,
+  id: string | undefined,
+  options: EventsOptions,
+): Promise<void> {
+  const { file } = cluster;
   const kept = await Promise.all(file.nodes.map(ask));
   if (kept.every(({ problem }) => problem !== undefined)) {
     throw cliErrors.error("not_running", `no node answers: start the cluster with "quorate up"`);

@@ -1,7 +1,8 @@
 /**
  * quorate explain: why is done what is done, in words. quorate policy: what a policy is good for, before it is chosen.
  */
-import { guardedGet, messageOf, SecretFile } from "@quorate/common";
+
+import { codeOf, guardedGet, messageOf, SecretFile } from "@quorate/common";
 import {
   builtInPolicies,
   type CohortNode,
@@ -15,16 +16,11 @@ import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
 import { cohortNodes } from "./bring-up.ts";
-import {
-  accessOf,
-  type ClusterOrchestrator,
-  clusterExists,
-  type OpenCluster,
-  openCluster,
-} from "./cluster/files.ts";
+import { accessOf, type ClusterOrchestrator, type OpenCluster } from "./cluster/files.ts";
 import { planCluster, type UpOptions } from "./cluster/plan.ts";
+import { findCluster, type Target } from "./cluster/target.ts";
 import { cliErrors } from "./error-codes.ts";
-import { takeSightings } from "./sightings.ts";
+import { describeAll, takeSightings } from "./sightings.ts";
 
 const askTimeoutMs = 5_000;
 
@@ -55,20 +51,14 @@ async function decisionsOf(
   return (JSON.parse(body) as OrchestratorStatus).decisions;
 }
 
-async function ask(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Promise<string[]> {
-  const title = `${orchestrator.id} (zone ${orchestrator.zone})`;
-  try {
-    const decisions = await decisionsOf(cluster, orchestrator);
-    return [
-      title,
-      ...decisions.map(({ kind, row, reason }) => `  ${kind.padEnd(12)} ${row.padEnd(26)} ${reason}`),
-    ];
-  } catch (error) {
-    return [`${title}: doesn't answer: ${messageOf(error)}`];
-  }
-}
+type Opinion = OrchestratorStatus & {
+  readonly orchestrator: string;
+  readonly zone: string;
+  readonly answers: boolean;
+  readonly problem?: string;
+};
 
-async function askJson(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Promise<unknown> {
+async function ask(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Promise<Opinion> {
   const { id, zone } = orchestrator;
   try {
     return { orchestrator: id, zone, answers: true, decisions: await decisionsOf(cluster, orchestrator) };
@@ -77,18 +67,32 @@ async function askJson(cluster: OpenCluster, orchestrator: ClusterOrchestrator):
   }
 }
 
+async function opinions(cluster: OpenCluster): Promise<Opinion[]> {
+  const { joined, nodes, orchestrators } = cluster.file;
+  if (joined !== true) {
+    return Promise.all(orchestrators.map((each) => ask(cluster, each)));
+  }
+  const described = await describeAll(cluster);
+  return nodes.flatMap(({ id, zone }): Opinion[] => {
+    const decisions = described.find(({ node }) => node === id)?.decisions;
+    if (decisions === undefined) {
+      return [{ orchestrator: id, zone, answers: false, problem: 'see "quorate status"', decisions: [] }];
+    }
+    return decisions === null ? [] : [{ orchestrator: id, zone, answers: true, decisions }];
+  });
+}
+
 function printJson(value: unknown): void {
   console.log(JSON.stringify(value, null, 2));
 }
 
 /** What each orchestrator decides at this moment, with its reasons; or all that it could decide. */
-export async function explain(dir: string, options: { table?: boolean; json?: boolean }): Promise<void> {
+export async function explain(options: Target & { table?: boolean; json?: boolean }): Promise<void> {
   if (options.json === true) {
     if (options.table === true) {
       printJson(failureTable);
     } else {
-      const cluster = openCluster(dir);
-      printJson(await Promise.all(cluster.file.orchestrators.map((each) => askJson(cluster, each))));
+      printJson(await opinions(await findCluster(options)));
     }
     return;
   }
@@ -101,10 +105,13 @@ export async function explain(dir: string, options: { table?: boolean; json?: bo
     }
     return;
   }
-  const cluster = openCluster(dir);
-  const answers = cluster.file.orchestrators.map((each) => ask(cluster, each));
-  for (const lines of await Promise.all(answers)) {
-    console.log(lines.join("\n"));
+  for (const { orchestrator, zone, problem, decisions } of await opinions(await findCluster(options))) {
+    console.log(
+      `${orchestrator} (zone ${zone})${problem === undefined ? "" : `: doesn't answer: ${problem}`}`,
+    );
+    for (const { kind, row, reason } of decisions) {
+      console.log(`  ${kind.padEnd(12)} ${row.padEnd(26)} ${reason}`);
+    }
   }
 }
 
@@ -119,8 +126,8 @@ export function policyList(options: { json?: boolean }): void {
 }
 
 /** Of the running cluster. */
-async function rulesetInForce(dir: string): Promise<Ruleset> {
-  const sightings = await takeSightings(openCluster(dir));
+async function rulesetInForce(target: Target): Promise<Ruleset> {
+  const sightings = await takeSightings(await findCluster(target));
   const newest = sightings
     .flatMap(({ status }) => (status?.ruleset == null ? [] : [status.ruleset]))
     .sort((a, b) => b.version - a.version)[0];
@@ -130,10 +137,11 @@ async function rulesetInForce(dir: string): Promise<Ruleset> {
   throw cliErrors.error("not_running", `no node tells its ruleset: start the cluster with "quorate up"`);
 }
 
-export type PolicyExplainOptions = UpOptions & {
-  readonly cohort?: readonly CohortNode[];
-  readonly json?: boolean;
-};
+export type PolicyExplainOptions = UpOptions &
+  Target & {
+    readonly cohort?: readonly CohortNode[];
+    readonly json?: boolean;
+  };
 
 /** `n1=eu/a,n2=eu/b`: nodes with their region and zone, or with a zone alone. */
 export function parseCohort(text: string): CohortNode[] {
@@ -157,7 +165,7 @@ export function parseCohort(text: string): CohortNode[] {
 }
 
 /** Of a policy for some nodes: those asked for, else those of the cluster, else three in three zones. */
-function rulesetOf(dir: string, policy: string, options: PolicyExplainOptions): Ruleset {
+async function rulesetOf(policy: string, options: PolicyExplainOptions): Promise<Ruleset> {
   if (options.cohort !== undefined) {
     if (options.nodes === undefined && options.zones === undefined) {
       return rulesetFor(policy, options.cohort, 1);
@@ -168,15 +176,13 @@ function rulesetOf(dir: string, policy: string, options: PolicyExplainOptions): 
     );
   }
   const asked = options.nodes !== undefined || options.zones !== undefined;
-  const file =
-    !asked && clusterExists(dir)
-      ? openCluster(dir).file
-      : planCluster({ ...options, policy, cluster: "main", binDir: "/" });
+  const unlessNone = (error: unknown) => (codeOf(error) === "no_cluster" ? undefined : Promise.reject(error));
+  const found = asked ? undefined : await findCluster(options).catch(unlessNone);
+  const file = found?.file ?? planCluster({ ...options, policy, cluster: "main", binDir: "/" });
   return rulesetFor(policy, cohortNodes(file), 1);
 }
 
 export async function policyExplain(
-  dir: string,
   policy: string | undefined,
   options: PolicyExplainOptions,
 ): Promise<void> {
@@ -186,7 +192,7 @@ export async function policyExplain(
       "--cohort, --nodes and --zones need a policy, as in: quorate policy explain majority --nodes 5",
     );
   }
-  const ruleset = policy === undefined ? await rulesetInForce(dir) : rulesetOf(dir, policy, options);
+  const ruleset = policy === undefined ? await rulesetInForce(options) : await rulesetOf(policy, options);
   const explanation = explainRuleset(ruleset);
   if (options.json !== true) {
     console.log(formatExplanation(explanation).join("\n"));

@@ -4,7 +4,7 @@
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import { lacksBytes, whyKeepAside, whyNotPutBack } from "./advice.ts";
-import { findNode, openCluster } from "./cluster/files.ts";
+import { findNode, type OpenCluster } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
 import { grpcAddress, takeLivePicture } from "./sightings.ts";
 import type { ClusterPicture, NodePicture } from "./view.ts";
@@ -35,8 +35,8 @@ function describe(node: NodePicture, ruleset: ClusterPicture["ruleset"]): string
   ];
 }
 
-export async function showLives(dir: string): Promise<void> {
-  const { nodes, ruleset } = await takeLivePicture(openCluster(dir));
+export async function showLives(cluster: OpenCluster): Promise<void> {
+  const { nodes, ruleset } = await takeLivePicture(cluster);
   for (const node of nodes) {
     for (const line of describe(node, ruleset)) {
       say(line);
@@ -65,11 +65,11 @@ export async function showLives(dir: string): Promise<void> {
 }
 
 async function ask(
-  dir: string,
+  cluster: OpenCluster,
   id: string,
   request: Parameters<ReturnType<typeof connectSidecar>["control"]>[0],
 ): Promise<NodeStatus> {
-  const client = connectSidecar(grpcAddress(findNode(openCluster(dir), id)));
+  const client = connectSidecar(grpcAddress(findNode(cluster, id)));
   try {
     const reply = await client.control(request, { deadlineMs: 120_000 });
     if (!reply.ok) {
@@ -81,8 +81,10 @@ async function ask(
   }
 }
 
-async function look(dir: string, id: string): Promise<{ picture: ClusterPicture; node: NodePicture }> {
-  const cluster = openCluster(dir);
+async function look(
+  cluster: OpenCluster,
+  id: string,
+): Promise<{ picture: ClusterPicture; node: NodePicture }> {
   findNode(cluster, id);
   const picture = await takeLivePicture(cluster);
   const node = picture.nodes.find((each) => each.id === id);
@@ -93,8 +95,8 @@ async function look(dir: string, id: string): Promise<{ picture: ClusterPicture;
 }
 
 /** The data that a node has counts from now on for the life that the ruleset names. */
-export async function acceptLife(dir: string, id: string, { dryRun }: Options): Promise<void> {
-  const { picture, node } = await look(dir, id);
+export async function acceptLife(cluster: OpenCluster, id: string, { dryRun }: Options): Promise<void> {
+  const { picture, node } = await look(cluster, id);
   const { leader, ruleset } = picture;
   const counts = ruleset?.incarnations[id];
   if (node.incarnation === null) {
@@ -134,13 +136,13 @@ export async function acceptLife(dir: string, id: string, { dryRun }: Options): 
   if (dryRun === true) {
     return say(`${id} would count from now on`);
   }
-  await ask(dir, id, { action: "accept", incarnation: node.incarnation, counts });
+  await ask(cluster, id, { action: "accept", incarnation: node.incarnation, counts });
   say(`${id} counts from now on`);
   answer({ node: id, changed: true, counts });
 }
 
-export async function putBack(dir: string, id: string, { dryRun }: Options): Promise<void> {
-  const { picture, node } = await look(dir, id);
+export async function putBack(cluster: OpenCluster, id: string, { dryRun }: Options): Promise<void> {
+  const { picture, node } = await look(cluster, id);
   const [first] = node.aside;
   if (first === undefined) {
     throw cliErrors.error("refused", `nothing was put aside on ${id}`);
@@ -155,13 +157,13 @@ export async function putBack(dir: string, id: string, { dryRun }: Options): Pro
     return say(`${id} would have the data of ${what} again${other}`);
   }
   const { incarnation } = node;
-  await ask(dir, id, { action: "put_back", ...(incarnation === null ? {} : { incarnation }) });
+  await ask(cluster, id, { action: "put_back", ...(incarnation === null ? {} : { incarnation }) });
   say(`${id} has the data of ${what} again${other}`);
   answer({ node: id, directory: first.directory });
 }
 
-export async function clearAside(dir: string, id: string, { dryRun }: Options): Promise<void> {
-  const { picture, node } = await look(dir, id);
+export async function clearAside(cluster: OpenCluster, id: string, { dryRun }: Options): Promise<void> {
+  const { picture, node } = await look(cluster, id);
   const what = node.aside.map(({ directory, bytes }) => `${directory} (${formatBytes(bytes)})`).join(", ");
   if (what === "") {
     say(`nothing was put aside on ${id}`);
@@ -174,7 +176,7 @@ export async function clearAside(dir: string, id: string, { dryRun }: Options): 
   if (dryRun === true) {
     return say(`${what} of ${id} would be removed`);
   }
-  await ask(dir, id, { action: "clear" });
+  await ask(cluster, id, { action: "clear" });
   say(`removed ${what} of ${id}`);
   answer({ node: id, removed: node.aside.map(({ directory }) => directory) });
 }

@@ -1,7 +1,9 @@
 /** quorate logs [ID]: without an ID the story of the whole cluster, merged by time. */
-import { closeSync, existsSync, fstatSync, openSync, readSync, watch } from "node:fs";
-import { type OpenCluster, openCluster, paths } from "./cluster/files.ts";
+import { messageOf, readLog, sleep } from "@quorate/common";
+import { manage } from "@quorate/proto/management.ts";
+import { findNode, type OpenCluster, paths } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
+import { grpcAddress } from "./sightings.ts";
 import {
   formatStoryLine,
   mergeStories,
@@ -20,18 +22,24 @@ export type LogOptions = {
 
 type LogSource = {
   readonly source: string;
-  readonly file: string;
+  /** A file of this machine, or a log of a node. */
+  readonly file: string | { readonly address: string; readonly of: "sidecar" | "postgres" };
   readonly read: (source: string, line: string, previousMs: number) => StoryLine;
 };
 
-const maxTailBytes = 4 << 20;
+const followMs = 500;
+const askTimeoutMs = 5_000;
 
 function sourcesOf(cluster: OpenCluster, id: string | undefined, options: LogOptions): LogSource[] {
   const { dir, file } = cluster;
+  const fileOf = (nodeId: string, of: "sidecar" | "postgres"): LogSource["file"] =>
+    cluster.remote === true
+      ? { address: grpcAddress(findNode(cluster, nodeId)), of }
+      : paths[`${of}Log`](dir, nodeId);
   const node = (nodeId: string, postgres: boolean): LogSource[] => [
-    { source: nodeId, file: paths.sidecarLog(dir, nodeId), read: readComponentLine },
+    { source: nodeId, file: fileOf(nodeId, "sidecar"), read: readComponentLine },
     ...(postgres
-      ? [{ source: `${nodeId}/pg`, file: paths.postgresLog(dir, nodeId), read: readPostgresLine }]
+      ? [{ source: `${nodeId}/pg`, file: fileOf(nodeId, "postgres"), read: readPostgresLine }]
       : []),
   ];
   const orchestrator = (orchestratorId: string): LogSource => ({
@@ -41,7 +49,9 @@ function sourcesOf(cluster: OpenCluster, id: string | undefined, options: LogOpt
   });
   if (id === undefined) {
     return [
-      { source: "supervisor", file: paths.supervisorLog(dir), read: readComponentLine },
+      ...(cluster.remote === true
+        ? []
+        : [{ source: "supervisor", file: paths.supervisorLog(dir), read: readComponentLine }]),
       ...file.orchestrators.map((each) => orchestrator(each.id)),
       ...file.nodes.flatMap((each) => node(each.id, options.postgres === true)),
     ];
@@ -61,74 +71,67 @@ function sourcesOf(cluster: OpenCluster, id: string | undefined, options: LogOpt
 
 class Tail {
   readonly source: LogSource;
-  #offset = 0;
-  #rest = "";
+  #offset: number | null = null;
+  #answers = true;
   #lastMs = 0;
 
   constructor(source: LogSource) {
     this.source = source;
   }
 
-  /** Complete lines since the last call; the first call starts at most 4 MiB before the end. */
-  next(): StoryLine[] {
-    if (!existsSync(this.source.file)) {
-      return [];
-    }
-    const handle = openSync(this.source.file, "r");
+  get answers(): boolean {
+    return this.#answers;
+  }
+
+  /** Complete lines since the last call; the first call gets the end of the log. */
+  async next(): Promise<StoryLine[]> {
+    const { file, source, read } = this.source;
     try {
-      const { size } = fstatSync(handle);
-      if (size < this.#offset) {
-        this.#offset = 0;
-      }
-      if (this.#offset === 0) {
-        this.#offset = Math.max(0, size - maxTailBytes);
-      }
-      const buffer = Buffer.alloc(size - this.#offset);
-      this.#offset += readSync(handle, buffer, 0, buffer.length, this.#offset);
-      const lines = (this.#rest + buffer.toString("utf8")).split("\n");
-      this.#rest = lines.pop() ?? "";
+      const { lines, offset } = await (typeof file === "string"
+        ? readLog(file, this.#offset)
+        : manage(file.address, "log", { of: file.of, offset: this.#offset }, askTimeoutMs));
+      this.#offset = offset;
+      this.#answers = true;
       return lines.map((line) => {
-        const story = this.source.read(this.source.source, line, this.#lastMs);
+        const story = read(source, line, this.#lastMs);
         this.#lastMs = story.timeMs;
         return story;
       });
-    } finally {
-      closeSync(handle);
+    } catch (error) {
+      if (this.#answers) {
+        console.error(`the log of ${source} is missing here: ${messageOf(error)}`);
+      }
+      this.#answers = false;
+      return [];
     }
   }
 }
 
-export async function logs(dir: string, id: string | undefined, options: LogOptions): Promise<void> {
-  const tails = sourcesOf(openCluster(dir), id, options).map((source) => new Tail(source));
-  const story = mergeStories(tails.map((tail) => tail.next()));
+export async function logs(cluster: OpenCluster, id: string | undefined, options: LogOptions): Promise<void> {
+  const tails = sourcesOf(cluster, id, options).map((source) => new Tail(source));
+  const next = async () => mergeStories(await Promise.all(tails.map((tail) => tail.next())));
+  const story = await next();
+  if (!tails.some(({ answers }) => answers)) {
+    throw cliErrors.error("node_unreachable", "no log can be read from here: look on the machine itself");
+  }
   const format = options.json === true ? lineForPrograms : formatStoryLine;
   for (const line of story.slice(-(options.lines ?? 100))) {
     console.log(format(line));
   }
-  if (options.follow === true) {
-    await followUntilSignal(tails, format);
+  let follows = options.follow === true;
+  for (const signal of follows ? (["SIGINT", "SIGTERM", "SIGHUP"] as const) : []) {
+    process.once(signal, () => {
+      follows = false;
+    });
+  }
+  while (follows) {
+    await sleep(followMs);
+    for (const line of await next()) {
+      console.log(format(line));
+    }
   }
 }
 
 function lineForPrograms({ timeMs, source, text }: StoryLine): string {
   return JSON.stringify({ at: new Date(timeMs).toISOString(), source, text });
-}
-
-async function followUntilSignal(tails: readonly Tail[], format: (line: StoryLine) => string): Promise<void> {
-  const print = (): void => {
-    for (const line of mergeStories(tails.map((tail) => tail.next()))) {
-      console.log(format(line));
-    }
-  };
-  const watchers = tails
-    .filter((tail) => existsSync(tail.source.file))
-    .map((tail) => watch(tail.source.file, print));
-  await new Promise<void>((resolve) => {
-    for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
-      process.once(signal, () => resolve());
-    }
-  });
-  for (const watcher of watchers) {
-    watcher.close();
-  }
 }

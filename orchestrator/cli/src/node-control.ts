@@ -3,7 +3,7 @@ import { messageOf } from "@quorate/common";
 import { defaultDetectorOptions, whyNotStopped } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { type ControlAction, connectSidecar } from "@quorate/proto";
-import { type ClusterNode, findNode, openCluster } from "./cluster/files.ts";
+import { type ClusterNode, findNode, type OpenCluster } from "./cluster/files.ts";
 import { withSession } from "./cohort.ts";
 import { cliErrors } from "./error-codes.ts";
 import { failureOf } from "./rolling.ts";
@@ -29,7 +29,7 @@ async function ask(node: ClusterNode, action: OperatorAction): Promise<number | 
     const reply = await client.control({ action }).catch((error: unknown) => {
       throw cliErrors.error(
         "node_unreachable",
-        `the sidecar of ${node.id} doesn't answer (${messageOf(error)}): start it with "quorate up"`,
+        `the sidecar of ${node.id} doesn't answer (${messageOf(error)}): start its service, or a local cluster with "quorate up"`,
       );
     });
     if (!reply.ok) {
@@ -75,12 +75,11 @@ function refuseToEndWrites(session: CohortSession, { id }: ClusterNode): void {
 }
 
 export async function nodeControl(
-  dir: string,
+  cluster: OpenCluster,
   action: OperatorAction,
   id: string,
   { force = false }: { force?: boolean } = {},
 ): Promise<void> {
-  const cluster = openCluster(dir);
   const node = findNode(cluster, id);
   const pid = await withSession(cluster, async (session) => {
     if (action === "stop" && !force) {

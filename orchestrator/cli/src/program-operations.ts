@@ -1,8 +1,11 @@
 /** The verbs that change a running cluster: nodes that come and go, its policy, its settings, its restarts. */
+
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
 import { resolveDir } from "./cluster/files.ts";
-import { hostNames, jsonOption, positiveInteger, setting, verb } from "./program-parts.ts";
+import { findCluster, type Target } from "./cluster/target.ts";
+import { addAccess } from "./program-machines.ts";
+import { group, hostNames, jsonOption, localVerb, positiveInteger, setting, verb } from "./program-parts.ts";
 import { answerDone } from "./voice.ts";
 
 function planned(command: Command): Command {
@@ -17,12 +20,20 @@ async function perform(work: Promise<void>, { dryRun }: { dryRun?: boolean }): P
   }
 }
 
-function group(program: Command, name: string, summary: string, example: string): Command {
-  return (
-    program.commands.find((each) => each.name() === name) ??
-    program.command(name).description(summary).addHelpText("after", `\nExample:\n  $ ${example}`)
-  );
+/** Nodes that have joined are in the cluster's record. Others are in the files of a local cluster. */
+async function members(target: Target) {
+  const cluster = await findCluster(target);
+  return {
+    cluster,
+    ...(await (cluster.file.joined === true ? import("./machine/members.ts") : import("./cohort.ts"))),
+  };
 }
+
+const ownPolicy = (): Option =>
+  new Option(
+    "--policy <module>",
+    "on machines: the module of the cluster's policy, if it is your own",
+  ).argParser((text) => absolutePolicy(text, process.cwd()));
 
 export function addOperations(program: Command): void {
   addEvents(program);
@@ -45,9 +56,9 @@ export function addOperations(program: Command): void {
       "change the durability policy of the running cluster, without a pause",
       "quorate policy set any-n:n=3 --dry-run",
     ).argument("<policy>", "as for up --policy", (text) => absolutePolicy(text, process.cwd())),
-  ).action(async (policy: string, { dir, ...options }) => {
-    const { changePolicy } = await import("./cohort.ts");
-    await perform(changePolicy(resolveDir(dir), policy, options), options);
+  ).action(async (policy: string, options) => {
+    const { cluster, changePolicy } = await members(options);
+    await perform(changePolicy(cluster, policy, options), options);
   });
 }
 
@@ -60,7 +71,8 @@ function addCertificates(program: Command): void {
       "--gateway-names <names>",
       "names and addresses by which clients reach the gateway, for its certificate",
     ).argParser(hostNames);
-  verb(
+  addAccess(program, certs);
+  localVerb(
     certs,
     "init",
     "make an authority, and a certificate for every part of the cluster (which must be stopped)",
@@ -69,9 +81,9 @@ function addCertificates(program: Command): void {
     .addOption(days())
     .addOption(names())
     .addOption(jsonOption())
-    .action(async ({ dir, ...options }) => {
+    .action(async (options) => {
       const { certsInit } = await import("./certs.ts");
-      await certsInit(resolveDir(dir), options);
+      await certsInit(resolveDir(options.dir), options);
     });
   verb(
     certs,
@@ -82,9 +94,13 @@ function addCertificates(program: Command): void {
     .addOption(days())
     .addOption(names())
     .addOption(jsonOption())
-    .action(async ({ dir, ...options }) => {
+    .action(async (options) => {
       const { certsRenew } = await import("./certs.ts");
-      await certsRenew(resolveDir(dir), options);
+      const { renewOnNodes } = await import("./accounts.ts");
+      const cluster = await findCluster(options);
+      await (cluster.file.joined === true
+        ? renewOnNodes(cluster, options)
+        : certsRenew(cluster.dir, options));
     });
 }
 
@@ -98,9 +114,9 @@ export function addEvents(program: Command): void {
     .argument("[id]", "show one event with all inputs of the decision")
     .addOption(new Option("-n, --lines <count>", "number of events (default: 50)").argParser(positiveInteger))
     .option("--json", "for programs: one JSON array, or one object with an id")
-    .action(async (id: string | undefined, { dir, ...options }) => {
+    .action(async (id: string | undefined, options) => {
       const { events } = await import("./events.ts");
-      await events(resolveDir(dir), id, options);
+      await events(await findCluster(options), id, options);
     });
 }
 
@@ -109,16 +125,16 @@ function addNodeOperations(node: Command): void {
     verb(
       node,
       "add",
-      "add a node: copy the leader, then make it part of the cohort",
+      "add a node; for a cluster on machines, print the command for the new machine",
       "quorate node add --zone b",
     ),
   )
     .option("--id <id>", "its name (default: the next free one)")
-    .option("--zone <zone>", "its zone (default: the one with the fewest nodes)")
+    .option("--zone <zone>", "its zone (local default: the one with the fewest nodes)")
     .option("--observer", "it streams and answers reads, but never counts for commits")
-    .action(async ({ dir, dryRun, json, ...wish }) => {
-      const { addNode } = await import("./cohort.ts");
-      await perform(addNode(resolveDir(dir), wish, { dryRun, json }), { dryRun });
+    .action(async (options) => {
+      const { cluster, addNode } = await members(options);
+      await perform(addNode(cluster, options), options);
     });
   planned(
     verb(
@@ -129,23 +145,25 @@ function addNodeOperations(node: Command): void {
     ),
   )
     .addArgument(new Argument("<id>", "the node"))
+    .addOption(ownPolicy())
     .option("--purge", "also remove its data")
-    .action(async (id: string, { dir, ...options }) => {
-      const { removeNode } = await import("./cohort.ts");
-      await perform(removeNode(resolveDir(dir), id, options), options);
+    .action(async (id: string, options) => {
+      const { cluster, removeNode } = await members(options);
+      await perform(removeNode(cluster, id, options), options);
     });
   planned(
     verb(
       node,
       "replace",
-      "remove a node's data, and copy it again from the leader",
+      "copy a node's data again; if its machine is dead, let another one take its place",
       "quorate node replace n3",
     ),
   )
     .addArgument(new Argument("<id>", "the node"))
-    .action(async (id: string, { dir, ...options }) => {
-      const { replaceNode } = await import("./cohort.ts");
-      await perform(replaceNode(resolveDir(dir), id, options), options);
+    .addOption(ownPolicy())
+    .action(async (id: string, options) => {
+      const { cluster, replaceNode } = await members(options);
+      await perform(replaceNode(cluster, id, options), options);
     });
 }
 
@@ -157,52 +175,58 @@ function addLives(node: Command): void {
     "quorate node lives",
   )
     .addOption(jsonOption())
-    .action(async ({ dir }) => {
+    .action(async (options) => {
       const { showLives } = await import("./lives.ts");
-      await showLives(resolveDir(dir));
+      await showLives(await findCluster(options));
     });
   const about = (name: string, summary: string): Command =>
     planned(verb(node, name, summary, `quorate node ${name} n2 --dry-run`)).addArgument(
       new Argument("<id>", "the node"),
     );
   about("accept", "let a node's present data count, if the cluster can't continue without it").action(
-    async (id: string, { dir, ...options }) => {
+    async (id: string, options) => {
       const { acceptLife } = await import("./lives.ts");
-      await acceptLife(resolveDir(dir), id, options);
+      await acceptLife(await findCluster(options), id, options);
     },
   );
   about("put-back", "restore the oldest data that a node has put aside").action(
-    async (id: string, { dir, ...options }) => {
+    async (id: string, options) => {
       const { putBack } = await import("./lives.ts");
-      await putBack(resolveDir(dir), id, options);
+      await putBack(await findCluster(options), id, options);
     },
   );
-  about("clear", "remove a node's data that was put aside").action(
-    async (id: string, { dir, ...options }) => {
-      const { clearAside } = await import("./lives.ts");
-      await clearAside(resolveDir(dir), id, options);
-    },
-  );
+  about("clear", "remove a node's data that was put aside").action(async (id: string, options) => {
+    const { clearAside } = await import("./lives.ts");
+    await clearAside(await findCluster(options), id, options);
+  });
 }
 
 function addClusterOperations(cluster: Command): void {
+  verb(
+    cluster,
+    "settings",
+    "list the Postgres settings that the cluster has stored",
+    "quorate cluster settings",
+  )
+    .addOption(jsonOption())
+    .action(async (options) => (await import("./settings.ts")).listSettings(await findCluster(options)));
   planned(
     verb(
       cluster,
       "upgrade",
-      "change to another minor release of PostgreSQL, restarting node by node",
-      "quorate cluster upgrade --bin-dir /srv/postgresql-18.7/bin",
+      "start the installed release of Quorate and PostgreSQL, node by node",
+      "quorate cluster upgrade --dry-run",
     ),
   )
     .addOption(
       new Option(
         "--bin-dir <directory>",
-        "directory of its programs, the same on every machine",
-      ).makeOptionMandatory(),
+        "change only PostgreSQL, to the one in this directory on every machine",
+      ),
     )
-    .action(async ({ dir, binDir, ...options }) => {
-      const { upgradePostgres } = await import("./upgrade.ts");
-      await perform(upgradePostgres(resolveDir(dir), binDir, options), options);
+    .action(async ({ binDir, ...options }) => {
+      const { upgrade } = await import("./upgrade.ts");
+      await perform(upgrade(await findCluster(options), binDir, options), options);
     });
   planned(
     verb(
@@ -213,26 +237,30 @@ function addClusterOperations(cluster: Command): void {
     ),
   )
     .argument("[ids...]", "only these nodes")
-    .action(async (ids: string[], { dir, ...options }) => {
+    .action(async (ids: string[], options) => {
       const { rollingRestart } = await import("./rolling.ts");
-      await perform(rollingRestart(resolveDir(dir), ids, options), options);
+      await perform(rollingRestart(await findCluster(options), ids, options), options);
     });
   planned(
     verb(
       cluster,
       "set",
-      "change Postgres settings on every node, restarting node by node",
-      "quorate cluster set --value work_mem=16MB",
+      "change Postgres settings on every node; restart node by node if that is needed",
+      "quorate cluster set work_mem=16MB",
     ),
   )
+    .argument("[settings...]", "name=value", setting, {})
     .addOption(new Option("--value <name=value>", "a setting, repeatable").argParser(setting).default({}, ""))
     .addOption(
       new Option("--unset <name>", "back to the default, repeatable")
         .argParser((name: string, others: string[]) => [...others, name])
         .default([], ""),
     )
-    .action(async ({ dir, value, unset, ...options }) => {
+    .action(async (given: Record<string, string>, { value, unset, ...options }) => {
       const { changeSettings } = await import("./settings.ts");
-      await perform(changeSettings(resolveDir(dir), { value, unset }, options), options);
+      await perform(
+        changeSettings(await findCluster(options), { value: { ...value, ...given }, unset }, options),
+        options,
+      );
     });
 }

@@ -23,21 +23,41 @@ export function setting(text: string, previous: Record<string, string> = {}): Re
   if (equals < 1) {
     throw new InvalidArgumentError("Write name=value, like shared_buffers=256MB.");
   }
-  return { ...previous, [text.slice(0, equals)]: text.slice(equals + 1) };
+  return { ...previous, [text.slice(0, equals).toLowerCase()]: text.slice(equals + 1) };
 }
 
 /** What it says to people goes to the error output then. */
 export const jsonOption = (): Option => new Option("--json", "for programs: one JSON object when it is done");
 
-export function verb(program: Command, name: string, summary: string, example: string): Command {
+/** About files and processes of this machine. */
+export function localVerb(
+  program: Command,
+  name: string,
+  summary: string,
+  example: string,
+  dir = "a local cluster's directory (default: $QUORATE_DIR, otherwise one per user)",
+): Command {
   return program
     .command(name)
     .description(summary)
-    .addOption(
-      new Option(
-        "--dir <directory>",
-        "the cluster's directory (default: $QUORATE_DIR, otherwise one per user)",
-      ),
-    )
+    .option("--dir <directory>", dir)
     .addHelpText("after", `\nExample:\n  $ ${example}`);
+}
+
+export function withAddress(command: Command): Command {
+  return command
+    .option("--at <address>", 'any node of the cluster (default: $QUORATE_AT, or see "quorate context")')
+    .option("--cert <file>", "your operator's certificate (default: $QUORATE_CERT)");
+}
+
+/** About a cluster anywhere. */
+export function verb(program: Command, name: string, summary: string, example: string): Command {
+  return withAddress(localVerb(program, name, summary, example));
+}
+
+export function group(program: Command, name: string, summary: string, example: string): Command {
+  return (
+    program.commands.find((each) => each.name() === name) ??
+    program.command(name).description(summary).addHelpText("after", `\nExample:\n  $ ${example}`)
+  );
 }

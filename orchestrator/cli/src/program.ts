@@ -1,5 +1,6 @@
 /** The verbs of `quorate`, their options and their help; what they do is in the files beside this one. */
 
+import { runningRelease } from "@quorate/common";
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, Command, Option } from "commander";
 import { resolveDir } from "./cluster/files.ts";
@@ -12,17 +13,15 @@ import {
   parseNodeCount,
   parseZones,
 } from "./cluster/plan.ts";
+import { findCluster, type Target } from "./cluster/target.ts";
 import type { OperatorAction } from "./node-control.ts";
+import { addMachines } from "./program-machines.ts";
 import { addOperations } from "./program-operations.ts";
-import { jsonOption, positiveInteger, setting, verb } from "./program-parts.ts";
+import { jsonOption, localVerb, positiveInteger, setting, verb, withAddress } from "./program-parts.ts";
 import { speakTo } from "./voice.ts";
 
 /** Sets the exit code; a verb that throws ends with 1. */
 export type Exit = (code: number) => void;
-
-type DirOption = {
-  readonly dir?: string;
-};
 
 /** bin/quorate.js starts them. */
 const programsHelp = `
@@ -32,13 +31,23 @@ Programs that a service manager runs:
   orchestrator --config <file>    watches the cluster and changes the leader`;
 
 export function buildProgram(exit: Exit): Command {
-  const program = new Command("quorate")
+  const program = withAddress(new Command("quorate"))
+    .version(runningRelease)
     .description("PostgreSQL that keeps every acknowledged transaction, whatever fails")
     .showSuggestionAfterError()
     .showHelpAfterError("(quorate --help lists the commands, quorate COMMAND --help explains one)")
     .addHelpText("after", programsHelp)
     .enablePositionalOptions()
-    .hook("preAction", (_, action) => speakTo(action.opts()["json"] === true ? "programs" : "people"));
+    .hook("preAction", (top, action) => {
+      speakTo(action.opts()["json"] === true ? "programs" : "people");
+      // --at and --cert may stand before the verb.
+      for (const [name, value] of Object.entries(top.opts())) {
+        if (!action.options.some(({ long }) => long === `--${name}`)) {
+          action.error(`error: ${action.name()} is about this machine, so it takes no --${name}`);
+        }
+        action.setOptionValue(name, action.getOptionValue(name) ?? value);
+      }
+    });
   addRunning(program);
   addLooking(program, exit);
   addConnecting(program, exit);
@@ -51,7 +60,7 @@ export function buildProgram(exit: Exit): Command {
 }
 
 function addRunning(program: Command): void {
-  verb(
+  localVerb(
     program,
     "up",
     "start a local cluster; create it if the directory has none",
@@ -88,6 +97,12 @@ function addRunning(program: Command): void {
     )
     .option("--no-backup", "without backups and WAL archive (new cluster)")
     .option("--no-gateway", "without a gateway (new cluster)")
+    .addOption(
+      new Option(
+        "--as-machines",
+        "make the nodes by init and join, with certificates (new cluster)",
+      ).conflicts("gateway"),
+    )
     .option("--detach", "return when the cluster is up, and keep it running in the background")
     .addOption(jsonOption())
     .action(async ({ dir, set, detach, ...options }) => {
@@ -99,10 +114,10 @@ function addRunning(program: Command): void {
         ...(set === undefined ? {} : { settings: set }),
       });
     });
-  verb(program, "down", "stop the cluster", "quorate down --purge")
+  localVerb(program, "down", "stop the cluster", "quorate down --purge")
     .option("--purge", "also remove all its data")
     .addOption(jsonOption())
-    .action(async ({ dir, ...options }: DirOption & { purge?: boolean }) => {
+    .action(async ({ dir, ...options }: Target & { purge?: boolean }) => {
       const { down } = await import("./down.ts");
       await down(resolveDir(dir), options);
     });
@@ -112,9 +127,9 @@ function addLooking(program: Command, exit: Exit): void {
   verb(program, "status", "show the leader, the ruleset and every node", "quorate status --json")
     .option("--json", "for programs: one JSON object (with --watch one per line and change)")
     .option("--watch", "keep running, and show each change")
-    .action(async ({ dir, ...options }: DirOption & { json?: boolean; watch?: boolean }) => {
+    .action(async (options: Target & { json?: boolean; watch?: boolean }) => {
       const { status } = await import("./status.ts");
-      exit(await status(resolveDir(dir), options));
+      exit(await status(options));
     });
   verb(
     program,
@@ -131,9 +146,9 @@ function addLooking(program: Command, exit: Exit): void {
     .option("--postgres", "also show the log of Postgres (default for one node)")
     .option("--no-postgres", "without the log of Postgres")
     .option("--json", "for programs: one JSON object per line")
-    .action(async (id: string | undefined, { dir, ...options }) => {
+    .action(async (id: string | undefined, options) => {
       const { logs } = await import("./logs.ts");
-      await logs(resolveDir(dir), id, options);
+      await logs(await findCluster(options), id, options);
     });
 }
 
@@ -141,9 +156,9 @@ function addExplaining(program: Command): void {
   verb(program, "explain", "show what each orchestrator decides now, and why", "quorate explain")
     .option("--table", "show all known situations, and the decision for each")
     .option("--json", "for programs: one JSON array")
-    .action(async ({ dir, ...options }: DirOption & { table?: boolean; json?: boolean }) => {
+    .action(async (options: Target & { table?: boolean; json?: boolean }) => {
       const { explain } = await import("./explain.ts");
-      await explain(resolveDir(dir), options);
+      await explain(options);
     });
   const policy = program
     .command("policy")
@@ -170,10 +185,10 @@ function addExplaining(program: Command): void {
     .addOption(new Option("--zones <names>", "their zones, used in turn").argParser(parseZones))
     .option("--cohort <nodes>", "the nodes, as id=zone or id=region/zone: n1=eu/a,n2=eu/b,n3=us/c")
     .option("--json", "for programs: one JSON object")
-    .action(async (name: string | undefined, { dir, cohort, ...options }) => {
+    .action(async (name: string | undefined, { cohort, ...options }) => {
       const { parseCohort, policyExplain } = await import("./explain.ts");
       const nodes = cohort === undefined ? {} : { cohort: parseCohort(cohort) };
-      await policyExplain(resolveDir(dir), name, { ...options, ...nodes });
+      await policyExplain(name, { ...options, ...nodes });
     });
 }
 
@@ -189,9 +204,9 @@ function addConnecting(program: Command, exit: Exit): void {
     .option("--node <id>", "connect to this node, whatever its role")
     .option("--all", "all nodes in one string; libpq finds the leader by itself")
     .addOption(jsonOption())
-    .action(async ({ dir, ...options }) => {
+    .action(async (options) => {
       const { url } = await import("./connect.ts");
-      await url(resolveDir(dir), options);
+      await url(await findCluster(options), options);
     });
   verb(program, "psql", "open psql on the leader", "quorate psql -- -c 'select pg_is_in_recovery()'")
     .addOption(roleOption())
@@ -199,9 +214,9 @@ function addConnecting(program: Command, exit: Exit): void {
     .option("--superuser", "as user postgres, who may make roles, databases and extensions")
     .argument("[arguments...]", "passed on to psql; write -- before them")
     .passThroughOptions()
-    .action(async (args: string[], { dir, ...options }) => {
+    .action(async (args: string[], options) => {
       const { psql } = await import("./connect.ts");
-      exit(await psql(resolveDir(dir), options, args));
+      exit(await psql(await findCluster(options), options, args));
     });
 }
 
@@ -225,9 +240,9 @@ function addLeaderVerbs(parent: Command, words: string): void {
     .option("--to <id>", "the new leader (default: the most advanced follower)")
     .option("--dry-run", "only show the steps")
     .addOption(jsonOption())
-    .action(async ({ dir, ...options }) => {
+    .action(async (options) => {
       const { switchover } = await import("./change-leader.ts");
-      await switchover(resolveDir(dir), options);
+      await switchover(await findCluster(options), options);
     });
   verb(
     parent,
@@ -238,9 +253,9 @@ function addLeaderVerbs(parent: Command, words: string): void {
     .option("--to <id>", "the new leader (default: the most advanced node)")
     .option("--dry-run", "only show the steps")
     .addOption(jsonOption())
-    .action(async ({ dir, ...options }) => {
+    .action(async (options) => {
       const { failover } = await import("./change-leader.ts");
-      await failover(resolveDir(dir), options);
+      await failover(await findCluster(options), options);
     });
 }
 
@@ -254,15 +269,16 @@ const nodeVerbs: readonly (readonly [OperatorAction, string])[] = [
 function addNodes(program: Command): void {
   const node = program
     .command("node")
-    .description("stop, start, restart or kill one node's Postgres")
+    .description("make, run, add, remove, stop and start nodes")
     .addHelpText("after", "\nExample:\n  $ quorate node restart n2");
+  addMachines(node);
   for (const [action, summary] of nodeVerbs) {
     const command = verb(node, action, summary, `quorate node ${action} n2`)
       .addArgument(new Argument("<id>", "the node"))
       .addOption(jsonOption())
-      .action(async (id: string, { dir, ...options }: DirOption & { force?: boolean }) => {
+      .action(async (id: string, options: Target & { force?: boolean }) => {
         const { nodeControl } = await import("./node-control.ts");
-        await nodeControl(resolveDir(dir), action, id, options);
+        await nodeControl(await findCluster(options), action, id, options);
       });
     if (action === "stop") {
       command.option("--force", "even if the cluster can't write without this node");
@@ -297,9 +313,9 @@ function addBackups(program: Command): void {
     .option("--check", "check the result with amcheck")
     .option("--dry-run", "only show which backup and which WAL would be used")
     .option("--json", "for programs: one JSON object")
-    .action(async (target: string | undefined, { dir, ...options }) => {
+    .action(async (target: string | undefined, options) => {
       const { restore } = await import("./restore.ts");
-      await restore(target, { ...options, dir: resolveDir(dir) });
+      await restore(await findCluster(options), target, options);
     });
   const backup = program
     .command("backup")
@@ -307,21 +323,21 @@ function addBackups(program: Command): void {
     .addHelpText("after", "\nExample:\n  $ quorate backup list");
   verb(backup, "list", "list the backups in the repository", "quorate backup list --json")
     .option("--json", "for programs: a JSON array")
-    .action(async ({ dir, ...options }) => {
+    .action(async (options) => {
       const { backupList } = await import("./backup.ts");
-      await backupList(resolveDir(dir), options);
+      await backupList(await findCluster(options), options);
     });
   verb(backup, "now", "make a backup now, from a follower", "quorate backup now --type full")
     .addOption(new Option("--type <type>", "default: incr").choices(["full", "diff", "incr"]))
     .option("--json", "for programs: one JSON object")
-    .action(async ({ dir, ...options }) => {
+    .action(async (options) => {
       const { backupNow } = await import("./backup.ts");
-      await backupNow(resolveDir(dir), options);
+      await backupNow(await findCluster(options), options);
     });
   verb(backup, "verify", "check all checksums in the repository", "quorate backup verify")
     .option("--json", "for programs: one JSON object")
-    .action(async ({ dir, ...options }) => {
+    .action(async (options) => {
       const { backupVerify } = await import("./backup.ts");
-      await backupVerify(resolveDir(dir), options);
+      await backupVerify(await findCluster(options), options);
     });
 }

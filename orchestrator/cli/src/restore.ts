@@ -1,39 +1,41 @@
 /** quorate restore: a new cluster from the backups of another one. The original is only read. */
-import { randomInt } from "node:crypto";
-import { chownSync, existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync } from "node:fs";
+
+import { existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import path from "node:path";
-import type { ReplayClient, ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
-import { checkContents } from "@quorate/backup/backup-work.ts";
 import { localQuery } from "@quorate/backup/local-sql.ts";
-import { lookForRestore, type RestoreSource, restoreData } from "@quorate/backup/restore-data.ts";
+import { shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
+import { lookForRestore, type RestoreSource } from "@quorate/backup/restore-data.ts";
 import { parseTime, type RunningCluster } from "@quorate/backup/restore-plan.ts";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
-import { messageOf, poll, run, syncDirectory } from "@quorate/common";
+import { messageOf, poll, writeCheckedJson } from "@quorate/common";
+import { emptyRecord } from "@quorate/config/cluster-record.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import { scramVerifier } from "@quorate/wire/scram.ts";
+import { manage } from "@quorate/proto/management.ts";
 import { type BackupSource, withBackupSource } from "./cluster/backup-source.ts";
 import {
   checkReachable,
   localBackup,
   type OpenCluster,
-  openCluster,
   openDirToPostgres,
   paths,
   writeCluster,
 } from "./cluster/files.ts";
-import { giveNewIdentity, writeFirstPromise } from "./cluster/new-identity.ts";
-import { allPorts, planCluster } from "./cluster/plan.ts";
+import { allPorts, basePortOf, planCluster } from "./cluster/plan.ts";
 import { isPortFree } from "./cluster/processes.ts";
 import { cliErrors } from "./error-codes.ts";
-import { takePicture } from "./sightings.ts";
+import { restoreFirstNode } from "./restore-node.ts";
+import { anyNode, grpcAddress, takePicture } from "./sightings.ts";
+import { withSocketOf } from "./superuser.ts";
 
 export type RestoreRequest = {
-  readonly dir: string;
   readonly into?: string;
-  readonly toTime?: string;
-  readonly toLsn?: string;
-  readonly toName?: string;
+  readonly toTime?: string | undefined;
+  readonly toLsn?: string | undefined;
+  readonly toName?: string | undefined;
   /** This backup and no other. */
   readonly set?: string;
   readonly nodes?: number;
@@ -98,10 +100,16 @@ function describe(target: ReplayTarget): string {
   }
 }
 
-export async function restore(word: string | undefined, request: RestoreRequest): Promise<void> {
+export async function restore(
+  original: OpenCluster,
+  word: string | undefined,
+  request: RestoreRequest,
+): Promise<void> {
   const target = targetOf(word, request);
-  const original = openCluster(request.dir);
   const say = request.json === true ? () => undefined : (line: string) => console.log(line);
+  if (original.remote === true) {
+    return prepareForMachines(original, target, request, say);
+  }
   if (request.dryRun !== true) {
     await checkInto(original, request);
   }
@@ -123,6 +131,41 @@ export async function restore(word: string | undefined, request: RestoreRequest)
       console.log(JSON.stringify(made, undefined, 2));
     }
   });
+}
+
+/** The data goes from the repository to the new machine. From here: the last WAL, the plan, and the command. */
+async function prepareForMachines(
+  original: OpenCluster,
+  target: ReplayTarget,
+  request: RestoreRequest,
+  say: (line: string) => void,
+): Promise<void> {
+  if ((request.into ?? request.set ?? request.nodes ?? request.basePort ?? request.check) !== undefined) {
+    throw bad("--into, --set, --nodes, --base-port and --check are for local clusters: leave them out");
+  }
+  await archiveNow(original, say);
+  const plan = await manage(grpcAddress(await anyNode(original)), "planRestore", { target });
+  const flags = {
+    "to-time": request.toTime,
+    "to-lsn": request.toLsn,
+    "to-name": request.toName,
+    cluster: request.name,
+  };
+  const given = Object.entries(flags).flatMap(([name, value]) =>
+    value === undefined ? [] : [`--${name} ${shellQuote(value)}`],
+  );
+  const command = [
+    "quorate node init --address ADDRESS --backup PLACE --from-backup backup.json",
+    ...given,
+  ].join(" ");
+  say(
+    `Backup ${plan.backup} and up to ${plan.segments} segments of WAL lead to ${describe(target)}. Nothing is restored yet.`,
+  );
+  say('Save "quorate secret backup" as backup.json on the first new machine, and run there:');
+  say(`  ${command}`);
+  if (request.json === true) {
+    console.log(JSON.stringify({ ...plan, command }, undefined, 2));
+  }
 }
 
 async function checkInto(original: OpenCluster, request: RestoreRequest): Promise<void> {
@@ -151,7 +194,7 @@ async function checkInto(original: OpenCluster, request: RestoreRequest): Promis
 
 function newPlan(original: OpenCluster, request: RestoreRequest) {
   const { file } = original;
-  const oldBase = (file.nodes[0]?.ports.postgres ?? 5501) - 1;
+  const oldBase = basePortOf(file);
   const plan = planCluster({
     cluster: request.name ?? `${file.cluster}-restored`,
     binDir: file.binDir,
@@ -159,7 +202,7 @@ function newPlan(original: OpenCluster, request: RestoreRequest) {
     zones: [...new Set(file.nodes.map(({ zone }) => zone))],
     policy: file.policy,
     basePort: request.basePort ?? oldBase + portDistance,
-    gateway: file.gateways.length > 0,
+    gateway: file.gateways.length > 0 || file.joined === true,
   });
   return { ...plan, app: { ...plan.app, user: file.app.user, database: file.app.database } };
 }
@@ -176,12 +219,7 @@ async function archiveNow(original: OpenCluster, say: (line: string) => void): P
   if (leader === undefined) {
     return;
   }
-  const postgres = {
-    dataDirectory: path.join(paths.node(original.dir, leader.id), "data"),
-    socketDirectory: path.join(paths.node(original.dir, leader.id), "run"),
-    port: leader.ports.postgres,
-  };
-  try {
+  await withSocketOf(leader, async (postgres) => {
     const [row] = await localQuery(
       postgres,
       // A switch right behind another one does nothing and names a segment that is never complete.
@@ -196,11 +234,11 @@ async function archiveNow(original: OpenCluster, say: (line: string) => void): P
       },
       { what: `${file} to be archived`, timeoutMs: archiveWaitMs, intervalMs: 200 },
     );
-  } catch (error) {
+  }).catch((error: unknown) => {
     say(
       `the running cluster could not archive its last WAL (${messageOf(error)}): restoring from what the archive has`,
     );
-  }
+  });
 }
 
 function showPlan({ plan }: RestoreSource, request: RestoreRequest, say: (line: string) => void): void {
@@ -251,64 +289,25 @@ async function restoreInto(
 ): Promise<RestoredCluster> {
   const dir = path.resolve(request.into ?? "");
   const fresh = !existsSync(dir);
-  const { config, owner } = source;
+  const { config } = source;
   try {
     const plan = newPlan(original, request);
-    const made = writeCluster(dir, plan, config.postgres.settings, localBackup(config.backup.pgbackrest));
+    writeCluster(dir, plan, config.postgres.settings, localBackup(config.backup.pgbackrest));
     openDirToPostgres(dir);
     const first = plan.nodes[0]?.id ?? "n1";
-    const node = paths.node(dir, first);
-    const data = path.join(node, "data");
-    const unfinished = `${data}.new`;
-    if (owner !== undefined) {
-      chownSync(node, owner.uid, owner.gid);
+    const into = loadSidecarConfig(paths.sidecarConfig(dir, first));
+    const { identity, settings } = await restoreFirstNode({
+      source,
+      found,
+      into,
+      check: request.check === true,
+      say,
+    });
+    for (const { id } of plan.nodes) {
+      const { state, record } = nodePaths(paths.node(dir, id));
+      mkdirSync(state, { recursive: true, mode: 0o700 });
+      await writeCheckedJson(record, { ...emptyRecord, version: 1, settings });
     }
-    let shown = 0;
-    await restoreData({
-      pgbackrest: source.pgbackrest,
-      config: config.backup,
-      stanza: source.stanza,
-      conf: source.paths.conf,
-      binDir: config.postgres.binDir,
-      osUser: config.postgres.osUser,
-      owner,
-      source: found,
-      data: unfinished,
-      tablespaces: path.join(node, "tablespaces"),
-      logFile: path.join(node, "log/restore.log"),
-      signal: new AbortController().signal,
-      onProgress: (progress) => {
-        if (progress.kind !== "files" || Date.now() - shown < 1000) {
-          return;
-        }
-        shown = Date.now();
-        say(`restored ${formatBytes(progress.doneBytes)} of ${formatBytes(progress.totalBytes)}`);
-      },
-      work: async (client) => {
-        await becomeOther(client, made);
-        if (request.check === true) {
-          await checkContents(config.postgres.binDir, client, owner, new AbortController().signal);
-          say("amcheck finds nothing");
-        }
-      },
-    });
-    const identity = await giveNewIdentity({
-      data: unfinished,
-      binDir: config.postgres.binDir,
-      owner,
-      nowMs: Date.now(),
-      random: randomInt(4096),
-    });
-    const state = path.join(node, "state");
-    mkdirSync(state, { recursive: true, mode: 0o700 });
-    await writeFirstPromise(state, identity.timeline);
-    const sync = ["--sync-only", "--sync-method=syncfs", `--pgdata=${unfinished}`];
-    await run(path.join(config.postgres.binDir, "initdb"), sync, {
-      cwd: "/",
-      ...(owner === undefined ? {} : { user: owner }),
-    });
-    renameSync(unfinished, data);
-    await syncDirectory(node);
     say("");
     say(
       `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
@@ -327,25 +326,5 @@ async function restoreInto(
       }
     }
     throw error;
-  }
-}
-
-/** Passwords of the new cluster's secrets; and nothing that would reach out to others by itself. */
-async function becomeOther(client: ReplayClient, cluster: OpenCluster): Promise<void> {
-  const secret = (name: string): string =>
-    scramVerifier(readFileSync(path.join(paths.secrets(cluster.dir), name), "utf8").trimEnd());
-  const { app } = cluster.file;
-  const quoted = (name: string): string => `"${name.replaceAll('"', '""')}"`;
-  await client.query(`alter role quorate_replication password '${secret("replication.password")}'`);
-  await client.query(`alter role quorate_monitor password '${secret("monitor.password")}'`);
-  if (cluster.file.gateways.length > 0) {
-    await client.query(`alter role quorate_gateway password '${secret("gateway.password")}'`);
-  }
-  await client.query(`alter role ${quoted(app.user)} password '${secret("app.password")}'`);
-  const subscriptions = await client.query(
-    "select d.datname, s.subname from pg_subscription s join pg_database d on d.oid = s.subdbid where s.subenabled",
-  );
-  for (const { datname, subname } of subscriptions) {
-    await client.query(`alter subscription ${quoted(String(subname))} disable`, String(datname));
   }
 }

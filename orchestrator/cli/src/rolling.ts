@@ -7,7 +7,7 @@ import { type NodeId, nodeId, noLsn } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { handOver } from "./change-leader.ts";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
-import { findNode, type OpenCluster, openCluster } from "./cluster/files.ts";
+import { findNode, type OpenCluster } from "./cluster/files.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
@@ -41,11 +41,10 @@ export async function whole(session: CohortSession, why: string): Promise<void> 
 }
 
 export async function rollingRestart(
-  dir: string,
+  cluster: OpenCluster,
   names: readonly string[],
   options: ChangeOptions,
 ): Promise<void> {
-  const cluster = openCluster(dir);
   for (const name of names) {
     findNode(cluster, name);
   }
@@ -69,9 +68,7 @@ export async function restartAll(
   }
   await whole(session, "a restart needs a complete cluster");
   for (const id of order) {
-    if (leaderAmong(session.statuses())?.node === id) {
-      await leave(session, id);
-    }
+    await leave(session, id);
     betweenSteps();
     await restart(session, id);
     betweenSteps();
@@ -92,10 +89,14 @@ function tellPlan(order: readonly NodeId[], leader: NodeId, json: boolean): void
   }
 }
 
-async function leave(session: CohortSession, id: NodeId): Promise<void> {
+/** If it leads, and another node may. A single node restarts as it is, and its gateway holds the requests. */
+export async function leave(session: CohortSession, id: NodeId): Promise<void> {
   const leader = leaderAmong(session.statuses());
   if (leader === undefined) {
     throw cliErrors.error("no_leader", "no node leads now");
+  }
+  if (leader.node !== id || session.observation().rulesets.every(({ leaders }) => leaders.size === 1)) {
+    return;
   }
   const flushed = new Map(session.statuses().map((status) => [status.node, status.flushedLsn ?? noLsn]));
   const to = chooseSuccessor({ observation: session.observation(), leader: id, flushed });
@@ -163,5 +164,7 @@ async function restart(session: CohortSession, id: NodeId): Promise<void> {
   const startedMs = performance.now();
   await startAgain(session, id);
   await whole(session, `${id} was restarted`);
-  say(`${id} was restarted and streams again after ${Math.round(performance.now() - startedMs)} ms`);
+  say(
+    `${id} was restarted and ${session.status(id)?.state === "leader" ? "leads" : "streams"} again after ${Math.round(performance.now() - startedMs)} ms`,
+  );
 }

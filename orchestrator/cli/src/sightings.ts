@@ -1,6 +1,14 @@
 /** Asks every sidecar of the cluster once, all at the same time. */
+
 import { fullDirectory, messageOf } from "@quorate/common";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
+import {
+  type Description,
+  manage,
+  type Operation,
+  type ReplyOf,
+  type RequestOf,
+} from "@quorate/proto/management.ts";
 import { type ClusterNode, findNode, type OpenCluster, paths } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "./view.ts";
@@ -8,7 +16,7 @@ import { type ClusterPicture, pictureOf, type Sighting } from "./view.ts";
 const askTimeoutMs = 3_000;
 const slowTries = 4;
 
-export function grpcAddress(node: ClusterNode): string {
+export function grpcAddress(node: Pick<ClusterNode, "host" | "ports">): string {
   return `${node.host}:${node.ports.grpc}`;
 }
 
@@ -25,20 +33,22 @@ export function sightingOf(node: ClusterNode, status: NodeStatus | undefined, pr
   };
 }
 
-async function ask(dir: string, node: ClusterNode): Promise<Sighting> {
+async function ask({ dir, remote }: OpenCluster, node: ClusterNode): Promise<Sighting> {
   const client = connectSidecar(grpcAddress(node));
   try {
     return sightingOf(node, await client.getStatus({ deadlineMs: askTimeoutMs }));
   } catch (error) {
     const sighting = sightingOf(node, undefined, `its sidecar doesn't answer: ${messageOf(error)}`);
-    return { ...sighting, diskFull: await fullDirectory([paths.node(dir, node.id)]).catch(() => null) };
+    return remote === true
+      ? sighting
+      : { ...sighting, diskFull: await fullDirectory([paths.node(dir, node.id)]).catch(() => null) };
   } finally {
     client.close();
   }
 }
 
 export async function takeSightings(cluster: OpenCluster): Promise<Sighting[]> {
-  return Promise.all(cluster.file.nodes.map((node) => ask(cluster.dir, node)));
+  return Promise.all(cluster.file.nodes.map((node) => ask(cluster, node)));
 }
 
 export async function takePicture(cluster: OpenCluster): Promise<ClusterPicture> {
@@ -75,10 +85,7 @@ export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPict
     if (strange !== undefined) {
       throw cliErrors.error("refused", `${strange.id}: ${strange.problem}: check tokenFile in cluster.json`);
     }
-    throw cliErrors.error(
-      "not_running",
-      `the cluster in ${cluster.dir} is not running: start it with "quorate up"`,
-    );
+    throw notRunning(cluster);
   }
   return picture;
 }
@@ -92,4 +99,34 @@ export async function leaderNode(cluster: OpenCluster): Promise<ClusterNode> {
     );
   }
   return findNode(cluster, picture.leader);
+}
+
+export function notRunning({ dir, remote }: OpenCluster): Error {
+  return remote === true
+    ? cliErrors.error("node_unreachable", 'no node answers at its own address: see "quorate status"')
+    : cliErrors.error("not_running", `the cluster in ${dir} is not running: start it with "quorate up"`);
+}
+
+/** The first one that answers. */
+export function anyNode(cluster: OpenCluster): Promise<ClusterNode> {
+  const asked = cluster.file.nodes.map((node) =>
+    manage(grpcAddress(node), "describe", {}, slowTries * askTimeoutMs).then(() => node),
+  );
+  return Promise.any(asked).catch(() => Promise.reject(notRunning(cluster)));
+}
+
+export async function askLeader<Name extends Operation>(
+  cluster: OpenCluster,
+  operation: Name,
+  request: RequestOf<Name>,
+): Promise<ReplyOf<Name>> {
+  return manage(grpcAddress(await leaderNode(cluster)), operation, request);
+}
+
+/** Of the nodes that answer. */
+export async function describeAll({ file }: OpenCluster): Promise<Description[]> {
+  const asked = file.nodes.map((node) =>
+    manage(grpcAddress(node), "describe", {}, askTimeoutMs).catch(() => []),
+  );
+  return (await Promise.all(asked)).flat();
 }

@@ -1,29 +1,48 @@
 /** quorate status [--json] [--watch] */
+import { codeOf, messageOf } from "@quorate/common";
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
-import { type OpenCluster, openCluster } from "./cluster/files.ts";
-import { grpcAddress, isDown, sightingOf, takePicture } from "./sightings.ts";
+import type { OpenCluster } from "./cluster/files.ts";
+import { findCluster, type Target } from "./cluster/target.ts";
+import { describeAll, grpcAddress, isDown, sightingOf, takePicture } from "./sightings.ts";
+import { versionLines, warningsOf } from "./versions.ts";
 import { type ClusterPicture, formatPicture, pictureJson, pictureOf } from "./view.ts";
 
 /** Like a service manager's: nothing of it runs. */
 export const exitNotRunning = 3;
 
-function print(picture: ClusterPicture, json: boolean): void {
-  console.log(json ? pictureJson(picture, 2) : formatPicture(picture));
-}
-
-export async function status(dir: string, options: { json?: boolean; watch?: boolean }): Promise<number> {
-  const cluster = openCluster(dir);
+export async function status(options: Target & { json?: boolean; watch?: boolean }): Promise<number> {
+  const cluster = await findCluster(options).catch((error: unknown) => {
+    if (codeOf(error) !== "node_unreachable") {
+      throw error;
+    }
+    console.error(`quorate: ${messageOf(error)}`);
+  });
+  if (cluster === undefined) {
+    return exitNotRunning;
+  }
+  const { dir, remote } = cluster;
   const json = options.json === true;
   if (options.watch === true) {
     await watchUntilSignal(cluster, json);
     return 0;
   }
-  const picture = await takePicture(cluster);
-  if (!json && isDown(picture) && picture.nodes.every(({ diskFull }) => diskFull === null)) {
+  const [picture, described] = await Promise.all([takePicture(cluster), describeAll(cluster)]);
+  if (
+    !json &&
+    remote !== true &&
+    isDown(picture) &&
+    picture.nodes.every(({ diskFull }) => diskFull === null)
+  ) {
     console.log(`cluster ${picture.cluster}: not running. Start it with: quorate up --dir ${dir}`);
     return exitNotRunning;
   }
-  print(picture, json);
+  const warnings = warningsOf(picture, described);
+  if (json) {
+    const versions = Object.fromEntries(described.map((each) => [each.node, each.versions]));
+    console.log(pictureJson(picture, 2, { versions, warnings }));
+  } else {
+    console.log([formatPicture(picture), "", ...versionLines(described), ...warnings].join("\n").trimEnd());
+  }
   return picture.nodes.every((node) => node.problem !== null) ? exitNotRunning : 0;
 }
 

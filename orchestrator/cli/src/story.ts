@@ -14,6 +14,7 @@ const shownElsewhere = new Set([
   "pid",
   "hostname",
   "node",
+  "cluster",
   "orchestrator",
 ]);
 

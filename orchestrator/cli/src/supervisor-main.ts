@@ -3,7 +3,7 @@
  * stops them all on SIGTERM, or when its lifeline (standard input) ends. If it is killed, its children continue, and
  * the next supervisor takes over. (A sidecar's death doesn't touch Postgres.)
  */
-import { statSync, unlinkSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, statSync } from "node:fs";
 import { connect } from "node:net";
 import { parseArgs } from "node:util";
 import {
@@ -16,6 +16,7 @@ import {
   poll,
   Supervised,
   sendSignal,
+  takePidFile,
 } from "@quorate/common";
 import { connectSidecar } from "@quorate/proto";
 import { type OpenCluster, openCluster, paths } from "./cluster/files.ts";
@@ -149,6 +150,12 @@ class Supervisor {
   async #startSidecar(id: string): Promise<void> {
     const { dir } = this.#cluster;
     const config = paths.sidecarConfig(dir, id);
+    if (this.#cluster.file.joined === true) {
+      if (!existsSync(config)) {
+        return; // it hasn't joined yet
+      }
+      mkdirSync(`${paths.node(dir, id)}/log`, { recursive: true });
+    }
     await this.#removeLeftover(paths.sidecarPid(dir, id), config);
     const args = [sidecarMain, "--config", config];
     this.#start(this.#sidecars, { name: id, args, logFile: paths.sidecarLog(dir, id) });
@@ -206,12 +213,13 @@ class Supervisor {
         stopGateway(child),
       ]),
     );
-    const leader = await leaderOf(this.#cluster);
+    // Nodes with their own orchestrators stop together. Otherwise they would elect another leader.
+    const leader = this.#cluster.file.joined === true ? undefined : await leaderOf(this.#cluster);
     if (leader !== undefined) {
-      await this.#sidecars.get(leader)?.stop(sidecarStopTimeoutMs);
+      await this.#sidecars.get(leader)?.stop(sidecarStopTimeoutMs, "SIGUSR2");
     }
     const rest = [...this.#sidecars].filter(([id]) => id !== leader);
-    await Promise.all(rest.map(([, child]) => child.stop(sidecarStopTimeoutMs)));
+    await Promise.all(rest.map(([, child]) => child.stop(sidecarStopTimeoutMs, "SIGUSR2")));
     this.#log.info("stopped");
   }
 }
@@ -252,19 +260,17 @@ async function main(): Promise<void> {
     throw new Error("supervisor-main.ts needs --dir");
   }
   const log = createLogger({ name: "supervisor", file: paths.supervisorLog(values.dir) });
-  const pidFile = paths.supervisorPid(values.dir);
-  const other = livePid(pidFile, values.dir);
-  if (other !== undefined) {
-    throw new Error(`another supervisor (process ${other}) runs this cluster`);
+  const release = takePidFile(paths.supervisorPid(values.dir));
+  if (release === undefined) {
+    throw new Error("another supervisor runs this cluster");
   }
-  writeFileSync(pidFile, `${process.pid}\n`);
   const supervisor = new Supervisor(openCluster(values.dir), log);
 
   const end = (reason: string): void => {
     supervisor
       .stop(reason)
       .then(() => {
-        unlinkSync(pidFile);
+        release();
         process.exit(0);
       })
       .catch((error: unknown) => {

@@ -1,12 +1,12 @@
 /** quorate up: from nothing, or from a stopped cluster, to a running one. */
+
 import { spawn } from "node:child_process";
 import { existsSync, openSync, readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { guardedGet, isAlive, messageOf, poll } from "@quorate/common";
+import { guardedGet, isAlive, poll } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
-import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
-import { bringUp, cohortNodes } from "./bring-up.ts";
+import { type BroughtUp, bringUp, cohortNodes } from "./bring-up.ts";
 import { backupSection, hasOwnKey, isUsual } from "./cluster/backup-section.ts";
 import {
   accessOf,
@@ -23,11 +23,15 @@ import {
   updateBinDir,
   writeCluster,
 } from "./cluster/files.ts";
+import { pgbackrestProgram, postgresPrograms } from "./cluster/installation.ts";
 import { allPorts, contradiction, defaultPolicy, planCluster, type UpOptions } from "./cluster/plan.ts";
 import { isPortFree, livePid } from "./cluster/processes.ts";
 import { supervisorMain } from "./cluster/programs.ts";
-import { supervisorPid } from "./down.ts";
+import { purge, supervisorPid } from "./down.ts";
 import { cliErrors } from "./error-codes.ts";
+import { initLocally, joinLocally } from "./machine/local.ts";
+import { changePolicy } from "./machine/members.ts";
+import { describeAll } from "./sightings.ts";
 import { watchUntilSignal } from "./status.ts";
 import { answer, say } from "./voice.ts";
 
@@ -87,23 +91,6 @@ async function checkRequest(request: UpRequest): Promise<void> {
   }
 }
 
-/** $QUORATE_BIN_DIR when there is a build already (as in an image), else our own, built on the first time. */
-async function postgresPrograms(): Promise<string> {
-  const given = process.env["QUORATE_BIN_DIR"];
-  if (given === undefined || given === "") {
-    const { ensurePostgres } = await import("../../../scripts/build-postgres.ts");
-    return (await ensurePostgres()).bin;
-  }
-  const binDir = path.resolve(given);
-  if (existsSync(path.join(binDir, "postgres"))) {
-    return binDir;
-  }
-  throw orchestratorErrors.error(
-    "bad_option",
-    `QUORATE_BIN_DIR=${given} has no postgres: use the bin directory of patched PostgreSQL, or unset the variable`,
-  );
-}
-
 /** Without the key no backup can be read: it is shown once, to be kept elsewhere. */
 function showRepositoryKey(dir: string, backup: BackupConfigInput): void {
   const file = paths.repositoryKey(dir);
@@ -118,18 +105,6 @@ function backupFile({ backup }: UpRequest): string | undefined {
   return typeof backup === "string" ? path.resolve(backup) : undefined;
 }
 
-async function pgbackrestProgram(): Promise<string> {
-  const { ensurePgbackrest } = await import("../../../scripts/pgbackrest.ts");
-  try {
-    return (await ensurePgbackrest()).command;
-  } catch (error) {
-    throw cliErrors.error(
-      "no_backup_program",
-      `backups need pgBackRest: ${messageOf(error)}\nTo start the cluster without backups: quorate up --no-backup`,
-    );
-  }
-}
-
 async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
   const binDir = await postgresPrograms();
   const { dir, settings = {} } = request;
@@ -137,6 +112,12 @@ async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
     return updateBinDir(openCluster(dir), binDir);
   }
   const plan = planCluster({ ...request, cluster: clusterName, binDir });
+  if (plan.joined === true) {
+    return initLocally(request, plan).catch((error: unknown) => {
+      purge(dir);
+      throw error;
+    });
+  }
   const backup =
     request.backup === false ? undefined : backupSection(backupFile(request), await pgbackrestProgram());
   const cluster = writeCluster(dir, plan, settings, backup);
@@ -187,6 +168,22 @@ function signalled(): Promise<NodeJS.Signals> {
   });
 }
 
+async function bringUpMachines(cluster: OpenCluster): Promise<BroughtUp> {
+  const { dir, file } = cluster;
+  const isNew = file.nodes.some(({ id }) => !existsSync(paths.sidecarConfig(dir, id)));
+  const leader = await joinLocally(cluster);
+  if (isNew && file.policy !== defaultPolicy) {
+    await changePolicy(cluster, file.policy, {});
+  }
+  const listening = async () =>
+    (await describeAll(cluster)).every(({ versions }) => versions.gateway !== null);
+  await poll(listening, {
+    what: 'the gateways to listen: see "quorate logs"',
+    timeoutMs: supervisorStartTimeoutMs,
+  });
+  return { leader };
+}
+
 export async function up(request: UpRequest): Promise<void> {
   await checkRequest(request);
   const cluster = await prepareFiles(request);
@@ -199,7 +196,7 @@ export async function up(request: UpRequest): Promise<void> {
   const interrupted = foreground ? signalled() : new Promise<never>(() => undefined);
   let said = progress;
   const outcome = await Promise.race([
-    bringUp(cluster, (line) => said(line)),
+    cluster.file.joined === true ? bringUpMachines(cluster) : bringUp(cluster, (line) => said(line)),
     interrupted.then(() => "interrupted" as const),
   ]);
   if (outcome === "interrupted") {

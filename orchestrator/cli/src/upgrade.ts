@@ -1,65 +1,113 @@
-/** quorate cluster upgrade: the nodes go over to other programs of the same major version, one after the other. */
-import { existsSync } from "node:fs";
+/** quorate cluster upgrade: one node after the other changes to the programs that are installed on its machine. */
 import path from "node:path";
-import { messageOf, run } from "@quorate/common";
-import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import { openCluster, updateBinDir } from "./cluster/files.ts";
+import { poll } from "@quorate/common";
+import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { type Description, manage } from "@quorate/proto/management.ts";
+import { leaderAmong } from "./cluster/bring-up-step.ts";
+import { type ClusterNode, type OpenCluster, writeClusterFile } from "./cluster/files.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
+import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
-import { rollingRestart } from "./rolling.ts";
-import { say } from "./voice.ts";
+import { bad } from "./machine/places.ts";
+import { leave, restartAll, whole } from "./rolling.ts";
+import { grpcAddress } from "./sightings.ts";
+import { answer, say } from "./voice.ts";
 
-const versionTimeoutMs = 10_000;
+const restartTimeoutMs = 120_000;
 
-type Version = {
-  readonly major: string;
-  readonly text: string;
-};
-
-/** Of "postgres (PostgreSQL) 18.6 (Debian …)"; undefined if it says something else. */
-export function readVersion(output: string): Version | undefined {
-  const [, text, major] = /\(PostgreSQL\) ((\d+)\S*)/.exec(output) ?? [];
-  return text === undefined || major === undefined ? undefined : { major, text };
-}
-
-async function versionOf(binDir: string): Promise<Version> {
-  const program = path.join(binDir, "postgres");
-  const refuse = (why: string): never => {
-    throw orchestratorErrors.error(
-      "bad_option",
-      `${binDir} can't be used: ${why}; use the bin directory of patched PostgreSQL with the extension`,
-    );
-  };
-  if (!existsSync(program)) {
-    return refuse("there is no postgres in it");
-  }
-  const output = await run(program, ["--version"], { timeoutMs: versionTimeoutMs }).catch((error: unknown) =>
-    refuse(messageOf(error)),
+/** Releases work together if they are at most one minor version apart. Pure. */
+export function workTogether(releases: readonly string[]): boolean {
+  const numbers = releases.map((release) => release.split(".").map(Number));
+  const minors = numbers.map(([, minor = 0]) => minor);
+  return (
+    new Set(numbers.map(([major]) => major)).size === 1 && Math.max(...minors) - Math.min(...minors) <= 1
   );
-  return readVersion(output.stdout) ?? refuse(`postgres --version says "${output.stdout.trim()}"`);
 }
 
-/** A data directory belongs to a major version; and other patch releases must understand each other's log, as they do. */
-export async function upgradePostgres(dir: string, given: string, options: ChangeOptions): Promise<void> {
-  const cluster = openCluster(dir);
-  const binDir = path.resolve(given);
-  const [before, after] = [await versionOf(cluster.file.binDir), await versionOf(binDir)];
-  if (before.major !== after.major) {
-    throw orchestratorErrors.error(
-      "bad_option",
-      `this is PostgreSQL ${after.text}, but the cluster runs ${before.text}: an upgrade works only within a major version`,
-    );
-  }
-  if (options.dryRun === true) {
-    if (options.json !== true) {
-      say(`from PostgreSQL ${before.text} to ${after.text} in ${binDir}:`);
+type Step = { readonly node: ClusterNode; readonly before: Description; readonly postgres: string };
+
+/** Everything that can be refused is refused here. */
+async function plan(
+  session: CohortSession,
+  { file }: OpenCluster,
+  binDir: string | undefined,
+): Promise<Step[]> {
+  const leader = leaderAmong(session.statuses())?.node;
+  const steps: Step[] = [];
+  for (const node of file.nodes.toSorted((a, b) => Number(a.id === leader) - Number(b.id === leader))) {
+    if (session.status(node.id)?.postgres !== "running") {
+      throw cliErrors.error(
+        "refused",
+        `an upgrade needs a complete cluster, but ${node.id} doesn't run: see "quorate status"`,
+      );
     }
-  } else {
-    await withSession(cluster, async () => undefined);
-    // From now on, every start of Postgres uses the new programs, also after a crash.
-    updateBinDir(cluster, binDir);
-    betweenSteps();
-    say(`from PostgreSQL ${before.text} to ${after.text} in ${binDir}`);
+    const address = grpcAddress(node);
+    const postgres = await manage(address, "usePostgres", { binDir, dryRun: true });
+    if (binDir === undefined) {
+      await manage(address, "restartSidecar", { dryRun: true });
+    }
+    steps.push({ node, postgres, before: await manage(address, "describe", {}) });
   }
-  await rollingRestart(dir, [], options);
+  const versions = steps.map(({ before }) => before.versions);
+  const listed = steps
+    .map(({ node, before: { versions: has } }) => `${node.id} runs ${has.sidecar} and has ${has.installed}`)
+    .join("; ");
+  if (new Set(versions.map(({ installed }) => installed)).size > 1) {
+    throw bad(`first install the same release on every machine: ${listed}`);
+  }
+  if (!workTogether(versions.flatMap(({ installed, sidecar }) => [installed, sidecar]))) {
+    throw bad(`an upgrade goes one minor version at a time: ${listed}`);
+  }
+  return steps;
+}
+
+async function restartSidecar(session: CohortSession, { node, before }: Step): Promise<void> {
+  const address = grpcAddress(node);
+  await manage(address, "restartSidecar", { dryRun: false });
+  const isBack = async (): Promise<boolean> => {
+    const now = await manage(address, "describe", {}).catch(() => before);
+    const serves = now.ports.pooler === undefined || now.versions.gateway === now.versions.installed;
+    return now.run !== before.run && serves && session.status(node.id)?.postgres === "running";
+  };
+  await poll(isBack, {
+    what: `the sidecar and the gateway of ${node.id} to restart`,
+    timeoutMs: restartTimeoutMs,
+    intervalMs: 300,
+  });
+}
+
+/** With `given`, only PostgreSQL changes: to the one in that directory. */
+export async function upgrade(
+  cluster: OpenCluster,
+  given: string | undefined,
+  options: ChangeOptions,
+): Promise<void> {
+  const binDir = given === undefined ? undefined : path.resolve(given);
+  await withSession(cluster, async (session) => {
+    const steps = await plan(session, cluster, binDir);
+    const lines = steps.map(({ node, before: { versions }, postgres }) => {
+      const own = binDir === undefined ? `Quorate ${versions.sidecar} to ${versions.installed}, ` : "";
+      return `${node.id}: ${own}PostgreSQL ${versions.postgres} to ${postgres}`;
+    });
+    say(lines.join("\n"));
+    if (options.dryRun === true) {
+      say("One node after the other; the leader hands over first. Nothing has been changed.");
+      return answer({ steps: lines });
+    }
+    if (binDir !== undefined && cluster.remote !== true) {
+      writeClusterFile(cluster.dir, { ...cluster.file, binDir });
+    }
+    for (const step of steps) {
+      const { id } = step.node;
+      await whole(session, "an upgrade needs a complete cluster");
+      await leave(session, id);
+      await (binDir === undefined
+        ? restartSidecar(session, step)
+        : manage(grpcAddress(step.node), "usePostgres", { binDir, dryRun: false }));
+      betweenSteps();
+      await restartAll(session, cluster, [id], {});
+      const { versions } = await manage(grpcAddress(step.node), "describe", {});
+      say(`${id} runs Quorate ${versions.sidecar} and PostgreSQL ${versions.postgres ?? "(no answer yet)"}`);
+    }
+  });
 }

@@ -10,7 +10,7 @@ import {
 import type { Delays } from "@quorate/consensus";
 import { formatLsn } from "@quorate/consensus/types.ts";
 import type { Aside, NodeStatus } from "@quorate/proto";
-import { adviceOn, alarmsOn } from "./advice.ts";
+import { adviceOn, alarmsOn, isLeaderUnknown } from "./advice.ts";
 
 /** A node as the files know it, with what its sidecar answered (undefined: it didn't). */
 export type Sighting = {
@@ -44,6 +44,8 @@ export type NodePicture = {
   readonly poolerPort: number | null;
   readonly leader: string | null;
   readonly streaming: boolean;
+  /** It gets heartbeats from a leader, whether or not that one answers us. */
+  readonly hearsLeader: boolean;
   readonly receivedLsn: string | null;
   readonly flushedLsn: string | null;
   readonly appliedLsn: string | null;
@@ -168,6 +170,7 @@ function pictureOfNode(
     poolerPort: sighting.poolerPort ?? null,
     leader: status?.leader ?? null,
     streaming: isStreaming(status, leader),
+    hearsLeader: status?.receiver?.state === "streaming" && status.receiver.lastMessageAgeMs < frozenAfterMs,
     receivedLsn: lsn(status?.receivedLsn ?? null),
     flushedLsn: lsn(status?.flushedLsn ?? null),
     appliedLsn: lsn(status?.appliedLsn ?? null),
@@ -233,8 +236,12 @@ function roleOf(
 }
 
 /** For programs: with what is shown first to people. */
-export function pictureJson(picture: ClusterPicture, indent?: number): string {
-  return JSON.stringify({ ...picture, alarms: alarmsOn(picture) }, undefined, indent);
+export function pictureJson(picture: ClusterPicture, indent?: number, more: object = {}): string {
+  return JSON.stringify(
+    { ...picture, leaderKnown: !isLeaderUnknown(picture), alarms: alarmsOn(picture), ...more },
+    undefined,
+    indent,
+  );
 }
 
 /** The cluster is complete: one leader, all others stream from it, and all are in the ruleset. */
@@ -251,15 +258,19 @@ export function isWhole(picture: ClusterPicture): boolean {
 type Column = readonly [string, (node: NodePicture) => string];
 
 /** Only in a cluster whose nodes have gateways of their own. */
-const poolerColumn: Column = ["POOLER", (node) => String(node.poolerPort ?? "-")];
+const poolerColumn: Column = ["GATEWAY", (node) => String(node.poolerPort ?? "-")];
+
+/** Only if it isn't this machine. */
+const addressColumn: Column = ["ADDRESS", (node) => node.host];
 
 const columnsOf = (nodes: readonly NodePicture[]): readonly Column[] =>
-  nodes.some(({ poolerPort }) => poolerPort !== null)
-    ? allColumns
-    : allColumns.filter((column) => column !== poolerColumn);
+  allColumns
+    .filter((column) => column !== poolerColumn || nodes.some(({ poolerPort }) => poolerPort !== null))
+    .filter((column) => column !== addressColumn || nodes.some(({ host }) => host !== "127.0.0.1"));
 
 const allColumns: readonly Column[] = [
   ["NODE", (node) => node.id],
+  addressColumn,
   ["ZONE", (node) => node.zone],
   ["ROLE", (node) => node.role],
   ["TERM", (node) => String(node.term ?? "-")],
@@ -321,11 +332,14 @@ export function formatPicture(picture: ClusterPicture): string {
       .trimEnd(),
   );
   const alarms = alarmsOn(picture);
+  const none = isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
   const rules = ruleset === null ? "no ruleset" : `ruleset ${ruleset.version} (${ruleset.policy})`;
   return [
     ...(alarms.length === 0 ? [] : [...alarms, ""]),
-    `cluster ${cluster}: ${leader === null ? "NO LEADER" : `leader ${leader}`}, term ${term}, ` +
-      `commit LSN ${commitLsn ?? "-"}, ${rules}`,
+    picture.nodes.every(({ problem }) => problem !== null)
+      ? `cluster ${cluster}: NOTHING IS KNOWN, because no node answers`
+      : `cluster ${cluster}: ${leader === null ? none : `leader ${leader}`}, term ${term}, ` +
+        `commit LSN ${commitLsn ?? "-"}, ${rules}`,
     "",
     ...table,
     ...adviceOn(picture),

@@ -5,11 +5,13 @@
 
 let forPrograms = false;
 let lines: string[] = [];
+let more: object = {};
 
 /** Before a verb begins. */
 export function speakTo(listener: "people" | "programs"): void {
   forPrograms = listener === "programs";
   lines = [];
+  more = {};
 }
 
 export function say(line: string): void {
@@ -28,7 +30,11 @@ export function answer(result: object): void {
   }
 }
 
+export function addToAnswer(fields: object): void {
+  more = { ...more, ...fields };
+}
+
 /** Of a change that consists of steps: what was done and waited for. */
 export function answerDone(): void {
-  answer({ done: true, steps: lines.map((line) => line.trim()) });
+  answer({ done: true, ...more, steps: lines.map((line) => line.trim()) });
 }

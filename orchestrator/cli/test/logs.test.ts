@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import t from "tap";
-import { paths, writeCluster } from "../src/cluster/files.ts";
+import { openCluster, paths, writeCluster } from "../src/cluster/files.ts";
 import { planCluster } from "../src/cluster/plan.ts";
 import { logs } from "../src/logs.ts";
 
@@ -14,7 +14,7 @@ t.test("the gateway's log is shown by its id", async (t) => {
   const line = { level: "info", time: new Date(), component: "gateway", msg: "a login failed" };
   writeFileSync(paths.gatewayLog(dir, "g1"), `${JSON.stringify(line)}\n`);
   const printed = t.capture(console, "log");
-  await logs(dir, "g1", {});
+  await logs(openCluster(dir), "g1", {});
   t.match(printed.args(), [[/g1 .*a login failed/]]);
-  await t.rejects(logs(dir, "g9", {}), /o3, g1/);
+  await t.rejects(logs(openCluster(dir), "g9", {}), /o3, g1/);
 });

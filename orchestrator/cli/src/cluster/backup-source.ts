@@ -39,12 +39,18 @@ export function backupConfigOf(cluster: OpenCluster): BackupSource["config"] {
   );
 }
 
-/** `work` may use the repository; its temporary directory is gone afterwards. */
 export async function withBackupSource<T>(
   cluster: OpenCluster,
   work: (source: BackupSource) => Promise<T>,
 ): Promise<T> {
-  const config = backupConfigOf(cluster);
+  return withRepository(backupConfigOf(cluster), work);
+}
+
+/** `work` may use the repository; its temporary directory is gone afterwards. */
+export async function withRepository<T>(
+  config: BackupSource["config"],
+  work: (source: BackupSource) => Promise<T>,
+): Promise<T> {
   const owner = postgresUser(config.postgres.osUser);
   const temporary = mkdtempSync(path.join(tmpdir(), "quorate-backup-"));
   try {

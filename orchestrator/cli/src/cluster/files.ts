@@ -22,6 +22,8 @@ import { sidecarConfigFor } from "./plan.ts";
 
 export type OpenCluster = {
   readonly dir: string;
+  /** It was found at an address. `file` is what a node has told, and there is no directory. */
+  readonly remote?: true;
   readonly file: ClusterFile;
 };
 
@@ -82,7 +84,7 @@ export function openCluster(dir: string): OpenCluster {
     throw cliErrors.error(
       "no_cluster",
       `there is no cluster in ${dir} (no cluster.json): start one with "quorate up", ` +
-        "or name its directory with --dir or QUORATE_DIR",
+        "name its directory with --dir or QUORATE_DIR, or name a node with --at and --cert",
     );
   }
   const file = loadClusterFile(paths.clusterFile(dir));
@@ -352,7 +354,11 @@ function tlsQuery(cluster: OpenCluster): string {
 export function gatewayUrl(cluster: OpenCluster, port: "any" | "read" = "any"): string | undefined {
   const gateway = cluster.file.gateways[0];
   if (gateway === undefined) {
-    return undefined;
+    const [node] = cluster.file.joined === true ? cluster.file.nodes : [];
+    const own = port === "any" ? node?.ports.pooler : node?.ports.poolerRead;
+    return node === undefined || own === undefined
+      ? undefined
+      : appUrlAt(cluster, node.host, own) + tlsQuery(cluster);
   }
   const config = JSON.parse(readFileSync(paths.gatewayConfig(cluster.dir, gateway.id), "utf8")) as object;
   const query = "tls" in config ? tlsQuery(cluster) : "";

@@ -20,14 +20,18 @@ import { allPorts } from "./plan.ts";
 import { livePid } from "./processes.ts";
 
 export type NewNode = {
-  readonly id?: string;
-  readonly zone?: string;
-  readonly observer?: boolean;
+  readonly id?: string | undefined;
+  readonly zone?: string | undefined;
+  readonly observer?: boolean | undefined;
 };
 
 /** Pure: the node that would be added: the next free name, the zone with the fewest nodes, the next free ports. */
-export function planNode({ file }: Pick<OpenCluster, "file">, wish: NewNode): ClusterNode {
-  const ids = new Set<string>(file.nodes.map((node) => node.id));
+export function planNode(
+  { file }: Pick<OpenCluster, "file">,
+  wish: NewNode,
+  formerIds: readonly string[] = [],
+): ClusterNode {
+  const ids = new Set<string>([...formerIds, ...file.nodes.map((node) => node.id)]);
   if (wish.id !== undefined && !isNodeId(wish.id)) {
     throw orchestratorErrors.error(
       "bad_option",
@@ -133,6 +137,22 @@ function rewrite(cluster: OpenCluster, nodes: readonly ClusterNode[]): OpenClust
   return openCluster(cluster.dir);
 }
 
+/** Before any file is written: only a supervisor on this machine can start and stop the nodes of these files. */
+export function needSupervisor({ dir, file }: OpenCluster): void {
+  if (file.nodes.some(({ host }) => host !== file.host)) {
+    throw cliErrors.error(
+      "refused",
+      `the nodes in ${paths.clusterFile(dir)} are on several machines, so files on this one can't change them. Nothing was changed. Make such a cluster with "quorate node init"`,
+    );
+  }
+  if (livePid(paths.supervisorPid(dir), dir) === undefined) {
+    throw cliErrors.error(
+      "not_running",
+      `the cluster in ${dir} is not running on this machine: start it with "quorate up"`,
+    );
+  }
+}
+
 /** The supervisor starts new nodes, stops removed ones, and restarts orchestrators that must know about it. */
 export function tellSupervisor(dir: string): void {
   const pid = livePid(paths.supervisorPid(dir), dir);
@@ -142,40 +162,19 @@ export function tellSupervisor(dir: string): void {
   sendSignal(pid, "SIGHUP");
 }
 
-export type Settings = Readonly<Record<string, string | number | boolean>>;
-
-export type SettingsChange = {
-  readonly value: Settings;
-  /** As if they had never been set. */
-  readonly unset: readonly string[];
-};
-
-/** The settings in a node's configuration after the change. */
-export function changedSettings(dir: string, id: string, { value, unset }: SettingsChange): Settings {
-  const config = JSON.parse(readFileSync(paths.sidecarConfig(dir, id), "utf8")) as SidecarConfigInput;
-  const after = Object.entries({ ...config.postgres.settings, ...value });
-  return Object.fromEntries(after.filter(([name]) => !unset.includes(name)));
-}
-
-/** On every node. Returns what puts the present ones back. */
-export function writeSettings({ dir, file }: OpenCluster, change: SettingsChange): () => void {
-  const write = (id: string, settings: Settings): void => {
-    const name = paths.sidecarConfig(dir, id);
+/** Removes settings from the nodes' own files. True if one of them was there. */
+export function unsetInFiles({ dir, file }: OpenCluster, names: readonly string[]): boolean {
+  let found = false;
+  for (const name of file.nodes.map(({ id }) => paths.sidecarConfig(dir, id)).filter(existsSync)) {
     const config = JSON.parse(readFileSync(name, "utf8")) as SidecarConfigInput;
-    writeJson(name, { ...config, postgres: { ...config.postgres, settings } });
-  };
-  const before = file.nodes.map(({ id }) => ({
-    id,
-    settings: changedSettings(dir, id, { value: {}, unset: [] }),
-  }));
-  for (const { id } of file.nodes) {
-    write(id, changedSettings(dir, id, change));
-  }
-  return () => {
-    for (const { id, settings } of before) {
-      write(id, settings);
+    const before = Object.entries(config.postgres.settings ?? {});
+    const after = before.filter(([each]) => !names.includes(each));
+    if (after.length < before.length) {
+      found = true;
+      writeJson(name, { ...config, postgres: { ...config.postgres, settings: Object.fromEntries(after) } });
     }
-  };
+  }
+  return found;
 }
 
 /** A node that is being replaced: its former place and role, and whether its old data is gone. */

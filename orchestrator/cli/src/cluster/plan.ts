@@ -1,8 +1,10 @@
 /** Pure: the options of `quorate up` become the contents of cluster.json and of each sidecar.json. */
+
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { portsFrom } from "../machine/places.ts";
 
 export type UpOptions = {
   readonly nodes?: number;
@@ -11,6 +13,8 @@ export type UpOptions = {
   readonly basePort?: number;
   /** False: without a gateway. */
   readonly gateway?: boolean;
+  /** The nodes are made by init and join. */
+  readonly asMachines?: boolean;
 };
 
 export type PlanInput = UpOptions & {
@@ -73,6 +77,23 @@ export function portStride(nodes: number): number {
 }
 
 export function planCluster(input: PlanInput): ClusterFile {
+  const plan = planParts(input);
+  if (input.asMachines !== true) {
+    return plan;
+  }
+  const { tokenFile: _, ...rest } = plan;
+  const nodes = plan.nodes.map((node, at) => ({
+    ...node,
+    ports: portsFrom((input.basePort ?? defaultBasePort) + 10 * at),
+  }));
+  return { ...rest, joined: true, nodes, orchestrators: [], gateways: [] };
+}
+
+export function basePortOf({ joined, nodes: [first] }: ClusterFile): number {
+  return (joined && first?.ports.pooler) ?? (first?.ports.postgres ?? 1) - 1;
+}
+
+function planParts(input: PlanInput): ClusterFile {
   const count = input.nodes ?? defaultNodes;
   const zones = input.zones ?? defaultZones;
   const base = input.basePort ?? defaultBasePort;
@@ -182,7 +203,7 @@ export function contradiction(existing: ClusterFile, options: UpOptions): string
   if (options.policy !== undefined && options.policy !== existing.policy) {
     return `its policy is ${existing.policy}, but --policy says ${options.policy}`;
   }
-  const base = (nodes[0]?.ports.postgres ?? 1) - 1;
+  const base = basePortOf(existing);
   if (options.basePort !== undefined && options.basePort !== base) {
     return `its base port is ${base}, but --base-port says ${options.basePort}`;
   }

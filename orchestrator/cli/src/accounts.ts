@@ -1,0 +1,133 @@
+/** quorate database, quorate role, quorate secret, quorate certs operator: who gets in, and where. */
+import { randomBytes } from "node:crypto";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { localQuery } from "@quorate/backup/local-sql.ts";
+import { manage, type RequestOf } from "@quorate/proto/management.ts";
+import { scramVerifier } from "@quorate/wire/scram.ts";
+import pg from "pg";
+import type { OpenCluster } from "./cluster/files.ts";
+import { bad, formatAddress } from "./machine/places.ts";
+import { anyNode, grpcAddress, leaderNode } from "./sightings.ts";
+import { withSocketOf } from "./superuser.ts";
+import { answer, say } from "./voice.ts";
+
+async function onLeader(cluster: OpenCluster, sql: string): ReturnType<typeof localQuery> {
+  return withSocketOf(await leaderNode(cluster), (server) =>
+    localQuery(server, sql, {
+      applicationName: "quorate",
+      options: "-c log_min_error_statement=panic -c log_statement=none",
+    }),
+  );
+}
+
+function quoted(name: string): string {
+  if (name === "" || Buffer.byteLength(name) > 63) {
+    throw bad(`"${name}" can't be a name in PostgreSQL: use 1 to 63 bytes`);
+  }
+  return pg.escapeIdentifier(name);
+}
+
+const lists = {
+  database:
+    "select datname as name, pg_get_userbyid(datdba) as owner, pg_size_pretty(pg_database_size(oid)) as size from pg_database where not datistemplate order by 1",
+  role: "select rolname as name from pg_roles where rolcanlogin and rolname !~ '^(postgres$|quorate_)' order by 1",
+};
+
+export async function list(cluster: OpenCluster, what: keyof typeof lists): Promise<void> {
+  const rows = await onLeader(cluster, lists[what]);
+  for (const row of rows) {
+    say(
+      Object.values(row)
+        .map((value) => String(value).padEnd(24))
+        .join(" ")
+        .trimEnd(),
+    );
+  }
+  answer(rows);
+}
+
+export async function createDatabase(
+  cluster: OpenCluster,
+  name: string,
+  owner = cluster.file.app.user,
+): Promise<void> {
+  await onLeader(cluster, `create database ${quoted(name)} owner ${quoted(owner)}`);
+  say(`made the database ${name}, owned by ${owner}`);
+  answer({ database: name, owner });
+}
+
+/** The password never leaves this process: the server gets its verifier. */
+export async function setRole(
+  cluster: OpenCluster,
+  how: "create" | "alter",
+  name: string,
+  options: { passwordFile?: string; json?: boolean },
+): Promise<void> {
+  const { passwordFile: file } = options;
+  if (/^(postgres$|quorate_)/.test(name) || name === cluster.file.app.user) {
+    throw bad(
+      `${name} is one of the cluster's own roles, whose passwords are in the nodes' files: choose another name`,
+    );
+  }
+  const password =
+    file === undefined
+      ? randomBytes(24).toString("base64url")
+      : readFileSync(file === "-" ? 0 : file, "utf8").replace(/\r?\n$/, "");
+  if (!/^[ -~]+$/.test(password)) {
+    throw bad("the password must be one line of printable ASCII");
+  }
+  await onLeader(
+    cluster,
+    `${how} role ${quoted(name)} ${how === "create" ? "login" : ""} password '${scramVerifier(password)}'`,
+  );
+  const shown = file === undefined && options.json !== true ? `. It is shown only now: ${password}` : "";
+  say(`${how === "create" ? `made the role ${name} with` : `the role ${name} has`} a new password${shown}`);
+  answer({ role: name, ...(file === undefined && { password }) });
+}
+
+export async function printSecret(
+  cluster: OpenCluster,
+  name: RequestOf<"secret">["name"],
+  json: boolean,
+): Promise<void> {
+  const value = await manage(grpcAddress(await anyNode(cluster)), "secret", { name });
+  console.log(json ? JSON.stringify({ name, value }, undefined, 2) : value);
+}
+
+export async function issueOperator(
+  cluster: OpenCluster,
+  name: string,
+  { days = 365, out = `${name}.pem` }: { days?: number; out?: string },
+): Promise<void> {
+  if (existsSync(out)) {
+    throw bad(`${out} exists: choose another file with --out`);
+  }
+  const node = await anyNode(cluster);
+  const text = await manage(grpcAddress(node), "issueOperator", { name, days });
+  if (out === "-") {
+    process.stdout.write(text);
+    return;
+  }
+  writeFileSync(out, text, { mode: 0o600, flag: "wx" });
+  say(
+    `${out} gives full control of the cluster for ${days} days. Move it to the operator's machine, and run there:`,
+  );
+  say(`  quorate context --at ${formatAddress(node)} --cert ${out}`);
+  answer({ file: out, days });
+}
+
+export async function renewOnNodes(
+  { file }: OpenCluster,
+  options: { days?: number; gatewayNames?: unknown },
+): Promise<void> {
+  if ((options.days ?? options.gatewayNames) !== undefined) {
+    throw bad(
+      "these nodes make their own certificates, for a year: put more names into machine.names of each sidecar.json",
+    );
+  }
+  for (const node of file.nodes) {
+    await manage(grpcAddress(node), "renewCertificates", {});
+    say(`${node.id} has new certificates`);
+  }
+  answer({ nodes: file.nodes.map(({ id }) => id) });
+}

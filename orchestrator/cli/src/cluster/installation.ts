@@ -1,0 +1,44 @@
+/** PostgreSQL and pgBackRest: a package has them beside the sources, and a clone builds or fetches them. */
+import { existsSync } from "node:fs";
+import path from "node:path";
+import { messageOf } from "@quorate/common";
+import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { cliErrors } from "../error-codes.ts";
+
+export function packaged(name: string): string | undefined {
+  const file = path.resolve(import.meta.dirname, "../../../..", name);
+  return existsSync(file) ? file : undefined;
+}
+
+/** $QUORATE_BIN_DIR if it is set, else the package's, else a build in the cache. */
+export async function postgresPrograms(): Promise<string> {
+  const given = process.env["QUORATE_BIN_DIR"] || packaged("postgres/bin");
+  if (given === undefined) {
+    const { ensurePostgres } = await import("../../../../scripts/build-postgres.ts");
+    return (await ensurePostgres()).bin;
+  }
+  const binDir = path.resolve(given);
+  if (existsSync(path.join(binDir, "postgres"))) {
+    return binDir;
+  }
+  throw orchestratorErrors.error(
+    "bad_option",
+    `QUORATE_BIN_DIR=${given} has no postgres: use the bin directory of patched PostgreSQL, or unset the variable`,
+  );
+}
+
+export async function pgbackrestProgram(): Promise<string> {
+  const own = packaged("pgbackrest/bin/pgbackrest");
+  if (own !== undefined) {
+    return own;
+  }
+  const { ensurePgbackrest } = await import("../../../../scripts/pgbackrest.ts");
+  try {
+    return (await ensurePgbackrest()).command;
+  } catch (error) {
+    throw cliErrors.error(
+      "no_backup_program",
+      `backups need pgBackRest: ${messageOf(error)}\nTo start the cluster without backups: quorate up --no-backup`,
+    );
+  }
+}

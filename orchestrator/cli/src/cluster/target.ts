@@ -1,0 +1,146 @@
+/** Which cluster a command is about: one at an address, one in a directory, or the one of this machine's node. */
+import { accessSync, constants, existsSync, mkdirSync } from "node:fs";
+import { homedir } from "node:os";
+import path from "node:path";
+import { messageOf, readCheckedJson, readTlsFiles, type TlsFiles } from "@quorate/common";
+import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
+import { parseConfigFile } from "@quorate/config/config-file.ts";
+import { machineFiles } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { useClientAccess } from "@quorate/proto";
+import { manage } from "@quorate/proto/management.ts";
+import { z } from "zod";
+import { cliErrors } from "../error-codes.ts";
+import { nodeDir, parseAddresses, systemNodeDir } from "../machine/places.ts";
+import { grpcAddress } from "../sightings.ts";
+import { answer, say } from "../voice.ts";
+import { clusterExists, type OpenCluster, openCluster, resolveDir, writeJson } from "./files.ts";
+
+export type Target = { readonly at?: string; readonly cert?: string; readonly dir?: string };
+
+const contextSchema = z.union([
+  z.object({ sidecars: z.array(z.string()).min(1), cert: z.string() }),
+  z.object({ dir: z.string() }),
+]);
+type Context = z.infer<typeof contextSchema>;
+
+const askTimeoutMs = 10_000;
+
+export const configHome = (): string =>
+  path.join(process.env["XDG_CONFIG_HOME"] || path.join(homedir(), ".config"), "quorate");
+export const contextFile = (): string => path.join(configHome(), "context.json");
+
+export function saveContext(context: Context): void {
+  mkdirSync(configHome(), { recursive: true, mode: 0o700 });
+  writeJson(contextFile(), context);
+}
+
+const isNode = (dir: string): boolean => existsSync(path.join(dir, machineFiles.config));
+
+/** A saved directory may have been removed. */
+export function savedContext(): Context | undefined {
+  const saved = existsSync(contextFile()) ? parseConfigFile(contextFile(), contextSchema) : undefined;
+  return saved !== undefined && "dir" in saved && !existsSync(saved.dir) ? undefined : saved;
+}
+
+/** Options, then variables, then the saved context, then what this machine has. */
+function contextOf({ at, cert = process.env["QUORATE_CERT"], dir }: Target): Context {
+  // The image sets the variable, also where it has no node.
+  const variable = process.env["QUORATE_DIR"];
+  const named = dir ?? (variable === systemNodeDir && !isNode(variable) ? undefined : variable);
+  const usual = [resolveDir(undefined), nodeDir(undefined), systemNodeDir];
+  const here = usual.find((each) => clusterExists(each) || isNode(each)) ?? resolveDir(undefined);
+  const otherwise = named ? { dir: path.resolve(named) } : (savedContext() ?? { dir: here });
+  const addresses = at ?? (dir === undefined ? process.env["QUORATE_AT"] : undefined);
+  if (!addresses) {
+    return "cert" in otherwise && cert ? { ...otherwise, cert: path.resolve(cert) } : otherwise;
+  }
+  const own = "cert" in otherwise ? otherwise.cert : path.join(otherwise.dir, machineFiles.operator);
+  return { sidecars: parseAddresses(addresses).map(grpcAddress), cert: path.resolve(cert || own) };
+}
+
+function credentialAt(file: string): TlsFiles {
+  const tls = { ca: file, cert: file, key: file };
+  try {
+    readTlsFiles(tls);
+    return tls;
+  } catch (error) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `can't use ${file} as an operator's certificate (${messageOf(error)}). ` +
+        'Name yours with --cert. To make one, run "quorate certs operator NAME" on a node\'s machine',
+    );
+  }
+}
+
+/** The first node that answers knows all the others. */
+async function discover(sidecars: readonly string[], cert: string): Promise<OpenCluster> {
+  const tls = credentialAt(cert);
+  useClientAccess({ tls });
+  const asked = sidecars.map((address) => manage(address, "describe", {}, askTimeoutMs));
+  const { cluster, app, record } = await Promise.any(asked).catch(({ errors }: AggregateError) => {
+    throw cliErrors.error(
+      "node_unreachable",
+      "no node answers, so nothing is known about the cluster. Check the address, the network, " +
+        `and whether ${cert} is of this cluster:\n  ${errors.map(messageOf).join("\n  ")}`,
+    );
+  });
+  const nodes = record.nodes.map(({ machine: _, ...node }) => node);
+  const local = { host: "", binDir: "", policy: "", orchestrators: [], gateways: [] };
+  return {
+    dir: "/",
+    remote: true,
+    file: { version: 1, cluster, joined: true, tls, nodes, app: { ...app, passwordFile: "" }, ...local },
+  };
+}
+
+async function sidecarsKnownIn(dir: string): Promise<string[]> {
+  const { record, state } = nodePaths(dir);
+  try {
+    accessSync(state, constants.R_OK);
+  } catch {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `you may not read the node in ${dir}: use sudo, or --at and --cert`,
+    );
+  }
+  const read = await readCheckedJson(record);
+  const nodes = read.kind === "ok" ? clusterRecordSchema.parse(read.value).nodes : [];
+  if (nodes.length === 0) {
+    throw cliErrors.error("no_cluster", `the node in ${dir} knows no addresses of its cluster: use --at`);
+  }
+  return nodes.map(grpcAddress);
+}
+
+export async function findCluster(target: Target): Promise<OpenCluster> {
+  const context = contextOf(target);
+  if ("dir" in context) {
+    const { dir } = context;
+    return isNode(dir)
+      ? discover(await sidecarsKnownIn(dir), path.join(dir, machineFiles.operator))
+      : openCluster(dir);
+  }
+  const cluster = await discover(context.sidecars, context.cert);
+  const sidecars = cluster.file.nodes.map(grpcAddress);
+  if (
+    JSON.stringify(context) === JSON.stringify(savedContext()) &&
+    String(sidecars) !== String(context.sidecars)
+  ) {
+    saveContext({ ...context, sidecars }); // in time, all machines may be replaced
+  }
+  return cluster;
+}
+
+/** quorate context */
+export async function useContext(target: Target): Promise<void> {
+  const context = contextOf(target);
+  const { file } = await findCluster(target);
+  const saves = (target.at ?? target.dir) !== undefined;
+  if (saves) {
+    saveContext("dir" in context ? context : { ...context, sidecars: file.nodes.map(grpcAddress) });
+  }
+  const nodes = file.nodes.map(({ id, host }) => `${id} ${host}`).join(", ");
+  say(`Commands ${saves ? "now " : ""}go to the cluster ${file.cluster}: ${nodes}`);
+  answer({ cluster: file.cluster, ...context });
+}

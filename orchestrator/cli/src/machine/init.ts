@@ -1,0 +1,173 @@
+/** quorate node init: the files of a cluster's first node. Its sidecar founds the cluster when it starts. */
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { chmodSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { connect } from "node:net";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { lookForRestore } from "@quorate/backup/restore-data.ts";
+import { messageOf, newAuthority, run, writeCheckedJson } from "@quorate/common";
+import { absoluteBackupConfig, backupConfigSchema } from "@quorate/config/backup-config.ts";
+import { emptyRecord, recordedNodeSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
+import { labelSchema, parseConfigFile } from "@quorate/config/config-file.ts";
+import { keyOf, machineOf, type NodeWish, shortestToken, type Welcome } from "@quorate/config/joining.ts";
+import { type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { protectedSettings, type Settings } from "@quorate/config/postgres-settings.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { withRepository } from "../cluster/backup-source.ts";
+import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts";
+import { type RestoreRequest, targetOf } from "../restore.ts";
+import { restoreFirstNode } from "../restore-node.ts";
+import { say } from "../voice.ts";
+import { checkMachine, inNewDirectory, type Machine, writeNode, writeSecrets } from "./node-files.ts";
+import { bad, parseAddresses, portsFrom } from "./places.ts";
+
+export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName"> & {
+  readonly machine: Machine;
+  readonly wish: NodeWish;
+  readonly cluster?: string | undefined;
+  /** What isn't as usual. */
+  readonly shared: Partial<Shared>;
+  readonly settings: Settings;
+  readonly tokens: readonly string[];
+  /** Machines that will join. If one of them already runs a node, the cluster exists. */
+  readonly peers?: string | undefined;
+  /** What `quorate secret backup` has printed. */
+  readonly fromBackup?: string | undefined;
+};
+
+const peerTimeoutMs = 3_000;
+const newSecret = (): string => randomBytes(24).toString("base64url");
+
+const originOf = ({ fromBackup }: InitRequest): Shared | undefined =>
+  fromBackup === undefined ? undefined : parseConfigFile(fromBackup, sharedSchema);
+
+/** Changes nothing. */
+export async function planFirstNode(request: InitRequest): Promise<Welcome> {
+  const { machine, wish, shared, settings } = request;
+  const origin = originOf(request);
+  const cluster = request.cluster ?? (origin === undefined ? "main" : `${origin.cluster}-restored`);
+  if (!labelSchema.safeParse(cluster).success) {
+    throw bad(`--cluster ${cluster}: use a short name of letters, digits, _, . and -`);
+  }
+  const { id = "n1", zone = id, region = "local" } = wish;
+  const place = { host: machine.address, ports: portsFrom(machine.port), machine: machineOf(newSecret()) };
+  const node = recordedNodeSchema.parse({ id, zone, region, ...place });
+  const { cert: authority, key: authorityKey } = await newAuthority(cluster);
+  const names = ["app", "replication", "monitor", "gateway", "monitoring", "cipherKey"];
+  const secrets = {
+    ...Object.fromEntries(names.map((name) => [name, newSecret()])),
+    ...shared.secrets,
+    authority,
+    authorityKey,
+  };
+  return {
+    shared: { ...shared, cluster, app: origin?.app ?? { user: "app", database: "app" }, secrets },
+    node,
+    record: { ...emptyRecord, version: 1, settings, nodes: [node] },
+  };
+}
+
+async function checkRequest(request: InitRequest): Promise<void> {
+  const { settings, tokens, peers, shared, fromBackup, toTime, toLsn, toName } = request;
+  if (fromBackup === undefined && (toTime ?? toLsn ?? toName) !== undefined) {
+    throw bad("--to-time, --to-lsn and --to-name need --from-backup");
+  }
+  if (tokens.some((token) => token.length < shortestToken) || new Set(tokens).size < tokens.length) {
+    throw bad(
+      `tokens must differ, and have at least ${shortestToken} characters: "openssl rand -hex 16" makes one`,
+    );
+  }
+  if (/[^ -~]/.test(shared.secrets?.app ?? "")) {
+    throw bad("QUORATE_APP_PASSWORD must be printable ASCII");
+  }
+  for (const [name, value] of Object.entries(settings)) {
+    if (
+      protectedSettings.has(name) ||
+      /^(archive_|recovery_target|hba_file)/.test(name) ||
+      !settingsSchema.safeParse({ [name]: value }).success
+    ) {
+      throw bad(`--set ${name}: this setting can't be changed`);
+    }
+    const args = ["-C", name, "-D", "/", "-c", "config_file=/dev/null", "-c", `${name}=${value}`];
+    await run(path.join(await postgresPrograms(), "postgres"), args).catch((error: unknown) => {
+      throw bad(`--set ${name}: ${/FATAL: +(.+)/.exec(messageOf(error))?.[1] ?? messageOf(error)}`);
+    });
+  }
+  for (const { host, ports } of peers === undefined ? [] : parseAddresses(peers)) {
+    const socket = connect(ports.grpc, host);
+    const runs = await once(socket, "connect", { signal: AbortSignal.timeout(peerTimeoutMs) }).then(
+      () => true,
+      () => false,
+    );
+    socket.on("error", () => undefined).destroy();
+    if (runs) {
+      throw bad(
+        `${host} already runs a node, so this would be a second cluster. If this machine has lost its disk, run "quorate node replace ID" there, and join with that token`,
+      );
+    }
+  }
+}
+
+/** A wrong key or bucket shows now, and not as an alarm tonight. */
+async function checkRepository({ backup, ...config }: SidecarConfig): Promise<void> {
+  if (backup === undefined) {
+    return;
+  }
+  const info = await withRepository({ ...config, backup }, ({ pgbackrest }) => pgbackrest.info()).catch(
+    (error: unknown) => {
+      throw bad(
+        `--backup: ${messageOf(error)}. If another cluster named ${config.cluster} uses this place, choose another place or --cluster`,
+      );
+    },
+  );
+  if (info.kind !== "absent") {
+    throw bad(
+      `--backup: another cluster named ${config.cluster} uses this place: choose another place or --cluster`,
+    );
+  }
+}
+
+/** Returns the settings that the cluster had at that moment. */
+async function restoreFrom(origin: Shared, config: SidecarConfig, request: InitRequest): Promise<Settings> {
+  const target = targetOf(
+    (request.toTime ?? request.toLsn ?? request.toName) === undefined ? "latest" : undefined,
+    request,
+  );
+  const scratch = mkdtempSync(path.join(tmpdir(), "quorate-restore-"));
+  try {
+    chmodSync(scratch, 0o755);
+    await writeSecrets(scratch, origin.secrets);
+    mkdirSync(nodePaths(config.dir).log, { recursive: true });
+    const section = backupConfigSchema.parse({ ...origin.backup, pgbackrest: await pgbackrestProgram() });
+    const backup = absoluteBackupConfig(section, (file) => path.resolve(scratch, file));
+    return await withRepository({ ...config, cluster: origin.cluster, backup }, async (source) => {
+      const found = await lookForRestore(source.pgbackrest, target);
+      const { backup: used, segments, archivedUntilMs } = found.plan;
+      say(
+        `restoring backup ${used.label} and up to ${segments} segments of WAL; the archive reaches ${new Date(archivedUntilMs).toISOString()}`,
+      );
+      return (await restoreFirstNode({ source, found, into: config, check: false, say })).settings;
+    });
+  } finally {
+    rmSync(scratch, { recursive: true, force: true });
+  }
+}
+
+export async function initNode(request: InitRequest): Promise<Welcome> {
+  const { machine, tokens } = request;
+  await checkMachine(machine);
+  await checkRequest(request);
+  const welcome = await planFirstNode(request);
+  const origin = originOf(request);
+  await inNewDirectory(machine.dir, () =>
+    writeNode(machine, welcome, async (config) => {
+      await checkRepository(config);
+      const restored = origin && (await restoreFrom(origin, config, request));
+      await writeCheckedJson(nodePaths(machine.dir).founding, tokens.map(keyOf));
+      return { ...welcome.record, settings: { ...restored, ...request.settings } };
+    }),
+  );
+  return welcome;
+}

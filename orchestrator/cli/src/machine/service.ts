@@ -1,0 +1,62 @@
+/** Runs a machine's node: in place of this process, or by systemd. */
+import { existsSync, statSync } from "node:fs";
+import path from "node:path";
+import { poll, run } from "@quorate/common";
+import { machineFiles } from "@quorate/config/machine-files.ts";
+import { isRoot } from "../cluster/files.ts";
+import { sidecarMain } from "../cluster/programs.ts";
+import { findCluster } from "../cluster/target.ts";
+import { takePicture } from "../sightings.ts";
+import { say } from "../voice.ts";
+import { bad, systemNodeDir } from "./places.ts";
+
+const startTimeoutMs = 120_000;
+
+/** Never returns. The node runs as the owner of its configuration, who could make it run any program. */
+export async function runInForeground(dir: string): Promise<void> {
+  const file = path.join(dir, machineFiles.config);
+  const { uid, gid } = statSync(file);
+  const { NODE_COMPILE_CACHE: _ours, ...env } = process.env;
+  const other = isRoot() && uid !== 0;
+  const through = other ? ["/usr/bin/setpriv", `--reuid=${uid}`, `--regid=${gid}`, "--init-groups"] : [];
+  const keep = path.join(path.dirname(sidecarMain), "keep.sh");
+  const command = [...through, "/bin/sh", keep, process.execPath, sidecarMain, "--config", file];
+  await new Promise((resolve) => process.stdout.write("", resolve));
+  process.chdir("/");
+  process.removeAllListeners("warning"); // Node calls execve experimental
+  process.execve?.(command[0] ?? "", command, other ? env : process.env);
+}
+
+/** Before anything is written. */
+export async function checkSystemd(dir: string): Promise<void> {
+  if (!isRoot() || !existsSync("/run/systemd/system")) {
+    throw bad("--systemd needs root, and a machine that runs systemd");
+  }
+  if (dir !== systemNodeDir) {
+    throw bad(`the service runs the node in ${systemNodeDir}: mount your disk there, and leave out --dir`);
+  }
+  await run("systemctl", ["cat", "quorate.service"]).catch(() => {
+    throw bad("--systemd needs quorate.service: install Quorate's package (docs/install.md)");
+  });
+}
+
+/** Returns when the node leads, streams, or copies its data. */
+export async function startBySystemd(dir: string, id: string): Promise<void> {
+  await run("chown", ["--recursive", "-H", "postgres:", dir]);
+  await run("systemctl", ["enable", "--now", "quorate.service"]);
+  say("starting quorate.service");
+  const working = async () => {
+    const picture = await findCluster({ dir }).then(takePicture, () => undefined);
+    return picture?.nodes.find(
+      (node) => node.id === id && (node.role === "leader" || node.streaming || node.clone !== null),
+    );
+  };
+  const { role, clone } = await poll(working, {
+    what: `${id} to start ("journalctl -u quorate" and "quorate status" say why)`,
+    timeoutMs: startTimeoutMs,
+    intervalMs: 500,
+  });
+  say(
+    clone === null ? `${id} runs as ${role}.` : `${id} copies its data. "quorate status" shows the progress.`,
+  );
+}

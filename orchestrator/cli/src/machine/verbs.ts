@@ -1,0 +1,183 @@
+/** quorate node init | join | run: from options or variables to a running node. */
+import { existsSync } from "node:fs";
+import path from "node:path";
+import { type NodeWish, newToken, nodeWishSchema, type Welcome } from "@quorate/config/joining.ts";
+import { machineFiles } from "@quorate/config/machine-files.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { saveContext, savedContext } from "../cluster/target.ts";
+import { cliErrors } from "../error-codes.ts";
+import { hostNames } from "../program-parts.ts";
+import { answer, say } from "../voice.ts";
+import { backupOption } from "./backup-option.ts";
+import { type InitRequest, initNode, planFirstNode } from "./init.ts";
+import { joinNode, planJoin } from "./join.ts";
+import { configText } from "./node-files.ts";
+import { bad, defaultPort, formatAddress, nodeDir, parseHost, parsePort } from "./places.ts";
+import { checkSystemd, runInForeground, startBySystemd } from "./service.ts";
+
+type Texts = { readonly [name in (typeof variables)[number]]?: string | undefined };
+export type MachineOptions = Texts & {
+  readonly dir?: string;
+  readonly single?: boolean;
+  readonly observer?: boolean;
+  readonly set?: Readonly<Record<string, string>>;
+  readonly printConfig?: boolean;
+  readonly systemd?: boolean;
+  readonly start?: boolean;
+};
+
+/** Options that may also come from a variable: fromBackup is QUORATE_FROM_BACKUP. */
+const variables = [
+  "address",
+  "listen",
+  "port",
+  "names",
+  "id",
+  "zone",
+  "region",
+  "cluster",
+  "backup",
+  "token",
+  "tokens",
+  "peers",
+  "appPassword",
+  "fromBackup",
+  "toTime",
+  "toLsn",
+  "toName",
+] as const;
+
+/** Takes them out of the environment, so that Postgres doesn't inherit secrets. */
+function withVariables(options: MachineOptions): MachineOptions {
+  const found = variables.flatMap((name) => {
+    const variable = `QUORATE_${name.replace(/[A-Z]/g, "_$&").toUpperCase()}`;
+    const value = process.env[variable];
+    delete process.env[variable];
+    return value ? [[name, value]] : [];
+  });
+  return { ...Object.fromEntries(found), ...options };
+}
+
+export function wishOf(options: object): NodeWish {
+  const parsed = nodeWishSchema.safeParse(options);
+  if (!parsed.success) {
+    throw bad(parsed.error.issues.map((issue) => `--${issue.path.join()} ${issue.message}`).join("; "));
+  }
+  return parsed.data;
+}
+
+async function machineFor({ dir, address, listen, port, names, systemd }: MachineOptions) {
+  if (systemd === true) {
+    await checkSystemd(nodeDir(dir));
+  }
+  return {
+    dir: nodeDir(dir),
+    address: address === undefined ? undefined : parseHost(address),
+    listen,
+    port: port === undefined ? defaultPort : parsePort(port),
+    names: names === undefined ? [] : hostNames(names),
+  };
+}
+
+async function start(
+  { node, shared }: Welcome,
+  options: MachineOptions,
+  tokens: readonly string[],
+): Promise<void> {
+  const dir = nodeDir(options.dir);
+  if (dir !== nodeDir(undefined) && savedContext() === undefined) {
+    saveContext({ dir });
+  }
+  if (options.systemd === true) {
+    await startBySystemd(dir, node.id);
+  }
+  answer({ cluster: shared.cluster, node: node.id, address: formatAddress(node), dir, tokens });
+  if (options.start === false) {
+    say(`Start it with: quorate node run --dir ${dir}`);
+  } else if (options.systemd !== true) {
+    await runInForeground(dir);
+  }
+}
+
+export async function init(given: MachineOptions): Promise<void> {
+  const options = withVariables(given);
+  const { address, ...rest } = await machineFor(options);
+  const { backup, appPassword, single } = options;
+  if (address === undefined) {
+    throw bad(
+      "the address at which other machines reach this one is missing: add --address, or set QUORATE_ADDRESS",
+    );
+  }
+  const part = backup === undefined ? undefined : backupOption(backup, process.env);
+  const printed = single === true || options.tokens !== undefined ? [] : [newToken(), newToken()];
+  const request: InitRequest = {
+    ...options,
+    machine: { ...rest, address },
+    wish: wishOf(options),
+    shared: { ...part, secrets: { ...part?.secrets, ...(appPassword && { app: appPassword }) } },
+    settings: options.set ?? {},
+    tokens: options.tokens?.split(",") ?? printed,
+  };
+  if (options.printConfig === true) {
+    process.stdout.write(await configText(request.machine, await planFirstNode(request)));
+    return;
+  }
+  const welcome = await initNode(request);
+  say(
+    `This machine is node ${welcome.node.id} of the new cluster ${welcome.shared.cluster}. "quorate url" prints its connection string.`,
+  );
+  say(
+    backup === undefined
+      ? "It makes NO BACKUPS, because --backup is missing."
+      : 'Backups are encrypted. Keep the output of "quorate secret backup" in a safe place: no restore works without it.',
+  );
+  say(
+    printed.length === 0
+      ? '"quorate node add" lets another machine join.'
+      : "Within an hour, run one of these on each other machine:",
+  );
+  for (const token of printed) {
+    say(
+      `  quorate node join ${formatAddress(welcome.node)} --token ${token}${options.systemd === true ? " --systemd" : ""}`,
+    );
+  }
+  await start(welcome, options, printed);
+}
+
+export async function join(through: string, given: MachineOptions): Promise<void> {
+  const options = withVariables(given);
+  const { token } = options;
+  if (token === undefined) {
+    throw bad('the token is missing: add --token, or set QUORATE_TOKEN. "quorate node add" makes one');
+  }
+  const request = { through, token, wish: wishOf(options), machine: await machineFor(options) };
+  if (options.printConfig === true) {
+    process.stdout.write((await planJoin(request)).text);
+  } else {
+    await start(await joinNode(request), options, []);
+  }
+}
+
+/** An empty directory becomes a node only if a variable says so: its volume may be missing. */
+export async function runNode(given: MachineOptions): Promise<void> {
+  const options = withVariables(given);
+  const dir = nodeDir(options.dir);
+  const file = path.join(dir, machineFiles.config);
+  const { QUORATE_JOIN: through, QUORATE_INIT: kind } = process.env;
+  if (existsSync(file) && options.systemd === true) {
+    await checkSystemd(dir);
+    await startBySystemd(dir, loadSidecarConfig(file).node.id);
+  } else if (existsSync(file)) {
+    await runInForeground(dir);
+  } else if (through) {
+    await join(through, options);
+  } else if (kind === "cluster" || kind === "single") {
+    await init({ ...options, single: true }); // no token gets into the log
+  } else {
+    throw cliErrors.error(
+      "no_cluster",
+      `there is no node in ${dir}. Is its volume mounted? To make one, run "quorate node init" or "quorate node join", ` +
+        "or set QUORATE_ADDRESS and either QUORATE_INIT=single, QUORATE_INIT=cluster, or QUORATE_JOIN and QUORATE_TOKEN",
+    );
+  }
+}

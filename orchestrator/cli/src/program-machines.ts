@@ -1,0 +1,149 @@
+/** The verbs that put nodes on machines, and that give people and applications access. */
+import { secretNames } from "@quorate/proto/management.ts";
+import { Argument, type Command, Option } from "commander";
+import { findCluster, useContext } from "./cluster/target.ts";
+import { systemNodeDir } from "./machine/places.ts";
+import { group, jsonOption, localVerb, positiveInteger, setting, verb } from "./program-parts.ts";
+
+const verbs = () => import("./machine/verbs.ts");
+const accounts = () => import("./accounts.ts");
+
+function onMachine(node: Command, name: string, summary: string, example: string): Command {
+  return localVerb(
+    node,
+    name,
+    summary,
+    example,
+    `the node's directory (default: $QUORATE_DIR, for root ${systemNodeDir})`,
+  )
+    .option("--systemd", "run it as the systemd service quorate, instead of in the foreground")
+    .addOption(jsonOption());
+}
+
+function making(command: Command): Command {
+  return command
+    .option("--address <host>", "where other machines and applications reach this one")
+    .option("--listen <address>", "where the node listens (default: on all addresses)")
+    .option("--port <port>", "for applications; the node also takes the next five (default: 5432)")
+    .option("--names <names>", "more names for its certificate, such as a load balancer's")
+    .option("--id <id>", "the node's name (default: the next free one of n1, n2 …)")
+    .option("--zone <zone>", "machines that can fail together have the same zone (default: the node's name)")
+    .option("--region <region>", "for policies that span regions")
+    .addOption(new Option("--no-start", "only write the node's files").conflicts("systemd"))
+    .option("--print-config", "only print the configuration file, and change nothing");
+}
+
+export function addMachines(node: Command): void {
+  making(
+    onMachine(
+      node,
+      "init",
+      "make a new cluster, with its first node on this machine",
+      "quorate node init --address 10.0.1.1 --zone a --backup s3://bucket",
+    ),
+  )
+    .option("--single", "one node for now: make no tokens for other machines")
+    .option("--cluster <name>", "the cluster's name (default: main)")
+    .option("--backup <place>", "s3://bucket/path, a directory that all machines share, or a .json file")
+    .addOption(
+      new Option("--set <name=value>", "a Postgres setting for every node, repeatable").argParser(setting),
+    )
+    .option("--from-backup <file>", 'restore another cluster; the file is its "quorate secret backup"')
+    .option("--to-time <time>", "restore to this moment (default: everything in the archive)")
+    .option("--to-lsn <lsn>", "restore up to this position of the log")
+    .option("--to-name <name>", "restore up to this restore point")
+    .action(async (options) => (await verbs()).init(options));
+  making(
+    onMachine(
+      node,
+      "join",
+      "make this machine a node of a cluster",
+      "quorate node join 10.0.1.1 --token 7f3… --zone b",
+    ),
+  )
+    .argument("<address>", "any node of the cluster, or several with commas")
+    .option(
+      "--token <token>",
+      'from "quorate node init", "node add" or "node replace" (default: $QUORATE_TOKEN)',
+    )
+    .option("--observer", "it streams and answers reads, but never counts for commits")
+    .action(async (address: string, options) => (await verbs()).join(address, options));
+  onMachine(
+    node,
+    "run",
+    "run this machine's node: Postgres, gateway and orchestrator",
+    "quorate node run",
+  ).action(async (options) => (await verbs()).runNode(options));
+}
+
+export function addAccess(program: Command, certs: Command): void {
+  verb(
+    program,
+    "context",
+    "show which cluster commands go to; with --at or --dir, choose it",
+    "quorate context --at 10.0.1.1 --cert alice.pem",
+  )
+    .addOption(jsonOption())
+    .action(useContext);
+  verb(
+    certs,
+    "operator",
+    "make a certificate with which an operator manages the cluster",
+    "quorate certs operator alice",
+  )
+    .argument("<name>", "who it is for; the nodes log this name")
+    .option("--out <file>", "where to write it, - for standard output (default: <name>.pem)")
+    .addOption(new Option("--days <count>", "how long it is valid (default: 365)").argParser(positiveInteger))
+    .addOption(jsonOption())
+    .action(async (name: string, options) =>
+      (await accounts()).issueOperator(await findCluster(options), name, options),
+    );
+  verb(
+    program,
+    "secret",
+    "print a password, the monitoring token, the authority, or the access to the backups",
+    "quorate secret backup > backup.json",
+  )
+    .addArgument(
+      new Argument("<name>", "app and monitor are roles; monitoring is the token for /metrics").choices(
+        secretNames,
+      ),
+    )
+    .addOption(jsonOption())
+    .action(async (name, options) =>
+      (await accounts()).printSecret(await findCluster(options), name, options.json === true),
+    );
+  const groups = {
+    database: group(
+      program,
+      "database",
+      "list and make databases",
+      "quorate database create shop --owner shop",
+    ),
+    role: group(program, "role", "list and make roles that log in", "quorate role create shop"),
+  };
+  for (const what of ["database", "role"] as const) {
+    verb(groups[what], "list", `list the ${what}s`, `quorate ${what} list`)
+      .option("--json", "for programs: one JSON array")
+      .action(async (options) => (await accounts()).list(await findCluster(options), what));
+  }
+  verb(groups.database, "create", "make a database", "quorate database create shop --owner shop")
+    .argument("<name>", "the database")
+    .option("--owner <role>", "its owner (default: app)")
+    .addOption(jsonOption())
+    .action(async (name: string, options) =>
+      (await accounts()).createDatabase(await findCluster(options), name, options.owner),
+    );
+  for (const [word, how, summary] of [
+    ["create", "create", "make a role that logs in with a password"],
+    ["password", "alter", "give a role a new password"],
+  ] as const) {
+    verb(groups.role, word, summary, `quorate role ${word} shop`)
+      .argument("<name>", "the role")
+      .option("--password-file <file>", "- is standard input (default: make a password, and print it)")
+      .addOption(jsonOption())
+      .action(async (name: string, options) =>
+        (await accounts()).setRole(await findCluster(options), how, name, options),
+      );
+  }
+}

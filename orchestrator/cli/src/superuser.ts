@@ -1,0 +1,30 @@
+/** The superuser logs in only at a node's local socket. An operator gets there through the node's sidecar. */
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { tunnel } from "@quorate/proto/management.ts";
+import type { ClusterNode } from "./cluster/files.ts";
+import { grpcAddress } from "./sightings.ts";
+
+/** While `work` runs, a socket in a private directory of this machine leads there. */
+export async function withSocketOf<T>(
+  node: ClusterNode,
+  work: (server: LocalServer) => Promise<T>,
+): Promise<T> {
+  const socketDirectory = mkdtempSync(path.join(tmpdir(), "quorate-"));
+  const port = node.ports.postgres;
+  const server = createServer((socket) => {
+    socket.on("error", (error) => console.error(`quorate: ${error.message}`));
+    tunnel(grpcAddress(node), socket);
+  });
+  try {
+    await once(server.listen(path.join(socketDirectory, `.s.PGSQL.${port}`)), "listening");
+    return await work({ socketDirectory, port });
+  } finally {
+    server.close();
+    rmSync(socketDirectory, { recursive: true, force: true });
+  }
+}
