@@ -20,7 +20,7 @@ const diskBytes = 6 * 2 ** 30;
 const unmountTimeoutMs = 20_000;
 
 /** _IOR('X', 125, __u32) with EXT4_GOING_FLAGS_NOLOGFLUSH, in the language that the build of Postgres needs anyway. */
-const shutDown = `open(my $d, "<", $ARGV[0]) or die "$!"; my $f = pack("L", 2); ioctl($d, 0x8004587d, $f) or die "$!";`;
+export const shutDown = `open(my $d, "<", $ARGV[0]) or die "$!"; my $f = pack("L", 2); ioctl($d, 0x8004587d, $f) or die "$!";`;
 
 export async function makeDisk(parent: string, id: string, bytes = diskBytes): Promise<Disk> {
   const user = postgresUser();

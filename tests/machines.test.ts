@@ -1,0 +1,258 @@
+/**
+ * Three machines by init and join, an application on a fourth, and an operator on a fifth who has only a certificate.
+ * `npm test` takes the main steps, `npm run machines` all of them.
+ */
+import { poll } from "@quorate/common";
+import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
+import { AppendClient } from "@quorate/lab/load/append-client.ts";
+import t, { type Test } from "tap";
+import { limits, OnMachines } from "./lib/on-machines.ts";
+import { nextAck } from "./lib/scenario.ts";
+
+const everything = process.env["QUORATE_EVERY_STEP"] !== undefined;
+
+type Step = (test: Test, on: OnMachines, append: AppendClient) => Promise<void>;
+
+const ack = (append: AppendClient) => nextAck(append, limits.timeoutMs);
+const joinLine = (said: string): string => /quorate node join .*/.exec(said)?.[0] ?? said;
+
+async function nothingLost(
+  test: Test,
+  on: OnMachines,
+  acks: AppendClient["acks"],
+  table = "append_log",
+): Promise<void> {
+  const wanted = acks.map(({ id }) => id);
+  const found = new Set(await on.query(on.running[0] ?? "", `select id from ${table}`));
+  test.ok(wanted.length > 0);
+  test.same(
+    wanted.filter((id) => !found.has(id)),
+    [],
+    `all ${wanted.length} acknowledged rows are there`,
+  );
+}
+
+/** One client on each of these gateways, each on one connection. */
+async function unnoticed(
+  test: Test,
+  on: OnMachines,
+  machines: string[],
+  work: () => Promise<unknown>,
+): Promise<void> {
+  const clients = new Map<string, AppendClient>();
+  for (const machine of machines) {
+    const table = `${machine}_${Date.now()}`;
+    await on.query(machine, `create table ${table} (id int primary key)`);
+    const client = new AppendClient(() => [on.url(machine)], { table, pauseMs: 50 });
+    test.teardown(() => client.stop());
+    client.start();
+    await ack(client);
+    clients.set(table, client);
+  }
+  await work();
+  for (const [table, client] of clients) {
+    await ack(client);
+    await client.stop();
+    test.same(
+      [...client.errors],
+      [],
+      `no error; the longest pause was ${Math.round(client.longestGapSince(0).gapMs)} ms`,
+    );
+    await nothingLost(test, on, client.acks, table);
+  }
+}
+
+const firstLook: Step = async (test, on) => {
+  const status = await on.whole();
+  const leader = on.machineOf(status, status.leader);
+  test.same(status.nodes.map(({ zone }) => zone).sort(), ["a", "b", "c"]);
+  for (const machine of on.running) {
+    test.same(await on.query(machine, "show work_mem", 5434), ["17MB"]);
+    const [is, isNot] = machine === leader ? ["/leader", "/follower"] : ["/follower", "/leader"];
+    await poll(async () => (await on.get(machine, is)).code === 200, { what: is, ...limits });
+    test.equal((await on.get(machine, isNot)).code, 503);
+  }
+  test.equal((await on.get("m2", "/metrics")).code, 401);
+  test.match((await on.get("m2", "/metrics", true)).body, /^quorate_leader\{.*^quorate_orchestrator_term/ms);
+  const [line] = (await on.services.get("m1")?.says(/^.*parameter .{2}work_mem.*$/m)) ?? [];
+  test.match(
+    JSON.parse(line ?? ""),
+    { component: "postgres", node: "n1", level: "info" },
+    "reloaded, and logged as JSON",
+  );
+};
+
+const strangers: Step = async (test, on) => {
+  const through = `quorate node join ${on.site.address("m2")}`;
+  test.match(await on.refused(`${through} --token ${on.tokens[0]}`, "m4"), /the token is wrong, used/);
+  test.notMatch(await on.done("ls /var/lib/quorate", "m4"), /node/, "nothing is left there");
+  await on.done("cd /var/lib/quorate/node && cat tls/cert.pem ca.pem tls/key.pem > ~/node.pem", "m2");
+  const asNode = `quorate --at ${on.site.address("m1")} --cert node.pem`;
+  test.match(await on.refused(`${asNode} secret app`, "m2"), /is not an operator's/);
+  test.match(await on.refused(`${asNode} role list`, "m2"), /is not an operator's/);
+  test.equal(await on.done("quorate role list"), "app", "control");
+};
+
+const stop: Step = async (test, on) => {
+  const status = await on.whole();
+  const leader = on.machineOf(status, status.leader);
+  await unnoticed(
+    test,
+    on,
+    on.running.filter((each) => each !== leader),
+    async () => {
+      const sinceMs = performance.now();
+      test.equal(await on.end(leader, "SIGTERM"), 0);
+      test.comment(`it has stopped after ${Math.round(performance.now() - sinceMs)} ms`);
+    },
+  );
+  test.match(await on.done("quorate events"), new RegExp(`switchover: ${status.leader} is asked to stop`));
+  const [name, value] = everything ? ["max_connections", "120"] : ["work_mem", "18MB"];
+  test.match(await on.refused(`quorate cluster set ${name}=${value}`), /are stored, but n\d can't show them/);
+  on.boot(leader);
+  const shows = async () => (await on.query(leader, `show ${name}`, 5434).catch(() => []))[0] === value;
+  await poll(shows, { what: "the setting to reach the node that was away", ...limits });
+};
+
+const powerCut: Step = async (test, on) => {
+  await on.whole();
+  const all = on.running;
+  await Promise.all(all.map((machine) => on.site.cutDisk(machine)));
+  await Promise.all(all.map((machine) => on.end(machine, "SIGKILL")));
+  test.match(await on.refused("quorate status"), /nothing is known/);
+  for (const machine of all) {
+    on.boot(machine);
+  }
+  await on.whole();
+};
+
+const deadMachine: Step = async (test, on, append) => {
+  const before = await on.whole();
+  await on.end(on.machineOf(before, before.leader), "SIGKILL");
+  await ack(append);
+  on.boot("m4", joinLine(await on.done(`quorate node replace ${before.leader}`)));
+  const after = await on.whole();
+  test.equal(on.machineOf(after, before.leader), "m4");
+  await on.done(`quorate switchover --to ${before.leader}`);
+  test.same(await on.query("m4", "show work_mem"), ["17MB"]);
+};
+
+const everyVerb: Step = async (test, on) => {
+  const { leader, nodes } = await on.whole();
+  const follower = nodes.find(({ id }) => id !== leader)?.id;
+  const verbs: (readonly [string, RegExp])[] = [
+    ["context", /cluster main/],
+    ["explain", /leader_well/],
+    [`logs ${leader} -n 2000`, /\/pg .*database system is ready/],
+    ["role create shop", /made the role shop/],
+    ["role password shop", /new password/],
+    ["database create shop --owner shop", /made the database/],
+    ["database list", /shop +shop/],
+    ["psql -- -Atc 'select current_user'", /^app$/],
+    ["psql --superuser -- -Atc \"select repeat('x', 5000000)\" | wc -c", /^5000001$/],
+    ["cluster settings", /work_mem = 17MB/],
+    ["certs renew", /n3 has new certificates/],
+    ["policy set two-zones", /is in force/],
+    ["policy explain", /two-zones/],
+    ["policy set majority", /is in force/],
+    ["backup now --type full", /full backup made/],
+    ["backup list", /F +full/],
+    ["backup verify", /backup/],
+    [`node stop ${follower}`, /stopped/],
+    [`node start ${follower}`, /started/],
+    [`node replace ${follower}`, /is back/],
+    ["node lives", /put aside/],
+    [`node clear ${follower}`, /removed/],
+    [`node restart ${follower}`, /restarted/],
+    [`node kill ${follower}`, /killed/],
+    ["cluster restart", /streams again/],
+    ["failover", /leads term/],
+  ];
+  for (const [verb, said] of verbs) {
+    test.match(await on.done(`quorate ${verb}`), said, verb);
+  }
+  test.match(
+    await on.refused("quorate cluster set session_preload_libraries=nosuch"),
+    /old settings are back on all/,
+  );
+  on.boot("m5", joinLine(await on.done("quorate node add --zone d")));
+  test.same((await on.whole()).ruleset?.cohort, ["n1", "n2", "n3", "n4"]);
+  await on.done("quorate switchover --to n4");
+  test.match(await on.done("quorate node remove n4 --purge"), /no longer part/);
+  test.notMatch(await on.done("ls /var/lib/quorate/node", "m5"), /data/);
+  test.equal(await on.end("m5", "SIGTERM"), 0);
+};
+
+const upgrade: Step = async (test, on) => {
+  const before = await on.whole();
+  const [first = "", ...others] = on.running;
+  const version = await on.site.install(first);
+  test.not(before.versions["n1"]?.["sidecar"], version);
+  if (everything) {
+    test.match(await on.refused("quorate cluster upgrade"), /first install the same release/);
+  }
+  await Promise.all(others.map((machine) => on.site.install(machine)));
+  await unnoticed(test, on, on.running, () => on.done("quorate cluster upgrade"));
+  const after = await on.whole();
+  for (const [at, { id, pid }] of after.nodes.entries()) {
+    test.has(after.versions[id], { sidecar: version, gateway: version, orchestrator: version });
+    test.not(pid, before.nodes[at]?.pid, `Postgres of ${id} has restarted`);
+  }
+};
+
+const restore: Step = async (test, on, append) => {
+  await append.stop();
+  await on.done(
+    `quorate psql --superuser -- -c "select pg_create_restore_point('before')" -c 'drop table append_log'`,
+  );
+  test.match(await on.done("quorate restore --to-name before"), /node init .* --to-name 'before'/);
+  const sinceMs = performance.now();
+  test.same(await Promise.all(on.running.map((machine) => on.end(machine, "SIGTERM"))), [0, 0, 0]);
+  test.comment(`all together have stopped after ${Math.round(performance.now() - sinceMs)} ms`);
+  const address = on.site.address("r1");
+  await on.copy("backup.json", "laptop", "r1");
+  await on.init("r1", `quorate node init --address ${address} --from-backup backup.json --to-name before`);
+  for (const [at, machine] of ["r2", "r3"].entries()) {
+    on.boot(machine, "quorate node run", { QUORATE_JOIN: address, QUORATE_TOKEN: on.tokens[at] ?? "" });
+  }
+  await on.ready("r1");
+  test.match(
+    await on.refused(`quorate --at ${address} status`),
+    /is of this cluster/,
+    "it has its own authority",
+  );
+  await on.done("quorate certs operator bob", "r1");
+  await on.copy("bob.pem", "r1", "laptop");
+  await on.done(`quorate context --at ${address} --cert bob.pem`);
+  await on.learnLogin();
+  test.equal((await on.whole()).cluster, "main-restored");
+  test.same(await on.query("r3", "show max_connections", 5434), ["120"], "with the settings");
+};
+
+const steps: readonly (readonly [string, Step, boolean])[] = [
+  ["what load balancers, monitoring and logs see", firstLook, true],
+  ["a token works once, and a node's certificate is no operator's", strangers, true],
+  ["the leader's machine stops, and misses a setting", stop, true],
+  ["all machines lose their power", powerCut, everything],
+  ["an empty machine replaces the dead leader", deadMachine, everything],
+  ["every verb works from the laptop", everyVerb, everything],
+  ["an upgrade under load", upgrade, true],
+  ["a restore onto three new machines", restore, everything],
+];
+
+t.test("on machines", { skip: (await whyNoLab()) ?? false }, async (test) => {
+  const on = await OnMachines.make(test);
+  await on.query("m2", "create table append_log (id int primary key)");
+  const append = new AppendClient(() => on.running.map((machine) => on.url(machine)), { pauseMs: 100 });
+  test.teardown(() => append.stop());
+  append.start();
+  for (const [title, step, wanted] of steps) {
+    if (wanted && test.passing()) {
+      await test.test(title, async (sub) => {
+        await ack(append);
+        await step(sub, on, append);
+        await nothingLost(sub, on, append.acks);
+      });
+    }
+  }
+});
