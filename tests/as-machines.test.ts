@@ -1,0 +1,55 @@
+/** What `npm start` makes, with one node: it survives what only a cluster's other nodes could repair, and it grows. */
+import { spawn } from "node:child_process";
+import { readFileSync, writeFileSync } from "node:fs";
+import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
+import { asPostgres } from "@quorate/common";
+import { renewCertificates } from "@quorate/config/machine-files.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import t from "tap";
+
+t.test("a single node", async (test) => {
+  const cluster = await TestCluster.prepare(test);
+  const { dir, basePort } = cluster;
+  const run = (line: string) => done(test, cluster, ...line.split(" "));
+  const query = (sql: string) =>
+    withClient({ connectionString: gatewayUrl(cluster.open) }, (client) => client.query(sql));
+  await run(`up --as-machines --nodes 1 --no-backup --set work_mem=9MB --base-port ${basePort} --detach`);
+  await query("create table kept as select current_setting('work_mem') as value");
+  test.match(
+    await run("status"),
+    /versions: sidecar \d.*gateway \d.*orchestrator \d.*postgres 18.*\nONE COPY/,
+  );
+
+  const bad = await quorate("cluster", "set", "shared_preload_libraries=nosuch", "--dir", dir);
+  test.match(bad.stderr, /can't start: .*nosuch.*old settings are back on all/, "with no other node to lead");
+
+  await run("down");
+  const config = paths.sidecarConfig(dir, "n1");
+  const stranger = spawn("sh", ["-c", "read line", "--config", config], asPostgres({ cwd: "/" }));
+  test.teardown(() => void stranger.kill());
+  const socketLock = `${paths.node(dir, "n1")}/run/.s.PGSQL.${cluster.node("n1").ports.postgres}.lock`;
+  for (const file of [
+    paths.supervisorPid(dir),
+    paths.sidecarPid(dir, "n1"),
+    paths.postmasterPid(dir, "n1"),
+    socketLock,
+  ]) {
+    writeFileSync(file, `${stranger.pid}\n`);
+  }
+  await run("up --detach");
+  test.equal(stranger.signalCode, null, "it has started, and the process with its old number lives");
+
+  const loaded = loadSidecarConfig(config);
+  const before = readFileSync(loaded.tls?.cert ?? "", "utf8");
+  test.equal(await renewCertificates(loaded, Date.now() + 200 * 86_400_000), 0);
+  test.equal(await renewCertificates(loaded, Date.now() + 300 * 86_400_000), 3);
+  test.not(readFileSync(loaded.tls?.cert ?? "", "utf8"), before);
+
+  await run("node add");
+  await run("node remove n1 --purge");
+  test.same((await query("select value, current_setting('work_mem') as now from kept")).rows, [
+    { value: "9MB", now: "9MB" },
+  ]);
+});
