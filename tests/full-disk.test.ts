@@ -217,7 +217,7 @@ t.test("only the leader's disk is full: a node with room takes over by itself", 
   await cluster.waitUntilWhole(120_000);
   test.equal(await cluster.leader(), next, "and keeps the leadership");
   const pointed = (await quorate("events", "--lines", "1000", "--dir", cluster.dir)).stdout.match(
-    /node_not_streaming: n1 .* pointed n1 at/g,
+    /node_not_streaming: n1 .* told n1 to follow/g,
   );
   test.ok((pointed?.length ?? 0) < 10, `${pointed?.length ?? 0} events about n1, which had no room`);
 });

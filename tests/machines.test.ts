@@ -157,7 +157,7 @@ const everyVerb: Step = async (test, on) => {
     ["policy set majority", /is in force/],
     ["backup now --type full", /full backup made/],
     ["backup list", /F +full/],
-    ["backup verify", /backup/],
+    ["backup verify", /all checksums are right/],
     [`node stop ${follower}`, /stopped/],
     [`node start ${follower}`, /started/],
     [`node replace ${follower}`, /is back/],

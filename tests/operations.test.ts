@@ -78,7 +78,7 @@ t.test("a node is added, the leader removed, an observer comes and goes", async 
   const change = async ({ cluster, append }: Scenario): Promise<void> => {
     const client = await throughGateway(test, cluster);
     const dry = await done(test, cluster, "node", "add", "--dry-run");
-    test.match(dry, /1\. point n4 at .*\n2\. write ruleset 3 .*\n.*Nothing has been changed/s);
+    test.match(dry, /1\. tell n4 to follow .*\n2\. write ruleset 3 .*\n.*Nothing has been changed/s);
     test.same(cluster.ids, ["n1", "n2", "n3"]);
 
     const added = await killingOrchestrators(cluster, done(test, cluster, "node", "add", "--zone", "d"));

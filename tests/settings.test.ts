@@ -61,10 +61,23 @@ t.test("wrong settings are refused, taken back, or repaired", async (test) => {
   await test.test("a setting can be unset", async (sub) => {
     const [first = ""] = cluster.ids;
     const usual = await show(cluster, first, "work_mem");
+    const pids = () => cluster.ids.map((id) => cluster.postmasterPid(id));
+    const running = pids();
     await done(sub, cluster, "cluster", "set", "--value", "work_mem=9MB");
+    sub.same(pids(), running, "a reload was enough");
     sub.equal(await show(cluster, first, "work_mem"), "9MB");
     await done(sub, cluster, "cluster", "set", "--unset", "work_mem");
     sub.equal(await show(cluster, first, "work_mem"), usual);
+  });
+
+  await test.test("a value that a node doesn't show is no success", async (sub) => {
+    const alter = (how: string) =>
+      withClient(cluster.superuser("n2"), (client) => client.query(`alter system ${how}`));
+    await alter("set temp_buffers = '9MB'");
+    const run = await set("temp_buffers=10MB");
+    sub.equal(run.code, 1);
+    sub.match(run.stderr, /ALTER SYSTEM has set temp_buffers on n2/);
+    await alter("reset temp_buffers");
   });
 
   await test.test(

@@ -52,7 +52,7 @@ export async function repair(
         term: leading.term,
         member: decision.member,
       });
-      return { did: `pointed ${node} at ${leader}`, problem };
+      return { did: `told ${node} to follow ${leader}`, problem };
     }
     case "restart":
       return { did: `restarted Postgres of ${node}`, problem: await control(tools, node, "restart", seen) };

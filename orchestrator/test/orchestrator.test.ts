@@ -279,7 +279,8 @@ t.test("a repair that changes nothing is told once, and made more and more rarel
   n3.deaf = true;
   n3.push();
   await until("some repairs", () => follows() >= before + 4);
-  const told = (): string[] => cluster.node("n1").events.filter((line) => line.includes("pointed n3 at n1"));
+  const told = (): string[] =>
+    cluster.node("n1").events.filter((line) => line.includes("told n3 to follow n1"));
   test.equal(told().length, 1, "one event");
   test.match(JSON.parse(told()[0] ?? "{}"), { row: "node_not_streaming", ok: true });
   n3.deaf = false;

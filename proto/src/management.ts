@@ -87,7 +87,7 @@ export function addManagement(server: Server, options: ManagementOptions): void 
           }),
       );
     },
-    tunnel(call: ServerDuplexStream<Bytes, Bytes> & Duplex) {
+    tunnel(call: ServerDuplexStream<Bytes, Bytes>) {
       const fail = (error: unknown) =>
         call.emit("error", { code: status.ABORTED, details: messageOf(error) });
       try {
@@ -98,7 +98,7 @@ export function addManagement(server: Server, options: ManagementOptions): void 
       }
       const socket = options.openSocket().on("error", fail);
       call.on("cancelled", () => socket.destroy());
-      splice(call, socket);
+      splice(call as unknown as Duplex, socket);
     },
   });
 }

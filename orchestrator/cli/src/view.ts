@@ -311,6 +311,9 @@ function noteOf(node: NodePicture): string {
   if (node.postgres === "crashed" || node.postgres === "failed") {
     return node.lastExit ?? "";
   }
+  if (node.role === "fenced") {
+    return "waits until it is told which leader to follow";
+  }
   if (node.role === "follower" || node.role === "observer") {
     return node.streaming ? "streaming" : "not streaming";
   }

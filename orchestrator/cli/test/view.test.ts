@@ -114,3 +114,11 @@ t.test("first at once, then with growing, bounded pauses", async (test) => {
   test.ok(repairPauseMs(5) > repairPauseMs(1));
   test.equal(repairPauseMs(100), 5_000);
 });
+
+t.test("if no node answers, nothing is claimed", async (test) => {
+  const text = formatPicture(
+    pictureOf("main", [{ id: "n1", zone: "a", host: "m1", port: 1, status: undefined }]),
+  );
+  test.match(text, /NOTHING IS KNOWN/);
+  test.notMatch(text, /NO LEADER|term 0/);
+});

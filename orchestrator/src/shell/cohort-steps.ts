@@ -93,7 +93,7 @@ export async function control(
 export function describeStep(step: CohortStep): string {
   switch (step.kind) {
     case "follow":
-      return `point ${step.node} at ${step.leader}: ${step.reason}`;
+      return `tell ${step.node} to follow ${step.leader}: ${step.reason}`;
     case "changeRuleset":
       return `write ruleset ${step.ruleset.version} on ${step.leader}: ${step.reason}`;
     case "changeLeader":
