@@ -114,8 +114,9 @@ const stop: Step = async (test, on) => {
   await poll(shows, { what: "the setting to reach the node that was away", ...limits });
 };
 
-const powerCut: Step = async (test, on) => {
+const powerCut: Step = async (test, on, append) => {
   await on.whole();
+  await ack(append);
   const all = on.running;
   await Promise.all(all.map((machine) => on.site.cutDisk(machine)));
   await Promise.all(all.map((machine) => on.end(machine, "SIGKILL")));
@@ -201,6 +202,7 @@ const upgrade: Step = async (test, on) => {
 };
 
 const restore: Step = async (test, on, append) => {
+  await ack(append);
   await append.stop();
   await on.done(
     `quorate psql --superuser -- -c "select pg_create_restore_point('before')" -c 'drop table append_log'`,
@@ -229,6 +231,36 @@ const restore: Step = async (test, on, append) => {
   test.same(await on.query("r3", "show max_connections", 5434), ["120"], "with the settings");
 };
 
+const majorityLost: Step = async (test, on) => {
+  const status = await on.whole();
+  const [kept, id] = [
+    on.machineOf(status, status.leader),
+    status.nodes.find(({ role }) => role === "follower")?.id ?? "",
+  ];
+  const rebuilt = on.machineOf(status, id);
+  await Promise.all(on.running.filter((each) => each !== kept).map((machine) => on.end(machine, "SIGKILL")));
+  const node = "/var/lib/quorate/node";
+  await on.done(`rm -r ${node}`, rebuilt);
+  await on.copy("bob.pem", "laptop", rebuilt);
+  await on.done(
+    `quorate node rebuild ${id} --at ${on.site.address(kept)} --cert bob.pem --no-start`,
+    rebuilt,
+  );
+  await on.done(`quorate node stop ${status.leader} --force`);
+  await on.done(`tar -C ${node}/data -c . | gzip -1 | base64 > data.txt`, kept);
+  await on.copy("data.txt", kept, rebuilt);
+  await on.boot(rebuilt).says(/the pooler listens/);
+  await on.done(
+    `mkdir ${node}/copied && base64 -d data.txt | tar -C ${node}/copied -xzp && mv ${node}/copied ${node}/data`,
+    rebuilt,
+  );
+  await on.services.get(rebuilt)?.says(/Postgres's state/);
+  await on.done(`quorate node start ${status.leader}`);
+  test.match(await on.done(`quorate node accept ${id}`), /counts from now on/);
+  await on.ready(kept, rebuilt);
+  await on.query(rebuilt, "create table commits_again ()");
+};
+
 const steps: readonly (readonly [string, Step, boolean])[] = [
   ["what load balancers, monitoring and logs see", firstLook, true],
   ["a token works once, and a node's certificate is no operator's", strangers, true],
@@ -238,6 +270,7 @@ const steps: readonly (readonly [string, Step, boolean])[] = [
   ["every verb works from the laptop", everyVerb, everything],
   ["an upgrade under load", upgrade, true],
   ["a restore onto three new machines", restore, everything],
+  ["two of them are lost for good", majorityLost, everything],
 ];
 
 t.test("on machines", { skip: (await whyNoLab()) ?? false }, async (test) => {
@@ -246,10 +279,10 @@ t.test("on machines", { skip: (await whyNoLab()) ?? false }, async (test) => {
   const append = new AppendClient(() => on.running.map((machine) => on.url(machine)), { pauseMs: 100 });
   test.teardown(() => append.stop());
   append.start();
+  await ack(append);
   for (const [title, step, wanted] of steps) {
     if (wanted && test.passing()) {
       await test.test(title, async (sub) => {
-        await ack(append);
         await step(sub, on, append);
         await nothingLost(sub, on, append.acks);
       });

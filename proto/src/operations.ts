@@ -4,7 +4,7 @@
  */
 import { clusterRecordSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema } from "@quorate/config/config-file.ts";
-import { nodeWishSchema } from "@quorate/config/joining.ts";
+import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
 import { z } from "zod";
 
 const nothing = z.object({});
@@ -87,6 +87,8 @@ export const operations = {
   invite: [z.object({ wish: nodeWishSchema, replaces: text.optional() }), text],
   /** On the leader. */
   markNode: [z.object({ id: text, as: z.enum(["leaving", "staying", "gone"]) }), clusterRecordSchema],
+  /** What a node got when it joined. It needs no leader. */
+  welcome: [z.object({ id: text }), welcomeSchema],
   /** The data of a stopped node that has left the cohort. */
   putAside: [nothing, nothing],
 

@@ -3,7 +3,15 @@ import { secretNames } from "@quorate/proto/management.ts";
 import { Argument, type Command, Option } from "commander";
 import { findCluster, useContext } from "./cluster/target.ts";
 import { systemNodeDir } from "./machine/places.ts";
-import { group, jsonOption, localVerb, positiveInteger, setting, verb } from "./program-parts.ts";
+import {
+  group,
+  jsonOption,
+  localVerb,
+  positiveInteger,
+  setting,
+  verb,
+  withAddress,
+} from "./program-parts.ts";
 
 const verbs = () => import("./machine/verbs.ts");
 const accounts = () => import("./accounts.ts");
@@ -68,6 +76,19 @@ export function addMachines(node: Command): void {
     )
     .option("--observer", "it streams and answers reads, but never counts for commits")
     .action(async (address: string, options) => (await verbs()).join(address, options));
+  withAddress(
+    onMachine(
+      node,
+      "rebuild",
+      "make a node again at its old address, even if the cluster can't commit",
+      "quorate node rebuild n2 --at 10.0.1.1 --cert alice.pem",
+    ),
+  )
+    .argument("<id>", "the node that has lost its disk")
+    .option("--listen <address>", "as for node join")
+    .option("--names <names>", "as for node join")
+    .addOption(new Option("--no-start", "only write the node's files").conflicts("systemd"))
+    .action(async (id: string, options) => (await verbs()).rebuild(id, options));
   onMachine(
     node,
     "run",

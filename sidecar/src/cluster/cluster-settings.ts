@@ -43,7 +43,9 @@ export class SettingsOnTrial {
 
   /** If the previous settings fail, too, both are tried in turn. */
   beforeStart(lastExit: string | null): void {
-    const refused = lastExit?.startsWith("exit code") === true;
+    const { settings, previousSettings } = this.#record();
+    const onTrial = !isDeepStrictEqual(previousSettings ?? settings, settings);
+    const refused = onTrial && lastExit?.startsWith("exit code") === true;
     this.#failed =
       this.#starting !== undefined && refused ? { settings: this.#starting, why: lastExit } : undefined;
     this.#starting = this.current;

@@ -19,7 +19,7 @@ import {
 } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
 import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
-import { authorityOf, portableBackup, renewCertificates } from "@quorate/config/machine-files.ts";
+import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
@@ -248,6 +248,14 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
     invite: (request) => invite(parts, request),
     markNode: ({ id, as }) =>
       keeper.change((stored) => ({ ...stored, record: markNode(stored.record, id, as) })),
+    async welcome({ id }) {
+      const { record } = keeper;
+      const known = record.nodes.find((each) => each.id === id);
+      if (known === undefined) {
+        throw refuse(`there is no node ${id}`);
+      }
+      return { shared: sharedOf(ofMachine(config)), node: known, record };
+    },
     putAside: () => putAside(parts).then(done),
 
     secret: async (request) => secretOf(config, request),

@@ -153,7 +153,6 @@ export async function joinNode(options: JoinOptions): Promise<Welcome> {
     );
   }
   return inNewDirectory(machine.dir, async () => {
-    await removeDurable(nodePaths(machine.dir).founding); // of a `node init` that was interrupted
     await writeDurable(claimFile(machine.dir), claim);
     const welcome = await ask({ ...options, machine }, { claim, dryRun: false });
     await writeNode(machine, welcome, async () => welcome.record);

@@ -7,6 +7,7 @@ import path from "node:path";
 import {
   makeDirectoryDurable,
   messageOf,
+  removeDurable,
   syncDirectory,
   takePidFile,
   writeCheckedJson,
@@ -86,7 +87,7 @@ async function checkAddress(machine: Machine): Promise<void> {
     await Promise.all([once(server, "connection", { signal }), once(socket, "connect", { signal })]);
   } catch (error) {
     throw bad(
-      `${machine.address}:${port} doesn't lead to this machine (${messageOf(error)}): correct --address`,
+      `${machine.address}:${port} doesn't lead to this machine (${messageOf(error)}): a node needs an address of its own machine`,
     );
   } finally {
     socket.on("error", () => undefined).destroy();
@@ -165,6 +166,7 @@ export async function inNewDirectory<T>(dir: string, work: () => Promise<T>): Pr
     for (const name of ["state", "tls"]) {
       await makeDirectoryDurable(path.join(dir, name));
     }
+    await removeDurable(nodePaths(dir).founding); // of a `node init` that was interrupted
     return await work();
   } finally {
     unlock();

@@ -1,12 +1,15 @@
 /** Runs a machine's node: in place of this process, or by systemd. */
+
 import { existsSync, statSync } from "node:fs";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
 import { machineFiles } from "@quorate/config/machine-files.ts";
+import { alarmsOn } from "../advice.ts";
 import { isRoot } from "../cluster/files.ts";
 import { sidecarMain } from "../cluster/programs.ts";
 import { findCluster } from "../cluster/target.ts";
 import { takePicture } from "../sightings.ts";
+import type { NodePicture } from "../view.ts";
 import { say } from "../voice.ts";
 import { bad, systemNodeDir } from "./places.ts";
 
@@ -40,15 +43,18 @@ export async function checkSystemd(dir: string): Promise<void> {
   });
 }
 
-/** Returns when the node leads, streams, or copies its data. */
+/** Returns when the node leads, streams, copies its data, or answers in a cluster that needs a person. */
 export async function startBySystemd(dir: string, id: string): Promise<void> {
   await run("chown", ["--recursive", "-H", "postgres:", dir]);
   await run("systemctl", ["enable", "--now", "quorate.service"]);
   say("starting quorate.service");
   const working = async () => {
     const picture = await findCluster({ dir }).then(takePicture, () => undefined);
+    const isStuck = ({ problem }: NodePicture): boolean =>
+      problem === null && picture !== undefined && alarmsOn(picture).length > 0 && picture.nodes.length > 1;
     return picture?.nodes.find(
-      (node) => node.id === id && (node.role === "leader" || node.streaming || node.clone !== null),
+      (node) =>
+        node.id === id && (node.role === "leader" || node.streaming || node.clone !== null || isStuck(node)),
     );
   };
   const { role, clone } = await poll(working, {
@@ -57,6 +63,8 @@ export async function startBySystemd(dir: string, id: string): Promise<void> {
     intervalMs: 500,
   });
   say(
-    clone === null ? `${id} runs as ${role}.` : `${id} copies its data. "quorate status" shows the progress.`,
+    clone === null
+      ? `${id} has started; its role: ${role}.`
+      : `${id} copies its data. "quorate status" shows the progress.`,
   );
 }

@@ -1,17 +1,21 @@
-/** quorate node init | join | run: from options or variables to a running node. */
+/** quorate node init | join | rebuild | run: from options or variables to a running node. */
+
 import { existsSync } from "node:fs";
 import path from "node:path";
 import { type NodeWish, newToken, nodeWishSchema, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { saveContext, savedContext } from "../cluster/target.ts";
+import { manage } from "@quorate/proto/management.ts";
+import { findNode } from "../cluster/files.ts";
+import { findCluster, saveContext, savedContext, type Target } from "../cluster/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { hostNames } from "../program-parts.ts";
+import { anyNode, grpcAddress } from "../sightings.ts";
 import { answer, say } from "../voice.ts";
 import { backupOption } from "./backup-option.ts";
 import { type InitRequest, initNode, planFirstNode } from "./init.ts";
 import { joinNode, planJoin } from "./join.ts";
-import { configText } from "./node-files.ts";
+import { checkMachine, configText, inNewDirectory, writeNode } from "./node-files.ts";
 import { bad, defaultPort, formatAddress, nodeDir, parseHost, parsePort } from "./places.ts";
 import { checkSystemd, runInForeground, startBySystemd } from "./service.ts";
 
@@ -156,6 +160,21 @@ export async function join(through: string, given: MachineOptions): Promise<void
   } else {
     await start(await joinNode(request), options, []);
   }
+}
+
+/** The files of a node that has lost its disk, at its old address. The cluster needs to commit nothing for that. */
+export async function rebuild(id: string, options: MachineOptions & Target): Promise<void> {
+  const { dir: _, ...target } = options;
+  const cluster = await findCluster(target);
+  const { host: address, ports } = findNode(cluster, id);
+  const machine = { ...(await machineFor(options)), address, port: ports.pooler ?? defaultPort };
+  await checkMachine(machine);
+  const welcome = await manage(grpcAddress(await anyNode(cluster)), "welcome", { id });
+  await inNewDirectory(machine.dir, () => writeNode(machine, welcome, async () => welcome.record));
+  say(
+    `This machine is node ${id} again, without data. It copies the data as soon as the cluster can commit.`,
+  );
+  await start(welcome, options, []);
 }
 
 /** An empty directory becomes a node only if a variable says so: its volume may be missing. */
