@@ -45,9 +45,10 @@ create table plain (a int default log('x')); insert into plain values (7);
 create trigger touch before insert on plain for each row execute function touch();
 grant all on plain to app; truncate logbook`);
   let armed = false;
+  let asked = "";
   const proxy = await startProxy(postgres.port, {
-    cut: (chunk) => {
-      const cuts = armed && chunk.includes("SELECT 1\0");
+    cut: (chunk, { sent }) => {
+      const cuts = armed && sent.slice(-asked.length - 200).includes(asked) && chunk.includes("SELECT 1\0");
       armed &&= !cuts;
       return cuts;
     },
@@ -63,6 +64,7 @@ grant all on plain to app; truncate logbook`);
   const lose = async (text: string, values?: unknown[]): Promise<string> => {
     await client.query("select now()");
     armed = true;
+    asked = text;
     const answer = await client.query(text, values).then(
       ({ rows }) => JSON.stringify(rows),
       ({ code }) => code,

@@ -1,9 +1,12 @@
 /** What a server says of its end, or of an error, in its own language and at an odd moment. */
+
+import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { message } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import t from "tap";
-import { answerOf, extended, scene, told } from "./lib/scene.ts";
+import type { Passage } from "./lib/proxy.ts";
+import { answerOf, extended, scene, told, wire } from "./lib/scene.ts";
 
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
@@ -47,14 +50,15 @@ t.test("a view that writes isn't read twice when its answer is lost", async (t) 
     create function log_visit() returns int volatile language sql as 'insert into visits values (1) returning n';
     create view visit as select log_visit() as x; create view nested as select * from visit`);
   let armed = false;
-  const cut = (chunk: Buffer): boolean => {
-    const now = armed && chunk.includes("SELECT 1\0");
+  const cut = (chunk: Buffer, { sent }: Passage): boolean => {
+    // The gateway's own questions have such answers, too.
+    const now = armed && /from (visit|nested|plain)\0/.test(sent.slice(-60)) && chunk.includes("SELECT 1\0");
     armed &&= !now;
     return now;
   };
   const { login } = await scene(t, postgres, {}, { cut });
   const client = await login();
-  await client.query("select 1"); // the gateway's own first questions have such answers, too
+  await client.query("select 1");
   for (const [text, answer] of [
     ["select * from visit", "E08007"],
     ["select * from nested", "E08007"],
@@ -69,3 +73,32 @@ t.test("a view that writes isn't read twice when its answer is lost", async (t) 
   }
   t.equal(await postgres.sql("select count(*) from visits"), "4");
 });
+
+t.test(
+  "a connection that is newer than the first loss is a second server, whatever is lost in between",
+  async (t) => {
+    const { login, proxy } = await scene(t, postgres);
+    const [client, other] = [await login(), await login()];
+    for (const text of ["begin; select 1", "commit"]) {
+      await client.query(text);
+      await other.query(text);
+    }
+    const lost = new Set<Passage>();
+    const serving = () =>
+      poll(() => [...proxy.passages].find((each) => !lost.has(each) && each.sent.includes("poison")), {
+        what: "the request",
+        timeoutMs: 30_000,
+      });
+    const lose = (passage: Passage): void => {
+      lost.add(passage);
+      passage.lose();
+    };
+    client.send(wire.query("select pg_sleep(20), 'poison'"));
+    lose(await serving());
+    const old = await serving();
+    await other.query("select 'on a new connection'");
+    lose(old);
+    lose(await serving());
+    t.equal(answerOf(await client.until(1)), "E57P02");
+  },
+);

@@ -98,7 +98,7 @@ function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
     // A Sync that came while the server copied in was ignored: another has to come.
     unsynced: session.unsynced || server.ledger.copiesUnsynced,
     worst,
-    second: request !== undefined && server.tenancy.connectedAtMs >= request.lostAtMs,
+    second: request?.isSecondServer(server.tenancy.connectedAtMs) === true,
   };
 }
 

@@ -30,11 +30,10 @@ export function repeatable({ session, ties }: Branch, server: Connection, cut: C
   const { request } = session;
   return (
     request !== undefined &&
-    // Connections that are older than the loss went down with the same server.
     mayRepeat(
       cut,
       request.nature,
-      server.tenancy.connectedAtMs >= request.lostAtMs,
+      request.isSecondServer(server.tenancy.connectedAtMs),
       leftOf(server.lastWords),
     ) &&
     request.isKept &&

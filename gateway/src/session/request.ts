@@ -40,7 +40,7 @@ export class Request {
   #nature: number = nature.reads;
   /** The last one of these that it executes. */
   #border: "begin" | "rollback" | undefined;
-  #lostAtMs: number | undefined;
+  #lost: { readonly firstMs: number; readonly lastMs: number } | undefined;
   #copy: RequestCopy | undefined;
   /** -1: it can't be made again. */
   #copied = 0;
@@ -92,11 +92,16 @@ export class Request {
 
   /** When a server was last lost over it, planned changes of the leader aside. */
   get lostAtMs(): number {
-    return this.#lostAtMs ?? Number.POSITIVE_INFINITY;
+    return this.#lost?.lastMs ?? Number.POSITIVE_INFINITY;
   }
 
   serverLost(nowMs: number): void {
-    this.#lostAtMs = nowMs;
+    this.#lost = { firstMs: this.#lost?.firstMs ?? nowMs, lastMs: nowMs };
+  }
+
+  /** Connections that are older than the first loss went down with the same server. */
+  isSecondServer(connectedAtMs: number): boolean {
+    return this.#lost !== undefined && connectedAtMs >= this.#lost.firstMs;
   }
 
   // --- its messages

@@ -3,7 +3,7 @@ import * as net from "node:net";
 
 export type Hooks = {
   /** True: the connection ends in place of passing this on to the gateway. */
-  cut?(chunk: Buffer): boolean;
+  cut?(chunk: Buffer, passage: Passage): boolean;
   change?(chunk: Buffer): Buffer;
 };
 
@@ -25,7 +25,7 @@ export class Passage {
       }
     });
     this.up.on("data", (chunk: Buffer) => {
-      if (hooks.cut?.(chunk) === true) {
+      if (hooks.cut?.(chunk, this) === true) {
         this.lose();
       } else {
         down.write(hooks.change?.(chunk) ?? chunk);
