@@ -48,6 +48,8 @@ t.test("a single node", async (test) => {
   test.not(readFileSync(loaded.tls?.cert ?? "", "utf8"), before);
 
   await run("node add");
+  const lastCopy = await quorate("node", "replace", "n2", "--dir", dir);
+  test.match(lastCopy.stderr, /can't do without the data of n2/);
   await run("node remove n1 --purge");
   test.same((await query("select value, current_setting('work_mem') as now from kept")).rows, [
     { value: "9MB", now: "9MB" },

@@ -28,6 +28,7 @@ t.test("wrong settings are refused, taken back, or repaired", async (test) => {
       ["work_mem=abc", /invalid value for parameter "work_mem": "abc"/],
       ["work_mem=5mb", /Valid units for this parameter are/],
       ["shared_buffers=100TB", /invalid value for parameter "shared_buffers".*exceeds/],
+      ["ssl_crl_file=/nope", /could stop all nodes/],
       ["max_connections=10", /max_connections is 100 and can only be raised/],
     ] as const) {
       const run = await set("--value", "maintenance_work_mem=70MB", "--value", value);

@@ -55,3 +55,13 @@ export const protectedSettings: ReadonlySet<string> = new Set([
   "unix_socket_directories",
   "wal_level",
 ]);
+
+/**
+ * Settings that only a node's own file may have. A wrong value would stop replication on all nodes at once, or show
+ * only at their next start. Then no leader could take it back.
+ */
+export function isForOneNodeOnly(name: string): boolean {
+  return /^(ssl_|recovery_(target|min)|wal_(sender|receiver|retrieve)_|(hba|ident)_file$|dynamic_library_path$)/.test(
+    name,
+  );
+}

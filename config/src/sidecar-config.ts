@@ -62,6 +62,8 @@ export const sidecarConfigSchema = z.strictObject({
     allowPlain: z.boolean().default(false),
     /** This node's own settings. The cluster's settings win over them, and those that safety rests on can't be changed. */
     settings: settingsSchema.default({}),
+    /** These win over the cluster's settings: for a smaller machine, or if no node can start. */
+    overrides: settingsSchema.optional(),
   }),
   replication: z.strictObject({
     user: sqlNameSchema.default("quorate_replication"),
@@ -157,7 +159,7 @@ function checkSidecarConfig(file: string, config: SidecarConfig): void {
       `${file}: the socket path ${longest} has ${bytes} bytes, but only ${maxSocketPathBytes} are allowed: choose a directory with a shorter path`,
     );
   }
-  for (const name of Object.keys(config.postgres.settings)) {
+  for (const name of Object.keys({ ...config.postgres.settings, ...config.postgres.overrides })) {
     if (protectedSettings.has(name)) {
       throw new ConfigError(
         `${file}: postgres.settings.${name} can't be changed, because the cluster's safety depends on it: remove this setting`,

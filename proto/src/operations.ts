@@ -89,7 +89,7 @@ export const operations = {
   markNode: [z.object({ id: text, as: z.enum(["leaving", "staying", "gone"]) }), clusterRecordSchema],
   /** What a node got when it joined. It needs no leader. */
   welcome: [z.object({ id: text }), welcomeSchema],
-  /** The data of a stopped node that has left the cohort. */
+  /** The data of a node that an operator has stopped. */
   putAside: [nothing, nothing],
 
   secret: [z.object({ name: z.enum(secretNames) }), text],

@@ -105,7 +105,7 @@ async function run(): Promise<void> {
     file: paths.record,
     postgres: { socketDirectory: paths.run, port: config.ports.postgres },
     status,
-    changed: (before) => membership.recordChanged(before),
+    changed: () => membership.orchestrate(),
     logger,
   });
   await keeper.load();

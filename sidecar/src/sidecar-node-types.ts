@@ -64,7 +64,7 @@ export function freshConfig({ config, reload, settings, logger }: SidecarNodeOpt
   const postgres = {
     ...config.postgres,
     binDir: own.binDir,
-    settings: { ...own.settings, ...settings?.current },
+    settings: { ...own.settings, ...settings?.current, ...own.overrides },
   };
   return { ...config, postgres };
 }

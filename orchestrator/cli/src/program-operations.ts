@@ -160,7 +160,6 @@ function addNodeOperations(node: Command): void {
     ),
   )
     .addArgument(new Argument("<id>", "the node"))
-    .addOption(ownPolicy())
     .action(async (id: string, options) => {
       const { cluster, replaceNode } = await members(options);
       await perform(replaceNode(cluster, id, options), options);

@@ -3,7 +3,7 @@
  * so that clients notice one short pause and no error.
  */
 import { messageOf } from "@quorate/common";
-import { type NodeId, nodeId, noLsn } from "@quorate/consensus";
+import { cohortIds, type NodeId, nodeId, noLsn } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { handOver } from "./change-leader.ts";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
@@ -24,8 +24,11 @@ export async function whole(session: CohortSession, why: string): Promise<void> 
     if (leader === undefined) {
       return ["a leader"];
     }
+    // A new node may copy for hours, and no commit waits for it.
+    const cohort = session.observation().rulesets.flatMap(cohortIds);
     return session
       .statuses()
+      .filter(({ node, postgres }) => cohort.includes(node) || postgres === "running")
       .filter(
         (status) => !status.operatorStopped && !isStreaming(status, leader) && status.node !== leader.node,
       )

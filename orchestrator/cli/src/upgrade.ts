@@ -1,6 +1,8 @@
 /** quorate cluster upgrade: one node after the other changes to the programs that are installed on its machine. */
+
 import path from "node:path";
 import { poll } from "@quorate/common";
+import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
@@ -9,7 +11,7 @@ import { type ChangeOptions, withSession } from "./cohort.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
 import { bad } from "./machine/places.ts";
-import { leave, restartAll, whole } from "./rolling.ts";
+import { leave, restartAll, startAgain, whole } from "./rolling.ts";
 import { grpcAddress } from "./sightings.ts";
 import { answer, say } from "./voice.ts";
 
@@ -26,6 +28,21 @@ export function workTogether(releases: readonly string[]): boolean {
 
 type Step = { readonly node: ClusterNode; readonly before: Description; readonly postgres: string };
 
+/** Its Postgres can't start, perhaps because of the last upgrade. */
+const isBroken = (session: CohortSession, id: NodeId): boolean =>
+  ["failed", "crashed", "starting"].includes(session.status(id)?.postgres ?? "");
+
+async function needAll(session: CohortSession, nodes: readonly ClusterNode[]): Promise<void> {
+  const missing = () =>
+    nodes.find(({ id }) => session.status(id)?.postgres !== "running" && !isBroken(session, id));
+  if ((await session.waitFor(() => missing() === undefined || undefined, 10_000)) === undefined) {
+    throw cliErrors.error(
+      "refused",
+      `an upgrade needs a complete cluster, but ${missing()?.id} doesn't run: see "quorate status"`,
+    );
+  }
+}
+
 /** Everything that can be refused is refused here. */
 async function plan(
   session: CohortSession,
@@ -33,14 +50,10 @@ async function plan(
   binDir: string | undefined,
 ): Promise<Step[]> {
   const leader = leaderAmong(session.statuses())?.node;
+  await needAll(session, file.nodes);
+  const turn = ({ id }: ClusterNode): number => (isBroken(session, id) ? -1 : Number(id === leader));
   const steps: Step[] = [];
-  for (const node of file.nodes.toSorted((a, b) => Number(a.id === leader) - Number(b.id === leader))) {
-    if (session.status(node.id)?.postgres !== "running") {
-      throw cliErrors.error(
-        "refused",
-        `an upgrade needs a complete cluster, but ${node.id} doesn't run: see "quorate status"`,
-      );
-    }
+  for (const node of file.nodes.toSorted((a, b) => turn(a) - turn(b))) {
     const address = grpcAddress(node);
     const postgres = await manage(address, "usePostgres", { binDir, dryRun: true });
     if (binDir === undefined) {
@@ -67,7 +80,7 @@ async function restartSidecar(session: CohortSession, { node, before }: Step): P
   const isBack = async (): Promise<boolean> => {
     const now = await manage(address, "describe", {}).catch(() => before);
     const serves = now.ports.pooler === undefined || now.versions.gateway === now.versions.installed;
-    return now.run !== before.run && serves && session.status(node.id)?.postgres === "running";
+    return now.run !== before.run && serves && session.status(node.id) !== undefined;
   };
   await poll(isBack, {
     what: `the sidecar and the gateway of ${node.id} to restart`,
@@ -99,13 +112,17 @@ export async function upgrade(
     }
     for (const step of steps) {
       const { id } = step.node;
-      await whole(session, "an upgrade needs a complete cluster");
-      await leave(session, id);
+      await needAll(session, cluster.file.nodes);
+      const broken = isBroken(session, id);
+      if (!broken) {
+        await whole(session, "an upgrade needs a complete cluster");
+        await leave(session, id);
+      }
       await (binDir === undefined
         ? restartSidecar(session, step)
         : manage(grpcAddress(step.node), "usePostgres", { binDir, dryRun: false }));
       betweenSteps();
-      await restartAll(session, cluster, [id], {});
+      await (broken ? startAgain(session, id) : restartAll(session, cluster, [id], {}));
       const { versions } = await manage(grpcAddress(step.node), "describe", {});
       say(`${id} runs Quorate ${versions.sidecar} and PostgreSQL ${versions.postgres ?? "(no answer yet)"}`);
     }

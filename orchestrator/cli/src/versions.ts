@@ -38,8 +38,7 @@ export function warningsOf({ ruleset, backup }: ClusterPicture, described: reado
       'New settings are being rolled out. If "quorate cluster set" was interrupted, run it again.',
     ...record.nodes.map(
       ({ id, leaving }) =>
-        leaving === true &&
-        `${id} is leaving. If "quorate node remove" or "node replace" was interrupted, run it again.`,
+        leaving === true && `${id} is leaving. If "quorate node remove" was interrupted, run it again.`,
     ),
     ...upgradable.map(
       ({ node, versions }) =>

@@ -6,7 +6,12 @@ import { localQuery } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll, runAsPostgres } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { defaultSettings, protectedSettings, type Settings } from "@quorate/config/postgres-settings.ts";
+import {
+  defaultSettings,
+  isForOneNodeOnly,
+  protectedSettings,
+  type Settings,
+} from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
 import { safetySettings } from "../settings.ts";
@@ -82,12 +87,16 @@ export async function checkSettings(
   { settings, without }: RequestOf<"checkSettings">,
 ): Promise<void> {
   const paths = nodePaths(config.dir);
-  const fixed = new Set([...protectedSettings, ...Object.keys(safetySettings(config, paths)), "hba_file"]);
-  const forbidden = Object.keys(settings).find(
-    (name) => fixed.has(name) || /^recovery_(target|min)/.test(name),
-  );
+  const fixed = new Set([...protectedSettings, ...Object.keys(safetySettings(config, paths))]);
+  const forbidden = Object.keys(settings).find((name) => fixed.has(name));
   if (forbidden !== undefined) {
     throw refuse(`${forbidden} can't be changed, because the cluster's safety depends on it`);
+  }
+  const risky = Object.keys(settings).find(isForOneNodeOnly);
+  if (risky !== undefined) {
+    throw refuse(
+      `a wrong ${risky} could stop all nodes: change it in postgres.settings of one sidecar.json after the other, and restart that node`,
+    );
   }
   const own = Object.entries(config.postgres.settings).filter(([name]) => !without.includes(name));
   const all = { ...defaultSettings, ...Object.fromEntries(own), ...settings, config_file: "/dev/null" };
@@ -151,6 +160,11 @@ export async function showSettings(
     if (error !== null && pending !== true) {
       throw refuse(`Postgres of ${config.node.id} refuses ${name}: ${error}`);
     }
-    return { name: String(name), value: value as string | null, needsRestart: pending === true };
+    const own = Object.hasOwn(config.postgres.overrides ?? {}, String(name));
+    return {
+      name: String(name),
+      value: own ? `${value} (its own override)` : (value as string | null),
+      needsRestart: pending === true,
+    };
   });
 }

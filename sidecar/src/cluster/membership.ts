@@ -3,14 +3,13 @@
  * second, which costs nothing while nothing changes.
  */
 import { existsSync } from "node:fs";
-import { isDeepStrictEqual } from "node:util";
 import { type Logger, messageOf, readCheckedJson, removeDurable } from "@quorate/common";
-import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
+import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tokenLifeMs } from "@quorate/config/joining.ts";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { Policy } from "@quorate/consensus";
+import { memberOf, type Policy } from "@quorate/consensus";
 import { orchestratorConfigSchema } from "@quorate/orchestrator/orchestrator-config.ts";
 import { knownPolicies } from "@quorate/orchestrator/policy-text.ts";
 import { makeOrchestrator } from "@quorate/orchestrator/run.ts";
@@ -46,6 +45,7 @@ export class Membership {
   #session: CohortSession | undefined;
   #running: ReturnType<typeof makeOrchestrator> | undefined;
   #founding: boolean;
+  #plan = "";
   #ended = false;
 
   constructor(options: MembershipOptions) {
@@ -73,7 +73,7 @@ export class Membership {
   }
 
   start(): void {
-    this.#orchestrate();
+    this.orchestrate();
     const next = async (): Promise<void> => {
       if (!this.#ended) {
         await this.#look(this.#options.node.status());
@@ -85,13 +85,7 @@ export class Membership {
 
   end(): void {
     this.#ended = true;
-    this.#orchestrate();
-  }
-
-  recordChanged(before: ClusterRecord): void {
-    if (!isDeepStrictEqual(before.nodes, this.#options.keeper.record.nodes)) {
-      this.#orchestrate();
-    }
+    this.orchestrate();
   }
 
   get #own(): RecordedNode | undefined {
@@ -99,15 +93,26 @@ export class Membership {
     return keeper.record.nodes.find(({ machine }) => machine === config.machine?.id);
   }
 
-  /** Whatever coordinates begins again, with the nodes that there are now. */
-  #orchestrate(): void {
-    const { config, keeper, loggerOf } = this.#options;
+  /** Whatever coordinates begins again when the machines change, so that it forgets the addresses of former ones. */
+  orchestrate(): void {
+    const { config, keeper, loggerOf, node } = this.#options;
+    const { nodes } = keeper.record;
+    const ruleset = rulesetOf(node.status());
+    // A machine that never completes its join must not take the place of one that works.
+    const members = nodes.filter(({ id }) => ruleset === undefined || memberOf(ruleset, id) !== undefined);
+    const place =
+      this.#ended || this.#founding
+        ? undefined
+        : orchestrating(members).find(({ id }) => id === this.#own?.id);
+    const plan = JSON.stringify([place, keeper.peers]);
+    if (plan === this.#plan) {
+      return;
+    }
+    this.#plan = plan;
     this.#closeSession();
     this.#running?.orchestrator.stop();
     this.#running = undefined;
-    const { nodes } = keeper.record;
-    const place = orchestrating(nodes).find(({ id }) => id === this.#own?.id);
-    if (place === undefined || this.#ended || this.#founding) {
+    if (place === undefined) {
       return;
     }
     const own = orchestratorConfigSchema.parse({
@@ -167,6 +172,7 @@ export class Membership {
       await this.#duty("restart with the settings that it missed", [version], () => this.#restartIfNeeded());
     }
     if (config.machine !== undefined) {
+      await this.#duty("run its orchestrator", [ruleset?.version], async () => this.orchestrate());
       await this.#duty("admit nodes", [version, state, ruleset?.version], () => this.#enrol(status));
       await this.#duty("renew its certificates", [every(renewMs)], () =>
         renewCertificates(config, Date.now()),
@@ -187,7 +193,7 @@ export class Membership {
     await keeper.change(({ record }) => ({ record, invitations }));
     await removeDurable(paths.founding);
     this.#founding = false;
-    this.#orchestrate();
+    this.orchestrate();
     node.logger.info("the cluster is up, and other machines can join");
   }
 

@@ -203,15 +203,13 @@ async function invite(
   return token;
 }
 
-async function putAside({ config, keeper, node }: OperationParts): Promise<void> {
-  const { nodes } = await keeper.refresh();
-  const leaves = nodes.some(({ id, leaving }) => id === config.node.id && leaving === true);
-  const allowed = (): boolean => leaves && node.memory.current.operatorStopped;
+async function putAside({ config, node }: OperationParts): Promise<void> {
+  const allowed = (): boolean => node.memory.current.operatorStopped;
   if (
     node.data.exists() &&
     !(await node.supervisor.changeData(allowed, "fast", () => node.data.setAside()))
   ) {
-    throw refuse(`${config.node.id} hasn't left the cohort, so its data stays`);
+    throw refuse(`${config.node.id} wasn't stopped by an operator, so its data stays`);
   }
   node.dataWatch.lookAside();
 }
@@ -242,7 +240,7 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
         throw refuse(`Postgres of ${config.node.id} can't start: ${settings.failure}`);
       }
       await node.loadSettings();
-      return showSettings(config, names);
+      return showSettings(loadSidecarConfig(file), names);
     },
 
     invite: (request) => invite(parts, request),

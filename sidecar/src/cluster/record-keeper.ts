@@ -26,7 +26,7 @@ export type RecordKeeperOptions = {
   readonly postgres: LocalServer;
   readonly status: () => NodeStatus;
   /** A newer record is on disk. */
-  readonly changed: (before: ClusterRecord) => void;
+  readonly changed: () => void;
   readonly logger: Logger;
 };
 
@@ -167,11 +167,10 @@ export class RecordKeeper {
 
   #copy(record: ClusterRecord): Promise<void> {
     const done = this.#copies.then(async () => {
-      const before = this.#record;
-      if (record.version > before.version) {
+      if (record.version > this.#record.version) {
         await writeCheckedJson(this.#options.file, record);
         this.#record = record;
-        this.#options.changed(before);
+        this.#options.changed();
       }
     });
     this.#copies = done.catch(() => undefined);

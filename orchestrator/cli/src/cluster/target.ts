@@ -2,7 +2,7 @@
 import { accessSync, constants, existsSync, mkdirSync } from "node:fs";
 import { homedir } from "node:os";
 import path from "node:path";
-import { messageOf, readCheckedJson, readTlsFiles, type TlsFiles } from "@quorate/common";
+import { livePid, messageOf, readCheckedJson, readTlsFiles, type TlsFiles } from "@quorate/common";
 import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
@@ -15,7 +15,7 @@ import { cliErrors } from "../error-codes.ts";
 import { nodeDir, parseAddresses, systemNodeDir } from "../machine/places.ts";
 import { grpcAddress } from "../sightings.ts";
 import { answer, say } from "../voice.ts";
-import { clusterExists, type OpenCluster, openCluster, resolveDir, writeJson } from "./files.ts";
+import { clusterExists, type OpenCluster, openCluster, paths, resolveDir, writeJson } from "./files.ts";
 
 export type Target = { readonly at?: string; readonly cert?: string; readonly dir?: string };
 
@@ -29,9 +29,9 @@ const askTimeoutMs = 10_000;
 
 export const configHome = (): string =>
   path.join(process.env["XDG_CONFIG_HOME"] || path.join(homedir(), ".config"), "quorate");
-export const contextFile = (): string => path.join(configHome(), "context.json");
+const contextFile = (): string => path.join(configHome(), "context.json");
 
-export function saveContext(context: Context): void {
+function saveContext(context: Context): void {
   mkdirSync(configHome(), { recursive: true, mode: 0o700 });
   writeJson(contextFile(), context);
 }
@@ -39,7 +39,7 @@ export function saveContext(context: Context): void {
 const isNode = (dir: string): boolean => existsSync(path.join(dir, machineFiles.config));
 
 /** A saved directory may have been removed. */
-export function savedContext(): Context | undefined {
+function savedContext(): Context | undefined {
   const saved = existsSync(contextFile()) ? parseConfigFile(contextFile(), contextSchema) : undefined;
   return saved !== undefined && "dir" in saved && !existsSync(saved.dir) ? undefined : saved;
 }
@@ -113,7 +113,35 @@ async function sidecarsKnownIn(dir: string): Promise<string[]> {
   return nodes.map(grpcAddress);
 }
 
+/** `quorate up` ignores the context. The next command, meant for that demo, must not hit production. */
+function refuseToGuess({ at, dir }: Target): void {
+  const local = resolveDir(undefined);
+  const named = at || dir || process.env["QUORATE_AT"] || process.env["QUORATE_DIR"];
+  const saved = named ? undefined : savedContext();
+  if (
+    saved !== undefined &&
+    !("dir" in saved && saved.dir === local) &&
+    livePid(paths.supervisorPid(local)) !== undefined
+  ) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `a local cluster runs, but ${contextFile()} names another one. Say which you mean: --dir ${local}, or --at`,
+    );
+  }
+}
+
+/** From now on, commands without options go to this node. True if they went to another cluster before. */
+export function leaveContext(dir: string): boolean {
+  const before = contextOf({});
+  if ("dir" in before && before.dir === dir) {
+    return false;
+  }
+  saveContext({ dir });
+  return !("dir" in before) || clusterExists(before.dir) || isNode(before.dir);
+}
+
 export async function findCluster(target: Target): Promise<OpenCluster> {
+  refuseToGuess(target);
   const context = contextOf(target);
   if ("dir" in context) {
     const { dir } = context;

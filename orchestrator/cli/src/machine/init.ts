@@ -1,26 +1,43 @@
 /** quorate node init: the files of a cluster's first node. Its sidecar founds the cluster when it starts. */
+
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { chmodSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { createServer } from "node:https";
 import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
-import { messageOf, newAuthority, run, writeCheckedJson } from "@quorate/common";
+import { certify, messageOf, newAuthority, newKey, poll, run, writeCheckedJson } from "@quorate/common";
 import { absoluteBackupConfig, backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { emptyRecord, recordedNodeSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
 import { labelSchema, parseConfigFile } from "@quorate/config/config-file.ts";
-import { keyOf, machineOf, type NodeWish, shortestToken, type Welcome } from "@quorate/config/joining.ts";
+import {
+  handleOf,
+  keyOf,
+  machineOf,
+  type NodeWish,
+  shortestToken,
+  tokenLifeMs,
+  type Welcome,
+} from "@quorate/config/joining.ts";
 import { type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { protectedSettings, type Settings } from "@quorate/config/postgres-settings.ts";
+import { isForOneNodeOnly, protectedSettings, type Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withRepository } from "../cluster/backup-source.ts";
 import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts";
 import { type RestoreRequest, targetOf } from "../restore.ts";
 import { restoreFirstNode } from "../restore-node.ts";
 import { say } from "../voice.ts";
-import { checkMachine, inNewDirectory, type Machine, writeNode, writeSecrets } from "./node-files.ts";
+import {
+  checkMachine,
+  inNewDirectory,
+  listenOf,
+  type Machine,
+  writeNode,
+  writeSecrets,
+} from "./node-files.ts";
 import { bad, parseAddresses, portsFrom } from "./places.ts";
 
 export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName"> & {
@@ -31,6 +48,8 @@ export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName"> & 
   readonly shared: Partial<Shared>;
   readonly settings: Settings;
   readonly tokens: readonly string[];
+  /** The tokens were chosen in advance, so the same command may run again after a lost disk. */
+  readonly awaitsOthers?: boolean;
   /** Machines that will join. If one of them already runs a node, the cluster exists. */
   readonly peers?: string | undefined;
   /** What `quorate secret backup` has printed. */
@@ -85,7 +104,8 @@ async function checkRequest(request: InitRequest): Promise<void> {
   for (const [name, value] of Object.entries(settings)) {
     if (
       protectedSettings.has(name) ||
-      /^(archive_|recovery_target|hba_file)/.test(name) ||
+      isForOneNodeOnly(name) ||
+      name.startsWith("archive_") ||
       !settingsSchema.safeParse({ [name]: value }).success
     ) {
       throw bad(`--set ${name}: this setting can't be changed`);
@@ -107,6 +127,33 @@ async function checkRequest(request: InitRequest): Promise<void> {
         `${host} already runs a node, so this would be a second cluster. If this machine has lost its disk, run "quorate node replace ID" there, and join with that token`,
       );
     }
+  }
+}
+
+/** Only a machine without a node asks to join. So if all of them ask, there is no cluster yet. */
+async function awaitOthers(
+  { machine, tokens }: InitRequest,
+  { shared: { secrets } }: Welcome,
+): Promise<void> {
+  const missing = new Set(tokens.map((token) => handleOf(keyOf(token))));
+  const key = newKey();
+  const authority = { cert: secrets.authority ?? "", key: secrets.authorityKey ?? "" };
+  const cert = await certify(
+    { name: "waiting", unit: "node", hosts: [machine.address], days: 1 },
+    key,
+    authority,
+  );
+  const server = createServer({ key, cert }, (request, response) => {
+    request.on("data", (body: Buffer) => missing.delete(/"(\w{64})"/.exec(String(body))?.[1] ?? ""));
+    request.on("end", () => response.writeHead(503).end('{"problem": "it waits for all other machines"}'));
+  });
+  await once(server.listen(portsFrom(machine.port).http, listenOf(machine)), "listening");
+  say(`waiting until ${tokens.length} empty machines ask to join`);
+  const what = `a machine for each token. If the cluster exists and this machine has lost its disk, use "quorate node replace"`;
+  try {
+    await poll(() => missing.size === 0, { what, timeoutMs: tokenLifeMs });
+  } finally {
+    server.close().closeAllConnections();
   }
 }
 
@@ -160,6 +207,9 @@ export async function initNode(request: InitRequest): Promise<Welcome> {
   await checkMachine(machine);
   await checkRequest(request);
   const welcome = await planFirstNode(request);
+  if (request.awaitsOthers === true) {
+    await awaitOthers(request, welcome);
+  }
   const origin = originOf(request);
   await inNewDirectory(machine.dir, () =>
     writeNode(machine, welcome, async (config) => {

@@ -2,22 +2,27 @@
  * quorate node add | remove | replace, quorate policy set: for a cluster whose nodes have joined. The cluster's record
  * says which nodes there are, and the ruleset says under which policy. The leader brings new nodes into the cohort.
  */
+
 import { existsSync } from "node:fs";
 import { poll } from "@quorate/common";
 import {
   builtInPolicies,
   type CohortGoal,
+  defaultDetectorOptions,
   goalOfRepair,
   type NodeId,
   type Observation,
+  whyNotStopped,
 } from "@quorate/consensus";
 import { knownPolicies, parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { connectSidecar } from "@quorate/proto";
 import { manage, type RequestOf } from "@quorate/proto/management.ts";
+import { leaderAmong } from "../cluster/bring-up-step.ts";
 import { findNode, type OpenCluster, openCluster, paths, writeClusterFile } from "../cluster/files.ts";
 import { needSupervisor, planNode, removeNodeFiles, setPolicy } from "../cluster/membership.ts";
-import { type ChangeOptions, clearAway, reached } from "../cohort.ts";
+import { type ChangeOptions, clearAway, reached, withSession } from "../cohort.ts";
 import { cliErrors } from "../error-codes.ts";
+import { leave as stepDown } from "../rolling.ts";
 import { askLeader, describeAll, grpcAddress, leaderNode, takeLivePicture } from "../sightings.ts";
 import { addToAnswer, answer, say } from "../voice.ts";
 import { joinLocally } from "./local.ts";
@@ -87,7 +92,7 @@ function leave(cluster: OpenCluster, id: NodeId, options: MemberOptions): Promis
   return reached(cluster, goal, options, () => askLeader(cluster, "markNode", { id, as: "leaving" }));
 }
 
-async function control(address: string, action: "start" | "clear"): Promise<void> {
+async function control(address: string, action: "stop" | "start" | "clear"): Promise<void> {
   const client = connectSidecar(address);
   const reply = await client.control({ action }).finally(() => client.close());
   if (!reply.ok) {
@@ -136,17 +141,38 @@ export async function replaceNode(cluster: OpenCluster, name: string, options: M
     );
     return invite(cluster, { wish: {}, replaces: id }, options);
   }
-  if (!(await leave(cluster, id, options))) {
-    return say(`${id} would then be copied from the leader and join again`);
+  // It stays in the cohort, so no commit has fewer copies meanwhile. The orchestrators repair it like a lost disk.
+  await withSession(cluster, async (session) => {
+    const leads = leaderAmong(session.statuses()) !== undefined;
+    const why = leads
+      ? whyNotStopped(session.observation(), id, defaultDetectorOptions.silentMs)
+      : "no node leads";
+    if (why !== null) {
+      throw cliErrors.error(
+        "refused",
+        `the cluster can't do without the data of ${id} now (${why}). Nothing was changed`,
+      );
+    }
+    if (options.dryRun !== true) {
+      await stepDown(session, id);
+    }
+  });
+  if (options.dryRun === true) {
+    const steps = [`stop ${id}, put its data aside, and copy it again`];
+    say(`1. ${steps[0]}\nNothing has been changed.`);
+    return answer({ steps });
   }
-  await manage(grpcAddress(node), "putAside", {});
+  if ((await takeLivePicture(cluster)).nodes.some((each) => each.id === id && each.incarnation !== null)) {
+    await control(grpcAddress(node), "stop");
+    await manage(grpcAddress(node), "putAside", {});
+  }
   await control(grpcAddress(node), "start");
   await askLeader(cluster, "markNode", { id, as: "staying" });
   say(`${id} is copied again. That continues without this command; "quorate status" shows the progress`);
   const isBack = async (): Promise<boolean> => {
     const { nodes, ruleset } = await takeLivePicture(cluster);
     return (
-      nodes.some((each) => each.id === id && each.streaming) &&
+      nodes.some((each) => each.id === id && each.streaming && each.counts) &&
       (node.observer ?? ruleset?.cohort.includes(id)) === true
     );
   };

@@ -57,7 +57,7 @@ const harmless = new Set([
   draftName,
 ]);
 
-const listenOf = ({ address, listen }: Machine): string =>
+export const listenOf = ({ address, listen }: Machine): string =>
   listen ?? (isLoopback(address) ? address : "0.0.0.0");
 
 export function checkEmpty(dir: string): void {

@@ -7,7 +7,7 @@ import { machineFiles } from "@quorate/config/machine-files.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { findNode } from "../cluster/files.ts";
-import { findCluster, saveContext, savedContext, type Target } from "../cluster/target.ts";
+import { findCluster, leaveContext, type Target } from "../cluster/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { hostNames } from "../program-parts.ts";
 import { anyNode, grpcAddress } from "../sightings.ts";
@@ -89,8 +89,8 @@ async function start(
   tokens: readonly string[],
 ): Promise<void> {
   const dir = nodeDir(options.dir);
-  if (dir !== nodeDir(undefined) && savedContext() === undefined) {
-    saveContext({ dir });
+  if (leaveContext(dir)) {
+    say(`Your commands now go to this node's cluster. "quorate context" shows and changes that.`);
   }
   if (options.systemd === true) {
     await startBySystemd(dir, node.id);
@@ -120,6 +120,7 @@ export async function init(given: MachineOptions): Promise<void> {
     wish: wishOf(options),
     shared: { ...part, secrets: { ...part?.secrets, ...(appPassword && { app: appPassword }) } },
     settings: options.set ?? {},
+    awaitsOthers: options.tokens !== undefined,
     tokens: options.tokens?.split(",") ?? printed,
   };
   if (options.printConfig === true) {
