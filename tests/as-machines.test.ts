@@ -25,6 +25,18 @@ t.test("a single node", async (test) => {
   const bad = await quorate("cluster", "set", "shared_preload_libraries=nosuch", "--dir", dir);
   test.match(bad.stderr, /can't start: .*nosuch.*old settings are back on all/, "with no other node to lead");
 
+  await withClient(cluster.superuser("n1", "postgres"), async (client) => {
+    const rows = async () => (await client.query("select from quorate_cluster.record")).rowCount;
+    test.equal(await rows(), 1, "control");
+    await client.query("create role wide in role pg_read_all_data, pg_write_all_data; set role wide");
+    test.equal(await rows(), 0, "only superusers see the invitations");
+    await client.query("reset role; alter role wide bypassrls; set role wide");
+    await test.rejects(
+      client.query("update quorate_cluster.record set invitations = '[]'"),
+      /check constraint/,
+    );
+  });
+
   await run("down");
   const config = paths.sidecarConfig(dir, "n1");
   const stranger = spawn("sh", ["-c", "read line", "--config", config], asPostgres({ cwd: "/" }));

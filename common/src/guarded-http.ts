@@ -4,7 +4,7 @@
  */
 import type { IncomingMessage, ServerResponse } from "node:http";
 import * as https from "node:https";
-import type { AddressInfo } from "node:net";
+import type { AddressInfo, Socket } from "node:net";
 import { TLSSocket } from "node:tls";
 import { messageOf } from "./errors.ts";
 import { hasToken } from "./secret-file.ts";
@@ -84,7 +84,16 @@ export async function startGuardedHttp(options: GuardedHttpOptions): Promise<Gua
     tls === undefined || secure === undefined
       ? () => undefined
       : watchTlsFiles(tls, (texts) => secure.setSecureContext(contextOf(texts)), onError);
-  server.maxConnections = mostConnections;
+  const open = new Set<Socket>();
+  server.on("connection", (socket: Socket) => {
+    open.add(socket.once("close", () => open.delete(socket)));
+    if (open.size > mostConnections) {
+      // The oldest of the address that has the most: a health check always gets in.
+      const byAddress = [...Map.groupBy(open, (each) => each.remoteAddress).values()];
+      const [oldest = socket] = byAddress.reduce((most, each) => (each.length > most.length ? each : most));
+      open.delete(oldest.destroy());
+    }
+  });
   server.unref();
   await new Promise<void>((resolve, reject) => {
     server.once("error", reject);
@@ -121,7 +130,7 @@ async function answer(options: GuardedHttpOptions, request: IncomingMessage): Pr
   }
   if (route?.posted === true) {
     return request.method === "POST" && Number(request.headers["content-length"]) <= mostBodyBytes
-      ? await route.answer(known, Buffer.concat(await request.toArray()).toString("utf8"))
+      ? await route.answer(known, Buffer.concat(await request.toArray().catch(() => [])).toString("utf8"))
       : text(405, "only POST with a short body is allowed\n");
   }
   if (request.method !== "GET" && request.method !== "HEAD") {

@@ -22,7 +22,7 @@ function isSameFile(stats: fs.Stats, file: string): boolean {
 /** Returns what removes the file at an orderly end. Undefined: another process has it, perhaps in another container. */
 export function takePidFile(file: string): (() => void) | undefined {
   const { O_RDWR, O_CREAT, O_NOFOLLOW } = fs.constants;
-  const fd = fs.openSync(file, O_RDWR | O_CREAT | O_NOFOLLOW, 0o644);
+  const fd = fs.openSync(file, O_RDWR | O_CREAT | O_NOFOLLOW, 0o600); // whoever can read it can lock it
   // Node has no flock(). The lock belongs to the open file, so it stays with us when this program has ended.
   const flock = spawnSync("flock", ["--nonblock", `--conflict-exit-code=${takenExitCode}`, "3"], {
     stdio: ["ignore", "ignore", "pipe", fd],

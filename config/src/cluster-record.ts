@@ -48,5 +48,5 @@ export const emptyRecord: ClusterRecord = {
   formerIds: [],
 };
 
-/** In the database "postgres"; only superusers can read it. */
+/** In the database "postgres". */
 export const recordTable = "quorate_cluster.record";

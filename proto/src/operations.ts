@@ -3,7 +3,7 @@
  * request and its reply. A later release may add rows and optional fields.
  */
 import { clusterRecordSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
-import { labelSchema, portsSchema } from "@quorate/config/config-file.ts";
+import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
 import { z } from "zod";
 
@@ -14,9 +14,9 @@ const texts = z.array(text);
 export const secretNames = ["app", "monitor", "monitoring", "authority", "backup"] as const;
 
 const description = z.object({
-  cluster: text,
+  cluster: labelSchema,
   node: text,
-  app: z.object({ user: text, database: text }),
+  app: z.object({ user: sqlNameSchema, database: sqlNameSchema }),
   ports: portsSchema.strip(),
   /** Another one after each start of the sidecar. */
   run: text,

@@ -142,7 +142,14 @@ export async function psql(
   const node = await chooseNode(cluster, options);
   const port = { PGPORT: String(node.ports.postgres) };
   if (options.superuser === true) {
-    const at = (sockets: string) => runPsql(cluster, args, { ...port, PGHOST: sockets, PGUSER: "postgres" });
+    // Not the search path of the database's owner, whose functions could hide PostgreSQL's own.
+    const at = (sockets: string) =>
+      runPsql(cluster, args, {
+        ...port,
+        PGHOST: sockets,
+        PGUSER: "postgres",
+        PGOPTIONS: `-c search_path=public ${process.env["PGOPTIONS"] ?? ""}`,
+      });
     const here = path.join(paths.node(cluster.dir, node.id), "run");
     return cluster.remote !== true && existsSync(here)
       ? at(here)

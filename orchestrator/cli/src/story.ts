@@ -75,5 +75,10 @@ export function mergeStories(stories: readonly (readonly StoryLine[])[]): StoryL
 
 export function formatStoryLine({ timeMs, source, text }: StoryLine): string {
   const time = timeMs > 0 ? new Date(timeMs).toISOString().slice(11, 23) : "            ";
-  return `${time} ${source.padEnd(11)} ${text}`;
+  return `${time} ${source.padEnd(11)} ${printable(text)}`;
+}
+
+/** A stranger's text must not control the terminal. */
+export function printable(text: string): string {
+  return text.replace(/[^\P{Cc}\n\t]/gu, "?");
 }

@@ -43,6 +43,16 @@ const ownSettings = [
   "log_parameter_max_length=0",
 ];
 
+/**
+ * Whoever can write the row can invite a machine. Row security keeps pg_read_all_data and pg_write_all_data out, and the
+ * check also a writer with BYPASSRLS.
+ */
+const createSql = `do $$ begin if to_regclass('${recordTable}') is null then
+  create schema quorate_cluster;
+  create table ${recordTable} (one boolean primary key check (one and current_user = 'postgres'), record jsonb, invitations jsonb);
+  alter table ${recordTable} enable row level security;
+end if; end $$`;
+
 export const refuse = (message: string): Error => protoErrors.error("operation_refused", message);
 
 export class RecordKeeper {
@@ -132,8 +142,7 @@ export class RecordKeeper {
     const before = await this.#select();
     const edited = edit(before);
     const record = { ...edited.record, version: before.record.version + 1 };
-    await this.#sql(`create schema if not exists quorate_cluster;
-      create table if not exists ${recordTable} (one boolean primary key check (one), record jsonb, invitations jsonb)`);
+    await this.#sql(createSql);
     const written = await this.#sql(
       `insert into ${recordTable} as r values (true, $1, $2) on conflict (one) do update set record = $1, invitations = $2
        where r.record->'version' < excluded.record->'version' returning one`,

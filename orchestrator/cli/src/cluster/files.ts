@@ -87,6 +87,13 @@ export function openCluster(dir: string): OpenCluster {
         "name its directory with --dir or QUORATE_DIR, or name a node with --at and --cert",
     );
   }
+  // The file names programs and secrets.
+  if (isRoot() && [dir, paths.clusterFile(dir)].some((name) => statSync(name).uid !== 0)) {
+    throw cliErrors.error(
+      "directory_in_use",
+      `the cluster in ${dir} belongs to another user: run the command as that user`,
+    );
+  }
   const file = loadClusterFile(paths.clusterFile(dir));
   return known({ dir, file });
 }

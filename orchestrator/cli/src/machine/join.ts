@@ -1,4 +1,5 @@
 /** quorate node join: the new machine's half of a join (config/src/joining.ts). */
+
 import { once } from "node:events";
 import { existsSync, readFileSync } from "node:fs";
 import type { IncomingMessage } from "node:http";
@@ -19,6 +20,7 @@ import {
 } from "@quorate/config/joining.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { cliErrors } from "../error-codes.ts";
+import { printable } from "../story.ts";
 import { say } from "../voice.ts";
 import {
   checkEmpty,
@@ -60,7 +62,7 @@ async function post(options: RequestOptions, body: object) {
   const json: unknown = JSON.parse(text);
   const refusal = response.statusCode === 200 ? undefined : refusalSchema.parse(json);
   if (response.statusCode === 403) {
-    throw cliErrors.error("refused", `${options.host} refuses: ${refusal?.problem}`);
+    throw cliErrors.error("refused", `${options.host} refuses: ${printable(refusal?.problem ?? "")}`);
   }
   return { json, refusal, ownAddress };
 }
@@ -118,7 +120,7 @@ async function ask(options: JoinOptions, own: Pick<JoinRequest, "claim" | "dryRu
         }
         const line = `waiting for ${host}:${ports.http}: ${messageOf(error)}`;
         if (!said.has(line)) {
-          console.error(line);
+          console.error(printable(line));
         }
         said.add(line);
       }

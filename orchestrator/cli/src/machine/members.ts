@@ -17,7 +17,7 @@ import {
 import { knownPolicies, parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { connectSidecar } from "@quorate/proto";
 import { manage, type RequestOf } from "@quorate/proto/management.ts";
-import { leaderAmong } from "../cluster/bring-up-step.ts";
+import { whyKeepAside } from "../advice.ts";
 import { findNode, type OpenCluster, openCluster, paths, writeClusterFile } from "../cluster/files.ts";
 import { needSupervisor, planNode, removeNodeFiles, setPolicy } from "../cluster/membership.ts";
 import { type ChangeOptions, clearAway, reached, withSession } from "../cohort.ts";
@@ -143,10 +143,8 @@ export async function replaceNode(cluster: OpenCluster, name: string, options: M
   }
   // It stays in the cohort, so no commit has fewer copies meanwhile. The orchestrators repair it like a lost disk.
   await withSession(cluster, async (session) => {
-    const leads = leaderAmong(session.statuses()) !== undefined;
-    const why = leads
-      ? whyNotStopped(session.observation(), id, defaultDetectorOptions.silentMs)
-      : "no node leads";
+    const stuck = whyKeepAside(await takeLivePicture(cluster)) === null ? null : "it can't commit";
+    const why = stuck ?? whyNotStopped(session.observation(), id, defaultDetectorOptions.silentMs);
     if (why !== null) {
       throw cliErrors.error(
         "refused",

@@ -1,6 +1,6 @@
 /** What `node init` and `node join` have in common: the checks of the machine, and the node's files. */
 import { once } from "node:events";
-import { chmodSync, existsSync, readdirSync } from "node:fs";
+import { chmodSync, chownSync, existsSync, lstatSync, readdirSync } from "node:fs";
 import { rename } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import path from "node:path";
@@ -25,7 +25,7 @@ import {
 } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { checkPostgresUser, checkReachable } from "../cluster/files.ts";
+import { checkPostgresUser, checkReachable, isRoot } from "../cluster/files.ts";
 import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts";
 import { isPortFree } from "../cluster/processes.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -156,13 +156,24 @@ export async function writeSecrets(dir: string, secrets: Secrets): Promise<void>
 export async function inNewDirectory<T>(dir: string, work: () => Promise<T>): Promise<T> {
   process.umask(0o022); // Postgres's user must be able to enter
   await makeDirectoryDurable(dir, 0o755);
+  // Another user may have prepared the directory, or an attempt has failed.
+  if (isRoot()) {
+    chownSync(dir, 0, 0);
+  }
+  chmodSync(dir, 0o755);
+  for (const file of [...harmless]
+    .filter((name) => name !== "lost+found")
+    .map((name) => path.join(dir, name))) {
+    if ((lstatSync(file, { throwIfNoEntry: false })?.uid ?? process.getuid?.()) !== process.getuid?.()) {
+      throw cliErrors.error("directory_in_use", `${file} belongs to another user: remove it`);
+    }
+  }
   const unlock = takePidFile(nodePaths(dir).pidFile);
   if (unlock === undefined) {
     throw cliErrors.error("directory_in_use", `another command is making a node in ${dir}`);
   }
   try {
     checkEmpty(dir);
-    chmodSync(dir, 0o755);
     for (const name of ["state", "tls"]) {
       await makeDirectoryDurable(path.join(dir, name));
     }

@@ -18,7 +18,11 @@ const startTimeoutMs = 120_000;
 /** Never returns. The node runs as the owner of its configuration, who could make it run any program. */
 export async function runInForeground(dir: string): Promise<void> {
   const file = path.join(dir, machineFiles.config);
-  const { uid, gid } = statSync(file);
+  // Whoever owns the directory can replace the file.
+  const [top, own] = [statSync(dir), statSync(file)];
+  const { uid, gid } = top.uid === 0 ? own : top;
+  delete process.env["AWS_ACCESS_KEY_ID"];
+  delete process.env["AWS_SECRET_ACCESS_KEY"];
   const { NODE_COMPILE_CACHE: _ours, ...env } = process.env;
   const other = isRoot() && uid !== 0;
   const through = other ? ["/usr/bin/setpriv", `--reuid=${uid}`, `--regid=${gid}`, "--init-groups"] : [];
@@ -28,6 +32,11 @@ export async function runInForeground(dir: string): Promise<void> {
   process.chdir("/");
   process.removeAllListeners("warning"); // Node calls execve experimental
   process.execve?.(command[0] ?? "", command, other ? env : process.env);
+}
+
+/** From then on, no part of the node runs as root. */
+export async function giveToPostgres(dir: string): Promise<void> {
+  await run("chown", ["--recursive", "--no-dereference", "postgres:", `${dir}/`]);
 }
 
 /** Before anything is written. */
@@ -45,7 +54,7 @@ export async function checkSystemd(dir: string): Promise<void> {
 
 /** Returns when the node leads, streams, copies its data, or answers in a cluster that needs a person. */
 export async function startBySystemd(dir: string, id: string): Promise<void> {
-  await run("chown", ["--recursive", "-H", "postgres:", dir]);
+  await giveToPostgres(dir);
   await run("systemctl", ["enable", "--now", "quorate.service"]);
   say("starting quorate.service");
   const working = async () => {

@@ -6,7 +6,8 @@ import { type NodeWish, newToken, nodeWishSchema, type Welcome } from "@quorate/
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { manage } from "@quorate/proto/management.ts";
-import { findNode } from "../cluster/files.ts";
+import { findNode, isRoot } from "../cluster/files.ts";
+import { packaged } from "../cluster/installation.ts";
 import { findCluster, leaveContext, type Target } from "../cluster/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { hostNames } from "../program-parts.ts";
@@ -17,7 +18,7 @@ import { type InitRequest, initNode, planFirstNode } from "./init.ts";
 import { joinNode, planJoin } from "./join.ts";
 import { checkMachine, configText, inNewDirectory, writeNode } from "./node-files.ts";
 import { bad, defaultPort, formatAddress, nodeDir, parseHost, parsePort } from "./places.ts";
-import { checkSystemd, runInForeground, startBySystemd } from "./service.ts";
+import { checkSystemd, giveToPostgres, runInForeground, startBySystemd } from "./service.ts";
 
 type Texts = { readonly [name in (typeof variables)[number]]?: string | undefined };
 export type MachineOptions = Texts & {
@@ -89,6 +90,10 @@ async function start(
   tokens: readonly string[],
 ): Promise<void> {
   const dir = nodeDir(options.dir);
+  // That user may be unable to read a clone.
+  if (isRoot() && packaged("postgres") !== undefined) {
+    await giveToPostgres(dir);
+  }
   if (leaveContext(dir)) {
     say(`Your commands now go to this node's cluster. "quorate context" shows and changes that.`);
   }
