@@ -54,12 +54,15 @@ function holdable(dir: string, pgbackrest: string): string {
 
 test("the node that makes a backup dies, another takes over; a dead leader's segments are archived", async (t) => {
   const cluster = await prepareBackupCluster(t, {
+    settings: { autovacuum: "off" }, // its commits would wait for archive.timeoutSeconds
     backup: (usual, dir) => ({
       ...usual,
       pgbackrest: holdable(dir, usual.pgbackrest),
       // The next run is far away: no further backup may fall into the test.
       schedule: { ...usual.schedule, incr: `${(new Date().getUTCMinutes() + 45) % 60} * * * *` },
       takeoverSeconds,
+      // No timer helps the last commit of a dead leader into the archive.
+      archive: { timeoutSeconds: 3600 },
     }),
   });
   await start(cluster);
@@ -136,22 +139,33 @@ async function leftOut(t: Test, cluster: TestCluster): Promise<void> {
   const leader = await cluster.leader();
   await withClient(cluster.url(leader), (client) => client.query("create table left_out (n int)"));
   writeFileSync(path.join(cluster.dir, "nothing"), "");
+  const acknowledged: string[] = [];
   for (let i = 1; i <= 3; i++) {
     await withClient(cluster.url(leader), (client) => client.query("insert into left_out values ($1)", [i]));
+    acknowledged.push(new Date().toISOString());
     await switchWal(cluster, leader);
   }
   const status = path.join(paths.node(cluster.dir, leader), "data/pg_wal/archive_status");
   const last = await switchWal(cluster, leader);
   t.ok(existsSync(path.join(status, `${last}.ready`)), "the dead leader's segments wait");
+  await withClient(cluster.url(leader), (client) => client.query("insert into left_out values (4)"));
   const next = await killUntilAnotherLeads(cluster, leader);
+  const claimed = await waitForBackups(cluster, "a claim", ({ restorable }) => restorable?.to ?? undefined);
+  t.ok(claimed <= (acknowledged[0] ?? ""), "the new leader doesn't claim commits that the archive lacks");
   rmSync(path.join(cluster.dir, "nothing"));
   await poll(
     async () => /archived segments that an earlier leader had left out/.test(cluster.log(next, "sidecar")),
     { what: "the new leader to find them", timeoutMs: 60_000 },
   );
+  const now = new Date().toISOString();
+  await waitForBackups(
+    cluster,
+    "all commits to be restorable",
+    ({ restorable }) => (restorable?.to ?? "") > now,
+  );
   const all = await restored(t, cluster, ["latest"]);
   const rows = await withClient(all.url(await all.leader()), async (client) =>
     (await client.query<{ n: number }>("select n from left_out order by n")).rows.map(({ n }) => n),
   );
-  t.same(rows, [1, 2, 3], "a restore has what only those segments hold");
+  t.same(rows, [1, 2, 3, 4], "a restore has what only those segments hold");
 }

@@ -163,6 +163,8 @@ async function lost(t: Test, cluster: TestCluster): Promise<void> {
     "a new backup and no gap",
     ({ count, alarms, archive }) => count > backups && alarms.length === 0 && archive?.gap === null,
   );
+  const old = await waitForBackups(cluster, "the old gap", ({ archive }) => archive?.oldGap ?? undefined);
+  t.equal(old, first, "status still names what is lost");
   const [event] = (await eventsOf(cluster, "backup")).slice(-1);
   t.match(event, { ok: true, reason: /gap/ }, "the backup was made by itself, because of the gap");
   const latest = await quorate("restore", "latest", "--dry-run", "--dir", cluster.dir);

@@ -19,6 +19,9 @@ const backupSchema = z.object({
   repositoryBytes: z.number(),
 });
 
+/** The repository can restore every commit up to `lsn`, and every commit that was acknowledged before `at`. */
+const restorableSchema = z.object({ lsn: z.string(), at: z.string() });
+
 export const backupReportSchema = z.object({
   /** Where other nodes' backups find this Postgres. */
   place: z.object({
@@ -52,6 +55,9 @@ export const backupReportSchema = z.object({
       oldestWaitingAt: z.string().nullable(),
       /** The first missing segment after the newest backup. */
       gap: z.string().nullable(),
+      /** The first segment that is lost between the oldest and the newest backup. */
+      oldGap: z.string().nullish(),
+      restorable: restorableSchema.nullish(),
     })
     .nullable(),
   restoreTest: runSchema.nullable(),
@@ -60,6 +66,7 @@ export const backupReportSchema = z.object({
 });
 
 export type BackupReport = z.infer<typeof backupReportSchema>;
+export type RestorableCommit = z.infer<typeof restorableSchema>;
 export type ReportedProblem = z.infer<typeof problemSchema>;
 export type Alarm = BackupReport["alarms"][number];
 
@@ -90,8 +97,12 @@ export type BackupPicture = {
   readonly count: number;
   readonly running: { readonly node: string; readonly what: string; readonly percent: number | null } | null;
   readonly archive: BackupReport["archive"];
-  /** One can restore to any moment between. */
-  readonly restorable: { readonly from: string; readonly to: string } | null;
+  /** From the end of the oldest backup to the newest restorable commit. Only a leader knows `to` and `lsn`. */
+  readonly restorable: {
+    readonly from: string;
+    readonly to: string | null;
+    readonly lsn: string | null;
+  } | null;
   readonly restoreTest: BackupReport["restoreTest"];
   readonly verify: BackupReport["verify"];
   readonly alarms: readonly (Alarm & { readonly node: string })[];
@@ -114,9 +125,7 @@ export function backupPicture(reported: readonly Reported[]): BackupPicture | nu
   const archive = heard.map(({ report }) => report.archive).find((each) => each !== null) ?? null;
   const run = heard.find(({ report }) => report.running !== null);
   const oldest = repository?.oldest ?? null;
-  const until = [repository?.newest?.stoppedAt, archive?.lastArchivedAt].filter(
-    (at) => typeof at === "string",
-  );
+  const { at: to = null, lsn = null } = archive?.restorable ?? {};
   const tests = heard.flatMap(({ report }) => (report.restoreTest === null ? [] : [report.restoreTest]));
   const verifications = heard.flatMap(({ report }) => (report.verify === null ? [] : [report.verify]));
   return {
@@ -127,8 +136,7 @@ export function backupPicture(reported: readonly Reported[]): BackupPicture | nu
         ? null
         : { node: run.node, what: run.report.running.what, percent: run.report.running.percent },
     archive,
-    restorable:
-      oldest === null ? null : { from: oldest.stoppedAt, to: until.sort().at(-1) ?? oldest.stoppedAt },
+    restorable: oldest === null ? null : { from: oldest.stoppedAt, to, lsn },
     restoreTest: newest(tests, ({ at }) => at),
     verify: newest(verifications, ({ at }) => at),
     alarms: heard.flatMap(({ node, report }) => report.alarms.map((alarm) => ({ ...alarm, node }))),
@@ -184,7 +192,15 @@ export function formatBackupPicture(picture: BackupPicture, nowMs: number): stri
     );
   }
   if (restorable !== null) {
-    lines.push(`restorable: ${shortTime(restorable.from)} … ${shortTime(restorable.to)} UTC`);
+    const { from, to, lsn } = restorable;
+    const oldGap = archive?.oldGap ?? null;
+    lines.push(
+      `restorable: from ${shortTime(from)} UTC` +
+        (oldGap === null ? "" : `, but not from a gap to the next backup (first gap: ${oldGap})`),
+      to === null
+        ? "newest restorable commit: unknown until a leader has checked the archive"
+        : `newest restorable commit: LSN ${lsn}, all commits until ${shortTime(to)} UTC (${ago(to, nowMs)})`,
+    );
   }
   for (const [name, run] of [
     ["restore test", restoreTest],

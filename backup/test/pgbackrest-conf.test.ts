@@ -144,6 +144,7 @@ test("what all nodes say together", async (t) => {
           waitingBytes: mb16,
           oldestWaitingAt: null,
           gap: null,
+          restorable: { lsn: "0/6000100", at: "2026-11-15T01:59:00.000Z" },
         },
       }),
     },
@@ -159,13 +160,14 @@ test("what all nodes say together", async (t) => {
   t.match(picture, {
     count: 1,
     last: { label: "L" },
-    restorable: { from: shown.stoppedAt, to: "2026-11-15T02:00:00.000Z" },
+    restorable: { from: shown.stoppedAt, to: "2026-11-15T01:59:00.000Z", lsn: "0/6000100" },
     running: { node: "n2" },
   });
   const lines = picture === null ? [] : formatBackupPicture(picture, at("2026-11-15T02:00:30"));
   t.match(lines.join("\n"), /backup: full L, 59 min ago, 29.6 MB .*n2: diff backup 40 %/);
   t.match(lines.join("\n"), /archive: 000000020000000000000006, 30 s ago, 1 segments \(16.0 MB\) wait/);
   t.match(lines.join("\n"), /ALARM backup_failed \(n2, since 2026-11-15 02:00:00\): m; t/);
+  t.match(lines.join("\n"), "commit: LSN 0/6000100, all commits until 2026-11-15 01:59:00 UTC (90 s ago)");
   t.same(readReport(JSON.stringify(testReport())), testReport());
   t.equal(readReport("{"), null);
   t.equal(readReport('{"of":"another version"}'), null);

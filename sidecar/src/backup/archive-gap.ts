@@ -7,7 +7,10 @@ import { defaultSegmentBytes, segmentNumber } from "@quorate/backup/wal-archive.
 export type Gap = { readonly segment: string; readonly sinceMs: number };
 
 /** Whether a backup begins after the gap, so that restores from it don't need what is lost. By the log, not by clocks. */
-export function closesGap({ walStart }: Pick<Backup, "walStart">, { segment }: Gap): boolean {
+export function closesGap(
+  { walStart }: Pick<Backup, "walStart">,
+  { segment }: Pick<Gap, "segment">,
+): boolean {
   return (
     walStart !== "" &&
     segmentNumber(walStart, defaultSegmentBytes) > segmentNumber(segment, defaultSegmentBytes)

@@ -8,21 +8,31 @@ import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import { localQuery } from "@quorate/backup/local-sql.ts";
 import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { BackupPaths, LocalPostgres } from "@quorate/backup/pgbackrest-conf.ts";
-import type { RepositoryInfo } from "@quorate/backup/repository-info.ts";
+import { emptyListing, type RepositoryInfo } from "@quorate/backup/repository-info.ts";
 import { defaultSegmentBytes } from "@quorate/backup/wal-archive.ts";
 import { type Logger, type PostgresOwner, sendSignal, writeDurable } from "@quorate/common";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Alarms } from "./alarms.ts";
-import { type CheckPlan, type Gap, isCheckDue, noPlan, planAfterCheck, planAgain } from "./archive-gap.ts";
+import {
+  type CheckPlan,
+  closesGap,
+  type Gap,
+  isCheckDue,
+  noPlan,
+  planAfterCheck,
+  planAgain,
+} from "./archive-gap.ts";
 import {
   type ArchiveState,
   localHistory,
+  missingHistory,
   missingSegments,
   readArchiveState,
   repairArchive,
 } from "./archive-watch.ts";
 import { notWoken, wakeStep } from "./archiver-wake.ts";
+import { Restorable } from "./restorable.ts";
 
 export type ArchiveKeeperOptions = {
   readonly config: BackupConfig;
@@ -59,6 +69,11 @@ export class ArchiveKeeper {
   readonly #options: ArchiveKeeperOptions;
   #state: ArchiveState | null = null;
   #plan: CheckPlan = noPlan;
+  #restorable: Restorable | null = null;
+  /** The newest backup when the archive was checked last. */
+  #checkedLabel: string | undefined;
+  #oldGap: string | null = null;
+  #closing = false;
   #ledTerm = 0;
   #ledSinceMs = 0;
   #waking = notWoken;
@@ -71,6 +86,11 @@ export class ArchiveKeeper {
 
   get gap(): Gap | null {
     return this.#plan.gap;
+  }
+
+  /** Commits wait in the segment that is being written. */
+  get waits(): boolean {
+    return (this.#restorable?.closeAtMs ?? null) !== null;
   }
 
   report(): BackupReport["archive"] {
@@ -86,6 +106,8 @@ export class ArchiveKeeper {
       waitingBytes: waitingSegments * defaultSegmentBytes,
       oldestWaitingAt: iso(oldestWaitingAtMs),
       gap: this.#plan.gap?.segment ?? null,
+      oldGap: this.#oldGap,
+      restorable: this.#restorable?.newest ?? null,
     };
   }
 
@@ -93,6 +115,8 @@ export class ArchiveKeeper {
   forget(): void {
     this.#state = null;
     this.#plan = noPlan;
+    this.#restorable = null;
+    this.#oldGap = null;
     this.#ledTerm = 0;
     this.#options.alarms.clear("archiver", "lag", "gap");
   }
@@ -107,10 +131,17 @@ export class ArchiveKeeper {
     if (this.#ledTerm !== status.term) {
       this.#ledTerm = status.term;
       this.#ledSinceMs = nowMs;
+      this.#restorable = new Restorable(config.archive.timeoutSeconds * 1000);
       this.#plan = { ...noPlan, atMs: nowMs + settleMs };
     }
     const state = await readArchiveState(postgres, paths, () => pgbackrest.freeBytes());
     this.#state = state;
+    if (state.commits?.term === status.term) {
+      this.#restorable?.sampled(state.commits);
+      if (!status.quiesced && state.commits.atMs >= (this.#restorable?.closeAtMs ?? Infinity)) {
+        this.#closeSegment();
+      }
+    }
     if (state.dropped) {
       this.#plan = { ...this.#plan, atMs: Math.min(this.#plan.atMs, nowMs) };
     }
@@ -134,6 +165,23 @@ export class ArchiveKeeper {
     );
   }
 
+  /**
+   * archive_timeout is not enough: it starts again with each leader, and a checkpointer that fell asleep in recovery
+   * ignores it until it wakes. Nobody waits for this statement, because it needs the quorum.
+   */
+  #closeSegment(): void {
+    if (this.#closing) {
+      return;
+    }
+    this.#closing = true;
+    const { postgres, logger } = this.#options;
+    void localQuery(postgres, "select pg_switch_wal()")
+      .catch((error: unknown) => logger.warn({ err: error }, "backups: could not close the WAL segment"))
+      .finally(() => {
+        this.#closing = false;
+      });
+  }
+
   /** With a repository that can be read. Throws BackupError. */
   async tend(status: NodeStatus, info: RepositoryInfo, nowMs: number): Promise<void> {
     await this.prepareRepository(info);
@@ -141,9 +189,15 @@ export class ArchiveKeeper {
     const waitingSegments = this.#state?.waitingSegments ?? 0;
     const newest = info.kind === "ok" ? info.backups.at(-1) : undefined;
     const settled = nowMs - this.#ledSinceMs > settleMs;
-    if (settled && isCheckDue({ plan, waitingSegments, newest, nowMs })) {
-      await this.#repair(status, nowMs);
+    const isNew = newest?.label !== this.#checkedLabel;
+    const archiveId = info.kind === "ok" ? info.archiveId : null;
+    if (settled && (isNew || isCheckDue({ plan, waitingSegments, newest, nowMs }))) {
+      await this.#repair(status, archiveId, nowMs);
+      this.#checkedLabel = newest?.label;
     }
+    await this.#restorable?.follow(this.#state?.lastArchivedAtMs ?? null, (directory) =>
+      this.#options.pgbackrest.listArchive(`${archiveId}/${directory}`),
+    );
     this.#readable = true;
     if (this.#state === null) {
       return;
@@ -189,20 +243,32 @@ export class ArchiveKeeper {
     logger.info({ stanza }, "the repository is ready for this cluster");
   }
 
-  async #repair(status: NodeStatus, nowMs: number): Promise<void> {
+  async #repair(status: NodeStatus, archiveId: string | null, nowMs: number): Promise<void> {
     const { pgbackrest, postgres, owner, config, alarms, logger } = this.#options;
+    // In this order: WAL that expires in between must not count as missing.
+    const listing = archiveId === null ? emptyListing : await pgbackrest.listArchive(archiveId);
     const info = await pgbackrest.info();
-    const newest = info.kind === "ok" ? info.backups.at(-1) : undefined;
+    const all = info.kind === "ok" && info.archiveId === archiveId ? info.backups : [];
+    const backups = all.filter(({ walStart }) => walStart !== "");
+    const history = await localHistory(postgres.dataDirectory, status.term);
+    this.#restorable?.checked(backups, listing, history);
+    const [oldest, newest] = [backups[0], backups.at(-1)];
     const before = this.#plan;
-    if (info.kind !== "ok" || info.archiveId === null || newest === undefined || status.commitLsn === null) {
+    if (oldest === undefined || newest === undefined || status.commitLsn === null) {
       this.#plan = planAgain(before, nowMs);
       return;
     }
-    const listing = await pgbackrest.listArchive(info.archiveId);
-    const history = await localHistory(postgres.dataDirectory, status.term);
-    const missing = missingSegments(listing, history, newest.walStart, status.commitLsn);
+    const absent = [
+      ...missingHistory(listing, history),
+      ...missingSegments(listing, history, oldest.walStart, status.commitLsn),
+    ];
     const room = roomForRepair(config.archive.limitBytes, this.#state?.waitingSegments ?? 0);
-    const { marked, waiting, lost } = await repairArchive(postgres.dataDirectory, owner, missing, room);
+    const { marked, waiting, lost: gone } = await repairArchive(postgres.dataDirectory, owner, absent, room);
+    // Nothing brings back what is lost before the newest backup, so it asks for no further backup or check.
+    const old = new Set(gone.filter((segment) => closesGap(newest, { segment })));
+    const missing = absent.filter((name) => !old.has(name));
+    const lost = gone.filter((name) => !old.has(name));
+    this.#oldGap = [...old][0] ?? null;
     this.#plan = planAfterCheck({ before, missing, lost, nowMs, settleMs });
     if (marked.length > 0) {
       logger.info(

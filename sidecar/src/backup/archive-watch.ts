@@ -12,12 +12,14 @@ import type { ArchiveListing } from "@quorate/backup/repository-info.ts";
 import {
   defaultSegmentBytes,
   historyFileName,
+  lsnOf,
   parseHistory,
   segmentInHistory,
   segmentNumber,
   type Timeline,
 } from "@quorate/backup/wal-archive.ts";
 import { codeOf, type PostgresOwner } from "@quorate/common";
+import type { CommitSample } from "./commit-marks.ts";
 
 export type ArchiveState = {
   readonly lastArchived: string | null;
@@ -28,6 +30,8 @@ export type ArchiveState = {
   readonly failure: BackupFailure | null;
   /** Since the last look WAL was dropped. */
   readonly dropped: boolean;
+  /** Null: the server has no proof that it leads. */
+  readonly commits: (CommitSample & { readonly term: number }) | null;
 };
 
 const segmentPattern = /^[0-9A-F]{24}$/;
@@ -55,6 +59,26 @@ export function pushFailure(text: string, freeBytes: number | null): BackupFailu
 const msOf = (value: unknown): number | null =>
   value === null || value === undefined ? null : Number(value);
 
+const archiverSql = (more: string): string => `select left(last_archived_wal, 24) as last_archived_wal,
+  extract(epoch from last_archived_time) * 1000 as archived_at,
+  extract(epoch from last_failed_time) * 1000 as failed_at ${more} from pg_stat_archiver`;
+
+/**
+ * The statement's time is before its snapshot, and that is before the commit LSN is read. Another leader may have
+ * acknowledged commits since the last proof of leadership, so the age of that proof is taken off.
+ */
+const commitColumns = `, pg_current_snapshot()::text as snapshot, quorate.commit_lsn()::text as lsn, quorate.term(),
+  case when not pg_is_in_recovery() then extract(epoch from now() - quorate.staleness()) * 1000 end as proven_at`;
+
+const noSuchSchemaOrFunction: ReadonlySet<unknown> = new Set(["3F000", "42883"]);
+
+function commitsOf({ proven_at: at, lsn, snapshot, term }: Record<string, unknown>): ArchiveState["commits"] {
+  const atMs = msOf(at);
+  return atMs === null || typeof lsn !== "string"
+    ? null
+    : { atMs, lsn: lsnOf(lsn), snapshot: String(snapshot), term: Number(term) };
+}
+
 export async function readArchiveState(
   postgres: LocalPostgres,
   paths: BackupPaths,
@@ -66,10 +90,13 @@ export async function readArchiveState(
     .sort();
   const oldest =
     ready[0] === undefined ? null : await unlessMissing(stat(path.join(statusDirectory, ready[0])));
-  const [row] = await localQuery(
-    postgres,
-    "select left(last_archived_wal, 24) as last_archived_wal, extract(epoch from last_archived_time) * 1000 as archived_at, extract(epoch from last_failed_time) * 1000 as failed_at from pg_stat_archiver",
-  );
+  const [row] = await localQuery(postgres, archiverSql(commitColumns)).catch((error: unknown) => {
+    if (!noSuchSchemaOrFunction.has(codeOf(error))) {
+      throw error;
+    }
+    // Somebody dropped the extension. Backups must continue.
+    return localQuery(postgres, archiverSql(""));
+  });
   const error = await unlessMissing(readFile(paths.errorFile, "utf8"));
   const dropped = await unlessMissing(rm(paths.droppedFile).then(() => true));
   return {
@@ -80,6 +107,7 @@ export async function readArchiveState(
     oldestWaitingAtMs: oldest?.mtimeMs ?? null,
     failure: error === null ? null : pushFailure(error, await freeBytes()),
     dropped: dropped === true,
+    commits: commitsOf(row ?? {}),
   };
 }
 
@@ -89,7 +117,13 @@ export async function localHistory(dataDirectory: string, timeline: number): Pro
   return parseHistory(timeline, (await unlessMissing(readFile(file, "utf8"))) ?? "");
 }
 
-/** Complete, committed, needed for a restore from the newest backup, and not in the archive. Pure. */
+/** The history file of the newest timeline, if the archive lacks it. A restore begins with that file. Pure. */
+export function missingHistory(listing: ArchiveListing, history: readonly Timeline[]): string[] {
+  const names = history.slice(1).map(({ id }) => historyFileName(id));
+  return names.slice(-1).filter((name) => !listing.histories.includes(name));
+}
+
+/** From `firstSegment` on: complete, committed, and not in the archive. Pure. */
 export function missingSegments(
   listing: ArchiveListing,
   history: readonly Timeline[],

@@ -1,5 +1,6 @@
 /** Backups in /metrics; the names are documented in docs/backup.md. */
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
+import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import { Gauge, type Registry } from "prom-client";
 
 const seconds = (at: string | null | undefined): number =>
@@ -48,6 +49,16 @@ export function registerBackupMetrics(registry: Registry, report: () => BackupRe
       "quorate_archive_last_timestamp_seconds",
       "When WAL was archived last, on the leader; 0: elsewhere",
       (r) => seconds(r.archive?.lastArchivedAt),
+    ],
+    [
+      "quorate_restorable_timestamp_seconds",
+      "Every commit that was acknowledged before this moment can be restored, on the leader; 0: unknown",
+      (r) => seconds(r.archive?.restorable?.at),
+    ],
+    [
+      "quorate_restorable_lsn_bytes",
+      "Every commit up to this LSN can be restored, on the leader; 0: unknown",
+      (r) => Number(lsnOf(r.archive?.restorable?.lsn ?? "0/0")),
     ],
   ];
   const gauges = values.map(([name, help, value]) => ({

@@ -339,7 +339,7 @@ export class BackupService {
 
   #hasWork(nowMs: number): boolean {
     const isDue = (task: Task) => isTaskDue(this.#backup[task], this.#lastMs(task), this.#startedAtMs, nowMs);
-    return this.#due(nowMs) !== null || isDue("restoreTest") || isDue("verify");
+    return this.#due(nowMs) !== null || isDue("restoreTest") || isDue("verify") || this.#archive.waits;
   }
 
   #lastMs(task: Task): number | null {

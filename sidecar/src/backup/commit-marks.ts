@@ -1,0 +1,41 @@
+/**
+ * Which position of the log belongs to which moment. The archive knows positions only: the time at which a segment
+ * was archived says nothing about the commits in it. Pure.
+ */
+import { defaultSegmentBytes } from "@quorate/backup/wal-archive.ts";
+
+/** Every commit that any leader acknowledged before `atMs` ends at or before `lsn`. */
+export type CommitSample = {
+  readonly atMs: number;
+  readonly lsn: bigint;
+  /** Changes whenever a writing transaction ends. The LSN also moves without commits, on an idle database too. */
+  readonly snapshot: string;
+};
+
+/** The last sample of a segment, and when that segment must be closed. */
+export type Mark = CommitSample & { readonly closeAtMs: number };
+
+/** Forgetting a mark only makes the claim smaller. */
+const mostMarks = 4096;
+const segmentBytes = BigInt(defaultSegmentBytes);
+
+/** The archive must reach this far to hold `lsn`. */
+const segmentEnd = (lsn: bigint): bigint => ((lsn + segmentBytes - 1n) / segmentBytes) * segmentBytes;
+
+/** Marks are in the order of the log. `closeAtMs` counts if the sample shows the first commits of a segment. */
+export function withSample(marks: readonly Mark[], sample: CommitSample, closeAtMs: number): Mark[] {
+  const last = marks.at(-1);
+  if (last?.snapshot === sample.snapshot) {
+    return marks.with(-1, { ...last, atMs: sample.atMs });
+  }
+  if (last !== undefined && segmentEnd(last.lsn) === segmentEnd(sample.lsn)) {
+    return marks.with(-1, { ...sample, closeAtMs: last.closeAtMs });
+  }
+  return [...marks.slice(1 - mostMarks), { ...sample, closeAtMs }];
+}
+
+/** When the segment that is being written must be closed; null: it holds no commit. */
+export function closeAtMs(marks: readonly Mark[], commitLsn: bigint): number | null {
+  const last = marks.at(-1);
+  return last !== undefined && segmentEnd(last.lsn) > commitLsn ? last.closeAtMs : null;
+}
