@@ -1,0 +1,183 @@
+# promtool test rules alerts.test.yml
+# Each alert must fire for the cluster "ill", and not for the cluster "well".
+rule_files:
+  - alerts.yml
+evaluation_interval: 1m
+tests:
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_leader{cluster="well",instance="well"}', values: 1x60 }
+      - { series: 'quorate_leader{cluster="ill",instance="ill"}', values: 0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateNoLeader",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_waiting_backends{cluster="well",instance="well"}', values: 3x60 }
+      - { series: 'quorate_commit_lsn_bytes{cluster="well",instance="well"}', values: 1+9x60 }
+      - { series: 'quorate_waiting_backends{cluster="ill",instance="ill"}', values: 3x60 }
+      - { series: 'quorate_commit_lsn_bytes{cluster="ill",instance="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateNoQuorum",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'up{cluster="well",instance="well",job="quorate"}', values: 1x60 }
+      - { series: 'up{cluster="ill",instance="ill",job="quorate"}', values: 0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateClusterUnreachable",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'up{cluster="well",instance="well",job="quorate"}', values: 1x60 }
+      - { series: 'up{cluster="ill",instance="ill",job="quorate"}', values: 0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateNodeUnreachable",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_postgres_up{cluster="well",instance="well"}', values: 1x60 }
+      - { series: 'quorate_postgres_up{cluster="ill",instance="ill"}', values: 0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuoratePostgresDown",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_postgres_crashes_total{cluster="well",instance="well"}', values: 0x20 1x40 }
+      - { series: 'quorate_postgres_crashes_total{cluster="ill",instance="ill"}', values: 0+1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuoratePostgresCrashes",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_disk_full{cluster="well",instance="well"}', values: 0x60 }
+      - { series: 'quorate_disk_full{cluster="ill",instance="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateDiskFull",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_followers{cluster="well",instance="well"}', values: 1x60 }
+      - { series: 'quorate_postgres_up{cluster="well",instance="well",node="n1"}', values: 1x60 }
+      - { series: 'quorate_postgres_up{cluster="well",instance="well",node="n2"}', values: 1x60 }
+      - { series: 'quorate_followers{cluster="ill",instance="ill"}', values: 0x60 }
+      - { series: 'quorate_postgres_up{cluster="ill",instance="ill",node="n1"}', values: 1x60 }
+      - { series: 'quorate_postgres_up{cluster="ill",instance="ill",node="n2"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateFollowerMissing",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_commit_lsn_bytes{cluster="well",instance="well"}', values: 3000000000x60 }
+      - { series: 'quorate_applied_lsn_bytes{cluster="well",instance="well"}', values: 2900000000x60 }
+      - { series: 'quorate_commit_lsn_bytes{cluster="ill",instance="ill"}', values: 3000000000x60 }
+      - { series: 'quorate_applied_lsn_bytes{cluster="ill",instance="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateFollowerLags",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_leader{cluster="well",instance="well"}', values: 0x20 1x10 0x30 }
+      - { series: 'quorate_leader{cluster="ill",instance="ill"}', values: 0x20 1 0 1 0x40 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateLeaderChangesOften",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_followers{cluster="well",instance="well"}', values: 2x60 }
+      - { series: 'quorate_orchestrator_term{cluster="well",instance="well"}', values: 4x60 }
+      - { series: 'quorate_followers{cluster="ill",instance="ill"}', values: 2x60 }
+      - { series: 'quorate_orchestrator_term{cluster="ill",instance="ill"}', values: 4 stale }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateNoOrchestrator",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_orchestrator_verdict{cluster="well",instance="well",row="leader_well"}', values: 1x60 }
+      - { series: 'quorate_orchestrator_verdict{cluster="well",instance="well",row="leader_without_quorum"}', values: 1 stale }
+      - { series: 'quorate_orchestrator_verdict{cluster="ill",instance="ill",row="leader_well"}', values: 1 stale }
+      - { series: 'quorate_orchestrator_verdict{cluster="ill",instance="ill",row="leader_without_quorum"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateLeaderInTrouble",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_strain_seconds{cluster="well",instance="well"}', values: 0.2x60 }
+      - { series: 'quorate_strain_seconds{cluster="ill",instance="ill"}', values: 2x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateHostTooBusy",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_backup_alarm{cluster="well",instance="well",code="archive_gap"}', values: 1 stale }
+      - { series: 'quorate_backup_alarm{cluster="ill",instance="ill",code="archive_gap"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateBackupAlarm",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_backups{cluster="well",instance="well"}', values: 1x300 }
+      - { series: 'quorate_backups{cluster="ill",instance="ill"}', values: 0x300 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateNoBackup",alertstate="firing"})
+        eval_time: 130m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_restorable_timestamp_seconds{cluster="well",instance="well"}', values: 0+30x60 }
+      - { series: 'quorate_backups{cluster="well",instance="well"}', values: 1x60 }
+      - { series: 'quorate_restorable_timestamp_seconds{cluster="ill",instance="ill"}', values: 60x60 }
+      - { series: 'quorate_backups{cluster="ill",instance="ill"}', values: 1 0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateCommitsNotRestorable",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_gateway_clients{cluster="well",instance="well"}', values: 0x60 }
+      - { series: 'up{cluster="well",instance="well"}', values: 1x60 }
+      - { series: 'quorate_gateway_clients{cluster="ill",instance="ill"}', values: 0 stale }
+      - { series: 'up{cluster="ill",instance="ill"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateGatewayDown",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_gateway_pool_waiting{cluster="well",instance="well",database="app"}', values: 0x60 }
+      - { series: 'quorate_gateway_pool_waiting{cluster="ill",instance="ill",database="app"}', values: 4x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateClientsWait",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]

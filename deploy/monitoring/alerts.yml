@@ -1,0 +1,162 @@
+# Alert rules for Prometheus: see docs/monitoring.md. Each one has a case in alerts.test.yml.
+groups:
+  - name: quorate
+    rules:
+      - alert: QuorateNoLeader
+        expr: max by (cluster) (quorate_leader) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.cluster }} that answers is the leader."
+          action: Run "quorate explain". Start the nodes that it names as missing.
+
+      - alert: QuorateNoQuorum
+        expr: max by (cluster) (quorate_waiting_backends) > 0 and max by (cluster) (changes(quorate_commit_lsn_bytes[1m])) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Commits in {{ $labels.cluster }} wait, and none gets its quorum."
+          action: Run "quorate status". Bring back the followers that don't stream. The commits then continue.
+
+      - alert: QuorateClusterUnreachable
+        expr: max by (cluster) (up{job=~"quorate.*"}) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.cluster }} answers Prometheus."
+          action: Run "quorate status". If the cluster is well, check the token, the authority and the network of Prometheus.
+
+      - alert: QuorateNodeUnreachable
+        expr: up{job=~"quorate.*"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} does not answer Prometheus."
+          action: Check the machine and its service. If the machine is lost, replace the node.
+
+      - alert: QuoratePostgresDown
+        expr: quorate_postgres_up == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Postgres does not run on {{ $labels.node }}."
+          action: Run "quorate status". It shows the reason, or the progress of a copy.
+
+      - alert: QuoratePostgresCrashes
+        expr: increase(quorate_postgres_crashes_total[30m]) > 2
+        labels:
+          severity: warning
+        annotations:
+          summary: "Postgres crashes again and again on {{ $labels.node }}."
+          action: Read its log with "quorate logs". Check the kernel's log for a lack of memory.
+
+      - alert: QuorateDiskFull
+        expr: quorate_disk_full == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "A disk of {{ $labels.node }} is full."
+          action: Make room in the directory that "quorate status" names. Never remove files from pg_wal.
+
+      - alert: QuorateFollowerMissing
+        expr: max by (cluster) (quorate_followers) < sum by (cluster) (quorate_postgres_up) - 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A running node of {{ $labels.cluster }} does not stream from the leader."
+          action: Run "quorate explain". Check the network between that node and the leader.
+
+      - alert: QuorateFollowerLags
+        expr: max by (cluster) (quorate_commit_lsn_bytes) - on (cluster) group_right () (quorate_applied_lsn_bytes > 0) > 2^30
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.node }} has more than 1 GB of WAL to replay."
+          action: Look for a slow disk or long queries on that node.
+
+      - alert: QuorateLeaderChangesOften
+        expr: max by (cluster) (changes(quorate_leader[30m])) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: "The leader of {{ $labels.cluster }} changes again and again."
+          action: Read the reasons in "quorate events". Look for busy hosts or a bad network.
+
+      - alert: QuorateNoOrchestrator
+        expr: max by (cluster) (quorate_followers) > 0 unless count by (cluster) (quorate_orchestrator_term)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No orchestrator of {{ $labels.cluster }} answers, so a failed leader may not be replaced."
+          action: Start the nodes that run an orchestrator, and read their logs.
+
+      - alert: QuorateLeaderInTrouble
+        expr: max by (cluster, row) (quorate_orchestrator_verdict{row!="leader_well"}) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An orchestrator of {{ $labels.cluster }} reports {{ $labels.row }}."
+          action: Run "quorate explain". It says what is wrong, and why the leader stays.
+
+      - alert: QuorateHostTooBusy
+        expr: quorate_strain_seconds >= 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.node }} waits long for its processors or its disk."
+          action: Move other work off that host, or use a larger one. Until then failovers take longer.
+
+      - alert: QuorateBackupAlarm
+        expr: max by (cluster, code) (quorate_backup_alarm) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backups of {{ $labels.cluster }} report {{ $labels.code }}."
+          action: Run "quorate status". Its line ALARM says what to do.
+
+      - alert: QuorateNoBackup
+        expr: max by (cluster) (quorate_backups) == 0
+        for: 2h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.cluster }} sees no backup in its repository."
+          action: Run "quorate status". If no backup is running, run "quorate backup now" and read its error.
+
+      - alert: QuorateCommitsNotRestorable
+        expr: time() - max by (cluster) (quorate_restorable_timestamp_seconds) > 300 and max by (cluster) (max_over_time(quorate_backups[1d])) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The repository of {{ $labels.cluster }} may lack more than 5 minutes of commits."
+          action: Run "quorate status". Repair the repository before WAL is dropped.
+
+      - alert: QuorateGatewayDown
+        expr: max by (cluster, instance) (max_over_time(quorate_gateway_clients[1d])) and on (instance) up == 1 unless on (instance) quorate_gateway_clients
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The gateway on {{ $labels.instance }} does not answer any more."
+          action: Read its log with "quorate logs". Send clients to the other nodes meanwhile.
+
+      - alert: QuorateClientsWait
+        expr: sum by (cluster, database) (quorate_gateway_pool_waiting) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Clients of {{ $labels.database }} wait for a server connection."
+          action: Look for long transactions in pg_stat_activity. If there are none, enlarge the pool or max_connections.
