@@ -48,6 +48,8 @@ const fixedSettings: Readonly<Record<string, string>> = {
   listen_addresses: "",
   port: String(port),
   shared_preload_libraries: "quorate",
+  // A check creates the extension amcheck. Triggers on that may need a library that isn't loaded, as pgaudit's do.
+  event_triggers: "off",
   "quorate.restoring": "on",
   archive_mode: "off",
   archive_command: "",
