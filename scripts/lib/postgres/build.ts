@@ -17,7 +17,7 @@ import { availableParallelism } from "node:os";
 import path from "node:path";
 import { commonErrors, run } from "@quorate/common";
 import type { Progress } from "../progress.ts";
-import { type BuildPlan, extensionInputs, extensionKey } from "./plan.ts";
+import { type BuildPlan, type Changes, extensionInputs, extensionKey } from "./plan.ts";
 import { ensureSource } from "./source.ts";
 
 type Step = { readonly what: string; readonly log: string };
@@ -56,6 +56,30 @@ export function isComplete(directory: string): boolean {
   return existsSync(path.join(directory, "complete.json"));
 }
 
+export function unpackSource(tarball: string, tree: string, log: string): Promise<void> {
+  const args = ["--extract", "--bzip2", "--no-same-owner", "--strip-components=1", "--file", tarball];
+  return execute({ what: "unpacking the source", log }, tree, "tar", args);
+}
+
+export async function applyChanges(
+  changes: Changes,
+  tree: string,
+  log: string,
+  progress: Progress,
+): Promise<void> {
+  const stage = (what: string, command: string, args: readonly string[]) => {
+    progress(what);
+    return execute({ what, log }, tree, command, args);
+  };
+  for (const { name, file, directory: place } of changes.core) {
+    await stage(`adding ${name}`, "install", ["-m", "644", file, path.join(tree, place, name)]);
+  }
+  for (const { name, file } of changes.patches) {
+    const args = ["--strip=1", "--forward", "--fuzz=0", "--no-backup-if-mismatch", "--input", file];
+    await stage(`applying ${name}`, "patch", args);
+  }
+}
+
 export async function buildPostgres(plan: BuildPlan, directory: string, progress: Progress): Promise<void> {
   const startedMs = performance.now();
   const source = await ensureSource(plan.release, progress);
@@ -67,15 +91,9 @@ export async function buildPostgres(plan: BuildPlan, directory: string, progress
     progress(what);
     return execute({ what, log }, cwd, command, args);
   };
-  const unpack = ["--extract", "--bzip2", "--no-same-owner", "--strip-components=1", "--file", source];
-  await stage("unpacking the source", "tar", unpack);
-  for (const { name, file, directory: place } of plan.core) {
-    await stage(`adding ${name}`, "install", ["-m", "644", file, path.join(tree, place, name)]);
-  }
-  for (const { name, file } of plan.patches) {
-    const args = ["--strip=1", "--forward", "--fuzz=0", "--no-backup-if-mismatch", "--input", file];
-    await stage(`applying ${name}`, "patch", args);
-  }
+  progress("unpacking the source");
+  await unpackSource(source, tree, log);
+  await applyChanges(plan, tree, log, progress);
   const prefix = path.join(directory, "install");
   await stage("configuring", "./configure", [`--prefix=${prefix}`, ...plan.configure, "--quiet"]);
   const jobs = `-j${availableParallelism()}`;

@@ -1,4 +1,4 @@
-/** Finds the source tarball of a PostgreSQL release. Whatever its origin, its checksum must be the pinned one. */
+/** Finds the source tarball of a PostgreSQL release. Whatever its origin, its checksum must be the release's. */
 import { createHash } from "node:crypto";
 import { createReadStream, existsSync } from "node:fs";
 import { copyFile, mkdtemp, readdir, rename, rm, writeFile } from "node:fs/promises";
@@ -12,7 +12,7 @@ import type { Progress } from "../progress.ts";
 import { type PostgresRelease, tarballName } from "./release.ts";
 
 /** Suites that may carry the release, besides the installed one. */
-const debianSuites = ["trixie", "sid"];
+export const debianSuites = ["trixie", "sid"];
 
 export async function sha256Of(file: string): Promise<string> {
   const hash = createHash("sha256");
