@@ -1,0 +1,11 @@
+#!/bin/sh
+# The image's HEALTHCHECK: 0 for a working leader or a streaming follower. openssl starts much faster than Node.
+# The certificate isn't verified: the request stays on this machine and holds no secret.
+address=127.0.0.1:$((${QUORATE_PORT:-5432} + 4))
+answer=$(printf 'GET /ready HTTP/1.0\r\nHost: %s\r\n\r\n' "$address" |
+  timeout 8 openssl s_client -quiet -no-CAfile -no-CApath -no-CAstore -connect "$address" 2>/dev/null)
+echo "${answer:-no answer from $address}"
+case "$answer" in
+  "HTTP/1."?" 200 "*) exit 0 ;;
+  *) exit 1 ;;
+esac

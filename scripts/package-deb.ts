@@ -1,0 +1,158 @@
+/** Makes the Debian package of a node, for this machine's release and architecture (docs/install.md). */
+import { existsSync, globSync } from "node:fs";
+import { cp, mkdir, mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { messageOf, run } from "@quorate/common";
+import { Command } from "commander";
+import { ensurePostgres } from "./build-postgres.ts";
+import { contentsOf, controlFile, debianVersion, isNeededToRun } from "./lib/deb.ts";
+import { makeWrapper } from "./lib/private-root.ts";
+import { terminalProgress } from "./lib/progress.ts";
+import { repoRoot } from "./lib/repo.ts";
+import { ensurePgbackrest } from "./pgbackrest.ts";
+
+const home = "opt/quorate";
+const pinnedNode = "node_modules/node/bin/node";
+
+/** From the clone, to the package, mode. */
+const staticFiles = [
+  ["deploy/quorate.sh", "usr/bin/quorate", "755"],
+  ["deploy/quorate.service", "usr/lib/systemd/system/quorate.service", "644"],
+  ["deploy/debian/postinst", "DEBIAN/postinst", "755"],
+  ["deploy/debian/prerm", "DEBIAN/prerm", "755"],
+  ["deploy/debian/postrm", "DEBIAN/postrm", "755"],
+  ["LICENSE", "usr/share/doc/quorate/copyright", "644"],
+] as const;
+
+async function call(cwd: string, command: string, ...args: string[]): Promise<string> {
+  return (await run(command, args, { cwd, timeoutMs: 1_800_000 })).stdout.trim();
+}
+
+const readJson = async (file: string) => JSON.parse(await readFile(path.join(repoRoot, file), "utf8"));
+
+function copy(from: string, to: string, wanted: (file: string) => boolean = () => true): Promise<void> {
+  const filter = (file: string) => wanted(path.relative(from, file));
+  return cp(from, to, { recursive: true, verbatimSymlinks: true, filter });
+}
+
+async function addSources(root: string, version: string): Promise<void> {
+  const { workspaces, dependencies } = contentsOf(await readJson("package-lock.json"));
+  for (const { directory, link } of workspaces) {
+    await copy(path.join(repoRoot, directory), path.join(root, directory), isNeededToRun);
+    await mkdir(path.join(root, path.dirname(link)), { recursive: true });
+    await symlink(path.relative(path.dirname(link), directory), path.join(root, link));
+  }
+  // Optional ones may be missing. Nested ones have their own entries.
+  for (const directory of dependencies.filter((each) => existsSync(path.join(repoRoot, each)))) {
+    const wanted = (file: string) => !/^(node_modules|test)$|\.(map|d\.[cm]?ts)$/.test(file);
+    await copy(path.join(repoRoot, directory), path.join(root, directory), wanted);
+  }
+  for (const file of globSync("node_modules/node/node_modules/*/LICENSE", { cwd: repoRoot })) {
+    await copy(path.join(repoRoot, file), path.join(root, "node_modules/node/LICENSE"));
+  }
+  const { name, description, license, type } = await readJson("package.json");
+  const manifest = { name, version, description, license, type };
+  await writeFile(path.join(root, "package.json"), `${JSON.stringify(manifest, null, 2)}\n`);
+}
+
+/** The packaged gateway builds it, so it is where the gateway will look. Returns the file. */
+function addNativeTransport(root: string): Promise<string> {
+  const script = `
+    const build = require("./gateway/src/transport/native-build.ts").buildNative();
+    if (build.file === undefined) throw new Error("the native transport was not built: " + build.reason);
+    console.log(build.file);`;
+  return call(root, path.join(root, pinnedNode), "--input-type=commonjs", "--eval", script);
+}
+
+/** Headers and PGXS stay, so that extensions can be compiled. Returns the programs and libraries. */
+async function addPostgres(prefix: string, target: string): Promise<string[]> {
+  await copy(prefix, target, (file) => file !== "lib/pgxs/src/test");
+  const binaries = globSync(["bin/*", "lib/*.so*"], { cwd: target, withFileTypes: true })
+    .filter((entry) => entry.isFile())
+    .map((entry) => path.resolve(target, entry.parentPath, entry.name));
+  await call(target, "strip", "--strip-debug", ...binaries, ...globSync("lib/*.a", { cwd: target }));
+  // They would look for libpq in the cache where they were built.
+  await call(target, "patchelf", "--set-rpath", "$ORIGIN/../lib", ...binaries);
+  return binaries;
+}
+
+async function addPgbackrest(tree: string): Promise<void> {
+  const { command } = await ensurePgbackrest({ privateOnly: true });
+  const root = path.join(tree, home, "pgbackrest/root");
+  const unused = /^usr\/share\/(man|locale|lintian)$|^usr\/share\/doc\/[^/]+\/(?!copyright$)/;
+  await copy(path.resolve(command, "../../root"), root, (file) => !unused.test(file));
+  const script = path.resolve(root, "../bin/pgbackrest");
+  await makeWrapper(root, script, "usr/bin/pgbackrest");
+  await writeFile(script, (await readFile(script, "utf8")).replaceAll(tree, ""));
+}
+
+/** The system's packages that these files need. Their names change with each release of Debian. */
+async function librariesOf(work: string, binaries: readonly string[]): Promise<string> {
+  await writeFile(
+    path.join(work, "debian/control"),
+    "Source: quorate\n\nPackage: quorate\nArchitecture: any\n",
+  );
+  const output = await call(work, "dpkg-shlibdeps", "-O", "--warnings=0", ...binaries);
+  return output.replace("shlibs:Depends=", "");
+}
+
+type Options = { readonly out: string; readonly stamp?: string; readonly fast?: boolean };
+
+async function makePackage(work: string, options: Options): Promise<string> {
+  const version: string = options.stamp ?? (await readJson("package.json")).version;
+  const architecture = await call(work, "dpkg", "--print-architecture");
+  const file = path.resolve(options.out, `quorate_${debianVersion(version)}_${architecture}.deb`);
+  const postgres = await ensurePostgres();
+  const progress = terminalProgress(path.basename(file));
+  const tree = path.join(work, "debian/quorate");
+  const root = path.join(tree, home);
+
+  progress("collecting the files");
+  for (const [from, to, mode] of staticFiles) {
+    await call(repoRoot, "install", "-D", `--mode=${mode}`, from, path.join(tree, to));
+  }
+  await addSources(root, version);
+  await addPgbackrest(tree);
+  const binaries = await addPostgres(postgres.prefix, path.join(root, "postgres"));
+  await copy(path.join(postgres.sourceTree, "COPYRIGHT"), path.join(root, "postgres/COPYRIGHT"));
+  const addon = await addNativeTransport(root);
+
+  progress("finding the libraries that they need");
+  const libraries = await librariesOf(work, [...binaries, addon, path.join(root, pinnedNode)]);
+  const sizeKiB = Number.parseInt(await call(tree, "du", "-sk", "."), 10);
+  const facts = { version, architecture, postgresVersion: postgres.version, libraries, sizeKiB };
+  await writeFile(path.join(tree, "DEBIAN/control"), controlFile(facts));
+
+  progress("compressing");
+  await call(tree, "chmod", "-R", "u=rwX,go=rX", ".");
+  await mkdir(options.out, { recursive: true });
+  const compression = options.fast === true ? ["-Zzstd", "-z1"] : ["-Zxz"];
+  await call(work, "dpkg-deb", "--root-owner-group", ...compression, "--build", tree, file);
+  return file;
+}
+
+async function main(): Promise<void> {
+  const command = new Command("package-deb")
+    .description("make quorate_<version>_<architecture>.deb, and print its path")
+    .option("--out <directory>", "where to put it", path.join(repoRoot, "build"))
+    .option("--stamp <version>", "another version than that of package.json; the programs report it, too")
+    .option("--fast", "compress quickly; the file is larger")
+    .parse();
+  for (const tool of ["dpkg-shlibdeps", "patchelf"]) {
+    await run(tool, ["--version"]).catch(() => {
+      throw new Error(`${tool} is missing. As root, run: apt-get install dpkg-dev patchelf`);
+    });
+  }
+  const work = await mkdtemp(path.join(tmpdir(), "quorate-deb-"));
+  try {
+    console.log(await makePackage(work, command.opts<Options>()));
+  } finally {
+    await rm(work, { recursive: true, force: true });
+  }
+}
+
+await main().catch((error: unknown) => {
+  console.error(`package-deb: ${messageOf(error)}`);
+  process.exitCode = 1;
+});

@@ -1,0 +1,45 @@
+import { chmodSync, readFileSync } from "node:fs";
+import path from "node:path";
+import { run } from "@quorate/common";
+import { test } from "tap";
+import { contentsOf, debianVersion, isNeededToRun } from "../lib/deb.ts";
+import { repoRoot } from "../lib/repo.ts";
+
+const read = (file: string): string => readFileSync(path.join(repoRoot, file), "utf8");
+
+test("the package holds what runs, and nothing that only tests need", async (t) => {
+  const { workspaces, dependencies } = contentsOf(JSON.parse(read("package-lock.json")));
+  const all = [...workspaces.map(({ directory }) => directory), ...dependencies];
+  const needed = ["sidecar", "orchestrator/cli", "node_modules/node", "node_modules/croner"];
+  t.same(
+    [...needed, "sim", "lab", "node_modules/tap"].filter((each) => all.includes(each)),
+    needed,
+  );
+  const files = ["package.json", "src/a/b.ts", "quorate.proto", "native/tls.c"];
+  t.same([...files, "test", "scripts", "native/build"].filter(isNeededToRun), files);
+});
+
+test("versions", async (t) => {
+  t.equal(debianVersion("1.2.3-rc.1"), "1.2.3~rc.1");
+  t.throws(() => debianVersion("../1"), /not a version/);
+});
+
+test("/usr/bin/quorate starts the same programs as bin/quorate.js, with a cache only in the user's own home", async (t) => {
+  const root = t.testdir({
+    node_modules: { node: { bin: { node: '#!/bin/sh\necho "$PPID|$NODE_COMPILE_CACHE|$*"' } } },
+  });
+  chmodSync(path.join(root, "node_modules/node/bin/node"), 0o755);
+  const script = read("deploy/quorate.sh").replace("/opt/quorate", ".");
+  const started = async (home: string | undefined, word: string) => {
+    const env = { HOME: home, NODE_COMPILE_CACHE: undefined };
+    return (await run("sh", ["-c", script, "quorate", word, "-x"], { cwd: root, env })).stdout.trim();
+  };
+  const programs = [...read("orchestrator/cli/bin/quorate.js").matchAll(/\["(\w+)", "(\S+\.ts)"\]/g)];
+  t.ok(programs.length >= 3);
+  for (const [, word = "", main] of programs) {
+    t.equal(await started(root, word), `${process.pid}|${root}/.cache/quorate/compiled|./${main} -x`);
+  }
+  for (const home of [undefined, "/tmp"]) {
+    t.equal(await started(home, "status"), `${process.pid}||./orchestrator/cli/src/main.ts status -x`);
+  }
+});
