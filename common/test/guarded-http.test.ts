@@ -103,3 +103,16 @@ t.test("who connects and says nothing is soon gone", async (t) => {
   await poll(() => closed, { what: "the connection to be closed", timeoutMs: 20_000 });
   t.ok(closed);
 });
+
+t.test("idle connections don't keep a health check out", async (t) => {
+  const server = await startGuardedHttp({ host, port: 0, routes });
+  t.teardown(() => server.close());
+  const open = () =>
+    new Promise<void>((resolve) =>
+      connect(server.port, host, resolve)
+        .on("error", () => undefined)
+        .resume(),
+    );
+  await Promise.all(Array.from({ length: 250 }, open));
+  t.equal((await guardedGet({ host, port: server.port, path: "/status", timeoutMs: 20_000 })).code, 200);
+});

@@ -343,6 +343,7 @@ export function checkPostgresUser(): void {
 /** Open the cluster's own directory to user postgres (a umask may have closed it). */
 export function openDirToPostgres(dir: string): void {
   if (isRoot()) {
+    chownSync(dir, 0, -1); // root opens no cluster in the directory of another user
     chmodSync(dir, statSync(dir).mode | 0o001);
   }
 }

@@ -10,6 +10,7 @@ import {
   findNode,
   type OpenCluster,
   openCluster,
+  openDirToPostgres,
   paths,
   writeClusterFile,
 } from "../cluster/files.ts";
@@ -57,6 +58,7 @@ export async function initLocally(
     mkdirSync(path.dirname(path.join(dir, name)), { recursive: true, mode: 0o700 });
     writeFileSync(path.join(dir, name), text, { mode: 0o600 });
   }
+  openDirToPostgres(dir);
   writeClusterFile(dir, { ...plan, tls });
   return openCluster(dir);
 }
