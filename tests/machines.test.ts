@@ -112,6 +112,7 @@ const stop: Step = async (test, on) => {
   on.boot(leader);
   const shows = async () => (await on.query(leader, `show ${name}`, 5434).catch(() => []))[0] === value;
   await poll(shows, { what: "the setting to reach the node that was away", ...limits });
+  await on.ready(leader);
 };
 
 const powerCut: Step = async (test, on, append) => {

@@ -14,16 +14,18 @@ import { followsLeader, leadsWithQuorum } from "./roles.ts";
 
 export type HttpOptions = GuardedHttpOptions & {
   readonly status: () => NodeStatus;
+  /** Its gateway takes clients, or it has none. */
+  readonly serves: () => boolean;
   readonly registry: Registry;
   /** What others show below our own metrics. */
   readonly more?: () => Promise<string>;
 };
 
-export function startHttp({ status, registry, more, ...options }: HttpOptions): Promise<GuardedHttp> {
-  const check = (...roles: ((status: NodeStatus) => boolean)[]): HttpRoute => ({
+export function startHttp({ status, serves, registry, more, ...options }: HttpOptions): Promise<GuardedHttp> {
+  const check = (holds: (status: NodeStatus) => boolean): HttpRoute => ({
     open: true,
     answer: () => {
-      const ok = roles.some((has) => has(status()));
+      const ok = holds(status());
       return jsonAnswer(`${JSON.stringify({ ok })}\n`, ok ? 200 : 503);
     },
   });
@@ -42,7 +44,8 @@ export function startHttp({ status, registry, more, ...options }: HttpOptions): 
       },
       "/leader": check(leadsWithQuorum),
       "/follower": check(followsLeader),
-      "/ready": check(leadsWithQuorum, followsLeader),
+      "/ready": check((now) => serves() && (leadsWithQuorum(now) || followsLeader(now))),
+      "/gateway": check(serves),
       ...options.routes,
       "/status": { answer: () => jsonAnswer(statusJson(status())) },
       "/metrics": {

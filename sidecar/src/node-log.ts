@@ -40,8 +40,13 @@ function backgroundFile(file: string) {
 export function openNodeLog(config: SidecarConfig, paths: NodePaths): NodeLog {
   const fields = { node: config.node.id, cluster: config.cluster };
   const output = logDestination({ name: "sidecar", fields });
+  // In an orchestrator's lines, `node` is the one that they are about.
   const loggers = (to: typeof output) => (name: string) =>
-    createLoggerTo(to, { name, level: config.logLevel, fields });
+    createLoggerTo(to, {
+      name,
+      level: config.logLevel,
+      fields: name === "orchestrator" ? { cluster: config.cluster } : fields,
+    });
   const [file, own] = [statSync(paths.sidecarLog, { throwIfNoEntry: false }), fstatSync(1)];
   if (file?.ino === own.ino && file.dev === own.dev) {
     return { loggerOf: loggers(output), wrote: undefined, flush: async () => undefined };

@@ -197,6 +197,7 @@ async function run(): Promise<void> {
       tls: config.tls,
       token,
       status,
+      serves: () => pooler === undefined || pooler.release !== undefined,
       registry,
       routes:
         config.machine === undefined

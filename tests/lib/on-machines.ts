@@ -137,7 +137,7 @@ export class OnMachines {
 
   async ready(...machines: string[]): Promise<void> {
     for (const machine of machines) {
-      await this.services.get(machine)?.says(/the pooler listens/);
+      await this.services.get(machine)?.says(/the sidecar runs/);
       await poll(async () => (await this.get(machine, "/ready")).code === 200, {
         what: `${machine} to be ready`,
         ...limits,

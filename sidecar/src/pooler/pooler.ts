@@ -45,7 +45,7 @@ export class Pooler {
   #complained = "";
   #sidecars: readonly SidecarAddress[];
   #nextId = 0;
-  #release: string | undefined;
+  #listening: { readonly pid: number | undefined; readonly release: string | undefined } | undefined;
 
   constructor(options: PoolerOptions) {
     this.#options = options;
@@ -126,7 +126,7 @@ export class Pooler {
 
   /** Undefined: it doesn't listen. */
   get release(): string | undefined {
-    return this.pid === undefined ? undefined : this.#release;
+    return this.pid === this.#listening?.pid ? this.#listening?.release : undefined;
   }
 
   /** The sidecar restarts. The gateway serves its clients until the next one takes them over. */
@@ -145,7 +145,7 @@ export class Pooler {
     if (message.kind === "metrics") {
       this.#asked.get(message.id)?.(message.text);
     } else {
-      this.#release = message.release;
+      this.#listening = { pid: this.pid, release: message.release };
       this.#options.logger.info({ port: message.port }, "the pooler listens");
     }
   }
@@ -169,6 +169,7 @@ export class Pooler {
   }
 
   async stop(): Promise<void> {
+    this.#listening = undefined;
     for (const end of this.#ends) {
       end();
     }
