@@ -1,4 +1,4 @@
-/** Builds the image with Docker, and runs a single node in it (docs/decisions/0015). */
+/** Builds the image with Docker, and runs a single node in it (docs/decisions/0017). */
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";

@@ -123,7 +123,7 @@ function missingNodes(picture: ClusterPicture): string[] {
 
 function howToBringBack({ id, operatorStopped, postgres, problem }: NodePicture): string {
   if (problem !== null) {
-    return `  ${id}: its sidecar doesn't answer. Check its machine and the network. "quorate up" starts what isn't running.`;
+    return `  ${id}: its sidecar doesn't answer. Check its machine and the network. In a local cluster, "quorate up" starts what isn't running.`;
   }
   if (operatorStopped) {
     return `  ${id} was stopped by an operator: "quorate node start ${id}"`;

@@ -302,7 +302,7 @@ export function writeJson(name: string, value: unknown): void {
   renameSync(`${name}.new`, name);
 }
 
-/** The first directory on the way to `dir` that others may not enter; undefined when all are open or we aren't root. */
+/** The first directory on the way to `dir` that postgres may not enter; undefined when all are open or we aren't root. */
 export function closedParent(dir: string): string | undefined {
   if (!isRoot()) {
     return undefined;
@@ -310,7 +310,8 @@ export function closedParent(dir: string): string | undefined {
   const parts = path.resolve(dir).split(path.sep);
   for (let i = 1; i <= parts.length; i++) {
     const parent = parts.slice(0, i).join(path.sep) || path.sep;
-    if (existsSync(parent) && (statSync(parent).mode & 0o001) === 0) {
+    const found = statSync(parent, { throwIfNoEntry: false });
+    if (found !== undefined && (found.mode & (found.uid === postgresOwner()?.uid ? 0o100 : 0o001)) === 0) {
       return parent;
     }
   }
