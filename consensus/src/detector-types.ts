@@ -1,6 +1,7 @@
 /** What the failure table is made of: patience, decisions, and rows that look at facts. */
 
 import type { LeaderFact, NodeView, Observation, Observed } from "./observation.ts";
+import type { NodeSet } from "./rule.ts";
 import { type NodeId, noTerm, type Term } from "./types.ts";
 
 export type DetectorOptions = {
@@ -120,6 +121,8 @@ export type Facts = {
   readonly leader: LeaderFact | null;
   /** When it began. That is remembered as long as every look asks for it. */
   readonly since: (situation: string, startedAtMs?: number) => number;
+  /** Nodes that stood still or were out of reach a moment ago. What they have missed may wait in their sockets. */
+  readonly justBack: NodeSet;
 };
 
 /** There is a leader to follow. */

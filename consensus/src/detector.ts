@@ -18,6 +18,7 @@ import {
 import { changeImpossible, establishingSince, leaderRows, rulesetRows } from "./leader-rows.ts";
 import { nodeRows, outOfReach } from "./node-rows.ts";
 import {
+  canBeRecruited,
   isLost,
   isMember,
   type LeaderFact,
@@ -44,7 +45,13 @@ export function detect(
   const options = patienceFor(observation, leader, usual);
   const clock = new Since(state, observation.nowMs, leader, options.dampWindowMs);
   const since: Facts["since"] = (situation, startedAtMs) => clock.of(situation, startedAtMs);
-  const facts: Facts = { observation, options, leader, since };
+  const justBack = new Set<NodeId>();
+  for (const node of observation.nodes.values()) {
+    if (clock.hasJustEnded(`away ${node.id}`, !canBeRecruited(node), usual.silentMs)) {
+      justBack.add(node.id);
+    }
+  }
+  const facts: Facts = { observation, options, leader, since, justBack };
   const first = aboutLeader(facts, clock.damping(options), usual);
   const decisions = [first];
   if (leader !== null && first.kind !== "changeLeader" && mayBeFollowed(facts, leader)) {
@@ -127,6 +134,20 @@ class Since {
     const since = Math.min(startedAtMs ?? this.#nowMs, this.#old.get(situation) ?? this.#nowMs, this.#nowMs);
     this.#kept.set(situation, since);
     return since;
+  }
+
+  /** Has it ended within this time? Its end is the first look at which it doesn't apply. */
+  hasJustEnded(situation: string, applies: boolean, withinMs: number): boolean {
+    if (applies) {
+      this.of(situation);
+      return false;
+    }
+    const ended = `${situation}, ended`;
+    const isRecent = this.#old.has(situation) || (this.#old.get(ended) ?? -Infinity) + withinMs > this.#nowMs;
+    if (isRecent) {
+      this.of(ended);
+    }
+    return isRecent;
   }
 
   state(): DetectorState {

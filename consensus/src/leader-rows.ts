@@ -6,6 +6,7 @@ import {
   diskHangs,
   diskHangsAfterMs,
   hearingLeader,
+  isFrozen,
   type LeaderFact,
   leaderCouldComplete,
   type Observation,
@@ -22,6 +23,36 @@ import { formatLsn, type NodeId, noLsn, type Term } from "./types.ts";
 function quietMs({ nowMs }: Observation, { view, viewAtMs }: Observed): number {
   const receiver = view?.receiver;
   return receiver?.state === "streaming" ? receiver.lastMessageAgeMs + (nowMs - viewAtMs) : 0;
+}
+
+/** The sidecar of a frozen Postgres repeats its last word. A follower that is just back hasn't had time to listen. */
+function mayHear({ observation, options, justBack }: Facts, leader: LeaderFact): Set<NodeId> {
+  const hearing = hearingLeader(observation, leader, options.silentMs);
+  const streaming = [...hearingLeader(observation, leader, Number.POSITIVE_INFINITY)];
+  return new Set(
+    streaming.filter((id) => {
+      const view = observation.nodes.get(id)?.view;
+      return justBack.has(id) || (hearing.has(id) && view != null && !isFrozen(view));
+    }),
+  );
+}
+
+/**
+ * Followers that a leader change would need, and whose last word is older than our loss of the leader. They said that
+ * all is well, so it may be we who are cut off. A change would then only bind a minority to a term that fails.
+ */
+function neededButUnheard(
+  { observation }: Facts,
+  leader: LeaderFact,
+  hearing: ReadonlySet<NodeId>,
+): NodeId[] {
+  const unheard = [...observation.nodes.values()]
+    .filter(
+      ({ id, viewAtMs, heardAtMs = viewAtMs }) => hearing.has(id) && heardAtMs < leader.observed.linkSinceMs,
+    )
+    .map(({ id }) => id);
+  const certain = new Set([...recruitable(observation)].filter((id) => !unheard.includes(id)));
+  return changeProblem(observation.rulesets, certain) === null ? [] : unheard;
 }
 
 /** An idle leader speaks to us rarely. The followers that miss it know better when it fell silent. */
@@ -218,12 +249,20 @@ export const leaderRows: readonly Row<Facts>[] = [
       if (leader === null || leader.observed.link === "connected" || leader.observed.link === "reset") {
         return null;
       }
-      const hearing = hearingLeader(observation, leader, options.silentMs);
+      const hearing = mayHear(facts, leader);
       if (leaderCouldComplete(rulesOfLeader(facts), leader.id, hearing)) {
         return null;
       }
+      const reason = `${leader.id}, leader of term ${leader.term}, is silent, and ${describeHearing(hearing)}`;
+      const unheard = neededButUnheard(facts, leader, hearing);
+      if (unheard.length > 0) {
+        return {
+          reason: `${reason}; but ${unheard.join(", ")} may be out of reach, too`,
+          untilMs: observation.nowMs + options.silentMs,
+        };
+      }
       return {
-        reason: `${leader.id}, leader of term ${leader.term}, is silent, and ${describeHearing(hearing)}`,
+        reason,
         inferred: true,
         strained: true,
         holdMs: options.silentMs,
@@ -242,7 +281,7 @@ export const leaderRows: readonly Row<Facts>[] = [
       if (leader === null || leader.standing !== "leads" || leader.observed.link !== "connected") {
         return null;
       }
-      const hearing = hearingLeader(observation, leader, options.silentMs);
+      const hearing = mayHear(facts, leader);
       const trying = [...observation.nodes.values()].filter(
         (observed) =>
           observed.link === "connected" &&

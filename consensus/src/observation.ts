@@ -58,6 +58,8 @@ export type Observed = {
   /** The last status; may be old when the link is not connected. */
   readonly view: NodeView | null;
   readonly viewAtMs: number;
+  /** When the node last spoke, if that was before `viewAtMs`: the word of a resting node counts for seconds. */
+  readonly heardAtMs?: number | undefined;
   /** When this node's promised term was last seen to rise. */
   readonly promiseRoseAtMs: number;
 };

@@ -23,11 +23,11 @@ export const ids = ["n1", "n2", "n3"].map(nodeId);
 export const now = 100_000;
 export const options = defaultDetectorOptions;
 
-export function majority(): Ruleset {
-  const nodes = ids.map((id) => ({ id, zone: id, region: "" }));
+export function majority(cohort: readonly NodeId[] = ids): Ruleset {
+  const nodes = cohort.map((id) => ({ id, zone: id, region: "" }));
   const compiled = compilePolicy({ policy: findPolicy("majority") as Policy, nodes, version: 1 });
   if (!compiled.ok) {
-    throw new Error("majority of three");
+    throw new Error("no majority");
   }
   return compiled.ruleset;
 }
@@ -61,6 +61,7 @@ export type Case = {
   readonly link?: Link;
   readonly sinceMs?: number;
   readonly viewAtMs?: number;
+  readonly heardAtMs?: number;
   readonly promiseRoseAtMs?: number;
 };
 
@@ -77,6 +78,7 @@ export function observation(
       linkSinceMs: given.sinceMs ?? now - 50_000,
       view: { ...base, ...given.view },
       viewAtMs: given.viewAtMs ?? now - 10,
+      heardAtMs: given.heardAtMs,
       promiseRoseAtMs: given.promiseRoseAtMs ?? now - 60_000,
     });
   }

@@ -1,8 +1,18 @@
 import t from "tap";
-import { coordinatorId, initialCoordinator, type NodeView, stepCoordinator, term } from "../src/index.ts";
+import {
+  coordinatorId,
+  detect,
+  initialCoordinator,
+  initialDetector,
+  type NodeView,
+  nodeId,
+  stepCoordinator,
+  term,
+} from "../src/index.ts";
 import {
   brief,
   type Case,
+  changedAfterMs,
   crashed,
   decide,
   leads,
@@ -51,6 +61,44 @@ t.test("followers that wait for their own disks say nothing about the leader", a
   const writing = deaf(quietMs, { diskStuckMs: 1_900 });
   t.equal(first({ n1: { view: leads }, n2: writing, n3: writing }), "leader_well nothing");
   t.equal(first({ n1: { view: leads }, n2: deaf(30_000), n3: writing }), "leader_well nothing");
+});
+
+t.test("a follower that has stood still gets time to read what the leader has sent", async (t) => {
+  const longMs = quietMs + 2 * options.mostStrainMs;
+  const stalls: Record<string, Case> = {
+    "its disk": deaf(longMs, { diskStuckMs: longMs }),
+    "its Postgres": deaf(10, { controlAgeMs: longMs }),
+    "its host": { link: "silent" },
+  };
+  for (const [what, stalled] of Object.entries(stalls)) {
+    for (const n1 of [{ view: leads }, { view: leads, link: "silent" as const }]) {
+      const back = { n1, n2: deaf(longMs), n3: deaf(longMs) };
+      const before = detect(initialDetector, observation({ n1, n2: stalled, n3: stalled })).state;
+      const { state, decisions } = detect(before, observation(back));
+      t.not(decisions[0]?.kind, "changeLeader", what);
+      const after = (ms: number) => decide(observation(back, { nowMs: now + ms }), state)[0]?.kind;
+      t.not(after(options.silentMs - 1), "changeLeader");
+      t.equal(after(options.silentMs), "changeLeader", "but not for ever");
+    }
+  }
+});
+
+t.test("a frozen follower doesn't hear the leader", async (t) => {
+  const seen = { n1: { view: leads }, n2: deaf(quietMs), n3: deaf(10) };
+  t.equal(changedAfterMs(observation(seen), 60_000), null, "control");
+  const frozen = observation({ ...seen, n3: deaf(10, { controlAgeMs: 60_000 }) });
+  t.ok(changedAfterMs(frozen, options.silentMs));
+});
+
+t.test("an orchestrator that is cut off with a minority doesn't count on a resting node", async (t) => {
+  const rulesets = [majority(["n1", "n2", "n3", "n4", "n5"].map(nodeId))];
+  const lost = { link: "silent" as const, sinceMs: now - 1_000, viewAtMs: now - 5_000 };
+  const seen = { n1: { ...lost, view: leads }, n2: deaf(quietMs), n4: lost, n5: deaf(quietMs) };
+  const [resting, heard] = [{ heardAtMs: now - 3_300 }, { heardAtMs: now - 900 }];
+  t.match(first({ ...seen, n3: resting }, { rulesets }), /^leader_silent wait/);
+  const changed = "leader_silent changeLeader";
+  t.equal(first({ ...seen, n3: heard }, { rulesets }), changed, "unless it has spoken since");
+  t.equal(first({ ...seen, n3: resting, n4: deaf(quietMs) }, { rulesets }), changed, "or isn't needed");
 });
 
 t.test("an orchestrator that is cut off with one follower leaves the leader alone", async (t) => {

@@ -129,6 +129,7 @@ export function look(
       view: viewOf(status, ruleset, status.pending === null ? null : readText(memory, status.pending.text)),
       // A node tells at once when an age grows. So only its own word counts, not how late we hear or look.
       viewAtMs: facts.reachable ? nowMs : (facts.heardAtMs ?? facts.sinceMs),
+      heardAtMs: facts.heardAtMs,
       promiseRoseAtMs: promises.get(status.node)?.roseAtMs ?? nowMs,
     });
   }
