@@ -218,7 +218,8 @@ lease_is_over(void)
 {
 	return read_proof != PROOF_NONE && quorate_lease_ms != 0 &&
 		!RecoveryInProgress() &&
-		QuorumProven() < QuorumClock() - (uint64) quorate_lease_ms * 1000;
+		(QuorumProven() < QuorumClock() - (uint64) quorate_lease_ms * 1000 ||
+		 !PostmasterIsAlive());
 }
 
 static void

@@ -194,7 +194,7 @@ test("an isolated leader stops answering, a writer waits, and all goes on with t
 });
 
 /** What a backend that is busy when its postmaster is killed answers to the next statement of the same request. */
-async function orphanedBackend(t: Test, options: string): Promise<{ answer: Promise<string> }> {
+async function orphanedBackend(t: Test, options: string, table = "t"): Promise<{ answer: Promise<string> }> {
   const cluster = await threeNodes(t, "2(n1,n2,n3)", ["quorate.lease = 60s"]);
   const n1 = cluster.node("n1");
   const client = await n1.connect(options);
@@ -207,7 +207,7 @@ async function orphanedBackend(t: Test, options: string): Promise<{ answer: Prom
   });
   const busy = "do $$ begin while (pg_stat_file('go', true)).size is null loop end loop; end $$";
   const answer = client
-    .query(`${busy}; select count(*)::text as n from t`)
+    .query(`${busy}; select count(*)::text as n from ${table}`)
     .then((results) => String((results as unknown as pg.QueryResult[])[1]?.rows[0]?.n));
   answer.catch(() => undefined);
   await n1.untilValue(
@@ -229,6 +229,11 @@ test("a backend whose postmaster was killed answers no read, whatever the lease"
 test("control: without proof it does", async (t) => {
   const { answer } = await orphanedBackend(t, "-cquorate.read_proof=none");
   t.equal(await answer, "0");
+});
+
+test("nor does it say that a table is missing, which the next leader may have made", async (t) => {
+  const { answer } = await orphanedBackend(t, "", "newer");
+  await t.rejects(answer, cannotRead);
 });
 
 test("a cohort of one needs no proof from anybody", async (t) => {
