@@ -42,6 +42,14 @@ export function sourcesList(target: AptTarget, kind: "deb" | "deb-src", suites: 
   return suites.map((suite) => `${kind} ${option} ${target.uri} ${suite} main\n`).join("");
 }
 
+/** With the errors of `apt-get update`: a list that apt has refused looks like a list without the package. */
+export function describeArchive(target: AptTarget, suites: readonly string[], stderr: string): string {
+  const errors = stderr.split("\n").filter((line) => line.startsWith("E: "));
+  return [`${target.uri} (${suites.join(", ")})`, ...errors.map((line) => `apt: ${line.slice(3)}`)].join(
+    "; ",
+  );
+}
+
 export type PrivateApt = {
   /** The archive's address, for messages. */
   readonly archive: string;
@@ -90,19 +98,20 @@ export async function withPrivateApt<T>(
       "Acquire::Retries=2",
     ].flatMap((setting) => ["-o", setting]);
     const env = { LC_ALL: "C.UTF-8", DEBIAN_FRONTEND: "noninteractive" };
-    const call = async (program: string, args: readonly string[], cwd = directory, okCodes = [0]) => {
+    const call = (program: string, args: readonly string[], cwd = directory, okCodes = [0]) => {
       const options = { env, cwd, okCodes, timeoutMs: 300_000 };
-      return (await run(program, ["-q", ...settings, ...args], options)).stdout;
+      return run(program, ["-q", ...settings, ...args], options);
     };
     // 100: some suite is missing in this archive. Whether what we want is there shows below.
-    await call("apt-get", ["update"], directory, [0, 100]);
+    const { stderr } = await call("apt-get", ["update"], directory, [0, 100]);
+    const archive = describeArchive(target, suites, stderr);
     if ((await readdir(path.join(directory, "lists"))).every((name) => !/_(Sources|Packages)/.test(name))) {
-      throw commonErrors.error("command_failed", `no package list could be fetched from ${target.uri}`);
+      throw commonErrors.error("command_failed", `no package list could be fetched from ${archive}`);
     }
     return await work({
-      archive: `${target.uri} (${suites.join(", ")})`,
-      aptGet: (args, cwd) => call("apt-get", args, cwd),
-      aptCache: (args) => call("apt-cache", args),
+      archive,
+      aptGet: async (args, cwd) => (await call("apt-get", args, cwd)).stdout,
+      aptCache: async (args) => (await call("apt-cache", args)).stdout,
     });
   } finally {
     await rm(directory, { recursive: true, force: true });

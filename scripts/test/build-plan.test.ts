@@ -1,7 +1,7 @@
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { test } from "tap";
-import { parseTargets, sourcesList } from "../lib/apt.ts";
+import { describeArchive, parseTargets, sourcesList } from "../lib/apt.ts";
 import {
   configureOptions,
   extensionInputs,
@@ -100,6 +100,10 @@ test("other suites come from the archive that the system uses, with its key", as
     sourcesList({ ...target, signedBy: "/k.gpg" }, "deb-src", ["trixie", "sid"]),
     "deb-src [signed-by=/k.gpg] http://mirror.example/debian/ trixie main\n" +
       "deb-src [signed-by=/k.gpg] http://mirror.example/debian/ sid main\n",
+  );
+  t.equal(
+    describeArchive(target, ["sid"], "W: slow\nE: Release file is expired\n"),
+    "http://mirror.example/debian/ (sid); apt: Release file is expired",
   );
 });
 
