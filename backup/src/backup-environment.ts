@@ -124,24 +124,21 @@ export function copyCertificates({ tls }: BackupConfig, paths: BackupPaths, owne
   if (ca === undefined || cert === undefined || key === undefined) {
     return false;
   }
-  if (!new X509Certificate(cert).checkPrivateKey(createPrivateKey(key))) {
-    throw new Error(`${tls.keyFile} is not the key of ${tls.certFile}`);
-  }
-  makeDirectory(paths.tls.directory, owner);
   const files = [
     [ca, paths.tls.ca],
     [cert, paths.tls.cert],
     [key, paths.tls.key],
   ] as const;
-  let changed = false;
-  for (const [content, to] of files) {
-    if (existsSync(to) && readFileSync(to, "utf8") === content) {
-      continue;
-    }
-    writeOwned(to, content, 0o600, owner);
-    changed = true;
+  const outdated = files.filter(([content, to]) => !existsSync(to) || readFileSync(to, "utf8") !== content);
+  // Parsing costs far more than reading, and this is called every few seconds.
+  if (outdated.length > 0 && !new X509Certificate(cert).checkPrivateKey(createPrivateKey(key))) {
+    throw new Error(`${tls.keyFile} is not the key of ${tls.certFile}`);
   }
-  return changed;
+  makeDirectory(paths.tls.directory, owner);
+  for (const [content, to] of outdated) {
+    writeOwned(to, content, 0o600, owner);
+  }
+  return outdated.length > 0;
 }
 
 function makeDirectory(directory: string, owner: PostgresOwner, recursive = true): void {

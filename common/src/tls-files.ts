@@ -28,6 +28,23 @@ function contentsOf({ ca, cert, key }: TlsFiles): string | undefined {
 
 const lookIntervalMs = 2_000;
 
+type Look = (contents: typeof contentsOf) => void;
+
+/** A sidecar has five watchers of the same files. They share one timer, and one reading of the files. */
+const looks = new Set<Look>();
+let timer: NodeJS.Timeout | undefined;
+
+function lookAll(): void {
+  const read = new Map<string, string | undefined>();
+  for (const look of looks) {
+    look((files) => {
+      const name = [files.ca, files.cert, files.key].join("\0");
+      read.set(name, read.get(name) ?? contentsOf(files));
+      return read.get(name);
+    });
+  }
+}
+
 /**
  * Looks at the files every two seconds; files that can't be used are looked at again the next time. Throws if they
  * can't be used now. With `atOnce` it doesn't throw, and reports the present files like a change.
@@ -40,9 +57,9 @@ export function watchTlsFiles(
 ): () => void {
   let known = atOnce ? undefined : contentsOf(files);
   let complained = "";
-  const look = (): void => {
+  const look: Look = (contents) => {
     try {
-      const now = contentsOf(files);
+      const now = contents(files);
       if (now === undefined || now !== known) {
         changed(readTlsFiles(files));
         known = now;
@@ -56,10 +73,17 @@ export function watchTlsFiles(
     }
   };
   if (atOnce) {
-    look();
+    look(contentsOf);
   } else {
     readTlsFiles(files);
   }
-  const timer = setInterval(look, lookIntervalMs).unref();
-  return () => clearInterval(timer);
+  looks.add(look);
+  timer ??= setInterval(lookAll, lookIntervalMs).unref();
+  return () => {
+    looks.delete(look);
+    if (looks.size === 0) {
+      clearInterval(timer);
+      timer = undefined;
+    }
+  };
 }

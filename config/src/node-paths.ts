@@ -25,6 +25,7 @@ export type NodePaths = {
   readonly leases: string;
   /** Written now and then, to see whether the disk works. */
   readonly diskCheck: string;
+  readonly compileCache: string;
   readonly passFile: string;
   /** What Postgres shows to clients and other nodes: copies that belong to its user. */
   readonly tls: TlsFiles & { readonly directory: string };
@@ -58,6 +59,7 @@ export function nodePaths(root: string): NodePaths {
     founding: join(state, "founding.json"),
     leases: join(state, "leases.json"),
     diskCheck: join(state, "disk-check"),
+    compileCache: join(state, "compile-cache"),
     passFile: join(run, "replication.pgpass"),
     tls: {
       directory: join(run, "tls"),

@@ -1,5 +1,6 @@
 /** `quorate-gateway --config gateway.json`, or `--server host:port` for a try. */
 import { readFileSync } from "node:fs";
+import { flushCompileCache } from "node:module";
 import path from "node:path";
 import { createLogger, keepHeapSmall, messageOf } from "@quorate/common";
 import { Command } from "commander";
@@ -120,6 +121,9 @@ const door =
         const file = `${path.join(directory, path.parse(given.config as string).name)}.sock`;
         return Door.open({ file, takeOver: given.takeOver === true, log });
       });
+
+// Now, not at the exit: by then it may have no right to write there.
+flushCompileCache();
 
 const { runAs, transport } = config;
 if (runAs !== undefined) {

@@ -116,6 +116,14 @@ const channelOptions = {
   "grpc.max_receive_message_length": 16 * 1024 * 1024,
 };
 
+/**
+ * From now on, all clients of one address use one connection. That saves a short-lived program its TLS handshakes.
+ * Others keep their own, because a new client must not inherit a connection that hangs.
+ */
+export function shareConnections(): void {
+  channelOptions["grpc.use_local_subchannel_pool"] = 0;
+}
+
 /** What a method of the loader's client looks like; the class itself is untyped. */
 type UnaryMethod = (
   request: unknown,

@@ -8,7 +8,7 @@ export type {
   WatchHandlers,
   WatchOptions,
 } from "./client.ts";
-export { connectSidecar, RpcError } from "./client.ts";
+export { connectSidecar, RpcError, shareConnections } from "./client.ts";
 export { errorTable, protoErrors } from "./error-codes.ts";
 export type {
   CallContext,

@@ -1,23 +1,33 @@
 /**
  * node sidecar/src/main.ts --config FILE
  *
- * A sidecar that died should be back soon, so compiled code is cached beside its configuration; that must be set up
- * before anything else is imported.
+ * A sidecar that died should be back soon, so compiled code is cached, by default beside its configuration. That must
+ * be set up before anything else is imported.
  */
 import { existsSync } from "node:fs";
-import * as nodeModule from "node:module";
-import { dirname, join } from "node:path";
+import { enableCompileCache, flushCompileCache } from "node:module";
+import { dirname, resolve } from "node:path";
 
 const configFile = process.argv[process.argv.indexOf("--config") + 1];
-// Older versions of Node lack these functions. Then it just starts more slowly.
-const { enableCompileCache, flushCompileCache } = nodeModule as Partial<typeof nodeModule>;
-if (configFile !== undefined && process.argv.includes("--config") && existsSync(configFile)) {
-  enableCompileCache?.(join(dirname(configFile), "state", "compile-cache"));
+const startedWithCache = process.env["NODE_COMPILE_CACHE"] !== undefined;
+if (
+  !startedWithCache &&
+  configFile !== undefined &&
+  process.argv.includes("--config") &&
+  existsSync(configFile)
+) {
+  // The node's gateway inherits it.
+  process.env["NODE_COMPILE_CACHE"] = resolve(dirname(configFile), "state", "compile-cache");
+  enableCompileCache();
 }
 
 const { runSidecar } = await import("./run.ts");
+const { startAgainIfCold } = await import("./warm-start.ts");
 const { keepHeapSmall } = await import("@quorate/common");
 // Now, not at the exit: there may be none.
-flushCompileCache?.();
+flushCompileCache();
+if (startedWithCache) {
+  startAgainIfCold();
+}
 keepHeapSmall();
 await runSidecar();

@@ -2,10 +2,10 @@
 // Plain JavaScript on purpose: it must start under any Node >= 20 and hand over to the Node that package.json pins,
 // which runs the TypeScript sources as they are.
 import { spawn } from "node:child_process";
-import { existsSync } from "node:fs";
+import { existsSync, realpathSync } from "node:fs";
 import { constants } from "node:os";
 import path from "node:path";
-import { fileURLToPath } from "node:url";
+import { fileURLToPath, pathToFileURL } from "node:url";
 
 const here = path.dirname(fileURLToPath(import.meta.url));
 const sources = path.join(here, "..", "..", "..");
@@ -45,23 +45,32 @@ if (node === undefined) {
 // Compiled code is kept beside the dependencies. A user that could change it could change those, too. Every program
 // that this one starts uses it.
 const compiled = path.join(path.dirname(node), "..", "..", ".cache", "quorate");
-const child = spawn(node, started, {
-  stdio: "inherit",
-  env: { NODE_COMPILE_CACHE: compiled, ...process.env },
-});
-// A terminal sends Ctrl-C to the whole process group, so the child has it already; every other signal comes only to us.
-process.on("SIGINT", () => {
-  if (!process.stdin.isTTY) {
-    child.kill("SIGINT");
+process.env.NODE_COMPILE_CACHE ??= compiled;
+
+function runAsChild() {
+  const child = spawn(node, started, { stdio: "inherit" });
+  // A terminal sends Ctrl-C to the whole process group, so the child has it already; every other signal comes only to us.
+  process.on("SIGINT", () => {
+    if (!process.stdin.isTTY) {
+      child.kill("SIGINT");
+    }
+  });
+  for (const signal of ["SIGTERM", "SIGHUP", "SIGQUIT"]) {
+    process.on(signal, () => child.kill(signal));
   }
-});
-for (const signal of ["SIGTERM", "SIGHUP", "SIGQUIT"]) {
-  process.on(signal, () => child.kill(signal));
+  child.on("error", (error) => {
+    console.error(`quorate: could not start ${node}: ${error.message}`);
+    process.exit(1);
+  });
+  child.on("exit", (code, signal) =>
+    process.exit(signal === null ? (code ?? 1) : 128 + (constants.signals[signal] ?? 0)),
+  );
 }
-child.on("error", (error) => {
-  console.error(`quorate: could not start ${node}: ${error.message}`);
-  process.exit(1);
-});
-child.on("exit", (code, signal) =>
-  process.exit(signal === null ? (code ?? 1) : 128 + (constants.signals[signal] ?? 0)),
-);
+
+// Under npx this is the pinned Node already, and a command needs no second process.
+if (program === undefined && realpathSync(node) === process.execPath) {
+  process.getBuiltinModule("node:module").enableCompileCache();
+  await import(pathToFileURL(started[0]).href);
+} else {
+  runAsChild();
+}

@@ -1,6 +1,7 @@
 /** quorate status [--json] [--watch] */
 import { codeOf, messageOf } from "@quorate/common";
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
+import { shareConnections } from "@quorate/proto";
 import type { OpenCluster } from "./cluster/files.ts";
 import { findCluster, type Target } from "./cluster/target.ts";
 import { describeAll, grpcAddress, isDown, sightingOf, takePicture } from "./sightings.ts";
@@ -11,6 +12,9 @@ import { type ClusterPicture, formatPicture, pictureJson, pictureOf } from "./vi
 export const exitNotRunning = 3;
 
 export async function status(options: Target & { json?: boolean; watch?: boolean }): Promise<number> {
+  if (options.watch !== true) {
+    shareConnections();
+  }
   const cluster = await findCluster(options).catch((error: unknown) => {
     if (codeOf(error) !== "node_unreachable") {
       throw error;

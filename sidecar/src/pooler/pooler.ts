@@ -18,7 +18,7 @@ import { type FromGateway, fromGatewaySchema, type ToGateway } from "@quorate/pr
 import { poolerConfig, type SidecarAddress, sidecarsOf } from "./pooler-config.ts";
 import { PoolerFiles, poolerFiles } from "./pooler-files.ts";
 
-const gatewayMain = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
+export const gatewayMain: string = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
 const metricsTimeoutMs = 1_000;
 const stopTimeoutMs = 6_000;
 const lookIntervalMs = 1_000;

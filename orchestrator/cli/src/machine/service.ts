@@ -4,6 +4,7 @@ import { existsSync, statSync } from "node:fs";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
 import { machineFiles } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import { alarmsOn } from "../advice.ts";
 import { isRoot } from "../cluster/files.ts";
 import { sidecarMain } from "../cluster/programs.ts";
@@ -23,15 +24,16 @@ export async function runInForeground(dir: string): Promise<void> {
   const { uid, gid } = top.uid === 0 ? own : top;
   delete process.env["AWS_ACCESS_KEY_ID"];
   delete process.env["AWS_SECRET_ACCESS_KEY"];
-  const { NODE_COMPILE_CACHE: _ours, ...env } = process.env;
   const other = isRoot() && uid !== 0;
+  // Another user can't write our cache of compiled code.
+  const cache = (other ? undefined : process.env["NODE_COMPILE_CACHE"]) ?? nodePaths(dir).compileCache;
   const through = other ? ["/usr/bin/setpriv", `--reuid=${uid}`, `--regid=${gid}`, "--init-groups"] : [];
   const keep = path.join(path.dirname(sidecarMain), "keep.sh");
   const command = [...through, "/bin/sh", keep, process.execPath, sidecarMain, "--config", file];
   await new Promise((resolve) => process.stdout.write("", resolve));
   process.chdir("/");
   process.removeAllListeners("warning"); // Node calls execve experimental
-  process.execve?.(command[0] ?? "", command, other ? env : process.env);
+  process.execve?.(command[0] ?? "", command, { ...process.env, NODE_COMPILE_CACHE: cache });
 }
 
 /** From then on, no part of the node runs as root. */
