@@ -308,7 +308,8 @@ t.test("a running cluster", async (test) => {
 
   await test.test("logs tell the story", async (sub) => {
     const run = await quorate("logs", ...at, "--lines", "5000");
-    sub.match(run.stdout, /leads term/);
+    const { leader, term } = await cluster.picture();
+    sub.match(run.stdout, `${leader} leads term ${term}`, "also where an operator has changed the leader");
     sub.match((await quorate("logs", "o1", "--lines", "5000", ...at)).stdout, /orchestrator started/);
     const lines = (await quorate("logs", "o1", "--json", ...at)).stdout.trim().split("\n");
     for (const line of lines) {

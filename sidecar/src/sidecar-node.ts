@@ -371,6 +371,8 @@ export class SidecarNode {
     this.#delays.postgres.note(status.lateMs);
     if (status.state === "leader" && this.memory.current.ledTerm !== status.term) {
       this.memory.update({ ledTerm: status.term });
+      // Whoever has elected it: the command line keeps no log.
+      this.logger.info({ term: status.term }, `${this.#options.config.node.id} leads term ${status.term}`);
     }
     if (before?.state !== status.state || before.term !== status.term) {
       this.logger.info(
