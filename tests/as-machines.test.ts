@@ -1,9 +1,10 @@
 /** What `npm start` makes, with one node: it survives what only a cluster's other nodes could repair, and it grows. */
 import { spawn } from "node:child_process";
-import { readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
 import { asPostgres } from "@quorate/common";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
@@ -15,7 +16,11 @@ t.test("a single node", async (test) => {
   const run = (line: string) => done(test, cluster, ...line.split(" "));
   const query = (sql: string) =>
     withClient({ connectionString: gatewayUrl(cluster.open) }, (client) => client.query(sql));
+  process.env["QUORATE_INIT"] = "single";
   await run(`up --as-machines --nodes 1 --no-backup --set work_mem=9MB --base-port ${basePort} --detach`);
+  delete process.env["QUORATE_INIT"];
+  const early = await quorate("node", "add", "--dir", paths.node(dir, "n1"));
+  test.match(early.stderr, /would make a second cluster .* without QUORATE_INIT/);
   await query("create table kept as select current_setting('work_mem') as value");
   test.match(
     await run("status"),
@@ -50,7 +55,9 @@ t.test("a single node", async (test) => {
   ]) {
     writeFileSync(file, `${stranger.pid}\n`);
   }
+  rmSync(nodePaths(paths.node(dir, "n1")).record);
   await run("up --detach");
+  test.match(await run("cluster settings"), /work_mem = 9MB/, "the record is read from the database again");
   test.equal(stranger.signalCode, null, "it has started, and the process with its old number lives");
 
   const loaded = loadSidecarConfig(config);
@@ -58,6 +65,7 @@ t.test("a single node", async (test) => {
   test.equal(await renewCertificates(loaded, Date.now() + 200 * 86_400_000), 0);
   test.equal(await renewCertificates(loaded, Date.now() + 300 * 86_400_000), 3);
   test.not(readFileSync(loaded.tls?.cert ?? "", "utf8"), before);
+  test.equal(await renewCertificates(loaded, Date.now() - 10 * 86_400_000), 3, "they aren't valid yet");
 
   await run("node add");
   const lastCopy = await quorate("node", "replace", "n2", "--dir", dir);

@@ -107,6 +107,7 @@ const stop: Step = async (test, on) => {
     },
   );
   test.match(await on.done("quorate events"), new RegExp(`switchover: ${status.leader} is asked to stop`));
+  test.match(await on.refused("quorate cluster restart"), /needs a complete cluster.*Nothing was changed/);
   const [name, value] = everything ? ["max_connections", "120"] : ["work_mem", "18MB"];
   test.match(await on.refused(`quorate cluster set ${name}=${value}`), /are stored, but n\d can't show them/);
   on.boot(leader);
@@ -157,7 +158,9 @@ const everyVerb: Step = async (test, on) => {
     ["policy set two-zones", /is in force/],
     ["policy explain", /two-zones/],
     ["policy set majority", /is in force/],
+    ["cluster set idle_session_timeout=500ms", /n3 shows/],
     ["backup now --type full", /full backup made/],
+    ["cluster set --unset idle_session_timeout", /n3 shows/],
     ["backup list", /F +full/],
     ["backup verify", /all checksums are right/],
     [`node stop ${follower}`, /stopped/],
@@ -183,6 +186,18 @@ const everyVerb: Step = async (test, on) => {
   test.match(await on.done("quorate node remove n4 --purge"), /no longer part/);
   test.notMatch(await on.done("ls /var/lib/quorate/node", "m5"), /data/);
   test.equal(await on.end("m5", "SIGTERM"), 0);
+};
+
+const twoAtOnce: Step = async (test, on, append) => {
+  const { leader, nodes } = await on.whole();
+  const followers = nodes.filter(({ id }) => id !== leader);
+  // One shell, so that both commands check the cluster before either stops its node.
+  const said = await on.done(
+    `${followers.map(({ id }) => `quorate node replace ${id} 2>&1 & `).join("")}wait`,
+  );
+  test.match(said, /is back|starts again as it was/);
+  await ack(append);
+  await on.whole();
 };
 
 const upgrade: Step = async (test, on) => {
@@ -269,6 +284,7 @@ const steps: readonly (readonly [string, Step, boolean])[] = [
   ["all machines lose their power", powerCut, everything],
   ["an empty machine replaces the dead leader", deadMachine, everything],
   ["every verb works from the laptop", everyVerb, everything],
+  ["two operators replace both followers at once", twoAtOnce, everything],
   ["an upgrade under load", upgrade, true],
   ["a restore onto three new machines", restore, everything],
   ["two of them are lost for good", majorityLost, everything],

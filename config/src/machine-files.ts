@@ -110,9 +110,11 @@ function isGood(file: string, hosts: readonly string[], nowMs: number): boolean 
   if (!existsSync(file)) {
     return false;
   }
-  const { validToDate, subjectAltName = "" } = new X509Certificate(readFileSync(file));
+  const { validFromDate, validToDate, subjectAltName = "" } = new X509Certificate(readFileSync(file));
   const named = subjectAltName.split(", ").map((each) => each.slice(each.indexOf(":") + 1));
-  return validToDate.getTime() - nowMs > renewBeforeMs && hosts.every((host) => named.includes(host));
+  // One that isn't valid yet was made while the clock was ahead.
+  const isValid = validFromDate.getTime() <= nowMs && validToDate.getTime() - nowMs > renewBeforeMs;
+  return isValid && hosts.every((host) => named.includes(host));
 }
 
 /** Makes the node's certificates that are missing, end soon, or lack one of its names. Returns how many. */

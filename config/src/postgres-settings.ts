@@ -57,11 +57,34 @@ export const protectedSettings: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Settings that only a node's own file may have. A wrong value would stop replication on all nodes at once, or show
- * only at their next start. Then no leader could take it back.
+ * Settings that only a node's own file may have. A wrong value would stop replication or archiving on all nodes at
+ * once, or show only at their next start or election. Then no leader could take it back.
  */
-export function isForOneNodeOnly(name: string): boolean {
-  return /^(ssl_|recovery_(target|min)|wal_(sender|receiver|retrieve)_|(hba|ident)_file$|dynamic_library_path$)/.test(
-    name,
-  );
+const forOneNodeOnly =
+  /^(ssl_|archive_|restore_command$|recovery_(target|min|end)|wal_(sender|receiver|retrieve)_|(hba|ident)_file$|dynamic_library_path$|quorate\.(debug_|restoring$))/;
+
+/** Two segments. */
+const leastWalMB = 32;
+
+/** For these, PostgreSQL reloads values with which it doesn't start. Each gets what `postgres -C` prints. */
+const refusedAtStart: Readonly<Record<string, (shown: string) => string | false>> = {
+  min_wal_size: (shown) => Number(shown) < leastWalMB && `at least ${leastWalMB}MB`,
+  max_wal_size: (shown) => Number(shown) < leastWalMB && `at least ${leastWalMB}MB`,
+  log_min_messages: (shown) => ["log", "fatal", "panic"].includes(shown) && "error or a lower level",
+};
+
+/** Why all nodes can't get this setting at once. `show` asks PostgreSQL for the value in its own spelling. */
+export async function whyNotForAll(
+  name: string,
+  show: () => Promise<string>,
+  alsoProtected: readonly string[] = [],
+): Promise<string | undefined> {
+  if (protectedSettings.has(name) || alsoProtected.includes(name)) {
+    return `${name} can't be changed, because the cluster's safety depends on it`;
+  }
+  if (forOneNodeOnly.test(name)) {
+    return `a wrong ${name} could stop all nodes: change it in postgres.settings of one sidecar.json after the other, and restart that node`;
+  }
+  const wanted = Object.hasOwn(refusedAtStart, name) && refusedAtStart[name]?.(await show());
+  return wanted ? `${name} must be ${wanted}, or PostgreSQL fails at its next start` : undefined;
 }

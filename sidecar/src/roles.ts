@@ -12,6 +12,11 @@ export function meetsRule({ node, rule }: NodeStatus, followers: readonly NodeId
   return parsed.ok && canFulfil(parsed.rule, new Set([node, ...followers]));
 }
 
+/** The leader, and the nodes that answer it. */
+export function workingNodes({ node, followers }: NodeStatus): NodeId[] {
+  return [node, ...followers.filter((each) => each.replyAgeMs < silentMs).map((each) => each.node)];
+}
+
 /** A leader that is cut off doesn't know that it was replaced, but it no longer hears its followers. */
 export function leadsWithQuorum(status: NodeStatus): boolean {
   const heard = status.followers.filter(

@@ -57,12 +57,21 @@ t.test("a replacement takes the name and the zone, once", async (test) => {
   const replaces = machineOf("m2");
   const before = invited(inZones("abc"), { replaces });
   test.throws(() => admit(before, from("m4", { wish: { zone: "x" } }), 0), /leave out --zone/);
-  const after = admit(before, from("m4"), 0);
+  test.throws(() => admit(before, from("m4"), 0, ["n1", "n2"]), /n2 is back on m2/);
+  const after = admit(before, from("m4"), 0, ["n1", "n3"]);
   test.same(
     after.record.nodes.map(({ id, zone, host }) => `${id} ${zone} ${host}`),
     ["n1 a m1", "n2 b m4", "n3 c m3"],
   );
   test.throws(() => admit(invited(after, { replaces }), from("m5"), 0), /no longer part/);
+});
+
+t.test("an interrupted join doesn't use up a token for another node", async (test) => {
+  const four = inZones("abcd");
+  const again = (more: Partial<Invitation>) => () => admit(invited(four, more), from("m4"), 0);
+  test.throws(again({ replaces: machineOf("m3") }), /already begun to join as n4/);
+  test.throws(again({ wish: { observer: true } }), /already begun to join as n4/);
+  test.same(again({ replaces: machineOf("m4") })().record, four.record, "control");
 });
 
 t.test("orchestrators are spread over the zones, and outlast a minority", async (test) => {

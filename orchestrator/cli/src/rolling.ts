@@ -3,7 +3,14 @@
  * so that clients notice one short pause and no error.
  */
 import { messageOf } from "@quorate/common";
-import { cohortIds, type NodeId, nodeId, noLsn } from "@quorate/consensus";
+import {
+  cohortIds,
+  defaultDetectorOptions,
+  type NodeId,
+  nodeId,
+  noLsn,
+  whyNotStopped,
+} from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { handOver } from "./change-leader.ts";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
@@ -51,7 +58,24 @@ export async function rollingRestart(
   for (const name of names) {
     findNode(cluster, name);
   }
-  await withSession(cluster, (session) => restartAll(session, cluster, names, options));
+  await withSession(cluster, (session) => {
+    refuseIfAway(session, names.length > 0 ? names : cluster.file.nodes.map(({ id }) => id));
+    return restartAll(session, cluster, names, options);
+  });
+}
+
+/** While a machine is away, only nodes that the cluster can spare are restarted. */
+function refuseIfAway(session: CohortSession, names: readonly string[]): void {
+  const observation = session.observation();
+  const away = observation.rulesets.flatMap(cohortIds).filter((id) => session.status(id) === undefined);
+  const isSpare = (id: NodeId): boolean =>
+    !away.includes(id) && whyNotStopped(observation, id, defaultDetectorOptions.silentMs) === null;
+  if (away.length > 0 && !names.map(nodeId).every(isSpare)) {
+    throw cliErrors.error(
+      "refused",
+      `a restart needs a complete cluster, but ${away.join(", ")} can't be reached. Nothing was changed`,
+    );
+  }
 }
 
 export async function restartAll(

@@ -42,10 +42,20 @@ function newNode(
   return { id, zone, region, ...(observer === true && { observer }) };
 }
 
-function nodeFor(record: ClusterRecord, invitation: Invitation, request: JoinRequest): RecordedNode {
+function nodeFor(
+  record: ClusterRecord,
+  invitation: Invitation,
+  request: JoinRequest,
+  working: readonly string[],
+): RecordedNode {
   const old = record.nodes.find(({ machine }) => machine === invitation.replaces);
   if (invitation.replaces !== undefined && old === undefined) {
     throw refuse("the token was made to replace a machine that is no longer part of the cluster");
+  }
+  if (old !== undefined && working.includes(old.id)) {
+    throw refuse(
+      `${old.id} is back on ${old.host}, and needs no replacement. To replace it anyway, switch it off first`,
+    );
   }
   const wish = { ...request.wish, ...invitation.wish };
   const { leaving: _, ...place } = { leaving: undefined, ...(old ?? newNode(record, wish)) };
@@ -57,8 +67,35 @@ function nodeFor(record: ClusterRecord, invitation: Invitation, request: JoinReq
   return { ...place, host: request.host, ports: request.ports, machine: machineOf(request.claim) };
 }
 
-/** Throws a refusal. The same machine may ask again, and gets the same answer. */
-export function admit(stored: Stored, request: JoinRequest, nowMs: number): Stored {
+/** A machine whose join was interrupted keeps its place, so a new token must be for that place. */
+function nodeAgain(
+  known: RecordedNode,
+  { replaces, usedBy, wish }: Invitation,
+  request: JoinRequest,
+): RecordedNode {
+  const isForAnother =
+    (replaces ?? known.machine) !== known.machine ||
+    (["id", "zone", "region", "observer"] as const).some(
+      (name) => (wish[name] ?? known[name]) !== known[name],
+    );
+  if (usedBy === undefined && isForAnother) {
+    throw refuse(
+      `this machine has already begun to join as ${known.id}, and the token is for another node: run "quorate node remove ${known.id}" first`,
+    );
+  }
+  return { ...known, host: request.host, ports: request.ports };
+}
+
+/**
+ * Throws a refusal. The same machine may ask again, and gets the same answer. `working`: the leader, and the nodes that
+ * stream from it.
+ */
+export function admit(
+  stored: Stored,
+  request: JoinRequest,
+  nowMs: number,
+  working: readonly string[] = [],
+): Stored {
   const { record, invitations } = stored;
   const machine = machineOf(request.claim);
   const invitation = invitations.find(
@@ -70,8 +107,8 @@ export function admit(stored: Stored, request: JoinRequest, nowMs: number): Stor
   }
   const node =
     known === undefined
-      ? nodeFor(record, invitation, request)
-      : { ...known, host: request.host, ports: request.ports };
+      ? nodeFor(record, invitation, request, working)
+      : nodeAgain(known, invitation, request);
   const others = record.nodes.filter(({ id }) => id !== node.id);
   const there = others.find(({ host, ports }) => host === node.host && ports.grpc === node.ports.grpc);
   if (there !== undefined) {

@@ -6,12 +6,7 @@ import { localQuery } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll, runAsPostgres } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import {
-  defaultSettings,
-  isForOneNodeOnly,
-  protectedSettings,
-  type Settings,
-} from "@quorate/config/postgres-settings.ts";
+import { defaultSettings, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
 import { safetySettings } from "../settings.ts";
@@ -87,32 +82,25 @@ export async function checkSettings(
   { settings, without }: RequestOf<"checkSettings">,
 ): Promise<void> {
   const paths = nodePaths(config.dir);
-  const fixed = new Set([...protectedSettings, ...Object.keys(safetySettings(config, paths))]);
-  const forbidden = Object.keys(settings).find((name) => fixed.has(name));
-  if (forbidden !== undefined) {
-    throw refuse(`${forbidden} can't be changed, because the cluster's safety depends on it`);
-  }
-  const risky = Object.keys(settings).find(isForOneNodeOnly);
-  if (risky !== undefined) {
-    throw refuse(
-      `a wrong ${risky} could stop all nodes: change it in postgres.settings of one sidecar.json after the other, and restart that node`,
-    );
-  }
   const own = Object.entries(config.postgres.settings).filter(([name]) => !without.includes(name));
   const all = { ...defaultSettings, ...Object.fromEntries(own), ...settings, config_file: "/dev/null" };
   const values = Object.entries(all).flatMap(([name, value]) => ["-c", `${name}=${value}`]);
+  const show = (name: string): Promise<string> =>
+    askProgram(config, "postgres", ["-C", name, "-D", "/", ...values]).catch((error: unknown) => {
+      const said = [...messageOf(error).matchAll(/\b(?:FATAL|DETAIL|HINT): +(.+)/g)].map(([, text]) => text);
+      throw refuse(
+        `PostgreSQL refuses the settings of ${config.node.id}: ${said.join("; ") || messageOf(error)}`,
+      );
+    });
+  for (const name of Object.keys(settings)) {
+    const why = await whyNotForAll(name, () => show(name), Object.keys(safetySettings(config, paths)));
+    if (why !== undefined) {
+      throw refuse(why);
+    }
+  }
   const control = await askProgram(config, "pg_controldata", ["-D", paths.data]).catch(() => "");
   for (const [name, label] of Object.entries(neverLowered)) {
-    const wanted = await askProgram(config, "postgres", ["-C", name, "-D", "/", ...values]).catch(
-      (error: unknown) => {
-        const said = [...messageOf(error).matchAll(/\b(?:FATAL|DETAIL|HINT): +(.+)/g)].map(
-          ([, text]) => text,
-        );
-        throw refuse(
-          `PostgreSQL refuses the settings of ${config.node.id}: ${said.join("; ") || messageOf(error)}`,
-        );
-      },
-    );
+    const wanted = await show(name);
     const used = new RegExp(`^${label} setting: +(\\d+)`, "m").exec(control)?.[1];
     if (Number(wanted) < Number(used)) {
       throw refuse(

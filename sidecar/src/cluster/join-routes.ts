@@ -12,7 +12,7 @@ import { authorityOf, sharedOf } from "@quorate/config/machine-files.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { ZodError } from "zod";
-import { leadsWithQuorum } from "../roles.ts";
+import { leadsWithQuorum, workingNodes } from "../roles.ts";
 import { admit, badToken } from "./admission.ts";
 import { type RecordKeeper, refuse, type Stored } from "./record-keeper.ts";
 
@@ -67,11 +67,12 @@ export function joinRoutes({
     "/join": onLeader(async (body, stored) => {
       const request = joinRequestSchema.parse(body);
       // First from memory: a stranger causes no work for Postgres.
-      const planned = admit(stored, request, Date.now()).record;
+      const admitTo = (now: Stored): Stored => admit(now, request, Date.now(), workingNodes(status()));
+      const planned = admitTo(stored).record;
       const shared = sharedOf(config);
       const record = request.dryRun
         ? { ...planned, settings: {}, previousSettings: null }
-        : await keeper.change((now) => admit(now, request, Date.now()));
+        : await keeper.change(admitTo);
       const node = record.nodes.find(({ machine }) => machine === machineOf(request.claim));
       if (request.dryRun) {
         return { shared: { ...shared, secrets: {} }, node, record };

@@ -88,15 +88,23 @@ export class Membership {
     this.orchestrate();
   }
 
-  get #own(): RecordedNode | undefined {
+  /** A machine that has lost its copy of the record knows itself. A single node can read the record only as a leader. */
+  get #nodes(): readonly RecordedNode[] {
     const { keeper, config } = this.#options;
-    return keeper.record.nodes.find(({ machine }) => machine === config.machine?.id);
+    const { node, host, ports, machine } = config;
+    return keeper.record.version === 0 && machine !== undefined
+      ? [{ ...node, host, ports, machine: machine.id }]
+      : keeper.record.nodes;
+  }
+
+  get #own(): RecordedNode | undefined {
+    return this.#nodes.find(({ machine }) => machine === this.#options.config.machine?.id);
   }
 
   /** Whatever coordinates begins again when the machines change, so that it forgets the addresses of former ones. */
   orchestrate(): void {
     const { config, keeper, loggerOf, node } = this.#options;
-    const { nodes } = keeper.record;
+    const nodes = this.#nodes;
     const ruleset = rulesetOf(node.status());
     // A machine that never completes its join must not take the place of one that works.
     const members = nodes.filter(({ id }) => ruleset === undefined || memberOf(ruleset, id) !== undefined);
@@ -174,7 +182,8 @@ export class Membership {
     if (config.machine !== undefined) {
       await this.#duty("run its orchestrator", [ruleset?.version], async () => this.orchestrate());
       await this.#duty("admit nodes", [version, state, ruleset?.version], () => this.#enrol(status));
-      await this.#duty("renew its certificates", [every(renewMs)], () =>
+      // By the wall clock, so that it also happens at once when that clock is corrected.
+      await this.#duty("renew its certificates", [Math.floor(Date.now() / renewMs)], () =>
         renewCertificates(config, Date.now()),
       );
     }

@@ -54,6 +54,11 @@ const describeMs = 1_000;
 const factsSql = `select current_setting('server_version') as version,
   (select string_agg(name, ', ') from pg_settings where pending_restart) as pending`;
 
+/** `quorate node run` leaves the variable only where no other one guards against that. */
+const wouldFoundAgain = (): boolean => Boolean(process.env["QUORATE_INIT"]);
+const foundsAgain =
+  "it would make a second cluster if its volume were ever empty. Start it without QUORATE_INIT";
+
 function describer({
   config,
   node,
@@ -91,6 +96,7 @@ function describer({
       policies: membership.policies.map(({ name }) => name),
       warnings: [
         ...membership.warnings,
+        ...(keeper.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
         ...(failure === undefined ? [] : [`Postgres can't start with the new settings: ${failure}`]),
         ...(pending === null
           ? []
@@ -189,6 +195,9 @@ async function invite(
   { wish, replaces }: RequestOf<"invite">,
 ): Promise<string> {
   ofMachine(config);
+  if (wouldFoundAgain() && replaces === undefined) {
+    throw refuse(`${config.node.id}: ${foundsAgain}`);
+  }
   const token = newToken();
   await keeper.change(({ record, invitations }) => {
     checkWish(record, wish);

@@ -23,7 +23,7 @@ import {
 } from "@quorate/config/joining.ts";
 import { type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { isForOneNodeOnly, protectedSettings, type Settings } from "@quorate/config/postgres-settings.ts";
+import { type Setting, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withRepository } from "../cluster/backup-source.ts";
 import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts";
@@ -88,6 +88,24 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
   };
 }
 
+async function checkSetting(name: string, value: Setting): Promise<void> {
+  if (!settingsSchema.safeParse({ [name]: value }).success) {
+    throw bad(`--set ${name}: this is not the name of a setting`);
+  }
+  const args = ["-C", name, "-D", "/", "-c", "config_file=/dev/null", "-c", `${name}=${value}`];
+  const show = async (): Promise<string> => {
+    const shown = await run(path.join(await postgresPrograms(), "postgres"), args).catch((error: unknown) => {
+      throw bad(`--set ${name}: ${/FATAL: +(.+)/.exec(messageOf(error))?.[1] ?? messageOf(error)}`);
+    });
+    return shown.stdout.trim();
+  };
+  const why = await whyNotForAll(name, show);
+  if (why !== undefined) {
+    throw bad(`--set: ${why}`);
+  }
+  await show();
+}
+
 async function checkRequest(request: InitRequest): Promise<void> {
   const { settings, tokens, peers, shared, fromBackup, toTime, toLsn, toName } = request;
   if (fromBackup === undefined && (toTime ?? toLsn ?? toName) !== undefined) {
@@ -102,18 +120,7 @@ async function checkRequest(request: InitRequest): Promise<void> {
     throw bad("QUORATE_APP_PASSWORD must be printable ASCII");
   }
   for (const [name, value] of Object.entries(settings)) {
-    if (
-      protectedSettings.has(name) ||
-      isForOneNodeOnly(name) ||
-      name.startsWith("archive_") ||
-      !settingsSchema.safeParse({ [name]: value }).success
-    ) {
-      throw bad(`--set ${name}: this setting can't be changed`);
-    }
-    const args = ["-C", name, "-D", "/", "-c", "config_file=/dev/null", "-c", `${name}=${value}`];
-    await run(path.join(await postgresPrograms(), "postgres"), args).catch((error: unknown) => {
-      throw bad(`--set ${name}: ${/FATAL: +(.+)/.exec(messageOf(error))?.[1] ?? messageOf(error)}`);
-    });
+    await checkSetting(name, value);
   }
   for (const { host, ports } of peers === undefined ? [] : parseAddresses(peers)) {
     const socket = connect(ports.grpc, host);

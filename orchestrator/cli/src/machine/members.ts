@@ -18,7 +18,14 @@ import { knownPolicies, parsePolicy } from "@quorate/orchestrator/policy-text.ts
 import { connectSidecar } from "@quorate/proto";
 import { manage, type RequestOf } from "@quorate/proto/management.ts";
 import { whyKeepAside } from "../advice.ts";
-import { findNode, type OpenCluster, openCluster, paths, writeClusterFile } from "../cluster/files.ts";
+import {
+  type ClusterNode,
+  findNode,
+  type OpenCluster,
+  openCluster,
+  paths,
+  writeClusterFile,
+} from "../cluster/files.ts";
 import { needSupervisor, planNode, removeNodeFiles, setPolicy } from "../cluster/membership.ts";
 import { type ChangeOptions, clearAway, reached, withSession } from "../cohort.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -30,6 +37,8 @@ import { bad, formatAddress, portsFrom } from "./places.ts";
 import { wishOf } from "./verbs.ts";
 
 export type MemberOptions = ChangeOptions & { readonly purge?: boolean; readonly policy?: string };
+
+const commitTimeoutMs = 10_000;
 
 /** Everything as it is at that moment. Other nodes may join while a command runs. */
 function present({ rulesets }: Observation, policy: string): CohortGoal {
@@ -131,6 +140,29 @@ export async function removeNode(cluster: OpenCluster, name: string, options: Me
   say(`On ${host}, stop its service and remove its directory: that still has the cluster's secrets.`);
 }
 
+/** The data goes only after a commit without this node: another operator may have stopped a second one meanwhile. */
+async function emptyNode(cluster: OpenCluster, node: ClusterNode): Promise<void> {
+  const { id } = node;
+  const address = grpcAddress(node);
+  const hasData = (await takeLivePicture(cluster)).nodes.some(
+    (each) => each.id === id && each.incarnation !== null,
+  );
+  if (hasData) {
+    await control(address, "stop");
+  }
+  const commit = async () =>
+    manage(grpcAddress(await leaderNode(cluster)), "markNode", { id, as: "staying" }, commitTimeoutMs);
+  const limits = { what: "a commit", timeoutMs: commitTimeoutMs, intervalMs: 250 };
+  await poll(() => commit().catch(() => false), limits).catch(async () => {
+    await control(address, "start");
+    throw cliErrors.error("refused", `the cluster can't commit without ${id}, so it starts again as it was`);
+  });
+  if (hasData) {
+    await manage(address, "putAside", {});
+  }
+  await control(address, "start");
+}
+
 /** A node that answers is copied again. For one that doesn't, another machine may come. */
 export async function replaceNode(cluster: OpenCluster, name: string, options: MemberOptions): Promise<void> {
   const node = findNode(cluster, name);
@@ -160,12 +192,7 @@ export async function replaceNode(cluster: OpenCluster, name: string, options: M
     say(`1. ${steps[0]}\nNothing has been changed.`);
     return answer({ steps });
   }
-  if ((await takeLivePicture(cluster)).nodes.some((each) => each.id === id && each.incarnation !== null)) {
-    await control(grpcAddress(node), "stop");
-    await manage(grpcAddress(node), "putAside", {});
-  }
-  await control(grpcAddress(node), "start");
-  await askLeader(cluster, "markNode", { id, as: "staying" });
+  await emptyNode(cluster, node);
   say(`${id} is copied again. That continues without this command; "quorate status" shows the progress`);
   const isBack = async (): Promise<boolean> => {
     const { nodes, ruleset } = await takeLivePicture(cluster);

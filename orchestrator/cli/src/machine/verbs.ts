@@ -189,6 +189,10 @@ export async function runNode(given: MachineOptions): Promise<void> {
   const dir = nodeDir(options.dir);
   const file = path.join(dir, machineFiles.config);
   const { QUORATE_JOIN: through, QUORATE_INIT: kind } = process.env;
+  // The sidecar sees the variable only if nothing would stop a second cluster on an empty volume.
+  if (through || options.tokens || options.peers || options.backup) {
+    delete process.env["QUORATE_INIT"];
+  }
   if (existsSync(file) && options.systemd === true) {
     await checkSystemd(dir);
     await startBySystemd(dir, loadSidecarConfig(file).node.id);
