@@ -44,6 +44,7 @@ export type DetectorOptions = {
 };
 
 export const defaultDetectorOptions: DetectorOptions = {
+  // For a single look, as the command line takes it. Orchestrators keep watching and know the strain, so they have 600.
   silentMs: 2_500,
   noLeaderHoldMs: 1_500,
   attemptMs: 2_000,
@@ -181,6 +182,22 @@ export type Row<F extends Facts = never> = {
     | "repair: finish";
   readonly patience: string;
   readonly look: (facts: F) => Finding | null;
+};
+
+type Without<Keys extends keyof Finding> = Finding & { readonly [key in Keys]?: never };
+
+/** When its time has come, the leader is changed. That is also how a "wait" ends. */
+export type LeaderRow = Omit<Row, "look"> & {
+  readonly decision: "nothing" | "wait" | "change the leader";
+  readonly look: (facts: Facts) => Without<"situation" | "hindered" | "busy" | "meanwhileBelow"> | null;
+};
+
+/** About one node, or about the ruleset. */
+export type RepairRow<F extends LedFacts> = Omit<Row, "look"> & {
+  readonly decision: "nothing" | `repair: ${RepairAction}`;
+  readonly look: (
+    facts: F,
+  ) => Without<"inferred" | "strained" | "startedAtMs" | "candidate" | "untilMs"> | null;
 };
 
 export type RowName =

@@ -12,7 +12,7 @@ import {
   type Finding,
   type LedFacts,
   type RepairAction,
-  type Row,
+  type RepairRow,
   type RowName,
 } from "./detector-types.ts";
 import { changeImpossible, establishingSince, leaderRows, rulesetRows } from "./leader-rows.ts";
@@ -225,7 +225,7 @@ function aboutNode(facts: LedFacts, node: Observed): Decision {
 
 /** The first row that applies and has something to say. */
 function decide<F extends LedFacts>(
-  rows: readonly Row<F>[],
+  rows: readonly RepairRow<F>[],
   facts: F,
   { leader, observation, options, since }: LedFacts,
   node: NodeId,

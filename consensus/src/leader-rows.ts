@@ -1,6 +1,6 @@
 /** About the leader: the first row whose time has come decides. Each looks at facts, and says when it applies. */
 
-import type { Facts, Finding, LedFacts, Row } from "./detector-types.ts";
+import type { Facts, LeaderRow, LedFacts, RepairRow } from "./detector-types.ts";
 import {
   changeProblem,
   diskHangs,
@@ -81,7 +81,7 @@ export function establishingSince({ since }: Facts, leader: LeaderFact): number 
 }
 
 /** In the order in which they are looked at. Those that only guess wait for their time, and let the next ones look. */
-export const leaderRows: readonly Row<Facts>[] = [
+export const leaderRows: readonly LeaderRow[] = [
   {
     name: "no_ruleset",
     situation: "no ruleset is known: the cluster was never bootstrapped, or no node has answered yet",
@@ -403,7 +403,7 @@ export const leaderRows: readonly Row<Facts>[] = [
 ];
 
 /** Looked at when another leader is needed. */
-export const changeImpossible: Row<Facts> = {
+export const changeImpossible: LeaderRow = {
   name: "change_impossible",
   situation: "another leader is needed, but too few nodes can be reached to elect one",
   decision: "wait",
@@ -415,7 +415,7 @@ export const changeImpossible: Row<Facts> = {
 };
 
 /** A change of the cohort under way: reported, and continued if no coordinator does so. */
-export const rulesetRows: readonly Row<LedFacts>[] = [
+export const rulesetRows: readonly RepairRow<LedFacts>[] = [
   {
     name: "ruleset_pending",
     situation: "the leader's newest ruleset record is not durable yet under the old and the new rules",
@@ -433,7 +433,7 @@ export const rulesetRows: readonly Row<LedFacts>[] = [
     situation: "the ruleset in force is only a step towards another one, and no coordinator continues",
     decision: "repair: finish",
     patience: "finishHoldMs",
-    look: ({ leader, observation, options }): Finding | null => {
+    look: ({ leader, observation, options }) => {
       const { ruleset } = leader.view;
       if (leader.standing !== "leads" || !ruleset?.intent || observation.busy.has(leader.id)) {
         return null;

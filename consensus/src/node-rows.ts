@@ -1,13 +1,13 @@
 /** About a node that isn't the leader: the first row that applies decides. */
 
-import type { LedFacts, NodeFacts, Row } from "./detector-types.ts";
+import type { LedFacts, NodeFacts, RepairRow } from "./detector-types.ts";
 import type { Follower } from "./node-status.ts";
 import { hearingLeader, isFrozen, type Observed } from "./observation.ts";
 import { whyAsked, whyNeeded } from "./spare.ts";
 import { formatLsn, noLsn } from "./types.ts";
 
 /** Nothing is known of it, so nothing else can be said. */
-export const outOfReach: Row<LedFacts & { readonly node: Observed }> = {
+export const outOfReach: RepairRow<LedFacts & { readonly node: Observed }> = {
   name: "node_out_of_reach",
   situation: "the sidecar of a node can't be reached",
   decision: "nothing",
@@ -71,7 +71,7 @@ const present = ({ leader }: NodeFacts): string =>
   `${leader.id} ${leader.standing === "leads" ? "leads" : "begins"} term ${leader.term}`;
 
 /** Whatever Postgres there is, runs or not. */
-const rowsAboutData: readonly Row<NodeFacts>[] = [
+const rowsAboutData: readonly RepairRow<NodeFacts>[] = [
   {
     name: "operator_stopped",
     situation: "an operator stopped this Postgres",
@@ -169,7 +169,7 @@ const rowsAboutData: readonly Row<NodeFacts>[] = [
   },
 ];
 
-const rowsAboutPostgres: readonly Row<NodeFacts>[] = [
+const rowsAboutPostgres: readonly RepairRow<NodeFacts>[] = [
   {
     name: "node_postgres_down",
     situation: "Postgres of a node is down, and its sidecar starts it",
@@ -229,7 +229,7 @@ const rowsAboutPostgres: readonly Row<NodeFacts>[] = [
 ];
 
 /** It follows the leader, or is on its way to. */
-const rowsAboutStreaming: readonly Row<NodeFacts>[] = [
+const rowsAboutStreaming: readonly RepairRow<NodeFacts>[] = [
   {
     name: "node_disk_full",
     situation:
@@ -346,7 +346,7 @@ const rowsAboutStreaming: readonly Row<NodeFacts>[] = [
   },
 ];
 
-export const nodeRows: readonly Row<NodeFacts>[] = [
+export const nodeRows: readonly RepairRow<NodeFacts>[] = [
   ...rowsAboutData,
   ...rowsAboutPostgres,
   ...rowsAboutStreaming,

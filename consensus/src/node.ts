@@ -2,7 +2,7 @@
  * The node's side: which requests the sidecar honours, and what must be durable before what is answered.
  * The order is always: promise on disk, then fence Postgres, then report. The promise is all that a node must
  * remember; a Postgres that has just been started has no grant and acknowledges nothing.
- * I1 to I9 are the invariants of docs/protocol.md, named where they are kept.
+ * I1 to I9 are the invariants of ARCHITECTURE.md, named where they are kept.
  */
 
 import { refusalFor } from "./node-refusals.ts";

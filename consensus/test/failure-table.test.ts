@@ -1,7 +1,8 @@
 import { readFileSync, writeFileSync } from "node:fs";
 import t from "tap";
 import { failureTableDiagram, failureTableMarkdown } from "../src/failure-table-text.ts";
-import { failureTable } from "../src/index.ts";
+import { leaderRows, rulesetRows } from "../src/leader-rows.ts";
+import { nodeRows } from "../src/node-rows.ts";
 
 const path = new URL("../../docs/failure-table.md", import.meta.url);
 
@@ -19,5 +20,10 @@ if (process.env.REWRITE === "1") {
 }
 
 t.equal(readFileSync(path, "utf8"), wanted, "docs/failure-table.md is what the rows say (REWRITE=1)");
-t.equal(new Set(failureTable.map(({ name }) => name)).size, failureTable.length, "row names are unique");
+const names = [...leaderRows, ...rulesetRows, ...nodeRows].map(({ name }) => name);
+t.same(
+  names.filter((name, at) => names.indexOf(name) !== at),
+  ["dead_promise"],
+  "only the row that is about the leader and about a node has its name twice",
+);
 t.end();
