@@ -85,7 +85,7 @@ test("every test runs", async (t) => {
 });
 
 test("each invariant of the protocol is named where it is kept", async (t) => {
-  const numbers = [...read("ARCHITECTURE.md").matchAll(/^- \*\*(I\d)\*\*/gm)].map(
+  const numbers = [...read("ARCHITECTURE.md").matchAll(/^- \*\*(I\d+)\*\*/gm)].map(
     ([, number = ""]) => number,
   );
   t.ok(numbers.length >= 9, "the list is found");
@@ -93,7 +93,8 @@ test("each invariant of the protocol is named where it is kept", async (t) => {
     const text = files
       .filter((file) => pattern.test(file))
       .map(read)
-      .join("\n");
+      .join("\n")
+      .replaceAll(/"?I\d+"? to "?I\d+/g, ""); // a range names no guard
     return numbers.filter((number) => new RegExp(`\\b${number}\\b`).test(text));
   };
   t.same(cited(/^extension\/(core|src)\/.*\.c$/), numbers, "in the server");
@@ -229,8 +230,9 @@ test("each patch has its page", async (t) => {
   const patches = files.filter((file) => /^extension\/patches\/\d+\/\d{4}-.*\.patch$/.test(file));
   for (const patch of patches) {
     const number = path.join(path.dirname(patch), path.basename(patch).slice(0, 4));
-    const hasPage = files.some((file) => file.startsWith(`${number}-`) && file.endsWith(".md"));
-    t.ok(hasPage, `${number}-….md: files, problem, why a hook is not enough, how to get rid of it`);
+    const page = files.find((file) => file.startsWith(`${number}-`) && file.endsWith(".md"));
+    const headings = /Files.*Problem.*Why a hook.*get rid of it/s;
+    t.match(page === undefined ? "" : read(page), headings, `${number}-….md`);
   }
   for (const patch of patches) {
     t.notMatch(read(patch), /^new file mode/m, `${patch}: new files belong to extension/core/`);

@@ -56,7 +56,10 @@ export function addMachines(node: Command): void {
     .addOption(
       new Option("--set <name=value>", "a Postgres setting for every node, repeatable").argParser(setting),
     )
-    .option("--from-backup <file>", 'restore another cluster; the file is its "quorate secret backup"')
+    .option(
+      "--from-backup <file>",
+      'restore another cluster from its backups; <file> is the output of "quorate secret backup" there',
+    )
     .option("--to-time <time>", "restore to this moment (default: everything in the archive)")
     .option("--to-lsn <lsn>", "restore up to this position of the log")
     .option("--to-name <name>", "restore up to this restore point")

@@ -32,7 +32,7 @@ async function members(target: Target) {
 const ownPolicy = (): Option =>
   new Option(
     "--policy <module>",
-    "on machines: the module of the cluster's policy, if it is your own",
+    "path of your own policy module (only for clusters made by node init)",
   ).argParser((text) => absolutePolicy(text, process.cwd()));
 
 export function addOperations(program: Command): void {

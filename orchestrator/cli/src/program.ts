@@ -234,7 +234,7 @@ function addLeaderVerbs(parent: Command, words: string): void {
   verb(
     parent,
     "switchover",
-    "hand the leadership to another node; requests wait for a moment, and none fails",
+    "hand the leadership to another node; the gateways hold requests meanwhile",
     `${words} switchover --to n2`,
   )
     .option("--to <id>", "the new leader (default: the most advanced follower)")
