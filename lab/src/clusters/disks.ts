@@ -7,6 +7,7 @@ import { existsSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
 import { promisify } from "node:util";
 import { paths } from "@quorate/cli/cluster/files.ts";
+import { mountImage } from "../servers/disk.ts";
 import type { LabCluster } from "./lab-cluster.ts";
 
 const runFile = promisify(execFile);
@@ -44,7 +45,7 @@ export async function bringBackOld(lab: LabCluster, id: string): Promise<() => P
   const node = paths.node(lab.open.dir, id);
   const powerOnNew = await lab.powerOff(id);
   await runFile("cp", ["--sparse=always", lab.image(id), old]);
-  await runFile("mount", ["-o", "loop", lab.image(id), node]);
+  await mountImage(lab.image(id), node);
   for (const lost of ["data", "state"]) {
     rmSync(path.join(node, lost), { recursive: true, force: true });
   }

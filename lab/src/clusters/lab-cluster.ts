@@ -2,6 +2,7 @@
  * A cluster whose nodes and orchestrators are machines of a NetLab, each node with a disk of its own (an ext4 file
  * system in a file), kept running the way a supervisor would, and broken in every way that a test asks for.
  */
+
 import { execFile } from "node:child_process";
 import {
   chmodSync,
@@ -47,6 +48,7 @@ import {
 import { processesIn } from "@quorate/sidecar/postgres-process.ts";
 import type { ClientConfig } from "pg";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
+import { mountImage } from "../servers/disk.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
 import { quorate } from "./cluster.ts";
 import { NetLab } from "./netlab.ts";
@@ -421,7 +423,7 @@ export class LabCluster {
   }
 
   async #mount(id: string): Promise<void> {
-    await runFile("mount", ["-o", "loop", this.image(id), paths.node(this.open.dir, id)]);
+    await mountImage(this.image(id), paths.node(this.open.dir, id));
   }
 
   async #unmount(id: string): Promise<void> {

@@ -22,6 +22,13 @@ const unmountTimeoutMs = 20_000;
 /** _IOR('X', 125, __u32) with EXT4_GOING_FLAGS_NOLOGFLUSH, in the language that the build of Postgres needs anyway. */
 export const shutDown = `open(my $d, "<", $ARGV[0]) or die "$!"; my $f = pack("L", 2); ioctl($d, 0x8004587d, $f) or die "$!";`;
 
+/** `mount -o loop` would reuse the old device, and with it a dead file system, while any namespace has a copy of it. */
+export async function mountImage(image: string, directory: string): Promise<void> {
+  const device = (await run("losetup", ["--find", "--show", image])).stdout.trim();
+  // A device that is in use is detached when its last user has gone.
+  await run("mount", [device, directory]).finally(() => run("losetup", ["--detach", device]));
+}
+
 export async function makeDisk(parent: string, id: string, bytes = diskBytes): Promise<Disk> {
   const user = postgresUser();
   if (user === undefined) {
@@ -33,7 +40,7 @@ export async function makeDisk(parent: string, id: string, bytes = diskBytes): P
   await writeFile(image, "");
   await truncate(image, bytes);
   await run("mkfs.ext4", ["-q", "-F", "-m", "0", image]);
-  const mount = () => run("mount", ["-o", "loop", image, directory]);
+  const mount = () => mountImage(image, directory);
   const unmount = () =>
     poll(async () => (await run("umount", [directory], { okCodes: [0, 1, 32] })).code === 0, {
       what: `${directory} to be unused`,
