@@ -140,15 +140,12 @@ const fileNumbers: Trap = {
       tail: async () => {
         const client = await old.connect("-cstatement_timeout=10000");
         await client.query("begin");
-        for (const statement of [
-          `select max(lo_create(0)::bigint) from generate_series(1, ${manyOids})`,
-          `create unlogged table ${unlogged}_new (a int primary key, b text)`,
-          `truncate ${unlogged}`,
-        ]) {
-          if (await heldUp(client.query(statement))) {
-            return;
-          }
+        const oids = client.query(`select max(lo_create(0)::bigint) from generate_series(1, ${manyOids})`);
+        if (await heldUp(oids)) {
+          return;
         }
+        await client.query(`create unlogged table ${unlogged}_new (a int primary key, b text)`);
+        await client.query(`truncate ${unlogged}`);
         const { rows } = await client.query<{ file: string }>(
           `select pg_relation_filenode(oid) as file from pg_class where relname in ('${unlogged}', '${unlogged}_new')`,
         );

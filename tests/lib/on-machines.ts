@@ -178,9 +178,7 @@ export class OnMachines {
 
   /** The first column. */
   query(machine: string, text: string, port = 5432): Promise<unknown[]> {
-    // A gateway holds a login while the host's disk stalls.
-    const target = { connectionString: this.url(machine, port), connectionTimeoutMillis: 60_000 };
-    return withClient(target, async (client) =>
+    return withClient({ connectionString: this.url(machine, port) }, async (client) =>
       (await client.query({ text, rowMode: "array" })).rows.map(([first]) => first),
     );
   }
