@@ -5,10 +5,19 @@
  * Everything in the archive is committed (extension patch 0011), so all of it may be applied.
  */
 import { type ChildProcess, spawn } from "node:child_process";
-import { mkdirSync, openSync, readFileSync, rmSync } from "node:fs";
+import { closeSync, mkdirSync, openSync, readFileSync, rmSync } from "node:fs";
 import { chmod, chown, mkdir, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
-import { asPostgres, cleanEnvironment, lowerPriority, type PostgresOwner, poll } from "@quorate/common";
+import { isDeepStrictEqual } from "node:util";
+import {
+  asPostgres,
+  cleanEnvironment,
+  lowerPriority,
+  type PostgresOwner,
+  poll,
+  runAsPostgres,
+} from "@quorate/common";
+import { type Limits, limitsIn } from "./control-file.ts";
 import { backupErrors } from "./error-codes.ts";
 import { type LocalServer, localQuery } from "./local-sql.ts";
 import { defaultSegmentBytes } from "./wal-archive.ts";
@@ -39,9 +48,11 @@ export type ReplayOptions = {
 };
 
 const port = 5432;
+const scriptName = "pgbackrest-archive-get";
 const pollIntervalMs = 100;
 const startTimeoutMs = 24 * 3_600_000;
 const stopTimeoutMs = 600_000;
+const controlTimeoutMs = 60_000;
 
 /** Everything that was in the backup and must not work here. */
 const fixedSettings: Readonly<Record<string, string>> = {
@@ -109,7 +120,7 @@ export async function replayArchive(
   const { data, owner, target } = options;
   const scratch = `${data}.replay`;
   await makePrivate(scratch, owner);
-  const script = path.join(scratch, "pgbackrest-archive-get");
+  const script = path.join(scratch, scriptName);
   await writeFile(script, options.getScript, { mode: 0o755 });
   await chmod(script, 0o755);
   for (const file of ["standby.signal", "recovery.signal"]) {
@@ -122,17 +133,53 @@ export async function replayArchive(
   if (owner !== undefined) {
     await chown(signalFile, owner.uid, owner.gid);
   }
-  const server = start(options, scratch, script);
   try {
-    const client = replayClient(scratch);
-    await reachEnd(options, server, client);
-    await work(client);
-    await server.stop("SIGINT");
+    await replayWithinLimits(options, scratch, work);
   } finally {
-    await server.stop("SIGQUIT");
     await rm(signalFile, { force: true });
     rmSync(scratch, { recursive: true, force: true });
   }
+}
+
+/**
+ * Postgres stops replaying where the leader's limits rise above its own, and notes the new ones in pg_control. It is
+ * then started again with those. Limits only rise here, so this ends.
+ */
+async function replayWithinLimits(
+  options: ReplayOptions,
+  scratch: string,
+  work: (client: ReplayClient) => Promise<void>,
+): Promise<void> {
+  const client = replayClient(scratch);
+  let limits = await limitsOf(options, {});
+  for (;;) {
+    const server = start(options, scratch, limits);
+    try {
+      const stopped = await reachEnd(options, server, client);
+      if (stopped === null) {
+        await work(client);
+      }
+      await server.stop("SIGINT");
+      if (stopped === null) {
+        return;
+      }
+      const raised = await limitsOf(options, limits);
+      if (isDeepStrictEqual(raised, limits)) {
+        throw backupErrors.error("replay_failed", `replaying the archive: ${stopped}`);
+      }
+      limits = raised;
+    } finally {
+      await server.stop("SIGQUIT");
+    }
+  }
+}
+
+async function limitsOf({ binDir, data, osUser }: ReplayOptions, atLeast: Limits): Promise<Limits> {
+  const options = { cwd: "/", env: { LC_ALL: "C" }, timeoutMs: controlTimeoutMs };
+  const { stdout } = await runAsPostgres(path.join(binDir, "pg_controldata"), ["-D", data], options, osUser);
+  return Object.fromEntries(
+    Object.entries(limitsIn(stdout)).map(([name, value]) => [name, Math.max(value, atLeast[name] ?? 0)]),
+  );
 }
 
 async function makePrivate(directory: string, owner: PostgresOwner): Promise<void> {
@@ -148,13 +195,14 @@ type ReplayServer = {
   readonly stop: (signal: NodeJS.Signals) => Promise<void>;
 };
 
-function start(options: ReplayOptions, scratch: string, script: string): ReplayServer {
+function start(options: ReplayOptions, scratch: string, limits: Limits): ReplayServer {
   const { binDir, data, logFile, osUser, target, timeline } = options;
   const settings = {
     ...fixedSettings,
+    ...limits,
     ...targetSettings(target, timeline),
     unix_socket_directories: scratch,
-    restore_command: `${script} %f %p`,
+    restore_command: `${path.join(scratch, scriptName)} %f %p`,
     hba_file: path.join(scratch, "pg_hba.conf"),
   };
   const args = [
@@ -169,6 +217,7 @@ function start(options: ReplayOptions, scratch: string, script: string): ReplayS
     args,
     asPostgres({ stdio: ["ignore", log, log], cwd: scratch, env: cleanEnvironment() }, osUser),
   );
+  closeSync(log);
   lowerPriority(child.pid, options.niceness);
   let ended: string | null = null;
   const exited = new Promise<void>((resolve) => {
@@ -233,24 +282,33 @@ const settledMs = 500;
 
 const positionSql =
   "select pg_is_in_recovery() as recovering, coalesce(pg_last_wal_replay_lsn(), pg_current_wal_lsn())::text as lsn, " +
-  "(coalesce(pg_last_wal_replay_lsn(), pg_current_wal_lsn()) - '0/0'::pg_lsn)::text as bytes";
+  "(coalesce(pg_last_wal_replay_lsn(), pg_current_wal_lsn()) - '0/0'::pg_lsn)::text as bytes, " +
+  "case when pg_is_in_recovery() then pg_is_wal_replay_paused() end as paused";
 
-async function reachEnd(options: ReplayOptions, server: ReplayServer, client: ReplayClient): Promise<void> {
+/** Returns null, or why the replay has stopped before its end. */
+async function reachEnd(
+  options: ReplayOptions,
+  server: ReplayServer,
+  client: ReplayClient,
+): Promise<string | null> {
   const { signal, target, endLsn, onProgress } = options;
   let last = "";
   let sinceMs = 0;
-  await poll(
+  const end = await poll<string | true>(
     async () => {
       signal.throwIfAborted();
       const problem = server.problem();
       if (problem !== null) {
-        throw backupErrors.error("replay_failed", `replaying the archive: ${problem}`);
+        return problem;
       }
       // No answer: it has not reached a consistent state yet.
       const rows = await client.query(positionSql).catch(() => undefined);
       const row = rows?.[0];
       if (row === undefined) {
         return undefined;
+      }
+      if (row["paused"] === true) {
+        return `it has paused: ${lastWords(options.logFile)}`;
       }
       const lsn = String(row["lsn"]);
       onProgress?.(lsn);
@@ -268,4 +326,5 @@ async function reachEnd(options: ReplayOptions, server: ReplayServer, client: Re
     },
     { what: "the archive to be replayed", timeoutMs: startTimeoutMs, intervalMs: pollIntervalMs },
   );
+  return end === true ? null : end;
 }

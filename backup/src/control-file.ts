@@ -56,3 +56,25 @@ export function newSystemIdentifier(nowMs: number, random: number): bigint {
   const microseconds = BigInt(Math.floor(nowMs % 1000) * 1000);
   return (seconds << 32n) | (microseconds << 12n) | BigInt(random & 0xfff);
 }
+
+/** No server can replay the log of one that allows more of these. The values are pg_controldata's names for them. */
+const limitLabels = {
+  max_connections: "max_connections",
+  max_locks_per_transaction: "max_locks_per_xact",
+  max_prepared_transactions: "max_prepared_xacts",
+  max_wal_senders: "max_wal_senders",
+  max_worker_processes: "max_worker_processes",
+};
+
+/** By the name of the setting. */
+export type Limits = Readonly<Record<string, number>>;
+
+/** The limits of the server that wrote the log, from a report of pg_controldata. */
+export function limitsIn(report: string): Limits {
+  return Object.fromEntries(
+    Object.entries(limitLabels).flatMap(([name, label]) => {
+      const value = new RegExp(`^${label} setting: +(\\d+)`, "m").exec(report)?.[1];
+      return value === undefined ? [] : [[name, Number(value)]];
+    }),
+  );
+}

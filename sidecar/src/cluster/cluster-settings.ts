@@ -2,6 +2,7 @@
 import { stat } from "node:fs/promises";
 import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
+import { limitsIn } from "@quorate/backup/control-file.ts";
 import { localQuery } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll, runAsPostgres } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
@@ -56,15 +57,6 @@ export class SettingsOnTrial {
   }
 }
 
-/** Followers can't replay the log of a server that allows more of these. How pg_controldata calls them. */
-const neverLowered = {
-  max_connections: "max_connections",
-  max_locks_per_transaction: "max_locks_per_xact",
-  max_prepared_transactions: "max_prepared_xacts",
-  max_wal_senders: "max_wal_senders",
-  max_worker_processes: "max_worker_processes",
-};
-
 export async function askProgram(
   { postgres }: SidecarConfig,
   program: string,
@@ -99,10 +91,8 @@ export async function checkSettings(
     }
   }
   const control = await askProgram(config, "pg_controldata", ["-D", paths.data]).catch(() => "");
-  for (const [name, label] of Object.entries(neverLowered)) {
-    const wanted = await show(name);
-    const used = new RegExp(`^${label} setting: +(\\d+)`, "m").exec(control)?.[1];
-    if (Number(wanted) < Number(used)) {
+  for (const [name, used] of Object.entries(limitsIn(control))) {
+    if (Number(await show(name)) < used) {
       throw refuse(
         `${name} is ${used} and can only be raised, because followers can't replay the log of a server with a higher value`,
       );
