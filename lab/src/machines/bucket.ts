@@ -18,7 +18,10 @@ export async function startBucket(test: Teardown, address: string, bucket: strin
   );
   const program = fileURLToPath(import.meta.resolve("s3rver/bin/s3rver.js"));
   const options = `--directory ${root}/store --address ${address} --port ${port} --key ${pem} --cert ${pem} --no-vhost-buckets --configure-bucket ${bucket}`;
-  const server = new Service([process.execPath, program, ...options.split(" ")], process.env);
+  const server = new Service(
+    ["setpriv", "--pdeathsig=KILL", process.execPath, program, ...options.split(" ")],
+    process.env,
+  );
   test.teardown(async () => {
     server.child.kill("SIGKILL");
     await server.ended;

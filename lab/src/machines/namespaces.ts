@@ -1,6 +1,7 @@
 /**
  * A site without a container engine: each machine has namespaces for network, processes and mounts, and a file system in
- * a file. It begins with the last release, whose files are mounted over the clone's.
+ * a file. These files are in memory: on the host's one disk, whatever else writes there would stall all machines at once.
+ * The site begins with the last release, whose files are mounted over the clone's.
  */
 import { chmodSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -45,9 +46,17 @@ export async function namespaceSite(test: Teardown, names: readonly string[]): P
   mkdirSync(volume, { recursive: true, mode: 0o755 });
   const services = new Map<string, Service>();
   // A copy of other tests' mounts would keep their disks in use.
-  const tidy = `findmnt -rno TARGET | grep -E '^(${tmpdir()}|/run/netns)/' | xargs -r umount -l; echo ready; exec sleep 7200`;
+  const tidy = `findmnt -rno TARGET | grep -E '^(${tmpdir()}|/run/netns)/' | xargs -r umount -l`;
+  const disks = path.join(root, "disks");
+  const prepare = [
+    `mkdir ${disks}`,
+    `mount -t tmpfs disks ${disks}`,
+    ...names.map((name) => `mkfs.ext4 -q ${disks}/${name} 4G`),
+    "echo ready",
+    "exec sleep 7200",
+  ];
   const mounts = new Service(
-    ["setpriv", "--pdeathsig=KILL", "unshare", "--mount", "sh", "-c", tidy],
+    ["setpriv", "--pdeathsig=KILL", "unshare", "--mount", "sh", "-c", `${tidy}; ${prepare.join(" && ")}`],
     process.env,
   );
   const firstPid = (machine: string): number | undefined => {
@@ -70,7 +79,6 @@ export async function namespaceSite(test: Teardown, names: readonly string[]): P
   });
   for (const name of names) {
     mkdirSync(path.join(root, name));
-    await run("mkfs.ext4", ["-q", path.join(root, `${name}.img`), "4G"]);
   }
   const upgraded = new Set<string>();
   const envOf = (machine: string) => ({
@@ -85,7 +93,7 @@ export async function namespaceSite(test: Teardown, names: readonly string[]): P
     const binds = upgraded.has(machine)
       ? []
       : old.map((name) => `mount --bind ${root}/old/${name} '${repoRoot}/${name}'`);
-    const steps = [`mount -o loop ${root}/${machine}.img ${volume}`, ...binds, "cd", line];
+    const steps = [`mount -o loop ${disks}/${machine} ${volume}`, ...binds, "cd", line];
     const inside = [
       "unshare",
       "--ipc",
