@@ -218,6 +218,9 @@ export class CoreRunner {
     assert(pending?.request.kind === "follow" && pending.peer !== undefined, "only a follow clones");
     pending.onCloning?.();
     await this.#parts.copy(pending.request.leader, pending.peer);
+    if (this.#parts.memory.current.operatorStopped) {
+      throw new Error("the node was stopped at the end of its copy");
+    }
     await this.#parts.supervisor.start();
   }
 

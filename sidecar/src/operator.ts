@@ -66,6 +66,7 @@ export async function control(
       return (await supervisor.whenAttached(signal)) === null ? late : null;
     case "stop":
       // It was remembered and reported before, so that no orchestrator repairs it.
+      node.cancelCopy("the node is asked to stop");
       await supervisor.stop("fast");
       return null;
     case "kill":

@@ -132,7 +132,8 @@ export function sidecarHandlers(
       const { action } = request;
       const { phase } = node.supervisor;
       const needsData = action !== "start" && action !== "put_back" && action !== "clear";
-      if ((phase === "cloning" || phase === "absent") && needsData) {
+      const endsCopy = phase === "cloning" && action === "stop";
+      if ((phase === "cloning" || phase === "absent") && needsData && !endsCopy) {
         return refuse("no_data", "this node has no data yet");
       }
       const signal = AbortSignal.any([context.signal, shutdown]);

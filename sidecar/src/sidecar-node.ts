@@ -339,7 +339,6 @@ export class SidecarNode {
     await this.#options.backup?.dataMade();
   }
 
-  /** Of data, for the sake of better data. */
   cancelCopy(why: string): void {
     this.#copy.cancel(why);
   }

@@ -246,6 +246,23 @@ t.test("a copy that fails leaves nothing and can be asked for again", async (t) 
   await sidecar.until("following", (status) => status.state === "follower");
 });
 
+t.test("a stop ends a copy that would never end", async (t) => {
+  const sidecar = await started(t);
+  await sidecar.client.follow({
+    term: term(3),
+    coordinator: o1,
+    leader: nodeId("n2"),
+    host: "127.0.0.1",
+    port: 2,
+    member: false,
+  });
+  await sidecar.until("copying", (status) => status.postgres === "cloning");
+  t.match(await sidecar.client.control({ action: "stop" }), {
+    ok: true,
+    status: { postgres: "absent", operatorStopped: true },
+  });
+});
+
 t.test("what an operator stopped stays down, over a restart of the sidecar too", async (t) => {
   const sidecar = await leader(t);
   t.match(await sidecar.client.control({ action: "stop" }), {
