@@ -31,6 +31,7 @@ t.test("wrong settings are refused, taken back, or repaired", async (test) => {
       ["ssl_crl_file=/nope", /could stop all nodes/],
       ["recovery_end_command=/nope", /could stop all nodes/],
       ["archive_library=basic_archive", /could stop all nodes/],
+      ["log_directory=/nope", /could stop all nodes/],
       ["min_wal_size=16", /min_wal_size must be at least 32MB/],
       ["log_min_messages=FATAL", /must be error or a lower level/],
       ["max_connections=10", /max_connections is 100 and can only be raised/],

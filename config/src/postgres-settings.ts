@@ -61,7 +61,7 @@ export const protectedSettings: ReadonlySet<string> = new Set([
  * once, or show only at their next start or election. Then no leader could take it back.
  */
 const forOneNodeOnly =
-  /^(ssl_|archive_|restore_command$|recovery_(target|min|end)|wal_(sender|receiver|retrieve)_|(hba|ident)_file$|dynamic_library_path$|quorate\.(debug_|restoring$))/;
+  /^(ssl_|archive_|restore_command$|recovery_(target|min|end)|wal_(sender|receiver|retrieve)_|(hba|ident)_file$|dynamic_library_path$|log_(directory|filename)$|quorate\.(debug_|restoring))/;
 
 /** Two segments. */
 const leastWalMB = 32;
