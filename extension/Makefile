@@ -18,6 +18,7 @@ OBJS = \
 	src/report.o \
 	src/reads.o \
 	src/refused.o \
+	src/restoring.o \
 	src/outcome.o \
 	src/status.o \
 	src/control.o \

@@ -5,7 +5,7 @@
 import { readdirSync, readFileSync, rmSync } from "node:fs";
 import path from "node:path";
 import { paths } from "@quorate/cli/cluster/files.ts";
-import { poll } from "@quorate/common";
+import { freePortRange, poll } from "@quorate/common";
 import { contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
 import { eventsOf, metricsOf, restored, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
@@ -89,7 +89,7 @@ async function story(t: Test, cluster: TestCluster): Promise<void> {
   const expected = { "after the tail": 1000, ...before };
   t.same(await counts(cluster), expected);
 
-  const all = await restored(t, cluster, ["latest", "--set", first.label, "--check"]);
+  const all = await restored(t, cluster, ["latest", "--backup-set", first.label, "--check"]);
   t.same(await counts(all), expected, "everything that was acknowledged over all terms, nothing of the tail");
   t.same(
     await contentsOf(all.url(await all.leader())),
@@ -124,6 +124,26 @@ async function story(t: Test, cluster: TestCluster): Promise<void> {
   const refused = await quorate("restore", "latest", "--dir", cluster.dir, "--into", cluster.dir);
   t.match(refused, { code: 1, stderr: /not empty/ });
   t.equal((await quorate("backup", "verify", "--dir", cluster.dir)).code, 0);
+  await afterChanges(t, cluster);
+}
+
+/** What operators do to a cluster must not keep it from being restored. */
+async function afterChanges(t: Test, cluster: TestCluster): Promise<void> {
+  await withClient(cluster.superuser(await cluster.leader()), async (client) => {
+    await client.query("alter role app rename to shop");
+    await client.query("alter database app set statement_timeout = 1");
+  });
+  const into = `${cluster.dir}-changed`;
+  t.teardown(() => rmSync(into, { recursive: true, force: true }));
+  const options = ["--dir", cluster.dir, "--into", into, "--base-port", String(await freePortRange())];
+  t.match(await quorate("restore", "--to-name", "nosuch", ...options), {
+    code: 1,
+    stderr: /older backup with --backup-set/,
+  });
+  t.match(await quorate("restore", "latest", "--check", ...options), {
+    code: 0,
+    stdout: /amcheck finds nothing/,
+  });
 }
 
 /** Back without an operator, from backup, archive and stream; the leader sends no copy. */

@@ -13,14 +13,16 @@ import {
   asPostgres,
   cleanEnvironment,
   lowerPriority,
+  messageOf,
   type PostgresOwner,
   poll,
   runAsPostgres,
 } from "@quorate/common";
+import pg from "pg";
 import { type Limits, limitsIn } from "./control-file.ts";
 import { backupErrors } from "./error-codes.ts";
-import { type LocalServer, localQuery } from "./local-sql.ts";
-import { defaultSegmentBytes } from "./wal-archive.ts";
+import { type LocalServer, localQuery, ownSession } from "./local-sql.ts";
+import { defaultSegmentBytes, segmentNumber } from "./wal-archive.ts";
 
 export type ReplayTarget =
   /** To the end of the archive, and no further decision: the node will follow a leader. */
@@ -39,8 +41,10 @@ export type ReplayOptions = {
   readonly getScript: string;
   readonly timeline: number;
   readonly target: ReplayTarget;
-  /** For a standby: the end of the last segment in the archive. */
-  readonly endLsn: bigint | null;
+  /** The end of the last segment in the archive. */
+  readonly endLsn: bigint;
+  /** Where new tablespaces go. Unset: to the places that the WAL names, as on a follower. */
+  readonly tablespaces?: string | undefined;
   readonly logFile: string;
   readonly signal: AbortSignal;
   readonly niceness?: number | undefined;
@@ -49,13 +53,19 @@ export type ReplayOptions = {
 
 const port = 5432;
 const scriptName = "pgbackrest-archive-get";
+/** The names of the files that Postgres has got from the archive. */
+const fetchedName = "fetched";
 const pollIntervalMs = 100;
 const startTimeoutMs = 24 * 3_600_000;
 const stopTimeoutMs = 600_000;
 const controlTimeoutMs = 60_000;
 
+/** A restore runs beside a node, or on a smaller machine than the backup's. */
+export const modestMemory = { shared_buffers: "256MB", huge_pages: "off" } as const;
+
 /** Everything that was in the backup and must not work here. */
 const fixedSettings: Readonly<Record<string, string>> = {
+  ...modestMemory,
   listen_addresses: "",
   port: String(port),
   shared_preload_libraries: "quorate",
@@ -67,6 +77,8 @@ const fixedSettings: Readonly<Record<string, string>> = {
   primary_conninfo: "",
   primary_slot_name: "",
   sync_replication_slots: "off",
+  // A subscription would use the original's slot, and take its changes away.
+  max_logical_replication_workers: "0",
   hot_standby: "on",
   fsync: "off",
   full_page_writes: "on",
@@ -157,6 +169,7 @@ async function replayWithinLimits(
     try {
       const stopped = await reachEnd(options, server, client);
       if (stopped === null) {
+        checkComplete(options, scratch);
         await work(client);
       }
       await server.stop("SIGINT");
@@ -202,7 +215,8 @@ function start(options: ReplayOptions, scratch: string, limits: Limits): ReplayS
     ...limits,
     ...targetSettings(target, timeline),
     unix_socket_directories: scratch,
-    restore_command: `${path.join(scratch, scriptName)} %f %p`,
+    restore_command: `${path.join(scratch, scriptName)} %f %p && echo %f >> ${path.join(scratch, fetchedName)}`,
+    "quorate.restoring_tablespaces": options.tablespaces ?? "",
     hba_file: path.join(scratch, "pg_hba.conf"),
   };
   const args = [
@@ -273,17 +287,47 @@ function replayClient(socketDirectory: string): ReplayClient {
   const server = { socketDirectory, port };
   // Statements take as long as they take: amcheck of a large table, for instance.
   const query = (sql: string, database = "postgres") =>
-    localQuery(server, sql, { database, statementTimeoutMs: 0 });
+    localQuery(server, sql, { database, statementTimeoutMs: 0, options: ownSession });
   return { ...server, query };
 }
 
-/** A record that crosses into a segment that isn't archived yet keeps replay from reaching the very end. */
-const settledMs = 500;
+/** To Postgres, the first segment that it can't get is the end of the archive. */
+function checkComplete({ target, endLsn }: ReplayOptions, scratch: string): void {
+  if (target.kind !== "latest" && target.kind !== "standby") {
+    return;
+  }
+  const fetched =
+    readFileSync(path.join(scratch, fetchedName), { encoding: "utf8", flag: "a+" }).match(
+      /^[0-9A-F]{24}$/gm,
+    ) ?? [];
+  const endOf = (name: string): bigint =>
+    (segmentNumber(name, defaultSegmentBytes) + 1n) * BigInt(defaultSegmentBytes);
+  if (!fetched.some((name) => endOf(name) >= endLsn)) {
+    throw backupErrors.error(
+      "replay_failed",
+      `replaying the archive: it ends with segment ${fetched.sort().at(-1)}, but the repository lists later ones: run "quorate backup verify"`,
+    );
+  }
+}
 
-const positionSql =
-  "select pg_is_in_recovery() as recovering, coalesce(pg_last_wal_replay_lsn(), pg_current_wal_lsn())::text as lsn, " +
-  "(coalesce(pg_last_wal_replay_lsn(), pg_current_wal_lsn()) - '0/0'::pg_lsn)::text as bytes, " +
-  "case when pg_is_in_recovery() then pg_is_wal_replay_paused() end as paused";
+/** `starved`: a record that crosses into a segment that isn't archived yet keeps a standby from the very end. */
+const positionSql = `
+  select pg_is_in_recovery() as recovering, lsn::text, (lsn - '0/0')::text as bytes,
+    case when pg_is_in_recovery() then pg_is_wal_replay_paused() end as paused,
+    exists (select from pg_stat_activity where wait_event = 'RecoveryRetrieveRetryInterval') as starved
+  from coalesce(pg_last_wal_replay_lsn(), pg_current_wal_lsn()) as lsn`;
+
+/** Undefined: the server is starting or ending, or replay has cancelled the query. Other refusals would last. */
+async function positionOf(client: ReplayClient): Promise<Record<string, unknown> | undefined> {
+  try {
+    return (await client.query(positionSql))[0];
+  } catch (error) {
+    if (error instanceof pg.DatabaseError && !/^(57|40)/.test(error.code ?? "")) {
+      throw backupErrors.error("replay_failed", `replaying the archive: ${messageOf(error)}`);
+    }
+    return undefined;
+  }
+}
 
 /** Returns null, or why the replay has stopped before its end. */
 async function reachEnd(
@@ -292,8 +336,6 @@ async function reachEnd(
   client: ReplayClient,
 ): Promise<string | null> {
   const { signal, target, endLsn, onProgress } = options;
-  let last = "";
-  let sinceMs = 0;
   const end = await poll<string | true>(
     async () => {
       signal.throwIfAborted();
@@ -301,28 +343,17 @@ async function reachEnd(
       if (problem !== null) {
         return problem;
       }
-      // No answer: it has not reached a consistent state yet.
-      const rows = await client.query(positionSql).catch(() => undefined);
-      const row = rows?.[0];
+      const row = await positionOf(client);
       if (row === undefined) {
         return undefined;
       }
       if (row["paused"] === true) {
         return `it has paused: ${lastWords(options.logFile)}`;
       }
-      const lsn = String(row["lsn"]);
-      onProgress?.(lsn);
-      if (target.kind !== "standby") {
-        return row["recovering"] === false || undefined;
-      }
-      if (lsn !== last) {
-        last = lsn;
-        sinceMs = performance.now();
-      }
-      const leftBytes = endLsn === null ? 0n : endLsn - BigInt(String(row["bytes"]));
-      // Wherever it stops is right: it follows a leader from there.
-      const settled = performance.now() - sinceMs > settledMs;
-      return leftBytes <= 0n || (settled && leftBytes < BigInt(defaultSegmentBytes)) || undefined;
+      onProgress?.(String(row["lsn"]));
+      return target.kind === "standby"
+        ? BigInt(String(row["bytes"])) >= endLsn || row["starved"] === true
+        : row["recovering"] === false;
     },
     { what: "the archive to be replayed", timeoutMs: startTimeoutMs, intervalMs: pollIntervalMs },
   );

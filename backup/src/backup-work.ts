@@ -7,6 +7,7 @@ import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ReplayClient } from "./archive-replay.ts";
 import type { BackupFailure } from "./backup-failures.ts";
+import { ownSession } from "./local-sql.ts";
 import { BackupError, backgroundNiceness, type Pgbackrest } from "./pgbackrest.ts";
 import { type BackupPaths, otherNodeOptions, type RemotePostgres } from "./pgbackrest-conf.ts";
 import { lookForRestore, parsePercent, restoreData } from "./restore-data.ts";
@@ -146,7 +147,13 @@ export async function checkContents(
       "--heapallindexed",
       "--no-password",
     ],
-    { signal, niceness: backgroundNiceness, cwd: "/", ...(owner === undefined ? {} : { user: owner }) },
+    {
+      signal,
+      niceness: backgroundNiceness,
+      cwd: "/",
+      env: { PGOPTIONS: ownSession },
+      ...(owner === undefined ? {} : { user: owner }),
+    },
   );
 }
 

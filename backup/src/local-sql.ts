@@ -15,6 +15,23 @@ export type LocalSqlOptions = {
 /** Of a server's own archive and backups it knows best itself: it need not prove that it still leads. */
 export const readsWithoutProof = "-c quorate.read_proof=none";
 
+/** Session options that undo what is meant for applications. No such setting may stop a backup, a restore or a repair. */
+export const ownSession = [
+  "session_preload_libraries=",
+  "local_preload_libraries=",
+  "default_transaction_read_only=off",
+  "default_transaction_isolation=read\\ committed",
+  "default_tablespace=",
+  "idle_session_timeout=0",
+  "transaction_timeout=0",
+  "statement_timeout=0",
+  "lock_timeout=0",
+  "search_path=pg_catalog",
+  "log_parameter_max_length=0",
+]
+  .map((each) => `-c ${each}`)
+  .join(" ");
+
 const connectTimeoutMs = 5_000;
 const defaultStatementTimeoutMs = 60_000;
 

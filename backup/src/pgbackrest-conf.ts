@@ -266,7 +266,14 @@ export function getScript(
     `  ${known}) ;;`,
     "  *.history) exit 1 ;;",
     "esac",
-    `exec ${shellQuote(config.pgbackrest)} ${options} --archive-async=n archive-get "$1" "$2"`,
+    "for pause in 0 1 2; do",
+    "  sleep $pause",
+    `  ${shellQuote(config.pgbackrest)} ${options} --archive-async=n archive-get "$1" "$2"`,
+    "  code=$?",
+    "  [ $code -gt 1 ] || exit $code",
+    "done",
+    "# Postgres takes any code up to 125 for the end of the archive.",
+    "exit 126",
     "",
   ].join("\n");
 }

@@ -12,7 +12,7 @@ import {
 } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import { type BackupFailure, explainFailure } from "./backup-failures.ts";
-import { readsWithoutProof } from "./local-sql.ts";
+import { ownSession, readsWithoutProof } from "./local-sql.ts";
 import { type BackupPaths, repositoryPath } from "./pgbackrest-conf.ts";
 import {
   type ArchiveListing,
@@ -175,14 +175,11 @@ function neverEnded({ message }: Error): BackupFailure {
 
 const commandFailed: keyof typeof commonErrors.table = "command_failed";
 
-/** pgBackRest's session is idle while it copies, and waits for checkpoints. Timeouts for applications must not end it. */
-const sessionOptions = [
-  readsWithoutProof,
-  ...["idle_session", "statement", "transaction", "lock"].map((name) => `-c ${name}_timeout=0`),
-].join(" ");
-
 /** pgBackRest takes options from PGBACKREST_*, libpq from PG*: only the configuration file counts. */
 export function pgbackrestEnvironment(): Record<string, string | undefined> {
   const names = Object.keys(process.env).filter((name) => /^(PG|PGBACKREST_)/.test(name));
-  return { ...Object.fromEntries(names.map((name) => [name, undefined])), PGOPTIONS: sessionOptions };
+  return {
+    ...Object.fromEntries(names.map((name) => [name, undefined])),
+    PGOPTIONS: `${readsWithoutProof} ${ownSession}`,
+  };
 }

@@ -147,6 +147,7 @@ export type ReplayFromArchiveOptions = Pick<
   "config" | "stanza" | "conf" | "binDir" | "osUser" | "owner" | "data" | "logFile" | "signal"
 > & {
   readonly niceness?: number | undefined;
+  readonly tablespaces?: string;
   readonly onLsn: (lsn: string) => void;
   readonly work?: ((client: ReplayClient) => Promise<void>) | undefined;
 };
@@ -168,6 +169,7 @@ export function replayFromArchive(
     timeline,
     target,
     endLsn: (segmentNumber(lastSegment, defaultSegmentBytes) + 1n) * BigInt(defaultSegmentBytes),
+    tablespaces: options.tablespaces,
     logFile: options.logFile,
     signal: options.signal,
     niceness: options.niceness,
@@ -186,11 +188,18 @@ export async function restoreData(options: RestoreDataOptions): Promise<void> {
   try {
     await replay(plan.target);
   } catch (error) {
-    // Nothing was committed between the asked moment and the end of the archive: its end is that moment.
     const early = /before configured recovery target was reached/.test(messageOf(error));
+    if (early && plan.target.kind === "name") {
+      throw backupErrors.error(
+        "nothing_to_restore",
+        `the archive has no restore point "${plan.target.name}" after backup ${plan.backup.label}. ` +
+          'If the point is older, choose an older backup with --backup-set: "quorate backup list" shows them',
+      );
+    }
     if (!early || plan.target.kind !== "time") {
       throw error;
     }
+    // Nothing was committed between the asked moment and the end of the archive: its end is that moment.
     await replay({ kind: "latest" });
   }
 }

@@ -26,6 +26,7 @@ char	   *quorate_control_socket = NULL;
 bool		quorate_member = false;
 bool		quorate_observer = false;
 bool		quorate_restoring = false;
+char	   *quorate_restoring_tablespaces = NULL;
 bool		quorate_control = false;
 int			quorate_max_clients = 16;
 
@@ -94,6 +95,12 @@ quorate_define_settings(void)
 							 &quorate_restoring, false,
 							 PGC_POSTMASTER, GUC_NOT_IN_SAMPLE,
 							 NULL, NULL, NULL);
+	DefineCustomStringVariable("quorate.restoring_tablespaces",
+							   "Directory for the tablespaces that replaying an archive creates.",
+							   "Only with quorate.restoring. Empty: the places that the WAL names.",
+							   &quorate_restoring_tablespaces, "",
+							   PGC_POSTMASTER, GUC_NOT_IN_SAMPLE,
+							   NULL, NULL, NULL);
 	DefineCustomIntVariable("quorate.max_uncommitted_wal",
 							"How much WAL a leader may write beyond what the quorum has committed.",
 							"Beyond it, writers wait. 0: only the buffer pool limits it.",

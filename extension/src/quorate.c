@@ -130,7 +130,10 @@ _PG_init(void)
 
 	/* A server that only replays an archive is part of no cohort. */
 	if (quorate_restoring)
+	{
+		quorate_install_restoring();
 		return;
+	}
 
 	quorate_install_quiesce_hooks();
 	quorate_install_read_hooks();

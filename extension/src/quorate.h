@@ -137,6 +137,7 @@ extern char *quorate_control_socket;
 extern bool quorate_member;
 extern bool quorate_observer;
 extern bool quorate_restoring;
+extern char *quorate_restoring_tablespaces;
 extern bool quorate_control;
 extern int	quorate_max_clients;
 
@@ -204,6 +205,9 @@ extern void quorate_note_read(void);
 extern void quorate_note_function(Oid function);
 extern void quorate_note_utility(Node *statement);
 extern void quorate_note_write(PlannedStmt *plan);
+
+/* restoring.c */
+extern void quorate_install_restoring(void);
 
 /* refused.c */
 extern void quorate_install_refused(void);

@@ -63,6 +63,7 @@ export function addMachines(node: Command): void {
     .option("--to-time <time>", "restore to this moment (default: everything in the archive)")
     .option("--to-lsn <lsn>", "restore up to this position of the log")
     .option("--to-name <name>", "restore up to this restore point")
+    .option("--backup-set <label>", "restore this backup instead of the newest possible one")
     .action(async (options) => (await verbs()).init(options));
   making(
     onMachine(

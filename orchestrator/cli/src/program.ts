@@ -298,7 +298,7 @@ function addBackups(program: Command): void {
     .option("--to-time <time>", "restore to this moment (UTC, or with a zone like +02)")
     .option("--to-lsn <lsn>", "restore up to this position of the log")
     .option("--to-name <name>", "restore up to this restore point (pg_create_restore_point)")
-    .option("--set <label>", "use this backup instead of the newest possible one")
+    .option("--backup-set <label>", "use this backup instead of the newest possible one")
     .option("--name <cluster>", "name of the new cluster (default: <this one>-restored)")
     .addOption(
       new Option("--nodes <count>", "number of nodes (default: as in this cluster)").argParser(

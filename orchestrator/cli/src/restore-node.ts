@@ -87,9 +87,10 @@ async function becomeOther(
   client: ReplayClient,
   { app, replication, monitor, gateway }: SidecarConfig,
 ): Promise<Settings> {
-  for (const { user, passwordFile } of [app, replication, monitor, gateway].filter(
-    (each) => each !== undefined,
-  )) {
+  const roles = (await client.query("select rolname from pg_roles")).map(({ rolname }) => rolname);
+  const logins = [app, replication, monitor, gateway].filter((each) => each !== undefined);
+  // The role of applications may have been renamed or dropped.
+  for (const { user, passwordFile } of logins.filter((each) => roles.includes(each.user))) {
     await client.query(
       `alter role ${pg.escapeIdentifier(user)} password '${scramVerifier(readSecret(passwordFile, user))}'`,
     );

@@ -37,7 +37,7 @@ export type RestoreRequest = {
   readonly toLsn?: string | undefined;
   readonly toName?: string | undefined;
   /** This backup and no other. */
-  readonly set?: string;
+  readonly backupSet?: string | undefined;
   readonly nodes?: number;
   readonly basePort?: number;
   readonly name?: string;
@@ -118,7 +118,7 @@ export async function restore(
       await archiveNow(original, say);
     }
     const running = request.dryRun === true ? await runningCluster(original) : undefined;
-    const found = await lookForRestore(source.pgbackrest, target, request.set, running);
+    const found = await lookForRestore(source.pgbackrest, target, request.backupSet, running);
     showPlan(found, request, say);
     if (request.dryRun === true) {
       if (running !== undefined) {
@@ -140,15 +140,19 @@ async function prepareForMachines(
   request: RestoreRequest,
   say: (line: string) => void,
 ): Promise<void> {
-  if ((request.into ?? request.set ?? request.nodes ?? request.basePort ?? request.check) !== undefined) {
-    throw bad("--into, --set, --nodes, --base-port and --check are for local clusters: leave them out");
+  if ((request.into ?? request.nodes ?? request.basePort ?? request.check) !== undefined) {
+    throw bad("--into, --nodes, --base-port and --check are for local clusters: leave them out");
   }
   await archiveNow(original, say);
-  const plan = await manage(grpcAddress(await anyNode(original)), "planRestore", { target });
+  const plan = await manage(grpcAddress(await anyNode(original)), "planRestore", {
+    target,
+    set: request.backupSet,
+  });
   const flags = {
     "to-time": request.toTime,
     "to-lsn": request.toLsn,
     "to-name": request.toName,
+    "backup-set": request.backupSet,
     cluster: request.name,
   };
   const given = Object.entries(flags).flatMap(([name, value]) =>

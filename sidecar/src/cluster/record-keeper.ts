@@ -2,7 +2,7 @@
  * The cluster's record on one node. The leader changes it in its database, so a change is as safe as any commit. Every
  * node keeps a copy in a file, because it needs the settings and the other nodes' addresses before Postgres runs.
  */
-import { type LocalServer, localQuery } from "@quorate/backup/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { type Logger, readCheckedJson, writeCheckedJson } from "@quorate/common";
 import {
   type ClusterRecord,
@@ -31,17 +31,6 @@ export type RecordKeeperOptions = {
 };
 
 const askTimeoutMs = 2_000;
-/** No setting may keep operators from taking it back. */
-const ownSettings = [
-  "session_preload_libraries=",
-  "local_preload_libraries=",
-  "default_transaction_read_only=off",
-  "default_tablespace=",
-  "idle_session_timeout=0",
-  "transaction_timeout=0",
-  "search_path=pg_catalog",
-  "log_parameter_max_length=0",
-];
 
 /**
  * Whoever can write the row can invite a machine. Row security keeps pg_read_all_data and pg_write_all_data out, and the
@@ -170,8 +159,11 @@ export class RecordKeeper {
   }
 
   #sql(text: string, values: readonly string[] = []): ReturnType<typeof localQuery> {
-    const options = ownSettings.map((each) => `-c ${each}`).join(" ");
-    return localQuery(this.#options.postgres, text, { values, options, applicationName: "quorate record" });
+    return localQuery(this.#options.postgres, text, {
+      values,
+      options: ownSession,
+      applicationName: "quorate record",
+    });
   }
 
   #copy(record: ClusterRecord): Promise<void> {

@@ -4,7 +4,8 @@
  */
 import { readdir, readFile, rm } from "node:fs/promises";
 import path from "node:path";
-import { newSystemIdentifier, withSystemIdentifier } from "@quorate/backup/control-file.ts";
+import { modestMemory } from "@quorate/backup/archive-replay.ts";
+import { limitsIn, newSystemIdentifier, withSystemIdentifier } from "@quorate/backup/control-file.ts";
 import { run, writeCheckedJson, writeDurable } from "@quorate/common";
 
 export type NewIdentityOptions = {
@@ -23,6 +24,15 @@ export type NewIdentity = {
   readonly timeline: number;
 };
 
+/** A node can't start with lower limits than the last server had. With these, every node can. */
+const leastLimits = {
+  max_connections: 1,
+  max_locks_per_transaction: 10,
+  max_prepared_transactions: 0,
+  max_wal_senders: 0,
+  max_worker_processes: 0,
+};
+
 /** Of a server that was shut down in good order. */
 export async function giveNewIdentity(options: NewIdentityOptions): Promise<NewIdentity> {
   const { data, binDir, owner, nowMs, random } = options;
@@ -34,10 +44,24 @@ export async function giveNewIdentity(options: NewIdentityOptions): Promise<NewI
     owner === undefined ? {} : { owner },
   );
   const as = { cwd: "/", ...(owner === undefined ? {} : { user: owner }) };
+  const controlData = async (): Promise<string> =>
+    (await run(path.join(binDir, "pg_controldata"), ["-D", data], { ...as, env: { LC_ALL: "C" } })).stdout;
+  const hasPrepared = (await readdir(path.join(data, "pg_twophase"))).length > 0;
+  const limits = hasPrepared ? limitsIn(await controlData()) : leastLimits;
   // The log of the old cluster carries the old identifier: begin a new one.
   await run(path.join(binDir, "pg_resetwal"), ["-D", data], as);
   // pg_resetwal notes wal_level "minimal", from which no standby would start: say once what it really is.
-  const settings = ["wal_level=logical", "shared_preload_libraries=", "archive_mode=off", "exit_on_error=on"];
+  const settings = [
+    ...[
+      "wal_level=logical",
+      "archive_mode=off",
+      "exit_on_error=on",
+      "statement_timeout=0",
+      "transaction_timeout=0",
+    ],
+    ...["shared", "session", "local"].map((kind) => `${kind}_preload_libraries=`),
+    ...Object.entries({ ...modestMemory, ...limits }).map(([name, value]) => `${name}=${value}`),
+  ];
   await run(
     path.join(binDir, "postgres"),
     ["--single", "-D", data, ...settings.flatMap((each) => ["-c", each]), "postgres"],
@@ -53,10 +77,7 @@ export async function giveNewIdentity(options: NewIdentityOptions): Promise<NewI
   for (const name of ["backup_label.old", "tablespace_map.old", "standby.signal", "recovery.signal"]) {
     await rm(path.join(data, name), { force: true });
   }
-  const { stdout } = await run(path.join(binDir, "pg_controldata"), ["-D", data], {
-    ...as,
-    env: { LC_ALL: "C" },
-  });
+  const stdout = await controlData();
   const read = (name: string): string => new RegExp(`^${name}:\\s+(\\S+)`, "m").exec(stdout)?.[1] ?? "";
   if (read("Database system identifier") !== String(identifier)) {
     throw new Error("pg_resetwal did not keep the new system identifier");

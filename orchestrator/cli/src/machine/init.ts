@@ -40,7 +40,7 @@ import {
 } from "./node-files.ts";
 import { bad, parseAddresses, portsFrom } from "./places.ts";
 
-export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName"> & {
+export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName" | "backupSet"> & {
   readonly machine: Machine;
   readonly wish: NodeWish;
   readonly cluster?: string | undefined;
@@ -107,9 +107,9 @@ async function checkSetting(name: string, value: Setting): Promise<void> {
 }
 
 async function checkRequest(request: InitRequest): Promise<void> {
-  const { settings, tokens, peers, shared, fromBackup, toTime, toLsn, toName } = request;
-  if (fromBackup === undefined && (toTime ?? toLsn ?? toName) !== undefined) {
-    throw bad("--to-time, --to-lsn and --to-name need --from-backup");
+  const { settings, tokens, peers, shared, fromBackup, toTime, toLsn, toName, backupSet } = request;
+  if (fromBackup === undefined && (toTime ?? toLsn ?? toName ?? backupSet) !== undefined) {
+    throw bad("--to-time, --to-lsn, --to-name and --backup-set need --from-backup");
   }
   if (tokens.some((token) => token.length < shortestToken) || new Set(tokens).size < tokens.length) {
     throw bad(
@@ -197,7 +197,7 @@ async function restoreFrom(origin: Shared, config: SidecarConfig, request: InitR
     const section = backupConfigSchema.parse({ ...origin.backup, pgbackrest: await pgbackrestProgram() });
     const backup = absoluteBackupConfig(section, (file) => path.resolve(scratch, file));
     return await withRepository({ ...config, cluster: origin.cluster, backup }, async (source) => {
-      const found = await lookForRestore(source.pgbackrest, target);
+      const found = await lookForRestore(source.pgbackrest, target, request.backupSet);
       const { backup: used, segments, archivedUntilMs } = found.plan;
       say(
         `restoring backup ${used.label} and up to ${segments} segments of WAL; the archive reaches ${new Date(archivedUntilMs).toISOString()}`,

@@ -50,6 +50,7 @@ const variables = [
   "toTime",
   "toLsn",
   "toName",
+  "backupSet",
 ] as const;
 
 /** Takes them out of the environment, so that Postgres doesn't inherit secrets. */
