@@ -26,6 +26,9 @@ services:
       QUORATE_INIT: cluster
       # If n1 loses its volume, it makes no second cluster while one of these runs.
       QUORATE_PEERS: n2,n3
+      # Then it joins them, with a token of "quorate node replace n1" in .env.
+      QUORATE_JOIN: ${QUORATE_TOKEN_N1:+n2,n3}
+      QUORATE_TOKEN: ${QUORATE_TOKEN_N1:-}
       QUORATE_TOKENS: ${QUORATE_TOKEN_N2:?see the top of compose.yaml},${QUORATE_TOKEN_N3}
       QUORATE_APP_PASSWORD: ${QUORATE_APP_PASSWORD:?see the top of compose.yaml}
       QUORATE_BACKUP: /var/backups/quorate

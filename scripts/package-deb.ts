@@ -113,6 +113,8 @@ async function makePackage(work: string, options: Options): Promise<string> {
     await call(repoRoot, "install", "-D", `--mode=${mode}`, from, path.join(tree, to));
   }
   await addSources(root, version);
+  // Messages name its pages.
+  await copy(path.join(repoRoot, "docs"), path.join(root, "docs"));
   await addPgbackrest(tree);
   const binaries = await addPostgres(postgres.prefix, path.join(root, "postgres"));
   await copy(path.join(postgres.sourceTree, "COPYRIGHT"), path.join(root, "postgres/COPYRIGHT"));

@@ -151,7 +151,7 @@ const everyVerb: Step = async (test, on) => {
     ["role password shop", /new password/],
     ["database create shop --owner shop", /made the database/],
     ["database list", /shop +shop/],
-    ["psql -- -Atc 'select current_user'", /^app$/],
+    ["psql -Atc 'select current_user'", /^app$/],
     ["psql --superuser -- -Atc \"select repeat('x', 5000000)\" | wc -c", /^5000001$/],
     ["cluster settings", /work_mem = 17MB/],
     ["certs renew", /n3 has new certificates/],

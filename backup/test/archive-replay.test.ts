@@ -65,7 +65,11 @@ async function optionsFor(target: ReplayTarget, last = ""): Promise<ReplayOption
     `exec cp ${inside("data/pg_wal")}/"$6" "$7"`,
   ];
   writeFileSync(pgbackrest, lines.join("\n"), { mode: 0o755 });
-  const config = backupConfigSchema.parse({ pgbackrest, cipherKeyFile: "key", repository: { type: "posix", path: "/" } });
+  const config = backupConfigSchema.parse({
+    pgbackrest,
+    cipherKeyFile: "key",
+    repository: { type: "posix", path: "/" },
+  });
   return {
     binDir: bin,
     data,

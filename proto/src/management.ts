@@ -56,12 +56,13 @@ async function perform(call: ServerUnaryCall<Asked, Answered>, options: Manageme
   if (!Object.hasOwn(operations, name)) {
     throw protoErrors.error("rpc_protocol", `this node's release has no operation ${name}: upgrade the node`);
   }
-  if (!openOperations.has(name)) {
-    options.asked(admit(call, options), name);
-  }
+  const operator = openOperations.has(name) ? undefined : admit(call, options);
   const abort = new AbortController();
   call.on("cancelled", () => abort.abort());
   const request = operations[name][0].parse(JSON.parse(call.request.json));
+  if (operator !== undefined) {
+    options.asked(operator, "dryRun" in request && request.dryRun === true ? `${name} (dry run)` : name);
+  }
   return await options.handlers[name](request as never, abort.signal);
 }
 

@@ -118,6 +118,9 @@ function missingNodes(picture: ClusterPicture): string[] {
   return [
     `NO WRITE IS POSSIBLE: ${who} needs ${sayRule(first.rule)}. Missing: ${missing.map(({ id }) => id).join(", ")}.`,
     ...missing.map(howToBringBack),
+    ...(missing.some(({ problem }) => problem !== null)
+      ? ['If machines are lost for good, see "Too many machines are gone" in docs/recover.md.']
+      : []),
   ];
 }
 

@@ -212,7 +212,8 @@ function addConnecting(program: Command, exit: Exit): void {
     .addOption(roleOption())
     .option("--node <id>", "connect to this node, whatever its role")
     .option("--superuser", "as user postgres, who may make roles, databases and extensions")
-    .argument("[arguments...]", "passed on to psql; write -- before them")
+    .argument("[arguments...]", "passed on to psql, after the options above")
+    .allowUnknownOption()
     .passThroughOptions()
     .action(async (args: string[], options) => {
       const { psql } = await import("./connect.ts");

@@ -167,6 +167,9 @@ async function prepareForMachines(
   );
   say('Save "quorate secret backup" as backup.json on the first new machine, and run there:');
   say(`  ${command}`);
+  say(
+    "ADDRESS is that machine's. PLACE is for the new cluster's backups, and may be the old one. Add --systemd if it has the package.",
+  );
   if (request.json === true) {
     console.log(JSON.stringify({ ...plan, command }, undefined, 2));
   }

@@ -286,7 +286,11 @@ const allColumns: readonly Column[] = [
 
 function noteOf(node: NodePicture): string {
   if (node.problem !== null) {
-    return node.problem;
+    // What gRPC says about its own workings helps nobody here. --json has it.
+    return node.problem.replace(
+      /[.,]? ?(?:Resolution note|name resolution:|Waiting for LB|LB pick|remote_addr).*/s,
+      "",
+    );
   }
   if (node.operatorStopped) {
     return "stopped by an operator";

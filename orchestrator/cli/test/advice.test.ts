@@ -119,3 +119,12 @@ t.test("nodes that are missing are named, with the way back", async (test) => {
   const made = picture(n1, stopped, down).made;
   test.match(formatPicture(made), /^NO WRITE IS POSSIBLE: .*\n.*\n.*\n\ncluster main: leader n1/);
 });
+
+t.test("machines that don't answer may be gone for good", async (test) => {
+  const problem = "its sidecar doesn't answer: No connection established. Resolution note: ";
+  const place = { zone: "a", host: "127.0.0.1", port: 5501 };
+  const silent = ["n2", "n3"].map((id): Sighting => ({ id, ...place, status: undefined, problem }));
+  const shown = formatPicture(pictureOf("main", [{ id: "n1", ...place, status: n1 }, ...silent]));
+  test.match(shown, /"Too many machines are gone" in docs\/recover\.md/);
+  test.match(shown, /No connection established$/m);
+});

@@ -1,6 +1,6 @@
 /** What init, join and upgrade refuse, without a cluster. */
 import { once } from "node:events";
-import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { chmodSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:https";
 import { tmpdir } from "node:os";
 import path from "node:path";
@@ -11,7 +11,7 @@ import { paths, writeCluster } from "../src/cluster/files.ts";
 import { planCluster } from "../src/cluster/plan.ts";
 import { addNode } from "../src/cohort.ts";
 import { backupOption } from "../src/machine/backup-option.ts";
-import { joinNode } from "../src/machine/join.ts";
+import { checkShared, joinNode } from "../src/machine/join.ts";
 import { parseAddresses, portsFrom } from "../src/machine/places.ts";
 import { workTogether } from "../src/upgrade.ts";
 
@@ -51,6 +51,17 @@ t.test("node add writes nothing for nodes that this machine doesn't run", async 
   });
   await test.rejects(addNode(cluster, {}), /on several machines/);
   test.notMatch(readFileSync(paths.clusterFile(dir), "utf8"), /n4/);
+});
+
+t.test("a machine joins only if it can write the shared backups", async (test) => {
+  const shared = mkdtempSync(path.join(tmpdir(), "quorate-shared-"));
+  test.teardown(() => rmSync(shared, { recursive: true }));
+  chmodSync(shared, 0o755);
+  await test.rejects(checkShared(shared), /mount it here/);
+  mkdirSync(path.join(shared, "repository"), { mode: 0o555 });
+  await test.rejects(checkShared(shared), /can't write the backups/);
+  chmodSync(path.join(shared, "repository"), 0o777);
+  await test.resolves(checkShared(shared), "control");
 });
 
 t.test("addresses, buckets, releases", async (test) => {

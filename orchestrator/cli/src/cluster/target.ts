@@ -2,7 +2,7 @@
 import { accessSync, constants, existsSync, mkdirSync } from "node:fs";
 import { homedir } from "node:os";
 import path from "node:path";
-import { livePid, messageOf, readCheckedJson, readTlsFiles, type TlsFiles } from "@quorate/common";
+import { codeOf, livePid, messageOf, readCheckedJson, readTlsFiles, type TlsFiles } from "@quorate/common";
 import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
@@ -140,11 +140,27 @@ export function leaveContext(dir: string): boolean {
   return !("dir" in before) || clusterExists(before.dir) || isNode(before.dir);
 }
 
+/** The package closes the node's place to other users. */
+function mayHideNode(): boolean {
+  try {
+    accessSync(systemNodeDir);
+    return false;
+  } catch (error) {
+    return codeOf(error) === "EACCES";
+  }
+}
+
 export async function findCluster(target: Target): Promise<OpenCluster> {
   refuseToGuess(target);
   const context = contextOf(target);
   if ("dir" in context) {
     const { dir } = context;
+    if (target.dir === undefined && !isNode(dir) && !clusterExists(dir) && mayHideNode()) {
+      throw cliErrors.error(
+        "no_cluster",
+        `only root can use this machine's node: run the command with sudo. Or name a node with --at and --cert`,
+      );
+    }
     return isNode(dir)
       ? discover(await sidecarsKnownIn(dir), path.join(dir, machineFiles.operator))
       : openCluster(dir);

@@ -1,11 +1,19 @@
 /** quorate node join: the new machine's half of a join (config/src/joining.ts). */
 
 import { once } from "node:events";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readFileSync, statSync } from "node:fs";
 import type { IncomingMessage } from "node:http";
 import { type RequestOptions, request } from "node:https";
 import path from "node:path";
-import { messageOf, QuorateError, removeDurable, sleep, writeDurable } from "@quorate/common";
+import {
+  messageOf,
+  postgresUser,
+  QuorateError,
+  removeDurable,
+  runAsPostgres,
+  sleep,
+  writeDurable,
+} from "@quorate/common";
 import {
   handleOf,
   type JoinRequest,
@@ -144,15 +152,30 @@ export async function planJoin(options: JoinOptions) {
   return { claim, machine, planned, text: await configText(machine, planned) };
 }
 
+/** A leader that can't write there archives nothing. */
+export async function checkShared(directory: string): Promise<void> {
+  const repository = path.join(directory, "repository");
+  if (!existsSync(repository)) {
+    throw bad(
+      `the cluster's backups are in ${directory}, which all machines must share: mount it here, then run the same command again`,
+    );
+  }
+  await runAsPostgres("test", ["-w", repository], { cwd: "/" }).catch(() => {
+    const own = postgresUser()?.uid ?? process.getuid?.();
+    throw bad(
+      `this node would run as user ${own}, who can't write the backups in ${directory}: they belong to user ${statSync(repository).uid}. ` +
+        'Give the user postgres the same number on all machines ("usermod --uid"), then run the same command again',
+    );
+  });
+}
+
 export async function joinNode(options: JoinOptions): Promise<Welcome> {
   checkEmpty(options.machine.dir);
   const { claim, machine, planned } = await planJoin(options);
   await checkMachine(machine);
   const repository = planned.shared.backup?.["repository"] as { type: string; path: string } | undefined;
-  if (repository?.type === "posix" && !existsSync(path.join(repository.path, "repository"))) {
-    throw bad(
-      `the cluster's backups are in ${repository.path}, which all machines must share: mount it here, then run the same command again`,
-    );
+  if (repository?.type === "posix") {
+    await checkShared(repository.path);
   }
   return inNewDirectory(machine.dir, async () => {
     await writeDurable(claimFile(machine.dir), claim);

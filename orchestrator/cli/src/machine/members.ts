@@ -70,6 +70,7 @@ async function invite(
   const token = await manage(grpcAddress(leader), "invite", request);
   say("Within an hour, run this on the new machine (with --systemd if it has the package):");
   say(`  quorate node join ${formatAddress(leader)} --token ${token}`);
+  say(`For a container, set QUORATE_JOIN=${formatAddress(leader)} and QUORATE_TOKEN to this token.`);
   addToAnswer({ address: formatAddress(leader), token });
 }
 

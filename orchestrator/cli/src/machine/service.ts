@@ -68,14 +68,16 @@ export async function startBySystemd(dir: string, id: string): Promise<void> {
         node.id === id && (node.role === "leader" || node.streaming || node.clone !== null || isStuck(node)),
     );
   };
-  const { role, clone } = await poll(working, {
+  const { role, clone, streaming } = await poll(working, {
     what: `${id} to start ("journalctl -u quorate" and "quorate status" say why)`,
     timeoutMs: startTimeoutMs,
     intervalMs: 500,
   });
   say(
-    clone === null
-      ? `${id} has started; its role: ${role}.`
-      : `${id} copies its data. "quorate status" shows the progress.`,
+    clone !== null
+      ? `${id} copies its data. "quorate status" shows the progress.`
+      : role === "leader" || streaming
+        ? `${id} has started; its role: ${role}.`
+        : `${id} has started, and waits. "quorate status" says for what.`,
   );
 }
