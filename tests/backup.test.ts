@@ -131,7 +131,11 @@ async function story(t: Test, cluster: TestCluster): Promise<void> {
 async function afterChanges(t: Test, cluster: TestCluster): Promise<void> {
   await withClient(cluster.superuser(await cluster.leader()), async (client) => {
     await client.query("alter role app rename to shop");
+    await client.query(
+      "create subscription feed connection 'port=1' publication feed with (connect = false)",
+    );
     await client.query("alter database app set statement_timeout = 1");
+    await client.query("alter database app set role = shop");
   });
   const into = `${cluster.dir}-changed`;
   t.teardown(() => rmSync(into, { recursive: true, force: true }));
@@ -143,6 +147,7 @@ async function afterChanges(t: Test, cluster: TestCluster): Promise<void> {
   t.match(await quorate("restore", "latest", "--check", ...options), {
     code: 0,
     stdout: /amcheck finds nothing/,
+    stderr: /feed in app is disabled, and no longer uses the slot feed/,
   });
 }
 

@@ -90,7 +90,8 @@ const fixedSettings: Readonly<Record<string, string>> = {
   log_min_messages: "warning",
   external_pid_file: "",
   ssl: "off",
-  recovery_target_inclusive: "on",
+  // A standby that lacks a segment then rests, which is how its end is recognized.
+  wal_retrieve_retry_interval: "1h",
   recovery_end_command: "",
   archive_cleanup_command: "",
 };
@@ -105,7 +106,12 @@ const targetNames = [
 
 /** In this order: Postgres takes even an empty target behind another one for a second target. */
 export function targetSettings(target: ReplayTarget, timeline: number): Record<string, string> {
-  const base = { recovery_target_timeline: String(timeline), recovery_target_action: "promote" };
+  const base = {
+    recovery_target_timeline: String(timeline),
+    recovery_target_action: "promote",
+    // A record that begins at an LSN comes after that position.
+    recovery_target_inclusive: target.kind === "lsn" ? "off" : "on",
+  };
   const only = (name: (typeof targetNames)[number] | null, value: string): Record<string, string> => ({
     ...base,
     ...Object.fromEntries(targetNames.filter((each) => each !== name).map((each) => [each, ""])),

@@ -129,6 +129,18 @@ export function judgeVerify(report: string): string {
   );
 }
 
+/** A function in an index may never return. */
+const checkTimeoutMs = 24 * 3_600_000;
+
+/** Nobody would ever release their locks in a copy. */
+export async function rollBackPrepared(client: ReplayClient): Promise<void> {
+  for (const { gid, database } of await client.query(
+    "select quote_literal(gid) as gid, database from pg_prepared_xacts",
+  )) {
+    await client.query(`rollback prepared ${gid}`, String(database));
+  }
+}
+
 /** amcheck of every table and B-tree, heap contents against the indexes. */
 export async function checkContents(
   binDir: string,
@@ -151,7 +163,8 @@ export async function checkContents(
       signal,
       niceness: backgroundNiceness,
       cwd: "/",
-      env: { PGOPTIONS: ownSession },
+      env: { PGOPTIONS: `${ownSession} -c lock_timeout=1min` },
+      timeoutMs: checkTimeoutMs,
       ...(owner === undefined ? {} : { user: owner }),
     },
   );
@@ -184,7 +197,10 @@ export function runRestoreTest(work: BackupWork): Promise<Outcome> {
             work.onPercent(progress.totalBytes === 0 ? 0 : (100 * progress.doneBytes) / progress.totalBytes);
           }
         },
-        work: (client) => checkContents(config.postgres.binDir, client, owner, signal),
+        work: async (client) => {
+          await rollBackPrepared(client);
+          await checkContents(config.postgres.binDir, client, owner, signal);
+        },
       });
     } finally {
       await rm(paths.scratch, { recursive: true, force: true });

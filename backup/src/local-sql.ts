@@ -17,6 +17,7 @@ export const readsWithoutProof = "-c quorate.read_proof=none";
 
 /** Session options that undo what is meant for applications. No such setting may stop a backup, a restore or a repair. */
 export const ownSession = [
+  "role=none",
   "session_preload_libraries=",
   "local_preload_libraries=",
   "default_transaction_read_only=off",

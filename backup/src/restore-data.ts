@@ -178,7 +178,8 @@ export function replayFromArchive(
   return replayArchive(replay, work);
 }
 
-export async function restoreData(options: RestoreDataOptions): Promise<void> {
+/** "archive": it ended before a commit showed that the asked moment had been reached. */
+export async function restoreData(options: RestoreDataOptions): Promise<"target" | "archive"> {
   const { source, onProgress } = options;
   const { plan, listing } = source;
   await restoreFiles(options);
@@ -187,6 +188,7 @@ export async function restoreData(options: RestoreDataOptions): Promise<void> {
     replayFromArchive({ ...options, onLsn }, plan, listing, target);
   try {
     await replay(plan.target);
+    return "target";
   } catch (error) {
     const early = /before configured recovery target was reached/.test(messageOf(error));
     if (early && plan.target.kind === "name") {
@@ -199,7 +201,13 @@ export async function restoreData(options: RestoreDataOptions): Promise<void> {
     if (!early || plan.target.kind !== "time") {
       throw error;
     }
-    // Nothing was committed between the asked moment and the end of the archive: its end is that moment.
+    if (plan.missing.length > 0) {
+      throw backupErrors.error(
+        "archive_gap",
+        `the archive lacks ${plan.missing[0]}, and the WAL before it doesn't reach ${plan.target.time}: choose an earlier target, or one after a newer backup`,
+      );
+    }
     await replay({ kind: "latest" });
+    return "archive";
   }
 }

@@ -8,7 +8,9 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { type ReplayOptions, type ReplayTarget, replayArchive } from "../src/archive-replay.ts";
+import { rollBackPrepared } from "../src/backup-work.ts";
 import { getScript } from "../src/pgbackrest-conf.ts";
+import { restoreData } from "../src/restore-data.ts";
 
 const server = await startPostgres({ wal_keep_size: "1GB", wal_init_zero: "off" });
 t.teardown(() => server.stop());
@@ -27,7 +29,7 @@ const copy = ["-D", inside("backup"), "--checkpoint=fast", "--no-sync", "--wal-m
 await runAsPostgres(path.join(bin, "pg_basebackup"), [...login, ...copy]);
 await appendFile(
   inside("backup/postgresql.conf"),
-  "default_transaction_isolation = serializable\nsession_preload_libraries = gone\nshared_buffers = 1TB\n",
+  "default_transaction_isolation = serializable\nsession_preload_libraries = gone\nshared_buffers = 1TB\nwal_retrieve_retry_interval = 100ms\n",
 );
 
 await runAsPostgres("mkdir", [inside("space")]);
@@ -43,7 +45,10 @@ await server.sql(`
   alter subscription feed enable;
   select pg_create_restore_point('both');
   select pg_switch_wal();
-  insert into story values ('later')`);
+  begin; create table locked (); prepare transaction 'open'`);
+const beforeCommit = await server.sql(
+  "begin; insert into story values ('later'); select pg_current_wal_insert_lsn(); commit",
+);
 const [lastSegment, end] = (
   await server.sql("select pg_walfile_name(lsn), ceil((lsn - '0/0') / 16777216) from pg_switch_wal() lsn")
 ).split("|");
@@ -89,6 +94,7 @@ const targets: readonly (readonly [ReplayTarget, number])[] = [
   [{ kind: "standby" }, 3],
   [{ kind: "latest" }, 3],
   [{ kind: "name", name: "both" }, 2],
+  [{ kind: "lsn", lsn: beforeCommit }, 2],
 ];
 
 for (const [target, rows] of targets) {
@@ -100,15 +106,21 @@ for (const [target, rows] of targets) {
       test.match(readlinkSync(`${options.data}/pg_tblspc/${space?.["oid"]}`), `${options.tablespaces}/`);
       const launchers = "select from pg_stat_activity where backend_type like 'logical replication%'";
       test.same(await client.query(launchers), [], "no subscription runs");
+      if (target.kind === "latest") {
+        test.equal((await client.query("table pg_prepared_xacts")).length, 1);
+        await rollBackPrepared(client);
+        test.same(await client.query("table pg_prepared_xacts"), []);
+      }
     });
   });
 }
 
 t.test("a segment that can't be fetched is not the end of the archive", async (test) => {
   const damaged = "echo 'ERROR: [029]: it is damaged' >&2; exit 29";
+  const slowlyMissing = "sleep 0.2; exit 1";
   for (const kind of ["latest", "standby"] as const) {
     await test.rejects(
-      replayArchive(await optionsFor({ kind }, "exit 1")),
+      replayArchive(await optionsFor({ kind }, slowlyMissing)),
       /the repository lists later ones/,
     );
   }
@@ -116,6 +128,29 @@ t.test("a segment that can't be fetched is not the end of the archive", async (t
   const once = `mkdir ${inside("failed")} && exit 49`;
   await test.resolves(replayArchive(await optionsFor({ kind: "latest" }, once)), "a failure that passes");
   test.ok(existsSync(inside("failed")));
+});
+
+t.test("a moment beyond a gap is not reached", async (test) => {
+  const { data, getScript: _, ...options } = await optionsFor({ kind: "latest" }, "exit 1");
+  const time = "2999-01-01 00:00:00+00";
+  const plan = {
+    backup: {},
+    timeline: 1,
+    lastSegment: "0".repeat(24),
+    missing: [lastSegment],
+    target: { kind: "time", time },
+  };
+  const restoring = {
+    ...options,
+    data,
+    config: { pgbackrest: `${data}.pgbackrest` },
+    stanza: "main",
+    conf: "conf",
+    pgbackrest: { command: () => runAsPostgres("cp", ["-a", `${inside("backup")}/.`, data]) },
+    source: { plan, listing: { histories: [] } },
+    onProgress: () => undefined,
+  };
+  await test.rejects(restoreData(restoring as never), { code: "archive_gap" });
 });
 
 t.test("the original has all its rows", async (test) => {

@@ -94,6 +94,10 @@ test("whose turn it is", async (t) => {
   t.equal(turn(order[1] ?? "", 300_000).kind, "run", "the next one takes over");
   const busy = cluster.map((each) => (each.id === "n3" ? { ...each, busy: true } : each));
   t.match(turn("n1", 10_000_000, busy), { kind: "wait", why: /n3 makes a backup/ });
+  const checking = cluster.map((each) => (each.id === "n2" ? { ...each, checks: "restore test" } : each));
+  t.equal(turn("n3", 0, checking).kind, "run", "a check on another node holds up no backup");
+  const same = { due: { ...due, reason: "restore test" }, dueSeenAtMs: 0, nowMs: 1e15, takeoverMs: 1 };
+  t.match(backupTurn({ self: "n3", nodes: checking, ...same }), { why: "n2 makes a restore test" });
   const down = cluster.map((each) => (each.id === "n3" ? { ...each, healthy: false } : each));
   t.equal(
     turn(turnOrder(down, due)[0] ?? "", 0, down).kind,

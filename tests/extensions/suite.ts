@@ -69,6 +69,7 @@ t.test("extensions", async (t) => {
 
   const copy = await restored(t, cluster, ["latest", "--check"]);
   const { sql } = server(copy, await copy.leader());
+  t.equal(await sql("show cron.launch_active_jobs"), "off", "a restore starts no jobs");
   for (const [table, rows] of Object.entries({ items: 501, parts: 2, places: 901, readings: 49 })) {
     t.equal(await sql(`select count(*) from ${table}`), String(rows), `a restore has ${table}`);
   }

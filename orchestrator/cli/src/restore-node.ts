@@ -33,7 +33,8 @@ export async function restoreFirstNode({ source, found, into, check, say }: Firs
   const unfinished = `${data}.new`;
   let settings: Settings = {};
   let shown = 0;
-  await restoreData({
+  let lastCommit = "unknown";
+  const endedAt = await restoreData({
     pgbackrest: source.pgbackrest,
     config: config.backup,
     stanza: source.stanza,
@@ -54,13 +55,23 @@ export async function restoreFirstNode({ source, found, into, check, say }: Firs
       say(`restored ${formatBytes(progress.doneBytes)} of ${formatBytes(progress.totalBytes)}`);
     },
     work: async (client) => {
-      settings = await becomeOther(client, into);
+      const [row] = await client.query("select pg_last_xact_replay_timestamp() as at");
+      lastCommit = row?.["at"] instanceof Date ? row["at"].toISOString() : lastCommit;
+      await leavePublishers(client);
+      settings = withoutJobs(await becomeOther(client, into), into);
       if (check) {
         await checkContents(config.postgres.binDir, client, owner, new AbortController().signal);
         say("amcheck finds nothing");
       }
     },
   });
+  if (endedAt === "archive") {
+    console.error(
+      `The archive has no commit after the asked moment, so all of it was restored. Its last commit: ${lastCommit}. Later ones, if any, were never archived.`,
+    );
+  } else if (lastCommit !== "unknown") {
+    say(`the last restored commit: ${lastCommit}`);
+  }
   const identity = await giveNewIdentity({
     data: unfinished,
     binDir: config.postgres.binDir,
@@ -82,7 +93,30 @@ export async function restoreFirstNode({ source, found, into, check, say }: Firs
   return { identity, settings };
 }
 
-/** The new cluster's passwords, none of the old one's nodes, and nothing that would reach out to others by itself. */
+/** A subscription's slot is the original's. With its name, even DROP SUBSCRIPTION in the copy would remove it. */
+async function leavePublishers(client: ReplayClient): Promise<void> {
+  const subscriptions = await client.query(
+    "select datname, quote_ident(subname) as name, subslotname as slot from pg_subscription join pg_database d on d.oid = subdbid",
+  );
+  for (const { datname, name, slot } of subscriptions) {
+    await client.query(`alter subscription ${name} disable`, String(datname));
+    await client.query(`alter subscription ${name} set (slot_name = none)`, String(datname));
+    console.error(`The subscription ${name} in ${datname} is disabled, and no longer uses the slot ${slot}.`);
+  }
+}
+
+/** Jobs may write to other systems, beside those of the original. */
+function withoutJobs(settings: Settings, { postgres }: SidecarConfig): Settings {
+  if (!String({ ...postgres.settings, ...settings }["shared_preload_libraries"]).includes("pg_cron")) {
+    return settings;
+  }
+  console.error(
+    'pg_cron starts no jobs until you run "quorate cluster set --unset cron.launch_active_jobs".',
+  );
+  return { ...settings, "cron.launch_active_jobs": "off" };
+}
+
+/** The new cluster's passwords, and none of the old one's nodes. */
 async function becomeOther(
   client: ReplayClient,
   { app, replication, monitor, gateway }: SidecarConfig,
@@ -94,12 +128,6 @@ async function becomeOther(
     await client.query(
       `alter role ${pg.escapeIdentifier(user)} password '${scramVerifier(readSecret(passwordFile, user))}'`,
     );
-  }
-  const subscriptions = await client.query(
-    "select d.datname, s.subname from pg_subscription s join pg_database d on d.oid = s.subdbid where s.subenabled",
-  );
-  for (const { datname, subname } of subscriptions) {
-    await client.query(`alter subscription ${pg.escapeIdentifier(String(subname))} disable`, String(datname));
   }
   const [table] = await client.query(`select to_regclass('${recordTable}') as name`);
   const [row] =

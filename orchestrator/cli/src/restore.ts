@@ -115,7 +115,7 @@ export async function restore(
   }
   await withBackupSource(original, async (source) => {
     if (request.dryRun !== true) {
-      await archiveNow(original, say);
+      await archiveNow(original);
     }
     const running = request.dryRun === true ? await runningCluster(original) : undefined;
     const found = await lookForRestore(source.pgbackrest, target, request.backupSet, running);
@@ -143,7 +143,7 @@ async function prepareForMachines(
   if ((request.into ?? request.nodes ?? request.basePort ?? request.check) !== undefined) {
     throw bad("--into, --nodes, --base-port and --check are for local clusters: leave them out");
   }
-  await archiveNow(original, say);
+  await archiveNow(original);
   const plan = await manage(grpcAddress(await anyNode(original)), "planRestore", {
     target,
     set: request.backupSet,
@@ -220,10 +220,13 @@ async function runningCluster(original: OpenCluster): Promise<RunningCluster | u
 }
 
 /** If the original runs, its last WAL is archived first, so that "latest" is what it says. */
-async function archiveNow(original: OpenCluster, say: (line: string) => void): Promise<void> {
+async function archiveNow(original: OpenCluster): Promise<void> {
   const picture = await takePicture(original);
   const leader = original.file.nodes.find(({ id }) => id === picture.leader);
   if (leader === undefined) {
+    console.error(
+      "The cluster has no leader that could archive its last WAL, so the newest commits may be missing.",
+    );
     return;
   }
   await withSocketOf(leader, async (postgres) => {
@@ -242,8 +245,8 @@ async function archiveNow(original: OpenCluster, say: (line: string) => void): P
       { what: `${file} to be archived`, timeoutMs: archiveWaitMs, intervalMs: 200 },
     );
   }).catch((error: unknown) => {
-    say(
-      `the running cluster could not archive its last WAL (${messageOf(error)}): restoring from what the archive has`,
+    console.error(
+      `The cluster could not archive its last WAL (${messageOf(error)}), so the newest commits may be missing.`,
     );
   });
 }

@@ -20,6 +20,8 @@ export type SeenNode = {
   readonly able: boolean;
   /** It makes a backup right now. */
   readonly busy: boolean;
+  /** The check that it runs right now. That may take long, and keeps no other node from a backup. */
+  readonly checks?: string | undefined;
   /** When its last attempt failed; null: it succeeded, or there was none. */
   readonly failedAtMs: number | null;
 };
@@ -64,9 +66,9 @@ export function backupTurn(input: TurnInput): Turn {
   if (due === null) {
     return { kind: "idle" };
   }
-  const busy = nodes.find((node) => node.busy);
+  const busy = nodes.find((node) => node.busy || node.checks === due.reason);
   if (busy !== undefined) {
-    return { kind: "wait", why: `${busy.id} makes a backup`, untilMs: null };
+    return { kind: "wait", why: `${busy.id} makes a ${busy.checks ?? "backup"}`, untilMs: null };
   }
   const leader = nodes.find((node) => node.role === "leader" && node.healthy);
   if (leader === undefined) {

@@ -26,6 +26,7 @@ export function seenNodes(
   const known: SeenNode[] = all.map((each) => {
     const report = readReport(each.backup);
     const role = each.node === leader.node ? "leader" : cohort.has(each.node) ? "follower" : "observer";
+    const busy = report?.running?.what.endsWith(" backup") === true;
     return {
       id: each.node,
       role,
@@ -34,7 +35,8 @@ export function seenNodes(
         report !== null &&
         (role === "leader" ||
           (streamsFrom(each, leader) && (each.node !== own.node || reaches(leader.node)))),
-      busy: report?.running !== undefined && report.running !== null,
+      busy,
+      checks: busy ? undefined : report?.running?.what,
       failedAtMs: report?.lastRun?.ok === false ? Date.parse(report.lastRun.at) : null,
     };
   });
