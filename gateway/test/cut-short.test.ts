@@ -8,15 +8,13 @@ import { type Loss, lossRowOf, lossRows, lossTableMarkdown, type Remedy } from "
 
 const idle: Loss = {
   torn: false,
-  untouched: false,
-  ended: false,
-  repeatable: false,
+  request: "final",
   tied: false,
-  begun: false,
+  transaction: "none",
   requests: 0,
   unsynced: false,
   worst: nature.reads,
-  second: false,
+  serversLost: 1,
 };
 
 t.test("only what surely left nothing behind is made again", async (t) => {
@@ -70,12 +68,12 @@ t.test("what is called rolled back can't have been committed", async (t) => {
       "unknown",
     ],
     ["CALL whose Sync has not been sent", { unsynced: true, worst: nature.commits }, "unknown"],
-    ["an idle transaction", { begun: true }, "rolled back"],
-    ["a write in a transaction", { begun: true, requests: 1, worst: nature.atomic }, "rolled back"],
-    ["COMMIT", { begun: true, requests: 1, worst: nature.commits }, "unknown"],
+    ["an idle transaction", { transaction: "open" }, "rolled back"],
+    ["a write in a transaction", { transaction: "open", requests: 1, worst: nature.atomic }, "rolled back"],
+    ["COMMIT", { transaction: "open", requests: 1, worst: nature.commits }, "unknown"],
     [
       "COMMIT that was answered, and more, without Sync",
-      { begun: true, unsynced: true, worst: nature.commits },
+      { transaction: "open", unsynced: true, worst: nature.commits },
       "unknown",
     ],
   ];
@@ -85,40 +83,21 @@ t.test("what is called rolled back can't have been committed", async (t) => {
 });
 
 t.test("each row of the table is needed, and the page shows them", async (t) => {
-  const flags = [false, true];
-  const fitting = new Set([lossRowOf({ ...idle, torn: true })]);
-  for (const untouched of flags) {
-    for (const ended of flags) {
-      for (const repeatable of flags) {
-        for (const tied of flags) {
-          for (const begun of flags) {
-            for (const unsynced of flags) {
-              for (const second of flags) {
-                for (const requests of [0, 1]) {
-                  for (const worst of Object.values(nature)) {
-                    fitting.add(
-                      lossRowOf({
-                        torn: false,
-                        untouched,
-                        ended,
-                        repeatable,
-                        tied,
-                        begun,
-                        unsynced,
-                        second,
-                        requests,
-                        worst,
-                      }),
-                    );
-                  }
-                }
-              }
-            }
-          }
-        }
-      }
-    }
+  const values: { readonly [Field in keyof Loss]: readonly Loss[Field][] } = {
+    torn: [false, true],
+    request: ["untouched", "ended", "repeatable", "final"],
+    tied: [false, true],
+    transaction: ["none", "open"],
+    requests: [0, 1],
+    unsynced: [false, true],
+    worst: Object.values(nature),
+    serversLost: [1, 2],
+  };
+  let losses = [idle];
+  for (const [field, each] of Object.entries(values)) {
+    losses = losses.flatMap((loss) => each.map((value) => ({ ...loss, [field]: value })));
   }
+  const fitting = new Set(losses.map(lossRowOf));
   t.same([...fitting].length, lossRows.length);
 
   const path = new URL("../../docs/gateway.md", import.meta.url);

@@ -6,28 +6,33 @@
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import { nature } from "../facts/nature.ts";
 
+export type Fate =
+  /** Nothing of the request had been sent there. */
+  | "untouched"
+  /** The server has ended it before its commit. */
+  | "ended"
+  /** It surely left nothing behind, and nothing of it was answered. */
+  | "repeatable"
+  /** There is none, or it must not be made again. */
+  | "final";
+
 /** What is known of the session at that moment. */
 export type Loss = {
   /** The client has a part of a message: it would take whatever follows for the rest. */
   readonly torn: boolean;
-  /** Nothing of its request had been sent there. */
-  readonly untouched: boolean;
-  /** The server has ended the request before its commit. */
-  readonly ended: boolean;
-  /** The request surely left nothing behind, and nothing of it was answered. */
-  readonly repeatable: boolean;
+  readonly request: Fate;
   /** Something of the session was only there, or the client has heard the server's last words. */
   readonly tied: boolean;
-  /** The server had said that a transaction is open. */
-  readonly begun: boolean;
+  /** As the server had last said. */
+  readonly transaction: "none" | "open";
   /** Requests whose end (ReadyForQuery) had not come: each may have been committed. */
   readonly requests: number;
   /** Messages had been sent whose Sync, and with it their commit, had not. */
   readonly unsynced: boolean;
   /** The nature of all that was in flight. */
   readonly worst: number;
-  /** Another server had been lost over the same request. */
-  readonly second: boolean;
+  /** Over the same request, with this one. */
+  readonly serversLost: 1 | 2;
 };
 
 export type Remedy =
@@ -86,20 +91,20 @@ export const lossRows: readonly LossRow[] = [
   {
     client: "waiting for a connection, or for a follower to catch up",
     gets: "no error: the request goes to another server, after a wait of up to `pool.waitMs`",
-    fits: ({ untouched }) => untouched,
+    fits: ({ request }) => request === "untouched",
     remedy: "another server",
   },
   {
     client:
       "in a request that is one whole transaction, and the server ended it with `57P01` before its commit",
     gets: "the answer, if the node stops leading within a second: the gateway repeats the request. Otherwise `57P01`: somebody ended it on purpose (`pg_terminate_backend`), and nothing was committed",
-    fits: ({ ended }) => ended,
+    fits: ({ request }) => request === "ended",
     remedy: "repeated if it stops",
   },
   {
     client: "in a request that only reads, or only begins a transaction, and no row has arrived yet",
     gets: "the answer, from the new leader; `08007` *outcome unknown* if it uses a function, cast, operator, domain, view or row security policy of your own that may write",
-    fits: ({ repeatable }) => repeatable,
+    fits: ({ request }) => request === "repeatable",
     remedy: "repeated",
   },
   {
@@ -111,7 +116,7 @@ export const lossRows: readonly LossRow[] = [
   {
     client: "idle",
     gets: "no error: the next request goes to the new leader, after a wait of up to `pool.waitMs`",
-    fits: ({ begun, requests, unsynced }) => !begun && requests === 0 && !unsynced,
+    fits: ({ transaction, requests, unsynced }) => transaction === "none" && requests === 0 && !unsynced,
     remedy: "nothing was open",
   },
   {
@@ -124,14 +129,14 @@ export const lossRows: readonly LossRow[] = [
   {
     client: "in a request that only reads, and a second server is lost during it",
     gets: "`57P02`: no third server gets the request, because it may be what crashes them (planned leader changes don't count). Outside of a transaction, what a function has written may have been committed",
-    fits: ({ worst, second }) => worst === nature.reads && second,
+    fits: ({ worst, serversLost }) => worst === nature.reads && serversLost === 2,
     remedy: "rolled back",
     error: lostAgain,
   },
   {
     client: "in a transaction, with anything but `COMMIT` in flight",
     gets: "`40001`: the transaction was rolled back, and the session continues after `ROLLBACK`. If nothing was in flight, the next request gets this error, also if it is a `COMMIT`",
-    fits: ({ begun, requests }) => begun || requests === 0,
+    fits: ({ transaction, requests }) => transaction === "open" || requests === 0,
     remedy: "rolled back",
     error: rolledBack,
   },

@@ -7,7 +7,7 @@ import type { Connection } from "../backend/connection.ts";
 import { nature } from "../facts/nature.ts";
 import { terminated } from "./aim.ts";
 import type { Branch } from "./branch.ts";
-import { type Loss, type LossRow, lossRowOf } from "./loss-rows.ts";
+import { type Fate, type Loss, type LossRow, lossRowOf } from "./loss-rows.ts";
 import { lost, skipping } from "./phase.ts";
 import { noteLoss, repeat, repeatable, repeatIfItStops } from "./repeats.ts";
 import type { Session } from "./session.ts";
@@ -82,23 +82,31 @@ export function serverLost(
   }
 }
 
+function fateOf(branch: Branch, server: Connection): Fate {
+  const { request, phase } = branch.session;
+  if (phase.kind === "catching up" || request?.asksFirst === true) {
+    return "untouched";
+  }
+  if (request?.redo === "ended") {
+    return "ended";
+  }
+  return request?.redo === "elsewhere" || repeatable(branch, server, "lost") ? "repeatable" : "final";
+}
+
 function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
   const { session, ties } = branch;
   const { request, phase } = session;
-  const redo = request?.redo;
   const worst = request?.nature ?? nature.reads;
   return {
     torn: server.inMessage,
-    untouched: phase.kind === "catching up" || request?.asksFirst === true,
-    ended: redo === "ended",
-    repeatable: redo === "elsewhere" || repeatable(branch, server, "lost"),
+    request: fateOf(branch, server),
     tied: told || !ties.none || phase.kind === "looking",
-    begun: server.status !== txIdle,
+    transaction: server.status === txIdle ? "none" : "open",
     requests: server.ledger.countReady(),
     // A Sync that came while the server copied in was ignored: another has to come.
     unsynced: session.unsynced || server.ledger.copiesUnsynced,
     worst,
-    second: request?.isSecondServer(server.tenancy.connectedAtMs) === true,
+    serversLost: request?.isSecondServer(server.tenancy.connectedAtMs) === true ? 2 : 1,
   };
 }
 
@@ -110,7 +118,8 @@ const isInFlight = ({ requests, unsynced }: Loss, { ledger }: Connection): boole
 function goOnWithout(branch: Branch, server: Connection, loss: Loss, row: LossRow, reason: string): void {
   const { session } = branch;
   const { phase, request } = session;
-  const { begun, unsynced, requests } = loss;
+  const { unsynced, requests } = loss;
+  const begun = loss.transaction === "open";
   if (phase.kind === "restoring") {
     session.send(readyForQuery(phase.status));
   }
