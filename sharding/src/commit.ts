@@ -1,0 +1,148 @@
+/**
+ * How a gateway commits a transaction that has a branch on several shards. One branch decides: its ordinary commit holds
+ * the decision. The others are prepared before it, and finished after it. If the gateway stops, resolve.ts continues.
+ *
+ * S3: the transaction commits everywhere or nowhere.
+ */
+import type { ShardName } from "./map.ts";
+
+/** `hasId`: the server says that it has a transaction ID. It has written or locked rows, whatever the statements looked like. */
+export type BranchState = { readonly shard: ShardName; readonly hasId: boolean };
+
+export type Order =
+  /** PREPARE TRANSACTION, with a name that says who decides. */
+  | "prepare"
+  /** COMMIT of a branch without an ID. Its answer proves that the shard's leader still leads. */
+  | "confirm"
+  /** COMMIT of the only branch with an ID. */
+  | "commit"
+  /** Writes the decision's row in the open transaction, and commits that. */
+  | "decide"
+  /** On a new connection: writes "aborted" unless there is a decision, and returns what stands. */
+  | "settle"
+  | "commit prepared"
+  | "rollback prepared"
+  | "rollback";
+
+export type CommitEffect =
+  | { readonly kind: "send"; readonly order: Order; readonly shard: ShardName }
+  | { readonly kind: "tell"; readonly outcome: "committed" | "rolled back" | "unknown" };
+
+/** The answer to the last order for this shard. */
+export type CommitEvent = { readonly shard: ShardName } & (
+  | { readonly kind: "tag"; readonly tag: string }
+  /** An ERROR: the server has rolled the branch back. */
+  | { readonly kind: "error" }
+  | { readonly kind: "settled"; readonly committed: boolean }
+  /** No answer. The order may have been carried out, or may still be. */
+  | { readonly kind: "lost" }
+);
+
+type Phase =
+  | { readonly kind: "preparing"; readonly failed: boolean }
+  | { readonly kind: "deciding" }
+  | { readonly kind: "settling"; readonly attempt: number }
+  | { readonly kind: "finishing"; readonly outcome: "committed" | "rolled back" }
+  | { readonly kind: "over" };
+
+export type Commit = {
+  /** Undefined: no branch has an ID. */
+  readonly decider: ShardName | undefined;
+  /** The other branches with an ID. */
+  readonly participants: readonly ShardName[];
+  readonly awaited: readonly ShardName[];
+  readonly phase: Phase;
+};
+
+export type CommitStep = { readonly state: Commit; readonly effects: readonly CommitEffect[] };
+
+/** Each attempt waits for a leader as long as any request does. */
+const mostSettlings = 3;
+
+function sending(state: Commit, phase: Phase, orders: readonly (readonly [Order, ShardName])[]): CommitStep {
+  const next = { ...state, phase, awaited: orders.map(([, shard]) => shard) };
+  return orders.length === 0
+    ? allAnswered(next)
+    : { state: next, effects: orders.map(([order, shard]) => ({ kind: "send", order, shard })) };
+}
+
+const telling = (state: Commit, outcome: "committed" | "rolled back" | "unknown"): CommitStep => ({
+  state: { ...state, awaited: [], phase: { kind: "over" } },
+  effects: [{ kind: "tell", outcome }],
+});
+
+/** The client hears of it afterwards, so that it finds its own rows. A shard that doesn't answer is the resolver's. */
+function finishing(state: Commit, committed: boolean, open: readonly ShardName[] = []): CommitStep {
+  const order = committed ? "commit prepared" : "rollback prepared";
+  return sending(state, { kind: "finishing", outcome: committed ? "committed" : "rolled back" }, [
+    ...open.map((shard) => ["rollback", shard] as const),
+    ...state.participants.map((shard) => [order, shard] as const),
+  ]);
+}
+
+function allAnswered(state: Commit): CommitStep {
+  const { phase, decider, participants } = state;
+  if (phase.kind === "finishing") {
+    return telling(state, phase.outcome);
+  }
+  if (phase.kind === "preparing" && phase.failed) {
+    return finishing(state, false, decider === undefined ? [] : [decider]);
+  }
+  return decider === undefined
+    ? telling(state, "committed")
+    : sending(state, { kind: "deciding" }, [[participants.length === 0 ? "commit" : "decide", decider]]);
+}
+
+/** Home decides if it can, because only there can a branch have what can't be prepared: temporary objects, NOTIFY. */
+export function beginCommit(branches: readonly BranchState[], home: ShardName): CommitStep {
+  const writers = branches.filter(({ hasId }) => hasId).map(({ shard }) => shard);
+  const decider = writers.includes(home) ? home : writers[0];
+  const participants = writers.filter((shard) => shard !== decider);
+  const phase = { kind: "preparing", failed: false } as const;
+  const others = branches.filter(({ shard }) => shard !== decider);
+  return sending(
+    { decider, participants, awaited: [], phase },
+    phase,
+    others.map(({ shard, hasId }) => [hasId ? "prepare" : "confirm", shard]),
+  );
+}
+
+export function stepCommit(state: Commit, event: CommitEvent): CommitStep {
+  const { phase, participants } = state;
+  const { shard } = event;
+  if (!state.awaited.includes(shard)) {
+    return { state, effects: [] };
+  }
+  const awaited = state.awaited.filter((each) => each !== shard);
+  // In a failed transaction, PREPARE and COMMIT succeed with the tag ROLLBACK.
+  const worked = event.kind === "tag" && event.tag !== "ROLLBACK";
+  switch (phase.kind) {
+    case "preparing":
+    case "finishing": {
+      const next = {
+        ...state,
+        awaited,
+        phase: phase.kind === "preparing" && !worked ? { ...phase, failed: true } : phase,
+      };
+      return awaited.length > 0 ? { state: next, effects: [] } : allAnswered(next);
+    }
+    case "deciding":
+      if (event.kind !== "lost") {
+        return finishing(state, worked);
+      }
+      return participants.length === 0
+        ? telling(state, "unknown")
+        : sending(state, { kind: "settling", attempt: 1 }, [["settle", shard]]);
+    case "settling":
+      if (event.kind === "settled") {
+        return finishing(state, event.committed);
+      }
+      return phase.attempt >= mostSettlings
+        ? telling(state, "unknown")
+        : sending(state, { kind: "settling", attempt: phase.attempt + 1 }, [["settle", shard]]);
+    case "over":
+      return { state, effects: [] };
+    default:
+      return phase satisfies never;
+  }
+}

@@ -1,0 +1,72 @@
+/** The map of a database as a value: its shards, where the rows of each table are, and what the planner must know of its schema. */
+import type { SelectStmt } from "libpg-query";
+import type { KeyHash, KeyType } from "./key-hash.ts";
+
+export type ShardName = string;
+
+/** From `low` up to the next range's `low`. */
+export type KeyRange = { readonly low: KeyHash; readonly shard: ShardName };
+
+/** Tables whose rows of one key are on one shard. The ranges are sorted, and the first begins at 0. */
+export type Group = { readonly name: string; readonly type: KeyType; readonly ranges: readonly KeyRange[] };
+
+export type TableColumn = {
+  readonly name: string;
+  /** Null unless equal values have equal hashes: a key's type, PostgreSQL's own `=`, and a deterministic collation. */
+  readonly type: KeyType | null;
+  /** An identity column is volatile. */
+  readonly default?: "volatile" | "fixed";
+};
+
+type Columns = { readonly columns: readonly TableColumn[] };
+export type ShardedTable = Columns & {
+  readonly kind: "sharded";
+  readonly group: Group;
+  readonly key: string;
+};
+
+/** Each partition is a relation of its own. */
+export type Relation =
+  | ShardedTable
+  | (Columns & { readonly kind: "single"; readonly place: ShardName })
+  | (Columns & { readonly kind: "reference" })
+  /** `query`: as `pg_get_viewdef` writes it with an empty search path. */
+  | (Columns & { readonly kind: "view"; readonly query: SelectStmt });
+
+/** All functions and procedures of one name. */
+export type Routine = {
+  readonly volatile: boolean;
+  /** It is declared for the shard of this argument. Positions begin at 0. */
+  readonly key?: { readonly group: Group; readonly position: number; readonly name: string };
+};
+
+export type Schema = {
+  readonly relations: ReadonlyMap<string, Relation>;
+  /** Of `pg_catalog` only the volatile ones are needed. */
+  readonly routines: ReadonlyMap<string, Routine>;
+};
+
+export type ShardMap = {
+  readonly home: ShardName;
+  readonly schemas: ReadonlyMap<string, Schema>;
+};
+
+/** For a new group: the same share for each shard. */
+export function evenRanges(shards: readonly ShardName[]): KeyRange[] {
+  return shards.map((shard, at) => ({ low: Math.floor((at * 2 ** 32) / shards.length), shard }));
+}
+
+export function shardOf({ ranges }: Group, hash: KeyHash): ShardName {
+  let [low, high] = [0, ranges.length - 1];
+  while (low < high) {
+    const middle = (low + high + 1) >> 1;
+    if ((ranges[middle] as KeyRange).low <= hash) {
+      low = middle;
+    } else {
+      high = middle - 1;
+    }
+  }
+  return (ranges[low] as KeyRange).shard;
+}
+
+export const shardsOf = ({ ranges }: Group): ShardName[] => [...new Set(ranges.map(({ shard }) => shard))];

@@ -1,0 +1,95 @@
+/** What must be equal for a condition to be true. Only equalities, AND and OR prove anything. */
+import type { A_Expr, Node } from "libpg-query";
+import type { Flow, Source } from "./flows.ts";
+import { type Scope, type Shape, unknownShape } from "./names.ts";
+import { as, isStar, itemsOf } from "./tree.ts";
+import { allKnown, builtIn, elementsOf, sourceOf, sourcesOf } from "./values.ts";
+
+/** The columns of the condition's subqueries, by the subquery's node. */
+export type Subqueries = ReadonlyMap<unknown, Shape>;
+
+const oneOf = (value: Source | undefined, from: readonly Source[] | undefined): Flow[] =>
+  value?.kind === "column" && from !== undefined ? [{ into: value, from }] : [];
+
+export function equal(left: Source | undefined, right: Source | undefined): Flow[] {
+  return left === undefined || right === undefined ? [] : [...oneOf(left, [right]), ...oneOf(right, [left])];
+}
+
+/** `(a, b)` has two parts, everything else one. */
+const partsOf = (node: Node | undefined): (Node | undefined)[] => as(node, "RowExpr")?.args ?? [node];
+
+/** A star among the parts would shift those behind it. */
+function plainParts(node: Node | undefined): (Node | undefined)[] {
+  const parts = partsOf(node);
+  return parts.some(isStar) ? [] : parts;
+}
+
+function ofComparison({ kind, name, lexpr, rexpr }: A_Expr, scope: Scope): Flow[] {
+  if (builtIn(name, scope) !== "=") {
+    return [];
+  }
+  const left = plainParts(lexpr).map((part) => sourceOf(part, scope));
+  // `(a, b) = $1` compares records.
+  const partAt = (node: Node | undefined, at: number): Node | undefined =>
+    (as(node, "RowExpr") === undefined) === (as(lexpr, "RowExpr") === undefined)
+      ? plainParts(node)[at]
+      : undefined;
+  switch (kind) {
+    case "AEXPR_OP":
+      return left.flatMap((value, at) => equal(value, sourceOf(partAt(rexpr, at), scope)));
+    case "AEXPR_IN":
+      return left.flatMap((value, at) =>
+        oneOf(
+          value,
+          sourcesOf(
+            itemsOf(rexpr).map((item) => partAt(item, at)),
+            scope,
+          ),
+        ),
+      );
+    case "AEXPR_OP_ANY":
+      return oneOf(sourceOf(lexpr, scope), elementsOf(rexpr, scope));
+    default:
+      return [];
+  }
+}
+
+/** A column is limited if each alternative limits it. Constants are the better limit. */
+function ofAlternatives(alternatives: readonly Flow[][]): Flow[] {
+  const isConstant = ({ from }: Flow): boolean => from.every(({ kind }) => kind !== "column");
+  return [...new Set(alternatives[0]?.map(({ into }) => into))].flatMap((column) => {
+    const chosen = alternatives.map((flows) => {
+      const own = flows.filter(({ into }) => into === column);
+      return own.find(isConstant) ?? own[0];
+    });
+    return oneOf(
+      column,
+      allKnown(chosen)?.flatMap(({ from }) => from),
+    );
+  });
+}
+
+/**
+ * If the condition is true, each flow's column has the value of one of its sources. The caller knows which columns the
+ * condition may limit.
+ */
+export function flowsOf(node: Node | undefined, scope: Scope, subqueries: Subqueries): Flow[] {
+  const logic = as(node, "BoolExpr");
+  if (logic !== undefined && logic.boolop !== "NOT_EXPR") {
+    const parts = (logic.args ?? []).map((part) => flowsOf(part, scope, subqueries));
+    return logic.boolop === "AND_EXPR" ? parts.flat() : ofAlternatives(parts);
+  }
+  const link = as(node, "SubLink");
+  // IN has no operator's name, and uses `=`.
+  if (
+    link?.subLinkType === "ANY_SUBLINK" &&
+    builtIn(link.operName ?? [{ String: { sval: "=" } }], scope) === "="
+  ) {
+    const { fields, open } = subqueries.get(link) ?? unknownShape;
+    return open
+      ? []
+      : plainParts(link.testexpr).flatMap((part, at) => equal(sourceOf(part, scope), fields[at]?.column));
+  }
+  const comparison = as(node, "A_Expr");
+  return comparison === undefined ? [] : ofComparison(comparison, scope);
+}

@@ -1,0 +1,150 @@
+/**
+ * Which keys can matter to a statement.
+ *
+ * A column is *limited* to some values if the statement gives the same result without the rows that have other values
+ * there, on any data. Then the column can be taken to hold only those values, or NULL. A *flow* says that a column is
+ * limited to what its sources are limited to. Each flow is sound by itself, so their order doesn't matter.
+ */
+import type { KeyType } from "../key-hash.ts";
+import { type Hashes, hashesOfArrayText, hashOfText } from "../key-values.ts";
+
+/** `type`: from a cast, or of a number. Without one, it takes the type of what it meets. `list`: an array of values. */
+export type Constant = { readonly type: KeyType | null; readonly list: boolean } & (
+  | { readonly kind: "literal"; readonly text: string | null }
+  | { readonly kind: "parameter"; readonly number: number }
+);
+
+export type Column = {
+  readonly kind: "column";
+  /** Columns are numbered as they are met. So those of a join, or of a query, have a span of numbers. */
+  readonly number: number;
+  /** "constant": a subquery makes it of constants. Null: nothing flows through it. */
+  readonly type: KeyType | "constant" | null;
+};
+
+export type Source = Column | Constant;
+export type Flow = { readonly into: Column; readonly from: readonly Source[] };
+
+export const nullConstant: Constant = { kind: "literal", text: null, type: null, list: false };
+
+export function hashesOfLiteral({ text, list }: Constant & { kind: "literal" }, type: KeyType): Hashes {
+  if (text === null) {
+    return [];
+  }
+  if (list) {
+    return hashesOfArrayText(type, text);
+  }
+  const hash = hashOfText(type, text);
+  return hash === undefined ? undefined : [hash];
+}
+
+export function fits(constant: Constant, type: KeyType): boolean {
+  return (
+    (constant.type ?? type) === type &&
+    (constant.kind === "parameter" || hashesOfLiteral(constant, type) !== undefined)
+  );
+}
+
+/** Only between equal types do equal values have equal hashes. */
+function connects(source: Source, { type }: Column): boolean {
+  if (type === null) {
+    return false;
+  }
+  return source.kind === "column"
+    ? source.type === type || source.type === "constant"
+    : type === "constant" || fits(source, type);
+}
+
+/** Fewer keys are more likely on one shard. A list may have any number of them. */
+function weightOf(constants: ReadonlySet<Constant>): number {
+  let weight = 0;
+  for (const { list } of constants) {
+    weight += list ? 1_000 : 1;
+  }
+  return weight;
+}
+
+export class Flows {
+  readonly #flows: Flow[] = [];
+  #columns = 0;
+
+  /** The number that the next column gets. */
+  get next(): number {
+    return this.#columns;
+  }
+
+  column(type: Column["type"]): Column {
+    return { kind: "column", number: this.#columns++, type };
+  }
+
+  /** A column that has no other values than its sources. */
+  madeOf(type: Column["type"], from: readonly Source[]): Column {
+    const into = this.column(type);
+    this.#keep({ into, from });
+    return into;
+  }
+
+  /** A column of constants may have any type, so no comparison says anything about it. */
+  add(flow: Flow): void {
+    if (flow.into.type !== "constant") {
+      this.#keep(flow);
+    }
+  }
+
+  #keep(flow: Flow): void {
+    if (flow.from.every((source) => connects(source, flow.into))) {
+      this.#flows.push(flow);
+    }
+  }
+
+  /** For each column that is limited: the fewest constants that were found for it. */
+  limits(): ReadonlyMap<Column, ReadonlySet<Constant>> {
+    const limits = new Map<Column, ReadonlySet<Constant>>();
+    this.#untilSettled(({ into, from }) => {
+      const found = new Set<Constant>();
+      for (const source of from) {
+        const constants = source.kind === "column" ? limits.get(source) : [source];
+        if (constants === undefined) {
+          return false;
+        }
+        for (const constant of constants) {
+          if (source.type === "constant" && !connects(constant, into)) {
+            return false;
+          }
+          found.add(constant);
+        }
+      }
+      const before = limits.get(into);
+      const better = before === undefined || weightOf(found) < weightOf(before);
+      if (better) {
+        limits.set(into, found);
+      }
+      return better;
+    });
+    return limits;
+  }
+
+  /** The columns that are limited to the values of this one, whatever those are. */
+  following(first: Column): ReadonlySet<Column> {
+    const reached = new Set([first]);
+    this.#untilSettled(({ into, from }) => {
+      const follows =
+        !reached.has(into) && from.every((source) => source.kind === "column" && reached.has(source));
+      if (follows) {
+        reached.add(into);
+      }
+      return follows;
+    });
+    return reached;
+  }
+
+  /** Limits only shrink, so this ends. */
+  #untilSettled(changes: (flow: Flow) => boolean): void {
+    for (let changed = true; changed; ) {
+      changed = false;
+      for (const flow of this.#flows) {
+        changed = changes(flow) || changed;
+      }
+    }
+  }
+}

@@ -1,0 +1,185 @@
+/** Tables, views, subqueries and joins in FROM. */
+import type { Alias, JoinExpr, Node, RangeVar } from "libpg-query";
+import type { Relation } from "../map.ts";
+import { equal } from "./conditions.ts";
+import { inSpan, readCondition, readExpressions, type Span } from "./expressions.ts";
+import {
+  concatenated,
+  type Field,
+  fieldNamed,
+  hasUnknownNames,
+  type Item,
+  itemOf,
+  queryNamed,
+  renamed,
+  type Scope,
+  type Shape,
+  unknownShape,
+  within,
+} from "./names.ts";
+import type { Needs } from "./needs.ts";
+import { readQuery } from "./queries.ts";
+import { as, namesOf } from "./tree.ts";
+
+export type Place = {
+  /** The query's level, without its own FROM. */
+  readonly scope: Scope;
+  /** What LATERAL sees. */
+  readonly before: readonly Item[];
+  /** Whether FOR UPDATE applies to the range of this name. */
+  readonly locks: (name: string | undefined) => boolean;
+};
+
+export function shapeOfTable(needs: Needs, { columns }: Relation): Shape {
+  return {
+    fields: columns.map(({ name, type }) => ({ name, column: needs.flows.column(type) })),
+    open: false,
+  };
+}
+
+/** Notes what is needed to read its rows. */
+export function readRelation(needs: Needs, name: string, relation: Relation, locked: boolean): Shape {
+  if (relation.kind === "view") {
+    const shape = readQuery(needs, relation.query, { items: [], searchPath: [] }, locked);
+    return renamed(
+      shape,
+      relation.columns.map((column) => ({ String: { sval: column.name } })),
+    );
+  }
+  const shape = shapeOfTable(needs, relation);
+  if (relation.kind === "sharded") {
+    const column = fieldNamed(shape, relation.key)?.column ?? needs.flows.column(null);
+    needs.keys.push({ group: relation.group, column, otherwise: { id: "several_shards", name } });
+  } else if (relation.kind === "single") {
+    needs.places.set(relation.place, name);
+  } else if (locked) {
+    // Two sessions that lock different copies of a row wouldn't wait for each other.
+    needs.atHome(`FOR UPDATE of ${name}`);
+  } else {
+    needs.traits.add("reads reference");
+  }
+  return shape;
+}
+
+const aliased = (shape: Shape, alias: Alias | undefined, name?: string): Item =>
+  itemOf({ name: alias?.aliasname ?? name, shape: renamed(shape, alias?.colnames) });
+
+function readTable(needs: Needs, table: RangeVar, { scope, locks }: Place): Item {
+  const { schemaname, relname = "", alias } = table;
+  needs.countRelation();
+  const query = schemaname === undefined ? queryNamed(scope, relname) : undefined;
+  if (query !== undefined) {
+    return aliased(query(), alias, relname);
+  }
+  const found = needs.relation(table, scope.searchPath);
+  if (found === undefined) {
+    needs.atHome(relname);
+    return aliased(unknownShape, alias, relname);
+  }
+  const shape = readRelation(needs, relname, found.relation, locks(alias?.aliasname ?? relname));
+  return alias === undefined ? itemOf({ name: relname, schema: found.schema, shape }) : aliased(shape, alias);
+}
+
+/** The fields of USING come first, and stand for those of both sides. */
+function merged(
+  join: JoinExpr,
+  left: Shape,
+  right: Shape,
+): { pairs: (Field | undefined)[][]; using: Shape; shape: Shape } {
+  const common = left.fields.flatMap(({ name }) =>
+    name !== undefined && fieldNamed(right, name) ? [name] : [],
+  );
+  const names = join.isNatural === true ? common : namesOf(join.usingClause);
+  const pairs = names.map((name) => [fieldNamed(left, name), fieldNamed(right, name)]);
+  const fields = pairs.map(([one, other], at): Field => {
+    // With different types it is a cast of one side, and in a full join it is either side.
+    const isOneSide = one?.column?.type === other?.column?.type && join.jointype !== "JOIN_FULL";
+    return {
+      name: names[at],
+      column: isOneSide ? (join.jointype === "JOIN_RIGHT" ? other : one)?.column : undefined,
+    };
+  });
+  const using = { fields, open: false };
+  if (join.isNatural === true && (hasUnknownNames(left) || hasUnknownNames(right))) {
+    return { pairs, using, shape: unknownShape };
+  }
+  const { fields: both, open } = concatenated([left, right]);
+  const rest = both.filter(({ name }) => name === undefined || !names.includes(name));
+  return {
+    pairs,
+    using,
+    shape: { fields: [...fields, ...rest], open: open || pairs.flat().includes(undefined) },
+  };
+}
+
+function readJoin(needs: Needs, join: JoinExpr, place: Place): Item {
+  const { flows } = needs;
+  const first = flows.next;
+  const left = readItem(needs, join.larg, place);
+  const middle = flows.next;
+  const right = readItem(needs, join.rarg, { ...place, before: [...place.before, left] });
+  const spans: Record<string, Span> = {
+    JOIN_INNER: [first, flows.next],
+    JOIN_LEFT: [middle, flows.next],
+    JOIN_RIGHT: [first, middle],
+  };
+  const span = spans[join.jointype ?? ""] ?? [0, 0];
+  readCondition(needs, join.quals, within(place.scope, [left, right]), span);
+  const { pairs, using, shape } = merged(join, left.shape, right.shape);
+  for (const flow of pairs.flatMap(([one, other]) => equal(one?.column, other?.column))) {
+    if (inSpan(flow.into, span)) {
+      flows.add(flow);
+    }
+  }
+  if (join.alias !== undefined) {
+    return aliased(shape, join.alias);
+  }
+  const named =
+    join.join_using_alias === undefined ? [] : [{ name: join.join_using_alias.aliasname, shape: using }];
+  return { ranges: [...left.ranges, ...right.ranges, ...named], shape };
+}
+
+export function readItem(needs: Needs, node: Node | undefined, place: Place): Item {
+  const table = as(node, "RangeVar");
+  if (table !== undefined) {
+    return readTable(needs, table, place);
+  }
+  const join = as(node, "JoinExpr");
+  if (join !== undefined) {
+    return readJoin(needs, join, place);
+  }
+  const lateral = within(place.scope, place.before);
+  const subquery = as(node, "RangeSubselect");
+  if (subquery !== undefined) {
+    const { alias } = subquery;
+    const scope = subquery.lateral === true ? lateral : place.scope;
+    const shape = readQuery(
+      needs,
+      as(subquery.subquery, "SelectStmt") ?? {},
+      scope,
+      place.locks(alias?.aliasname),
+    );
+    return alias === undefined ? { ranges: [], shape } : aliased(shape, alias);
+  }
+  const sample = as(node, "RangeTableSample");
+  if (sample !== undefined) {
+    needs.traits.add("varies");
+    readExpressions(needs, [sample.args, sample.repeatable], lateral);
+    return readItem(needs, sample.relation, place);
+  }
+  readExpressions(needs, node, lateral);
+  const { alias } = as(node, "RangeFunction") ?? as(node, "RangeTableFunc") ?? as(node, "JsonTable") ?? {};
+  return aliased(unknownShape, alias);
+}
+
+export function readFrom(
+  needs: Needs,
+  nodes: readonly Node[] | undefined,
+  place: Omit<Place, "before">,
+): Item[] {
+  const items: Item[] = [];
+  for (const node of nodes ?? []) {
+    items.push(readItem(needs, node, { ...place, before: [...items] }));
+  }
+  return items;
+}

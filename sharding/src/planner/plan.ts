@@ -1,0 +1,69 @@
+/** The planner: a statement's parse tree and the map give its plan. */
+import type { IntoClause, Node, SelectStmt } from "libpg-query";
+import type { ShardPlan } from "../plans.ts";
+import { refused } from "../refusals.ts";
+import { isTemporary, planCommand, planCopy } from "./commands.ts";
+import { readExpressions } from "./expressions.ts";
+import { Needs, Refused, type Setting } from "./needs.ts";
+import { planOf } from "./places.ts";
+import { readQuery } from "./queries.ts";
+import { as, tagOf } from "./tree.ts";
+import { readWrite } from "./writes.ts";
+
+/** In a set operation, INTO stands in the first SELECT. */
+const intoOf = (query: SelectStmt | undefined): IntoClause | undefined =>
+  query && (query.intoClause ?? intoOf(query.larg));
+
+function planWith(needs: Needs, node: Node): ShardPlan {
+  const { setting } = needs;
+  const scope = { items: [], searchPath: setting.searchPath };
+  const [query, create, copy] = [as(node, "SelectStmt"), as(node, "CreateTableAsStmt"), as(node, "CopyStmt")];
+  const made = (create?.into ?? intoOf(query))?.rel;
+  if (made !== undefined) {
+    if (
+      !isTemporary(made, { ...setting, temporary: new Set() }) ||
+      as(create?.query, "ExecuteStmt") !== undefined
+    ) {
+      return refused("table_from_query", made.relname ?? "");
+    }
+    needs.atHome(made.relname ?? "");
+  }
+  if (copy?.filename !== undefined) {
+    return refused("unsupported", "COPY with a file or a program of the server");
+  }
+  const inner = (create ?? copy ?? as(node, "ExplainStmt") ?? as(node, "DeclareCursorStmt"))?.query;
+  if (inner !== undefined) {
+    return planWith(needs, inner);
+  }
+  if (copy !== undefined) {
+    return planCopy(needs, copy);
+  }
+  const call = as(node, "CallStmt");
+  if (query !== undefined) {
+    readQuery(needs, query, scope);
+  } else if (call !== undefined) {
+    needs.traits.add("own code");
+    readExpressions(needs, { FuncCall: call.funccall }, scope);
+  } else if (/^(Insert|Update|Delete|Merge)Stmt$/.test(tagOf(node))) {
+    return planOf(needs, readWrite(needs, node, scope).spread);
+  } else {
+    return planCommand(node, setting);
+  }
+  return planOf(needs);
+}
+
+/** S5: a plan gives the answer of one PostgreSQL that has all rows, or it is a refusal. */
+export function planStatement(statement: Node, setting: Setting): ShardPlan {
+  try {
+    return planWith(new Needs(setting), statement);
+  } catch (error) {
+    if (error instanceof Refused) {
+      return { kind: "refused", refusal: error.refusal };
+    }
+    // The parser takes deeper nesting than the stack does here.
+    if (error instanceof RangeError) {
+      return refused("too_complex", "this statement");
+    }
+    throw error;
+  }
+}

@@ -1,0 +1,74 @@
+/** Where a statement runs, as data. A plan depends on the map and the search path, but not on the parameters. */
+import type { KeyHash } from "./key-hash.ts";
+import type { Group, ShardName } from "./map.ts";
+import type { Refusal } from "./refusals.ts";
+
+export type KeyInput = { readonly group: Group } & (
+  | { readonly kind: "literal"; readonly text: string; readonly hashes: readonly KeyHash[] }
+  /** `$1` has the number 1. `list`: it is an array of keys. `cast`: the statement casts it to the key's type. */
+  | { readonly kind: "parameter"; readonly number: number; readonly list: boolean; readonly cast: boolean }
+);
+
+/** Plans that need no key. */
+export type FixedPlan =
+  /** Unchanged, on this shard. */
+  | { readonly kind: "place"; readonly at: ShardName }
+  /** Unchanged, on whichever shard is at hand. */
+  | { readonly kind: "any" }
+  /** At home, then on all other shards, in one distributed transaction. */
+  | { readonly kind: "everywhere" }
+  /** On one shard after the other, because it refuses transactions. */
+  | { readonly kind: "steps" }
+  /** It is about the session, its transaction or its cursors. The gateway knows which shards that concerns. */
+  | { readonly kind: "session" }
+  /** COPY FROM: each line goes to the shard of this field. The first field is 0. */
+  | { readonly kind: "lines"; readonly group: Group; readonly field: number }
+  /** COPY TO of a whole table: the lines of one shard after the other. */
+  | { readonly kind: "all lines"; readonly group: Group }
+  | { readonly kind: "refused"; readonly refusal: Refusal };
+
+export type ShardPlan =
+  | FixedPlan
+  /** Unchanged, if all keys are on one shard, and that is `at` if there is one. */
+  | {
+      readonly kind: "one";
+      readonly keys: readonly KeyInput[];
+      readonly at: ShardName | undefined;
+      readonly otherwise: ShardPlan;
+    }
+  /** Unchanged on each shard of these keys, or of the whole group. The counts are added. */
+  | { readonly kind: "each"; readonly group: Group; readonly keys: readonly KeyInput[] | undefined }
+  /** INSERT … VALUES: each row goes to its own shard. "default": the key must first be drawn from the column's default. */
+  | { readonly kind: "rows"; readonly keys: readonly (KeyInput | "default")[]; readonly unknown: Refusal };
+
+const keyText = (key: KeyInput | "default"): string =>
+  key === "default" ? key : key.kind === "literal" ? key.text : `$${key.number}${key.list ? "[]" : ""}`;
+
+const keysText = (keys: readonly (KeyInput | "default")[]): string => `(${keys.map(keyText).join(", ")})`;
+
+/** One line. */
+export function describePlan(plan: ShardPlan): string {
+  switch (plan.kind) {
+    case "place":
+      return `at ${plan.at}`;
+    case "any":
+    case "everywhere":
+    case "steps":
+    case "session":
+      return plan.kind;
+    case "lines":
+      return `lines by field ${plan.field + 1}`;
+    case "all lines":
+      return "lines of all shards";
+    case "refused":
+      return `refused: ${plan.refusal.id} (${plan.refusal.name})`;
+    case "one":
+      return `one ${keysText(plan.keys)}${plan.at === undefined ? "" : ` at ${plan.at}`}, else ${describePlan(plan.otherwise)}`;
+    case "each":
+      return plan.keys === undefined ? "each" : `each of ${keysText(plan.keys)}`;
+    case "rows":
+      return `rows ${keysText(plan.keys)}`;
+    default:
+      return plan satisfies never;
+  }
+}

@@ -1,0 +1,55 @@
+/** What a sharded database can't do, and what to do instead. The ids last. */
+
+type Words = { readonly message: (name: string) => string; readonly hint: string };
+
+const refusals = {
+  several_shards: {
+    message: (name) => `this statement needs rows of ${name} from several shards`,
+    hint: "Compare the key of each sharded table with one value, or join the table on its key.",
+  },
+  several_places: {
+    message: (name) => `${name} is on another shard than the rest of this statement`,
+    hint: "Use it in a statement of its own. A small table can become a reference table.",
+  },
+  key_unknown: {
+    message: (name) => `the key for ${name} is not known before the statement runs`,
+    hint: "Give the key as a literal or a parameter of the key's type.",
+  },
+  key_changes: {
+    message: (name) => `this statement may move a row of ${name} to another shard`,
+    hint: "Delete the row, and insert it with the new key.",
+  },
+  reference_differs: {
+    message: (name) => `this statement could write other rows into each copy of the reference table ${name}`,
+    hint: "Compute the values first, and give all columns that have volatile defaults.",
+  },
+  through_view: {
+    message: (name) => `can't write through the view ${name}, because its tables are on several shards`,
+    hint: "Write to its table.",
+  },
+  table_from_query: {
+    message: (name) => `can't make ${name} from a query in a sharded database`,
+    hint: "Use CREATE TABLE, then INSERT … SELECT.",
+  },
+  too_complex: {
+    message: (name) => `${name} is too complex to find its shard`,
+    hint: "Split it into several statements.",
+  },
+  unsupported: {
+    message: (name) => `${name} is not supported in a sharded database`,
+    hint: "If it concerns only one shard, connect to that shard.",
+  },
+} as const satisfies Record<string, Words>;
+
+export type RefusalId = keyof typeof refusals;
+export const refusalIds = Object.keys(refusals) as readonly RefusalId[];
+
+/** `name`: of the table, function or statement that it is about. */
+export type Refusal = { readonly id: RefusalId; readonly name: string };
+
+export function errorOf({ id, name }: Refusal): { code: string; message: string; hint: string } {
+  const { message, hint }: Words = refusals[id];
+  return { code: id === "too_complex" ? "54001" : "0A000", message: message(name), hint };
+}
+
+export const refused = (id: RefusalId, name: string) => ({ kind: "refused", refusal: { id, name } }) as const;

@@ -1,0 +1,70 @@
+/** A plan and its parameters give the shards. */
+import { type Hashes, hashesOfParameter, type Parameter } from "./key-values.ts";
+import { type ShardName, shardOf, shardsOf } from "./map.ts";
+import type { FixedPlan, KeyInput, ShardPlan } from "./plans.ts";
+
+export type Route =
+  | FixedPlan
+  | { readonly kind: "each"; readonly shards: readonly ShardName[] }
+  /** The shard of each row. */
+  | { readonly kind: "rows"; readonly shards: readonly (ShardName | { readonly draw: true })[] };
+
+function hashesOf(key: KeyInput, parameters: readonly Parameter[]): Hashes {
+  if (key.kind === "literal") {
+    return key.hashes;
+  }
+  const parameter = parameters[key.number - 1];
+  return parameter && hashesOfParameter(key.group.type, key, parameter);
+}
+
+/** Undefined: a key is unknown. */
+function shardsFor(keys: readonly KeyInput[], parameters: readonly Parameter[]): ShardName[] | undefined {
+  const shards: ShardName[] = [];
+  for (const key of keys) {
+    const hashes = hashesOf(key, parameters);
+    if (hashes === undefined) {
+      return undefined;
+    }
+    for (const hash of hashes) {
+      const shard = shardOf(key.group, hash);
+      if (!shards.includes(shard)) {
+        shards.push(shard);
+      }
+    }
+  }
+  return shards;
+}
+
+/** Without any key no row matters, and every shard gives the same answer. */
+const onOne = (at: ShardName | undefined): Route =>
+  at === undefined ? { kind: "any" } : { kind: "place", at };
+
+export function route(plan: ShardPlan, parameters: readonly Parameter[]): Route {
+  switch (plan.kind) {
+    case "one": {
+      const shards = shardsFor(plan.keys, parameters);
+      const at = plan.at ?? shards?.[0];
+      return shards?.every((shard) => shard === at) === true ? onOne(at) : route(plan.otherwise, parameters);
+    }
+    case "each": {
+      const shards = (plan.keys && shardsFor(plan.keys, parameters)) ?? shardsOf(plan.group);
+      return shards.length > 1 ? { kind: "each", shards } : onOne(shards[0]);
+    }
+    case "rows": {
+      const shards = plan.keys.map((key) => {
+        if (key === "default") {
+          return { draw: true } as const;
+        }
+        // Every shard refuses a NULL.
+        const found = shardsFor([key], parameters);
+        return found && (found[0] ?? shardOf(key.group, 0));
+      });
+      const known = shards.filter((shard) => shard !== undefined);
+      return known.length === shards.length
+        ? { kind: "rows", shards: known }
+        : { kind: "refused", refusal: plan.unknown };
+    }
+    default:
+      return plan;
+  }
+}
