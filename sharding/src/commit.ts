@@ -6,14 +6,19 @@
  */
 import type { ShardName } from "./map.ts";
 
-/** `hasId`: the server says that it has a transaction ID. It has written or locked rows, whatever the statements looked like. */
+/**
+ * `hasId`: the server says that it has a transaction ID. It has written or locked rows, whatever the statements looked
+ * like. NOTIFY and LISTEN take none before the commit, so the gateway must ask for one after them.
+ */
 export type BranchState = { readonly shard: ShardName; readonly hasId: boolean };
 
 export type Order =
   /** PREPARE TRANSACTION, with a name that says who decides. */
   | "prepare"
-  /** COMMIT of a branch without an ID. Its answer proves that the shard's leader still leads. */
+  /** Any statement in a branch without an ID. Its answer proves that the branch lives, and that its leader still leads. */
   | "confirm"
+  /** COMMIT of such a branch. It comes last, because its locks guard what the others write. */
+  | "release"
   /** COMMIT of the only branch with an ID. */
   | "commit"
   /** Writes the decision's row in the open transaction, and commits that. */
@@ -24,9 +29,11 @@ export type Order =
   | "rollback prepared"
   | "rollback";
 
+type Outcome = "committed" | "rolled back" | "unknown";
+
 export type CommitEffect =
   | { readonly kind: "send"; readonly order: Order; readonly shard: ShardName }
-  | { readonly kind: "tell"; readonly outcome: "committed" | "rolled back" | "unknown" };
+  | { readonly kind: "tell"; readonly outcome: Outcome };
 
 /** The answer to the last order for this shard. */
 export type CommitEvent = { readonly shard: ShardName } & (
@@ -42,7 +49,7 @@ type Phase =
   | { readonly kind: "preparing"; readonly failed: boolean }
   | { readonly kind: "deciding" }
   | { readonly kind: "settling"; readonly attempt: number }
-  | { readonly kind: "finishing"; readonly outcome: "committed" | "rolled back" }
+  | { readonly kind: "finishing" | "releasing"; readonly outcome: Outcome }
   | { readonly kind: "over" };
 
 export type Commit = {
@@ -50,6 +57,8 @@ export type Commit = {
   readonly decider: ShardName | undefined;
   /** The other branches with an ID. */
   readonly participants: readonly ShardName[];
+  /** The branches without an ID. */
+  readonly readers: readonly ShardName[];
   readonly awaited: readonly ShardName[];
   readonly phase: Phase;
 };
@@ -66,10 +75,19 @@ function sending(state: Commit, phase: Phase, orders: readonly (readonly [Order,
     : { state: next, effects: orders.map(([order, shard]) => ({ kind: "send", order, shard })) };
 }
 
-const telling = (state: Commit, outcome: "committed" | "rolled back" | "unknown"): CommitStep => ({
+const telling = (state: Commit, outcome: Outcome): CommitStep => ({
   state: { ...state, awaited: [], phase: { kind: "over" } },
   effects: [{ kind: "tell", outcome }],
 });
+
+function releasing(state: Commit, outcome: Outcome): CommitStep {
+  const order = outcome === "committed" ? "release" : "rollback";
+  return sending(
+    state,
+    { kind: "releasing", outcome },
+    state.readers.map((shard) => [order, shard]),
+  );
+}
 
 /** The client hears of it afterwards, so that it finds its own rows. A shard that doesn't answer is the resolver's. */
 function finishing(state: Commit, committed: boolean, open: readonly ShardName[] = []): CommitStep {
@@ -83,13 +101,16 @@ function finishing(state: Commit, committed: boolean, open: readonly ShardName[]
 function allAnswered(state: Commit): CommitStep {
   const { phase, decider, participants } = state;
   if (phase.kind === "finishing") {
+    return releasing(state, phase.outcome);
+  }
+  if (phase.kind === "releasing") {
     return telling(state, phase.outcome);
   }
   if (phase.kind === "preparing" && phase.failed) {
     return finishing(state, false, decider === undefined ? [] : [decider]);
   }
   return decider === undefined
-    ? telling(state, "committed")
+    ? releasing(state, "committed")
     : sending(state, { kind: "deciding" }, [[participants.length === 0 ? "commit" : "decide", decider]]);
 }
 
@@ -101,7 +122,13 @@ export function beginCommit(branches: readonly BranchState[], home: ShardName): 
   const phase = { kind: "preparing", failed: false } as const;
   const others = branches.filter(({ shard }) => shard !== decider);
   return sending(
-    { decider, participants, awaited: [], phase },
+    {
+      decider,
+      participants,
+      readers: branches.filter(({ hasId }) => !hasId).map(({ shard }) => shard),
+      awaited: [],
+      phase,
+    },
     phase,
     others.map(({ shard, hasId }) => [hasId ? "prepare" : "confirm", shard]),
   );
@@ -118,7 +145,8 @@ export function stepCommit(state: Commit, event: CommitEvent): CommitStep {
   const worked = event.kind === "tag" && event.tag !== "ROLLBACK";
   switch (phase.kind) {
     case "preparing":
-    case "finishing": {
+    case "finishing":
+    case "releasing": {
       const next = {
         ...state,
         awaited,
@@ -131,14 +159,14 @@ export function stepCommit(state: Commit, event: CommitEvent): CommitStep {
         return finishing(state, worked);
       }
       return participants.length === 0
-        ? telling(state, "unknown")
+        ? releasing(state, "unknown")
         : sending(state, { kind: "settling", attempt: 1 }, [["settle", shard]]);
     case "settling":
       if (event.kind === "settled") {
         return finishing(state, event.committed);
       }
       return phase.attempt >= mostSettlings
-        ? telling(state, "unknown")
+        ? releasing(state, "unknown")
         : sending(state, { kind: "settling", attempt: phase.attempt + 1 }, [["settle", shard]]);
     case "over":
       return { state, effects: [] };

@@ -124,12 +124,12 @@ export function hashesOfParameter(
   { list, cast }: { readonly list: boolean; readonly cast: boolean },
   { typeOid, binary, bytes }: Parameter,
 ): Hashes {
-  if (bytes === null) {
-    return [];
-  }
   const own = (list ? arrayTypes : scalarTypes).get(typeOid);
   if (own !== type && !(cast && own === "text")) {
     return undefined;
+  }
+  if (bytes === null) {
+    return [];
   }
   const hashOf = (value: Uint8Array): KeyHash | undefined =>
     type === "text" || (binary && own === type)

@@ -15,10 +15,11 @@ export type TableColumn = {
   /** Null unless equal values have equal hashes: a key's type, PostgreSQL's own `=`, and a deterministic collation. */
   readonly type: KeyType | null;
   /** An identity column is volatile. */
-  readonly default?: "volatile" | "fixed";
+  readonly default?: "volatile" | "fixed" | "generated";
 };
 
 type Columns = { readonly columns: readonly TableColumn[] };
+/** The key is NOT NULL, and its type has no length. */
 export type ShardedTable = Columns & {
   readonly kind: "sharded";
   readonly group: Group;
@@ -35,6 +36,7 @@ export type Relation =
 
 /** All functions and procedures of one name. */
 export type Routine = {
+  /** Also a stable one whose answer differs between the branches of a transaction, such as `txid_current`. */
   readonly volatile: boolean;
   /** It is declared for the shard of this argument. Positions begin at 0. */
   readonly key?: { readonly group: Group; readonly position: number; readonly name: string };

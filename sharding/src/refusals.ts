@@ -23,6 +23,14 @@ const refusals = {
     message: (name) => `this statement could write other rows into each copy of the reference table ${name}`,
     hint: "Compute the values first, and give all columns that have volatile defaults.",
   },
+  shards_differ: {
+    message: (name) => `each shard of ${name} could compute another value for a part of this statement`,
+    hint: "Compute the value first, or name the key. Don't use system columns.",
+  },
+  sets_with_rows: {
+    message: (name) => `can't call ${name} in a statement that uses tables`,
+    hint: "Call it in a statement of its own.",
+  },
   through_view: {
     message: (name) => `can't write through the view ${name}, because its tables are on several shards`,
     hint: "Write to its table.",

@@ -87,6 +87,11 @@ t.test("what isn't certain is unknown", async (test) => {
   const [numeric, bpchar] = [1700, 1042];
   test.equal(hashesOfParameter("integer", scalar, asText(numeric, "5")), undefined);
   test.equal(hashesOfParameter("text", scalar, asText(bpchar, "a ")), undefined);
+  test.equal(
+    hashesOfParameter("text", scalar, { typeOid: bpchar, binary: false, bytes: null }),
+    undefined,
+    "a NULL gives its type to a list",
+  );
   test.equal(hashesOfParameter("integer", scalar, asText(0, "5")), undefined);
   for (const text of ["0x10", "1_000", "", "9223372036854775808"]) {
     test.equal(hashesOfParameter("integer", scalar, asText(20, text)), undefined, text);

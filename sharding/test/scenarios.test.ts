@@ -36,6 +36,8 @@ for (const file of files) {
 t.test("statements that would take too long are refused", async (test) => {
   const doubling = Array.from({ length: 40 }, (_, at) => `q${at + 1} AS (SELECT FROM q${at} a, q${at} b)`);
   test.match(planned(`WITH q0 AS (TABLE orders), ${doubling.join(", ")} TABLE q40`), /too_complex/);
+  const stars = `${"SELECT *, *, *, *, *, *, *, *, *, * FROM (".repeat(9)}TABLE orders${") s".repeat(9)}`;
+  test.match(planned(stars), /too_complex/);
   const keys = Array.from({ length: 20_000 }, (_, at) => at);
   test.match(
     planned(`SELECT FROM orders WHERE customer IN (${keys})`),

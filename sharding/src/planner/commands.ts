@@ -1,9 +1,10 @@
 /** Statements that aren't queries: definitions, maintenance, COPY of a table, and those about the session. */
-import type { CopyStmt, Node, RangeVar } from "libpg-query";
+import type { CopyStmt, Node, RangeVar, ViewStmt } from "libpg-query";
 import type { ShardPlan } from "../plans.ts";
 import { refused } from "../refusals.ts";
 import { readExpressions } from "./expressions.ts";
-import type { Needs, Setting } from "./needs.ts";
+import { Needs, type Setting } from "./needs.ts";
+import { readQuery } from "./queries.ts";
 import { as, itemsOf, namesOf, tagOf, walk } from "./tree.ts";
 
 const statements = (names: string): ReadonlySet<string> =>
@@ -29,15 +30,29 @@ const unsupported = new Map([
   ["RefreshMatViewStmt", "REFRESH MATERIALIZED VIEW"],
 ]);
 
-export function isTemporary(
-  { relpersistence, schemaname, relname = "" }: RangeVar,
-  { temporary }: Setting,
-): boolean {
-  return (
-    relpersistence === "t" ||
-    schemaname === "pg_temp" ||
-    (schemaname === undefined && temporary?.has(relname) === true)
-  );
+/** Of a relation that a statement makes. */
+export function becomesTemporary({ relpersistence, schemaname }: RangeVar, { searchPath }: Setting): boolean {
+  return relpersistence === "t" || (schemaname ?? searchPath[0]) === "pg_temp";
+}
+
+function isTemporary(relation: RangeVar, setting: Setting): boolean {
+  const needs = new Needs(setting);
+  needs.relation(relation, setting.searchPath);
+  return needs.traits.has("reads temporary");
+}
+
+/** The map knows no temporary view, so its tables must be where it is. */
+function planView({ view = {}, query }: ViewStmt, setting: Setting): ShardPlan {
+  const needs = new Needs(setting);
+  readQuery(needs, as(query, "SelectStmt") ?? {}, { items: [], searchPath: setting.searchPath });
+  const { keys, places, traits } = needs;
+  if (!becomesTemporary(view, setting) && !traits.has("reads temporary")) {
+    return { kind: "everywhere" };
+  }
+  const at = setting.map.home;
+  const isAtHome =
+    keys.length === 0 && !traits.has("reads reference") && [...places.keys()].every((place) => place === at);
+  return isAtHome ? { kind: "place", at } : refused("several_places", view.relname ?? "");
 }
 
 /** The relations that a statement names. */
@@ -62,11 +77,15 @@ function relationsOf(node: Node): RangeVar[] {
 
 function planDefinition(node: Node, setting: Setting): ShardPlan {
   const tag = tagOf(node);
-  const relations = relationsOf(node);
+  const view = as(node, "ViewStmt");
+  if (view !== undefined) {
+    return planView(view, setting);
+  }
+  const made = as(node, "CreateStmt")?.relation ?? as(node, "CreateSeqStmt")?.sequence;
+  const relations = relationsOf(node).filter((relation) => relation !== made);
   const temporary = relations.filter((relation) => isTemporary(relation, setting));
-  // A new object is temporary if it, or a view's table, is. Any other statement does its work on each relation.
-  const makesOne = tag === "CreateStmt" ? temporary.includes(relations[0] as RangeVar) : tag === "ViewStmt";
-  if (temporary.length > 0 && (makesOne || temporary.length === relations.length)) {
+  const onlyTemporary = temporary.length > 0 && temporary.length === relations.length;
+  if (made === undefined ? onlyTemporary : becomesTemporary(made, setting)) {
     return { kind: "place", at: setting.map.home };
   }
   if (temporary.length > 0) {
@@ -83,12 +102,16 @@ function planDefinition(node: Node, setting: Setting): ShardPlan {
 /** `needs` has nothing yet. */
 export function planCopy(
   needs: Needs,
-  { relation: table = {}, attlist, is_from, whereClause }: CopyStmt,
+  { relation: table = {}, attlist, is_from, whereClause, options }: CopyStmt,
 ): ShardPlan {
   const { map, searchPath } = needs.setting;
   const name = table.relname ?? "";
   const relation = needs.relation(table, searchPath)?.relation;
-  const listed = attlist === undefined ? relation?.columns.map((column) => column.name) : namesOf(attlist);
+  const stored = relation?.columns.filter((column) => column.default !== "generated");
+  const listed = attlist === undefined ? stored?.map((column) => column.name) : namesOf(attlist);
+  // With the option DEFAULT, any field may stand for its column's default.
+  const given =
+    options?.some((option) => as(option, "DefElem")?.defname === "default") === true ? [] : listed;
   switch (relation?.kind) {
     case undefined:
       return { kind: "place", at: map.home };
@@ -99,7 +122,7 @@ export function planCopy(
     case "reference": {
       readExpressions(needs, whereClause, { items: [], searchPath });
       const draws = relation.columns.some(
-        (column) => column.default === "volatile" && !listed?.includes(column.name),
+        (column) => column.default === "volatile" && !given?.includes(column.name),
       );
       const varies = draws || needs.traits.has("varies");
       return is_from !== true
@@ -110,7 +133,7 @@ export function planCopy(
     }
     case "sharded": {
       const { group } = relation;
-      const field = listed?.indexOf(relation.key) ?? -1;
+      const field = given?.indexOf(relation.key) ?? -1;
       return is_from !== true
         ? { kind: "all lines", group }
         : field < 0
@@ -122,10 +145,19 @@ export function planCopy(
   }
 }
 
+function whyUnsupported(node: Node): string | undefined {
+  if (as(node, "TransactionStmt")?.gid !== undefined) {
+    return "two-phase commit by the client";
+  }
+  const moves = as(node, "AlterDatabaseStmt")?.options?.some(
+    (option) => as(option, "DefElem")?.defname === "tablespace",
+  );
+  return moves === true ? "ALTER DATABASE … SET TABLESPACE" : unsupported.get(tagOf(node));
+}
+
 export function planCommand(node: Node, setting: Setting): ShardPlan {
   const tag = tagOf(node);
-  const name =
-    as(node, "TransactionStmt")?.gid === undefined ? unsupported.get(tag) : "two-phase commit by the client";
+  const name = whyUnsupported(node);
   if (name !== undefined) {
     return refused("unsupported", name);
   }

@@ -1,24 +1,34 @@
 /** The subqueries and the calls in expressions. */
-import type { FuncCall, Node, SubLink, WindowDef } from "libpg-query";
+import type { ColumnRef, FuncCall, Node, SelectStmt, SubLink, WindowDef } from "libpg-query";
 import { flowsOf, type Subqueries } from "./conditions.ts";
 import type { Column } from "./flows.ts";
-import type { Scope, Shape } from "./names.ts";
+import { fieldNamed, hasUnknownNames, type Scope, type Shape, shapeNamed, systemColumns } from "./names.ts";
 import { type Needs, Refused } from "./needs.ts";
 import { readQuery } from "./queries.ts";
 import { as, namesOf, walk } from "./tree.ts";
 import { sourcesOf } from "./values.ts";
 
-/** Sequences, advisory locks, notifications and large objects. */
-const homeOnly = /^(nextval|currval|setval|lastval|pg_notify|pg_(try_)?advisory_.*|lo_.*|loread|lowrite)$/;
+/** Sequences, advisory locks, notifications and large objects; and what reads any table, which only the guards at home can judge. */
+const homeOnly =
+  /^(nextval|currval|setval|lastval|pg_notify|pg_(try_)?advisory_.*|lo_.*|loread|lowrite|.*_to_xml.*|ts_stat)$/;
 
-export function readCall(needs: Needs, { funcname, args = [] }: FuncCall, scope: Scope): void {
+export function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, scope: Scope): void {
   const names = namesOf(funcname);
   const name = names.join(".");
-  if (homeOnly.test(names.at(-1) ?? "")) {
+  const own = names.at(-1) ?? "";
+  if (homeOnly.test(own)) {
     needs.atHome(name);
+  }
+  if (own === "set_config") {
+    needs.traits.add("sets");
+  }
+  // The order of rows differs between shards.
+  if (/agg(_|$)/.test(own) && agg_order === undefined) {
+    needs.traits.add("varies");
   }
   for (const { schema, routine } of needs.routines(names, scope.searchPath)) {
     if (routine.volatile) {
+      needs.noteEffect();
       needs.traits.add("varies");
     }
     const { key } = routine;
@@ -32,6 +42,19 @@ export function readCall(needs: Needs, { funcname, args = [] }: FuncCall, scope:
   }
 }
 
+function readName(needs: Needs, names: readonly string[], scope: Scope): void {
+  const name = names.at(-1) ?? "";
+  if (systemColumns.has(name)) {
+    needs.traits.add("varies").add("varies once");
+  } else if (names.length > 1) {
+    // t.f is f(t) if t has no such column.
+    const shape = shapeNamed(scope, names.slice(0, -1));
+    if (!hasUnknownNames(shape) && fieldNamed(shape, name) === undefined) {
+      readCall(needs, { funcname: [{ String: { sval: name } }] }, scope);
+    }
+  }
+}
+
 export type Contents = { readonly subqueries: Subqueries; readonly windows: readonly WindowDef[] };
 
 /** `trees`: any parts of a statement that have only expressions in them. */
@@ -39,9 +62,26 @@ export function readExpressions(needs: Needs, trees: unknown, scope: Scope): Con
   const subqueries = new Map<unknown, Shape>();
   const windows: WindowDef[] = [];
   const visit = (field: string, value: unknown): boolean => {
+    needs.spend(1);
     switch (field) {
+      case "SelectStmt": // of JSON_ARRAY
+        needs.traits.add("varies");
+        readQuery(needs, value as SelectStmt, scope);
+        return false;
+      case "ColumnRef":
+        readName(needs, namesOf((value as ColumnRef).fields), scope);
+        return false;
+      case "indirection":
+        // (value).f may be f(value).
+        for (const name of value as Node[]) {
+          readCall(needs, { funcname: [name] }, scope);
+        }
+        return true;
       case "SubLink": {
-        const { testexpr, subselect } = value as SubLink;
+        const { testexpr, subselect, subLinkType } = value as SubLink;
+        if (subLinkType === "ARRAY_SUBLINK") {
+          needs.traits.add("varies");
+        }
         walk(testexpr, visit);
         subqueries.set(value, readQuery(needs, as(subselect, "SelectStmt") ?? {}, scope));
         return false;
@@ -52,11 +92,16 @@ export function readExpressions(needs: Needs, trees: unknown, scope: Scope): Con
       case "over":
       case "WindowDef":
         windows.push(value as WindowDef);
+        needs.traits.add("varies");
+        return true;
+      case "JsonArrayAgg":
+      case "JsonObjectAgg":
+        needs.traits.add("varies");
         return true;
       case "CurrentOfExpr":
         throw new Refused("unsupported", "WHERE CURRENT OF");
       default:
-        return field !== "A_Const" && field !== "ColumnRef";
+        return field !== "A_Const";
     }
   };
   walk(trees, visit);

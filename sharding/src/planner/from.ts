@@ -66,7 +66,7 @@ const aliased = (shape: Shape, alias: Alias | undefined, name?: string): Item =>
 
 function readTable(needs: Needs, table: RangeVar, { scope, locks }: Place): Item {
   const { schemaname, relname = "", alias } = table;
-  needs.countRelation();
+  needs.spend(200);
   const query = schemaname === undefined ? queryNamed(scope, relname) : undefined;
   if (query !== undefined) {
     return aliased(query(), alias, relname);
@@ -125,6 +125,7 @@ function readJoin(needs: Needs, join: JoinExpr, place: Place): Item {
   };
   const span = spans[join.jointype ?? ""] ?? [0, 0];
   readCondition(needs, join.quals, within(place.scope, [left, right]), span);
+  needs.spend(left.shape.fields.length + right.shape.fields.length);
   const { pairs, using, shape } = merged(join, left.shape, right.shape);
   for (const flow of pairs.flatMap(([one, other]) => equal(one?.column, other?.column))) {
     if (inSpan(flow.into, span)) {
@@ -167,7 +168,7 @@ export function readItem(needs: Needs, node: Node | undefined, place: Place): It
     readExpressions(needs, [sample.args, sample.repeatable], lateral);
     return readItem(needs, sample.relation, place);
   }
-  readExpressions(needs, node, lateral);
+  needs.computedOnce(() => readExpressions(needs, node, lateral));
   const { alias } = as(node, "RangeFunction") ?? as(node, "RangeTableFunc") ?? as(node, "JsonTable") ?? {};
   return aliased(unknownShape, alias);
 }

@@ -9,6 +9,16 @@ export type Field = { readonly name: string | undefined; readonly column: Column
 /** `open`: it has more fields than these, at unknown positions. */
 export type Shape = { readonly fields: readonly Field[]; readonly open: boolean };
 
+/** Every table has them, and their values differ between shards. */
+export const systemColumns: ReadonlySet<string> = new Set([
+  "ctid",
+  "tableoid",
+  "xmin",
+  "xmax",
+  "cmin",
+  "cmax",
+]);
+
 export const unknownShape: Shape = { fields: [], open: true };
 
 /** What can stand before a dot. Without a name: any name may mean it. `schema`: of a table without an alias. */
@@ -63,7 +73,9 @@ export function fieldAtLevel({ items }: Scope, name: string): Field | undefined 
       return field;
     }
   }
-  return items.some(({ shape }) => hasUnknownNames(shape)) ? { name, column: undefined } : undefined;
+  return systemColumns.has(name) || items.some(({ shape }) => hasUnknownNames(shape))
+    ? { name, column: undefined }
+    : undefined;
 }
 
 /** `names`: the range, with or without its schema. */

@@ -28,8 +28,19 @@ export class Refused extends Error {
   }
 }
 
-/** WITH queries that use each other twice are analysed exponentially often. */
-const mostRelations = 2_000;
+/** Stars and WITH queries multiply what a short text stands for. About a quarter of a second. */
+const mostSteps = 500_000;
+
+export type Trait =
+  /** Two shards with the same rows might compute different results. */
+  | "varies"
+  /** The same, for something that one server would compute only once for all rows. */
+  | "varies once"
+  /** It calls a function that isn't declared. */
+  | "own code"
+  | "sets"
+  | "reads reference"
+  | "reads temporary";
 
 export class Needs {
   readonly setting: Setting;
@@ -39,16 +50,41 @@ export class Needs {
   readonly places = new Map<ShardName, string>();
   /** The tables that the statement writes, also in WITH. */
   readonly written: { readonly name: string; readonly relation: Relation | undefined }[] = [];
-  /** `varies`: two shards with the same rows might compute different results. `own code`: it calls an undeclared function. */
-  readonly traits = new Set<"varies" | "own code" | "reads reference">();
-  #relations = 0;
+  readonly traits = new Set<Trait>();
+  #steps = 0;
+  #effects = 0;
 
   constructor(setting: Setting) {
     this.setting = setting;
   }
 
-  countRelation(): void {
-    if (++this.#relations > mostRelations) {
+  /** How many volatile calls and locking clauses have been read. */
+  get effects(): number {
+    return this.#effects;
+  }
+
+  noteEffect(): void {
+    this.#effects += 1;
+  }
+
+  /** `read`: of a subquery, or of a function in FROM. */
+  computedOnce<T>(read: () => T): T {
+    const keys = this.keys.length;
+    const varied = this.traits.delete("varies");
+    const result = read();
+    // With a sharded table it is computed for each key, or the statement isn't spread anyway.
+    if (this.traits.has("varies") && this.keys.length === keys) {
+      this.traits.add("varies once");
+    }
+    if (varied) {
+      this.traits.add("varies");
+    }
+    return result;
+  }
+
+  spend(steps: number): void {
+    this.#steps += steps;
+    if (this.#steps > mostSteps) {
       throw new Refused("too_complex", "this statement");
     }
   }
@@ -70,6 +106,7 @@ export class Needs {
     const path = searchPath.includes("pg_temp") ? searchPath : ["pg_temp", ...searchPath];
     for (const schema of schemaname === undefined ? path : [schemaname]) {
       if (schema === "pg_temp" && temporary?.has(relname) === true) {
+        this.traits.add("reads temporary");
         return undefined;
       }
       const relation = map.schemas.get(schema)?.relations.get(relname);

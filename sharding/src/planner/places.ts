@@ -57,6 +57,9 @@ function spreadPlan(needs: Needs, spread: Write["spread"], limits: Limits): Shar
   if (spread === undefined || own === undefined || needs.written.length > 1 || needs.places.size > 0) {
     return undefined;
   }
+  if (needs.traits.has("varies once")) {
+    return refused("shards_differ", own.otherwise.name);
+  }
   const { group } = own;
   const beside = needs.flows.following(own.column);
   const apart = needs.keys.find((key) => key.group !== group || !beside.has(key.column));
@@ -88,6 +91,10 @@ function referencePlan({ keys, places, traits }: Needs, name: string): ShardPlan
 
 export function planOf(needs: Needs, spread?: Write["spread"]): ShardPlan {
   const { keys, places, traits, written, setting } = needs;
+  if (traits.has("sets")) {
+    const alone = keys.length + places.size + written.length === 0 && !traits.has("own code");
+    return alone ? { kind: "session" } : refused("sets_with_rows", "set_config");
+  }
   const reference = written.find(({ relation }) => relation?.kind === "reference");
   if (reference !== undefined) {
     return referencePlan(needs, reference.name);

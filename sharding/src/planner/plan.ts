@@ -2,7 +2,7 @@
 import type { IntoClause, Node, SelectStmt } from "libpg-query";
 import type { ShardPlan } from "../plans.ts";
 import { refused } from "../refusals.ts";
-import { isTemporary, planCommand, planCopy } from "./commands.ts";
+import { becomesTemporary, planCommand, planCopy } from "./commands.ts";
 import { readExpressions } from "./expressions.ts";
 import { Needs, Refused, type Setting } from "./needs.ts";
 import { planOf } from "./places.ts";
@@ -20,10 +20,7 @@ function planWith(needs: Needs, node: Node): ShardPlan {
   const [query, create, copy] = [as(node, "SelectStmt"), as(node, "CreateTableAsStmt"), as(node, "CopyStmt")];
   const made = (create?.into ?? intoOf(query))?.rel;
   if (made !== undefined) {
-    if (
-      !isTemporary(made, { ...setting, temporary: new Set() }) ||
-      as(create?.query, "ExecuteStmt") !== undefined
-    ) {
+    if (!becomesTemporary(made, setting) || as(create?.query, "ExecuteStmt") !== undefined) {
       return refused("table_from_query", made.relname ?? "");
     }
     needs.atHome(made.relname ?? "");

@@ -65,7 +65,7 @@ const outputsOfShape = ({ fields, open }: Shape): Outputs => ({
   open,
 });
 
-export function outputsOf(targets: readonly Node[] | undefined, scope: Scope): Outputs {
+export function outputsOf(needs: Needs, targets: readonly Node[] | undefined, scope: Scope): Outputs {
   const parts = (targets ?? []).map((target): Outputs => {
     const { name, val } = as(target, "ResTarget") ?? {};
     if (!isStar(val)) {
@@ -73,7 +73,9 @@ export function outputsOf(targets: readonly Node[] | undefined, scope: Scope): O
     }
     const range = as(val, "ColumnRef") && namesOf(as(val, "ColumnRef")?.fields).slice(0, -1);
     const all = range?.length === 0 ? concatenated(scope.items.map(({ shape }) => shape)) : undefined;
-    return outputsOfShape(all ?? (range === undefined ? unknownShape : shapeNamed(scope, range)));
+    const shape = all ?? (range === undefined ? unknownShape : shapeNamed(scope, range));
+    needs.spend(10 * shape.fields.length);
+    return outputsOfShape(shape);
   });
   return { outputs: parts.flatMap(({ outputs }) => outputs), open: parts.some(({ open }) => open) };
 }
@@ -211,6 +213,16 @@ function locksOf({ lockingClause = [] }: SelectStmt): (name: string | undefined)
 
 /** `locked`: FOR UPDATE of an outer query applies to all of it. */
 export function readQuery(needs: Needs, query: SelectStmt, outer: Scope, locked = false): Shape {
+  const { effects } = needs;
+  const shape = needs.computedOnce(() => readLevel(needs, query, outer, locked));
+  if (query.lockingClause !== undefined) {
+    needs.noteEffect();
+  }
+  // It may call functions for rows that nobody wants, or lock them.
+  return needs.effects === effects ? shape : closed(needs, shape);
+}
+
+function readLevel(needs: Needs, query: SelectStmt, outer: Scope, locked: boolean): Shape {
   const level = readWith(needs, query.withClause, outer);
   if (picksRows(query)) {
     needs.traits.add("varies");
@@ -235,7 +247,7 @@ export function readQuery(needs: Needs, query: SelectStmt, outer: Scope, locked 
   const { targetList, groupClause, havingClause, windowClause, sortClause, distinctClause } = query;
   const rest = [targetList, groupClause, havingClause, windowClause, sortClause, distinctClause];
   const { windows } = readExpressions(needs, rest, scope);
-  const outputs = outputsOf(targetList, scope);
+  const outputs = outputsOf(needs, targetList, scope);
   return shapeOf(
     needs,
     outputs,

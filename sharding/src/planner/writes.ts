@@ -87,7 +87,7 @@ function afterwards(
 
 function readReturning(needs: Needs, clause: ReturningClause | undefined, scope: Scope): Shape {
   readExpressions(needs, clause?.exprs, scope);
-  return shapeOf(needs, outputsOf(clause?.exprs, scope));
+  return shapeOf(needs, outputsOf(needs, clause?.exprs, scope));
 }
 
 const isDefault = (node: Node | undefined): boolean =>
@@ -108,7 +108,7 @@ function readAssignments(needs: Needs, target: Target, list: readonly Node[] = [
     const several = as(val, "MultiAssignRef");
     const row = as(several?.source, "RowExpr")?.args;
     const value = row === undefined || row.some(isStar) ? val : row[(several?.colno ?? 0) - 1];
-    if (isDefault(value)) {
+    if (isDefault(value) || row?.some(isStar) === true) {
       noteDefault(needs, target, name);
     }
     return sharded === undefined || name !== sharded.key
@@ -208,6 +208,9 @@ function readChange(needs: Needs, change: UpdateStmt & DeleteStmt, scope: Scope)
   const first = needs.flows.next;
   const { item, key } = readTarget(needs, target);
   const others = readFrom(needs, change.fromClause ?? change.usingClause, { scope, locks: noLocks });
+  if (change.fromClause !== undefined && target.relation?.kind === "reference") {
+    needs.traits.add("varies"); // if several rows match, any of them is taken
+  }
   const level = within(scope, [item, ...others]);
   readCondition(needs, change.whereClause, level, [first, needs.flows.next]);
   const changed = readAssignments(needs, target, change.targetList, level);

@@ -16,9 +16,11 @@ await loadModule();
 export const parse = (text: string): Node => parseSync(text).stmts?.[0]?.stmt as Node;
 
 function columnOf(text: string): TableColumn {
-  const [, name = "", type = "other", mark] = /^(\w+)(?: (\w+)([!=])?)?$/.exec(text) ?? [];
+  const [, name = "", type = "other", mark] = /^(\w+)(?: (\w+)([!=*])?)?$/.exec(text) ?? [];
   const column = { name, type: type === "other" ? null : (type as KeyType) };
-  return mark === undefined ? column : { ...column, default: mark === "!" ? "volatile" : "fixed" };
+  return mark === undefined
+    ? column
+    : { ...column, default: mark === "!" ? "volatile" : mark === "*" ? "generated" : "fixed" };
 }
 
 export function mapOf(text: string): ShardMap {

@@ -48,6 +48,13 @@ export const bugs: Readonly<Record<string, Partial<Core>>> = {
         home,
       ),
   },
+  "branches that only read end before the decision": {
+    beginCommit(branches, home) {
+      const { state, effects } = beginCommit(branches, home);
+      const early = state.readers.map((shard) => ({ kind: "send", order: "release", shard }) as const);
+      return { state, effects: [...effects, ...early] };
+    },
+  },
   "decisions have no unique key": { uniqueKey: false },
   "a gateway may decide after decisions were removed": { mayDecide: () => true },
   "a waiting reader aborts the transaction": {

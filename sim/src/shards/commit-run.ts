@@ -33,6 +33,7 @@ class CommitRun {
   #pausedUntilMs = 0;
   #healedAtMs = 0;
   #told: string | undefined;
+  #releasedEarly = false;
 
   constructor(core: Core, seed: number) {
     const random = Random.stream(seed, "commit");
@@ -170,6 +171,8 @@ class CommitRun {
     });
     this.#after(this.#delayMs(), () => {
       if (this.#nowMs >= shard.downUntilMs) {
+        this.#releasedEarly ||=
+          order === "release" && this.#shards.some(({ hasId, branch }) => hasId && branch !== "committed");
         const given = shard.carryOut(this.#core, order, this.#doubtOf(shard), this.#nowMs);
         this.#after(this.#delayMs(), () => answer(given));
       }
@@ -221,9 +224,17 @@ class CommitRun {
       decider === undefined || (decider.keptSinceMs === 0 && this.#clusters.includes(decider.cluster));
     return [
       has("committed", writers) &&
-        has("aborted") &&
+        has("aborted", writers) &&
         "S3: it is committed on one shard, and aborted on another",
-      told === "committed" && has("aborted") && "the client was told of a commit that a shard has aborted",
+      told === "committed" &&
+        has("aborted", writers) &&
+        "the client was told of a commit that a shard has aborted",
+      has("committed", writers) &&
+        this.#shards.some(({ hasId, confirmed }) => !hasId && !confirmed) &&
+        "it is committed, but what it read may have been out of date",
+      this.#weather === "harmless" &&
+        this.#releasedEarly &&
+        "locks were released before the rows that they guard were committed",
       told === "rolled back" &&
         has("committed", writers) &&
         "the client was told of a rollback, but it is committed",

@@ -24,6 +24,8 @@ export class Shard {
   doubt: InDoubt | undefined;
   row: "committed" | "aborted" | undefined;
   keptSinceMs = 0;
+  /** A branch without an ID has shown that it lives. */
+  confirmed = false;
   /** Rises with each new leader. Connections of an older one are gone. */
   term = 1;
   downUntilMs = 0;
@@ -76,10 +78,13 @@ export class Shard {
   carryOut(core: Core, order: Order, doubt: InDoubt, nowMs: number): Answer {
     switch (order) {
       case "prepare":
-      case "confirm":
+      case "release":
       case "commit":
       case "decide":
         return this.#end(core, order, doubt, nowMs);
+      case "confirm":
+        this.confirmed = this.branch === "open";
+        return this.confirmed ? tag("SELECT 1") : { kind: "error" };
       case "rollback":
         this.disconnect();
         return tag("ROLLBACK");
