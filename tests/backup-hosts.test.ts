@@ -32,7 +32,13 @@ test("a repository on one node's disk, reached over TLS", async (t) => {
     ({ type: "posix", path: path.join(dir, "backup"), host: hosts[1] as string }) as const;
   const cluster = await prepareBackupCluster(t, {
     hosts,
-    backup: (usual, dir) => ({ ...usual, repository: repository(dir), schedule: { incr: "* * * * *" } }),
+    backup: (usual, dir) => ({
+      ...usual,
+      repository: repository(dir),
+      schedule: { incr: "* * * * *" },
+      // The switchover may cut a scheduled backup short. By default, the next attempt comes five minutes later.
+      takeoverSeconds: 10,
+    }),
   });
   const certs = await quorate("certs", "init", "--dir", cluster.dir);
   t.equal(certs.code, 0, certs.stderr);
