@@ -15,7 +15,7 @@ import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, type TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
 import t, { type Test } from "tap";
-import { longScenario, nextAck, type Scenario, scenario } from "./lib/scenario.ts";
+import { nextAck, type Scenario, scenario } from "./lib/scenario.ts";
 
 const runFile = promisify(execFile);
 const everyZone = process.env["QUORATE_EVERY_STEP"] !== undefined;
@@ -123,7 +123,7 @@ t.test("a node is added, the leader removed, an observer comes and goes", async 
     test.match(refused.stderr, /not a node id/);
     await client.end();
   };
-  await scenario(test, change, { ...longScenario, gateway: true });
+  await scenario(test, change, { gateway: true });
 });
 
 t.test("policy, settings and restarts of a running cluster", async (test) => {
@@ -186,5 +186,5 @@ t.test("policy, settings and restarts of a running cluster", async (test) => {
     test.equal(plan.steps.length, 4, "three restarts and a handover");
     await client.end();
   };
-  await scenario(test, change, { ...longScenario, gateway: true });
+  await scenario(test, change, { gateway: true });
 });

@@ -12,7 +12,6 @@ import { ensurePostgres } from "../build-postgres.ts";
 import { shareTemplates } from "./postgres/new-data.ts";
 import { runSuite } from "./postgres/suites.ts";
 import { repoRoot } from "./repo.ts";
-import { scratchInMemory } from "./scratch.ts";
 import { allTestFiles, digestOf, runTestFiles } from "./test-files.ts";
 import { add, judged, nothing, type Outcome, plainTotals, type Totals } from "./totals.ts";
 
@@ -122,11 +121,6 @@ export async function runTests(argv: readonly string[]): Promise<number> {
   }
 
   await ensurePostgres();
-  const scratch = scratchInMemory();
-  if (scratch !== undefined) {
-    process.env["TMPDIR"] = scratch;
-    console.log(`The tests keep their files in ${scratch}. For a disk, set TMPDIR.`);
-  }
   let totals = nothing;
   const summary: string[] = [];
   for (const stage of all.filter(({ name }) => wanted.includes(name))) {

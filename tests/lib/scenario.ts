@@ -3,7 +3,7 @@
 import { createAppendLog, forEach, judgeCluster } from "@quorate/lab/checkers/cluster.ts";
 import { TestCluster, type TestClusterOptions } from "@quorate/lab/clusters/cluster.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
-import { Pgbench, type PgbenchOptions } from "@quorate/lab/load/pgbench.ts";
+import { Pgbench } from "@quorate/lab/load/pgbench.ts";
 import type { Test } from "tap";
 
 export type Scenario = {
@@ -13,12 +13,6 @@ export type Scenario = {
   /** As they were before anything happened. */
   readonly identities: Readonly<Record<string, string>>;
 };
-
-type ScenarioOptions = TestClusterOptions & { readonly pace?: PgbenchOptions };
-
-/** For scenarios that take minutes. In `npm test` pgbench keeps a steady rate; in their long form it runs flat out. */
-export const longScenario: ScenarioOptions =
-  process.env["QUORATE_EVERY_STEP"] === undefined ? { pace: { perSecond: 100 } } : {};
 
 const firstAckTimeoutMs = 30_000;
 
@@ -39,11 +33,11 @@ function identitiesOf(cluster: TestCluster): Record<string, string> {
   );
 }
 
-async function underLoad(test: Test, { pace, ...options }: ScenarioOptions): Promise<Scenario> {
+async function underLoad(test: Test, options: TestClusterOptions): Promise<Scenario> {
   const cluster = await TestCluster.start(test, options);
   await cluster.waitUntilWhole();
   await createAppendLog(cluster);
-  const pgbench = new Pgbench(cluster, pace);
+  const pgbench = new Pgbench(cluster);
   await pgbench.initialize();
   const append = new AppendClient(() => cluster.urls);
   pgbench.start();
@@ -67,7 +61,7 @@ export function checkNotCopied(test: Test, { cluster, identities }: Scenario): v
 export async function scenario(
   test: Test,
   happen: (scenario: Scenario) => Promise<void>,
-  options: ScenarioOptions = {},
+  options: TestClusterOptions = {},
 ): Promise<Scenario> {
   const under = await underLoad(test, options);
   const { cluster, append, pgbench } = under;

@@ -11,25 +11,21 @@ const initTimeoutMs = 120_000;
 export type PgbenchOptions = {
   readonly scale?: number;
   readonly clients?: number;
-  /** Default: as many as it can. */
-  readonly perSecond?: number;
 };
 
 export class Pgbench {
   readonly #cluster: TestCluster;
   readonly #clients: number;
   readonly #scale: number;
-  readonly #rate: readonly string[];
   #child: ChildProcess | undefined;
   #running = false;
   #ended: Promise<void> | undefined;
   runs = 0;
 
-  constructor(cluster: TestCluster, { scale = 2, clients = 4, perSecond }: PgbenchOptions = {}) {
+  constructor(cluster: TestCluster, { scale = 2, clients = 4 }: PgbenchOptions = {}) {
     this.#cluster = cluster;
     this.#clients = clients;
     this.#scale = scale;
-    this.#rate = perSecond === undefined ? [] : [`--rate=${perSecond}`];
   }
 
   get #program(): string {
@@ -65,7 +61,6 @@ export class Pgbench {
           String(this.#clients),
           "-T",
           "3600",
-          ...this.#rate,
           this.#cluster.urlOfAll,
         ];
         this.#child = spawn(this.#program, args, { stdio: "ignore" });
