@@ -90,7 +90,7 @@ const fixedSettings: Readonly<Record<string, string>> = {
   log_min_messages: "warning",
   external_pid_file: "",
   ssl: "off",
-  // A standby that lacks a segment then rests, which is how its end is recognized.
+  // A standby that lacks a segment waits this long. `positionSql` sees that wait.
   wal_retrieve_retry_interval: "1h",
   recovery_end_command: "",
   archive_cleanup_command: "",
@@ -177,11 +177,10 @@ async function replayWithinLimits(
       if (stopped === null) {
         checkComplete(options, scratch);
         await work(client);
-      }
-      await server.stop("SIGINT");
-      if (stopped === null) {
+        await server.stop("SIGINT");
         return;
       }
+      await server.stop("SIGINT");
       const raised = await limitsOf(options, limits);
       if (isDeepStrictEqual(raised, limits)) {
         throw backupErrors.error("replay_failed", `replaying the archive: ${stopped}`);
@@ -335,7 +334,7 @@ async function positionOf(client: ReplayClient): Promise<Record<string, unknown>
   }
 }
 
-/** Returns null, or why the replay has stopped before its end. */
+/** Returns null at the end. Otherwise it returns why the replay has stopped. */
 async function reachEnd(
   options: ReplayOptions,
   server: ReplayServer,

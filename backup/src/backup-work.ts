@@ -132,7 +132,7 @@ export function judgeVerify(report: string): string {
 /** A function in an index may never return. */
 const checkTimeoutMs = 24 * 3_600_000;
 
-/** Nobody would ever release their locks in a copy. */
+/** In a copy, nobody ends prepared transactions, so their locks would block the check. */
 export async function rollBackPrepared(client: ReplayClient): Promise<void> {
   for (const { gid, database } of await client.query(
     "select quote_literal(gid) as gid, database from pg_prepared_xacts",

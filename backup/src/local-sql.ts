@@ -15,7 +15,7 @@ export type LocalSqlOptions = {
 /** Of a server's own archive and backups it knows best itself: it need not prove that it still leads. */
 export const readsWithoutProof = "-c quorate.read_proof=none";
 
-/** Session options that undo what is meant for applications. No such setting may stop a backup, a restore or a repair. */
+/** Settings for applications must not stop a backup, a restore or a repair. These options override them. */
 export const ownSession = [
   "role=none",
   "session_preload_libraries=",

@@ -267,7 +267,7 @@ export function getScript(
     "  *.history) exit 1 ;;",
     "esac",
     "for pause in 0 1 2; do",
-    "  sleep $pause",
+    "  [ $pause -eq 0 ] || sleep $pause",
     `  ${shellQuote(config.pgbackrest)} ${options} --archive-async=n archive-get "$1" "$2"`,
     "  code=$?",
     "  [ $code -gt 1 ] || exit $code",

@@ -12,7 +12,7 @@ import { sourcesOf } from "./values.ts";
 const homeOnly =
   /^(nextval|currval|setval|lastval|pg_notify|pg_(try_)?advisory_.*|lo_.*|loread|lowrite|.*_to_xml.*|ts_stat)$/;
 
-export function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, scope: Scope): void {
+function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, scope: Scope): void {
   const names = namesOf(funcname);
   const name = names.join(".");
   const own = names.at(-1) ?? "";

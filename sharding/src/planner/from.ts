@@ -30,7 +30,7 @@ export type Place = {
   readonly locks: (name: string | undefined) => boolean;
 };
 
-export function shapeOfTable(needs: Needs, { columns }: Relation): Shape {
+function shapeOfTable(needs: Needs, { columns }: Relation): Shape {
   return {
     fields: columns.map(({ name, type }) => ({ name, column: needs.flows.column(type) })),
     open: false,

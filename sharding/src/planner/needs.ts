@@ -28,7 +28,7 @@ export class Refused extends Error {
   }
 }
 
-/** Stars and WITH queries multiply what a short text stands for. About a quarter of a second. */
+/** Stars and WITH queries multiply what a short text stands for. */
 const mostSteps = 500_000;
 
 export type Trait =
