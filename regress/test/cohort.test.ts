@@ -36,7 +36,10 @@ test("without a quorum nothing becomes visible, whatever ends the wait; with it,
   sendSignal(await pidOfBackend(n1, 2), "SIGTERM");
   (reset as unknown as { connection: { stream: { destroy(): void } } }).connection.stream.destroy();
   t.same(await countEverywhere(cluster), ["0", "0", "0"], "after cancel, terminate and reset");
-  t.match(await n1.status(), { waiting: 4 }, "all still wait");
+  // Not the count in the status: a background process may wait, too.
+  const waiting = `select count(*) from pg_stat_activity
+    where query like 'insert into t%' and wait_event = 'QuorumWait'`;
+  await t.resolves(n1.untilValue(waiting, "4"), "all still wait");
 
   thaw2();
   await outcomes;
