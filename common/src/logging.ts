@@ -2,7 +2,9 @@
  * One logger per process, child loggers with `{ node, term, ruleset }`.
  * INFO = a state changed, WARN = unexpected but continuing, ERROR = someone must look. Log once, where it's handled.
  */
-import pino, { type Logger } from "pino";
+import { createRequire } from "node:module";
+import type pino from "pino";
+import type { Logger } from "pino";
 import { LogDestination } from "./log-destination.ts";
 import { redact, redactText } from "./redaction.ts";
 
@@ -18,6 +20,9 @@ export type LoggerOptions = {
   readonly fields?: Readonly<Record<string, unknown>>;
 };
 
+/** Most commands log nothing, and need not wait for it. */
+const loadPino = (): typeof pino => createRequire(import.meta.url)("pino") as typeof pino;
+
 const settings = {
   formatters: {
     level: (label: string) => ({ level: label }),
@@ -26,7 +31,6 @@ const settings = {
   },
   // The formatter above has made plain, clean fields of errors already.
   serializers: { err: (value: unknown) => value, error: (value: unknown) => value },
-  timestamp: pino.stdTimeFunctions.isoTime,
   hooks: {
     logMethod(this: Logger, args: Parameters<pino.LogFn>, method: pino.LogFn) {
       const clean = args.map((each) => (typeof each === "string" ? redactText(each) : each));
@@ -60,9 +64,11 @@ export function createLoggerTo(
   destination: pino.DestinationStream,
   options: Omit<LoggerOptions, "file">,
 ): Logger {
-  const logger = pino(
+  const makeLogger = loadPino();
+  const logger = makeLogger(
     {
       ...settings,
+      timestamp: makeLogger.stdTimeFunctions.isoTime,
       level: options.level ?? "info",
       base: { component: options.name, pid: process.pid, ...options.fields },
     },
