@@ -20,7 +20,7 @@ async function decided(cluster: TestCluster, row: string, ids: readonly string[]
       const { stdout } = await quorate("explain", "--dir", cluster.dir);
       return ids.every((id) => new RegExp(`${id} [^\\n]*no data is put aside or copied again`).test(stdout));
     },
-    { what: `${row} to leave ${ids.join(" and ")} alone`, timeoutMs: 60_000, intervalMs: 250 },
+    { what: `${row} to leave ${ids.join(" and ")} alone`, timeoutMs: 60_000, intervalMs: 1000 },
   );
 }
 

@@ -11,6 +11,7 @@ import {
 } from "@quorate/backup/backup-report.ts";
 import { accessOf, localBackup, openDirToPostgres, paths, writeCluster } from "@quorate/cli/cluster/files.ts";
 import { planCluster } from "@quorate/cli/cluster/plan.ts";
+import { collectEvents } from "@quorate/cli/events.ts";
 import { takeSightings } from "@quorate/cli/sightings.ts";
 import { freePortRange, guardedGet, poll, SecretFile } from "@quorate/common";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
@@ -91,11 +92,7 @@ function seenBackups(picture: BackupPicture | null): string {
 }
 
 export async function eventsOf(cluster: TestCluster, row: string): Promise<AuditEvent[]> {
-  const run = await quorate("events", "--dir", cluster.dir, "--json", "--lines", "1000");
-  if (run.code !== 0) {
-    throw new Error(run.stderr);
-  }
-  return (JSON.parse(run.stdout) as AuditEvent[]).filter((event) => event.row === row);
+  return (await collectEvents(cluster.open)).all.filter((event) => event.row === row);
 }
 
 export function changeSidecarConfig(

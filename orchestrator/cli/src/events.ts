@@ -29,6 +29,16 @@ async function ask(node: ClusterNode): Promise<Kept> {
   }
 }
 
+/** `silent`: the nodes that have not answered. */
+export async function collectEvents({ file }: OpenCluster): Promise<{ all: AuditEvent[]; silent: string[] }> {
+  const kept = await Promise.all(file.nodes.map(ask));
+  const silent = kept.filter(({ problem }) => problem !== undefined).map(({ node }) => node);
+  if (silent.length === kept.length) {
+    throw cliErrors.error("not_running", `no node answers: start the cluster with "quorate up"`);
+  }
+  return { all: mergeEvents(kept.map(({ lines }) => lines)), silent };
+}
+
 export type EventsOptions = {
   readonly json?: boolean;
   readonly lines?: number;
@@ -41,12 +51,7 @@ export async function events(
   id: string | undefined,
   options: EventsOptions,
 ): Promise<void> {
-  const { file } = cluster;
-  const kept = await Promise.all(file.nodes.map(ask));
-  if (kept.every(({ problem }) => problem !== undefined)) {
-    throw cliErrors.error("not_running", `no node answers: start the cluster with "quorate up"`);
-  }
-  const all = mergeEvents(kept.map(({ lines }) => lines));
+  const { all, silent } = await collectEvents(cluster);
   if (id !== undefined) {
     return show(find(all, id), options.json === true);
   }
@@ -58,10 +63,8 @@ export async function events(
       console.log(formatEvent(event));
     }
   }
-  for (const { node, problem } of kept) {
-    if (problem !== undefined) {
-      console.error(`${node} doesn't answer; what only it has is missing here`);
-    }
+  for (const node of silent) {
+    console.error(`${node} doesn't answer; what only it has is missing here`);
   }
 }
 

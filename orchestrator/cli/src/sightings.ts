@@ -1,7 +1,7 @@
 /** Asks every sidecar of the cluster once, all at the same time. */
 
 import { fullDirectory, messageOf } from "@quorate/common";
-import { connectSidecar, type NodeStatus } from "@quorate/proto";
+import type { NodeStatus } from "@quorate/proto";
 import {
   type Description,
   manage,
@@ -11,6 +11,7 @@ import {
 } from "@quorate/proto/management.ts";
 import { type ClusterNode, findNode, type OpenCluster, paths } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
+import { askStatus } from "./kept-clients.ts";
 import { type ClusterPicture, pictureOf, type Sighting } from "./view.ts";
 
 const askTimeoutMs = 3_000;
@@ -34,16 +35,13 @@ export function sightingOf(node: ClusterNode, status: NodeStatus | undefined, pr
 }
 
 async function ask({ dir, remote }: OpenCluster, node: ClusterNode): Promise<Sighting> {
-  const client = connectSidecar(grpcAddress(node));
   try {
-    return sightingOf(node, await client.getStatus({ deadlineMs: askTimeoutMs }));
+    return sightingOf(node, await askStatus(grpcAddress(node), askTimeoutMs));
   } catch (error) {
     const sighting = sightingOf(node, undefined, `its sidecar doesn't answer: ${messageOf(error)}`);
     return remote === true
       ? sighting
       : { ...sighting, diskFull: await fullDirectory([paths.node(dir, node.id)]).catch(() => null) };
-  } finally {
-    client.close();
   }
 }
 
