@@ -104,6 +104,7 @@ async function story(t: Test, cluster: TestCluster): Promise<void> {
     );
   t.not(await identifier(all), await identifier(cluster), "another identity");
   t.ok((await all.picture()).term > (await cluster.picture()).term, "higher terms");
+  await all.clean();
 
   const earlier = await restored(t, cluster, ["--to-name", "before the third"]);
   t.same(
@@ -111,12 +112,15 @@ async function story(t: Test, cluster: TestCluster): Promise<void> {
     { "first term": 1000, "second term": 1000 },
     "as it was at the restore point",
   );
+  await earlier.clean();
 
   const atTime = await restored(t, cluster, ["--to-time", between]);
   t.same(await counts(atTime), { "first term": 1000, "second term": 1000 }, "as it was at the moment");
+  await atTime.clean();
 
   const atLsn = await restored(t, cluster, ["--to-lsn", lsn]);
   t.same(await counts(atLsn), { "first term": 1000 }, "as it was at the position, three terms ago");
+  await atLsn.clean();
 
   t.same(spy.end(), [], "no secret was on a command line or in a program's environment");
   t.same(filesWith(cluster.dir, key), ["backup/pgbackrest.conf", "secrets/repository.key"], "nor in a log");
