@@ -8,7 +8,7 @@ import { paths } from "@quorate/cli/cluster/files.ts";
 import { freePortRange, poll } from "@quorate/common";
 import { contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
 import { eventsOf, metricsOf, restored, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
-import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { type Test, test } from "tap";
 import { dieWithTail } from "./lib/dead-tail.ts";
 
@@ -61,6 +61,7 @@ async function story(t: Test, cluster: TestCluster): Promise<void> {
   await withClient(cluster.url(await cluster.leader()), (client) =>
     client.query("create table story (id bigserial primary key, what text, filler text)"),
   );
+  await done(t, cluster, "cluster", "set", "work_mem=9MB");
   await insert(cluster, "first term");
   const lsn = await withClient(cluster.superuser(await cluster.leader()), async (client) => {
     const sql = "select pg_current_wal_insert_lsn()::text as lsn";
@@ -104,6 +105,10 @@ async function story(t: Test, cluster: TestCluster): Promise<void> {
     );
   t.not(await identifier(all), await identifier(cluster), "another identity");
   t.ok((await all.picture()).term > (await cluster.picture()).term, "higher terms");
+  const { rows } = await withClient(all.superuser(await all.leader(), "postgres"), (client) =>
+    client.query("select record->'settings' as settings from quorate_cluster.record"),
+  );
+  t.match(rows, [{ settings: { work_mem: "9MB" } }], "its own backups will have the settings, too");
   await all.clean();
 
   const earlier = await restored(t, cluster, ["--to-name", "before the third"]);
@@ -138,6 +143,11 @@ async function afterChanges(t: Test, cluster: TestCluster): Promise<void> {
     await client.query(
       "create subscription feed connection 'port=1' publication feed with (connect = false)",
     );
+    await client.query("create database retired");
+    await withClient(cluster.superuser(await cluster.leader(), "retired"), (retired) =>
+      retired.query("create subscription old connection 'port=1' publication old with (connect = false)"),
+    );
+    await client.query("alter database retired allow_connections false");
     await client.query("alter database app set statement_timeout = 1");
     await client.query("alter database app set role = shop");
   });

@@ -5,9 +5,10 @@
  * Everything in the archive is committed (extension patch 0011), so all of it may be applied.
  */
 import { type ChildProcess, spawn } from "node:child_process";
-import { closeSync, mkdirSync, openSync, readFileSync, rmSync } from "node:fs";
+import { closeSync, createReadStream, mkdirSync, openSync, readFileSync, rmSync, statSync } from "node:fs";
 import { chmod, chown, mkdir, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
+import { text } from "node:stream/consumers";
 import { isDeepStrictEqual } from "node:util";
 import {
   asPostgres,
@@ -49,12 +50,17 @@ export type ReplayOptions = {
   readonly signal: AbortSignal;
   readonly niceness?: number | undefined;
   readonly onProgress?: (lsn: string) => void;
+  /** Segments after this one are taken for missing. */
+  readonly noLaterThan?: string | undefined;
+  /** At the end, also after a failure. */
+  readonly onLastFetched?: ((segment: string | undefined) => void) | undefined;
 };
 
 const port = 5432;
 const scriptName = "pgbackrest-archive-get";
 /** The names of the files that Postgres has got from the archive. */
 const fetchedName = "fetched";
+const logEndBytes = 16_384;
 const pollIntervalMs = 100;
 const startTimeoutMs = 24 * 3_600_000;
 const stopTimeoutMs = 600_000;
@@ -88,6 +94,7 @@ const fixedSettings: Readonly<Record<string, string>> = {
   logging_collector: "off",
   log_destination: "stderr",
   log_min_messages: "warning",
+  lc_messages: "C",
   external_pid_file: "",
   ssl: "off",
   // A standby that lacks a segment waits this long. `positionSql` sees that wait.
@@ -154,6 +161,7 @@ export async function replayArchive(
   try {
     await replayWithinLimits(options, scratch, work);
   } finally {
+    options.onLastFetched?.(fetchedSegments(scratch).at(-1));
     await rm(signalFile, { force: true });
     rmSync(scratch, { recursive: true, force: true });
   }
@@ -213,6 +221,10 @@ type ReplayServer = {
   readonly stop: (signal: NodeJS.Signals) => Promise<void>;
 };
 
+/** The beginning of a shell command. It compares names without their timelines; history files come before all. */
+const onlyUpTo = (segment: string | undefined): string =>
+  segment === undefined ? "" : `file=%f && [ ! "\${file#????????}" \\> ${segment.slice(8)} ] && `;
+
 function start(options: ReplayOptions, scratch: string, limits: Limits): ReplayServer {
   const { binDir, data, logFile, osUser, target, timeline } = options;
   const settings = {
@@ -220,7 +232,7 @@ function start(options: ReplayOptions, scratch: string, limits: Limits): ReplayS
     ...limits,
     ...targetSettings(target, timeline),
     unix_socket_directories: scratch,
-    restore_command: `${path.join(scratch, scriptName)} %f %p && echo %f >> ${path.join(scratch, fetchedName)}`,
+    restore_command: `${onlyUpTo(options.noLaterThan)}${path.join(scratch, scriptName)} %f %p && echo %f >> ${path.join(scratch, fetchedName)}`,
     "quorate.restoring_tablespaces": options.tablespaces ?? "",
     hba_file: path.join(scratch, "pg_hba.conf"),
   };
@@ -296,21 +308,26 @@ function replayClient(socketDirectory: string): ReplayClient {
   return { ...server, query };
 }
 
+/** In the order of the log. */
+function fetchedSegments(scratch: string): string[] {
+  const names = readFileSync(path.join(scratch, fetchedName), { encoding: "utf8", flag: "a+" });
+  return [...(names.match(/^[0-9A-F]{24}$/gm) ?? [])].sort((a, b) =>
+    a.slice(8).localeCompare(b.slice(8), "en"),
+  );
+}
+
 /** To Postgres, the first segment that it can't get is the end of the archive. */
 function checkComplete({ target, endLsn }: ReplayOptions, scratch: string): void {
   if (target.kind !== "latest" && target.kind !== "standby") {
     return;
   }
-  const fetched =
-    readFileSync(path.join(scratch, fetchedName), { encoding: "utf8", flag: "a+" }).match(
-      /^[0-9A-F]{24}$/gm,
-    ) ?? [];
+  const fetched = fetchedSegments(scratch);
   const endOf = (name: string): bigint =>
     (segmentNumber(name, defaultSegmentBytes) + 1n) * BigInt(defaultSegmentBytes);
   if (!fetched.some((name) => endOf(name) >= endLsn)) {
     throw backupErrors.error(
       "replay_failed",
-      `replaying the archive: it ends with segment ${fetched.sort().at(-1)}, but the repository lists later ones: run "quorate backup verify"`,
+      `replaying the archive: it ends with segment ${fetched.at(-1)}, but the repository lists later ones: run "quorate backup verify"`,
     );
   }
 }
@@ -334,6 +351,11 @@ async function positionOf(client: ReplayClient): Promise<Record<string, unknown>
   }
 }
 
+async function waitsForWal(logFile: string): Promise<boolean> {
+  const start = Math.max(0, statSync(logFile).size - logEndBytes);
+  return (await text(createReadStream(logFile, { start }))).includes("waiting for WAL to become available");
+}
+
 /** Returns null at the end. Otherwise it returns why the replay has stopped. */
 async function reachEnd(
   options: ReplayOptions,
@@ -350,7 +372,12 @@ async function reachEnd(
       }
       const row = await positionOf(client);
       if (row === undefined) {
-        return undefined;
+        // A transaction with many subtransactions keeps a standby closed until its end has been replayed.
+        const closed =
+          target.kind === "standby" &&
+          (await waitsForWal(options.logFile)) &&
+          (await positionOf(client)) === undefined;
+        return closed && server.problem() === null ? "it has ended before the server could open" : undefined;
       }
       if (row["paused"] === true) {
         return `it has paused: ${lastWords(options.logFile)}`;

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { messageOf, type PostgresOwner } from "@quorate/common";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import { lifeFile } from "@quorate/config/node-paths.ts";
-import { type ReplayClient, type ReplayTarget, replayArchive } from "./archive-replay.ts";
+import { type ReplayClient, type ReplayOptions, type ReplayTarget, replayArchive } from "./archive-replay.ts";
 import { backupErrors } from "./error-codes.ts";
 import type { Pgbackrest } from "./pgbackrest.ts";
 import { getScript } from "./pgbackrest-conf.ts";
@@ -145,12 +145,13 @@ export async function restoreFiles(
 export type ReplayFromArchiveOptions = Pick<
   RestoreDataOptions,
   "config" | "stanza" | "conf" | "binDir" | "osUser" | "owner" | "data" | "logFile" | "signal"
-> & {
-  readonly niceness?: number | undefined;
-  readonly tablespaces?: string;
-  readonly onLsn: (lsn: string) => void;
-  readonly work?: ((client: ReplayClient) => Promise<void>) | undefined;
-};
+> &
+  Pick<ReplayOptions, "noLaterThan" | "onLastFetched"> & {
+    readonly niceness?: number | undefined;
+    readonly tablespaces?: string;
+    readonly onLsn: (lsn: string) => void;
+    readonly work?: ((client: ReplayClient) => Promise<void>) | undefined;
+  };
 
 /** Up to the target, or the end of the plan's last segment. */
 export function replayFromArchive(
@@ -174,6 +175,8 @@ export function replayFromArchive(
     signal: options.signal,
     niceness: options.niceness,
     onProgress: onLsn,
+    noLaterThan: options.noLaterThan,
+    onLastFetched: options.onLastFetched,
   };
   return replayArchive(replay, work);
 }
@@ -184,17 +187,20 @@ export async function restoreData(options: RestoreDataOptions): Promise<"target"
   const { plan, listing } = source;
   await restoreFiles(options);
   const onLsn = (lsn: string): void => onProgress({ kind: "replay", lsn });
-  const replay = (target: ReplayTarget): Promise<void> =>
-    replayFromArchive({ ...options, onLsn }, plan, listing, target);
+  let lastFetched: string | undefined;
+  const onLastFetched = (segment: string | undefined): void => {
+    lastFetched = segment;
+  };
   try {
-    await replay(plan.target);
+    await replayFromArchive({ ...options, onLsn, onLastFetched }, plan, listing, plan.target);
     return "target";
   } catch (error) {
     const early = /before configured recovery target was reached/.test(messageOf(error));
     if (early && plan.target.kind === "name") {
+      const untilGap = plan.missing.length === 0 ? "" : ` and before ${plan.missing[0]}, which it lacks`;
       throw backupErrors.error(
         "nothing_to_restore",
-        `the archive has no restore point "${plan.target.name}" after backup ${plan.backup.label}. ` +
+        `the archive has no restore point "${plan.target.name}" after backup ${plan.backup.label}${untilGap}. ` +
           'If the point is older, choose an older backup with --backup-set: "quorate backup list" shows them',
       );
     }
@@ -207,7 +213,10 @@ export async function restoreData(options: RestoreDataOptions): Promise<"target"
         `the archive lacks ${plan.missing[0]}, and the WAL before it doesn't reach ${plan.target.time}: choose an earlier target, or one after a newer backup`,
       );
     }
-    await replay({ kind: "latest" });
+    // What the original has archived since then may hold commits after the moment.
+    await replayFromArchive({ ...options, onLsn, noLaterThan: lastFetched }, plan, listing, {
+      kind: "latest",
+    });
     return "archive";
   }
 }

@@ -176,7 +176,8 @@ function lastNeeded(range: ArchiveRange, backup: Backup, input: PlanInput): stri
     );
   }
   // "latest" must not silently mean "until the gap": a newer backup would have been chosen if there were one.
-  if (range.missing.length > 0) {
+  // Where a restore point lies, only the replay finds out.
+  if (range.missing.length > 0 && target.kind !== "name") {
     throw gap("to the end of the archive");
   }
   return range.lastWhole;

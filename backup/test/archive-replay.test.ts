@@ -7,7 +7,12 @@ import { backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
-import { type ReplayOptions, type ReplayTarget, replayArchive } from "../src/archive-replay.ts";
+import {
+  type ReplayClient,
+  type ReplayOptions,
+  type ReplayTarget,
+  replayArchive,
+} from "../src/archive-replay.ts";
 import { rollBackPrepared } from "../src/backup-work.ts";
 import { getScript } from "../src/pgbackrest-conf.ts";
 import { restoreData } from "../src/restore-data.ts";
@@ -130,16 +135,15 @@ t.test("a segment that can't be fetched is not the end of the archive", async (t
   test.ok(existsSync(inside("failed")));
 });
 
-t.test("a moment beyond a gap is not reached", async (test) => {
-  const { data, getScript: _, ...options } = await optionsFor({ kind: "latest" }, "exit 1");
-  const time = "2999-01-01 00:00:00+00";
-  const plan = {
-    backup: {},
-    timeline: 1,
-    lastSegment: "0".repeat(24),
-    missing: [lastSegment],
-    target: { kind: "time", time },
-  };
+/** To a moment after every commit. The repository listed only the backup's first segment. */
+async function restoreToFuture(
+  last: string,
+  missing: readonly unknown[],
+  work?: (client: ReplayClient) => Promise<void>,
+) {
+  const { data, getScript: _, ...options } = await optionsFor({ kind: "latest" }, last);
+  const target = { kind: "time", time: "2999-01-01 00:00:00+00" };
+  const plan = { backup: {}, timeline: 1, lastSegment: "0".repeat(24), missing, target };
   const restoring = {
     ...options,
     data,
@@ -149,11 +153,45 @@ t.test("a moment beyond a gap is not reached", async (test) => {
     pgbackrest: { command: () => runAsPostgres("cp", ["-a", `${inside("backup")}/.`, data]) },
     source: { plan, listing: { histories: [] } },
     onProgress: () => undefined,
+    work,
   };
-  await test.rejects(restoreData(restoring as never), { code: "archive_gap" });
+  return restoreData(restoring as never);
+}
+
+t.test("a moment beyond a gap is not reached", async (test) => {
+  await test.rejects(restoreToFuture("exit 1", [lastSegment]), { code: "archive_gap" });
+});
+
+t.test("a segment that is archived during a restore is not replayed without the target", async (test) => {
+  const secondPassOnly = `grep -qa "recovery_target_time=2999" /proc/$(head -1 postmaster.pid)/cmdline && exit 1`;
+  const ended = await restoreToFuture(secondPassOnly, [], async (client) => {
+    test.same(await client.query("select count(*)::int as rows from public.story"), [{ rows: 2 }]);
+  });
+  test.equal(ended, "archive");
 });
 
 t.test("the original has all its rows", async (test) => {
   await server.start();
   test.equal(await server.sql("select count(*) from story"), "4");
+});
+
+t.test("a standby that can't open before the archive ends gives up", async (test) => {
+  const manyIds = "savepoint s; insert into story values ('open');".repeat(70);
+  await server.sql(`begin; ${manyIds} prepare transaction 'many'`);
+  const data = inside("overflowed");
+  await runAsPostgres(path.join(bin, "pg_basebackup"), [
+    ...login,
+    ...copy,
+    "-D",
+    data,
+    "-T",
+    `${inside("space")}=${data}.space`,
+  ]);
+  const options = await optionsFor({ kind: "standby" });
+  const getScript = `#!/bin/sh\nexec cp ${inside("data/pg_wal")}/"$1" "$2"`;
+  await server.kill();
+  await test.rejects(
+    replayArchive({ ...options, data, getScript, endLsn: 1n << 40n }),
+    /before the server could open/,
+  );
 });

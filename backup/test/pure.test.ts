@@ -156,6 +156,11 @@ test("which backup a restore uses", async (t) => {
     { lastSegment: names[1] === undefined ? "" : names[2] },
     "before the gap it works",
   );
+  t.match(
+    plan({ kind: "name", name: "monday" }, { segments: gap }),
+    { lastSegment: names[2] },
+    "a restore point may lie before it, too",
+  );
   const onDead = backup({
     label: "dead",
     walStart: segmentName(2, 7n, mb16),

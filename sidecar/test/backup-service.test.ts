@@ -43,13 +43,14 @@ function info(startedAtMs: number): string {
 }
 
 type Peer = () => Partial<ReturnType<BackupService["report"]>>;
+type Others = { repository?: string; peer?: Peer; observers?: string[] };
 
 async function service(
   t: Test,
   startedAtMs: number,
   clock: () => number,
   schedule: object,
-  { repository = info(startedAtMs), peer = () => ({}) }: { repository?: string; peer?: Peer } = {},
+  { repository = info(startedAtMs), peer = () => ({}), observers = [] }: Others = {},
 ) {
   const root = await makePostgresTempDirectory("quorate-service-");
   t.teardown(() => rm(root, { recursive: true, force: true }));
@@ -87,7 +88,7 @@ async function service(
     backup,
   });
   const told: Told[] = [];
-  const leader = leaderStatus("n1");
+  const others = [leaderStatus("n1"), ...observers.map((id) => followerStatus(id, "n1"))];
   const made = new BackupService({
     config: { ...config, backup },
     paths: nodePaths(root),
@@ -95,7 +96,8 @@ async function service(
     logger: createLogger({ name: "test", level: "silent" }),
     clock,
     peers: {
-      ask: async () => [{ ...leader, backup: JSON.stringify({ ...made.report(), ...peer() }) }],
+      ask: async () =>
+        others.map((other) => ({ ...other, backup: JSON.stringify({ ...made.report(), ...peer() }) })),
       tell: async () => undefined,
       close: () => undefined,
     },
@@ -165,6 +167,23 @@ test("a verification and a restore test that fail", async (t) => {
     t.match(page, line);
   }
   t.match(page, /^quorate_backup_alarm\{code="verify_failed"\} 1$/m);
+});
+
+test("a verification is taken over from a node that doesn't begin it", async (t) => {
+  const startedAtMs = Date.parse("2026-11-15T01:00:00Z");
+  // On this day it is the turn of the first name.
+  let aheadMs = 1000;
+  const schedule = {
+    schedule: { full: "0 1 1 * *", diff: null, incr: null },
+    verify: "0 4 * * *",
+    restoreTest: null,
+    takeoverSeconds: 1,
+  };
+  const { alarm } = await service(t, startedAtMs, () => startedAtMs + aheadMs + performance.now(), schedule, {
+    observers: ["n0"],
+  });
+  aheadMs = dayMs / 2;
+  await t.resolves(alarm("verify_failed"));
 });
 
 test("a repository that is empty here only", async (t) => {

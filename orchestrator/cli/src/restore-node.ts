@@ -7,7 +7,7 @@ import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { checkContents } from "@quorate/backup/backup-work.ts";
 import { type RestoreSource, restoreData } from "@quorate/backup/restore-data.ts";
 import { run, syncDirectory } from "@quorate/common";
-import { clusterRecordSchema, recordTable } from "@quorate/config/cluster-record.ts";
+import { clusterRecordSchema, emptyRecord, recordTable } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -98,9 +98,9 @@ async function leavePublishers(client: ReplayClient): Promise<void> {
   const subscriptions = await client.query(
     "select datname, quote_ident(subname) as name, subslotname as slot from pg_subscription join pg_database d on d.oid = subdbid",
   );
+  // Not ALTER SUBSCRIPTION: its database may refuse connections.
+  await client.query("update pg_subscription set subenabled = false, subslotname = null");
   for (const { datname, name, slot } of subscriptions) {
-    await client.query(`alter subscription ${name} disable`, String(datname));
-    await client.query(`alter subscription ${name} set (slot_name = none)`, String(datname));
     console.error(`The subscription ${name} in ${datname} is disabled, and no longer uses the slot ${slot}.`);
   }
 }
@@ -130,7 +130,13 @@ async function becomeOther(
     );
   }
   const [table] = await client.query(`select to_regclass('${recordTable}') as name`);
-  const [row] =
-    table?.["name"] === null ? [] : await client.query(`delete from ${recordTable} returning record`);
-  return row === undefined ? {} : clusterRecordSchema.parse(row["record"]).settings;
+  const [row] = table?.["name"] === null ? [] : await client.query(`select record from ${recordTable}`);
+  if (row === undefined) {
+    return {};
+  }
+  // The settings stay, for backups of the new cluster. Its first record has a higher version than this one.
+  const { settings } = clusterRecordSchema.parse(row["record"]);
+  const record = pg.escapeLiteral(JSON.stringify({ ...emptyRecord, settings }));
+  await client.query(`update ${recordTable} set record = ${record}, invitations = '[]'`);
+  return settings;
 }

@@ -33,7 +33,7 @@ import { Alarms } from "./alarms.ts";
 import { ArchiveKeeper } from "./archive-keeper.ts";
 import { alarmEvent, type BackupEvent, type BackupHost, BackupTrail } from "./backup-events.ts";
 import { type Due, dueBackup, isMadeGood, isTaskDue, isTooOld, nextRunMs } from "./backup-schedule.ts";
-import { backupTurn, type Turn } from "./backup-turn.ts";
+import { backupTurn, FirstSeen, type Turn } from "./backup-turn.ts";
 import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
 import { RepositoryView } from "./repository-view.ts";
@@ -76,8 +76,7 @@ export class BackupService {
   #timer: NodeJS.Timeout | undefined;
   #ticking: Promise<void> = Promise.resolve();
   #seen: readonly NodeStatus[] = [];
-  #dueKey = "";
-  #dueSeenAtMs = 0;
+  readonly #firstSeen = new FirstSeen();
   #notBeforeMs = 0;
   #working: BackupReport["running"] = null;
   #work: Promise<void> = Promise.resolve();
@@ -393,7 +392,7 @@ export class BackupService {
         continue;
       }
       const sinceMs = nextRunMs(cron, last ?? this.#startedAtMs) ?? nowMs;
-      const turn = this.#turn(status, { type: "incr", sinceMs, reason: what }, nowMs);
+      const turn = this.#turn(status, { type: "incr", sinceMs, reason: what }, nowMs, task);
       if (turn.kind !== "run") {
         continue;
       }
@@ -406,17 +405,12 @@ export class BackupService {
     }
   }
 
-  #turn(status: NodeStatus, due: Due | null, nowMs: number): Turn {
-    const key = due === null ? "" : `${due.type} ${due.sinceMs} ${due.reason}`;
-    if (key !== this.#dueKey) {
-      this.#dueKey = key;
-      this.#dueSeenAtMs = nowMs;
-    }
+  #turn(status: NodeStatus, due: Due | null, nowMs: number, kind: Task | "backup" = "backup"): Turn {
     return backupTurn({
       self: status.node,
       nodes: seenNodes(status, this.#seen, (node) => this.#placeOf(node) !== null, this.#exclusive),
       due,
-      dueSeenAtMs: this.#dueSeenAtMs,
+      dueSeenAtMs: this.#firstSeen.atMs(kind, due, nowMs),
       nowMs,
       takeoverMs: this.#backup.takeoverSeconds * 1000,
     });

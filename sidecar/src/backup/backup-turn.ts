@@ -41,6 +41,19 @@ export type Turn =
   | { readonly kind: "wait"; readonly why: string; readonly untilMs: number | null }
   | { readonly kind: "run"; readonly leader: string };
 
+/** When this sidecar first saw each kind of work due. */
+export class FirstSeen {
+  readonly #seen = new Map<string, { readonly key: string; readonly atMs: number }>();
+
+  atMs(kind: string, due: Due | null, nowMs: number): number {
+    const key = due === null ? "" : `${due.type} ${due.sinceMs} ${due.reason}`;
+    const known = this.#seen.get(kind);
+    const atMs = known?.key === key ? known.atMs : nowMs;
+    this.#seen.set(kind, { key, atMs });
+    return atMs;
+  }
+}
+
 const roleOrder = { observer: 0, follower: 1, leader: 2 } as const;
 const dayMs = 86_400_000;
 
