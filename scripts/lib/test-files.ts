@@ -4,8 +4,6 @@
  */
 import { spawn } from "node:child_process";
 import { globSync } from "node:fs";
-import { cpus } from "node:os";
-import { setTimeout as sleep } from "node:timers/promises";
 import { repoRoot } from "./repo.ts";
 import { add, judged, nodeTapTotals, nothing, type Outcome, type Totals } from "./totals.ts";
 
@@ -15,24 +13,10 @@ export type FileResult = Outcome & {
   readonly durationMs: number;
 };
 
-type Limits = {
-  /** So many files always run. */
-  readonly jobs: number;
-  /** Up to so many run while processors are idle. */
-  readonly mostJobs: number;
-  readonly timeoutMs: number;
-};
+type Limits = { readonly jobs: number; readonly timeoutMs: number };
 
-/**
- * Tests of servers often wait, and then there is room for more. Too many at once is slower: each cluster has its heartbeats
- * for as long as it lives. The timeout is for what hangs: on a busy machine a file of two minutes can take ten.
- */
-const defaultLimits: Limits = { jobs: 3, mostJobs: 5, timeoutMs: 1_200_000 };
-const lookEveryMs = 1000;
-/** In processors. */
-const idleEnough = 0.4;
-
-const idleMs = (): number => cpus().reduce((sum, { times }) => sum + times.idle, 0);
+/** Tests of servers often wait. The timeout is for what hangs: on a busy machine a file of two minutes can take ten. */
+const defaultLimits: Limits = { jobs: 4, timeoutMs: 1_200_000 };
 /** After the timeout, tap has this long to say what hangs, and to stop what the test has started. */
 const graceMs = 30_000;
 
@@ -83,33 +67,18 @@ function runFile(file: string, timeoutMs: number): Promise<FileResult> {
 export async function runTestFiles(
   files: readonly string[],
   ended: (result: FileResult) => void,
-  { jobs, mostJobs, timeoutMs }: Limits = defaultLimits,
-  idleSoFarMs: () => number = idleMs,
+  { jobs, timeoutMs }: Limits = defaultLimits,
 ): Promise<Totals> {
-  const waiting = [...files];
-  const running = new Set<Promise<void>>();
+  const waiting = files.values();
   let totals = nothing;
-  const startNext = (): void => {
-    const file = waiting.shift();
-    if (file !== undefined) {
-      const run = runFile(file, timeoutMs).then((result) => {
-        running.delete(run);
-        totals = add(totals, result.totals);
-        ended(result);
-      });
-      running.add(run);
+  const work = async (): Promise<void> => {
+    for (const file of waiting) {
+      const result = await runFile(file, timeoutMs);
+      totals = add(totals, result.totals);
+      ended(result);
     }
   };
-  while (waiting.length + running.size > 0) {
-    while (waiting.length > 0 && running.size < jobs) {
-      startNext();
-    }
-    const before = idleSoFarMs();
-    const looked = await Promise.race([...running, sleep(lookEveryMs, true, { ref: false })]);
-    if (looked === true && running.size < mostJobs && idleSoFarMs() - before >= idleEnough * lookEveryMs) {
-      startNext();
-    }
-  }
+  await Promise.all(Array.from({ length: jobs }, work));
   return totals;
 }
 

@@ -38,23 +38,7 @@ test("a file that never ends", async (t) => {
   const file = path.join(t.testdir({ "hangs.mjs": "setInterval(() => {}, 1000);" }), "hangs.mjs");
   const totals = await runTestFiles([file], ({ output }) => t.match(output, /not done after 200 ms/), {
     jobs: 1,
-    mostJobs: 1,
     timeoutMs: 200,
   });
   t.same(totals, { passed: 0, failed: 1 });
-});
-
-test("one more file runs only while processors are idle", async (t) => {
-  const run = async (idleSoFarMs: () => number, timeoutMs: number) => {
-    const directory = t.testdir({
-      "first.mjs": withTap(`import { existsSync } from "node:fs";
-        while (!existsSync(import.meta.dirname + "/begun")) await new Promise((resolve) => setTimeout(resolve, 50));
-        t.pass("the second one has begun");`),
-      "second.mjs": `import { writeFileSync } from "node:fs"; writeFileSync(import.meta.dirname + "/begun", "");`,
-    });
-    const files = ["first.mjs", "second.mjs"].map((name) => path.join(directory, name));
-    return (await runTestFiles(files, () => {}, { jobs: 1, mostJobs: 2, timeoutMs }, idleSoFarMs)).passed;
-  };
-  t.equal(await run(() => performance.now(), 120_000), 1, "idle: the first one meets the second");
-  t.equal(await run(() => 0, 2500), 0, "control: busy, it waits in vain");
 });
