@@ -67,7 +67,7 @@ t.test("extensions", async (t) => {
   await killLeader(cluster);
   await tryAll("after");
 
-  const copy = await restored(t, cluster, ["latest", "--check"]);
+  const copy = await restored(t, cluster, ["latest", "--check"], /^pg_cron starts no jobs until .*\n$/);
   const { sql } = server(copy, await copy.leader());
   t.equal(await sql("show cron.launch_active_jobs"), "off", "a restore starts no jobs");
   for (const [table, rows] of Object.entries({ items: 501, parts: 2, places: 901, readings: 49 })) {

@@ -154,6 +154,7 @@ export async function restoreCluster(
   t: Teardown,
   cluster: TestCluster,
   target: readonly string[],
+  warning = /^$/,
 ): Promise<TestCluster> {
   const parent = mkdtempSync(path.join(tmpdir(), "quorate-restored-"));
   chmodSync(parent, 0o755);
@@ -173,7 +174,7 @@ export async function restoreCluster(
   const basePort = await freePortRange();
   const place = ["--into", dir, "--nodes", "1", "--base-port", String(basePort)];
   const run = await quorate("restore", ...target, "--dir", cluster.dir, ...place);
-  if (run.code !== 0 || run.stderr !== "") {
+  if (run.code !== 0 || !warning.test(run.stderr)) {
     throw new Error(`restore ${target.join(" ")}: ${run.stderr}`);
   }
   return TestCluster.at(dir, basePort);
@@ -183,8 +184,9 @@ export async function restored(
   t: Teardown,
   cluster: TestCluster,
   target: readonly string[],
+  warning?: RegExp,
 ): Promise<TestCluster> {
-  const other = await restoreCluster(t, cluster, target);
+  const other = await restoreCluster(t, cluster, target, warning);
   await start(other);
   return other;
 }
