@@ -10,13 +10,25 @@ export {
   type Order,
   stepCommit,
 } from "./commit.ts";
+export { CopyJoiner } from "./copy/joiner.ts";
+export { type CopySplitter, copySplitter, type Split } from "./copy/splitter.ts";
+export { explainedByShards, explainRows } from "./explain.ts";
 export { hashSql, type KeyHash, type KeyType } from "./key-hash.ts";
 export type { Parameter } from "./key-values.ts";
-export { evenRanges, type Group, type Relation, type ShardMap, type ShardName, shardOf } from "./map.ts";
+export {
+  evenRanges,
+  type Group,
+  type Relation,
+  type ShardMap,
+  type ShardName,
+  shardOf,
+  shardsOf,
+} from "./map.ts";
+export { type LoadedMap, mapFromJson } from "./map-json.ts";
 export type { Setting } from "./planner/needs.ts";
 export { planStatement } from "./planner/plan.ts";
 export { describePlan, type ShardPlan } from "./plans.ts";
-export { errorOf, type Refusal } from "./refusals.ts";
+export { type ClientError, errorOf, type Refusal, type RefusedPlan } from "./refusals.ts";
 export {
   type Decisions,
   type InDoubt,
@@ -30,3 +42,8 @@ export {
   verdictOf,
 } from "./resolve.ts";
 export { type Route, route } from "./route.ts";
+export { type Deal, dealRows, inOrderOfValues, type Piece } from "./texts/deal.ts";
+export { type Insert, prepareInsert } from "./texts/insert.ts";
+export { passwordOf, withVerifier } from "./texts/passwords.ts";
+export { type Statement, splitStatements } from "./texts/statements.ts";
+export { deadlockVictims, type Wait } from "./waits.ts";

@@ -58,7 +58,7 @@ export function hashOfText(type: KeyType, text: string): KeyHash | undefined {
 
 const viewOf = (bytes: Uint8Array): DataView => new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 
-function hashOfBinary(type: KeyType, bytes: Uint8Array): KeyHash | undefined {
+export function hashOfBinary(type: KeyType, bytes: Uint8Array): KeyHash | undefined {
   if (type !== "integer") {
     return hashBytes(bytes);
   }

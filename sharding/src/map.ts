@@ -16,6 +16,11 @@ export type TableColumn = {
   readonly type: KeyType | null;
   /** An identity column is volatile. */
   readonly default?: "volatile" | "fixed" | "generated";
+  readonly identity?: "always" | "default";
+  /** Its default is the next value of this sequence. */
+  readonly sequence?: string;
+  /** The default of a key, in SQL. */
+  readonly expression?: string;
 };
 
 type Columns = { readonly columns: readonly TableColumn[] };
@@ -31,8 +36,8 @@ export type Relation =
   | ShardedTable
   | (Columns & { readonly kind: "single"; readonly place: ShardName })
   | (Columns & { readonly kind: "reference" })
-  /** `query`: as `pg_get_viewdef` writes it with an empty search path. */
-  | (Columns & { readonly kind: "view"; readonly query: SelectStmt });
+  /** `query`: as `pg_get_viewdef` writes it with an empty search path. Undefined: it can't be parsed. */
+  | (Columns & { readonly kind: "view"; readonly query: SelectStmt | undefined });
 
 /** All functions and procedures of one name. */
 export type Routine = {

@@ -15,8 +15,8 @@ export type FixedPlan =
   | { readonly kind: "place"; readonly at: ShardName }
   /** Unchanged, on whichever shard is at hand. */
   | { readonly kind: "any" }
-  /** At home, then on all other shards, in one distributed transaction. */
-  | { readonly kind: "everywhere" }
+  /** At home, then on all other shards, in one distributed transaction. "rows": of a reference table. */
+  | { readonly kind: "everywhere"; readonly changes: "definitions" | "rows" }
   /** On one shard after the other, because it refuses transactions. */
   | { readonly kind: "steps" }
   /** It is about the session, its transaction or its cursors. The gateway knows which shards that concerns. */

@@ -15,6 +15,10 @@ const refusals = {
     message: (name) => `the key for ${name} is not known before the statement runs`,
     hint: "Give the key as a literal or a parameter of the key's type.",
   },
+  key_in_doubt: {
+    message: (name) => `a key for ${name} is written in a way that can't be routed`,
+    hint: "Write integers as decimal digits, and texts in UTF-8.",
+  },
   key_changes: {
     message: (name) => `this statement may move a row of ${name} to another shard`,
     hint: "Delete the row, and insert it with the new key.",
@@ -30,6 +34,10 @@ const refusals = {
   sets_with_rows: {
     message: (name) => `can't call ${name} in a statement that uses tables`,
     hint: "Call it in a statement of its own.",
+  },
+  map_call: {
+    message: (name) => `${name} must be the same on all shards`,
+    hint: "Call it in a plain SELECT with constant arguments, without tables or other functions.",
   },
   through_view: {
     message: (name) => `can't write through the view ${name}, because its tables are on several shards`,
@@ -55,7 +63,11 @@ export const refusalIds = Object.keys(refusals) as readonly RefusalId[];
 /** `name`: of the table, function or statement that it is about. */
 export type Refusal = { readonly id: RefusalId; readonly name: string };
 
-export function errorOf({ id, name }: Refusal): { code: string; message: string; hint: string } {
+export type RefusedPlan = { readonly kind: "refused"; readonly refusal: Refusal };
+
+export type ClientError = { readonly code: string; readonly message: string; readonly hint?: string };
+
+export function errorOf({ id, name }: Refusal): Required<ClientError> {
   const { message, hint }: Words = refusals[id];
   return { code: id === "too_complex" ? "54001" : "0A000", message: message(name), hint };
 }

@@ -47,7 +47,7 @@ function planView({ view = {}, query }: ViewStmt, setting: Setting): ShardPlan {
   readQuery(needs, as(query, "SelectStmt") ?? {}, { items: [], searchPath: setting.searchPath });
   const { keys, places, traits } = needs;
   if (!becomesTemporary(view, setting) && !traits.has("reads temporary")) {
-    return { kind: "everywhere" };
+    return { kind: "everywhere", changes: "definitions" };
   }
   const at = setting.map.home;
   const isAtHome =
@@ -55,15 +55,27 @@ function planView({ view = {}, query }: ViewStmt, setting: Setting): ShardPlan {
   return isAtHome ? { kind: "place", at } : refused("several_places", view.relname ?? "");
 }
 
+/** The relation that a dotted name means, or that it is a part of. */
+function relationsNamed(type: string | undefined, object: Node | undefined): RangeVar[] {
+  const isPart = /^OBJECT_(COLUMN|TABCONSTRAINT|TRIGGER|RULE|POLICY)$/.test(type ?? "");
+  if (!isPart && !/^OBJECT_(TABLE|VIEW|SEQUENCE|INDEX)$/.test(type ?? "")) {
+    return [];
+  }
+  const [relname = "", schemaname] = namesOf(itemsOf(object))
+    .toReversed()
+    .slice(isPart ? 1 : 0);
+  return [schemaname === undefined ? { relname } : { relname, schemaname }];
+}
+
 /** The relations that a statement names. */
 function relationsOf(node: Node): RangeVar[] {
   const drop = as(node, "DropStmt");
   if (drop !== undefined) {
-    const ofRelations = /^OBJECT_(TABLE|VIEW|SEQUENCE|INDEX)$/.test(drop.removeType ?? "");
-    return (ofRelations ? (drop.objects ?? []) : []).map((object) => {
-      const [relname = "", schemaname] = namesOf(itemsOf(object)).toReversed();
-      return schemaname === undefined ? { relname } : { relname, schemaname };
-    });
+    return (drop.objects ?? []).flatMap((object) => relationsNamed(drop.removeType, object));
+  }
+  const label = as(node, "CommentStmt") ?? as(node, "SecLabelStmt");
+  if (label !== undefined) {
+    return relationsNamed(label.objtype, label.object);
   }
   const found: RangeVar[] = [];
   walk(node, (_, value) => {
@@ -96,7 +108,7 @@ function planDefinition(node: Node, setting: Setting): ShardPlan {
   const concurrent = [as(node, "IndexStmt"), as(node, "DropStmt"), ...detaches].some(
     (each) => each?.concurrent === true,
   );
-  return { kind: concurrent || inSteps.has(tag) ? "steps" : "everywhere" };
+  return concurrent || inSteps.has(tag) ? { kind: "steps" } : { kind: "everywhere", changes: "definitions" };
 }
 
 /** `needs` has nothing yet. */
@@ -129,7 +141,7 @@ export function planCopy(
         ? { kind: "any" }
         : varies
           ? refused("reference_differs", name)
-          : { kind: "everywhere" };
+          : { kind: "everywhere", changes: "rows" };
     }
     case "sharded": {
       const { group } = relation;

@@ -2,6 +2,7 @@
 import type { ColumnRef, FuncCall, Node, SelectStmt, SubLink, WindowDef } from "libpg-query";
 import { flowsOf, type Subqueries } from "./conditions.ts";
 import type { Column } from "./flows.ts";
+import { isMapFunction, readMapFunction } from "./map-functions.ts";
 import { fieldNamed, hasUnknownNames, type Scope, type Shape, shapeNamed, systemColumns } from "./names.ts";
 import { type Needs, Refused } from "./needs.ts";
 import { readQuery } from "./queries.ts";
@@ -22,11 +23,15 @@ function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, sc
   if (own === "set_config") {
     needs.traits.add("sets");
   }
+  readMapFunction(needs, names, scope.searchPath);
   // The order of rows differs between shards.
   if (/agg(_|$)/.test(own) && agg_order === undefined) {
     needs.traits.add("varies");
   }
   for (const { schema, routine } of needs.routines(names, scope.searchPath)) {
+    if (isMapFunction(schema, own)) {
+      continue;
+    }
     if (routine.volatile) {
       needs.noteEffect();
       needs.traits.add("varies");

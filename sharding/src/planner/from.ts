@@ -17,7 +17,7 @@ import {
   unknownShape,
   within,
 } from "./names.ts";
-import type { Needs } from "./needs.ts";
+import { type Needs, Refused } from "./needs.ts";
 import { readQuery } from "./queries.ts";
 import { as, namesOf } from "./tree.ts";
 
@@ -40,7 +40,11 @@ function shapeOfTable(needs: Needs, { columns }: Relation): Shape {
 /** Notes what is needed to read its rows. */
 export function readRelation(needs: Needs, name: string, relation: Relation, locked: boolean): Shape {
   if (relation.kind === "view") {
-    const shape = readQuery(needs, relation.query, { items: [], searchPath: [] }, locked);
+    const { query } = relation;
+    if (query === undefined) {
+      throw new Refused("too_complex", `the view ${name}`);
+    }
+    const shape = readQuery(needs, query, { items: [], searchPath: [] }, locked);
     return renamed(
       shape,
       relation.columns.map((column) => ({ String: { sval: column.name } })),

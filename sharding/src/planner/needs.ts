@@ -39,6 +39,7 @@ export type Trait =
   /** It calls a function that isn't declared. */
   | "own code"
   | "sets"
+  | "changes map"
   | "reads reference"
   | "reads temporary";
 

@@ -86,11 +86,17 @@ function refusalOf({ keys, places }: Needs, limits: Limits): Refusal {
 function referencePlan({ keys, places, traits }: Needs, name: string): ShardPlan {
   return keys.length > 0 || places.size > 0 || traits.has("varies")
     ? refused("reference_differs", name)
-    : { kind: "everywhere" };
+    : { kind: "everywhere", changes: "rows" };
 }
 
 export function planOf(needs: Needs, spread?: Write["spread"]): ShardPlan {
   const { keys, places, traits, written, setting } = needs;
+  if (traits.has("changes map")) {
+    const alone = keys.length + places.size + written.length === 0 && traits.size === 1;
+    return alone
+      ? { kind: "everywhere", changes: "definitions" }
+      : refused("map_call", "a change of the map");
+  }
   if (traits.has("sets")) {
     const alone = keys.length + places.size + written.length === 0 && !traits.has("own code");
     return alone ? { kind: "session" } : refused("sets_with_rows", "set_config");

@@ -30,7 +30,8 @@ function planWith(needs: Needs, node: Node): ShardPlan {
   }
   const inner = (create ?? copy ?? as(node, "ExplainStmt") ?? as(node, "DeclareCursorStmt"))?.query;
   if (inner !== undefined) {
-    return planWith(needs, inner);
+    const plan = planWith(needs, inner);
+    return needs.traits.has("changes map") ? refused("map_call", "a change of the map") : plan;
   }
   if (copy !== undefined) {
     return planCopy(needs, copy);

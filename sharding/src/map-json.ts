@@ -1,0 +1,161 @@
+/** Reads what `quorate.map()` returns. */
+import type { RawStmt, SelectStmt } from "libpg-query";
+import type { Group, Relation, Routine, ShardMap, ShardName, TableColumn } from "./map.ts";
+import { as } from "./planner/tree.ts";
+
+export type LoadedMap = ShardMap & {
+  /** As `quorate.map_version()` writes it. */
+  readonly version: string;
+  readonly shards: readonly { readonly name: ShardName; readonly identifier: string }[];
+};
+
+/** It may throw. */
+export type Parser = (text: string) => readonly RawStmt[] | undefined;
+
+type Fields = { readonly [name: string]: unknown };
+
+function malformed(what: string): never {
+  throw new TypeError(`the map of the shards is malformed: ${what}`);
+}
+
+const isAbsent = (value: unknown): value is null | undefined => value === undefined || value === null;
+
+const objectOf = (value: unknown, what: string): Fields =>
+  typeof value === "object" && value !== null ? (value as Fields) : malformed(`${what} is not an object`);
+
+/** PostgreSQL's aggregates give NULL for no rows. */
+function listOf(fields: Fields, name: string): unknown[] {
+  const value = fields[name] ?? [];
+  return Array.isArray(value) ? value : malformed(`${name} is not a list`);
+}
+
+const objectsOf = (fields: Fields, name: string): Fields[] =>
+  listOf(fields, name).map((each) => objectOf(each, `an entry of ${name}`));
+
+function textOf(fields: Fields, name: string): string {
+  const value = fields[name];
+  return typeof value === "string" ? value : malformed(`${name} is not a text`);
+}
+
+function wholeOf(fields: Fields, name: string): number {
+  const value = fields[name];
+  return Number.isSafeInteger(value) ? (value as number) : malformed(`${name} is not a whole number`);
+}
+
+function oneOf<const Value extends string>(fields: Fields, name: string, values: readonly Value[]): Value {
+  return values.find((value) => value === fields[name]) ?? malformed(`${name} is ${String(fields[name])}`);
+}
+
+const keyTypes = ["integer", "text", "uuid"] as const;
+
+function groupOf(fields: Fields, shards: readonly ShardName[]): Group {
+  const name = textOf(fields, "name");
+  const ranges = objectsOf(fields, "ranges")
+    .map((range) => ({ low: wholeOf(range, "low"), shard: oneOf(range, "shard", shards) }))
+    .sort((one, other) => one.low - other.low);
+  if (ranges[0]?.low !== 0 || ranges.some(({ low }, at) => low >= (ranges[at + 1]?.low ?? 2 ** 32))) {
+    malformed(`the ranges of ${name} don't cover each hash once`);
+  }
+  return { name, type: oneOf(fields, "type", keyTypes), ranges };
+}
+
+function columnOf(fields: Fields): TableColumn {
+  const has = (name: string): boolean => !isAbsent(fields[name]);
+  return {
+    name: textOf(fields, "name"),
+    type: has("type") ? oneOf(fields, "type", keyTypes) : null,
+    ...(has("default") && { default: oneOf(fields, "default", ["volatile", "fixed", "generated"]) }),
+    ...(has("identity") && { identity: oneOf(fields, "identity", ["always", "default"]) }),
+    ...(has("sequence") && { sequence: textOf(fields, "sequence") }),
+    ...(has("expression") && { expression: textOf(fields, "expression") }),
+  };
+}
+
+/** A view is parsed when a statement first uses it. */
+function viewOf(columns: readonly TableColumn[], definition: string, parse: Parser): Relation {
+  let query: SelectStmt | undefined;
+  return {
+    kind: "view",
+    columns,
+    get query() {
+      try {
+        query ??= as(parse(definition)?.[0]?.stmt, "SelectStmt");
+        return query;
+      } catch {
+        return undefined;
+      }
+    },
+  };
+}
+
+type Known = {
+  readonly shards: readonly ShardName[];
+  readonly groups: ReadonlyMap<string, Group>;
+  readonly parse: Parser;
+};
+
+const groupNamed = (fields: Fields, { groups }: Known): Group =>
+  groups.get(textOf(fields, "group")) ?? malformed(`there is no group ${String(fields["group"])}`);
+
+function relationOf(fields: Fields, known: Known): Relation {
+  const columns = objectsOf(fields, "columns").map(columnOf);
+  const kind = oneOf(fields, "kind", ["single", "sharded", "reference", "view"]);
+  switch (kind) {
+    case "single":
+      return { kind, columns, place: oneOf(fields, "place", known.shards) };
+    case "sharded": {
+      const names = columns.map(({ name }) => name);
+      return { kind, columns, group: groupNamed(fields, known), key: oneOf(fields, "key", names) };
+    }
+    case "reference":
+      return { kind, columns };
+    case "view":
+      return viewOf(columns, textOf(fields, "definition"), known.parse);
+    default:
+      return kind satisfies never;
+  }
+}
+
+/** `before`: of the same name. If only one of them is declared, a call may mean either, so it needs the key. */
+function routineOf(fields: Fields, known: Known, before: Routine | undefined): Routine {
+  const volatile = fields["volatile"] !== false || before?.volatile === true;
+  if (isAbsent(fields["key"])) {
+    return { ...before, volatile };
+  }
+  const key = objectOf(fields["key"], "a routine's key");
+  const name = isAbsent(key["name"]) ? "" : textOf(key, "name");
+  return { volatile, key: { group: groupNamed(key, known), position: wholeOf(key, "position"), name } };
+}
+
+/** Throws a TypeError if it isn't a map. */
+export function mapFromJson(json: unknown, parse: Parser): LoadedMap {
+  const fields = objectOf(json, "the map");
+  const shards = objectsOf(fields, "shards").map((shard) => ({
+    name: textOf(shard, "name"),
+    identifier: textOf(shard, "identifier"),
+  }));
+  const names = shards.map(({ name }) => name);
+  const groups = objectsOf(fields, "groups").map((group) => groupOf(group, names));
+  const known = { shards: names, groups: new Map(groups.map((group) => [group.name, group])), parse };
+  const schemas = new Map<string, { relations: Map<string, Relation>; routines: Map<string, Routine> }>();
+  const schemaNamed = (name: string) => {
+    const schema = schemas.get(name) ?? { relations: new Map(), routines: new Map() };
+    schemas.set(name, schema);
+    return schema;
+  };
+  for (const name of listOf(fields, "schemas")) {
+    schemaNamed(String(name));
+  }
+  for (const relation of objectsOf(fields, "relations")) {
+    schemaNamed(textOf(relation, "schema")).relations.set(
+      textOf(relation, "name"),
+      relationOf(relation, known),
+    );
+  }
+  for (const routine of objectsOf(fields, "routines")) {
+    const [{ routines }, name] = [schemaNamed(textOf(routine, "schema")), textOf(routine, "name")];
+    routines.set(name, routineOf(routine, known, routines.get(name)));
+  }
+  const version = `${wholeOf(fields, "version")}.${wholeOf(fields, "schemaVersion")}`;
+  return { version, home: oneOf(fields, "home", names), shards, schemas };
+}

@@ -1,0 +1,110 @@
+/** The rows of an INSERT, dealt out: for each shard a statement with the parameters that it uses. */
+import { hashOfText, type Parameter } from "../key-values.ts";
+import { type ShardName, shardOf } from "../map.ts";
+import { type Insert, type Part, sqlTypes } from "./insert.ts";
+import { quotedText } from "./tokens.ts";
+
+export type Piece = {
+  readonly shard: ShardName;
+  readonly text: string;
+  /** Their types must be named in Parse: alone, a piece might infer others. */
+  readonly parameters: readonly Parameter[];
+  readonly rows: number;
+};
+
+/** `order`: for each row of VALUES, the position of its piece. */
+export type Deal = { readonly pieces: readonly Piece[]; readonly order: readonly number[] };
+
+type Row = { readonly parts: readonly Part[]; readonly key: string | null };
+
+const mostParameters = 65_535;
+const encoder = new TextEncoder();
+
+function pieceOf(insert: Insert, shard: ShardName, rows: readonly Row[], all?: readonly Parameter[]): Piece {
+  const type = sqlTypes[insert.group.type];
+  const parameters: Parameter[] = [];
+  const numbers = new Map<number, number>();
+  // As parameters, drawn keys leave the text the same for the next time.
+  const keysAreParameters = all !== undefined && all.length + rows.length <= mostParameters;
+  const write = (part: Part, key: string | null): string => {
+    if (typeof part === "string") {
+      return part;
+    }
+    if (typeof part === "number") {
+      const parameter = all?.[part - 1];
+      if (parameter !== undefined && !numbers.has(part)) {
+        numbers.set(part, parameters.push(parameter));
+      }
+      return `$${numbers.get(part) ?? part}`;
+    }
+    if (keysAreParameters) {
+      const bytes = key === null ? null : encoder.encode(key);
+      return `$${parameters.push({ typeOid: type.oid, binary: false, bytes })}`;
+    }
+    return key === null ? "NULL" : `${quotedText(key)}::${type.name}`;
+  };
+  const written = (parts: readonly Part[], key: string | null = null): string =>
+    parts.map((part) => write(part, key)).join("");
+  const text =
+    written(insert.head) +
+    rows.map(({ parts, key }) => written(parts, key)).join(", ") +
+    written(insert.tail);
+  return { shard, text, parameters, rows: rows.length };
+}
+
+/**
+ * `shards`: of the route. `drawn`: what `insert.draw` gave. `parameters`: with the types that the server has resolved for
+ * the whole statement; undefined in the simple protocol.
+ */
+export function dealRows(
+  insert: Insert,
+  shards: readonly (ShardName | { readonly draw: true })[],
+  drawn: readonly (string | null)[],
+  parameters: readonly Parameter[] | undefined,
+): Deal {
+  const { group } = insert;
+  if (insert.rows.length === 0) {
+    return { pieces: [pieceOf(insert, shardOf(group, 0), [], parameters)], order: [] };
+  }
+  const wanted = shards.filter((shard) => typeof shard !== "string").length;
+  if (
+    shards.length !== insert.rows.length ||
+    drawn.length !== wanted ||
+    wanted !== (insert.draw?.count ?? 0)
+  ) {
+    throw new RangeError("the route or the drawn keys don't belong to this INSERT");
+  }
+  const dealt = new Map<ShardName, { readonly at: number; readonly rows: Row[] }>();
+  let used = 0;
+  const order = insert.rows.map((parts, row) => {
+    const given = shards[row];
+    const key = typeof given === "string" ? null : (drawn[used++] ?? null);
+    // Every shard refuses a NULL.
+    const shard =
+      typeof given === "string"
+        ? given
+        : shardOf(group, key === null ? 0 : (hashOfText(group.type, key) ?? 0));
+    const own = dealt.get(shard) ?? { at: dealt.size, rows: [] };
+    dealt.set(shard, own);
+    own.rows.push({ parts, key });
+    return own.at;
+  });
+  return { pieces: [...dealt].map(([shard, { rows }]) => pieceOf(insert, shard, rows, parameters)), order };
+}
+
+/**
+ * `returned`: the rows of RETURNING, for each piece. If a shard has skipped rows (ON CONFLICT, a trigger), nothing says
+ * which. Its other rows then take its first places.
+ */
+export function inOrderOfValues<Returned>(
+  { order }: Deal,
+  returned: readonly (readonly Returned[])[],
+): Returned[] {
+  const taken = returned.map(() => 0);
+  const rows = order.flatMap((piece) => {
+    const at = taken[piece] ?? 0;
+    taken[piece] = at + 1;
+    return returned[piece]?.slice(at, at + 1) ?? [];
+  });
+  return rows.concat(returned.flatMap((own, piece) => own.slice(taken[piece])));
+}
