@@ -46,6 +46,16 @@ const accessRule = z.strictObject({
   action: z.enum(["allow", "reject"]),
 });
 
+const server = z.strictObject({ host: z.string(), port }).optional();
+const sidecars = z
+  .array(z.strictObject({ host: z.string(), grpcPort: port }))
+  .max(1000)
+  .default([]);
+
+const shard = z
+  .strictObject({ name: z.string().regex(/^\w{1,30}$/), server, sidecars })
+  .refine((each) => each.server !== undefined || each.sidecars.length > 0, "needs a server or sidecars");
+
 export const gatewayConfigSchema = z.strictObject({
   listen: z
     .strictObject({
@@ -62,12 +72,15 @@ export const gatewayConfigSchema = z.strictObject({
   /** Who may log in from where; without it everybody may. */
   access: z.array(accessRule).min(1).max(1_000).optional(),
   /** One fixed server … */
-  server: z.strictObject({ host: z.string(), port }).optional(),
+  server,
   /** … or the sidecars of a cluster, which tell who leads. */
-  sidecars: z
-    .array(z.strictObject({ host: z.string(), grpcPort: port }))
-    .max(1000)
-    .default([]),
+  sidecars,
+  /** The other shards of sharded databases. `server` or `sidecars` above name their home. */
+  shards: z
+    .array(shard)
+    .max(63)
+    .refine((all) => new Set(all.map(({ name }) => name)).size === all.length, "must differ in their names")
+    .optional(),
   /** What it shows to sidecars, PEM files; they must show a certificate of the same authority. */
   sidecarTls: z.strictObject({ ca: z.string(), cert: z.string(), key: z.string() }).optional(),
   /** The cluster's token: what it shows to sidecars where there are no certificates. */

@@ -16,7 +16,7 @@ const page = readFileSync(new URL("../../docs/gateway-config.md", import.meta.ur
 const examples = [...page.matchAll(/^```json\n(.*?)^```/gms)].map(([, text = ""]) =>
   JSON.parse(text.startsWith("{") ? text : `{${text}}`),
 );
-const alternatives = ["server.host", "server.port"];
+const alternatives = ["server.host", "server.port", "shards[].server.host", "shards[].server.port"];
 
 /** Name and default of each setting, as `pool.size` and `overrides[].user`. */
 function settingsOf({ properties, items, ...rest }: Node, at = ""): [string, unknown][] {
