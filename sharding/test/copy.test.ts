@@ -1,0 +1,184 @@
+/** COPY, split and joined, compared with a real server that has all rows. QUORATE_STATEMENTS chooses how many times. */
+import { Random } from "@quorate/lab/random.ts";
+import t from "tap";
+import { longestRowBytes } from "../src/copy/splitter.ts";
+import { CopyJoiner, type CopySplitter, copySplitter, planStatement } from "../src/index.ts";
+import { mapOf } from "./lib/map-text.ts";
+import { isOn, shards, startSchemas, statementOf } from "./lib/schemas.ts";
+
+const rounds = Number(process.env["QUORATE_STATEMENTS"] ?? 500);
+const types = ["integer", "text", "uuid"] as const;
+const map = mapOf(
+  types
+    .map((type) => `group ${type} ${type} ${shards.join(" ")}\nsharded by_${type} ${type} k: a, k ${type}, b`)
+    .join("\n"),
+);
+const ask = await startSchemas(t);
+for (const schema of ["whole", ...shards]) {
+  for (const type of types) {
+    await ask(
+      schema,
+      `CREATE TABLE by_${type} (a text, k ${type} NOT NULL CHECK (${isOn(schema, type, "k")}), b text)`,
+    );
+  }
+}
+
+function splitterOf(text: string, encoding = "UTF8"): ReturnType<typeof copySplitter> {
+  const statement = statementOf(text);
+  const plan = planStatement(statement.node, { map, searchPath: ["public"] });
+  return copySplitter(statement, plan as typeof plan & { kind: "lines" }, encoding);
+}
+
+/** Each format with the options that only COPY FROM takes. */
+const formats = [
+  [""],
+  ["", "ON_ERROR ignore"],
+  ["HEADER, DELIMITER '|', NULL 'a'"],
+  ["HEADER 0, FORMAT text, NULL ''"],
+  ["FORMAT csv"],
+  ["FORMAT csv", "FORCE_NOT_NULL (k)"],
+  ["FORMAT csv, NULL 'a'", "FORCE_NULL *"],
+  ["FORMAT csv, HEADER true, DELIMITER '|', QUOTE ''''"],
+  ["FORMAT csv, ESCAPE '\\'"],
+  ["FORMAT csv, QUOTE '|', ESCAPE ','"],
+  ["FORMAT binary"],
+  ["FORMAT binary"],
+];
+const signs = [..."a1é€.,|'\"\\\\\t\n\r N", "\\.", "\\x41", "\\303\\251", "\\xg", "\r\n", "\\.\n", "\xff"];
+
+const withOptions = (text: string, options: readonly string[]): string =>
+  options.some(Boolean) ? `${text} (${options.filter(Boolean).join(", ")})` : text;
+
+/** What the server writes for random rows, perhaps with other line ends, and perhaps damaged. */
+async function randomData(random: Random, type: string, columns: string, format: string): Promise<Buffer> {
+  const text = (): string =>
+    `$$${Array.from({ length: random.below(4) }, () => random.pick(signs)).join("")}$$`;
+  const key = (): string =>
+    type === "text"
+      ? text()
+      : type === "uuid"
+        ? `md5('${random.below(99)}')::uuid`
+        : `${random.whole(-50, 50)}`;
+  const rows = Array.from(
+    { length: random.whole(1, 5) },
+    () => `(${text()}, ${key()}, ${random.chance(0.2) ? "NULL" : text()})`,
+  );
+  const query = `COPY (SELECT ${columns} FROM (VALUES ${rows}) v (a, k, b)) TO STDOUT`;
+  const { copied } = await ask("whole", withOptions(query, [format]));
+  const end = Buffer.from(random.pick(["\n", "\n", "\r\n", "\r"]));
+  let data = Buffer.concat(
+    format.includes("binary") ? copied : copied.flatMap((line) => [line.subarray(0, -1), end]),
+  );
+  while (random.chance(0.4)) {
+    const at = random.chance(0.3) ? Math.max(0, data.length - random.below(3)) : random.below(data.length);
+    const added = Buffer.from(random.chance(0.3) ? "" : random.pick(signs));
+    data = Buffer.concat([data.subarray(0, at), added, data.subarray(at + random.below(3))]);
+  }
+  return data;
+}
+
+type Outcome = string[] | "error" | "in doubt";
+
+async function copied(
+  schema: string,
+  text: string,
+  table: string,
+  data: readonly Uint8Array[],
+): Promise<Outcome> {
+  const { rows, error } = await ask(schema, `${text}; DELETE FROM ${table} RETURNING *`, { data });
+  return error === undefined ? rows.map((row) => JSON.stringify(row)).sort() : "error";
+}
+
+async function copiedToShards(random: Random, text: string, table: string, data: Buffer): Promise<Outcome> {
+  const splitter = splitterOf(text) as CopySplitter;
+  const splits = [];
+  const longest = random.pick([1, 4, 200]);
+  for (let at = 0, length = 0; at < data.length; at += length) {
+    length = random.whole(0, longest);
+    splits.push(splitter.push(data.subarray(at, at + length)));
+  }
+  const last = splitter.end();
+  if (last.error !== undefined) {
+    return last.error.code === "0A000" ? "in doubt" : "error";
+  }
+  const all = [...splits, last];
+  const outcomes = await Promise.all(
+    shards.map((shard) =>
+      copied(
+        shard,
+        text,
+        table,
+        all.flatMap((split) => split.data.get(shard) ?? []),
+      ),
+    ),
+  );
+  return outcomes.includes("error") ? "error" : outcomes.flat().sort();
+}
+
+t.test("COPY FROM loads the rows that one server loads, or both fail", async (test) => {
+  const counts = { loaded: 0, error: 0, "in doubt": 0 };
+  const different: unknown[] = [];
+  for (let seed = 1; seed <= rounds && different.length < 3; seed++) {
+    const random = Random.stream(seed, "copy");
+    const [type, options] = [random.pick(types), random.pick(formats)];
+    const columns = random.pick(["a, k, b", "k, a", "b, a, k", "k"]);
+    const text = withOptions(`COPY by_${type} (${columns}) FROM STDIN`, options);
+    const data = await randomData(random, type, columns, options[0] ?? "");
+    const wanted = await copied("whole", text, `by_${type}`, [data]);
+    const found = await copiedToShards(random, text, `by_${type}`, data);
+    counts[typeof found === "string" ? found : "loaded"]++;
+    if (found !== "in doubt" && JSON.stringify(found) !== JSON.stringify(wanted)) {
+      different.push({ seed, text, data: JSON.stringify(data.toString("latin1")), wanted, found });
+    }
+  }
+  test.comment(JSON.stringify(counts));
+  test.same(different, []);
+  test.ok(counts.loaded > rounds / 2 && counts.error > rounds / 10 && counts["in doubt"] < rounds / 20);
+  const all = Buffer.from("1\n2\n3\n4\n5\n6\n");
+  test.equal(
+    await copied("s1", "COPY by_integer (k) FROM STDIN", "by_integer", [all]),
+    "error",
+    "control: not split",
+  );
+});
+
+t.test("what is in doubt is refused", async (test) => {
+  const errorFor = (text: string, data: string, encoding?: string): string | undefined =>
+    (splitterOf(text, encoding) as CopySplitter).push(Buffer.from(data, "latin1")).error?.code;
+  for (const key of ["0x1F", "1_000", "\\t5"]) {
+    test.equal(errorFor("COPY by_integer (k) FROM STDIN", `${key}\n`), "0A000", key);
+  }
+  test.equal(errorFor("COPY by_integer (k) FROM STDIN", " +31 \nnone\n"), undefined, "control");
+  test.equal(errorFor("COPY by_text (k) FROM STDIN (ENCODING 'Latin-1')", "\xe9\n"), "0A000");
+  test.equal(errorFor("COPY by_text (k) FROM STDIN", "\xe9\n", "WIN1252"), "0A000");
+  test.equal(errorFor("COPY by_text (k, a) FROM STDIN", "e\t\xe9\n", "WIN1252"), undefined, "control");
+  test.equal(splitterOf("COPY by_text FROM STDIN", "SJIS").kind, "refused");
+  test.equal(splitterOf("COPY by_text FROM STDIN (ON_ERROR ignore, REJECT_LIMIT 1)").kind, "refused");
+  const splitter = splitterOf("COPY by_text FROM STDIN") as CopySplitter;
+  test.equal(splitter.push(new Uint8Array(longestRowBytes)).error, undefined);
+  test.equal(splitter.push(new Uint8Array(1)).error?.code, "54000", "a row without an end");
+});
+
+t.test("COPY TO of all shards is COPY TO of their rows in that order", async (test) => {
+  for (const keys of [0, 1, 2, 20]) {
+    for (const schema of shards) {
+      const rows = `SELECT 'a', k, NULL FROM generate_series(1, ${keys}) k WHERE ${isOn(schema, "integer", "k")}`;
+      await ask(schema, `DELETE FROM by_integer; INSERT INTO by_integer ${rows}`);
+    }
+    for (const options of ["", "(HEADER)", "CSV", "CSV HEADER", "BINARY"]) {
+      const text = `COPY by_integer TO STDOUT ${options}`;
+      const joiner = new CopyJoiner(statementOf(text));
+      const messages = [];
+      for (const shard of shards) {
+        messages.push(...(await ask(shard, text)).copied.map((body) => joiner.row(body)));
+        joiner.nextShard();
+      }
+      const union = shards.map((shard) => `TABLE ${shard}.by_integer`).join(" UNION ALL ");
+      test.same(
+        Buffer.concat([...messages, joiner.end()].filter((body) => body !== undefined)),
+        Buffer.concat((await ask("whole", `COPY (${union}) TO STDOUT ${options}`)).copied),
+        `${keys} rows ${options}`,
+      );
+    }
+  }
+});
