@@ -28,10 +28,16 @@ OBJS = \
 	src/command_stream.o \
 	src/command_lead.o \
 	src/ruleset_leader.o \
-	src/functions.o
+	src/functions.o \
+	src/shard.o \
+	src/shard_settings.o \
+	src/shard_guards.o \
+	src/shard_definitions.o \
+	src/shard_types.o \
+	src/shard_sequences.o
 
-EXTENSION = quorate
-DATA = ../sql/quorate--1.0.sql
+EXTENSION = quorate quorate_sharding
+DATA = ../sql/quorate--1.0.sql ../sql/quorate_sharding--1.0.sql
 
 REGRESS = functions settings cohort
 REGRESS_OPTS = --inputdir=../regress --outputdir=$(or $(REGRESS_OUTPUT),../regress/results)

@@ -57,6 +57,12 @@ quorate_note_utility_done(Node *statement)
 		committed_in = GetCurrentStatementStartTimestamp();
 }
 
+bool
+quorate_request_has_committed(void)
+{
+	return committed_in == GetCurrentStatementStartTimestamp();
+}
+
 static void
 tell_outcome(ErrorData *error)
 {
@@ -66,7 +72,7 @@ tell_outcome(ErrorData *error)
 		 (quorate_held != InvalidLocalTransactionId &&
 		  quorate_held == MyProc->vxid.lxid)))
 	{
-		const char *outcome = committed_in == GetCurrentStatementStartTimestamp() ?
+		const char *outcome = quorate_request_has_committed() ?
 			PARTLY_COMMITTED : NOTHING_COMMITTED;
 
 		error->detail = error->detail == NULL ? pstrdup(outcome) :

@@ -35,6 +35,8 @@
 #include "tcop/utility.h"
 #include "utils/wait_event.h"
 
+#include "shard.h"
+
 static ExecutorStart_hook_type next_ExecutorStart = NULL;
 static ProcessUtility_hook_type next_ProcessUtility = NULL;
 
@@ -135,10 +137,31 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 			quorate_note_write(queryDesc->plannedstmt);
 		}
 	}
+	if (is_shard())
+		shard_check_plan(queryDesc, eflags);
 	if (next_ExecutorStart)
 		next_ExecutorStart(queryDesc, eflags);
 	else
 		standard_ExecutorStart(queryDesc, eflags);
+}
+
+static bool
+needs_admission(Node *statement)
+{
+	/* Gateways send it in front of a client's request.  It touches no data. */
+	if (IsA(statement, DiscardStmt))
+		return castNode(DiscardStmt, statement)->target != DISCARD_SEQUENCES;
+
+	/* Transactions in flight may be waiting for a prepared branch's locks. */
+	if (IsA(statement, TransactionStmt))
+	{
+		TransactionStmt *end = castNode(TransactionStmt, statement);
+
+		if (end->kind == TRANS_STMT_COMMIT_PREPARED ||
+			end->kind == TRANS_STMT_ROLLBACK_PREPARED)
+			return strncmp(end->gid, BRANCH_PREFIX, strlen(BRANCH_PREFIX)) != 0;
+	}
+	return true;
 }
 
 static void
@@ -147,18 +170,19 @@ hold_ProcessUtility(PlannedStmt *pstmt, const char *queryString,
 					ParamListInfo params, QueryEnvironment *queryEnv,
 					DestReceiver *dest, QueryCompletion *qc)
 {
-	/* Gateways send it in front of a client's request.  It touches no data. */
-	if (!IsA(pstmt->utilityStmt, DiscardStmt) ||
-		castNode(DiscardStmt, pstmt->utilityStmt)->target != DISCARD_SEQUENCES)
+	ProcessUtility_hook_type next = next_ProcessUtility ? next_ProcessUtility :
+		standard_ProcessUtility;
+
+	if (needs_admission(pstmt->utilityStmt))
 		admit();
 	quorate_check_utility(pstmt->utilityStmt);
 	quorate_note_utility(pstmt->utilityStmt);
-	if (next_ProcessUtility)
-		next_ProcessUtility(pstmt, queryString, readOnlyTree, context,
-							params, queryEnv, dest, qc);
+	if (!IsA(pstmt->utilityStmt, TransactionStmt) && is_shard())
+		shard_run_utility(next, pstmt, queryString, readOnlyTree, context,
+						  params, queryEnv, dest, qc);
 	else
-		standard_ProcessUtility(pstmt, queryString, readOnlyTree, context,
-								params, queryEnv, dest, qc);
+		next(pstmt, queryString, readOnlyTree, context,
+			 params, queryEnv, dest, qc);
 	quorate_note_utility_done(pstmt->utilityStmt);
 }
 

@@ -24,6 +24,8 @@
 #include "storage/shmem.h"
 #include "storage/spin.h"
 
+#include "shard.h"
+
 PG_MODULE_MAGIC_EXT(.name = "quorate", .version = "1.0");
 
 #define QUORATE_TRANCHE		"quorate"
@@ -46,6 +48,8 @@ request_shmem(void)
 	if (next_shmem_request)
 		next_shmem_request();
 	RequestAddinShmemSpace(shared_size());
+	RequestAddinShmemSpace(shard_branches_size());
+	RequestAddinShmemSpace(shard_blocks_size());
 	RequestNamedLWLockTranche(QUORATE_TRANCHE, 1);
 }
 
@@ -73,6 +77,8 @@ start_shmem(void)
 			pg_atomic_init_u32(&quorate_shared->admitted[i], 0);
 		quorate_ruleset_load();
 	}
+	shard_attach_branches();
+	shard_attach_blocks();
 	LWLockRelease(AddinShmemInitLock);
 }
 
@@ -116,6 +122,7 @@ _PG_init(void)
 		return;
 
 	quorate_install_report();
+	shard_define_settings();
 	quorate_define_settings();
 	quorate_register_rmgr();
 
@@ -139,6 +146,8 @@ _PG_init(void)
 	quorate_install_read_hooks();
 	quorate_install_refused();
 	quorate_install_outcome();
+	shard_install_guards();
+	shard_install_planner();
 	quorum_routine = &routine;
 
 	if (IsPostmasterEnvironment)

@@ -34,6 +34,10 @@
 /* SQLSTATEs of class QR, see docs/errors.md */
 #define ERRCODE_QUORATE_NOT_IN_TIME	MAKE_SQLSTATE('Q','R','0','0','1')
 #define ERRCODE_QUORATE_CANNOT_READ	MAKE_SQLSTATE('Q','R','0','0','3')
+#define ERRCODE_QUORATE_OTHER_MAP	MAKE_SQLSTATE('Q','R','0','1','0')
+#define ERRCODE_QUORATE_NOT_HERE	MAKE_SQLSTATE('Q','R','0','1','1')
+#define ERRCODE_QUORATE_ONLY_A_PART	MAKE_SQLSTATE('Q','R','0','1','2')
+#define ERRCODE_QUORATE_NO_BLOCK	MAKE_SQLSTATE('Q','R','0','1','3')
 
 #define QUORATE_MAX_JOINT		8
 #define QUORATE_MAX_TEXT		(64 * 1024) /* of a ruleset */
@@ -188,6 +192,7 @@ extern void quorate_end_if_fenced(const char *detail);
 /* outcome.c */
 extern LocalTransactionId quorate_held;
 extern void quorate_install_outcome(void);
+extern bool quorate_request_has_committed(void);
 extern void quorate_note_utility_done(Node *statement);
 
 /* reads.c */

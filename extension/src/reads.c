@@ -54,6 +54,8 @@
 #include "utils/guc.h"
 #include "utils/wait_event.h"
 
+#include "shard.h"
+
 #define MAX_LEASE_MS		60000
 #define MIN_HEARTBEAT_MS	10
 #define MAX_HEARTBEAT_MS	250
@@ -251,6 +253,8 @@ note_function_call(ObjectAccessType access, Oid classId, Oid objectId, int subId
 		if (ActivePortal == NULL)
 			quorate_check_read();
 	}
+	if (unlikely(shard_known))
+		shard_note_access(access, classId, objectId, subId);
 	if (next_object_access)
 		next_object_access(access, classId, objectId, subId, arg);
 }

@@ -1,0 +1,561 @@
+/*-------------------------------------------------------------------------
+ *
+ * shard.c
+ *	  What this backend knows of the map.
+ *
+ * A database is a shard if quorate.shard has a row.  A backend reads our tables
+ * as it reads catalogs: with the newest snapshot, and only after an
+ * invalidation.  Each transaction that changes the map updates that row and
+ * invalidates its table.  So the news arrives with the locks of that
+ * transaction, also after COMMIT PREPARED and on followers.
+ *
+ * A gateway says by "quorate.map" which map it has planned with.  Another one,
+ * older or newer, is refused.  The exception is an open transaction that has
+ * passed this check: it goes on while nothing that it uses has changed.  Else
+ * each CREATE TABLE would abort all open transactions.
+ *
+ * Runs in all backends of a database.  Locks: AccessShareLock on our tables
+ * while they are read.  The row of quorate.shard puts transactions that change
+ * definitions in order.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/parallel.h"
+#include "access/table.h"
+#include "access/tableam.h"
+#include "access/xact.h"
+#include "catalog/namespace.h"
+#include "catalog/pg_authid.h"
+#include "catalog/pg_collation.h"
+#include "catalog/pg_inherits.h"
+#include "commands/extension.h"
+#include "executor/spi.h"
+#include "miscadmin.h"
+#include "storage/lmgr.h"
+#include "storage/proc.h"
+#include "utils/builtins.h"
+#include "utils/fmgroids.h"
+#include "utils/guc.h"
+#include "utils/inval.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
+#include "utils/snapmgr.h"
+#include "utils/syscache.h"
+
+#include "shard.h"
+
+/* See sharding/src/key-hash.ts */
+#define KEY_HASH_SEED		INT64CONST(0x7a5b22367996dcfd)
+
+#define MAX_CHANGED			256
+
+/* Columns of quorate.shard and quorate.tables */
+enum
+{
+	SHARD_NAME = 1, SHARD_HOME, SHARD_LOW, SHARD_HIGH, SHARD_VERSION, SHARD_SCHEMA_VERSION
+};
+enum
+{
+	TABLES_KIND = 2, TABLES_PLACE, TABLES_KEY
+};
+
+PG_FUNCTION_INFO_V1(quorate_sql_map_version);
+PG_FUNCTION_INFO_V1(quorate_sql_here);
+PG_FUNCTION_INFO_V1(quorate_sql_announce_shard);
+PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
+PG_FUNCTION_INFO_V1(quorate_sql_kept_since);
+
+Shard		this_shard;
+bool		shard_known = false;
+bool		shard_possible = true;
+
+/* Our own SQL is running, as a superuser.  No guard applies to it. */
+bool		shard_in_own_code = false;
+
+static bool is_current = false;
+static uint64 invalidations = 0;
+static Oid	shard_table = InvalidOid;
+static char map_version[MAP_VERSION_LEN];
+
+typedef struct KnownRelation
+{
+	Oid			relation;
+	Rows		rows;
+} KnownRelation;
+
+typedef struct KnownFunction
+{
+	Oid			function;
+	bool		declared;
+} KnownFunction;
+
+static HTAB *relations = NULL;
+static HTAB *functions = NULL;
+
+/* The last transaction whose map was ours, and what has changed since. */
+static struct
+{
+	LocalTransactionId transaction;
+	char		map[MAP_VERSION_LEN];
+	int64		version;
+	int			nchanged;
+	Oid			changed[MAX_CHANGED];
+}			passed;
+
+static bool
+has_changed(Oid relation)
+{
+	for (int i = 0; i < passed.nchanged; i++)
+	{
+		if (passed.changed[i] == relation)
+			return true;
+	}
+	return false;
+}
+
+static void
+forget_relation(Datum arg, Oid relation)
+{
+	if (!OidIsValid(relation) || relation == shard_table)
+	{
+		is_current = false;
+		shard_possible = true;
+		invalidations++;
+	}
+	if (!shard_known)
+		return;
+	(void) hash_search(relations, &relation, HASH_REMOVE, NULL);
+	if (!OidIsValid(relation) || passed.nchanged == MAX_CHANGED)
+		passed.transaction = InvalidLocalTransactionId;
+	else if (!has_changed(relation))
+		passed.changed[passed.nchanged++] = relation;
+}
+
+static void
+forget_names(Datum arg, int cache, uint32 hash)
+{
+	passed.transaction = InvalidLocalTransactionId;
+}
+
+/*
+ * A copy of the newest committed row of one of our tables, or NULL: the row
+ * with this key, or without a key the only one.
+ */
+static HeapTuple
+read_row(const char *name, Oid key, TupleDesc *columns)
+{
+	Relation	table = try_table_open(get_relname_relid(name, this_shard.schema), AccessShareLock);
+	Oid			index = InvalidOid;
+	ScanKeyData condition;
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	if (table == NULL)
+		return NULL;
+	if (OidIsValid(key))
+		index = RelationGetPrimaryKeyIndex(table, false);
+	ScanKeyInit(&condition, 1, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(key));
+	scan = systable_beginscan(table, index, OidIsValid(index), NULL,
+							  OidIsValid(key) ? 1 : 0, &condition);
+	row = heap_copytuple(systable_getnext(scan));
+	*columns = CreateTupleDescCopy(RelationGetDescr(table));
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+	return row;
+}
+
+static Datum
+column(HeapTuple row, TupleDesc columns, int number)
+{
+	bool		isnull;
+	Datum		value = heap_getattr(row, number, columns, &isnull);
+
+	if (isnull)
+		elog(ERROR, "column %d of a table of quorate_sharding is null", number);
+	return value;
+}
+
+static HTAB *
+empty_cache(HTAB *old, Size entry_size)
+{
+	HASHCTL		sizes = {.keysize = sizeof(Oid),.entrysize = entry_size};
+	HTAB	   *fresh = hash_create("quorate shard", 64, &sizes, HASH_ELEM | HASH_BLOBS);
+
+	if (old != NULL)
+		hash_destroy(old);
+	return fresh;
+}
+
+static bool
+read_shard(void)
+{
+	/* Only a superuser can create it.  Anybody may have tables with our names. */
+	Oid			extension = get_extension_oid("quorate_sharding", true);
+	TupleDesc	columns;
+	HeapTuple	row;
+
+	if (!OidIsValid(extension))
+		return false;
+	this_shard.schema = get_extension_schema(extension);
+	shard_table = get_relname_relid("shard", this_shard.schema);
+	row = read_row("shard", InvalidOid, &columns);
+	if (row == NULL)
+		return false;
+
+	this_shard.name = *DatumGetName(column(row, columns, SHARD_NAME));
+	this_shard.home = *DatumGetName(column(row, columns, SHARD_HOME));
+	this_shard.is_home = namestrcmp(&this_shard.name, NameStr(this_shard.home)) == 0;
+	this_shard.low = DatumGetInt64(column(row, columns, SHARD_LOW));
+	this_shard.high = DatumGetInt64(column(row, columns, SHARD_HIGH));
+	this_shard.version = DatumGetInt64(column(row, columns, SHARD_VERSION));
+	this_shard.schema_version = DatumGetInt64(column(row, columns, SHARD_SCHEMA_VERSION));
+	this_shard.written_by = HeapTupleHeaderGetXmin(row->t_data);
+	snprintf(map_version, sizeof(map_version), INT64_FORMAT "." INT64_FORMAT,
+			 this_shard.version, this_shard.schema_version);
+
+	if (relations == NULL)
+	{
+		CacheRegisterSyscacheCallback(PROCOID, forget_names, (Datum) 0);
+		CacheRegisterSyscacheCallback(NAMESPACEOID, forget_names, (Datum) 0);
+	}
+	relations = empty_cache(relations, sizeof(KnownRelation));
+	functions = empty_cache(functions, sizeof(KnownFunction));
+	return true;
+}
+
+/* The slow part of is_shard(). */
+bool
+shard_refresh(void)
+{
+	static bool listens = false;
+
+	if (likely(is_current))
+		return shard_known;
+	if (!IsTransactionState() || !OidIsValid(MyDatabaseId) || HistoricSnapshotActive())
+		return false;
+	if (!listens)
+		CacheRegisterRelcacheCallback(forget_relation, (Datum) 0);
+	listens = true;
+
+	while (!is_current)
+	{
+		uint64		before = invalidations;
+
+		shard_known = read_shard();
+		is_current = invalidations == before;
+	}
+	shard_possible = shard_known;
+	return shard_known;
+}
+
+static Rows
+read_rows_of(Oid relation)
+{
+	Rows		rows = {.kind = ROWS_LOCAL};
+	char		relkind = get_rel_relkind(relation);
+	TupleDesc	columns;
+	HeapTuple	row;
+	const char *kind;
+
+	if (relkind == '\0' || relkind == RELKIND_TOASTVALUE ||
+		get_rel_persistence(relation) == RELPERSISTENCE_TEMP ||
+		get_rel_namespace(relation) == this_shard.schema)
+		return rows;
+	rows.kind = relkind == RELKIND_VIEW ? ROWS_NONE : ROWS_SINGLE;
+	rows.place = this_shard.home;
+	row = read_row("tables", relation, &columns);
+	if (row == NULL)
+		return rows;
+
+	kind = TextDatumGetCString(column(row, columns, TABLES_KIND));
+	if (strcmp(kind, "sharded") == 0)
+	{
+		rows.kind = ROWS_SHARDED;
+		rows.key = DatumGetInt16(column(row, columns, TABLES_KEY));
+	}
+	else if (strcmp(kind, "reference") == 0)
+		rows.kind = ROWS_REFERENCE;
+	else
+		rows.place = *DatumGetName(column(row, columns, TABLES_PLACE));
+	return rows;
+}
+
+Rows
+shard_rows_of(Oid relation)
+{
+	KnownRelation *known;
+	Rows		rows = {.kind = ROWS_LOCAL};
+
+	if (relation < FirstNormalObjectId || !is_shard())
+		return rows;
+	known = hash_search(relations, &relation, HASH_FIND, NULL);
+	if (known != NULL)
+		return known->rows;
+
+	/* If the map changes meanwhile, the next is_shard() empties the cache. */
+	rows = read_rows_of(relation);
+	known = hash_search(relations, &relation, HASH_ENTER, NULL);
+	known->rows = rows;
+	return rows;
+}
+
+/* By quorate.shard_function() */
+bool
+shard_is_declared(Oid function)
+{
+	KnownFunction *known = hash_search(functions, &function, HASH_FIND, NULL);
+
+	if (known == NULL)
+	{
+		TupleDesc	columns;
+		bool		declared = read_row("functions", function, &columns) != NULL;
+
+		known = hash_search(functions, &function, HASH_ENTER, NULL);
+		known->declared = declared;
+	}
+	return known->declared;
+}
+
+static bool
+has_own_rows(Oid relation)
+{
+	Relation	table = table_open(relation, AccessShareLock);
+	bool		found = false;
+
+	if (RELKIND_HAS_TABLE_AM(table->rd_rel->relkind))
+	{
+		Snapshot	snapshot = RegisterSnapshot(GetLatestSnapshot());
+		TupleTableSlot *slot = table_slot_create(table, NULL);
+		TableScanDesc scan = table_beginscan(table, snapshot, 0, NULL);
+
+		found = table_scan_getnextslot(scan, ForwardScanDirection, slot);
+		ExecDropSingleTupleTableSlot(slot);
+		table_endscan(scan);
+		UnregisterSnapshot(snapshot);
+	}
+	table_close(table, NoLock);
+	return found;
+}
+
+/* With its partitions, whatever the transaction's snapshot and policies show. */
+bool
+shard_is_empty(Oid relation)
+{
+	List	   *family = find_all_inheritors(relation, AccessShareLock, NULL);
+
+	foreach_oid(member, family)
+	{
+		if (has_own_rows(member))
+			return false;
+	}
+	return true;
+}
+
+bool
+shard_has_changed_definitions(void)
+{
+	return is_shard() && TransactionIdIsCurrentTransactionId(this_shard.written_by);
+}
+
+static bool
+has_map_to_compare(void)
+{
+	return shard_gateway_map != NULL && shard_gateway_map[0] != '\0' && !IsParallelWorker();
+}
+
+static void
+refuse_map(const char *ours)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_QUORATE_OTHER_MAP),
+			 errmsg("shard \"%s\" has map %s, but the statement was planned with map %s",
+					NameStr(this_shard.name), ours, shard_gateway_map),
+			 quorate_request_has_committed() ? errdetail_internal("committed") : 0));
+}
+
+/* Is the gateway's map exactly ours? */
+void
+shard_compare_map(void)
+{
+	if (!has_map_to_compare() || !is_shard())
+		return;
+	if (strcmp(shard_gateway_map, map_version) != 0)
+	{
+		if (shard_has_changed_definitions())
+			return;
+		/* A commit is visible a moment before its invalidations are sent. */
+		AcceptInvalidationMessages();
+		is_current = false;
+		if (!is_shard())
+			return;
+		if (strcmp(shard_gateway_map, map_version) != 0)
+			refuse_map(map_version);
+	}
+	if (passed.transaction != MyProc->vxid.lxid || strcmp(passed.map, map_version) != 0)
+	{
+		passed.transaction = MyProc->vxid.lxid;
+		strlcpy(passed.map, map_version, sizeof(passed.map));
+		passed.version = this_shard.version;
+		passed.nchanged = 0;
+	}
+}
+
+/* Is it right about this relation, which is locked?  InvalidOid: about functions. */
+void
+shard_compare_map_for(Oid relation)
+{
+	if (has_map_to_compare() &&
+		(passed.transaction != MyProc->vxid.lxid || passed.version != this_shard.version ||
+		 strcmp(passed.map, shard_gateway_map) != 0 || has_changed(relation)))
+		shard_compare_map();
+}
+
+/* Once in each transaction that changes definitions, before the first change. */
+void
+shard_raise_schema_version(void)
+{
+	if (shard_has_changed_definitions())
+		return;
+	shard_compare_map();
+	shard_run_own("UPDATE quorate.shard SET schema_version = schema_version + 1", 0, NULL, NULL, NULL);
+	CacheInvalidateRelcacheByRelid(shard_table);
+	CommandCounterIncrement();
+
+	/* The update may have waited for another change. */
+	if (is_shard() && has_map_to_compare())
+	{
+		char	   *before = psprintf(INT64_FORMAT "." INT64_FORMAT,
+									  this_shard.version, this_shard.schema_version - 1);
+
+		if (strcmp(shard_gateway_map, before) != 0)
+			refuse_map(before);
+	}
+}
+
+/* Runs our own SQL as a superuser.  An abort restores user and settings. */
+void
+shard_run_own(const char *sql, int nargs, Oid *types, Datum *values, const char *nulls)
+{
+	bool		was_in_own_code = shard_in_own_code;
+	int			level = NewGUCNestLevel();
+	Oid			user;
+	int			security;
+
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
+	RestrictSearchPath();
+	(void) set_config_option("quote_all_identifiers", "off", PGC_USERSET, PGC_S_SESSION,
+							 GUC_ACTION_SAVE, true, 0, false);
+	shard_in_own_code = true;
+	PG_TRY();
+	{
+		PushActiveSnapshot(GetTransactionSnapshot());
+		SPI_connect();
+		if (SPI_execute_with_args(sql, nargs, types, values, nulls, false, 0) < 0)
+			elog(ERROR, "could not run \"%s\"", sql);
+		SPI_finish();
+		PopActiveSnapshot();
+	}
+	PG_FINALLY();
+	{
+		shard_in_own_code = was_in_own_code;
+	}
+	PG_END_TRY();
+	AtEOXact_GUC(false, level);
+	SetUserIdAndSecContext(user, security);
+}
+
+Datum
+quorate_sql_map_version(PG_FUNCTION_ARGS)
+{
+	AcceptInvalidationMessages();
+	if (!is_shard())
+		PG_RETURN_NULL();
+	PG_RETURN_TEXT_P(cstring_to_text(map_version));
+}
+
+static int64
+hash_of_key(Datum key, Oid type)
+{
+	PGFunction	hash;
+
+	switch (type)
+	{
+		case INT2OID:
+			hash = hashint2extended;
+			break;
+		case INT4OID:
+			hash = hashint4extended;
+			break;
+		case INT8OID:
+			hash = hashint8extended;
+			break;
+		case TEXTOID:
+		case VARCHAROID:
+			hash = hashtextextended;
+			break;
+		case UUIDOID:
+			hash = uuid_hash_extended;
+			break;
+		default:
+			ereport(ERROR,
+					(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
+					 errmsg("a key cannot have type %s", format_type_be(type))));
+	}
+	return DatumGetUInt64(DirectFunctionCall2Coll(hash, C_COLLATION_OID, key,
+												  Int64GetDatum(KEY_HASH_SEED))) >> 32;
+}
+
+/*
+ * (table, key): the constraint of a sharded table.  LIKE and pg_dump copy it to
+ * tables that aren't sharded, and there it must hold for all rows.  Logical
+ * replication doesn't tell a constraint its table.
+ */
+Datum
+quorate_sql_here(PG_FUNCTION_ARGS)
+{
+	Oid			table = PG_GETARG_OID(0);
+	int64		hash;
+
+	if (!is_shard() || (OidIsValid(table) && shard_rows_of(table).kind != ROWS_SHARDED))
+		PG_RETURN_BOOL(true);
+	hash = hash_of_key(PG_GETARG_DATUM(1), get_fn_expr_argtype(fcinfo->flinfo, 1));
+	PG_RETURN_BOOL(hash >= this_shard.low && hash < this_shard.high);
+}
+
+/* Backends that know the database as no shard listen to nothing else. */
+Datum
+quorate_sql_announce_shard(PG_FUNCTION_ARGS)
+{
+	CacheInvalidateRelcacheAll();
+	PG_RETURN_VOID();
+}
+
+/* The rows of this table are about to get another place.  Is it empty? */
+Datum
+quorate_sql_claim_table(PG_FUNCTION_ARGS)
+{
+	Oid			relation = PG_GETARG_OID(0);
+
+	LockRelationOid(relation, AccessExclusiveLock);
+	CacheInvalidateRelcacheByRelid(relation);
+	PG_RETURN_BOOL(!has_own_rows(relation));
+}
+
+/* The newest value, also in a transaction with an older snapshot. */
+Datum
+quorate_sql_kept_since(PG_FUNCTION_ARGS)
+{
+	TupleDesc	columns;
+	HeapTuple	row = is_shard() ? read_row("decisions_kept", InvalidOid, &columns) : NULL;
+
+	if (row == NULL)
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("this database is not a shard")));
+	return column(row, columns, 1);
+}

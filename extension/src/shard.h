@@ -1,0 +1,121 @@
+/*-------------------------------------------------------------------------
+ *
+ * shard.h
+ *	  Shared by the files that make a database a shard.
+ *
+ *	  shard.c				what this backend knows of the map
+ *	  shard_settings.c		what a gateway tells a shard
+ *	  shard_guards.c		refuses statements whose answer would be wrong here
+ *	  shard_definitions.c	keeps definitions the same on all shards
+ *	  shard_types.c			gives new types the same ids on all shards
+ *	  shard_sequences.c		values of home's sequences on other shards
+ *
+ * The tables, and the rules for definitions, are in quorate_sharding--1.0.sql.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARD_H
+#define QUORATE_SHARD_H
+
+#include "catalog/objectaccess.h"
+#include "executor/execdesc.h"
+#include "tcop/utility.h"
+
+/* How the names of prepared branches begin, see sharding/src/resolve.ts */
+#define BRANCH_PREFIX		"quorate:"
+
+#define MAP_VERSION_LEN		48
+
+/* The row of quorate.shard */
+typedef struct Shard
+{
+	NameData	name;
+	NameData	home;
+	bool		is_home;
+	int64		low;			/* of the hashes that are here */
+	int64		high;			/* the first that is not */
+	int64		version;
+	int64		schema_version;
+	TransactionId written_by;
+	Oid			schema;			/* "quorate" */
+} Shard;
+
+typedef enum RowsKind
+{
+	ROWS_LOCAL,					/* catalogs, temporary tables, our own */
+	ROWS_NONE,					/* views */
+	ROWS_SINGLE,				/* sequences, too */
+	ROWS_SHARDED,
+	ROWS_REFERENCE,
+} RowsKind;
+
+/* Where the rows of a relation are */
+typedef struct Rows
+{
+	RowsKind	kind;
+	NameData	place;			/* ROWS_SINGLE */
+	AttrNumber	key;			/* ROWS_SHARDED */
+} Rows;
+
+/* shard.c */
+extern Shard this_shard;		/* valid after is_shard() has said yes */
+extern bool shard_known;		/* what is_shard() said last */
+extern bool shard_possible;		/* false: known to be no shard */
+extern bool shard_in_own_code;
+extern bool shard_refresh(void);
+extern Rows shard_rows_of(Oid relation);
+extern bool shard_is_declared(Oid function);
+extern bool shard_is_empty(Oid relation);
+extern bool shard_has_changed_definitions(void);
+extern void shard_compare_map(void);
+extern void shard_compare_map_for(Oid relation);
+extern void shard_raise_schema_version(void);
+extern void shard_run_own(const char *sql, int nargs, Oid *types, Datum *values,
+						  const char *nulls);
+
+/* All that a database without shards pays. */
+static inline bool
+is_shard(void)
+{
+	return unlikely(shard_possible) && shard_refresh();
+}
+
+/* shard_settings.c */
+extern char *shard_gateway_map;
+extern bool shard_everywhere;
+extern int	shard_next_oid;
+extern int	shard_block_timeout_ms;
+extern bool shard_in_top_level_set;
+extern bool shard_allows_nested(void);
+extern void shard_define_settings(void);
+extern Size shard_branches_size(void);
+extern void shard_attach_branches(void);
+
+/* shard_guards.c */
+extern const char *shard_executed_text;
+extern void shard_install_guards(void);
+extern bool shard_is_clients_text(const char *text);
+extern void shard_check_plan(QueryDesc *query, int eflags);
+extern void shard_check_copy(CopyStmt *copy, const char *text);
+extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part);
+extern void shard_require_everywhere(const char *what);
+
+/* shard_definitions.c */
+extern bool shard_is_defining(void);
+extern void shard_note_created(Oid catalog, Oid object);
+extern void shard_check_function_in_definition(Oid function);
+extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
+							  const char *text, bool readOnlyTree,
+							  ProcessUtilityContext context, ParamListInfo params,
+							  QueryEnvironment *queryEnv, DestReceiver *dest,
+							  QueryCompletion *qc);
+
+/* shard_types.c */
+extern void shard_renumber_types(Node *statement, List *created);
+
+/* shard_sequences.c */
+extern void shard_install_planner(void);
+extern Size shard_blocks_size(void);
+extern void shard_attach_blocks(void);
+
+#endif							/* QUORATE_SHARD_H */

@@ -1,0 +1,627 @@
+/*-------------------------------------------------------------------------
+ *
+ * shard_definitions.c
+ *	  Keep the definitions of all shards the same.
+ *
+ * A statement that changes definitions runs only if a gateway says that it
+ * sends it to all shards ("quorate.everywhere").  Temporary objects and
+ * maintenance are exempt.  Such a statement
+ *
+ *	1. raises the schema version, which waits for other changes,
+ *	2. runs,
+ *	3. gives its types the ids that they get on all shards (shard_types.c),
+ *	4. calls quorate.check_definitions(), which updates the map and refuses
+ *	   what one shard can't enforce.
+ *
+ * Step 4 looks at the catalogs, not at the statement.  So it doesn't matter by
+ * which statement a forbidden state is reached.
+ *
+ * Runs in client backends of a shard.  Locks: see shard.c.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/xact.h"
+#include "catalog/namespace.h"
+#include "catalog/objectaddress.h"
+#include "catalog/pg_class.h"
+#include "catalog/pg_namespace.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_type.h"
+#include "commands/extension.h"
+#include "commands/prepare.h"
+#include "miscadmin.h"
+#include "parser/analyze.h"
+#include "parser/parse_relation.h"
+#include "tcop/pquery.h"
+#include "utils/acl.h"
+#include "utils/array.h"
+#include "utils/builtins.h"
+#include "utils/fmgroids.h"
+#include "utils/inval.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/syscache.h"
+
+#include "shard.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_shard_table);
+PG_FUNCTION_INFO_V1(quorate_sql_reference_table);
+PG_FUNCTION_INFO_V1(quorate_sql_shard_function);
+PG_FUNCTION_INFO_V1(quorate_sql_place_schema);
+
+/* The arguments of ProcessUtility(), and whom to pass them to */
+typedef struct Utility
+{
+	ProcessUtility_hook_type next;
+	PlannedStmt *pstmt;
+	const char *text;
+	bool		readOnlyTree;
+	ProcessUtilityContext context;
+	ParamListInfo params;
+	QueryEnvironment *queryEnv;
+	DestReceiver *dest;
+	QueryCompletion *qc;
+} Utility;
+
+/* A statement that changes definitions and is running.  They can be nested. */
+typedef struct Definition
+{
+	struct Definition *outer;
+	MemoryContext memory;
+	List	   *created;		/* of ObjectAddress, with those of inner ones */
+	Oid			altered;		/* by ALTER TABLE */
+} Definition;
+
+static Definition *definition = NULL;
+
+/* The transaction whose foreign keys are checked only when it ends */
+static bool keys_unchecked = false;
+
+static void
+run(Utility *u)
+{
+	u->next(u->pstmt, u->text, u->readOnlyTree, u->context, u->params, u->queryEnv, u->dest, u->qc);
+}
+
+static void
+refuse(const char *what, const char *hint)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+			 errmsg("%s is not supported in a sharded database", what),
+			 errhint("%s", hint)));
+}
+
+static bool
+becomes_temporary(RangeVar *name)
+{
+	return name->relpersistence == RELPERSISTENCE_TEMP ||
+		isTempNamespace(RangeVarGetCreationNamespace(name));
+}
+
+static bool
+name_becomes_temporary(List *names)
+{
+	char	   *name;
+
+	return isTempNamespace(QualifiedNameGetCreationNamespace(names, &name));
+}
+
+/* A statement about a relation that doesn't exist changes nothing, either. */
+static bool
+is_temporary(RangeVar *name)
+{
+	Oid			relation;
+
+	if (name == NULL)
+		return false;
+	relation = RangeVarGetRelid(name, NoLock, true);
+	if (!OidIsValid(relation))
+		shard_compare_map();
+	return !OidIsValid(relation) || isTempNamespace(get_rel_namespace(relation));
+}
+
+static bool
+is_temporary_object(ObjectType type, Node *object)
+{
+	switch (type)
+	{
+		case OBJECT_TABLE:
+		case OBJECT_VIEW:
+		case OBJECT_SEQUENCE:
+		case OBJECT_INDEX:
+			return is_temporary(IsA(object, RangeVar) ? (RangeVar *) object :
+								makeRangeVarFromNameList(castNode(List, object)));
+		case OBJECT_COLUMN:
+		case OBJECT_TABCONSTRAINT:
+		case OBJECT_TRIGGER:
+		case OBJECT_RULE:
+		case OBJECT_POLICY:
+			{
+				List	   *names = castNode(List, object);
+
+				return list_length(names) > 1 &&
+					is_temporary(makeRangeVarFromNameList(list_copy_head(names, list_length(names) - 1)));
+			}
+		case OBJECT_FUNCTION:
+		case OBJECT_PROCEDURE:
+		case OBJECT_ROUTINE:
+			{
+				List	   *names = castNode(ObjectWithArgs, object)->objname;
+
+				return list_length(names) == 2 && strcmp(strVal(linitial(names)), "pg_temp") == 0;
+			}
+		default:
+			return false;
+	}
+}
+
+static bool
+are_temporary_objects(ObjectType type, List *objects)
+{
+	foreach_ptr(Node, object, objects)
+	{
+		if (!is_temporary_object(type, object))
+			return false;
+	}
+	return true;
+}
+
+static bool
+view_becomes_temporary(ViewStmt *view, const char *text)
+{
+	RawStmt    *raw;
+
+	if (becomes_temporary(view->view))
+		return true;
+	raw = makeNode(RawStmt);
+	raw->stmt = copyObject(view->query);
+	return isQueryUsingTempRelation(parse_analyze_fixedparams(raw, text, NULL, 0, NULL));
+}
+
+/* In doubt it is not: then the statement is refused, or runs on all shards. */
+static bool
+is_about_temporary(Node *node, const char *text)
+{
+	switch (nodeTag(node))
+	{
+		case T_CreateStmt:
+			return becomes_temporary(((CreateStmt *) node)->relation);
+		case T_CreateSeqStmt:
+			return becomes_temporary(((CreateSeqStmt *) node)->sequence);
+		case T_CreateTableAsStmt:
+			return becomes_temporary(((CreateTableAsStmt *) node)->into->rel);
+		case T_CreateFunctionStmt:
+			return name_becomes_temporary(((CreateFunctionStmt *) node)->funcname);
+		case T_ViewStmt:
+			return view_becomes_temporary((ViewStmt *) node, text);
+		case T_AlterTableStmt:
+			return is_temporary(((AlterTableStmt *) node)->relation);
+		case T_AlterSeqStmt:
+			return is_temporary(((AlterSeqStmt *) node)->sequence);
+		case T_IndexStmt:
+			return is_temporary(((IndexStmt *) node)->relation);
+		case T_RenameStmt:
+			return is_temporary(((RenameStmt *) node)->relation);
+		case T_CreateTrigStmt:
+			return is_temporary(((CreateTrigStmt *) node)->relation);
+		case T_RuleStmt:
+			return is_temporary(((RuleStmt *) node)->relation);
+		case T_CreatePolicyStmt:
+			return is_temporary(((CreatePolicyStmt *) node)->table);
+		case T_CommentStmt:
+			return is_temporary_object(((CommentStmt *) node)->objtype, ((CommentStmt *) node)->object);
+		case T_DropStmt:
+			return are_temporary_objects(((DropStmt *) node)->removeType, ((DropStmt *) node)->objects);
+		case T_GrantStmt:
+			return ((GrantStmt *) node)->targtype == ACL_TARGET_OBJECT &&
+				are_temporary_objects(((GrantStmt *) node)->objtype, ((GrantStmt *) node)->objects);
+		default:
+			return false;
+	}
+}
+
+static bool
+changes_definitions(Node *node)
+{
+	switch (nodeTag(node))
+	{
+		case T_ExplainStmt:
+		case T_PrepareStmt:
+		case T_ExecuteStmt:
+		case T_ClusterStmt:
+		case T_AlterSystemStmt:
+		case T_CreatedbStmt:
+		case T_DropdbStmt:
+		case T_CreateTableSpaceStmt:
+		case T_DropTableSpaceStmt:
+		case T_CreateSubscriptionStmt:
+		case T_AlterSubscriptionStmt:
+		case T_DropSubscriptionStmt:
+			return false;
+		case T_CreateRoleStmt:
+		case T_AlterRoleStmt:
+		case T_AlterRoleSetStmt:
+		case T_DropRoleStmt:
+		case T_GrantRoleStmt:
+		case T_AlterDatabaseStmt:
+		case T_AlterDatabaseSetStmt:
+			/* These belong to the cluster.  Its operator could use another database. */
+			return shard_everywhere || shard_gateway_map[0] != '\0' || !superuser();
+		default:
+			return GetCommandLogLevel(node) == LOGSTMT_DDL;
+	}
+}
+
+/* Each shard would fill it with its own rows. */
+static void
+check_table_from_query(Node *node)
+{
+	if (creating_extension)
+		return;
+	if (IsA(node, RefreshMatViewStmt) ||
+		(IsA(node, CreateTableAsStmt) && ((CreateTableAsStmt *) node)->objtype == OBJECT_MATVIEW))
+		refuse("a materialized view", "Use a table, and fill it with INSERT ... SELECT.");
+	if (IsA(node, CreateTableAsStmt) && !((CreateTableAsStmt *) node)->into->skipData)
+		refuse("making a table from a query", "Use CREATE TABLE, then INSERT ... SELECT.");
+}
+
+/* It commits on its way, so check_definitions() would come too late. */
+static void
+check_concurrent_index(IndexStmt *index)
+{
+	Oid			table = RangeVarGetRelid(index->relation, NoLock, false);
+	Rows		rows = shard_rows_of(table);
+	char	   *key;
+
+	if (!index->unique || rows.kind != ROWS_SHARDED)
+		return;
+	key = get_attname(table, rows.key, false);
+	foreach_node(IndexElem, element, index->indexParams)
+	{
+		if (element->name != NULL && strcmp(element->name, key) == 0 &&
+			element->collation == NIL && element->opclass == NIL)
+			return;
+	}
+	ereport(ERROR,
+			(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
+			 errmsg("a unique index of the sharded table \"%s\" must contain its key", get_rel_name(table)),
+			 errhint("Add the column \"%s\" to it.", key)));
+}
+
+static bool
+is_concurrent(Node *node)
+{
+	return (IsA(node, IndexStmt) && ((IndexStmt *) node)->concurrent) ||
+		(IsA(node, DropStmt) && ((DropStmt *) node)->concurrent);
+}
+
+/* ALTER TABLE is about to compute values for the rows that the table has. */
+static void
+check_new_values(Oid table, bool from_sequence)
+{
+	Rows		rows = shard_rows_of(table);
+	bool		is_away = rows.kind == ROWS_SHARDED ||
+		(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
+
+	if ((rows.kind == ROWS_REFERENCE || (is_away && from_sequence)) && !shard_is_empty(table))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("each shard would draw its own values for the rows of \"%s\"", get_rel_name(table)),
+				 errhint("Add the column without a default, fill it, and then set the default.")));
+}
+
+void
+shard_check_function_in_definition(Oid function)
+{
+	if (OidIsValid(definition->altered) && func_volatile(function) == PROVOLATILE_VOLATILE)
+		check_new_values(definition->altered, function == F_NEXTVAL);
+}
+
+/* Afterwards: the statement has checked permissions, and has its lock. */
+static void
+check_new_identities(AlterTableStmt *alter, Oid table)
+{
+	foreach_node(AlterTableCmd, command, alter->cmds)
+	{
+		if (command->subtype != AT_AddColumn)
+			continue;
+		foreach_node(Constraint, constraint, castNode(ColumnDef, command->def)->constraints)
+		{
+			if (constraint->contype == CONSTR_IDENTITY)
+				check_new_values(table, true);
+		}
+	}
+}
+
+static void
+check_detach(AlterTableStmt *alter)
+{
+	foreach_node(AlterTableCmd, command, alter->cmds)
+	{
+		if (command->subtype == AT_DetachPartition && castNode(PartitionCmd, command->def)->concurrent)
+			refuse("DETACH PARTITION CONCURRENTLY", "Leave out CONCURRENTLY.");
+	}
+}
+
+bool
+shard_is_defining(void)
+{
+	return definition != NULL;
+}
+
+static void
+add_created(Definition *to, Oid catalog, Oid object)
+{
+	MemoryContext old = MemoryContextSwitchTo(to->memory);
+	ObjectAddress *address = palloc_object(ObjectAddress);
+	bool		is_new = true;
+
+	/* CREATE OR REPLACE reports an object again. */
+	foreach_ptr(ObjectAddress, each, to->created)
+		is_new &= each->classId != catalog || each->objectId != object;
+	ObjectAddressSet(*address, catalog, object);
+	if (is_new)
+		to->created = lappend(to->created, address);
+	MemoryContextSwitchTo(old);
+}
+
+void
+shard_note_created(Oid catalog, Oid object)
+{
+	/* A new row isn't visible yet.  A visible one is a shell that has its id. */
+	if (definition != NULL &&
+		(catalog != TypeRelationId || !SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object))))
+		add_created(definition, catalog, object);
+}
+
+static void
+check_foreign_keys(void)
+{
+	shard_run_own("SELECT quorate.check_foreign_keys()", 0, NULL, NULL, NULL);
+}
+
+static void
+check_definitions(List *created)
+{
+	ArrayBuildState *relations = initArrayResult(OIDOID, CurrentMemoryContext, false);
+	Oid			type = OIDARRAYOID;
+	Datum		value;
+
+	CommandCounterIncrement();
+	if (!is_shard())
+		return;					/* DROP EXTENSION */
+	foreach_ptr(ObjectAddress, object, created)
+	{
+		if (object->classId == RelationRelationId)
+			accumArrayResult(relations, ObjectIdGetDatum(object->objectId), false, OIDOID,
+							 CurrentMemoryContext);
+	}
+	value = makeArrayResult(relations, CurrentMemoryContext);
+	shard_run_own("SELECT quorate.check_definitions($1)", 1, &type, &value, NULL);
+	if (!keys_unchecked)
+		check_foreign_keys();
+}
+
+static void
+run_definition(Utility *u)
+{
+	Node	   *node = u->pstmt->utilityStmt;
+	Definition	own = {definition, CurrentMemoryContext, NIL, InvalidOid};
+	AlterTableStmt *alter = NULL;
+
+	if (own.outer == NULL)
+	{
+		PreventCommandIfReadOnly(CreateCommandName(node));
+		shard_raise_schema_version();
+	}
+	if (IsA(node, AlterTableStmt))
+	{
+		/* PostgreSQL takes the constraints out of the statement. */
+		alter = copyObject((AlterTableStmt *) node);
+		check_detach(alter);
+		own.altered = RangeVarGetRelid(alter->relation, NoLock, true);
+	}
+
+	definition = &own;
+	PG_TRY();
+	{
+		run(u);
+	}
+	PG_FINALLY();
+	{
+		definition = own.outer;
+	}
+	PG_END_TRY();
+
+	if (OidIsValid(own.altered))
+		check_new_identities(alter, own.altered);
+	shard_renumber_types(node, own.created);
+	if (own.outer == NULL)
+	{
+		check_definitions(own.created);
+		return;
+	}
+	foreach_ptr(ObjectAddress, object, own.created)
+	{
+		if (object->classId != TypeRelationId)
+			add_created(own.outer, object->classId, object->objectId);
+	}
+}
+
+/* What EXPLAIN or CREATE TABLE AS runs, if that is a utility statement */
+static Node *
+inner_utility(Node *node)
+{
+	Node	   *query = IsA(node, ExplainStmt) ? ((ExplainStmt *) node)->query :
+		IsA(node, CreateTableAsStmt) ? ((CreateTableAsStmt *) node)->query : NULL;
+
+	return query != NULL && IsA(query, Query) ? ((Query *) query)->utilityStmt : NULL;
+}
+
+static const char *
+text_to_execute(Node *node)
+{
+	for (; node != NULL; node = inner_utility(node))
+	{
+		if (IsA(node, ExecuteStmt))
+			return pstrdup(FetchPreparedStatement(((ExecuteStmt *) node)->name, true)->plansource->query_string);
+	}
+	return NULL;
+}
+
+/* A statement that leaves the definitions as they are */
+static void
+run_other(Utility *u)
+{
+	Node	   *node = u->pstmt->utilityStmt;
+	const char *outer_text = shard_executed_text;
+	Definition *outer = definition;
+
+	if (IsA(node, CopyStmt) && ((CopyStmt *) node)->relation != NULL)
+		shard_check_copy((CopyStmt *) node, u->text);
+	else if (IsA(node, DoStmt))
+		shard_compare_map_for(InvalidOid);
+	else if (IsA(node, ExplainStmt))
+	{
+		Node	   *inner = inner_utility(node);
+
+		if (inner != NULL && changes_definitions(inner) && !is_about_temporary(inner, u->text))
+			refuse("EXPLAIN of a definition", "Explain its query.");
+	}
+
+	if (u->context == PROCESS_UTILITY_TOPLEVEL)
+	{
+		shard_executed_text = text_to_execute(node);
+		shard_in_top_level_set = IsA(node, VariableSetStmt);
+	}
+	/* Temporary types keep their ids.  A DO block may define more. */
+	if (changes_definitions(node))
+		definition = NULL;
+	PG_TRY();
+	{
+		run(u);
+	}
+	PG_FINALLY();
+	{
+		definition = outer;
+		shard_executed_text = outer_text;
+		shard_in_top_level_set = false;
+	}
+	PG_END_TRY();
+
+	/* Now they have their locks. */
+	if (shard_everywhere && (IsA(node, TruncateStmt) || IsA(node, LockStmt)))
+		shard_compare_map();
+}
+
+void
+shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char *text,
+				  bool readOnlyTree, ProcessUtilityContext context, ParamListInfo params,
+				  QueryEnvironment *queryEnv, DestReceiver *dest, QueryCompletion *qc)
+{
+	Utility		u = {next, pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc};
+	Node	   *node = pstmt->utilityStmt;
+
+	if (shard_in_own_code || (context == PROCESS_UTILITY_SUBCOMMAND && definition == NULL))
+		run(&u);
+	else if (context == PROCESS_UTILITY_SUBCOMMAND)
+		run_definition(&u);
+	else if (!changes_definitions(node) || is_about_temporary(node, text))
+		run_other(&u);
+	else
+	{
+		shard_require_everywhere(psprintf("run %s", CreateCommandName(node)));
+		if (context != PROCESS_UTILITY_TOPLEVEL && definition == NULL)
+			refuse("changing definitions in a function", "Send the statement by itself.");
+		check_table_from_query(node);
+		if (!is_concurrent(node))
+			run_definition(&u);
+		else
+		{
+			/* The map has no indexes, so its version stays. */
+			shard_compare_map();
+			if (IsA(node, IndexStmt))
+				check_concurrent_index((IndexStmt *) node);
+			run(&u);
+		}
+	}
+}
+
+static void
+check_keys_at_end(XactEvent event, void *arg)
+{
+	if (keys_unchecked && (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE) &&
+		is_shard())
+		check_foreign_keys();
+	keys_unchecked = false;
+}
+
+/*
+ * A function that changes the map, for the owner of an object.  Tables that
+ * refer to each other are declared one after the other, so foreign keys can be
+ * checked only at the end of the transaction.
+ */
+static Datum
+declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
+{
+	static bool listens = false;
+	Oid			types[2] = {OIDOID, TEXTOID};
+	Datum		values[2] = {ObjectIdGetDatum(object), argument ? argument->value : (Datum) 0};
+	ObjectAddress address = {catalog, object, 0};
+
+	if (!is_shard())
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("this database is not a shard")));
+	shard_require_everywhere("change the map");
+	if (definition == NULL && (ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_SELECT))
+		refuse("changing the map in this statement", "Call the function in a SELECT of its own.");
+	shard_raise_schema_version();
+	if (!object_ownercheck(catalog, object, GetUserId()))
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("must be owner of %s", getObjectDescription(&address, false))));
+
+	if (!listens)
+		RegisterXactCallback(check_keys_at_end, NULL);
+	listens = true;
+	keys_unchecked = true;
+	shard_run_own(sql, 2, types, values, argument && !argument->isnull ? "  " : " n");
+	CacheInvalidateRelcacheByRelid(get_relname_relid("shard", this_shard.schema));
+	check_definitions(NIL);
+	PG_RETURN_VOID();
+}
+
+Datum
+quorate_sql_shard_table(PG_FUNCTION_ARGS)
+{
+	return declare("SELECT quorate.set_kind($1, 'sharded', $2)",
+				   RelationRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
+}
+
+Datum
+quorate_sql_reference_table(PG_FUNCTION_ARGS)
+{
+	return declare("SELECT quorate.set_kind($1, 'reference', $2)",
+				   RelationRelationId, PG_GETARG_OID(0), NULL);
+}
+
+Datum
+quorate_sql_shard_function(PG_FUNCTION_ARGS)
+{
+	if (PG_ARGISNULL(0))
+		PG_RETURN_NULL();
+	return declare("SELECT quorate.set_argument($1, $2)",
+				   ProcedureRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
+}
+
+Datum
+quorate_sql_place_schema(PG_FUNCTION_ARGS)
+{
+	return declare("SELECT quorate.set_place($1, $2)", NamespaceRelationId,
+				   get_namespace_oid(text_to_cstring(PG_GETARG_TEXT_PP(0)), false),
+				   &fcinfo->args[1]);
+}

@@ -1,0 +1,243 @@
+/*-------------------------------------------------------------------------
+ *
+ * shard_settings.c
+ *	  What a gateway tells a shard.
+ *
+ * A gateway works as the client's user, so no privilege can protect these
+ * settings.  Those that could make shards differ are taken only from a SET at
+ * top level.  A gateway sees such a statement of a client, and refuses it.  It
+ * can't see what a function does.
+ *
+ * Runs in client backends.  Locks: a spinlock for each backend's branch name.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/parallel.h"
+#include "access/xact.h"
+#include "miscadmin.h"
+#include "nodes/miscnodes.h"
+#include "storage/procnumber.h"
+#include "storage/shmem.h"
+#include "storage/spin.h"
+#include "utils/builtins.h"
+#include "utils/guc.h"
+#include "utils/timestamp.h"
+
+#include "shard.h"
+
+#define UNIX_EPOCH_US	((int64) (POSTGRES_EPOCH_JDATE - UNIX_EPOCH_JDATE) * USECS_PER_DAY)
+
+PG_FUNCTION_INFO_V1(quorate_sql_branch_of);
+
+typedef struct Branch
+{
+	slock_t		mutex;
+	int			pid;
+	NameData	name;
+} Branch;
+
+static const struct config_enum_entry nested_choices[] = {
+	{"allow", true, false},
+	{"refuse", false, false},
+	{NULL, 0, false}
+};
+
+char	   *shard_gateway_map = NULL;
+bool		shard_everywhere = false;
+int			shard_next_oid = 0;
+int			shard_block_timeout_ms = 5000;
+bool		shard_in_top_level_set = false;
+
+static int	nested = true;
+static char *now_text = NULL;
+static char *branch_name = NULL;
+static char *shard_by = NULL;	/* read by SQL */
+
+static Branch *branches = NULL; /* by proc number */
+
+bool
+shard_allows_nested(void)
+{
+	return nested;
+}
+
+static bool
+may_be_set(GucSource source)
+{
+	if (shard_in_top_level_set || InitializingParallelWorker ||
+		(source == PGC_S_SESSION && !is_shard()))
+		return true;
+	GUC_check_errcode(ERRCODE_INSUFFICIENT_PRIVILEGE);
+	GUC_check_errdetail("Only a gateway sets this parameter.");
+	return false;
+}
+
+static bool
+check_everywhere(bool *newval, void **extra, GucSource source)
+{
+	return !*newval || may_be_set(source);
+}
+
+static bool
+check_next_oid(int *newval, void **extra, GucSource source)
+{
+	return *newval == 0 || (may_be_set(source) && *newval >= FirstNormalObjectId);
+}
+
+static bool
+parse_time(char *text, TimestampTz *time)
+{
+	ErrorSaveContext errors = {T_ErrorSaveContext};
+	bool		is_number = text[strspn(text, "0123456789")] == '\0';
+	Datum		value;
+
+	if (!DirectInputFunctionCallSafe(is_number ? int8in : timestamptz_in, text,
+									 InvalidOid, -1, (Node *) &errors, &value))
+		return false;
+	*time = DatumGetInt64(value) - (is_number ? UNIX_EPOCH_US : 0);
+	return IS_VALID_TIMESTAMP(*time) && *time > 0;
+}
+
+static bool
+check_now(char **newval, void **extra, GucSource source)
+{
+	TimestampTz time;
+
+	/* A parallel worker gets the time from its leader. */
+	if ((*newval)[0] == '\0' || InitializingParallelWorker)
+		return true;
+	if (!may_be_set(source) || !parse_time(*newval, &time))
+		return false;
+	if (!shard_in_top_level_set)
+		return true;
+	*extra = guc_malloc(LOG, sizeof(time));
+	if (*extra == NULL)
+		return false;
+	*(TimestampTz *) *extra = time;
+	return true;
+}
+
+/*
+ * It holds until the transaction ends.  PostgreSQL has a function for this, but
+ * asserts that a parallel worker calls it.
+ */
+static void
+assign_now(const char *newval, void *extra)
+{
+	int			worker = ParallelWorkerNumber;
+
+	if (extra == NULL || !shard_in_top_level_set)
+		return;
+	ParallelWorkerNumber = 0;
+	SetParallelStartTimestamps(*(TimestampTz *) extra, GetCurrentStatementStartTimestamp());
+	ParallelWorkerNumber = worker;
+}
+
+static void
+assign_branch(const char *newval, void *extra)
+{
+	NameData	name;
+	Branch	   *branch;
+
+	if (branches == NULL || MyProcNumber < 0 || MyProcNumber >= MaxBackends)
+		return;
+	namestrcpy(&name, newval);
+	branch = &branches[MyProcNumber];
+	SpinLockAcquire(&branch->mutex);
+	branch->pid = MyProcPid;
+	branch->name = name;
+	SpinLockRelease(&branch->mutex);
+}
+
+/* (pid): its "quorate.branch", or NULL */
+Datum
+quorate_sql_branch_of(PG_FUNCTION_ARGS)
+{
+	for (int i = 0; branches != NULL && i < MaxBackends; i++)
+	{
+		Branch		branch;
+
+		SpinLockAcquire(&branches[i].mutex);
+		branch = branches[i];
+		SpinLockRelease(&branches[i].mutex);
+		if (branch.pid == PG_GETARG_INT32(0) && NameStr(branch.name)[0] != '\0')
+			PG_RETURN_TEXT_P(cstring_to_text(NameStr(branch.name)));
+	}
+	PG_RETURN_NULL();
+}
+
+Size
+shard_branches_size(void)
+{
+	return mul_size(MaxBackends, sizeof(Branch));
+}
+
+void
+shard_attach_branches(void)
+{
+	bool		found;
+
+	branches = ShmemInitStruct("quorate branches", shard_branches_size(), &found);
+	if (found)
+		return;
+	memset(branches, 0, shard_branches_size());
+	for (int i = 0; i < MaxBackends; i++)
+		SpinLockInit(&branches[i].mutex);
+}
+
+void
+shard_define_settings(void)
+{
+	const int	of_gateway = GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE;
+
+	DefineCustomStringVariable("quorate.map",
+							   "Version of the map that a gateway has planned with.",
+							   "A shard with another map refuses the statement. Empty: nothing is compared.",
+							   &shard_gateway_map, "",
+							   PGC_USERSET, of_gateway | GUC_NO_RESET_ALL,
+							   NULL, NULL, NULL);
+	DefineCustomEnumVariable("quorate.nested",
+							 "Whether functions may read sharded tables.",
+							 "They would see only the rows of this shard.",
+							 &nested, true, nested_choices,
+							 PGC_USERSET, of_gateway | GUC_NO_RESET_ALL,
+							 NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate.everywhere",
+							 "A gateway runs this statement on all shards.",
+							 NULL,
+							 &shard_everywhere, false,
+							 PGC_USERSET, of_gateway,
+							 check_everywhere, NULL, NULL);
+	DefineCustomIntVariable("quorate.next_oid",
+							"Where the ids of new types begin.",
+							"0: that follows from the version of the map.",
+							&shard_next_oid, 0, 0, INT_MAX,
+							PGC_USERSET, of_gateway,
+							check_next_oid, NULL, NULL);
+	DefineCustomStringVariable("quorate.now",
+							   "When this transaction began on its first shard.",
+							   "A timestamp, or microseconds since 1970.",
+							   &now_text, "",
+							   PGC_USERSET, of_gateway,
+							   check_now, assign_now, NULL);
+	DefineCustomStringVariable("quorate.branch",
+							   "Name of this transaction on all of its shards.",
+							   "quorate.waits() shows it.",
+							   &branch_name, "",
+							   PGC_USERSET, of_gateway | GUC_IS_NAME,
+							   NULL, assign_branch, NULL);
+	DefineCustomStringVariable("quorate.shard_by",
+							   "New tables with a column of this name are sharded by it.",
+							   NULL,
+							   &shard_by, "",
+							   PGC_USERSET, GUC_IS_NAME,
+							   NULL, NULL, NULL);
+	DefineCustomIntVariable("quorate.block_timeout",
+							"How long a shard waits for values of a sequence.",
+							NULL,
+							&shard_block_timeout_ms, 5000, 0, INT_MAX,
+							PGC_USERSET, GUC_UNIT_MS,
+							NULL, NULL, NULL);
+}

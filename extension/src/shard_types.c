@@ -1,0 +1,322 @@
+/*-------------------------------------------------------------------------
+ *
+ * shard_types.c
+ *	  Give new types the same ids on all shards.
+ *
+ * Drivers decode values by the id of their type, and arrays carry it in their
+ * binary form.  PostgreSQL takes ids from a counter that all backends share, so
+ * it can't be steered for one of them.  Instead, a type gets another id right
+ * after the statement that has created it.  At that moment no other transaction
+ * sees it, no row has a value of it, and only objects of the same statement
+ * refer to it.  If anything else does, the statement is refused.
+ *
+ * The new ids are the free ones from a start that all shards know.  A shard
+ * that happens to use one of them for a temporary type takes the next.  Then
+ * quorate.definitions_digest() differs, and the gateway rolls back.
+ *
+ * Other objects, and the labels of enums, keep their ids: no value on the wire
+ * contains them.
+ *
+ * Runs in client backends of a shard.  Locks: RowExclusiveLock on catalogs.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/table.h"
+#include "access/xact.h"
+#include "catalog/indexing.h"
+#include "catalog/objectaddress.h"
+#include "catalog/pg_cast.h"
+#include "catalog/pg_collation.h"
+#include "catalog/pg_constraint.h"
+#include "catalog/pg_depend.h"
+#include "catalog/pg_enum.h"
+#include "catalog/pg_index.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_range.h"
+#include "catalog/pg_shdepend.h"
+#include "catalog/pg_type.h"
+#include "miscadmin.h"
+#include "utils/array.h"
+#include "utils/builtins.h"
+#include "utils/fmgroids.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
+#include "utils/syscache.h"
+
+#include "shard.h"
+
+/* Below 2^31, because some drivers read ids as signed.  Leases begin above. */
+#define FIRST_TYPE_ID		1000000000
+#define IDS_PER_VERSION		1000
+#define VERSIONS			500000
+
+#define MAX_COLUMNS			4
+
+typedef struct Change
+{
+	Oid			from;
+	Oid			to;
+} Change;
+
+/* The rows of a catalog that belong to an object, and where they name types */
+typedef struct Mention
+{
+	Oid			of;				/* the object's catalog */
+	Oid			catalog;
+	Oid			index;
+	AttrNumber	key;
+	AttrNumber	columns[MAX_COLUMNS];
+} Mention;
+
+static const Mention mentions[] = {
+	{TypeRelationId, TypeRelationId, TypeOidIndexId, Anum_pg_type_oid,
+	{Anum_pg_type_oid, Anum_pg_type_typelem, Anum_pg_type_typarray, Anum_pg_type_typbasetype}},
+	{TypeRelationId, RangeRelationId, RangeTypidIndexId, Anum_pg_range_rngtypid,
+	{Anum_pg_range_rngtypid, Anum_pg_range_rngmultitypid}},
+	{RelationRelationId, RelationRelationId, ClassOidIndexId, Anum_pg_class_oid,
+	{Anum_pg_class_reltype}},
+	{RelationRelationId, AttributeRelationId, AttributeRelidNumIndexId, Anum_pg_attribute_attrelid,
+	{Anum_pg_attribute_atttypid}},
+	{RelationRelationId, IndexRelationId, IndexRelidIndexId, Anum_pg_index_indexrelid,
+	{Anum_pg_index_indexprs, Anum_pg_index_indpred}},
+	{ConstraintRelationId, ConstraintRelationId, ConstraintOidIndexId, Anum_pg_constraint_oid,
+	{Anum_pg_constraint_contypid, Anum_pg_constraint_conbin}},
+	{ProcedureRelationId, ProcedureRelationId, ProcedureOidIndexId, Anum_pg_proc_oid,
+	{Anum_pg_proc_prorettype, Anum_pg_proc_proargtypes, Anum_pg_proc_proallargtypes, Anum_pg_proc_provariadic}},
+	{CastRelationId, CastRelationId, CastOidIndexId, Anum_pg_cast_oid,
+	{Anum_pg_cast_castsource, Anum_pg_cast_casttarget}},
+};
+
+static bool
+change_id(Oid *id, List *changes)
+{
+	foreach_ptr(Change, change, changes)
+	{
+		if (*id == change->from)
+		{
+			*id = change->to;
+			return true;
+		}
+	}
+	return false;
+}
+
+/* An expression can name the type of its own table: ":vartype 16385 " */
+static bool
+change_expression(Datum *value, List *changes)
+{
+	static const char *const fields[] = {"type", "typeid"};
+	Datum		before = *value;
+
+	foreach_ptr(Change, change, changes)
+	{
+		for (int i = 0; i < lengthof(fields); i++)
+			*value = DirectFunctionCall3Coll(replace_text, C_COLLATION_OID, *value,
+											 CStringGetTextDatum(psprintf("%s %u ", fields[i], change->from)),
+											 CStringGetTextDatum(psprintf("%s %u ", fields[i], change->to)));
+	}
+	return !DatumGetBool(DirectFunctionCall2Coll(texteq, C_COLLATION_OID, before, *value));
+}
+
+static bool
+change_value(Datum *value, Oid type, List *changes)
+{
+	bool		changed = false;
+
+	if (type == PG_NODE_TREEOID)
+		changed = change_expression(value, changes);
+	else if (type == OIDOID)
+	{
+		Oid			id = DatumGetObjectId(*value);
+
+		changed = change_id(&id, changes);
+		*value = ObjectIdGetDatum(id);
+	}
+	else
+	{
+		ArrayType  *ids = DatumGetArrayTypePCopy(*value);
+
+		for (int i = 0; i < ArrayGetNItems(ARR_NDIM(ids), ARR_DIMS(ids)); i++)
+			changed |= change_id((Oid *) ARR_DATA_PTR(ids) + i, changes);
+		*value = PointerGetDatum(ids);
+	}
+	return changed;
+}
+
+static void
+change_rows(Oid catalog, Oid index, int nkeys, ScanKey keys, const AttrNumber *columns, List *changes)
+{
+	Relation	table = table_open(catalog, RowExclusiveLock);
+	TupleDesc	description = RelationGetDescr(table);
+	SysScanDesc scan = systable_beginscan(table, index, true, NULL, nkeys, keys);
+	HeapTuple	row;
+
+	while ((row = systable_getnext(scan)) != NULL)
+	{
+		int			numbers[MAX_COLUMNS];
+		Datum		values[MAX_COLUMNS];
+		bool		nulls[MAX_COLUMNS];
+		int			n = 0;
+
+		for (int i = 0; i < MAX_COLUMNS && columns[i] != InvalidAttrNumber; i++)
+		{
+			numbers[n] = columns[i];
+			values[n] = heap_getattr(row, columns[i], description, &nulls[n]);
+			if (!nulls[n] &&
+				change_value(&values[n], TupleDescAttr(description, columns[i] - 1)->atttypid, changes))
+				n++;
+		}
+		if (n > 0)
+			CatalogTupleUpdate(table, &row->t_self,
+							   heap_modify_tuple_by_cols(row, description, n, numbers, values, nulls));
+	}
+	systable_endscan(scan);
+	table_close(table, RowExclusiveLock);
+}
+
+static void
+equals(ScanKey key, AttrNumber column, Oid value)
+{
+	ScanKeyInit(key, column, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(value));
+}
+
+static bool
+will_be_changed(Oid catalog, Oid object, List *created)
+{
+	bool		is_known = false;
+
+	for (int i = 0; i < lengthof(mentions); i++)
+		is_known |= mentions[i].of == catalog;
+	foreach_ptr(ObjectAddress, each, created)
+	{
+		if (each->classId == catalog && each->objectId == object)
+			return is_known;
+	}
+	return false;
+}
+
+/* An event trigger may have used the type. */
+static void
+check_dependents(Oid type, List *created)
+{
+	Relation	table = table_open(DependRelationId, AccessShareLock);
+	ScanKeyData keys[2];
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	equals(&keys[0], Anum_pg_depend_refclassid, TypeRelationId);
+	equals(&keys[1], Anum_pg_depend_refobjid, type);
+	scan = systable_beginscan(table, DependReferenceIndexId, true, NULL, 2, keys);
+	while ((row = systable_getnext(scan)) != NULL)
+	{
+		Form_pg_depend dependent = (Form_pg_depend) GETSTRUCT(row);
+
+		if (!will_be_changed(dependent->classid, dependent->objid, created))
+			ereport(ERROR,
+					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+					 errmsg("cannot use type %s in the statement that creates it in a sharded database",
+							format_type_be(type)),
+					 errhint("Create the type in a statement of its own.")));
+	}
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+}
+
+/*
+ * A row of pg_depend can name two new types.  It may be updated only once in a
+ * command, so both of its columns can't be done in one go.
+ */
+static void
+change_dependencies(List *changes)
+{
+	ScanKeyData keys[3];
+
+	foreach_ptr(Change, change, changes)
+	{
+		equals(&keys[0], Anum_pg_depend_classid, TypeRelationId);
+		equals(&keys[1], Anum_pg_depend_objid, change->from);
+		change_rows(DependRelationId, DependDependerIndexId, 2, keys,
+					(AttrNumber[MAX_COLUMNS]) {Anum_pg_depend_objid}, changes);
+		equals(&keys[0], Anum_pg_shdepend_dbid, MyDatabaseId);
+		equals(&keys[1], Anum_pg_shdepend_classid, TypeRelationId);
+		equals(&keys[2], Anum_pg_shdepend_objid, change->from);
+		change_rows(SharedDependRelationId, SharedDependDependerIndexId, 3, keys,
+					(AttrNumber[MAX_COLUMNS]) {Anum_pg_shdepend_objid}, changes);
+	}
+	CommandCounterIncrement();
+	foreach_ptr(Change, change, changes)
+	{
+		equals(&keys[0], Anum_pg_depend_refclassid, TypeRelationId);
+		equals(&keys[1], Anum_pg_depend_refobjid, change->from);
+		change_rows(DependRelationId, DependReferenceIndexId, 2, keys,
+					(AttrNumber[MAX_COLUMNS]) {Anum_pg_depend_refobjid}, changes);
+	}
+}
+
+static List *
+choose_ids(List *created)
+{
+	List	   *changes = NIL;
+	Oid			next = shard_next_oid != 0 ? shard_next_oid :
+		FIRST_TYPE_ID + this_shard.schema_version % VERSIONS * IDS_PER_VERSION;
+
+	foreach_ptr(ObjectAddress, object, created)
+	{
+		Change	   *change;
+
+		if (object->classId != TypeRelationId ||
+			!SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object->objectId)))
+			continue;
+		check_dependents(object->objectId, created);
+		while (SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(next)))
+			next++;
+		change = palloc_object(Change);
+		change->from = object->objectId;
+		change->to = next++;
+		changes = lappend(changes, change);
+	}
+	return changes;
+}
+
+/* "created": the addresses of what this statement has created, each once. */
+void
+shard_renumber_types(Node *statement, List *created)
+{
+	bool		has_types = false;
+	List	   *changes;
+
+	foreach_ptr(ObjectAddress, object, created)
+		has_types |= object->classId == TypeRelationId;
+	if (!has_types)
+		return;
+	CommandCounterIncrement();
+	changes = choose_ids(created);
+
+	/* PostgreSQL notes by an enum's id that its labels may be used at once. */
+	foreach_ptr(Change, change, changes)
+	{
+		if (IsA(statement, CreateEnumStmt) && type_is_enum(change->from))
+		{
+			EnumValuesDelete(change->from);
+			EnumValuesCreate(change->to, ((CreateEnumStmt *) statement)->vals);
+		}
+	}
+	change_dependencies(changes);
+	foreach_ptr(ObjectAddress, object, created)
+	{
+		for (int i = 0; i < lengthof(mentions); i++)
+		{
+			ScanKeyData key;
+
+			if (mentions[i].of != object->classId)
+				continue;
+			equals(&key, mentions[i].key, object->objectId);
+			change_rows(mentions[i].catalog, mentions[i].index, 1, &key, mentions[i].columns, changes);
+		}
+	}
+	CommandCounterIncrement();
+}

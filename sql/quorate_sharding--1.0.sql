@@ -1,0 +1,736 @@
+/* sql/quorate_sharding--1.0.sql */
+
+-- complain if script is sourced in psql, rather than via CREATE EXTENSION
+\echo Use "SELECT quorate.init_shard(...)" to load this file. \quit
+
+-- Only superusers can use these tables.  pg_dump leaves their rows out, so a
+-- restored dump is a database without shards.  extension/src/shard.c reads
+-- "shard", "tables", "functions" and "decisions_kept" by column numbers.
+
+-- One row.  This shard has the keys with low <= hash < high.
+CREATE TABLE quorate.shard (
+	name name PRIMARY KEY,
+	home name NOT NULL,
+	low bigint NOT NULL,
+	high bigint NOT NULL,
+	version bigint NOT NULL,
+	schema_version bigint NOT NULL);
+
+CREATE TABLE quorate.shards (
+	name name PRIMARY KEY,
+	identifier text NOT NULL,
+	low bigint NOT NULL UNIQUE);
+
+-- A table without a row is a single table at home.  Each partition has a row.
+CREATE TABLE quorate.tables (
+	relation regclass PRIMARY KEY,
+	kind text NOT NULL CHECK (kind IN ('single', 'sharded', 'reference')),
+	place name CHECK ((place IS NOT NULL) = (kind = 'single')),
+	key smallint CHECK ((key IS NOT NULL) = (kind = 'sharded')),
+	key_type text);
+
+-- "position" counts the arguments of a call from 0.  A trigger function has none.
+CREATE TABLE quorate.functions (
+	function regprocedure PRIMARY KEY,
+	position integer,
+	key_type text);
+
+CREATE TABLE quorate.schemas (
+	schema regnamespace PRIMARY KEY,
+	place name NOT NULL);
+
+CREATE TABLE quorate.decisions (
+	id text COLLATE "C" PRIMARY KEY,
+	begun_ms bigint NOT NULL,
+	outcome text NOT NULL CHECK (outcome IN ('committed', 'aborted')),
+	participants text[]);
+CREATE INDEX ON quorate.decisions (begun_ms);
+
+-- One row.  Decisions about older transactions may have been removed.
+CREATE TABLE quorate.decisions_kept (since_ms bigint PRIMARY KEY);
+
+-- At home: the last block that was taken from each sequence.
+CREATE TABLE quorate.blocks (
+	sequence regclass PRIMARY KEY,
+	low bigint NOT NULL,
+	high bigint NOT NULL);
+
+-- Above the ids that extension/src/shard_types.c takes without a lease.
+CREATE SEQUENCE quorate.oid_leases MINVALUE 1500000000 MAXVALUE 2000000000 INCREMENT 1000 CYCLE;
+
+/*
+ * Functions in C
+ */
+
+CREATE FUNCTION quorate.shard_table("table" regclass, key text) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_shard_table';
+
+CREATE FUNCTION quorate.reference_table("table" regclass) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_reference_table';
+
+CREATE FUNCTION quorate.shard_function(function regprocedure, argument text) RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_shard_function';
+
+CREATE FUNCTION quorate.place_schema(name text, shard text) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_place_schema';
+
+CREATE FUNCTION quorate.here("table" oid, key anyelement) RETURNS boolean
+LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_here';
+
+CREATE FUNCTION quorate.next_id(sequence regclass) RETURNS bigint
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_next_id';
+
+CREATE FUNCTION quorate.next_identity(sequence regclass, internal) RETURNS bigint
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_next_identity';
+
+CREATE FUNCTION quorate.next_key("table" regclass) RETURNS bigint
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_next_key';
+
+CREATE FUNCTION quorate.wanted_blocks(OUT sequence text, OUT count integer) RETURNS SETOF record
+LANGUAGE C STRICT ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_wanted_blocks';
+
+CREATE FUNCTION quorate.add_block(sequence text, low bigint, high bigint) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_block';
+
+CREATE FUNCTION quorate.announce_shard() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_announce_shard';
+
+CREATE FUNCTION quorate.claim_table(regclass) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_claim_table';
+
+CREATE FUNCTION quorate.kept_since() RETURNS bigint
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_kept_since';
+
+CREATE FUNCTION quorate.branch_of(pid integer) RETURNS text
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_branch_of';
+
+/*
+ * The map
+ */
+
+CREATE FUNCTION quorate.own_identifier() RETURNS text
+LANGUAGE SQL STABLE
+RETURN (SELECT system_identifier::text FROM pg_control_system());
+
+CREATE FUNCTION quorate.become_shard(own text, home text, names text[], identifiers text[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	n bigint := cardinality(names);
+	place bigint := array_position(names, own);
+BEGIN
+	IF NOT (quorate.status()).enabled THEN
+		RAISE object_not_in_prerequisite_state
+		USING MESSAGE = 'a shard must load "quorate" by "shared_preload_libraries"';
+	END IF;
+	IF (place > 0 AND home = ANY (names) AND cardinality(identifiers) = n
+			AND n = (SELECT count(DISTINCT x::name) FROM unnest(names) x WHERE x = x::name::text)) IS NOT TRUE THEN
+		RAISE invalid_parameter_value
+		USING MESSAGE = 'the shards must have different names and one identifier each, and include this shard and home';
+	END IF;
+	IF identifiers[place] IS DISTINCT FROM quorate.own_identifier() THEN
+		RAISE invalid_parameter_value
+		USING MESSAGE = format('this cluster has the system identifier %s, not %s', quorate.own_identifier(), identifiers[place]);
+	END IF;
+
+	LOCK quorate.shards IN EXCLUSIVE MODE;
+	IF EXISTS (SELECT FROM quorate.shard) THEN
+		IF EXISTS (SELECT FROM quorate.shard s WHERE s.name = own AND s.home = become_shard.home)
+			AND ARRAY(SELECT s.name FROM quorate.shards s ORDER BY s.low) = names::name[]
+			AND ARRAY(SELECT s.identifier FROM quorate.shards s ORDER BY s.low) = identifiers THEN
+			RETURN;
+		END IF;
+		RAISE object_not_in_prerequisite_state USING MESSAGE = 'this database is a shard already, with other arguments';
+	END IF;
+
+	INSERT INTO quorate.shards SELECT names[i], identifiers[i], (i - 1) * 4294967296 / n FROM generate_series(1, n) i;
+	INSERT INTO quorate.shard VALUES (own, home, (place - 1) * 4294967296 / n, place * 4294967296 / n, 1, 1);
+	INSERT INTO quorate.decisions_kept VALUES (0);
+	PERFORM quorate.announce_shard();
+END
+$$;
+
+-- Null unless equal values have equal hashes.
+CREATE FUNCTION quorate.key_type(type oid, "collation" oid) RETURNS text
+LANGUAGE SQL STABLE
+RETURN CASE
+	WHEN type IN ('int2'::regtype, 'int4'::regtype, 'int8'::regtype) THEN 'integer'
+	WHEN type = 'uuid'::regtype THEN 'uuid'
+	WHEN type IN ('text'::regtype, 'varchar'::regtype)
+		AND NOT EXISTS (SELECT FROM pg_collation c WHERE c.oid = "collation" AND NOT c.collisdeterministic) THEN 'text'
+	END;
+
+-- The numbers that follow a field's name in a stored expression or query.
+CREATE FUNCTION quorate.ids_in(tree text, field text) RETURNS SETOF oid
+LANGUAGE SQL IMMUTABLE ROWS 3
+BEGIN ATOMIC
+	SELECT m[1]::oid FROM regexp_matches(tree COLLATE "C", ':' || field || ' ([0-9]+)', 'g') m;
+END;
+
+CREATE VIEW quorate.user_schemas AS
+	SELECT oid, nspname FROM pg_namespace
+	WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'quorate');
+
+CREATE VIEW quorate.user_relations AS
+	SELECT c.oid, n.oid AS schema, n.nspname, c.relname, c.relkind,
+		CASE WHEN c.relkind = 'v' THEN 'view' ELSE coalesce(t.kind, 'single') END AS kind,
+		CASE WHEN c.relkind <> 'v' AND t.kind IS NULL THEN (SELECT home FROM quorate.shard) ELSE t.place END AS place,
+		t.key, k.attname AS key_name, t.key_type
+	FROM pg_class c
+	JOIN quorate.user_schemas n ON n.oid = c.relnamespace
+	LEFT JOIN quorate.tables t ON t.relation = c.oid
+	LEFT JOIN pg_attribute k ON k.attrelid = c.oid AND k.attnum = t.key AND NOT k.attisdropped
+	WHERE c.relkind IN ('r', 'p', 'f', 'm', 'v', 'S');
+
+-- Defaults that are nothing but the next value of a sequence.
+CREATE VIEW quorate.serial_columns AS
+	SELECT d.adrelid, d.adnum, s.oid::regclass AS sequence,
+		d.adbin::text ~ (':funcid ' || 'nextval(regclass)'::regprocedure::oid || ' ') AS by_nextval
+	FROM pg_attrdef d
+	JOIN pg_depend p ON p.classid = 'pg_attrdef'::regclass AND p.objid = d.oid AND p.refclassid = 'pg_class'::regclass
+	JOIN pg_class s ON s.oid = p.refobjid AND s.relkind = 'S'
+	WHERE CASE WHEN d.adbin::text !~ '[{]VAR ' THEN
+		pg_get_expr(d.adbin, 0) ~ '^(nextval|quorate[.]next_id)[(]''([^'']|'''')+''::regclass[)]$' END;
+
+-- Also a stable function whose answer differs between the branches of a transaction.
+CREATE FUNCTION quorate.varies(p pg_proc) RETURNS boolean
+LANGUAGE SQL IMMUTABLE
+RETURN p.provolatile = 'v' OR (p.provolatile = 's' AND p.pronamespace = 'pg_catalog'::regnamespace AND p.proname ~
+	'^(txid_|pg_current_|inet_|pg_stat_|pg_backend_pid|pg_my_temp_schema|statement_timestamp|mxid_age|pg_.*_time$|to_reg)');
+
+CREATE FUNCTION quorate.describe_columns(relation oid, key smallint) RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN (
+	SELECT coalesce(jsonb_agg(jsonb_build_object('type', quorate.key_type(a.atttypid, a.attcollation)) ||
+		jsonb_strip_nulls(jsonb_build_object(
+			'name', a.attname,
+			'default', CASE
+				WHEN a.attgenerated <> '' THEN 'generated'
+				WHEN a.attidentity <> '' OR EXISTS (
+					SELECT FROM quorate.ids_in(coalesce(d.adbin, t.typdefaultbin)::text, '(?:op)?funcid') f
+					JOIN pg_proc p ON p.oid = f WHERE quorate.varies(p)) THEN 'volatile'
+				WHEN coalesce(d.adbin, t.typdefaultbin) IS NOT NULL THEN 'fixed' END,
+			'identity', CASE a.attidentity WHEN 'a' THEN 'always' WHEN 'd' THEN 'default' END,
+			'sequence', CASE
+				WHEN a.attidentity <> '' THEN
+					pg_get_serial_sequence(root::text, a.attname)
+				WHEN a.atthasdef THEN
+					(SELECT s.sequence::text FROM quorate.serial_columns s WHERE (s.adrelid, s.adnum) = (relation, a.attnum)) END,
+			'expression', CASE
+				WHEN a.attnum = key AND a.attidentity <> '' THEN format('quorate.next_key(%L::regclass)', relation::regclass)
+				WHEN a.attnum = key THEN pg_get_expr(d.adbin, 0) END))
+		ORDER BY a.attnum), '[]')
+	FROM pg_attribute a
+	JOIN pg_type t ON t.oid = a.atttypid
+	LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+	LEFT JOIN LATERAL (
+		SELECT CASE WHEN a.attidentity <> '' THEN coalesce(pg_partition_root(relation), relation::regclass) END) r (root) ON true
+	WHERE a.attrelid = relation AND a.attnum > 0 AND NOT a.attisdropped);
+
+-- The arguments that a call gives.
+CREATE FUNCTION quorate.arguments(function oid) RETURNS TABLE ("position" integer, name text, type oid)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT row_number() OVER (ORDER BY a.n)::integer - 1, coalesce(a.name, ''), CASE WHEN a.mode IS DISTINCT FROM 'o' THEN a.type END
+	FROM pg_proc p,
+		unnest(coalesce(p.proallargtypes, p.proargtypes::oid[]), p.proargnames, p.proargmodes) WITH ORDINALITY a (type, name, mode, n)
+	WHERE p.oid = function AND (p.prokind = 'p' OR coalesce(a.mode, 'i') IN ('i', 'b', 'v'));
+END;
+
+-- A gateway knows a function only by its name.  So it has a key only if all of that name have the same.
+CREATE FUNCTION quorate.describe_routines() RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN (
+	SELECT jsonb_agg(jsonb_strip_nulls(to_jsonb(r)) ORDER BY r.schema, r.name) FROM (
+		SELECT n.nspname AS schema, p.proname AS name, bool_or(quorate.varies(p)) AS volatile,
+			CASE WHEN count(k.key) = count(*) AND min(k.key) = max(k.key) THEN min(k.key)::jsonb END AS key
+		FROM pg_proc p
+		JOIN pg_namespace n ON n.oid = p.pronamespace
+		LEFT JOIN (
+			SELECT f.function, jsonb_build_object('group', f.key_type, 'position', f.position, 'name', a.name)::text AS key
+			FROM quorate.functions f, quorate.arguments(f.function) a WHERE a.position = f.position) k ON k.function = p.oid
+		WHERE n.nspname !~ '^(pg_|information_schema$)' OR (n.nspname = 'pg_catalog' AND quorate.varies(p))
+		GROUP BY 1, 2) r);
+
+-- All that sharding/src/map.ts needs.  Names are written for an empty search path.
+CREATE FUNCTION quorate.describe_map() RETURNS jsonb
+LANGUAGE SQL STABLE
+SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET standard_conforming_strings = on SET jit = off
+RETURN (
+	SELECT jsonb_build_object(
+		'version', s.version,
+		'schemaVersion', s.schema_version,
+		'home', s.home,
+		'shards', (SELECT jsonb_agg(jsonb_build_object('name', name, 'identifier', identifier) ORDER BY low) FROM quorate.shards),
+		'groups', (
+			SELECT jsonb_agg(jsonb_build_object('name', type, 'type', type, 'ranges',
+				(SELECT jsonb_agg(jsonb_build_object('low', low, 'shard', name) ORDER BY low) FROM quorate.shards)))
+			FROM unnest(ARRAY['integer', 'text', 'uuid']) type),
+		'relations', (
+			SELECT coalesce(jsonb_agg(jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
+				jsonb_strip_nulls(jsonb_build_object(
+					'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
+					'definition', CASE WHEN r.relkind = 'v' THEN coalesce(pg_get_viewdef(r.oid), '') END))
+				ORDER BY r.nspname, r.relname), '[]')
+			FROM quorate.user_relations r),
+		'routines', quorate.describe_routines(),
+		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
+	FROM quorate.shard s);
+
+/*
+ * Definitions.  extension/src/shard_definitions.c calls these as a superuser,
+ * with a safe search path, after it has checked who asks.
+ */
+
+CREATE FUNCTION quorate.require_empty(relation regclass) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	IF NOT quorate.claim_table(relation) THEN
+		RAISE feature_not_supported USING MESSAGE = format('cannot move the rows of %s to other shards', relation),
+			HINT = 'Give the table its place while it is empty, and then load it.';
+	END IF;
+END
+$$;
+
+CREATE FUNCTION quorate.has_guard(relation regclass, key name) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN EXISTS (
+	SELECT FROM pg_constraint c JOIN pg_attribute a ON a.attrelid = c.conrelid AND a.attname = key
+	WHERE c.conrelid = relation AND c.conname = 'quorate_here' AND c.convalidated AND c.conenforced
+		-- pg_get_constraintdef() would lock the table.
+		AND c.conbin::text ~ format('^[{]FUNCEXPR :funcid %s [^{]*[{]VAR :varno 1 :varattno -6 [^{]*[{]VAR :varno 1 :varattno %s [^{]*$',
+			'quorate.here(oid, anyelement)'::regprocedure::oid, a.attnum));
+
+CREATE FUNCTION quorate.set_kind(target regclass, new_kind text, key_name text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r quorate.user_relations;
+	k pg_attribute;
+BEGIN
+	SELECT * INTO r FROM quorate.user_relations u WHERE u.oid = target AND u.relkind IN ('r', 'p');
+	IF NOT FOUND THEN
+		RAISE wrong_object_type USING MESSAGE = format('%s is not an ordinary or partitioned table that all shards have', target);
+	END IF;
+	IF (r.kind, r.key_name::text) IS NOT DISTINCT FROM (new_kind, key_name) THEN
+		RETURN;
+	END IF;
+	PERFORM quorate.require_empty(target);
+	SELECT * INTO k FROM pg_attribute a WHERE a.attrelid = target AND a.attname = key_name AND a.attnum > 0;
+	IF new_kind = 'sharded' AND NOT FOUND THEN
+		RAISE undefined_column USING MESSAGE = format('%s has no column "%s"', target, key_name);
+	END IF;
+	DELETE FROM quorate.tables t WHERE t.relation = target;
+	INSERT INTO quorate.tables VALUES (target, new_kind, NULL, k.attnum, quorate.key_type(k.atttypid, k.attcollation));
+
+	IF NOT k.attnotnull THEN
+		EXECUTE format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name);
+	END IF;
+	IF NOT quorate.has_guard(target, key_name::name) THEN
+		IF EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.conname = 'quorate_here') THEN
+			EXECUTE format('ALTER TABLE %s DROP CONSTRAINT quorate_here', target);
+		END IF;
+		-- Not on a partitioned table: ATTACH PARTITION would demand it of the new partition.
+		IF new_kind = 'sharded' AND r.relkind = 'r' THEN
+			EXECUTE format('ALTER TABLE %s ADD CONSTRAINT quorate_here CHECK (quorate.here(tableoid, %I))', target, key_name);
+		END IF;
+	END IF;
+	PERFORM quorate.set_kind(i.inhrelid, new_kind, key_name) FROM pg_inherits i WHERE i.inhparent = target;
+END
+$$;
+
+CREATE FUNCTION quorate.set_argument(target regprocedure, argument text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	a record;
+BEGIN
+	SELECT x.position, quorate.key_type(x.type, 0) AS key_type INTO a
+	FROM quorate.arguments(target) x WHERE argument IN (nullif(x.name, ''), '$' || x.position + 1);
+	IF a.key_type IS NULL AND NOT (argument IS NULL AND (SELECT prorettype = 'trigger'::regtype FROM pg_proc WHERE oid = target)) THEN
+		RAISE invalid_parameter_value USING MESSAGE = format('%s has no argument "%s" that could be a key', target, argument),
+			HINT = 'Name an input of an integer type, text or uuid, or give its number as $1. For a trigger function give NULL.';
+	END IF;
+	DELETE FROM quorate.functions f WHERE f.function = target;
+	INSERT INTO quorate.functions VALUES (target, a.position, a.key_type);
+END
+$$;
+
+CREATE FUNCTION quorate.set_place(target regnamespace, shard text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	IF NOT EXISTS (SELECT FROM quorate.shards s WHERE s.name = shard) THEN
+		RAISE undefined_object USING MESSAGE = format('there is no shard "%s"', shard);
+	END IF;
+	DELETE FROM quorate.schemas s WHERE s.schema = target;
+	INSERT INTO quorate.schemas VALUES (target, shard);
+END
+$$;
+
+-- A pooled connection may be older than ALTER DATABASE, and on each shard of another age.
+CREATE FUNCTION quorate.shard_by() RETURNS text
+LANGUAGE SQL STABLE
+RETURN coalesce(
+	(SELECT setting FROM pg_settings WHERE name = 'quorate.shard_by' AND source NOT IN ('default', 'database')),
+	(SELECT substr(c, length('quorate.shard_by=') + 1)
+		FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) c
+		WHERE d.datname = current_database() AND s.setrole = 0 AND starts_with(c, 'quorate.shard_by=')));
+
+CREATE FUNCTION quorate.update_map(created oid[]) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	DELETE FROM quorate.tables t WHERE NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = t.relation);
+	DELETE FROM quorate.functions f WHERE NOT EXISTS (SELECT FROM pg_proc p WHERE p.oid = f.function);
+	DELETE FROM quorate.schemas s WHERE NOT EXISTS (SELECT FROM pg_namespace n WHERE n.oid = s.schema);
+
+	FOR r IN SELECT u.oid, u.schema FROM quorate.user_relations u WHERE u.oid = ANY (created) AND u.relkind IN ('r', 'p') LOOP
+		IF EXISTS (SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.deptype) = ('pg_class'::regclass, r.oid, 'e')) THEN
+			-- An extension's script has given each shard the same rows.
+			INSERT INTO quorate.tables SELECT r.oid, 'reference' WHERE NOT quorate.claim_table(r.oid) ON CONFLICT DO NOTHING;
+		ELSIF NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = r.oid)
+			AND NOT EXISTS (SELECT FROM quorate.schemas s WHERE s.schema = r.schema) THEN
+			PERFORM quorate.set_kind(r.oid, 'sharded', a.attname)
+			FROM pg_attribute a WHERE a.attrelid = r.oid AND a.attnum > 0 AND a.attname = (SELECT quorate.shard_by());
+		END IF;
+	END LOOP;
+
+	PERFORM quorate.set_kind(i.inhrelid, p.kind, p.key_name)
+	FROM pg_inherits i JOIN quorate.user_relations p ON p.oid = i.inhparent JOIN quorate.user_relations c ON c.oid = i.inhrelid
+	WHERE p.kind <> 'single' AND c.kind = 'single';
+
+	FOR r IN
+		SELECT u.oid, coalesce(s.place, h.home) AS place, h.home
+		FROM quorate.shard h, quorate.user_relations u LEFT JOIN quorate.schemas s ON s.schema = u.schema
+		WHERE u.kind = 'single' AND u.relkind <> 'S' AND u.place <> coalesce(s.place, h.home)
+	LOOP
+		PERFORM quorate.require_empty(r.oid);
+		DELETE FROM quorate.tables t WHERE t.relation = r.oid;
+		INSERT INTO quorate.tables SELECT r.oid, 'single', r.place WHERE r.place <> r.home;
+	END LOOP;
+
+	-- For COPY.  See extension/src/shard_sequences.c.
+	FOR r IN
+		SELECT t.relation, a.attname, s.sequence
+		FROM quorate.tables t
+		JOIN quorate.serial_columns s ON s.adrelid = t.relation
+		JOIN pg_attribute a ON a.attrelid = s.adrelid AND a.attnum = s.adnum
+		WHERE t.kind <> 'reference' AND s.by_nextval
+	LOOP
+		EXECUTE format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT quorate.next_id(%L::regclass)', r.relation, r.attname, r.sequence);
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.check_keys() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.key
+		WHERE (a.attnotnull AND a.attgenerated = '' AND a.atttypmod = -1
+			AND quorate.key_type(a.atttypid, a.attcollation) = t.key_type) IS NOT TRUE
+	LOOP
+		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s would have no valid key', r.relation),
+			HINT = 'A key is a NOT NULL column that is not generated. Its type is an integer, uuid, or text or varchar '
+				'without a length and with a deterministic collation. It can change only within its kind.';
+	END LOOP;
+
+	FOR r IN
+		SELECT u.oid::regclass AS relation FROM quorate.user_relations u
+		WHERE u.kind = 'sharded' AND u.relkind = 'r' AND NOT quorate.has_guard(u.oid, u.key_name)
+	LOOP
+		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s needs its constraint quorate_here', r.relation),
+			HINT = 'Leave that constraint as it is. It keeps each row on its shard.';
+	END LOOP;
+
+	FOR r IN
+		SELECT i.indexrelid::regclass AS index, u.oid::regclass AS relation, u.key_name
+		FROM quorate.user_relations u
+		JOIN pg_index i ON i.indrelid = u.oid AND (i.indisunique OR i.indisexclusion)
+		LEFT JOIN pg_constraint c ON c.conindid = i.indexrelid AND c.conexclop IS NOT NULL
+		WHERE u.kind = 'sharded' AND NOT EXISTS (
+			SELECT FROM generate_series(0, i.indnkeyatts - 1) n
+			WHERE i.indkey[n] = u.key AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
+				AND CASE WHEN i.indisexclusion
+					THEN (SELECT (o.oprname, o.oprnamespace) = ('=', 'pg_catalog'::regnamespace) FROM pg_operator o WHERE o.oid = c.conexclop[n + 1])
+					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END)
+	LOOP
+		RAISE invalid_table_definition
+		USING MESSAGE = format('%s of the sharded table %s must contain its key', r.index, r.relation),
+			DETAIL = 'A shard can compare only its own rows.',
+			HINT = format('Add the column "%s" to the constraint or index.', r.key_name);
+	END LOOP;
+
+	FOR r IN
+		SELECT c.oid::regclass AS child, p.oid::regclass AS parent
+		FROM pg_inherits i JOIN quorate.user_relations p ON p.oid = i.inhparent JOIN quorate.user_relations c ON c.oid = i.inhrelid
+		WHERE (p.kind, p.place, p.key_name) IS DISTINCT FROM (c.kind, c.place, c.key_name)
+	LOOP
+		RAISE invalid_table_definition USING MESSAGE = format('the rows of %s must be placed like those of %s', r.child, r.parent),
+			HINT = 'Declare the parent table. Its partitions follow it.';
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.check_foreign_keys() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT c.conname, f.oid::regclass AS source, f.kind AS source_kind, t.oid::regclass AS target, t.kind AS target_kind
+		FROM pg_constraint c JOIN quorate.user_relations f ON f.oid = c.conrelid JOIN quorate.user_relations t ON t.oid = c.confrelid
+		WHERE c.contype = 'f' AND t.kind <> 'reference'
+			AND (f.place = t.place OR (f.key_type = t.key_type AND array_position(c.conkey, f.key) = array_position(c.confkey, t.key))) IS NOT TRUE
+	LOOP
+		RAISE invalid_table_definition
+		USING MESSAGE = format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
+			DETAIL = format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
+			HINT = 'Shard both tables in one transaction, with their keys in the foreign key. Or refer to a reference table.';
+	END LOOP;
+END
+$$;
+
+-- What the server adds to a statement after the gateway has planned it.
+CREATE FUNCTION quorate.check_hidden_queries() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		WITH RECURSIVE uses (what, owner, relation) AS (
+			SELECT format('policy "%s"', p.polname), p.polrelid, x
+			FROM pg_policy p, quorate.ids_in(concat(p.polqual, p.polwithcheck), 'relid') x
+			UNION
+			SELECT format('rule "%s"', w.rulename), w.ev_class, x
+			FROM pg_rewrite w JOIN quorate.user_relations u ON u.oid = w.ev_class,
+				quorate.ids_in(concat(w.ev_qual, w.ev_action, ':relid ', w.ev_class), 'relid') x
+			WHERE w.ev_type <> '1'
+			UNION
+			SELECT u.what, u.owner, x
+			FROM uses u JOIN pg_rewrite w ON w.ev_class = u.relation AND w.ev_type = '1', quorate.ids_in(w.ev_action::text, 'relid') x)
+		SELECT u.what, u.owner::regclass, t.relation, t.kind
+		FROM uses u JOIN quorate.tables t ON t.relation = u.relation JOIN quorate.user_relations o ON o.oid = u.owner
+		WHERE t.kind = 'sharded' OR (t.kind = 'reference' AND u.what LIKE 'rule%' AND u.relation = u.owner)
+	LOOP
+		RAISE feature_not_supported USING MESSAGE = format('%s on %s cannot use the %s table %s', r.what, r.owner, r.kind, r.relation),
+			DETAIL = 'It would see only what one shard has.',
+			HINT = 'A policy can read the row itself, settings and reference tables. Use a trigger instead of a rule.';
+	END LOOP;
+
+	FOR r IN
+		SELECT g.tgname, u.oid::regclass AS relation, u.kind
+		FROM pg_trigger g JOIN quorate.user_relations u ON u.oid = g.tgrelid JOIN pg_proc p ON p.oid = g.tgfoid
+		LEFT JOIN quorate.functions f ON f.function = g.tgfoid
+		WHERE NOT g.tgisinternal AND CASE u.kind
+			WHEN 'sharded' THEN false
+			WHEN 'reference' THEN p.provolatile = 'v' AND f.function IS NULL
+			ELSE f.function IS NOT NULL END
+	LOOP
+		IF r.kind = 'reference' THEN
+			RAISE feature_not_supported
+			USING MESSAGE = format('trigger "%s" could make the copies of the reference table %s differ', r.tgname, r.relation),
+				HINT = 'If its function does the same on all shards, declare it with quorate.shard_function(function, NULL).';
+		END IF;
+		RAISE feature_not_supported
+		USING MESSAGE = format('trigger "%s" has a function that is declared for a key, but %s has no key', r.tgname, r.relation),
+			HINT = 'Shard the table first, or give this trigger a function of its own.';
+	END LOOP;
+END
+$$;
+
+-- After each statement that changes definitions.  "created": its new relations.
+CREATE FUNCTION quorate.check_definitions(created oid[]) RETURNS void
+LANGUAGE SQL SET jit = off
+BEGIN ATOMIC
+	SELECT quorate.update_map(created);
+	SELECT quorate.check_keys();
+	SELECT quorate.check_hidden_queries();
+END;
+
+-- Equal on all shards.  Indexes are left out: each shard builds them CONCURRENTLY by itself.
+CREATE FUNCTION quorate.definitions_digest() RETURNS text
+LANGUAGE SQL STABLE SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET jit = off
+RETURN (
+	SELECT encode(sha256(textsend(string_agg(line, ' ' ORDER BY line COLLATE "C"))), 'hex') FROM (
+		SELECT (version, schema_version, home)::text FROM quorate.shard
+		UNION ALL SELECT nspname::text FROM quorate.user_schemas
+		UNION ALL SELECT (schema, place)::text FROM quorate.schemas
+		UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions
+		UNION ALL SELECT (nspname, relname, relkind, kind, place, key)::text FROM quorate.user_relations
+		UNION ALL SELECT (n.nspname, t.typname, t.oid, t.typtype, t.typelem, t.typbasetype)::text
+			FROM pg_type t JOIN quorate.user_schemas n ON n.oid = t.typnamespace
+		UNION ALL SELECT (enumtypid, enumlabel, rank() OVER (PARTITION BY enumtypid ORDER BY enumsortorder))::text
+			FROM pg_enum JOIN pg_type t ON t.oid = enumtypid JOIN quorate.user_schemas n ON n.oid = t.typnamespace
+		UNION ALL SELECT (c.reltype, a.attnum, a.attname, a.atttypid, a.atttypmod, a.attnotnull, a.atthasdef, a.attidentity)::text
+			FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid JOIN quorate.user_schemas n ON n.oid = c.relnamespace
+			WHERE c.reltype <> 0 AND a.attnum > 0 AND NOT a.attisdropped
+		UNION ALL SELECT (c.conrelid::regclass, c.contypid, c.conname, c.contype, c.conkey)::text
+			FROM pg_constraint c JOIN quorate.user_schemas n ON n.oid = c.connamespace
+		UNION ALL SELECT (n.nspname, p.proname, p.proargtypes, p.prorettype, p.provolatile, hashtextextended(p.prosrc, 0))::text
+			FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace) lines (line));
+
+CREATE FUNCTION quorate.lease_oids() RETURNS oid
+LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+RETURN nextval('quorate.oid_leases')::oid;
+
+/*
+ * Decisions about distributed transactions, by the rules of
+ * sharding/src/resolve.ts.  None of them waits for a change of definitions.
+ */
+
+-- Anybody can read an id in pg_prepared_xacts.  Only its gateway knows what it is the hash of.
+CREATE FUNCTION quorate.check_proof(id text, proof text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	IF (id = left(encode(sha256(convert_to(proof, 'UTF8')), 'hex'), 32)) IS NOT TRUE
+		AND NOT (SELECT rolsuper FROM pg_roles WHERE rolname = session_user) THEN
+		RAISE insufficient_privilege USING MESSAGE = format('only its own gateway can decide transaction %s', id);
+	END IF;
+END
+$$;
+
+CREATE FUNCTION quorate.decide(id text, begun_ms bigint, participants text[], proof text DEFAULT NULL) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	PERFORM quorate.check_proof(id, proof);
+	INSERT INTO quorate.decisions VALUES (id, begun_ms, 'committed', participants);
+	-- After the insert: it may have succeeded only because "aborted" was just removed.
+	IF begun_ms < quorate.kept_since() THEN
+		RAISE transaction_rollback USING MESSAGE = format('transaction %s is too old to be decided', id);
+	END IF;
+	-- A resolver waits for this row, so a gateway that hangs must not keep it.
+	PERFORM set_config('idle_in_transaction_session_timeout', '10s', true);
+END
+$$;
+
+-- 'committed', 'aborted', 'unknown', or null if there is no decision yet.
+CREATE FUNCTION quorate.decision(id text, begun_ms bigint, asker text) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	outcome text := (SELECT d.outcome FROM quorate.decisions d WHERE d.id = decision.id);
+BEGIN
+	-- A restored copy may lack the row only because its archive ended before it.
+	IF outcome IS NULL AND (begun_ms < quorate.kept_since() OR quorate.own_identifier() <>
+			(SELECT s.identifier FROM quorate.shards s JOIN quorate.shard USING (name))) THEN
+		RETURN 'unknown';
+	END IF;
+	RETURN outcome;
+END
+$$;
+
+-- The same, but a transaction without a decision is aborted.  The answer holds once the call has committed.
+CREATE FUNCTION quorate.settle(id text, begun_ms bigint, asker text, proof text DEFAULT NULL) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	outcome text;
+BEGIN
+	PERFORM quorate.check_proof(id, proof);
+	outcome := quorate.decision(id, begun_ms, asker);
+	-- A copy of a participant must not abort what the original still works on.
+	IF outcome IS NOT NULL OR NOT EXISTS (SELECT FROM quorate.shards s WHERE s.identifier = asker) THEN
+		RETURN outcome;
+	END IF;
+	INSERT INTO quorate.decisions VALUES (id, begun_ms, 'aborted') ON CONFLICT DO NOTHING;
+	-- "committed" may have come and gone since the first look.
+	IF FOUND AND begun_ms < quorate.kept_since() THEN
+		DELETE FROM quorate.decisions d WHERE d.id = settle.id;
+	END IF;
+	RETURN quorate.decision(id, begun_ms, asker);
+END
+$$;
+
+CREATE FUNCTION quorate.forget_decisions(before_ms bigint, most integer DEFAULT NULL) RETURNS bigint
+LANGUAGE SQL
+BEGIN ATOMIC
+	UPDATE quorate.decisions_kept SET since_ms = before_ms WHERE since_ms < before_ms;
+	WITH gone AS (
+		DELETE FROM quorate.decisions
+		WHERE id = ANY (ARRAY(SELECT d.id FROM quorate.decisions d WHERE d.begun_ms < before_ms ORDER BY d.begun_ms LIMIT most))
+		RETURNING 1)
+	SELECT count(*) FROM gone;
+END;
+
+-- Who waits for whose lock in this database.  A prepared transaction has the pid 0.
+CREATE FUNCTION quorate.waits()
+RETURNS TABLE (waiter_pid integer, waiter text, holder_pid integer, holder text, since timestamptz)
+LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+BEGIN ATOMIC
+	SELECT DISTINCT l.pid, quorate.branch_of(l.pid), h, quorate.branch_of(h), l.waitstart
+	FROM (SELECT pid, waitstart FROM pg_locks WHERE NOT granted OFFSET 0) l
+	JOIN pg_stat_activity a ON a.pid = l.pid AND a.datname = current_database(), unnest(pg_blocking_pids(l.pid)) h;
+END;
+
+/*
+ * Blocks of sequence values, see extension/src/shard_sequences.c
+ */
+
+-- Other sessions may draw in between.  Then the block is the longest run, and the rest is a gap.
+CREATE FUNCTION quorate.take_block(sequence text, count bigint, OUT low bigint, OUT high bigint)
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s'
+AS $$
+DECLARE
+	s pg_sequence;
+	remaining numeric;
+BEGIN
+	IF (SELECT h.name = h.home FROM quorate.shard h) IS NOT TRUE THEN
+		RAISE SQLSTATE 'QR011' USING MESSAGE = 'blocks are taken only at home';
+	END IF;
+	SELECT * INTO STRICT s FROM pg_sequence WHERE seqrelid = sequence::regclass;
+	remaining := div(CASE WHEN s.seqincrement > 0 THEN s.seqmax ELSE s.seqmin END::numeric
+		- coalesce(pg_sequence_last_value(s.seqrelid), s.seqstart), s.seqincrement);
+	WITH drawn AS MATERIALIZED (
+		SELECT n, nextval(s.seqrelid) AS value FROM generate_series(1, greatest(1, least(count, remaining))::bigint) n)
+	SELECT min(value), max(value) INTO low, high
+	FROM drawn GROUP BY value - n::numeric * s.seqincrement ORDER BY count(*) DESC LIMIT 1;
+
+	-- nextval() may have written nothing.  With this row the commit waits for the quorum.
+	DELETE FROM quorate.blocks b WHERE NOT EXISTS (SELECT FROM pg_sequence WHERE seqrelid = b.sequence);
+	INSERT INTO quorate.blocks VALUES (s.seqrelid, low, high)
+	ON CONFLICT ON CONSTRAINT blocks_pkey DO UPDATE SET low = excluded.low, high = excluded.high;
+END
+$$;
+
+/*
+ * Rights.  Default privileges of the database must not add any.
+ */
+
+DO $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT DISTINCT i.type, i.identity, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
+		FROM pg_depend d
+		LEFT JOIN pg_proc p ON d.classid = 'pg_proc'::regclass AND p.oid = d.objid
+		LEFT JOIN pg_class c ON d.classid = 'pg_class'::regclass AND c.oid = d.objid,
+			pg_identify_object(d.classid, d.objid, 0) i,
+			aclexplode(coalesce(c.relacl, p.proacl, acldefault('f', p.proowner))) a
+		WHERE d.deptype = 'e' AND d.refobjid = (SELECT oid FROM pg_extension WHERE extname = 'quorate_sharding')
+			AND a.grantee <> a.grantor
+	LOOP
+		EXECUTE format('REVOKE ALL ON %s %s FROM %s', replace(r.type, 'view', 'table'), r.identity, r.grantee);
+	END LOOP;
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION
+	quorate.shard_table, quorate.reference_table, quorate.shard_function, quorate.place_schema,
+	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key,
+	quorate.definitions_digest, quorate.lease_oids,
+	quorate.decide, quorate.decision, quorate.settle, quorate.waits
+TO PUBLIC;
