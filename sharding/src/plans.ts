@@ -35,6 +35,8 @@ export type ShardPlan =
       readonly keys: readonly KeyInput[];
       readonly at: ShardName | undefined;
       readonly otherwise: ShardPlan;
+      /** It calls a function that is declared for a key, and no undeclared one. So functions may read sharded tables. */
+      readonly nested?: true;
     }
   /** Unchanged on each shard of these keys, or of the whole group. The counts are added. */
   | { readonly kind: "each"; readonly group: Group; readonly keys: readonly KeyInput[] | undefined }

@@ -46,6 +46,16 @@ t.test("statements that would take too long are refused", async (test) => {
   );
 });
 
+t.test("functions may read sharded tables only if all of them are declared", async (test) => {
+  const isNested = (text: string): boolean =>
+    "nested" in planStatement(parse(text), { map, searchPath: ["public"] });
+  test.ok(isNested("SELECT pay(1, 2), lower('A')"));
+  test.ok(isNested("CALL pay(1, 2)"));
+  test.notOk(isNested("SELECT pay(1, 2), report()"));
+  test.notOk(isNested("CALL pay(report(), 2)"));
+  test.notOk(isNested("SELECT FROM orders WHERE customer = 1"));
+});
+
 t.test("each refusal has a scenario, and is in the README", async (test) => {
   const scenarios = files.map((file) => readFileSync(file, "utf8")).join("");
   const readme = readFileSync(path.join(directory, "../README.md"), "utf8");

@@ -1,5 +1,5 @@
 /** The subqueries and the calls in expressions. */
-import type { ColumnRef, FuncCall, Node, SelectStmt, SubLink, WindowDef } from "libpg-query";
+import type { ColumnRef, FuncCall, Node, SelectStmt, SubLink, TypeName, WindowDef } from "libpg-query";
 import { flowsOf, type Subqueries } from "./conditions.ts";
 import type { Column } from "./flows.ts";
 import { isMapFunction, readMapFunction } from "./map-functions.ts";
@@ -13,12 +13,19 @@ import { sourcesOf } from "./values.ts";
 const homeOnly =
   /^(nextval|currval|setval|lastval|pg_notify|pg_(try_)?advisory_.*|lo_.*|loread|lowrite|.*_to_xml.*|ts_stat)$/;
 
+/** Functions and types. */
+const usesObjectIds =
+  /^(pg_get_.*|pg_.*_is_visible|pg_(identify|describe)_object.*|has_.*_privilege|pg_has_role|.*_description|(to_)?reg(class|proc|procedure|namespace|role|oper|operator|collation))$/;
+
 function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, scope: Scope): void {
   const names = namesOf(funcname);
   const name = names.join(".");
   const own = names.at(-1) ?? "";
   if (homeOnly.test(own)) {
     needs.atHome(name);
+  }
+  if (usesObjectIds.test(own)) {
+    needs.traits.add("object ids");
   }
   if (own === "set_config") {
     needs.traits.add("sets");
@@ -38,6 +45,7 @@ function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, sc
     }
     const { key } = routine;
     if (key !== undefined) {
+      needs.traits.add("declared code");
       const named = args.map((each) => as(each, "NamedArgExpr")).find((each) => each?.name === key.name);
       const argument = named?.arg ?? args[key.position];
       needs.newKey(key.group, sourcesOf([argument], scope), { id: "key_unknown", name });
@@ -93,6 +101,11 @@ export function readExpressions(needs: Needs, trees: unknown, scope: Scope): Con
       }
       case "FuncCall":
         readCall(needs, value as FuncCall, scope);
+        return true;
+      case "typeName":
+        if (usesObjectIds.test(namesOf((value as TypeName).names).at(-1) ?? "")) {
+          needs.traits.add("object ids");
+        }
         return true;
       case "over":
       case "WindowDef":

@@ -38,6 +38,9 @@ export type Trait =
   | "varies once"
   /** It calls a function that isn't declared. */
   | "own code"
+  | "declared code"
+  /** It takes or gives the id of an object. Only those of types are the same on all shards. */
+  | "object ids"
   | "sets"
   | "changes map"
   | "reads reference"

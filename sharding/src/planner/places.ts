@@ -92,7 +92,9 @@ function referencePlan({ keys, places, traits }: Needs, name: string): ShardPlan
 export function planOf(needs: Needs, spread?: Write["spread"]): ShardPlan {
   const { keys, places, traits, written, setting } = needs;
   if (traits.has("changes map")) {
-    const alone = keys.length + places.size + written.length === 0 && traits.size === 1;
+    const alone =
+      keys.length + places.size + written.length === 0 &&
+      [...traits].every((trait) => trait === "changes map" || trait === "object ids");
     return alone
       ? { kind: "everywhere", changes: "definitions" }
       : refused("map_call", "a change of the map");
@@ -110,7 +112,7 @@ export function planOf(needs: Needs, spread?: Write["spread"]): ShardPlan {
     return refused("several_places", places.get(other) ?? "");
   }
   if (keys.length === 0) {
-    const place = at ?? (traits.has("own code") ? setting.map.home : undefined);
+    const place = at ?? (traits.has("own code") || traits.has("object ids") ? setting.map.home : undefined);
     return place === undefined ? { kind: "any" } : { kind: "place", at: place };
   }
   const limits = needs.flows.limits();
@@ -120,5 +122,8 @@ export function planOf(needs: Needs, spread?: Write["spread"]): ShardPlan {
       ? wider
       : { kind: "refused", refusal: wider?.otherwise ?? refusalOf(needs, limits) };
   const inputs = inputsOf(keys, limits);
-  return inputs === undefined ? otherwise : { kind: "one", keys: inputs, at, otherwise };
+  const nested = traits.has("declared code") && !traits.has("own code");
+  return inputs === undefined
+    ? otherwise
+    : { kind: "one", keys: inputs, at, otherwise, ...(nested && { nested }) };
 }

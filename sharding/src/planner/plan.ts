@@ -40,8 +40,10 @@ function planWith(needs: Needs, node: Node): ShardPlan {
   if (query !== undefined) {
     readQuery(needs, query, scope);
   } else if (call !== undefined) {
-    needs.traits.add("own code");
     readExpressions(needs, { FuncCall: call.funccall }, scope);
+    if (!needs.traits.has("declared code")) {
+      needs.traits.add("own code");
+    }
   } else if (/^(Insert|Update|Delete|Merge)Stmt$/.test(tagOf(node))) {
     return planOf(needs, readWrite(needs, node, scope).spread);
   } else {

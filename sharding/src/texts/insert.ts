@@ -86,7 +86,7 @@ function spanOf(tokens: readonly Token[], row: number, position: number): [numbe
 }
 
 function drawSql({ sequence, expression }: TableColumn, { type }: Group, count: number): string | undefined {
-  const value = sequence === undefined ? expression : `pg_catalog.nextval(${quotedText(sequence)})`;
+  const value = expression ?? (sequence && `pg_catalog.nextval(${quotedText(sequence)})`);
   const rows = `pg_catalog.generate_series(1, ${count})`;
   return value && `SELECT (${value})::${sqlTypes[type].name}::pg_catalog.text FROM ${rows}`;
 }
