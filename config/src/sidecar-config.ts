@@ -12,6 +12,7 @@ import {
   nodeIdSchema,
   parseConfigFile,
   pathSchema,
+  portSchema,
   portsSchema,
   sqlNameSchema,
   tlsSchema,
@@ -88,6 +89,18 @@ export const sidecarConfigSchema = z.strictObject({
   connections: z.strictObject({ reserved: z.number().int().min(0).max(10_000).default(10) }).prefault({}),
   /** Backups and the WAL archive (docs/backup.md); without it there are none. */
   backup: backupConfigSchema.optional(),
+  /** The other shards, if this cluster is one. They have the same token or authority. */
+  shards: z
+    .array(
+      z.strictObject({
+        name: labelSchema,
+        sidecars: z.array(
+          z.strictObject({ id: nodeIdSchema, host: z.string().min(1), grpcPort: portSchema }),
+        ),
+      }),
+    )
+    .min(1)
+    .optional(),
   /** What SIGTERM or SIGINT to the sidecar does to its Postgres. */
   onTerminate: z.enum(["stop", "leave"]).default("stop"),
   /** How long a fast stop may take before it becomes an immediate one. */

@@ -181,3 +181,12 @@ tests:
       - expr: count by (cluster) (ALERTS{alertname="QuorateClientsWait",alertstate="firing"})
         eval_time: 20m
         exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_in_doubt_seconds{cluster="well",instance="well"}', values: 2x60 }
+      - { series: 'quorate_in_doubt_seconds{cluster="ill",instance="ill"}', values: 0+30x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateInDoubt",alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]

@@ -160,3 +160,11 @@ groups:
         annotations:
           summary: "Clients of {{ $labels.database }} wait for a server connection."
           action: Look for long transactions in pg_stat_activity. If there are none, enlarge the pool or max_connections.
+
+      - alert: QuorateInDoubt
+        expr: max by (cluster) (quorate_in_doubt_seconds) > 10
+        labels:
+          severity: critical
+        annotations:
+          summary: "A transaction over several shards is in doubt on {{ $labels.cluster }}, and keeps its locks."
+          action: Run "quorate status". It says which shard must come back, or that you must decide.

@@ -378,7 +378,7 @@ export const codecs = {
 
 export const protoFile: string = fileURLToPath(new URL("../quorate.proto", import.meta.url));
 
-type Services = Record<"Sidecar" | "Management", ServiceClientConstructor>;
+type Services = Record<"Sidecar" | "Management" | "Shards", ServiceClientConstructor>;
 
 function loadServices(): Services {
   const definition = loadSync(protoFile, {
@@ -395,4 +395,8 @@ function loadServices(): Services {
 }
 
 /** The loader's client classes and service definitions; for this package only. */
-export const { Sidecar: SidecarService, Management: ManagementService } = loadServices();
+export const {
+  Sidecar: SidecarService,
+  Management: ManagementService,
+  Shards: ShardsService,
+} = loadServices();

@@ -11,7 +11,12 @@ export class SidecarMetrics {
   readonly #requestSeconds: Histogram<"request">;
   readonly #gauges: readonly [Gauge, (status: NodeStatus) => number][];
 
-  constructor(status: () => NodeStatus, watchers: () => number, labels: Readonly<Record<string, string>>) {
+  constructor(
+    status: () => NodeStatus,
+    watchers: () => number,
+    labels: Readonly<Record<string, string>>,
+    inDoubtMs: () => number,
+  ) {
     const { registry } = this;
     const registers = [registry];
     registry.setDefaultLabels(labels);
@@ -61,6 +66,7 @@ export class SidecarMetrics {
       gauge("quorate_applied_lsn_bytes", "Applied LSN", (s) => Number(s.appliedLsn ?? 0n)),
       gauge("quorate_followers", "Nodes that stream from this one", (s) => s.followers.length),
       gauge("quorate_waiting_backends", "Backends that wait for the quorum", (s) => s.waiting),
+      gauge("quorate_in_doubt_seconds", "Age of the oldest transaction in doubt", () => inDoubtMs() / 1_000),
     ];
     const watching = new Gauge({
       name: "quorate_watchers",

@@ -27,6 +27,7 @@ import { stopAsPlanned } from "./planned-stop.ts";
 import { Pooler } from "./pooler/pooler.ts";
 import { sidecarHandlers } from "./service.ts";
 import { copiesSlots } from "./settings.ts";
+import type { ShardService } from "./shards/shard-service.ts";
 import { SidecarNode } from "./sidecar-node.ts";
 import { SlotKeeper } from "./slots/slot-keeper.ts";
 
@@ -113,6 +114,7 @@ async function run(): Promise<void> {
   const shutdown = new AbortController();
   let metrics: SidecarMetrics | undefined;
   let slots: SlotKeeper | undefined;
+  let shards: ShardService | undefined;
   const { backup: backupConfig } = config;
   const backup =
     backupConfig === undefined
@@ -137,12 +139,14 @@ async function run(): Promise<void> {
       }
       metrics?.record(event);
       slots?.noticed();
+      shards?.noticed();
     },
   });
   metrics = new SidecarMetrics(
     () => node.status(),
     () => node.watchers.count,
     { node: config.node.id, cluster: config.cluster },
+    () => shards?.oldestInDoubtMs ?? 0,
   );
   const { registry } = metrics;
   if (backup !== undefined) {
@@ -150,6 +154,11 @@ async function run(): Promise<void> {
   }
   const connections = nodeBudget(node, config, paths);
   registerBudgetMetrics(registry, connections);
+  if (config.shards !== undefined) {
+    const { ShardService } = await import("./shards/shard-service.ts");
+    const backups = () => backup?.report();
+    shards = new ShardService({ file, config, paths, status, backups, registry, logger });
+  }
   const pooler =
     config.ports.pooler === undefined
       ? undefined
@@ -177,7 +186,10 @@ async function run(): Promise<void> {
     startSidecarServer(
       {
         host: listen,
-        more: (server) => addManagement(server, management),
+        more: (server) => {
+          addManagement(server, management);
+          shards?.addTo(server);
+        },
         port: config.ports.grpc,
         credentials: serverCredentials(config.tls),
         // With certificates, other callers don't get this far.
@@ -236,6 +248,7 @@ async function run(): Promise<void> {
         shutdown.abort();
       });
     }
+    shards?.end();
     // Watchers see Postgres stop before their streams end.
     node.watchers.end();
     await grpc.stop();
@@ -267,6 +280,7 @@ async function run(): Promise<void> {
   }
   membership.start();
   slots?.noticed();
+  shards?.noticed();
   await pooler?.start();
   backup?.start({
     status,

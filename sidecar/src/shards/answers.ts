@@ -1,0 +1,67 @@
+/** What a leader answers to the other shards. It checks who asks, because a restored copy has the original's transactions. */
+import { type Asker, ShardRefusal, type ShardReply, type ShardRequest } from "@quorate/proto/shards.ts";
+import { parseName } from "@quorate/sharding/resolve.ts";
+import type { ShardPlace } from "./other-shards.ts";
+import type { Sql } from "./sessions.ts";
+
+export type Answering = {
+  /** This cluster's system identifier. */
+  readonly identifier: string;
+  readonly others: readonly ShardPlace[];
+  /** The name in the caller's certificate, if there are certificates. */
+  readonly certified: string | undefined;
+  readonly sql: Sql;
+};
+
+function checkAsker({ shard }: Asker, { others, certified }: Answering): void {
+  const place = others.find(({ name }) => name === shard);
+  if (place === undefined) {
+    throw new ShardRefusal(`${shard} is not one of the shards`);
+  }
+  if (certified !== undefined && !place.sidecars.some(({ id }) => id === certified)) {
+    throw new ShardRefusal(`the certificate of ${certified} is not that of a node of ${shard}`);
+  }
+}
+
+export async function answerOutcome(
+  { asker, database, name, question }: ShardRequest<"outcome">,
+  answering: Answering,
+): Promise<ShardReply<"outcome">> {
+  checkAsker(asker, answering);
+  const doubt = parseName(name);
+  if (doubt?.decider !== answering.identifier) {
+    throw new ShardRefusal("this cluster is not the decider of that transaction", true);
+  }
+  if (doubt.participant !== asker.identifier) {
+    throw new ShardRefusal(
+      `that transaction was prepared by ${doubt.participant}, not by ${asker.identifier}`,
+    );
+  }
+  const [row] = await answering.sql<{ outcome: "committed" | "aborted" | "unknown" | null }>(
+    database,
+    `select quorate.${question === "settle" ? "settle" : "decision"}($1, $2, $3) as outcome`,
+    [doubt.id, doubt.begunMs, asker.identifier],
+  );
+  return { outcome: row?.outcome ?? "undecided" };
+}
+
+export async function answerTakeBlock(
+  { asker, database, home, sequence, count }: ShardRequest<"takeBlock">,
+  answering: Answering,
+): Promise<ShardReply<"takeBlock">> {
+  checkAsker(asker, answering);
+  if (home !== answering.identifier) {
+    throw new ShardRefusal(
+      "this cluster is not the home of that database, so its values may have been given out before",
+    );
+  }
+  const [block] = await answering.sql<ShardReply<"takeBlock">>(
+    database,
+    "select low::text, high::text from quorate.take_block($1, $2)",
+    [sequence, count],
+  );
+  if (block === undefined) {
+    throw new ShardRefusal(`${sequence} has no more values`);
+  }
+  return block;
+}

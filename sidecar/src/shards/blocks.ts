@@ -1,0 +1,71 @@
+/** Fetches values of sequences from home, before this shard's sessions run out of them. */
+import type { Asker } from "@quorate/proto/shards.ts";
+import type { Shards } from "./other-shards.ts";
+import { isNotSharded, type Sql, shardedDatabases } from "./sessions.ts";
+
+type Home = { readonly name: string; readonly identifier: string };
+
+const homeSql = "select name, identifier from quorate.shards where name = (select home from quorate.shard)";
+/** A session waits 5 s for a block, and that may be in a new database. */
+const listEveryMs = 2_000;
+
+export class Blocks {
+  readonly #self: Asker;
+  readonly #sql: Sql;
+  readonly #shards: Shards;
+  /** Of the sharded databases. */
+  #homes = new Map<string, Home>();
+  /** When to look for new databases. */
+  #listAtMs = 0;
+
+  constructor(self: Asker, sql: Sql, shards: Shards) {
+    this.#self = self;
+    this.#sql = sql;
+    this.#shards = shards;
+  }
+
+  /** Returns how many databases need blocks. One sequence's failure doesn't hold up the others. */
+  async turn(): Promise<number> {
+    const failures: unknown[] = [];
+    const note = (error: unknown): [] => {
+      failures.push(...(isNotSharded(error) ? [] : [error]));
+      return [];
+    };
+    if (performance.now() >= this.#listAtMs) {
+      await this.#list(note);
+    }
+    const away = [...this.#homes].filter(([, home]) => home.name !== this.#self.shard);
+    for (const [database, home] of away) {
+      const wanted = await this.#sql<{ sequence: string; count: string }>(
+        database,
+        "select sequence, count from quorate.wanted_blocks()",
+      ).catch(note);
+      await Promise.all(
+        wanted.map(({ sequence, count }) => this.#fetch(database, home, sequence, Number(count)).catch(note)),
+      );
+    }
+    if (failures.length > 0) {
+      throw failures[0];
+    }
+    return away.length;
+  }
+
+  async #list(note: (error: unknown) => []): Promise<void> {
+    this.#listAtMs = performance.now() + listEveryMs;
+    const homes = new Map<string, Home>();
+    for (const database of await shardedDatabases(this.#sql)) {
+      const home = this.#homes.get(database) ?? (await this.#sql<Home>(database, homeSql).catch(note))[0];
+      if (home !== undefined) {
+        homes.set(database, home);
+      }
+    }
+    this.#homes = homes;
+  }
+
+  /** A block that gets lost on its way leaves a gap, as a crash does in any sequence. */
+  async #fetch(database: string, home: Home, sequence: string, count: number): Promise<void> {
+    const request = { asker: this.#self, database, home: home.identifier, sequence, count };
+    const { low, high } = await this.#shards.ask([home.name], "takeBlock", request);
+    await this.#sql(database, "select quorate.add_block($1, $2, $3)", [sequence, low, high]);
+  }
+}

@@ -1,0 +1,33 @@
+/** Removes the decisions that no shard, and no backup of a shard, can ask for any more. */
+import type { BackupReport } from "@quorate/backup/backup-report.ts";
+import type { Shards } from "./other-shards.ts";
+import { isNotSharded, type Sql, shardedDatabases } from "./sessions.ts";
+
+/** For clocks that differ, and for transactions that began long before they were prepared or backed up. */
+export const marginMs = 24 * 3_600_000;
+
+/** `backups`: undefined if the shard makes none. */
+export function neededSinceMs(
+  nowMs: number,
+  oldestBegunMs: number,
+  backups: Pick<BackupReport, "repository"> | undefined,
+): number {
+  if (backups?.repository === null) {
+    return 0; // it can't be seen now
+  }
+  const oldest = backups?.repository.oldest;
+  return Math.min(nowMs, oldestBegunMs, oldest ? Date.parse(oldest.stoppedAt) : Infinity);
+}
+
+/** Throws and removes nothing if a shard has no leader: that shard may have a transaction in doubt. */
+export async function forgetOldDecisions(sql: Sql, shards: Shards, nowMs: number): Promise<void> {
+  const replies = await Promise.all(shards.all().map(({ name }) => shards.ask([name], "doubts", {})));
+  const beforeMs = Math.min(nowMs, ...replies.map((reply) => reply.neededSinceMs)) - marginMs;
+  for (const database of beforeMs > 0 ? await shardedDatabases(sql) : []) {
+    await sql(database, "select quorate.forget_decisions($1)", [beforeMs]).catch((error: unknown) => {
+      if (!isNotSharded(error)) {
+        throw error;
+      }
+    });
+  }
+}

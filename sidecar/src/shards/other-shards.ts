@@ -1,0 +1,85 @@
+/** The way to the leaders of the other shards. All nodes of a shard are asked at once, and only its leader answers. */
+import { statSync } from "node:fs";
+import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { useClientAccess } from "@quorate/proto";
+import {
+  type ShardCall,
+  ShardRefusal,
+  type ShardReply,
+  type ShardRequest,
+  ShardsClient,
+} from "@quorate/proto/shards.ts";
+
+export type ShardPlace = NonNullable<SidecarConfig["shards"]>[number];
+
+export interface Shards {
+  all(): readonly ShardPlace[];
+  /** The first answer of one of these shards. */
+  ask<Call extends ShardCall>(
+    shards: readonly string[],
+    call: Call,
+    request: ShardRequest<Call>,
+  ): Promise<ShardReply<Call> & { readonly shard: string }>;
+}
+
+/** Longer than a leader waits for a lock. */
+const askTimeoutMs = 2_000;
+
+export class OtherShards implements Shards {
+  readonly #file: string;
+  #config: SidecarConfig;
+  #readMs = 0;
+  readonly #clients = new Map<string, ShardsClient>();
+
+  constructor(file: string, config: SidecarConfig) {
+    this.#file = file;
+    this.#config = config;
+  }
+
+  /** Their nodes may have changed since this process started. */
+  all(): readonly ShardPlace[] {
+    try {
+      const { mtimeMs } = statSync(this.#file);
+      if (mtimeMs !== this.#readMs) {
+        this.#readMs = mtimeMs;
+        this.#config = { ...this.#config, shards: loadSidecarConfig(this.#file).shards ?? [] };
+        this.close();
+      }
+    } catch {
+      // The addresses that were read last are the best there are.
+    }
+    return this.#config.shards ?? [];
+  }
+
+  async ask<Call extends ShardCall>(shards: readonly string[], call: Call, request: ShardRequest<Call>) {
+    const asked = this.all()
+      .filter(({ name }) => shards.includes(name))
+      .flatMap(({ name: shard, sidecars }) =>
+        sidecars.map(async ({ host, grpcPort }) => {
+          const reply = await this.#client(shard, `${host}:${grpcPort}`).call(call, request, askTimeoutMs);
+          return { ...reply, shard };
+        }),
+      );
+    return Promise.any(asked).catch(({ errors }: AggregateError) => {
+      const refusal = errors.find((error) => error instanceof ShardRefusal && !error.elsewhere);
+      throw refusal ?? new Error(`no leader of ${shards.join(" or ")} answers for it`);
+    });
+  }
+
+  #client(shard: string, address: string): ShardsClient {
+    let client = this.#clients.get(address);
+    if (client === undefined) {
+      useClientAccess({ ...this.#config, cluster: shard }, [address]);
+      client = new ShardsClient(address);
+      this.#clients.set(address, client);
+    }
+    return client;
+  }
+
+  close(): void {
+    for (const client of this.#clients.values()) {
+      client.close();
+    }
+    this.#clients.clear();
+  }
+}

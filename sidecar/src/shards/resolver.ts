@@ -1,0 +1,141 @@
+/**
+ * Finishes the prepared transactions that their gateway has left behind (S3). It lives as long as its node leads one term.
+ * The rules are in sharding/src/resolve.ts.
+ */
+import { codeOf, type Logger, messageOf } from "@quorate/common";
+import type { Asker, Doubt } from "@quorate/proto/shards.ts";
+import { type InDoubt, parseName, type Question, questionFor } from "@quorate/sharding/resolve.ts";
+import type { Shards } from "./other-shards.ts";
+import type { Sql } from "./sessions.ts";
+
+export type ResolverParts = {
+  readonly self: Asker;
+  readonly sql: Sql;
+  readonly shards: Shards;
+  readonly nowMs: () => number;
+  readonly resolved: (outcome: "committed" | "aborted") => void;
+  readonly logger: Pick<Logger, "info" | "error">;
+};
+
+type Prepared = { readonly name: string; readonly database: string; readonly ageMs: number };
+
+type Case = Prepared & {
+  readonly doubt: InDoubt;
+  readonly firstSeenMs: number;
+  /** Shared by all looks at this transaction. */
+  readonly progress: { why: string; asking: boolean };
+};
+
+const preparedSql = `select gid as name, database::text,
+  greatest(0, round(extract(epoch from clock_timestamp() - prepared) * 1000))::float8 as "ageMs"
+  from pg_prepared_xacts where gid like 'quorate:%'`;
+
+/** Every distributed transaction is prepared for a moment. That is no news. */
+const doubtAfterMs = 1_000;
+/** For each decider, so that a silent one holds up no other. */
+const mostAsked = 50;
+/** Its gateway has come back, and was faster or is at it. */
+const finishedByOthers: readonly (string | undefined)[] = ["42704", "55000"];
+
+const whys = {
+  undecided: "its gateway may still decide",
+  unknown: "its decider no longer knows the outcome, so a person must decide",
+  copied: "the original of this restored cluster prepared it, so a person must decide",
+} as const;
+
+export class Resolver {
+  readonly #parts: ResolverParts;
+  #cases = new Map<string, Case>();
+  /** By system identifier. */
+  readonly #deciders = new Map<string, string>();
+  #looks: Promise<unknown> = Promise.resolve();
+
+  constructor(parts: ResolverParts) {
+    this.#parts = parts;
+  }
+
+  /** As of the last look. */
+  get doubts(): Doubt[] {
+    return [...this.#cases.values()]
+      .filter(({ ageMs }) => ageMs >= doubtAfterMs)
+      .map(({ name, database, ageMs, progress: { why } }) => ({ name, database, ageMs, why }));
+  }
+
+  /** Infinity: nothing is prepared. */
+  get oldestBegunMs(): number {
+    return [...this.#cases.values()].reduce((oldest, { doubt }) => Math.min(oldest, doubt.begunMs), Infinity);
+  }
+
+  /** Looks, and asks the deciders without waiting for them. `urgent`: even about what it sees for the first time. */
+  look(urgent: boolean): Promise<void> {
+    const look = this.#looks.then(() => this.#look(urgent));
+    this.#looks = look.catch(() => undefined);
+    return look;
+  }
+
+  async #look(urgent: boolean): Promise<void> {
+    const rows = await this.#parts.sql<Prepared>("postgres", preparedSql);
+    const nowMs = this.#parts.nowMs();
+    const before = this.#cases;
+    this.#cases = new Map();
+    for (const row of rows) {
+      const doubt = parseName(row.name);
+      if (doubt !== undefined) {
+        const first = { firstSeenMs: nowMs, progress: { why: whys.undecided, asking: false } };
+        this.#cases.set(row.name, { ...(before.get(row.name) ?? first), ...row, doubt });
+      }
+    }
+    for (const cases of Map.groupBy(this.#cases.values(), ({ doubt }) => doubt.decider).values()) {
+      let room = mostAsked - cases.filter(({ progress }) => progress.asking).length;
+      for (const each of cases.filter(({ progress }) => !progress.asking)) {
+        const question = questionFor(nowMs - each.firstSeenMs, urgent || before.has(each.name));
+        if (each.doubt.participant !== this.#parts.self.identifier) {
+          this.#needsPerson(each, whys.copied);
+        } else if (question !== undefined && room-- > 0) {
+          void this.#pursue(each, question);
+        }
+      }
+    }
+  }
+
+  async #pursue(each: Case, question: Question): Promise<void> {
+    const { self: asker, shards } = this.#parts;
+    const { name, database, doubt, progress } = each;
+    const known = this.#deciders.get(doubt.decider);
+    const candidates = known === undefined ? shards.all().map((shard) => shard.name) : [known];
+    progress.asking = true;
+    try {
+      const { outcome, shard } = await shards.ask(candidates, "outcome", { asker, database, name, question });
+      this.#deciders.set(doubt.decider, shard);
+      if (outcome === "unknown") {
+        this.#needsPerson(each, whys.unknown);
+      } else if (outcome === "undecided") {
+        progress.why = whys.undecided;
+      } else {
+        await this.#finish(each, outcome);
+      }
+    } catch (error) {
+      progress.why = finishedByOthers.includes(codeOf(error))
+        ? "its gateway is finishing it"
+        : messageOf(error);
+    } finally {
+      progress.asking = false;
+    }
+  }
+
+  async #finish({ name, database, ageMs }: Case, outcome: "committed" | "aborted"): Promise<void> {
+    const { sql, resolved, logger } = this.#parts;
+    // parseName has accepted the name, so it has no quote.
+    await sql(database, `${outcome === "committed" ? "commit" : "rollback"} prepared '${name}'`);
+    this.#cases.delete(name);
+    resolved(outcome);
+    logger.info({ transaction: name, database, ageMs, outcome }, "finished a transaction that was in doubt");
+  }
+
+  #needsPerson({ name, database, progress }: Case, why: string): void {
+    if (progress.why !== why) {
+      progress.why = why;
+      this.#parts.logger.error({ transaction: name, database }, `a transaction stays in doubt: ${why}`);
+    }
+  }
+}

@@ -1,0 +1,84 @@
+/** A few connections to this node's Postgres as its superuser, for work that is repeated often. */
+import { type LocalServer, ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
+import pg from "pg";
+
+/** One statement in a transaction of its own. The rows come only after its commit. */
+export type Sql = <Row>(database: string, sql: string, values?: readonly unknown[]) => Promise<Row[]>;
+
+/**
+ * These sessions continue while the leader hands over, because running transactions may wait for them. They need no proof
+ * that it still leads: whatever they see is committed, and whatever they change needs the quorum. They hardly wait for
+ * locks, because others need their connection, and everything is tried again.
+ */
+const options = `${ownSession} ${readsWithoutProof} -c quorate.control=on -c lock_timeout=100ms`;
+const connectionsEach = 2;
+const waitMs = 5_000;
+const idleMs = 2_000;
+/** Connections to more databases are closed at once, because the gateways have most of Postgres's connections. */
+export const databasesKept = 3;
+
+export class Sessions {
+  readonly #server: LocalServer;
+  readonly #name: string;
+  readonly #pools = new Map<string, pg.Pool>();
+  #ended = false;
+
+  constructor(server: LocalServer, name: string) {
+    this.#server = server;
+    this.#name = name;
+  }
+
+  /** It has no time limit: a backend that waits for the quorum would stay, and the next attempt would add another one. */
+  readonly sql: Sql = async (database, sql, values = []) => {
+    if (this.#ended) {
+      throw new Error("this node no longer leads");
+    }
+    const pool = this.#pools.get(database) ?? this.#open(database);
+    try {
+      return (await pool.query(sql, [...values])).rows;
+    } finally {
+      if (pool.totalCount === 0 && pool.waitingCount === 0 && this.#pools.get(database) === pool) {
+        this.#pools.delete(database);
+      }
+    }
+  };
+
+  #open(database: string): pg.Pool {
+    const pool = new pg.Pool({
+      host: this.#server.socketDirectory,
+      port: this.#server.port,
+      user: "postgres",
+      database,
+      application_name: this.#name,
+      options,
+      max: connectionsEach,
+      connectionTimeoutMillis: waitMs,
+      idleTimeoutMillis: this.#pools.size < databasesKept ? idleMs : 1,
+    });
+    pool.on("error", () => undefined);
+    pool.on("connect", (client) => client.on("error", () => undefined));
+    this.#pools.set(database, pool);
+    return pool;
+  }
+
+  end(): void {
+    this.#ended = true;
+    for (const pool of this.#pools.values()) {
+      pool.end().catch(() => undefined);
+    }
+    this.#pools.clear();
+  }
+}
+
+/** All but "postgres" and the templates are sharded. */
+export async function shardedDatabases(sql: Sql): Promise<string[]> {
+  const rows = await sql<{ name: string }>(
+    "postgres",
+    "select datname as name from pg_database where datallowconn and not datistemplate and datname <> 'postgres'",
+  );
+  return rows.map(({ name }) => name);
+}
+
+/** The error of a database that was made on this shard alone, is just being made, or is gone. */
+export const isNotSharded = (error: unknown): boolean =>
+  error instanceof pg.DatabaseError && ["3D000", "3F000", "42883", "42P01"].includes(error.code ?? "");

@@ -1,0 +1,165 @@
+import { setImmediate as turn } from "node:timers/promises";
+import { nodeId } from "@quorate/consensus";
+import type { ShardRequest } from "@quorate/proto/shards.ts";
+import { nameOf } from "@quorate/sharding/resolve.ts";
+import { test } from "tap";
+import { answerOutcome, answerTakeBlock } from "../src/shards/answers.ts";
+import { forgetOldDecisions, marginMs, neededSinceMs } from "../src/shards/old-decisions.ts";
+import type { Shards } from "../src/shards/other-shards.ts";
+import { Resolver } from "../src/shards/resolver.ts";
+import type { Sql } from "../src/shards/sessions.ts";
+
+const name = nameOf({ id: "a".repeat(32), begunMs: 5, decider: "111", participant: "222" });
+const place = (shard: string) => ({
+  name: shard,
+  sidecars: [{ id: nodeId(`${shard}n1`), host: "h", grpcPort: 1 }],
+});
+
+function fakeShards(names: string[], answer: (request: never, shards: readonly string[]) => object): Shards {
+  return {
+    all: () => names.map(place),
+    ask: async (shards, _, request) => ({ shard: shards[0], ...answer(request as never, shards) }) as never,
+  };
+}
+
+/** Keeps the statements that change something. */
+function fakeSql(rows: (sql: string) => object[]): { sql: Sql; changes: string[] } {
+  const changes: string[] = [];
+  const sql: Sql = async (database, text, values = []) => {
+    if (!/pg_prepared_xacts|pg_database/.test(text)) {
+      changes.push([database, text, ...values].join(" "));
+    }
+    return rows(text) as never;
+  };
+  return { sql, changes };
+}
+
+function resolverOf(identifier: string, outcomeOf: (question: string) => string) {
+  const questions: string[] = [];
+  const errors: string[] = [];
+  let nowMs = 0;
+  const prepared = [name, "quorate:of somebody else"];
+  const { sql, changes } = fakeSql(() =>
+    prepared.map((each) => ({ name: each, database: "app", ageMs: 60_000 })),
+  );
+  const resolver = new Resolver({
+    self: { shard: "s2", identifier },
+    sql,
+    shards: fakeShards(["s1"], ({ question }: ShardRequest<"outcome">) => {
+      questions.push(question);
+      return { outcome: outcomeOf(question) };
+    }),
+    nowMs: () => nowMs,
+    resolved: () => undefined,
+    logger: { info: () => undefined, error: (_: unknown, text?: string) => void errors.push(String(text)) },
+  });
+  const lookAt = async (atMs: number, urgent = false): Promise<void> => {
+    nowMs = atMs;
+    await resolver.look(urgent);
+    await turn();
+  };
+  return { resolver, questions, changes, errors, lookAt };
+}
+
+test("only age aborts: a new leader, or one that hands over, only asks", async (t) => {
+  const { questions, changes, lookAt } = resolverOf("222", (question) =>
+    question === "ask" ? "undecided" : "aborted",
+  );
+  await lookAt(0, true);
+  await lookAt(1_999, true);
+  t.same([questions, changes], [["ask", "ask"], []], "although it was prepared a minute ago");
+  await lookAt(2_000);
+  t.same([questions.at(-1), changes], ["settle", [`app rollback prepared '${name}'`]]);
+});
+
+test("a decision is followed at the second look", async (t) => {
+  const { resolver, questions, changes, lookAt } = resolverOf("222", () => "committed");
+  await lookAt(0);
+  t.same(questions, [], "its gateway is probably at it");
+  await lookAt(500);
+  t.same(changes, [`app commit prepared '${name}'`]);
+  t.same(resolver.doubts, []);
+});
+
+test("without an outcome it stays prepared, and says why", async (t) => {
+  const silent = resolverOf("222", () => {
+    throw new Error("no leader");
+  });
+  const forgetful = resolverOf("222", () => "unknown");
+  for (const { lookAt, changes } of [silent, forgetful]) {
+    for (const atMs of [0, 3_000, 6_000]) {
+      await lookAt(atMs);
+    }
+    t.same(changes, []);
+  }
+  t.match(silent.resolver.doubts, [{ name, why: "no leader" }]);
+  t.match(forgetful.resolver.doubts, [{ name, why: /a person must decide/ }]);
+  t.same([silent.errors.length, forgetful.errors.length], [0, 1]);
+});
+
+test("a restored copy leaves the original's transactions alone", async (t) => {
+  const [copy, original] = [resolverOf("999", () => "aborted"), resolverOf("222", () => "aborted")];
+  for (const { lookAt } of [copy, original]) {
+    await lookAt(0);
+    await lookAt(9_000);
+  }
+  t.same([copy.questions, copy.changes], [[], []]);
+  t.match(copy.resolver.doubts, [{ why: /restored/ }]);
+  t.same(original.questions, ["settle"], "control");
+});
+
+test("a decider checks who asks, and that it is the decider", async (t) => {
+  const { sql, changes } = fakeSql(() => [{ outcome: "aborted", low: "1", high: "2" }]);
+  const here = {
+    identifier: "111",
+    others: [place("s2"), place("s3")],
+    certified: "s2n1",
+    sql,
+  };
+  const asker = { shard: "s2", identifier: "222" };
+  const request = { asker, database: "app", name, question: "settle" } as const;
+  const block = { asker, database: "app", home: "111", sequence: "s", count: 2 };
+  await t.rejects(
+    answerOutcome({ ...request, asker: { ...asker, identifier: "999" } }, here),
+    /prepared by 222/,
+  );
+  await t.rejects(
+    answerOutcome({ ...request, asker: { ...asker, shard: "s2-restored" } }, here),
+    /not one of/,
+  );
+  await t.rejects(answerOutcome(request, { ...here, certified: "s3n1" }), /certificate of s3n1/);
+  await t.rejects(answerOutcome(request, { ...here, identifier: "888" }), /not the decider/);
+  await t.rejects(answerTakeBlock(block, { ...here, identifier: "888" }), /not the home/);
+  await t.rejects(answerTakeBlock(block, { ...here, certified: "g1" }), /certificate of g1/);
+  t.same(changes, []);
+  t.same(await answerOutcome(request, here), { outcome: "aborted" }, "control");
+  await answerOutcome({ ...request, question: "ask" }, here);
+  await answerTakeBlock(block, here);
+  t.match(changes, [/quorate.settle.* a{32} 5 222$/, /quorate.decision/, /take_block.* s 2$/]);
+});
+
+test("decisions stay while a shard or one of its backups may ask for them", async (t) => {
+  const nowMs = 10 * marginMs;
+  const oldest = { stoppedAt: new Date(3 * marginMs).toISOString() };
+  const repository = (backup: object | null) => ({ repository: { oldest: backup } }) as never;
+  t.equal(neededSinceMs(nowMs, Infinity, undefined), nowMs);
+  t.equal(neededSinceMs(nowMs, 7, undefined), 7, "a transaction in doubt");
+  t.equal(neededSinceMs(nowMs, Infinity, repository(oldest)), 3 * marginMs, "a backup");
+  t.equal(neededSinceMs(nowMs, Infinity, repository(null)), nowMs, "no backup yet");
+  t.equal(neededSinceMs(nowMs, Infinity, { repository: null }), 0, "a repository that can't be seen");
+
+  const { sql, changes } = fakeSql(() => [{ name: "app" }]);
+  const needing = (s3: () => number) =>
+    fakeShards(["s2", "s3"], (_, [shard]) => ({ neededSinceMs: shard === "s2" ? nowMs : s3() }));
+  const silent = (): number => {
+    throw new Error("no leader");
+  };
+  await t.rejects(forgetOldDecisions(sql, needing(silent), nowMs));
+  t.same(changes, []);
+  await forgetOldDecisions(
+    sql,
+    needing(() => 3 * marginMs),
+    nowMs,
+  );
+  t.match(changes, [new RegExp(`forget_decisions.* ${2 * marginMs}$`)]);
+});
