@@ -18,7 +18,12 @@ async function start(args: readonly string[]): Promise<number> {
   const main = path.join(repoRoot, "orchestrator/cli/src/main.ts");
   const child = spawn(
     process.execPath,
-    [main, "up", ...(args.includes("--no-gateway") ? [] : ["--as-machines"]), ...args],
+    [
+      main,
+      "up",
+      ...(args.some((arg) => /^--(no-gateway|shards)\b/.test(arg)) ? [] : ["--as-machines"]),
+      ...args,
+    ],
     { stdio: "inherit" },
   );
   process.on("SIGINT", () => {

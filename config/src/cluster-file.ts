@@ -18,6 +18,8 @@ export const clusterFileSchema = z.strictObject({
   policy: z.string().min(1).default("majority"),
   /** Its nodes were made by init and join, so they have their own orchestrators and certificates. */
   joined: z.literal(true).optional(),
+  /** It is one of these shards, under its own name. The first one is home (docs/scale-out.md). */
+  shards: z.array(labelSchema).min(2).optional(),
   binDir: pathSchema,
   app: z.strictObject({ user: sqlNameSchema, database: sqlNameSchema, passwordFile: pathSchema }),
   /** What the CLI shows to sidecars. */

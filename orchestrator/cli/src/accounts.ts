@@ -11,6 +11,8 @@ import { anyNode, grpcAddress, leaderNode } from "./sightings.ts";
 import { withSocketOf } from "./superuser.ts";
 import { answer, say } from "./voice.ts";
 
+const withShards = () => import("./shards/accounts.ts");
+
 async function onLeader(cluster: OpenCluster, sql: string): ReturnType<typeof localQuery> {
   return withSocketOf(await leaderNode(cluster), (server) =>
     localQuery(server, sql, {
@@ -51,7 +53,10 @@ export async function createDatabase(
   name: string,
   owner = cluster.file.app.user,
 ): Promise<void> {
-  await onLeader(cluster, `create database ${quoted(name)} owner ${quoted(owner)}`);
+  const sql = `create database ${quoted(name)} owner ${quoted(owner)}`;
+  await (cluster.file.shards === undefined
+    ? onLeader(cluster, sql)
+    : (await withShards()).createDatabase(cluster, name, sql));
   say(`made the database ${name}, owned by ${owner}`);
   answer({ database: name, owner });
 }
@@ -76,10 +81,12 @@ export async function setRole(
   if (!/^[ -~]+$/.test(password)) {
     throw bad("the password must be one line of printable ASCII");
   }
-  await onLeader(
-    cluster,
-    `${how} role ${quoted(name)} ${how === "create" ? "login" : ""} password '${scramVerifier(password)}'`,
-  );
+  const verifier = scramVerifier(password);
+  const sqlTo = (what: typeof how): string =>
+    `${what} role ${quoted(name)} ${what === "create" ? "login" : ""} password '${verifier}'`;
+  await (cluster.file.shards === undefined
+    ? onLeader(cluster, sqlTo(how))
+    : (await withShards()).setRole(cluster, how, name, sqlTo));
   const shown = file === undefined && options.json !== true ? `. It is shown only now: ${password}` : "";
   say(`${how === "create" ? `made the role ${name} with` : `the role ${name} has`} a new password${shown}`);
   answer({ role: name, ...(file === undefined && { password }) });

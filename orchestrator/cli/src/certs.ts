@@ -19,10 +19,12 @@ import { isLoopback } from "@quorate/config/config-file.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { backupHolders, useBackupCertificates } from "./backup-certs.ts";
 import {
+  homeDirOf,
   letPostgresRead,
   type OpenCluster,
-  openCluster,
+  openWhole,
   paths,
+  shardsOf,
   writeClusterFile,
   writeJson,
 } from "./cluster/files.ts";
@@ -157,14 +159,15 @@ export async function certsInit(
   dir: string,
   { days = defaultDays, gatewayNames }: CertsOptions = {},
 ): Promise<void> {
-  const cluster = withNames(openCluster(dir), gatewayNames);
+  const cluster = openWhole(dir);
+  const shards = shardsOf(cluster).map((each) => withNames(each, gatewayNames));
   if (cluster.file.joined === true) {
     throw orchestratorErrors.error(
       "bad_option",
       "this cluster already has certificates, and its nodes renew them by themselves",
     );
   }
-  if (supervisorPid(dir) !== undefined) {
+  if (shards.some((each) => supervisorPid(each.dir) !== undefined)) {
     throw orchestratorErrors.error(
       "bad_option",
       'the cluster is running, but all its parts must start with certificates together: run "quorate down", then this command, then "quorate up"',
@@ -192,6 +195,17 @@ export async function certsInit(
     ...subject,
   );
   chmodSync(key, 0o600);
+  for (const shard of shards) {
+    await giveCertificates(shard, authority, days);
+  }
+  say(
+    `made certificates for ${days} days. Keep ${key} safe. "quorate up" starts the cluster with the certificates`,
+  );
+  answer({ authority, days });
+}
+
+async function giveCertificates(cluster: OpenCluster, authority: string, days: number): Promise<void> {
+  const { dir } = cluster;
   for (const holder of holders(cluster)) {
     await issue(authority, holder, days);
   }
@@ -207,10 +221,6 @@ export async function certsInit(
   }
   const cli = { ca: "tls/cli/ca.pem", cert: "tls/cli/cert.pem", key: "tls/cli/key.pem" };
   writeClusterFile(dir, { ...cluster.file, tls: cli });
-  say(
-    `made certificates for ${days} days. Keep ${key} safe. "quorate up" starts the cluster with the certificates`,
-  );
-  answer({ authority, days });
 }
 
 /** True also in a cluster without certificates: it needs none. */
@@ -227,7 +237,7 @@ export async function certsFor(cluster: OpenCluster, id: string): Promise<void> 
   }
   for (const holder of holders(cluster)) {
     if (holder.name === id || holder.node === id) {
-      await issue(path.join(cluster.dir, "tls"), holder, defaultDays);
+      await issue(path.join(homeDirOf(cluster), "tls"), holder, defaultDays);
     }
   }
 }
@@ -237,7 +247,7 @@ export async function certsRenew(
   dir: string,
   { days = defaultDays, gatewayNames }: CertsOptions = {},
 ): Promise<void> {
-  const cluster = withNames(openCluster(dir), gatewayNames);
+  const cluster = withNames(openWhole(dir), gatewayNames);
   const authority = path.join(dir, "tls");
   if (!existsSync(path.join(authority, "ca.key"))) {
     throw orchestratorErrors.error(
@@ -245,7 +255,7 @@ export async function certsRenew(
       `there is no authority in ${authority}: run "quorate certs init" first`,
     );
   }
-  for (const holder of holders(cluster)) {
+  for (const holder of [cluster, ...shardsOf(cluster).slice(1)].flatMap(holders)) {
     await issue(authority, holder, days);
   }
   if (gatewayNames !== undefined) {

@@ -217,6 +217,12 @@ export async function addNode(before: OpenCluster, options: NewNode & ChangeOpti
   }
 }
 
+async function tellOtherShards(cluster: OpenCluster): Promise<void> {
+  if (cluster.file.shards !== undefined) {
+    (await import("./shards/files.ts")).nodesHaveChanged(cluster);
+  }
+}
+
 function seenBy({ rulesets, nodes }: Observation): Seen {
   const follows = [...nodes].filter(([, { view }]) => view?.state === "follower");
   return { cohort: new Set(rulesets.flatMap(cohortIds)), followers: new Set(follows.map(([id]) => id)) };
@@ -239,6 +245,7 @@ async function join(dir: string, node: ClusterNode, options: ChangeOptions, goes
     await certsFor(after, node.id);
   }
   betweenSteps();
+  await tellOtherShards(after);
   tellSupervisor(dir);
   const what = `${node.id} in zone ${node.zone}${node.observer === true ? ", an observer" : ""}`;
   say(goesOn ? `continuing with ${what}` : `${what}: starting its sidecar`);
@@ -304,6 +311,7 @@ function isLeftOver(cluster: OpenCluster, id: string): boolean {
 
 export async function clearAway(cluster: OpenCluster, id: string, purge: boolean): Promise<void> {
   betweenSteps();
+  await tellOtherShards(cluster);
   tellSupervisor(cluster.dir);
   betweenSteps();
   if (purge) {

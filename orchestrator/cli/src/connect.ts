@@ -26,7 +26,26 @@ import { answer } from "./voice.ts";
 export type TargetOptions = {
   readonly role?: string;
   readonly node?: string;
+  readonly shard?: string;
 };
+
+/** Only the gateway reaches all shards. What can't go through it must name its shard. */
+function isForAllShards(
+  { file }: OpenCluster,
+  options: TargetOptions & { all?: boolean; superuser?: boolean },
+): boolean {
+  if (file.shards === undefined || options.shard !== undefined) {
+    return false;
+  }
+  const direct = (["role", "node", "all", "superuser"] as const).find((name) => options[name] !== undefined);
+  if (direct !== undefined) {
+    throw cliErrors.error(
+      "wrong_shard",
+      `--${direct} connects to one shard, which has only its own rows: add --shard with one of ${file.shards.join(", ")}`,
+    );
+  }
+  return true;
+}
 
 async function chooseNode(cluster: OpenCluster, { role, node }: TargetOptions): Promise<ClusterNode> {
   if (node !== undefined && role !== undefined) {
@@ -97,10 +116,10 @@ async function wantedUrl(cluster: OpenCluster, options: TargetOptions & { all?: 
   if (cluster.remote === true) {
     return urlOfMachines(cluster, options);
   }
-  if (options.all === true) {
+  if (!isForAllShards(cluster, options) && options.all === true) {
     return urlOfAll(cluster);
   }
-  if (options.role === undefined && options.node === undefined) {
+  if ((options.role ?? options.node ?? options.shard) === undefined) {
     return gatewayUrl(cluster) ?? appUrl(cluster, await leaderNode(cluster));
   }
   return appUrl(cluster, await chooseNode(cluster, options));
@@ -139,6 +158,10 @@ export async function psql(
   options: TargetOptions & { superuser?: boolean },
   args: readonly string[],
 ): Promise<number> {
+  if (isForAllShards(cluster, options)) {
+    const { hostname, port, searchParams } = new URL(gatewayUrl(cluster) ?? "");
+    return psqlAsApp(cluster, args, { PGHOST: hostname, PGPORT: port }, searchParams.has("sslmode"));
+  }
   const node = await chooseNode(cluster, options);
   const port = { PGPORT: String(node.ports.postgres) };
   if (options.superuser === true) {
@@ -155,13 +178,21 @@ export async function psql(
       ? at(here)
       : withSocketOf(node, ({ socketDirectory }) => at(socketDirectory));
   }
+  return psqlAsApp(cluster, args, { ...port, PGHOST: node.host });
+}
+
+async function psqlAsApp(
+  cluster: OpenCluster,
+  args: readonly string[],
+  place: Record<string, string>,
+  offersTls = true,
+): Promise<number> {
   const { password, ca } = await loginOf(cluster);
   return runPsql(cluster, args, {
-    ...port,
-    PGHOST: node.host,
+    ...place,
     PGUSER: cluster.file.app.user,
     // Arguments are visible to every user of the machine.
     PGPASSWORD: password,
-    ...(ca === undefined ? {} : { PGSSLMODE: "verify-full", PGSSLROOTCERT: ca }),
+    ...(ca === undefined || !offersTls ? {} : { PGSSLMODE: "verify-full", PGSSLROOTCERT: ca }),
   });
 }

@@ -2,7 +2,7 @@
 import { existsSync, readdirSync, rmdirSync, rmSync } from "node:fs";
 import path from "node:path";
 import { isAlive, poll, sendSignal } from "@quorate/common";
-import { type OpenCluster, openCluster, paths } from "./cluster/files.ts";
+import { type OpenCluster, openWhole, paths, shardsOf } from "./cluster/files.ts";
 import { livePid } from "./cluster/processes.ts";
 import { answer, say } from "./voice.ts";
 
@@ -85,20 +85,35 @@ export async function stopCluster(cluster: OpenCluster, progress: Progress): Pro
 
 /** Only what `up` and the nodes have made. Other files stay, and so do their directories. */
 export function purge(dir: string): void {
+  const shards = paths.shards(dir);
+  if (existsSync(shards)) {
+    for (const name of readdirSync(shards).filter((each) => /^s\d+$/.test(each))) {
+      purge(path.join(shards, name));
+    }
+    removeIfEmpty(shards);
+  }
   for (const name of ["nodes", "orchestrators", "gateways", "backup", "secrets", "tls", "ca.pem"]) {
     rmSync(path.join(dir, name), { recursive: true, force: true });
   }
   for (const file of [paths.supervisorPid(dir), paths.supervisorLog(dir), paths.clusterFile(dir)]) {
     rmSync(file, { force: true });
   }
+  removeIfEmpty(dir);
+}
+
+function removeIfEmpty(dir: string): void {
   if (existsSync(dir) && readdirSync(dir).length === 0) {
     rmdirSync(dir);
   }
 }
 
 export async function down(dir: string, options: { purge?: boolean }): Promise<void> {
-  const cluster = openCluster(dir);
-  const stopped = await stopCluster(cluster, say);
+  const home = openWhole(dir);
+  const [, ...others] = shardsOf(home);
+  const stop = (cluster: OpenCluster): Promise<boolean> =>
+    stopCluster(cluster, (line) => say(others.length === 0 ? line : `${cluster.file.cluster}: ${line}`));
+  // Home has the gateway, whose last transactions need all shards.
+  const stopped = [await stop(home), ...(await Promise.all(others.map(stop)))].includes(true);
   say(stopped ? "The cluster has stopped." : "The cluster did not run.");
   const purged = options.purge === true;
   if (purged) {

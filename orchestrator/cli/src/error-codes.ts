@@ -60,9 +60,19 @@ export const cliErrors = defineErrors({
     means: "A node refused a request. The message has the reason.",
     todo: 'Run "quorate status", and fix the reason.',
   },
+  shards_differ: {
+    means:
+      "A shard has other data than the other shards expect, for example because it was made again or restored.",
+    todo: "Put that shard's own data back. A copy can't take its place: see docs/scale-out.md.",
+  },
   unknown_node: {
     means: "The cluster has no node with that name. Nothing was changed.",
     todo: "Use one of the names that the message lists.",
+  },
+  wrong_shard: {
+    means:
+      "The command needs one shard and got none, or it is for all shards and got one. Nothing was changed.",
+    todo: "Add or remove --shard, as the message says.",
   },
 });
 

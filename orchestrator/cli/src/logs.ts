@@ -1,7 +1,7 @@
 /** quorate logs [ID]: without an ID the story of the whole cluster, merged by time. */
 import { messageOf, readLog, sleep } from "@quorate/common";
 import { manage } from "@quorate/proto/management.ts";
-import { findNode, type OpenCluster, paths } from "./cluster/files.ts";
+import { findNode, type OpenCluster, paths, shardsOf } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
 import { grpcAddress } from "./sightings.ts";
 import {
@@ -18,6 +18,7 @@ export type LogOptions = {
   readonly postgres?: boolean;
   /** A line of JSON each. */
   readonly json?: boolean;
+  readonly shard?: string;
 };
 
 type LogSource = {
@@ -48,10 +49,11 @@ function sourcesOf(cluster: OpenCluster, id: string | undefined, options: LogOpt
     read: readComponentLine,
   });
   if (id === undefined) {
+    const supervisor = file.shards === undefined ? "supervisor" : `${file.cluster}/super`;
     return [
       ...(cluster.remote === true
         ? []
-        : [{ source: "supervisor", file: paths.supervisorLog(dir), read: readComponentLine }]),
+        : [{ source: supervisor, file: paths.supervisorLog(dir), read: readComponentLine }]),
       ...file.orchestrators.map((each) => orchestrator(each.id)),
       ...file.nodes.flatMap((each) => node(each.id, options.postgres === true)),
     ];
@@ -65,8 +67,7 @@ function sourcesOf(cluster: OpenCluster, id: string | undefined, options: LogOpt
   if (file.gateways.some((each) => each.id === id)) {
     return [{ source: id, file: paths.gatewayLog(dir, id), read: readComponentLine }];
   }
-  const known = [...file.nodes, ...file.orchestrators, ...file.gateways].map((each) => each.id).join(", ");
-  throw cliErrors.error("unknown_node", `there are no logs of "${id}": choose one of ${known}`);
+  return [];
 }
 
 class Tail {
@@ -108,7 +109,13 @@ class Tail {
 }
 
 export async function logs(cluster: OpenCluster, id: string | undefined, options: LogOptions): Promise<void> {
-  const tails = sourcesOf(cluster, id, options).map((source) => new Tail(source));
+  const shards = options.shard === undefined ? shardsOf(cluster) : [cluster];
+  const tails = shards.flatMap((each) => sourcesOf(each, id, options)).map((source) => new Tail(source));
+  if (tails.length === 0) {
+    const parts = shards.flatMap(({ file }) => [...file.nodes, ...file.orchestrators, ...file.gateways]);
+    const known = parts.map((each) => each.id).join(", ");
+    throw cliErrors.error("unknown_node", `there are no logs of "${id}": choose one of ${known}`);
+  }
   const next = async () => mergeStories(await Promise.all(tails.map((tail) => tail.next())));
   const story = await next();
   if (!tails.some(({ answers }) => answers)) {

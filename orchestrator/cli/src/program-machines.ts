@@ -1,7 +1,7 @@
 /** The verbs that put nodes on machines, and that give people and applications access. */
 import { secretNames } from "@quorate/proto/management.ts";
 import { Argument, type Command, Option } from "commander";
-import { findCluster, useContext } from "./cluster/target.ts";
+import { findCluster, findShardOrHome, findWhole, useContext } from "./cluster/target.ts";
 import { systemNodeDir } from "./machine/places.ts";
 import {
   group,
@@ -136,7 +136,11 @@ export function addAccess(program: Command, certs: Command): void {
     )
     .addOption(jsonOption())
     .action(async (name, options) =>
-      (await accounts()).printSecret(await findCluster(options), name, options.json === true),
+      (await accounts()).printSecret(
+        await (name === "backup" ? findCluster : findShardOrHome)(options),
+        name,
+        options.json === true,
+      ),
     );
   const groups = {
     database: group(
@@ -150,14 +154,14 @@ export function addAccess(program: Command, certs: Command): void {
   for (const what of ["database", "role"] as const) {
     verb(groups[what], "list", `list the ${what}s`, `quorate ${what} list`)
       .option("--json", "for programs: one JSON array")
-      .action(async (options) => (await accounts()).list(await findCluster(options), what));
+      .action(async (options) => (await accounts()).list(await findShardOrHome(options), what));
   }
   verb(groups.database, "create", "make a database", "quorate database create shop --owner shop")
     .argument("<name>", "the database")
     .option("--owner <role>", "its owner (default: app)")
     .addOption(jsonOption())
     .action(async (name: string, options) =>
-      (await accounts()).createDatabase(await findCluster(options), name, options.owner),
+      (await accounts()).createDatabase(await findWhole(options), name, options.owner),
     );
   for (const [word, how, summary] of [
     ["create", "create", "make a role that logs in with a password"],
@@ -168,7 +172,7 @@ export function addAccess(program: Command, certs: Command): void {
       .option("--password-file <file>", "- is standard input (default: make a password, and print it)")
       .addOption(jsonOption())
       .action(async (name: string, options) =>
-        (await accounts()).setRole(await findCluster(options), how, name, options),
+        (await accounts()).setRole(await findWhole(options), how, name, options),
       );
   }
 }

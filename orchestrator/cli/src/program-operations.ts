@@ -3,7 +3,7 @@
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
 import { resolveDir } from "./cluster/files.ts";
-import { findCluster, type Target } from "./cluster/target.ts";
+import { findCluster, findShardOrHome, findWhole, type Target } from "./cluster/target.ts";
 import { addAccess } from "./program-machines.ts";
 import { group, hostNames, jsonOption, localVerb, positiveInteger, setting, verb } from "./program-parts.ts";
 import { answerDone } from "./voice.ts";
@@ -97,7 +97,7 @@ function addCertificates(program: Command): void {
     .action(async (options) => {
       const { certsRenew } = await import("./certs.ts");
       const { renewOnNodes } = await import("./accounts.ts");
-      const cluster = await findCluster(options);
+      const cluster = await findWhole(options);
       await (cluster.file.joined === true
         ? renewOnNodes(cluster, options)
         : certsRenew(cluster.dir, options));
@@ -208,7 +208,7 @@ function addClusterOperations(cluster: Command): void {
     "quorate cluster settings",
   )
     .addOption(jsonOption())
-    .action(async (options) => (await import("./settings.ts")).listSettings(await findCluster(options)));
+    .action(async (options) => (await import("./settings.ts")).listSettings(await findShardOrHome(options)));
   planned(
     verb(
       cluster,
@@ -258,7 +258,7 @@ function addClusterOperations(cluster: Command): void {
     .action(async (given: Record<string, string>, { value, unset, ...options }) => {
       const { changeSettings } = await import("./settings.ts");
       await perform(
-        changeSettings(await findCluster(options), { value: { ...value, ...given }, unset }, options),
+        changeSettings(await findWhole(options), { value: { ...value, ...given }, unset }, options),
         options,
       );
     });

@@ -52,7 +52,10 @@ export function withAddress(command: Command): Command {
 
 /** About a cluster anywhere. */
 export function verb(program: Command, name: string, summary: string, example: string): Command {
-  return withAddress(localVerb(program, name, summary, example));
+  return withAddress(localVerb(program, name, summary, example)).option(
+    "--shard <name>",
+    "which shard, if the cluster has several",
+  );
 }
 
 export function group(program: Command, name: string, summary: string, example: string): Command {

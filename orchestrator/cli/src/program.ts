@@ -11,9 +11,10 @@ import {
   defaultZones,
   parseBasePort,
   parseNodeCount,
+  parseShardCount,
   parseZones,
 } from "./cluster/plan.ts";
-import { findCluster, type Target } from "./cluster/target.ts";
+import { findCluster, findShardOrHome, type Target } from "./cluster/target.ts";
 import type { OperatorAction } from "./node-control.ts";
 import { addMachines } from "./program-machines.ts";
 import { addOperations } from "./program-operations.ts";
@@ -68,6 +69,11 @@ function addRunning(program: Command): void {
   )
     .addOption(
       new Option("--nodes <count>", `number of nodes (default: ${defaultNodes})`).argParser(parseNodeCount),
+    )
+    .addOption(
+      new Option("--shards <count>", "preview: this many shards, each with --nodes nodes (new cluster)")
+        .argParser(parseShardCount)
+        .conflicts(["gateway", "asMachines"]),
     )
     .addOption(
       new Option("--zones <names>", `zones, used in turn (default: ${defaultZones.join(",")})`).argParser(
@@ -148,7 +154,7 @@ function addLooking(program: Command, exit: Exit): void {
     .option("--json", "for programs: one JSON object per line")
     .action(async (id: string | undefined, options) => {
       const { logs } = await import("./logs.ts");
-      await logs(await findCluster(options), id, options);
+      await logs(await findShardOrHome(options), id, options);
     });
 }
 
@@ -206,7 +212,7 @@ function addConnecting(program: Command, exit: Exit): void {
     .addOption(jsonOption())
     .action(async (options) => {
       const { url } = await import("./connect.ts");
-      await url(await findCluster(options), options);
+      await url(await findShardOrHome(options), options);
     });
   verb(program, "psql", "open psql on the leader", "quorate psql -- -c 'select pg_is_in_recovery()'")
     .addOption(roleOption())
@@ -217,7 +223,7 @@ function addConnecting(program: Command, exit: Exit): void {
     .passThroughOptions()
     .action(async (args: string[], options) => {
       const { psql } = await import("./connect.ts");
-      exit(await psql(await findCluster(options), options, args));
+      exit(await psql(await findShardOrHome(options), options, args));
     });
 }
 

@@ -24,7 +24,7 @@ import {
   paths,
   writeCluster,
 } from "./cluster/files.ts";
-import { allPorts, basePortOf, planCluster } from "./cluster/plan.ts";
+import { allPorts, basePortOf, planCluster, shardStride } from "./cluster/plan.ts";
 import { isPortFree } from "./cluster/processes.ts";
 import { cliErrors } from "./error-codes.ts";
 import { restoreFirstNode } from "./restore-node.ts";
@@ -208,8 +208,10 @@ function newPlan(original: OpenCluster, request: RestoreRequest) {
     nodes: request.nodes ?? file.nodes.length,
     zones: [...new Set(file.nodes.map(({ zone }) => zone))],
     policy: file.policy,
-    basePort: request.basePort ?? oldBase + portDistance,
-    gateway: file.gateways.length > 0 || file.joined === true,
+    basePort:
+      request.basePort ??
+      oldBase + portDistance + (file.shards?.length ?? 0) * shardStride(file.nodes.length),
+    gateway: file.shards === undefined && (file.gateways.length > 0 || file.joined === true),
   });
   return { ...plan, app: { ...plan.app, user: file.app.user, database: file.app.database } };
 }
@@ -323,6 +325,11 @@ async function restoreInto(
       `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
     );
     say(`  quorate up --dir ${dir}`);
+    if (original.file.shards !== undefined) {
+      say(
+        `It has only the rows of ${original.file.cluster}, and can't take that shard's place: see docs/scale-out.md.`,
+      );
+    }
     const { label } = found.plan.backup;
     return { cluster: plan.cluster, dir, backup: label, ...identity };
   } catch (error) {

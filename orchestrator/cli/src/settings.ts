@@ -10,14 +10,14 @@ import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.t
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
-import type { OpenCluster } from "./cluster/files.ts";
+import { type OpenCluster, shardsOf } from "./cluster/files.ts";
 import { unsetInFiles } from "./cluster/membership.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
 import { bad } from "./machine/places.ts";
 import { restartAll, startAgain, whole } from "./rolling.ts";
-import { askLeader } from "./sightings.ts";
+import { askLeader, leaderNode } from "./sightings.ts";
 import { answer, say } from "./voice.ts";
 
 export type SettingsChange = { readonly value: Settings; readonly unset: readonly string[] };
@@ -153,7 +153,20 @@ export async function changeSettings(
     throw bad("say what to change: --value name=value, or --unset name");
   }
   const lower = { value, unset: unset.map((name) => name.toLowerCase()) };
-  await withSession(cluster, (session) => change(session, cluster, lower, options));
+  const shards = shardsOf(cluster);
+  const many = shards.length > 1;
+  // Nothing is changed unless all shards can take part.
+  await Promise.all(many ? shards.map(leaderNode) : []);
+  for (const shard of options.dryRun === true ? [cluster] : shards) {
+    await withSession(shard, (session) => change(session, shard, lower, options)).catch((error: unknown) => {
+      if (shard !== shards[0] && shard !== cluster) {
+        say(
+          `The shards before ${shard.file.cluster} have the new settings. Run the command again, so that all have the same.`,
+        );
+      }
+      throw error;
+    });
+  }
 }
 
 /** quorate cluster settings */

@@ -95,7 +95,7 @@ export async function leaderNode(cluster: OpenCluster): Promise<ClusterNode> {
   if (picture.leader === null) {
     throw cliErrors.error(
       "no_leader",
-      'no node leads the cluster at the moment: see "quorate status", and "quorate logs" for the reason',
+      `no node leads ${cluster.file.shards === undefined ? "the cluster" : cluster.file.cluster} at the moment: see "quorate status", and "quorate logs" for the reason`,
     );
   }
   return findNode(cluster, picture.leader);

@@ -2,8 +2,8 @@
 import { codeOf, messageOf } from "@quorate/common";
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import { shareConnections } from "@quorate/proto";
-import type { OpenCluster } from "./cluster/files.ts";
-import { findCluster, type Target } from "./cluster/target.ts";
+import { homeDirOf, type OpenCluster } from "./cluster/files.ts";
+import { findShardOrHome, type Target } from "./cluster/target.ts";
 import { describeAll, grpcAddress, isDown, sightingOf, takePicture } from "./sightings.ts";
 import { versionLines, warningsOf } from "./versions.ts";
 import { type ClusterPicture, formatPicture, pictureJson, pictureOf } from "./view.ts";
@@ -15,7 +15,7 @@ export async function status(options: Target & { json?: boolean; watch?: boolean
   if (options.watch !== true) {
     shareConnections();
   }
-  const cluster = await findCluster(options).catch((error: unknown) => {
+  const cluster = await findShardOrHome(options).catch((error: unknown) => {
     if (codeOf(error) !== "node_unreachable") {
       throw error;
     }
@@ -24,8 +24,12 @@ export async function status(options: Target & { json?: boolean; watch?: boolean
   if (cluster === undefined) {
     return exitNotRunning;
   }
-  const { dir, remote } = cluster;
+  const { remote } = cluster;
   const json = options.json === true;
+  if (cluster.file.shards !== undefined && options.shard === undefined) {
+    const { showShards, watchShards } = await import("./shards/status.ts");
+    return options.watch === true ? watchShards(cluster, json).then(() => 0) : showShards(cluster, json);
+  }
   if (options.watch === true) {
     await watchUntilSignal(cluster, json);
     return 0;
@@ -37,7 +41,9 @@ export async function status(options: Target & { json?: boolean; watch?: boolean
     isDown(picture) &&
     picture.nodes.every(({ diskFull }) => diskFull === null)
   ) {
-    console.log(`cluster ${picture.cluster}: not running. Start it with: quorate up --dir ${dir}`);
+    console.log(
+      `cluster ${picture.cluster}: not running. Start it with: quorate up --dir ${homeDirOf(cluster)}`,
+    );
     return exitNotRunning;
   }
   const warnings = warningsOf(picture, described);

@@ -3,7 +3,7 @@
 import { spawn } from "node:child_process";
 import { existsSync, openSync, readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { guardedGet, isAlive, poll } from "@quorate/common";
+import { guardedGet, isAlive, poll, sendSignal } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { type BroughtUp, bringUp, cohortNodes } from "./bring-up.ts";
@@ -19,7 +19,9 @@ import {
   type OpenCluster,
   openCluster,
   openDirToPostgres,
+  openWhole,
   paths,
+  shardsOf,
   updateBinDir,
   writeCluster,
 } from "./cluster/files.ts";
@@ -50,13 +52,14 @@ const gatewayStartTimeoutMs = 20_000;
 const healthTimeoutMs = 2_000;
 
 const progress = say;
+const withShards = () => import("./shards/up.ts");
 
 /** All that can be refused is refused here, before anything is built or written. */
 async function checkRequest(request: UpRequest): Promise<void> {
   const { dir } = request;
   checkPostgresUser();
   if (clusterExists(dir)) {
-    const { file } = openCluster(dir);
+    const { file } = openWhole(dir);
     const difference = contradiction(file, request);
     if (difference === undefined) {
       return;
@@ -80,7 +83,8 @@ async function checkRequest(request: UpRequest): Promise<void> {
   const planned = planCluster({ ...request, cluster: clusterName, binDir: "/" });
   rulesetFor(request.policy ?? defaultPolicy, cohortNodes(planned), 1);
   checkReachable(dir);
-  for (const { port, purpose } of allPorts(planned)) {
+  const plans = request.shards === undefined ? [planned] : (await withShards()).planShards(request, "/");
+  for (const { port, purpose } of plans.flatMap(allPorts)) {
     if (await isPortFree(planned.host, port)) {
       continue;
     }
@@ -92,11 +96,16 @@ async function checkRequest(request: UpRequest): Promise<void> {
 }
 
 /** Without the key no backup can be read: it is shown once, to be kept elsewhere. */
-function showRepositoryKey(dir: string, backup: BackupConfigInput): void {
+function showRepositoryKey(cluster: OpenCluster, backup: BackupConfigInput): void {
+  const { dir } = cluster;
   const file = paths.repositoryKey(dir);
   const { repository } = backup;
   const where = repository.type === "s3" ? `bucket ${repository.bucket}` : repository.path;
-  const place = isUsual(backup) ? paths.repository(dir) : where;
+  const place = isUsual(backup)
+    ? shardsOf(cluster)
+        .map((each) => paths.repository(each.dir))
+        .join(", ")
+    : where;
   progress(`Backups go to ${place}, encrypted. Keep a copy of the key (${file}) elsewhere:`);
   progress(`  ${readFileSync(file, "utf8").trim()}`);
 }
@@ -109,7 +118,10 @@ async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
   const binDir = await postgresPrograms();
   const { dir, settings = {} } = request;
   if (clusterExists(dir)) {
-    return updateBinDir(openCluster(dir), binDir);
+    for (const shard of shardsOf(openCluster(dir))) {
+      updateBinDir(shard, binDir);
+    }
+    return openCluster(dir);
   }
   const plan = planCluster({ ...request, cluster: clusterName, binDir });
   if (plan.joined === true) {
@@ -120,10 +132,13 @@ async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
   }
   const backup =
     request.backup === false ? undefined : backupSection(backupFile(request), await pgbackrestProgram());
-  const cluster = writeCluster(dir, plan, settings, backup);
+  const cluster =
+    request.shards === undefined
+      ? writeCluster(dir, plan, settings, backup)
+      : (await withShards()).writeShards(request, binDir, backup);
   openDirToPostgres(dir);
   if (backup !== undefined && hasOwnKey(backup)) {
-    showRepositoryKey(dir, backup);
+    showRepositoryKey(cluster, backup);
   }
   return cluster;
 }
@@ -187,21 +202,27 @@ async function bringUpMachines(cluster: OpenCluster): Promise<BroughtUp> {
 export async function up(request: UpRequest): Promise<void> {
   await checkRequest(request);
   const cluster = await prepareFiles(request);
-  const running = supervisorPid(request.dir);
-  const foreground = !request.detach && running === undefined;
-  if (running === undefined) {
-    progress(`starting ${cluster.file.nodes.length} nodes in ${request.dir}`);
-    await startSupervisor(request.dir, foreground);
+  const shards = shardsOf(cluster);
+  const sharded = shards.length > 1 ? await withShards() : undefined;
+  sharded?.introduce(shards);
+  const stopped = shards.filter(({ dir }) => supervisorPid(dir) === undefined);
+  const ranAlready = stopped.length < shards.length;
+  const foreground = !request.detach && !ranAlready;
+  for (const { dir, file } of stopped) {
+    progress(`starting ${file.nodes.length} nodes in ${dir}`);
+    await startSupervisor(dir, foreground);
   }
   const interrupted = foreground ? signalled() : new Promise<never>(() => undefined);
   let said = progress;
   const outcome = await Promise.race([
-    cluster.file.joined === true ? bringUpMachines(cluster) : bringUp(cluster, (line) => said(line)),
+    cluster.file.joined === true
+      ? bringUpMachines(cluster)
+      : (sharded?.bringUpShards ?? bringUp)(cluster, (line) => said(line)),
     interrupted.then(() => "interrupted" as const),
   ]);
   if (outcome === "interrupted") {
     said = () => undefined;
-    await stopSupervisor(request.dir);
+    await stopSupervisors(shards);
     return;
   }
   await gatewayListens(cluster);
@@ -211,24 +232,25 @@ export async function up(request: UpRequest): Promise<void> {
     leader: outcome.leader,
     url: gatewayUrl(cluster) ?? appUrl(cluster, findNode(cluster, outcome.leader)),
     readUrl: gatewayUrl(cluster, "read") ?? null,
-    ranAlready: running !== undefined,
+    ranAlready,
+    ...(sharded && { shards: cluster.file.shards }),
   });
   if (!foreground) {
-    if (running !== undefined) {
+    if (ranAlready) {
       progress(`It was already running. Stop it with: quorate down --dir ${request.dir}`);
     }
     return;
   }
   const url = gatewayUrl(cluster) ?? appUrl(cluster, findNode(cluster, outcome.leader));
   if (process.stdout.isTTY) {
-    await watchUntilSignal(cluster, false, `\n${url}\nCtrl-C stops the cluster.\n`);
+    await (sharded?.watchShards ?? watchUntilSignal)(cluster, false, `\n${url}\nCtrl-C stops the cluster.\n`);
   } else {
     progress("Running until this process is stopped.");
     // A signal handler alone doesn't keep Node running.
     const awake = setInterval(() => undefined, 60_000);
     await interrupted.finally(() => clearInterval(awake));
   }
-  await stopSupervisor(request.dir);
+  await stopSupervisors(shards);
 }
 
 /** A cluster without its front door is a cluster all the same: then that is said. */
@@ -258,11 +280,17 @@ function announce(cluster: OpenCluster, leader: string): void {
   const direct = appUrl(cluster, findNode(cluster, leader));
   const url = gatewayUrl(cluster);
   progress("");
-  progress(`The cluster is up, and ${leader} leads. Connect with`);
+  const { shards } = cluster.file;
+  progress(
+    `${shards === undefined ? `The cluster is up, and ${leader} leads` : `All ${shards.length} shards are up`}. Connect with`,
+  );
   progress("");
   progress(`  ${url ?? direct}`);
   progress("");
-  if (url === undefined) {
+  if (shards !== undefined) {
+    progress("Shards are a preview: docs/scale-out.md says what works.");
+  }
+  if (url === undefined || shards !== undefined) {
     return;
   }
   progress(`This address always leads to the leader. For reads on followers: ${gatewayUrl(cluster, "read")}`);
@@ -275,13 +303,18 @@ function announce(cluster: OpenCluster, leader: string): void {
   progress(`Without the gateway, to the present leader: ${direct}`);
 }
 
-async function stopSupervisor(dir: string): Promise<void> {
-  const pid = supervisorPid(dir);
-  if (pid === undefined) {
+/** Home has the gateway, so it stops first. */
+async function stopSupervisors(shards: readonly OpenCluster[]): Promise<void> {
+  const pids = shards.flatMap(({ dir }) => supervisorPid(dir) ?? []);
+  if (pids.length === 0) {
     return;
   }
   progress("stopping the cluster …");
-  process.kill(pid, "SIGTERM");
-  await poll(() => !isAlive(pid), { what: "the cluster to stop", timeoutMs: stopTimeoutMs });
+  for (const group of [pids.slice(0, 1), pids.slice(1)]) {
+    for (const pid of group) {
+      sendSignal(pid, "SIGTERM");
+    }
+    await poll(() => !group.some(isAlive), { what: "the cluster to stop", timeoutMs: stopTimeoutMs });
+  }
   progress("The cluster has stopped.");
 }

@@ -324,6 +324,16 @@ function noteOf(node: NodePicture): string {
   return "";
 }
 
+export function formatTable(rows: readonly (readonly string[])[]): string[] {
+  const widths = (rows[0] ?? []).map((_, column) => Math.max(...rows.map((row) => row[column]?.length ?? 0)));
+  return rows.map((row) =>
+    row
+      .map((cell, i) => cell.padEnd(widths[i] ?? 0))
+      .join("  ")
+      .trimEnd(),
+  );
+}
+
 export function formatPicture(picture: ClusterPicture): string {
   const { cluster, leader, term, commitLsn, ruleset } = picture;
   const columns = columnsOf(picture.nodes);
@@ -331,13 +341,6 @@ export function formatPicture(picture: ClusterPicture): string {
     columns.map(([title]) => title),
     ...picture.nodes.map((node) => columns.map(([, value]) => value(node))),
   ];
-  const widths = columns.map((_, column) => Math.max(...rows.map((row) => row[column]?.length ?? 0)));
-  const table = rows.map((row) =>
-    row
-      .map((cell, i) => cell.padEnd(widths[i] ?? 0))
-      .join("  ")
-      .trimEnd(),
-  );
   const alarms = alarmsOn(picture);
   const none = isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
   const rules = ruleset === null ? "no ruleset" : `ruleset ${ruleset.version} (${ruleset.policy})`;
@@ -348,7 +351,7 @@ export function formatPicture(picture: ClusterPicture): string {
       : `cluster ${cluster}: ${leader === null ? none : `leader ${leader}`}, term ${term}, ` +
         `commit LSN ${commitLsn ?? "-"}, ${rules}`,
     "",
-    ...table,
+    ...formatTable(rows),
     ...adviceOn(picture),
     ...(picture.backup === null ? [] : ["", ...formatBackupPicture(picture.backup, Date.now())]),
   ].join("\n");

@@ -49,6 +49,8 @@ export function resolveDir(option: string | undefined): string {
 
 export const paths = {
   clusterFile: (dir: string): string => path.join(dir, "cluster.json"),
+  /** Of the shards besides home. Each is the directory of a cluster. */
+  shards: (dir: string): string => path.join(dir, "shards"),
   secrets: (dir: string): string => path.join(dir, "secrets"),
   node: (dir: string, id: string): string => path.join(dir, "nodes", id),
   sidecarConfig: (dir: string, id: string): string => path.join(dir, "nodes", id, "sidecar.json"),
@@ -96,6 +98,33 @@ export function openCluster(dir: string): OpenCluster {
   }
   const file = loadClusterFile(paths.clusterFile(dir));
   return known({ dir, file });
+}
+
+/** Home's directory, which holds those of the other shards. Without shards, the cluster's own. */
+export function homeDirOf({ dir, file: { cluster, shards } }: OpenCluster): string {
+  return shards === undefined || shards[0] === cluster ? dir : path.resolve(dir, "../..");
+}
+
+export function shardDir(homeDir: string, shards: readonly string[], name: string): string {
+  return name === shards[0] ? homeDir : path.join(paths.shards(homeDir), name);
+}
+
+/** All shards, home first. A cluster without shards is the only one. */
+export function shardsOf(cluster: OpenCluster): OpenCluster[] {
+  const { shards } = cluster.file;
+  return shards?.map((name) => openCluster(shardDir(homeDirOf(cluster), shards, name))) ?? [cluster];
+}
+
+/** For commands that start or stop all shards. */
+export function openWhole(dir: string): OpenCluster {
+  const cluster = openCluster(dir);
+  if (homeDirOf(cluster) !== dir) {
+    throw cliErrors.error(
+      "wrong_shard",
+      `${dir} is only the shard ${cluster.file.cluster}, but this command is for all: use --dir ${homeDirOf(cluster)}`,
+    );
+  }
+  return cluster;
 }
 
 /** This process may talk to the cluster's nodes. */
@@ -148,7 +177,7 @@ export function writeCluster(
     writeJson(paths.sidecarConfig(dir, node.id), sidecarConfigFor(file, node, settings, backup));
   }
   writeOrchestratorConfigs(dir, file);
-  if (file.gateways.length > 0) {
+  if (file.gateways.length > 0 || file.shards !== undefined) {
     const password = path.join(paths.secrets(dir), "gateway.password");
     writeSecret(password);
     letPostgresRead(paths.secrets(dir), 0o710);

@@ -41,8 +41,15 @@ export function planNode(
   if (wish.id !== undefined && ids.has(wish.id)) {
     throw orchestratorErrors.error("bad_option", `there is already a node ${wish.id}: choose another name`);
   }
+  const prefix = file.shards === undefined ? "n" : `${file.cluster}n`;
+  if (file.shards !== undefined && wish.id?.startsWith(prefix) === false) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `the names of this shard's nodes begin with ${prefix}: choose another name`,
+    );
+  }
   let number = file.nodes.length + 1;
-  while (ids.has(`n${number}`)) {
+  while (ids.has(`${prefix}${number}`)) {
     number += 1;
   }
   const first = file.nodes[0];
@@ -64,7 +71,7 @@ export function planNode(
     return above;
   };
   return {
-    id: nodeId(wish.id ?? `n${number}`),
+    id: nodeId(wish.id ?? `${prefix}${number}`),
     zone: wish.zone ?? emptiestZone(file.nodes),
     region: first.region,
     host: first.host,

@@ -8,6 +8,7 @@ import { portsFrom } from "../machine/places.ts";
 
 export type UpOptions = {
   readonly nodes?: number;
+  readonly shards?: number;
   readonly zones?: readonly string[];
   readonly policy?: string;
   readonly basePort?: number;
@@ -28,6 +29,7 @@ export const defaultZones: readonly string[] = ["a", "b", "c"];
 export const defaultPolicy = "majority";
 export const defaultBasePort = 5500;
 export const maxNodes = 20;
+export const maxShards = 64;
 
 const zonePattern = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 const host = "127.0.0.1";
@@ -36,6 +38,17 @@ export function parseNodeCount(text: string): number {
   const count = Number(text);
   if (!Number.isInteger(count) || count < 1 || count > maxNodes) {
     throw orchestratorErrors.error("bad_option", `--nodes ${text}: use a whole number from 1 to ${maxNodes}`);
+  }
+  return count;
+}
+
+export function parseShardCount(text: string): number {
+  const count = Number(text);
+  if (!Number.isInteger(count) || count < 2 || count > maxShards) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `--shards ${text}: use a whole number from 2 to ${maxShards}`,
+    );
   }
   return count;
 }
@@ -75,6 +88,9 @@ export function parseBasePort(text: string): number {
 export function portStride(nodes: number): number {
   return nodes < 10 ? 10 : 30;
 }
+
+/** Distance between the first ports of two shards. */
+export const shardStride = (nodes: number): number => 6 * portStride(nodes);
 
 export function planCluster(input: PlanInput): ClusterFile {
   const plan = planParts(input);
@@ -165,7 +181,9 @@ export function sidecarConfigFor(
       database: cluster.app.database,
       passwordFile: `../../${cluster.app.passwordFile}`,
     },
-    ...(cluster.gateways.length === 0 ? {} : { gateway: { passwordFile: "../../secrets/gateway.password" } }),
+    ...(cluster.gateways.length === 0 && cluster.shards === undefined
+      ? {}
+      : { gateway: { passwordFile: "../../secrets/gateway.password" } }),
   };
 }
 
@@ -191,7 +209,10 @@ export function allPorts(cluster: ClusterFile): { port: number; purpose: string 
 
 /** What the options ask for that the existing cluster is not; undefined when they agree. */
 export function contradiction(existing: ClusterFile, options: UpOptions): string | undefined {
-  const { nodes } = existing;
+  const { nodes, shards } = existing;
+  if (options.shards !== undefined && options.shards !== shards?.length) {
+    return `it has ${shards?.length ?? "no"} shards, but --shards says ${options.shards}`;
+  }
   if (options.nodes !== undefined && options.nodes !== nodes.length) {
     return `it has ${nodes.length} nodes, but --nodes says ${options.nodes}`;
   }

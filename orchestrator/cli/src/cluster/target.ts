@@ -15,9 +15,22 @@ import { cliErrors } from "../error-codes.ts";
 import { nodeDir, parseAddresses, systemNodeDir } from "../machine/places.ts";
 import { grpcAddress } from "../sightings.ts";
 import { answer, say } from "../voice.ts";
-import { clusterExists, type OpenCluster, openCluster, paths, resolveDir, writeJson } from "./files.ts";
+import {
+  clusterExists,
+  type OpenCluster,
+  openCluster,
+  paths,
+  resolveDir,
+  shardsOf,
+  writeJson,
+} from "./files.ts";
 
-export type Target = { readonly at?: string; readonly cert?: string; readonly dir?: string };
+export type Target = {
+  readonly at?: string;
+  readonly cert?: string;
+  readonly dir?: string;
+  readonly shard?: string;
+};
 
 const contextSchema = z.union([
   z.object({ sidecars: z.array(z.string()).min(1), cert: z.string() }),
@@ -150,7 +163,45 @@ function mayHideNode(): boolean {
   }
 }
 
+/** For a command that is about one cluster. Of several shards, it needs the name of one. */
 export async function findCluster(target: Target): Promise<OpenCluster> {
+  const cluster = await findShardOrHome(target);
+  const { shards } = cluster.file;
+  if (shards !== undefined && target.shard === undefined) {
+    throw cliErrors.error(
+      "wrong_shard",
+      `this command is for one shard: add --shard with one of ${shards.join(", ")}`,
+    );
+  }
+  return cluster;
+}
+
+/** For a command that would make shards differ. */
+export async function findWhole(target: Target): Promise<OpenCluster> {
+  const cluster = await findShardOrHome(target);
+  if (target.shard !== undefined) {
+    throw cliErrors.error(
+      "wrong_shard",
+      "this command is for all shards, because they must not differ: leave out --shard",
+    );
+  }
+  return cluster;
+}
+
+/** For a command that works with and without --shard. */
+export async function findShardOrHome(target: Target): Promise<OpenCluster> {
+  const cluster = await findNamed(target);
+  const { shards } = cluster.file;
+  const { shard = shards?.[0] } = target;
+  const found = shard === undefined ? cluster : shards && shardsOf(cluster)[shards.indexOf(shard)];
+  if (found === undefined) {
+    const known = shards === undefined ? "this cluster has none" : `the shards are ${shards.join(", ")}`;
+    throw cliErrors.error("wrong_shard", `there is no shard "${shard}": ${known}`);
+  }
+  return found;
+}
+
+async function findNamed(target: Target): Promise<OpenCluster> {
   refuseToGuess(target);
   const context = contextOf(target);
   if ("dir" in context) {
@@ -179,7 +230,7 @@ export async function findCluster(target: Target): Promise<OpenCluster> {
 /** quorate context */
 export async function useContext(target: Target): Promise<void> {
   const context = contextOf(target);
-  const { file } = await findCluster(target);
+  const { file } = await findShardOrHome(target);
   const saves = (target.at ?? target.dir) !== undefined;
   if (saves) {
     saveContext("dir" in context ? context : { ...context, sidecars: file.nodes.map(grpcAddress) });

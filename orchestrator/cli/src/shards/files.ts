@@ -1,0 +1,88 @@
+/** The files of a local cluster with shards. Each shard has a cluster's directory; home's holds the others. */
+import { copyFileSync, mkdirSync, readdirSync, readFileSync } from "node:fs";
+import path from "node:path";
+import { isDeepStrictEqual } from "node:util";
+import { livePid, sendSignal } from "@quorate/common";
+import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
+import {
+  homeDirOf,
+  type OpenCluster,
+  openCluster,
+  openDirToPostgres,
+  paths,
+  shardDir,
+  shardsOf,
+  writeCluster,
+  writeJson,
+} from "../cluster/files.ts";
+import type { UpRequest } from "../up.ts";
+import { planShards, shardSettings } from "./plan.ts";
+
+/** All shards get the same secrets. Home is written last, because its cluster.json says that all are there. */
+export function writeShards(request: UpRequest, binDir: string, backup?: BackupConfigInput): OpenCluster {
+  const plans = planShards(request, binDir);
+  const names = plans.map(({ cluster }) => cluster);
+  let model: string | undefined;
+  for (const plan of plans.toReversed()) {
+    const dir = shardDir(request.dir, names, plan.cluster);
+    mkdirSync(dir, { recursive: true, mode: 0o755 });
+    mkdirSync(paths.secrets(dir), { mode: 0o700 });
+    if (model !== undefined) {
+      copySecrets(model, dir);
+    }
+    // In a common repository, each shard needs its own stanza. By default that is its name.
+    const own =
+      backup?.stanza === undefined ? backup : { ...backup, stanza: `${backup.stanza}-${plan.cluster}` };
+    model = writeCluster(dir, plan, shardSettings(request.settings ?? {}), own).dir;
+    openDirToPostgres(dir);
+  }
+  openDirToPostgres(paths.shards(request.dir));
+  return openCluster(request.dir);
+}
+
+function copySecrets(from: string, to: string): void {
+  for (const name of readdirSync(paths.secrets(from))) {
+    copyFileSync(path.join(paths.secrets(from), name), path.join(paths.secrets(to), name));
+  }
+}
+
+function putShards(file: string, shards: readonly object[]): void {
+  const before = JSON.parse(readFileSync(file, "utf8")) as { shards?: unknown };
+  if (!isDeepStrictEqual(before.shards, shards)) {
+    writeJson(file, { ...before, shards });
+  }
+}
+
+/** Tells each sidecar and the gateway where the other shards are. */
+export function introduce(shards: readonly OpenCluster[]): void {
+  for (const { dir, file } of shards) {
+    const others = shards
+      .filter((other) => other.dir !== dir)
+      .map(({ file: { cluster, nodes } }) => ({
+        name: cluster,
+        sidecars: nodes.map(({ id, host, ports }) => ({ id, host, grpcPort: ports.grpc })),
+      }));
+    for (const { id } of file.nodes) {
+      putShards(paths.sidecarConfig(dir, id), others);
+    }
+    for (const { id } of file.gateways) {
+      putShards(
+        paths.gatewayConfig(dir, id),
+        others.map(({ name, sidecars }) => ({
+          name,
+          sidecars: sidecars.map(({ id: _, ...place }) => place),
+        })),
+      );
+    }
+  }
+}
+
+/** Sidecars notice their new files by themselves. The gateway is told by home's supervisor. */
+export function nodesHaveChanged(shard: OpenCluster): void {
+  introduce(shardsOf(shard));
+  const home = homeDirOf(shard);
+  const supervisor = livePid(paths.supervisorPid(home), home);
+  if (home !== shard.dir && supervisor !== undefined) {
+    sendSignal(supervisor, "SIGHUP");
+  }
+}

@@ -1,0 +1,61 @@
+/** quorate status, if the cluster has shards. */
+import { sleep } from "@quorate/common";
+import { ShardsClient } from "@quorate/proto/shards.ts";
+import { findNode, type OpenCluster, shardsOf } from "../cluster/files.ts";
+import { describeAll, grpcAddress, isDown, takePicture } from "../sightings.ts";
+import { exitNotRunning } from "../status.ts";
+import { warningsOf } from "../versions.ts";
+import { formatShards, type ShardPicture, shardsJson } from "./view.ts";
+
+const askTimeoutMs = 3_000;
+const watchMs = 1_000;
+
+async function lookAt(shard: OpenCluster): Promise<ShardPicture> {
+  const [picture, described] = await Promise.all([takePicture(shard), describeAll(shard)]);
+  const warnings = warningsOf(picture, described);
+  if (picture.leader === null) {
+    return { picture, inDoubt: null, warnings };
+  }
+  const client = new ShardsClient(grpcAddress(findNode(shard, picture.leader)));
+  const reply = await client.call("doubts", {}, askTimeoutMs).catch(() => undefined);
+  client.close();
+  return { picture, inDoubt: reply?.doubts ?? null, warnings };
+}
+
+const lookAtAll = (home: OpenCluster): Promise<ShardPicture[]> => Promise.all(shardsOf(home).map(lookAt));
+
+/** Returns the exit code. */
+export async function showShards(home: OpenCluster, json: boolean): Promise<number> {
+  const shards = await lookAtAll(home);
+  const down = shards.every(({ picture }) => isDown(picture));
+  if (json) {
+    console.log(shardsJson(shards, 2));
+  } else {
+    console.log(
+      down
+        ? `${shards.length} shards: not running. Start them with: quorate up --dir ${home.dir}`
+        : formatShards(shards),
+    );
+  }
+  return shards.every(({ picture }) => picture.nodes.every(({ problem }) => problem !== null))
+    ? exitNotRunning
+    : 0;
+}
+
+/** Shows each change, until a signal comes. */
+export async function watchShards(home: OpenCluster, json: boolean, footer = ""): Promise<void> {
+  const ended = new AbortController();
+  for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
+    process.once(signal, () => ended.abort());
+  }
+  let shown = "";
+  while (!ended.signal.aborted) {
+    const shards = await lookAtAll(home);
+    const page = json ? shardsJson(shards) : `${formatShards(shards)}\n`;
+    if (page !== shown) {
+      console.log(process.stdout.isTTY && !json ? `\x1b[H\x1b[2J${page}${footer}` : page);
+    }
+    shown = page;
+    await sleep(watchMs, ended.signal).catch(() => undefined);
+  }
+}
