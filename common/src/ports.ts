@@ -87,27 +87,32 @@ async function areFree(host: string, first: number, count: number): Promise<bool
 }
 
 /** The first of 59 free ports in a row. The sixtieth is held while this process lives, so that nobody else gets them. */
-async function reserveRange(from: number, to: number): Promise<number> {
+async function reserveRange(from: number, to: number, ranges = 1): Promise<number> {
   const host = "127.0.0.1";
   for (let attempt = 0; attempt < attempts; attempt++) {
-    const first = anyOf(from, to, rangeSize);
-    const reserved = await listen(host, first + rangeSize - 1);
-    if (reserved === undefined) {
-      continue;
+    const first = anyOf(from, to - (ranges - 1) * rangeSize, rangeSize);
+    const held: Server[] = [];
+    let free = true;
+    for (let at = first; free && at < first + ranges * rangeSize; at += rangeSize) {
+      const reserved = await listen(host, at + rangeSize - 1);
+      held.push(...(reserved === undefined ? [] : [reserved]));
+      free = reserved !== undefined && (await areFree(host, at, rangeSize - 1));
     }
-    if (await areFree(host, first, rangeSize - 1)) {
-      reserved.unref();
+    if (free) {
+      for (const reserved of held) {
+        reserved.unref();
+      }
       return first;
     }
-    await close(reserved);
+    await Promise.all(held.map(close));
   }
   throw noneFree();
 }
 
 /**
  * The first of 59 ports in a row on 127.0.0.1 (for a cluster) on which no program listens. No other caller of this
- * function gets them while this process lives, not even in another process.
+ * function gets them while this process lives, not even in another process. More `ranges` follow it, 60 apart.
  */
-export function freePortRange(): Promise<number> {
-  return reserveRange(firstRange, firstSingle);
+export function freePortRange(ranges = 1): Promise<number> {
+  return reserveRange(firstRange, firstSingle, ranges);
 }

@@ -1,0 +1,116 @@
+/** What `quorate up --shards` starts, in a temporary directory. Each shard is a TestCluster. */
+import { chmodSync, existsSync, mkdtempSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { gatewayUrl, openCluster, paths, shardDir } from "@quorate/cli/cluster/files.ts";
+import { shardStride } from "@quorate/cli/cluster/plan.ts";
+import { livePid } from "@quorate/cli/cluster/processes.ts";
+import { freePortRange, killTree, poll } from "@quorate/common";
+import { withClient } from "../checkers/contents.ts";
+import { type Teardown, tellIfFailed } from "../told.ts";
+import { quorate, type Run, TestCluster } from "./cluster.ts";
+
+export type ShardedClusterOptions = {
+  readonly shards?: number;
+  /** Of each shard; fewer than ten. */
+  readonly nodes?: number;
+  readonly backup?: boolean;
+};
+
+export class ShardedCluster {
+  readonly dir: string;
+  readonly names: readonly string[];
+  readonly #basePort: number;
+  readonly #options: Required<ShardedClusterOptions>;
+
+  private constructor(dir: string, basePort: number, options: Required<ShardedClusterOptions>) {
+    this.dir = dir;
+    this.names = Array.from({ length: options.shards }, (_, at) => `s${at + 1}`);
+    this.#basePort = basePort;
+    this.#options = options;
+  }
+
+  static async start(
+    test: Teardown,
+    { shards = 2, nodes = 1, backup = false }: ShardedClusterOptions = {},
+  ): Promise<ShardedCluster> {
+    const dir = mkdtempSync(path.join(tmpdir(), "quorate-"));
+    chmodSync(dir, 0o755);
+    const cluster = new ShardedCluster(dir, await freePortRange(shards), { shards, nodes, backup });
+    test.teardown(async () => {
+      await tellIfFailed(test, () => cluster.shard("s1").story());
+      await cluster.#clean();
+    });
+    await cluster.up();
+    return cluster;
+  }
+
+  /** Never rejects for the exit code. */
+  try(...args: string[]): Promise<Run> {
+    const own = args.includes("--") ? args.indexOf("--") : args.length;
+    return quorate(...args.toSpliced(own, 0, "--dir", this.dir));
+  }
+
+  /** A verb that must succeed. Returns what it said. */
+  async run(...args: string[]): Promise<string> {
+    const { code, stdout, stderr } = await this.try(...args);
+    if (code !== 0) {
+      throw new Error(`quorate ${args.join(" ")} failed:\n${stdout}\n${stderr}`);
+    }
+    return stdout;
+  }
+
+  up(): Promise<string> {
+    const { shards, nodes, backup } = this.#options;
+    const size = ["--shards", shards, "--nodes", nodes, "--base-port", this.#basePort].map(String);
+    return this.run("up", ...size, "--detach", ...(backup ? [] : ["--no-backup"]));
+  }
+
+  shard(name: string): TestCluster {
+    const basePort = this.#basePort + this.names.indexOf(name) * shardStride(this.#options.nodes);
+    return TestCluster.at(shardDir(this.dir, this.names, name), basePort);
+  }
+
+  /** Of the gateway. */
+  get url(): string {
+    return gatewayUrl(openCluster(this.dir)) ?? "";
+  }
+
+  /** As the superuser, on that shard's leader, even while that hands over. */
+  async query<Row = Record<string, unknown>>(name: string, sql: string, database = "app"): Promise<Row[]> {
+    const shard = this.shard(name);
+    const results = await withClient(
+      { ...shard.superuser(await shard.leader(), database), options: "-c quorate.control=on" },
+      (client) => client.query(sql),
+    );
+    return [results].flat().at(-1)?.rows ?? [];
+  }
+
+  /** The names of the prepared transactions of all shards. */
+  async prepared(): Promise<string[]> {
+    const each = this.names.map((name) =>
+      this.query<{ gid: string }>(name, "select gid from pg_prepared_xacts"),
+    );
+    return (await Promise.all(each)).flat().map(({ gid }) => gid);
+  }
+
+  async waitUntilWhole(timeoutMs = 120_000): Promise<void> {
+    await Promise.all(this.names.map((name) => this.shard(name).waitUntilWhole(timeoutMs)));
+  }
+
+  /** kill -9. Its supervisor starts another one. */
+  async killGateway(): Promise<void> {
+    const running = () => livePid(paths.gatewayPid(this.dir, "g1"));
+    killTree(await poll(running, { what: "the gateway to run", timeoutMs: 60_000 }));
+  }
+
+  /** Home comes last, because its directory holds the others. */
+  async #clean(): Promise<void> {
+    if (existsSync(paths.clusterFile(this.dir))) {
+      await this.try("down");
+    }
+    for (const name of this.names.toReversed()) {
+      await this.shard(name).clean();
+    }
+  }
+}

@@ -1,0 +1,102 @@
+/** The command line on real shards, from `up` to `down --purge`. */
+import { existsSync } from "node:fs";
+import { paths } from "@quorate/cli/cluster/files.ts";
+import { livePid } from "@quorate/cli/cluster/processes.ts";
+import { killTree } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import { test } from "tap";
+import { createMarks, shardsWithMark, stepsOf, untilResolved } from "./lib/by-hand.ts";
+
+test("two shards", async (t) => {
+  const cluster = await ShardedCluster.start(t);
+  const onEach = (sql: string, database?: string) =>
+    Promise.all(cluster.names.map((shard) => cluster.query(shard, sql, database)));
+  const verifiers = (role: string) => onEach(`select rolpassword from pg_authid where rolname = '${role}'`);
+  const isSharded = "select jsonb_array_length(quorate.map()->'shards') as shards";
+  const both = [[{ shards: 2 }], [{ shards: 2 }]];
+
+  await t.test("they are one database", async (t) => {
+    t.same(await onEach(isSharded), both);
+    const [home, other] = await verifiers("app");
+    t.same(other, home);
+    t.match(await cluster.run("status"), /^s1 +s1n1 .* home.*\ns2 +s2n1 /m);
+    t.match(await cluster.run("status", "--shard", "s2"), "cluster s2: leader s2n1");
+    t.equal((await cluster.run("url")).trim(), cluster.url);
+    t.equal((await cluster.run("url", "--shard", "s1")).trim(), cluster.shard("s1").url("s1n1"));
+    t.equal(await cluster.run("psql", "--", "-Atc", "select current_user"), "app\n");
+    t.match(await cluster.run("logs", "--lines", "1000"), /^(?=.* s1n1 )(?=.* s2n1 )/s);
+    t.match(await cluster.run("logs", "s2n1"), "s2n1/pg");
+    for (const words of [["switchover"], ["psql", "--superuser"], ["backup", "list"]]) {
+      t.match(await cluster.try(...words), { code: 1, stderr: /add --shard with one of s1, s2/ });
+    }
+  });
+
+  await t.test("roles, databases and settings change on all shards, or on none", async (t) => {
+    const { password } = JSON.parse(await cluster.run("role", "create", "shop", "--json"));
+    const [home, other] = await verifiers("shop");
+    t.same([other, home?.length], [home, 1]);
+    t.match(await cluster.try("role", "create", "shop"), { code: 1, stderr: /already exists/ });
+    t.same(await verifiers("shop"), [home, home]);
+    // As if the command had been interrupted after its first step.
+    await cluster.query("s1", "create database shop owner shop connection limit 0");
+    await cluster.run("database", "create", "shop", "--owner", "shop");
+    t.same(await onEach(isSharded, "shop"), both);
+    const url = Object.assign(new URL(cluster.url), { username: "shop", password, pathname: "/shop" });
+    await t.resolves(withClient(url.href, (client) => client.query("create table t (id int)")));
+    t.match(await cluster.try("database", "create", "shop"), { code: 1, stderr: /already exists/ });
+    await cluster.run("cluster", "set", "work_mem=7MB");
+    t.same((await onEach("show work_mem")).flat(), [{ work_mem: "7MB" }, { work_mem: "7MB" }]);
+
+    await cluster.run("node", "stop", "s2n1", "--force", "--shard", "s2");
+    for (const words of [
+      ["role", "create", "late"],
+      ["database", "create", "late"],
+      ["cluster", "set", "work_mem=8MB"],
+    ]) {
+      t.match(await cluster.try(...words), { code: 1, stderr: /no node leads s2/ });
+    }
+    await cluster.run("node", "start", "s2n1", "--shard", "s2");
+    const late =
+      "select from pg_roles where rolname = 'late' union all select from pg_database where datname = 'late'";
+    t.same(await onEach(late), [[], []]);
+  });
+
+  await t.test("a sequence gives each value once, on whichever shard", async (t) => {
+    await onEach("begin; set local quorate.everywhere = on; create sequence numbers; commit");
+    const draw = "select nextval('numbers')::int as n from generate_series(1, 5000)";
+    const values = [...(await onEach(draw)), ...(await onEach(draw))].flat().map(({ n }) => n);
+    t.equal(new Set(values).size, 20_000);
+  });
+
+  await t.test("up again: after a crash of everything, and with certificates", async (t) => {
+    await createMarks(cluster);
+    for (const shard of cluster.names.map((name) => cluster.shard(name))) {
+      const postmaster = shard.postmasterPid(shard.ids[0] ?? "");
+      killTree(livePid(paths.supervisorPid(shard.dir)) ?? postmaster);
+      killTree(postmaster);
+    }
+    t.match(await cluster.up(), "All 2 shards are up");
+    t.match(await cluster.try("up", "--shards", "3"), { code: 1, stderr: /it has 2 shards/ });
+    await cluster.run("down");
+    t.match(await cluster.try("status"), { code: 3, stdout: /not running/ });
+    await cluster.run("certs", "init");
+    await cluster.up();
+    t.match(cluster.url, "verify-full");
+    t.equal(await cluster.run("psql", "--", "-Atc", "create table later (id int)"), "CREATE TABLE\n");
+  });
+
+  await t.test("the other shards and the gateway follow a new node that leads", async (t) => {
+    await cluster.run("node", "add", "--shard", "s2");
+    await cluster.run("switchover", "--to", "s2n2", "--shard", "s2");
+    const steps = await stepsOf(cluster, "s1", "s2", 1);
+    await cluster.query("s2", `${steps.decide}; commit`);
+    await cluster.query("s1", steps.prepare);
+    await untilResolved(cluster);
+    t.same(await shardsWithMark(cluster, 1), ["s1", "s2"]);
+    t.equal(await cluster.run("psql", "--", "-Atc", "drop table later"), "DROP TABLE\n");
+  });
+
+  await cluster.run("down", "--purge");
+  t.notOk(existsSync(cluster.dir));
+});
