@@ -51,7 +51,6 @@ export function parseConfig(value: unknown, base = "."): Config {
 const untilRestart = [
   "listen",
   "server",
-  "shards",
   "metrics",
   "workers",
   "transport",
@@ -65,10 +64,19 @@ const untilRestart = [
 export function whileRunning(now: Config, fresh: Config): { config: Config; waiting: readonly string[] } {
   const { keepMs } = now.authentication;
   const kept = Object.fromEntries(untilRestart.map((name) => [name, now[name]]));
+  // The sidecars of a shard may change, as those of home may.
+  const fixed = ({ shards }: Config) => shards?.map(({ name, server }) => ({ name, server }));
+  const sameShards = isDeepStrictEqual(fixed(now), fixed(fresh));
   return {
-    config: { ...fresh, ...kept, authentication: { ...fresh.authentication, keepMs } },
+    config: {
+      ...fresh,
+      ...kept,
+      ...(!sameShards && { shards: now.shards }),
+      authentication: { ...fresh.authentication, keepMs },
+    },
     waiting: [
       ...untilRestart.filter((name) => !isDeepStrictEqual(now[name], fresh[name])),
+      ...(sameShards ? [] : ["shards"]),
       ...(fresh.authentication.keepMs === keepMs ? [] : ["authentication.keepMs"]),
     ],
   };

@@ -6,6 +6,7 @@ import type { Config } from "./config.ts";
 import { type ConfigFiles, serverTlsOf, tlsOf } from "./config-files.ts";
 import { Facts } from "./facts/facts.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
+import type { ShardOptions } from "./shared.ts";
 import { buildNative } from "./transport/native-build.ts";
 import { NativeTransport } from "./transport/native-transport.ts";
 import { NetTransport } from "./transport/net-transport.ts";
@@ -18,6 +19,7 @@ export type WorkerParts = RoomOptions & {
   readonly workerId: number;
   readonly generation: number;
   readonly leaders: LeaderSource;
+  readonly shards: readonly ShardOptions[];
   readonly log: Logger;
   readonly mockSecret: Buffer;
   /** A cancel request for a client of another worker. */

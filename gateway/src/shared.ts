@@ -11,7 +11,14 @@ import type { LeaderSource } from "./route/leader-source.ts";
 import type { Tls } from "./session/login.ts";
 import type { ConnectOptions, Transport } from "./transport/transport.ts";
 
+/** What a worker is given for each shard other than home. */
+export type ShardOptions = Omit<RoomOptions, "makeRoom"> & {
+  readonly name: string;
+  readonly leaders: LeaderSource;
+};
+
 export type WorkerOptions = RoomOptions & {
+  readonly shards: readonly ShardOptions[];
   readonly config: Config;
   readonly workerId: number;
   /** How many processes have passed on their clients before this one. */

@@ -1,20 +1,16 @@
 /** Starts a gateway in this process: one worker on this thread, or several threads that share the port. */
-import { randomBytes } from "node:crypto";
-import { hostname } from "node:os";
 import { type Logger, messageOf, SecretFile, watchTlsFiles } from "@quorate/common";
-import { useClientAccess } from "@quorate/proto";
 import { type Answered, answerCommand } from "./admin/commands.ts";
 import { leaseMetrics, metricsText } from "./admin/metrics.ts";
 import type { Orders } from "./admin/orders.ts";
 import { done } from "./admin/table.ts";
-import { Leases } from "./budget/leases.ts";
-import { NodeLimits } from "./budget/node-limits.ts";
+import type { NodeLimits } from "./budget/node-limits.ts";
+import { budgetOf, leadersOf, type OtherShard, otherShardsOf } from "./clusters.ts";
 import { type Config, isOpenWithoutTls, whileRunning } from "./config.ts";
 import { type ConfigFiles, readFiles } from "./config-files.ts";
 import { makeWorker } from "./make-worker.ts";
 import { Monitoring } from "./monitoring.ts";
-import { fixedServer, type LeaderSource, type View } from "./route/leader-source.ts";
-import { SidecarWatch } from "./route/sidecar-watch.ts";
+import type { LeaderSource } from "./route/leader-source.ts";
 import type { Parcel, Pass } from "./session/departures.ts";
 import { mockSecretOf } from "./session/login.ts";
 import type { Door } from "./succession/door.ts";
@@ -97,6 +93,7 @@ type BodyParts = {
   readonly wantMore: (node: string) => void;
   readonly config: Config;
   readonly leaders: LeaderSource;
+  readonly shards: readonly OtherShard[];
   readonly log: Logger;
   readonly mockSecret: Buffer;
   readonly generation: number;
@@ -114,6 +111,13 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
     ...parts,
     workerId: 0,
     counters: new Counters(Counters.bufferFor(1), 0),
+    shards: parts.shards.map(({ name, leaders, limits, wantMore }) => ({
+      name,
+      leaders,
+      limits,
+      wantMore,
+      counters: new Counters(Counters.bufferFor(1), 0),
+    })),
     forwardCancel: (key, done) => {
       const { transport } = worker.options;
       transport.began();
@@ -123,7 +127,7 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
     everywhere: (words) => parts.spread(words, async (each) => answerCommand(worker, each)),
   });
   if (parts.orders !== undefined) {
-    worker.pools.obey(parts.orders);
+    worker.obey(parts.orders);
   }
   const { port, readPort } = await worker.open(parts.before[0] ?? []);
   const { transport } = worker.options;
@@ -134,7 +138,7 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
     get orders() {
       return worker.pools.orders;
     },
-    obey: (orders) => transport.turn(() => worker.pools.obey(orders)),
+    obey: (orders) => transport.turn(() => worker.obey(orders)),
     command: (words) => new Promise((resolve) => transport.turn(() => resolve(answerCommand(worker, words)))),
     cancel: (key) =>
       new Promise<void>((done) => transport.turn(() => worker.clients.cancel(key, done, true))),
@@ -143,7 +147,7 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
     relay: () => worker.relay(),
     metrics: () => metricsText(worker),
     reconfigure,
-    limitsChanged: () => transport.turn(() => worker.pools.room.changed()),
+    limitsChanged: () => transport.turn(() => worker.limitsChanged()),
     drain: () => worker.drain(),
     close: () => worker.close(),
   };
@@ -168,6 +172,7 @@ async function around(
   const { config, log } = options;
   const leaders = options.leaders ?? leadersOf(config);
   const budget = budgetOf(config, leaders, log, () => started?.limitsChanged());
+  const shards = otherShardsOf(config, log, () => started?.limitsChanged());
   let draining = false;
   let ended: Promise<void> | undefined;
   let present = config;
@@ -180,7 +185,9 @@ async function around(
       files = readFiles(fresh);
       body.reconfigure(fresh, files);
       present = fresh;
-      budget.reconfigure(fresh);
+      for (const each of [budget, ...shards]) {
+        each.reconfigure(fresh);
+      }
       leaders.follow?.(fresh.sidecars);
       log.info(waiting.length === 0 ? {} : { waiting }, "configuration read again");
       const notice = `These settings take effect only after a restart of the gateway: ${waiting.join(", ")}.`;
@@ -221,6 +228,7 @@ async function around(
     config,
     files,
     leaders,
+    shards,
     log,
     mockSecret,
     ...budget,
@@ -245,7 +253,7 @@ async function around(
   const release = async (): Promise<void> => {
     unwatch();
     monitoring.close();
-    await Promise.all([door?.close(), budget.close()]);
+    await Promise.all([door?.close(), ...[budget, ...shards].map((each) => each.close())]);
     leaders.close();
   };
   const end = (): Promise<void> => {
@@ -312,62 +320,6 @@ async function around(
       await end();
     },
   };
-}
-
-type Budget = Pick<BodyParts, "limits" | "wantMore"> & {
-  reconfigure(config: Config): void;
-  close(): Promise<void>;
-};
-
-/** Leases where there are sidecars; without them only the gateway's own limits count. */
-function budgetOf(config: Config, leaders: LeaderSource, log: Logger, changed: () => void): Budget {
-  const limits = new NodeLimits(NodeLimits.bufferFor(config.workers), 0);
-  const register = ({ leader, followers }: View): void =>
-    limits.register([...(leader === undefined ? [] : [leader]), ...followers].map(({ node }) => node));
-  register(leaders.view);
-  // A new node gets its place before others learn about it.
-  const unsubscribe = leaders.subscribe(register);
-  const begin = (): Leases =>
-    new Leases({
-      holder: `${hostname()}-${process.pid}-${randomBytes(4).toString("hex")}`,
-      limits,
-      sidecars: () => leaders.sidecars?.() ?? new Map(),
-      changed,
-      log,
-    });
-  let leases: Leases | undefined;
-  const follow = ({ budget: { lease, unleased } }: Config): void => {
-    const leased = lease && leaders.sidecars !== undefined;
-    limits.unleased = leased ? unleased : Number.POSITIVE_INFINITY;
-    if (leased) {
-      leases ??= begin();
-    } else if (leases !== undefined) {
-      void leases.close();
-      leases = undefined;
-      limits.endShares();
-    }
-  };
-  follow(config);
-  return {
-    limits,
-    wantMore: (node) => leases?.wantMore(node),
-    reconfigure(fresh) {
-      follow(fresh);
-      changed();
-    },
-    async close() {
-      unsubscribe();
-      await leases?.close();
-    },
-  };
-}
-
-function leadersOf(config: Config): LeaderSource {
-  if (config.server !== undefined) {
-    return fixedServer(config.server.host, config.server.port);
-  }
-  useClientAccess({ tls: config.sidecarTls, tokenFile: config.sidecarTokenFile });
-  return new SidecarWatch(config.sidecars, `gateway-${process.pid}`);
 }
 
 /**

@@ -2,11 +2,13 @@
  * One worker: its listeners, clients, pools and statistics. Everything in it runs on one thread; several workers share
  * a port by reusePort and divide the budget of server connections.
  */
+import type { Orders } from "./admin/orders.ts";
 import { Pools } from "./backend/pools.ts";
 import type { Config } from "./config.ts";
 import { Clients } from "./session/clients.ts";
 import { Departures, type Pass } from "./session/departures.ts";
 import { Reception } from "./session/reception.ts";
+import { Shards } from "./shards/shards.ts";
 import { Shared, type WorkerOptions } from "./shared.ts";
 import type { OpenPort } from "./succession/ports.ts";
 import { Relays } from "./succession/relays.ts";
@@ -26,6 +28,8 @@ export class Worker {
   readonly shared: Shared;
   readonly pools: Pools;
   readonly clients: Clients;
+  /** Undefined: the configuration names no other shards. */
+  readonly shards: Shards | undefined;
   readonly #reception: Reception;
   readonly #relays: Relays;
   readonly #listeners: Listener[] = [];
@@ -40,6 +44,7 @@ export class Worker {
     this.shared = new Shared(options);
     this.pools = new Pools(this.shared, () => this.clients.tunnels.size);
     this.clients = new Clients(this.shared, this.pools);
+    this.shards = options.shards.length === 0 ? undefined : new Shards(this);
     this.#reception = new Reception(this);
     this.#relays = new Relays(options.transport);
     this.#unsubscribe = options.leaders.subscribe((view) => {
@@ -56,6 +61,31 @@ export class Worker {
 
   nowMs(): number {
     return this.shared.nowMs();
+  }
+
+  /** Those of home, and of each other shard. */
+  get allPools(): readonly Pools[] {
+    return [this.pools, ...(this.shards?.others ?? []).map(({ pools }) => pools)];
+  }
+
+  obey(orders: Orders): void {
+    for (const pools of this.allPools) {
+      pools.obey(orders);
+    }
+  }
+
+  /** Shares of servers' connections have changed. */
+  limitsChanged(): void {
+    for (const { room } of this.allPools) {
+      room.changed();
+    }
+  }
+
+  /** Another worker wants a connection, and the limit is reached. */
+  makeRoom(): void {
+    for (const { room } of this.allPools) {
+      room.make();
+    }
   }
 
   /** Where it listens. */
@@ -107,6 +137,7 @@ export class Worker {
   reconfigure(config: Config): void {
     this.shared.reconfigure(config);
     this.pools.reconfigure(config);
+    this.shards?.reconfigure(config);
     this.#reception.reconfigure();
   }
 
@@ -117,6 +148,7 @@ export class Worker {
     this.pools.sweep();
     this.#reception.sweep();
     this.clients.sweep();
+    this.shards?.sweep();
   }
 
   #stopListening(): void {
@@ -208,6 +240,7 @@ export class Worker {
     this.options.transport.turn(() => {
       this.clients.close(stopping);
       this.pools.close(stopping);
+      this.shards?.close(stopping);
     });
   }
 }

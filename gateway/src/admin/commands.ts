@@ -1,5 +1,7 @@
 /** The console's commands, in one worker, and the tables of SHOW. */
+
 import { wireError } from "@quorate/wire/errors.ts";
+import type { Pool } from "../backend/pool.ts";
 import { pinReasons } from "../facts/statement-facts.ts";
 import { stateOf } from "../session/session-sweep.ts";
 import type { Worker } from "../worker.ts";
@@ -61,15 +63,18 @@ export function runCommand(worker: Worker, words: readonly string[]): Table {
     }
     case "PAUSE":
     case "RESUME":
-      worker.pools.pause(first === "PAUSE", words[1]);
+      for (const pools of worker.allPools) {
+        pools.pause(first === "PAUSE", words[1]);
+      }
       return done(first);
     case "PAUSED": {
       const { pools } = worker;
       const paused = pools.pauses.has(words[1]) ? "t" : "f";
-      return { ...show(["paused", "servers"], [[paused, pools.leftOfPaused(words[1])]]), tag: first };
+      const left = worker.allPools.reduce((sum, each) => sum + each.leftOfPaused(words[1]), 0);
+      return { ...show(["paused", "servers"], [[paused, left]]), tag: first };
     }
     case "RECONNECT":
-      for (const pool of worker.pools.values()) {
+      for (const pool of everyPool(worker)) {
         if (second === "" || pool.account.database === words[1]) {
           pool.reconnect();
         }
@@ -97,13 +102,16 @@ export function answerCommand(worker: Worker, words: readonly string[]): Answere
   }
 }
 
+const everyPool = ({ allPools }: Worker): Pool[] => allPools.flatMap((pools) => [...pools.values()]);
+
 function kill(worker: Worker, what: string, id: number): Table {
   if (what === "CLIENT") {
     const client = [...worker.clients.values()].find((each) => worker.clients.processId(each.id) === id);
     if (client === undefined) {
       throw new Error(`there is no client ${id}`);
     }
-    const { branch } = client;
+    const { branch, link } = client;
+    link.whole?.cancel(() => {});
     if (branch.server !== undefined) {
       worker.clients.cancelRequest(branch, branch.server);
     }
@@ -111,7 +119,7 @@ function kill(worker: Worker, what: string, id: number): Table {
     return done("KILL");
   }
   if (what === "SERVER") {
-    for (const pool of worker.pools.values()) {
+    for (const pool of everyPool(worker)) {
       for (const server of pool.servers) {
         if (server.id !== id) {
           continue;
@@ -244,7 +252,7 @@ function showClients(worker: Worker): Table {
 
 function showServers(worker: Worker): Table {
   const rows: Cell[][] = [];
-  for (const pool of worker.pools.values()) {
+  for (const pool of everyPool(worker)) {
     for (const server of pool.servers) {
       const state = server.phase === "login" ? "login" : server.holder === undefined ? "idle" : "active";
       rows.push([

@@ -42,6 +42,10 @@ export class Job implements Waiter {
     this.#done({ error, rows: [] });
   }
 
+  get urgent(): boolean {
+    return false;
+  }
+
   tell(): void {}
   ran(): void {}
   tooLarge(): boolean {

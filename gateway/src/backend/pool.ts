@@ -20,10 +20,7 @@ import { Target } from "./target.ts";
 import { waitedTooLong } from "./waited-too-long.ts";
 import type { Waiter } from "./waiters.ts";
 
-/**
- * After a node has lost the leadership, it has this time to finish earlier requests: their answers may be on their
- * way.
- */
+/** A node that has lost the leadership has this time to finish earlier requests: answers may be on their way. */
 const lastWordsMs = 1_000;
 
 /** For this time, waiters get only connections that others return. A timer for each waiter would cost more. */
@@ -196,7 +193,8 @@ export class Pool implements ConnectionOwner {
   /** Another one may take its place. */
   #whyUsedUp({ tenancy }: Connection, nowMs: number): string | undefined {
     const { size, serverLifetimeMs } = this.#limits;
-    if (this.servers.size > size || nowMs - tenancy.connectedAtMs > serverLifetimeMs) {
+    const tooMany = this.servers.size > size && !this.#queues.overdue(nowMs);
+    if (tooMany || nowMs - tenancy.connectedAtMs > serverLifetimeMs) {
       return "lifetime over";
     }
     const makesRoom = tenancy.turns > 0 && this.#lacksNew && this.#queues.newIsFirst(nowMs);
@@ -219,7 +217,8 @@ export class Pool implements ConnectionOwner {
     }
     while (
       this.#stock.connecting < this.waitingCount &&
-      this.servers.size < this.#limits.size &&
+      (this.servers.size < this.#limits.size ||
+        (this.#stock.connecting === 0 && this.#queues.overdue(host.nowMs()))) &&
       host.mayConnect(this, endpoint.node)
     ) {
       const login = new ServerLogin(this.account.keys, this.node !== undefined);

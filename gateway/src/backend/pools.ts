@@ -25,7 +25,7 @@ const isOwn = (name: string): boolean => name.startsWith(ownPrefix);
 export class Pools implements PoolHost {
   readonly facts: Facts;
   readonly statements = new Statements();
-  readonly queries = new Queries();
+  readonly queries: Queries;
   readonly turns = new Turns();
   readonly processes = new Map<number, Connection>();
   readonly room: Room;
@@ -33,12 +33,15 @@ export class Pools implements PoolHost {
   readonly #all = new Map<string, Pool>();
   readonly pauses = new Pauses();
   #nextServer: number;
+  readonly #home: Pools | undefined;
   readonly #ownPasswords = new WeakMap<Pool, string | undefined>();
 
-  /** `others`: server connections that belong to no pool. */
-  constructor(shared: Shared, others: () => number) {
+  /** `others`: server connections that belong to no pool. `home`: its pools, if these are for another shard. */
+  constructor(shared: Shared, others: () => number, home?: Pools) {
     const { options } = shared;
     this.#shared = shared;
+    this.#home = home;
+    this.queries = home?.queries ?? new Queries();
     this.facts = options.facts;
     this.room = new Room(options, this.#all, others, () => this.nowMs());
     this.#nextServer = (options.workerId << numberBits) + 1;
@@ -266,7 +269,7 @@ export class Pools implements PoolHost {
   }
 
   nextServerId(): number {
-    return this.#nextServer++;
+    return this.#home?.nextServerId() ?? this.#nextServer++;
   }
 
   mayConnect(wanting: Pool, node: string): boolean {

@@ -3,18 +3,22 @@ import type { WireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "./connection.ts";
 import { type Place, type Waiter, Waiters } from "./waiters.ts";
 
+/** Sessions on several shards may be waiting for each other's last connections. */
+const overdueMs = 200;
+
 export class Queues {
   readonly #forAny = new Waiters();
   readonly #forNew = new Waiters();
+  readonly #urgent = new Waiters();
   /** Those whose connection is being given their settings. */
   readonly #served = new Map<Waiter, Place>();
 
   get count(): number {
-    return this.#forAny.count + this.#forNew.count;
+    return this.countForAny + this.#forNew.count;
   }
 
   get countForAny(): number {
-    return this.#forAny.count;
+    return this.#forAny.count + this.#urgent.count;
   }
 
   get countForNew(): number {
@@ -22,7 +26,12 @@ export class Queues {
   }
 
   #of(client: Waiter): Waiters {
-    return client.own ? this.#forNew : this.#forAny;
+    return client.own ? this.#forNew : client.urgent ? this.#urgent : this.#forAny;
+  }
+
+  /** An urgent waiter has waited so long that it gets a connection beyond the size of the pool. */
+  overdue(nowMs: number): boolean {
+    return this.#urgent.longestWaitMs(nowMs) > overdueMs;
   }
 
   add(place: Place): void {
@@ -37,7 +46,8 @@ export class Queues {
   /** It has gone, or wants nothing any more. */
   remove(client: Waiter): void {
     if (!this.#served.delete(client)) {
-      this.#of(client).remove(client);
+      (client.own ? this.#forNew : this.#forAny).remove(client);
+      this.#urgent.remove(client);
     }
   }
 
@@ -53,15 +63,19 @@ export class Queues {
 
   /** Removes and returns the waiter that gets this connection. */
   nextFor(server: Connection): Place | undefined {
-    return (server.tenancy.turns === 0 ? this.#forNew.next() : undefined) ?? this.#forAny.next();
+    return (server.tenancy.turns === 0 ? this.#forNew.next() : undefined) ?? this.nextForAny();
   }
 
   nextForAny(): Place | undefined {
-    return this.#forAny.next();
+    return this.#urgent.next() ?? this.#forAny.next();
   }
 
   longestWaitMs(nowMs: number): number {
-    return Math.max(this.#forAny.longestWaitMs(nowMs), this.#forNew.longestWaitMs(nowMs));
+    return Math.max(
+      this.#urgent.longestWaitMs(nowMs),
+      this.#forAny.longestWaitMs(nowMs),
+      this.#forNew.longestWaitMs(nowMs),
+    );
   }
 
   /** A waiter for a new connection has waited longest. */
@@ -70,7 +84,7 @@ export class Queues {
   }
 
   refuseAll(error: WireError, raw?: Buffer): void {
-    for (const queue of [this.#forAny, this.#forNew]) {
+    for (const queue of [this.#urgent, this.#forAny, this.#forNew]) {
       for (let next = queue.next(); next !== undefined; next = queue.next()) {
         next.client.refused(error, raw);
       }
@@ -79,7 +93,7 @@ export class Queues {
 
   /** Refuses all waiters since that time. */
   refuseSince(sinceMs: number, error: () => WireError): void {
-    for (const queue of [this.#forAny, this.#forNew]) {
+    for (const queue of [this.#urgent, this.#forAny, this.#forNew]) {
       for (let next = queue.nextSince(sinceMs); next !== undefined; next = queue.nextSince(sinceMs)) {
         next.client.refused(error(), undefined);
       }

@@ -72,7 +72,7 @@ export class Turns {
     }
     let stile = this.#places.get(branch);
     if (stile === undefined) {
-      if (running === 0) {
+      if (running === 0 || branch.urgent) {
         return true;
       }
       stile = this.#stiles.get(runningOf) ?? new Turnstile();

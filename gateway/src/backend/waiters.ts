@@ -10,6 +10,8 @@ export interface Waiter extends Holder {
   readonly settings: Settings;
   /** It takes only a new connection. */
   readonly own: boolean;
+  /** It may hold what others wait for: it is served first, and beyond the size of the pool if that takes long. */
+  readonly urgent: boolean;
   granted(server: Connection): void;
   /** No connection can be had. `raw`: the server's own words. */
   refused(error: WireError, raw: Buffer | undefined): void;

@@ -1,8 +1,4 @@
-/**
- * A session on one shard: the server connection that it holds, and what ties it there. A session that isn't sharded has
- * exactly one.
- */
-
+/** A session on its cluster: the server connection that it holds, and what ties it there. */
 import { txIdle } from "@quorate/wire/codec.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
@@ -52,6 +48,10 @@ export class Branch implements Waiter {
   /** It takes only a new connection. */
   get own(): boolean {
     return this.#own;
+  }
+
+  get urgent(): boolean {
+    return this.link.whole?.holds === true;
   }
 
   /** Where a connection is waited for, or was had from last. */

@@ -9,7 +9,7 @@ import type { Pool } from "../backend/pool.ts";
 import type { Pools } from "../backend/pools.ts";
 import type { View } from "../route/leader-source.ts";
 import { aboveProcessIds, numberBits, type Shared } from "../shared.ts";
-import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
+import type { Link, LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { identityOf, mostConnections } from "./access.ts";
 import type { Branch } from "./branch.ts";
 import { CancelKeys } from "./cancel-keys.ts";
@@ -23,6 +23,9 @@ import { SessionSweep } from "./session-sweep.ts";
 import { settingsOf } from "./settings.ts";
 import type { Startup } from "./startup.ts";
 import { Tunnel } from "./tunnel.ts";
+
+/** What a session takes from its startup packet. */
+export type Wish = Pick<Startup, "database" | "user" | "settings" | "readOnly" | "own" | "minorVersion">;
 
 export class Clients implements SessionHost {
   readonly shared: Shared;
@@ -52,9 +55,8 @@ export class Clients implements SessionHost {
 
   // --- coming
 
-  /** Whoever has proved himself gets a session; the link is its own from now on. */
-  begin(link: ServerSideLink, request: Startup, proof: Proof | undefined): LinkOwner {
-    const { database, user, settings, readOnly } = request;
+  /** The pool of somebody who has logged in. */
+  poolOf({ database, user }: Wish, proof: Proof | undefined): Pool {
     const pool = this.#pools.of(database, user, undefined, undefined, proof && identityOf(proof.entry));
     if (proof !== undefined) {
       pool.account.useKeys(proof.keys, proof.entry.readAtMs);
@@ -63,6 +65,13 @@ export class Clients implements SessionHost {
     if (proof !== undefined && pool.servers.size > mostConnections(proof.entry)) {
       pool.giveUp(pool.servers.size - mostConnections(proof.entry));
     }
+    return pool;
+  }
+
+  /** Whoever has proved himself gets a session; the link is its own from now on. */
+  begin(link: Link, request: Wish, proof: Proof | undefined): Session {
+    const { settings, readOnly } = request;
+    const pool = this.poolOf(request, proof);
     const id = this.newId();
     const own = request.own || pool.known.surroundings.loginTriggers;
     const session = new Session({ host: this, link, pool, id, settings, readOnly, own }, (error, raw) => {
@@ -82,7 +91,7 @@ export class Clients implements SessionHost {
     return session;
   }
 
-  #welcome(session: Session, link: ServerSideLink, request: Startup): void {
+  #welcome(session: Session, link: Link, request: Wish): void {
     const { id, branch } = session;
     const { reported } = branch;
     const told = request.readOnly ? reported.with("in_hot_standby", "on") : reported;
@@ -208,6 +217,15 @@ export class Clients implements SessionHost {
       return;
     }
     const session = id === undefined ? undefined : this.#sessions.get(id);
+    if (session?.link.whole === undefined) {
+      this.cancelSession(session, done);
+    } else {
+      session.link.whole.cancel(done);
+    }
+  }
+
+  /** What it is doing, or waits for. */
+  cancelSession(session: Session | undefined, done: () => void): void {
     const server = session?.branch.server;
     if (session !== undefined && server !== undefined) {
       server.cancels.takeBackNoMore(); // the client wants it to end, not to be made elsewhere

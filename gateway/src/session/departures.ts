@@ -44,7 +44,14 @@ export class Departures {
 
   /** It is between transactions, and can go: a busy client would otherwise never be found at rest. */
   takes(session: Session): boolean {
-    return session.link !== deadLink && !this.#over && !this.#staying.has(session) && rests(session);
+    const { link } = session;
+    return (
+      link !== deadLink &&
+      link.whole === undefined &&
+      !this.#over &&
+      !this.#staying.has(session) &&
+      rests(session)
+    );
   }
 
   /** Gives how many have gone. */

@@ -281,7 +281,7 @@ export class Reception implements LoginHost {
   }
 
   loggedIn(link: ServerSideLink, request: Startup, proof: Proof | undefined): LinkOwner {
-    const { shared, clients, config } = this.#worker;
+    const { shared, clients, config, shards } = this.#worker;
     shared.tally.connected();
     if (request.database === config.admin.database) {
       const session = new AdminSession(this.#worker, link, request);
@@ -291,7 +291,7 @@ export class Reception implements LoginHost {
     if (request.replication !== undefined) {
       return clients.beginTunnel(link, request, proof);
     }
-    return clients.begin(link, request, proof);
+    return (shards ?? clients).begin(link, request, proof);
   }
 }
 

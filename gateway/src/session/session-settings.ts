@@ -118,6 +118,12 @@ export class SessionSettings {
     this.#now = settings;
   }
 
+  /** It is the part of a sharded session on one shard, and takes over the settings of the whole. */
+  follow(now: Settings, startup: Settings): void {
+    this.#now = now;
+    this.#startup = startup;
+  }
+
   /** Startup parameters that have gone with a RESET inside a transaction whose other changes are these. */
   resetTooFar(resets: ReadonlySet<string>, changes: readonly Change[]): ReadonlyMap<string, string> {
     const wanted = new Map<string, string>();

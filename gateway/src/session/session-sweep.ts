@@ -58,7 +58,7 @@ export class SessionSweep {
       }
       return;
     }
-    if (draining && server === undefined && !session.phase.keeps) {
+    if (draining && server === undefined && !session.phase.keeps && session.link.whole?.rests !== false) {
       session.fatal(wireError("FATAL", "57P01", "the gateway is shutting down"));
       return;
     }
@@ -87,7 +87,8 @@ export class SessionSweep {
 }
 
 function timesOf(session: Session): ClientTimes {
-  const { requestSinceMs, transactionSinceMs, idleSinceMs } = session.activity;
+  const { requestSinceMs, transactionSinceMs } = session.activity;
+  const { idleSinceMs } = session.link.whole ?? session.activity;
   return { state: stateOf(session), requestSinceMs, transactionSinceMs, idleSinceMs };
 }
 

@@ -105,7 +105,7 @@ export function mayBeMisread(
 }
 
 /** ASCII only: the server may still have the client_encoding of the client before. */
-function literal(text: string): string {
+export function literal(text: string): string {
   const quoted = `'${text.replaceAll("'", "''")}'`;
   if (isAscii(text) && !text.includes("\\")) {
     return quoted;
@@ -125,6 +125,9 @@ export const setInParts: ReadonlySet<string> = new Set(["datestyle"]);
 
 /** The gateway's own wishes that an older version of the extension doesn't know: it does without. */
 const mayBeMissing: ReadonlySet<string> = new Set(["quorate.staleness_timeout"]);
+
+/** The extension takes it from no function. */
+const onlyBySet = "quorate.everywhere";
 
 /** SQL that turns a session with `from` into one with `to`, or "" if nothing differs. One row, to be discarded. */
 export function settingsChangeSql(from: Settings, to: Settings, optional = mayBeMissing): string {
@@ -152,7 +155,9 @@ export function settingsChangeSql(from: Settings, to: Settings, optional = mayBe
     if (before !== undefined && setInParts.has(name)) {
       resets.push(`RESET ${name}`);
     }
-    if (optional.has(name)) {
+    if (name === onlyBySet) {
+      resets.push(`SET ${name} = ${literal(value)}`);
+    } else if (optional.has(name)) {
       sets.push(setIfKnown(name, literal(value)));
     } else {
       sets.push(`pg_catalog.set_config(${literal(name)},${literal(value)},false)`);
@@ -174,7 +179,7 @@ function setIfKnown(name: string, value: string): string {
   return `CASE WHEN pg_catalog.current_setting(${quoted},true) IS NOT NULL THEN pg_catalog.set_config(${quoted},${value},false) END`;
 }
 
-function quoteName(name: string): string {
+export function quoteName(name: string): string {
   return `"${name.replaceAll('"', '""')}"`;
 }
 

@@ -23,6 +23,19 @@ export interface Link {
    */
   detach(): number | undefined;
   readonly peer: string;
+  /** Only if it is no connection, but the way of a sharded session to one of its shards. */
+  readonly whole?: WholeSession;
+}
+
+/** What the part of a sharded session on one shard must know of the whole. */
+export interface WholeSession {
+  /** It holds locks or a connection on another shard, so others may be waiting for it. */
+  readonly holds: boolean;
+  /** It has neither a request nor a transaction. */
+  readonly rests: boolean;
+  /** Since when it has had no request; now, while it has one. */
+  readonly idleSinceMs: number;
+  cancel(done: () => void): void;
 }
 
 /** Takes the place of a link that is gone. */

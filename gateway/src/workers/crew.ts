@@ -12,6 +12,7 @@ import type { Orders } from "../admin/orders.ts";
 import { readFingerprint } from "../admin/query.ts";
 import { Pauses } from "../backend/pauses.ts";
 import { NodeLimits } from "../budget/node-limits.ts";
+import type { OtherShard } from "../clusters.ts";
 import type { Config } from "../config.ts";
 import type { ConfigFiles } from "../config-files.ts";
 import type { LeaderSource } from "../route/leader-source.ts";
@@ -27,6 +28,7 @@ export type CrewOptions = {
   readonly config: Config;
   readonly files: ConfigFiles;
   readonly leaders: LeaderSource;
+  readonly shards: readonly OtherShard[];
   readonly log: Logger;
   readonly mockSecret: Buffer;
   readonly limits: NodeLimits;
@@ -51,7 +53,8 @@ export class Crew {
   readonly #bans = new Bans();
   readonly #asked = new Map<number, (answer: Answer) => void>();
   readonly #pauses = new Pauses();
-  readonly #unsubscribe: () => void;
+  readonly #shards: readonly (OtherShard & { readonly counters: SharedArrayBuffer })[];
+  readonly #unsubscribe: readonly (() => void)[];
   #given: Pick<ThreadData, "config" | "files">;
   #nextId = 0;
   #port = 0;
@@ -67,10 +70,16 @@ export class Crew {
     if (options.orders !== undefined) {
       this.#keep(options.orders);
     }
-    this.#unsubscribe = options.leaders.subscribe((view) => {
-      const { limits } = options;
-      this.#tellAll({ kind: "view", view, slots: limits.slots });
-    });
+    this.#shards = options.shards.map((each) => ({
+      ...each,
+      counters: Counters.bufferFor(options.config.workers),
+    }));
+    this.#unsubscribe = [
+      options.leaders.subscribe((view) => this.#tellAll({ kind: "view", view, slots: options.limits.slots })),
+      ...options.shards.map(({ name: shard, leaders, limits }) =>
+        leaders.subscribe((view) => this.#tellAll({ kind: "view", view, slots: limits.slots, shard })),
+      ),
+    ];
   }
 
   /** Each worker has its part of a pool's connections, and of what may run at once; clients are counted together. */
@@ -107,6 +116,13 @@ export class Crew {
       workerId,
       port,
       view: leaders.view,
+      shards: this.#shards.map((each) => ({
+        name: each.name,
+        view: each.leaders.view,
+        counters: each.counters,
+        limits: each.limits.buffer,
+        slots: each.limits.slots,
+      })),
       counters: this.#buffer,
       limits: limits.buffer,
       slots: limits.slots,
@@ -132,8 +148,10 @@ export class Crew {
       });
       thread.on("error", (error) => log.error({ error, worker: workerId }, "a worker has failed"));
       thread.on("exit", (code) => {
-        new Counters(this.#buffer, workerId).clear();
-        new NodeLimits(limits.buffer, workerId).clear();
+        for (const cluster of [{ counters: this.#buffer, limits }, ...this.#shards]) {
+          new Counters(cluster.counters, workerId).clear();
+          new NodeLimits(cluster.limits.buffer, workerId).clear();
+        }
         this.#threads[workerId] = undefined;
         if (!listening) {
           reject(new Error(`worker ${workerId} ended with code ${code}`));
@@ -184,7 +202,7 @@ export class Crew {
         }
         return;
       case "want-more":
-        this.#options.wantMore(message.node);
+        (this.#shards.find(({ name }) => name === message.shard) ?? this.#options).wantMore(message.node);
         return;
       case "answer":
         this.#asked.get(message.id)?.(message.answer);
@@ -348,7 +366,9 @@ export class Crew {
 
   async close(): Promise<void> {
     this.#stop();
-    this.#unsubscribe();
+    for (const each of this.#unsubscribe) {
+      each();
+    }
     await Promise.all(this.#threads.map((each) => each?.terminate()));
   }
 }

@@ -9,7 +9,11 @@ import type { View } from "../route/leader-source.ts";
 import type { Parcel } from "../session/departures.ts";
 import type { OpenPort } from "../succession/ports.ts";
 
+/** Of a shard other than home. */
+type ShardData = Pick<ThreadData, "view" | "counters" | "limits" | "slots"> & { readonly name: string };
+
 export type ThreadData = {
+  readonly shards: readonly ShardData[];
   readonly config: Config;
   readonly files: ConfigFiles;
   readonly workerId: number;
@@ -39,7 +43,7 @@ export type Answer =
 export type Ending = "drain" | "hand-over" | "relay";
 
 export type ToThread =
-  | { readonly kind: "view"; readonly view: View; readonly slots: NodeSlots }
+  | { readonly kind: "view"; readonly view: View; readonly slots: NodeSlots; readonly shard?: string }
   /** Shares of servers' connections have changed. */
   | { readonly kind: "limits" }
   | { readonly kind: "config"; readonly config: Config; readonly files: ConfigFiles }
@@ -64,7 +68,7 @@ export type FromThread =
   | { readonly kind: "failed"; readonly reason: string }
   | { readonly kind: "cancel"; readonly id: number; readonly key: Uint8Array }
   | { readonly kind: "make-room" }
-  | { readonly kind: "want-more"; readonly node: string }
+  | { readonly kind: "want-more"; readonly node: string; readonly shard?: string }
   | { readonly kind: "answer"; readonly id: number; readonly answer: Answer }
   /** A console asks for a command to be carried out by all. */
   | { readonly kind: "everywhere"; readonly id: number; readonly words: readonly string[] }

@@ -35,6 +35,17 @@ const leaders = new SettableLeaderSource(data.view);
 const counters = new Counters(data.counters, data.workerId);
 const limits = new NodeLimits(data.limits, data.workerId);
 limits.learn(data.slots);
+const shards = data.shards.map(({ name, view, slots, ...buffers }) => {
+  const shard = {
+    name,
+    leaders: new SettableLeaderSource(view),
+    counters: new Counters(buffers.counters, data.workerId),
+    limits: new NodeLimits(buffers.limits, data.workerId),
+    wantMore: (node: string) => say({ kind: "want-more", node, shard: name }),
+  };
+  shard.limits.learn(slots);
+  return shard;
+});
 const asked = new Map<number, (result: Answered) => void>();
 const cancelling = new Map<number, () => void>();
 const passing = new Map<number, (taken: readonly boolean[] | undefined) => void>();
@@ -46,6 +57,7 @@ const parts: WorkerParts = {
   workerId: data.workerId,
   generation: data.generation,
   leaders,
+  shards,
   log,
   mockSecret: Buffer.from(data.mockSecret),
   counters,
@@ -65,7 +77,7 @@ const parts: WorkerParts = {
     }),
 };
 const { worker, reconfigure } = await makeWorker(parts);
-worker.pools.obey(data.orders);
+worker.obey(data.orders);
 keepHeapSmall();
 
 const pass: Pass = (parcel) =>
@@ -86,10 +98,12 @@ function answerTo(words: readonly string[]): Answer {
 
 port.on("message", (message: ToThread) => {
   switch (message.kind) {
-    case "view":
-      limits.learn(message.slots);
-      leaders.set(message.view);
+    case "view": {
+      const cluster = shards.find(({ name }) => name === message.shard) ?? { limits, leaders };
+      cluster.limits.learn(message.slots);
+      cluster.leaders.set(message.view);
       return;
+    }
     case "config":
       try {
         reconfigure(message.config, message.files);
@@ -113,10 +127,10 @@ port.on("message", (message: ToThread) => {
       return;
     }
     case "make-room":
-      worker.options.transport.turn(() => worker.pools.room.make());
+      worker.options.transport.turn(() => worker.makeRoom());
       return;
     case "limits":
-      worker.options.transport.turn(() => worker.pools.room.changed());
+      worker.options.transport.turn(() => worker.limitsChanged());
       return;
     case "command":
       worker.options.transport.turn(() =>
@@ -124,7 +138,7 @@ port.on("message", (message: ToThread) => {
       );
       return;
     case "orders":
-      worker.options.transport.turn(() => worker.pools.obey(message.orders));
+      worker.options.transport.turn(() => worker.obey(message.orders));
       return;
     case "metrics":
       say({ kind: "answer", id: message.id, answer: { metrics: metricsText(worker) } });

@@ -1,0 +1,139 @@
+/**
+ * The map of one database, as a worker knows it. It is read from home through the pool of the session that needs it.
+ * Shards refuse statements that were planned with another map, so asking now and then only spares such refusals.
+ */
+import { type LoadedMap, mapFromJson } from "@quorate/sharding";
+import type { InternalResult } from "../backend/holder.ts";
+import { Job } from "../backend/job.ts";
+import type { Pool } from "../backend/pool.ts";
+import { statementsOf } from "../facts/parser.ts";
+import type { Transport } from "../transport/transport.ts";
+import { failure } from "./messages.ts";
+import type { Scope } from "./statements.ts";
+
+const askEveryMs = 1_000;
+const mostScopes = 1_000;
+
+/** Only a superuser can create the extension. A database that has been replaced has another oid. */
+const shardedSql =
+  "SELECT d.oid FROM pg_catalog.pg_database d, pg_catalog.pg_extension e WHERE e.extname OPERATOR(pg_catalog.=) 'quorate_sharding' " +
+  "AND d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()";
+export const mapSql = "SELECT quorate.map()";
+
+export const readMap = (json: string): LoadedMap => mapFromJson(JSON.parse(json), statementsOf);
+
+/** Sessions may hold all connections of the pool while they wait for the map. */
+class UrgentJob extends Job {
+  override get urgent(): boolean {
+    return true;
+  }
+}
+
+type Reading = { readonly now: Promise<void>; next?: Promise<void> };
+
+export class Catalog {
+  readonly #transport: Transport;
+  #map: LoadedMap | undefined;
+  #oid: string | undefined;
+  #scopes = new Map<string, Scope>();
+  readonly #readings = new Map<Pool, Reading>();
+  #askedAtMs = Number.NEGATIVE_INFINITY;
+  /** Readings are numbered, so that a slow one doesn't bring back an older map. */
+  #begun = 0;
+  #taken = 0;
+  #leasesIds = false;
+
+  constructor(transport: Transport) {
+    this.#transport = transport;
+  }
+
+  /** Undefined: the database isn't sharded. */
+  get map(): LoadedMap | undefined {
+    return this.#map;
+  }
+
+  /** Home has answered once. */
+  get known(): boolean {
+    return this.#taken > 0;
+  }
+
+  get askedAtMs(): number {
+    return this.#askedAtMs;
+  }
+
+  /** Definitions take their object ids from home: those that follow from the map's version have differed once. */
+  get leasesIds(): boolean {
+    return this.#leasesIds;
+  }
+
+  idsHaveParted(): void {
+    this.#leasesIds = true;
+  }
+
+  /** Of the present map. */
+  scope(key: string): Scope | undefined {
+    return this.#scopes.get(key);
+  }
+
+  keep(key: string, scope: Scope): void {
+    if (this.#scopes.size >= mostScopes) {
+      this.#scopes = new Map();
+    }
+    if (scope.map === this.#map) {
+      this.#scopes.set(key, scope);
+    }
+  }
+
+  /** Nobody waits for it. While home is away, the map stays. */
+  poll(pool: Pool): void {
+    if (this.#transport.nowMs() - this.#askedAtMs > askEveryMs && !this.#readings.has(pool)) {
+      this.refresh(pool).catch(() => {});
+    }
+  }
+
+  /** Ends when the map is at least as new as home's is now. */
+  refresh(pool: Pool): Promise<void> {
+    const reading = this.#readings.get(pool);
+    if (reading !== undefined) {
+      const again = () => this.refresh(pool);
+      reading.next ??= reading.now.then(again, again);
+      return reading.next;
+    }
+    const now = this.#read(pool).finally(() => this.#readings.delete(pool));
+    this.#readings.set(pool, { now });
+    return now;
+  }
+
+  async #read(pool: Pool): Promise<void> {
+    const number = ++this.#begun;
+    this.#askedAtMs = this.#transport.nowMs();
+    const oid = await this.#ask(pool, shardedSql);
+    const version = oid && (await this.#ask(pool, "SELECT quorate.map_version()"));
+    const same = oid === this.#oid && version === this.#map?.version;
+    const json = same || version === undefined ? undefined : await this.#ask(pool, mapSql);
+    if (number < this.#taken) {
+      return;
+    }
+    if (!same) {
+      this.#map = json === undefined ? undefined : readMap(json);
+      this.#oid = oid;
+      this.#scopes = new Map();
+    }
+    this.#taken = number;
+  }
+
+  async #ask(pool: Pool, sql: string): Promise<string | undefined> {
+    const { rows, error } = await new Promise<InternalResult>((resolve) =>
+      this.#transport.turn(() => {
+        new UrgentJob(pool, sql, (result) => {
+          this.#transport.began();
+          resolve(result);
+        });
+      }),
+    );
+    if (error !== undefined) {
+      throw failure(error);
+    }
+    return rows[0]?.[0] ?? undefined;
+  }
+}

@@ -1,0 +1,146 @@
+/** The client of a sharded session: its whole messages, and answers that can be taken back until they are sent. */
+import { fe, maxMessageBytes } from "@quorate/wire/codec.ts";
+import { deadLink, type Link, queueHighBytes, type Transport } from "../transport/transport.ts";
+import { type Failure, Frames } from "./messages.ts";
+
+/** As PostgreSQL's own buffer. */
+const heldBytes = 8192;
+/** What the session reads once the client has left. */
+const farewell = Buffer.of(fe.terminate, 0, 0, 0, 4);
+/** And instead of a message with an impossible length. */
+export const brokenLength = Buffer.of(0, 0, 0, 0, 4);
+
+export class Client {
+  readonly #transport: Transport;
+  #link: Link;
+  #input = new Frames();
+  #wake: (() => void) | undefined;
+  #paused = false;
+  #held: Buffer[] = [];
+  #heldBytes = 0;
+  #sent = 0;
+
+  constructor(link: Link, transport: Transport) {
+    this.#link = link;
+    this.#transport = transport;
+  }
+
+  get link(): Link {
+    return this.#link;
+  }
+
+  get gone(): boolean {
+    return this.#link === deadLink;
+  }
+
+  // --- what it sends
+
+  data(bytes: Buffer, start: number, end: number): void {
+    this.#input.add(bytes, start, end);
+    if (this.#input.size > queueHighBytes && this.#input.peek() !== undefined) {
+      this.#paused = true;
+      this.#link.pause();
+    }
+    this.wake();
+  }
+
+  /** What it has sent before is still read. */
+  closed(): void {
+    this.#link = deadLink;
+    this.wake();
+  }
+
+  fatal(error: Failure): void {
+    this.send(error.asFatal);
+    this.close();
+  }
+
+  /** Nothing more is read, or sent. */
+  close(): void {
+    const link = this.#link;
+    this.flush();
+    this.#input = new Frames();
+    this.closed();
+    this.#transport.turn(() => link.close());
+  }
+
+  /** The next message, if it is here. It stays the next one. */
+  get ready(): Buffer | undefined {
+    const length = this.#input.length ?? 4;
+    if (length < 4 || length > maxMessageBytes) {
+      return brokenLength;
+    }
+    return this.#input.peek() ?? (this.gone ? farewell : undefined);
+  }
+
+  /** Until more has come, or somebody calls `wake`. */
+  more(): Promise<void> {
+    this.flush();
+    if (this.#paused) {
+      this.#paused = false;
+      this.#transport.turn(() => this.#link.resume());
+    }
+    return this.woken();
+  }
+
+  woken(): Promise<void> {
+    return new Promise((resolve) => {
+      this.#wake = resolve;
+    });
+  }
+
+  wake(): void {
+    this.#transport.began();
+    this.#wake?.();
+    this.#wake = undefined;
+  }
+
+  async peek(): Promise<Buffer> {
+    while (this.ready === undefined) {
+      await this.more();
+    }
+    return this.ready;
+  }
+
+  /** The message that was looked at has been dealt with. */
+  drop(): void {
+    this.#input.take();
+  }
+
+  // --- what it gets
+
+  send(bytes: Buffer): void {
+    this.#held.push(bytes);
+    this.#heldBytes += bytes.length;
+    if (this.#heldBytes > heldBytes) {
+      this.flush();
+    }
+  }
+
+  flush(): void {
+    if (this.#held.length === 0) {
+      return;
+    }
+    const bytes = Buffer.concat(this.#held);
+    this.#sent += this.#held.length;
+    this.#held = [];
+    this.#heldBytes = 0;
+    this.#transport.turn(() => this.#link.send(bytes, 0, bytes.length));
+  }
+
+  /** How many messages it was given. */
+  get mark(): number {
+    return this.#sent + this.#held.length;
+  }
+
+  /** Takes back what it was given since then. False: some of that has been sent. */
+  takeBack(mark: number): boolean {
+    if (mark < this.#sent) {
+      return false;
+    }
+    for (const bytes of this.#held.splice(mark - this.#sent)) {
+      this.#heldBytes -= bytes.length;
+    }
+    return true;
+  }
+}

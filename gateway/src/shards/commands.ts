@@ -1,0 +1,327 @@
+/** Statements about a sharded session itself: its transaction, its settings, its cursors. */
+import type { ShardName } from "@quorate/sharding";
+import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import { errorBytes, wireError } from "@quorate/wire/errors.ts";
+import type { Node, TransactionStmt, VariableSetStmt } from "libpg-query";
+import { commit } from "./commit.ts";
+import { type Context, type End, portalOf } from "./context.ts";
+import { aimSetting, cursorName } from "./descriptions.ts";
+import type { Leg } from "./leg.ts";
+import { isGuard } from "./legs.ts";
+import { failure, unsupported } from "./messages.ts";
+import type { Reply } from "./reply.ts";
+import { as, callsIn, kindOf } from "./statements.ts";
+import type { Entry, Transaction } from "./transaction.ts";
+import { guardsFor, repeatCall } from "./transactions.ts";
+
+const commands =
+  /^(Transaction|VariableSet|VariableShow|Discard|ConstraintsSet|Prepare|Execute|Deallocate|Fetch|ClosePortal|Load)Stmt$/;
+
+export const isCommand = (node: Node): boolean => commands.test(kindOf(node));
+
+/** A failed transaction accepts it. */
+export const endsTransaction = (node: Node | undefined): boolean =>
+  /^TRANS_STMT_(COMMIT|ROLLBACK|ROLLBACK_TO)$/.test(as(node, "TransactionStmt")?.kind ?? "");
+
+export const guardRefused = (name: string) =>
+  failure({
+    code: "0A000",
+    message: `parameter "${name}" is set by the gateway`,
+    hint: "To choose a shard by hand, use SET quorate.shard.",
+  });
+
+export async function runCommand(reply: Reply): Promise<End> {
+  const { context, work } = reply;
+  const { node } = work.statement;
+  const [control, set] = [as(node, "TransactionStmt"), as(node, "VariableSetStmt")];
+  const cursor = as(node, "FetchStmt") ?? as(node, "ClosePortalStmt");
+  if (control !== undefined) {
+    reply.opens();
+    return commandComplete(await runControl(context, control, work.statement.text));
+  }
+  if (set !== undefined) {
+    return runSet(reply, set);
+  }
+  if (cursor !== undefined) {
+    return runCursor(reply, cursor.portalname);
+  }
+  switch (kindOf(node)) {
+    case "VariableShowStmt":
+      if (as(node, "VariableShowStmt")?.name !== aimSetting) {
+        return reply.run(await atHand(context), reply.request(false));
+      }
+      reply.opens(rowDescription([aimSetting]));
+      reply.hear(dataRow([context.names.aim ?? ""]));
+      return commandComplete("SHOW");
+    case "ConstraintsSetStmt":
+      return runOnMembers(reply, "set");
+    case "DiscardStmt":
+      return runDiscard(reply, as(node, "DiscardStmt")?.target === "DISCARD_ALL");
+    case "DeallocateStmt":
+      reply.opens();
+      return deallocate(context, as(node, "DeallocateStmt")?.name);
+    case "LoadStmt":
+      throw unsupported("LOAD", "Use session_preload_libraries.");
+    default:
+      throw unsupported("PREPARE or EXECUTE in SQL", "Let the driver prepare the statement.");
+  }
+}
+
+/** A leg with the session's settings as they are now. */
+function atHand({ transactions }: Context): Promise<Leg> {
+  const { current, atHand: shard } = transactions;
+  return current === undefined ? transactions.outside(shard) : transactions.join(current, shard);
+}
+
+async function onMembers(context: Context, transaction: Transaction, sql: string): Promise<void> {
+  context.legs.used(await atHand(context));
+  const answers = await Promise.allSettled([...transaction.members.keys()].map((leg) => leg.ask(sql, true)));
+  const failed = answers.find((each) => each.status === "rejected");
+  if (failed !== undefined) {
+    throw failed.reason;
+  }
+}
+
+const warn = ({ client }: Context, code: string, text: string): void =>
+  client.send(errorBytes(wireError("WARNING", code, text)));
+
+const needsBlock = (what: string) =>
+  failure({ code: "25P01", message: `${what} can only be used in transaction blocks` });
+
+/** Gives the tag. */
+async function runControl(context: Context, control: TransactionStmt, sql: string): Promise<string> {
+  const { transactions } = context;
+  const transaction = transactions.current;
+  switch (control.kind) {
+    case "TRANS_STMT_BEGIN":
+    case "TRANS_STMT_START":
+      if (transaction === undefined) {
+        await transactions.begin([{ kind: "mode", sql }]);
+      } else {
+        await beginAgain(context, transaction, sql, control.options !== undefined);
+      }
+      return control.kind === "TRANS_STMT_BEGIN" ? "BEGIN" : "START TRANSACTION";
+    case "TRANS_STMT_COMMIT":
+      return finish(context, "COMMIT", control.chain === true);
+    case "TRANS_STMT_ROLLBACK":
+      return finish(context, "ROLLBACK", control.chain === true);
+    case "TRANS_STMT_SAVEPOINT":
+      if (transaction?.explicit !== true) {
+        throw needsBlock("SAVEPOINT");
+      }
+      await onMembers(context, transaction, sql);
+      transaction.add({ kind: "savepoint", sql, name: control.savepoint_name ?? "" });
+      return "SAVEPOINT";
+    case "TRANS_STMT_RELEASE":
+    case "TRANS_STMT_ROLLBACK_TO":
+      return useSavepoint(context, control, sql);
+    default:
+      throw unsupported("two-phase commit by the client", "Use COMMIT: it commits on all shards or on none.");
+  }
+}
+
+async function beginAgain(
+  context: Context,
+  transaction: Transaction,
+  sql: string,
+  hasModes: boolean,
+): Promise<void> {
+  if (transaction.explicit) {
+    warn(context, "25001", "there is already a transaction in progress");
+  }
+  if (hasModes && transaction.members.size > 0) {
+    await onMembers(context, transaction, sql);
+  }
+  if (!transaction.explicit) {
+    transaction.begins(sql);
+  } else if (hasModes) {
+    transaction.add({ kind: "mode", sql });
+  }
+}
+
+async function finish(context: Context, verb: "COMMIT" | "ROLLBACK", chain: boolean): Promise<string> {
+  const { transactions } = context;
+  const transaction = transactions.current;
+  if (transaction?.explicit !== true) {
+    if (chain) {
+      throw needsBlock(`${verb} AND CHAIN`);
+    }
+    warn(context, "25P01", "there is no transaction in progress");
+  }
+  const commits = verb === "COMMIT" && transaction?.phase !== "failed";
+  await (commits ? commit(context) : transactions.end());
+  if (chain) {
+    await transactions.begin(transaction?.log.filter(({ kind }) => kind === "mode"));
+  }
+  return commits ? "COMMIT" : "ROLLBACK";
+}
+
+async function useSavepoint(context: Context, control: TransactionStmt, sql: string): Promise<string> {
+  const transaction = context.transactions.current;
+  const { savepoint_name: name = "" } = control;
+  const releases = control.kind === "TRANS_STMT_RELEASE";
+  if (transaction?.explicit !== true) {
+    throw needsBlock(releases ? "RELEASE SAVEPOINT" : "ROLLBACK TO SAVEPOINT");
+  }
+  const at = transaction.savepointAt(name);
+  if (at < 0) {
+    throw failure({ code: "3B001", message: `savepoint "${name}" does not exist` });
+  }
+  await onMembers(context, transaction, sql);
+  if (releases) {
+    transaction.release(at);
+    return "RELEASE";
+  }
+  transaction.rollBackTo(at);
+  context.names.rolledBack(transaction);
+  return "ROLLBACK";
+}
+
+/** `name`: of a setting; undefined: any. */
+function noteSet({ legs, names, transactions }: Context, name: string | undefined, local: boolean): void {
+  const ofRole = name === "role" || name === "session_authorization";
+  if (ofRole && !local) {
+    legs.roleMayChange();
+  }
+  if (transactions.current !== undefined && (ofRole || name === undefined || name === "search_path")) {
+    names.changed(transactions.current, "names");
+  }
+}
+
+async function runSet(
+  reply: Reply,
+  { kind, args, is_local: local = false, ...set }: VariableSetStmt,
+): Promise<End> {
+  const { names, transactions } = reply.context;
+  const name = set.name?.toLowerCase();
+  if (name === aimSetting) {
+    const value = as(args?.[0], "A_Const");
+    const shard =
+      kind === "VAR_SET_CURRENT" ? (names.aim ?? "") : value && (value.sval?.sval ?? (value.sval ? "" : "?"));
+    names.aimAt(shard, local);
+    reply.opens();
+    return commandComplete(kind === "VAR_RESET" ? "RESET" : "SET");
+  }
+  if (name !== undefined && isGuard(name)) {
+    throw guardRefused(name);
+  }
+  if (name === "transaction snapshot") {
+    throw unsupported("SET TRANSACTION SNAPSHOT", "A snapshot belongs to one shard. Connect to that shard.");
+  }
+  noteSet(reply.context, name, local);
+  const isMode = /^transaction($|_(isolation|read_only|deferrable)$)/.test(name ?? "");
+  const end = await runOnMembers(reply, isMode ? "mode" : "set");
+  if (kind === "VAR_RESET_ALL") {
+    names.aimAt(undefined, false);
+    transactions.current?.forgetGuards();
+  }
+  return end;
+}
+
+/** A SELECT that calls set_config, and uses no table. */
+export function runSetConfig(reply: Reply): Promise<End> {
+  for (const { name: called, args } of callsIn(reply.work.statement.node)) {
+    if (called === "set_config") {
+      const name = as(args[0], "A_Const")?.sval?.sval?.toLowerCase();
+      if (name !== undefined && (isGuard(name) || name === aimSetting)) {
+        throw guardRefused(name);
+      }
+      const local = as(args[2], "A_Const")?.boolval?.boolval === true;
+      noteSet(reply.context, name, local);
+      noteSet(reply.context, name ?? "role", local);
+    }
+  }
+  return runOnMembers(reply, "call");
+}
+
+/** On one leg for the client, then on the other members, and later on those that join. */
+async function runOnMembers(reply: Reply, kind: "mode" | "set" | "call"): Promise<End> {
+  const { context, work } = reply;
+  const first = await atHand(context);
+  const bytes = reply.request(false);
+  const rows: Buffer[] = [];
+  const end = await reply.run(first, bytes, (message) => {
+    if (message[0] === be.dataRow) {
+      rows.push(message);
+    }
+    reply.hear(message);
+  });
+  const transaction = context.transactions.current;
+  if (transaction !== undefined) {
+    const entry: Entry =
+      kind === "call" ? { kind, bytes, rows: Buffer.concat(rows) } : { kind, sql: work.statement.text };
+    for (const leg of [...transaction.members.keys()].filter((each) => each !== first)) {
+      await (entry.kind === "call" ? repeatCall(leg, entry) : leg.ask(work.statement.text));
+    }
+    transaction.add(entry);
+  }
+  return end;
+}
+
+const enter = ({ transactions, names }: Context, shard: ShardName): Promise<Leg> =>
+  transactions.enter(shard, guardsFor(names.map.version));
+
+/** Runs it on these shards, and lets the last one answer. */
+async function runOnEach(reply: Reply, shards: readonly ShardName[]): Promise<End> {
+  let end: End;
+  for (const shard of new Set(shards)) {
+    end = await reply.run(await enter(reply.context, shard), reply.request(false));
+  }
+  return end;
+}
+
+/** Those that have a server connection: the others have nothing of the session. */
+const holders = ({ legs }: Context): ShardName[] =>
+  legs.all.filter(({ session }) => session.branch.server !== undefined).map(({ shard }) => shard);
+
+async function runDiscard(reply: Reply, all: boolean): Promise<End> {
+  const { context } = reply;
+  const { legs, names, transactions, prepared, portals } = context;
+  const end = await runOnEach(reply, [...holders(context), all ? transactions.atHand : legs.home]);
+  if (all) {
+    names.aimAt(undefined, false);
+    forgetStatements(prepared);
+    portals.clear();
+  }
+  if (!all || legs.last.shard === legs.home) {
+    names.temporaryMayChange();
+  }
+  return end;
+}
+
+function forgetStatements(prepared: Context["prepared"]): void {
+  for (const name of prepared.keys()) {
+    if (name !== "") {
+      prepared.delete(name);
+    }
+  }
+}
+
+function deallocate({ prepared }: Context, name: string | undefined): End {
+  if (name === undefined) {
+    forgetStatements(prepared);
+    return commandComplete("DEALLOCATE ALL");
+  }
+  if (!prepared.delete(cursorName(name))) {
+    throw failure({ code: "26000", message: `prepared statement "${name}" does not exist` });
+  }
+  return commandComplete("DEALLOCATE");
+}
+
+/** FETCH, MOVE and CLOSE. A cursor that a function has opened is looked for where the last statement ran. */
+async function runCursor(reply: Reply, name: string | undefined): Promise<End> {
+  const { context } = reply;
+  const { legs, portals, transactions } = context;
+  if (name === undefined) {
+    const end = await runOnEach(reply, [...holders(context), transactions.atHand]);
+    portals.clear();
+    return end;
+  }
+  const cursor = portalOf(context, cursorName(name));
+  const end = await runOnEach(reply, [(cursor?.kind === "bound" ? cursor.leg : legs.last).shard]);
+  if (kindOf(reply.work.statement.node) === "ClosePortalStmt") {
+    portals.delete(cursorName(name));
+  }
+  return end;
+}

@@ -1,0 +1,233 @@
+/** Commits a sharded session's transaction. With several members it carries out what sharding/src/commit.ts orders. */
+import { createHash, randomBytes } from "node:crypto";
+import {
+  beginCommit,
+  type CommitEvent,
+  type CommitStep,
+  type LoadedMap,
+  nameOf,
+  type Order,
+  type ShardName,
+  stepCommit,
+} from "@quorate/sharding";
+import { query } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import type { Context } from "./context.ts";
+import type { Answer, Leg } from "./leg.ts";
+import { type Failure, failure, tagOf } from "./messages.ts";
+import type { Transaction } from "./transaction.ts";
+import { guardsFor, rollBack } from "./transactions.ts";
+
+const rolledBack = (message: string, detail?: string): Failure =>
+  failure({
+    code: "40001",
+    message: `the transaction was rolled back: ${message}`,
+    ...(detail !== undefined && { detail }),
+    hint: "Nothing was committed. You can repeat the transaction.",
+  });
+
+const unknown = failure({
+  code: "08007",
+  message: "outcome unknown: the shard that decides the transaction was lost during its commit",
+  hint: "The transaction is committed on all of its shards, or on none. Check before you repeat it.",
+});
+
+/** After these errors an order may have been carried out. */
+const isLoss = ({ code }: Failure): boolean => /^(08|57|58|XX|40003)/.test(code);
+
+/** The transaction is over afterwards, also if this throws. */
+export async function commit(context: Context): Promise<void> {
+  const { transactions, names, catalog, pool } = context;
+  const transaction = transactions.current;
+  if (transaction === undefined) {
+    return;
+  }
+  transaction.to("ending");
+  try {
+    await transactions.thinOut(transaction);
+    const [only, second] = transaction.members.keys();
+    if (second !== undefined) {
+      await new DistributedCommit(context, transaction).run();
+    } else if (only !== undefined) {
+      const { error } = await send(context, only, "COMMIT");
+      context.legs.used(only);
+      if (error !== undefined) {
+        throw error;
+      }
+    }
+    names.committed(transaction);
+  } finally {
+    await transactions.end();
+  }
+  if (transaction.marks.has("defines")) {
+    await catalog.refresh(pool).catch(() => {}); // else a shard's refusal brings it
+  }
+}
+
+/** Deferred triggers may have notices. */
+const send = ({ client }: Context, leg: Leg, sql: string): Promise<Answer> =>
+  leg.request(query(sql), { firm: true, hear: (each) => void (each[0] === be.notice && client.send(each)) });
+
+class DistributedCommit {
+  readonly #context: Context;
+  readonly #transaction: Transaction;
+  readonly #map: LoadedMap;
+  /** Everybody can read the id. Only who knows this can decide. */
+  readonly #proof = randomBytes(16).toString("hex");
+  readonly #id = createHash("sha256").update(this.#proof).digest("hex").slice(0, 32);
+  readonly #begunMs = Date.now();
+  #step: CommitStep | undefined;
+  #error: Failure | undefined;
+
+  constructor(context: Context, transaction: Transaction) {
+    this.#context = context;
+    this.#transaction = transaction;
+    this.#map = context.names.map;
+  }
+
+  async run(): Promise<void> {
+    const { legs } = this.#context;
+    const members = [...this.#transaction.members.keys()];
+    this.#step = beginCommit(await this.#askMembers(members), legs.home);
+    const { decider, participants } = this.#step.state;
+    let outcome: string | undefined;
+    while (outcome === undefined) {
+      const events: Promise<CommitEvent>[] = [];
+      for (const effect of this.#step.effects) {
+        if (effect.kind === "tell") {
+          outcome = effect.outcome;
+        } else {
+          events.push(this.#carryOut(effect.order, effect.shard));
+        }
+      }
+      // Only the last answer of a phase has effects.
+      for (const event of await Promise.all(events)) {
+        this.#step = stepCommit(this.#step.state, event);
+      }
+    }
+    legs.used(members.find(({ shard }) => shard === decider) ?? (members[0] as Leg));
+    if (outcome === "committed") {
+      return;
+    }
+    for (const leg of members.filter(({ shard }) => participants.includes(shard))) {
+      await legs.disregard(leg);
+    }
+    throw outcome === "unknown" ? unknown : (this.#error ?? rolledBack("a shard was lost during its commit"));
+  }
+
+  /** Who has written is what the servers say. NOTIFY takes no ID before the commit, so it is given one. */
+  async #askMembers(members: readonly Leg[]): Promise<{ shard: ShardName; hasId: boolean }[]> {
+    const { transactions, legs, catalog } = this.#context;
+    const { marks, spread } = this.#transaction;
+    const digest = marks.has("defines") ? "quorate.definitions_digest()" : "NULL";
+    const answers = await Promise.allSettled(
+      members.map(async (leg) => {
+        const { shard } = leg;
+        const id = marks.has("notifies") && shard === legs.home ? "id" : "id_if_assigned";
+        await transactions.join(this.#transaction, shard, spread?.guards); // deferred triggers wait for locks, too
+        const [row = []] = await leg.ask(`SELECT pg_catalog.pg_current_xact_${id}(), ${digest}`, true);
+        return { shard, hasId: row[0] !== null, digest: row[1] };
+      }),
+    );
+    const states = answers.map((each) => {
+      if (each.status === "rejected") {
+        throw each.reason;
+      }
+      return each.value;
+    });
+    const other = states.find((each) => each.digest !== states[0]?.digest);
+    if (other !== undefined) {
+      catalog.idsHaveParted();
+      const detail =
+        "The next attempt takes other object ids. If that fails too, the shards differed before.";
+      throw rolledBack(
+        `definitions would differ between shards ${states[0]?.shard} and ${other.shard}`,
+        detail,
+      );
+    }
+    return states;
+  }
+
+  #identifier(shard: ShardName | undefined): string {
+    return this.#map.shards.find(({ name }) => name === shard)?.identifier ?? "";
+  }
+
+  #sqlOf(order: Exclude<Order, "settle">, shard: ShardName): string {
+    const { decider, participants } = (this.#step as CommitStep).state;
+    const doubt = { id: this.#id, begunMs: this.#begunMs, decider: this.#identifier(decider) };
+    const name = `'${nameOf({ ...doubt, participant: this.#identifier(shard) })}'`;
+    switch (order) {
+      case "prepare":
+        return `${this.#ownerSql}PREPARE TRANSACTION ${name}`;
+      case "confirm":
+        return "SELECT";
+      case "commit":
+      case "release":
+        return "COMMIT";
+      case "decide": {
+        const list = participants.map((each) => `"${each}"`).join(",");
+        return `SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); COMMIT`;
+      }
+      case "commit prepared":
+        return `COMMIT PREPARED ${name}`;
+      case "rollback prepared":
+        return `ROLLBACK PREPARED ${name}`;
+      case "rollback":
+        return "ROLLBACK";
+      default:
+        return order satisfies never;
+    }
+  }
+
+  /** Only the role that has prepared a transaction can finish it, so that must be one that the leg has afterwards. */
+  get #ownerSql(): string {
+    if (this.#context.legs.identity !== undefined) {
+      return "SET ROLE NONE; ";
+    }
+    return this.#transaction.marks.has("names") ? "SET LOCAL role TO DEFAULT; " : "";
+  }
+
+  async #carryOut(order: Order, shard: ShardName): Promise<CommitEvent> {
+    const leg = this.#transaction.memberAt(shard) as Leg;
+    if (order === "settle") {
+      return this.#settle(leg).catch(() => ({ kind: "lost", shard }));
+    }
+    const finishes = order.endsWith(" prepared");
+    if (finishes) {
+      await rollBack(leg); // if its PREPARE has failed
+      this.#context.legs.roleChanged(leg);
+    }
+    const sql = this.#sqlOf(order, shard);
+    let { end, error } = await send(this.#context, leg, sql);
+    if (finishes && error !== undefined && isLoss(error)) {
+      ({ end, error } = await send(this.#context, leg, sql)); // the next leader has it
+    }
+    if (error === undefined) {
+      return { kind: "tag", shard, tag: tagOf(end) };
+    }
+    if (isLoss(error)) {
+      return { kind: "lost", shard };
+    }
+    const tooLate = order === "decide" && end === undefined && /^(23505|40000)$/.test(error.code);
+    if (!finishes) {
+      this.#error ??= tooLate ? rolledBack("its commit took too long, and a shard has given it up") : error;
+    }
+    return { kind: "error", shard };
+  }
+
+  async #settle(lost: Leg): Promise<CommitEvent> {
+    const { shard } = lost;
+    await rollBack(lost);
+    const leg = await this.#context.legs.ready(shard, {
+      ...guardsFor(this.#map.version),
+      default_transaction_isolation: "read committed",
+      default_transaction_read_only: "off",
+      "quorate.read": "leader",
+    });
+    const sql = `SELECT quorate.settle('${this.#id}', ${this.#begunMs}, '${this.#identifier(shard)}', '${this.#proof}')`;
+    const [[verdict] = []] = await leg.ask(sql, true);
+    return verdict === "committed" || verdict === "aborted"
+      ? { kind: "settled", shard, committed: verdict === "committed" }
+      : { kind: "lost", shard };
+  }
+}

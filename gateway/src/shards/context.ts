@@ -1,0 +1,80 @@
+/** The parts of a sharded session, and a statement that it is to run. */
+import type { Pool } from "../backend/pool.ts";
+import type { Catalog } from "./catalog.ts";
+import type { Client } from "./client.ts";
+import type { Leg } from "./leg.ts";
+import type { Legs } from "./legs.ts";
+import type { Names } from "./names.ts";
+import type { Parsed, Texts } from "./statements.ts";
+import type { Transaction } from "./transaction.ts";
+import type { Transactions } from "./transactions.ts";
+
+export type Context = {
+  readonly client: Client;
+  readonly legs: Legs;
+  readonly transactions: Transactions;
+  readonly names: Names;
+  readonly catalog: Catalog;
+  readonly texts: Texts;
+  /** The session's own, at home. */
+  readonly pool: Pool;
+  readonly prepared: Map<string, Prepared>;
+  /** Cursors share their names with portals. */
+  readonly portals: Map<string, Portal>;
+  /** Throws if the client has cancelled its request, or its session has ended. */
+  checkCancel(): void;
+};
+
+/** What Parse has made. */
+export type Prepared = {
+  readonly text: string;
+  /** Undefined: the text is empty. */
+  readonly statement: Parsed | undefined;
+  /** As in Parse, until the client is told what a server has made of them. */
+  types: Buffer;
+  /** Of the rows that the client was told of. */
+  shape: number | undefined;
+};
+
+/** What Bind has said, and the messages that follow it at once. */
+export type Binding = {
+  readonly prepared: Prepared;
+  readonly name: string;
+  readonly portal: string;
+  /** What follows the names in Bind. */
+  readonly values: Buffer;
+  /** The client still awaits BindComplete. */
+  readonly binds: boolean;
+  readonly describes: boolean;
+  /** Of Execute; undefined: none has come yet. */
+  readonly limit: number | undefined;
+};
+
+export type Portal =
+  /** On a shard. `transaction`: the one that it ends with; undefined: it is a cursor WITH HOLD. */
+  | { readonly kind: "bound"; readonly leg: Leg; readonly transaction: Transaction | undefined }
+  /** No shard has heard of it: it concerns several, or the session. */
+  | {
+      readonly kind: "kept" | "done";
+      readonly binding: Binding;
+      readonly transaction: Transaction | undefined;
+    };
+
+export type Work = {
+  readonly statement: Parsed;
+  readonly text: string;
+  /** Undefined: the simple protocol. */
+  readonly binding: Binding | undefined;
+  /** Nothing follows it in its request. */
+  readonly last: boolean;
+};
+
+/** What ends a statement's answer. Undefined: it was only bound. */
+export type End = Buffer | undefined;
+
+/** Unless it has ended with its transaction. */
+export function portalOf({ portals, transactions }: Context, name: string): Portal | undefined {
+  const portal = portals.get(name);
+  const lives = portal?.transaction === undefined || portal.transaction === transactions.current;
+  return lives ? portal : undefined;
+}

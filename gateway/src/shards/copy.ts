@@ -1,0 +1,193 @@
+/** COPY in a sharded session. Shards get it as a simple query, whichever way the client has sent it. */
+import {
+  CopyJoiner,
+  copySplitter,
+  errorOf,
+  type LoadedMap,
+  type Route,
+  type ShardName,
+  type Split,
+  shardsOf,
+} from "@quorate/sharding";
+import { commandComplete, message, query } from "@quorate/wire/build.ts";
+import { be, fe } from "@quorate/wire/codec.ts";
+import type { End } from "./context.ts";
+import type { Answer, Leg } from "./leg.ts";
+import type { Guards } from "./legs.ts";
+import { copyDone, type Failure, failure, tagOf } from "./messages.ts";
+import type { Reply } from "./reply.ts";
+import type { Routed } from "./spread.ts";
+
+/** Home, then the others as the map lists them. Without `wanted`: all. */
+export function inOrder({ home, shards }: LoadedMap, wanted?: readonly ShardName[]): ShardName[] {
+  return [...new Set([home, ...shards.map(({ name }) => name)])].filter(
+    (name) => wanted?.includes(name) ?? true,
+  );
+}
+
+/** The tag of the first, with the counts of all. */
+export function totalOf(ends: readonly End[]): End {
+  const total = ends.reduce((sum, end) => sum + Number(/\d+$/.exec(tagOf(end))?.[0] ?? 0), 0);
+  return commandComplete(tagOf(ends[0]).replace(/\d+$/, String(total)));
+}
+
+type Lines = Extract<Route, { kind: "lines" | "all lines" }>;
+type Splitter = { push(bytes: Uint8Array): Split; end(): Split };
+
+export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): Promise<End> {
+  const shards = inOrder(scope.map, shardsOf(way.group));
+  if (way.kind === "all lines") {
+    return copyOut(reply, shards, guards);
+  }
+  const encoding = reply.context.legs.last.session.settings.told.get("client_encoding") ?? "";
+  const splitter = copySplitter(reply.work.statement, way, encoding);
+  if (splitter.kind === "refused") {
+    throw failure(errorOf(splitter.refusal));
+  }
+  return copyIn(reply, shards, guards, splitter);
+}
+
+export async function copyOut(reply: Reply, shards: readonly ShardName[], guards: Guards): Promise<End> {
+  const { transactions, client } = reply.context;
+  await (shards.length > 1 && transactions.ensure());
+  const joiner = shards.length > 1 ? new CopyJoiner(reply.work.statement) : undefined;
+  const send = (body: Uint8Array | undefined) => body && client.send(message(be.copyData, body));
+  const ends: End[] = [];
+  const hear = (each: Buffer): void => {
+    if (each[0] === be.copyData && joiner !== undefined) {
+      send(joiner.row(each.subarray(5)));
+    } else if (each[0] !== be.copyDone && (each[0] !== be.copyOut || ends.length === 0)) {
+      reply.hear(each);
+    }
+  };
+  reply.opens();
+  for (const shard of shards) {
+    ends.push(await reply.run(await transactions.enter(shard, guards), query(reply.work.text), hear));
+    joiner?.nextShard();
+  }
+  send(joiner?.end());
+  client.send(copyDone);
+  return totalOf(ends);
+}
+
+/** COPY FROM on one shard. */
+type Stream = {
+  readonly leg: Leg;
+  readonly answer: Promise<Answer>;
+  /** CopyInResponse, unless it has failed first. */
+  readonly response: Buffer | undefined;
+  readonly over: () => boolean;
+};
+
+async function start(reply: Reply, leg: Leg, heard: boolean): Promise<Stream> {
+  const { client, legs } = reply.context;
+  const { promise, resolve } = Promise.withResolvers<Buffer | undefined>();
+  let over = false;
+  const hear = (each: Buffer): void => {
+    if (each[0] === be.copyIn) {
+      leg.wake();
+      resolve(each);
+    } else if (heard) {
+      reply.hear(each);
+    }
+  };
+  const answer = leg.request(query(reply.work.text), { hear }).finally(() => {
+    over = true;
+    legs.used(leg);
+    resolve(undefined);
+    client.wake();
+  });
+  return { leg, answer, response: await promise, over: () => over };
+}
+
+/** Without a splitter each shard gets all lines. */
+export async function copyIn(
+  reply: Reply,
+  shards: readonly ShardName[],
+  guards: Guards,
+  splitter?: Splitter,
+): Promise<End> {
+  const { context } = reply;
+  const { transactions, client } = context;
+  await (shards.length > 1 && transactions.ensure());
+  const legs: Leg[] = [];
+  for (const shard of shards) {
+    legs.push(await transactions.enter(shard, guards));
+  }
+  reply.opens();
+  const streams: Stream[] = [];
+  for (const leg of legs) {
+    if (!streams.some(({ over }) => over())) {
+      streams.push(await start(reply, leg, splitter !== undefined || streams.length === 0));
+    }
+  }
+  let ending: Buffer | Failure | undefined;
+  try {
+    const response = streams[0]?.response;
+    if (response !== undefined && !streams.some(({ over }) => over())) {
+      client.send(response);
+      ending = await pump(reply, streams, splitter);
+    }
+  } finally {
+    // The error of a shard that has ended by itself is the reason for the others'.
+    streams.sort((left, right) => Number(right.over()) - Number(left.over()));
+    const last = ending instanceof Buffer ? ending : message(fe.copyFail, "it has failed on another shard\0");
+    await Promise.all(streams.map(({ leg, answer }) => leg.feed(last).then(() => answer)));
+  }
+  const answers = await Promise.all(streams.map(({ answer }) => answer));
+  const error = ending instanceof Error ? ending : answers.find((each) => each.error !== undefined)?.error;
+  if (error !== undefined) {
+    throw error;
+  }
+  return splitter === undefined ? answers[0]?.end : totalOf(answers.map(({ end }) => end));
+}
+
+/** Gives CopyDone or CopyFail, or what is wrong with the data. Undefined: a shard has failed. */
+async function pump(
+  reply: Reply,
+  streams: readonly Stream[],
+  splitter: Splitter | undefined,
+): Promise<Buffer | Failure | undefined> {
+  const { client } = reply.context;
+  while (!streams.some(({ over }) => over())) {
+    const next = client.ready;
+    if (next === undefined) {
+      await client.more();
+      continue;
+    }
+    const [type = 0] = next;
+    if (
+      type !== fe.copyData &&
+      type !== fe.copyDone &&
+      type !== fe.copyFail &&
+      type !== fe.flush &&
+      type !== fe.sync
+    ) {
+      const hex = type.toString(16).toUpperCase().padStart(2, "0");
+      client.fatal(
+        failure({ code: "08P01", message: `unexpected message type 0x${hex} during COPY from stdin` }),
+      );
+      return undefined;
+    }
+    client.drop();
+    const split =
+      type === fe.copyData
+        ? splitter?.push(next.subarray(5))
+        : type === fe.copyDone
+          ? splitter?.end()
+          : undefined;
+    if (split?.error !== undefined) {
+      return failure(split.error);
+    }
+    for (const { leg } of streams) {
+      const part = split?.data.get(leg.shard);
+      if (part !== undefined || (splitter === undefined && type === fe.copyData)) {
+        await leg.feed(part === undefined ? next : message(fe.copyData, part));
+      }
+    }
+    if (type === fe.copyDone || type === fe.copyFail) {
+      return next;
+    }
+  }
+  return undefined;
+}

@@ -1,0 +1,74 @@
+/** The parameters and rows of a statement. Keys can't be read without the types that a server gives the parameters. */
+import { rowDescription, syncBytes } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import { type Context, type Prepared, portalOf } from "./context.ts";
+import type { Leg } from "./leg.ts";
+import { describe, noData, parse } from "./messages.ts";
+import { as, type Description, kindOf, type Parsed, type Planned, planned } from "./statements.ts";
+
+const queries = /^(Select|Insert|Update|Delete|Merge|Explain|DeclareCursor|Call|CreateTableAs)Stmt$/;
+const mostDescriptions = 16;
+
+/** It may have parameters and rows. */
+export const isQuery = ({ node }: Parsed): boolean => queries.test(kindOf(node));
+
+export const aimSetting = "quorate.shard";
+
+export async function askDescription(leg: Leg, text: string, given: Buffer): Promise<Description> {
+  let [types, rows] = [given, noData];
+  const { error } = await leg.request(Buffer.concat([parse(text, given), describe("S", ""), syncBytes]), {
+    hear(message) {
+      if (message[0] === be.parameterDescription) {
+        types = Buffer.from(message.subarray(5));
+      } else if (message[0] === be.rowDescription) {
+        rows = Buffer.from(message);
+      }
+    },
+  });
+  if (error !== undefined) {
+    throw error;
+  }
+  return { types, rows };
+}
+
+/** `fresh`: the client is told, so a server is asked even if the answer is known. */
+export async function describeQuery(
+  { transactions, legs }: Context,
+  { text, types }: Prepared,
+  { plan, descriptions }: Planned,
+  fresh = false,
+): Promise<Description> {
+  const key = types.toString("latin1");
+  let known = fresh ? undefined : descriptions.get(key);
+  if (known === undefined) {
+    // Temporary tables are at home.
+    const place = plan.kind === "refused" ? legs.home : "at" in plan ? plan.at : undefined;
+    known = await askDescription(await transactions.visit(place ?? transactions.atHand), text, types);
+    if (descriptions.size >= mostDescriptions) {
+      descriptions.clear();
+    }
+    descriptions.set(key, known).set(known.types.toString("latin1"), known);
+  }
+  return known;
+}
+
+export async function describeAny(context: Context, prepared: Prepared, fresh = false): Promise<Description> {
+  const { transactions, names } = context;
+  const { statement, text, types } = prepared;
+  if (statement !== undefined && isQuery(statement)) {
+    return describeQuery(context, prepared, planned(statement, await names.scope(true)), fresh);
+  }
+  const [show, fetch] = [as(statement?.node, "VariableShowStmt"), as(statement?.node, "FetchStmt")];
+  if (show?.name === aimSetting) {
+    return { types, rows: rowDescription([aimSetting]) };
+  }
+  if (!fresh || (show ?? fetch) === undefined) {
+    return { types, rows: noData };
+  }
+  const cursor = fetch && portalOf(context, cursorName(fetch.portalname));
+  const shard = cursor?.kind === "bound" ? cursor.leg.shard : transactions.atHand;
+  return askDescription(await transactions.visit(shard), text, types);
+}
+
+/** Names of portals are kept as their bytes. */
+export const cursorName = (name = ""): string => Buffer.from(name).toString("latin1");

@@ -1,0 +1,238 @@
+/**
+ * The way of a sharded session to one shard: an ordinary session of that shard's pools, whose client is the gateway
+ * itself. So pooling, pins, shared statements, limits and changes of the leader are the same code as without shards.
+ * A leg has one request at a time, and each ends with ReadyForQuery.
+ */
+import type { ShardName } from "@quorate/sharding";
+import { query } from "@quorate/wire/build.ts";
+import { be, txIdle } from "@quorate/wire/codec.ts";
+import { readRow } from "@quorate/wire/data-row.ts";
+import { severityAt } from "@quorate/wire/errors.ts";
+import type { Clients, Wish } from "../session/clients.ts";
+import type { Session } from "../session/session.ts";
+import { type Link, queueHighBytes, type WholeSession } from "../transport/transport.ts";
+import type { Client } from "./client.ts";
+import { Failure, Frames, failure } from "./messages.ts";
+
+export type Hear = (message: Buffer) => void;
+
+export type Answer = {
+  /** The last CommandComplete, PortalSuspended or EmptyQueryResponse. */
+  readonly end: Buffer | undefined;
+  readonly error: Failure | undefined;
+};
+
+export type Row = readonly (string | null)[];
+
+export interface LegOwner extends WholeSession {
+  readonly client: Client;
+  /** The session of a leg is over, with these words. */
+  legEnded(words: Buffer | undefined): void;
+}
+
+/** `firm`: the client can't cancel it. */
+type Options = { readonly hear?: Hear | undefined; readonly firm?: boolean };
+
+type Pending = Options & {
+  readonly resolve: (answer: Answer) => void;
+  end?: Buffer;
+  error?: Failure;
+};
+
+export class Leg implements Link {
+  readonly shard: ShardName;
+  readonly whole: LegOwner;
+  readonly #clients: Clients;
+  readonly #frames = new Frames();
+  #session: Session | undefined;
+  #pending: Pending | undefined;
+  #status: number = txIdle;
+  #state: "greeting" | "open" | "over" = "greeting";
+  /** A FATAL error. */
+  #words: Buffer | undefined;
+  #full = false;
+  #whenRoom: (() => void) | undefined;
+
+  constructor(shard: ShardName, whole: LegOwner, clients: Clients) {
+    this.shard = shard;
+    this.whole = whole;
+    this.#clients = clients;
+  }
+
+  get session(): Session {
+    return this.#session as Session;
+  }
+
+  get state(): "greeting" | "open" | "over" {
+    return this.#state;
+  }
+
+  /** As in its last ReadyForQuery. */
+  get status(): number {
+    return this.#status;
+  }
+
+  #begin(options: Options, action: () => void): Promise<Answer> {
+    if (this.#pending !== undefined) {
+      throw new Error(`a second request for shard ${this.shard}`);
+    }
+    return new Promise((resolve) => {
+      this.#pending = { ...options, resolve };
+      if (this.#state === "over") {
+        this.#lose();
+      } else {
+        this.turn(action);
+      }
+    });
+  }
+
+  turn(action: () => void): void {
+    this.#clients.shared.options.transport.turn(action);
+  }
+
+  /** `hear` gets what a client gets after its login. */
+  open(wish: Wish, hear?: Hear): Promise<Answer> {
+    return this.#begin({ hear, firm: true }, () => {
+      this.#session = this.#clients.begin(this, wish, undefined);
+    });
+  }
+
+  request(bytes: Buffer, options: Options = {}): Promise<Answer> {
+    // The session may write into what it is given.
+    return this.#begin(options, () => {
+      this.session.drained();
+      this.session.data(Buffer.from(bytes), 0, bytes.length);
+    });
+  }
+
+  /** A query of the gateway's own. Throws its error. */
+  async ask(sql: string, firm = false): Promise<Row[]> {
+    const rows: Row[] = [];
+    const hear: Hear = (message) => void (message[0] === be.dataRow && rows.push(readRow(message, 0)));
+    const { error } = await this.request(query(sql), { hear, firm });
+    if (error !== undefined) {
+      throw error;
+    }
+    return rows;
+  }
+
+  /** More of a request that is under way: the data of COPY. Ends when the shard takes more. */
+  async feed(bytes: Buffer): Promise<void> {
+    if (this.#pending !== undefined) {
+      this.turn(() => this.session.data(bytes, 0, bytes.length));
+    }
+    if (this.#full && this.#pending !== undefined) {
+      await new Promise<void>((resolve) => {
+        this.#whenRoom = resolve;
+      });
+    }
+  }
+
+  cancel(done: () => void): void {
+    if (this.#pending === undefined || this.#pending.firm === true) {
+      done();
+    } else {
+      this.#clients.cancelSession(this.session, done);
+    }
+  }
+
+  #finish(): void {
+    const pending = this.#pending;
+    this.#pending = undefined;
+    this.wake();
+    pending?.resolve({ end: pending.end, error: pending.error });
+  }
+
+  /** Something that is awaited may go on after this turn. */
+  wake(): void {
+    this.#clients.shared.options.transport.began();
+    this.#whenRoom?.();
+    this.#whenRoom = undefined;
+  }
+
+  #lose(): void {
+    if (this.#pending !== undefined) {
+      this.#pending.error =
+        this.#words === undefined
+          ? failure({ code: "08006", message: `the session on shard ${this.shard} has ended` })
+          : new Failure(this.#words).with({ S: "ERROR", V: "ERROR" });
+    }
+    this.#finish();
+  }
+
+  #hear(message: Buffer): void {
+    const pending = this.#pending;
+    const type = message[0];
+    if (type === be.error && /[FP]/.test(String.fromCharCode(severityAt(message, 0)))) {
+      this.#words = message;
+    } else if (type === be.notification) {
+      this.whole.client.send(message);
+      this.whole.client.flush();
+    } else if (pending === undefined) {
+      return;
+    } else if (type === be.readyForQuery) {
+      this.#status = message[5] as number;
+      this.#state = "open";
+      this.#finish();
+    } else if (type === be.error) {
+      pending.error ??= new Failure(message);
+    } else if (type === be.commandComplete || type === be.portalSuspended || type === be.emptyQuery) {
+      pending.end = message;
+    } else {
+      pending.hear?.(message);
+    }
+  }
+
+  // --- for its session, to which it is the client's connection
+
+  send(bytes: Uint8Array, start: number, end: number): void {
+    this.#frames.add(bytes, start, end);
+    for (let next = this.#frames.take(); next !== undefined; next = this.#frames.take()) {
+      this.#hear(next);
+    }
+  }
+
+  /** A slow client stops only the shard that answers it, and never a commit. */
+  get queued(): number {
+    const { queued } = this.whole.client.link;
+    return this.#pending?.firm === true ? Math.min(queued, queueHighBytes) : queued;
+  }
+
+  get peer(): string {
+    return this.whole.client.link.peer;
+  }
+
+  pause(): void {
+    this.#full = true;
+  }
+
+  resume(): void {
+    if (this.#full) {
+      this.#full = false;
+      this.wake();
+    }
+  }
+
+  close(): void {
+    if (this.#state === "over") {
+      return;
+    }
+    const wasOpen = this.#state === "open";
+    this.#state = "over";
+    this.#status = txIdle;
+    this.#lose();
+    // Like a connection, it tells its owner later.
+    queueMicrotask(() => this.turn(() => this.#session?.closed()));
+    if (wasOpen) {
+      this.whole.legEnded(this.#words);
+    }
+  }
+
+  destroy(): void {
+    this.close();
+  }
+
+  detach(): undefined {
+    return undefined;
+  }
+}

@@ -1,0 +1,231 @@
+/**
+ * The legs of a session, and the settings that they share. What a statement sets on one shard is found there
+ * afterwards, and given to each other leg before its next transaction.
+ */
+import type { ShardName } from "@quorate/sharding";
+import { syncBytes } from "@quorate/wire/build.ts";
+import { txIdle } from "@quorate/wire/codec.ts";
+import { pins } from "../facts/statement-facts.ts";
+import type { Clients, Wish } from "../session/clients.ts";
+import { quoteName, type Settings, settingsChangeSql, settingsOf } from "../session/settings.ts";
+import { type Hear, Leg, type LegOwner } from "./leg.ts";
+import { failure } from "./messages.ts";
+
+/** Settings that only the gateway makes. */
+export const isGuard = (name: string): boolean =>
+  /^quorate\.(map|nested|everywhere|next_oid|now|branch)$/.test(name);
+
+/** A server keeps these in its own way: they are asked for, and set by statements. */
+const isIdentity = (name: string): boolean => name === "role" || name === "session_authorization";
+
+const identitySql = "SELECT SESSION_USER, pg_catalog.current_setting('role')";
+
+export type Guards = Readonly<Record<string, string>>;
+
+type Known = {
+  /** Its settings, when it was given them or last looked at. */
+  settings: Settings;
+  /** What they were made of, unless they have changed since. */
+  from?: { readonly shared: Settings; readonly guards: string } | undefined;
+  /** The statements that gave it its role, unless the client has used it since. */
+  identity?: string | undefined;
+};
+
+export class Legs {
+  readonly home: ShardName;
+  readonly wish: Wish;
+  readonly #owner: LegOwner;
+  readonly #clientsOf: (shard: ShardName) => Clients;
+  readonly #legs = new Map<ShardName, Leg>();
+  readonly #known = new WeakMap<Leg, Known>();
+  #settings: Settings;
+  #last: Leg | undefined;
+  /** Statements that make the session's role. Undefined: it has never been another one than at the login. */
+  #identity: string | undefined;
+  #unsettled = false;
+
+  constructor(home: ShardName, wish: Wish, owner: LegOwner, clientsOf: (shard: ShardName) => Clients) {
+    this.home = home;
+    this.wish = wish;
+    this.#owner = owner;
+    this.#clientsOf = clientsOf;
+    this.#settings = wish.settings;
+    if (wish.settings.values.has("role")) {
+      this.roleMayChange();
+    }
+  }
+
+  get all(): Leg[] {
+    return [...this.#legs.values()];
+  }
+
+  /** The one that answered the client last. */
+  get last(): Leg {
+    return this.#last as Leg;
+  }
+
+  get settings(): Settings {
+    return this.#settings;
+  }
+
+  get identity(): string | undefined {
+    return this.#identity;
+  }
+
+  /** For what any shard can answer: home, unless it has no leader. */
+  get atHand(): ShardName {
+    const pool = this.#legs.get(this.home)?.session.branch.pool;
+    return pool?.endpoint === undefined ? this.last.shard : this.home;
+  }
+
+  async of(shard: ShardName, hear?: Hear): Promise<Leg> {
+    const known = this.#legs.get(shard);
+    if (known?.state === "open") {
+      return known;
+    }
+    const leg = new Leg(shard, this.#owner, this.#clientsOf(shard));
+    this.#legs.set(shard, leg);
+    const { error } = await leg.open(this.wish, hear);
+    if (error !== undefined) {
+      this.#legs.delete(shard);
+      throw error;
+    }
+    this.#known.set(leg, { settings: leg.session.settings.now });
+    this.#last ??= leg;
+    return leg;
+  }
+
+  #about(leg: Leg): Known {
+    return this.#known.get(leg) as Known;
+  }
+
+  /** The client's statements have run there. */
+  used(leg: Leg): void {
+    this.#last = leg;
+    this.#unsettled = true;
+    this.roleChanged(leg);
+  }
+
+  roleChanged(leg: Leg): void {
+    this.#about(leg).identity = undefined;
+  }
+
+  roleMayChange(): void {
+    this.#identity ??= "";
+    this.#unsettled = true;
+  }
+
+  /** A leg may still be asking its server what a transaction has left behind. */
+  async #rest(leg: Leg): Promise<void> {
+    while (leg.state === "open" && leg.session.phase.kind === "looking") {
+      await leg.request(syncBytes, { firm: true });
+    }
+  }
+
+  /** What has changed there was part of a transaction that was rolled back after its PREPARE. */
+  async disregard(leg: Leg): Promise<void> {
+    await this.#rest(leg);
+    this.#known.set(leg, { settings: leg.session.settings.now });
+  }
+
+  /** Between transactions: what the last one has set becomes the whole session's. */
+  async settle(): Promise<void> {
+    if (!this.#unsettled) {
+      return;
+    }
+    for (const leg of this.#legs.values()) {
+      await this.#rest(leg);
+      this.#adopt(leg);
+    }
+    const { last } = this;
+    if (this.#identity !== undefined || (last.session.branch.ties.pins & pins.role) !== 0) {
+      const [[user, role] = []] = await last.ask(identitySql);
+      this.#identity = `SET SESSION AUTHORIZATION ${quoteName(user ?? "")}; SET ROLE ${quoteName(role ?? "")}`;
+      this.#about(last).identity = this.#identity;
+    }
+    this.#unsettled = false;
+  }
+
+  #adopt(leg: Leg): void {
+    const known = this.#about(leg);
+    const [before, now] = [known.settings.values, leg.session.settings.now.values];
+    if (before === now) {
+      return;
+    }
+    const values = new Map(this.#settings.values);
+    for (const name of new Set([...before.keys(), ...now.keys()])) {
+      const value = now.get(name);
+      if (value === before.get(name) || isGuard(name) || isIdentity(name)) {
+        continue;
+      }
+      if (value === undefined) {
+        values.delete(name);
+      } else {
+        values.set(name, value);
+      }
+    }
+    this.#settings = settingsOf(values);
+    known.settings = leg.session.settings.now;
+    known.from = undefined;
+  }
+
+  /** A leg without a transaction, with the session's settings and role, and these guards. */
+  async ready(shard: ShardName, guards: Guards): Promise<Leg> {
+    const leg = await this.of(shard);
+    if (leg.status !== txIdle) {
+      throw new Error(`the leg to shard ${shard} is in a transaction`);
+    }
+    await this.#rest(leg);
+    const known = this.#about(leg);
+    const from = { shared: this.#settings, guards: JSON.stringify(guards) };
+    const { settings } = leg.session;
+    if (
+      known.from?.shared !== from.shared ||
+      known.from.guards !== from.guards ||
+      known.settings !== settings.now
+    ) {
+      const make = (shared: Settings, own: Settings): Settings =>
+        settingsOf(
+          new Map([
+            ...[...shared.values].filter(([name]) => !isIdentity(name)),
+            ...[...own.values].filter(([name]) => isIdentity(name)),
+            ...Object.entries(guards),
+          ]),
+        );
+      await give(leg, make(from.shared, settings.now), make(this.wish.settings, settings.startup));
+      known.settings = settings.now;
+      known.from = from;
+    }
+    if (this.#identity && known.identity !== this.#identity) {
+      await leg.ask(this.#identity);
+      await this.#rest(leg);
+      known.identity = this.#identity;
+    }
+    return leg;
+  }
+
+  close(): void {
+    for (const leg of this.all) {
+      leg.turn(() => leg.close());
+    }
+  }
+}
+
+/** A pool gives a connection its settings. One that is pinned gets them here. */
+async function give(leg: Leg, now: Settings, startup: Settings): Promise<void> {
+  const { branch, settings } = leg.session;
+  const { server } = branch;
+  branch.pool.known.noteCustomNames([...now.values.keys()].filter((name) => name.includes(".")));
+  const sql = server === undefined ? "" : settingsChangeSql(server.state.settings, now);
+  if (server !== undefined && sql !== "") {
+    await new Promise<void>((resolve, reject) =>
+      leg.turn(() =>
+        server.internal(sql, ({ error }) => {
+          leg.wake();
+          return error === undefined ? resolve(server.state.has(now)) : reject(failure(error));
+        }),
+      ),
+    );
+  }
+  settings.follow(now, startup);
+}

@@ -1,0 +1,216 @@
+/** Whole messages as a sharded session reads and makes them. An unsharded one only passes them on. */
+import { messageOf } from "@quorate/common";
+import type { ClientError, Parameter } from "@quorate/sharding";
+import { int32Bytes, message } from "@quorate/wire/build.ts";
+import { be, fe, int32 } from "@quorate/wire/codec.ts";
+import { errorBytes, readErrorFields, type WireError } from "@quorate/wire/errors.ts";
+
+export const bindComplete = message(be.bindComplete);
+export const noData = message(be.noData);
+export const emptyQuery = message(be.emptyQuery);
+export const copyDone = message(fe.copyDone);
+export const noTypes: Buffer = Buffer.alloc(2);
+
+/** Ends a statement. The client gets this ErrorResponse. */
+export class Failure extends Error {
+  readonly bytes: Buffer;
+  readonly #fields: ReadonlyMap<string, string>;
+
+  constructor(bytes: Buffer) {
+    const fields = readErrorFields(bytes, 0, bytes.length);
+    super(fields.get("M"));
+    this.bytes = bytes;
+    this.#fields = fields;
+  }
+
+  get code(): string {
+    return this.field("C") ?? "XX000";
+  }
+
+  get asFatal(): Buffer {
+    return this.with({ S: "FATAL", V: "FATAL" }).bytes;
+  }
+
+  /** By its letter in the protocol. */
+  field(letter: string): string | undefined {
+    return this.#fields.get(letter);
+  }
+
+  /** With other fields; undefined removes one. */
+  with(changes: Readonly<Record<string, string | undefined>>): Failure {
+    const fields = Object.entries({ ...Object.fromEntries(this.#fields), ...changes });
+    const text = fields.map(([letter, value]) => (value === undefined ? "" : `${letter}${value}\0`)).join("");
+    return new Failure(message(be.error, `${text}\0`));
+  }
+}
+
+export const failure = (error: ClientError & Pick<WireError, "detail" | "routine">): Failure =>
+  new Failure(errorBytes({ ...error, severity: "ERROR" }));
+
+/** What is no failure of a statement is a bug. */
+export const asFailure = (error: unknown): Failure =>
+  error instanceof Failure ? error : failure({ code: "XX000", message: messageOf(error) });
+
+export const unsupported = (what: string, hint: string): Failure =>
+  failure({ code: "0A000", message: `${what} is not supported in a sharded database`, hint });
+
+/** Reads the fields of a client's message, one after the other. */
+export class Fields {
+  readonly #bytes: Buffer;
+  #at: number;
+
+  constructor(bytes: Buffer, at = 5) {
+    this.#bytes = bytes;
+    this.#at = at;
+  }
+
+  take(length: number): Buffer {
+    if (length < 0 || this.#at + length > this.#bytes.length) {
+      throw failure({ code: "08P01", message: "insufficient data left in message" });
+    }
+    this.#at += length;
+    return this.#bytes.subarray(this.#at - length, this.#at);
+  }
+
+  text(): Buffer {
+    return this.take(this.#bytes.indexOf(0, this.#at) + 1 - this.#at || -1).subarray(0, -1);
+  }
+
+  /** One character for each byte. */
+  name(): string {
+    return this.text().toString("latin1");
+  }
+
+  count(): number {
+    return this.take(2).readUInt16BE();
+  }
+
+  int32(): number {
+    return this.take(4).readInt32BE();
+  }
+
+  /** A count, and as many numbers of 16 bits. */
+  formats(): number[] {
+    return Array.from({ length: this.count() }, () => this.count());
+  }
+
+  get rest(): Buffer {
+    return this.#bytes.subarray(this.#at);
+  }
+}
+
+/** Gathers pieces of a stream, and gives whole messages. */
+export class Frames {
+  #pieces: Buffer[] = [];
+  #size = 0;
+
+  get size(): number {
+    return this.#size;
+  }
+
+  /** Takes a copy. */
+  add(bytes: Uint8Array, start: number, end: number): void {
+    if (end > start) {
+      this.#pieces.push(Buffer.from(bytes.subarray(start, end)));
+      this.#size += end - start;
+    }
+  }
+
+  /** The first piece, made at least so long. */
+  #front(length: number): Buffer {
+    if ((this.#pieces[0] as Buffer).length < length) {
+      this.#pieces = [Buffer.concat(this.#pieces)];
+    }
+    return this.#pieces[0] as Buffer;
+  }
+
+  /** What the next message says of its length, if that has come. */
+  get length(): number | undefined {
+    return this.#size < 5 ? undefined : int32(this.#front(5), 1);
+  }
+
+  peek(): Buffer | undefined {
+    const { length } = this;
+    return length === undefined || length < 4 || this.#size <= length
+      ? undefined
+      : this.#front(length + 1).subarray(0, length + 1);
+  }
+
+  take(): Buffer | undefined {
+    const next = this.peek();
+    if (next !== undefined) {
+      const rest = (this.#pieces[0] as Buffer).subarray(next.length);
+      this.#pieces.splice(0, 1, ...(rest.length === 0 ? [] : [rest]));
+      this.#size -= next.length;
+    }
+    return next;
+  }
+}
+
+const nameBytes = (name: string): Buffer => Buffer.from(`${name}\0`, "latin1");
+const int16Bytes = (value: number): Buffer => Buffer.of(value >>> 8, value & 255);
+const formatBytes = (formats: readonly number[]): Buffer =>
+  Buffer.concat([formats.length, ...formats].map(int16Bytes));
+
+/** On shards every statement is the unnamed one. Their pools prepare what comes often. */
+export const parse = (text: string, types: Buffer): Buffer => message(fe.parse, `\0${text}\0`, types);
+export const bind = (portal: string, values: Buffer): Buffer =>
+  message(fe.bind, nameBytes(portal), "\0", values);
+export const describe = (what: "S" | "P", name: string): Buffer =>
+  message(fe.describe, what, nameBytes(name));
+export const execute = (portal: string, limit: number): Buffer =>
+  message(fe.execute, nameBytes(portal), int32Bytes(limit));
+
+/** `types`: a count and as many oids, as in Parse and ParameterDescription. */
+export const oidsOf = (types: Buffer): number[] =>
+  Array.from({ length: types.readUInt16BE() }, (_, at) => types.readUInt32BE(2 + at * 4));
+
+export const typesOf = (parameters: readonly Parameter[]): Buffer =>
+  Buffer.concat([int16Bytes(parameters.length), ...parameters.map(({ typeOid }) => int32Bytes(typeOid))]);
+
+const isBinary = (formats: readonly number[], at: number): boolean =>
+  formats[formats.length > 1 ? at : 0] === 1;
+
+/** `values`: what follows the names in Bind. `results`: the formats of the result's columns. */
+export function readValues(values: Buffer, types: Buffer): { parameters: Parameter[]; results: number[] } {
+  const fields = new Fields(values, 0);
+  const [formats, oids] = [fields.formats(), oidsOf(types)];
+  const parameters = Array.from({ length: fields.count() }, (_, at) => {
+    const length = fields.int32();
+    const bytes = length === -1 ? null : fields.take(length);
+    return { typeOid: oids[at] ?? 0, binary: isBinary(formats, at), bytes };
+  });
+  if (formats.length > 1 && formats.length !== parameters.length) {
+    const text = `bind message has ${formats.length} parameter formats but ${parameters.length} parameters`;
+    throw failure({ code: "08P01", message: text });
+  }
+  return { parameters, results: fields.formats() };
+}
+
+export const valuesOf = (parameters: readonly Parameter[], results: readonly number[]): Buffer =>
+  Buffer.concat([
+    formatBytes(parameters.map(({ binary }) => Number(binary))),
+    int16Bytes(parameters.length),
+    ...parameters.flatMap(({ bytes }) =>
+      bytes === null ? [int32Bytes(-1)] : [int32Bytes(bytes.length), bytes],
+    ),
+    formatBytes(results),
+  ]);
+
+/** The description of a statement's rows as that of a portal, which has formats. */
+export function withFormats(description: Buffer, results: readonly number[]): Buffer {
+  if (description[0] !== be.rowDescription) {
+    return description;
+  }
+  const copy = Buffer.from(description);
+  const fields = new Fields(copy);
+  for (let at = 0, count = fields.count(); at < count; at++) {
+    fields.text();
+    fields.take(18).writeUInt16BE(Number(isBinary(results, at)), 16);
+  }
+  return copy;
+}
+
+/** Of CommandComplete. */
+export const tagOf = (end: Buffer | undefined): string =>
+  end?.[0] === be.commandComplete ? end.toString("utf8", 5, end.length - 1) : "";

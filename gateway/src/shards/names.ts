@@ -1,0 +1,182 @@
+/** What names mean in a sharded session: its map, its search path and its temporary tables. And where it aims by hand. */
+import type { LoadedMap, ShardName } from "@quorate/sharding";
+import type { Pool } from "../backend/pool.ts";
+import { pins } from "../facts/statement-facts.ts";
+import { type Catalog, mapSql, readMap } from "./catalog.ts";
+import type { Legs } from "./legs.ts";
+import { failure } from "./messages.ts";
+import type { Scope } from "./statements.ts";
+import type { Transaction } from "./transaction.ts";
+import type { Transactions } from "./transactions.ts";
+
+/** The server knows best: it leaves out schemas that the role may not use. */
+const pathSql = "SELECT pg_catalog.unnest(pg_catalog.current_schemas(false))";
+const temporarySql =
+  "SELECT relname FROM pg_catalog.pg_class WHERE relnamespace OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()";
+
+/** What one transaction sees and others don't. */
+type Own = {
+  readonly transaction: Transaction;
+  map?: LoadedMap;
+  /** Definitions have changed since `map` was read. */
+  outdated?: boolean;
+  scope?: { readonly key: string; readonly scope: Scope } | undefined;
+};
+
+type Temporary = {
+  readonly names: ReadonlySet<string>;
+  /** They were found in this one, whose end may drop some. */
+  readonly transaction: Transaction | undefined;
+  scope?: { readonly without: Scope; readonly scope: Scope };
+};
+
+export type NamesParts = {
+  readonly catalog: Catalog;
+  readonly pool: Pool;
+  readonly legs: Legs;
+  readonly transactions: Transactions;
+  /** quorate.shard at the login. */
+  readonly aim: ShardName | undefined;
+};
+
+export class Names {
+  readonly #parts: NamesParts;
+  #own: Own | undefined;
+  #temporary: Temporary | "unknown" | undefined;
+  #aim: ShardName | undefined;
+
+  constructor(parts: NamesParts) {
+    this.#parts = parts;
+    this.#aim = parts.aim;
+  }
+
+  /** The newest that the worker knows. */
+  get map(): LoadedMap {
+    const { map } = this.#parts.catalog;
+    if (map === undefined) {
+      throw failure({
+        code: "57P01",
+        message: "this database isn't sharded any more",
+        hint: "Connect again.",
+      });
+    }
+    return map;
+  }
+
+  #ownOf(transaction: Transaction): Own {
+    if (this.#own?.transaction !== transaction) {
+      this.#own = { transaction };
+    }
+    return this.#own;
+  }
+
+  /** A statement of the transaction has changed definitions, or the search path or role. */
+  changed(transaction: Transaction, what: "defines" | "names"): void {
+    const own = this.#ownOf(transaction);
+    transaction.marks.add(what);
+    own.scope = undefined;
+    own.outdated ||= what === "defines";
+  }
+
+  /** After ROLLBACK TO. */
+  rolledBack(transaction: Transaction): void {
+    this.#own = { transaction, outdated: transaction.marks.has("defines") };
+    if (typeof this.#temporary === "object" && this.#temporary.transaction === transaction) {
+      this.temporaryMayChange();
+    }
+  }
+
+  temporaryMayChange(): void {
+    this.#temporary = "unknown";
+  }
+
+  /** `usesRows`: else the statement can do without the definitions that its own transaction has made. */
+  async scope(usesRows: boolean): Promise<Scope> {
+    const { catalog, pool, legs, transactions } = this.#parts;
+    const transaction = transactions.current;
+    if (transaction === undefined) {
+      this.#own = undefined;
+      await legs.settle();
+    }
+    catalog.poll(pool);
+    const own = this.#own?.transaction === transaction ? this.#own : undefined;
+    if (own?.outdated === true && usesRows) {
+      const [[json] = []] = await (await transactions.visit(legs.home)).ask(mapSql);
+      own.map = readMap(json ?? "");
+      own.outdated = false;
+    }
+    const map = own?.map ?? this.map;
+    const path = legs.last.session.settings.told.get("search_path");
+    const key = [pool.account.user, legs.identity, path, legs.settings.parseKey].join("\0");
+    let scope = own === undefined ? catalog.scope(key) : own.scope?.key === key ? own.scope.scope : undefined;
+    if (scope?.map !== map) {
+      const rows = await (await transactions.visit(transactions.atHand)).ask(pathSql);
+      scope = { map, searchPath: rows.map(([name]) => (name ?? "").replace(/^pg_temp_\d+$/, "pg_temp")) };
+      if (own === undefined) {
+        catalog.keep(key, scope);
+      } else {
+        own.scope = { key, scope };
+      }
+    }
+    return this.#withTemporary(scope);
+  }
+
+  async #withTemporary(without: Scope): Promise<Scope> {
+    const { legs, transactions } = this.#parts;
+    const transaction = transactions.current;
+    let known = this.#temporary;
+    // A function may have made them: then home's leg has found them, and is pinned.
+    const pinned = legs.all.some(({ session }) => (session.branch.ties.pins & pins.temp) !== 0);
+    if (known === undefined && !pinned) {
+      return without;
+    }
+    if (typeof known !== "object" || (known.transaction ?? transaction) !== transaction) {
+      const leg = await transactions.visit(legs.home);
+      const names = new Set((await leg.ask(temporarySql)).map(([name]) => name ?? ""));
+      known = { names, transaction: transaction?.members.has(leg) === true ? transaction : undefined };
+      this.#temporary = names.size === 0 && !pinned && known.transaction === undefined ? undefined : known;
+    }
+    if (known.names.size === 0) {
+      return without;
+    }
+    if (known.scope?.without !== without) {
+      known.scope = { without, scope: { ...without, temporary: known.names } };
+    }
+    return known.scope.scope;
+  }
+
+  // --- quorate.shard
+
+  get aim(): ShardName | undefined {
+    const entry = this.#parts.transactions.current?.log.findLast((each) => each.kind === "aim");
+    return entry === undefined ? this.#aim : entry.shard;
+  }
+
+  /** Undefined: back to that of the login. The empty name: none. */
+  aimAt(name: string | undefined, local: boolean): void {
+    const shard = name === undefined ? this.#parts.aim : name || undefined;
+    checkShard(this.map, shard);
+    const transaction = this.#parts.transactions.current;
+    transaction?.add({ kind: "aim", shard, local });
+    if (transaction === undefined && !local) {
+      this.#aim = shard;
+    }
+  }
+
+  committed({ log }: Transaction): void {
+    const entry = log.findLast((each) => each.kind === "aim" && !each.local);
+    if (entry?.kind === "aim") {
+      this.#aim = entry.shard;
+    }
+  }
+}
+
+export function checkShard({ shards }: LoadedMap, shard: ShardName | undefined): void {
+  if (shard !== undefined && !shards.some(({ name }) => name === shard)) {
+    throw failure({
+      code: "22023",
+      message: `invalid value for parameter "quorate.shard": "${shard}"`,
+      hint: `Available values: ${shards.map(({ name }) => name).join(", ")}.`,
+    });
+  }
+}

@@ -1,0 +1,113 @@
+/** Sends one statement to shards, and gives the client what it is owed of their answers, each part once. */
+import { query, syncBytes } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import type { Context, End, Work } from "./context.ts";
+import type { Hear, Leg } from "./leg.ts";
+import { bind, bindComplete, describe, execute, noData, parse, unsupported } from "./messages.ts";
+
+/** What a shard gets in the place of the client's own statement. */
+export type Instead = { readonly text: string; readonly types?: Buffer; readonly values?: Buffer };
+
+export class Reply {
+  readonly context: Context;
+  readonly work: Work;
+  #owesBind: boolean;
+  #owesDescription: boolean;
+  #rows = 0;
+
+  constructor(context: Context, work: Work) {
+    this.context = context;
+    this.work = work;
+    this.#owesBind = work.binding?.binds ?? false;
+    this.#owesDescription = work.binding?.describes ?? true;
+  }
+
+  /** `own`: as the client's own portal, which may be read in parts. Else it runs to its end. */
+  request(own: boolean, instead?: Instead): Buffer {
+    const { binding, text } = this.work;
+    if (binding === undefined) {
+      return query(instead?.text ?? text);
+    }
+    const portal = own ? binding.portal : "";
+    const limit = own ? binding.limit : 0;
+    return Buffer.concat([
+      parse(instead?.text ?? text, instead?.types ?? binding.prepared.types),
+      bind(portal, instead?.values ?? binding.values),
+      ...(binding.describes ? [describe("P", portal)] : []),
+      ...(limit === undefined ? [] : [execute(portal, limit)]),
+      syncBytes,
+    ]);
+  }
+
+  /** Throws the shard's error. */
+  async run(leg: Leg, bytes: Buffer, hear: Hear = (message) => this.hear(message)): Promise<End> {
+    this.context.checkCancel();
+    const { end, error } = await leg.request(bytes, { hear });
+    this.context.legs.used(leg);
+    if (error !== undefined) {
+      throw error;
+    }
+    return end;
+  }
+
+  hear(message: Buffer): void {
+    const { client } = this.context;
+    switch (message[0]) {
+      case be.parseComplete:
+      case be.parameterStatus: // the session tells them before ReadyForQuery
+        return;
+      case be.bindComplete:
+        this.#bound();
+        return;
+      case be.rowDescription:
+      case be.noData:
+        if (this.#owesDescription) {
+          this.#owesDescription = false;
+          client.send(message);
+        }
+        return;
+      case be.dataRow:
+        this.#rows++;
+        if (!this.#exceeds) {
+          client.send(message);
+        }
+        return;
+      case be.notice:
+        client.send(message);
+        client.flush();
+        return;
+      default:
+        client.send(message);
+    }
+  }
+
+  #bound(): void {
+    if (this.#owesBind) {
+      this.#owesBind = false;
+      this.context.client.send(bindComplete);
+    }
+  }
+
+  /** The gateway itself says what comes before the rows. */
+  opens(description = noData): void {
+    this.#bound();
+    if (this.work.binding !== undefined || description[0] === be.rowDescription) {
+      this.hear(description);
+    }
+  }
+
+  get #exceeds(): boolean {
+    const limit = this.work.binding?.limit ?? 0;
+    return limit > 0 && this.#rows > limit;
+  }
+
+  /** Only a portal of one shard can be suspended. */
+  checkLimit(): void {
+    if (this.#exceeds) {
+      throw unsupported(
+        "fetching the rows of several shards in parts",
+        "Execute it without a limit of rows.",
+      );
+    }
+  }
+}

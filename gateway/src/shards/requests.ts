@@ -1,0 +1,288 @@
+/**
+ * The messages of a sharded session, one statement at a time. The gateway keeps prepared statements and the names of
+ * portals itself: which shard a statement needs is known only at its Bind.
+ */
+import { isUtf8 } from "node:buffer";
+import { closeCompleteBytes, message, parseCompleteBytes, syncBytes } from "@quorate/wire/build.ts";
+import { be, fe } from "@quorate/wire/codec.ts";
+import { rowShape } from "@quorate/wire/row-shape.ts";
+import { endsTransaction, isCommand } from "./commands.ts";
+import { type Binding, type Context, type Portal, type Prepared, portalOf } from "./context.ts";
+import { askDescription, describeAny } from "./descriptions.ts";
+import type { Leg } from "./leg.ts";
+import {
+  bindComplete,
+  emptyQuery,
+  Failure,
+  Fields,
+  failure,
+  noData,
+  noTypes,
+  readValues,
+  unsupported,
+  withFormats,
+} from "./messages.ts";
+import { aborted, runStatement } from "./run.ts";
+import { kindOf, type Parsed } from "./statements.ts";
+import { guardsFor } from "./transactions.ts";
+
+type Text = { readonly text: string; readonly statements: readonly Parsed[] };
+
+/** The gateway must read a text, and the keys that come with it, as the shards will. */
+async function read(context: Context, bytes: Buffer): Promise<Text> {
+  const { texts, transactions, legs } = context;
+  const { told } = legs.last.session.settings;
+  const utf8 = /^(UTF8|SQL_ASCII)$/.test(told.get("client_encoding") ?? "");
+  const otherEncoding = () => unsupported("this client_encoding", "Use UTF8.");
+  if (!utf8 && bytes.some((byte) => byte >= 0x80)) {
+    throw otherEncoding();
+  }
+  if (!isUtf8(bytes)) {
+    throw failure({ code: "22021", message: 'invalid byte sequence for encoding "UTF8"' });
+  }
+  if (told.get("standard_conforming_strings") === "off" && bytes.includes("\\")) {
+    throw unsupported("a backslash with standard_conforming_strings off", "Set it to on.");
+  }
+  const text = bytes.toString();
+  const statements = await texts.statementsOf(text);
+  if (statements === undefined) {
+    // A server says what is wrong with it, and runs nothing.
+    const { current, atHand } = transactions;
+    await askDescription(await transactions.visit(atHand), text, noTypes).catch((error: unknown) => {
+      const lost = current?.phase === "failed" && error instanceof Failure && error.code !== "42601";
+      throw lost ? aborted : error;
+    });
+    throw failure({
+      code: "54001",
+      message: "this statement is too complex to find its shard",
+      hint: "Split it into several statements.",
+    });
+  }
+  if (!utf8 && !statements.every(({ node }) => isCommand(node))) {
+    throw otherEncoding();
+  }
+  return { text, statements };
+}
+
+export async function handleQuery(context: Context, bytes: Buffer): Promise<void> {
+  context.prepared.delete("");
+  context.portals.delete("");
+  const { text, statements } = await read(context, new Fields(bytes).text());
+  if (statements.length === 0) {
+    context.client.send(emptyQuery);
+  }
+  const alone = statements.length === 1;
+  for (const statement of statements) {
+    const last = statement === statements.at(-1);
+    try {
+      await runStatement(context, {
+        statement,
+        text: alone ? text : statement.text,
+        binding: undefined,
+        last,
+      });
+    } catch (error) {
+      const position = !alone && error instanceof Failure ? error.field("P") : undefined;
+      throw position === undefined
+        ? error
+        : (error as Failure).with({ P: String(Number(position) + statement.offset) });
+    }
+  }
+}
+
+function refuseIfFailed({ transactions }: Context, statement: Parsed | undefined): void {
+  if (transactions.current?.phase === "failed" && !endsTransaction(statement?.node)) {
+    throw aborted;
+  }
+}
+
+const shown = (name: string): string => Buffer.from(name, "latin1").toString();
+
+export async function handleParse(context: Context, bytes: Buffer): Promise<void> {
+  const fields = new Fields(bytes);
+  const [name, body] = [fields.name(), fields.text()];
+  const types = Buffer.from(fields.rest);
+  fields.take(fields.count() * 4);
+  if (name === "") {
+    context.prepared.delete("");
+  }
+  const { text, statements } = await read(context, body);
+  const [statement, second] = statements;
+  if (second !== undefined) {
+    throw failure({ code: "42601", message: "cannot insert multiple commands into a prepared statement" });
+  }
+  if (statement !== undefined) {
+    refuseIfFailed(context, statement);
+  }
+  const prepared: Prepared = { text, statement, types, shape: undefined };
+  await describeAny(context, prepared);
+  if (context.prepared.has(name)) {
+    throw failure({ code: "42P05", message: `prepared statement "${shown(name)}" already exists` });
+  }
+  context.prepared.set(name, prepared);
+  context.client.send(parseCompleteBytes);
+}
+
+function preparedOf(context: Context, name: string): Prepared {
+  const prepared = context.prepared.get(name);
+  if (prepared === undefined) {
+    const what = name === "" ? "unnamed prepared statement" : `prepared statement "${shown(name)}"`;
+    throw failure({ code: "26000", message: `${what} does not exist` });
+  }
+  return prepared;
+}
+
+/** Takes the next message if it is of this type and names this portal. Gives what follows the name. */
+async function follows({ client }: Context, type: number, names: string): Promise<Fields | undefined> {
+  const next = await client.peek();
+  if (next[0] !== type || next.toString("latin1", 5, 6 + names.length) !== `${names}\0`) {
+    return undefined;
+  }
+  client.drop();
+  return new Fields(next, 6 + names.length);
+}
+
+/** Bind, with the Describe and the Execute that follow it at once: they go to their shard together. */
+export async function handleBind(context: Context, bytes: Buffer): Promise<void> {
+  const fields = new Fields(bytes);
+  const [portal, name] = [fields.name(), fields.name()];
+  const prepared = preparedOf(context, name);
+  refuseIfFailed(context, prepared.statement);
+  if (portal === "") {
+    context.portals.delete("");
+  } else if (portalOf(context, portal)?.kind === "kept") {
+    throw failure({ code: "42P03", message: `cursor "${shown(portal)}" already exists` });
+  }
+  const describes = (await follows(context, fe.describe, `P${portal}`)) !== undefined;
+  const limit = (await follows(context, fe.execute, portal))?.int32();
+  await runBinding(context, { prepared, name, portal, values: fields.rest, binds: true, describes, limit });
+}
+
+async function runBinding(context: Context, binding: Binding): Promise<void> {
+  const { client, portals, transactions } = context;
+  const { statement, text } = binding.prepared;
+  const executes = binding.limit !== undefined;
+  if (statement === undefined) {
+    const owed = [binding.binds && bindComplete, binding.describes && noData, executes && emptyQuery];
+    for (const each of owed.filter((bytes) => bytes !== false)) {
+      client.send(each);
+    }
+    portals.set(binding.portal, { kind: "kept", binding, transaction: transactions.current });
+    return;
+  }
+  // A Sync behind COPY FROM doesn't count, and its client may send none before it is answered.
+  const last = executes && kindOf(statement.node) !== "CopyStmt" && (await syncFollows(context));
+  await runStatement(context, { statement, text, binding, last });
+}
+
+/** All that is owed is sent before the session waits, so a Flush needs nothing more. */
+async function syncFollows({ client }: Context): Promise<boolean> {
+  if ((await client.peek())[0] !== fe.flush) {
+    return client.ready?.[0] === fe.sync;
+  }
+  client.drop();
+  return client.ready?.[0] === fe.sync;
+}
+
+function existing(context: Context, name: string): Portal {
+  const portal = portalOf(context, name);
+  if (portal === undefined) {
+    throw failure({ code: "34000", message: `portal "${shown(name)}" does not exist` });
+  }
+  return portal;
+}
+
+/** The client's own message, for one shard. */
+async function passOn(context: Context, leg: Leg, bytes: Buffer): Promise<void> {
+  const { client, legs } = context;
+  context.checkCancel();
+  const hear = (each: Buffer) => void (each[0] !== be.parameterStatus && client.send(each));
+  const { end, error } = await leg.request(
+    bytes[0] === fe.functionCall ? bytes : Buffer.concat([bytes, syncBytes]),
+    { hear },
+  );
+  legs.used(leg);
+  if (error !== undefined) {
+    throw error;
+  }
+  if (end !== undefined) {
+    client.send(end);
+  }
+}
+
+/** The leg of a portal, as a part of the transaction that is open now. */
+async function legOf(
+  context: Context,
+  { leg, transaction }: Extract<Portal, { kind: "bound" }>,
+): Promise<Leg> {
+  const { transactions, names } = context;
+  refuseIfFailed(context, undefined);
+  return transaction === undefined ? transactions.enter(leg.shard, guardsFor(names.map.version)) : leg;
+}
+
+export async function handleExecute(context: Context, bytes: Buffer): Promise<void> {
+  const fields = new Fields(bytes);
+  const [name, limit] = [fields.name(), fields.int32()];
+  const portal = existing(context, name);
+  if (portal.kind === "bound") {
+    await passOn(context, await legOf(context, portal), bytes);
+  } else if (portal.kind === "kept") {
+    await runBinding(context, { ...portal.binding, binds: false, describes: false, limit });
+  } else {
+    throw failure({ code: "55000", message: `portal "${shown(name)}" cannot be run` });
+  }
+}
+
+function targetOf(bytes: Buffer, verb: string): { readonly ofStatement: boolean; readonly name: string } {
+  const fields = new Fields(bytes);
+  const [what = 0] = fields.take(1);
+  if (what !== 0x53 && what !== 0x50) {
+    throw failure({ code: "08P01", message: `invalid ${verb} message subtype ${what}` });
+  }
+  return { ofStatement: what === 0x53, name: fields.name() };
+}
+
+export async function handleDescribe(context: Context, bytes: Buffer): Promise<void> {
+  const { client } = context;
+  const { ofStatement, name } = targetOf(bytes, "DESCRIBE");
+  if (ofStatement) {
+    const prepared = preparedOf(context, name);
+    refuseIfFailed(context, prepared.statement);
+    const { types, rows } = await describeAny(context, prepared, true);
+    prepared.types = types;
+    prepared.shape = rowShape(rows, 0, rows.length);
+    client.send(message(be.parameterDescription, types));
+    client.send(rows);
+    return;
+  }
+  const portal = existing(context, name);
+  if (portal.kind === "bound") {
+    await passOn(context, await legOf(context, portal), bytes);
+    return;
+  }
+  const { prepared, values } = portal.binding;
+  refuseIfFailed(context, prepared.statement);
+  const { rows, types } = await describeAny(context, prepared, true);
+  client.send(withFormats(rows, readValues(values, types).results));
+}
+
+export async function handleClose(context: Context, bytes: Buffer): Promise<void> {
+  const { ofStatement, name } = targetOf(bytes, "CLOSE");
+  const portal = ofStatement ? undefined : portalOf(context, name);
+  (ofStatement ? context.prepared : context.portals).delete(name);
+  if (portal?.kind === "bound" && name !== "") {
+    await portal.leg.request(Buffer.concat([bytes, syncBytes]), { firm: true });
+  }
+  context.client.send(closeCompleteBytes);
+}
+
+/** Large objects are at home. */
+export async function handleFunctionCall(context: Context, bytes: Buffer): Promise<void> {
+  const { transactions, legs, names } = context;
+  refuseIfFailed(context, undefined);
+  await passOn(
+    context,
+    await transactions.enter(names.aim ?? legs.home, guardsFor(names.map.version)),
+    bytes,
+  );
+}

@@ -1,0 +1,272 @@
+/** Runs one statement of a sharded session: plans it, finds its shards, and plans again if a shard has a newer map. */
+import { setTimeout as sleep } from "node:timers/promises";
+import {
+  errorOf,
+  explainedByShards,
+  explainRows,
+  type Parameter,
+  type Route,
+  route,
+  type ShardName,
+} from "@quorate/sharding";
+import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
+import { rowShape } from "@quorate/wire/row-shape.ts";
+import { endsTransaction, isCommand, runCommand, runSetConfig } from "./commands.ts";
+import { commit } from "./commit.ts";
+import type { Binding, Context, End, Work } from "./context.ts";
+import { copyIn, copyLines, copyOut } from "./copy.ts";
+import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
+import { Failure, failure, oidsOf, readValues, unsupported, withFormats } from "./messages.ts";
+import { Reply } from "./reply.ts";
+import { type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
+import { as, type Description, kindOf, planned } from "./statements.ts";
+import { everywhere, guardsFor } from "./transactions.ts";
+
+export const aborted = failure({
+  code: "25P02",
+  message: "current transaction is aborted, commands ignored until end of transaction block",
+});
+
+/** As PostgreSQL says it, by a routine that drivers look for. */
+const otherRows = failure({
+  code: "0A000",
+  message: "cached plan must not change result type",
+  routine: "RevalidateCachedQuery",
+});
+
+/** Shards differ in their maps while a change of definitions commits. The pauses between attempts grow to this. */
+const longestPauseMs = 200;
+
+/** The planner's refusal. The map may only be too old. */
+class Refusal extends Failure {}
+
+export async function runStatement(context: Context, work: Work): Promise<void> {
+  const { client, transactions, catalog, pool } = context;
+  if (transactions.current?.phase === "failed" && !endsTransaction(work.statement.node)) {
+    throw aborted;
+  }
+  const sinceMs = pool.host.nowMs();
+  let end: End;
+  for (let tries = 0; ; tries++) {
+    const [mark, before, { map }] = [client.mark, transactions.current, catalog];
+    before?.touched.clear();
+    try {
+      context.checkCancel();
+      end = await attempt(new Reply(context, work));
+      break;
+    } catch (error) {
+      if (error instanceof Refusal && tries === 0 && pool.endpoint !== undefined) {
+        await catalog.refresh(pool).catch(() => {});
+        if (catalog.map !== map) {
+          continue;
+        }
+      }
+      const stale = error instanceof Failure && error.code === "QR010" && error.field("D") !== "committed";
+      const inTime = pool.host.nowMs() - sinceMs < pool.limits.waitMs;
+      if (!stale || !inTime || !client.takeBack(mark) || !(await transactions.undoStatement())) {
+        throw error;
+      }
+      if (before === undefined) {
+        await transactions.end();
+      }
+      await (tries > 0 && sleep(Math.min(2 ** tries, longestPauseMs)));
+      await catalog.refresh(pool);
+    }
+  }
+  if (work.last && transactions.current?.explicit === false) {
+    await commit(context);
+  }
+  if (end !== undefined) {
+    client.send(end);
+  }
+}
+
+async function attempt(reply: Reply): Promise<End> {
+  const { context, work } = reply;
+  const { names, transactions } = context;
+  const { statement, binding } = work;
+  const { node } = statement;
+  const executes = binding === undefined || binding.limit !== undefined;
+  if (isCommand(node)) {
+    if (!executes) {
+      return keep(reply, binding);
+    }
+    const standsAlone = as(node, "TransactionStmt") ?? (binding && as(node, "DiscardStmt"));
+    await (standsAlone === undefined && beginUnlessLast(reply));
+    return finished(reply, await runCommand(reply));
+  }
+  const scope = await names.scope(isQuery(statement) || kindOf(node) === "CopyStmt");
+  const plan = planned(statement, scope);
+  const description =
+    binding && isQuery(statement) ? await describeQuery(context, binding.prepared, plan) : undefined;
+  const values = binding && description && valuesFor(binding, description);
+  const { aim } = names;
+  const found = route(plan.plan, values?.parameters ?? []);
+  const explains = explainedByShards(statement) !== undefined;
+  const way =
+    aim === undefined || found.kind === "session"
+      ? narrow(reply, found)
+      : ({ kind: "place", at: aim } as const);
+  const guards = guardsFor(scope.map.version, plan.declared || aim !== undefined);
+  const routed: Routed = { scope, guards, values };
+  if (way.kind === "refused" && !explains) {
+    throw new Refusal(failure(errorOf(way.refusal)).bytes);
+  }
+  if (!explains && (way.kind === "place" || way.kind === "any") && kindOf(node) !== "CopyStmt") {
+    await beginUnlessLast(reply);
+    const alsoElsewhere = found.kind === "everywhere" && aim === undefined; // it is only explained
+    const shard = way.kind === "any" ? transactions.atHand : way.at;
+    return runOne(reply, shard, alsoElsewhere ? { ...routed, guards: { ...guards, ...everywhere } } : routed);
+  }
+  if (!executes) {
+    return keep(reply, binding);
+  }
+  if (explains) {
+    reply.opens(withFormats(rowDescription(["QUERY PLAN"]), values?.results ?? []));
+    const lines =
+      aim === undefined ? explainRows(plan.plan, found, scope.map) : [`at ${aim}, by quorate.shard`];
+    for (const line of lines) {
+      reply.hear(dataRow([line]));
+    }
+    return finished(reply, commandComplete("EXPLAIN"));
+  }
+  await (!(way.kind === "steps" && binding !== undefined) && beginUnlessLast(reply));
+  return finished(reply, await runWide(reply, way, routed));
+}
+
+/** Statements of one request are one transaction. */
+async function beginUnlessLast({ context: { transactions }, work }: Reply): Promise<void> {
+  if (transactions.current === undefined && !work.last) {
+    await transactions.begin();
+  }
+}
+
+function valuesFor(
+  { prepared, name, values, describes }: Binding,
+  { types, rows }: Description,
+): Routed["values"] {
+  const read = readValues(values, types);
+  const [given, wanted]: [Parameter[], number] = [read.parameters, oidsOf(types).length];
+  if (given.length !== wanted) {
+    const message = `bind message supplies ${given.length} parameters, but prepared statement "${name}" requires ${wanted}`;
+    throw failure({ code: "08P01", message });
+  }
+  const shape = rowShape(rows, 0, rows.length);
+  if (describes) {
+    prepared.shape = shape;
+  } else if ((prepared.shape ?? shape) !== shape) {
+    throw otherRows;
+  }
+  return read;
+}
+
+/** What can run unchanged on one shard after all. */
+function narrow({ context, work: { statement } }: Reply, way: Route): Route {
+  const { node } = statement;
+  const [first] = way.kind === "rows" || way.kind === "each" ? way.shards : [];
+  if (way.kind === "rows" && typeof first === "string" && way.shards.every((each) => each === first)) {
+    return { kind: "place", at: first };
+  }
+  const explain = as(node, "ExplainStmt");
+  const wraps = (explain ?? as(node, "CopyStmt")?.query) !== undefined;
+  const spreads =
+    way.kind === "each" || way.kind === "rows" || way.kind === "everywhere" || way.kind === "session";
+  if (!wraps || !spreads || explainedByShards(statement) !== undefined) {
+    return way;
+  }
+  if (explain === undefined || explain.options?.some((each) => as(each, "DefElem")?.defname === "analyze")) {
+    const what = explain === undefined ? "COPY of a statement" : "EXPLAIN ANALYZE";
+    throw unsupported(
+      `${what} for several shards`,
+      "Name one key, or choose a shard with SET quorate.shard.",
+    );
+  }
+  return { kind: "place", at: typeof first === "string" ? first : context.legs.home };
+}
+
+const neverDefines = /^(Insert|Update|Delete|Merge|Explain|DeclareCursor|Notify|Listen|Unlisten)Stmt$/;
+
+async function runOne(reply: Reply, shard: ShardName, { guards }: Routed): Promise<End> {
+  const { context, work } = reply;
+  const { transactions, names, legs, portals } = context;
+  const { node, text } = work.statement;
+  const leg = await transactions.enter(shard, guards);
+  const transaction = transactions.current;
+  if (shard === legs.home) {
+    const select = as(node, "SelectStmt");
+    const defines = select ? /\binto\b/i.test(text) : !neverDefines.test(kindOf(node));
+    if (defines && kindOf(node) !== "CallStmt") {
+      names.temporaryMayChange();
+    }
+    if (transaction !== undefined && /notify|listen/i.test(text)) {
+      transaction.marks.add("notifies");
+    }
+  }
+  const end = await reply.run(leg, reply.request(true));
+  const cursor = as(node, "DeclareCursorStmt");
+  if (cursor !== undefined) {
+    const holds = ((cursor.options ?? 0) & withHold) !== 0;
+    portals.set(cursorName(cursor.portalname), {
+      kind: "bound",
+      leg,
+      transaction: holds ? undefined : transaction,
+    });
+  }
+  if (work.binding !== undefined && transaction !== undefined) {
+    portals.set(work.binding.portal, { kind: "bound", leg, transaction });
+  }
+  return end;
+}
+
+/** CURSOR_OPT_HOLD in PostgreSQL's source. */
+const withHold = 0x20;
+
+async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
+  const { transactions } = reply.context;
+  const copy = as(reply.work.statement.node, "CopyStmt");
+  switch (way.kind) {
+    case "place":
+    case "any": {
+      const shards = [way.kind === "any" ? transactions.atHand : way.at];
+      return copy?.is_from === true
+        ? copyIn(reply, shards, routed.guards)
+        : copyOut(reply, shards, routed.guards);
+    }
+    case "session":
+      return runSetConfig(reply);
+    case "each":
+      return runEach(reply, way.shards, routed);
+    case "rows":
+      return runRows(reply, way.shards, routed);
+    case "everywhere":
+      return runEverywhere(reply, way.changes, routed);
+    case "steps":
+      return runSteps(reply, routed);
+    case "lines":
+    case "all lines":
+      return copyLines(reply, way, routed);
+    case "refused":
+      throw failure(errorOf(way.refusal));
+    default:
+      return way satisfies never;
+  }
+}
+
+/** It runs when its Execute comes. */
+async function keep(reply: Reply, binding: Binding): Promise<End> {
+  const { context } = reply;
+  const rows = binding.describes ? (await describeAny(context, binding.prepared, true)).rows : undefined;
+  reply.opens(rows && withFormats(rows, readValues(binding.values, binding.prepared.types).results));
+  context.portals.set(binding.portal, { kind: "kept", binding, transaction: context.transactions.current });
+  return undefined;
+}
+
+function finished(reply: Reply, end: End): End {
+  const { context, work } = reply;
+  reply.checkLimit();
+  if (work.binding !== undefined) {
+    const { binding } = work;
+    context.portals.set(binding.portal, { kind: "done", binding, transaction: context.transactions.current });
+  }
+  return end;
+}

@@ -1,0 +1,313 @@
+/**
+ * A client of a sharded database. The session reads its messages in order, and runs each statement through the legs that
+ * it needs. Home's leg stands for it in the worker: that has its number, its cancel key and its place among the clients.
+ */
+import type { LoadedMap } from "@quorate/sharding";
+import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
+import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
+import type { Pool } from "../backend/pool.ts";
+import type { Wish } from "../session/clients.ts";
+import { nothingReported, type Reported, settingsOf } from "../session/settings.ts";
+import { type Link, type LinkOwner, queueHighBytes } from "../transport/transport.ts";
+import type { Catalog } from "./catalog.ts";
+import { brokenLength, Client } from "./client.ts";
+import { guardRefused } from "./commands.ts";
+import { commit } from "./commit.ts";
+import type { Context } from "./context.ts";
+import { aimSetting } from "./descriptions.ts";
+import type { LegOwner } from "./leg.ts";
+import { isGuard, Legs } from "./legs.ts";
+import { asFailure, Failure, failure } from "./messages.ts";
+import { checkShard, Names } from "./names.ts";
+import {
+  handleBind,
+  handleClose,
+  handleDescribe,
+  handleExecute,
+  handleFunctionCall,
+  handleParse,
+  handleQuery,
+} from "./requests.ts";
+import type { Shards } from "./shards.ts";
+import { Transactions } from "./transactions.ts";
+
+export type SessionParts = {
+  readonly shards: Shards;
+  readonly catalog: Catalog;
+  readonly map: LoadedMap;
+  /** The client's, at home. */
+  readonly pool: Pool;
+  readonly link: Link;
+  readonly wish: Wish;
+};
+
+type Handler = (context: Context, bytes: Buffer) => Promise<void>;
+
+const ignore: Handler = async () => {};
+
+const handlers = new Map<number | undefined, Handler>([
+  [fe.query, handleQuery],
+  [fe.functionCall, handleFunctionCall],
+  [fe.parse, handleParse],
+  [fe.bind, handleBind],
+  [fe.describe, handleDescribe],
+  [fe.execute, handleExecute],
+  [fe.close, handleClose],
+  [fe.sync, ignore],
+  [fe.flush, async ({ client }) => client.flush()],
+  // The rest of a COPY that has failed.
+  [fe.copyData, ignore],
+  [fe.copyDone, ignore],
+  [fe.copyFail, ignore],
+]);
+
+const cancelled = failure({ code: "57014", message: "canceling statement due to user request" });
+
+export class ShardedSession implements LinkOwner, LegOwner {
+  readonly client: Client;
+  readonly #context: Context;
+  readonly #shards: Shards;
+  #told: Reported = nothingReported;
+  /** Undefined: it is working on a message. */
+  #idleSinceMs: number | undefined;
+  /** "skipping": up to Sync, after an error. */
+  #request: "none" | "open" | "cancelled" | "skipping" = "none";
+  #ended = false;
+
+  constructor({ shards, catalog, map, pool, link, wish }: SessionParts) {
+    const { clients, shared } = shards.home;
+    this.#shards = shards;
+    this.client = new Client(link, shared.options.transport);
+    const { database, user, readOnly, own, minorVersion } = wish;
+    const settings = settingsOf(new Map([...wish.settings.values].filter(([name]) => name !== aimSetting)));
+    const legs = new Legs(
+      map.home,
+      { database, user, readOnly, own, minorVersion, settings },
+      this,
+      (shard) => (shard === map.home ? clients : shards.clientsOf(shard, pool)),
+    );
+    const transactions = new Transactions(legs, () => names.map.version);
+    const names: Names = new Names({
+      catalog,
+      pool,
+      legs,
+      transactions,
+      aim: wish.settings.values.get(aimSetting) || undefined,
+    });
+    this.#context = {
+      client: this.client,
+      legs,
+      transactions,
+      names,
+      catalog,
+      texts: shards.texts,
+      pool,
+      prepared: new Map(),
+      portals: new Map(),
+      checkCancel: () => {
+        if (this.#request === "cancelled" || this.#ended) {
+          throw cancelled;
+        }
+      },
+    };
+    void this.#live();
+  }
+
+  async #live(): Promise<void> {
+    const { client, legs } = this.#context;
+    try {
+      await this.#greet();
+      for (let bytes = await this.#next(); bytes[0] !== fe.terminate; bytes = await this.#next()) {
+        await this.#handle(bytes);
+      }
+      client.close();
+    } catch (error) {
+      if (!(error instanceof Failure)) {
+        this.#shards.home.shared.options.log.error({ error }, "a bug in a sharded session: it was closed");
+      }
+      client.fatal(asFailure(error));
+    }
+    this.#ended = true;
+    legs.close();
+  }
+
+  async #greet(): Promise<void> {
+    const { client, legs, names } = this.#context;
+    const guard = [...legs.wish.settings.values.keys()].find(isGuard);
+    if (guard !== undefined) {
+      throw guardRefused(guard);
+    }
+    checkShard(names.map, names.aim);
+    const home = await legs.of(legs.home, (message) => client.send(message));
+    this.#told = home.session.settings.told;
+    client.send(readyForQuery(txIdle));
+  }
+
+  async #next(): Promise<Buffer> {
+    this.#idleSinceMs = this.#nowMs;
+    // Answers of the gateway's own must not pile up for a client that doesn't read.
+    while (this.client.link.queued > queueHighBytes) {
+      await this.client.woken();
+    }
+    const bytes = await this.client.peek();
+    this.#idleSinceMs = undefined;
+    this.client.drop();
+    return bytes;
+  }
+
+  /** What this throws ends the session. */
+  async #handle(bytes: Buffer): Promise<void> {
+    const { transactions } = this.#context;
+    const [type] = bytes;
+    const handler = handlers.get(type);
+    if (handler === undefined) {
+      const message =
+        bytes === brokenLength ? "invalid message length" : `invalid frontend message type ${type}`;
+      throw failure({ code: "08P01", message });
+    }
+    if (type !== fe.sync && (this.#request === "skipping" || handler === ignore)) {
+      return;
+    }
+    const ends = type === fe.sync || type === fe.query || type === fe.functionCall;
+    if (this.#request === "none" && type !== fe.flush) {
+      this.#request = "open";
+    }
+    try {
+      await handler(this.#context, bytes);
+      if (ends && transactions.current?.explicit === false) {
+        await commit(this.#context);
+      }
+    } catch (error) {
+      if (!(error instanceof Failure)) {
+        throw error;
+      }
+      this.#request = "skipping";
+      this.client.send(this.#forClient(error).bytes);
+      await transactions.fail();
+    }
+    if (ends) {
+      this.#ready();
+    }
+  }
+
+  #forClient(error: Failure): Failure {
+    if (error.code === "QR010") {
+      const committed = error.field("D") === "committed";
+      return error.with({
+        C: committed ? "55000" : "40001",
+        M: "definitions or the map of shards have changed meanwhile",
+        D: committed ? "A part of the request has been committed." : undefined,
+        H: committed ? "Check what is left to do." : "Nothing was committed. You can repeat the transaction.",
+      });
+    }
+    const timedOut = error.code === "55P03" && error.field("R") === "ProcessInterrupts";
+    if (timedOut && this.#context.transactions.current?.spread?.guards["lock_timeout"] !== undefined) {
+      return error.with({
+        C: "40P01",
+        M: "possible deadlock: a transaction on several shards has waited too long for a lock",
+        H: "Repeat the transaction. To let it wait longer, set lock_timeout.",
+      });
+    }
+    return error;
+  }
+
+  #ready(): void {
+    const { client, legs, transactions, portals } = this.#context;
+    const transaction = transactions.current;
+    const { told } = legs.last.session.settings;
+    if (told !== this.#told) {
+      for (const [name, value] of told.values) {
+        if (this.#told.values.get(name) !== value) {
+          client.send(parameterStatus(name, value));
+        }
+      }
+      this.#told = told;
+    }
+    if (transaction === undefined) {
+      for (const [name, portal] of portals) {
+        if (portal.kind !== "bound" || portal.transaction !== undefined) {
+          portals.delete(name);
+        }
+      }
+    }
+    this.#request = "none";
+    client.send(
+      readyForQuery(transaction === undefined ? txIdle : transaction.phase === "failed" ? txFailed : txOpen),
+    );
+  }
+
+  get #nowMs(): number {
+    return this.#shards.home.shared.nowMs();
+  }
+
+  /** A commit goes on to its end. Whatever else runs is given up. */
+  #end(): void {
+    this.#ended = true;
+    if (this.#context.transactions.current?.phase !== "ending") {
+      this.cancel(() => {});
+      this.#context.legs.close();
+    }
+  }
+
+  // --- for its legs
+
+  get holds(): boolean {
+    return (this.#context.transactions.current?.members.size ?? 0) > 0;
+  }
+
+  get rests(): boolean {
+    return this.#request === "none" && this.#context.transactions.current === undefined;
+  }
+
+  get idleSinceMs(): number {
+    return this.#idleSinceMs ?? this.#nowMs;
+  }
+
+  cancel(done: () => void): void {
+    const { legs } = this.#context;
+    if (this.#request === "open" && this.#idleSinceMs === undefined) {
+      this.#request = "cancelled";
+    }
+    let left = legs.all.length + 1;
+    const one = (): void => void (--left === 0 && done());
+    for (const leg of legs.all) {
+      leg.cancel(one);
+    }
+    one();
+  }
+
+  legEnded(words: Buffer | undefined): void {
+    if (this.#ended) {
+      return;
+    }
+    if (words !== undefined) {
+      this.client.send(words);
+    }
+    this.client.close();
+    this.#end();
+  }
+
+  // --- for its connection
+
+  data(bytes: Buffer, start: number, end: number): void {
+    this.client.data(bytes, start, end);
+  }
+
+  drained(): void {
+    for (const { session } of this.#context.legs.all) {
+      session.drained();
+    }
+    this.client.wake();
+  }
+
+  /** What the client has sent may still run, as in PostgreSQL, but not for ever. */
+  closed(): void {
+    const { shared } = this.#shards.home;
+    const { abandonedMs } = shared.config.limits;
+    this.client.closed();
+    this.drained();
+    if (!this.#ended && this.#idleSinceMs === undefined && abandonedMs > 0) {
+      shared.later(abandonedMs, () => this.#end());
+    }
+  }
+}

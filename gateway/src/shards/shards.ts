@@ -1,0 +1,113 @@
+/** What a worker has for sharded databases: pools and sessions on each other shard, the maps, and the plans. */
+import type { ShardName } from "@quorate/sharding";
+import type { Pool } from "../backend/pool.ts";
+import { Pools } from "../backend/pools.ts";
+import type { Config } from "../config.ts";
+import { Clients, type Wish } from "../session/clients.ts";
+import type { Proof } from "../session/login.ts";
+import { Shared } from "../shared.ts";
+import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
+import { Arrival } from "./arrival.ts";
+import { Catalog } from "./catalog.ts";
+import { failure } from "./messages.ts";
+import { ShardedSession } from "./session.ts";
+import { Texts } from "./statements.ts";
+
+export type Cluster = { readonly shared: Shared; readonly pools: Pools; readonly clients: Clients };
+
+/** A login waits this long for home, if home has said before whether its database is sharded. */
+const answerMs = 300;
+const forgetMs = 600_000;
+
+export class Shards {
+  readonly home: Cluster;
+  readonly others: readonly (Cluster & { readonly name: ShardName; readonly unsubscribe: () => void })[];
+  readonly texts = new Texts();
+  readonly #catalogs = new Map<string, Catalog>();
+  /** For a pool of another shard: the one at home with the same role and database. */
+  readonly #twins = new WeakMap<Pool, Pool>();
+
+  constructor(home: Cluster) {
+    const { options } = home.shared;
+    this.home = home;
+    this.others = options.shards.map(({ name, ...own }) => {
+      const shared = new Shared({ ...options, ...own });
+      const pools = new Pools(shared, () => 0, home.pools);
+      const unsubscribe = own.leaders.subscribe((view) => options.transport.turn(() => pools.follow(view)));
+      return { name, shared, pools, clients: new Clients(shared, pools), unsubscribe };
+    });
+  }
+
+  /** Whoever has proved himself gets a session, of the kind that his database needs. */
+  begin(link: ServerSideLink, wish: Wish, proof: Proof | undefined): LinkOwner {
+    const { clients, shared } = this.home;
+    const { transport } = shared.options;
+    const pool = clients.poolOf(wish, proof);
+    const catalog = this.#catalogs.get(wish.database) ?? new Catalog(transport);
+    this.#catalogs.set(wish.database, catalog);
+    const arrival = new Arrival(link, transport);
+    const admit = () =>
+      arrival.becomes(() =>
+        catalog.map === undefined
+          ? clients.begin(link, wish, proof)
+          : new ShardedSession({ shards: this, catalog, map: catalog.map, pool, link, wish }),
+      );
+    transport.began();
+    catalog.refresh(pool).then(admit, (error: unknown) => (catalog.known ? admit() : arrival.refuse(error)));
+    if (catalog.known) {
+      shared.later(answerMs, admit);
+    }
+    return arrival;
+  }
+
+  /** Those of another shard, with a pool that can log in as `twin` does at home. */
+  clientsOf(shard: ShardName, twin: Pool): Clients {
+    const cluster = this.others.find(({ name }) => name === shard);
+    if (cluster === undefined) {
+      const hint = "Add it to shards in the gateway's configuration, and restart the gateway.";
+      throw failure({ code: "F0000", message: `the gateway doesn't know the shard ${shard}`, hint });
+    }
+    const { database, user, keys } = twin.account;
+    cluster.shared.options.transport.turn(() => {
+      // Home has found that another role or database has taken the name.
+      const before = cluster.pools.get(`${database}\0${user}`);
+      if (before !== undefined && this.#twins.get(before)?.gate.over === true && !twin.gate.over) {
+        before.end();
+      }
+      if (!twin.gate.over) {
+        this.#twins.set(cluster.pools.of(database, user, keys), twin);
+      }
+    });
+    if (twin.gate.over) {
+      throw failure({ code: "57P01", message: "the role or database of this session has been replaced" });
+    }
+    return cluster.clients;
+  }
+
+  reconfigure(config: Config): void {
+    for (const { shared, pools } of this.others) {
+      shared.reconfigure(config);
+      pools.reconfigure(config);
+    }
+  }
+
+  sweep(): void {
+    for (const { pools, clients } of this.others) {
+      pools.sweep();
+      clients.sweep();
+    }
+    for (const [database, { askedAtMs, map }] of this.#catalogs) {
+      if (map === undefined && this.home.shared.nowMs() - askedAtMs > forgetMs) {
+        this.#catalogs.delete(database);
+      }
+    }
+  }
+
+  close(reason: string): void {
+    for (const { pools, clients, unsubscribe } of this.others) {
+      unsubscribe();
+      clients.close(reason);
+      pools.close(reason);
+    }
+  }
+}

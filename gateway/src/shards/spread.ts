@@ -1,0 +1,161 @@
+/**
+ * Statements for several shards. They go to one after the other, in the order of the map, so that two of them can't wait
+ * for each other.
+ */
+import {
+  dealRows,
+  errorOf,
+  inOrderOfValues,
+  type Parameter,
+  passwordOf,
+  prepareInsert,
+  type Route,
+  type ShardName,
+  withVerifier,
+} from "@quorate/sharding";
+import { be } from "@quorate/wire/codec.ts";
+import { scramVerifier } from "@quorate/wire/scram.ts";
+import type { End } from "./context.ts";
+import { copyIn, inOrder, totalOf } from "./copy.ts";
+import type { Guards } from "./legs.ts";
+import { Failure, failure, tagOf, typesOf, valuesOf } from "./messages.ts";
+import type { Reply } from "./reply.ts";
+import { kindOf, type Scope } from "./statements.ts";
+import { everywhere } from "./transactions.ts";
+
+export type Routed = {
+  readonly scope: Scope;
+  readonly guards: Guards;
+  /** Undefined: the statement has no parameters. */
+  readonly values: { readonly parameters: Parameter[]; readonly results: number[] } | undefined;
+};
+
+const unheard = (): void => {};
+
+export async function runEach(
+  reply: Reply,
+  shards: readonly ShardName[],
+  { scope, guards }: Routed,
+): Promise<End> {
+  const { transactions } = reply.context;
+  await transactions.ensure();
+  const ends: End[] = [];
+  for (const shard of inOrder(scope.map, shards)) {
+    ends.push(await reply.run(await transactions.enter(shard, guards), reply.request(false)));
+  }
+  return totalOf(ends);
+}
+
+type RowShards = Extract<Route, { kind: "rows" }>["shards"];
+
+/** INSERT … VALUES. */
+export async function runRows(
+  reply: Reply,
+  shards: RowShards,
+  { scope, guards, values }: Routed,
+): Promise<End> {
+  const { transactions, legs } = reply.context;
+  const insert = prepareInsert(reply.work.statement, scope);
+  if (insert.kind === "refused") {
+    throw failure(errorOf(insert.refusal));
+  }
+  const drawn = insert.draw && (await (await transactions.visit(legs.home)).ask(insert.draw.sql));
+  const deal = dealRows(insert, shards, drawn?.map(([key]) => key ?? null) ?? [], values?.parameters);
+  await (deal.pieces.length > 1 && transactions.ensure());
+  const returned = deal.pieces.map((): Buffer[] => []);
+  const ends: End[] = [];
+  for (const shard of inOrder(
+    scope.map,
+    deal.pieces.map((piece) => piece.shard),
+  )) {
+    const at = deal.pieces.findIndex((piece) => piece.shard === shard);
+    const { text = "", parameters = [] } = deal.pieces[at] ?? {};
+    const instead = { text, types: typesOf(parameters), values: valuesOf(parameters, values?.results ?? []) };
+    const hear = (message: Buffer) =>
+      void (message[0] === be.dataRow ? returned[at]?.push(message) : reply.hear(message));
+    const leg = await transactions.enter(shard, guards);
+    ends.push(await reply.run(leg, reply.request(false, instead), hear).catch(withoutPosition));
+  }
+  for (const row of inOrderOfValues(deal, returned)) {
+    reply.hear(row);
+  }
+  return totalOf(ends);
+}
+
+/** The error is about another text than the client's. */
+function withoutPosition(error: unknown): never {
+  throw error instanceof Failure ? error.with({ P: undefined }) : error;
+}
+
+/** Home comes first: its locks put such statements in order. Only home answers the client. */
+export async function runEverywhere(
+  reply: Reply,
+  changes: "definitions" | "rows",
+  routed: Routed,
+): Promise<End> {
+  const { transactions, names, catalog, legs } = reply.context;
+  const { statement } = reply.work;
+  const transaction = await transactions.ensure();
+  const shards = inOrder(routed.scope.map);
+  let guards = { ...routed.guards, ...everywhere };
+  if (kindOf(statement.node) === "CopyStmt") {
+    return copyIn(reply, shards, guards);
+  }
+  const defines =
+    changes === "definitions" &&
+    !/^(Lock|Truncate|Vacuum|Reindex|Cluster|CheckPoint)/.test(kindOf(statement.node));
+  if (defines && catalog.leasesIds) {
+    const [[oid] = []] = await (await transactions.enter(legs.home, guards, true)).ask(
+      "SELECT quorate.lease_oids()",
+    );
+    guards = { ...guards, "quorate.next_oid": oid ?? "" };
+  }
+  // With a salt for each shard, the keys of a login at home wouldn't fit the others.
+  const password = passwordOf(statement);
+  const instead =
+    password === undefined ? undefined : { text: withVerifier(statement, scramVerifier(password)) };
+  let end: End;
+  for (const shard of shards) {
+    const leg = await transactions.enter(shard, guards, changes === "definitions");
+    const own = await reply.run(leg, reply.request(false, instead), end && unheard);
+    end ??= own;
+    if (changes === "rows" && tagOf(own) !== tagOf(end)) {
+      throw failure({
+        code: "XX001",
+        message: `the copies of a reference table differ: "${tagOf(end)}" at home, "${tagOf(own)}" on shard ${shard}`,
+        hint: "Compare them with SET quorate.shard. Then truncate the table, and fill it again.",
+      });
+    }
+  }
+  if (defines) {
+    names.changed(transaction, "defines");
+  }
+  return end;
+}
+
+/** What refuses transactions. Inside one, PostgreSQL says whether it does. */
+export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
+  const { transactions } = reply.context;
+  if (transactions.current !== undefined) {
+    return runEverywhere(reply, "definitions", routed);
+  }
+  const done: ShardName[] = [];
+  let end: End;
+  for (const shard of inOrder(routed.scope.map)) {
+    try {
+      const leg = await transactions.outside(shard, { ...routed.guards, ...everywhere });
+      end = await reply.run(leg, reply.request(false), end && unheard);
+    } catch (error) {
+      throw error instanceof Failure && done.length > 0 ? halfDone(error, done, shard) : error;
+    }
+    done.push(shard);
+  }
+  return end;
+}
+
+const halfDone = (error: Failure, done: readonly ShardName[], shard: ShardName): Failure =>
+  error.with({
+    C: error.code === "QR010" ? "55000" : error.code,
+    W: `on shard ${shard}, after it was done on ${done.join(", ")}`,
+    H: "Take it back with IF EXISTS, or complete it with IF NOT EXISTS: until then the shards differ.",
+  });

@@ -1,0 +1,113 @@
+/** Texts of a sharded database, taken apart and planned. Both are kept for the next time. */
+import {
+  explainedByShards,
+  type LoadedMap,
+  planStatement,
+  type Setting,
+  type ShardPlan,
+  type Statement,
+  splitStatements,
+} from "@quorate/sharding";
+import type { FuncCall, Node } from "libpg-query";
+import { canParse, loadParser, statementsOf } from "../facts/parser.ts";
+
+/** What names mean for some sessions. Plans last as long as it does. */
+export type Scope = Setting & { readonly map: LoadedMap };
+
+/** What a server says of a statement: the body of ParameterDescription, and RowDescription or NoData. */
+export type Description = { readonly types: Buffer; readonly rows: Buffer };
+
+export type Planned = {
+  readonly plan: ShardPlan;
+  /** It calls a function that is declared for the shard of an argument, and so may read that shard's rows. */
+  readonly declared: boolean;
+  /** By the types that the client has given. */
+  readonly descriptions: Map<string, Description>;
+};
+
+export type Parsed = Statement & { readonly plans: WeakMap<Scope, Planned> };
+
+type Tag = Node extends infer Each ? (Each extends unknown ? keyof Each : never) : never;
+type Content<Name extends Tag> = Extract<Node, Record<Name, unknown>>[Name];
+
+/** The node's content, if it has this tag. */
+export const as = <Name extends Tag>(node: Node | undefined, tag: Name): Content<Name> | undefined =>
+  (node as Partial<Record<Name, Content<Name>>> | undefined)?.[tag];
+
+export const kindOf = (node: Node): string => Object.keys(node)[0] ?? "";
+
+export type Call = { readonly name: string; readonly args: readonly Node[] };
+
+/** The functions and procedures that it calls, without their schemas. */
+export function callsIn(node: Node): Call[] {
+  const calls: Call[] = [];
+  const left: unknown[] = [node];
+  for (let next = left.pop(); next !== undefined; next = left.pop()) {
+    const { funcname, args = [] } = next as FuncCall;
+    if (funcname !== undefined) {
+      calls.push({ name: as(funcname.at(-1), "String")?.sval ?? "", args });
+    }
+    for (const value of Object.values(next as object)) {
+      if (typeof value === "object" && value !== null) {
+        left.push(value);
+      }
+    }
+  }
+  return calls;
+}
+
+export function planned(statement: Parsed, scope: Scope): Planned {
+  let known = statement.plans.get(scope);
+  if (known === undefined) {
+    const node = explainedByShards(statement) ?? statement.node;
+    const plan = planStatement(node, scope);
+    const schemas = [...scope.map.schemas.values()];
+    const isDeclared = ({ name }: Call) =>
+      schemas.some(({ routines }) => routines.get(name)?.key !== undefined);
+    known = {
+      plan,
+      declared: plan.kind === "one" && callsIn(node).some(isDeclared),
+      descriptions: new Map(),
+    };
+    statement.plans.set(scope, known);
+  }
+  return known;
+}
+
+/** Of texts in one generation. Their trees take about thirty times as much. */
+const keptCharacters = 256 * 1024;
+
+export class Texts {
+  #known = new Map<string, readonly Parsed[]>();
+  #older = new Map<string, readonly Parsed[]>();
+  #characters = 0;
+
+  /** Undefined: it can't be parsed. */
+  async statementsOf(text: string): Promise<readonly Parsed[] | undefined> {
+    const known = this.#known.get(text);
+    if (known !== undefined) {
+      return known;
+    }
+    if (!canParse(text.length)) {
+      await loadParser();
+    }
+    const statements = this.#older.get(text) ?? read(text);
+    if (statements !== undefined && text.length < keptCharacters / 4) {
+      this.#characters += text.length + 50;
+      if (this.#characters > keptCharacters) {
+        [this.#older, this.#known, this.#characters] = [this.#known, new Map(), text.length];
+      }
+      this.#known.set(text, statements);
+    }
+    return statements;
+  }
+}
+
+function read(text: string): Parsed[] | undefined {
+  try {
+    const parsed = /^[ \t\n\r\f;]*$/.test(text) ? [] : (statementsOf(text) ?? []);
+    return splitStatements(text, parsed).map((statement) => ({ ...statement, plans: new WeakMap() }));
+  } catch {
+    return undefined;
+  }
+}

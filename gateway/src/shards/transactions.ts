@@ -1,0 +1,259 @@
+/** Gives a session's statements their legs: by themselves, or as members of its transaction. */
+import type { ShardName } from "@quorate/sharding";
+import { be, txIdle } from "@quorate/wire/codec.ts";
+import { literal } from "../session/settings.ts";
+import type { Leg } from "./leg.ts";
+import type { Guards, Legs } from "./legs.ts";
+import { failure, unsupported } from "./messages.ts";
+import { type Entry, type Spread, Transaction } from "./transaction.ts";
+
+/** No shard sees a deadlock that passes through another one. Half of this is added at random, so that one gives up. */
+export const lockTimeoutMs = 5_000;
+
+const spreadSql =
+  "SELECT pg_catalog.current_setting('transaction_isolation'), pg_catalog.current_setting('lock_timeout'), " +
+  "EXTRACT(epoch FROM pg_catalog.now())";
+
+/** `version`: of the map that a statement was planned with. */
+export const guardsFor = (version: string, declared = false): Guards => ({
+  "quorate.map": version,
+  "quorate.nested": declared ? "allow" : "refuse",
+});
+
+export const everywhere: Guards = { "quorate.everywhere": "on" };
+const notEverywhere: Guards = { "quorate.everywhere": "off" };
+
+const setLocal = (wanted: Guards, given: Guards): string[] =>
+  Object.entries(wanted)
+    .filter(([name, value]) => given[name] !== value)
+    .map(([name, value]) => `SET LOCAL ${name} = ${literal(value)}`);
+
+export class Transactions {
+  readonly #legs: Legs;
+  readonly #version: () => string;
+  #current: Transaction | undefined;
+
+  /** `version`: of the newest map that is known. */
+  constructor(legs: Legs, version: () => string) {
+    this.#legs = legs;
+    this.#version = version;
+  }
+
+  get current(): Transaction | undefined {
+    return this.#current;
+  }
+
+  /** No shard hears of it before a statement needs that shard. */
+  async begin(modes?: readonly Entry[]): Promise<Transaction> {
+    await this.#legs.settle();
+    this.#current = new Transaction(modes);
+    return this.#current;
+  }
+
+  /** The open one, or a new implicit one. */
+  async ensure(): Promise<Transaction> {
+    return this.#current ?? this.begin();
+  }
+
+  /** For what any shard can answer. A transaction stays where it is. */
+  get atHand(): ShardName {
+    const transaction = this.#current;
+    if (transaction === undefined) {
+      return this.#legs.atHand;
+    }
+    const { workers, members } = transaction;
+    const [first = this.#legs.last] = [...workers, ...members.keys()];
+    return (workers.find(({ shard }) => shard === this.#legs.home) ?? first).shard;
+  }
+
+  /** A leg that isn't in the transaction, if there is one. */
+  async outside(shard: ShardName, guards = guardsFor(this.#version())): Promise<Leg> {
+    if (this.#current === undefined) {
+      await this.#legs.settle();
+    }
+    return this.#legs.ready(shard, guards);
+  }
+
+  /** For a question of the gateway's own. The leg joins the transaction only if the answer may depend on that. */
+  visit(shard: ShardName): Promise<Leg> {
+    const transaction = this.#current;
+    const matters = transaction?.log.some(({ kind }) => kind === "set" || kind === "call");
+    return transaction !== undefined && (matters || transaction.memberAt(shard) !== undefined)
+      ? this.join(transaction, shard)
+      : this.outside(shard);
+  }
+
+  /** For a statement of the client. `defines`: it needs no snapshot that holds on all shards. */
+  async enter(shard: ShardName, guards: Guards, defines = false): Promise<Leg> {
+    const transaction = this.#current;
+    if (transaction === undefined) {
+      return this.outside(shard, guards);
+    }
+    await this.#leave(transaction, (leg) => leg.shard !== shard && !transaction.workers.includes(leg));
+    const other = transaction.workers.find((leg) => leg.shard !== shard);
+    if (other !== undefined && transaction.spread === undefined) {
+      transaction.spreads(await spreadOf(other));
+    }
+    if (other !== undefined && transaction.spread?.oneSnapshot === true && !defines) {
+      throw unsupported(
+        "a REPEATABLE READ or SERIALIZABLE transaction on several shards",
+        "Keep the transaction to one key, or use READ COMMITTED and lock rows with FOR UPDATE.",
+      );
+    }
+    const leg = await this.join(transaction, shard, {
+      ...notEverywhere,
+      ...transaction.spread?.guards,
+      ...guards,
+    });
+    const member = transaction.members.get(leg);
+    if (member !== undefined) {
+      transaction.touched.set(leg, transaction.touched.get(leg) ?? member.worked);
+      member.worked = true;
+    }
+    return leg;
+  }
+
+  /** The member on that shard, with these guards. */
+  async join(transaction: Transaction, shard: ShardName, guards: Guards = {}): Promise<Leg> {
+    const leg = transaction.memberAt(shard);
+    const member = leg && transaction.members.get(leg);
+    if (leg === undefined || member === undefined) {
+      return this.#joinLate(transaction, shard, guards);
+    }
+    const sets = setLocal(guards, member.guards);
+    if (sets.length > 0) {
+      await leg.ask(sets.join(";"));
+      member.guards = { ...member.guards, ...guards };
+    }
+    return leg;
+  }
+
+  /** Nothing follows BEGIN before its answer: if it failed, a statement behind it would commit by itself. */
+  async #joinLate(transaction: Transaction, shard: ShardName, guards: Guards): Promise<Leg> {
+    if (transaction.marks.has("overflows")) {
+      throw unsupported("another shard after so many SET commands", "Use fewer of them in one transaction.");
+    }
+    const usual = guardsFor(this.#version());
+    const leg = await this.#legs.ready(shard, usual);
+    const given = { ...usual, ...notEverywhere };
+    try {
+      let texts: string[] = [];
+      for (const entry of transaction.log) {
+        if (entry.kind === "call") {
+          await askAll(leg, texts);
+          texts = [];
+          await repeatCall(leg, entry);
+        } else if (entry.kind !== "aim") {
+          texts.push(entry.sql);
+        }
+      }
+      await askAll(leg, [...texts, ...setLocal(guards, given)]);
+    } catch (error) {
+      await rollBack(leg);
+      throw error;
+    }
+    transaction.members.set(leg, { worked: false, guards: { ...given, ...guards } });
+    return leg;
+  }
+
+  async #leave(transaction: Transaction, leaves: (leg: Leg) => boolean): Promise<void> {
+    const legs = [...transaction.members.keys()].filter(leaves);
+    for (const leg of legs) {
+      transaction.members.delete(leg);
+    }
+    await Promise.all(legs.map(rollBack));
+  }
+
+  /** Before the commit: members that haven't worked leave, unless none would be left to keep the settings. */
+  async thinOut(transaction: Transaction): Promise<void> {
+    const [first] = transaction.members.keys();
+    const stay = transaction.workers.length > 0 ? transaction.workers : [first];
+    await this.#leave(transaction, (leg) => !stay.includes(leg));
+  }
+
+  /** Takes back the present statement. False: a leg that it has used would lose earlier work. */
+  async undoStatement(): Promise<boolean> {
+    const transaction = this.#current;
+    if (transaction === undefined) {
+      return true;
+    }
+    if ([...transaction.touched.values()].includes(true)) {
+      return false;
+    }
+    await this.#leave(
+      transaction,
+      (leg) => transaction.touched.has(leg) || !transaction.workers.includes(leg),
+    );
+    return true;
+  }
+
+  /** A statement has failed. Locks are given up at once, unless a savepoint may bring the transaction back. */
+  async fail(): Promise<void> {
+    const transaction = this.#current;
+    if (transaction?.explicit !== true) {
+      await this.end();
+      return;
+    }
+    transaction.to("failed");
+    if (transaction.savepointAt() < 0) {
+      await this.#leave(transaction, () => true);
+    }
+  }
+
+  /** What hasn't been committed is rolled back. */
+  async end(): Promise<void> {
+    const transaction = this.#current;
+    if (transaction !== undefined) {
+      transaction.to("ending");
+      await this.#leave(transaction, () => true);
+      this.#current = undefined;
+    }
+  }
+}
+
+/** A text may end in a comment. */
+async function askAll(leg: Leg, texts: readonly string[]): Promise<void> {
+  if (texts.length > 0) {
+    await leg.ask(texts.join("\n;"));
+  }
+}
+
+/** The same call must set the same values. */
+export async function repeatCall(leg: Leg, { bytes, rows }: Extract<Entry, { kind: "call" }>): Promise<void> {
+  const found: Buffer[] = [];
+  const { error } = await leg.request(bytes, {
+    hear: (each) => void (each[0] === be.dataRow && found.push(each)),
+  });
+  if (error !== undefined) {
+    throw error;
+  }
+  if (!Buffer.concat(found).equals(rows)) {
+    const message = `set_config has given another value on shard ${leg.shard}`;
+    throw failure({ code: "0A000", message, hint: "Compute the value first, and pass it as a constant." });
+  }
+}
+
+/** A late cancel request, or the loss of the server, may hit a ROLLBACK. */
+const mostRollbacks = 3;
+
+export async function rollBack(leg: Leg): Promise<void> {
+  for (let tries = 0; leg.status !== txIdle; tries++) {
+    if (tries === mostRollbacks) {
+      leg.turn(() => leg.close());
+    } else {
+      await leg.ask("ROLLBACK", true).catch(() => {});
+    }
+  }
+}
+
+async function spreadOf(first: Leg): Promise<Spread> {
+  const [[isolation, timeout, epoch] = []] = await first.ask(spreadSql);
+  const timeoutMs = Math.round(lockTimeoutMs * (1 + Math.random() / 2));
+  return {
+    oneSnapshot: isolation === "repeatable read" || isolation === "serializable",
+    guards: {
+      "quorate.now": (epoch ?? "").replace(".", ""), // it has six decimals
+      ...(timeout === "0" && { lock_timeout: String(timeoutMs) }),
+    },
+  };
+}
