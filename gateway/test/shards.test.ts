@@ -26,7 +26,12 @@ const placing = `
 
 /** Key 1 is on s1, and key 2 on s2. */
 const both = "select balance from accounts where id = 1; select balance from accounts where id = 2";
-const run = (sql: string, ...values: string[]): Buffer[] => [parse("", sql), bind("", "", values), describe("P", ""), execute("")];
+const run = (sql: string, ...values: string[]): Buffer[] => [
+  parse("", sql),
+  bind("", "", values),
+  describe("P", ""),
+  execute(""),
+];
 const add = (id: number, amount = 1) => `update accounts set balance = balance + ${amount} where id = ${id}`;
 
 const scenes: Record<string, readonly Step[]> = {
@@ -54,39 +59,117 @@ const scenes: Record<string, readonly Step[]> = {
     ...[`${add(2)}; begin; ${add(1)}`, "begin", "rollback", both],
     ...[`${add(2)}; commit; ${add(1)}; select 1/0`, both],
     ...["commit", "savepoint a", "begin read only", "commit and chain", add(2), "rollback"],
-    ...["insert into later values (1, 1), (2, 1), (2, 1)", "insert into later values (1, 1), (1, 1), (2, 1)", "delete from later"],
-    ...["begin", "insert into notes values (101), (102), (103), (104), (105), (106)", "delete from notes where at = now()", "commit"],
+    ...[
+      "insert into later values (1, 1), (2, 1), (2, 1)",
+      "insert into later values (1, 1), (1, 1), (2, 1)",
+      "delete from later",
+    ],
+    ...[
+      "begin",
+      "insert into notes values (101), (102), (103), (104), (105), (106)",
+      "delete from notes where at = now()",
+      "commit",
+    ],
   ],
   savepoints: [
-    ...["begin", add(1), "savepoint a", add(1), "savepoint b", "release b", add(2), add(2, -1000), "release a"],
+    ...[
+      "begin",
+      add(1),
+      "savepoint a",
+      add(1),
+      "savepoint b",
+      "release b",
+      add(2),
+      add(2, -1000),
+      "release a",
+    ],
     ...["rollback to b", "rollback to a", both, add(2, 5), "commit", both],
   ],
   settings: [
     ...["set timezone = 'Asia/Tokyo'", "select current_setting('timezone') from accounts where id = 2"],
     ...["begin", "set local app.a = 'x'", "select set_config('app.b', 'y', true)", add(1)],
-    ...["select current_setting('app.a'), current_setting('app.b') from accounts where id = 2", "set work_mem = '7MB'", add(2), "commit"],
+    ...[
+      "select current_setting('app.a'), current_setting('app.b') from accounts where id = 2",
+      "set work_mem = '7MB'",
+      add(2),
+      "commit",
+    ],
     "select current_setting('work_mem') from accounts where id = 1; select current_setting('work_mem') from accounts where id = 2",
     ...["begin", "set work_mem = '9MB'", "insert into later values (1, 1), (1, 1), (2, 1)", "commit"],
     "select current_setting('work_mem') from accounts where id = 2",
-    ...["set search_path = other, public", "insert into accounts values ('x', 1), ('y', 1), ('z', 1)", "select id from accounts where name = 'y'"],
+    ...[
+      "set search_path = other, public",
+      "insert into accounts values ('x', 1), ('y', 1), ('z', 1)",
+      "select id from accounts where name = 'y'",
+    ],
     ...["begin", "set local search_path = public", both, "commit"],
-    ...["reset all", both, "set work_mem = '5MB'", "discard all", "select current_setting('work_mem') from accounts where id = 2"],
+    ...[
+      "reset all",
+      both,
+      "set work_mem = '5MB'",
+      "discard all",
+      "select current_setting('work_mem') from accounts where id = 2",
+    ],
   ],
   roles: [
-    ...["set role clerk", "select current_user from accounts where id = 2", "delete from accounts where id = 2", `${add(1)}; ${add(2)}`],
-    ...["select current_user from accounts where id = 2", "reset role", "select current_user from accounts where id = 2"],
+    ...[
+      "set role clerk",
+      "select current_user from accounts where id = 2",
+      "delete from accounts where id = 2",
+      `${add(1)}; ${add(2)}`,
+    ],
+    ...[
+      "select current_user from accounts where id = 2",
+      "reset role",
+      "select current_user from accounts where id = 2",
+    ],
   ],
   "temporary tables and cursors": [
-    ...["create temp table accounts (id int)", "insert into accounts values (2)", "select * from accounts where id = 2", "drop table accounts", both],
-    ...["begin", "declare c cursor for select id from accounts where id = 2", add(1), "fetch c", "close c", "commit"],
+    ...[
+      "create temp table accounts (id int)",
+      "insert into accounts values (2)",
+      "select * from accounts where id = 2",
+      "drop table accounts",
+      both,
+    ],
+    ...[
+      "begin",
+      "declare c cursor for select id from accounts where id = 2",
+      add(1),
+      "fetch c",
+      "close c",
+      "commit",
+    ],
   ],
   definitions: [
-    ...["begin", "alter table accounts add extra int", "update accounts set extra = 1", "select extra from accounts where id = 2", "rollback"],
-    ...["create index concurrently on accounts (balance)", "vacuum accounts", "begin", "vacuum accounts", "rollback", both],
+    ...[
+      "begin",
+      "alter table accounts add extra int",
+      "update accounts set extra = 1",
+      "select extra from accounts where id = 2",
+      "rollback",
+    ],
+    ...[
+      "create index concurrently on accounts (balance)",
+      "vacuum accounts",
+      "begin",
+      "vacuum accounts",
+      "rollback",
+      both,
+    ],
   ],
   "the extended protocol": [
     [1, parse("get", "select id, mood from accounts where id = $1"), sync()],
-    [2, bind("", "get", ["1"]), execute(""), sync(), bind("", "get", ["2"]), describe("P", ""), execute(""), sync()],
+    [
+      2,
+      bind("", "get", ["1"]),
+      execute(""),
+      sync(),
+      bind("", "get", ["2"]),
+      describe("P", ""),
+      execute(""),
+      sync(),
+    ],
     [1, parse("get", "select 1"), sync()],
     [1, bind("", "get", []), execute(""), sync()],
     [1, parse("", "select nothing"), bind("", ""), execute(""), sync()],
@@ -98,8 +181,25 @@ const scenes: Record<string, readonly Step[]> = {
     [1, ...run(add(1)), ...run(add(2, -1000)), ...run(add(1)), sync()],
     [1, ...run("begin"), ...run("select set_config($1, $2, true)", "app.c", "z"), ...run(add(1)), sync()],
     [1, ...run("select current_setting('app.c') from accounts where id = $1", "2"), ...run("commit"), sync()],
-    [1, parse("", "select generate_series(1, 3) from accounts where id = 2"), bind("p", ""), execute("p", 2), ...run(add(1)), execute("p", 2), wire.closePortal("p"), sync()],
-    [1, parse("", "update accounts set balance = balance"), bind("p", ""), flush(), describe("P", "p"), execute("p", 1), sync()],
+    [
+      1,
+      parse("", "select generate_series(1, 3) from accounts where id = 2"),
+      bind("p", ""),
+      execute("p", 2),
+      ...run(add(1)),
+      execute("p", 2),
+      wire.closePortal("p"),
+      sync(),
+    ],
+    [
+      1,
+      parse("", "update accounts set balance = balance"),
+      bind("p", ""),
+      flush(),
+      describe("P", "p"),
+      execute("p", 1),
+      sync(),
+    ],
     [1, ...run(""), ...run("show work_mem"), wire.closeStatement("get"), bind("", "get", ["1"]), sync()],
     [1, parse("all", "select * from countries"), bind("", "all"), describe("P", ""), execute(""), sync()],
     "alter table countries add size int",
@@ -112,13 +212,19 @@ const scenes: Record<string, readonly Step[]> = {
     [1, ...run("copy words from stdin (format csv)"), sync(), copyData("h,1\ni,2\nj,3"), copyDone(), sync()],
     [1, query("copy countries from stdin"), copyData("fr\tFrance\t1\n"), copyDone()],
     [1, query("copy single from stdin"), copyData("x\n"), copyDone()],
-    ...["copy words to stdout (format csv, header)", "copy countries to stdout", "select count(*) from countries, accounts where id = 2"],
+    ...[
+      "copy words to stdout (format csv, header)",
+      "copy countries to stdout",
+      "select count(*) from countries, accounts where id = 2",
+    ],
   ],
 };
 
 /** The lines of COPY come in any order. Errors name the line of their own shard's part. Types have other oids. */
 function comparable(received: readonly Received[]): string[] {
-  const all = readable(received).map((each) => each.replace(/\|WCOPY words.*/, "").replace(/mood:\d+/, "mood"));
+  const all = readable(received).map((each) =>
+    each.replace(/\|WCOPY words.*/, "").replace(/mood:\d+/, "mood"),
+  );
   const lines = all.filter((each) => each.startsWith("d ")).sort();
   return all.map((each) => (each.startsWith("d ") ? (lines.shift() as string) : each));
 }
@@ -126,12 +232,18 @@ function comparable(received: readonly Received[]): string[] {
 test("a sharded database answers as one server does", async (t) => {
   const { servers, raw, onEach } = await startShards(t);
   await servers[0]?.sql("create database plain owner app");
-  const plain = await RawClient.login(`${servers[0]?.socketDirectory}/.s.PGSQL.5432`, { user: "app", database: "plain" });
+  const plain = await RawClient.login(`${servers[0]?.socketDirectory}/.s.PGSQL.5432`, {
+    user: "app",
+    database: "plain",
+  });
   const sharded = await raw();
   t.teardown(() => [plain, sharded].forEach((each) => void each.close()));
   const errorsOf = (received: Received[]) => readable(received).filter((each) => each.startsWith("E"));
   const grants = "grant select, update on accounts to clerk";
-  t.same(errorsOf(await sharded.query(`${schema}; ${placing}; create role clerk; grant clerk to app; ${grants}`)), []);
+  t.same(
+    errorsOf(await sharded.query(`${schema}; ${placing}; create role clerk; grant clerk to app; ${grants}`)),
+    [],
+  );
   t.same(errorsOf(await plain.query(`${schema}; ${grants}`)), []);
   for (const [name, steps] of Object.entries(scenes)) {
     await t.test(name, async (t) => {

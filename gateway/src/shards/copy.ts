@@ -27,8 +27,9 @@ export function inOrder({ home, shards }: LoadedMap, wanted?: readonly ShardName
 
 /** The tag of the first, with the counts of all. */
 export function totalOf(ends: readonly End[]): End {
-  const total = ends.reduce((sum, end) => sum + Number(/\d+$/.exec(tagOf(end))?.[0] ?? 0), 0);
-  return commandComplete(tagOf(ends[0]).replace(/\d+$/, String(total)));
+  const words = ends.map((end) => tagOf(end).split(" "));
+  const total = words.reduce((sum, each) => sum + Number(each.at(-1)), 0);
+  return commandComplete([...(words[0] ?? []).slice(0, -1), total].join(" "));
 }
 
 type Lines = Extract<Route, { kind: "lines" | "all lines" }>;

@@ -26,7 +26,10 @@ export type TestShards = {
 };
 
 async function startServer(t: Test): Promise<Server> {
-  const cluster = await makeCluster({ nodes: 1, settings: ["fsync = off", "max_prepared_transactions = 50"] });
+  const cluster = await makeCluster({
+    nodes: 1,
+    settings: ["fsync = off", "max_prepared_transactions = 50"],
+  });
   t.teardown(() => cluster.dispose());
   const server = cluster.node("n1");
   await server.start();
@@ -36,11 +39,16 @@ async function startServer(t: Test): Promise<Server> {
   return server;
 }
 
-export async function startShards(t: Test, { shards = 2, config = {} }: ShardsOptions = {}): Promise<TestShards> {
+export async function startShards(
+  t: Test,
+  { shards = 2, config = {} }: ShardsOptions = {},
+): Promise<TestShards> {
   const names = Array.from({ length: shards }, (_, at) => `s${at + 1}`);
   const servers = await Promise.all(names.map(() => startServer(t)));
   // Their data directories are copies of one, so their identifiers may be equal.
-  const identifiers = await Promise.all(servers.map((each) => each.value("select system_identifier from pg_control_system()")));
+  const identifiers = await Promise.all(
+    servers.map((each) => each.value("select system_identifier from pg_control_system()")),
+  );
   await Promise.all(
     servers.map(async (server, at) => {
       const admin = await server.connect("", "app");
