@@ -168,6 +168,12 @@ test(`a bank survives ${kills} kills during commits (seed ${seed})`, async (t) =
     slowestMs = Math.max(slowestMs, performance.now() - sinceMs);
     await cluster.waitUntilWhole();
   }
+  for (const shard of cluster.shard("s1").ids.length > 1 ? cluster.names : []) {
+    await bank.progress();
+    // It gives up if a running transaction waits, on another shard, for one that is held.
+    const switched = async () => (await cluster.try("switchover", "--shard", shard)).code === 0;
+    await poll(switched, { what: `a switchover of ${shard}`, timeoutMs: 120_000 });
+  }
   await bank.progress();
   await bank.stop();
   await untilResolved(cluster);
