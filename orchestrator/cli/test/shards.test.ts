@@ -88,7 +88,7 @@ test("the page of all shards names what is wrong", async (t) => {
     { picture: silent("s2"), inDoubt: null, warnings: [] },
   ];
   const page = formatShards(shards);
-  t.match(page, "ONLY 1 WITH A LEADER");
+  t.match(page, "1 WITHOUT A KNOWN LEADER");
   t.match(page, /^s2 .* \? +NO NODE ANSWERS$/m);
   t.match(page, "s1, app, for 12 s: no leader of s2 answers for it\n    quorate:x");
   t.match(JSON.parse(shardsJson(shards)), {

@@ -1,6 +1,7 @@
 /** quorate status, if the cluster has shards. */
 import { sleep } from "@quorate/common";
 import { ShardsClient } from "@quorate/proto/shards.ts";
+import { isLeaderUnknown } from "../advice.ts";
 import { findNode, type OpenCluster, shardsOf } from "../cluster/files.ts";
 import { describeAll, grpcAddress, isDown, takePicture } from "../sightings.ts";
 import { exitNotRunning } from "../status.ts";
@@ -11,7 +12,9 @@ const askTimeoutMs = 3_000;
 const watchMs = 1_000;
 
 async function lookAt(shard: OpenCluster): Promise<ShardPicture> {
-  const [picture, described] = await Promise.all([takePicture(shard), describeAll(shard)]);
+  const [first, described] = await Promise.all([takePicture(shard), describeAll(shard)]);
+  // Slow is not the same as down, and this process has just connected to all shards at once.
+  const picture = isLeaderUnknown(first) && !isDown(first) ? await takePicture(shard) : first;
   const warnings = warningsOf(picture, described);
   if (picture.leader === null) {
     return { picture, inDoubt: null, warnings };

@@ -1,6 +1,6 @@
 /** Pure: all shards on one page, for people and for --json. */
 import type { Doubt } from "@quorate/proto/shards.ts";
-import { alarmsOn } from "../advice.ts";
+import { alarmsOn, isLeaderUnknown } from "../advice.ts";
 import { type ClusterPicture, formatTable, isWhole, pictureJson } from "../view.ts";
 
 export type ShardPicture = {
@@ -18,7 +18,8 @@ function rowOf(shard: ShardPicture, at: number): string[] {
   const { picture, inDoubt } = shard;
   const { cluster, leader, term, nodes, commitLsn, backup } = picture;
   const working = nodes.filter(({ id, streaming }) => id === leader || streaming);
-  const trouble = leader === null ? "NO LEADER" : isWhole(picture) ? [] : "nodes are missing";
+  const none = isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
+  const trouble = leader === null ? none : isWhole(picture) ? [] : "nodes are missing";
   return [
     cluster,
     leader ?? "-",
@@ -60,7 +61,7 @@ export function formatShards(shards: readonly ShardPicture[]): string {
   const led = shards.filter(({ picture }) => picture.leader !== null).length;
   return [
     ...named(({ picture }) => alarmsOn(picture)),
-    `${shards.length} shards (preview): ${led === shards.length ? "each has a leader" : `ONLY ${led} WITH A LEADER`}`,
+    `${shards.length} shards (preview): ${led === shards.length ? "each has a leader" : `${shards.length - led} WITHOUT A KNOWN LEADER`}`,
     "",
     ...formatTable([
       ["SHARD", "LEADER", "TERM", "NODES", "COMMIT LSN", "IN DOUBT", "NOTE"],
