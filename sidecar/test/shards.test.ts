@@ -26,7 +26,7 @@ function fakeShards(names: string[], answer: (request: never, shards: readonly s
 function fakeSql(rows: (sql: string) => object[]): { sql: Sql; changes: string[] } {
   const changes: string[] = [];
   const sql: Sql = async (database, text, values = []) => {
-    if (!/pg_prepared_xacts|pg_database/.test(text)) {
+    if (!/pg_prepared_xacts|pg_database|pg_extension/.test(text)) {
       changes.push([database, text, ...values].join(" "));
     }
     return rows(text) as never;
@@ -161,5 +161,5 @@ test("decisions stay while a shard or one of its backups may ask for them", asyn
     needing(() => 3 * marginMs),
     nowMs,
   );
-  t.match(changes, [new RegExp(`forget_decisions.* ${2 * marginMs}$`)]);
+  t.match(changes, [new RegExp(`forget_decisions.* ${2 * marginMs} `)]);
 });

@@ -3,7 +3,7 @@
  * QUORATE_KILLS: how often (default 6). QUORATE_SHARDS: default 2. QUORATE_NODES: of each shard, default 3.
  * QUORATE_SEED repeats the choices.
  */
-import { codeOf, poll, sleep } from "@quorate/common";
+import { codeOf, poll, sendSignal, sleep } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
@@ -57,7 +57,6 @@ class Bank {
   readonly told = new Map<number, Told>();
   readonly errors = new Map<string, number>();
   committed = 0;
-  committing = 0;
   readonly #ended = new AbortController();
   readonly #running: Promise<void>[];
 
@@ -100,7 +99,6 @@ class Bank {
         change,
       ]);
     }
-    this.committing++;
     try {
       if ((await query("commit")).command === "COMMIT") {
         this.told.set(transfer, "committed");
@@ -109,8 +107,6 @@ class Bank {
     } catch (error) {
       this.told.set(transfer, isOpen(codeOf(error)) ? "unknown" : "failed");
       throw error;
-    } finally {
-      this.committing--;
     }
   }
 
@@ -143,24 +139,30 @@ test(`a bank survives ${kills} kills during commits (seed ${seed})`, async (t) =
   t.teardown(() => bank.stop());
   const victims = ["gateway", "leader", "both"] as const;
   let slowestMs = 0;
-  let leftBehind = 0;
   for (let kill = 0; kill < kills; kill++) {
     await bank.progress();
     const victim = victims[kill % victims.length];
     const shard = cluster.shard(random.pick(cluster.names));
     const leader = await shard.leader();
-    await poll(() => bank.committing > 0, { what: "a commit", timeoutMs: 60_000, intervalMs: 1 });
+    const gateway = await cluster.gatewayPid();
+    const prepared = () =>
+      poll(() => cluster.prepared().catch(() => undefined), { what: "all leaders", timeoutMs: 120_000 });
+    // The gateway stands still for a moment, so that the kill surely meets a prepared transaction.
+    const frozenInCommit = async (): Promise<boolean> => {
+      sendSignal(gateway, "SIGSTOP");
+      const found = (await prepared()).length > 0;
+      if (!found) {
+        sendSignal(gateway, "SIGCONT");
+      }
+      return found;
+    };
+    await poll(frozenInCommit, { what: "a commit on several shards", timeoutMs: 120_000, intervalMs: 100 });
     if (victim !== "gateway") {
       shard.killPostgres(leader);
     }
-    if (victim !== "leader") {
-      await cluster.killGateway();
-    }
-    const prepared = () =>
-      poll(() => cluster.prepared().catch(() => undefined), { what: "all leaders", timeoutMs: 120_000 });
+    sendSignal(gateway, victim === "leader" ? "SIGCONT" : "SIGKILL");
     const old = new Set(await prepared());
     const sinceMs = performance.now();
-    leftBehind += victim === "leader" ? 0 : old.size;
     await poll(async () => !(await prepared()).some((name) => old.has(name)), {
       what: "the resolvers",
       timeoutMs: 120_000,
@@ -180,9 +182,16 @@ test(`a bank survives ${kills} kills during commits (seed ${seed})`, async (t) =
 
   const books = await readBooks(cluster);
   const unknown = [...bank.told.values()].filter((told) => told === "unknown").length;
-  t.comment(
-    `${bank.committed} committed, ${unknown} unknown, ${leftBehind} found prepared; errors ${JSON.stringify([...bank.errors])}`,
+  const logs = cluster.names
+    .map((name) => cluster.shard(name))
+    .flatMap((shard) => shard.ids.map((id) => shard.log(id, "sidecar")))
+    .join();
+  const resolved = ["committed", "aborted"].map((outcome) => logs.split(`"outcome":"${outcome}"`).length - 1);
+  t.ok(
+    resolved.some((count) => count > 0),
+    `resolvers have committed ${resolved[0]}, and aborted ${resolved[1]}`,
   );
+  t.comment(`${bank.committed} committed, ${unknown} unknown; errors ${JSON.stringify([...bank.errors])}`);
   t.same(mistakesIn(books, bank.told), []);
   t.ok(
     slowestMs < mostInDoubtMs,

@@ -2,7 +2,7 @@
 import { existsSync } from "node:fs";
 import { paths } from "@quorate/cli/cluster/files.ts";
 import { livePid } from "@quorate/cli/cluster/processes.ts";
-import { killTree } from "@quorate/common";
+import { killTree, poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { test } from "tap";
@@ -45,6 +45,14 @@ test("two shards", async (t) => {
     const url = Object.assign(new URL(cluster.url), { username: "shop", password, pathname: "/shop" });
     await t.resolves(withClient(url.href, (client) => client.query("create table t (id int)")));
     t.match(await cluster.try("database", "create", "shop"), { code: 1, stderr: /already exists/ });
+    await cluster.run("database", "create", "brief");
+    const sidecarIsIn = async () =>
+      (await cluster.query("s2", "select from pg_stat_activity where datname = 'brief'")).length > 0;
+    await poll(sidecarIsIn, { what: "the sidecar to ask for blocks", timeoutMs: 60_000 });
+    await t.resolves(
+      onEach("drop database brief", "postgres"),
+      "its connection doesn't keep a database from being dropped",
+    );
     await cluster.run("cluster", "set", "work_mem=7MB");
     t.same((await onEach("show work_mem")).flat(), [{ work_mem: "7MB" }, { work_mem: "7MB" }]);
 

@@ -140,6 +140,9 @@ test("shards of three nodes", async (t) => {
   await createMarks(cluster);
   const s2 = cluster.shard("s2");
 
+  const longAgo = await stepsOf(cluster, "s2", "s1", 9, Date.now() - 48 * 3_600_000);
+  await cluster.query("s1", `${longAgo.decide}; commit`);
+
   /** It stays in doubt until the returned gateway commits. */
   async function undecided(id: number) {
     const steps = await stepsOf(cluster, "s2", "s1", id);
@@ -180,5 +183,24 @@ test("shards of three nodes", async (t) => {
     await t.resolves(waited.finally(() => waiter.end()));
     t.has(await switched, { code: 0 });
     t.same(await shardsWithMark(cluster, 3), ["s1", "s2"]);
+  });
+
+  await t.test("an old decision is removed, and its absence is never taken for an abort", async (t) => {
+    const onlyNew = async () => (await cluster.query("s1", "select from quorate.decisions")).length === 3;
+    await poll(onlyNew, { what: "the old decision to go", ...patiently, timeoutMs: 200_000 });
+    await cluster.query("s2", longAgo.prepare);
+    const givenUp = async () => /a person must decide/.test(await cluster.run("status"));
+    await poll(givenUp, { what: "the resolver to give up", ...patiently });
+    t.same(await cluster.prepared(), [longAgo.name]);
+    await cluster.run(
+      "psql",
+      "--superuser",
+      "--shard",
+      "s2",
+      "--",
+      "-c",
+      `COMMIT PREPARED '${longAgo.name}'`,
+    );
+    t.same(await shardsWithMark(cluster, 9), ["s1", "s2"]);
   });
 });

@@ -5,7 +5,7 @@ import path from "node:path";
 import { gatewayUrl, openCluster, paths, shardDir } from "@quorate/cli/cluster/files.ts";
 import { shardStride } from "@quorate/cli/cluster/plan.ts";
 import { livePid } from "@quorate/cli/cluster/processes.ts";
-import { freePortRange, killTree, poll } from "@quorate/common";
+import { freePortRange, poll } from "@quorate/common";
 import { withClient } from "../checkers/contents.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
 import { quorate, type Run, TestCluster } from "./cluster.ts";
@@ -98,10 +98,10 @@ export class ShardedCluster {
     await Promise.all(this.names.map((name) => this.shard(name).waitUntilWhole(timeoutMs)));
   }
 
-  /** kill -9. Its supervisor starts another one. */
-  async killGateway(): Promise<void> {
+  /** If it is killed, its supervisor starts another one. */
+  gatewayPid(): Promise<number> {
     const running = () => livePid(paths.gatewayPid(this.dir, "g1"));
-    killTree(await poll(running, { what: "the gateway to run", timeoutMs: 60_000 }));
+    return poll(running, { what: "the gateway to run", timeoutMs: 60_000 });
   }
 
   /** Home comes last, because its directory holds the others. */

@@ -1,7 +1,7 @@
 /** Fetches values of sequences from home, before this shard's sessions run out of them. */
 import type { Asker } from "@quorate/proto/shards.ts";
 import type { Shards } from "./other-shards.ts";
-import { isNotSharded, type Sql, shardedDatabases } from "./sessions.ts";
+import { isGone, type Sql, shardedDatabases } from "./sessions.ts";
 
 type Home = { readonly name: string; readonly identifier: string };
 
@@ -28,11 +28,11 @@ export class Blocks {
   async turn(): Promise<number> {
     const failures: unknown[] = [];
     const note = (error: unknown): [] => {
-      failures.push(...(isNotSharded(error) ? [] : [error]));
+      failures.push(...(isGone(error) ? [] : [error]));
       return [];
     };
     if (performance.now() >= this.#listAtMs) {
-      await this.#list(note);
+      await this.#list().catch(note);
     }
     const away = [...this.#homes].filter(([, home]) => home.name !== this.#self.shard);
     for (const [database, home] of away) {
@@ -50,11 +50,11 @@ export class Blocks {
     return away.length;
   }
 
-  async #list(note: (error: unknown) => []): Promise<void> {
+  async #list(): Promise<void> {
     this.#listAtMs = performance.now() + listEveryMs;
     const homes = new Map<string, Home>();
-    for (const database of await shardedDatabases(this.#sql)) {
-      const home = this.#homes.get(database) ?? (await this.#sql<Home>(database, homeSql).catch(note))[0];
+    for (const database of await shardedDatabases(this.#sql, [...this.#homes.keys()])) {
+      const home = this.#homes.get(database) ?? (await this.#sql<Home>(database, homeSql))[0];
       if (home !== undefined) {
         homes.set(database, home);
       }

@@ -1,10 +1,15 @@
 /** Removes the decisions that no shard, and no backup of a shard, can ask for any more. */
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { Shards } from "./other-shards.ts";
-import { isNotSharded, type Sql, shardedDatabases } from "./sessions.ts";
+import { type Sql, shardedDatabases } from "./sessions.ts";
 
 /** For clocks that differ, and for transactions that began long before they were prepared or backed up. */
 export const marginMs = 24 * 3_600_000;
+
+const forgetSql = "select quorate.forget_decisions($1, $2)::int as removed";
+/** When a backup expires, the decisions of many days go at once. Each batch is a short transaction. */
+const batchRows = 10_000;
+const mostBatches = 1_000;
 
 /** `backups`: undefined if the shard makes none. */
 export function neededSinceMs(
@@ -24,10 +29,9 @@ export async function forgetOldDecisions(sql: Sql, shards: Shards, nowMs: number
   const replies = await Promise.all(shards.all().map(({ name }) => shards.ask([name], "doubts", {})));
   const beforeMs = Math.min(nowMs, ...replies.map((reply) => reply.neededSinceMs)) - marginMs;
   for (const database of beforeMs > 0 ? await shardedDatabases(sql) : []) {
-    await sql(database, "select quorate.forget_decisions($1)", [beforeMs]).catch((error: unknown) => {
-      if (!isNotSharded(error)) {
-        throw error;
-      }
-    });
+    for (let batch = 0, removed = batchRows; removed === batchRows && batch < mostBatches; batch++) {
+      const [row] = await sql<{ removed: number }>(database, forgetSql, [beforeMs, batchRows]);
+      removed = row?.removed ?? 0;
+    }
   }
 }

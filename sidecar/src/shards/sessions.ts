@@ -1,5 +1,6 @@
 /** A few connections to this node's Postgres as its superuser, for work that is repeated often. */
 import { type LocalServer, ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
+import { codeOf } from "@quorate/common";
 import pg from "pg";
 
 /** One statement in a transaction of its own. The rows come only after its commit. */
@@ -14,6 +15,8 @@ const options = `${ownSession} ${readsWithoutProof} -c quorate.control=on -c loc
 const connectionsEach = 2;
 const waitMs = 5_000;
 const idleMs = 2_000;
+/** DROP DATABASE waits 5 s for other sessions to leave. */
+const lifetimeSeconds = 3;
 /** Connections to more databases are closed at once, because the gateways have most of Postgres's connections. */
 export const databasesKept = 3;
 
@@ -53,6 +56,7 @@ export class Sessions {
       options,
       max: connectionsEach,
       connectionTimeoutMillis: waitMs,
+      maxLifetimeSeconds: database === "postgres" ? 0 : lifetimeSeconds,
       idleTimeoutMillis: this.#pools.size < databasesKept ? idleMs : 1,
     });
     pool.on("error", () => undefined);
@@ -70,15 +74,25 @@ export class Sessions {
   }
 }
 
-/** All but "postgres" and the templates are sharded. */
-export async function shardedDatabases(sql: Sql): Promise<string[]> {
-  const rows = await sql<{ name: string }>(
-    "postgres",
-    "select datname as name from pg_database where datallowconn and not datistemplate and datname <> 'postgres'",
-  );
-  return rows.map(({ name }) => name);
-}
+/** The error of a database that has just been dropped. */
+export const isGone = (error: unknown): boolean => codeOf(error) === "3D000";
 
-/** The error of a database that was made on this shard alone, is just being made, or is gone. */
-export const isNotSharded = (error: unknown): boolean =>
-  error instanceof pg.DatabaseError && ["3D000", "3F000", "42883", "42P01"].includes(error.code ?? "");
+/** Not those that were made in SQL, or are just being made. `known`: these needn't be checked again. */
+export async function shardedDatabases(sql: Sql, known: readonly string[] = []): Promise<string[]> {
+  const all = await sql<{ name: string }>(
+    "postgres",
+    "select datname as name from pg_database where datallowconn and not datistemplate and datconnlimit <> -2 and datname <> 'postgres'",
+  );
+  const isSharded = (name: string): Promise<boolean> =>
+    sql(name, "select from pg_extension where extname = 'quorate_sharding'").then(
+      (rows) => rows.length > 0,
+      (error: unknown) => (isGone(error) ? false : Promise.reject(error)),
+    );
+  const sharded: string[] = [];
+  for (const { name } of all) {
+    if (known.includes(name) || (await isSharded(name))) {
+      sharded.push(name);
+    }
+  }
+  return sharded;
+}

@@ -32,6 +32,7 @@ export async function stepsOf(
   participant: string,
   decider: string,
   id: number,
+  begunMs = Date.now(),
 ): Promise<Steps> {
   const identifierOf = async (shard: string): Promise<string> => {
     const [row] = await cluster.query(shard, "select system_identifier::text as id from pg_control_system()");
@@ -40,7 +41,7 @@ export async function stepsOf(
   const proof = randomBytes(16).toString("hex");
   const doubt = {
     id: hash("sha256", proof).slice(0, 32),
-    begunMs: Date.now(),
+    begunMs,
     decider: await identifierOf(decider),
     participant: await identifierOf(participant),
   };
