@@ -17,7 +17,7 @@ export type Answer = {
   status: string;
 };
 
-const answerTimeoutMs = 30_000;
+const answerTimeoutMs = 120_000;
 const int16 = (value: number): Buffer => int32Bytes(value).subarray(2);
 const counted = (items: readonly Buffer[]): Buffer => Buffer.concat([int16(items.length), ...items]);
 

@@ -6,6 +6,7 @@ import {
   constraints,
   contents,
   definitions,
+  emptying,
   placements,
   type Request,
   simple,
@@ -106,7 +107,10 @@ async function must(session: BareSession, ...texts: string[]): Promise<void> {
   }
 }
 
-/** With new tables and new sessions. Afterwards it compares the tables. */
+/** Their tables can be used again. Definitions take much longer than rows. */
+const unaltered = new WeakSet<Databases>();
+
+/** With empty tables and new sessions. Afterwards it compares the tables. */
 export async function firstDifference(
   databases: Databases,
   requests: readonly Request[],
@@ -116,8 +120,12 @@ export async function firstDifference(
   const sharded = await BareSession.open({ ...databases.sharded, options });
   const plain = await BareSession.open({ ...databases.plain, options });
   try {
-    await must(sharded, definitions, placements, constraints);
-    await must(plain, definitions, constraints);
+    const isMade = unaltered.delete(databases);
+    await must(sharded, ...(isMade ? [emptying] : [definitions, placements, constraints]));
+    await must(plain, ...(isMade ? [emptying] : [definitions, constraints]));
+    if (!requests.some(({ commands }) => commands.some(({ sql }) => /^(ALTER|CREATE (?!TEMP))/.test(sql)))) {
+      unaltered.add(databases);
+    }
     const pair = new Pair(sharded, plain, tally);
     const last = ["COMMIT", "ALTER TABLE IF EXISTS shop.stalls RENAME TO seats"];
     for (const request of [...requests, ...last.map(simple)]) {

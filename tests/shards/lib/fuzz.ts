@@ -25,7 +25,8 @@ export async function fuzz(
     if (first !== undefined) {
       const sent = requests.slice(0, requests.indexOf(first.request) + 1 || undefined);
       const fewest = await shrink(databases, sent, rounds.shrinkTries);
-      const again = await firstDifference(databases, fewest, newTally());
+      const again =
+        fewest.length < sent.length ? await firstDifference(databases, fewest, newTally()) : first;
       const { request, sharded, plain } = again ?? first;
       const lines = [
         `seed ${seed}${again === undefined ? ", which doesn't repeat it" : ""}`,

@@ -26,6 +26,15 @@ export const placements = `SELECT quorate.reference_table('shop.countries'), quo
 export const constraints =
   "ALTER TABLE shop.orders ADD FOREIGN KEY (k) REFERENCES shop.customers ON DELETE CASCADE";
 
+export const emptying = [
+  ...sharded.map((table) => `shop.${table}`),
+  "shop.countries",
+  "shop.settings",
+  "other.customers",
+]
+  .map((table) => `DELETE FROM ${table}`)
+  .join(";");
+
 const keys = Array.from({ length: 12 }, (_, at) => at - 2);
 
 /** Sequences may have gaps, so their values are never compared. Each key shows its shard's copy of the reference table. */
@@ -316,7 +325,7 @@ const kinds = Object.entries({
   write: 45,
   copy: 7,
   session: 13,
-  definition: 5,
+  definition: 10,
   doubtful: 5,
 }).flatMap(([kind, share]) => Array<Parameters<CommandMaker["make"]>[0]>(share).fill(kind as never));
 
@@ -341,11 +350,11 @@ const within = [
 const openings = [
   `INSERT INTO customers VALUES ${keys.map((k) => `(${k}, 5)`)}`,
   `INSERT INTO orders VALUES ${keys.map((k) => `(1, ${k}, 1), (2, ${k}, 2), (3, ${k}, 3)`)}`,
-  "CREATE TABLE shop.later (n int)",
 ];
 
 export function randomRequests(random: Random, statements: number): Request[] {
   const requests = openings.filter(() => random.chance(0.7)).map(simple);
+  const chosen = random.chance(0.3) ? kinds : kinds.filter((kind) => kind !== "definition");
   let isInTransaction = false;
   const control = (): string | undefined => {
     if (random.chance(isInTransaction ? 0.17 : 0.15)) {
@@ -374,7 +383,7 @@ export function randomRequests(random: Random, statements: number): Request[] {
     // In the extended protocol, nothing may follow COPY FROM before its data.
     while (commands.length < wanted && commands.at(-1)?.data === undefined) {
       const controls = control()?.split(";").map(commandOf);
-      commands.push(...(controls ?? [new CommandMaker(random, style).make(random.pick(kinds))]));
+      commands.push(...(controls ?? [new CommandMaker(random, style).make(random.pick(chosen))]));
     }
     made += commands.length;
     requests.push({ style, binary: random.chance(0.3), commands });

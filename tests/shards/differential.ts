@@ -1,0 +1,41 @@
+/**
+ * The same random requests go through the gateway to shards, and to one plain PostgreSQL. The answers, and the tables
+ * afterwards, must be the same (S5). Refusals are counted and listed.
+ * QUORATE_STATEMENTS: default 4,000. QUORATE_SHARDS: default 3. QUORATE_SEED: of the first 200 statements.
+ */
+import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { test } from "tap";
+import { firstDifference, newTally } from "./lib/compare.ts";
+import { describeTally, fuzz } from "./lib/fuzz.ts";
+import { simple } from "./lib/random-requests.ts";
+
+const setting = (name: string, usual: number): number => Number(process.env[`QUORATE_${name}`] ?? usual);
+const statements = setting("STATEMENTS", 4_000);
+
+test("shards answer as one PostgreSQL does", async (t) => {
+  const server = await startPostgres({ jit: "off", log_min_messages: "fatal" });
+  t.teardown(() => server.stop());
+  const cluster = await ShardedCluster.start(t, { shards: setting("SHARDS", 3) });
+  const databases = {
+    sharded: { connectionString: cluster.url },
+    plain: { host: server.socket, port: server.port, user: "postgres" },
+  };
+  const { differences, tally } = await fuzz(databases, {
+    firstSeed: setting("SEED", 1),
+    statements,
+    shrinkTries: 100,
+  });
+  t.comment(describeTally(tally));
+  t.same(differences, []);
+  const refused = [...tally.refusals.values()].reduce((sum, { count }) => sum + count, 0);
+  t.ok(tally.succeeded > statements / 2 && refused < statements / 10, "most statements ran");
+  t.same(await cluster.prepared(), [], "nothing is left prepared");
+  const random = simple("UPDATE customers SET n = 1e9 * random()");
+  const control = await firstDifference(
+    databases,
+    [simple("INSERT INTO customers VALUES (1)"), random],
+    newTally(),
+  );
+  t.match(control?.request.commands[0]?.sql, /^COPY shop.customers/, "control: other contents are found");
+});
