@@ -70,6 +70,11 @@ class Pair {
     const sharded = await act(this.sharded);
     const plain = isRefusal(sharded) ? await this.#follow(request, sharded) : await act(this.plain);
     this.#status = plain.status;
+    // If the commit at Sync fails, PostgreSQL has sent the last tag before. The gateway sends only the error.
+    const failedAtSync = plain.error !== undefined && plain.results.length === request.commands.length;
+    if (failedAtSync && sharded.results.length < plain.results.length) {
+      plain.results.pop();
+    }
     this.#tally.succeeded += sharded.results.length;
     this.#tally.failed += Number(sharded.error !== undefined && !isRefusal(sharded));
     return comparable(sharded) === comparable(plain) ? undefined : { request, sharded, plain };
