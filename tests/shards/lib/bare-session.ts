@@ -24,7 +24,7 @@ const counted = (items: readonly Buffer[]): Buffer => Buffer.concat([int16(items
 const parse = (name: string, { sql, values }: Command): Buffer =>
   message(fe.parse, `${name}\0${sql}\0`, counted(values.map(({ typeOid }) => int32Bytes(typeOid))));
 
-function execute(name: string, { values }: Command, binary: boolean): Buffer[] {
+function execute(name: string, { values }: Command, binary: boolean, rows = 0): Buffer[] {
   const formats = counted(values.map((value) => int16(Number(value.binary))));
   const bytes = values.map((value) =>
     Buffer.concat([int32Bytes(value.bytes?.length ?? -1), value.bytes ?? Buffer.alloc(0)]),
@@ -32,7 +32,7 @@ function execute(name: string, { values }: Command, binary: boolean): Buffer[] {
   return [
     message(fe.bind, `\0${name}\0`, formats, counted(bytes), counted([int16(Number(binary))])),
     message(fe.describe, "P\0"),
-    message(fe.execute, "\0", int32Bytes(0)),
+    message(fe.execute, "\0", int32Bytes(rows)),
   ];
 }
 
@@ -134,6 +134,8 @@ export class BareSession {
         const data = (commands.at(-1)?.data ?? []).map((bytes) => message(fe.copyData, bytes));
         const last = style === "simple" ? [] : [style === "flushed" ? flushBytes : syncBytes];
         this.#send(...data, message(fe.copyDone), ...last);
+      } else if (type === "s") {
+        this.#send(message(fe.execute, "\0", int32Bytes(2)), flushBytes);
       } else if (type === "C" || type === "I") {
         answer.results.push(resultOf(messages.splice(0), command));
       } else if (type === "E") {
@@ -154,7 +156,11 @@ export class BareSession {
     } else if (style === "flushed") {
       for (const command of commands) {
         if (answer.error === undefined) {
-          this.#send(parse("", command), ...execute("", command, binary), flushBytes);
+          this.#send(
+            parse("", command),
+            ...execute("", command, binary, command.sql.startsWith("SELECT") ? 2 : 0),
+            flushBytes,
+          );
           await this.#read(answer, request, "CIE");
         }
       }

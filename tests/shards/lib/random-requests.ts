@@ -16,6 +16,8 @@ export const definitions = `
   CREATE VIEW shop.totals AS SELECT k, sum(n) AS n FROM shop.orders GROUP BY k;
   CREATE FUNCTION shop.pay(who bigint, amount int) RETURNS int LANGUAGE sql
     AS 'UPDATE shop.customers SET n = n - amount WHERE k = who RETURNING n';
+  CREATE FUNCTION shop.remember(n int, local boolean) RETURNS text LANGUAGE plpgsql
+    AS 'BEGIN RETURN set_config(''app.n'', n::text, local); END';
   CREATE FUNCTION shop.everybody() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM shop.customers'`;
 
 const sharded = ["customers", "orders", "seats", "logins", "devices", "tickets"];
@@ -59,7 +61,10 @@ export type Command = {
 };
 
 export type Request = {
-  /** "named": each statement is prepared when the session first uses it. "flushed": the client waits after each one. */
+  /**
+   * "named": each statement is prepared when the session first uses it. "flushed": the client waits after each one, and
+   * fetches the rows of SELECT two at a time.
+   */
   readonly style: "simple" | "unnamed" | "named" | "flushed";
   readonly binary: boolean;
   readonly commands: readonly Command[];
@@ -245,6 +250,7 @@ class CommandMaker {
       () => `SET ${one("", "LOCAL ")}search_path = ${one("shop", "shop", "other, shop")}`,
       () => `SET ${one("", "LOCAL ")}TIME ZONE '${one("UTC", "Asia/Tokyo")}'`,
       () => one("RESET app.n", "RESET ALL", "SET TRANSACTION READ ONLY", "SET app.n = 1, 2"),
+      () => `SELECT remember(${this.#random.below(6)}, ${one("true", "false")})`,
       () => `SET CONSTRAINTS ALL ${one("IMMEDIATE", "DEFERRED")}`,
       () =>
         one(
@@ -311,6 +317,7 @@ class CommandMaker {
           "UPDATE orders SET n = everybody()",
           "DO 'BEGIN DELETE FROM seats; END'",
         ),
+      () => `SELECT pay(${key()}, 0), everybody()`,
       () => `SELECT everybody() FROM customers WHERE k = ${key()}`,
       () => `UPDATE seats SET k = ${key()} WHERE k = ${key()}`,
       () => `SELECT c.n FROM customers c, settings s WHERE c.k = ${key()}`,
