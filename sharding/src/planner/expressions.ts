@@ -9,13 +9,16 @@ import { readQuery } from "./queries.ts";
 import { as, namesOf, walk } from "./tree.ts";
 import { sourcesOf } from "./values.ts";
 
-/** Sequences, advisory locks, notifications and large objects; and what reads any table, which only the guards at home can judge. */
+/**
+ * Sequences, advisory locks, notifications, signals and large objects; and what reads any table, which only the guards at
+ * home can judge.
+ */
 const homeOnly =
-  /^(nextval|currval|setval|lastval|pg_notify|pg_(try_)?advisory_.*|lo_.*|loread|lowrite|.*_to_xml.*|ts_stat)$/;
+  /^(nextval|currval|setval|lastval|pg_notify|pg_(cancel|terminate)_backend|pg_(try_)?advisory_.*|lo_.*|loread|lowrite|.*_to_xml.*|ts_stat)$/;
 
 /** Functions and types. */
 const usesObjectIds =
-  /^(pg_get_.*|pg_.*_is_visible|pg_(identify|describe)_object.*|has_.*_privilege|pg_has_role|.*_description|(to_)?reg(class|proc|procedure|namespace|role|oper|operator|collation))$/;
+  /^(pg_backend_pid|pg_get_.*|pg_.*_is_visible|pg_(identify|describe)_object.*|has_.*_privilege|pg_has_role|.*_description|(to_)?reg(class|proc|procedure|namespace|role|oper|operator|collation))$/;
 
 function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, scope: Scope): void {
   const names = namesOf(funcname);
