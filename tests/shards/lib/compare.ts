@@ -25,8 +25,13 @@ export type Tally = {
 
 export const newTally = (): Tally => ({ succeeded: 0, failed: 0, refusals: new Map() });
 
-/** No request makes a plain server say these. */
-const isRefusal = ({ error }: Answer): boolean => /^(0A000|QR011|QR012)$/.test(error?.code ?? "");
+/** No request makes a plain server say these. A transaction that became read-only after its writes can't store its decision. */
+function isRefusal({ error, results }: Answer, { commands }: Request): boolean {
+  const cannotDecide =
+    error?.message.startsWith("cannot execute INSERT") === true &&
+    !commands[results.length]?.sql.startsWith("INSERT");
+  return cannotDecide || /^(0A000|QR011|QR012)$/.test(error?.code ?? "");
+}
 
 /** If several rows are faulty, the order of the rows decides which error comes. */
 const comparable = ({ results, error, status }: Answer): string =>
@@ -68,7 +73,7 @@ class Pair {
     act: (session: BareSession) => Promise<Answer>,
   ): Promise<Difference | undefined> {
     const sharded = await act(this.sharded);
-    const plain = isRefusal(sharded) ? await this.#follow(request, sharded) : await act(this.plain);
+    const plain = isRefusal(sharded, request) ? await this.#follow(request, sharded) : await act(this.plain);
     this.#status = plain.status;
     // If the commit at Sync fails, PostgreSQL has sent the last tag before. The gateway sends only the error.
     const failedAtSync = plain.error !== undefined && plain.results.length === request.commands.length;
@@ -76,7 +81,7 @@ class Pair {
       plain.results.pop();
     }
     this.#tally.succeeded += sharded.results.length;
-    this.#tally.failed += Number(sharded.error !== undefined && !isRefusal(sharded));
+    this.#tally.failed += Number(sharded.error !== undefined && !isRefusal(sharded, request));
     return comparable(sharded) === comparable(plain) ? undefined : { request, sharded, plain };
   }
 
