@@ -17,7 +17,14 @@ const calls = {
     z.object({ outcome: z.enum(["committed", "aborted", "undecided", "unknown"]) }),
   ],
   takeBlock: [
-    z.object({ asker, database: name, home: identifier, sequence: name, count: z.int().min(1) }),
+    z.object({
+      asker,
+      database: name,
+      home: identifier,
+      version: name,
+      sequence: name,
+      count: z.int().min(1),
+    }),
     z.object({ low: bigint, high: bigint }),
   ],
   doubts: [z.object({}), z.object({ doubts: z.array(doubt), neededSinceMs: z.int().min(0) })],

@@ -34,20 +34,24 @@ function fakeSql(rows: (sql: string) => object[]): { sql: Sql; changes: string[]
   return { sql, changes };
 }
 
-function resolverOf(identifier: string, outcomeOf: (question: string) => string) {
+function resolverOf(
+  identifier: string,
+  outcomeOf: (question: string, name: string) => string,
+  before: string[] = [],
+) {
   const questions: string[] = [];
   const errors: string[] = [];
   let nowMs = 0;
-  const prepared = [name, "quorate:of somebody else"];
+  const prepared = [...before, name, "quorate:of somebody else"];
   const { sql, changes } = fakeSql(() =>
     prepared.map((each) => ({ name: each, database: "app", ageMs: 60_000 })),
   );
   const resolver = new Resolver({
     self: { shard: "s2", identifier },
     sql,
-    shards: fakeShards(["s1"], ({ question }: ShardRequest<"outcome">) => {
+    shards: fakeShards(["s1"], ({ question, name: asked }: ShardRequest<"outcome">) => {
       questions.push(question);
-      return { outcome: outcomeOf(question) };
+      return { outcome: outcomeOf(question, asked) };
     }),
     nowMs: () => nowMs,
     resolved: () => undefined,
@@ -97,6 +101,29 @@ test("without an outcome it stays prepared, and says why", async (t) => {
   t.same([silent.errors.length, forgetful.errors.length], [0, 1]);
 });
 
+test("many that can't be resolved starve no other, and hopeless ones keep no decisions", async (t) => {
+  const many = Array.from({ length: 60 }, (_, at) =>
+    nameOf({ id: String(at).padStart(32, "0"), begunMs: 1, decider: "111", participant: "222" }),
+  );
+  const fail = (): string => {
+    throw new Error("no such database");
+  };
+  for (const [others, oldestBegunMs] of [
+    [() => "unknown", Infinity],
+    [fail, 1],
+  ] as const) {
+    const { resolver, changes, lookAt } = resolverOf(
+      "222",
+      (_, asked) => (asked === name ? "committed" : others()),
+      many,
+    );
+    for (const atMs of [0, 500, 1_000]) {
+      await lookAt(atMs);
+    }
+    t.same([changes, resolver.oldestBegunMs], [[`app commit prepared '${name}'`], oldestBegunMs]);
+  }
+});
+
 test("a restored copy leaves the original's transactions alone", async (t) => {
   const [copy, original] = [resolverOf("999", () => "aborted"), resolverOf("222", () => "aborted")];
   for (const { lookAt } of [copy, original]) {
@@ -109,7 +136,7 @@ test("a restored copy leaves the original's transactions alone", async (t) => {
 });
 
 test("a decider checks who asks, and that it is the decider", async (t) => {
-  const { sql, changes } = fakeSql(() => [{ outcome: "aborted", low: "1", high: "2" }]);
+  const { sql, changes } = fakeSql(() => [{ outcome: "aborted", low: "1", high: "2", version: "1.7" }]);
   const here = {
     identifier: "111",
     others: [place("s2"), place("s3")],
@@ -118,7 +145,7 @@ test("a decider checks who asks, and that it is the decider", async (t) => {
   };
   const asker = { shard: "s2", identifier: "222" };
   const request = { asker, database: "app", name, question: "settle" } as const;
-  const block = { asker, database: "app", home: "111", sequence: "s", count: 2 };
+  const block = { asker, database: "app", home: "111", version: "1.7", sequence: "s", count: 2 };
   await t.rejects(
     answerOutcome({ ...request, asker: { ...asker, identifier: "999" } }, here),
     /prepared by 222/,
@@ -136,6 +163,7 @@ test("a decider checks who asks, and that it is the decider", async (t) => {
   await answerOutcome({ ...request, question: "ask" }, here);
   await answerTakeBlock(block, here);
   t.match(changes, [/quorate.settle.* a{32} 5 222$/, /quorate.decision/, /take_block.* s 2$/]);
+  await t.rejects(answerTakeBlock({ ...block, version: "1.6" }, here), /may be another sequence/);
 });
 
 test("decisions stay while a shard or one of its backups may ask for them", async (t) => {

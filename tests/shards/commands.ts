@@ -77,6 +77,21 @@ test("two shards", async (t) => {
     t.equal(new Set(values).size, 20_000);
   });
 
+  await t.test(
+    "while home has newer definitions, it gives no values under a name that has changed",
+    async (t) => {
+      const define = (sql: string) => `begin; set local quorate.everywhere = on; ${sql}; commit`;
+      const swap = define("alter sequence ids rename to old_ids; create sequence ids");
+      await onEach(define("create sequence ids"));
+      const draw = (name: string) => `select nextval('${name}')::int as n`;
+      t.same(await cluster.query("s1", draw("ids")), [{ n: 1 }]);
+      await cluster.query("s1", swap);
+      await t.rejects(cluster.query("s2", draw("ids")), { code: "QR013" }, "it would be 1 again");
+      await cluster.query("s2", swap);
+      t.notSame(await cluster.query("s2", draw("old_ids")), [{ n: 1 }], "control");
+    },
+  );
+
   await t.test("up again: after a crash of everything, and with certificates", async (t) => {
     await createMarks(cluster);
     for (const shard of cluster.names.map((name) => cluster.shard(name))) {

@@ -46,7 +46,7 @@ export async function answerOutcome(
 }
 
 export async function answerTakeBlock(
-  { asker, database, home, sequence, count }: ShardRequest<"takeBlock">,
+  { asker, database, home, version, sequence, count }: ShardRequest<"takeBlock">,
   answering: Answering,
 ): Promise<ShardReply<"takeBlock">> {
   checkAsker(asker, answering);
@@ -55,13 +55,15 @@ export async function answerTakeBlock(
       "this cluster is not the home of that database, so its values may have been given out before",
     );
   }
-  const [block] = await answering.sql<ShardReply<"takeBlock">>(
+  const [block] = await answering.sql<ShardReply<"takeBlock"> & { readonly version: string }>(
     database,
-    "select low::text, high::text from quorate.take_block($1, $2)",
+    "select low::text, high::text, quorate.map_version() as version from quorate.take_block($1, $2)",
     [sequence, count],
   );
-  if (block === undefined) {
-    throw new ShardRefusal(`${sequence} has no more values`);
+  if (block?.version !== version) {
+    throw new ShardRefusal(
+      `home has other definitions than ${asker.shard}, so ${sequence} may be another sequence here`,
+    );
   }
-  return block;
+  return { low: block.low, high: block.high };
 }

@@ -5,6 +5,20 @@ import { isGone, type Sql, shardedDatabases } from "./sessions.ts";
 
 type Home = { readonly name: string; readonly identifier: string };
 
+type Wanted = {
+  readonly version: string;
+  readonly sequence: string;
+  readonly id: string;
+  readonly count: number;
+};
+
+/**
+ * Home changes definitions first, so a name may mean another sequence there. It means the same one if home, after it has
+ * drawn, still has the version that this shard had before it looked the name up.
+ */
+const wantedSql =
+  "select quorate.map_version() as version, sequence, sequence::regclass::oid::text as id, count from quorate.wanted_blocks()";
+const addSql = "select quorate.add_block($1, $2, $3) where quorate.map_version() = $4";
 const homeSql = "select name, identifier from quorate.shards where name = (select home from quorate.shard)";
 /** A session waits 5 s for a block, and that may be in a new database. */
 const listEveryMs = 2_000;
@@ -36,13 +50,8 @@ export class Blocks {
     }
     const away = [...this.#homes].filter(([, home]) => home.name !== this.#self.shard);
     for (const [database, home] of away) {
-      const wanted = await this.#sql<{ sequence: string; count: string }>(
-        database,
-        "select sequence, count from quorate.wanted_blocks()",
-      ).catch(note);
-      await Promise.all(
-        wanted.map(({ sequence, count }) => this.#fetch(database, home, sequence, Number(count)).catch(note)),
-      );
+      const wanted = await this.#sql<Wanted>(database, wantedSql).catch(note);
+      await Promise.all(wanted.map((each) => this.#fetch(database, home, each).catch(note)));
     }
     if (failures.length > 0) {
       throw failures[0];
@@ -63,9 +72,9 @@ export class Blocks {
   }
 
   /** A block that gets lost on its way leaves a gap, as a crash does in any sequence. */
-  async #fetch(database: string, home: Home, sequence: string, count: number): Promise<void> {
-    const request = { asker: this.#self, database, home: home.identifier, sequence, count };
+  async #fetch(database: string, home: Home, { id, ...wanted }: Wanted): Promise<void> {
+    const request = { asker: this.#self, database, home: home.identifier, ...wanted };
     const { low, high } = await this.#shards.ask([home.name], "takeBlock", request);
-    await this.#sql(database, "select quorate.add_block($1, $2, $3)", [sequence, low, high]);
+    await this.#sql(database, addSql, [id, low, high, wanted.version]);
   }
 }

@@ -6,6 +6,8 @@ import { type Sql, shardedDatabases } from "./sessions.ts";
 /** For clocks that differ, and for transactions that began long before they were prepared or backed up. */
 export const marginMs = 24 * 3_600_000;
 
+/** The limit is a row. An idle shard shouldn't write it, and archive a segment of WAL, every minute. */
+const stepMs = 3_600_000;
 const forgetSql = "select quorate.forget_decisions($1, $2)::int as removed";
 /** When a backup expires, the decisions of many days go at once. Each batch is a short transaction. */
 const batchRows = 10_000;
@@ -27,7 +29,8 @@ export function neededSinceMs(
 /** Throws and removes nothing if a shard has no leader: that shard may have a transaction in doubt. */
 export async function forgetOldDecisions(sql: Sql, shards: Shards, nowMs: number): Promise<void> {
   const replies = await Promise.all(shards.all().map(({ name }) => shards.ask([name], "doubts", {})));
-  const beforeMs = Math.min(nowMs, ...replies.map((reply) => reply.neededSinceMs)) - marginMs;
+  const neededMs = Math.min(nowMs, ...replies.map((reply) => reply.neededSinceMs)) - marginMs;
+  const beforeMs = Math.floor(neededMs / stepMs) * stepMs;
   for (const database of beforeMs > 0 ? await shardedDatabases(sql) : []) {
     for (let batch = 0, removed = batchRows; removed === batchRows && batch < mostBatches; batch++) {
       const [row] = await sql<{ removed: number }>(database, forgetSql, [beforeMs, batchRows]);

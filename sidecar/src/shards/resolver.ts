@@ -23,7 +23,7 @@ type Case = Prepared & {
   readonly doubt: InDoubt;
   readonly firstSeenMs: number;
   /** Shared by all looks at this transaction. */
-  readonly progress: { why: string; asking: boolean };
+  readonly progress: { why: string; state: "waiting" | "asking" | "given up"; askedMs: number };
 };
 
 const preparedSql = `select gid as name, database::text,
@@ -61,9 +61,11 @@ export class Resolver {
       .map(({ name, database, ageMs, progress: { why } }) => ({ name, database, ageMs, why }));
   }
 
-  /** Infinity: nothing is prepared. */
+  /** Of those that a decision could still help. Infinity: there are none. */
   get oldestBegunMs(): number {
-    return [...this.#cases.values()].reduce((oldest, { doubt }) => Math.min(oldest, doubt.begunMs), Infinity);
+    return [...this.#cases.values()]
+      .filter(({ progress }) => progress.state !== "given up")
+      .reduce((oldest, { doubt }) => Math.min(oldest, doubt.begunMs), Infinity);
   }
 
   /** Looks, and asks the deciders without waiting for them. `urgent`: even about what it sees for the first time. */
@@ -81,13 +83,16 @@ export class Resolver {
     for (const row of rows) {
       const doubt = parseName(row.name);
       if (doubt !== undefined) {
-        const first = { firstSeenMs: nowMs, progress: { why: whys.undecided, asking: false } };
+        const progress = { why: whys.undecided, state: "waiting", askedMs: -1 } as const;
+        const first = { firstSeenMs: nowMs, progress };
         this.#cases.set(row.name, { ...(before.get(row.name) ?? first), ...row, doubt });
       }
     }
     for (const cases of Map.groupBy(this.#cases.values(), ({ doubt }) => doubt.decider).values()) {
-      let room = mostAsked - cases.filter(({ progress }) => progress.asking).length;
-      for (const each of cases.filter(({ progress }) => !progress.asking)) {
+      let room = mostAsked - cases.filter(({ progress }) => progress.state === "asking").length;
+      // In turn, so that those that always fail don't take all the room.
+      const waiting = cases.filter(({ progress }) => progress.state === "waiting");
+      for (const each of waiting.sort((a, b) => a.progress.askedMs - b.progress.askedMs)) {
         const question = questionFor(nowMs - each.firstSeenMs, urgent || before.has(each.name));
         if (each.doubt.participant !== this.#parts.self.identifier) {
           this.#needsPerson(each, whys.copied);
@@ -103,13 +108,16 @@ export class Resolver {
     const { name, database, doubt, progress } = each;
     const known = this.#deciders.get(doubt.decider);
     const candidates = known === undefined ? shards.all().map((shard) => shard.name) : [known];
-    progress.asking = true;
+    progress.state = "asking";
+    progress.askedMs = this.#parts.nowMs();
     try {
       const { outcome, shard } = await shards.ask(candidates, "outcome", { asker, database, name, question });
       this.#deciders.set(doubt.decider, shard);
       if (outcome === "unknown") {
         this.#needsPerson(each, whys.unknown);
-      } else if (outcome === "undecided") {
+        return;
+      }
+      if (outcome === "undecided") {
         progress.why = whys.undecided;
       } else {
         await this.#finish(each, outcome);
@@ -118,9 +126,8 @@ export class Resolver {
       progress.why = finishedByOthers.includes(codeOf(error))
         ? "its gateway is finishing it"
         : messageOf(error);
-    } finally {
-      progress.asking = false;
     }
+    progress.state = "waiting";
   }
 
   async #finish({ name, database, ageMs }: Case, outcome: "committed" | "aborted"): Promise<void> {
@@ -133,9 +140,8 @@ export class Resolver {
   }
 
   #needsPerson({ name, database, progress }: Case, why: string): void {
-    if (progress.why !== why) {
-      progress.why = why;
-      this.#parts.logger.error({ transaction: name, database }, `a transaction stays in doubt: ${why}`);
-    }
+    progress.state = "given up";
+    progress.why = why;
+    this.#parts.logger.error({ transaction: name, database }, `a transaction stays in doubt: ${why}`);
   }
 }
