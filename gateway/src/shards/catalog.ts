@@ -3,12 +3,10 @@
  * Shards refuse statements that were planned with another map, so asking now and then only spares such refusals.
  */
 import { type LoadedMap, mapFromJson } from "@quorate/sharding";
-import type { InternalResult } from "../backend/holder.ts";
-import { Job } from "../backend/job.ts";
 import type { Pool } from "../backend/pool.ts";
 import { statementsOf } from "../facts/parser.ts";
 import type { Transport } from "../transport/transport.ts";
-import { failure } from "./messages.ts";
+import { ask } from "./ask.ts";
 import type { Scope } from "./statements.ts";
 
 const askEveryMs = 1_000;
@@ -21,13 +19,6 @@ const shardedSql =
 export const mapSql = "SELECT quorate.map()";
 
 export const readMap = (json: string): LoadedMap => mapFromJson(JSON.parse(json), statementsOf);
-
-/** Sessions may hold all connections of the pool while they wait for the map. */
-class UrgentJob extends Job {
-  override get urgent(): boolean {
-    return true;
-  }
-}
 
 type Reading = { readonly now: Promise<void>; next?: Promise<void> };
 
@@ -123,17 +114,7 @@ export class Catalog {
   }
 
   async #ask(pool: Pool, sql: string): Promise<string | undefined> {
-    const { rows, error } = await new Promise<InternalResult>((resolve) =>
-      this.#transport.turn(() => {
-        new UrgentJob(pool, sql, (result) => {
-          this.#transport.began();
-          resolve(result);
-        });
-      }),
-    );
-    if (error !== undefined) {
-      throw failure(error);
-    }
+    const rows = await ask(this.#transport, pool, sql);
     return rows[0]?.[0] ?? undefined;
   }
 }

@@ -1,8 +1,9 @@
 /** The parts of a sharded session, and a statement that it is to run. */
+import type { ShardName } from "@quorate/sharding";
 import type { Pool } from "../backend/pool.ts";
 import type { Catalog } from "./catalog.ts";
 import type { Client } from "./client.ts";
-import type { Leg } from "./leg.ts";
+import type { Leg, Row } from "./leg.ts";
 import type { Legs } from "./legs.ts";
 import type { Names } from "./names.ts";
 import type { Parsed, Texts } from "./statements.ts";
@@ -21,6 +22,8 @@ export type Context = {
   readonly prepared: Map<string, Prepared>;
   /** Cursors share their names with portals. */
   readonly portals: Map<string, Portal>;
+  /** Outside of the session, with its role. Fails if the shard has no leader. */
+  askShard(shard: ShardName, sql: string): Promise<readonly Row[]>;
   /** Throws if the client has cancelled its request, or its session has ended. */
   checkCancel(): void;
 };

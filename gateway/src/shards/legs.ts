@@ -139,11 +139,19 @@ export class Legs {
     }
     const { last } = this;
     if (this.#identity !== undefined || (last.session.branch.ties.pins & pins.role) !== 0) {
-      const [[user, role] = []] = await last.ask(identitySql);
-      this.#identity = `SET SESSION AUTHORIZATION ${quoteName(user ?? "")}; SET ROLE ${quoteName(role ?? "")}`;
+      this.#identity = await this.#identityOf(last);
       this.#about(last).identity = this.#identity;
     }
     this.#unsettled = false;
+  }
+
+  /** Another role than that of the login pins its leg. */
+  async #identityOf(leg: Leg): Promise<string> {
+    const { branch, settings } = leg.session;
+    const unpinned = [[this.wish.user, settings.now.values.get("role")]];
+    const [[user, role] = []] = branch.server === undefined ? unpinned : await leg.ask(identitySql);
+    const setRole = typeof role === "string" ? `SET ROLE ${quoteName(role)}` : "RESET ROLE";
+    return `SET SESSION AUTHORIZATION ${quoteName(user ?? "")}; ${setRole}`;
   }
 
   #adopt(leg: Leg): void {

@@ -28,9 +28,20 @@ import { guardsFor } from "./transactions.ts";
 
 type Text = { readonly text: string; readonly statements: readonly Parsed[] };
 
+/** Each is parsed, and nobody else is served meanwhile. */
+const longestText = 4 * 1024 * 1024;
+
 /** The gateway must read a text, and the keys that come with it, as the shards will. */
 async function read(context: Context, bytes: Buffer): Promise<Text> {
   const { texts, transactions, legs } = context;
+  if (bytes.length > longestText) {
+    const message = `a statement of a sharded database may have ${longestText / 1024 / 1024} MB at most`;
+    throw failure({
+      code: "54000",
+      message,
+      hint: "Pass large values as parameters, and many rows by COPY.",
+    });
+  }
   const { told } = legs.last.session.settings;
   const utf8 = /^(UTF8|SQL_ASCII)$/.test(told.get("client_encoding") ?? "");
   const otherEncoding = () => unsupported("this client_encoding", "Use UTF8.");
@@ -171,17 +182,8 @@ async function runBinding(context: Context, binding: Binding): Promise<void> {
     return;
   }
   // A Sync behind COPY FROM doesn't count, and its client may send none before it is answered.
-  const last = executes && kindOf(statement.node) !== "CopyStmt" && (await syncFollows(context));
+  const last = executes && kindOf(statement.node) !== "CopyStmt" && (await client.peek())[0] === fe.sync;
   await runStatement(context, { statement, text, binding, last });
-}
-
-/** All that is owed is sent before the session waits, so a Flush needs nothing more. */
-async function syncFollows({ client }: Context): Promise<boolean> {
-  if ((await client.peek())[0] !== fe.flush) {
-    return client.ready?.[0] === fe.sync;
-  }
-  client.drop();
-  return client.ready?.[0] === fe.sync;
 }
 
 function existing(context: Context, name: string): Portal {

@@ -107,7 +107,10 @@ async function attempt(reply: Reply): Promise<End> {
     aim === undefined || found.kind === "session"
       ? narrow(reply, found)
       : ({ kind: "place", at: aim } as const);
-  const guards = guardsFor(scope.map.version, plan.declared || aim !== undefined);
+  const guards = guardsFor(
+    scope.map.version,
+    (plan.plan.kind === "one" && plan.plan.nested === true) || aim !== undefined,
+  );
   const routed: Routed = { scope, guards, values };
   if (way.kind === "refused" && !explains) {
     throw new Refusal(failure(errorOf(way.refusal)).bytes);

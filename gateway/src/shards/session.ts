@@ -9,6 +9,7 @@ import type { Pool } from "../backend/pool.ts";
 import type { Wish } from "../session/clients.ts";
 import { nothingReported, type Reported, settingsOf } from "../session/settings.ts";
 import { type Link, type LinkOwner, queueHighBytes } from "../transport/transport.ts";
+import { ask } from "./ask.ts";
 import type { Catalog } from "./catalog.ts";
 import { brokenLength, Client } from "./client.ts";
 import { guardRefused } from "./commands.ts";
@@ -84,7 +85,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
       map.home,
       { database, user, readOnly, own, minorVersion, settings },
       this,
-      (shard) => (shard === map.home ? clients : shards.clientsOf(shard, pool)),
+      (shard) => (shard === map.home ? clients : shards.reach(shard, pool).clients),
     );
     const transactions = new Transactions(legs, () => names.map.version);
     const names: Names = new Names({
@@ -104,6 +105,13 @@ export class ShardedSession implements LinkOwner, LegOwner {
       pool,
       prepared: new Map(),
       portals: new Map(),
+      askShard: async (shard, sql) => {
+        const own = shard === map.home ? pool : shards.reach(shard, pool).pool;
+        if (own.endpoint === undefined) {
+          throw failure({ code: "57P03", message: `shard ${shard} has no leader` });
+        }
+        return ask(shared.options.transport, own, sql);
+      },
       checkCancel: () => {
         if (this.#request === "cancelled" || this.#ended) {
           throw cancelled;
@@ -234,6 +242,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
     client.send(
       readyForQuery(transaction === undefined ? txIdle : transaction.phase === "failed" ? txFailed : txOpen),
     );
+    client.flush();
   }
 
   get #nowMs(): number {

@@ -60,28 +60,25 @@ export class Shards {
     return arrival;
   }
 
-  /** Those of another shard, with a pool that can log in as `twin` does at home. */
-  clientsOf(shard: ShardName, twin: Pool): Clients {
+  /** Another shard, and its pool that can log in as `twin` does at home. */
+  reach(shard: ShardName, twin: Pool): { readonly clients: Clients; readonly pool: Pool } {
     const cluster = this.others.find(({ name }) => name === shard);
     if (cluster === undefined) {
       const hint = "Add it to shards in the gateway's configuration, and restart the gateway.";
       throw failure({ code: "F0000", message: `the gateway doesn't know the shard ${shard}`, hint });
     }
-    const { database, user, keys } = twin.account;
-    cluster.shared.options.transport.turn(() => {
-      // Home has found that another role or database has taken the name.
-      const before = cluster.pools.get(`${database}\0${user}`);
-      if (before !== undefined && this.#twins.get(before)?.gate.over === true && !twin.gate.over) {
-        before.end();
-      }
-      if (!twin.gate.over) {
-        this.#twins.set(cluster.pools.of(database, user, keys), twin);
-      }
-    });
     if (twin.gate.over) {
       throw failure({ code: "57P01", message: "the role or database of this session has been replaced" });
     }
-    return cluster.clients;
+    const { database, user, keys } = twin.account;
+    const before = cluster.pools.get(`${database}\0${user}`);
+    // Home has found that another role or database has taken the name.
+    if (before !== undefined && this.#twins.get(before)?.gate.over === true) {
+      cluster.shared.options.transport.turn(() => before.end());
+    }
+    const pool = cluster.pools.of(database, user, keys);
+    this.#twins.set(pool, twin);
+    return { clients: cluster.clients, pool };
   }
 
   reconfigure(config: Config): void {

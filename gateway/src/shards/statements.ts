@@ -19,8 +19,6 @@ export type Description = { readonly types: Buffer; readonly rows: Buffer };
 
 export type Planned = {
   readonly plan: ShardPlan;
-  /** It calls a function that is declared for the shard of an argument, and so may read that shard's rows. */
-  readonly declared: boolean;
   /** By the types that the client has given. */
   readonly descriptions: Map<string, Description>;
 };
@@ -61,14 +59,7 @@ export function planned(statement: Parsed, scope: Scope): Planned {
   if (known === undefined) {
     const node = explainedByShards(statement) ?? statement.node;
     const plan = planStatement(node, scope);
-    const schemas = [...scope.map.schemas.values()];
-    const isDeclared = ({ name }: Call) =>
-      schemas.some(({ routines }) => routines.get(name)?.key !== undefined);
-    known = {
-      plan,
-      declared: plan.kind === "one" && callsIn(node).some(isDeclared),
-      descriptions: new Map(),
-    };
+    known = { plan, descriptions: new Map() };
     statement.plans.set(scope, known);
   }
   return known;

@@ -1,14 +1,18 @@
 /** Gives a session's statements their legs: by themselves, or as members of its transaction. */
+import { randomBytes } from "node:crypto";
 import type { ShardName } from "@quorate/sharding";
-import { be, txIdle } from "@quorate/wire/codec.ts";
+import { be, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { literal } from "../session/settings.ts";
 import type { Leg } from "./leg.ts";
 import type { Guards, Legs } from "./legs.ts";
 import { failure, unsupported } from "./messages.ts";
 import { type Entry, type Spread, Transaction } from "./transaction.ts";
 
-/** No shard sees a deadlock that passes through another one. Half of this is added at random, so that one gives up. */
-export const lockTimeoutMs = 5_000;
+/**
+ * For deadlocks that deadlocks.ts can't see: those through a prepared transaction, or through a question of the gateway.
+ * Up to half of it is added at random, so that only one gives up.
+ */
+const lockTimeoutMs = 30_000;
 
 const spreadSql =
   "SELECT pg_catalog.current_setting('transaction_isolation'), pg_catalog.current_setting('lock_timeout'), " +
@@ -93,6 +97,9 @@ export class Transactions {
     const other = transaction.workers.find((leg) => leg.shard !== shard);
     if (other !== undefined && transaction.spread === undefined) {
       transaction.spreads(await spreadOf(other));
+    }
+    for (const worker of other === undefined ? [] : transaction.workers) {
+      await this.join(transaction, worker.shard, transaction.spread?.guards); // others may wait for it under its name
     }
     if (other !== undefined && transaction.spread?.oneSnapshot === true && !defines) {
       throw unsupported(
@@ -184,7 +191,7 @@ export class Transactions {
       transaction,
       (leg) => transaction.touched.has(leg) || !transaction.workers.includes(leg),
     );
-    return true;
+    return transaction.workers.every(({ status }) => status === txOpen);
   }
 
   /** A statement has failed. Locks are given up at once, unless a savepoint may bring the transaction back. */
@@ -252,6 +259,7 @@ async function spreadOf(first: Leg): Promise<Spread> {
   return {
     oneSnapshot: isolation === "repeatable read" || isolation === "serializable",
     guards: {
+      "quorate.branch": `${epoch} ${randomBytes(8).toString("hex")}`,
       "quorate.now": (epoch ?? "").replace(".", ""), // it has six decimals
       ...(timeout === "0" && { lock_timeout: String(timeoutMs) }),
     },

@@ -1,0 +1,29 @@
+/** A question to a shard that belongs to no session's transaction. */
+import type { InternalResult } from "../backend/holder.ts";
+import { Job } from "../backend/job.ts";
+import type { Pool } from "../backend/pool.ts";
+import type { Transport } from "../transport/transport.ts";
+import type { Row } from "./leg.ts";
+import { failure } from "./messages.ts";
+
+/** Sessions may hold all connections of the pool while they wait for the answer. */
+class UrgentJob extends Job {
+  override get urgent(): boolean {
+    return true;
+  }
+}
+
+export async function ask(transport: Transport, pool: Pool, sql: string): Promise<readonly Row[]> {
+  const { rows, error } = await new Promise<InternalResult>((resolve) =>
+    transport.turn(() => {
+      new UrgentJob(pool, sql, (result) => {
+        transport.began();
+        resolve(result);
+      });
+    }),
+  );
+  if (error !== undefined) {
+    throw failure(error);
+  }
+  return rows;
+}

@@ -1,0 +1,79 @@
+/**
+ * Deadlocks over shards. A transaction on several shards has one name on all of them. If its statement takes long, it
+ * asks each shard who waits for whom, and gives up if it is the youngest in a cycle.
+ */
+import { deadlockVictims, type ShardName, type Wait } from "@quorate/sharding";
+import type { Context } from "./context.ts";
+import type { Answer, Leg } from "./leg.ts";
+import { failure } from "./messages.ts";
+
+/** As PostgreSQL's deadlock_timeout. The pauses between later looks grow to `longestPauseMs`. */
+const firstLookMs = 1_000;
+const longestPauseMs = 4_000;
+
+const waitsSql = "SELECT waiter_pid, waiter, holder_pid, holder, since FROM quorate.waits()";
+
+const deadlock = failure({
+  code: "40P01",
+  message: "deadlock detected",
+  detail: "Transactions on several shards were waiting for each other.",
+  hint: "Repeat the transaction. Lock rows in the same order everywhere to avoid this.",
+});
+
+/** A name begins with the transaction's start. Those without one are never chosen: no gateway looks for them. */
+const begunMs = (name: string): number => Number.parseFloat(name) || 0;
+
+async function waitsOn({ askShard }: Context, shard: ShardName): Promise<Wait[]> {
+  const rows = await askShard(shard, waitsSql).catch(() => []);
+  return rows.map(([waiterPid, waiter, holderPid, holder, since]) => ({
+    shard,
+    waiter: waiter || `on ${shard}: ${waiterPid}`,
+    holder: holder || `on ${shard}: ${holderPid}`,
+    since: since ?? "",
+  }));
+}
+
+async function isVictim(context: Context, name: string, shard: ShardName): Promise<boolean> {
+  if (!(await waitsOn(context, shard)).some(({ waiter }) => waiter === name)) {
+    return false;
+  }
+  const { shards } = context.names.map;
+  const round = async () => (await Promise.all(shards.map((each) => waitsOn(context, each.name)))).flat();
+  const earlier = await round();
+  return (
+    deadlockVictims(earlier, earlier, begunMs).includes(name) &&
+    deadlockVictims(earlier, await round(), begunMs).includes(name)
+  );
+}
+
+/** The answer to a request that is under way on this leg, which is cancelled if it is in a deadlock. */
+export async function unlessDeadlocked(
+  context: Context,
+  leg: Leg,
+  pending: Promise<Answer>,
+): Promise<Answer> {
+  const name = context.transactions.current?.spread?.guards["quorate.branch"];
+  if (name === undefined) {
+    return pending;
+  }
+  let timer: NodeJS.Timeout | undefined;
+  let chosen = false;
+  const lookIn = (pauseMs: number): void => {
+    timer = setTimeout(async () => {
+      const found = await isVictim(context, name, leg.shard).catch(() => false);
+      if (timer === undefined) {
+        return;
+      }
+      if (found) {
+        chosen = true;
+        leg.turn(() => leg.cancel(() => {}));
+      }
+      lookIn(Math.min(pauseMs * 2, longestPauseMs));
+    }, pauseMs).unref();
+  };
+  lookIn(firstLookMs);
+  const answer = await pending;
+  clearTimeout(timer);
+  timer = undefined;
+  return chosen && answer.error?.code === "57014" ? { end: undefined, error: deadlock } : answer;
+}

@@ -1,0 +1,180 @@
+/** What only a sharded database has: refusals, aiming by hand, old maps, deadlocks, and losses during a commit. */
+import { createLogger, poll } from "@quorate/common";
+import pg from "pg";
+import { test } from "tap";
+import { parseConfig } from "../src/config.ts";
+import { startGateway } from "../src/start.ts";
+import { startTestGateway } from "./lib/gateway.ts";
+import { startShards } from "./lib/shards.ts";
+
+const value = async (client: pg.Client, text: string): Promise<unknown> =>
+  [await client.query({ text, rowMode: "array" })].flat().at(-1)?.rows[0]?.[0];
+/** The SQLSTATE, or "ok". */
+const codeOf = (client: pg.Client, text: string): Promise<string | undefined> =>
+  client.query(text).then(
+    () => "ok",
+    (error: pg.DatabaseError) => error.code,
+  );
+/** Key 1 is on s1, and key 2 on s2. */
+const add = (id: number) => `update t set n = n + 1 where id = ${id}`;
+
+test("sessions of a sharded database", async (t) => {
+  const { gateway, servers, addresses, client, onEach } = await startShards(t);
+  const [a, b] = [await client(), await client()];
+  await a.query("create table t (id int primary key, n int); select quorate.shard_table('t', 'id')");
+  await a.query("insert into t values (1, 0), (2, 0)");
+  const counts = () => onEach("select n from t");
+  const until = (what: string, text: string) =>
+    poll(async () => (await onEach(text)).some((each) => each !== undefined), { what, timeoutMs: 20_000 });
+  const untilOneWaits = () => until("a wait for a lock", "select 1 from pg_locks where not granted");
+  const another = async (config: Record<string, unknown>) => {
+    const made = await startTestGateway(addresses.server, { ...addresses, ...config });
+    t.teardown(() => made.close());
+    return (options = {}) => made.client({ user: "app", database: "app", ...options });
+  };
+  t.beforeEach(() => a.query("update t set n = 0"));
+
+  await t.test("what can't be done is refused", async (t) => {
+    for (const text of [
+      "select count(*) from t",
+      "prepare p as select 1",
+      "begin; prepare transaction 'x'",
+      "set quorate.everywhere = on",
+      "select set_config('quorate.map', '', false)",
+      `begin isolation level repeatable read; ${add(1)}; ${add(2)}`,
+      "begin; select set_config('app.x', random()::text, true); update t set n = 1",
+      "explain analyze update t set n = 1",
+    ]) {
+      t.equal(await codeOf(a, text), "0A000", text);
+      await a.query("rollback");
+    }
+    await t.rejects(client({ options: "-c quorate.nested=allow" }), { code: "0A000" });
+    t.same(await counts(), [0, 0]);
+    t.equal(
+      await codeOf(a, `begin isolation level serializable; set local app.x = 1; ${add(2)}; commit`),
+      "ok",
+    );
+    await a.query("create function total() returns bigint language sql as 'select count(*) from t'");
+    t.equal(await codeOf(a, "select total()"), "QR012");
+  });
+
+  await t.test("a shard can be chosen, and a plan shown", async (t) => {
+    t.equal(await value(a, "set quorate.shard = 's2'; select min(id) from t"), 2);
+    t.equal(await value(a, "begin; set quorate.shard = s1; rollback; show quorate.shard"), "s2");
+    t.equal(await codeOf(a, "set quorate.shard = 's9'"), "22023");
+    t.equal(await codeOf(a, "reset quorate.shard; select min(id) from t"), "0A000");
+    await a.query("reset quorate.shard");
+    t.match(JSON.stringify((await a.query(`explain (shards) ${add(2)}`)).rows), /s2/);
+    t.same(await counts(), [0, 0]);
+  });
+
+  await t.test("a database that isn't sharded has ordinary sessions", async (t) => {
+    const plain = await client({ database: "postgres" });
+    t.equal(await value(plain, "prepare p as select 7; execute p"), 7);
+    await plain.end();
+  });
+
+  await t.test("a gateway with an old map plans again, also with several workers", async (t) => {
+    const config = parseConfig({
+      ...addresses,
+      listen: { port: 0 },
+      workers: 2,
+      authentication: { method: "trust" },
+    });
+    const other = await startGateway({ config, log: createLogger({ name: "gateway", level: "warn" }) });
+    t.teardown(() => other.close());
+    const late = await client({ port: other.port });
+    await a.query("create table u (id int)");
+    await late.query("select from u");
+    await a.query("select quorate.shard_table('u', 'id')");
+    await late.query("begin; insert into u values (1), (2); commit");
+    t.same(await onEach("select id from u"), [1, 2]);
+  });
+
+  await t.test("a password has one verifier on all shards", async (t) => {
+    await a.query("create role clerk login password 'secret'; grant all on t to clerk; grant clerk to app");
+    const [one, other] = await onEach("select rolpassword from pg_authid where rolname = 'clerk'");
+    t.match(one, /^SCRAM/);
+    t.equal(one, other);
+    const clerk = await (await another({ authentication: { method: "scram" } }))({
+      user: "clerk",
+      password: "secret",
+    });
+    t.equal(await codeOf(clerk, add(2)), "ok");
+    await a.query(`begin; set local role clerk; ${add(1)}; ${add(2)}; commit`);
+    t.same(await counts(), [1, 2], "what another role has prepared is committed at once");
+  });
+
+  await t.test("a cancel request reaches the shard that works", async (t) => {
+    await a.query(`begin; ${add(2)}`);
+    const waiting = codeOf(b, `${add(1)}; ${add(2)}`);
+    await untilOneWaits();
+    const canceller = new pg.Client({ host: "127.0.0.1", port: gateway.port });
+    const internals = b as unknown as { _getActiveQuery(): unknown };
+    (canceller as unknown as { cancel(...args: unknown[]): void }).cancel(b, internals._getActiveQuery());
+    t.equal(await waiting, "57014");
+    await a.query("commit");
+    t.same(await counts(), [0, 1]);
+  });
+
+  await t.test("a deadlock over shards ends the younger transaction", async (t) => {
+    await a.query(`begin; ${add(1)}`);
+    await b.query(`begin; ${add(2)}`);
+    const [older, younger] = await Promise.allSettled([a.query(add(2)), b.query(add(1))]);
+    t.equal(older.status, "fulfilled");
+    t.match(younger, { reason: { code: "40P01", message: /^deadlock detected/ } });
+    await Promise.all([a.query("commit"), b.query("rollback")]);
+    t.same(await counts(), [1, 1]);
+  });
+
+  await t.test("two sessions don't wait for each other's last connection", async (t) => {
+    const connect = await another({ pool: { size: 1, waitMs: 10_000 } });
+    const [c, d] = [await connect(), await connect()];
+    await c.query(`begin; ${add(1)}`);
+    await d.query(`begin; ${add(2)}`);
+    const read = (each: pg.Client, id: number) => codeOf(each, `select from t where id = ${id}; commit`);
+    t.same(await Promise.all([read(c, 2), read(d, 1)]), ["ok", "ok"]);
+  });
+
+  await t.test("a shard that isn't used doesn't count as idle", async (t) => {
+    const c = await (await another({ limits: { idleInTransactionMs: 700 } }))();
+    t.equal(await codeOf(c, `begin; ${add(1)}; select pg_sleep(1.2) from t where id = 2; commit`), "ok");
+  });
+
+  const endBackends = (at: number, state: string) =>
+    servers[at]?.sql(
+      `select pg_terminate_backend(pid, 10000) from pg_stat_activity where usename = 'app' and ${state}`,
+    );
+
+  await t.test("a lost member fails the transaction everywhere", async (t) => {
+    const c = await client();
+    await c.query(`begin; ${add(1)}; ${add(2)}`);
+    await endBackends(1, "state = 'idle in transaction'");
+    t.not(await codeOf(c, "commit"), "ok");
+    t.same(await counts(), [0, 0]);
+  });
+
+  await t.test("a decider that is lost in its commit is asked again", async (t) => {
+    await a.query(`
+      create function hold() returns trigger language plpgsql as 'begin perform pg_sleep(60); return null; end';
+      create constraint trigger hold after update on t initially deferred for each row when (new.id = 1 and new.n = 9)
+        execute function hold()`);
+    const c = await client();
+    const commit = codeOf(c, "update t set n = 9");
+    await until("the commit", "select 1 from pg_stat_activity where wait_event = 'PgSleep'");
+    t.same(await onEach("select count(*)::int from pg_prepared_xacts"), [0, 1]);
+    const [[pid] = []] =
+      (await servers[0]?.sql("select pid from pg_stat_activity where wait_event = 'PgSleep'")) ?? [];
+    for (const pool of gateway.worker.pools.values()) {
+      for (const server of [...pool.servers].filter(({ processId }) => processId === Number(pid))) {
+        gateway.worker.options.transport.turn(() =>
+          gateway.worker.clients.cancelAndClose(server, "cut by a test"),
+        );
+      }
+    }
+    t.equal(await commit, "40001", "a certain answer");
+    t.same(await onEach("select count(*)::int from pg_prepared_xacts"), [0, 0]);
+    t.same(await counts(), [0, 0]);
+    t.equal(await value(c, "select n from t where id = 1"), 0, "the session goes on");
+  });
+});
