@@ -1,11 +1,14 @@
 /** What only a sharded database has: refusals, aiming by hand, old maps, deadlocks, and losses during a commit. */
 import { createLogger, poll } from "@quorate/common";
+import { txOpen } from "@quorate/wire/codec.ts";
 import pg from "pg";
 import { test } from "tap";
-import { parseConfig } from "../src/config.ts";
-import { startGateway } from "../src/start.ts";
-import { startTestGateway } from "./lib/gateway.ts";
-import { startShards } from "./lib/shards.ts";
+import type { Connection } from "../../gateway/src/backend/connection.ts";
+import { parseConfig } from "../../gateway/src/config.ts";
+import { startGateway } from "../../gateway/src/start.ts";
+import { startTestGateway } from "../../gateway/test/lib/gateway.ts";
+import { readable, wire } from "../../gateway/test/lib/raw-client.ts";
+import { startShards } from "../../gateway/test/lib/shards.ts";
 
 const value = async (client: pg.Client, text: string): Promise<unknown> =>
   [await client.query({ text, rowMode: "array" })].flat().at(-1)?.rows[0]?.[0];
@@ -19,7 +22,7 @@ const codeOf = (client: pg.Client, text: string): Promise<string | undefined> =>
 const add = (id: number) => `update t set n = n + 1 where id = ${id}`;
 
 test("sessions of a sharded database", async (t) => {
-  const { gateway, servers, addresses, client, onEach } = await startShards(t);
+  const { gateway, servers, addresses, client, raw, onEach } = await startShards(t);
   const [a, b] = [await client(), await client()];
   await a.query("create table t (id int primary key, n int); select quorate.shard_table('t', 'id')");
   await a.query("insert into t values (1, 0), (2, 0)");
@@ -152,6 +155,59 @@ test("sessions of a sharded database", async (t) => {
     await endBackends(1, "state = 'idle in transaction'");
     t.not(await codeOf(c, "commit"), "ok");
     t.same(await counts(), [0, 0]);
+  });
+
+  await t.test("a client that leaves gives up its locks", async (t) => {
+    const c = await raw();
+    await c.query(`begin; ${add(1)}; ${add(2)}`);
+    c.socket.destroy();
+    await a.query("update t set n = n + 10");
+    t.same(await counts(), [10, 10]);
+  });
+
+  await t.test("COPY of much, to a client that reads late", async (t) => {
+    await a.query("create table wide (id int, filler text); select quorate.shard_table('wide', 'id')");
+    const c = await raw();
+    t.teardown(() => c.close());
+    const lines = Array.from({ length: 2_000 }, (_, id) => wire.copyData(`${id}\t${"x".repeat(10_000)}\n`));
+    c.send(wire.query("copy wide from stdin"), ...lines, wire.copyDone());
+    t.match(readable(await c.until(1, 120_000)).at(-2), "C COPY 2000");
+    c.socket.pause();
+    c.send(wire.query("copy wide to stdout"));
+    await until(
+      "a server that is stopped",
+      "select 1 from pg_stat_activity where wait_event = 'ClientWrite'",
+    );
+    c.socket.resume();
+    t.equal((await c.until(1, 120_000)).filter(({ type }) => type === "d").length, 2_000);
+    c.send(wire.query("copy t from stdin"), wire.copyData("3\t0\n4\t0\n2\t0\n"), wire.copyDone());
+    t.match(readable(await c.until(1)).at(-2), /C23505/, "the error of the shard that has failed");
+    t.same(await onEach("select count(*)::int from t"), [1, 1]);
+  });
+
+  await t.test("PAUSE holds all shards", async (t) => {
+    const admin = await client({ user: "postgres", database: "quorate" });
+    t.teardown(() => admin.end());
+    await admin.query("pause");
+    const held = codeOf(a, add(2));
+    t.same(await counts(), [0, 0]);
+    await admin.query("resume");
+    t.equal(await held, "ok");
+  });
+
+  await t.test("a commit whose answer is lost counts on all shards", async (t) => {
+    const c = await client();
+    await c.query(`begin; ${add(1)}; ${add(2)}`);
+    const held = [...gateway.worker.pools.values()].flatMap((pool) => [...pool.servers]);
+    const decider = held.find(({ status }) => status === txOpen) as Connection;
+    const data = decider.data.bind(decider);
+    decider.data = (bytes, start, end) =>
+      bytes.subarray(start, end).includes("COMMIT")
+        ? decider.close("cut by a test")
+        : data(bytes, start, end);
+    t.equal(await codeOf(c, "commit"), "ok");
+    t.equal(decider.phase, "closed");
+    t.same(await counts(), [1, 1]);
   });
 
   await t.test("a decider that is lost in its commit is asked again", async (t) => {
