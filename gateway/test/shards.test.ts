@@ -18,6 +18,8 @@ const schema = `
   create table single (n int);
   create function balance_of(account bigint) returns int language plpgsql
     as 'begin return (select balance from accounts where id = account); end';
+  create function choose(tenant text) returns void language plpgsql
+    as 'begin perform set_config(''app.tenant'', tenant, true); set local role clerk; end';
   create schema other; create table other.accounts (name text primary key, id int)`;
 const placing = `
   select quorate.shard_table('accounts', 'id'), quorate.shard_table('notes', 'id'), quorate.shard_table('words', 'word'),
@@ -33,6 +35,8 @@ const run = (sql: string, ...values: string[]): Buffer[] => [
   execute(""),
 ];
 const add = (id: number, amount = 1) => `update accounts set balance = balance + ${amount} where id = ${id}`;
+
+const tenant = "select current_setting('app.tenant'), current_user from accounts where id = 2";
 
 const scenes: Record<string, readonly Step[]> = {
   "one shard, and rows for several": [
@@ -112,6 +116,17 @@ const scenes: Record<string, readonly Step[]> = {
     ],
   ],
   roles: [
+    ...[
+      "begin",
+      "select choose('a')",
+      "savepoint s",
+      tenant,
+      "rollback to s",
+      tenant,
+      "select choose('b')",
+      tenant,
+    ],
+    ...[add(1), add(2), "commit", both],
     ...[
       "set role clerk",
       "select current_user from accounts where id = 2",

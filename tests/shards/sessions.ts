@@ -77,6 +77,27 @@ test("sessions of a sharded database", async (t) => {
     await plain.end();
   });
 
+  await t.test("a session from before its database was sharded is ended", async (t) => {
+    await servers[0]?.sql("create database late owner app");
+    const early = await client({ database: "late" });
+    const admin = await servers[0]?.connect("", "late");
+    await admin?.query(`create extension quorate;
+      select quorate.init_shard('s1', 's1', '{s1}', array[system_identifier::text]) from pg_control_system()`);
+    t.equal(await value(await client({ database: "late" }), "show quorate.shard"), "");
+    await t.rejects(early.query("select 1"));
+  });
+
+  await t.test("writers of reference tables take turns", async (t) => {
+    await a.query("create table r (id int primary key, n int); select quorate.reference_table('r')");
+    await a.query("insert into r values (1, 0), (2, 0)");
+    await a.query("begin; update r set n = 5 where id = 1");
+    const copying = b.query("update r set n = (select max(n) from r) where id = 2");
+    await untilOneWaits();
+    await a.query("commit");
+    await copying;
+    t.same(await onEach("select n from r where id = 2"), [5, 5]);
+  });
+
   await t.test("a gateway with an old map plans again, also with several workers", async (t) => {
     const config = parseConfig({
       ...addresses,

@@ -43,11 +43,6 @@ export class Catalog {
     return this.#map;
   }
 
-  /** Home has answered once. */
-  get known(): boolean {
-    return this.#taken > 0;
-  }
-
   get askedAtMs(): number {
     return this.#askedAtMs;
   }

@@ -49,10 +49,10 @@ export async function commit(context: Context): Promise<void> {
     if (second !== undefined) {
       await new DistributedCommit(context, transaction).run();
     } else if (only !== undefined) {
-      const { error } = await send(context, only, "COMMIT");
+      const { end, error } = await send(context, only, "COMMIT");
       context.legs.used(only);
-      if (error !== undefined) {
-        throw error;
+      if (error !== undefined || tagOf(end) !== "COMMIT") {
+        throw error ?? rolledBack(`it had failed on shard ${only.shard}`);
       }
     }
     names.committed(transaction);

@@ -12,7 +12,7 @@ import type { Clients, Wish } from "../session/clients.ts";
 import type { Session } from "../session/session.ts";
 import { type Link, queueHighBytes, type WholeSession } from "../transport/transport.ts";
 import type { Client } from "./client.ts";
-import { Failure, Frames, failure } from "./messages.ts";
+import { Failure, Frames, failure, forgetTables } from "./messages.ts";
 
 export type Hear = (message: Buffer) => void;
 
@@ -26,6 +26,7 @@ export type Row = readonly (string | null)[];
 
 export interface LegOwner extends WholeSession {
   readonly client: Client;
+  readonly home: ShardName;
   /** The session of a leg is over, with these words. */
   legEnded(words: Buffer | undefined): void;
 }
@@ -179,6 +180,9 @@ export class Leg implements Link {
     } else if (type === be.commandComplete || type === be.portalSuspended || type === be.emptyQuery) {
       pending.end = message;
     } else {
+      if (type === be.rowDescription && this.shard !== this.whole.home) {
+        forgetTables(message);
+      }
       pending.hear?.(message);
     }
   }

@@ -211,6 +211,15 @@ export function withFormats(description: Buffer, results: readonly number[]): Bu
   return copy;
 }
 
+/** Tables have other ids on each shard, and drivers look them up at home. */
+export function forgetTables(description: Buffer): void {
+  const fields = new Fields(description);
+  for (let left = fields.count(); left > 0; left--) {
+    fields.text();
+    fields.take(18).fill(0, 0, 6);
+  }
+}
+
 /** Of CommandComplete. */
 export const tagOf = (end: Buffer | undefined): string =>
   end?.[0] === be.commandComplete ? end.toString("utf8", 5, end.length - 1) : "";

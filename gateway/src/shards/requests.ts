@@ -273,7 +273,10 @@ export async function handleClose(context: Context, bytes: Buffer): Promise<void
   const portal = ofStatement ? undefined : portalOf(context, name);
   (ofStatement ? context.prepared : context.portals).delete(name);
   if (portal?.kind === "bound" && name !== "") {
-    await portal.leg.request(Buffer.concat([bytes, syncBytes]), { firm: true });
+    const { error } = await portal.leg.request(Buffer.concat([bytes, syncBytes]), { firm: true });
+    if (error !== undefined) {
+      throw error;
+    }
   }
   context.client.send(closeCompleteBytes);
 }

@@ -119,7 +119,15 @@ async function attempt(reply: Reply): Promise<End> {
     await beginUnlessLast(reply);
     const alsoElsewhere = found.kind === "everywhere" && aim === undefined; // it is only explained
     const shard = way.kind === "any" ? transactions.atHand : way.at;
-    return runOne(reply, shard, alsoElsewhere ? { ...routed, guards: { ...guards, ...everywhere } } : routed);
+    const end = await runOne(
+      reply,
+      shard,
+      alsoElsewhere ? { ...routed, guards: { ...guards, ...everywhere } } : routed,
+    );
+    if (plan.runsCode) {
+      transactions.current?.ranCode(context.legs.last);
+    }
+    return end;
   }
   if (!executes) {
     return keep(reply, binding);

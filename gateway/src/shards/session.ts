@@ -2,7 +2,7 @@
  * A client of a sharded database. The session reads its messages in order, and runs each statement through the legs that
  * it needs. Home's leg stands for it in the worker: that has its number, its cancel key and its place among the clients.
  */
-import type { LoadedMap } from "@quorate/sharding";
+import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Pool } from "../backend/pool.ts";
@@ -66,6 +66,7 @@ const cancelled = failure({ code: "57014", message: "canceling statement due to 
 
 export class ShardedSession implements LinkOwner, LegOwner {
   readonly client: Client;
+  readonly home: ShardName;
   readonly #context: Context;
   readonly #shards: Shards;
   #told: Reported = nothingReported;
@@ -78,6 +79,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
   constructor({ shards, catalog, map, pool, link, wish }: SessionParts) {
     const { clients, shared } = shards.home;
     this.#shards = shards;
+    this.home = map.home;
     this.client = new Client(link, shared.options.transport);
     const { database, user, readOnly, own, minorVersion } = wish;
     const settings = settingsOf(new Map([...wish.settings.values].filter(([name]) => name !== aimSetting)));

@@ -1,5 +1,6 @@
 /** What a worker has for sharded databases: pools and sessions on each other shard, the maps, and the plans. */
 import type { ShardName } from "@quorate/sharding";
+import { wireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
 import { Pools } from "../backend/pools.ts";
 import type { Config } from "../config.ts";
@@ -15,7 +16,7 @@ import { Texts } from "./statements.ts";
 
 export type Cluster = { readonly shared: Shared; readonly pools: Pools; readonly clients: Clients };
 
-/** A login waits this long for home, if home has said before whether its database is sharded. */
+/** A login waits this long for home, if home has said before that its database is sharded. */
 const answerMs = 300;
 const forgetMs = 600_000;
 
@@ -47,17 +48,39 @@ export class Shards {
     this.#catalogs.set(wish.database, catalog);
     const arrival = new Arrival(link, transport);
     const admit = () =>
-      arrival.becomes(() =>
-        catalog.map === undefined
+      arrival.becomes(() => {
+        const { map } = catalog;
+        return map === undefined
           ? clients.begin(link, wish, proof)
-          : new ShardedSession({ shards: this, catalog, map: catalog.map, pool, link, wish }),
-      );
+          : new ShardedSession({ shards: this, catalog, map, pool, link, wish });
+      });
+    // That a database is not sharded counts only if home has just said so.
+    const wasSharded = catalog.map !== undefined;
     transport.began();
-    catalog.refresh(pool).then(admit, (error: unknown) => (catalog.known ? admit() : arrival.refuse(error)));
-    if (catalog.known) {
+    catalog.refresh(pool).then(
+      () => {
+        if (!wasSharded && catalog.map !== undefined) {
+          transport.turn(() => this.#endUnsharded(wish.database));
+        }
+        admit();
+      },
+      (error: unknown) => (catalog.map === undefined ? arrival.refuse(error) : admit()),
+    );
+    if (wasSharded) {
       shared.later(answerMs, admit);
     }
     return arrival;
+  }
+
+  /** They would take home's rows for all. */
+  #endUnsharded(database: string): void {
+    for (const session of [...this.home.clients.values()]) {
+      if (session.link.whole === undefined && session.branch.pool.account.database === database) {
+        session.fatal(
+          wireError("FATAL", "57P01", "this database has been sharded", { hint: "Connect again." }),
+        );
+      }
+    }
   }
 
   /** Another shard, and its pool that can log in as `twin` does at home. */

@@ -13,6 +13,7 @@ import {
   type ShardName,
   withVerifier,
 } from "@quorate/sharding";
+import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import type { End } from "./context.ts";
@@ -29,6 +30,12 @@ export type Routed = {
   /** Undefined: the statement has no parameters. */
   readonly values: { readonly parameters: Parameter[]; readonly results: number[] } | undefined;
 };
+
+/**
+ * Writers of reference tables take turns, because a write may read rows that it doesn't lock. The lock is taken on each
+ * shard: home's is free while the others are still prepared. Its number is "quor" in ASCII.
+ */
+const referenceLock = query("SELECT pg_catalog.pg_advisory_xact_lock(1903521650, 1)");
 
 const unheard = (): void => {};
 
@@ -98,6 +105,9 @@ export async function runEverywhere(
   const transaction = await transactions.ensure();
   const shards = inOrder(routed.scope.map);
   let guards = { ...routed.guards, ...everywhere };
+  for (const shard of changes === "rows" ? shards : []) {
+    await reply.run(await transactions.enter(shard, guards), referenceLock, unheard);
+  }
   if (kindOf(statement.node) === "CopyStmt") {
     return copyIn(reply, shards, guards);
   }

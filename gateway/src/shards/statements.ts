@@ -19,6 +19,8 @@ export type Description = { readonly types: Buffer; readonly rows: Buffer };
 
 export type Planned = {
   readonly plan: ShardPlan;
+  /** It runs code of the user, which may change settings. */
+  readonly runsCode: boolean;
   /** By the types that the client has given. */
   readonly descriptions: Map<string, Description>;
 };
@@ -59,7 +61,13 @@ export function planned(statement: Parsed, scope: Scope): Planned {
   if (known === undefined) {
     const node = explainedByShards(statement) ?? statement.node;
     const plan = planStatement(node, scope);
-    known = { plan, descriptions: new Map() };
+    const isOwn = ({ name }: Call) =>
+      [...scope.map.schemas].some(([schema, { routines }]) => schema !== "pg_catalog" && routines.has(name));
+    known = {
+      plan,
+      runsCode: kindOf(node) === "DoStmt" || callsIn(node).some(isOwn),
+      descriptions: new Map(),
+    };
     statement.plans.set(scope, known);
   }
   return known;

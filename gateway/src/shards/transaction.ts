@@ -38,11 +38,15 @@ export class Transaction {
   readonly members = new Map<Leg, Member>();
   /** The members that the present statement has worked on, and whether they had worked before it. */
   readonly touched = new Map<Leg, boolean>();
+  /** Settings that were copied from one member to the others. */
+  readonly shared = new Set<string>();
   readonly marks = new Set<Mark>();
   #log: Entry[];
   #explicit: boolean;
   #phase: "open" | "failed" | "ending" = "open";
   #spread: Spread | undefined;
+  /** The member that ran code of the user last. `shared`: the others have what that has set. */
+  #setter: { readonly leg: Leg; readonly shared: boolean } | undefined;
 
   /** Without `modes` it is implicit: it ends with its request. */
   constructor(modes?: readonly Entry[]) {
@@ -72,6 +76,20 @@ export class Transaction {
 
   spreads(spread: Spread): void {
     this.#spread = spread;
+  }
+
+  ranCode(leg: Leg): void {
+    this.#setter = { leg, shared: false };
+  }
+
+  /** The member whose settings this shard may lack. The caller shares them. */
+  takeSetter(shard: ShardName): Leg | undefined {
+    const setter = this.#setter;
+    if (setter === undefined || setter.shared || setter.leg.shard === shard) {
+      return undefined;
+    }
+    this.#setter = { leg: setter.leg, shared: true };
+    return setter.leg;
   }
 
   get workers(): Leg[] {
@@ -109,6 +127,7 @@ export class Transaction {
   rollBackTo(at: number): void {
     this.#log.length = at + 1;
     this.#phase = "open";
+    this.#setter &&= { ...this.#setter, shared: false }; // they may have been shared after the savepoint
     this.forgetGuards();
   }
 

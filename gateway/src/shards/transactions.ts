@@ -4,7 +4,7 @@ import type { ShardName } from "@quorate/sharding";
 import { be, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { literal } from "../session/settings.ts";
 import type { Leg } from "./leg.ts";
-import type { Guards, Legs } from "./legs.ts";
+import { type Guards, isGuard, type Legs } from "./legs.ts";
 import { failure, unsupported } from "./messages.ts";
 import { type Entry, type Spread, Transaction } from "./transaction.ts";
 
@@ -17,6 +17,10 @@ const lockTimeoutMs = 30_000;
 const spreadSql =
   "SELECT pg_catalog.current_setting('transaction_isolation'), pg_catalog.current_setting('lock_timeout'), " +
   "EXTRACT(epoch FROM pg_catalog.now())";
+
+const settingsSql = "SELECT name, value FROM quorate.session_settings()";
+const ofTransaction = new Set(["transaction_isolation", "transaction_read_only", "transaction_deferrable"]);
+const identity = ["session_authorization", "role"];
 
 /** `version`: of the map that a statement was planned with. */
 export const guardsFor = (version: string, declared = false): Guards => ({
@@ -79,8 +83,9 @@ export class Transactions {
   }
 
   /** For a question of the gateway's own. The leg joins the transaction only if the answer may depend on that. */
-  visit(shard: ShardName): Promise<Leg> {
+  async visit(shard: ShardName): Promise<Leg> {
     const transaction = this.#current;
+    await (transaction && this.#shareSettings(transaction, shard));
     const matters = transaction?.log.some(({ kind }) => kind === "set" || kind === "call");
     return transaction !== undefined && (matters || transaction.memberAt(shard) !== undefined)
       ? this.join(transaction, shard)
@@ -94,6 +99,7 @@ export class Transactions {
       return this.outside(shard, guards);
     }
     await this.#leave(transaction, (leg) => leg.shard !== shard && !transaction.workers.includes(leg));
+    await this.#shareSettings(transaction, shard);
     const other = transaction.workers.find((leg) => leg.shard !== shard);
     if (other !== undefined && transaction.spread === undefined) {
       transaction.spreads(await spreadOf(other));
@@ -118,6 +124,44 @@ export class Transactions {
       member.worked = true;
     }
     return leg;
+  }
+
+  /** What a function has set on one member holds on the others, too: policies of row security may depend on it. */
+  async #shareSettings(transaction: Transaction, shard: ShardName): Promise<void> {
+    const setter = transaction.takeSetter(shard);
+    if (setter === undefined) {
+      return;
+    }
+    const found = new Map(
+      (await setter.ask(settingsSql)).map(([name, value]) => [(name ?? "").toLowerCase(), value ?? ""]),
+    );
+    const known = { ...Object.fromEntries(this.#legs.settings.values), ...transaction.spread?.guards };
+    const changed = [...found]
+      .filter(
+        ([name, value]) =>
+          !isGuard(name) &&
+          !ofTransaction.has(name) &&
+          (transaction.shared.has(name) || known[name] !== value),
+      )
+      // The role comes last: it may not be allowed to set the others.
+      .sort(([left], [right]) => identity.indexOf(left) - identity.indexOf(right));
+    if (changed.length === 0) {
+      return;
+    }
+    const calls = changed.map(
+      ([name, value]) => `pg_catalog.set_config(${literal(name)},${literal(value)},true)`,
+    );
+    const sql = `SELECT ${calls.join(",")}`;
+    for (const leg of [...transaction.members.keys()].filter((each) => each !== setter)) {
+      await leg.ask(sql);
+    }
+    transaction.add({ kind: "set", sql });
+    for (const [name] of changed) {
+      transaction.shared.add(name);
+    }
+    if (found.has("role")) {
+      transaction.marks.add("names");
+    }
   }
 
   /** The member on that shard, with these guards. */
