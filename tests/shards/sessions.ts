@@ -47,6 +47,9 @@ test("sessions of a sharded database", async (t) => {
       `begin isolation level repeatable read; ${add(1)}; ${add(2)}`,
       "begin; select set_config('app.x', random()::text, true); update t set n = 1",
       "explain analyze update t set n = 1",
+      "set client_encoding = 'LATIN1'; select 'é'",
+      "set standard_conforming_strings = off; select 'a\\'",
+      `begin; ${add(1)}; ${add(2)}; fetch "<unnamed portal 1>"`,
     ]) {
       t.equal(await codeOf(a, text), "0A000", text);
       await a.query("rollback");
@@ -59,6 +62,10 @@ test("sessions of a sharded database", async (t) => {
     );
     await a.query("create function total() returns bigint language sql as 'select count(*) from t'");
     t.equal(await codeOf(a, "select total()"), "QR012");
+    await a.query("create function own(k int) returns int language sql as 'select n from t where id = k'");
+    await a.query("select quorate.shard_function('own(int)', 'k')");
+    t.equal(await codeOf(a, "select own(2)"), "ok");
+    t.equal(await codeOf(a, "select own(2), total()"), "QR012");
   });
 
   await t.test("a shard can be chosen, and a plan shown", async (t) => {
@@ -85,6 +92,49 @@ test("sessions of a sharded database", async (t) => {
       select quorate.init_shard('s1', 's1', '{s1}', array[system_identifier::text]) from pg_control_system()`);
     t.equal(await value(await client({ database: "late" }), "show quorate.shard"), "");
     await t.rejects(early.query("select 1"));
+  });
+
+  await t.test("a startup parameter that was reset is there for a shard that joins late", async (t) => {
+    const c = await client({ options: "-c app.n=1" });
+    const read = "select current_setting('app.n') from t where id = 2";
+    for (const text of ["begin", "reset app.n", "savepoint a", read, "rollback to a"]) {
+      await c.query(text);
+    }
+    t.equal(await value(c, read), "1");
+    await c.end();
+  });
+
+  await t.test("keys are drawn in the transaction, and a refused INSERT leaves nothing", async (t) => {
+    await a.query(`
+      create table counter (n int); insert into counter values (0);
+      create function next_no() returns int language sql as 'update counter set n = n + 1 returning n';
+      create table invoices (no int primary key default next_no(), total int);
+      create table twos (id int default 2, total int);
+      select quorate.shard_table('invoices', 'no'), quorate.shard_table('twos', 'id')`);
+    const insert = "insert into invoices (total) values (1)";
+    await a.query(`begin; ${insert}; rollback; ${insert}; begin; set local app.x = 1; ${insert}; commit`);
+    t.equal(await value(a, "select n from counter"), 2);
+    const c = await raw();
+    t.teardown(() => c.close());
+    const parse = wire.parse("", "insert into twos (total) values (1), (2) returning id");
+    c.send(parse, wire.bind("", ""), wire.execute("", 1), wire.sync());
+    t.match(readable(await c.until(1)).at(-2), /C0A000/);
+    t.same(await onEach("select count(*)::int from twos"), [0, 0]);
+  });
+
+  await t.test("a login that fails while home is asked gives up its place", async (t) => {
+    const connect = await another({ limits: { clients: 1 } });
+    await t.rejects(connect({ database: "missing" }), { code: "3D000" });
+    t.equal(await value(await connect(), "select 1"), 1);
+  });
+
+  await t.test("a number names only the legs of the client that was told it", async (t) => {
+    await b.query(add(2));
+    const legs = [...(gateway.worker.shards?.others[0]?.clients.values() ?? [])].filter(({ gone }) => !gone);
+    t.ok(legs.length > 1);
+    for (const { processId, link } of legs) {
+      t.equal(gateway.worker.clients.branchOf(processId)?.link.whole === link.whole, true);
+    }
   });
 
   await t.test("writers of reference tables take turns", async (t) => {
@@ -163,6 +213,10 @@ test("sessions of a sharded database", async (t) => {
   await t.test("a shard that isn't used doesn't count as idle", async (t) => {
     const c = await (await another({ limits: { idleInTransactionMs: 700 } }))();
     t.equal(await codeOf(c, `begin; ${add(1)}; select pg_sleep(1.2) from t where id = 2; commit`), "ok");
+    const closed = new Promise((resolve) => c.once("end", resolve));
+    await c.query(`begin; ${add(1)}`);
+    c.connection.stream.write(Buffer.concat([wire.parse("", "select 1"), wire.bind("", "")]));
+    await closed; // silence behind a Bind is idle time, too
   });
 
   const endBackends = (at: number, state: string) =>
@@ -228,6 +282,38 @@ test("sessions of a sharded database", async (t) => {
         : data(bytes, start, end);
     t.equal(await codeOf(c, "commit"), "ok");
     t.equal(decider.phase, "closed");
+    t.same(await counts(), [1, 1]);
+  });
+
+  await t.test("a server that is lost while a portal is closed fails the transaction", async (t) => {
+    const c = await raw();
+    t.teardown(() => c.close());
+    await c.query(`begin; ${add(1)}`);
+    c.send(wire.parse("", "select from t where id = 1"), wire.bind("p", ""), wire.sync());
+    await c.until(1);
+    const held = [...gateway.worker.pools.values()].flatMap((pool) => [...pool.servers]);
+    const server = held.find(({ status }) => status === txOpen) as Connection;
+    server.data = () => server.close("cut by a test");
+    c.send(wire.closePortal("p"), wire.sync());
+    t.match(readable(await c.until(1)), [/C40001/, "Z E"]);
+    t.match(readable(await c.query("commit")), ["C ROLLBACK", "Z I"]);
+  });
+
+  await t.test("a limit that ends the decider's session in its commit doesn't split it", async (t) => {
+    const limited = await startTestGateway(addresses.server, {
+      ...addresses,
+      limits: { transactionMs: 4_000 },
+    });
+    t.teardown(() => limited.close());
+    const c = await limited.client({ user: "app", database: "app" });
+    await c.query(`begin; ${add(1)}; ${add(2)}`);
+    const held = [...limited.worker.pools.values()].flatMap((pool) => [...pool.servers]);
+    const decider = held.find(({ status }) => status === txOpen) as Connection;
+    const data = decider.data.bind(decider);
+    decider.data = (bytes, start, end) =>
+      void (bytes.subarray(start, end).includes("COMMIT") || data(bytes, start, end));
+    t.equal(await codeOf(c, "commit"), "25P04");
+    await servers[1]?.untilValue("select count(*) from pg_prepared_xacts", "0");
     t.same(await counts(), [1, 1]);
   });
 

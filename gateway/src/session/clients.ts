@@ -35,6 +35,7 @@ export class Clients implements SessionHost {
   readonly #cancelKeys = new CancelKeys();
   readonly #sweep: SessionSweep;
   #last: number;
+  #expected = 0;
   #departures: Departures | undefined;
 
   constructor(shared: Shared, pools: Pools) {
@@ -66,6 +67,18 @@ export class Clients implements SessionHost {
       pool.giveUp(pool.servers.size - mostConnections(proof.entry));
     }
     return pool;
+  }
+
+  /** Somebody who has logged in keeps his place while he has no session yet. Gives what ends that. */
+  expect(pool: Pool): () => void {
+    this.#expected++;
+    pool.account.clientComes();
+    return () => {
+      this.#expected--;
+      pool.account.clientLeaves();
+      this.#count();
+      this.#pools.countClients(pool);
+    };
   }
 
   /** Whoever has proved himself gets a session; the link is its own from now on. */
@@ -194,7 +207,7 @@ export class Clients implements SessionHost {
   }
 
   #count(): void {
-    this.shared.options.counters.set("clients", this.#sessions.size);
+    this.shared.options.counters.set("clients", this.#sessions.size + this.#expected);
   }
 
   // --- cancelling

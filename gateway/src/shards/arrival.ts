@@ -6,9 +6,12 @@ export class Arrival implements LinkOwner {
   readonly #link: ServerSideLink;
   readonly #transport: Transport;
   readonly #kept: Buffer[] = [];
+  readonly #leaves: () => void;
   #over = false;
 
-  constructor(link: ServerSideLink, transport: Transport) {
+  /** `leaves`: gives up its place among the clients. */
+  constructor(link: ServerSideLink, transport: Transport, leaves: () => void) {
+    this.#leaves = leaves;
     this.#link = link;
     this.#transport = transport;
   }
@@ -17,6 +20,7 @@ export class Arrival implements LinkOwner {
     if (!this.#over) {
       this.#over = true;
       this.#transport.turn(action);
+      this.#leaves();
     }
   }
 
@@ -48,6 +52,6 @@ export class Arrival implements LinkOwner {
   drained(): void {}
 
   closed(): void {
-    this.#over = true;
+    this.#once(() => {});
   }
 }

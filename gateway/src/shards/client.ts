@@ -19,6 +19,7 @@ export class Client {
   #held: Buffer[] = [];
   #heldBytes = 0;
   #sent = 0;
+  #waitsSinceMs: number | undefined;
 
   constructor(link: Link, transport: Transport) {
     this.#link = link;
@@ -80,10 +81,10 @@ export class Client {
       this.#paused = false;
       this.#transport.turn(() => this.#link.resume());
     }
-    return this.woken();
+    return this.#woken();
   }
 
-  woken(): Promise<void> {
+  #woken(): Promise<void> {
     return new Promise((resolve) => {
       this.#wake = resolve;
     });
@@ -96,10 +97,21 @@ export class Client {
   }
 
   async peek(): Promise<Buffer> {
+    this.#waitsSinceMs = this.#transport.nowMs();
+    // Answers of the gateway's own must not pile up for a client that doesn't read.
+    while (this.#link.queued > queueHighBytes) {
+      await this.#woken();
+    }
     while (this.ready === undefined) {
       await this.more();
     }
+    this.#waitsSinceMs = undefined;
     return this.ready;
+  }
+
+  /** Since when the session waits for its next message. Undefined: it is working. */
+  get waitsSinceMs(): number | undefined {
+    return this.#waitsSinceMs;
   }
 
   /** The message that was looked at has been dealt with. */

@@ -319,6 +319,12 @@ async function runCursor(reply: Reply, name: string | undefined): Promise<End> {
     return end;
   }
   const cursor = portalOf(context, cursorName(name));
+  if (cursor === undefined && (transactions.current?.workers.length ?? 0) > 1) {
+    throw unsupported(
+      "a function's cursor in a transaction on several shards",
+      "Open the cursor with DECLARE.",
+    );
+  }
   const end = await runOnEach(reply, [(cursor?.kind === "bound" ? cursor.leg : legs.last).shard]);
   if (kindOf(reply.work.statement.node) === "ClosePortalStmt") {
     portals.delete(cursorName(name));

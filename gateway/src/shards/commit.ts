@@ -205,7 +205,8 @@ class DistributedCommit {
     if (error === undefined) {
       return { kind: "tag", shard, tag: tagOf(end) };
     }
-    if (isLoss(error)) {
+    // A leg that has ended may have ended after its order, whatever its last words were.
+    if (leg.state === "over" || isLoss(error)) {
       return { kind: "lost", shard };
     }
     const tooLate = order === "decide" && end === undefined && /^(23505|40000)$/.test(error.code);

@@ -130,6 +130,7 @@ export async function copyIn(
     const response = streams[0]?.response;
     if (response !== undefined && !streams.some(({ over }) => over())) {
       client.send(response);
+      client.flush(); // from here on the statement can't be made again
       ending = await pump(reply, streams, splitter);
     }
   } finally {

@@ -92,6 +92,8 @@ export class Legs {
     }
     this.#known.set(leg, { settings: leg.session.settings.now });
     this.#last ??= leg;
+    // Each shard numbers its legs itself. A number that clients were told must not name another client's leg.
+    leg.session.hasProcessId(this.#last.session.processId);
     return leg;
   }
 

@@ -2,7 +2,7 @@
  * The messages of a sharded session, one statement at a time. The gateway keeps prepared statements and the names of
  * portals itself: which shard a statement needs is known only at its Bind.
  */
-import { isUtf8 } from "node:buffer";
+import { isAscii, isUtf8 } from "node:buffer";
 import { closeCompleteBytes, message, parseCompleteBytes, syncBytes } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
@@ -32,8 +32,19 @@ type Text = { readonly text: string; readonly statements: readonly Parsed[] };
 const longestText = 4 * 1024 * 1024;
 
 /** The gateway must read a text, and the keys that come with it, as the shards will. */
+function checkReading({ legs }: Context, text: Buffer | string, statements: readonly Parsed[] = []): void {
+  const { told } = legs.last.session.settings;
+  const utf8 = /^(UTF8|SQL_ASCII)$/.test(told.get("client_encoding") ?? "");
+  if (!utf8 && !(isAscii(Buffer.from(text)) && statements.every(({ node }) => isCommand(node)))) {
+    throw unsupported("this client_encoding", "Use UTF8.");
+  }
+  if (told.get("standard_conforming_strings") === "off" && text.includes("\\")) {
+    throw unsupported("a backslash with standard_conforming_strings off", "Set it to on.");
+  }
+}
+
 async function read(context: Context, bytes: Buffer): Promise<Text> {
-  const { texts, transactions, legs } = context;
+  const { texts, transactions } = context;
   if (bytes.length > longestText) {
     const message = `a statement of a sharded database may have ${longestText / 1024 / 1024} MB at most`;
     throw failure({
@@ -42,17 +53,9 @@ async function read(context: Context, bytes: Buffer): Promise<Text> {
       hint: "Pass large values as parameters, and many rows by COPY.",
     });
   }
-  const { told } = legs.last.session.settings;
-  const utf8 = /^(UTF8|SQL_ASCII)$/.test(told.get("client_encoding") ?? "");
-  const otherEncoding = () => unsupported("this client_encoding", "Use UTF8.");
-  if (!utf8 && bytes.some((byte) => byte >= 0x80)) {
-    throw otherEncoding();
-  }
+  checkReading(context, bytes);
   if (!isUtf8(bytes)) {
     throw failure({ code: "22021", message: 'invalid byte sequence for encoding "UTF8"' });
-  }
-  if (told.get("standard_conforming_strings") === "off" && bytes.includes("\\")) {
-    throw unsupported("a backslash with standard_conforming_strings off", "Set it to on.");
   }
   const text = bytes.toString();
   const statements = await texts.statementsOf(text);
@@ -69,9 +72,6 @@ async function read(context: Context, bytes: Buffer): Promise<Text> {
       hint: "Split it into several statements.",
     });
   }
-  if (!utf8 && !statements.every(({ node }) => isCommand(node))) {
-    throw otherEncoding();
-  }
   return { text, statements };
 }
 
@@ -86,6 +86,7 @@ export async function handleQuery(context: Context, bytes: Buffer): Promise<void
   for (const statement of statements) {
     const last = statement === statements.at(-1);
     try {
+      checkReading(context, statement.text, [statement]); // those before it may have changed the settings
       await runStatement(context, {
         statement,
         text: alone ? text : statement.text,
@@ -181,6 +182,7 @@ async function runBinding(context: Context, binding: Binding): Promise<void> {
     portals.set(binding.portal, { kind: "kept", binding, transaction: transactions.current });
     return;
   }
+  checkReading(context, text, [statement]);
   // A Sync behind COPY FROM doesn't count, and its client may send none before it is answered.
   const last = executes && kindOf(statement.node) !== "CopyStmt" && (await client.peek())[0] === fe.sync;
   await runStatement(context, { statement, text, binding, last });

@@ -8,7 +8,7 @@ import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Wish } from "../session/clients.ts";
 import { nothingReported, type Reported, settingsOf } from "../session/settings.ts";
-import { type Link, type LinkOwner, queueHighBytes } from "../transport/transport.ts";
+import type { Link, LinkOwner } from "../transport/transport.ts";
 import { ask } from "./ask.ts";
 import type { Catalog } from "./catalog.ts";
 import { brokenLength, Client } from "./client.ts";
@@ -70,8 +70,6 @@ export class ShardedSession implements LinkOwner, LegOwner {
   readonly #context: Context;
   readonly #shards: Shards;
   #told: Reported = nothingReported;
-  /** Undefined: it is working on a message. */
-  #idleSinceMs: number | undefined;
   /** "skipping": up to Sync, after an error. */
   #request: "none" | "open" | "cancelled" | "skipping" = "none";
   #ended = false;
@@ -154,13 +152,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   async #next(): Promise<Buffer> {
-    this.#idleSinceMs = this.#nowMs;
-    // Answers of the gateway's own must not pile up for a client that doesn't read.
-    while (this.client.link.queued > queueHighBytes) {
-      await this.client.woken();
-    }
     const bytes = await this.client.peek();
-    this.#idleSinceMs = undefined;
     this.client.drop();
     return bytes;
   }
@@ -271,12 +263,12 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   get idleSinceMs(): number {
-    return this.#idleSinceMs ?? this.#nowMs;
+    return this.client.waitsSinceMs ?? this.#nowMs;
   }
 
   cancel(done: () => void): void {
     const { legs } = this.#context;
-    if (this.#request === "open" && this.#idleSinceMs === undefined) {
+    if (this.#request === "open" && this.client.waitsSinceMs === undefined) {
       this.#request = "cancelled";
     }
     let left = legs.all.length + 1;
@@ -317,7 +309,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
     const { abandonedMs } = shared.config.limits;
     this.client.closed();
     this.drained();
-    if (!this.#ended && this.#idleSinceMs === undefined && abandonedMs > 0) {
+    if (!this.#ended && this.client.waitsSinceMs === undefined && abandonedMs > 0) {
       shared.later(abandonedMs, () => this.#end());
     }
   }

@@ -46,7 +46,7 @@ export class Shards {
     const pool = clients.poolOf(wish, proof);
     const catalog = this.#catalogs.get(wish.database) ?? new Catalog(transport);
     this.#catalogs.set(wish.database, catalog);
-    const arrival = new Arrival(link, transport);
+    const arrival = new Arrival(link, transport, clients.expect(pool));
     const admit = () =>
       arrival.becomes(() => {
         const { map } = catalog;

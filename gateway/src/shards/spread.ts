@@ -18,10 +18,11 @@ import { be } from "@quorate/wire/codec.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import type { End } from "./context.ts";
 import { copyIn, inOrder, totalOf } from "./copy.ts";
+import type { Row } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { Failure, failure, tagOf, typesOf, valuesOf } from "./messages.ts";
 import type { Reply } from "./reply.ts";
-import { kindOf, type Scope } from "./statements.ts";
+import { kindOf, planned, type Scope } from "./statements.ts";
 import { everywhere } from "./transactions.ts";
 
 export type Routed = {
@@ -61,14 +62,15 @@ export async function runRows(
   shards: RowShards,
   { scope, guards, values }: Routed,
 ): Promise<End> {
-  const { transactions, legs } = reply.context;
+  const { transactions } = reply.context;
   const insert = prepareInsert(reply.work.statement, scope);
   if (insert.kind === "refused") {
     throw failure(errorOf(insert.refusal));
   }
-  const drawn = insert.draw && (await (await transactions.visit(legs.home)).ask(insert.draw.sql));
+  const drawn = insert.draw && (await draw(reply, insert.draw.sql, { scope, guards, values }));
   const deal = dealRows(insert, shards, drawn?.map(([key]) => key ?? null) ?? [], values?.parameters);
-  await (deal.pieces.length > 1 && transactions.ensure());
+  // More rows than the limit fail the statement, so it must not have committed by then.
+  await ((deal.pieces.length > 1 || (reply.work.binding?.limit ?? 0) > 0) && transactions.ensure());
   const returned = deal.pieces.map((): Buffer[] => []);
   const ends: End[] = [];
   for (const shard of inOrder(
@@ -87,6 +89,17 @@ export async function runRows(
     reply.hear(row);
   }
   return totalOf(ends);
+}
+
+/** Keys come from home. A function of the user may write there, so it is a part of the transaction. */
+async function draw({ context }: Reply, sql: string, { scope, guards }: Routed): Promise<Row[]> {
+  const { transactions, texts, legs } = context;
+  const [statement] = (await texts.statementsOf(sql)) ?? [];
+  if (statement !== undefined && !planned(statement, scope).runsCode) {
+    return (await transactions.visit(legs.home)).ask(sql);
+  }
+  await transactions.ensure();
+  return (await transactions.enter(legs.home, guards)).ask(sql);
 }
 
 /** The error is about another text than the client's. */

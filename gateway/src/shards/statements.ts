@@ -62,7 +62,9 @@ export function planned(statement: Parsed, scope: Scope): Planned {
     const node = explainedByShards(statement) ?? statement.node;
     const plan = planStatement(node, scope);
     const isOwn = ({ name }: Call) =>
-      [...scope.map.schemas].some(([schema, { routines }]) => schema !== "pg_catalog" && routines.has(name));
+      [...scope.map.schemas].some(
+        ([schema, { routines }]) => schema !== "pg_catalog" && schema !== "quorate" && routines.has(name),
+      );
     known = {
       plan,
       runsCode: kindOf(node) === "DoStmt" || callsIn(node).some(isOwn),

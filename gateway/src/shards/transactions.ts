@@ -196,6 +196,10 @@ export class Transactions {
           await repeatCall(leg, entry);
         } else if (entry.kind !== "aim") {
           texts.push(entry.sql);
+          // A leg puts startup parameters back at the end of a request. That must come before the next savepoint.
+          if (entry.kind === "set" && /reset|default/i.test(entry.sql)) {
+            await askAll(leg, texts.splice(0));
+          }
         }
       }
       await askAll(leg, [...texts, ...setLocal(guards, given)]);
