@@ -1,14 +1,17 @@
-/** What only a sharded database has: refusals, aiming by hand, old maps, deadlocks, and losses during a commit. */
+/**
+ * What only a sharded database has: refusals, aiming by hand, old maps, deadlocks, and losses during a commit. It is too
+ * slow for `npm test`; `npm run shards` runs it.
+ */
 import { createLogger, poll } from "@quorate/common";
 import { txOpen } from "@quorate/wire/codec.ts";
 import pg from "pg";
 import { test } from "tap";
-import type { Connection } from "../../gateway/src/backend/connection.ts";
-import { parseConfig } from "../../gateway/src/config.ts";
-import { startGateway } from "../../gateway/src/start.ts";
-import { startTestGateway } from "../../gateway/test/lib/gateway.ts";
-import { readable, wire } from "../../gateway/test/lib/raw-client.ts";
-import { startShards } from "../../gateway/test/lib/shards.ts";
+import type { Connection } from "../src/backend/connection.ts";
+import { parseConfig } from "../src/config.ts";
+import { startGateway } from "../src/start.ts";
+import { startTestGateway } from "./lib/gateway.ts";
+import { readable, wire } from "./lib/raw-client.ts";
+import { startShards } from "./lib/shards.ts";
 
 const value = async (client: pg.Client, text: string): Promise<unknown> =>
   [await client.query({ text, rowMode: "array" })].flat().at(-1)?.rows[0]?.[0];
