@@ -5,7 +5,7 @@
 
 -- Only superusers can use these tables.  pg_dump leaves their rows out, so a
 -- restored dump is a database without shards.  extension/src/shard.c reads
--- "shard", "tables", "functions" and "decisions_kept" by column numbers.
+-- "shard", "tables", "functions", "decisions_kept" and "blocks" by column numbers.
 
 -- One row.  This shard has the keys with low <= hash < high.
 CREATE TABLE quorate.shard (
@@ -52,6 +52,7 @@ CREATE TABLE quorate.decisions_kept (since_ms bigint PRIMARY KEY);
 -- At home: the last block that was taken from each sequence.
 CREATE TABLE quorate.blocks (
 	sequence regclass PRIMARY KEY,
+	file oid NOT NULL,
 	low bigint NOT NULL,
 	high bigint NOT NULL);
 
@@ -85,6 +86,15 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_next_identity';
 
 CREATE FUNCTION quorate.next_key("table" regclass) RETURNS bigint
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_next_key';
+
+CREATE FUNCTION quorate.checked_currval(regclass) RETURNS bigint
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_currval';
+
+CREATE FUNCTION quorate.checked_setval(regclass, bigint) RETURNS bigint
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_setval';
+
+CREATE FUNCTION quorate.checked_setval(regclass, bigint, boolean) RETURNS bigint
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_setval';
 
 CREATE FUNCTION quorate.wanted_blocks(OUT sequence text, OUT count integer) RETURNS SETOF record
 LANGUAGE C STRICT ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_wanted_blocks';
@@ -182,15 +192,15 @@ CREATE VIEW quorate.user_relations AS
 	LEFT JOIN pg_attribute k ON k.attrelid = c.oid AND k.attnum = t.key AND NOT k.attisdropped
 	WHERE c.relkind IN ('r', 'p', 'f', 'm', 'v', 'S');
 
--- Defaults that are nothing but the next value of a sequence.
-CREATE VIEW quorate.serial_columns AS
-	SELECT d.adrelid, d.adnum, s.oid::regclass AS sequence,
-		d.adbin::text ~ (':funcid ' || 'nextval(regclass)'::regprocedure::oid || ' ') AS by_nextval
-	FROM pg_attrdef d
-	JOIN pg_depend p ON p.classid = 'pg_attrdef'::regclass AND p.objid = d.oid AND p.refclassid = 'pg_class'::regclass
-	JOIN pg_class s ON s.oid = p.refobjid AND s.relkind = 'S'
-	WHERE CASE WHEN d.adbin::text !~ '[{]VAR ' THEN
-		pg_get_expr(d.adbin, 0) ~ '^(nextval|quorate[.]next_id)[(]''([^'']|'''')+''::regclass[)]$' END;
+-- The sequence of a default that is nothing but its next value.
+CREATE FUNCTION quorate.serial_sequence(d pg_attrdef) RETURNS regclass
+LANGUAGE SQL STABLE STRICT
+RETURN CASE
+	WHEN strpos(d.adbin::text, '{VAR ') > 0 THEN NULL
+	WHEN pg_get_expr(d.adbin, 0) ~ '^(nextval|quorate[.]next_id)[(]''([^'']|'''')+''::regclass[)]$' THEN (
+		SELECT p.refobjid FROM pg_depend p
+		WHERE p.classid = 'pg_attrdef'::regclass AND p.objid = d.oid AND p.deptype = 'n' AND p.refclassid = 'pg_class'::regclass)
+	END;
 
 -- Also a stable function whose answer differs between the branches of a transaction.
 CREATE FUNCTION quorate.varies(p pg_proc) RETURNS boolean
@@ -208,14 +218,17 @@ RETURN (
 				WHEN a.attgenerated <> '' THEN 'generated'
 				WHEN a.attidentity <> '' OR EXISTS (
 					SELECT FROM quorate.ids_in(coalesce(d.adbin, t.typdefaultbin)::text, '(?:op)?funcid') f
-					JOIN pg_proc p ON p.oid = f WHERE quorate.varies(p)) THEN 'volatile'
+					WHERE (SELECT quorate.varies(p) FROM pg_proc p WHERE p.oid = f)) THEN 'volatile'
 				WHEN coalesce(d.adbin, t.typdefaultbin) IS NOT NULL THEN 'fixed' END,
 			'identity', CASE a.attidentity WHEN 'a' THEN 'always' WHEN 'd' THEN 'default' END,
 			'sequence', CASE
-				WHEN a.attidentity <> '' THEN
-					pg_get_serial_sequence(root::text, a.attname)
-				WHEN a.atthasdef THEN
-					(SELECT s.sequence::text FROM quorate.serial_columns s WHERE (s.adrelid, s.adnum) = (relation, a.attnum)) END,
+				WHEN a.attidentity <> '' THEN (
+					SELECT p.objid::regclass::text
+					FROM pg_depend p JOIN pg_attribute o ON (o.attrelid, o.attnum) = (p.refobjid, p.refobjsubid)
+					WHERE (p.classid, p.refclassid, p.deptype) = ('pg_class'::regclass, 'pg_class'::regclass, 'i')
+						AND p.refobjid = coalesce(pg_partition_root(relation)::oid, relation) AND o.attname = a.attname
+						AND EXISTS (SELECT FROM pg_sequence s WHERE s.seqrelid = p.objid))
+				ELSE quorate.serial_sequence(d)::text END,
 			'expression', CASE
 				WHEN a.attnum = key AND a.attidentity <> '' THEN format('quorate.next_key(%L::regclass)', relation::regclass)
 				WHEN a.attnum = key THEN pg_get_expr(d.adbin, 0) END))
@@ -223,8 +236,6 @@ RETURN (
 	FROM pg_attribute a
 	JOIN pg_type t ON t.oid = a.atttypid
 	LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
-	LEFT JOIN LATERAL (
-		SELECT CASE WHEN a.attidentity <> '' THEN coalesce(pg_partition_root(relation), relation::regclass) END) r (root) ON true
 	WHERE a.attrelid = relation AND a.attnum > 0 AND NOT a.attisdropped);
 
 -- The arguments that a call gives.
@@ -255,7 +266,8 @@ RETURN (
 -- All that sharding/src/map.ts needs.  Names are written for an empty search path.
 CREATE FUNCTION quorate.describe_map() RETURNS jsonb
 LANGUAGE SQL STABLE
-SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET standard_conforming_strings = on SET jit = off
+SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET standard_conforming_strings = on
+SET jit = off SET plan_cache_mode = force_generic_plan
 RETURN (
 	SELECT jsonb_build_object(
 		'version', s.version,
@@ -293,14 +305,14 @@ BEGIN
 END
 $$;
 
-CREATE FUNCTION quorate.has_guard(relation regclass, key name) RETURNS boolean
+-- By the stored expression, because pg_get_constraintdef() would lock the table.
+CREATE FUNCTION quorate.has_guard(relation regclass, key smallint) RETURNS boolean
 LANGUAGE SQL STABLE
-RETURN EXISTS (
-	SELECT FROM pg_constraint c JOIN pg_attribute a ON a.attrelid = c.conrelid AND a.attname = key
-	WHERE c.conrelid = relation AND c.conname = 'quorate_here' AND c.convalidated AND c.conenforced
-		-- pg_get_constraintdef() would lock the table.
-		AND c.conbin::text ~ format('^[{]FUNCEXPR :funcid %s [^{]*[{]VAR :varno 1 :varattno -6 [^{]*[{]VAR :varno 1 :varattno %s [^{]*$',
-			'quorate.here(oid, anyelement)'::regprocedure::oid, a.attnum));
+RETURN coalesce((
+	SELECT c.convalidated AND c.conenforced AND c.conbin::text ~
+		format('^[{]FUNCEXPR :funcid %s [^{]*[{]VAR :varno 1 :varattno -6 [^{]*[{]VAR :varno 1 :varattno %s [^{]*$',
+			'quorate.here(oid, anyelement)'::regprocedure::oid, key)
+	FROM pg_constraint c WHERE c.conrelid = relation AND c.contypid = 0 AND c.conname = 'quorate_here'), false);
 
 CREATE FUNCTION quorate.set_kind(target regclass, new_kind text, key_name text) RETURNS void
 LANGUAGE plpgsql
@@ -327,7 +339,7 @@ BEGIN
 	IF NOT k.attnotnull THEN
 		EXECUTE format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name);
 	END IF;
-	IF NOT quorate.has_guard(target, key_name::name) THEN
+	IF NOT quorate.has_guard(target, k.attnum) THEN
 		IF EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.conname = 'quorate_here') THEN
 			EXECUTE format('ALTER TABLE %s DROP CONSTRAINT quorate_here', target);
 		END IF;
@@ -415,12 +427,13 @@ BEGIN
 
 	-- For COPY.  See extension/src/shard_sequences.c.
 	FOR r IN
-		SELECT t.relation, a.attname, s.sequence
+		SELECT t.relation, a.attname, quorate.serial_sequence(d) AS sequence
 		FROM quorate.tables t
-		JOIN quorate.serial_columns s ON s.adrelid = t.relation
-		JOIN pg_attribute a ON a.attrelid = s.adrelid AND a.attnum = s.adnum
-		WHERE t.kind <> 'reference' AND s.by_nextval
+		JOIN pg_attrdef d ON d.adrelid = t.relation
+		JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum
+		WHERE t.kind <> 'reference' AND strpos(d.adbin::text, ':funcid ' || 'nextval(regclass)'::regprocedure::oid || ' ') > 0
 	LOOP
+		CONTINUE WHEN r.sequence IS NULL;
 		EXECUTE format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT quorate.next_id(%L::regclass)', r.relation, r.attname, r.sequence);
 	END LOOP;
 END
@@ -443,23 +456,26 @@ BEGIN
 	END LOOP;
 
 	FOR r IN
-		SELECT u.oid::regclass AS relation FROM quorate.user_relations u
-		WHERE u.kind = 'sharded' AND u.relkind = 'r' AND NOT quorate.has_guard(u.oid, u.key_name)
+		SELECT t.relation FROM quorate.tables t
+		WHERE t.kind = 'sharded' AND NOT quorate.has_guard(t.relation, t.key)
+			AND (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = t.relation)
 	LOOP
 		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s needs its constraint quorate_here', r.relation),
 			HINT = 'Leave that constraint as it is. It keeps each row on its shard.';
 	END LOOP;
 
 	FOR r IN
-		SELECT i.indexrelid::regclass AS index, u.oid::regclass AS relation, u.key_name
-		FROM quorate.user_relations u
-		JOIN pg_index i ON i.indrelid = u.oid AND (i.indisunique OR i.indisexclusion)
-		LEFT JOIN pg_constraint c ON c.conindid = i.indexrelid AND c.conexclop IS NOT NULL
+		SELECT i.indexrelid::regclass AS index, u.relation,
+			(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = u.relation AND a.attnum = u.key) AS key_name
+		FROM quorate.tables u
+		JOIN pg_index i ON i.indrelid = u.relation AND (i.indisunique OR i.indisexclusion)
 		WHERE u.kind = 'sharded' AND NOT EXISTS (
 			SELECT FROM generate_series(0, i.indnkeyatts - 1) n
 			WHERE i.indkey[n] = u.key AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
 				AND CASE WHEN i.indisexclusion
-					THEN (SELECT (o.oprname, o.oprnamespace) = ('=', 'pg_catalog'::regnamespace) FROM pg_operator o WHERE o.oid = c.conexclop[n + 1])
+					THEN (SELECT (o.oprname, o.oprnamespace) = ('=', 'pg_catalog'::regnamespace)
+						FROM pg_constraint c JOIN pg_operator o ON o.oid = c.conexclop[n + 1]
+						WHERE c.conrelid = i.indrelid AND c.conindid = i.indexrelid)
 					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END)
 	LOOP
 		RAISE invalid_table_definition
@@ -550,7 +566,7 @@ $$;
 
 -- After each statement that changes definitions.  "created": its new relations.
 CREATE FUNCTION quorate.check_definitions(created oid[]) RETURNS void
-LANGUAGE SQL SET jit = off
+LANGUAGE SQL SET jit = off SET plan_cache_mode = force_generic_plan
 BEGIN ATOMIC
 	SELECT quorate.update_map(created);
 	SELECT quorate.check_keys();
@@ -700,8 +716,8 @@ BEGIN
 
 	-- nextval() may have written nothing.  With this row the commit waits for the quorum.
 	DELETE FROM quorate.blocks b WHERE NOT EXISTS (SELECT FROM pg_sequence WHERE seqrelid = b.sequence);
-	INSERT INTO quorate.blocks VALUES (s.seqrelid, low, high)
-	ON CONFLICT ON CONSTRAINT blocks_pkey DO UPDATE SET low = excluded.low, high = excluded.high;
+	INSERT INTO quorate.blocks VALUES (s.seqrelid, pg_relation_filenode(s.seqrelid), low, high)
+	ON CONFLICT ON CONSTRAINT blocks_pkey DO UPDATE SET file = excluded.file, low = excluded.low, high = excluded.high;
 END
 $$;
 
@@ -731,6 +747,7 @@ $$;
 GRANT EXECUTE ON FUNCTION
 	quorate.shard_table, quorate.reference_table, quorate.shard_function, quorate.place_schema,
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key,
+	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
 	quorate.definitions_digest, quorate.lease_oids,
 	quorate.decide, quorate.decision, quorate.settle, quorate.waits
 TO PUBLIC;

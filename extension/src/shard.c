@@ -31,7 +31,10 @@
 #include "catalog/namespace.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_collation.h"
+#include "catalog/pg_depend.h"
 #include "catalog/pg_inherits.h"
+#include "catalog/pg_policy.h"
+#include "catalog/pg_proc.h"
 #include "commands/extension.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
@@ -53,7 +56,7 @@
 
 #define MAX_CHANGED			256
 
-/* Columns of quorate.shard and quorate.tables */
+/* Columns of our tables */
 enum
 {
 	SHARD_NAME = 1, SHARD_HOME, SHARD_LOW, SHARD_HIGH, SHARD_VERSION, SHARD_SCHEMA_VERSION
@@ -61,6 +64,10 @@ enum
 enum
 {
 	TABLES_KIND = 2, TABLES_PLACE, TABLES_KEY
+};
+enum
+{
+	BLOCKS_FILE = 2
 };
 
 PG_FUNCTION_INFO_V1(quorate_sql_map_version);
@@ -90,7 +97,7 @@ typedef struct KnownRelation
 typedef struct KnownFunction
 {
 	Oid			function;
-	bool		declared;
+	FunctionUse use;
 } KnownFunction;
 
 static HTAB *relations = NULL;
@@ -303,21 +310,55 @@ shard_rows_of(Oid relation)
 	return rows;
 }
 
-/* By quorate.shard_function() */
-bool
-shard_is_declared(Oid function)
+static bool
+is_in_policy(Oid function)
 {
-	KnownFunction *known = hash_search(functions, &function, HASH_FIND, NULL);
+	Relation	table = table_open(DependRelationId, AccessShareLock);
+	ScanKeyData keys[2];
+	SysScanDesc scan;
+	HeapTuple	row;
+	bool		found = false;
 
-	if (known == NULL)
-	{
-		TupleDesc	columns;
-		bool		declared = read_row("functions", function, &columns) != NULL;
+	ScanKeyInit(&keys[0], Anum_pg_depend_refclassid, BTEqualStrategyNumber, F_OIDEQ,
+				ObjectIdGetDatum(ProcedureRelationId));
+	ScanKeyInit(&keys[1], Anum_pg_depend_refobjid, BTEqualStrategyNumber, F_OIDEQ,
+				ObjectIdGetDatum(function));
+	scan = systable_beginscan(table, DependReferenceIndexId, true, NULL, 2, keys);
+	while (!found && (row = systable_getnext(scan)) != NULL)
+		found = ((Form_pg_depend) GETSTRUCT(row))->classid == PolicyRelationId;
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+	return found;
+}
 
-		known = hash_search(functions, &function, HASH_ENTER, NULL);
-		known->declared = declared;
-	}
-	return known->declared;
+FunctionUse
+shard_use_of(Oid function)
+{
+	KnownFunction *known;
+	FunctionUse use = {false, false};
+	TupleDesc	columns;
+
+	if (function < FirstNormalObjectId || !is_shard())
+		return use;
+	known = hash_search(functions, &function, HASH_FIND, NULL);
+	if (known != NULL)
+		return known->use;
+
+	use.declared = read_row("functions", function, &columns) != NULL;
+	use.in_policy = is_in_policy(function);
+	known = hash_search(functions, &function, HASH_ENTER, NULL);
+	known->use = use;
+	return use;
+}
+
+/* At home: may other shards have values of this sequence? */
+bool
+shard_has_given_blocks(Oid sequence, RelFileNumber file)
+{
+	TupleDesc	columns;
+	HeapTuple	row = read_row("blocks", sequence, &columns);
+
+	return row != NULL && DatumGetObjectId(column(row, columns, BLOCKS_FILE)) == file;
 }
 
 static bool
@@ -414,6 +455,14 @@ shard_compare_map_for(Oid relation)
 		shard_compare_map();
 }
 
+/* This backend reads the map again now, and all others after the commit. */
+void
+shard_announce_change(void)
+{
+	CacheInvalidateRelcacheByRelid(shard_table);
+	CommandCounterIncrement();
+}
+
 /* Once in each transaction that changes definitions, before the first change. */
 void
 shard_raise_schema_version(void)
@@ -422,8 +471,7 @@ shard_raise_schema_version(void)
 		return;
 	shard_compare_map();
 	shard_run_own("UPDATE quorate.shard SET schema_version = schema_version + 1", 0, NULL, NULL, NULL);
-	CacheInvalidateRelcacheByRelid(shard_table);
-	CommandCounterIncrement();
+	shard_announce_change();
 
 	/* The update may have waited for another change. */
 	if (is_shard() && has_map_to_compare())

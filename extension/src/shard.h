@@ -57,6 +57,20 @@ typedef struct Rows
 	AttrNumber	key;			/* ROWS_SHARDED */
 } Rows;
 
+typedef struct FunctionUse
+{
+	bool		declared;		/* by quorate.shard_function() */
+	bool		in_policy;
+} FunctionUse;
+
+/* "quorate.nested": who may read sharded tables */
+typedef enum Nested
+{
+	NESTED_ALLOW,				/* the client's statement and its functions */
+	NESTED_REFUSE,				/* only the statement */
+	NESTED_NONE,				/* neither */
+} Nested;
+
 /* shard.c */
 extern Shard this_shard;		/* valid after is_shard() has said yes */
 extern bool shard_known;		/* what is_shard() said last */
@@ -64,11 +78,13 @@ extern bool shard_possible;		/* false: known to be no shard */
 extern bool shard_in_own_code;
 extern bool shard_refresh(void);
 extern Rows shard_rows_of(Oid relation);
-extern bool shard_is_declared(Oid function);
+extern FunctionUse shard_use_of(Oid function);
+extern bool shard_has_given_blocks(Oid sequence, RelFileNumber file);
 extern bool shard_is_empty(Oid relation);
 extern bool shard_has_changed_definitions(void);
 extern void shard_compare_map(void);
 extern void shard_compare_map_for(Oid relation);
+extern void shard_announce_change(void);
 extern void shard_raise_schema_version(void);
 extern void shard_run_own(const char *sql, int nargs, Oid *types, Datum *values,
 						  const char *nulls);
@@ -82,11 +98,11 @@ is_shard(void)
 
 /* shard_settings.c */
 extern char *shard_gateway_map;
+extern int	shard_nested;
 extern bool shard_everywhere;
 extern int	shard_next_oid;
 extern int	shard_block_timeout_ms;
 extern bool shard_in_top_level_set;
-extern bool shard_allows_nested(void);
 extern void shard_define_settings(void);
 extern Size shard_branches_size(void);
 extern void shard_attach_branches(void);
@@ -97,6 +113,7 @@ extern void shard_install_guards(void);
 extern bool shard_is_clients_text(const char *text);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern void shard_check_copy(CopyStmt *copy, const char *text);
+extern void shard_check_notify(void);
 extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part);
 extern void shard_require_everywhere(const char *what);
 

@@ -39,7 +39,6 @@
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
-#include "utils/inval.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/syscache.h"
@@ -316,7 +315,11 @@ check_new_values(Oid table, bool from_sequence)
 void
 shard_check_function_in_definition(Oid function)
 {
-	if (OidIsValid(definition->altered) && func_volatile(function) == PROVOLATILE_VOLATILE)
+	if (!OidIsValid(definition->altered))
+		return;
+	/* The stable ones differ between the branches of a transaction. */
+	if (func_volatile(function) == PROVOLATILE_VOLATILE || function == F_STATEMENT_TIMESTAMP ||
+		function == F_TXID_CURRENT || function == F_PG_CURRENT_XACT_ID || function == F_PG_BACKEND_PID)
 		check_new_values(definition->altered, function == F_NEXTVAL);
 }
 
@@ -401,6 +404,7 @@ check_definitions(List *created)
 	}
 	value = makeArrayResult(relations, CurrentMemoryContext);
 	shard_run_own("SELECT quorate.check_definitions($1)", 1, &type, &value, NULL);
+	shard_announce_change();
 	if (!keys_unchecked)
 		check_foreign_keys();
 }
@@ -482,6 +486,8 @@ run_other(Utility *u)
 
 	if (IsA(node, CopyStmt) && ((CopyStmt *) node)->relation != NULL)
 		shard_check_copy((CopyStmt *) node, u->text);
+	else if (IsA(node, NotifyStmt) || IsA(node, ListenStmt))
+		shard_check_notify();
 	else if (IsA(node, DoStmt))
 		shard_compare_map_for(InvalidOid);
 	else if (IsA(node, ExplainStmt))
@@ -590,7 +596,6 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 	listens = true;
 	keys_unchecked = true;
 	shard_run_own(sql, 2, types, values, argument && !argument->isnull ? "  " : " n");
-	CacheInvalidateRelcacheByRelid(get_relname_relid("shard", this_shard.schema));
 	check_definitions(NIL);
 	PG_RETURN_VOID();
 }

@@ -23,11 +23,10 @@
  */
 #include "quorate.h"
 
-#include "access/htup_details.h"
 #include "access/table.h"
-#include "catalog/namespace.h"
-#include "catalog/pg_language.h"
-#include "catalog/pg_proc.h"
+#include "access/xact.h"
+#include "catalog/pg_largeobject.h"
+#include "catalog/pg_type.h"
 #include "commands/copy.h"
 #include "commands/extension.h"
 #include "executor/executor.h"
@@ -37,7 +36,6 @@
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
-#include "utils/syscache.h"
 
 #include "shard.h"
 
@@ -52,8 +50,12 @@ typedef struct Use
 /* Of the prepared statement that the client's EXECUTE runs */
 const char *shard_executed_text = NULL;
 
-/* The functions of the triggers that are running, the innermost last */
-static List *triggers = NIL;
+/*
+ * The running functions that a gateway doesn't know of, the innermost last:
+ * those of triggers, and undeclared ones of policies.  "quorate.nested" says
+ * nothing about them.
+ */
+static List *unseen = NIL;
 
 static needs_fmgr_hook_type next_needs_fmgr = NULL;
 static fmgr_hook_type next_fmgr = NULL;
@@ -86,6 +88,38 @@ shard_require_everywhere(const char *what)
 				 errhint("Send the statement through a gateway, and not from a function or a DO block.")));
 }
 
+/* A function may run on only some shards, for instance as a trigger of their rows. */
+static void
+require_same_on_all(const char *verb, Oid relation, bool nested)
+{
+	char	   *what = psprintf("%s \"%s\"", verb, get_rel_name(relation));
+
+	shard_require_everywhere(what);
+	if (nested && !creating_extension)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot %s in a function", what),
+				 errhint("Send the statement by itself.")));
+}
+
+static void
+require_home(const char *what)
+{
+	if (!this_shard.is_home && has_gateway())
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("%s are on shard \"%s\", not on \"%s\"", what,
+						NameStr(this_shard.home), NameStr(this_shard.name)),
+				 errhint("Use them in a statement of its own, not in a trigger or a function.")));
+}
+
+/* Nobody listens on other shards. */
+void
+shard_check_notify(void)
+{
+	require_home("notifications");
+}
+
 static void
 require_here(Oid relation, Rows *rows)
 {
@@ -100,16 +134,20 @@ require_here(Oid relation, Rows *rows)
 static void
 check_nested_read(Oid relation)
 {
-	if (triggers != NIL)
+	if (unseen != NIL)
 	{
-		if (!shard_is_declared(llast_oid(triggers)))
+		Oid			function = llast_oid(unseen);
+
+		if (!shard_use_of(function).declared)
 			ereport(ERROR,
 					(errcode(ERRCODE_QUORATE_ONLY_A_PART),
-					 errmsg("trigger function %s() would see only one shard's rows of \"%s\"",
-							get_func_name(llast_oid(triggers)), get_rel_name(relation)),
-					 errhint("If it needs only rows with the key of its own row, declare it with quorate.shard_function(function, NULL).")));
+					 errmsg("function %s() would see only one shard's rows of \"%s\"",
+							get_func_name(function), get_rel_name(relation)),
+					 get_func_rettype(function) == TRIGGEROID ?
+					 errhint("If it needs only rows with the key of its own row, declare it with quorate.shard_function(function, NULL).") :
+					 errhint("A policy can read the row itself, settings and reference tables.")));
 	}
-	else if (!shard_allows_nested())
+	else if (shard_nested != NESTED_ALLOW)
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("a function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
@@ -131,9 +169,15 @@ check_use(Oid relation, Use use)
 			require_here(relation, &rows);
 	}
 	else if (rows.kind == ROWS_REFERENCE && use.writes)
-		shard_require_everywhere(psprintf("write the reference table \"%s\"", get_rel_name(relation)));
+		require_same_on_all("write the reference table", relation, use.nested);
 	else if (rows.kind == ROWS_SHARDED && use.reads && use.nested)
 		check_nested_read(relation);
+	else if (rows.kind == ROWS_SHARDED && use.reads && shard_nested == NESTED_NONE)
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("this statement would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+				 errdetail("The gateway did not find this table in the statement."),
+				 errhint("Name the table itself, with its schema.")));
 }
 
 /*
@@ -146,6 +190,28 @@ is_for_foreign_key(QueryDesc *query, int eflags)
 	return (eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0 && query->dest->mydest == DestSPI;
 }
 
+/* The map has no temporary views, nor rules and policies of temporary tables. */
+static bool
+has_temporary_query(PlannedStmt *plan)
+{
+	bool		found = false;
+
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		Relation	relation;
+
+		if (table->relid < FirstNormalObjectId || shard_rows_of(table->relid).kind != ROWS_LOCAL)
+			continue;
+		relation = RelationIdGetRelation(table->relid);
+		if (!RelationIsValid(relation))
+			continue;
+		found |= RelationUsesLocalBuffers(relation) &&
+			(relation->rd_rules != NULL || relation->rd_rel->relrowsecurity);
+		RelationClose(relation);
+	}
+	return found;
+}
+
 void
 shard_check_plan(QueryDesc *query, int eflags)
 {
@@ -155,7 +221,7 @@ shard_check_plan(QueryDesc *query, int eflags)
 
 	if (shard_in_own_code || plan->permInfos == NIL || is_for_foreign_key(query, eflags))
 		return;
-	use.nested = !shard_is_clients_text(query->sourceText);
+	use.nested = !shard_is_clients_text(query->sourceText) || has_temporary_query(plan);
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 	{
 		/* ON CONFLICT meets only rows with the same key.  FOR UPDATE sets no column. */
@@ -215,9 +281,36 @@ check_truncate(Oid relation)
 		return;
 	shard_compare_map();
 	if (rows.kind != ROWS_SINGLE)
-		shard_require_everywhere(psprintf("truncate \"%s\"", get_rel_name(relation)));
+		require_same_on_all("truncate", relation, unseen != NIL);
 	else if (!shard_everywhere)
 		require_here(relation, &rows);
+}
+
+static bool
+takes_advisory_lock(Oid function)
+{
+	switch (function)
+	{
+		case F_PG_ADVISORY_LOCK_INT8:
+		case F_PG_ADVISORY_LOCK_INT4_INT4:
+		case F_PG_ADVISORY_LOCK_SHARED_INT8:
+		case F_PG_ADVISORY_LOCK_SHARED_INT4_INT4:
+		case F_PG_ADVISORY_XACT_LOCK_INT8:
+		case F_PG_ADVISORY_XACT_LOCK_INT4_INT4:
+		case F_PG_ADVISORY_XACT_LOCK_SHARED_INT8:
+		case F_PG_ADVISORY_XACT_LOCK_SHARED_INT4_INT4:
+		case F_PG_TRY_ADVISORY_LOCK_INT8:
+		case F_PG_TRY_ADVISORY_LOCK_INT4_INT4:
+		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT8:
+		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT4_INT4:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_INT8:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_INT4_INT4:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_SHARED_INT8:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_SHARED_INT4_INT4:
+			return true;
+		default:
+			return false;
+	}
 }
 
 static void
@@ -231,6 +324,10 @@ check_call(Oid function)
 		if (has_gateway() && get_func_namespace(function) != this_shard.schema)
 			shard_compare_map_for(InvalidOid);
 	}
+	else if (function == F_PG_NOTIFY)
+		shard_check_notify();
+	else if (takes_advisory_lock(function))
+		require_home("advisory locks");
 	else if (function == F_LASTVAL && has_gateway())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
@@ -256,32 +353,33 @@ shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part)
 		check_call(object);
 	else if (access == OAT_TRUNCATE && is_shard())
 		check_truncate(object);
+	else if (access == OAT_POST_CREATE && catalog == LargeObjectRelationId)
+		require_home("large objects");
 	else if (access == OAT_POST_CREATE && part == 0)
 		shard_note_created(catalog, object);
 }
 
+static bool
+is_unseen(Oid function)
+{
+	FunctionUse use;
+
+	if (get_func_rettype(function) == TRIGGEROID)
+		return true;
+	use = shard_use_of(function);
+	return use.in_policy && !use.declared;
+}
+
 /*
- * We must know when a trigger runs.  And the planner must not inline a function
- * that returns a set: its tables would look like the client's own.
+ * This also keeps the planner from inlining a function.  The tables of one that
+ * returns a set would look like the client's own.
  */
 static bool
 needs_watching(Oid function)
 {
-	if (unlikely(shard_known) && function >= FirstNormalObjectId)
-	{
-		HeapTuple	row = SearchSysCache1(PROCOID, ObjectIdGetDatum(function));
-
-		if (HeapTupleIsValid(row))
-		{
-			Form_pg_proc proc = (Form_pg_proc) GETSTRUCT(row);
-			bool		needs = proc->prorettype == TRIGGEROID ||
-				(proc->proretset && proc->prolang == SQLlanguageId);
-
-			ReleaseSysCache(row);
-			if (needs)
-				return true;
-		}
-	}
+	if (unlikely(shard_known) && function >= FirstNormalObjectId && IsTransactionState() &&
+		(is_unseen(function) || get_func_retset(function)))
+		return true;
 	return next_needs_fmgr != NULL && next_needs_fmgr(function);
 }
 
@@ -290,18 +388,16 @@ watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 {
 	if (next_fmgr)
 		next_fmgr(event, function, private);
-	if (likely(!shard_known) && triggers == NIL)
-		return;
 	if (event != FHET_START)
 	{
-		if (triggers != NIL && llast_oid(triggers) == function->fn_oid)
-			triggers = list_delete_last(triggers);
+		if (unseen != NIL && llast_oid(unseen) == function->fn_oid)
+			unseen = list_delete_last(unseen);
 	}
-	else if (get_func_rettype(function->fn_oid) == TRIGGEROID)
+	else if (unlikely(shard_known) && is_unseen(function->fn_oid))
 	{
 		MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
 
-		triggers = lappend_oid(triggers, function->fn_oid);
+		unseen = lappend_oid(unseen, function->fn_oid);
 		MemoryContextSwitchTo(old);
 	}
 }

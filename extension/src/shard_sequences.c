@@ -16,6 +16,7 @@
  *
  * The planner turns nextval() and identity columns into quorate.next_id().  COPY
  * has no plan, so check_definitions() changes the defaults of serial columns.
+ * At home the planner puts a check in front of currval() and setval().
  *
  * Runs in client backends of a shard.  Locks: nextval()'s lock on the sequence;
  * a spinlock for each bucket of blocks.
@@ -65,6 +66,8 @@
 PG_FUNCTION_INFO_V1(quorate_sql_next_id);
 PG_FUNCTION_INFO_V1(quorate_sql_next_identity);
 PG_FUNCTION_INFO_V1(quorate_sql_next_key);
+PG_FUNCTION_INFO_V1(quorate_sql_currval);
+PG_FUNCTION_INFO_V1(quorate_sql_setval);
 PG_FUNCTION_INFO_V1(quorate_sql_wanted_blocks);
 PG_FUNCTION_INFO_V1(quorate_sql_add_block);
 
@@ -379,36 +382,73 @@ quorate_sql_add_block(PG_FUNCTION_ARGS)
 	PG_RETURN_BOOL(taken);
 }
 
-/* Home doesn't know what this session has drawn on other shards. */
-static void
-check_currval(Node *argument)
+static bool
+has_given_blocks(Oid sequence)
 {
-	Oid			sequence;
+	SequenceFacts facts;
+
+	return is_shard() && read_facts(sequence, &facts) && shard_has_given_blocks(sequence, facts.file);
+}
+
+static bool
+belongs_to_other_shards(Oid sequence)
+{
 	Oid			table;
 	int32		column;
 	Rows		rows;
 
-	if (IsA(argument, Const) && !((Const *) argument)->constisnull)
-	{
-		sequence = DatumGetObjectId(((Const *) argument)->constvalue);
-		if (!sequenceIsOwned(sequence, DEPENDENCY_AUTO, &table, &column) &&
-			!sequenceIsOwned(sequence, DEPENDENCY_INTERNAL, &table, &column))
-			return;
-		rows = shard_rows_of(table);
-		if (rows.kind == ROWS_LOCAL ||
-			(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) == 0))
-			return;
-	}
-	ereport(ERROR,
-			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-			 errmsg("currval() is not supported for a sequence that other shards may draw from"),
-			 errhint("Use INSERT ... RETURNING.")));
+	if (!sequenceIsOwned(sequence, DEPENDENCY_AUTO, &table, &column) &&
+		!sequenceIsOwned(sequence, DEPENDENCY_INTERNAL, &table, &column))
+		return false;
+	rows = shard_rows_of(table);
+	return rows.kind == ROWS_SHARDED ||
+		(rows.kind == ROWS_SINGLE && namestrcmp(&rows.place, NameStr(this_shard.home)) != 0);
 }
 
-static bool
-is_call_of(Node *node, Oid function)
+/* Home doesn't know what this session has drawn on other shards. */
+Datum
+quorate_sql_currval(PG_FUNCTION_ARGS)
 {
-	return IsA(node, FuncExpr) && ((FuncExpr *) node)->funcid == function;
+	if (belongs_to_other_shards(PG_GETARG_OID(0)) || has_given_blocks(PG_GETARG_OID(0)))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("currval() is not supported for a sequence that other shards draw from"),
+				 errhint("Use INSERT ... RETURNING.")));
+	quorate_note_function(F_CURRVAL);
+	return currval_oid(fcinfo);
+}
+
+/* The other shards would go on with their blocks. */
+Datum
+quorate_sql_setval(PG_FUNCTION_ARGS)
+{
+	if (has_given_blocks(PG_GETARG_OID(0)))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("setval() is not supported for a sequence that other shards have drawn from"),
+				 errhint("Use ALTER SEQUENCE ... RESTART WITH.")));
+	quorate_note_function(F_SETVAL_REGCLASS_INT8);
+	return PG_NARGS() == 2 ? setval_oid(fcinfo) : setval3_oid(fcinfo);
+}
+
+/* The name of our function that takes the place of this call, or NULL */
+static const char *
+substitute_for(Node *node)
+{
+	if (!IsA(node, FuncExpr))
+		return NULL;
+	switch (((FuncExpr *) node)->funcid)
+	{
+		case F_NEXTVAL:
+			return this_shard.is_home ? NULL : "next_id";
+		case F_CURRVAL:
+			return this_shard.is_home ? "checked_currval" : NULL;
+		case F_SETVAL_REGCLASS_INT8:
+		case F_SETVAL_REGCLASS_INT8_BOOL:
+			return this_shard.is_home ? "checked_setval" : NULL;
+		default:
+			return NULL;
+	}
 }
 
 static bool
@@ -418,10 +458,8 @@ must_be_redirected(Node *node, void *context)
 		return false;
 	if (IsA(node, Query))
 		return query_tree_walker((Query *) node, must_be_redirected, context, 0);
-	if (!this_shard.is_home && (IsA(node, NextValueExpr) || is_call_of(node, F_NEXTVAL)))
+	if ((IsA(node, NextValueExpr) && !this_shard.is_home) || substitute_for(node) != NULL)
 		return true;
-	if (is_call_of(node, F_CURRVAL))
-		check_currval(linitial(((FuncExpr *) node)->args));
 	return expression_tree_walker(node, must_be_redirected, context);
 }
 
@@ -429,8 +467,10 @@ must_be_redirected(Node *node, void *context)
 static Oid
 own_function(const char *name, int nargs)
 {
-	Oid			types[2] = {REGCLASSOID, INTERNALOID};
+	Oid			types[] = {REGCLASSOID, INT8OID, BOOLOID};
 
+	if (strcmp(name, "next_identity") == 0)
+		types[1] = INTERNALOID;
 	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
 						   PointerGetDatum(buildoidvector(types, nargs)),
 						   ObjectIdGetDatum(this_shard.schema));
@@ -456,11 +496,15 @@ redirect(Node *node, void *context)
 		return NULL;
 	if (IsA(node, Query))
 		return (Node *) query_tree_mutator((Query *) node, redirect, context, 0);
-	if (IsA(node, NextValueExpr))
+	if (IsA(node, NextValueExpr) && !this_shard.is_home)
 		return redirect_identity((NextValueExpr *) node);
 	node = expression_tree_mutator(node, redirect, context);
-	if (is_call_of(node, F_NEXTVAL))
-		((FuncExpr *) node)->funcid = own_function("next_id", 1);
+	if (substitute_for(node) != NULL)
+	{
+		FuncExpr   *call = (FuncExpr *) node;
+
+		call->funcid = own_function(substitute_for(node), list_length(call->args));
+	}
 	return node;
 }
 

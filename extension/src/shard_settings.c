@@ -39,29 +39,24 @@ typedef struct Branch
 } Branch;
 
 static const struct config_enum_entry nested_choices[] = {
-	{"allow", true, false},
-	{"refuse", false, false},
+	{"allow", NESTED_ALLOW, false},
+	{"refuse", NESTED_REFUSE, false},
+	{"none", NESTED_NONE, false},
 	{NULL, 0, false}
 };
 
 char	   *shard_gateway_map = NULL;
+int			shard_nested = NESTED_ALLOW;
 bool		shard_everywhere = false;
 int			shard_next_oid = 0;
 int			shard_block_timeout_ms = 5000;
 bool		shard_in_top_level_set = false;
 
-static int	nested = true;
 static char *now_text = NULL;
 static char *branch_name = NULL;
 static char *shard_by = NULL;	/* read by SQL */
 
 static Branch *branches = NULL; /* by proc number */
-
-bool
-shard_allows_nested(void)
-{
-	return nested;
-}
 
 static bool
 may_be_set(GucSource source)
@@ -200,8 +195,8 @@ shard_define_settings(void)
 							   NULL, NULL, NULL);
 	DefineCustomEnumVariable("quorate.nested",
 							 "Whether functions may read sharded tables.",
-							 "They would see only the rows of this shard.",
-							 &nested, true, nested_choices,
+							 "They would see only the rows of this shard. \"none\": the statement itself may not, either.",
+							 &shard_nested, NESTED_ALLOW, nested_choices,
 							 PGC_USERSET, of_gateway | GUC_NO_RESET_ALL,
 							 NULL, NULL, NULL);
 	DefineCustomBoolVariable("quorate.everywhere",

@@ -74,8 +74,18 @@ test("guards of a shard", async (t) => {
     ]) {
       t.same([await s2.attempt(forAll(text)), await s2.attempt(text)], ["ok", "0A000"], text);
     }
+    for (const text of [
+      "notify a",
+      "select pg_notify('a', '')",
+      "select pg_advisory_xact_lock(1)",
+      "select lo_create(0)",
+    ]) {
+      const sent = `set local quorate.map = '${await version()}'; ${text}`;
+      t.same([await s1.attempt(sent), await s2.attempt(sent)], ["ok", "QR011"], text);
+    }
     await expect(t, s2, [
       ["select from countries for share", "ok"],
+      [forAll("do 'begin insert into countries values (2); end'"), "0A000"],
       [forAll("insert into countries values (2); delete from countries where id = 2"), "ok"],
     ]);
   });
@@ -97,6 +107,23 @@ test("guards of a shard", async (t) => {
     await s2.run("set quorate.nested = refuse");
     await t.resolves(s2.client.query("update orders set id = $1", [1]), "the extended protocol");
     await s2.run("reset quorate.nested");
+
+    await s2.run("set quorate.nested = refuse; set debug_parallel_query = on");
+    await t.resolves(s2.client.query("select from orders where id = $1", [1]), "a parallel worker");
+    await s2.run("reset quorate.nested; reset debug_parallel_query");
+
+    const secured =
+      "alter table orders enable row level security, force row level security; create policy p on orders";
+    const rule = "create temp table own (); create rule r as on delete to own do instead delete from orders";
+    await expect(t, s2, [
+      [forAll(`${secured} using (total() > 0); table orders`), "QR012"],
+      [forAll(`${secured} using (nothing() > 0); select total() from orders`), "ok"],
+      ["set local quorate.nested = refuse; create temp view v as table orders; table v", "QR012"],
+      [`set local quorate.nested = refuse; ${rule}; delete from own`, "QR012"],
+      ["set local quorate.nested = refuse; create temp table own (); select from own, orders", "ok"],
+      ["set local quorate.nested = none; table names", "QR012"],
+      ["set local quorate.nested = none; table countries", "ok"],
+    ]);
 
     const trigger =
       "create trigger counts after insert on orders for each row execute function count_order()";
@@ -193,6 +220,7 @@ test("guards of a shard", async (t) => {
       ["alter table orders drop constraint quorate_here", "42P16"],
       ["alter table orders drop constraint quorate_here, add constraint quorate_here check (true)", "42P16"],
       ["alter table countries add r float default random()", "0A000"],
+      ["alter table countries add r timestamptz default statement_timestamp()", "0A000"],
       ["alter table countries add r timestamptz default now()", "ok"],
       ["alter table countries alter name type text using random()", "0A000"],
       ["alter table orders add r float default random()", "ok"],

@@ -253,6 +253,11 @@ test("the state of a shard", async (t) => {
     );
     t.equal(await s2.attempt("select setval('orders_id_seq', 1)"), "QR011");
     t.equal(await s1.attempt("select currval('orders_id_seq')"), "0A000");
+    t.equal(await s1.attempt("select setval(pg_get_serial_sequence('orders', 'id'), 9000)"), "0A000");
+    await everywhere("create sequence own");
+    t.same(await s1.run("select setval('own', 5), setval('own', 7, false), nextval('own'), currval('own')"), [
+      ["5", "7", "7", "7"],
+    ]);
 
     const stranger = await connectTo(server, "s2", "stranger");
     t.equal(await stranger.attempt("select quorate.next_id('orders_id_seq')"), "42501");
@@ -260,6 +265,7 @@ test("the state of a shard", async (t) => {
     t.equal(await s1.value("select quorate.next_key('customers')"), "1");
 
     await everywhere("truncate orders restart identity");
+    t.equal(await s1.attempt("select setval('orders_id_seq', 1, false)"), "ok");
     t.equal(await supplied(s2.value(insert(keyOn.s2))), "1", "a restart of the sequence ends its blocks");
 
     await server.kill9();
