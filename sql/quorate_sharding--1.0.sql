@@ -133,6 +133,10 @@ BEGIN
 		RAISE object_not_in_prerequisite_state
 		USING MESSAGE = 'a shard must load "quorate" by "shared_preload_libraries"';
 	END IF;
+	IF getdatabaseencoding() <> 'UTF8' THEN
+		RAISE feature_not_supported USING MESSAGE = 'a shard must have the encoding UTF8',
+			DETAIL = 'Gateways hash text keys in that encoding.';
+	END IF;
 	IF (place > 0 AND home = ANY (names) AND cardinality(identifiers) = n
 			AND n = (SELECT count(DISTINCT x::name) FROM unnest(names) x WHERE x = x::name::text)) IS NOT TRUE THEN
 		RAISE invalid_parameter_value

@@ -326,7 +326,7 @@ check_call(Oid function)
 	}
 	else if (function == F_PG_NOTIFY)
 		shard_check_notify();
-	else if (takes_advisory_lock(function))
+	else if (takes_advisory_lock(function) && !shard_everywhere)
 		require_home("advisory locks");
 	else if (function == F_LASTVAL && has_gateway())
 		ereport(ERROR,

@@ -84,6 +84,7 @@ test("guards of a shard", async (t) => {
       t.same([await s1.attempt(sent), await s2.attempt(sent)], ["ok", "QR011"], text);
     }
     await expect(t, s2, [
+      [forAll(`set local quorate.map = '${await version()}'; select pg_advisory_xact_lock(1)`), "ok"],
       ["select from countries for share", "ok"],
       [forAll("do 'begin insert into countries values (2); end'"), "0A000"],
       [forAll("insert into countries values (2); delete from countries where id = 2"), "ok"],

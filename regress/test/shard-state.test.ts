@@ -24,6 +24,11 @@ test("the state of a shard", async (t) => {
     t.equal(await home.attempt(init("s1,s1")), "22023");
     t.equal(await home.attempt(init("s1,s2", "7")), "22023");
     t.equal(await s1.attempt(init("s1,s2")), "42501");
+    await server.sql(
+      "create database latin encoding 'LATIN1' template template0 locale_provider libc locale 'C'",
+    );
+    const latin = await connectTo(server, "latin", "postgres");
+    t.equal(await latin.attempt(`create extension quorate; ${init("s1,s2")}`), "0A000");
     await server.sql("create extension quorate");
     const tables = "select count(*) from pg_tables where schemaname = 'quorate'";
     t.same(await server.sql(`select quorate.map(), quorate.map_version(), (${tables})`), [[null, null, "0"]]);
