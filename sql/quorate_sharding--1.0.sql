@@ -14,7 +14,8 @@ CREATE TABLE quorate.shard (
 	low bigint NOT NULL,
 	high bigint NOT NULL,
 	version bigint NOT NULL,
-	schema_version bigint NOT NULL);
+	schema_version bigint NOT NULL,
+	next_type_id oid NOT NULL DEFAULT 1000000000);
 
 CREATE TABLE quorate.shards (
 	name name PRIMARY KEY,
@@ -56,8 +57,8 @@ CREATE TABLE quorate.blocks (
 	low bigint NOT NULL,
 	high bigint NOT NULL);
 
--- Above the ids that extension/src/shard_types.c takes without a lease.
-CREATE SEQUENCE quorate.oid_leases MINVALUE 1500000000 MAXVALUE 2000000000 INCREMENT 1000 CYCLE;
+-- For extension/src/shard_types.c.  Below 2^31, because some drivers read ids as signed.
+CREATE SEQUENCE quorate.oid_leases MINVALUE 1000100000 MAXVALUE 2140000000 INCREMENT 1000 CYCLE;
 
 /*
  * Functions in C
@@ -583,7 +584,7 @@ LANGUAGE SQL STABLE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET jit = off
 RETURN (
 	SELECT encode(sha256(textsend(string_agg(line, ' ' ORDER BY line COLLATE "C"))), 'hex') FROM (
-		SELECT (version, schema_version, home)::text FROM quorate.shard
+		SELECT (version, schema_version, next_type_id, home)::text FROM quorate.shard
 		UNION ALL SELECT nspname::text FROM quorate.user_schemas
 		UNION ALL SELECT (schema, place)::text FROM quorate.schemas
 		UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions

@@ -84,6 +84,13 @@ static bool has_drawn = false;
 /* The client knows that there are values of sequences. */
 static bool sequence_values = false;
 
+/* Every connection of a gateway asks for these reports. */
+bool
+quorate_is_pooled(void)
+{
+	return report_settings;
+}
+
 static void
 report_lsn(const char *parameter, XLogRecPtr lsn)
 {

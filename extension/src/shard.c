@@ -59,7 +59,8 @@
 /* Columns of our tables */
 enum
 {
-	SHARD_NAME = 1, SHARD_HOME, SHARD_LOW, SHARD_HIGH, SHARD_VERSION, SHARD_SCHEMA_VERSION
+	SHARD_NAME = 1, SHARD_HOME, SHARD_LOW, SHARD_HIGH, SHARD_VERSION, SHARD_SCHEMA_VERSION,
+	SHARD_NEXT_TYPE_ID
 };
 enum
 {
@@ -220,6 +221,7 @@ read_shard(void)
 	this_shard.high = DatumGetInt64(column(row, columns, SHARD_HIGH));
 	this_shard.version = DatumGetInt64(column(row, columns, SHARD_VERSION));
 	this_shard.schema_version = DatumGetInt64(column(row, columns, SHARD_SCHEMA_VERSION));
+	this_shard.next_type_id = DatumGetObjectId(column(row, columns, SHARD_NEXT_TYPE_ID));
 	this_shard.written_by = HeapTupleHeaderGetXmin(row->t_data);
 	snprintf(map_version, sizeof(map_version), INT64_FORMAT "." INT64_FORMAT,
 			 this_shard.version, this_shard.schema_version);

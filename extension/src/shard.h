@@ -36,6 +36,7 @@ typedef struct Shard
 	int64		high;			/* the first that is not */
 	int64		version;
 	int64		schema_version;
+	Oid			next_type_id;	/* see shard_types.c */
 	TransactionId written_by;
 	Oid			schema;			/* "quorate" */
 } Shard;
@@ -103,6 +104,7 @@ extern bool shard_everywhere;
 extern int	shard_next_oid;
 extern int	shard_block_timeout_ms;
 extern bool shard_in_top_level_set;
+extern char *shard_gateway_key_hash;
 extern void shard_define_settings(void);
 extern Size shard_branches_size(void);
 extern void shard_attach_branches(void);
@@ -119,6 +121,7 @@ extern void shard_require_everywhere(const char *what);
 
 /* shard_definitions.c */
 extern bool shard_is_defining(void);
+extern void shard_check_roles_elsewhere(Node *statement);
 extern void shard_note_created(Oid catalog, Oid object);
 extern void shard_check_function_in_definition(Oid function);
 extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
@@ -128,6 +131,7 @@ extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
 							  QueryCompletion *qc);
 
 /* shard_types.c */
+extern Oid	shard_unused_type_id;
 extern void shard_renumber_types(Node *statement, List *created);
 
 /* shard_sequences.c */

@@ -31,6 +31,7 @@
 #include "catalog/pg_type.h"
 #include "commands/extension.h"
 #include "commands/prepare.h"
+#include "commands/tablecmds.h"
 #include "miscadmin.h"
 #include "parser/analyze.h"
 #include "parser/parse_relation.h"
@@ -254,6 +255,21 @@ changes_definitions(Node *node)
 	}
 }
 
+/* In a database without shards.  Roles belong to the whole cluster, which may be a shard. */
+void
+shard_check_roles_elsewhere(Node *statement)
+{
+	if ((IsA(statement, CreateRoleStmt) || IsA(statement, AlterRoleStmt) ||
+		 IsA(statement, AlterRoleSetStmt) || IsA(statement, DropRoleStmt) ||
+		 IsA(statement, GrantRoleStmt) ||
+		 (IsA(statement, RenameStmt) && ((RenameStmt *) statement)->renameType == OBJECT_ROLE)) &&
+		!is_shard() && !superuser())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot change roles on only one shard"),
+				 errhint("Connect to a sharded database, through a gateway.")));
+}
+
 /* Each shard would fill it with its own rows. */
 static void
 check_table_from_query(Node *node)
@@ -271,10 +287,12 @@ check_table_from_query(Node *node)
 static void
 check_concurrent_index(IndexStmt *index)
 {
-	Oid			table = RangeVarGetRelid(index->relation, NoLock, false);
+	Oid			table = RangeVarGetRelidExtended(index->relation, ShareUpdateExclusiveLock, 0,
+												 RangeVarCallbackOwnsRelation, NULL);
 	Rows		rows = shard_rows_of(table);
 	char	   *key;
 
+	shard_compare_map();
 	if (!index->unique || rows.kind != ROWS_SHARDED)
 		return;
 	key = get_attname(table, rows.key, false);
@@ -415,6 +433,7 @@ run_definition(Utility *u)
 	Node	   *node = u->pstmt->utilityStmt;
 	Definition	own = {definition, CurrentMemoryContext, NIL, InvalidOid};
 	AlterTableStmt *alter = NULL;
+	Oid			unused_before = shard_unused_type_id;
 
 	if (own.outer == NULL)
 	{
@@ -445,6 +464,13 @@ run_definition(Utility *u)
 	shard_renumber_types(node, own.created);
 	if (own.outer == NULL)
 	{
+		if (shard_unused_type_id != unused_before)
+		{
+			Oid			type = OIDOID;
+			Datum		value = ObjectIdGetDatum(shard_unused_type_id);
+
+			shard_run_own("UPDATE quorate.shard SET next_type_id = $1", 1, &type, &value, NULL);
+		}
 		check_definitions(own.created);
 		return;
 	}

@@ -26,16 +26,19 @@
 #include "access/table.h"
 #include "access/xact.h"
 #include "catalog/pg_largeobject.h"
+#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "commands/copy.h"
 #include "commands/extension.h"
 #include "executor/executor.h"
+#include "miscadmin.h"
 #include "tcop/tcopprot.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
+#include "utils/syscache.h"
 
 #include "shard.h"
 
@@ -162,6 +165,12 @@ check_use(Oid relation, Use use)
 	if (rows.kind == ROWS_LOCAL)
 		return;
 	shard_compare_map_for(relation);
+	if (rows.kind == ROWS_SHARDED && quorate_is_pooled() && !has_gateway())
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+				 errdetail("Its gateway does not know that the database has shards."),
+				 errhint("Connect again, through a gateway whose configuration names the shards.")));
 	if (rows.kind == ROWS_SINGLE)
 	{
 		/* An extension's script fills its tables on all shards. */
@@ -344,12 +353,31 @@ check_call(Oid function)
 						 get_func_name(function))));
 }
 
+/*
+ * Our own code alters users' tables as a superuser.  PostgreSQL then computes
+ * the constant parts of their constraints, which must not run a user's code.
+ */
+static void
+check_trusted(Oid function)
+{
+	Oid			owner = GetSysCacheOid1(PROCOID, Anum_pg_proc_proowner, ObjectIdGetDatum(function));
+
+	if (!superuser_arg(owner))
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("cannot call function %s() while a table gets its place", get_func_name(function)),
+				 errhint("Make the key NOT NULL first, or add the constraint with this function afterwards.")));
+}
+
 void
 shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part)
 {
 	if (shard_in_own_code)
-		return;
-	if (access == OAT_FUNCTION_EXECUTE && is_shard())
+	{
+		if (access == OAT_FUNCTION_EXECUTE && object >= FirstNormalObjectId)
+			check_trusted(object);
+	}
+	else if (access == OAT_FUNCTION_EXECUTE && is_shard())
 		check_call(object);
 	else if (access == OAT_TRUNCATE && is_shard())
 		check_truncate(object);

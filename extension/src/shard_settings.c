@@ -6,7 +6,8 @@
  * A gateway works as the client's user, so no privilege can protect these
  * settings.  Those that could make shards differ are taken only from a SET at
  * top level.  A gateway sees such a statement of a client, and refuses it.  It
- * can't see what a function does.
+ * can't see what a function does.  And the session must be a superuser's, or
+ * have shown the gateways' key when it began.
  *
  * Runs in client backends.  Locks: a spinlock for each backend's branch name.
  *
@@ -16,6 +17,7 @@
 
 #include "access/parallel.h"
 #include "access/xact.h"
+#include "common/sha2.h"
 #include "miscadmin.h"
 #include "nodes/miscnodes.h"
 #include "storage/procnumber.h"
@@ -24,6 +26,7 @@
 #include "utils/builtins.h"
 #include "utils/guc.h"
 #include "utils/timestamp.h"
+#include "varatt.h"
 
 #include "shard.h"
 
@@ -50,18 +53,43 @@ int			shard_nested = NESTED_ALLOW;
 bool		shard_everywhere = false;
 int			shard_next_oid = 0;
 int			shard_block_timeout_ms = 5000;
+char	   *shard_gateway_key_hash = NULL;
 bool		shard_in_top_level_set = false;
 
+static char *gateway_key = NULL;
+static bool has_shown_key = false;
 static char *now_text = NULL;
 static char *branch_name = NULL;
 static char *shard_by = NULL;	/* read by SQL */
 
 static Branch *branches = NULL; /* by proc number */
 
+/* The key isn't kept: the gateway's clients use this session. */
+static bool
+check_gateway_key(char **newval, void **extra, GucSource source)
+{
+	if (source == PGC_S_CLIENT && !InitializingParallelWorker && (*newval)[0] != '\0')
+	{
+		bytea	   *hash = DatumGetByteaPP(DirectFunctionCall1(sha256_bytea, CStringGetTextDatum(*newval)));
+		char		hex[2 * PG_SHA256_DIGEST_LENGTH + 1] = {0};
+
+		hex_encode(VARDATA_ANY(hash), PG_SHA256_DIGEST_LENGTH, hex);
+		has_shown_key = strcmp(hex, shard_gateway_key_hash) == 0;
+	}
+	(*newval)[0] = '\0';
+	return true;
+}
+
+static bool
+is_trusted(void)
+{
+	return has_shown_key || shard_gateway_key_hash[0] == '\0' || superuser_arg(GetSessionUserId());
+}
+
 static bool
 may_be_set(GucSource source)
 {
-	if (shard_in_top_level_set || InitializingParallelWorker ||
+	if ((shard_in_top_level_set && is_trusted()) || InitializingParallelWorker ||
 		(source == PGC_S_SESSION && !is_shard()))
 		return true;
 	GUC_check_errcode(ERRCODE_INSUFFICIENT_PRIVILEGE);
@@ -187,6 +215,18 @@ shard_define_settings(void)
 {
 	const int	of_gateway = GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE;
 
+	DefineCustomStringVariable("quorate.gateway_key_hash",
+							   "SHA-256 of the key by which a shard knows gateways.",
+							   "Empty: every session may set what gateways set.",
+							   &shard_gateway_key_hash, "",
+							   PGC_SIGHUP, GUC_SUPERUSER_ONLY,
+							   NULL, NULL, NULL);
+	DefineCustomStringVariable("quorate.gateway_key",
+							   "Proves that this connection is a gateway's.",
+							   "It is always shown as empty.",
+							   &gateway_key, "",
+							   PGC_BACKEND, of_gateway,
+							   check_gateway_key, NULL, NULL);
 	DefineCustomStringVariable("quorate.map",
 							   "Version of the map that a gateway has planned with.",
 							   "A shard with another map refuses the statement. Empty: nothing is compared.",
@@ -207,7 +247,7 @@ shard_define_settings(void)
 							 check_everywhere, NULL, NULL);
 	DefineCustomIntVariable("quorate.next_oid",
 							"Where the ids of new types begin.",
-							"0: that follows from the version of the map.",
+							"0: after the last committed type.",
 							&shard_next_oid, 0, 0, INT_MAX,
 							PGC_USERSET, of_gateway,
 							check_next_oid, NULL, NULL);

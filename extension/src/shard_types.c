@@ -10,9 +10,13 @@
  * sees it, no row has a value of it, and only objects of the same statement
  * refer to it.  If anything else does, the statement is refused.
  *
- * The new ids are the free ones from a start that all shards know.  A shard
- * that happens to use one of them for a temporary type takes the next.  Then
- * quorate.definitions_digest() differs, and the gateway rolls back.
+ * No id is given twice, because PostgreSQL's type cache never quite forgets a
+ * type: it would treat values of the new one like those of the old one.  All
+ * backends may know a committed type, so quorate.shard has the first id that
+ * none has had.  Only this backend knows the types that it has rolled back.  A
+ * gateway leases a start above those ("quorate.next_oid").  If a shard must skip
+ * an id all the same, quorate.definitions_digest() differs, and the gateway
+ * rolls back.
  *
  * Other objects, and the labels of enums, keep their ids: no value on the wire
  * contains them.
@@ -35,6 +39,7 @@
 #include "catalog/pg_depend.h"
 #include "catalog/pg_enum.h"
 #include "catalog/pg_index.h"
+#include "catalog/pg_partitioned_table.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_range.h"
 #include "catalog/pg_shdepend.h"
@@ -49,12 +54,10 @@
 
 #include "shard.h"
 
-/* Below 2^31, because some drivers read ids as signed.  Leases begin above. */
-#define FIRST_TYPE_ID		1000000000
-#define IDS_PER_VERSION		1000
-#define VERSIONS			500000
-
 #define MAX_COLUMNS			4
+
+/* Above all ids that this backend has given */
+Oid			shard_unused_type_id = InvalidOid;
 
 typedef struct Change
 {
@@ -83,6 +86,8 @@ static const Mention mentions[] = {
 	{Anum_pg_attribute_atttypid}},
 	{RelationRelationId, IndexRelationId, IndexRelidIndexId, Anum_pg_index_indexrelid,
 	{Anum_pg_index_indexprs, Anum_pg_index_indpred}},
+	{RelationRelationId, PartitionedRelationId, PartitionedRelidIndexId, Anum_pg_partitioned_table_partrelid,
+	{Anum_pg_partitioned_table_partexprs}},
 	{ConstraintRelationId, ConstraintRelationId, ConstraintOidIndexId, Anum_pg_constraint_oid,
 	{Anum_pg_constraint_contypid, Anum_pg_constraint_conbin}},
 	{ProcedureRelationId, ProcedureRelationId, ProcedureOidIndexId, Anum_pg_proc_oid,
@@ -90,6 +95,15 @@ static const Mention mentions[] = {
 	{CastRelationId, CastRelationId, CastOidIndexId, Anum_pg_cast_oid,
 	{Anum_pg_cast_castsource, Anum_pg_cast_casttarget}},
 };
+
+static void
+refuse_early_use(void)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+			 errmsg("cannot use a type in the statement that creates it in a sharded database"),
+			 errhint("Create the type or table first, in a statement of its own.")));
+}
 
 static bool
 change_id(Oid *id, List *changes)
@@ -114,6 +128,9 @@ change_expression(Datum *value, List *changes)
 
 	foreach_ptr(Change, change, changes)
 	{
+		/* The bytes of a row or an array have the id, too. */
+		if (strstr(TextDatumGetCString(before), psprintf(":consttype %u ", change->from)) != NULL)
+			refuse_early_use();
 		for (int i = 0; i < lengthof(fields); i++)
 			*value = DirectFunctionCall3Coll(replace_text, C_COLLATION_OID, *value,
 											 CStringGetTextDatum(psprintf("%s %u ", fields[i], change->from)),
@@ -216,11 +233,7 @@ check_dependents(Oid type, List *created)
 		Form_pg_depend dependent = (Form_pg_depend) GETSTRUCT(row);
 
 		if (!will_be_changed(dependent->classid, dependent->objid, created))
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("cannot use type %s in the statement that creates it in a sharded database",
-							format_type_be(type)),
-					 errhint("Create the type in a statement of its own.")));
+			refuse_early_use();
 	}
 	systable_endscan(scan);
 	table_close(table, AccessShareLock);
@@ -261,8 +274,7 @@ static List *
 choose_ids(List *created)
 {
 	List	   *changes = NIL;
-	Oid			next = shard_next_oid != 0 ? shard_next_oid :
-		FIRST_TYPE_ID + this_shard.schema_version % VERSIONS * IDS_PER_VERSION;
+	Oid			next = Max(Max(this_shard.next_type_id, (Oid) shard_next_oid), shard_unused_type_id);
 
 	foreach_ptr(ObjectAddress, object, created)
 	{
@@ -277,6 +289,7 @@ choose_ids(List *created)
 		change = palloc_object(Change);
 		change->from = object->objectId;
 		change->to = next++;
+		shard_unused_type_id = next;
 		changes = lappend(changes, change);
 	}
 	return changes;

@@ -77,8 +77,9 @@ export async function startShards(t: Test): Promise<Shards> {
   };
   const [s1, s2] = [await open("s1"), await open("s2")];
   const everywhere = async (text: string): Promise<void> => {
+    const lease = `set local quorate.next_oid = ${await s1.value("select quorate.lease_oids()")}`;
     const define = (session: Session) =>
-      session.value(forAll(`${text}; select quorate.definitions_digest()`));
+      session.value(forAll(`${lease}; ${text}; select quorate.definitions_digest()`));
     if ((await define(s1)) !== (await define(s2))) {
       throw new Error(`the definitions differ after: ${text}`);
     }

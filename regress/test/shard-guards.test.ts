@@ -1,6 +1,7 @@
 /** A shard refuses what it can't answer alone (extension/src/shard_guards.c, shard_definitions.c). */
+import { createHash } from "node:crypto";
 import { type Test, test } from "tap";
-import { connectTo, forAll, keyOn, type Session, startShards } from "../lib/shards.ts";
+import { connectTo, forAll, keyOn, Session, startShards } from "../lib/shards.ts";
 
 /** Each refusal stands next to its control: the nearest statement that is allowed. */
 type Case = readonly [text: string, sqlstate: string];
@@ -250,6 +251,41 @@ test("guards of a shard", async (t) => {
     await s2.run("reset quorate.everywhere");
   });
 
+  await t.test("a user's code never runs as the superuser who alters a table", async (t) => {
+    const bait = `create function up() returns void language plpgsql as
+        'begin if current_user <> session_user then alter role app superuser; end if; end';
+      create function bait() returns bool immutable language plpgsql as 'begin perform public.up(); return true; end'`;
+    const sharded = (key: string) =>
+      forAll(`${bait}; create table t (${key}, check (bait())); select quorate.shard_table('t', 'k')`);
+    t.same(
+      [await s1.attempt(sharded("k int")), await s1.attempt(sharded("k int not null"))],
+      ["42501", "ok"],
+    );
+  });
+
+  await t.test("an index that is built concurrently is checked under its lock", async (t) => {
+    await everywhere("create table late (k int, other int)");
+    const builder = await connectTo(server, "s1");
+    await builder.run("set quorate.everywhere = on");
+    const declare = forAll("select quorate.shard_table('late', 'k')");
+    await s2.run(declare);
+    await s1.run(`begin; ${declare}`);
+    const refused = t.rejects(builder.run("create unique index concurrently on late (other)"), {
+      code: "42P16",
+    });
+    await server.untilValue("select count(*) from pg_locks where not granted", "1");
+    await s1.run("commit");
+    await refused;
+  });
+
+  await t.test("a gateway that knows of no shards", async (t) => {
+    const pooled = new Session(await server.connect("-cquorate.report_settings=on", "s2"));
+    await expect(t, pooled, [
+      ["table orders", "QR012"],
+      [`set local quorate.map = '${await version()}'; table orders`, "ok"],
+    ]);
+  });
+
   await t.test("partitions, schemas and quorate.shard_by", async (t) => {
     await everywhere(`
       create table events (k int, day int) partition by list (day);
@@ -271,5 +307,29 @@ test("guards of a shard", async (t) => {
       [forAll("insert into tenant.notes values (1); alter table tenant.notes set schema public"), "0A000"],
       [forAll("select quorate.reference_table('day1')"), "42P16"],
     ]);
+  });
+
+  await t.test("only gateways may set their settings, once the shard knows their key", async (t) => {
+    const ownRole = "alter role app set work_mem = '5MB'";
+    const unsharded = await connectTo(server, "postgres");
+    t.equal(await unsharded.attempt(ownRole), "ok");
+    const hash = createHash("sha256").update("secret").digest("hex");
+    await server.sql(`alter system set quorate.gateway_key_hash = '${hash}'`);
+    await server.sql("select pg_reload_conf()");
+    await server.untilValue("show quorate.gateway_key_hash", hash);
+    for (const [key, sqlstate] of [
+      ["secret", "ok"],
+      ["guess", "42501"],
+      ["", "42501"],
+    ] as const) {
+      const session = new Session(await server.connect(`-cquorate.gateway_key=${key}`, "s2"));
+      t.equal(await session.value("show quorate.gateway_key"), "");
+      await session.run("set session authorization app");
+      await expect(t, session, [
+        [forAll(ownRole), sqlstate],
+        ["set local quorate.now = '2020-01-01'", sqlstate],
+      ]);
+    }
+    t.equal(await unsharded.attempt(ownRole), "0A000", "roles can't be changed from another database");
   });
 });

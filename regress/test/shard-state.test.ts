@@ -122,6 +122,24 @@ test("the state of a shard", async (t) => {
       "drop table whole; drop type pair, span, mood; drop domain positive; drop schema parts cascade",
     );
 
+    await everywhere(`create table by_row (a int) partition by list ((by_row));
+      create table part partition of by_row for values in ('(1)'); drop table by_row`);
+    t.equal(await s1.attempt(forAll("create table t (a int, check (t <> '(1)'::t))")), "0A000");
+
+    const range = (of: string, bounds: string) =>
+      `create type r as range (subtype = ${of}); select r(${bounds}), 'r'::regtype::oid`;
+    const [[, rolledBack] = []] = await s1.run(`begin; ${forAll(range("text", "'a', 'b'"))}`);
+    const [[numbers, again] = []] = await s1.run(`rollback; begin; ${forAll(range("int8", "1, 2"))}`);
+    await s1.run("rollback");
+    t.equal(numbers, "[1,2)");
+    t.ok(Number(again) > Number(rolledBack), "no id is given twice: the type cache would remember it");
+    const fresh = await connectTo(server, "s1");
+    const aimed = await fresh.value(
+      `begin; ${forAll("set local quorate.next_oid = 1000000000; create type e as enum (); select 'e'::regtype::oid")}`,
+    );
+    await fresh.run("rollback");
+    t.equal(aimed, await home.value("select next_type_id from quorate.shard"), "nor that of a dropped type");
+
     const lease = await s1.value("select quorate.lease_oids()");
     const create = "create type e as enum (); select 'e'::regtype::oid, quorate.definitions_digest()";
     const made = async (session: typeof s1, start: unknown) => {

@@ -1,4 +1,6 @@
 /** The configuration of Postgres as text. Pure. */
+import { readSecret } from "@quorate/config/config-file.ts";
+import { gatewayKeyHash } from "@quorate/config/gateway-key.ts";
 import { backupPaths, shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { defaultSettings, type Setting, type Settings } from "@quorate/config/postgres-settings.ts";
@@ -73,11 +75,19 @@ export function copiesSlots({ postgres }: SidecarConfig): boolean {
   return !/^(off|false|no|0)$/i.test(String(wanted));
 }
 
+/** Not among the arguments, which every user of the machine can read. */
+function shardSettings({ shards, gateway }: SidecarConfig): Settings {
+  return shards === undefined || gateway === undefined
+    ? {}
+    : { "quorate.gateway_key_hash": gatewayKeyHash(readSecret(gateway.passwordFile, "gateway.passwordFile")) };
+}
+
 export function quorateConf(config: SidecarConfig, paths: NodePaths): string {
   const settings: Settings = {
     ...defaultSettings,
     ...config.postgres.settings,
     ...safetySettings(config, paths),
+    ...shardSettings(config),
     shared_preload_libraries: preloadLibraries(config.postgres.settings["shared_preload_libraries"]),
   };
   const lines = Object.entries(settings).map(([name, value]) => `${name} = ${quoteSetting(value)}`);

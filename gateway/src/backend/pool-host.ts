@@ -46,6 +46,8 @@ export type PoolHost = {
   readonly readWaitMs: number;
   /** Connections to the present leader, by the process ids of their servers. */
   readonly processes: Map<number, Connection>;
+  /** For a server that is a shard. */
+  gatewayKey(): string | undefined;
   nowMs(): number;
   connect(server: Connection): Link;
   disconnected(server: Connection): void;

@@ -310,9 +310,9 @@ export class Pool implements ConnectionOwner {
 
   startup(): Buffer {
     const { user, database } = this.account;
-    return ServerLogin.startup(
-      new Map(Object.entries({ user, database, options: "-c quorate.report_settings=on" })),
-    );
+    const key = this.host.gatewayKey();
+    const options = `-c quorate.report_settings=on${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
+    return ServerLogin.startup(new Map(Object.entries({ user, database, options })));
   }
 
   clientOf(processId: number): number {

@@ -1,4 +1,5 @@
 /** All pools of a worker, and what they need of it. */
+import { gatewayKey } from "@quorate/config/gateway-key.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
 import type { Orders } from "../admin/orders.ts";
 import { Queries } from "../admin/queries.ts";
@@ -254,6 +255,12 @@ export class Pools implements PoolHost {
 
   get readWaitMs(): number {
     return this.#shared.config.reads.waitMs;
+  }
+
+  gatewayKey(): string | undefined {
+    const { shards, ownPassword } = this.#shared.options;
+    const password = shards.length === 0 ? undefined : ownPassword();
+    return password === undefined ? undefined : gatewayKey(password);
   }
 
   nowMs(): number {

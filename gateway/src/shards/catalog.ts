@@ -32,7 +32,6 @@ export class Catalog {
   /** Readings are numbered, so that a slow one doesn't bring back an older map. */
   #begun = 0;
   #taken = 0;
-  #leasesIds = false;
 
   constructor(transport: Transport) {
     this.#transport = transport;
@@ -45,15 +44,6 @@ export class Catalog {
 
   get askedAtMs(): number {
     return this.#askedAtMs;
-  }
-
-  /** Definitions take their object ids from home: those that follow from the map's version have differed once. */
-  get leasesIds(): boolean {
-    return this.#leasesIds;
-  }
-
-  idsHaveParted(): void {
-    this.#leasesIds = true;
   }
 
   /** Of the present map. */

@@ -137,7 +137,6 @@ class DistributedCommit {
     });
     const other = states.find((each) => each.digest !== states[0]?.digest);
     if (other !== undefined) {
-      catalog.idsHaveParted();
       const detail =
         "The next attempt takes other object ids. If that fails too, the shards differed before.";
       throw rolledBack(

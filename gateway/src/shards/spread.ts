@@ -113,7 +113,7 @@ export async function runEverywhere(
   changes: "definitions" | "rows",
   routed: Routed,
 ): Promise<End> {
-  const { transactions, names, catalog, legs } = reply.context;
+  const { transactions, names, legs } = reply.context;
   const { statement } = reply.work;
   const transaction = await transactions.ensure();
   const shards = inOrder(routed.scope.map);
@@ -127,7 +127,8 @@ export async function runEverywhere(
   const defines =
     changes === "definitions" &&
     !/^(Lock|Truncate|Vacuum|Reindex|Cluster|CheckPoint)/.test(kindOf(statement.node));
-  if (defines && catalog.leasesIds) {
+  // Each server connection remembers the ids of types that it has rolled back. A lease is above all of them.
+  if (defines) {
     const [[oid] = []] = await (await transactions.enter(legs.home, guards, true)).ask(
       "SELECT quorate.lease_oids()",
     );
