@@ -1,7 +1,8 @@
 /** The configuration of Postgres as text. Pure. */
+
+import { backupPaths, shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import { gatewayKeyHash } from "@quorate/config/gateway-key.ts";
-import { backupPaths, shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { defaultSettings, type Setting, type Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -79,7 +80,9 @@ export function copiesSlots({ postgres }: SidecarConfig): boolean {
 function shardSettings({ shards, gateway }: SidecarConfig): Settings {
   return shards === undefined || gateway === undefined
     ? {}
-    : { "quorate.gateway_key_hash": gatewayKeyHash(readSecret(gateway.passwordFile, "gateway.passwordFile")) };
+    : {
+        "quorate.gateway_key_hash": gatewayKeyHash(readSecret(gateway.passwordFile, "gateway.passwordFile")),
+      };
 }
 
 export function quorateConf(config: SidecarConfig, paths: NodePaths): string {

@@ -70,6 +70,13 @@ test("two shards", async (t) => {
     t.same(await onEach(late), [[], []]);
   });
 
+  await t.test("on a shard's own port, a user can't pass for a gateway", async (t) => {
+    const asUser = "set local session authorization pg_monitor; set local quorate.everywhere = on";
+    for (const shard of ["s1", "s2"]) {
+      await t.rejects(cluster.query(shard, asUser), { code: "42501", message: /quorate.everywhere/ });
+    }
+  });
+
   await t.test("a sequence gives each value once, on whichever shard", async (t) => {
     await onEach("begin; set local quorate.everywhere = on; create sequence numbers; commit");
     const draw = "select nextval('numbers')::int as n from generate_series(1, 5000)";

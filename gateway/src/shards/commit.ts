@@ -117,7 +117,7 @@ class DistributedCommit {
 
   /** Who has written is what the servers say. NOTIFY takes no ID before the commit, so it is given one. */
   async #askMembers(members: readonly Leg[]): Promise<{ shard: ShardName; hasId: boolean }[]> {
-    const { transactions, legs, catalog } = this.#context;
+    const { transactions, legs } = this.#context;
     const { marks, spread } = this.#transaction;
     const digest = marks.has("defines") ? "quorate.definitions_digest()" : "NULL";
     const answers = await Promise.allSettled(
