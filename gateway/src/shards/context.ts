@@ -70,6 +70,8 @@ export type Work = {
   readonly binding: Binding | undefined;
   /** Nothing follows it in its request. */
   readonly last: boolean;
+  /** It is one of several in a simple query, which PostgreSQL takes for a transaction block. */
+  readonly amongOthers?: boolean;
 };
 
 /** What ends a statement's answer. Undefined: it was only bound. */
