@@ -314,7 +314,10 @@ async function stopSupervisors(shards: readonly OpenCluster[]): Promise<void> {
     for (const pid of group) {
       sendSignal(pid, "SIGTERM");
     }
-    await poll(() => !group.some(isAlive), { what: "the cluster to stop", timeoutMs: stopTimeoutMs });
+    await poll(() => !group.some((pid) => isAlive(pid)), {
+      what: "the cluster to stop",
+      timeoutMs: stopTimeoutMs,
+    });
   }
   progress("The cluster has stopped.");
 }
