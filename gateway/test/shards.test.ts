@@ -75,6 +75,10 @@ const scenes: Record<string, readonly Step[]> = {
       "commit",
     ],
   ],
+  "what needs a transaction block": [
+    ...["lock accounts", "select 1; lock accounts"],
+    [1, ...run("declare c cursor for select from accounts where id = 2"), flush(), sync()],
+  ],
   savepoints: [
     ...[
       "begin",

@@ -86,7 +86,7 @@ async function onMembers(context: Context, transaction: Transaction, sql: string
 const warn = ({ client }: Context, code: string, text: string): void =>
   client.send(errorBytes(wireError("WARNING", code, text)));
 
-const needsBlock = (what: string) =>
+export const needsBlock = (what: string) =>
   failure({ code: "25P01", message: `${what} can only be used in transaction blocks` });
 
 /** Gives the tag. */

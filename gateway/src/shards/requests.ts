@@ -91,6 +91,7 @@ export async function handleQuery(context: Context, bytes: Buffer): Promise<void
         statement,
         text: alone ? text : statement.text,
         binding: undefined,
+        amongOthers: !alone,
         last,
       });
     } catch (error) {

@@ -11,7 +11,8 @@ import {
 } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
-import { endsTransaction, isCommand, runCommand, runSetConfig } from "./commands.ts";
+import type { Node } from "libpg-query";
+import { endsTransaction, isCommand, needsBlock, runCommand, runSetConfig } from "./commands.ts";
 import { commit } from "./commit.ts";
 import type { Binding, Context, End, Work } from "./context.ts";
 import { copyIn, copyLines, copyOut } from "./copy.ts";
@@ -95,6 +96,9 @@ async function attempt(reply: Reply): Promise<End> {
     await (standsAlone === undefined && beginUnlessLast(reply));
     return finished(reply, await runCommand(reply));
   }
+  if (executes && transactions.current === undefined && work.amongOthers !== true) {
+    refuseWithoutBlock(reply, node);
+  }
   const scope = await names.scope(isQuery(statement) || kindOf(node) === "CopyStmt");
   const plan = planned(statement, scope);
   const description =
@@ -143,6 +147,19 @@ async function attempt(reply: Reply): Promise<End> {
   }
   await (!(way.kind === "steps" && binding !== undefined) && beginUnlessLast(reply));
   return finished(reply, await runWide(reply, way, routed));
+}
+
+/** A shard wouldn't notice: it may get them in a block of the gateway's own. */
+function refuseWithoutBlock(reply: Reply, node: Node): void {
+  const cursor = as(node, "DeclareCursorStmt");
+  if (cursor !== undefined && ((cursor.options ?? 0) & withHold) === 0) {
+    reply.opens();
+    throw needsBlock("DECLARE CURSOR");
+  }
+  if (kindOf(node) === "LockStmt") {
+    reply.opens();
+    throw needsBlock("LOCK TABLE");
+  }
 }
 
 /** Statements of one request are one transaction. */
