@@ -88,7 +88,9 @@ class Pair {
   /** A failed transaction gets one more request. Then it is mended, so that most statements have an effect. */
   async run(request: Request): Promise<Difference | undefined> {
     const hadFailed = this.#status === "E";
-    let difference = await this.#compare(request);
+    // PostgreSQL forgets the modes of a failed transaction before it chains. The gateway keeps them.
+    const chains = hadFailed && request.commands.some(({ sql }) => sql.endsWith("AND CHAIN"));
+    let difference = chains ? undefined : await this.#compare(request);
     for (const text of hadFailed ? ["ROLLBACK TO a", "ROLLBACK; BEGIN"] : []) {
       difference ??= this.#status === "E" ? await this.#compare(simple(text)) : undefined;
     }
