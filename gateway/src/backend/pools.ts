@@ -1,4 +1,5 @@
 /** All pools of a worker, and what they need of it. */
+import { gatewayKey } from "@quorate/config/gateway-key.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
 import type { Orders } from "../admin/orders.ts";
 import { Queries } from "../admin/queries.ts";
@@ -25,7 +26,7 @@ const isOwn = (name: string): boolean => name.startsWith(ownPrefix);
 export class Pools implements PoolHost {
   readonly facts: Facts;
   readonly statements = new Statements();
-  readonly queries = new Queries();
+  readonly queries: Queries;
   readonly turns = new Turns();
   readonly processes = new Map<number, Connection>();
   readonly room: Room;
@@ -33,12 +34,15 @@ export class Pools implements PoolHost {
   readonly #all = new Map<string, Pool>();
   readonly pauses = new Pauses();
   #nextServer: number;
+  readonly #home: Pools | undefined;
   readonly #ownPasswords = new WeakMap<Pool, string | undefined>();
 
-  /** `others`: server connections that belong to no pool. */
-  constructor(shared: Shared, others: () => number) {
+  /** `others`: server connections that belong to no pool. `home`: its pools, if these are for another shard. */
+  constructor(shared: Shared, others: () => number, home?: Pools) {
     const { options } = shared;
     this.#shared = shared;
+    this.#home = home;
+    this.queries = home?.queries ?? new Queries();
     this.facts = options.facts;
     this.room = new Room(options, this.#all, others, () => this.nowMs());
     this.#nextServer = (options.workerId << numberBits) + 1;
@@ -253,6 +257,12 @@ export class Pools implements PoolHost {
     return this.#shared.config.reads.waitMs;
   }
 
+  gatewayKey(): string | undefined {
+    const { shards, ownPassword } = this.#shared.options;
+    const password = shards.length === 0 ? undefined : ownPassword();
+    return password === undefined ? undefined : gatewayKey(password);
+  }
+
   nowMs(): number {
     return this.#shared.nowMs();
   }
@@ -266,7 +276,7 @@ export class Pools implements PoolHost {
   }
 
   nextServerId(): number {
-    return this.#nextServer++;
+    return this.#home?.nextServerId() ?? this.#nextServer++;
   }
 
   mayConnect(wanting: Pool, node: string): boolean {

@@ -1,16 +1,24 @@
 /** The subqueries and the calls in expressions. */
-import type { ColumnRef, FuncCall, Node, SelectStmt, SubLink, WindowDef } from "libpg-query";
+import type { ColumnRef, FuncCall, Node, SelectStmt, SubLink, TypeName, WindowDef } from "libpg-query";
 import { flowsOf, type Subqueries } from "./conditions.ts";
 import type { Column } from "./flows.ts";
+import { isMapFunction, readMapFunction } from "./map-functions.ts";
 import { fieldNamed, hasUnknownNames, type Scope, type Shape, shapeNamed, systemColumns } from "./names.ts";
 import { type Needs, Refused } from "./needs.ts";
 import { readQuery } from "./queries.ts";
 import { as, namesOf, walk } from "./tree.ts";
 import { sourcesOf } from "./values.ts";
 
-/** Sequences, advisory locks, notifications and large objects; and what reads any table, which only the guards at home can judge. */
+/**
+ * Sequences, advisory locks, notifications, signals and large objects; and what reads any table, which only the guards at
+ * home can judge.
+ */
 const homeOnly =
-  /^(nextval|currval|setval|lastval|pg_notify|pg_(try_)?advisory_.*|lo_.*|loread|lowrite|.*_to_xml.*|ts_stat)$/;
+  /^(nextval|currval|setval|lastval|pg_notify|pg_(cancel|terminate)_backend|pg_(try_)?advisory_.*|lo_.*|loread|lowrite|.*_to_xml.*|ts_stat)$/;
+
+/** Functions and types. */
+const usesObjectIds =
+  /^(pg_backend_pid|pg_get_.*|pg_.*_is_visible|pg_(identify|describe)_object.*|has_.*_privilege|pg_has_role|.*_description|(to_)?reg(class|proc|procedure|namespace|role|oper|operator|collation))$/;
 
 function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, scope: Scope): void {
   const names = namesOf(funcname);
@@ -19,20 +27,28 @@ function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, sc
   if (homeOnly.test(own)) {
     needs.atHome(name);
   }
+  if (usesObjectIds.test(own)) {
+    needs.traits.add("object ids");
+  }
   if (own === "set_config") {
     needs.traits.add("sets");
   }
+  readMapFunction(needs, names, scope.searchPath);
   // The order of rows differs between shards.
   if (/agg(_|$)/.test(own) && agg_order === undefined) {
     needs.traits.add("varies");
   }
   for (const { schema, routine } of needs.routines(names, scope.searchPath)) {
+    if (isMapFunction(schema, own)) {
+      continue;
+    }
     if (routine.volatile) {
       needs.noteEffect();
       needs.traits.add("varies");
     }
     const { key } = routine;
     if (key !== undefined) {
+      needs.traits.add("declared code");
       const named = args.map((each) => as(each, "NamedArgExpr")).find((each) => each?.name === key.name);
       const argument = named?.arg ?? args[key.position];
       needs.newKey(key.group, sourcesOf([argument], scope), { id: "key_unknown", name });
@@ -88,6 +104,11 @@ export function readExpressions(needs: Needs, trees: unknown, scope: Scope): Con
       }
       case "FuncCall":
         readCall(needs, value as FuncCall, scope);
+        return true;
+      case "typeName":
+        if (usesObjectIds.test(namesOf((value as TypeName).names).at(-1) ?? "")) {
+          needs.traits.add("object ids");
+        }
         return true;
       case "over":
       case "WindowDef":

@@ -30,7 +30,8 @@ function planWith(needs: Needs, node: Node): ShardPlan {
   }
   const inner = (create ?? copy ?? as(node, "ExplainStmt") ?? as(node, "DeclareCursorStmt"))?.query;
   if (inner !== undefined) {
-    return planWith(needs, inner);
+    const plan = planWith(needs, inner);
+    return needs.traits.has("changes map") ? refused("map_call", "a change of the map") : plan;
   }
   if (copy !== undefined) {
     return planCopy(needs, copy);
@@ -39,8 +40,10 @@ function planWith(needs: Needs, node: Node): ShardPlan {
   if (query !== undefined) {
     readQuery(needs, query, scope);
   } else if (call !== undefined) {
-    needs.traits.add("own code");
     readExpressions(needs, { FuncCall: call.funccall }, scope);
+    if (!needs.traits.has("declared code")) {
+      needs.traits.add("own code");
+    }
   } else if (/^(Insert|Update|Delete|Merge)Stmt$/.test(tagOf(node))) {
     return planOf(needs, readWrite(needs, node, scope).spread);
   } else {

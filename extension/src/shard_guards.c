@@ -1,0 +1,440 @@
+/*-------------------------------------------------------------------------
+ *
+ * shard_guards.c
+ *	  Refuse statements whose answer would be wrong on this shard.
+ *
+ * A gateway plans by the text of a statement.  It may have an old map, and it
+ * doesn't see what functions and triggers do.  So each plan is checked when it
+ * has its locks and hasn't done anything yet:
+ *
+ *	QR010	the gateway has another map (shard.c)
+ *	QR011	the rows of a table are on another shard
+ *	QR012	a function would take this shard's rows for the whole table
+ *	0A000	a reference table would be written only here
+ *
+ * A row in the wrong place is refused by the table's constraint.
+ *
+ * A query is the client's own if it has the text that the client sent.  Every
+ * other query is nested, whatever has started it.
+ *
+ * Runs in all backends of a shard.  Locks: COPY's lock, a moment earlier.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/table.h"
+#include "access/xact.h"
+#include "catalog/pg_largeobject.h"
+#include "catalog/pg_proc.h"
+#include "catalog/pg_type.h"
+#include "commands/copy.h"
+#include "commands/extension.h"
+#include "executor/executor.h"
+#include "miscadmin.h"
+#include "tcop/tcopprot.h"
+#include "utils/builtins.h"
+#include "utils/fmgroids.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/rel.h"
+#include "utils/syscache.h"
+
+#include "shard.h"
+
+/* What a statement does with a table */
+typedef struct Use
+{
+	bool		reads;			/* its effect depends on which rows there are */
+	bool		writes;
+	bool		nested;
+} Use;
+
+/* Of the prepared statement that the client's EXECUTE runs */
+const char *shard_executed_text = NULL;
+
+/*
+ * The running functions that a gateway doesn't know of, the innermost last:
+ * those of triggers, and undeclared ones of policies.  "quorate.nested" says
+ * nothing about them.
+ */
+static List *unseen = NIL;
+
+static needs_fmgr_hook_type next_needs_fmgr = NULL;
+static fmgr_hook_type next_fmgr = NULL;
+
+static bool
+same_text(const char *one, const char *other)
+{
+	return one != NULL && other != NULL && (one == other || strcmp(one, other) == 0);
+}
+
+bool
+shard_is_clients_text(const char *text)
+{
+	return same_text(text, debug_query_string) || same_text(text, shard_executed_text);
+}
+
+static bool
+has_gateway(void)
+{
+	return shard_gateway_map[0] != '\0';
+}
+
+void
+shard_require_everywhere(const char *what)
+{
+	if (!shard_everywhere)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot %s on only one shard", what),
+				 errhint("Send the statement through a gateway, and not from a function or a DO block.")));
+}
+
+/* A function may run on only some shards, for instance as a trigger of their rows. */
+static void
+require_same_on_all(const char *verb, Oid relation, bool nested)
+{
+	char	   *what = psprintf("%s \"%s\"", verb, get_rel_name(relation));
+
+	shard_require_everywhere(what);
+	if (nested && !creating_extension)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot %s in a function", what),
+				 errhint("Send the statement by itself.")));
+}
+
+static void
+require_home(const char *what)
+{
+	if (!this_shard.is_home && has_gateway())
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("%s are on shard \"%s\", not on \"%s\"", what,
+						NameStr(this_shard.home), NameStr(this_shard.name)),
+				 errhint("Use them in a statement of its own, not in a trigger or a function.")));
+}
+
+/* Nobody listens on other shards. */
+void
+shard_check_notify(void)
+{
+	require_home("notifications");
+}
+
+static void
+require_here(Oid relation, Rows *rows)
+{
+	if (namestrcmp(&rows->place, NameStr(this_shard.name)) != 0)
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("\"%s\" is on shard \"%s\", not on \"%s\"", get_rel_name(relation),
+						NameStr(rows->place), NameStr(this_shard.name)),
+				 errhint("Use it in a statement of its own. A small table can become a reference table.")));
+}
+
+static void
+check_nested_read(Oid relation)
+{
+	if (unseen != NIL)
+	{
+		Oid			function = llast_oid(unseen);
+
+		if (!shard_use_of(function).declared)
+			ereport(ERROR,
+					(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+					 errmsg("function %s() would see only one shard's rows of \"%s\"",
+							get_func_name(function), get_rel_name(relation)),
+					 get_func_rettype(function) == TRIGGEROID ?
+					 errhint("If it needs only rows with the key of its own row, declare it with quorate.shard_function(function, NULL).") :
+					 errhint("A policy can read the row itself, settings and reference tables.")));
+	}
+	else if (shard_nested != NESTED_ALLOW)
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("a function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+				 errhint("If it needs only rows with one key, pass that key and declare the function with quorate.shard_function().")));
+}
+
+static void
+check_use(Oid relation, Use use)
+{
+	Rows		rows = shard_rows_of(relation);
+
+	if (rows.kind == ROWS_LOCAL)
+		return;
+	shard_compare_map_for(relation);
+	if (rows.kind == ROWS_SHARDED && quorate_is_pooled() && !has_gateway())
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+				 errdetail("Its gateway does not know that the database has shards."),
+				 errhint("Connect again, through a gateway whose configuration names the shards.")));
+	if (rows.kind == ROWS_SINGLE)
+	{
+		/* An extension's script fills its tables on all shards. */
+		if (!creating_extension)
+			require_here(relation, &rows);
+	}
+	else if (rows.kind == ROWS_REFERENCE && use.writes)
+		require_same_on_all("write the reference table", relation, use.nested);
+	else if (rows.kind == ROWS_SHARDED && use.reads && use.nested)
+		check_nested_read(relation);
+	else if (rows.kind == ROWS_SHARDED && use.reads && shard_nested == NESTED_NONE)
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("this statement would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+				 errdetail("The gateway did not find this table in the statement."),
+				 errhint("Name the table itself, with its schema.")));
+}
+
+/*
+ * Only foreign keys run queries through SPI without firing triggers.  The rules
+ * for definitions ensure that each shard can check its own rows.
+ */
+static bool
+is_for_foreign_key(QueryDesc *query, int eflags)
+{
+	return (eflags & EXEC_FLAG_SKIP_TRIGGERS) != 0 && query->dest->mydest == DestSPI;
+}
+
+/* The map has no temporary views, nor rules and policies of temporary tables. */
+static bool
+has_temporary_query(PlannedStmt *plan)
+{
+	bool		found = false;
+
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		Relation	relation;
+
+		if (table->relid < FirstNormalObjectId || shard_rows_of(table->relid).kind != ROWS_LOCAL)
+			continue;
+		relation = RelationIdGetRelation(table->relid);
+		if (!RelationIsValid(relation))
+			continue;
+		found |= RelationUsesLocalBuffers(relation) &&
+			(relation->rd_rules != NULL || relation->rd_rel->relrowsecurity);
+		RelationClose(relation);
+	}
+	return found;
+}
+
+void
+shard_check_plan(QueryDesc *query, int eflags)
+{
+	PlannedStmt *plan = query->plannedstmt;
+	bool		only_inserts = plan->commandType == CMD_INSERT && !plan->hasModifyingCTE;
+	Use			use;
+
+	if (shard_in_own_code || plan->permInfos == NIL || is_for_foreign_key(query, eflags))
+		return;
+	use.nested = !shard_is_clients_text(query->sourceText) || has_temporary_query(plan);
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		/* ON CONFLICT meets only rows with the same key.  FOR UPDATE sets no column. */
+		use.reads = !only_inserts || (table->requiredPerms & ACL_INSERT) == 0;
+		use.writes = (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0 &&
+			((table->requiredPerms & (ACL_INSERT | ACL_DELETE)) != 0 ||
+			 !bms_is_empty(table->updatedCols));
+		check_use(table->relid, use);
+	}
+}
+
+/* COPY draws these values past the planner, so from this shard's own sequence. */
+static void
+check_copied_identities(CopyStmt *copy, Relation table)
+{
+	TupleDesc	columns = RelationGetDescr(table);
+	List	   *given = CopyGetAttnums(columns, table, copy->attlist);
+
+	foreach_node(DefElem, option, copy->options)
+	{
+		if (strcmp(option->defname, "default") == 0)
+			given = NIL;
+	}
+	for (int i = 0; i < columns->natts; i++)
+	{
+		Form_pg_attribute column = TupleDescAttr(columns, i);
+
+		if (column->attidentity != '\0' && !column->attisdropped && !list_member_int(given, i + 1))
+			ereport(ERROR,
+					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+					 errmsg("COPY cannot draw values for identity column \"%s\" on several shards",
+							NameStr(column->attname)),
+					 errhint("Give the column's values, or use INSERT.")));
+	}
+}
+
+/* COPY of a table has no plan. */
+void
+shard_check_copy(CopyStmt *copy, const char *text)
+{
+	Use			use = {!copy->is_from, copy->is_from, !shard_is_clients_text(text)};
+	Relation	table = table_openrv(copy->relation, copy->is_from ? RowExclusiveLock : AccessShareLock);
+	RowsKind	kind = shard_rows_of(RelationGetRelid(table)).kind;
+
+	check_use(RelationGetRelid(table), use);
+	if (copy->is_from && kind != ROWS_LOCAL && (kind != ROWS_SINGLE || !this_shard.is_home))
+		check_copied_identities(copy, table);
+	table_close(table, NoLock);
+}
+
+static void
+check_truncate(Oid relation)
+{
+	Rows		rows = shard_rows_of(relation);
+
+	if (rows.kind == ROWS_LOCAL)
+		return;
+	shard_compare_map();
+	if (rows.kind != ROWS_SINGLE)
+		require_same_on_all("truncate", relation, unseen != NIL);
+	else if (!shard_everywhere)
+		require_here(relation, &rows);
+}
+
+static bool
+takes_advisory_lock(Oid function)
+{
+	switch (function)
+	{
+		case F_PG_ADVISORY_LOCK_INT8:
+		case F_PG_ADVISORY_LOCK_INT4_INT4:
+		case F_PG_ADVISORY_LOCK_SHARED_INT8:
+		case F_PG_ADVISORY_LOCK_SHARED_INT4_INT4:
+		case F_PG_ADVISORY_XACT_LOCK_INT8:
+		case F_PG_ADVISORY_XACT_LOCK_INT4_INT4:
+		case F_PG_ADVISORY_XACT_LOCK_SHARED_INT8:
+		case F_PG_ADVISORY_XACT_LOCK_SHARED_INT4_INT4:
+		case F_PG_TRY_ADVISORY_LOCK_INT8:
+		case F_PG_TRY_ADVISORY_LOCK_INT4_INT4:
+		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT8:
+		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT4_INT4:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_INT8:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_INT4_INT4:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_SHARED_INT8:
+		case F_PG_TRY_ADVISORY_XACT_LOCK_SHARED_INT4_INT4:
+			return true;
+		default:
+			return false;
+	}
+}
+
+static void
+check_call(Oid function)
+{
+	if (shard_is_defining())
+		shard_check_function_in_definition(function);
+	else if (function >= FirstNormalObjectId)
+	{
+		/* Its own statements are checked, too.  But it could catch their errors. */
+		if (has_gateway() && get_func_namespace(function) != this_shard.schema)
+			shard_compare_map_for(InvalidOid);
+	}
+	else if (function == F_PG_NOTIFY)
+		shard_check_notify();
+	else if (takes_advisory_lock(function) && !shard_everywhere)
+		require_home("advisory locks");
+	else if (function == F_LASTVAL && has_gateway())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("lastval() is not supported in a sharded database"),
+				 errhint("Use INSERT ... RETURNING.")));
+	else if (!this_shard.is_home &&
+			 (function == F_NEXTVAL || function == F_CURRVAL ||
+			  function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL))
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("sequences are on shard \"%s\", not on \"%s\"",
+						NameStr(this_shard.home), NameStr(this_shard.name)),
+				 errhint("Call %s() in a statement of its own. quorate.next_id() works on all shards.",
+						 get_func_name(function))));
+}
+
+/*
+ * Our own code alters users' tables as a superuser.  PostgreSQL then computes
+ * the constant parts of their constraints, which must not run a user's code.
+ */
+static void
+check_trusted(Oid function)
+{
+	Oid			owner = GetSysCacheOid1(PROCOID, Anum_pg_proc_proowner, ObjectIdGetDatum(function));
+
+	if (!superuser_arg(owner))
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("cannot call function %s() while a table gets its place", get_func_name(function)),
+				 errhint("Make the key NOT NULL first, or add the constraint with this function afterwards.")));
+}
+
+void
+shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part)
+{
+	if (shard_in_own_code)
+	{
+		if (access == OAT_FUNCTION_EXECUTE && object >= FirstNormalObjectId)
+			check_trusted(object);
+	}
+	else if (access == OAT_FUNCTION_EXECUTE && is_shard())
+		check_call(object);
+	else if (access == OAT_TRUNCATE && is_shard())
+		check_truncate(object);
+	else if (access == OAT_POST_CREATE && catalog == LargeObjectRelationId)
+		require_home("large objects");
+	else if (access == OAT_POST_CREATE && part == 0)
+		shard_note_created(catalog, object);
+}
+
+static bool
+is_unseen(Oid function)
+{
+	FunctionUse use;
+
+	if (get_func_rettype(function) == TRIGGEROID)
+		return true;
+	use = shard_use_of(function);
+	return use.in_policy && !use.declared;
+}
+
+/*
+ * This also keeps the planner from inlining a function.  The tables of one that
+ * returns a set would look like the client's own.
+ */
+static bool
+needs_watching(Oid function)
+{
+	if (unlikely(shard_known) && function >= FirstNormalObjectId && IsTransactionState() &&
+		(is_unseen(function) || get_func_retset(function)))
+		return true;
+	return next_needs_fmgr != NULL && next_needs_fmgr(function);
+}
+
+static void
+watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
+{
+	if (next_fmgr)
+		next_fmgr(event, function, private);
+	if (event != FHET_START)
+	{
+		if (unseen != NIL && llast_oid(unseen) == function->fn_oid)
+			unseen = list_delete_last(unseen);
+	}
+	else if (unlikely(shard_known) && is_unseen(function->fn_oid))
+	{
+		MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
+
+		unseen = lappend_oid(unseen, function->fn_oid);
+		MemoryContextSwitchTo(old);
+	}
+}
+
+void
+shard_install_guards(void)
+{
+	next_needs_fmgr = needs_fmgr_hook;
+	needs_fmgr_hook = needs_watching;
+	next_fmgr = fmgr_hook;
+	fmgr_hook = watch_call;
+}
