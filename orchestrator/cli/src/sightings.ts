@@ -89,7 +89,12 @@ export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPict
 }
 
 export async function leaderNode(cluster: OpenCluster): Promise<ClusterNode> {
-  const picture = await takeLivePicture(cluster);
+  const isOnlySlow = ({ leader, nodes }: ClusterPicture): boolean =>
+    leader === null && nodes.some(({ hearsLeader }) => hearsLeader);
+  let picture = await takeLivePicture(cluster);
+  for (let more = 0; more < slowTries && isOnlySlow(picture); more++) {
+    picture = await takeLivePicture(cluster);
+  }
   if (picture.leader === null) {
     throw cliErrors.error(
       "no_leader",
