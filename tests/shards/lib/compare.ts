@@ -80,10 +80,6 @@ class Pair {
     if (failedAtSync && sharded.results.length < plain.results.length) {
       plain.results.pop();
     }
-    // Home may find another fault in a definition before the shard with the open cursor sees it.
-    if (plain.error?.code === "55006" && sharded.error?.code.startsWith("42") === true) {
-      plain.error = sharded.error;
-    }
     this.#tally.succeeded += sharded.results.length;
     this.#tally.failed += Number(sharded.error !== undefined && !isRefusal(sharded, request));
     return comparable(sharded) === comparable(plain) ? undefined : { request, sharded, plain };
