@@ -221,7 +221,7 @@ type ReplayServer = {
   readonly stop: (signal: NodeJS.Signals) => Promise<void>;
 };
 
-/** The beginning of a shell command. It compares names without their timelines; history files come before all. */
+/** A guard in front of restore_command. It ignores the timeline in a name, and lets history files pass. */
 const onlyUpTo = (segment: string | undefined): string =>
   segment === undefined ? "" : `file=%f && [ ! "\${file#????????}" \\> ${segment.slice(8)} ] && `;
 
