@@ -6,7 +6,7 @@ import path from "node:path";
 import { run } from "@quorate/common";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { allTestFiles } from "../scripts/lib/test-files.ts";
+import { allTestFiles, longForms, longTestFiles, shortTestFiles } from "../scripts/lib/test-files.ts";
 import { isSlow, patternsIn } from "./lib/slow-patterns.ts";
 
 const files = execFileSync("git", ["ls-files", "-z"], { cwd: repoRoot, encoding: "utf8" })
@@ -81,6 +81,13 @@ test("every test runs", async (t) => {
     [...tests, forgotten].filter((file) => !scheduled.has(file)),
     [forgotten],
     "all but the control",
+  );
+  t.match(read(".ci/run"), /^npm test -- --all /m, "CI runs the long forms, too");
+  t.same([...shortTestFiles(), ...longTestFiles()].sort(), [...scheduled].sort(), "each is short or long");
+  t.same(
+    Object.keys(longForms).filter((file) => !shortTestFiles().includes(file)),
+    [],
+    "npm test has a short form of each long one",
   );
 });
 

@@ -12,7 +12,7 @@ import { ensurePostgres } from "../build-postgres.ts";
 import { shareTemplates } from "./postgres/new-data.ts";
 import { runSuite } from "./postgres/suites.ts";
 import { repoRoot } from "./repo.ts";
-import { allTestFiles, digestOf, runTestFiles } from "./test-files.ts";
+import { allTestFiles, digestOf, longTestFiles, runTestFiles, shortTestFiles } from "./test-files.ts";
 import { add, judged, nothing, type Outcome, plainTotals, type Totals } from "./totals.ts";
 
 type Stage = {
@@ -64,7 +64,7 @@ async function tap(files: readonly string[]): Promise<Totals> {
   mkdirSync(path.dirname(log), { recursive: true });
   writeFileSync(log, "");
   await shareTemplates();
-  return runTestFiles(files.length > 0 ? files : allTestFiles(), (result) => {
+  return runTestFiles(files, (result) => {
     console.log(digestOf(result));
     appendFileSync(log, `# ${result.file}\n${result.output}`);
   });
@@ -106,15 +106,20 @@ function stages(files: readonly string[]): Stage[] {
 
 export async function runTests(argv: readonly string[]): Promise<number> {
   const command = new Command("npm test --")
-    .description("run all tests, or only some stages, or only some test files")
+    .description("run the tests, or only some stages, or only some test files")
+    .option("--all", "also the longest scenarios of whole clusters, as CI does")
+    .option("--long", "only those")
     .option("--only <stages>", "comma-separated: types, lint, c, postgres, tap")
     .argument("[files...]", "test files for the stage tap")
     .exitOverride()
     .parse(argv, { from: "user" });
-  const { only } = command.opts<{ only?: string }>();
-  const all = stages(command.args);
+  const options = command.opts<{ only?: string; all?: boolean; long?: boolean }>();
+  const { only } = options;
+  const named = options.long ? [...longTestFiles(), ...command.args] : command.args;
+  const usual = options.all ? allTestFiles() : shortTestFiles();
+  const all = stages(named.length > 0 ? named : usual);
   const names = all.map(({ name }) => name);
-  const wanted = only?.split(",") ?? (command.args.length > 0 ? ["tap"] : names);
+  const wanted = only?.split(",") ?? (named.length > 0 ? ["tap"] : names);
   const unknown = wanted.filter((name) => !names.includes(name));
   if (unknown.length > 0) {
     throw new Error(`no stage ${unknown.join(", ")}; there are ${names.join(", ")}`);
@@ -133,6 +138,9 @@ export async function runTests(argv: readonly string[]): Promise<number> {
     const seconds = Math.round((performance.now() - startMs) / 1000);
     summary.push(`${stage.what}: ${result.passed} passed, ${result.failed} failed (${seconds} s)`);
     totals = add(totals, result);
+  }
+  if (named.length === 0 && !options.all && wanted.includes("tap")) {
+    summary.push(`not run: ${longTestFiles().length} files of long scenarios (npm test -- --long)`);
   }
   console.log(`\n${summary.join("\n")}\n${totals.passed} passed, ${totals.failed} failed`);
   return totals.failed === 0 && totals.passed > 0 ? 0 : 1;

@@ -27,6 +27,28 @@ export function allTestFiles(): string[] {
   );
 }
 
+/**
+ * The longest scenarios of whole clusters, by the file that is their short form. `npm test` runs only the short forms.
+ * `npm test -- --all` and CI run both.
+ */
+export const longForms: Readonly<Record<string, readonly string[]>> = {
+  "tests/as-machines.test.ts": ["tests/machines.test.ts"],
+  "tests/backup.test.ts": [
+    "tests/backup-hosts.test.ts",
+    "tests/backup-s3.test.ts",
+    "tests/backup-takeover.test.ts",
+  ],
+  "tests/interrupted.test.ts": ["tests/operations.test.ts"],
+  "tests/lost-disk.test.ts": ["tests/away.test.ts", "tests/missing-volumes.test.ts"],
+};
+
+export const longTestFiles = (): string[] => Object.values(longForms).flat();
+
+export function shortTestFiles(): string[] {
+  const long = longTestFiles();
+  return allTestFiles().filter((file) => !long.includes(file));
+}
+
 function runFile(file: string, timeoutMs: number): Promise<FileResult> {
   const startMs = performance.now();
   const child = spawn(process.execPath, [file], {
