@@ -88,6 +88,9 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_next_identity';
 CREATE FUNCTION quorate.next_key("table" regclass) RETURNS bigint
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_next_key';
 
+CREATE FUNCTION quorate.next_value("table" regclass, "column" integer) RETURNS bigint
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_next_key';
+
 CREATE FUNCTION quorate.checked_currval(regclass) RETURNS bigint
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_currval';
 
@@ -236,7 +239,10 @@ RETURN (
 				ELSE quorate.serial_sequence(d)::text END,
 			'expression', CASE
 				WHEN a.attnum = key AND a.attidentity <> '' THEN format('quorate.next_key(%L::regclass)', relation::regclass)
-				WHEN a.attnum = key THEN pg_get_expr(d.adbin, 0) END))
+				WHEN a.attidentity <> '' THEN format('quorate.next_value(%L::regclass, %s)', relation::regclass, a.attnum)
+				WHEN a.attnum = key OR (d.adbin IS NOT NULL AND a.attgenerated = ''
+					AND EXISTS (SELECT FROM quorate.tables r WHERE r.relation = a.attrelid AND r.kind = 'reference'))
+					THEN pg_get_expr(d.adbin, 0) END))
 		ORDER BY a.attnum), '[]')
 	FROM pg_attribute a
 	JOIN pg_type t ON t.oid = a.atttypid
@@ -751,7 +757,7 @@ $$;
 
 GRANT EXECUTE ON FUNCTION
 	quorate.shard_table, quorate.reference_table, quorate.shard_function, quorate.place_schema,
-	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key,
+	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
 	quorate.definitions_digest, quorate.lease_oids,
 	quorate.decide, quorate.decision, quorate.settle, quorate.waits

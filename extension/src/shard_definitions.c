@@ -566,7 +566,9 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 	else
 	{
 		shard_require_everywhere(psprintf("run %s", CreateCommandName(node)));
-		if (context != PROCESS_UTILITY_TOPLEVEL && definition == NULL)
+		/* A gateway sends a DO block to all shards if it only defines. */
+		if (context != PROCESS_UTILITY_TOPLEVEL && definition == NULL &&
+			(ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_DO))
 			refuse("changing definitions in a function", "Send the statement by itself.");
 		check_table_from_query(node);
 		if (!is_concurrent(node))

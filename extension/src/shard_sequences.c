@@ -286,23 +286,26 @@ quorate_sql_next_identity(PG_FUNCTION_ARGS)
 	PG_RETURN_INT64(draw(PG_GETARG_OID(0), false));
 }
 
-/* (table): a value for its key, an identity column, for whoever may insert it */
+/* (table [, number]): a value for an identity column, for whoever may insert it.  Without a number: its key. */
 Datum
 quorate_sql_next_key(PG_FUNCTION_ARGS)
 {
 	Oid			id = PG_GETARG_OID(0);
 	Relation	table = table_open(id, AccessShareLock);
 	Rows		rows = shard_rows_of(id);
+	int			column = PG_NARGS() > 1 ? PG_GETARG_INT32(1) : rows.kind == ROWS_SHARDED ? rows.key : 0;
 	Oid			sequence;
 
-	if (rows.kind != ROWS_SHARDED || TupleDescAttr(table->rd_att, rows.key - 1)->attidentity == '\0')
+	if (column < 1 || column > table->rd_att->natts ||
+		TupleDescAttr(table->rd_att, column - 1)->attisdropped ||
+		TupleDescAttr(table->rd_att, column - 1)->attidentity == '\0')
 		ereport(ERROR,
 				(errcode(ERRCODE_WRONG_OBJECT_TYPE),
-				 errmsg("\"%s\" is not sharded by an identity column", RelationGetRelationName(table))));
+				 errmsg("\"%s\" has no such identity column", RelationGetRelationName(table))));
 	if (pg_class_aclcheck(id, GetUserId(), ACL_INSERT) != ACLCHECK_OK &&
-		pg_attribute_aclcheck(id, rows.key, GetUserId(), ACL_INSERT) != ACLCHECK_OK)
+		pg_attribute_aclcheck(id, column, GetUserId(), ACL_INSERT) != ACLCHECK_OK)
 		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_TABLE, RelationGetRelationName(table));
-	sequence = getIdentitySequence(table, rows.key, false);
+	sequence = getIdentitySequence(table, column, false);
 	table_close(table, NoLock);
 	PG_RETURN_INT64(draw(sequence, false));
 }

@@ -61,6 +61,7 @@ static bool has_shown_key = false;
 static char *now_text = NULL;
 static char *branch_name = NULL;
 static char *shard_by = NULL;	/* read by SQL */
+static bool snapshot_per_shard = false; /* read by gateways */
 
 static Branch *branches = NULL; /* by proc number */
 
@@ -269,6 +270,12 @@ shard_define_settings(void)
 							   &shard_by, "",
 							   PGC_USERSET, GUC_IS_NAME,
 							   NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate.snapshot_per_shard",
+							 "Lets a read-only REPEATABLE READ transaction use several shards.",
+							 "It then sees each shard at another moment. Only gateways read this setting.",
+							 &snapshot_per_shard, false,
+							 PGC_USERSET, 0,
+							 NULL, NULL, NULL);
 	DefineCustomIntVariable("quorate.block_timeout",
 							"How long a shard waits for values of a sequence.",
 							NULL,

@@ -181,7 +181,14 @@ test("guards of a shard", async (t) => {
       t.same([await s1.attempt(forAll(text)), await s1.attempt(text)], ["ok", "0A000"], text);
     }
     await expect(t, s1, [
-      [forAll("do 'begin create table t (); end'"), "0A000"],
+      ["do 'begin create table t (); end'", "0A000"],
+      [
+        forAll(
+          "create function make() returns void language plpgsql as 'begin create table t (); end'; select make()",
+        ),
+        "0A000",
+      ],
+      [forAll("do 'begin create table t (); drop table t; end'"), "ok"],
       ["explain analyze create table t as select 1", "0A000"],
       ["select quorate.reference_table('settings')", "0A000"],
       ["select set_config('quorate.everywhere', 'on', true)", "42501"],

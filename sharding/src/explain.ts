@@ -24,6 +24,11 @@ function whereOf(route: Route, { shards }: LoadedMap): string[] {
       return [`Runs on ${route.at}`];
     case "any":
       return ["Runs on any one shard"];
+    case "computed":
+      return [
+        `Computes on ${route.at ?? "any one shard"}, and then sends each row to its shard, in one transaction`,
+      ];
+    case "filled lines":
     case "everywhere":
       return [`Runs on ${all}, in one transaction`];
     case "steps":

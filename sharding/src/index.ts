@@ -10,6 +10,7 @@ export {
   type Order,
   stepCommit,
 } from "./commit.ts";
+export { type CopyFiller, copyFiller, type Filling } from "./copy/filler.ts";
 export { CopyJoiner } from "./copy/joiner.ts";
 export { type CopySplitter, copySplitter, type Split } from "./copy/splitter.ts";
 export { explainedByShards, explainRows } from "./explain.ts";
@@ -42,8 +43,9 @@ export {
   verdictOf,
 } from "./resolve.ts";
 export { type Route, route } from "./route.ts";
+export { type Cells, ComputedInsert, type Values } from "./texts/computed.ts";
 export { type Deal, dealRows, inOrderOfValues, type Piece } from "./texts/deal.ts";
-export { type Insert, prepareInsert } from "./texts/insert.ts";
+export { defaultSql, type Insert, prepareInsert } from "./texts/insert.ts";
 export { passwordOf, withVerifier } from "./texts/passwords.ts";
 export { type Statement, splitStatements } from "./texts/statements.ts";
 export { deadlockVictims, type Wait } from "./waits.ts";

@@ -19,7 +19,7 @@ export type TableColumn = {
   readonly identity?: "always" | "default";
   /** Its default is the next value of this sequence. */
   readonly sequence?: string;
-  /** The default of a key, in SQL. */
+  /** Its default in SQL: of a key, of an identity column, and in a reference table. */
   readonly expression?: string;
 };
 

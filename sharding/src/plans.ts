@@ -1,6 +1,6 @@
 /** Where a statement runs, as data. A plan depends on the map and the search path, but not on the parameters. */
 import type { KeyHash } from "./key-hash.ts";
-import type { Group, ShardName } from "./map.ts";
+import type { Group, ShardName, TableColumn } from "./map.ts";
 import type { Refusal } from "./refusals.ts";
 
 export type KeyInput = { readonly group: Group } & (
@@ -23,12 +23,29 @@ export type FixedPlan =
   | { readonly kind: "session" }
   /** COPY FROM: each line goes to the shard of this field. The first field is 0. */
   | { readonly kind: "lines"; readonly group: Group; readonly field: number }
+  /** COPY FROM: home first computes these columns, which become the first fields. Without a key all shards get all lines. */
+  | {
+      readonly kind: "filled lines";
+      readonly columns: readonly TableColumn[];
+      readonly key: { readonly group: Group; readonly field: number } | undefined;
+    }
   /** COPY TO of a whole table: the lines of one shard after the other. */
   | { readonly kind: "all lines"; readonly group: Group }
   | { readonly kind: "refused"; readonly refusal: Refusal };
 
+/**
+ * INSERT in two steps. "values": the first one computes the keys of VALUES. "query": it computes whole rows.
+ * `refusal`: what to say if a default can't be computed first.
+ */
+export type Computed = {
+  readonly kind: "computed";
+  readonly form: "values" | "query";
+  readonly refusal: Refusal;
+};
+
 export type ShardPlan =
   | FixedPlan
+  | (Computed & { readonly source: ShardPlan })
   /** Unchanged, if all keys are on one shard, and that is `at` if there is one. */
   | {
       readonly kind: "one";
@@ -60,6 +77,10 @@ export function describePlan(plan: ShardPlan): string {
       return plan.kind;
     case "lines":
       return `lines by field ${plan.field + 1}`;
+    case "filled lines":
+      return `lines filled with ${plan.columns.map(({ name }) => name).join(", ")}`;
+    case "computed":
+      return `${plan.form === "values" ? "keys" : "rows"} from (${describePlan(plan.source)})`;
     case "all lines":
       return "lines of all shards";
     case "refused":

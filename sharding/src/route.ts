@@ -1,10 +1,12 @@
 /** A plan and its parameters give the shards. */
 import { type Hashes, hashesOfParameter, type Parameter } from "./key-values.ts";
 import { type ShardName, shardOf, shardsOf } from "./map.ts";
-import type { FixedPlan, KeyInput, ShardPlan } from "./plans.ts";
+import type { Computed, FixedPlan, KeyInput, ShardPlan } from "./plans.ts";
 
 export type Route =
   | FixedPlan
+  /** `at`: where the first step runs; undefined: on any shard. */
+  | (Computed & { readonly at: ShardName | undefined; readonly nested: boolean })
   | { readonly kind: "each"; readonly shards: readonly ShardName[] }
   /** The shard of each row. */
   | { readonly kind: "rows"; readonly shards: readonly (ShardName | { readonly draw: true })[] };
@@ -63,6 +65,14 @@ export function route(plan: ShardPlan, parameters: readonly Parameter[]): Route 
       return known.length === shards.length
         ? { kind: "rows", shards: known }
         : { kind: "refused", refusal: plan.unknown };
+    }
+    case "computed": {
+      const { source, ...computed } = plan;
+      const first = route(source, parameters);
+      const nested = source.kind === "one" && source.nested === true;
+      return first.kind === "refused"
+        ? first
+        : { ...computed, at: first.kind === "place" ? first.at : undefined, nested };
     }
     default:
       return plan;

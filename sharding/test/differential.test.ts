@@ -155,9 +155,10 @@ t.test("routed statements do what one PostgreSQL does", async (test) => {
     if (where.kind === "refused" && unsound < 20) {
       unsound += Number((await compare(text, maker.focus, { kind: "any" }, random)) === "different");
     }
+    // The gateway makes other statements of a computed INSERT; its own tests compare those.
     const outcome =
-      where.kind === "refused"
-        ? `refused: ${where.refusal.id}`
+      "refusal" in where
+        ? `${where.kind}: ${where.refusal.id}`
         : await compare(text, maker.focus, where, random);
     if (outcome === "different") {
       different.push(`seed ${seed}, $1 = ${maker.focus}, ${describePlan(plan)}: ${text}`);

@@ -11,6 +11,7 @@ import {
 } from "@quorate/sharding";
 import { commandComplete, message, query } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
+import type { Client } from "./client.ts";
 import type { End } from "./context.ts";
 import { unlessDeadlocked } from "./deadlocks.ts";
 import type { Answer, Leg } from "./leg.ts";
@@ -147,6 +148,20 @@ export async function copyIn(
   return splitter === undefined ? answers[0]?.end : totalOf(answers.map(({ end }) => end));
 }
 
+const duringCopy: ReadonlySet<number> = new Set([fe.copyData, fe.copyDone, fe.copyFail, fe.flush, fe.sync]);
+
+/** Such a message ends the session. */
+export function isOutOfPlace(client: Client, [type = 0]: Buffer): boolean {
+  if (duringCopy.has(type)) {
+    return false;
+  }
+  const hex = type.toString(16).toUpperCase().padStart(2, "0");
+  client.fatal(
+    failure({ code: "08P01", message: `unexpected message type 0x${hex} during COPY from stdin` }),
+  );
+  return true;
+}
+
 /** Gives CopyDone or CopyFail, or what is wrong with the data. Undefined: a shard has failed. */
 async function pump(
   reply: Reply,
@@ -161,17 +176,7 @@ async function pump(
       continue;
     }
     const [type = 0] = next;
-    if (
-      type !== fe.copyData &&
-      type !== fe.copyDone &&
-      type !== fe.copyFail &&
-      type !== fe.flush &&
-      type !== fe.sync
-    ) {
-      const hex = type.toString(16).toUpperCase().padStart(2, "0");
-      client.fatal(
-        failure({ code: "08P01", message: `unexpected message type 0x${hex} during COPY from stdin` }),
-      );
+    if (isOutOfPlace(client, next)) {
       return undefined;
     }
     client.drop();

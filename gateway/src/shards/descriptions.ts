@@ -42,7 +42,7 @@ export async function describeQuery(
   let known = fresh ? undefined : descriptions.get(key);
   if (known === undefined) {
     // Temporary tables are at home.
-    const place = plan.kind === "refused" ? legs.home : "at" in plan ? plan.at : undefined;
+    const place = "refusal" in plan ? legs.home : "at" in plan ? plan.at : undefined;
     known = await askDescription(await transactions.visit(place ?? transactions.atHand), text, types);
     if (descriptions.size >= mostDescriptions) {
       descriptions.clear();

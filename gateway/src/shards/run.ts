@@ -14,9 +14,11 @@ import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node } from "libpg-query";
 import { endsTransaction, isCommand, needsBlock, runCommand, runSetConfig } from "./commands.ts";
 import { commit } from "./commit.ts";
+import { runComputed } from "./computed.ts";
 import type { Binding, Context, End, Work } from "./context.ts";
 import { copyIn, copyLines, copyOut } from "./copy.ts";
 import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
+import { copyFilled } from "./filled-copy.ts";
 import { Failure, failure, oidsOf, readValues, unsupported, withFormats } from "./messages.ts";
 import { Reply } from "./reply.ts";
 import { type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
@@ -266,6 +268,10 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
       return runEach(reply, way.shards, routed);
     case "rows":
       return runRows(reply, way.shards, routed);
+    case "computed":
+      return runComputed(reply, way, routed);
+    case "filled lines":
+      return copyFilled(reply, way, routed);
     case "everywhere":
       return runEverywhere(reply, way.changes, routed);
     case "steps":

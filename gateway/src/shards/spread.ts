@@ -92,7 +92,7 @@ export async function runRows(
 }
 
 /** Keys come from home. A function of the user may write there, so it is a part of the transaction. */
-async function draw({ context }: Reply, sql: string, { scope, guards }: Routed): Promise<Row[]> {
+export async function draw({ context }: Reply, sql: string, { scope, guards }: Routed): Promise<Row[]> {
   const { transactions, texts, legs } = context;
   const [statement] = (await texts.statementsOf(sql)) ?? [];
   if (statement !== undefined && !planned(statement, scope).runsCode) {
@@ -103,24 +103,33 @@ async function draw({ context }: Reply, sql: string, { scope, guards }: Routed):
 }
 
 /** The error is about another text than the client's. */
-function withoutPosition(error: unknown): never {
+export function withoutPosition(error: unknown): never {
   throw error instanceof Failure ? error.with({ P: undefined }) : error;
 }
 
-/** Home comes first: its locks put such statements in order. Only home answers the client. */
+export async function lockReferences(reply: Reply, { scope, guards }: Routed): Promise<void> {
+  for (const shard of inOrder(scope.map)) {
+    const leg = await reply.context.transactions.enter(shard, { ...guards, ...everywhere });
+    await reply.run(leg, referenceLock, unheard);
+  }
+}
+
+/**
+ * Home comes first: its locks put such statements in order. Only home answers the client. `request`: in the place of the
+ * client's own, from a caller that has locked the reference tables.
+ */
 export async function runEverywhere(
   reply: Reply,
   changes: "definitions" | "rows",
   routed: Routed,
+  request?: Buffer,
 ): Promise<End> {
   const { transactions, names, legs } = reply.context;
   const { statement } = reply.work;
   const transaction = await transactions.ensure();
   const shards = inOrder(routed.scope.map);
   let guards = { ...routed.guards, ...everywhere };
-  for (const shard of changes === "rows" ? shards : []) {
-    await reply.run(await transactions.enter(shard, guards), referenceLock, unheard);
-  }
+  await (changes === "rows" && request === undefined && lockReferences(reply, routed));
   if (kindOf(statement.node) === "CopyStmt") {
     return copyIn(reply, shards, guards);
   }
@@ -141,7 +150,7 @@ export async function runEverywhere(
   let end: End;
   for (const shard of shards) {
     const leg = await transactions.enter(shard, guards, changes === "definitions");
-    const own = await reply.run(leg, reply.request(false, instead), end && unheard);
+    const own = await reply.run(leg, request ?? reply.request(false, instead), end && unheard);
     end ??= own;
     if (changes === "rows" && tagOf(own) !== tagOf(end)) {
       throw failure({

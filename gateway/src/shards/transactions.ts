@@ -16,7 +16,8 @@ const lockTimeoutMs = 30_000;
 
 const spreadSql =
   "SELECT pg_catalog.current_setting('transaction_isolation'), pg_catalog.current_setting('lock_timeout'), " +
-  "EXTRACT(epoch FROM pg_catalog.now())";
+  "EXTRACT(epoch FROM pg_catalog.now()), pg_catalog.current_setting('transaction_read_only'), " +
+  "pg_catalog.current_setting('quorate.snapshot_per_shard')";
 
 const settingsSql = "SELECT name, value FROM quorate.session_settings()";
 const ofTransaction = new Set(["transaction_isolation", "transaction_read_only", "transaction_deferrable"]);
@@ -110,7 +111,8 @@ export class Transactions {
     if (other !== undefined && transaction.spread?.oneSnapshot === true && !defines) {
       throw unsupported(
         "a REPEATABLE READ or SERIALIZABLE transaction on several shards",
-        "Keep the transaction to one key, or use READ COMMITTED and lock rows with FOR UPDATE.",
+        "Keep the transaction to one key, or use READ COMMITTED and lock rows with FOR UPDATE. " +
+          "For pg_dump and other READ ONLY transactions, set quorate.snapshot_per_shard.",
       );
     }
     const leg = await this.join(transaction, shard, {
@@ -302,10 +304,11 @@ export async function rollBack(leg: Leg): Promise<void> {
 }
 
 async function spreadOf(first: Leg): Promise<Spread> {
-  const [[isolation, timeout, epoch] = []] = await first.ask(spreadSql);
+  const [[isolation, timeout, epoch, readOnly, perShard] = []] = await first.ask(spreadSql);
   const timeoutMs = Math.round(lockTimeoutMs * (1 + Math.random() / 2));
   return {
-    oneSnapshot: isolation === "repeatable read" || isolation === "serializable",
+    oneSnapshot:
+      /^(repeatable read|serializable)$/.test(isolation ?? "") && !(readOnly === "on" && perShard === "on"),
     guards: {
       "quorate.branch": `${epoch} ${randomBytes(8).toString("hex")}`,
       "quorate.now": (epoch ?? "").replace(".", ""), // it has six decimals

@@ -5,7 +5,7 @@ import { type Group, type ShardName, shardOf, shardsOf } from "../map.ts";
 import { as } from "../planner/tree.ts";
 import { type ClientError, errorOf, type RefusedPlan, refused } from "../refusals.ts";
 import type { Statement } from "../texts/statements.ts";
-import { BadCopyData, formatOf, type UnitReader } from "./format.ts";
+import { BadCopyData, type CopyFormat, formatOf, type UnitReader } from "./format.ts";
 import { LineReader } from "./lines.ts";
 import { TupleReader } from "./tuples.ts";
 
@@ -18,7 +18,7 @@ type Placer = (key: Uint8Array | undefined) => ShardName | undefined;
 /** A row is held until it is complete. */
 export const longestRowBytes = 64 * 1024 * 1024;
 
-const tooLong: ClientError = {
+export const tooLong: ClientError = {
   code: "54000",
   message: "a row of COPY into a sharded table is longer than 64 MB",
   hint: "Look for a quote that isn't closed. Use INSERT for such a row.",
@@ -50,7 +50,7 @@ function placerOf(group: Group, binary: boolean, isUtf8: boolean): Placer {
   };
 }
 
-function joined(parts: readonly Uint8Array[]): Uint8Array {
+export function joined(parts: readonly Uint8Array[]): Uint8Array {
   const all = new Uint8Array(parts.reduce((sum, { length }) => sum + length, 0));
   let at = 0;
   for (const part of parts) {
@@ -146,6 +146,20 @@ export class CopySplitter {
 const keepsAscii =
   /^(utf8|unicode|sqlascii|latin\d+|iso8859\d+|win(dows)?(125\d|866|874)|koi8[ru]?|euc[a-z0-9]+)$/;
 
+/** Binary texts are always in the client's encoding. */
+const encodingOf = ({ kind, encoding }: CopyFormat, clientEncoding: string): string =>
+  kind === "binary" ? clientEncoding : (encoding ?? clientEncoding);
+
+const plainName = (encoding: string): string => encoding.toLowerCase().replace(/[^a-z0-9]/g, "");
+
+export function whyUnreadable(format: CopyFormat, clientEncoding: string): RefusedPlan | undefined {
+  const encoding = encodingOf(format, clientEncoding);
+  if (format.kind !== "binary" && !keepsAscii.test(plainName(encoding))) {
+    return refused("unsupported", `COPY in the encoding ${encoding}`);
+  }
+  return format.hasRejectLimit ? refused("unsupported", "REJECT_LIMIT") : undefined;
+}
+
 /** For a statement whose plan is "lines". */
 export function copySplitter(
   { node }: Statement,
@@ -154,14 +168,10 @@ export function copySplitter(
 ): CopySplitter | RefusedPlan {
   const format = formatOf(node);
   const binary = format.kind === "binary";
-  // Binary texts are always in the client's encoding.
-  const named = binary ? clientEncoding : (format.encoding ?? clientEncoding);
-  const encoding = named.toLowerCase().replace(/[^a-z0-9]/g, "");
-  if (!binary && !keepsAscii.test(encoding)) {
-    return refused("unsupported", `COPY in the encoding ${named}`);
-  }
-  if (format.hasRejectLimit) {
-    return refused("unsupported", "REJECT_LIMIT");
+  const encoding = plainName(encodingOf(format, clientEncoding));
+  const refusal = whyUnreadable(format, clientEncoding);
+  if (refusal !== undefined) {
+    return refusal;
   }
   return new CopySplitter(
     as(node, "CopyStmt")?.relation?.relname ?? "",

@@ -1,7 +1,9 @@
 /** Statements that aren't queries: definitions, maintenance, COPY of a table, and those about the session. */
 import type { CopyStmt, Node, RangeVar, ViewStmt } from "libpg-query";
+import type { TableColumn } from "../map.ts";
 import type { ShardPlan } from "../plans.ts";
 import { refused } from "../refusals.ts";
+import { onlyDefines } from "./blocks.ts";
 import { readExpressions } from "./expressions.ts";
 import { Needs, type Setting } from "./needs.ts";
 import { readQuery } from "./queries.ts";
@@ -124,6 +126,9 @@ export function planCopy(
   // With the option DEFAULT, any field may stand for its column's default.
   const given =
     options?.some((option) => as(option, "DefElem")?.defname === "default") === true ? [] : listed;
+  const leftOut = stored?.filter((column) => !given?.includes(column.name)) ?? [];
+  const canFill = (columns: readonly TableColumn[]): boolean =>
+    given === listed && columns.every(({ type }) => type === "integer" || type === "uuid");
   switch (relation?.kind) {
     case undefined:
       return { kind: "place", at: map.home };
@@ -133,24 +138,34 @@ export function planCopy(
       return is_from === true ? refused("through_view", name) : { kind: "place", at: map.home };
     case "reference": {
       readExpressions(needs, whereClause, { items: [], searchPath });
-      const draws = relation.columns.some(
-        (column) => column.default === "volatile" && !given?.includes(column.name),
-      );
-      const varies = draws || needs.traits.has("varies");
-      return is_from !== true
-        ? { kind: "any" }
-        : varies
-          ? refused("reference_differs", name)
-          : { kind: "everywhere", changes: "rows" };
+      const columns = leftOut.filter((column) => column.default === "volatile");
+      if (is_from !== true) {
+        return { kind: "any" };
+      }
+      if (needs.traits.has("varies") || (columns.length > 0 && !canFill(columns))) {
+        return refused("reference_differs", name);
+      }
+      return columns.length > 0
+        ? { kind: "filled lines", columns, key: undefined }
+        : { kind: "everywhere", changes: "rows" };
     }
     case "sharded": {
       const { group } = relation;
-      const field = given?.indexOf(relation.key) ?? -1;
-      return is_from !== true
-        ? { kind: "all lines", group }
-        : field < 0
-          ? refused("key_unknown", name)
-          : { kind: "lines", group, field };
+      if (is_from !== true) {
+        return { kind: "all lines", group };
+      }
+      // A shard draws the values of other serial columns from its blocks.
+      const wanted = leftOut.filter((column) =>
+        column.name === relation.key ? column.default : column.identity,
+      );
+      const columns = canFill(wanted) ? wanted : [];
+      const field = [...columns.map((column) => column.name), ...(given ?? [])].indexOf(relation.key);
+      if (field < 0) {
+        return refused("key_unknown", name);
+      }
+      return columns.length > 0
+        ? { kind: "filled lines", columns, key: { group, field } }
+        : { kind: "lines", group, field };
     }
     default:
       return relation satisfies never;
@@ -175,6 +190,10 @@ export function planCommand(node: Node, setting: Setting): ShardPlan {
   }
   if (ofSession.has(tag)) {
     return { kind: "session" };
+  }
+  const block = as(node, "DoStmt");
+  if (block !== undefined && onlyDefines(block, setting)) {
+    return { kind: "everywhere", changes: "definitions" };
   }
   if (atHome.has(tag)) {
     return { kind: "place", at: setting.map.home };

@@ -3,6 +3,7 @@ import type { IntoClause, Node, SelectStmt } from "libpg-query";
 import type { ShardPlan } from "../plans.ts";
 import { refused } from "../refusals.ts";
 import { becomesTemporary, planCommand, planCopy } from "./commands.ts";
+import { orComputed } from "./computed.ts";
 import { readExpressions } from "./expressions.ts";
 import { Needs, Refused, type Setting } from "./needs.ts";
 import { planOf } from "./places.ts";
@@ -13,6 +14,12 @@ import { readWrite } from "./writes.ts";
 /** In a set operation, INTO stands in the first SELECT. */
 const intoOf = (query: SelectStmt | undefined): IntoClause | undefined =>
   query && (query.intoClause ?? intoOf(query.larg));
+
+/** pg_dump sets a setting only if the server has it. Every shard has the same ones. */
+function readsOnlySettings({ fromClause = [] }: SelectStmt): boolean {
+  const { schemaname = "pg_catalog", relname } = as(fromClause[0], "RangeVar") ?? {};
+  return fromClause.length === 1 && schemaname === "pg_catalog" && relname === "pg_settings";
+}
 
 function planWith(needs: Needs, node: Node): ShardPlan {
   const { setting } = needs;
@@ -39,6 +46,9 @@ function planWith(needs: Needs, node: Node): ShardPlan {
   const call = as(node, "CallStmt");
   if (query !== undefined) {
     readQuery(needs, query, scope);
+    if (needs.traits.has("sets") && readsOnlySettings(query)) {
+      return planWith(new Needs(setting), { SelectStmt: { ...query, fromClause: [] } });
+    }
   } else if (call !== undefined) {
     readExpressions(needs, { FuncCall: call.funccall }, scope);
     if (!needs.traits.has("declared code")) {
@@ -55,7 +65,9 @@ function planWith(needs: Needs, node: Node): ShardPlan {
 /** S5: a plan gives the answer of one PostgreSQL that has all rows, or it is a refusal. */
 export function planStatement(statement: Node, setting: Setting): ShardPlan {
   try {
-    return planWith(new Needs(setting), statement);
+    const plan = (node: Node): ShardPlan => planWith(new Needs(setting), node);
+    const insert = as(statement, "InsertStmt");
+    return insert === undefined ? plan(statement) : orComputed(plan(statement), insert, setting, plan);
   } catch (error) {
     if (error instanceof Refused) {
       return { kind: "refused", refusal: error.refusal };

@@ -90,7 +90,7 @@ function readReturning(needs: Needs, clause: ReturningClause | undefined, scope:
   return shapeOf(needs, outputsOf(needs, clause?.exprs, scope));
 }
 
-const isDefault = (node: Node | undefined): boolean =>
+export const isDefault = (node: Node | undefined): boolean =>
   node === undefined || as(node, "SetToDefault") !== undefined;
 
 function noteDefault(needs: Needs, { relation }: Target, name: string | undefined): void {
@@ -156,7 +156,7 @@ function newRows(needs: Needs, { sharded, name }: Target, keys: readonly RowKey[
 }
 
 /** Undefined: it is a query. */
-function rowsOf({ selectStmt }: InsertStmt): Node[][] | undefined {
+export function rowsOf({ selectStmt }: InsertStmt): Node[][] | undefined {
   const { valuesLists, withClause, sortClause, limitCount, limitOffset } = as(selectStmt, "SelectStmt") ?? {};
   const plain = (withClause ?? sortClause ?? limitCount ?? limitOffset) === undefined;
   return selectStmt === undefined ? [[]] : plain ? valuesLists?.map(itemsOf) : undefined;

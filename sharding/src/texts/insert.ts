@@ -4,6 +4,7 @@ import type { KeyType } from "../key-hash.ts";
 import type { Group, ShardedTable, TableColumn } from "../map.ts";
 import { Needs, type Setting } from "../planner/needs.ts";
 import { as, itemsOf } from "../planner/tree.ts";
+import { isDefault } from "../planner/writes.ts";
 import { type RefusedPlan, refused } from "../refusals.ts";
 import type { Statement } from "./statements.ts";
 import { behind, quotedName, quotedText, type Token, tokensOf } from "./tokens.ts";
@@ -30,24 +31,30 @@ export const sqlTypes = {
 
 const drawn = { drawn: true } as const;
 
-/** Positions of tokens. Each is the first one behind what it names, whether the statement has that or not. */
-type Layout = { readonly table: number; readonly columns: number; readonly override: number };
+/** Positions of tokens. Except for INTO, each is the first one behind what it names, whether the statement has that or not. */
+type Layout = {
+  readonly into: number;
+  readonly table: number;
+  readonly columns: number;
+  readonly override: number;
+};
 
-function layoutOf(tokens: readonly Token[], { relation, cols, override }: InsertStmt): Layout {
+export function layoutOf(tokens: readonly Token[], { relation, cols, override }: InsertStmt): Layout {
   let at = 0;
   while (at < tokens.length && tokens[at]?.value !== "into") {
     at = behind(tokens, at);
   }
+  const into = at;
   do {
     at += 2;
   } while (tokens[at]?.value === ".");
   const table = relation?.alias === undefined ? at : at + 2;
   const columns = cols === undefined ? table : behind(tokens, table);
-  return { table, columns, override: override === "OVERRIDING_NOT_SET" ? columns : columns + 3 };
+  return { into, table, columns, override: override === "OVERRIDING_NOT_SET" ? columns : columns + 3 };
 }
 
 /** The opening parenthesis of each row. */
-function rowStarts(tokens: readonly Token[], from: number): number[] {
+export function rowStarts(tokens: readonly Token[], from: number): number[] {
   let at = from;
   while (tokens[at]?.value === "(") {
     at++;
@@ -85,14 +92,14 @@ function spanOf(tokens: readonly Token[], row: number, position: number): [numbe
   return [start, end];
 }
 
-function drawSql({ sequence, expression }: TableColumn, { type }: Group, count: number): string | undefined {
-  const value = expression ?? (sequence && `pg_catalog.nextval(${quotedText(sequence)})`);
+export const defaultSql = ({ sequence, expression }: TableColumn): string | undefined =>
+  expression ?? (sequence && `pg_catalog.nextval(${quotedText(sequence)})`);
+
+function drawSql(column: TableColumn, { type }: Group, count: number): string | undefined {
+  const value = defaultSql(column);
   const rows = `pg_catalog.generate_series(1, ${count})`;
   return value && `SELECT (${value})::${sqlTypes[type].name}::pg_catalog.text FROM ${rows}`;
 }
-
-const isDefault = (node: Node | undefined): boolean =>
-  node === undefined || as(node, "SetToDefault") !== undefined;
 
 /** Errors that a piece alone, or a piece with OVERRIDING, wouldn't get. */
 function isFaulty(

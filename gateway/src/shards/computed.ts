@@ -1,0 +1,196 @@
+/** An INSERT in two steps: one shard computes its rows or their keys, and then each shard gets its own rows. */
+import {
+  type Cells,
+  ComputedInsert,
+  type Deal,
+  errorOf,
+  inOrderOfValues,
+  type Parameter,
+  type Route,
+  type Values,
+} from "@quorate/sharding";
+import { syncBytes } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import { readRow } from "@quorate/wire/data-row.ts";
+import type { End } from "./context.ts";
+import { inOrder, totalOf } from "./copy.ts";
+import { askDescription } from "./descriptions.ts";
+import type { Leg, Row } from "./leg.ts";
+import {
+  bind,
+  describe,
+  execute,
+  Fields,
+  failure,
+  noTypes,
+  parse,
+  typesOf,
+  unsupported,
+  valuesOf,
+} from "./messages.ts";
+import type { Reply } from "./reply.ts";
+import { draw, lockReferences, type Routed, runEverywhere, withoutPosition } from "./spread.ts";
+import { as, planned } from "./statements.ts";
+import { guardsFor } from "./transactions.ts";
+
+type Computed = Extract<Route, { kind: "computed" }>;
+type Found = {
+  readonly count: number;
+  readonly cells: readonly Cells[];
+  readonly keys: readonly (string | null)[];
+};
+
+/** The gateway holds all rows, because each shard must get its own in one statement. */
+const [mostRows, mostBytes] = [1_000_000, 32 * 1024 * 1024];
+
+const tooMany = failure({
+  code: "54000",
+  message: "an INSERT can move at most 1,000,000 rows or 32 MB between shards",
+  hint: "Insert the rows in several statements, or use COPY.",
+});
+
+/** True if every value is read back from its text as it was. */
+const exactSql =
+  "pg_catalog.current_setting('extra_float_digits')::pg_catalog.int4 OPERATOR(pg_catalog.>) 0 AND " +
+  "pg_catalog.starts_with(pg_catalog.current_setting('DateStyle'), 'ISO') AND pg_catalog.current_setting('array_nulls')::pg_catalog.bool";
+
+const inexact = unsupported(
+  "moving values between shards with these settings",
+  "Set DateStyle to ISO, extra_float_digits to 1, and array_nulls to on.",
+);
+
+const request = (
+  text: string,
+  parameters: readonly Parameter[],
+  results: readonly number[],
+  describes: boolean,
+) =>
+  Buffer.concat([
+    parse(text, typesOf(parameters)),
+    bind("", valuesOf(parameters, results)),
+    ...(describes ? [describe("P", "")] : []),
+    execute("", 0),
+    syncBytes,
+  ]);
+
+async function fetch(reply: Reply, leg: Leg, sql: string, { values }: Routed): Promise<Row[]> {
+  const rows: Row[] = [];
+  let bytes = 0;
+  const hear = (message: Buffer): void => {
+    if (message[0] === be.notice) {
+      reply.hear(message);
+    } else if (message[0] === be.dataRow) {
+      bytes += message.length;
+      void (bytes <= mostBytes && rows.push(readRow(message, 0)));
+    }
+  };
+  await reply.run(leg, request(`${sql} LIMIT ${mostRows + 1}`, values?.parameters ?? [], [], false), hear);
+  if (bytes > mostBytes || rows.length > mostRows) {
+    throw tooMany;
+  }
+  return rows;
+}
+
+async function fromValues(reply: Reply, insert: ComputedInsert, leg: Leg, routed: Routed): Promise<Found> {
+  const { count, cells } = insert.written();
+  const sql = insert.keysQuery(cells);
+  const rows = sql === undefined ? [] : await fetch(reply, leg, sql, routed);
+  return { count, cells, keys: rows.map(([key]) => key ?? null) };
+}
+
+async function fromQuery(reply: Reply, insert: ComputedInsert, leg: Leg, routed: Routed): Promise<Found> {
+  const description = await askDescription(leg, insert.query(), typesOf(routed.values?.parameters ?? []));
+  const fields = new Fields(description.rows);
+  const names = Array.from({ length: description.rows[0] === be.rowDescription ? fields.count() : 0 }, () => {
+    fields.text();
+    return `pg_catalog.format_type(${fields.take(18).readUInt32BE(6)}, -1)`;
+  });
+  const [[exact, ...types] = []] = await leg.ask(`SELECT ${[exactSql, ...names].join(", ")}`);
+  if (exact !== "t") {
+    throw inexact;
+  }
+  const rows = await fetch(reply, leg, insert.query(types.length), routed);
+  return { count: rows.length, cells: insert.cellsOf(types.map(String), rows), keys: [] };
+}
+
+async function drawValues(reply: Reply, expression: string, count: number, routed: Routed): Promise<Values> {
+  const values = `SELECT ${expression} AS value FROM pg_catalog.generate_series(1, ${count}) OFFSET 0`;
+  const type = "pg_catalog.format_type(pg_catalog.pg_typeof(value), -1)";
+  const rows = await draw(
+    reply,
+    `SELECT value, ${type}, (SELECT ${exactSql}) FROM (${values}) drawn`,
+    routed,
+  );
+  const [, name, exact] = rows[0] ?? [];
+  if (exact !== "t" && !/^(smallint|integer|bigint|uuid|text)$/.test(name ?? "")) {
+    throw inexact;
+  }
+  return { type: name ?? "", values: rows.map(([value]) => value ?? null) };
+}
+
+export async function runComputed(reply: Reply, way: Computed, routed: Routed): Promise<End> {
+  const { transactions, legs } = reply.context;
+  const { statement, binding, text } = reply.work;
+  const insert = new ComputedInsert(statement, routed.scope);
+  const transaction = await transactions.ensure();
+  await (insert.table.kind === "reference" && lockReferences(reply, routed));
+  const leg = await transactions.enter(
+    way.at ?? transactions.atHand,
+    guardsFor(routed.scope.map.version, way.nested),
+  );
+  // What is wrong with the statement as a whole might be right in its parts. Bind has described it already.
+  await (binding === undefined && askDescription(leg, text, noTypes));
+  try {
+    const { count, cells, keys } = await (way.form === "values" ? fromValues : fromQuery)(
+      reply,
+      insert,
+      leg,
+      routed,
+    );
+    if (planned(statement, routed.scope).runsCode) {
+      transaction.ranCode(leg);
+    }
+    const draws = insert.draws(cells, count);
+    if (draws === undefined) {
+      throw failure(errorOf(way.refusal));
+    }
+    const drawn = new Map<string, Values>();
+    for (const { name, expression, count: wanted } of draws) {
+      drawn.set(name, await drawValues(reply, expression, wanted, routed));
+    }
+    const deal = insert.deal(
+      insert.filled(cells, drawn, keys),
+      count,
+      legs.home,
+      routed.values?.parameters ?? [],
+    );
+    return await runDeal(reply, deal, insert.table.kind === "reference", routed);
+  } catch (error) {
+    return withoutPosition(error);
+  }
+}
+
+async function runDeal(reply: Reply, deal: Deal, onAll: boolean, routed: Routed): Promise<End> {
+  const { statement, binding } = reply.work;
+  const describes = binding?.describes ?? as(statement.node, "InsertStmt")?.returningClause !== undefined;
+  const requests = deal.pieces.map(({ text, parameters }) =>
+    request(text, parameters, routed.values?.results ?? [], describes),
+  );
+  if (onAll) {
+    return runEverywhere(reply, "rows", routed, requests[0]);
+  }
+  const shards = deal.pieces.map(({ shard }) => shard);
+  const returned = shards.map((): Buffer[] => []);
+  const ends: End[] = [];
+  for (const shard of inOrder(routed.scope.map, shards)) {
+    const at = shards.indexOf(shard);
+    const hear = (message: Buffer) =>
+      void (message[0] === be.dataRow ? returned[at]?.push(message) : reply.hear(message));
+    const leg = await reply.context.transactions.enter(shard, routed.guards);
+    ends.push(await reply.run(leg, requests[at] as Buffer, hear));
+  }
+  for (const row of inOrderOfValues(deal, returned)) {
+    reply.hear(row);
+  }
+  return totalOf(ends);
+}

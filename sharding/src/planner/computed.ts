@@ -1,0 +1,127 @@
+/**
+ * An INSERT that can't run as it is written: its keys are computed, its query is on another shard than its table, or each
+ * copy of a reference table would compute other values. One shard computes first, and the others get its values.
+ */
+import type { FuncCall, InsertStmt, Node } from "libpg-query";
+import type { Relation } from "../map.ts";
+import type { ShardPlan } from "../plans.ts";
+import type { Refusal } from "../refusals.ts";
+import { Needs, type Setting } from "./needs.ts";
+import { as, isStar, namesOf, walk } from "./tree.ts";
+import { isDefault, rowsOf } from "./writes.ts";
+
+type Planner = (node: Node) => ShardPlan;
+
+const nothing: Node = { A_Const: { isnull: true } };
+
+const builtInSets =
+  /^(generate_(series|subscripts)|unnest|regexp_(matches|split_to_table)|string_to_table|jsonb?_(array_elements|each|object_keys|populate_recordset)(_text)?|jsonb_path_query(_tz)?)$/;
+
+/** A single row of VALUES may become several. The map doesn't say which of the user's functions return sets. */
+function mayMultiply(rows: readonly Node[][] | undefined, setting: Setting): boolean {
+  let found = false;
+  walk(rows?.length === 1 ? rows : [], (field, value) => {
+    const names = field === "FuncCall" ? namesOf((value as FuncCall).funcname) : undefined;
+    found ||=
+      names !== undefined &&
+      (builtInSets.test(names.at(-1) ?? "") ||
+        new Needs(setting).routines(names, setting.searchPath).some(({ schema }) => schema !== "pg_catalog"));
+    return true;
+  });
+  return found;
+}
+
+/** Whether the table's shards can run the statement with these rows, which have a value for each column. */
+function restFits(insert: InsertStmt, table: Relation, rows: Node[][], plan: Planner): boolean {
+  const { cols: _, withClause: __, ...own } = insert;
+  const valuesLists = rows.map((items) => ({ List: { items } }));
+  const rest = plan({ InsertStmt: { ...own, selectStmt: { SelectStmt: { valuesLists } } } });
+  if (table.kind === "sharded") {
+    return rest.kind === "one" && rest.otherwise.kind === "rows";
+  }
+  return rest.kind === (table.kind === "reference" ? "everywhere" : "place");
+}
+
+function hasSubquery(trees: unknown): boolean {
+  let found = false;
+  walk(trees, (field) => {
+    found ||= field === "SelectStmt";
+    return true;
+  });
+  return found;
+}
+
+const selectOf = (values: readonly (Node | undefined)[]): Node => ({
+  SelectStmt: {
+    targetList: values.flatMap((val) =>
+      val === undefined || isDefault(val) ? [] : [{ ResTarget: { val } }],
+    ),
+  },
+});
+
+function computed(
+  insert: InsertStmt,
+  refusal: Refusal,
+  setting: Setting,
+  plan: Planner,
+): ShardPlan | undefined {
+  const table = new Needs(setting).relation(insert.relation ?? {}, setting.searchPath)?.relation;
+  const { cols, withClause, onConflictClause, returningClause } = insert;
+  const rows = rowsOf(insert);
+  const isPlain =
+    insert.override !== "OVERRIDING_USER_VALUE" &&
+    !cols?.some((node) => as(node, "ResTarget")?.indirection !== undefined) &&
+    !rows?.some((row) => row.some(isStar)) &&
+    !withClause?.ctes?.some(
+      (node) => as(as(node, "CommonTableExpr")?.ctequery, "SelectStmt") === undefined,
+    ) &&
+    !(withClause !== undefined && hasSubquery([onConflictClause, returningClause]));
+  if (table === undefined || table.kind === "view" || !isPlain) {
+    return undefined;
+  }
+  const from = (form: "values" | "query", query: Node): ShardPlan | undefined => {
+    const fromClause = [{ RangeSubselect: { subquery: query } }];
+    const source = plan({ SelectStmt: { fromClause, ...(withClause && { withClause }) } });
+    return /^(any|place|one)$/.test(source.kind) ? { kind: "computed", form, source, refusal } : undefined;
+  };
+  if (
+    rows !== undefined &&
+    table.kind !== "single" &&
+    withClause === undefined &&
+    !mayMultiply(rows, setting)
+  ) {
+    const names = (cols ?? []).map((node) => as(node, "ResTarget")?.name);
+    const valueIn = (row: readonly Node[], at: number) =>
+      row[cols === undefined ? at : names.indexOf(table.columns[at]?.name)];
+    const key = table.columns.findIndex(({ name }) => table.kind === "sharded" && name === table.key);
+    const others = rows.map((row) =>
+      table.columns.map((_, at) =>
+        at === key || isDefault(valueIn(row, at)) ? nothing : (valueIn(row, at) as Node),
+      ),
+    );
+    if (restFits(insert, table, others, plan)) {
+      return from("values", selectOf(key < 0 ? [] : rows.map((row) => valueIn(row, key))));
+    }
+  }
+  if ((rows?.length ?? 1) > 1 || !restFits(insert, table, [table.columns.map(() => nothing)], plan)) {
+    return undefined;
+  }
+  return from("query", rows === undefined ? (insert.selectStmt as Node) : selectOf(rows[0] ?? []));
+}
+
+/** `first`: the plan of the statement as it is written. `plan` plans the parts. */
+export function orComputed(first: ShardPlan, insert: InsertStmt, setting: Setting, plan: Planner): ShardPlan {
+  switch (first.kind) {
+    case "one":
+      return { ...first, otherwise: orComputed(first.otherwise, insert, setting, plan) };
+    case "refused":
+      return computed(insert, first.refusal, setting, plan) ?? first;
+    case "rows":
+      // One key would be drawn for all rows.
+      return first.keys[0] === "default" && mayMultiply(rowsOf(insert), setting)
+        ? orComputed({ kind: "refused", refusal: first.unknown }, insert, setting, plan)
+        : first;
+    default:
+      return first;
+  }
+}

@@ -1,0 +1,289 @@
+/** The texts for an INSERT whose plan is "computed". Values travel between shards as text, with the name of their type. */
+import type { InsertStmt, Node } from "libpg-query";
+import { hashOfText, type Parameter } from "../key-values.ts";
+import { type Relation, type ShardName, shardOf, type TableColumn } from "../map.ts";
+import { Needs, type Setting } from "../planner/needs.ts";
+import { as, isStar } from "../planner/tree.ts";
+import { isDefault, rowsOf } from "../planner/writes.ts";
+import type { Deal } from "./deal.ts";
+import { defaultSql, layoutOf, rowStarts, sqlTypes } from "./insert.ts";
+import type { Statement } from "./statements.ts";
+import { behind, quotedName, quotedText, type Token, tokensOf } from "./tokens.ts";
+
+export type Values = { readonly type: string; readonly values: readonly (string | null)[] };
+
+/** What each row has in one column. */
+export type Cells = { readonly name: string } & (
+  | ({ readonly kind: "computed" } & Values)
+  /** A string or NULL. It has no type before it meets its column. */
+  | { readonly kind: "literal"; readonly sql: string }
+  /** Of VALUES. Undefined: DEFAULT. */
+  | { readonly kind: "written"; readonly sql: readonly (string | undefined)[] }
+);
+
+export type Draw = { readonly name: string; readonly count: number; readonly expression: string };
+
+const textArrayOid = 1009;
+const encoder = new TextEncoder();
+
+/** Where ON CONFLICT or RETURNING begins. Both words may also be names. */
+function tailOf(tokens: readonly Token[], from: number, insert: InsertStmt): number {
+  const outer: number[] = [];
+  for (let at = from; at < tokens.length; at = behind(tokens, at)) {
+    outer.push(at);
+  }
+  const word = (at: number): string => tokens[at]?.value ?? "";
+  const isClause = (at: number): boolean =>
+    insert.onConflictClause === undefined
+      ? insert.returningClause !== undefined && word(at) === "returning"
+      : word(at) === "on" && word(at + 1) === "conflict";
+  return outer.findLast((at) => isClause(at) && !/^(as|\.)$/.test(word(at - 1))) ?? tokens.length;
+}
+
+function literalOf(node: Node | undefined): string | undefined {
+  const { isnull, sval } = as(node, "A_Const") ?? {};
+  return isnull === true ? "NULL" : sval && quotedText(sval.sval ?? "");
+}
+
+const typed = (value: string | null | undefined, type: string): string =>
+  `${typeof value === "string" ? quotedText(value) : "NULL"}::${type}`;
+
+const arrayOf = (values: readonly (string | null | undefined)[]): Parameter => {
+  const elements = values.map((each) =>
+    typeof each === "string" ? `"${each.replace(/["\\]/g, "\\$&")}"` : "NULL",
+  );
+  return { typeOid: textArrayOid, binary: false, bytes: encoder.encode(`{${elements.join(",")}}`) };
+};
+
+export class ComputedInsert {
+  readonly table: Relation;
+  readonly #insert: InsertStmt;
+  readonly #text: string;
+  readonly #tokens: readonly Token[];
+  /** Positions of tokens: INSERT, and the first ones behind the table, of the rows, and behind the rows. */
+  readonly #at: {
+    readonly verb: number;
+    readonly table: number;
+    readonly rows: number;
+    readonly tail: number;
+  };
+
+  constructor({ text, node }: Statement, setting: Setting) {
+    const insert = as(node, "InsertStmt") ?? {};
+    const tokens = tokensOf(text);
+    const { into, table, override } = layoutOf(tokens, insert);
+    this.table = new Needs(setting).relation(insert.relation ?? {}, setting.searchPath)?.relation as Relation;
+    this.#insert = insert;
+    this.#text = text;
+    this.#tokens = tokens;
+    this.#at = { verb: into - 1, table, rows: override, tail: tailOf(tokens, override, insert) };
+  }
+
+  #slice(from: number, to: number): string {
+    return from < to ? this.#text.slice(this.#tokens[from]?.start, this.#tokens[to - 1]?.end) : "";
+  }
+
+  get #names(): string[] {
+    const listed = this.#insert.cols?.map((node) => as(node, "ResTarget")?.name ?? "");
+    return listed ?? this.table.columns.map(({ name }) => name);
+  }
+
+  /** A key travels in the type that is hashed. */
+  #keyType(name: string | undefined): string | undefined {
+    const { table } = this;
+    return table.kind === "sharded" && table.key === name ? sqlTypes[table.group.type].name : undefined;
+  }
+
+  /** The columns of VALUES, and how many rows it has. */
+  written(): { readonly count: number; readonly cells: (Cells & { readonly kind: "written" })[] } {
+    const tokens = this.#tokens;
+    const starts = this.#insert.selectStmt === undefined ? [] : rowStarts(tokens, this.#at.rows);
+    const rows = starts.map((start) => {
+      const row: (string | undefined)[] = [];
+      for (let [from, at] = [start + 1, start + 1]; tokens[from - 1]?.value !== ")"; ) {
+        if (tokens[at]?.value === "," || tokens[at]?.value === ")") {
+          row.push(this.#slice(from, at));
+          from = ++at;
+        } else {
+          at = behind(tokens, at);
+        }
+      }
+      return row;
+    });
+    const nodes = rowsOf(this.#insert) ?? [];
+    const cells = this.#names.slice(0, rows[0]?.length ?? 0).map((name, at) => ({
+      kind: "written" as const,
+      name,
+      sql: rows.map((row, number) => (isDefault(nodes[number]?.[at]) ? undefined : row[at])),
+    }));
+    return { count: nodes.length, cells };
+  }
+
+  /** For the form "values": a query for the keys that are written, in their order. */
+  keysQuery(cells: readonly Cells[]): string | undefined {
+    const key = cells.find(({ name }) => this.#keyType(name) !== undefined);
+    const given = key?.kind === "written" ? key.sql.filter((sql) => sql !== undefined) : [];
+    const rows = given.map((sql) => `((${sql})::${this.#keyType(key?.name)})`);
+    return rows.length === 0 ? undefined : `VALUES ${rows.join(", ")}`;
+  }
+
+  /** For the form "query": its text, its expressions as far as they are known, and the columns that it fills. */
+  get #source(): { sql: string; nodes: (Node | undefined)[]; names: string[] } {
+    const [row] = rowsOf(this.#insert) ?? [];
+    if (row === undefined) {
+      const targets = as(this.#insert.selectStmt, "SelectStmt")?.targetList ?? [];
+      const nodes = targets.map((node) => as(node, "ResTarget")?.val);
+      return { sql: this.#slice(this.#at.rows, this.#at.tail), nodes, names: this.#names };
+    }
+    const given = this.written().cells.filter(({ sql }) => sql[0] !== undefined);
+    return {
+      sql: `SELECT ${given.map(({ sql }) => sql[0]).join(", ")}`,
+      nodes: row.filter((node) => !isDefault(node)),
+      names: given.map(({ name }) => name),
+    };
+  }
+
+  /** `width`: how many columns it has. Without that it can only be described. */
+  query(width?: number): string {
+    const { sql, names } = this.#source;
+    const aliases = Array.from({ length: width ?? 0 }, (_, at) => `c${at}`);
+    const list = aliases.map((alias, at) => [alias, this.#keyType(names[at]) ?? []].flat().join("::"));
+    const prefix = this.#slice(0, this.#at.verb);
+    return list.length === 0
+      ? `${prefix} SELECT * FROM (${sql}) source`
+      : `${prefix} SELECT ${list.join(", ")} FROM (${sql}) source (${aliases.join(", ")})`;
+  }
+
+  /** `types`: of the query's columns, as it was described. */
+  cellsOf(types: readonly string[], rows: readonly (readonly (string | null)[])[]): Cells[] {
+    const { nodes, names } = this.#source;
+    const [first, last] = [nodes.findIndex(isStar), nodes.findLastIndex(isStar)];
+    return types.map((type, at) => {
+      const name = names[at] ?? "";
+      const fromEnd = at + nodes.length - types.length;
+      const sql = literalOf(
+        first < 0 || at < first ? nodes[at] : fromEnd > last ? nodes[fromEnd] : undefined,
+      );
+      return sql === undefined || this.#keyType(name) !== undefined
+        ? {
+            kind: "computed",
+            name,
+            type: this.#keyType(name) ?? type,
+            values: rows.map((row) => row[at] ?? null),
+          }
+        : { kind: "literal", name, sql };
+    });
+  }
+
+  /**
+   * The defaults that home must compute. Also serial columns beside the key: clients rely on their values to rise with
+   * the rows of one statement. Undefined: the map lacks one of them.
+   */
+  draws(cells: readonly Cells[], rows: number): Draw[] | undefined {
+    const isDrawn = (column: TableColumn): boolean =>
+      this.table.kind === "reference"
+        ? column.default === "volatile"
+        : this.table.kind === "sharded" &&
+          (column.sequence !== undefined || (column.name === this.table.key && column.default !== undefined));
+    const draws: Draw[] = [];
+    for (const column of this.table.columns.filter(isDrawn)) {
+      const { name } = column;
+      const own = cells.find((each) => each.name === name);
+      const count =
+        own === undefined ? rows : own.kind === "written" ? own.sql.filter((sql) => !sql).length : 0;
+      const [sql, type] = [defaultSql(column), this.#keyType(name)];
+      if (count > 0 && sql === undefined) {
+        return undefined;
+      }
+      if (count > 0) {
+        draws.push({ name, count, expression: type === undefined ? `(${sql})` : `(${sql})::${type}` });
+      }
+    }
+    return draws;
+  }
+
+  /** A reference table has one piece, which is for all shards. Without rows one shard still runs the statement. */
+  deal(cells: readonly Cells[], count: number, home: ShardName, parameters: readonly Parameter[]): Deal {
+    const { table } = this;
+    const key = cells.find(({ name }) => this.#keyType(name) !== undefined);
+    const shardFor = (row: number): ShardName => {
+      if (table.kind !== "sharded") {
+        return table.kind === "single" ? table.place : home;
+      }
+      // Every shard refuses a NULL.
+      const value = key?.kind === "computed" ? key.values[row] : undefined;
+      return shardOf(table.group, (typeof value === "string" ? hashOfText(table.group.type, value) : 0) ?? 0);
+    };
+    const dealt = new Map<ShardName, number[]>(count === 0 ? [[shardFor(0), []]] : []);
+    const shards = Array.from({ length: count }, (_, row) => {
+      const shard = shardFor(row);
+      (dealt.get(shard) ?? dealt.set(shard, []).get(shard))?.push(row);
+      return shard;
+    });
+    const pieces = [...dealt].map(([shard, rows]) => ({
+      shard,
+      rows: rows.length,
+      ...this.#piece(cells, rows, parameters),
+    }));
+    const names = [...dealt.keys()];
+    return { pieces, order: shards.map((shard) => names.indexOf(shard)) };
+  }
+
+  #piece(cells: readonly Cells[], rows: readonly number[], given: readonly Parameter[]) {
+    const { table, tail, verb } = this.#at;
+    const names = cells.length === 0 ? "" : `(${cells.map(({ name }) => quotedName(name)).join(", ")})`;
+    // PostgreSQL has refused the statement if it gives such a value itself.
+    const head = `${this.#slice(verb, table)} ${names} OVERRIDING SYSTEM VALUE`;
+    const end = this.#slice(tail, this.#tokens.length);
+    if (cells.some(({ kind }) => kind === "written")) {
+      const sqlOf = (own: Cells, row: number): string =>
+        own.kind === "computed"
+          ? typed(own.values[row], own.type)
+          : own.kind === "literal"
+            ? own.sql
+            : (own.sql[row] ?? "DEFAULT");
+      const values = rows.map((row) => `(${cells.map((own) => sqlOf(own, row)).join(", ")})`);
+      return { text: `${head} VALUES ${values.join(", ")} ${end}`, parameters: given };
+    }
+    const parameters = this.#tokens.slice(tail).some(({ kind }) => kind === "parameter") ? [...given] : [];
+    const [sets, aliases] = [[`pg_catalog.generate_series(1, ${rows.length})`], ["number"]];
+    const list = cells.map((own, at) => {
+      if (own.kind !== "computed") {
+        return own.sql;
+      }
+      sets.push(`pg_catalog.unnest($${parameters.push(arrayOf(rows.map((row) => own.values[row])))})`);
+      aliases.push(`c${at}`);
+      return `c${at}::${own.type}`;
+    });
+    const from = `ROWS FROM (${sets.join(", ")}) source (${aliases.join(", ")})`;
+    return { text: `${head} SELECT ${list.join(", ")} FROM ${from} ${end}`, parameters };
+  }
+
+  /** The rows with DEFAULT take `drawn`. `keys`: what `keysQuery` gave. */
+  filled(
+    cells: readonly Cells[],
+    drawn: ReadonlyMap<string, Values>,
+    keys: readonly (string | null)[],
+  ): Cells[] {
+    const own = cells.map((each): Cells => {
+      if (each.kind !== "written") {
+        return each;
+      }
+      const { name } = each;
+      const [values, keyType] = [drawn.get(name), this.#keyType(name)];
+      let [draws, given] = [0, 0];
+      if (keyType !== undefined) {
+        const all = each.sql.map(
+          (sql) => (sql === undefined ? values?.values[draws++] : keys[given++]) ?? null,
+        );
+        return { kind: "computed", name, type: keyType, values: all };
+      }
+      return {
+        ...each,
+        sql: each.sql.map((sql) => sql ?? (values && typed(values.values[draws++], values.type))),
+      };
+    });
+    const added = [...drawn].filter(([name]) => !cells.some((each) => each.name === name));
+    return [...own, ...added.map(([name, values]): Cells => ({ kind: "computed", name, ...values }))];
+  }
+}
