@@ -1,6 +1,7 @@
 /**
  * Suites that others wrote, unchanged, on a direct connection and through the gateway: `npm run judge:gateway`.
- * Fails if a test ends differently for a reason that docs/gateway-differences.md doesn't give.
+ * Fails if a test ends differently for a reason that docs/gateway-differences.md doesn't give. With `--shards`, the
+ * gateway is that of real shards, and the direct connection goes to one plain server.
  */
 import { mkdir, writeFile } from "node:fs/promises";
 import path from "node:path";
@@ -17,16 +18,23 @@ import { psycopg } from "./judge/psycopg.ts";
 import { psycopg3 } from "./judge/psycopg3.ts";
 import { asyncpg, pgjdbc, pgx, sqlalchemy } from "./judge/registries.ts";
 import { core, isolation } from "./judge/regress.ts";
+import * as batches from "./judge/shards/drivers.ts";
+import { pgbench as shardedPgbench } from "./judge/shards/pgbench.ts";
+import * as orm from "./judge/shards/sqlalchemy.ts";
+import { stopShards, useShards } from "./judge/shards/target.ts";
+import { tools } from "./judge/shards/tools.ts";
 import {
   afterRepetition,
   compare,
+  type Difference,
   passed,
   type Results,
   unexplained,
   type Verdict,
+  withRefusals,
 } from "./judge/verdict.ts";
 
-const suites: Readonly<Record<string, Suite>> = {
+const unsharded: Readonly<Record<string, Suite>> = {
   core,
   libpq,
   pgbench,
@@ -46,6 +54,14 @@ const suites: Readonly<Record<string, Suite>> = {
   isolation,
 };
 
+const sharded: Readonly<Record<string, Suite>> = {
+  pgbench: shardedPgbench,
+  tools,
+  ...batches,
+  sqlalchemy: orm.sqlalchemy,
+  "sqlalchemy-sharded": orm.sqlalchemySharded,
+};
+
 type Said = { readonly name: string } & (
   | { readonly kind: "judged"; readonly verdict: Verdict; readonly seconds: number }
   | { readonly kind: "not-run"; readonly reason: string }
@@ -54,7 +70,9 @@ type Said = { readonly name: string } & (
 const command = new Command("judge:gateway")
   .description("other people's test suites, directly and through the gateway")
   .argument("[tests...]", "only these tests of the suite (of one suite)")
-  .option("--suite <list>", `which suites: ${Object.keys(suites).join(",")} or all`, "core")
+  .option("--suite <list>", `which suites: ${Object.keys(unsharded).join(",")} or all`, "core")
+  .option("--shards <count>", `judge so many shards, with the suites ${Object.keys(sharded).join(",")}`)
+  .option("--cluster <directory>", "the same, on shards that run there; each run leaves a database behind")
   .option("--sources <directory>", "where checkouts lie, for suites that packages don't have")
   .option("--keep <directory>", "where suites that were made ready stay, to be used again")
   .addOption(new Option("--transport <name>", "the gateway's").choices(["native", "net"]).default("native"))
@@ -64,15 +82,21 @@ const command = new Command("judge:gateway")
   .parse();
 const given = command.opts<Given & { suite: string; transport: string; json?: boolean; details?: boolean }>();
 
-/** Of tests that differ: many of them have time limits. */
-const repetitions = 3;
+const onShards = (given.shards ?? given.cluster) !== undefined;
+const suites = onShards ? sharded : unsharded;
+
+/** Of tests that differ: many of them have time limits. Those on shards have none. */
+const repetitions = onShards ? 0 : 3;
 
 /** With --keep, the results of a whole run stay in a file, whatever happens to the next run. */
 async function runOneWay(name: string, suite: Suite, way: Way): Promise<Results> {
   const results = await suite.run(way, command.args);
   if (given.keep !== undefined && command.args.length === 0) {
     await mkdir(given.keep, { recursive: true });
-    await writeFile(path.join(given.keep, `${name}-${way}.json`), JSON.stringify([...results]));
+    await writeFile(
+      path.join(given.keep, `${name}-${onShards ? "shards-" : ""}${way}.json`),
+      JSON.stringify([...results]),
+    );
   }
   return results;
 }
@@ -86,6 +110,9 @@ async function judge(name: string, suite: Suite): Promise<Said> {
   const direct = await runOneWay(name, suite, "direct");
   const through = await runOneWay(name, suite, "through");
   let verdict = compare(name, direct, through, suite.known);
+  if (suite.mayBeRefused === true) {
+    verdict = withRefusals(verdict);
+  }
   for (let count = 1; count <= repetitions && unexplained(verdict).length > 0; count++) {
     const names = unexplained(verdict).map(({ test }) => test);
     // If none of them can be run alone, the difference stays.
@@ -109,7 +136,15 @@ function print(said: Said): void {
   console.log(
     `  through the gateway  ${through.ok} passed, ${through.failed} failed, ${through.skipped} skipped`,
   );
-  for (const { test, direct: one, through: other, reason, detail } of differences) {
+  const isCounted = ({ reason }: Difference) =>
+    given.details !== true && reason?.startsWith("refused: ") === true;
+  const kinds = Map.groupBy(differences.filter(isCounted), ({ reason }) => reason);
+  for (const [reason, { length }] of [...kinds].sort(([, one], [, other]) => other.length - one.length)) {
+    console.log(`  ${length} ${reason}`);
+  }
+  for (const { test, direct: one, through: other, reason, detail } of differences.filter(
+    (each) => !isCounted(each),
+  )) {
     console.log(
       `  ${reason === undefined ? "DIFFERS" : "differs"}  ${test}: ${one} directly, ${other} through it`,
     );
@@ -128,6 +163,7 @@ function print(said: Said): void {
 
 async function main(): Promise<number> {
   process.env["GATEWAY_TRANSPORT"] = given.transport;
+  useShards(given);
   const names = given.suite === "all" ? Object.keys(suites) : given.suite.split(",");
   for (const name of names) {
     if (suites[name] === undefined) {
@@ -151,7 +187,9 @@ async function main(): Promise<number> {
   return missing || judged.some(({ verdict }) => !passed(verdict)) ? 1 : 0;
 }
 
-process.exitCode = await main().catch((error: unknown) => {
-  console.error(`judge:gateway: ${messageOf(error)}`);
-  return 1;
-});
+process.exitCode = await main()
+  .finally(stopShards)
+  .catch((error: unknown) => {
+    console.error(`judge:gateway: ${messageOf(error)}`);
+    return 1;
+  });

@@ -29,11 +29,17 @@ export type Given = {
   readonly sources?: string;
   /** A directory for what was made ready, to be used again. */
   readonly keep?: string;
+  /** How many shards to start. */
+  readonly shards?: string;
+  /** The directory of shards that run already. */
+  readonly cluster?: string;
 };
 
 export type Suite = {
   readonly title: string;
   readonly known: readonly Known[];
+  /** A test may fail because shards refuse one of its statements. */
+  readonly mayBeRefused?: boolean;
   /** Why it can't be run here, or undefined; may fetch what it needs. */
   prepare?(given: Given): Promise<string | undefined>;
   /** `tests`: these only; empty: all. */

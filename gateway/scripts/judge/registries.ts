@@ -8,7 +8,7 @@ import { pytestPlugin } from "./pytest.ts";
 import { goResults, type Known, type Results, resultLines, surefireResults } from "./verdict.ts";
 
 /** The versions that the known differences belong to. */
-const versions = { asyncpg: "0.32.0", sqlalchemy: "2.1.10", pgx: "v5.13.0", pgjdbc: "42.7.13" };
+export const versions = { asyncpg: "0.32.0", sqlalchemy: "2.1.10", pgx: "v5.13.0", pgjdbc: "42.7.13" };
 
 type Packaged = {
   readonly name: keyof typeof versions;
@@ -21,8 +21,10 @@ type Packaged = {
   run(target: Target, directory: string, tests: readonly string[]): Promise<Results>;
 };
 
+/** Where each suite was made ready. */
+const directories = new Map<Packaged["name"], string>();
+
 function suiteOf({ name, title, known = [], needs, prepare, run: judge }: Packaged): Suite {
-  let directory = "";
   return {
     title,
     known,
@@ -33,13 +35,16 @@ function suiteOf({ name, title, known = [], needs, prepare, run: judge }: Packag
         return `${needs} isn't here`;
       }
       try {
-        directory = await madeReady(`${name}-${versions[name]}`, keep, prepare);
+        directories.set(
+          name,
+          directories.get(name) ?? (await madeReady(`${name}-${versions[name]}`, keep, prepare)),
+        );
         return undefined;
       } catch (error) {
         return messageOf(error).slice(-1_000);
       }
     },
-    run: (way, tests) => withNode(way, (target) => judge(target, directory, tests)),
+    run: (way, tests) => withNode(way, (target) => judge(target, directories.get(name) ?? "", tests)),
   };
 }
 
@@ -108,6 +113,10 @@ export const asyncpg = suiteOf({
     }),
 });
 
+/** After `sqlalchemy.prepare`. */
+export const sqlalchemyTests = (uri: string, tests: readonly string[]): Promise<Results> =>
+  pytest(directories.get("sqlalchemy") ?? "", ["--backend-only", "--dburi", uri, ...tests], {});
+
 export const sqlalchemy = suiteOf({
   name: "sqlalchemy",
   title: "SQLAlchemy's suite, what depends on the database, with psycopg",
@@ -117,7 +126,7 @@ export const sqlalchemy = suiteOf({
     // Of the library's sources, the tests need only their plugin. They are to find the package that is installed.
     await rm(path.join(directory, "source/lib/sqlalchemy/__init__.py"));
   },
-  async run({ postgres, port }, directory, tests) {
+  async run({ postgres, port }, _, tests) {
     await postgres.sql("create database test");
     await postgres.sql("create schema test_schema; create schema test_schema_2", "test");
     for (const extension of ["hstore", "citext"]) {
@@ -126,7 +135,7 @@ export const sqlalchemy = suiteOf({
     await postgres.sql("alter database test set default_text_search_config = 'pg_catalog.english'");
     const uri = `postgresql+psycopg://postgres:${password}@127.0.0.1:${port}/test`;
     const which = tests.length > 0 ? tests : ["test", "--ignore=test/aaa_profiling", "--ignore=test/typing"];
-    return await pytest(directory, ["--backend-only", "--dburi", uri, ...which], {});
+    return await sqlalchemyTests(uri, which);
   },
 });
 

@@ -95,6 +95,32 @@ export function afterRepetition(verdict: Verdict, again: Results, count: number)
   return { ...verdict, differences };
 }
 
+/** What only shards say. PostgreSQL itself uses these codes, too, so the words count. */
+const refusals: readonly (readonly [RegExp, string?])[] = [
+  [/^0A000: this statement needs rows of .* from several shards/, "rows of several shards in one statement"],
+  [/^0A000: .* is on another shard than the rest/, "tables of several shards in one statement"],
+  [/^0A000: the key for .* is not known/, "a key that is not known before the statement runs"],
+  [/^0A000: this statement may move a row/, "a change of a key"],
+  [/^0A000: each shard of .* could compute another value/, "a value that each shard would compute by itself"],
+  [/^0A000: can't make .* from a query/, "a table or materialized view from a query"],
+  [/^0A000: (.*) is not supported (?:in a sharded database|for a sequence that other shards)/],
+  [/^0A000: .*cannot draw from sequence/, "a sequence in the transaction that has made it"],
+  [/^42P16: foreign key .* could refer to a row on another shard/, "a foreign key without the key"],
+  [/^42P16: .* must contain its key/, "a unique constraint without the key"],
+  [/^42P16: the sharded table .* would have no valid key/, "a column that can't be a key"],
+];
+
+/** For the tests that pass directly, and end with a refusal on shards. */
+export function withRefusals(verdict: Verdict): Verdict {
+  const differences = verdict.differences.map((each) => {
+    const cause = /^SQLSTATE (.*)$/m.exec(each.detail)?.[1] ?? "";
+    const [pattern, kind] = refusals.find(([own]) => own.test(cause)) ?? [];
+    const isRefused = pattern !== undefined && each.reason === undefined && each.through === "failed";
+    return isRefused ? { ...each, reason: `refused: ${kind ?? pattern.exec(cause)?.[1]}` } : each;
+  });
+  return { ...verdict, differences };
+}
+
 export const unexplained = (verdict: Verdict): readonly Difference[] =>
   verdict.differences.filter(({ reason }) => reason === undefined);
 
