@@ -131,7 +131,7 @@ const scenes: Record<string, readonly Step[]> = {
   "definitions in DO": [
     ...Array.from({ length: 2 }, () => [
       `do $$ begin create type "public"."state" as enum ('on'); exception when duplicate_object then null; end $$`,
-      `do $$ begin if not exists (select from pg_attribute where attname = 'state') then
+      `do $$ begin if not exists (select from pg_attribute where attname = 'state' and attrelid = 'items'::regclass) then
          execute format('alter table %I add state state', 'items'); end if; end $$`,
     ]).flat(),
     "update items set state = 'on'; select state::text from items where k = 2",
