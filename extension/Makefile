@@ -30,6 +30,7 @@ OBJS = \
 	src/ruleset_leader.o \
 	src/functions.o \
 	src/shard.o \
+	src/shard_session.o \
 	src/shard_settings.o \
 	src/shard_guards.o \
 	src/shard_definitions.o \

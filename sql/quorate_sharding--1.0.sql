@@ -118,6 +118,15 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_kept_since';
 CREATE FUNCTION quorate.branch_of(pid integer) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_branch_of';
 
+CREATE FUNCTION quorate.transaction_settings(OUT name text, OUT value text, OUT is_local boolean) RETURNS SETOF record
+LANGUAGE C ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_transaction_settings';
+
+CREATE FUNCTION quorate.as_parameter(number integer, type oid, value "any") RETURNS text
+LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_as_parameter';
+
+CREATE FUNCTION quorate.write_again() RETURNS boolean
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_write_again';
+
 /*
  * The map
  */
@@ -631,9 +640,15 @@ $$;
 CREATE FUNCTION quorate.decide(id text, begun_ms bigint, participants text[], proof text DEFAULT NULL) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 AS $$
+DECLARE
+	was_read_only boolean;
 BEGIN
 	PERFORM quorate.check_proof(id, proof);
+	was_read_only := quorate.write_again();
 	INSERT INTO quorate.decisions VALUES (id, begun_ms, 'committed', participants);
+	IF was_read_only THEN
+		PERFORM set_config('transaction_read_only', 'on', true);
+	END IF;
 	-- After the insert: it may have succeeded only because "aborted" was just removed.
 	IF begun_ms < quorate.kept_since() THEN
 		RAISE transaction_rollback USING MESSAGE = format('transaction %s is too old to be decided', id);
@@ -759,6 +774,6 @@ GRANT EXECUTE ON FUNCTION
 	quorate.shard_table, quorate.reference_table, quorate.shard_function, quorate.place_schema,
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
-	quorate.definitions_digest, quorate.lease_oids,
+	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,
 	quorate.decide, quorate.decision, quorate.settle, quorate.waits
 TO PUBLIC;

@@ -29,12 +29,15 @@
 #include "access/tableam.h"
 #include "access/xact.h"
 #include "catalog/namespace.h"
+#include "catalog/objectaddress.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_collation.h"
 #include "catalog/pg_depend.h"
 #include "catalog/pg_inherits.h"
+#include "catalog/pg_operator.h"
 #include "catalog/pg_policy.h"
 #include "catalog/pg_proc.h"
+#include "catalog/pg_rewrite.h"
 #include "commands/extension.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
@@ -312,8 +315,19 @@ shard_rows_of(Oid relation)
 	return rows;
 }
 
+static Oid
+view_of_rule(Oid rule)
+{
+	Relation	table = table_open(RewriteRelationId, AccessShareLock);
+	HeapTuple	row = get_catalog_object_by_oid(table, Anum_pg_rewrite_oid, rule);
+
+	table_close(table, AccessShareLock);
+	return row == NULL ? InvalidOid : ((Form_pg_rewrite) GETSTRUCT(row))->ev_class;
+}
+
+/* Also through operators and views.  "seen": the rules that have been followed. */
 static bool
-is_in_policy(Oid function)
+is_in_policy(Oid catalog, Oid object, List **seen)
 {
 	Relation	table = table_open(DependRelationId, AccessShareLock);
 	ScanKeyData keys[2];
@@ -322,12 +336,24 @@ is_in_policy(Oid function)
 	bool		found = false;
 
 	ScanKeyInit(&keys[0], Anum_pg_depend_refclassid, BTEqualStrategyNumber, F_OIDEQ,
-				ObjectIdGetDatum(ProcedureRelationId));
+				ObjectIdGetDatum(catalog));
 	ScanKeyInit(&keys[1], Anum_pg_depend_refobjid, BTEqualStrategyNumber, F_OIDEQ,
-				ObjectIdGetDatum(function));
+				ObjectIdGetDatum(object));
 	scan = systable_beginscan(table, DependReferenceIndexId, true, NULL, 2, keys);
 	while (!found && (row = systable_getnext(scan)) != NULL)
-		found = ((Form_pg_depend) GETSTRUCT(row))->classid == PolicyRelationId;
+	{
+		Form_pg_depend user = (Form_pg_depend) GETSTRUCT(row);
+
+		if (user->classid == OperatorRelationId)
+			found = is_in_policy(OperatorRelationId, user->objid, seen);
+		else if (user->classid != RewriteRelationId)
+			found = user->classid == PolicyRelationId;
+		else if (!list_member_oid(*seen, user->objid))
+		{
+			*seen = lappend_oid(*seen, user->objid);
+			found = is_in_policy(RelationRelationId, view_of_rule(user->objid), seen);
+		}
+	}
 	systable_endscan(scan);
 	table_close(table, AccessShareLock);
 	return found;
@@ -338,6 +364,7 @@ shard_use_of(Oid function)
 {
 	KnownFunction *known;
 	FunctionUse use = {false, false};
+	List	   *seen = NIL;
 	TupleDesc	columns;
 
 	if (function < FirstNormalObjectId || !is_shard())
@@ -347,7 +374,7 @@ shard_use_of(Oid function)
 		return known->use;
 
 	use.declared = read_row("functions", function, &columns) != NULL;
-	use.in_policy = is_in_policy(function);
+	use.in_policy = is_in_policy(ProcedureRelationId, function, &seen);
 	known = hash_search(functions, &function, HASH_ENTER, NULL);
 	known->use = use;
 	return use;

@@ -6,6 +6,7 @@
  *	  shard.c				what this backend knows of the map
  *	  shard_settings.c		what a gateway tells a shard
  *	  shard_guards.c		refuses statements whose answer would be wrong here
+ *	  shard_session.c		helps a gateway to keep one session on all shards
  *	  shard_definitions.c	keeps definitions the same on all shards
  *	  shard_types.c			gives new types the same ids on all shards
  *	  shard_sequences.c		values of home's sequences on other shards
@@ -68,6 +69,7 @@ typedef struct FunctionUse
 typedef enum Nested
 {
 	NESTED_ALLOW,				/* the client's statement and its functions */
+	NESTED_DECLARED,			/* the statement, and declared functions */
 	NESTED_REFUSE,				/* only the statement */
 	NESTED_NONE,				/* neither */
 } Nested;
@@ -106,6 +108,7 @@ extern int	shard_block_timeout_ms;
 extern bool shard_in_top_level_set;
 extern char *shard_gateway_key_hash;
 extern void shard_define_settings(void);
+extern void shard_check_branch(TransactionStmt *statement);
 extern Size shard_branches_size(void);
 extern void shard_attach_branches(void);
 
@@ -116,8 +119,14 @@ extern bool shard_is_clients_text(const char *text);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern void shard_check_copy(CopyStmt *copy, const char *text);
 extern void shard_check_notify(void);
+extern bool shard_function_varies(Oid function);
+extern void shard_require_home(const char *what);
 extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part);
 extern void shard_require_everywhere(const char *what);
+
+/* shard_session.c */
+extern void shard_note_set_config(void);
+extern void shard_note_nested_utility(Node *statement, bool is_temporary);
 
 /* shard_definitions.c */
 extern bool shard_is_defining(void);

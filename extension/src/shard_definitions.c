@@ -333,11 +333,7 @@ check_new_values(Oid table, bool from_sequence)
 void
 shard_check_function_in_definition(Oid function)
 {
-	if (!OidIsValid(definition->altered))
-		return;
-	/* The stable ones differ between the branches of a transaction. */
-	if (func_volatile(function) == PROVOLATILE_VOLATILE || function == F_STATEMENT_TIMESTAMP ||
-		function == F_TXID_CURRENT || function == F_PG_CURRENT_XACT_ID || function == F_PG_BACKEND_PID)
+	if (OidIsValid(definition->altered) && shard_function_varies(function))
 		check_new_values(definition->altered, function == F_NEXTVAL);
 }
 
@@ -529,6 +525,8 @@ run_other(Utility *u)
 		shard_executed_text = text_to_execute(node);
 		shard_in_top_level_set = IsA(node, VariableSetStmt);
 	}
+	else
+		shard_note_nested_utility(node, changes_definitions(node));
 	/* Temporary types keep their ids.  A DO block may define more. */
 	if (changes_definitions(node))
 		definition = NULL;

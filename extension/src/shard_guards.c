@@ -23,6 +23,7 @@
  */
 #include "quorate.h"
 
+#include "access/parallel.h"
 #include "access/table.h"
 #include "access/xact.h"
 #include "catalog/pg_largeobject.h"
@@ -55,10 +56,16 @@ const char *shard_executed_text = NULL;
 
 /*
  * The running functions that a gateway doesn't know of, the innermost last:
- * those of triggers, and undeclared ones of policies.  "quorate.nested" says
+ * those of triggers and of policies.  "quorate.nested" says
  * nothing about them.
  */
 static List *unseen = NIL;
+
+/* The same for functions that are declared for a key */
+static List *keyed = NIL;
+
+/* When the last statement began that writes a reference table */
+static TimestampTz writes_copies_at = 0;
 
 static needs_fmgr_hook_type next_needs_fmgr = NULL;
 static fmgr_hook_type next_fmgr = NULL;
@@ -105,8 +112,8 @@ require_same_on_all(const char *verb, Oid relation, bool nested)
 				 errhint("Send the statement by itself.")));
 }
 
-static void
-require_home(const char *what)
+void
+shard_require_home(const char *what)
 {
 	if (!this_shard.is_home && has_gateway())
 		ereport(ERROR,
@@ -120,7 +127,7 @@ require_home(const char *what)
 void
 shard_check_notify(void)
 {
-	require_home("notifications");
+	shard_require_home("notifications");
 }
 
 static void
@@ -134,6 +141,14 @@ require_here(Oid relation, Rows *rows)
 				 errhint("Use it in a statement of its own. A small table can become a reference table.")));
 }
 
+/* Operators, casts and constraints call functions that a gateway doesn't see. */
+static bool
+may_functions_read(void)
+{
+	return shard_nested == NESTED_ALLOW ||
+		(shard_nested == NESTED_DECLARED && (keyed != NIL || IsParallelWorker()));
+}
+
 static void
 check_nested_read(Oid relation)
 {
@@ -141,7 +156,8 @@ check_nested_read(Oid relation)
 	{
 		Oid			function = llast_oid(unseen);
 
-		if (!shard_use_of(function).declared)
+		/* Nobody has sent a policy's call to the shard of its argument. */
+		if (!shard_use_of(function).declared || get_func_rettype(function) != TRIGGEROID)
 			ereport(ERROR,
 					(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 					 errmsg("function %s() would see only one shard's rows of \"%s\"",
@@ -150,7 +166,7 @@ check_nested_read(Oid relation)
 					 errhint("If it needs only rows with the key of its own row, declare it with quorate.shard_function(function, NULL).") :
 					 errhint("A policy can read the row itself, settings and reference tables.")));
 	}
-	else if (shard_nested != NESTED_ALLOW)
+	else if (!may_functions_read())
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("a function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
@@ -178,7 +194,11 @@ check_use(Oid relation, Use use)
 			require_here(relation, &rows);
 	}
 	else if (rows.kind == ROWS_REFERENCE && use.writes)
+	{
 		require_same_on_all("write the reference table", relation, use.nested);
+		if (has_gateway() && !creating_extension)
+			writes_copies_at = GetCurrentStatementStartTimestamp();
+	}
 	else if (rows.kind == ROWS_SHARDED && use.reads && use.nested)
 		check_nested_read(relation);
 	else if (rows.kind == ROWS_SHARDED && use.reads && shard_nested == NESTED_NONE)
@@ -322,9 +342,31 @@ takes_advisory_lock(Oid function)
 	}
 }
 
+/* The stable ones differ between the branches of a transaction. */
+bool
+shard_function_varies(Oid function)
+{
+	return func_volatile(function) == PROVOLATILE_VOLATILE || function == F_STATEMENT_TIMESTAMP ||
+		function == F_TXID_CURRENT || function == F_PG_CURRENT_XACT_ID || function == F_PG_BACKEND_PID;
+}
+
+/* A gateway refuses such calls in the statement and in defaults.  It doesn't see those in functions. */
+static void
+check_same_for_copies(Oid function)
+{
+	if (shard_everywhere && writes_copies_at == GetCurrentStatementStartTimestamp() &&
+		function < FirstNormalObjectId && function != F_SET_CONFIG && function != F_PG_NOTIFY &&
+		!takes_advisory_lock(function) && shard_function_varies(function))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("%s() could give each copy of a reference table another value", get_func_name(function)),
+				 errhint("Use now(), which is the same on all shards, or compute the value first.")));
+}
+
 static void
 check_call(Oid function)
 {
+	check_same_for_copies(function);
 	if (shard_is_defining())
 		shard_check_function_in_definition(function);
 	else if (function >= FirstNormalObjectId)
@@ -333,10 +375,12 @@ check_call(Oid function)
 		if (has_gateway() && get_func_namespace(function) != this_shard.schema)
 			shard_compare_map_for(InvalidOid);
 	}
+	else if (function == F_SET_CONFIG)
+		shard_note_set_config();
 	else if (function == F_PG_NOTIFY)
 		shard_check_notify();
 	else if (takes_advisory_lock(function) && !shard_everywhere)
-		require_home("advisory locks");
+		shard_require_home("advisory locks");
 	else if (function == F_LASTVAL && has_gateway())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
@@ -382,7 +426,7 @@ shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part)
 	else if (access == OAT_TRUNCATE && is_shard())
 		check_truncate(object);
 	else if (access == OAT_POST_CREATE && catalog == LargeObjectRelationId)
-		require_home("large objects");
+		shard_require_home("large objects");
 	else if (access == OAT_POST_CREATE && part == 0)
 		shard_note_created(catalog, object);
 }
@@ -390,12 +434,7 @@ shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part)
 static bool
 is_unseen(Oid function)
 {
-	FunctionUse use;
-
-	if (get_func_rettype(function) == TRIGGEROID)
-		return true;
-	use = shard_use_of(function);
-	return use.in_policy && !use.declared;
+	return get_func_rettype(function) == TRIGGEROID || shard_use_of(function).in_policy;
 }
 
 /*
@@ -406,7 +445,7 @@ static bool
 needs_watching(Oid function)
 {
 	if (unlikely(shard_known) && function >= FirstNormalObjectId && IsTransactionState() &&
-		(is_unseen(function) || get_func_retset(function)))
+		(is_unseen(function) || shard_use_of(function).declared || get_func_retset(function)))
 		return true;
 	return next_needs_fmgr != NULL && next_needs_fmgr(function);
 }
@@ -420,12 +459,17 @@ watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 	{
 		if (unseen != NIL && llast_oid(unseen) == function->fn_oid)
 			unseen = list_delete_last(unseen);
+		else if (keyed != NIL && llast_oid(keyed) == function->fn_oid)
+			keyed = list_delete_last(keyed);
 	}
-	else if (unlikely(shard_known) && is_unseen(function->fn_oid))
+	else if (unlikely(shard_known))
 	{
+		List	  **running = is_unseen(function->fn_oid) ? &unseen :
+			shard_use_of(function->fn_oid).declared ? &keyed : NULL;
 		MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
 
-		unseen = lappend_oid(unseen, function->fn_oid);
+		if (running != NULL)
+			*running = lappend_oid(*running, function->fn_oid);
 		MemoryContextSwitchTo(old);
 	}
 }

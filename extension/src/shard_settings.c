@@ -43,6 +43,7 @@ typedef struct Branch
 
 static const struct config_enum_entry nested_choices[] = {
 	{"allow", NESTED_ALLOW, false},
+	{"declared", NESTED_DECLARED, false},
 	{"refuse", NESTED_REFUSE, false},
 	{"none", NESTED_NONE, false},
 	{NULL, 0, false}
@@ -85,6 +86,24 @@ static bool
 is_trusted(void)
 {
 	return has_shown_key || shard_gateway_key_hash[0] == '\0' || superuser_arg(GetSessionUserId());
+}
+
+/*
+ * PostgreSQL lets a role end its own prepared transactions.  That would split
+ * a distributed one.  A made-up branch would keep the resolver busy.
+ */
+void
+shard_check_branch(TransactionStmt *statement)
+{
+	if (statement->gid == NULL || strncmp(statement->gid, BRANCH_PREFIX, strlen(BRANCH_PREFIX)) != 0 ||
+		!is_shard() || superuser_arg(GetSessionUserId()))
+		return;
+	if (!is_trusted() || (quorate_is_pooled() && shard_gateway_map[0] == '\0'))
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("only a gateway or a superuser can prepare or end a transaction whose name begins with \"%s\"",
+						BRANCH_PREFIX),
+				 errhint("The leader of this shard ends such transactions by itself. Give your own transactions other names.")));
 }
 
 static bool

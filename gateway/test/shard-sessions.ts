@@ -43,7 +43,6 @@ test("sessions of a sharded database", async (t) => {
   await t.test("what can't be done is refused", async (t) => {
     for (const text of [
       "select count(*) from t",
-      "prepare p as select 1",
       "begin; prepare transaction 'x'",
       "set quorate.everywhere = on",
       "select set_config('quorate.map', '', false)",
@@ -84,6 +83,7 @@ test("sessions of a sharded database", async (t) => {
   await t.test("a database that isn't sharded has ordinary sessions", async (t) => {
     const plain = await client({ database: "postgres" });
     t.equal(await value(plain, "prepare p as select 7; execute p"), 7);
+    t.equal(await codeOf(plain, "explain (shards) select 1"), "42601");
     await plain.end();
   });
 

@@ -20,11 +20,14 @@ const schema = `
     as 'begin return (select balance from accounts where id = account); end';
   create function choose(tenant text) returns void language plpgsql
     as 'begin perform set_config(''app.tenant'', tenant, true); set local role clerk; end';
+  create function note() returns trigger language plpgsql
+    as 'begin perform set_config(''app.last'', new.n::text, new.n > 5); return new; end';
+  create table visits (id int, n int); create trigger note before insert on visits for each row execute function note();
   create schema other; create table other.accounts (name text primary key, id int)`;
 const placing = `
   select quorate.shard_table('accounts', 'id'), quorate.shard_table('notes', 'id'), quorate.shard_table('words', 'word'),
     quorate.shard_table('later', 'id'), quorate.shard_table('other.accounts', 'name'), quorate.reference_table('countries'),
-    quorate.shard_function('balance_of(bigint)', 'account')`;
+    quorate.shard_table('visits', 'id'), quorate.shard_function('balance_of(bigint)', 'account')`;
 
 /** Key 1 is on s1, and key 2 on s2. */
 const both = "select balance from accounts where id = 1; select balance from accounts where id = 2";
@@ -37,6 +40,8 @@ const run = (sql: string, ...values: string[]): Buffer[] => [
 const add = (id: number, amount = 1) => `update accounts set balance = balance + ${amount} where id = ${id}`;
 
 const tenant = "select current_setting('app.tenant'), current_user from accounts where id = 2";
+
+const last = (id: number) => `select current_setting('app.last') from accounts where id = ${id}`;
 
 const scenes: Record<string, readonly Step[]> = {
   "one shard, and rows for several": [
@@ -92,6 +97,41 @@ const scenes: Record<string, readonly Step[]> = {
       "release a",
     ],
     ...["rollback to b", "rollback to a", both, add(2, 5), "commit", both],
+  ],
+  "modes of a transaction": [
+    ...["begin; savepoint a; set transaction read only; release a", add(2), "rollback"],
+    ...[`begin; ${add(1)}; ${add(2)}; set transaction read only`, "commit", both],
+    ...["begin read only", add(1), "commit and chain", "show transaction_read_only", "rollback"],
+    ...[
+      "begin read only; savepoint a",
+      add(1),
+      "rollback and chain",
+      add(1),
+      "commit and chain",
+      add(2),
+      "rollback",
+    ],
+  ],
+  "a failed transaction describes what has no rows": [
+    [1, parse("none", add(2)), parse("some", "select 1"), sync()],
+    "begin; select 1/0",
+    [1, parse("", ""), describe("S", ""), describe("S", "none"), describe("S", "some"), sync()],
+    "rollback",
+  ],
+  "settings of triggers": [
+    ...[`begin; ${add(1)}; insert into visits values (2, 7)`, "show app.last", last(1), "savepoint a"],
+    ...["insert into visits values (1, 8)", last(2), "rollback to a", last(1), last(2)],
+    ...["insert into visits values (2, 2)", "insert into visits values (1, 1)", "commit", last(1), last(2)],
+  ],
+  "PREPARE and EXECUTE": [
+    "prepare get (int) as select id, mood from accounts where id = $1",
+    ...["execute get (1)", "execute get ('2')", "execute get (1.2 + 1)", "execute get", "execute nothing"],
+    ...["prepare get as select 1", "select 1; prepare bad as select nothing"],
+    "prepare put as insert into later values ($1, $3), ($2, $3) returning id; execute put (2, 1, balance_of(2))",
+    "prepare wipe as delete from later; execute wipe; execute wipe",
+    "explain (costs off) execute wipe",
+    [1, ...run("execute get (2)"), bind("", "get", ["2"]), execute(""), sync()],
+    ...["deallocate get", "execute get (1)", "deallocate all"],
   ],
   settings: [
     ...["set timezone = 'Asia/Tokyo'", "select current_setting('timezone') from accounts where id = 2"],
@@ -152,6 +192,11 @@ const scenes: Record<string, readonly Step[]> = {
       both,
     ],
     ...[
+      "begin; do 'begin create temp table accounts (id int); end'",
+      "select * from accounts where id = 2",
+      "rollback",
+    ],
+    ...[
       "begin",
       "declare c cursor for select id from accounts where id = 2",
       add(1),
@@ -161,6 +206,11 @@ const scenes: Record<string, readonly Step[]> = {
     ],
   ],
   definitions: [
+    ...[
+      "begin; declare c cursor for select from accounts where id = 2",
+      "alter table accounts drop nothing",
+      "rollback",
+    ],
     ...[
       "begin",
       "alter table accounts add extra int",

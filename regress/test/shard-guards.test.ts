@@ -335,7 +335,15 @@ test("guards of a shard", async (t) => {
       await expect(t, session, [
         [forAll(ownRole), sqlstate],
         ["set local quorate.now = '2020-01-01'", sqlstate],
+        ["prepare transaction 'quorate:a'", sqlstate],
       ]);
+      await s2.run("reset session authorization; begin; set local role app; prepare transaction 'quorate:b'");
+      const ended = await session.run("rollback prepared 'quorate:b'").then(
+        () => "ok",
+        (error: { code: string }) => error.code,
+      );
+      t.equal(ended, sqlstate, "and only they may end a branch");
+      await s2.run(`rollback prepared 'quorate:${ended === "ok" ? "a" : "b"}'`);
     }
     t.equal(await unsharded.attempt(ownRole), "0A000", "roles can't be changed from another database");
   });

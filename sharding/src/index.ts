@@ -47,5 +47,6 @@ export { type Cells, ComputedInsert, type Values } from "./texts/computed.ts";
 export { type Deal, dealRows, inOrderOfValues, type Piece } from "./texts/deal.ts";
 export { defaultSql, type Insert, prepareInsert } from "./texts/insert.ts";
 export { passwordOf, withVerifier } from "./texts/passwords.ts";
+export { argumentsOfExecute, beforeExecute, partsOfPrepare } from "./texts/prepared.ts";
 export { type Statement, splitStatements } from "./texts/statements.ts";
 export { deadlockVictims, type Wait } from "./waits.ts";

@@ -81,11 +81,11 @@ export class Clients implements SessionHost {
     };
   }
 
-  /** Whoever has proved himself gets a session; the link is its own from now on. */
-  begin(link: Link, request: Wish, proof: Proof | undefined): Session {
+  /** Whoever has proved himself gets a session; the link is its own from now on. `known`: its number on another shard. */
+  begin(link: Link, request: Wish, proof: Proof | undefined, known?: number): Session {
     const { settings, readOnly } = request;
     const pool = this.poolOf(request, proof);
-    const id = this.newId();
+    const id = known === undefined ? this.newId() : this.#idOf(known);
     const own = request.own || pool.known.surroundings.loginTriggers;
     const session = new Session({ host: this, link, pool, id, settings, readOnly, own }, (error, raw) => {
       if (error === undefined) {

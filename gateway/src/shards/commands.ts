@@ -10,13 +10,14 @@ import { aimSetting, cursorName } from "./descriptions.ts";
 import type { Leg } from "./leg.ts";
 import { isGuard } from "./legs.ts";
 import { failure, unsupported } from "./messages.ts";
+import { runPrepare } from "./prepared.ts";
 import type { Reply } from "./reply.ts";
 import { as, callsIn, kindOf } from "./statements.ts";
 import type { Entry, Transaction } from "./transaction.ts";
 import { guardsFor, repeatCall } from "./transactions.ts";
 
 const commands =
-  /^(Transaction|VariableSet|VariableShow|Discard|ConstraintsSet|Prepare|Execute|Deallocate|Fetch|ClosePortal|Load)Stmt$/;
+  /^(Transaction|VariableSet|VariableShow|Discard|ConstraintsSet|Prepare|Deallocate|Fetch|ClosePortal|Load)Stmt$/;
 
 export const isCommand = (node: Node): boolean => commands.test(kindOf(node));
 
@@ -64,13 +65,14 @@ export async function runCommand(reply: Reply): Promise<End> {
     case "LoadStmt":
       throw unsupported("LOAD", "Use session_preload_libraries.");
     default:
-      throw unsupported("PREPARE or EXECUTE in SQL", "Let the driver prepare the statement.");
+      return runPrepare(reply);
   }
 }
 
 /** A leg with the session's settings as they are now. */
-function atHand({ transactions }: Context): Promise<Leg> {
+async function atHand({ transactions }: Context): Promise<Leg> {
   const { current, atHand: shard } = transactions;
+  await (current && transactions.shareSettings(current, shard));
   return current === undefined ? transactions.outside(shard) : transactions.join(current, shard);
 }
 
@@ -110,6 +112,7 @@ async function runControl(context: Context, control: TransactionStmt, sql: strin
       if (transaction?.explicit !== true) {
         throw needsBlock("SAVEPOINT");
       }
+      await transactions.shareSettings(transaction);
       await onMembers(context, transaction, sql);
       transaction.add({ kind: "savepoint", sql, name: control.savepoint_name ?? "" });
       return "SAVEPOINT";
@@ -150,9 +153,10 @@ async function finish(context: Context, verb: "COMMIT" | "ROLLBACK", chain: bool
     warn(context, "25P01", "there is no transaction in progress");
   }
   const commits = verb === "COMMIT" && transaction?.phase !== "failed";
+  const modes = chain ? transaction?.modesToChain : undefined;
   await (commits ? commit(context) : transactions.end());
   if (chain) {
-    await transactions.begin(transaction?.log.filter(({ kind }) => kind === "mode"));
+    await transactions.begin(modes);
   }
   return commits ? "COMMIT" : "ROLLBACK";
 }

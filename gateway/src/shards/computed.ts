@@ -136,7 +136,7 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
   await (insert.table.kind === "reference" && lockReferences(reply, routed));
   const leg = await transactions.enter(
     way.at ?? transactions.atHand,
-    guardsFor(routed.scope.map.version, way.nested),
+    guardsFor(routed.scope.map.version, way.nested ? "declared" : "refuse"),
   );
   // What is wrong with the statement as a whole might be right in its parts. Bind has described it already.
   await (binding === undefined && askDescription(leg, text, noTypes));

@@ -6,7 +6,7 @@ import type { Client } from "./client.ts";
 import type { Leg, Row } from "./leg.ts";
 import type { Legs } from "./legs.ts";
 import type { Names } from "./names.ts";
-import type { Parsed, Texts } from "./statements.ts";
+import type { Description, Parsed, Texts } from "./statements.ts";
 import type { Transaction } from "./transaction.ts";
 import type { Transactions } from "./transactions.ts";
 
@@ -24,11 +24,13 @@ export type Context = {
   readonly portals: Map<string, Portal>;
   /** Outside of the session, with its role. Fails if the shard has no leader. */
   askShard(shard: ShardName, sql: string): Promise<readonly Row[]>;
+  /** Where the client with this number has a statement running, if it is this worker's. */
+  shardWorkingFor(processId: number): ShardName | undefined;
   /** Throws if the client has cancelled its request, or its session has ended. */
   checkCancel(): void;
 };
 
-/** What Parse has made. */
+/** What Parse or PREPARE has made. */
 export type Prepared = {
   readonly text: string;
   /** Undefined: the text is empty. */
@@ -37,6 +39,10 @@ export type Prepared = {
   types: Buffer;
   /** Of the rows that the client was told of. */
   shape: number | undefined;
+  /** When it was made. A failed transaction can't ask a shard. */
+  described?: Description;
+  /** PREPARE has made it. Its rows must keep their shape. */
+  readonly fixed?: boolean;
 };
 
 /** What Bind has said, and the messages that follow it at once. */
@@ -72,6 +78,8 @@ export type Work = {
   readonly last: boolean;
   /** It is one of several in a simple query, which PostgreSQL takes for a transaction block. */
   readonly amongOthers?: boolean;
+  /** The binding is the gateway's: the client has sent EXECUTE as a simple query. */
+  readonly wasSimple?: boolean;
 };
 
 /** What ends a statement's answer. Undefined: it was only bound. */

@@ -98,6 +98,7 @@ async function start(reply: Reply, leg: Leg, heard: boolean): Promise<Stream> {
     () => {
       over = true;
       legs.used(leg);
+      reply.context.transactions.current?.ranOn(leg);
       resolve(undefined);
       client.wake();
     },

@@ -1,10 +1,19 @@
 /** The parameters and rows of a statement. Keys can't be read without the types that a server gives the parameters. */
+import { beforeExecute, explainedByShards } from "@quorate/sharding";
 import { rowDescription, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { type Context, type Prepared, portalOf } from "./context.ts";
 import type { Leg } from "./leg.ts";
-import { describe, noData, parse } from "./messages.ts";
-import { as, type Description, kindOf, type Parsed, type Planned, planned } from "./statements.ts";
+import { describe, noData, parse, unsupported } from "./messages.ts";
+import {
+  as,
+  type Description,
+  executedBy,
+  kindOf,
+  type Parsed,
+  type Planned,
+  planned,
+} from "./statements.ts";
 
 const queries = /^(Select|Insert|Update|Delete|Merge|Explain|DeclareCursor|Call|CreateTableAs)Stmt$/;
 const mostDescriptions = 16;
@@ -55,6 +64,12 @@ export async function describeQuery(
 export async function describeAny(context: Context, prepared: Prepared, fresh = false): Promise<Description> {
   const { transactions, names } = context;
   const { statement, text, types } = prepared;
+  const execute = executedBy(statement?.node);
+  if (statement !== undefined && execute !== undefined) {
+    const named = context.prepared.get(cursorName(execute.name));
+    const inner = named && (await executed(context, statement, named));
+    return { types, rows: inner?.described.rows ?? noData };
+  }
   if (statement !== undefined && isQuery(statement)) {
     return describeQuery(context, prepared, planned(statement, await names.scope(true)), fresh);
   }
@@ -68,6 +83,32 @@ export async function describeAny(context: Context, prepared: Prepared, fresh = 
   const cursor = fetch && portalOf(context, cursorName(fetch.portalname));
   const shard = cursor?.kind === "bound" ? cursor.leg.shard : transactions.atHand;
   return askDescription(await transactions.visit(shard), text, types);
+}
+
+/** What EXECUTE runs: the prepared statement, or EXPLAIN of it. */
+export async function executed(
+  context: Context,
+  execute: Parsed,
+  named: Prepared,
+): Promise<Prepared & { described: Description }> {
+  if (
+    named.statement === undefined ||
+    !/^(Select|Insert|Update|Delete|Merge)Stmt$/.test(kindOf(named.statement.node))
+  ) {
+    throw unsupported("EXECUTE of a statement that PREPARE wouldn't take", "Send the statement itself.");
+  }
+  named.described ??= await describeAny(context, named);
+  if (kindOf(execute.node) === "ExecuteStmt") {
+    return { ...named, described: named.described };
+  }
+  const text = `${beforeExecute(execute.text)}${named.statement.text}`;
+  const [statement] = (await context.texts.statementsOf(text)) ?? [];
+  const { types } = named.described;
+  const described =
+    explainedByShards(execute) === undefined
+      ? await describeAny(context, { text, statement, types, shape: undefined })
+      : { types, rows: rowDescription(["QUERY PLAN"]) };
+  return { text, statement, types, shape: undefined, described };
 }
 
 /** Names of portals are kept as their bytes. */

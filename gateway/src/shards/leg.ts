@@ -7,7 +7,7 @@ import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, txIdle } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
-import { severityAt } from "@quorate/wire/errors.ts";
+import { readErrorFields, severityAt } from "@quorate/wire/errors.ts";
 import type { Clients, Wish } from "../session/clients.ts";
 import type { Session } from "../session/session.ts";
 import { type Link, queueHighBytes, type WholeSession } from "../transport/transport.ts";
@@ -29,6 +29,18 @@ export interface LegOwner extends WholeSession {
   readonly home: ShardName;
   /** The session of a leg is over, with these words. */
   legEnded(words: Buffer | undefined): void;
+  /** A shard says what a function or trigger has touched: "settings" or "temporary". */
+  codeHasRun(leg: Leg, touched: string): void;
+  /** The shard that works for it now. */
+  readonly worksAt: ShardName | undefined;
+}
+
+/** Of a notice that is only for the gateway, see extension/src/shard_session.c. */
+const codeHasRun = "QR014";
+
+function touchedBy(notice: Buffer): string | undefined {
+  const fields = readErrorFields(notice, 0, notice.length);
+  return fields.get("C") === codeHasRun ? fields.get("M") : undefined;
 }
 
 /** `firm`: the client can't cancel it. */
@@ -68,6 +80,11 @@ export class Leg implements Link {
     return this.#state;
   }
 
+  /** It has a request that the client may cancel. */
+  get works(): boolean {
+    return this.#pending !== undefined && this.#pending.firm !== true;
+  }
+
   /** As in its last ReadyForQuery. */
   get status(): number {
     return this.#status;
@@ -91,10 +108,10 @@ export class Leg implements Link {
     this.#clients.shared.options.transport.turn(action);
   }
 
-  /** `hear` gets what a client gets after its login. */
-  open(wish: Wish, hear?: Hear): Promise<Answer> {
+  /** `hear` gets what a client gets after its login. `processId`: the number that the client was told. */
+  open(wish: Wish, hear?: Hear, processId?: number): Promise<Answer> {
     return this.#begin({ hear, firm: true }, () => {
-      this.#session = this.#clients.begin(this, wish, undefined);
+      this.#session = this.#clients.begin(this, wish, undefined, processId);
     });
   }
 
@@ -166,6 +183,8 @@ export class Leg implements Link {
     const type = message[0];
     if (type === be.error && /[FP]/.test(String.fromCharCode(severityAt(message, 0)))) {
       this.#words = message;
+    } else if (type === be.notice && touchedBy(message) !== undefined) {
+      this.whole.codeHasRun(this, touchedBy(message) ?? "");
     } else if (type === be.notification) {
       this.whole.client.send(message);
       this.whole.client.flush();

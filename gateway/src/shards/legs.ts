@@ -85,14 +85,14 @@ export class Legs {
     }
     const leg = new Leg(shard, this.#owner, this.#clientsOf(shard));
     this.#legs.set(shard, leg);
-    const { error } = await leg.open(this.wish, hear);
+    const { error } = await leg.open(this.wish, hear, this.#last?.session.processId);
     if (error !== undefined) {
       this.#legs.delete(shard);
       throw error;
     }
     this.#known.set(leg, { settings: leg.session.settings.now });
     this.#last ??= leg;
-    // Each shard numbers its legs itself. A number that clients were told must not name another client's leg.
+    // A number that clients were told names this client's legs, and never another client's.
     leg.session.hasProcessId(this.#last.session.processId);
     return leg;
   }

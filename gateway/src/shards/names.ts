@@ -110,8 +110,7 @@ export class Names {
     const key = [pool.account.user, legs.identity, path, legs.settings.parseKey].join("\0");
     let scope = own === undefined ? catalog.scope(key) : own.scope?.key === key ? own.scope.scope : undefined;
     if (scope?.map !== map) {
-      const rows = await (await transactions.visit(transactions.atHand)).ask(pathSql);
-      scope = { map, searchPath: rows.map(([name]) => (name ?? "").replace(/^pg_temp_\d+$/, "pg_temp")) };
+      scope = { map, searchPath: await this.#askPath(), madeOf: key.toLowerCase() };
       if (own === undefined) {
         catalog.keep(key, scope);
       } else {
@@ -119,6 +118,21 @@ export class Names {
       }
     }
     return this.#withTemporary(scope);
+  }
+
+  async #askPath(): Promise<string[]> {
+    const { transactions } = this.#parts;
+    const rows = await (await transactions.visit(transactions.atHand)).ask(pathSql);
+    return rows.map(([name]) => (name ?? "").replace(/^pg_temp_\d+$/, "pg_temp"));
+  }
+
+  /**
+   * The search path has only schemas that the role may use. That can change without the map: by a membership that is
+   * granted in another database, or by a function that takes another role.
+   */
+  async confirm(scope: Scope): Promise<Scope> {
+    const searchPath = await this.#askPath();
+    return searchPath.join("\0") === scope.searchPath.join("\0") ? scope : { ...scope, searchPath };
   }
 
   async #withTemporary(without: Scope): Promise<Scope> {

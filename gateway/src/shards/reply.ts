@@ -45,6 +45,7 @@ export class Reply {
     this.context.checkCancel();
     const { end, error } = await unlessDeadlocked(this.context, leg, leg.request(bytes, { hear }));
     this.context.legs.used(leg);
+    this.context.transactions.current?.ranOn(leg);
     if (error !== undefined) {
       throw error;
     }
@@ -64,7 +65,9 @@ export class Reply {
       case be.noData:
         if (this.#owesDescription) {
           this.#owesDescription = false;
-          client.send(message);
+          if (message[0] !== be.noData || this.work.wasSimple !== true) {
+            client.send(message);
+          }
         }
         return;
       case be.dataRow:

@@ -23,7 +23,7 @@ import {
   withFormats,
 } from "./messages.ts";
 import { aborted, runStatement } from "./run.ts";
-import { kindOf, type Parsed } from "./statements.ts";
+import { as, type Description, kindOf, type Parsed } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";
 
 type Text = { readonly text: string; readonly statements: readonly Parsed[] };
@@ -128,7 +128,7 @@ export async function handleParse(context: Context, bytes: Buffer): Promise<void
     refuseIfFailed(context, statement);
   }
   const prepared: Prepared = { text, statement, types, shape: undefined };
-  await describeAny(context, prepared);
+  prepared.described = await describeAny(context, prepared);
   if (context.prepared.has(name)) {
     throw failure({ code: "42P05", message: `prepared statement "${shown(name)}" already exists` });
   }
@@ -207,6 +207,7 @@ async function passOn(context: Context, leg: Leg, bytes: Buffer): Promise<void> 
     { hear },
   );
   legs.used(leg);
+  context.transactions.current?.ranOn(leg);
   if (error !== undefined) {
     throw error;
   }
@@ -247,13 +248,25 @@ function targetOf(bytes: Buffer, verb: string): { readonly ofStatement: boolean;
   return { ofStatement: what === 0x53, name: fields.name() };
 }
 
+/** In a failed transaction PostgreSQL still describes a statement that has no rows. */
+async function describeForClient(context: Context, prepared: Prepared): Promise<Description> {
+  if (context.transactions.current?.phase !== "failed") {
+    return describeAny(context, prepared, true);
+  }
+  const { statement, described } = prepared;
+  const shows = /^(VariableShow|Fetch)Stmt$/.test(statement === undefined ? "" : kindOf(statement.node));
+  if (described?.rows[0] !== be.noData || (shows && as(statement?.node, "FetchStmt")?.ismove !== true)) {
+    throw aborted;
+  }
+  return described;
+}
+
 export async function handleDescribe(context: Context, bytes: Buffer): Promise<void> {
   const { client } = context;
   const { ofStatement, name } = targetOf(bytes, "DESCRIBE");
   if (ofStatement) {
     const prepared = preparedOf(context, name);
-    refuseIfFailed(context, prepared.statement);
-    const { types, rows } = await describeAny(context, prepared, true);
+    const { types, rows } = await describeForClient(context, prepared);
     prepared.types = types;
     prepared.shape = rowShape(rows, 0, rows.length);
     client.send(message(be.parameterDescription, types));
@@ -266,8 +279,7 @@ export async function handleDescribe(context: Context, bytes: Buffer): Promise<v
     return;
   }
   const { prepared, values } = portal.binding;
-  refuseIfFailed(context, prepared.statement);
-  const { rows, types } = await describeAny(context, prepared, true);
+  const { rows, types } = await describeForClient(context, prepared);
   client.send(withFormats(rows, readValues(values, types).results));
 }
 

@@ -20,10 +20,13 @@ import { copyIn, copyLines, copyOut } from "./copy.ts";
 import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
 import { copyFilled } from "./filled-copy.ts";
 import { Failure, failure, oidsOf, readValues, unsupported, withFormats } from "./messages.ts";
+import { workToExecute } from "./prepared.ts";
 import { Reply } from "./reply.ts";
-import { type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
-import { as, type Description, kindOf, planned } from "./statements.ts";
-import { everywhere, guardsFor } from "./transactions.ts";
+import { hasKeys } from "./rivals.ts";
+import { signalledShard } from "./signals.ts";
+import { type Routed, runEach, runEverywhere, runRows, runSteps, withoutPosition } from "./spread.ts";
+import { as, type Description, executedBy, kindOf, type Planned, planned } from "./statements.ts";
+import { everywhere, guardsFor, type Readers } from "./transactions.ts";
 
 export const aborted = failure({
   code: "25P02",
@@ -90,6 +93,9 @@ async function attempt(reply: Reply): Promise<End> {
   const { statement, binding } = work;
   const { node } = statement;
   const executes = binding === undefined || binding.limit !== undefined;
+  if (executedBy(node) !== undefined) {
+    return executes ? attemptExecute(reply) : keep(reply, binding);
+  }
   if (isCommand(node)) {
     if (!executes) {
       return keep(reply, binding);
@@ -101,8 +107,12 @@ async function attempt(reply: Reply): Promise<End> {
   if (executes && transactions.current === undefined && work.amongOthers !== true) {
     refuseWithoutBlock(reply, node);
   }
-  const scope = await names.scope(isQuery(statement) || kindOf(node) === "CopyStmt");
-  const plan = planned(statement, scope);
+  let scope = await names.scope(isQuery(statement) || kindOf(node) === "CopyStmt");
+  let plan = planned(statement, scope);
+  if (plan.doubtful || (plan.rivals.length > 0 && transactions.current?.marks.has("sets") === true)) {
+    scope = await names.confirm(scope);
+    plan = planned(statement, scope);
+  }
   const description =
     binding && isQuery(statement) ? await describeQuery(context, binding.prepared, plan) : undefined;
   const values = binding && description && valuesFor(binding, description);
@@ -113,10 +123,7 @@ async function attempt(reply: Reply): Promise<End> {
     aim === undefined || found.kind === "session"
       ? narrow(reply, found)
       : ({ kind: "place", at: aim } as const);
-  const guards = guardsFor(
-    scope.map.version,
-    (plan.plan.kind === "one" && plan.plan.nested === true) || aim !== undefined,
-  );
+  const guards = guardsFor(scope.map.version, aim === undefined ? readersOf(plan) : "allow");
   const routed: Routed = { scope, guards, values };
   if (way.kind === "refused" && !explains) {
     throw new Refusal(failure(errorOf(way.refusal)).bytes);
@@ -124,7 +131,8 @@ async function attempt(reply: Reply): Promise<End> {
   if (!explains && (way.kind === "place" || way.kind === "any") && kindOf(node) !== "CopyStmt") {
     await beginUnlessLast(reply);
     const alsoElsewhere = found.kind === "everywhere" && aim === undefined; // it is only explained
-    const shard = way.kind === "any" ? transactions.atHand : way.at;
+    const signalled = aim === undefined ? signalledShard(reply, values?.parameters) : undefined;
+    const shard = signalled ?? (way.kind === "any" ? transactions.atHand : way.at);
     const end = await runOne(
       reply,
       shard,
@@ -149,6 +157,19 @@ async function attempt(reply: Reply): Promise<End> {
   }
   await (!(way.kind === "steps" && binding !== undefined) && beginUnlessLast(reply));
   return finished(reply, await runWide(reply, way, routed));
+}
+
+async function attemptExecute(reply: Reply): Promise<End> {
+  // A position would be one in the prepared text.
+  return attempt(new Reply(reply.context, await workToExecute(reply))).catch(withoutPosition);
+}
+
+/** "none" costs a change of settings. Without a rival no name could mean a sharded table. */
+function readersOf({ plan, rivals }: Planned): Readers {
+  if (plan.kind === "one" && plan.nested === true) {
+    return "declared";
+  }
+  return rivals.length > 0 && !hasKeys(plan) ? "none" : "refuse";
 }
 
 /** A shard wouldn't notice: it may get them in a block of the gateway's own. */
@@ -182,7 +203,7 @@ function valuesFor(
     throw failure({ code: "08P01", message });
   }
   const shape = rowShape(rows, 0, rows.length);
-  if (describes) {
+  if (describes && prepared.fixed !== true) {
     prepared.shape = shape;
   } else if ((prepared.shape ?? shape) !== shape) {
     throw otherRows;

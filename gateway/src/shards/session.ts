@@ -16,7 +16,7 @@ import { guardRefused } from "./commands.ts";
 import { commit } from "./commit.ts";
 import type { Context } from "./context.ts";
 import { aimSetting } from "./descriptions.ts";
-import type { LegOwner } from "./leg.ts";
+import { Leg, type LegOwner } from "./leg.ts";
 import { isGuard, Legs } from "./legs.ts";
 import { asFailure, Failure, failure } from "./messages.ts";
 import { checkShard, Names } from "./names.ts";
@@ -111,6 +111,10 @@ export class ShardedSession implements LinkOwner, LegOwner {
           throw failure({ code: "57P03", message: `shard ${shard} has no leader` });
         }
         return ask(shared.options.transport, own, sql);
+      },
+      shardWorkingFor: (processId) => {
+        const target = clients.branchOf(processId)?.link;
+        return target instanceof Leg ? target.whole.worksAt : undefined;
       },
       checkCancel: () => {
         if (this.#request === "cancelled" || this.#ended) {
@@ -277,6 +281,19 @@ export class ShardedSession implements LinkOwner, LegOwner {
       leg.cancel(one);
     }
     one();
+  }
+
+  get worksAt(): ShardName | undefined {
+    return this.#context.legs.all.find(({ works }) => works)?.shard;
+  }
+
+  codeHasRun(leg: Leg, touched: string): void {
+    const { names, transactions } = this.#context;
+    if (touched === "temporary") {
+      names.temporaryMayChange();
+    } else {
+      transactions.current?.setsInCode(leg);
+    }
   }
 
   legEnded(words: Buffer | undefined): void {

@@ -128,6 +128,9 @@ export async function runEverywhere(
   const { statement } = reply.work;
   const transaction = await transactions.ensure();
   const shards = inOrder(routed.scope.map);
+  const used = /^(AlterTable|Index|Truncate|Drop)Stmt$/.test(kindOf(statement.node))
+    ? transaction.workers.map(({ shard }) => shard)
+    : [];
   let guards = { ...routed.guards, ...everywhere };
   await (changes === "rows" && request === undefined && lockReferences(reply, routed));
   if (kindOf(statement.node) === "CopyStmt") {
@@ -150,7 +153,12 @@ export async function runEverywhere(
   let end: End;
   for (const shard of shards) {
     const leg = await transactions.enter(shard, guards, changes === "definitions");
-    const own = await reply.run(leg, request ?? reply.request(false, instead), end && unheard);
+    const own = await reply
+      .run(leg, request ?? reply.request(false, instead), end && unheard)
+      .catch(async (error: unknown) => {
+        const later = used.filter((each) => shards.indexOf(each) > shards.indexOf(shard));
+        throw (await inUseOn(reply, later, guards, error)) ?? error;
+      });
     end ??= own;
     if (changes === "rows" && tagOf(own) !== tagOf(end)) {
       throw failure({
@@ -164,6 +172,34 @@ export async function runEverywhere(
     names.changed(transaction, "defines");
   }
   return end;
+}
+
+/**
+ * PostgreSQL first checks that the transaction has no open cursor on a table, and no pending trigger. Only the shard that
+ * has one knows of it. So if a definition has another fault, the shards that have worked and come later are asked, too.
+ */
+async function inUseOn(
+  reply: Reply,
+  shards: readonly ShardName[],
+  guards: Guards,
+  found: unknown,
+): Promise<Failure | undefined> {
+  const { transactions } = reply.context;
+  const transaction = transactions.current;
+  if (transaction === undefined || !(found instanceof Failure && /^(2[23B]|42)/.test(found.code))) {
+    return undefined;
+  }
+  for (const shard of shards) {
+    // A wait would only delay the error. The rollback that follows takes all of this back.
+    const error = await transactions
+      .join(transaction, shard, { ...guards, lock_timeout: "1ms" })
+      .then((leg) => reply.run(leg, reply.request(false), unheard))
+      .catch((each: unknown) => each);
+    if (error instanceof Failure && error.code === "55006") {
+      return error;
+    }
+  }
+  return undefined;
 }
 
 /** What refuses transactions. Inside one, PostgreSQL says whether it does. */

@@ -8,11 +8,16 @@ import {
   type Statement,
   splitStatements,
 } from "@quorate/sharding";
-import type { FuncCall, Node } from "libpg-query";
+import type { ExecuteStmt, FuncCall, Node } from "libpg-query";
 import { canParse, loadParser, statementsOf } from "../facts/parser.ts";
+import { hasKeys, rivalsOf } from "./rivals.ts";
 
 /** What names mean for some sessions. Plans last as long as it does. */
-export type Scope = Setting & { readonly map: LoadedMap };
+export type Scope = Setting & {
+  readonly map: LoadedMap;
+  /** In lower case: what the search path was made of. It has the names of the user and of the role, and the setting. */
+  readonly madeOf: string;
+};
 
 /** What a server says of a statement: the body of ParameterDescription, and RowDescription or NoData. */
 export type Description = { readonly types: Buffer; readonly rows: Buffer };
@@ -21,6 +26,10 @@ export type Planned = {
   readonly plan: ShardPlan;
   /** It runs code of the user, which may change settings. */
   readonly runsCode: boolean;
+  /** Schemas with a sharded table or a view that one of its names would mean under another search path. */
+  readonly rivals: readonly string[];
+  /** A right that the map knows nothing of could make a shard find a rival, see `Names.confirm`. */
+  readonly doubtful: boolean;
   /** By the types that the client has given. */
   readonly descriptions: Map<string, Description>;
 };
@@ -35,6 +44,10 @@ export const as = <Name extends Tag>(node: Node | undefined, tag: Name): Content
   (node as Partial<Record<Name, Content<Name>>> | undefined)?.[tag];
 
 export const kindOf = (node: Node): string => Object.keys(node)[0] ?? "";
+
+/** Of EXECUTE, also behind EXPLAIN. */
+export const executedBy = (node: Node | undefined): ExecuteStmt | undefined =>
+  as(as(node, "ExplainStmt")?.query ?? node, "ExecuteStmt");
 
 export type Call = { readonly name: string; readonly args: readonly Node[] };
 
@@ -65,8 +78,11 @@ export function planned(statement: Parsed, scope: Scope): Planned {
       [...scope.map.schemas].some(
         ([schema, { routines }]) => schema !== "pg_catalog" && schema !== "quorate" && routines.has(name),
       );
+    const rivals = rivalsOf(node, scope);
     known = {
       plan,
+      rivals,
+      doubtful: rivals.some((schema) => !hasKeys(plan) || scope.madeOf.includes(schema.toLowerCase())),
       runsCode: kindOf(node) === "DoStmt" || callsIn(node).some(isOwn),
       descriptions: new Map(),
     };

@@ -4,8 +4,8 @@ import type { Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 
 export type Entry =
-  /** BEGIN, and SET TRANSACTION: they also count for a chained transaction. */
-  | { readonly kind: "mode"; readonly sql: string }
+  /** BEGIN, and SET TRANSACTION: they also count for a chained transaction, which has them `inherited`. */
+  | { readonly kind: "mode"; readonly sql: string; readonly inherited?: true }
   | { readonly kind: "savepoint"; readonly sql: string; readonly name: string }
   | { readonly kind: "set"; readonly sql: string }
   /** A query that calls set_config: its messages, and the rows that it must give on every shard. */
@@ -16,6 +16,8 @@ export type Entry =
 export type Member = {
   /** False: it has only done what the log says, so it can leave and join again. */
   worked: boolean;
+  /** Its shard has said that a function or trigger changes settings. Each later statement there may do so, too. */
+  sets?: true;
   /** As far as they are known to be in effect. */
   guards: Guards;
 };
@@ -26,6 +28,8 @@ export type Mark =
   /** It has changed the search path or the role. */
   | "names"
   | "notifies"
+  /** A function or trigger has changed settings. */
+  | "sets"
   /** The log lacks entries. */
   | "overflows";
 
@@ -38,15 +42,13 @@ export class Transaction {
   readonly members = new Map<Leg, Member>();
   /** The members that the present statement has worked on, and whether they had worked before it. */
   readonly touched = new Map<Leg, boolean>();
-  /** Settings that were copied from one member to the others. */
-  readonly shared = new Set<string>();
   readonly marks = new Set<Mark>();
   #log: Entry[];
   #explicit: boolean;
   #phase: "open" | "failed" | "ending" = "open";
   #spread: Spread | undefined;
-  /** The member that ran code of the user last. `shared`: the others have what that has set. */
-  #setter: { readonly leg: Leg; readonly shared: boolean } | undefined;
+  /** The member that has run code of the user, until the others have what that has set. */
+  #setter: Leg | undefined;
 
   /** Without `modes` it is implicit: it ends with its request. */
   constructor(modes?: readonly Entry[]) {
@@ -79,17 +81,32 @@ export class Transaction {
   }
 
   ranCode(leg: Leg): void {
-    this.#setter = { leg, shared: false };
+    this.#setter = leg;
   }
 
-  /** The member whose settings this shard may lack. The caller shares them. */
-  takeSetter(shard: ShardName): Leg | undefined {
+  setsInCode(leg: Leg): void {
+    const member = this.members.get(leg);
+    if (member !== undefined) {
+      member.sets = true;
+      this.marks.add("sets");
+    }
+  }
+
+  /** A statement of the client has run there. */
+  ranOn(leg: Leg): void {
+    if (this.members.get(leg)?.sets === true) {
+      this.ranCode(leg);
+    }
+  }
+
+  /** The member whose settings this shard may lack; without a shard, any other. The caller shares them. */
+  takeSetter(shard: ShardName | undefined): Leg | undefined {
     const setter = this.#setter;
-    if (setter === undefined || setter.shared || setter.leg.shard === shard) {
+    if (setter === undefined || setter.shard === shard || this.#phase === "failed") {
       return undefined;
     }
-    this.#setter = { leg: setter.leg, shared: true };
-    return setter.leg;
+    this.#setter = undefined;
+    return this.members.has(setter) ? setter : undefined;
   }
 
   get workers(): Leg[] {
@@ -119,15 +136,26 @@ export class Transaction {
     return this.#log.findLastIndex((each) => each.kind === "savepoint" && (name ?? each.name) === each.name);
   }
 
-  /** What was set since then stays. */
+  /** What was set since then stays, except READ ONLY. */
   release(at: number): void {
-    this.#log = this.#log.filter((each, index) => index < at || each.kind !== "savepoint");
+    this.#log = this.#log.filter(
+      ({ kind }, index) => index < at || (kind !== "savepoint" && kind !== "mode"),
+    );
+  }
+
+  /** For AND CHAIN. An error has taken back what was set since the last savepoint, or since the start. */
+  get modesToChain(): Entry[] {
+    const kept = this.#phase === "failed" ? this.savepointAt() : this.#log.length;
+    const modes = this.#log.flatMap((each, index) =>
+      each.kind === "mode" && (index < kept || each.inherited) ? [{ ...each, inherited: true } as const] : [],
+    );
+    return modes.length > 0 ? modes : [{ kind: "mode", sql: "BEGIN" }];
   }
 
   rollBackTo(at: number): void {
     this.#log.length = at + 1;
     this.#phase = "open";
-    this.#setter &&= { ...this.#setter, shared: false }; // they may have been shared after the savepoint
+    this.#setter = undefined; // settings are shared before each savepoint
     this.forgetGuards();
   }
 

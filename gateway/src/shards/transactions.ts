@@ -19,14 +19,18 @@ const spreadSql =
   "EXTRACT(epoch FROM pg_catalog.now()), pg_catalog.current_setting('transaction_read_only'), " +
   "pg_catalog.current_setting('quorate.snapshot_per_shard')";
 
-const settingsSql = "SELECT name, value FROM quorate.session_settings()";
-const ofTransaction = new Set(["transaction_isolation", "transaction_read_only", "transaction_deferrable"]);
+const settingsSql = "SELECT name, value, is_local FROM quorate.transaction_settings()";
+/** The seed of random() can't be read. */
+const neverShared = /^(transaction_(isolation|read_only|deferrable)|seed)$/;
 const identity = ["session_authorization", "role"];
 
+/** Who may read sharded tables: everybody, the statement and declared functions, the statement, or nobody. */
+export type Readers = "allow" | "declared" | "refuse" | "none";
+
 /** `version`: of the map that a statement was planned with. */
-export const guardsFor = (version: string, declared = false): Guards => ({
+export const guardsFor = (version: string, readers: Readers = "refuse"): Guards => ({
   "quorate.map": version,
-  "quorate.nested": declared ? "allow" : "refuse",
+  "quorate.nested": readers,
 });
 
 export const everywhere: Guards = { "quorate.everywhere": "on" };
@@ -86,7 +90,7 @@ export class Transactions {
   /** For a question of the gateway's own. The leg joins the transaction only if the answer may depend on that. */
   async visit(shard: ShardName): Promise<Leg> {
     const transaction = this.#current;
-    await (transaction && this.#shareSettings(transaction, shard));
+    await (transaction && this.shareSettings(transaction, shard));
     const matters = transaction?.log.some(({ kind }) => kind === "set" || kind === "call");
     return transaction !== undefined && (matters || transaction.memberAt(shard) !== undefined)
       ? this.join(transaction, shard)
@@ -100,7 +104,7 @@ export class Transactions {
       return this.outside(shard, guards);
     }
     await this.#leave(transaction, (leg) => leg.shard !== shard && !transaction.workers.includes(leg));
-    await this.#shareSettings(transaction, shard);
+    await this.shareSettings(transaction, shard);
     const other = transaction.workers.find((leg) => leg.shard !== shard);
     if (other !== undefined && transaction.spread === undefined) {
       transaction.spreads(await spreadOf(other));
@@ -128,42 +132,43 @@ export class Transactions {
     return leg;
   }
 
-  /** What a function has set on one member holds on the others, too: policies of row security may depend on it. */
-  async #shareSettings(transaction: Transaction, shard: ShardName): Promise<void> {
+  /**
+   * What a function or trigger has set on one member holds on the others, too: policies of row security may depend on it.
+   * `shard`: the only one that needs it now.
+   */
+  async shareSettings(transaction: Transaction, shard?: ShardName): Promise<void> {
     const setter = transaction.takeSetter(shard);
     if (setter === undefined) {
       return;
     }
-    const found = new Map(
-      (await setter.ask(settingsSql)).map(([name, value]) => [(name ?? "").toLowerCase(), value ?? ""]),
-    );
-    const known = { ...Object.fromEntries(this.#legs.settings.values), ...transaction.spread?.guards };
-    const changed = [...found]
-      .filter(
-        ([name, value]) =>
-          !isGuard(name) &&
-          !ofTransaction.has(name) &&
-          (transaction.shared.has(name) || known[name] !== value),
-      )
+    const changed = (await setter.ask(settingsSql))
+      .map(([name, value, local]) => ({
+        name: (name ?? "").toLowerCase(),
+        value: value ?? "",
+        local: local === "t",
+      }))
+      .filter(({ name }) => !isGuard(name) && !neverShared.test(name))
+      .filter(({ name, value }) => name !== "lock_timeout" || value !== transaction.spread?.guards[name])
       // The role comes last: it may not be allowed to set the others.
-      .sort(([left], [right]) => identity.indexOf(left) - identity.indexOf(right));
+      .sort((left, right) => identity.indexOf(left.name) - identity.indexOf(right.name));
     if (changed.length === 0) {
       return;
     }
     const calls = changed.map(
-      ([name, value]) => `pg_catalog.set_config(${literal(name)},${literal(value)},true)`,
+      ({ name, value, local }) => `pg_catalog.set_config(${literal(name)},${literal(value)},${local})`,
     );
     const sql = `SELECT ${calls.join(",")}`;
+    const roles = changed.filter(({ name }) => identity.includes(name));
+    if (roles.length > 0) {
+      transaction.marks.add("names");
+    }
+    if (roles.some(({ local }) => !local)) {
+      this.#legs.roleMayChange();
+    }
     for (const leg of [...transaction.members.keys()].filter((each) => each !== setter)) {
       await leg.ask(sql);
     }
     transaction.add({ kind: "set", sql });
-    for (const [name] of changed) {
-      transaction.shared.add(name);
-    }
-    if (found.has("role")) {
-      transaction.marks.add("names");
-    }
   }
 
   /** The member on that shard, with these guards. */
@@ -226,6 +231,7 @@ export class Transactions {
     const [first] = transaction.members.keys();
     const stay = transaction.workers.length > 0 ? transaction.workers : [first];
     await this.#leave(transaction, (leg) => !stay.includes(leg));
+    await (stay.length > 1 && this.shareSettings(transaction));
   }
 
   /** Takes back the present statement. False: a leg that it has used would lose earlier work. */
