@@ -1,14 +1,16 @@
 /**
  * The same random requests go through the gateway to shards, and to one plain PostgreSQL. The answers, and the tables
  * afterwards, must be the same (S5). Refusals are counted and listed.
- * QUORATE_STATEMENTS: default 4,000. QUORATE_SHARDS: default 3. QUORATE_SEED: of the first 200 statements.
+ * QUORATE_STATEMENTS: default 4,000. QUORATE_SHARDS: default 3. QUORATE_SEED: of the first 400 statements.
+ * `npm run fuzz:shards` is for long runs.
  */
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { test } from "tap";
-import { firstDifference, newTally } from "./lib/compare.ts";
-import { describeTally, fuzz } from "./lib/fuzz.ts";
+import { firstDifference } from "./lib/compare.ts";
+import { fuzz } from "./lib/fuzz.ts";
 import { simple } from "./lib/random-requests.ts";
+import { describeTally, newTally } from "./lib/tally.ts";
 
 const setting = (name: string, usual: number): number => Number(process.env[`QUORATE_${name}`] ?? usual);
 const statements = setting("STATEMENTS", 4_000);
@@ -28,8 +30,8 @@ test("shards answer as one PostgreSQL does", async (t) => {
   });
   t.comment(describeTally(tally));
   t.same(differences, []);
-  const refused = [...tally.refusals.values()].reduce((sum, { count }) => sum + count, 0);
-  t.ok(tally.succeeded > statements / 2 && refused < statements / 10, "most statements ran");
+  const { succeeded = 0, refused = 0 } = tally.counts;
+  t.ok(succeeded > statements / 2 && refused < statements / 10, "most statements ran");
   t.same(await cluster.prepared(), [], "nothing is left prepared");
   const random = simple("UPDATE customers SET n = 1e9 * random()");
   const control = await firstDifference(
@@ -38,4 +40,17 @@ test("shards answer as one PostgreSQL does", async (t) => {
     newTally(),
   );
   t.match(control?.request.commands[0]?.sql, /^COPY shop.customers/, "control: other contents are found");
+  for (const [what, text] of Object.entries({
+    "a refusal of an ordinary statement": "SELECT count(*) FROM customers",
+    "another message": "SELECT current_user::text::int",
+    "another notice": "DO 'BEGIN RAISE NOTICE ''%'', current_user; END'",
+    "another reported setting":
+      "DO 'BEGIN PERFORM set_config(''application_name'', current_user, false); END'",
+  })) {
+    t.equal(
+      (await firstDifference(databases, [simple(text)], newTally()))?.at,
+      0,
+      `control: ${what} is found`,
+    );
+  }
 });

@@ -1,21 +1,27 @@
 /** A session that sends requests as bare messages, and writes down the answers so that two servers' can be compared. */
-import { on } from "node:events";
 import type { Duplex } from "node:stream";
 import { describeStatement, flushBytes, int32Bytes, message, query, syncBytes } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import pg from "pg";
-import type { Command, Request } from "./random-requests.ts";
+import { type Command, hasNames, type Request } from "./random-requests.ts";
 
 type Message = { readonly type: string; readonly body: Buffer };
 
 export type Answer = {
   /** For each statement that has succeeded, its messages. */
   readonly results: string[][];
+  /** The messages behind the last of those, unless an error has come. */
+  rest: string[];
   /** What a statement has sent before its error is left out. */
   error?: { readonly code: string; readonly message: string };
+  readonly notices: string[];
   /** Of ReadyForQuery. */
   status: string;
+  /** The settings that the server has changed since the login, as it has reported them. */
+  reported: string;
 };
+
+const newAnswer = (): Answer => ({ results: [], rest: [], notices: [], status: "", reported: "" });
 
 const answerTimeoutMs = 120_000;
 const int16 = (value: number): Buffer => int32Bytes(value).subarray(2);
@@ -24,29 +30,44 @@ const counted = (items: readonly Buffer[]): Buffer => Buffer.concat([int16(items
 const parse = (name: string, { sql, values }: Command): Buffer =>
   message(fe.parse, `${name}\0${sql}\0`, counted(values.map(({ typeOid }) => int32Bytes(typeOid))));
 
-function execute(name: string, { values }: Command, binary: boolean, rows = 0): Buffer[] {
+const execute = (portal: string, rows: number): Buffer =>
+  message(fe.execute, `${portal}\0`, int32Bytes(rows));
+
+type Execution = { readonly name?: string; readonly portal?: string; readonly rows?: number };
+
+function bindAndExecute({ values }: Command, { style, binary }: Request, how: Execution = {}): Buffer[] {
+  const { name = "", portal = "", rows = 0 } = how;
   const formats = counted(values.map((value) => int16(Number(value.binary))));
   const bytes = values.map((value) =>
     Buffer.concat([int32Bytes(value.bytes?.length ?? -1), value.bytes ?? Buffer.alloc(0)]),
   );
   return [
-    message(fe.bind, `\0${name}\0`, formats, counted(bytes), counted([int16(Number(binary))])),
-    message(fe.describe, "P\0"),
-    message(fe.execute, "\0", int32Bytes(rows)),
+    message(fe.bind, `${portal}\0${name}\0`, formats, counted(bytes), counted([int16(Number(binary))])),
+    ...(style === "cached" || style === "described" ? [] : [message(fe.describe, `P${portal}\0`)]),
+    execute(portal, rows),
   ];
 }
 
-/** The ids of tables and of the database's own types differ between the two. */
+/** The ids of the database's own types differ between the two. */
+const typeAt = (body: Buffer, at: number): number => Math.min(body.readUInt32BE(at), 16_384);
+
+/** All but the table and its column. */
 function columnsOf(body: Buffer): string {
   const columns: string[] = [];
   for (let at = 2, end = 0; at < body.length; at = end + 19) {
     end = body.indexOf(0, at);
     columns.push(
-      `${body.toString("utf8", at, end)}:${Math.min(body.readUInt32BE(end + 7), 16_384)}:${body[end + 18]}`,
+      `${body.toString("utf8", at, end)}:${typeAt(body, end + 7)}:${body.toString("hex", end + 11, end + 19)}`,
     );
   }
   return columns.join();
 }
+
+const parametersOf = (body: Buffer): string =>
+  Array.from({ length: body.readUInt16BE() }, (_, at) => typeAt(body, 2 + at * 4)).join();
+
+const textOf = ({ type, body }: Message): string =>
+  `${type} ${type === "T" ? columnsOf(body) : type === "t" ? parametersOf(body) : body.toString("latin1")}`;
 
 const fieldOf = (body: Buffer, name: string): string =>
   body
@@ -57,8 +78,6 @@ const fieldOf = (body: Buffer, name: string): string =>
 
 function resultOf(messages: readonly Message[], command: Command | undefined): string[] {
   const hasHeader = /BINARY|HEADER/.test(command?.sql ?? "");
-  const textOf = ({ type, body }: Message): string =>
-    `${type} ${type === "T" ? columnsOf(body) : body.toString("latin1")}`;
   const rows = messages.filter(({ type }) => type === "D" || type === "d").map(textOf);
   // The binary header shares a message with some row, or has its own.
   const header = hasHeader ? (/^d (PGCOPY.{13}|.*\n)/s.exec(rows[0] ?? "")?.[0] ?? "") : "";
@@ -70,7 +89,7 @@ function resultOf(messages: readonly Message[], command: Command | undefined): s
       .map(({ type }) => type)
       .join("")
       .replace(/d+/, "d"),
-    ...messages.filter(({ type }) => "TCGH".includes(type)).map(textOf),
+    ...messages.filter(({ type }) => "tTCGH".includes(type)).map(textOf),
     header,
     ...(command?.ordered === true ? rest : rest.sort()),
   ];
@@ -78,102 +97,152 @@ function resultOf(messages: readonly Message[], command: Command | undefined): s
 
 export class BareSession {
   readonly #socket: Duplex;
-  readonly #chunks: AsyncIterator<unknown[]>;
   readonly #names = new Map<string, string>();
+  readonly #atLogin: ReadonlyMap<string, string>;
+  readonly #reported = new Map<string, string>();
+  readonly #timer = setTimeout(() => this.close(), answerTimeoutMs).unref();
+  /** Of the statement that is being answered. */
+  #messages: Message[] = [];
   #buffer: Buffer = Buffer.alloc(0);
+  #wake: (() => void) | undefined;
 
-  private constructor(socket: Duplex) {
+  private constructor(socket: Duplex, atLogin: ReadonlyMap<string, string>) {
     this.#socket = socket;
-    this.#chunks = on(socket.removeAllListeners("data"), "data", { close: ["close"] });
+    this.#atLogin = atLogin;
+    socket.removeAllListeners("data").on("close", () => this.#wake?.());
+    socket.on("data", (chunk: Buffer) => {
+      this.#buffer = this.#buffer.length === 0 ? chunk : Buffer.concat([this.#buffer, chunk]);
+      this.#wake?.();
+    });
   }
 
   /** The library only logs in. */
   static async open(config: pg.ClientConfig): Promise<BareSession> {
-    const client = new pg.Client(config);
+    const [client, atLogin] = [new pg.Client(config), new Map<string, string>()];
     client.on("error", () => undefined);
+    client.connection.on("parameterStatus", (each) => atLogin.set(each.parameterName, each.parameterValue));
     await client.connect();
-    return new BareSession(client.connection.stream);
+    return new BareSession(client.connection.stream, atLogin);
   }
 
   close(): void {
+    clearTimeout(this.#timer);
     this.#socket.destroy();
   }
 
   #send(...messages: Buffer[]): void {
+    this.#timer.refresh();
     this.#socket.write(Buffer.concat(messages));
   }
 
-  async #next(): Promise<Message | undefined> {
-    while (this.#buffer.length < 5 || this.#buffer.length <= this.#buffer.readInt32BE(1)) {
-      const timer = setTimeout(() => this.close(), answerTimeoutMs);
-      const { done, value } = await this.#chunks.next().catch(() => ({ done: true, value: [] }));
-      clearTimeout(timer);
-      if (done === true) {
-        return undefined;
-      }
-      this.#buffer = Buffer.concat([this.#buffer, value[0] as Buffer]);
+  #take(): Message | undefined {
+    if (this.#buffer.length < 5 || this.#buffer.length <= this.#buffer.readInt32BE(1)) {
+      return undefined;
     }
     const whole = this.#buffer.subarray(0, 1 + this.#buffer.readInt32BE(1));
     this.#buffer = this.#buffer.subarray(whole.length);
-    return { type: whole.toString("latin1", 0, 1), body: whole.subarray(5) };
+    return { type: String.fromCharCode(whole[0] as number), body: whole.subarray(5) };
   }
 
-  /** Reads up to a message of one of these types. Notices and reported settings aren't compared. */
-  async #read(answer: Answer, { style, commands }: Request, until: string): Promise<void> {
-    let messages: Message[] = [];
-    for (let type = "?"; !until.includes(type); ) {
-      const next = await this.#next();
-      if (next === undefined) {
-        answer.status = "closed, or no answer in time";
-        return;
-      }
-      const command = commands[answer.results.length];
-      type = next.type;
-      messages.push(...("NSZ".includes(type) ? [] : [next]));
-      if (type === "G") {
-        const data = (commands.at(-1)?.data ?? []).map((bytes) => message(fe.copyData, bytes));
-        const last = style === "simple" ? [] : [style === "flushed" ? flushBytes : syncBytes];
-        this.#send(...data, message(fe.copyDone), ...last);
-      } else if (type === "s") {
-        this.#send(message(fe.execute, "\0", int32Bytes(2)), flushBytes);
-      } else if (type === "C" || type === "I") {
-        answer.results.push(resultOf(messages.splice(0), command));
-      } else if (type === "E") {
-        const code = `${answer.error?.code ?? ""}${fieldOf(next.body, "C")}`;
-        answer.error = { code, message: fieldOf(next.body, "M") };
-        messages = [];
-      } else if (type === "Z") {
-        answer.status = next.body.toString();
+  #note({ type, body }: Message, answer: Answer, { style, commands }: Request): void {
+    this.#messages.push(...("NSZ".includes(type) ? [] : [{ type, body }]));
+    if (type === "G") {
+      const data = (commands.at(-1)?.data ?? []).map((bytes) => message(fe.copyData, bytes));
+      const last = style === "simple" ? [] : [waits(style) ? flushBytes : syncBytes];
+      this.#send(...data, message(fe.copyDone), ...last);
+    } else if (type === "s") {
+      this.#send(execute(style === "portal" ? "p" : "", 2), flushBytes);
+    } else if (type === "C" || type === "I") {
+      answer.results.push(resultOf(this.#messages.splice(0), commands[answer.results.length]));
+    } else if (type === "E") {
+      answer.error = {
+        code: `${answer.error?.code ?? ""}${fieldOf(body, "C")}`,
+        message: fieldOf(body, "M"),
+      };
+      this.#messages = [];
+    } else if (type === "N") {
+      answer.notices.push(`${fieldOf(body, "C")} ${fieldOf(body, "M")}`);
+    } else if (type === "S") {
+      const [name = "", value = ""] = body.toString().split("\0");
+      this.#reported.set(name, value);
+    } else if (type === "Z") {
+      const changed = [...this.#reported].filter(([name, value]) => this.#atLogin.get(name) !== value);
+      answer.rest = this.#messages.splice(0).map(textOf);
+      answer.status = body.toString();
+      answer.reported = changed.sort().join(" ");
+    }
+  }
+
+  /** Reads up to a message of one of these types. */
+  async #read(answer: Answer, request: Request, until: string): Promise<Answer> {
+    for (;;) {
+      const next = this.#take();
+      if (next !== undefined) {
+        this.#note(next, answer, request);
+        if (until.includes(next.type)) {
+          return answer;
+        }
+      } else if (this.#socket.destroyed) {
+        return Object.assign(answer, { status: "closed, or no answer in time" });
+      } else {
+        await new Promise<void>((resolve) => {
+          this.#wake = resolve;
+        });
       }
     }
+  }
+
+  async #runWaiting(answer: Answer, request: Request, command: Command): Promise<void> {
+    const inParts = command.sql.startsWith("SELECT") && request.style !== "described";
+    const portal = inParts && request.style === "portal" ? "p" : "";
+    const rest = [...bindAndExecute(command, request, { portal, rows: inParts ? 2 : 0 }), flushBytes];
+    if (request.style === "described") {
+      this.#send(parse("", command), describeStatement(""), flushBytes);
+      await this.#read(answer, request, "TnE");
+    }
+    if (answer.error === undefined) {
+      this.#send(...(request.style === "described" ? [] : [parse("", command)]), ...rest);
+      await this.#read(answer, request, "CIE");
+    }
+    if (portal !== "") {
+      this.#send(message(fe.close, `P${portal}\0`));
+    }
+  }
+
+  #messagesOf(request: Request): Buffer[] {
+    const messages = request.commands.flatMap((command) => {
+      const name = hasNames(request.style) ? this.#names.get(keyOf(command)) : undefined;
+      return name === undefined
+        ? [parse("", command), ...bindAndExecute(command, request)]
+        : bindAndExecute(command, request, { name });
+    });
+    return [...messages, syncBytes];
   }
 
   async run(request: Request): Promise<Answer> {
-    const { style, commands, binary } = request;
-    const answer: Answer = { results: [], status: "" };
+    const { style, commands } = request;
+    const answer = newAnswer();
     if (style === "simple") {
       this.#send(query(commands.map(({ sql }) => sql).join("; ")));
-    } else if (style === "flushed") {
+    } else if (waits(style)) {
       for (const command of commands) {
-        if (answer.error === undefined) {
-          this.#send(
-            parse("", command),
-            ...execute("", command, binary, command.sql.startsWith("SELECT") ? 2 : 0),
-            flushBytes,
-          );
-          await this.#read(answer, request, "CIE");
-        }
+        await (answer.error === undefined && this.#runWaiting(answer, request, command));
       }
       this.#send(syncBytes);
     } else {
-      const messages = commands.flatMap((command) => {
-        const name = style === "named" ? this.#names.get(keyOf(command)) : undefined;
-        return [...(name === undefined ? [parse("", command)] : []), ...execute(name ?? "", command, binary)];
-      });
-      this.#send(...messages, syncBytes);
+      this.#send(...this.#messagesOf(request));
     }
-    await this.#read(answer, request, "Z");
-    return answer;
+    return this.#read(answer, request, "Z");
+  }
+
+  /** Sends them all at once. */
+  async runAll(requests: readonly Request[]): Promise<Answer[]> {
+    this.#send(...requests.flatMap((request) => this.#messagesOf(request)));
+    const answers: Answer[] = [];
+    for (const request of requests) {
+      answers.push(await this.#read(newAnswer(), request, "Z"));
+    }
+    return answers;
   }
 
   isPrepared(command: Command): boolean {
@@ -183,14 +252,16 @@ export class BareSession {
   /** Parse and Describe, in a request of their own. */
   async prepare(command: Command): Promise<Answer> {
     const name = `s${this.#names.size}`;
-    const answer: Answer = { results: [], status: "" };
     this.#send(parse(name, command), describeStatement(name), syncBytes);
-    await this.#read(answer, { style: "named", binary: false, commands: [] }, "Z");
+    const answer = await this.#read(newAnswer(), { style: "named", binary: false, commands: [] }, "Z");
     if (answer.error === undefined) {
       this.#names.set(keyOf(command), name);
     }
     return answer;
   }
 }
+
+const waits = (style: Request["style"]): boolean =>
+  style === "flushed" || style === "portal" || style === "described";
 
 const keyOf = ({ sql, values }: Command): string => `${values.map(({ typeOid }) => typeOid)} ${sql}`;

@@ -1,47 +1,27 @@
 /** Sends the same requests to a sharded database and to one plain server, and finds the first difference. */
 import type pg from "pg";
 import { type Answer, BareSession } from "./bare-session.ts";
-import {
-  commandOf,
-  constraints,
-  contents,
-  definitions,
-  emptying,
-  placements,
-  type Request,
-  simple,
-} from "./random-requests.ts";
+import { areEqual, isRefusal, tolerate } from "./judge.ts";
+import { commandOf, hasNames, type Request, simple } from "./random-requests.ts";
+import { beforeContents, constraints, contents, definitions, emptying, placements, undoing } from "./shop.ts";
+import { count, newTally, note, type Tally } from "./tally.ts";
 
 export type Databases = { readonly sharded: pg.ClientConfig; readonly plain: pg.ClientConfig };
 
-export type Difference = { readonly request: Request; readonly sharded: Answer; readonly plain: Answer };
-
-/** `refusals`: by message, how many there were, and the shortest statement. */
-export type Tally = {
-  succeeded: number;
-  failed: number;
-  readonly refusals: Map<string, { count: number; example: string }>;
+/** `at`: the position of the request that it is a part of. */
+export type Difference = {
+  readonly request: Request;
+  readonly sharded: Answer;
+  readonly plain: Answer;
+  readonly at?: number;
 };
-
-export const newTally = (): Tally => ({ succeeded: 0, failed: 0, refusals: new Map() });
-
-/** No request makes a plain server say these. A transaction that became read-only after its writes can't store its decision. */
-function isRefusal({ error, results }: Answer, { commands }: Request): boolean {
-  const cannotDecide =
-    error?.message.startsWith("cannot execute INSERT") === true &&
-    !commands[results.length]?.sql.startsWith("INSERT");
-  return cannotDecide || /^(0A000|QR011|QR012)$/.test(error?.code ?? "");
-}
-
-/** If several rows are faulty, the order of the rows decides which error comes. */
-const comparable = ({ results, error, status }: Answer): string =>
-  JSON.stringify([results, error?.code.replace(/^(21|22|23)\w{3}$/, "a faulty row"), status]);
 
 class Pair {
   readonly sharded: BareSession;
   readonly plain: BareSession;
   readonly #tally: Tally;
   #status = "I";
+  #oneSnapshot = false;
 
   constructor(sharded: BareSession, plain: BareSession, tally: Tally) {
     this.sharded = sharded;
@@ -52,61 +32,87 @@ class Pair {
   /** In the place of a refused statement, the plain server gets one that fails. */
   async #follow(request: Request, sharded: Answer): Promise<Answer> {
     const { length } = sharded.results;
-    const { message = "" } = sharded.error ?? {};
     const example = request.commands[length]?.sql ?? "the end of a request";
-    const before = this.#tally.refusals.get(message) ?? { count: 0, example };
-    this.#tally.refusals.set(message, {
-      count: before.count + 1,
-      example: example.length < before.example.length ? example : before.example,
-    });
+    note(this.#tally.refusals, sharded.error?.message ?? "", example);
     const commands = [...request.commands.slice(0, length), commandOf("SELECT 1 / 0")];
     const answer = await this.plain.run({ ...request, commands });
-    // A COMMIT that fails ends its transaction.
-    if (/^(COMMIT|END)/.test(example) && answer.status === "E") {
-      answer.status = (await this.plain.run(simple("ROLLBACK"))).status;
-    }
     return answer.results.length === length && sharded.error ? { ...answer, error: sharded.error } : answer;
   }
 
-  async #both(
-    request: Request,
-    act: (session: BareSession) => Promise<Answer>,
-  ): Promise<Difference | undefined> {
-    const sharded = await act(this.sharded);
-    const plain = isRefusal(sharded, request) ? await this.#follow(request, sharded) : await act(this.plain);
-    this.#status = plain.status;
-    // If the commit at Sync fails, PostgreSQL has sent the last tag before. The gateway sends only the error.
-    const failedAtSync = plain.error !== undefined && plain.results.length === request.commands.length;
-    if (failedAtSync && sharded.results.length < plain.results.length) {
-      plain.results.pop();
+  #count({ style, binary, commands }: Request, { results, error }: Answer, refused: boolean): void {
+    for (const [at, { kind, values }] of commands
+      .slice(0, results.length + Number(error !== undefined))
+      .entries()) {
+      count(this.#tally, at < results.length ? "succeeded" : refused ? "refused" : "failed on both");
+      count(this.#tally, `kind ${kind}`);
+      count(this.#tally, `style ${style}`);
+      count(this.#tally, "with binary results", Number(binary && style !== "simple"));
+      count(this.#tally, "with binary parameters", Number(values.some((value) => value.binary)));
+      count(this.#tally, "in a failed transaction", Number(at === results.length && error?.code === "25P02"));
     }
-    this.#tally.succeeded += sharded.results.length;
-    this.#tally.failed += Number(sharded.error !== undefined && !isRefusal(sharded, request));
-    return comparable(sharded) === comparable(plain) ? undefined : { request, sharded, plain };
+  }
+
+  /** `act`: gets the plain server's answer. */
+  async #judge(
+    request: Request,
+    sharded: Answer,
+    act: () => Promise<Answer>,
+    counts = true,
+  ): Promise<Difference | undefined> {
+    const command = request.commands[sharded.results.length];
+    this.#oneSnapshot ||= request.commands.some(({ sql }) => sql.includes("ISOLATION LEVEL"));
+    const refused = isRefusal(sharded, { command, oneSnapshot: this.#oneSnapshot });
+    const plain = refused ? await this.#follow(request, sharded) : await act();
+    this.#status = plain.status;
+    this.#oneSnapshot &&= plain.status !== "I";
+    if (counts) {
+      this.#count(request, sharded, refused);
+    }
+    if (areEqual(sharded, plain)) {
+      return undefined;
+    }
+    const [allowed, reason] = tolerate(sharded, plain, request) ?? [];
+    if (allowed === undefined || !areEqual(sharded, allowed)) {
+      return { request, sharded, plain };
+    }
+    note(this.#tally.tolerated, reason ?? "", command?.sql ?? "");
+    return undefined;
   }
 
   /** A failed transaction gets one more request. Then it is mended, so that most statements have an effect. */
   async run(request: Request): Promise<Difference | undefined> {
     const hadFailed = this.#status === "E";
-    // PostgreSQL forgets the modes of a failed transaction before it chains. The gateway keeps them.
-    const chains = hadFailed && request.commands.some(({ sql }) => sql.endsWith("AND CHAIN"));
-    let difference = chains ? undefined : await this.#compare(request);
+    let difference = await this.compare(request);
     for (const text of hadFailed ? ["ROLLBACK TO a", "ROLLBACK; BEGIN"] : []) {
-      difference ??= this.#status === "E" ? await this.#compare(simple(text)) : undefined;
+      difference ??= this.#status === "E" ? await this.compare(simple(text), false) : undefined;
     }
     return difference;
   }
 
-  async #compare(request: Request): Promise<Difference | undefined> {
-    for (const command of request.style === "named" ? request.commands : []) {
-      const difference = this.sharded.isPrepared(command)
-        ? undefined
-        : await this.#both({ ...request, commands: [command] }, (session) => session.prepare(command));
-      if (difference !== undefined) {
-        return difference;
+  /** `counts`: it is one of the random ones. */
+  async compare(request: Request, counts = true): Promise<Difference | undefined> {
+    const { sharded, plain } = this;
+    const singles = request.commands.map((command) => ({ ...request, commands: [command] }));
+    let difference: Difference | undefined;
+    if (request.style === "pipelined") {
+      const answers = await sharded.runAll(singles);
+      for (const [at, single] of singles.entries()) {
+        difference ??= await this.#judge(single, answers[at] as Answer, () => plain.run(single));
+      }
+      return difference;
+    }
+    for (const command of hasNames(request.style) ? request.commands : []) {
+      if (difference === undefined && !sharded.isPrepared(command)) {
+        const single = { ...request, commands: [command] };
+        difference = await this.#judge(
+          single,
+          await sharded.prepare(command),
+          () => plain.prepare(command),
+          false,
+        );
       }
     }
-    return this.#both(request, (session) => session.run(request));
+    return difference ?? this.#judge(request, await sharded.run(request), () => plain.run(request), counts);
   }
 }
 
@@ -119,8 +125,11 @@ async function must(session: BareSession, ...texts: string[]): Promise<void> {
   }
 }
 
-/** Their tables can be used again. Definitions take much longer than rows. */
-const unaltered = new WeakSet<Databases>();
+/** What makes their tables as they were at first. Definitions take much longer than rows. */
+const repairs = new WeakMap<Databases, readonly string[]>();
+
+/** The next comparison makes all definitions again. */
+export const forgetDefinitions = (databases: Databases): void => void repairs.delete(databases);
 
 /** With empty tables and new sessions. Afterwards it compares the tables. */
 export async function firstDifference(
@@ -132,27 +141,23 @@ export async function firstDifference(
   const sharded = await BareSession.open({ ...databases.sharded, options });
   const plain = await BareSession.open({ ...databases.plain, options });
   try {
-    const isMade = unaltered.delete(databases);
-    await must(sharded, ...(isMade ? [emptying] : [definitions, placements, constraints]));
-    await must(plain, ...(isMade ? [emptying] : [definitions, constraints]));
-    if (!requests.some(({ commands }) => commands.some(({ sql }) => /^(ALTER|CREATE (?!TEMP))/.test(sql)))) {
-      unaltered.add(databases);
-    }
+    const repair = repairs.get(databases);
+    await must(sharded, ...(repair ?? [definitions, placements, constraints]));
+    await must(plain, ...(repair ?? [definitions, constraints]));
+    const sent = new Set(requests.flatMap(({ commands }) => commands.map(({ sql }) => sql)));
+    repairs.set(databases, [...beforeContents(sent), ...undoing(sent), emptying]);
     const pair = new Pair(sharded, plain, tally);
-    const last = ["COMMIT", "ALTER TABLE IF EXISTS shop.stalls RENAME TO seats"];
-    for (const request of [...requests, ...last.map(simple)]) {
+    for (const [at, request] of requests.entries()) {
       const difference = await pair.run(request);
       if (difference !== undefined) {
-        return difference;
+        return { ...difference, at };
       }
     }
-    for (const request of contents.map(simple)) {
-      const found = { request, sharded: await sharded.run(request), plain: await plain.run(request) };
-      if (comparable(found.sharded) !== comparable(found.plain)) {
-        return found;
-      }
+    let difference: Difference | undefined;
+    for (const text of ["COMMIT", ...beforeContents(sent), ...contents]) {
+      difference ??= await pair.compare(simple(text), false);
     }
-    return undefined;
+    return difference;
   } finally {
     sharded.close();
     plain.close();

@@ -1,57 +1,14 @@
 /** Random requests for a sharded database. A seed gives the same ones, whatever the answers are. */
 import type { Random } from "@quorate/lab/random.ts";
-
-export const definitions = `
-  DROP SCHEMA IF EXISTS shop, other CASCADE; CREATE SCHEMA shop; CREATE SCHEMA other;
-  CREATE TYPE shop.mood AS ENUM ('calm', 'glad');
-  CREATE TABLE shop.countries (id int PRIMARY KEY, n int NOT NULL DEFAULT 0);
-  CREATE TABLE shop.settings (id int PRIMARY KEY, n int);
-  CREATE TABLE shop.customers (k bigint PRIMARY KEY, n int CHECK (n >= 0), note text);
-  CREATE TABLE shop.orders (id int, k int, n int, mood shop.mood, PRIMARY KEY (k, id));
-  CREATE TABLE shop.seats (k int NOT NULL, n int, UNIQUE (k, n) DEFERRABLE INITIALLY DEFERRED);
-  CREATE TABLE shop.logins (k text PRIMARY KEY, n int);
-  CREATE TABLE shop.devices (k uuid NOT NULL, n int);
-  CREATE TABLE shop.tickets (k bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, n int, line serial);
-  CREATE TABLE other.customers (k bigint PRIMARY KEY, n int, note text);
-  CREATE VIEW shop.totals AS SELECT k, sum(n) AS n FROM shop.orders GROUP BY k;
-  CREATE FUNCTION shop.pay(who bigint, amount int) RETURNS int LANGUAGE sql
-    AS 'UPDATE shop.customers SET n = n - amount WHERE k = who RETURNING n';
-  CREATE FUNCTION shop.remember(n int, local boolean) RETURNS text LANGUAGE plpgsql
-    AS 'BEGIN RETURN set_config(''app.n'', n::text, local); END';
-  CREATE FUNCTION shop.everybody() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM shop.customers'`;
-
-const sharded = ["customers", "orders", "seats", "logins", "devices", "tickets"];
-
-export const placements = `SELECT quorate.reference_table('shop.countries'), quorate.shard_function('shop.pay(bigint, int)', 'who'),
-  ${sharded.map((table) => `quorate.shard_table('shop.${table}', 'k')`).join(", ")}`;
-
-export const constraints =
-  "ALTER TABLE shop.orders ADD FOREIGN KEY (k) REFERENCES shop.customers ON DELETE CASCADE";
-
-export const emptying = [
-  ...sharded.map((table) => `shop.${table}`),
-  "shop.countries",
-  "shop.settings",
-  "other.customers",
-]
-  .map((table) => `DELETE FROM ${table}`)
-  .join(";");
-
-const keys = Array.from({ length: 12 }, (_, at) => at - 2);
-
-/** Sequences may have gaps, so their values are never compared. Each key shows its shard's copy of the reference table. */
-export const contents = [
-  ...["countries", "settings", "customers", "orders", "seats", "logins", "devices", "tickets (n)"].map(
-    (table) => `COPY shop.${table} TO STDOUT`,
-  ),
-  "TABLE other.customers",
-  ...keys.map((k) => `SELECT c, ARRAY(SELECT n FROM shop.customers WHERE k = ${k}) FROM shop.countries c`),
-];
+import { changes, keys } from "./shop.ts";
 
 /** `typeOid`: 0 leaves the type to the server. */
 export type Value = { readonly typeOid: number; readonly binary: boolean; readonly bytes: Buffer | null };
 
+export type Kind = "read" | "write" | "copy" | "session" | "prepared" | "definition" | "doubtful" | "control";
+
 export type Command = {
+  readonly kind: Kind;
   readonly sql: string;
   readonly values: readonly Value[];
   /** The order of its rows is compared, too. */
@@ -60,17 +17,34 @@ export type Command = {
   readonly data?: readonly Buffer[];
 };
 
+/** How drivers send statements. */
+export type Style =
+  /** psql, psycopg2: one text. */
+  | "simple"
+  /** libpq with parameters, node-postgres, batches: Parse, Bind, Describe and Execute for each, and one Sync. */
+  | "unnamed"
+  /** libpq's pipeline mode: the same with a Sync behind each, all sent at once. */
+  | "pipelined"
+  /** lib/pq, postgres.js: it waits for the statement's description before it sends Bind. */
+  | "described"
+  /** libpq's PQprepare: each statement is prepared when the session first uses it. */
+  | "named"
+  /** pgx, asyncpg: the same, and the rows are described only then. */
+  | "cached"
+  /** Cursors of node-postgres: it waits after each statement, and fetches the rows of SELECT two at a time. */
+  | "flushed"
+  /** JDBC with a fetch size: the same with a named portal, which it closes. */
+  | "portal";
+
 export type Request = {
-  /**
-   * "named": each statement is prepared when the session first uses it. "flushed": the client waits after each one, and
-   * fetches the rows of SELECT two at a time.
-   */
-  readonly style: "simple" | "unnamed" | "named" | "flushed";
+  readonly style: Style;
   readonly binary: boolean;
   readonly commands: readonly Command[];
 };
 
-export const commandOf = (sql: string): Command => ({ sql, values: [], ordered: false });
+export const hasNames = (style: Style): boolean => style === "named" || style === "cached";
+
+export const commandOf = (sql: string): Command => ({ kind: "control", sql, values: [], ordered: false });
 export const simple = (sql: string): Request => ({
   style: "simple",
   binary: false,
@@ -85,25 +59,25 @@ const int = (bytes: 2 | 4 | 8, value: number): Buffer => {
 
 class CommandMaker {
   readonly #random: Random;
-  readonly #style: Request["style"];
+  readonly #style: Style;
   readonly #values: Value[] = [];
   #data: Buffer[] | undefined;
 
-  constructor(random: Random, style: Request["style"]) {
+  constructor(random: Random, style: Style) {
     this.#random = random;
     this.#style = style;
   }
 
-  make(kind: "read" | "write" | "copy" | "session" | "definition" | "doubtful"): Command {
+  make(kind: Exclude<Kind, "definition" | "control">): Command {
     const sql = this.#random.pick(this[kind]())();
     const ordered =
       /ORDER BY|^FETCH/.test(sql) || (/^INSERT.*VALUES/s.test(sql) && !sql.includes("DO NOTHING"));
-    return { sql, values: this.#values, ordered, ...(this.#data && { data: this.#data }) };
+    return { kind, sql, values: this.#values, ordered, ...(this.#data && { data: this.#data }) };
   }
 
   #value(literal: string, text: string, typeOid: number, bytes: Buffer): string {
     const random = this.#random;
-    if (this.#style === "simple" || (this.#style !== "named" && random.chance(0.2))) {
+    if (this.#style === "simple" || (!hasNames(this.#style) && random.chance(0.2))) {
       return random.chance(0.01) ? "NULL" : literal;
     }
     const binary = random.chance(0.4);
@@ -157,7 +131,7 @@ class CommandMaker {
   read(): (() => string)[] {
     const [key, small] = [this.#key, this.#small];
     // The gateway repairs a prepared statement whose result has changed. PostgreSQL doesn't.
-    const all = this.#style === "named" ? "k, n" : "*";
+    const all = hasNames(this.#style) ? "k, n" : "*";
     return [
       () => `SELECT ${all} FROM customers WHERE k = ${key()}`,
       () => `SELECT id, mood, ARRAY[n] FROM orders WHERE k = ${key()} ORDER BY id DESC`,
@@ -258,51 +232,34 @@ class CommandMaker {
           "FETCH 2 FROM cur",
           "CLOSE ALL",
         ),
-      () =>
-        one(
-          "PREPARE rise (int) AS UPDATE shop.customers SET n = n + 1 WHERE k = $1",
-          `EXECUTE rise (${k})`,
-          "DEALLOCATE rise",
-        ),
+      () => `SELECT remember_at(${k}, ${this.#random.below(6)}, ${one("true", "false")})`,
+      () => `INSERT INTO visits VALUES (${k}, ${this.#random.below(6)}, ${one("true", "false")})`,
       () =>
         one(
           "CREATE TEMP TABLE IF NOT EXISTS scratch (n int)",
           "INSERT INTO scratch VALUES (1)",
           "SELECT n FROM scratch",
           "DROP TABLE scratch",
+          `SELECT hide(${one("true", "false", "false")})`,
         ),
     ];
   }
 
-  definition(): (() => string)[] {
-    const one = this.#one;
+  prepared(): (() => string)[] {
+    const random = this.#random;
+    const [k, n] = [random.pick(keys), random.below(6)];
+    const key = this.#one(`${k}`, `${k}`, `'${k}'`, `${k} + 0`, `${k}.2`, `${k}::bigint`, "NULL");
+    const small = this.#one(`${n}`, `${n}`, `current_setting('app.n')::int`, `'${n}'::text`);
+    const name = random.pick(Object.keys(preparable));
+    const prepare = () => `PREPARE ${name} ${preparable[name]}`;
+    const execute = () => `EXECUTE ${name} (${random.chance(0.02) ? key : `${key}, ${small}`})`;
     return [
-      () =>
-        `ALTER TABLE shop.${one("customers", "logins", "countries")} ${one("ADD IF NOT EXISTS extra int DEFAULT 7", "DROP IF EXISTS extra")}`,
-      () => one("CREATE INDEX by_n ON shop.orders (n)", "DROP INDEX IF EXISTS shop.by_n"),
-      () => `ALTER TABLE shop.orders ${one("ADD CONSTRAINT low CHECK (n < 9)", "DROP CONSTRAINT low")}`,
-      () => `TRUNCATE shop.${one("seats", "devices", "countries", "settings", "customers CASCADE")}`,
-      () =>
-        one(
-          "CREATE TABLE shop.later (n int)",
-          "INSERT INTO later VALUES (1) RETURNING n",
-          "DROP TABLE shop.later",
-        ),
-      () =>
-        one(
-          "ALTER TABLE shop.seats RENAME TO stalls",
-          "ALTER TABLE IF EXISTS shop.stalls RENAME TO seats",
-          "ALTER TABLE IF EXISTS shop.stalls RENAME TO seats",
-        ),
-      () =>
-        `CREATE OR REPLACE VIEW shop.totals AS SELECT k, sum(n) AS n FROM shop.orders GROUP BY k${one("", " HAVING k > 3")}`,
-      () =>
-        one(
-          "ANALYZE shop.orders",
-          "VACUUM shop.seats",
-          "LOCK shop.orders",
-          "COMMENT ON TABLE shop.orders IS 'a;b'",
-        ),
+      prepare,
+      execute,
+      execute,
+      execute,
+      execute,
+      () => (random.chance(0.3) ? `DEALLOCATE ${name}` : prepare()),
     ];
   }
 
@@ -327,14 +284,27 @@ class CommandMaker {
   }
 }
 
-const kinds = Object.entries({
-  read: 25,
-  write: 45,
-  copy: 7,
-  session: 13,
-  definition: 10,
-  doubtful: 5,
-}).flatMap(([kind, share]) => Array<Parameters<CommandMaker["make"]>[0]>(share).fill(kind as never));
+const preparable: Readonly<Record<string, string>> = {
+  rise: "(int, int) AS UPDATE shop.customers SET n = n + $2 WHERE k = $1",
+  look: "AS SELECT id, mood FROM orders WHERE k = $1 AND n >= $2",
+  seat: "(bigint, smallint) AS INSERT INTO seats VALUES ($1, $2), (4, $2) RETURNING k",
+  wipe: "(int) AS DELETE FROM seats WHERE k > $1 AND n = $2",
+};
+
+const listOf = <Item extends string>(shares: Readonly<Record<Item, number>>): Item[] =>
+  (Object.entries(shares) as [Item, number][]).flatMap(([item, share]) => Array<Item>(share).fill(item));
+
+const kinds = listOf({ read: 25, write: 43, copy: 7, session: 14, prepared: 6, doubtful: 5 });
+const styles = listOf({
+  simple: 5,
+  unnamed: 3,
+  pipelined: 1,
+  described: 1,
+  named: 2,
+  cached: 2,
+  flushed: 1,
+  portal: 1,
+});
 
 const begins = [
   ...Array<string>(8).fill("BEGIN"),
@@ -351,17 +321,31 @@ const within = [
   "ROLLBACK TO a",
   "RELEASE a",
   "COMMIT AND CHAIN",
+  "ROLLBACK AND CHAIN",
 ];
 
 /** What later statements need. */
 const openings = [
   `INSERT INTO customers VALUES ${keys.map((k) => `(${k}, 5)`)}`,
   `INSERT INTO orders VALUES ${keys.map((k) => `(1, ${k}, 1), (2, ${k}, 2), (3, ${k}, 3)`)}`,
+  ...Object.entries(preparable).map(([name, rest]) => `PREPARE ${name} ${rest}`),
 ];
 
 export function randomRequests(random: Random, statements: number): Request[] {
   const requests = openings.filter(() => random.chance(0.7)).map(simple);
-  const chosen = random.chance(0.3) ? kinds : kinds.filter((kind) => kind !== "definition");
+  // Definitions cost as much as a hundred other statements, so only some rounds have them.
+  const defining = random.chance(0.3) ? [random.pick(changes), random.pick(changes)] : [];
+  const usesTemporary = random.chance(0.3);
+  const next = (style: Style): Command => {
+    if (defining.length > 0 && random.chance(0.04)) {
+      return { ...commandOf(random.pick(random.pick(defining).statements)), kind: "definition" };
+    }
+    const command = new CommandMaker(random, style).make(random.pick(kinds));
+    const isLeftOut =
+      (style === "pipelined" && command.data !== undefined) ||
+      (!usesTemporary && /scratch|hide/.test(command.sql));
+    return isLeftOut ? next(style) : command;
+  };
   let isInTransaction = false;
   const control = (): string | undefined => {
     if (random.chance(isInTransaction ? 0.17 : 0.15)) {
@@ -375,22 +359,13 @@ export function randomRequests(random: Random, statements: number): Request[] {
       : undefined;
   };
   for (let made = 0; made < statements; ) {
-    const style = random.pick([
-      "simple",
-      "simple",
-      "simple",
-      "unnamed",
-      "unnamed",
-      "named",
-      "named",
-      "flushed",
-    ] as const);
+    const style = random.pick(styles);
     const commands: Command[] = [];
-    const wanted = random.chance(0.7) ? 1 : random.whole(2, 5);
+    const wanted = style !== "pipelined" && random.chance(0.7) ? 1 : random.whole(2, 5);
     // In the extended protocol, nothing may follow COPY FROM before its data.
     while (commands.length < wanted && commands.at(-1)?.data === undefined) {
       const controls = control()?.split(";").map(commandOf);
-      commands.push(...(controls ?? [new CommandMaker(random, style).make(random.pick(chosen))]));
+      commands.push(...(controls ?? [next(style)]));
     }
     made += commands.length;
     requests.push({ style, binary: random.chance(0.3), commands });

@@ -1,0 +1,91 @@
+/**
+ * `npm run fuzz:shards`: the fuzzer of differential.ts for long runs, on four shards that cost little.
+ *
+ *   --statements N   default 1,000,000
+ *   --seed N         the first one; default 1. Each has about 400 statements
+ *   --log FILE       gets a line for each batch, so a run that is stopped isn't lost
+ *   --sum FILE…      runs nothing, and adds up such files. Seeds that come twice are refused
+ */
+import { appendFileSync, readFileSync } from "node:fs";
+import { parseArgs } from "node:util";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { forgetDefinitions } from "./compare.ts";
+import { type Batch, fuzz } from "./fuzz.ts";
+import { startRawShards } from "./raw-shards.ts";
+import { add, describeTally, newTally, statementsIn } from "./tally.ts";
+
+const statementsPerBatch = 20_000;
+
+const { values: options, positionals: files } = parseArgs({
+  allowPositionals: true,
+  options: {
+    statements: { type: "string", default: "1000000" },
+    seed: { type: "string", default: "1" },
+    shrink: { type: "string", default: "100" },
+    log: { type: "string" },
+    sum: { type: "boolean", default: false },
+  },
+});
+
+const print = (text: string): void => void process.stdout.write(`${text}\n`);
+
+async function run(): Promise<Batch[]> {
+  const server = await startPostgres({ jit: "off", log_min_messages: "fatal", max_wal_size: "128MB" });
+  const batches: Batch[] = [];
+  try {
+    const shards = await startRawShards(4);
+    try {
+      const databases = {
+        sharded: shards.config,
+        plain: { host: server.socket, port: server.port, user: "postgres" },
+      };
+      for (let left = Number(options.statements); left > 0; ) {
+        forgetDefinitions(databases);
+        const batch = await fuzz(databases, {
+          firstSeed: batches.at(-1)?.nextSeed ?? Number(options.seed),
+          statements: Math.min(left, statementsPerBatch),
+          shrinkTries: Number(options.shrink),
+        });
+        const inDoubt = (await shards.prepared()) > 0 ? ["a transaction was left prepared"] : [];
+        const differences = [...batch.differences, ...inDoubt];
+        batches.push({ ...batch, differences });
+        if (options.log !== undefined) {
+          appendFileSync(options.log, `${JSON.stringify(batches.at(-1))}\n`);
+        }
+        print(
+          [
+            `seeds ${batch.firstSeed} to ${batch.nextSeed - 1}: ${differences.length} differences`,
+            ...differences,
+          ].join("\n"),
+        );
+        left = differences.length > 0 ? 0 : left - statementsIn(batch.tally);
+      }
+    } finally {
+      await shards.stop();
+    }
+  } finally {
+    await server.stop();
+  }
+  return batches;
+}
+
+function read(): Batch[] {
+  const lines = files.flatMap((file) => readFileSync(file, "utf8").trim().split("\n"));
+  const batches = lines
+    .map((line): Batch => JSON.parse(line))
+    .sort((one, other) => one.firstSeed - other.firstSeed);
+  const twice = batches.find(({ firstSeed }, at) => firstSeed < (batches[at - 1]?.nextSeed ?? 0));
+  if (twice !== undefined) {
+    throw new Error(`seed ${twice.firstSeed} was run twice`);
+  }
+  return batches;
+}
+
+const batches = options.sum ? read() : await run();
+const sum = newTally();
+for (const { tally } of batches) {
+  add(sum, tally);
+}
+const differences = batches.flatMap((batch) => batch.differences).length;
+print(`${describeTally(sum)}\n${differences} different answers`);
+process.exitCode = differences === 0 ? 0 : 1;

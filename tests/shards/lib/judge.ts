@@ -1,0 +1,68 @@
+/**
+ * Whether two answers are the same. All that may differ is here and in bare-session.ts, which leaves out the order of
+ * rows and the ids of objects. docs/evidence/shards.md lists both.
+ */
+import type { Answer } from "./bare-session.ts";
+import type { Command, Request } from "./random-requests.ts";
+
+/** What is known of a statement that has failed. `oneSnapshot`: its transaction may be REPEATABLE READ or SERIALIZABLE. */
+export type Failed = { readonly command: Command | undefined; readonly oneSnapshot: boolean };
+
+/** The documented limits that ordinary statements meet, by their messages. */
+const limits: readonly (readonly [RegExp, (failed: Failed) => boolean])[] = [
+  [/^a REPEATABLE READ or SERIALIZABLE transaction on several shards/, ({ oneSnapshot }) => oneSnapshot],
+  [
+    /^a function's cursor in a transaction on several shards/,
+    ({ command }) => /^FETCH/.test(command?.sql ?? ""),
+  ],
+];
+
+/** Any other refusal is a difference, so a statement that should run can't hide behind one. */
+export function isRefusal({ error }: Answer, failed: Failed): boolean {
+  return (
+    /^(0A000|QR011|QR012)$/.test(error?.code ?? "") &&
+    (failed.command?.kind === "doubtful" ||
+      limits.some(([message, applies]) => message.test(error?.message ?? "") && applies(failed)))
+  );
+}
+
+export const areEqual = (one: Answer, other: Answer): boolean => {
+  const textOf = ({ results, rest, error, notices, status, reported }: Answer): string =>
+    JSON.stringify([results, rest, error, notices, status, reported]);
+  return textOf(one) === textOf(other);
+};
+
+const writesSeveralRows =
+  /^(COPY .* FROM STDIN|INSERT .*\), \(|EXECUTE seat|UPDATE (?!.* WHERE k = [^A])|MERGE)/s;
+
+/** Gives the plain answer as the sharded one may be, and the reason. Undefined: nothing allows them to differ. */
+export function tolerate(
+  sharded: Answer,
+  plain: Answer,
+  { style, commands }: Request,
+): [Answer, string] | undefined {
+  if (sharded.error === undefined || plain.error === undefined) {
+    return undefined;
+  }
+  // PostgreSQL answers Execute, and then commits at Sync. The gateway holds back that answer until the commit is done.
+  if (
+    style !== "simple" &&
+    plain.results.length === commands.length &&
+    sharded.results.length === commands.length - 1
+  ) {
+    return [
+      { ...plain, results: plain.results.slice(0, -1) },
+      "no success is reported before a commit that fails",
+    ];
+  }
+  // PostgreSQL reports the first faulty row that it meets. Shards meet the rows in another order.
+  const codes = [sharded.error.code, plain.error.code];
+  const sql = commands[sharded.results.length]?.sql ?? "";
+  if (codes.every((code) => /^2[123]\w{3}$/.test(code)) && writesSeveralRows.test(sql)) {
+    return [
+      { ...plain, error: sharded.error },
+      `another faulty row of the statement, ${codes.join(" for ")}`,
+    ];
+  }
+  return undefined;
+}
