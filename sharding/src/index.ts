@@ -29,6 +29,7 @@ export { type LoadedMap, mapFromJson } from "./map-json.ts";
 export type { Setting } from "./planner/needs.ts";
 export { planStatement } from "./planner/plan.ts";
 export { describePlan, type ShardPlan } from "./plans.ts";
+export { type QuickPlan, quickPlan, quickRoute, Spans } from "./quick-route.ts";
 export { type ClientError, errorOf, type Refusal, type RefusedPlan } from "./refusals.ts";
 export {
   type Decisions,
@@ -49,4 +50,5 @@ export { defaultSql, type Insert, prepareInsert } from "./texts/insert.ts";
 export { passwordOf, withVerifier } from "./texts/passwords.ts";
 export { argumentsOfExecute, beforeExecute, partsOfPrepare } from "./texts/prepared.ts";
 export { type Statement, splitStatements } from "./texts/statements.ts";
+export { fills, outlineOf, type Template, templateOf } from "./texts/template.ts";
 export { deadlockVictims, type Wait } from "./waits.ts";

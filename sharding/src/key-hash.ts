@@ -32,21 +32,27 @@ class Lookup3 {
   }
 
   absorb(first: number, second: number, third: number): void {
-    let [a, b, c] = [(this.#a + first) | 0, (this.#b + second) | 0, (this.#c + third) | 0];
-    for (const [one, two, three] of mixRotations) {
-      a = (a - c) ^ rotate(c, one);
-      c = (c + b) | 0;
-      b = (b - a) ^ rotate(a, two);
-      a = (a + c) | 0;
-      c = (c - b) ^ rotate(b, three);
-      b = (b + a) | 0;
-    }
-    [this.#a, this.#b, this.#c] = [a, b, c];
+    this.#a = (this.#a + first) | 0;
+    this.#b = (this.#b + second) | 0;
+    this.#c = (this.#c + third) | 0;
+    this.#mix(4, 6, 8);
+    this.#mix(16, 19, 4);
+  }
+
+  #mix(one: number, two: number, three: number): void {
+    const a = (this.#a - this.#c) ^ rotate(this.#c, one);
+    const c = (this.#c + this.#b) | 0;
+    const b = (this.#b - a) ^ rotate(a, two);
+    this.#a = (a + c) | 0;
+    this.#c = (c - b) ^ rotate(b, three);
+    this.#b = (b + this.#a) | 0;
   }
 
   /** The last round would change only the lower half. */
   finish(first: number, second: number, third: number): KeyHash {
-    let [a, b, c] = [(this.#a + first) | 0, (this.#b + second) | 0, (this.#c + third) | 0];
+    let a = (this.#a + first) | 0;
+    let b = (this.#b + second) | 0;
+    let c = (this.#c + third) | 0;
     c = ((c ^ b) - rotate(b, 14)) | 0;
     a = ((a ^ c) - rotate(c, 11)) | 0;
     b = ((b ^ a) - rotate(a, 25)) | 0;
@@ -56,27 +62,29 @@ class Lookup3 {
   }
 }
 
-const mixRotations = [
-  [4, 6, 8],
-  [16, 19, 4],
-] as const;
+const ofIntegers = new Lookup3(4);
 
-export function hashInteger(value: bigint): KeyHash {
-  const [low, high] = [Number(BigInt.asIntN(32, value)), Number(value >> 32n)];
-  return new Lookup3(4).finish(low ^ (high < 0 ? ~high : high), 0, 0);
+/** Of an integer whose lower and upper 32 bits these are. */
+export const hashHalves = (low: number, high: number): KeyHash =>
+  ofIntegers.finish(low ^ (high < 0 ? ~high : high), 0, 0);
+
+export const hashInteger = (value: bigint): KeyHash =>
+  hashHalves(Number(BigInt.asIntN(32, value)), Number(value >> 32n));
+
+function wordAt(bytes: Uint8Array, start: number, end: number): number {
+  let word = 0;
+  for (let at = Math.min(start + 4, end) - 1; at >= start; at--) {
+    word = (word << 8) | (bytes[at] as number);
+  }
+  return word;
 }
 
 /** Of a text in the database's encoding, or of the 16 bytes of a UUID. */
-export function hashBytes(bytes: Uint8Array): KeyHash {
-  const word = (at: number): number =>
-    (bytes[at] ?? 0) |
-    ((bytes[at + 1] ?? 0) << 8) |
-    ((bytes[at + 2] ?? 0) << 16) |
-    ((bytes[at + 3] ?? 0) << 24);
-  const state = new Lookup3(bytes.length);
-  let at = 0;
-  for (; at + 12 <= bytes.length; at += 12) {
-    state.absorb(word(at), word(at + 4), word(at + 8));
+export function hashBytes(bytes: Uint8Array, start = 0, end = bytes.length): KeyHash {
+  const state = new Lookup3(end - start);
+  let at = start;
+  for (; at + 12 <= end; at += 12) {
+    state.absorb(wordAt(bytes, at, end), wordAt(bytes, at + 4, end), wordAt(bytes, at + 8, end));
   }
-  return state.finish(word(at), word(at + 4), word(at + 8) << 8);
+  return state.finish(wordAt(bytes, at, end), wordAt(bytes, at + 4, end), wordAt(bytes, at + 8, end) << 8);
 }

@@ -14,7 +14,7 @@ export type Parameter = {
   readonly bytes: Uint8Array | null;
 };
 
-const scalarTypes = new Map<number, KeyType>([
+export const scalarTypes = new Map<number, KeyType>([
   [20, "integer"],
   [21, "integer"],
   [23, "integer"],

@@ -9,7 +9,9 @@ import {
   type KeyType,
   type Parameter,
   planStatement,
+  quickRoute,
   route,
+  Spans,
   shardOf,
 } from "../src/index.ts";
 import { hashesOfArrayText, hashesOfParameter } from "../src/key-values.ts";
@@ -24,6 +26,15 @@ const [scalar, list] = [
   { list: false, cast: false },
   { list: true, cast: false },
 ];
+
+/** Whether quickRoute finds exactly this hash. */
+function isQuickly(hash: number, type: KeyType, form: Spans["forms"][number], key: Buffer): boolean {
+  const ranges = [0, hash, hash + 1].map((low, at) => ({ low, shard: `s${at}` }));
+  const values = new Spans();
+  values.set(0, form, 1, key.length + 1);
+  const plan = { at: undefined, keys: [{ group: { name: "g", type, ranges }, index: 0 }] };
+  return quickRoute(plan, Buffer.concat([Buffer.from("-"), key, Buffer.from("1'")]), values) === "s1";
+}
 
 t.test("the hashes of a real server", async (test) => {
   const server = await startPostgres();
@@ -80,6 +91,12 @@ t.test("the hashes of a real server", async (test) => {
       rows.map(({ hash }) => [[hash], [hash], [hash], [hash], [hash, hash]]),
       name,
     );
+    const inPlace = rows.map((row) => [
+      isQuickly(row.hash, type, "text", Buffer.from(row.text)),
+      isQuickly(row.hash, type, "binary", row.binary),
+      isQuickly(row.hash, type, "quoted", Buffer.from(`'${row.text.replaceAll("'", "''")}'`)),
+    ]);
+    test.notOk(inPlace.flat().includes(false), `${name}, read where it lies`);
   }
 });
 

@@ -475,6 +475,7 @@ export class Branch implements Waiter {
 
   afterReady(): void {
     afterReady(this);
+    this.link.whole?.answered();
   }
 
   takesCareOf(trouble: Trouble): boolean {

@@ -10,6 +10,8 @@ import { ask } from "./ask.ts";
 import type { Scope } from "./statements.ts";
 
 const askEveryMs = 1_000;
+/** A database that isn't sharded after this time is no new one that is just being made a sharded one. */
+const settledMs = 2_000;
 const mostScopes = 1_000;
 
 /** Only a superuser can create the extension. A database that has been replaced has another oid. */
@@ -32,6 +34,8 @@ export class Catalog {
   /** Readings are numbered, so that a slow one doesn't bring back an older map. */
   #begun = 0;
   #taken = 0;
+  /** When the first and the last reading began that found no map. */
+  #unsharded: { readonly sinceMs: number; readonly lastMs: number } | undefined;
 
   constructor(transport: Transport) {
     this.#transport = transport;
@@ -44,6 +48,15 @@ export class Catalog {
 
   get askedAtMs(): number {
     return this.#askedAtMs;
+  }
+
+  /**
+   * Home needn't be asked: it has said so for a while, and again a moment ago. If the database has been sharded since,
+   * its shards refuse the statements of a session that doesn't know it.
+   */
+  get staysUnsharded(): boolean {
+    const { sinceMs = 0, lastMs = 0 } = this.#unsharded ?? {};
+    return lastMs - sinceMs >= settledMs && this.#transport.nowMs() - lastMs < askEveryMs;
   }
 
   /** Of the present map. */
@@ -82,7 +95,8 @@ export class Catalog {
 
   async #read(pool: Pool): Promise<void> {
     const number = ++this.#begun;
-    this.#askedAtMs = this.#transport.nowMs();
+    const nowMs = this.#transport.nowMs();
+    this.#askedAtMs = nowMs;
     const oid = await this.#ask(pool, shardedSql);
     const version = oid && (await this.#ask(pool, "SELECT quorate.map_version()"));
     const same = oid === this.#oid && version === this.#map?.version;
@@ -96,6 +110,8 @@ export class Catalog {
       this.#scopes = new Map();
     }
     this.#taken = number;
+    this.#unsharded =
+      oid === undefined ? { sinceMs: this.#unsharded?.sinceMs ?? nowMs, lastMs: nowMs } : undefined;
   }
 
   async #ask(pool: Pool, sql: string): Promise<string | undefined> {

@@ -4,7 +4,7 @@ import { deadLink, type Link, queueHighBytes, type Transport } from "../transpor
 import { type Failure, Frames } from "./messages.ts";
 
 /** As PostgreSQL's own buffer. */
-const heldBytes = 8192;
+export const heldBytes = 8192;
 /** What the session reads once the client has left. */
 const farewell = Buffer.of(fe.terminate, 0, 0, 0, 4);
 /** And instead of a message with an impossible length. */
@@ -16,6 +16,8 @@ export class Client {
   #input = new Frames();
   #wake: (() => void) | undefined;
   #paused = false;
+  /** The express has its request: the session reads nothing meanwhile. */
+  #lent = false;
   #held: Buffer[] = [];
   #heldBytes = 0;
   #sent = 0;
@@ -102,8 +104,8 @@ export class Client {
     while (this.#link.queued > queueHighBytes) {
       await this.#woken();
     }
-    while (this.ready === undefined) {
-      await this.more();
+    while (this.#lent || this.ready === undefined) {
+      await (this.#lent ? this.#woken() : this.more());
     }
     this.#waitsSinceMs = undefined;
     return this.ready;
@@ -111,12 +113,52 @@ export class Client {
 
   /** Since when the session waits for its next message. Undefined: it is working. */
   get waitsSinceMs(): number | undefined {
-    return this.#waitsSinceMs;
+    return this.#lent ? undefined : this.#waitsSinceMs;
   }
 
   /** The message that was looked at has been dealt with. */
   drop(): void {
     this.#input.take();
+  }
+
+  // --- for the express
+
+  get input(): Frames {
+    return this.#input;
+  }
+
+  /** The session waits for a message, and nothing is in the way of the next one. */
+  get awaited(): boolean {
+    return this.waitsSinceMs !== undefined && this.#input.size === 0 && this.#link.queued <= queueHighBytes;
+  }
+
+  get lent(): boolean {
+    return this.#lent;
+  }
+
+  lend(): void {
+    this.#lent = true;
+  }
+
+  /** The session reads on, if there is something to read. */
+  giveBack(): void {
+    this.#lent = false;
+    this.active();
+    if (this.#input.size > 0 || this.#paused || this.gone) {
+      this.wake();
+    }
+  }
+
+  /** It has sent something that the session didn't read, and is idle from now on. */
+  active(): void {
+    this.#waitsSinceMs = this.#transport.nowMs();
+  }
+
+  /** Within a turn: sends what is held, and then these bytes. */
+  pass(bytes: Buffer, start: number, end: number): void {
+    this.#sendHeld();
+    this.#sent++;
+    this.#link.send(bytes, start, end);
   }
 
   // --- what it gets
@@ -130,14 +172,22 @@ export class Client {
   }
 
   flush(): void {
-    if (this.#held.length === 0) {
+    if (this.#held.length > 0) {
+      this.#transport.turn(() => this.#sendHeld());
+    }
+  }
+
+  #sendHeld(): void {
+    const held = this.#held;
+    if (held.length === 0) {
       return;
     }
-    const bytes = Buffer.concat(this.#held);
-    this.#sent += this.#held.length;
+    this.#sent += held.length;
     this.#held = [];
     this.#heldBytes = 0;
-    this.#transport.turn(() => this.#link.send(bytes, 0, bytes.length));
+    for (const bytes of held) {
+      this.#link.send(bytes, 0, bytes.length);
+    }
   }
 
   /** How many messages it was given. */

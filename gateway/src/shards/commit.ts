@@ -18,7 +18,7 @@ import { type Failure, failure, tagOf } from "./messages.ts";
 import type { Transaction } from "./transaction.ts";
 import { guardsFor, rollBack } from "./transactions.ts";
 
-const rolledBack = (message: string, detail?: string): Failure =>
+export const rolledBack = (message: string, detail?: string): Failure =>
   failure({
     code: "40001",
     message: `the transaction was rolled back: ${message}`,
@@ -115,7 +115,7 @@ class DistributedCommit {
     throw outcome === "unknown" ? unknown : (this.#error ?? rolledBack("a shard was lost during its commit"));
   }
 
-  /** Who has written is what the servers say. NOTIFY takes no ID before the commit, so it is given one. */
+  /** Who has written is what the servers say, or have said. NOTIFY takes no ID before the commit, so it is given one. */
   async #askMembers(members: readonly Leg[]): Promise<{ shard: ShardName; hasId: boolean }[]> {
     const { transactions, legs } = this.#context;
     const { marks, spread } = this.#transaction;
@@ -125,6 +125,9 @@ class DistributedCommit {
         const { shard } = leg;
         const id = marks.has("notifies") && shard === legs.home ? "id" : "id_if_assigned";
         await transactions.join(this.#transaction, shard, spread?.guards); // deferred triggers wait for locks, too
+        if (leg.wrote && !marks.has("defines")) {
+          return { shard, hasId: true, digest: null };
+        }
         const [row = []] = await leg.ask(`SELECT pg_catalog.pg_current_xact_${id}(), ${digest}`, true);
         return { shard, hasId: row[0] !== null, digest: row[1] };
       }),

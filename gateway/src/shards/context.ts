@@ -6,6 +6,7 @@ import type { Client } from "./client.ts";
 import type { Leg, Row } from "./leg.ts";
 import type { Legs } from "./legs.ts";
 import type { Names } from "./names.ts";
+import type { KnownText } from "./shortcuts.ts";
 import type { Description, Parsed, Texts } from "./statements.ts";
 import type { Transaction } from "./transaction.ts";
 import type { Transactions } from "./transactions.ts";
@@ -43,6 +44,8 @@ export type Prepared = {
   described?: Description;
   /** PREPARE has made it. Its rows must keep their shape. */
   readonly fixed?: boolean;
+  /** As the express has last found it. */
+  known?: KnownText | undefined;
 };
 
 /** What Bind has said, and the messages that follow it at once. */

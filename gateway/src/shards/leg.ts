@@ -12,7 +12,7 @@ import type { Clients, Wish } from "../session/clients.ts";
 import type { Session } from "../session/session.ts";
 import { type Link, queueHighBytes, type WholeSession } from "../transport/transport.ts";
 import type { Client } from "./client.ts";
-import { Failure, Frames, failure, forgetTables } from "./messages.ts";
+import { changesRows, Failure, Frames, failure, forgetTables } from "./messages.ts";
 
 export type Hear = (message: Buffer) => void;
 
@@ -46,8 +46,20 @@ function touchedBy(notice: Buffer): string | undefined {
 /** `firm`: the client can't cancel it. */
 type Options = { readonly hear?: Hear | undefined; readonly firm?: boolean };
 
+/** Takes the answer to a request as it comes, without copies or promises. */
+export interface Taker {
+  readonly firm: boolean;
+  /** Takes the whole messages at the start of the range that it knows. Gives where it has stopped. */
+  skim(bytes: Buffer, start: number, end: number): number;
+  /** A message that it has left. */
+  hear(message: Buffer): void;
+  /** The leg's session is still in the middle of its answer: it takes no request now. */
+  done(error: Failure | undefined): void;
+}
+
 type Pending = Options & {
-  readonly resolve: (answer: Answer) => void;
+  readonly taker?: Taker;
+  readonly resolve?: (answer: Answer) => void;
   end?: Buffer;
   error?: Failure;
 };
@@ -64,6 +76,7 @@ export class Leg implements Link {
   /** A FATAL error. */
   #words: Buffer | undefined;
   #full = false;
+  #wrote = false;
   #whenRoom: (() => void) | undefined;
 
   constructor(shard: ShardName, whole: LegOwner, clients: Clients) {
@@ -88,6 +101,21 @@ export class Leg implements Link {
   /** As in its last ReadyForQuery. */
   get status(): number {
     return this.#status;
+  }
+
+  /** A statement of its open transaction has changed rows, so that has an ID. False says nothing. */
+  get wrote(): boolean {
+    return this.#wrote;
+  }
+
+  /** CommandComplete in [start, end) has come. */
+  completed(bytes: Buffer, start: number, end: number): void {
+    this.#wrote ||= changesRows(bytes, start, end);
+  }
+
+  #ready(status: number): void {
+    this.#status = status;
+    this.#wrote &&= status !== txIdle;
   }
 
   #begin(options: Options, action: () => void): Promise<Answer> {
@@ -121,6 +149,13 @@ export class Leg implements Link {
       this.session.drained();
       this.session.data(Buffer.from(bytes), 0, bytes.length);
     });
+  }
+
+  /** The same for a leg that is open and has no request, within a turn. The session may write into the bytes. */
+  pass(bytes: Buffer, start: number, end: number, taker: Taker): void {
+    this.#pending = { taker, firm: taker.firm };
+    this.session.drained();
+    this.session.data(bytes, start, end);
   }
 
   /** A query of the gateway's own. Throws its error. */
@@ -158,7 +193,8 @@ export class Leg implements Link {
     const pending = this.#pending;
     this.#pending = undefined;
     this.wake();
-    pending?.resolve({ end: pending.end, error: pending.error });
+    pending?.taker?.done(pending.error);
+    pending?.resolve?.({ end: pending.end, error: pending.error });
   }
 
   /** Something that is awaited may go on after this turn. */
@@ -191,13 +227,18 @@ export class Leg implements Link {
     } else if (pending === undefined) {
       return;
     } else if (type === be.readyForQuery) {
-      this.#status = message[5] as number;
+      this.#ready(message[5] as number);
       this.#state = "open";
       this.#finish();
     } else if (type === be.error) {
       pending.error ??= new Failure(message);
+    } else if (pending.taker !== undefined) {
+      if (pending.taker.skim(message, 0, message.length) === 0) {
+        pending.taker.hear(message);
+      }
     } else if (type === be.commandComplete || type === be.portalSuspended || type === be.emptyQuery) {
       pending.end = message;
+      this.completed(message, 0, message.length);
     } else {
       if (type === be.rowDescription && this.shard !== this.whole.home) {
         forgetTables(message);
@@ -209,7 +250,18 @@ export class Leg implements Link {
   // --- for its session, to which it is the client's connection
 
   send(bytes: Uint8Array, start: number, end: number): void {
-    this.#frames.add(bytes, start, end);
+    const pending = this.#pending;
+    let at = start;
+    if (pending?.taker !== undefined && this.#frames.size === 0) {
+      at = pending.taker.skim(bytes as Buffer, start, end);
+      if (end - at === 6 && bytes[at] === be.readyForQuery) {
+        this.#ready(bytes[at + 5] as number);
+        this.#pending = undefined;
+        pending.taker.done(pending.error);
+        return;
+      }
+    }
+    this.#frames.add(bytes, at, end);
     for (let next = this.#frames.take(); next !== undefined; next = this.#frames.take()) {
       this.#hear(next);
     }

@@ -43,6 +43,7 @@ export class Legs {
   /** Statements that make the session's role. Undefined: it has never been another one than at the login. */
   #identity: string | undefined;
   #unsettled = false;
+  #settlings = 0;
 
   constructor(home: ShardName, wish: Wish, owner: LegOwner, clientsOf: (shard: ShardName) => Clients) {
     this.home = home;
@@ -130,11 +131,50 @@ export class Legs {
     this.#known.set(leg, { settings: leg.session.settings.now });
   }
 
+  /** The express has used it. That begins only while all are settled, so no other one needs a look. */
+  passed(leg: Leg): void {
+    this.#last = leg;
+  }
+
+  /** It has the settings that it is known to have, and no role or temporary table of its own. */
+  #isCalm(leg: Leg): boolean {
+    const { phase, settings, branch } = leg.session;
+    return (
+      phase.kind === "open" &&
+      settings.now === this.#known.get(leg)?.settings &&
+      (branch.ties.pins & (pins.role | pins.temp)) === 0
+    );
+  }
+
+  /** Between transactions: there is nothing to settle. */
+  get settled(): boolean {
+    if (this.#unsettled && this.#identity === undefined) {
+      this.#unsettled = this.all.some((leg) => leg.state !== "open" || !this.#isCalm(leg));
+    }
+    return !this.#unsettled && (this.#identity !== undefined || this.#isCalm(this.last));
+  }
+
+  /** How often there was something. */
+  get settlings(): number {
+    return this.#settlings;
+  }
+
+  /** What `ready` would give, if it had nothing to do for that. `guards`: as JSON. */
+  readyNow(shard: ShardName, guards: string): Leg | undefined {
+    const leg = this.#legs.get(shard);
+    if (leg?.state !== "open" || leg.status !== txIdle || !this.#isCalm(leg)) {
+      return undefined;
+    }
+    const { from } = this.#about(leg);
+    return from?.shared === this.#settings && from.guards === guards ? leg : undefined;
+  }
+
   /** Between transactions: what the last one has set becomes the whole session's. */
   async settle(): Promise<void> {
-    if (!this.#unsettled) {
+    if (this.settled) {
       return;
     }
+    this.#settlings++;
     for (const leg of this.#legs.values()) {
       await this.#rest(leg);
       this.#adopt(leg);

@@ -2,7 +2,7 @@
 import { messageOf } from "@quorate/common";
 import type { ClientError, Parameter } from "@quorate/sharding";
 import { int32Bytes, message } from "@quorate/wire/build.ts";
-import { be, fe, int32 } from "@quorate/wire/codec.ts";
+import { be, fe, int32, zeroAt } from "@quorate/wire/codec.ts";
 import { errorBytes, readErrorFields, type WireError } from "@quorate/wire/errors.ts";
 
 export const bindComplete = message(be.bindComplete);
@@ -46,6 +46,8 @@ export class Failure extends Error {
 
 export const failure = (error: ClientError & Pick<WireError, "detail" | "routine">): Failure =>
   new Failure(errorBytes({ ...error, severity: "ERROR" }));
+
+export const cancelled = failure({ code: "57014", message: "canceling statement due to user request" });
 
 /** What is no failure of a statement is a bug. */
 export const asFailure = (error: unknown): Failure =>
@@ -116,6 +118,28 @@ export class Frames {
     }
   }
 
+  /** They come before all others. */
+  putBack(bytes: Buffer): void {
+    this.#pieces.unshift(bytes);
+    this.#size += bytes.length;
+  }
+
+  /** Its beginning: so many bytes or more, if it has them. It must have some. */
+  beginning(length: number): Buffer {
+    return this.#front(Math.min(length, this.#size));
+  }
+
+  /** No more than were looked at. */
+  skip(length: number): void {
+    const rest = (this.#pieces[0] as Buffer).subarray(length);
+    if (rest.length === 0) {
+      this.#pieces.shift();
+    } else {
+      this.#pieces[0] = rest;
+    }
+    this.#size -= length;
+  }
+
   /** The first piece, made at least so long. */
   #front(length: number): Buffer {
     if ((this.#pieces[0] as Buffer).length < length) {
@@ -139,9 +163,7 @@ export class Frames {
   take(): Buffer | undefined {
     const next = this.peek();
     if (next !== undefined) {
-      const rest = (this.#pieces[0] as Buffer).subarray(next.length);
-      this.#pieces.splice(0, 1, ...(rest.length === 0 ? [] : [rest]));
-      this.#size -= next.length;
+      this.skip(next.length);
     }
     return next;
   }
@@ -212,13 +234,21 @@ export function withFormats(description: Buffer, results: readonly number[]): Bu
 }
 
 /** Tables have other ids on each shard, and drivers look them up at home. */
-export function forgetTables(description: Buffer): void {
-  const fields = new Fields(description);
-  for (let left = fields.count(); left > 0; left--) {
-    fields.text();
-    fields.take(18).fill(0, 0, 6);
+export function forgetTables(bytes: Buffer, start = 0, end = bytes.length): void {
+  for (let at = zeroAt(bytes, start + 7, end); at >= 0 && at + 19 <= end; at = zeroAt(bytes, at + 19, end)) {
+    for (let each = at + 1; each <= at + 6; each++) {
+      bytes[each] = 0;
+    }
   }
 }
+
+const writeTags = ["INSE", "UPDA", "DELE", "MERG"].map((tag) => int32(Buffer.from(tag), 0));
+
+/** Whether the message in [start, end) is the CommandComplete of a write whose count isn't 0. */
+export const changesRows = (bytes: Buffer, start: number, end: number): boolean =>
+  end - start > 12 &&
+  writeTags.includes(int32(bytes, start + 5)) &&
+  !(bytes[end - 2] === 0x30 && bytes[end - 3] === 0x20);
 
 /** Of CommandComplete. */
 export const tagOf = (end: Buffer | undefined): string =>

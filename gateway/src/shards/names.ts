@@ -2,6 +2,7 @@
 import type { LoadedMap, ShardName } from "@quorate/sharding";
 import type { Pool } from "../backend/pool.ts";
 import { pins } from "../facts/statement-facts.ts";
+import type { Reported } from "../session/settings.ts";
 import { type Catalog, mapSql, readMap } from "./catalog.ts";
 import type { Legs } from "./legs.ts";
 import { failure } from "./messages.ts";
@@ -30,6 +31,9 @@ type Temporary = {
   scope?: { readonly without: Scope; readonly scope: Scope };
 };
 
+/** The last scope that other sessions may have, too, and what it was found by. */
+type Usual = { readonly scope: Scope; readonly settlings: number; readonly told: Reported };
+
 export type NamesParts = {
   readonly catalog: Catalog;
   readonly pool: Pool;
@@ -44,6 +48,7 @@ export class Names {
   #own: Own | undefined;
   #temporary: Temporary | "unknown" | undefined;
   #aim: ShardName | undefined;
+  #usual: Usual | undefined;
 
   constructor(parts: NamesParts) {
     this.#parts = parts;
@@ -106,7 +111,8 @@ export class Names {
       own.outdated = false;
     }
     const map = own?.map ?? this.map;
-    const path = legs.last.session.settings.told.get("search_path");
+    const [{ settlings }, { told }] = [legs, legs.last.session.settings];
+    const path = told.get("search_path");
     const key = [pool.account.user, legs.identity, path, legs.settings.parseKey].join("\0");
     let scope = own === undefined ? catalog.scope(key) : own.scope?.key === key ? own.scope.scope : undefined;
     if (scope?.map !== map) {
@@ -117,6 +123,7 @@ export class Names {
         own.scope = { key, scope };
       }
     }
+    this.#usual = own === undefined ? { scope, settlings, told } : undefined;
     return this.#withTemporary(scope);
   }
 
@@ -133,6 +140,22 @@ export class Names {
   async confirm(scope: Scope): Promise<Scope> {
     const searchPath = await this.#askPath();
     return searchPath.join("\0") === scope.searchPath.join("\0") ? scope : { ...scope, searchPath };
+  }
+
+  /** What `scope` would give, if nothing has changed since, and the session has no role, aim or temporary table. */
+  get usualScope(): Scope | undefined {
+    const { catalog, legs, pool } = this.#parts;
+    const usual = this.#usual;
+    catalog.poll(pool);
+    const holds =
+      usual !== undefined &&
+      usual.scope.map === catalog.map &&
+      usual.settlings === legs.settlings &&
+      usual.told === legs.last.session.settings.told &&
+      legs.identity === undefined &&
+      this.#temporary === undefined &&
+      this.aim === undefined;
+    return holds ? usual.scope : undefined;
   }
 
   async #withTemporary(without: Scope): Promise<Scope> {

@@ -165,7 +165,7 @@ async function attemptExecute(reply: Reply): Promise<End> {
 }
 
 /** "none" costs a change of settings. Without a rival no name could mean a sharded table. */
-function readersOf({ plan, rivals }: Planned): Readers {
+export function readersOf({ plan, rivals }: Planned): Readers {
   if (plan.kind === "one" && plan.nested === true) {
     return "declared";
   }

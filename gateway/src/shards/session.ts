@@ -16,9 +16,10 @@ import { guardRefused } from "./commands.ts";
 import { commit } from "./commit.ts";
 import type { Context } from "./context.ts";
 import { aimSetting } from "./descriptions.ts";
+import { Express } from "./express.ts";
 import { Leg, type LegOwner } from "./leg.ts";
 import { isGuard, Legs } from "./legs.ts";
-import { asFailure, Failure, failure } from "./messages.ts";
+import { asFailure, cancelled, Failure, failure } from "./messages.ts";
 import { checkShard, Names } from "./names.ts";
 import {
   handleBind,
@@ -62,13 +63,12 @@ const handlers = new Map<number | undefined, Handler>([
   [fe.copyFail, ignore],
 ]);
 
-const cancelled = failure({ code: "57014", message: "canceling statement due to user request" });
-
 export class ShardedSession implements LinkOwner, LegOwner {
   readonly client: Client;
   readonly home: ShardName;
   readonly #context: Context;
   readonly #shards: Shards;
+  readonly #express: Express;
   #told: Reported = nothingReported;
   /** "skipping": up to Sync, after an error. */
   #request: "none" | "open" | "cancelled" | "skipping" = "none";
@@ -122,6 +122,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
         }
       },
     };
+    this.#express = new Express(this.#context, shards.shortcuts, shared.options.transport);
     void this.#live();
   }
 
@@ -156,9 +157,22 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   async #next(): Promise<Buffer> {
-    const bytes = await this.client.peek();
-    this.client.drop();
-    return bytes;
+    for (;;) {
+      const bytes = await this.client.peek();
+      const taken = this.#between ? this.#express.takeWaiting() : "no";
+      if (taken === "no") {
+        this.client.drop();
+        return bytes;
+      }
+      if (taken === "incomplete") {
+        this.client.active();
+        await this.client.more();
+      }
+    }
+  }
+
+  get #between(): boolean {
+    return this.#request === "none" && !this.#ended;
   }
 
   /** What this throws ends the session. */
@@ -179,6 +193,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
       this.#request = "open";
     }
     try {
+      this.#express.throwFailure();
       await handler(this.#context, bytes);
       if (ends && transactions.current?.explicit === false) {
         await commit(this.#context);
@@ -263,7 +278,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   get rests(): boolean {
-    return this.#request === "none" && this.#context.transactions.current === undefined;
+    return this.#request === "none" && !this.client.lent && this.#context.transactions.current === undefined;
   }
 
   get idleSinceMs(): number {
@@ -275,6 +290,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
     if (this.#request === "open" && this.client.waitsSinceMs === undefined) {
       this.#request = "cancelled";
     }
+    this.#express.cancel();
     let left = legs.all.length + 1;
     const one = (): void => void (--left === 0 && done());
     for (const leg of legs.all) {
@@ -296,6 +312,10 @@ export class ShardedSession implements LinkOwner, LegOwner {
     }
   }
 
+  answered(): void {
+    this.#express.answered();
+  }
+
   legEnded(words: Buffer | undefined): void {
     if (this.#ended) {
       return;
@@ -309,8 +329,15 @@ export class ShardedSession implements LinkOwner, LegOwner {
 
   // --- for its connection
 
+  get plain(): boolean {
+    return true;
+  }
+
   data(bytes: Buffer, start: number, end: number): void {
-    this.client.data(bytes, start, end);
+    const at = this.#between && this.client.awaited ? this.#express.take(bytes, start, end) : start;
+    if (at < end) {
+      this.client.data(bytes, at, end);
+    }
   }
 
   drained(): void {

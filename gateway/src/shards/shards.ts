@@ -12,6 +12,7 @@ import { Arrival } from "./arrival.ts";
 import { Catalog } from "./catalog.ts";
 import { failure } from "./messages.ts";
 import { ShardedSession } from "./session.ts";
+import { Shortcuts } from "./shortcuts.ts";
 import { Texts } from "./statements.ts";
 
 export type Cluster = { readonly shared: Shared; readonly pools: Pools; readonly clients: Clients };
@@ -24,6 +25,7 @@ export class Shards {
   readonly home: Cluster;
   readonly others: readonly (Cluster & { readonly name: ShardName; readonly unsubscribe: () => void })[];
   readonly texts = new Texts();
+  readonly shortcuts = new Shortcuts(this.texts);
   readonly #catalogs = new Map<string, Catalog>();
   /** For a pool of another shard: the one at home with the same role and database. */
   readonly #twins = new WeakMap<Pool, Pool>();
@@ -43,8 +45,11 @@ export class Shards {
   begin(link: ServerSideLink, wish: Wish, proof: Proof | undefined): LinkOwner {
     const { clients, shared } = this.home;
     const { transport } = shared.options;
-    const pool = clients.poolOf(wish, proof);
     const catalog = this.#catalogs.get(wish.database) ?? new Catalog(transport);
+    if (catalog.staysUnsharded) {
+      return clients.begin(link, wish, proof);
+    }
+    const pool = clients.poolOf(wish, proof);
     this.#catalogs.set(wish.database, catalog);
     const arrival = new Arrival(link, transport, clients.expect(pool));
     const admit = () =>

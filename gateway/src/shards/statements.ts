@@ -101,12 +101,17 @@ export class Texts {
 
   /** Undefined: it can't be parsed. */
   async statementsOf(text: string): Promise<readonly Parsed[] | undefined> {
+    if (!canParse(text.length)) {
+      await loadParser();
+    }
+    return this.statementsNow(text);
+  }
+
+  /** Also undefined while the parser is being replaced. */
+  statementsNow(text: string): readonly Parsed[] | undefined {
     const known = this.#known.get(text);
     if (known !== undefined) {
       return known;
-    }
-    if (!canParse(text.length)) {
-      await loadParser();
     }
     const statements = this.#older.get(text) ?? read(text);
     if (statements !== undefined && text.length < keptCharacters / 4) {

@@ -34,7 +34,7 @@ export const guardsFor = (version: string, readers: Readers = "refuse"): Guards 
 });
 
 export const everywhere: Guards = { "quorate.everywhere": "on" };
-const notEverywhere: Guards = { "quorate.everywhere": "off" };
+export const notEverywhere: Guards = { "quorate.everywhere": "off" };
 
 const setLocal = (wanted: Guards, given: Guards): string[] =>
   Object.entries(wanted)
@@ -59,8 +59,17 @@ export class Transactions {
   /** No shard hears of it before a statement needs that shard. */
   async begin(modes?: readonly Entry[]): Promise<Transaction> {
     await this.#legs.settle();
+    return this.beginSettled(modes);
+  }
+
+  beginSettled(modes?: readonly Entry[]): Transaction {
     this.#current = new Transaction(modes);
     return this.#current;
+  }
+
+  /** No leg is in it any more. */
+  over(): void {
+    this.#current = undefined;
   }
 
   /** The open one, or a new implicit one. */

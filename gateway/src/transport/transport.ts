@@ -36,6 +36,8 @@ export interface WholeSession {
   /** Since when it has had no request; now, while it has one. */
   readonly idleSinceMs: number;
   cancel(done: () => void): void;
+  /** A part has dealt with a server's ReadyForQuery, and can take its next request. */
+  answered(): void;
 }
 
 /** Takes the place of a link that is gone. */

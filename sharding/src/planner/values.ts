@@ -59,7 +59,10 @@ export function sourceOf(node: Node | undefined, scope: Scope, list = false): So
   }
   const parameter = as(node, "ParamRef");
   if (parameter !== undefined) {
-    return { kind: "parameter", number: parameter.number ?? 0, type: null, list };
+    const type = "integer" in parameter ? "integer" : null; // it stands for a number, see texts/template.ts
+    return type !== null && list
+      ? undefined
+      : { kind: "parameter", number: parameter.number ?? 0, type, list };
   }
   const cast = as(node, "TypeCast");
   if (cast !== undefined) {

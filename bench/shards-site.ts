@@ -1,0 +1,160 @@
+/**
+ * What bench/shards.ts measures on: raw cohorts without sidecars, a gateway that knows them as shards, and one that
+ * knows only the first. The database "shards_N" spans the first N cohorts, and "plain" is an unsharded one on the first.
+ */
+import { readFileSync } from "node:fs";
+import path from "node:path";
+import { descendants, run } from "@quorate/common";
+import { type Cluster, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
+import { type GatewayProcess, GatewayProcesses } from "../gateway/test/lib/gateway-process.ts";
+import { cpuMicroseconds } from "./gateway-measure.ts";
+
+/** A database behind a gateway. */
+export type Side = {
+  readonly gateway: GatewayProcess;
+  readonly database: string;
+  readonly cohorts: readonly Cluster[];
+};
+
+/** µs of processor time for each transaction. `all`: the gateway, and all processes of all nodes of the database. */
+export type Cost = { readonly gateway: number; readonly all: number; readonly tps: number };
+
+const leaderOf = (cohort: Cluster | undefined): Server => (cohort as Cluster).node("n1");
+const nameOf = (at: number): string => `s${at + 1}`;
+
+async function lead(cohort: Cluster): Promise<void> {
+  const followers = cohort.servers.slice(1).map(({ id }) => id);
+  await Promise.all(cohort.servers.map((server) => server.start()));
+  await cohort.lead("n1", 2, followers.length === 0 ? "n1" : `2(n1,1(${followers}))`, followers);
+  await leaderOf(cohort).sql("create role app login");
+}
+
+/** Children that have ended count, too, but only in ticks of 10 ms. */
+function serverMicroseconds(server: Server): number {
+  const pid = server.pid();
+  const fields = readFileSync(`/proc/${pid}/stat`, "utf8").split(") ")[1]?.split(" ") ?? [];
+  let sum = (Number(fields[13]) + Number(fields[14])) * 10_000;
+  for (const each of [{ pid }, ...descendants(pid)]) {
+    try {
+      sum += cpuMicroseconds(each.pid);
+    } catch {
+      // It has just ended.
+    }
+  }
+  return sum;
+}
+
+export class Site {
+  readonly #cohorts: Cluster[] = [];
+  readonly #configurations: GatewayProcesses[] = [];
+  readonly #gateways = new Map<"plain" | "sharded", GatewayProcess>();
+
+  /** `spans`: the numbers of shards that databases are made for. */
+  async start(spans: readonly number[], nodes: number): Promise<void> {
+    const settings = ["shared_buffers = 128MB", "max_prepared_transactions = 50", "autovacuum = off"];
+    while (this.#cohorts.length < Math.max(...spans)) {
+      this.#cohorts.push(await makeCluster({ nodes, settings }));
+    }
+    await Promise.all(this.#cohorts.map(lead));
+    await this.#makeDatabase("plain", 1);
+    for (const count of spans) {
+      await this.#makeDatabase(`shards_${count}`, count);
+    }
+    const { shards, ...plain } = this.config;
+    await this.#startGateway("plain", plain);
+    await this.#startGateway("sharded", this.config);
+  }
+
+  /** Of a gateway that knows the shards. */
+  get config() {
+    const [server, ...others] = this.#cohorts.map((each) => ({
+      host: leaderOf(each).socketDirectory,
+      port: 5432,
+    }));
+    return {
+      listen: { host: "127.0.0.1", port: 0 },
+      server,
+      shards: others.map((each, at) => ({ name: nameOf(at + 1), server: each })),
+      authentication: { method: "trust" },
+      pool: { size: 16 },
+    };
+  }
+
+  async #startGateway(name: "plain" | "sharded", config: Record<string, unknown>): Promise<void> {
+    const processes = new GatewayProcesses();
+    this.#configurations.push(processes);
+    processes.configure(config);
+    this.#gateways.set(name, await processes.start());
+  }
+
+  async #makeDatabase(database: string, count: number): Promise<void> {
+    const leaders = this.#cohorts.slice(0, count).map(leaderOf);
+    const names = leaders.map((_, at) => nameOf(at));
+    const identifiers = await Promise.all(
+      leaders.map((each) => each.value("select system_identifier from pg_control_system()")),
+    );
+    for (const [at, leader] of leaders.entries()) {
+      await leader.sql(`create database ${database} owner app`, 120_000);
+      const admin = await leader.connect("", database);
+      await admin.query("create extension quorate");
+      if (database !== "plain") {
+        await admin.query("select quorate.init_shard($1, 's1', $2, $3)", [names[at], names, identifiers]);
+      }
+      await admin.end();
+    }
+  }
+
+  /** `shards`: 0 is the unsharded database. */
+  side(shards: number, gateway: "plain" | "sharded" = shards === 0 ? "plain" : "sharded"): Side {
+    return {
+      gateway: this.#gateways.get(gateway) as GatewayProcess,
+      database: shards === 0 ? "plain" : `shards_${shards}`,
+      cohorts: this.#cohorts.slice(0, Math.max(shards, 1)),
+    };
+  }
+
+  async stop(): Promise<void> {
+    for (const each of this.#configurations) {
+      await each.end();
+    }
+    for (const cohort of this.#cohorts) {
+      await cohort.dispose();
+    }
+  }
+}
+
+function program(
+  { cohorts, gateway, database }: Side,
+  name: string,
+  args: readonly string[],
+  input?: string,
+) {
+  const where = `host=127.0.0.1 port=${gateway.port} user=app dbname=${database} sslmode=disable`;
+  const options = { timeoutMs: 600_000, ...(input !== undefined && { input }) };
+  return run(path.join(cohorts[0]?.bin ?? "", name), [...args, where], options);
+}
+
+export async function psql(side: Side, script: string): Promise<void> {
+  await program(side, "psql", ["-X", "-q", "-v", "ON_ERROR_STOP=1"], script);
+}
+
+const clients = 8;
+
+/** `args`: those of pgbench, but for the numbers of clients and transactions. */
+export async function pgbench(side: Side, args: readonly string[], transactions: number): Promise<Cost> {
+  const each = Math.ceil(transactions / clients);
+  const servers = side.cohorts.flatMap((cohort) => cohort.servers);
+  const used = (): [number, number] => [
+    cpuMicroseconds(side.gateway.pid),
+    servers.reduce((sum, server) => sum + serverMicroseconds(server), 0),
+  ];
+  const before = used();
+  const { stdout } = await program(side, "pgbench", ["-n", ...args, "-c", `${clients}`, "-t", `${each}`]);
+  const [gateway = 0, others = 0] = used().map(
+    (now, at) => (now - (before[at] as number)) / (each * clients),
+  );
+  if (!stdout.includes(`actually processed: ${each * clients}/`)) {
+    throw new Error(`transactions have failed: ${stdout}`);
+  }
+  return { gateway, all: gateway + others, tps: Number(/tps = ([\d.]+)/.exec(stdout)?.[1]) };
+}

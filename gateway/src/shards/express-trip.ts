@@ -1,0 +1,127 @@
+/** One request of the express on a leg. It gives the client the answers, but for errors and ReadyForQuery. */
+import { parseCompleteBytes } from "@quorate/wire/build.ts";
+import { be, int32 } from "@quorate/wire/codec.ts";
+import { heldBytes } from "./client.ts";
+import type { Context, Prepared } from "./context.ts";
+import type { Leg, Taker } from "./leg.ts";
+import type { Guards } from "./legs.ts";
+import { type Failure, forgetTables } from "./messages.ts";
+
+export interface TripOwner {
+  readonly context: Context;
+  arrived(trip: Trip, error: Failure | undefined): void;
+}
+
+/** "join" and "commit" are the gateway's own queries. "more": the leg has done earlier work of the transaction. */
+type Purpose = "first" | "more" | "join" | "commit";
+
+const noneParsed: readonly undefined[] = [];
+const noGuards: Guards = {};
+
+export class Trip implements Taker {
+  readonly leg: Leg;
+  readonly purpose: Purpose;
+  readonly firm: boolean;
+  /** Of the client, before the answers. */
+  readonly mark: number;
+  /** That the leg joins with. */
+  readonly guards: Guards;
+  readonly #owner: TripOwner;
+  /** For each statement what its Parse makes; undefined: the client has sent none. */
+  readonly #parsed: readonly (Prepared | undefined)[];
+  #parses = 0;
+  #ends = 0;
+  #committed = false;
+  #heardStatus = false;
+
+  constructor(
+    owner: TripOwner,
+    leg: Leg,
+    purpose: Purpose,
+    parsed: readonly (Prepared | undefined)[] = noneParsed,
+    guards = noGuards,
+  ) {
+    this.leg = leg;
+    this.purpose = purpose;
+    this.firm = purpose === "commit";
+    this.mark = owner.context.client.mark;
+    this.guards = guards;
+    this.#owner = owner;
+    this.#parsed = parsed;
+  }
+
+  /** In a failed transaction, COMMIT succeeds with the tag ROLLBACK. */
+  get committed(): boolean {
+    return this.#committed;
+  }
+
+  get heardStatus(): boolean {
+    return this.#heardStatus;
+  }
+
+  skim(bytes: Buffer, start: number, end: number): number {
+    const { leg, purpose } = this;
+    const { client, legs, prepared } = this.#owner.context;
+    let run = start;
+    let at = start;
+    while (end - at >= 5) {
+      const type = bytes[at];
+      const next = at + int32(bytes, at + 1) + 1;
+      if (next > end) {
+        break;
+      }
+      if (type === be.commandComplete && (purpose === "join" || purpose === "commit")) {
+        this.#committed = bytes[at + 5] === 0x43;
+        run = next;
+      } else if (type === be.commandComplete || type === be.portalSuspended) {
+        this.#ends++;
+        leg.completed(bytes, at, next);
+      } else if (type === be.parseComplete) {
+        const made = this.#parsed[this.#parses++];
+        this.#hold(bytes, run, at);
+        run = next;
+        if (made !== undefined) {
+          prepared.set("", made);
+          client.send(parseCompleteBytes);
+        }
+      } else if (type === be.rowDescription) {
+        if (leg.shard !== legs.home) {
+          forgetTables(bytes, at, next);
+        }
+      } else if (type !== be.dataRow && type !== be.bindComplete && type !== be.noData) {
+        break;
+      }
+      at = next;
+    }
+    if (at > run && ((at < end && bytes[at] === be.readyForQuery) || at - run > heldBytes)) {
+      client.pass(bytes, run, at);
+    } else {
+      this.#hold(bytes, run, at);
+    }
+    return at;
+  }
+
+  /** An error may follow, after which they are taken back. */
+  #hold(bytes: Buffer, start: number, end: number): void {
+    if (end > start) {
+      this.#owner.context.client.send(Buffer.from(bytes.subarray(start, end)));
+    }
+  }
+
+  hear(message: Buffer): void {
+    const { client } = this.#owner.context;
+    if (message[0] === be.parameterStatus) {
+      this.#heardStatus = true;
+    } else if (this.purpose !== "join") {
+      client.send(message);
+      client.flush();
+    }
+  }
+
+  done(error: Failure | undefined): void {
+    if (error !== undefined && this.#parses === this.#ends && this.#parsed[this.#parses] !== undefined) {
+      this.#owner.context.prepared.delete(""); // its Parse has failed
+    }
+    this.#owner.arrived(this, error);
+  }
+}

@@ -1,0 +1,278 @@
+/** The texts that the express knows, and what it does with each. One for each worker. */
+import { isUtf8 } from "node:buffer";
+import {
+  fills,
+  outlineOf,
+  type QuickPlan,
+  quickPlan,
+  Spans,
+  type Template,
+  templateOf,
+} from "@quorate/sharding";
+import { sameShort, wordsOf } from "@quorate/wire/buffer.ts";
+import { commandComplete } from "@quorate/wire/build.ts";
+import { rowShape } from "@quorate/wire/row-shape.ts";
+import type { Prepared } from "./context.ts";
+import type { Guards } from "./legs.ts";
+import { oidsOf, parse } from "./messages.ts";
+import { readersOf } from "./run.ts";
+import { as, type Description, kindOf, type Parsed, planned, type Scope, type Texts } from "./statements.ts";
+import type { Entry } from "./transaction.ts";
+import { guardsFor, notEverywhere } from "./transactions.ts";
+
+export type StatementShortcut = {
+  readonly kind: "statement";
+  readonly plan: QuickPlan;
+  /** As JSON: those of a leg outside of a transaction. */
+  readonly guards: string;
+  /** Those of a member. */
+  readonly ofMember: Guards;
+  /** They are those that a leg joins a transaction with. */
+  readonly usual: boolean;
+  readonly runsCode: boolean;
+  readonly hasRivals: boolean;
+  readonly description: Description | undefined;
+  readonly parameters: number;
+  /** Of its rows; 0 in a simple query. */
+  readonly shape: number;
+};
+
+export type Shortcut =
+  | StatementShortcut
+  | { readonly kind: "begin"; readonly modes: readonly Entry[]; readonly tag: Buffer }
+  | { readonly kind: "commit" }
+  | { readonly kind: "none" };
+
+const none: Shortcut = { kind: "none" };
+
+/** A simple query with any constants, or the body of a Parse message. */
+export type KnownText = {
+  readonly text: string;
+  readonly statement: Parsed;
+  readonly template: Template | undefined;
+  /** As the unnamed statement, and the types in it. */
+  readonly parse: Buffer;
+  readonly types: Buffer;
+  readonly body: DataView;
+  readonly shortcuts: WeakMap<Scope, Shortcut>;
+  last: { readonly scope: Scope; readonly shortcut: Shortcut } | undefined;
+  /** What a session has sent after it. */
+  next: KnownText | undefined;
+};
+
+const kinds = /^(Select|Insert|Update|Delete|Merge|Call|Transaction)Stmt$/;
+/** The session keeps track of what these may do at home. */
+const needsCare = /notify|listen|pg_(cancel|terminate)_backend/i;
+
+function controlOf({ node, text }: Parsed): Shortcut {
+  const { kind, chain } = as(node, "TransactionStmt") ?? {};
+  if (kind === "TRANS_STMT_BEGIN" || kind === "TRANS_STMT_START") {
+    const tag = commandComplete(kind === "TRANS_STMT_BEGIN" ? "BEGIN" : "START TRANSACTION");
+    return { kind: "begin", modes: [{ kind: "mode", sql: text }], tag };
+  }
+  return kind === "TRANS_STMT_COMMIT" && chain !== true ? { kind: "commit" } : none;
+}
+
+/** What run.ts would do with it. Undefined: no server has described it yet. */
+function shortcutOf({ template, types }: KnownText, statement: Parsed, scope: Scope): Shortcut | undefined {
+  const { node, text } = statement;
+  if (kindOf(node) === "TransactionStmt") {
+    return controlOf(statement);
+  }
+  const found = planned(statement, scope);
+  const { plan, runsCode, descriptions, doubtful, rivals } = found;
+  const description = descriptions.get(types.toString("latin1"));
+  if (template === undefined && description === undefined) {
+    return undefined;
+  }
+  const oids = description && oidsOf(description.types);
+  const quick = quickPlan(plan, oids);
+  const mayBeHome = quick !== undefined && (quick.at ?? scope.map.home) === scope.map.home;
+  const makesTable = kindOf(node) === "SelectStmt" && /\binto\b/i.test(text);
+  if (quick === undefined || doubtful || (mayBeHome && (makesTable || needsCare.test(text)))) {
+    return none;
+  }
+  const guards = guardsFor(scope.map.version, readersOf(found));
+  return {
+    kind: "statement",
+    plan: quick,
+    guards: JSON.stringify(guards),
+    ofMember: { ...guards, ...notEverywhere },
+    usual: JSON.stringify(guards) === JSON.stringify(guardsFor(scope.map.version)),
+    runsCode,
+    hasRivals: rivals.length > 0,
+    description,
+    parameters: oids?.length ?? 0,
+    shape: description === undefined ? 0 : rowShape(description.rows, 0, description.rows.length),
+  };
+}
+
+const longestText = 16 * 1024;
+/** Of all texts. When there are more, all are forgotten. */
+const mostCharacters = 512 * 1024;
+/** Of one outline. More are texts that differ in something else than constants. */
+const mostTemplates = 8;
+const nothing = Buffer.alloc(0);
+
+export class Shortcuts {
+  /** Of the text or the Bind that was read last. */
+  readonly values = new Spans();
+  readonly #texts: Texts;
+  /** By outlines. Null: no statement for the express. */
+  readonly #queries = new Map<number, KnownText[] | null>();
+  readonly #bodies = new Map<string, KnownText | null>();
+  /** Outlines that have come once. Only the second time is worth the work. */
+  readonly #seen = new Int32Array(4096);
+  #characters = 0;
+
+  constructor(texts: Texts) {
+    this.#texts = texts;
+  }
+
+  /** The text in [start, end). Its constants are in `values` then. `guess`: what it may well be. */
+  ofQuery(bytes: Buffer, start: number, end: number, guess: KnownText | undefined): KnownText | undefined {
+    if (guess?.template !== undefined && fills(guess.template, bytes, start, end, this.values)) {
+      return guess;
+    }
+    if (end - start > longestText) {
+      return undefined;
+    }
+    const outline = outlineOf(bytes, start, end);
+    const all = this.#queries.get(outline);
+    for (const each of all ?? []) {
+      if (fills(each.template as Template, bytes, start, end, this.values)) {
+        return each;
+      }
+    }
+    if (all === null || all?.length === mostTemplates || !this.#comesAgain(outline)) {
+      return undefined;
+    }
+    const known = this.#learn(bytes.subarray(start, end), undefined);
+    this.#queries.set(outline, known === undefined ? (all ?? null) : [...(all ?? []), known]);
+    return known?.template && fills(known.template, bytes, start, end, this.values) ? known : undefined;
+  }
+
+  /** [start, end): what follows the name in Parse. */
+  ofBody(bytes: Buffer, start: number, end: number, guess: KnownText | undefined): KnownText | undefined {
+    if (guess?.body.byteLength === end - start && end > start && sameShort(bytes, start, end, guess.body)) {
+      return guess;
+    }
+    if (end - start > longestText) {
+      return undefined;
+    }
+    const key = bytes.latin1Slice(start, end);
+    let known = this.#bodies.get(key);
+    if (known === undefined && this.#comesAgain(hashOf(key))) {
+      const textEnd = key.indexOf("\0");
+      const types = Buffer.from(bytes.subarray(start + textEnd + 1, end));
+      const sound = textEnd >= 0 && types.length >= 2 && types.length === 2 + 4 * types.readUInt16BE();
+      known = (sound ? this.#learn(bytes.subarray(start, start + textEnd), types) : undefined) ?? null;
+      this.#keep(key, known);
+    }
+    return known ?? undefined;
+  }
+
+  ofPrepared(prepared: Prepared): KnownText | undefined {
+    const { text, statement, types } = prepared;
+    if (prepared.known?.types === types) {
+      return prepared.known;
+    }
+    if (statement === undefined || text.length > longestText || !kinds.test(kindOf(statement.node))) {
+      return undefined;
+    }
+    const key = parse(text, types).latin1Slice(6);
+    prepared.known = this.#bodies.get(key) ?? this.#keep(key, knownText(text, statement, types));
+    prepared.types = prepared.known.types; // the same bytes
+    return prepared.known;
+  }
+
+  /** `statement`: as the session has it. A description is kept with the tree that it was asked for. */
+  shortcut(known: KnownText, scope: Scope, statement = known.statement): Shortcut {
+    if (known.last?.scope === scope) {
+      return known.last.shortcut;
+    }
+    const shortcut =
+      known.shortcuts.get(scope) ??
+      shortcutOf(known, statement, scope) ??
+      shortcutOf(known, this.#texts.statementsNow(known.text)?.[0] ?? statement, scope);
+    if (shortcut === undefined) {
+      return none;
+    }
+    known.shortcuts.set(scope, shortcut);
+    known.last = { scope, shortcut };
+    return shortcut;
+  }
+
+  #keep<Known extends KnownText | null>(key: string, known: Known): Known {
+    this.#count(key.length);
+    this.#bodies.set(key, known);
+    return known;
+  }
+
+  #comesAgain(hash: number): boolean {
+    const place = hash & (this.#seen.length - 1);
+    const before = this.#seen[place];
+    this.#seen[place] = hash;
+    return before === hash;
+  }
+
+  #count(characters: number): void {
+    this.#characters += characters + 50;
+    if (this.#characters > mostCharacters) {
+      // An idle session would keep all that have followed its last one.
+      for (const known of [...this.#queries.values(), ...this.#bodies.values()].flat()) {
+        if (known !== null) {
+          known.next = undefined;
+        }
+      }
+      this.#queries.clear();
+      this.#bodies.clear();
+      this.#characters = 0;
+    }
+  }
+
+  /** `types`: undefined in a simple query. */
+  #learn(bytes: Buffer, types: Buffer | undefined): KnownText | undefined {
+    const text = bytes.toString();
+    const readable = isUtf8(bytes) && !bytes.includes(0);
+    const [statement, second] = (readable ? this.#texts.statementsNow(text) : undefined) ?? [];
+    this.#count(types === undefined ? text.length : 0);
+    if (statement === undefined || second !== undefined || !kinds.test(kindOf(statement.node))) {
+      return undefined;
+    }
+    if (types !== undefined) {
+      return knownText(text, statement, types);
+    }
+    const template =
+      kindOf(statement.node) === "TransactionStmt"
+        ? { fixed: Uint8Array.from(bytes), holes: [], node: statement.node }
+        : templateOf(bytes, statement.node);
+    return (
+      template &&
+      knownText(text, { ...statement, node: template.node, plans: new WeakMap() }, nothing, template)
+    );
+  }
+}
+
+function knownText(text: string, statement: Parsed, types: Buffer, template?: Template): KnownText {
+  const message = template === undefined ? parse(text, types) : nothing;
+  return {
+    text,
+    statement,
+    template,
+    parse: message,
+    types,
+    body: wordsOf(message.subarray(6)),
+    shortcuts: new WeakMap(),
+    last: undefined,
+    next: undefined,
+  };
+}
+
+function hashOf(text: string): number {
+  let hash = 0;
+  for (let at = 0; at < text.length; at++) {
+    hash = (Math.imul(hash, 31) + text.charCodeAt(at)) | 0;
+  }
+  return hash;
+}
