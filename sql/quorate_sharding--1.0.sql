@@ -36,6 +36,12 @@ CREATE TABLE quorate.functions (
 	position integer,
 	key_type text);
 
+-- pg_get_viewdef() locks a view's tables, and everybody waits for the map.  "source": all that the text depends on.
+CREATE TABLE quorate.views (
+	view regclass PRIMARY KEY,
+	source bytea NOT NULL,
+	definition text NOT NULL);
+
 CREATE TABLE quorate.schemas (
 	schema regnamespace PRIMARY KEY,
 	place name NOT NULL);
@@ -112,6 +118,9 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_announce_shard';
 CREATE FUNCTION quorate.claim_table(regclass) RETURNS boolean
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_claim_table';
 
+CREATE FUNCTION quorate.run_as_owner("table" regclass, statement text) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_run_as_owner';
+
 CREATE FUNCTION quorate.kept_since() RETURNS bigint
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_kept_since';
 
@@ -173,6 +182,7 @@ BEGIN
 	INSERT INTO quorate.shards SELECT names[i], identifiers[i], (i - 1) * 4294967296 / n FROM generate_series(1, n) i;
 	INSERT INTO quorate.shard VALUES (own, home, (place - 1) * 4294967296 / n, place * 4294967296 / n, 1, 1);
 	INSERT INTO quorate.decisions_kept VALUES (0);
+	EXECUTE format('ALTER DATABASE %I SET quorate.sharded = on', current_database());
 	PERFORM quorate.announce_shard();
 END
 $$;
@@ -302,7 +312,8 @@ RETURN (
 			SELECT coalesce(jsonb_agg(jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
 				jsonb_strip_nulls(jsonb_build_object(
 					'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
-					'definition', CASE WHEN r.relkind = 'v' THEN coalesce(pg_get_viewdef(r.oid), '') END))
+					'definition', CASE WHEN r.relkind = 'v' THEN
+						coalesce((SELECT v.definition FROM quorate.views v WHERE v.view = r.oid), pg_get_viewdef(r.oid), '') END))
 				ORDER BY r.nspname, r.relname), '[]')
 			FROM quorate.user_relations r),
 		'routines', quorate.describe_routines(),
@@ -357,7 +368,7 @@ BEGIN
 	INSERT INTO quorate.tables VALUES (target, new_kind, NULL, k.attnum, quorate.key_type(k.atttypid, k.attcollation));
 
 	IF NOT k.attnotnull THEN
-		EXECUTE format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name);
+		PERFORM quorate.run_as_owner(target, format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name));
 	END IF;
 	IF NOT quorate.has_guard(target, k.attnum) THEN
 		IF EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.conname = 'quorate_here') THEN
@@ -459,6 +470,26 @@ BEGIN
 END
 $$;
 
+-- Only a view whose query has changed, or a name or column of what it uses, is written again.
+CREATE FUNCTION quorate.update_views() RETURNS void
+LANGUAGE SQL SET standard_conforming_strings = on
+BEGIN ATOMIC
+	MERGE INTO quorate.views v
+	USING (
+		SELECT w.ev_class AS view, sha256(textsend(w.ev_action::text || (
+			SELECT string_agg(concat((pg_identify_object(u.refclassid, u.refobjid, 0)).identity,
+				ARRAY(SELECT a.attname FROM pg_attribute a
+					WHERE u.refclassid = 'pg_class'::regclass AND a.attrelid = u.refobjid AND a.attnum > 0 ORDER BY a.attnum)),
+				' ' ORDER BY u.refclassid, u.refobjid)
+			FROM (SELECT DISTINCT d.refclassid, d.refobjid FROM pg_depend d
+				WHERE d.classid = 'pg_rewrite'::regclass AND d.objid = w.oid) u))) AS source
+		FROM pg_rewrite w JOIN pg_class c ON c.oid = w.ev_class JOIN quorate.user_schemas n ON n.oid = c.relnamespace
+		WHERE c.relkind = 'v' AND w.ev_type = '1') now ON now.view = v.view
+	WHEN MATCHED AND now.source <> v.source THEN UPDATE SET source = now.source, definition = pg_get_viewdef(now.view)
+	WHEN NOT MATCHED THEN INSERT VALUES (now.view, now.source, pg_get_viewdef(now.view))
+	WHEN NOT MATCHED BY SOURCE THEN DELETE;
+END;
+
 CREATE FUNCTION quorate.check_keys() RETURNS void
 LANGUAGE plpgsql
 AS $$
@@ -482,6 +513,25 @@ BEGIN
 	LOOP
 		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s needs its constraint quorate_here', r.relation),
 			HINT = 'Leave that constraint as it is. It keeps each row on its shard.';
+	END LOOP;
+
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation
+		WHERE t.kind = 'reference' AND c.relpersistence <> 'p'
+	LOOP
+		RAISE feature_not_supported USING MESSAGE = format('the reference table %s cannot be unlogged', r.relation),
+			DETAIL = 'A failover would empty the copy of one shard.',
+			HINT = 'Use ALTER TABLE ... SET LOGGED.';
+	END LOOP;
+
+	-- It could be chosen before PostgreSQL's own, and hold for keys with different hashes.
+	FOR r IN
+		SELECT o.oid::regoperator AS operator FROM pg_operator o
+		WHERE o.oprname = '=' AND o.oprnamespace <> 'pg_catalog'::regnamespace
+			AND quorate.key_type(o.oprleft, 0) IS NOT NULL AND quorate.key_type(o.oprright, 0) IS NOT NULL
+	LOOP
+		RAISE feature_not_supported USING MESSAGE = format('operator %s would change which keys are equal', r.operator),
+			HINT = 'Give it another name.';
 	END LOOP;
 
 	FOR r IN
@@ -569,7 +619,7 @@ BEGIN
 		LEFT JOIN quorate.functions f ON f.function = g.tgfoid
 		WHERE NOT g.tgisinternal AND CASE u.kind
 			WHEN 'sharded' THEN false
-			WHEN 'reference' THEN p.provolatile = 'v' AND f.function IS NULL
+			WHEN 'reference' THEN p.provolatile <> 'i' AND f.function IS NULL
 			ELSE f.function IS NOT NULL END
 	LOOP
 		IF r.kind = 'reference' THEN
@@ -589,6 +639,7 @@ CREATE FUNCTION quorate.check_definitions(created oid[]) RETURNS void
 LANGUAGE SQL SET jit = off SET plan_cache_mode = force_generic_plan
 BEGIN ATOMIC
 	SELECT quorate.update_map(created);
+	SELECT quorate.update_views();
 	SELECT quorate.check_keys();
 	SELECT quorate.check_hidden_queries();
 END;
@@ -732,6 +783,7 @@ BEGIN
 	IF (SELECT h.name = h.home FROM quorate.shard h) IS NOT TRUE THEN
 		RAISE SQLSTATE 'QR011' USING MESSAGE = 'blocks are taken only at home';
 	END IF;
+	LOCK quorate.blocks IN ROW EXCLUSIVE MODE; -- setval() waits for this
 	SELECT * INTO STRICT s FROM pg_sequence WHERE seqrelid = sequence::regclass;
 	remaining := div(CASE WHEN s.seqincrement > 0 THEN s.seqmax ELSE s.seqmin END::numeric
 		- coalesce(pg_sequence_last_value(s.seqrelid), s.seqstart), s.seqincrement);

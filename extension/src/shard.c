@@ -32,6 +32,7 @@
 #include "catalog/objectaddress.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_collation.h"
+#include "catalog/pg_db_role_setting.h"
 #include "catalog/pg_depend.h"
 #include "catalog/pg_inherits.h"
 #include "catalog/pg_operator.h"
@@ -78,6 +79,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_map_version);
 PG_FUNCTION_INFO_V1(quorate_sql_here);
 PG_FUNCTION_INFO_V1(quorate_sql_announce_shard);
 PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
+PG_FUNCTION_INFO_V1(quorate_sql_run_as_owner);
 PG_FUNCTION_INFO_V1(quorate_sql_kept_since);
 
 Shard		this_shard;
@@ -390,6 +392,34 @@ shard_has_given_blocks(Oid sequence, RelFileNumber file)
 	return row != NULL && DatumGetObjectId(column(row, columns, BLOCKS_FILE)) == file;
 }
 
+/* Has init_shard() marked this database?  It may be any of the cluster. */
+bool
+shard_is_marked(Oid database)
+{
+	Relation	table = table_open(DbRoleSettingRelationId, AccessShareLock);
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+	bool		found = false;
+
+	ScanKeyInit(&key, Anum_pg_db_role_setting_setdatabase, BTEqualStrategyNumber, F_OIDEQ,
+				ObjectIdGetDatum(database));
+	scan = systable_beginscan(table, DbRoleSettingDatidRolidIndexId, true, NULL, 1, &key);
+	while ((row = systable_getnext(scan)) != NULL)
+	{
+		Datum		settings = column(row, RelationGetDescr(table), Anum_pg_db_role_setting_setconfig);
+		List	   *names;
+		List	   *values;
+
+		TransformGUCArray(DatumGetArrayTypeP(settings), &names, &values);
+		foreach_ptr(char, name, names)
+			found |= strcmp(name, "quorate.sharded") == 0;
+	}
+	systable_endscan(scan);
+	table_close(table, AccessShareLock);
+	return found;
+}
+
 static bool
 has_own_rows(Oid relation)
 {
@@ -621,6 +651,31 @@ quorate_sql_claim_table(PG_FUNCTION_ARGS)
 	LockRelationOid(relation, AccessExclusiveLock);
 	CacheInvalidateRelcacheByRelid(relation);
 	PG_RETURN_BOOL(!has_own_rows(relation));
+}
+
+/*
+ * (table, statement), for our own code.  PostgreSQL plans the constraints of a
+ * table while it alters it.  That can run whatever the owner has put there.
+ */
+Datum
+quorate_sql_run_as_owner(PG_FUNCTION_ARGS)
+{
+	Relation	table = table_open(PG_GETARG_OID(0), AccessExclusiveLock);
+	Oid			owner = table->rd_rel->relowner;
+	int			level = NewGUCNestLevel();
+	Oid			user;
+	int			security;
+
+	table_close(table, NoLock);
+	GetUserIdAndSecContext(&user, &security);
+	SetUserIdAndSecContext(owner, security | SECURITY_RESTRICTED_OPERATION);
+	SPI_connect();
+	if (SPI_execute(text_to_cstring(PG_GETARG_TEXT_PP(1)), false, 0) != SPI_OK_UTILITY)
+		elog(ERROR, "could not alter table %u", PG_GETARG_OID(0));
+	SPI_finish();
+	AtEOXact_GUC(false, level);
+	SetUserIdAndSecContext(user, security);
+	PG_RETURN_VOID();
 }
 
 /* The newest value, also in a transaction with an older snapshot. */

@@ -83,6 +83,7 @@ extern bool shard_refresh(void);
 extern Rows shard_rows_of(Oid relation);
 extern FunctionUse shard_use_of(Oid function);
 extern bool shard_has_given_blocks(Oid sequence, RelFileNumber file);
+extern bool shard_is_marked(Oid database);
 extern bool shard_is_empty(Oid relation);
 extern bool shard_has_changed_definitions(void);
 extern void shard_compare_map(void);
@@ -130,7 +131,8 @@ extern void shard_note_nested_utility(Node *statement, bool is_temporary);
 
 /* shard_definitions.c */
 extern bool shard_is_defining(void);
-extern void shard_check_roles_elsewhere(Node *statement);
+extern void shard_check_shared_objects(Node *statement);
+extern bool shard_restarts_identity;
 extern void shard_note_created(Oid catalog, Oid object);
 extern void shard_check_function_in_definition(Oid function);
 extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,

@@ -29,6 +29,7 @@
 #include "catalog/pg_namespace.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
+#include "commands/dbcommands.h"
 #include "commands/extension.h"
 #include "commands/prepare.h"
 #include "commands/tablecmds.h"
@@ -42,6 +43,7 @@
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
+#include "utils/rel.h"
 #include "utils/syscache.h"
 
 #include "shard.h"
@@ -78,6 +80,11 @@ static Definition *definition = NULL;
 
 /* The transaction whose foreign keys are checked only when it ends */
 static bool keys_unchecked = false;
+
+static bool in_explain = false;
+
+/* TRUNCATE ... RESTART IDENTITY is running. */
+bool		shard_restarts_identity = false;
 
 static void
 run(Utility *u)
@@ -214,6 +221,9 @@ is_about_temporary(Node *node, const char *text)
 		case T_CommentStmt:
 			return is_temporary_object(((CommentStmt *) node)->objtype, ((CommentStmt *) node)->object);
 		case T_DropStmt:
+			/* A concurrent build that has failed leaves its index on only some shards. */
+			if (shard_everywhere && ((DropStmt *) node)->removeType == OBJECT_INDEX)
+				return false;
 			return are_temporary_objects(((DropStmt *) node)->removeType, ((DropStmt *) node)->objects);
 		case T_GrantStmt:
 			return ((GrantStmt *) node)->targtype == ACL_TARGET_OBJECT &&
@@ -255,13 +265,52 @@ changes_definitions(Node *node)
 	}
 }
 
-/* In a database without shards.  Roles belong to the whole cluster, which may be a shard. */
-void
-shard_check_roles_elsewhere(Node *statement)
+/* The names of the databases that a statement changes */
+static List *
+changed_databases(Node *node)
 {
+	switch (nodeTag(node))
+	{
+		case T_AlterDatabaseStmt:
+			return list_make1(makeString(((AlterDatabaseStmt *) node)->dbname));
+		case T_AlterDatabaseSetStmt:
+			return list_make1(makeString(((AlterDatabaseSetStmt *) node)->dbname));
+		case T_DropdbStmt:
+			return list_make1(makeString(((DropdbStmt *) node)->dbname));
+		case T_RenameStmt:
+			return ((RenameStmt *) node)->renameType != OBJECT_DATABASE ? NIL :
+				list_make1(makeString(((RenameStmt *) node)->subname));
+		case T_AlterOwnerStmt:
+			return ((AlterOwnerStmt *) node)->objectType != OBJECT_DATABASE ? NIL :
+				list_make1(((AlterOwnerStmt *) node)->object);
+		case T_GrantStmt:
+			return ((GrantStmt *) node)->objtype != OBJECT_DATABASE ? NIL : ((GrantStmt *) node)->objects;
+		default:
+			return NIL;
+	}
+}
+
+/*
+ * In any database of a cluster that is a shard.  Roles and databases belong to
+ * the whole cluster, but only a sharded session reaches the other clusters.
+ */
+void
+shard_check_shared_objects(Node *statement)
+{
+	foreach_node(String, name, changed_databases(statement))
+	{
+		Oid			database = get_database_oid(name->sval, true);
+
+		if (OidIsValid(database) && shard_is_marked(database) && !superuser() &&
+			(!is_shard() || IsA(statement, DropdbStmt)))
+			ereport(ERROR,
+					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+					 errmsg("cannot change the sharded database \"%s\" on only one shard", name->sval),
+					 errhint("Connect to it through a gateway. Only a superuser can drop or rename it, on each shard.")));
+	}
 	if ((IsA(statement, CreateRoleStmt) || IsA(statement, AlterRoleStmt) ||
 		 IsA(statement, AlterRoleSetStmt) || IsA(statement, DropRoleStmt) ||
-		 IsA(statement, GrantRoleStmt) ||
+		 IsA(statement, GrantRoleStmt) || IsA(statement, ReassignOwnedStmt) || IsA(statement, DropOwnedStmt) ||
 		 (IsA(statement, RenameStmt) && ((RenameStmt *) statement)->renameType == OBJECT_ROLE)) &&
 		!is_shard() && !superuser())
 		ereport(ERROR,
@@ -388,6 +437,16 @@ add_created(Definition *to, Oid catalog, Oid object)
 void
 shard_note_created(Oid catalog, Oid object)
 {
+	/* EXPLAIN ANALYZE runs a prepared SELECT INTO without ProcessUtility(). */
+	if (in_explain && definition == NULL && catalog == RelationRelationId)
+	{
+		Relation	relation = RelationIdGetRelation(object);
+
+		if (!RelationUsesLocalBuffers(relation))
+			refuse("EXPLAIN of a definition", "Explain its query.");
+		RelationClose(relation);
+	}
+
 	/* A new row isn't visible yet.  A visible one is a shell that has its id. */
 	if (definition != NULL &&
 		(catalog != TypeRelationId || !SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(object))))
@@ -505,6 +564,8 @@ run_other(Utility *u)
 	Node	   *node = u->pstmt->utilityStmt;
 	const char *outer_text = shard_executed_text;
 	Definition *outer = definition;
+	bool		was_in_explain = in_explain;
+	bool		restarted = shard_restarts_identity;
 
 	if (IsA(node, CopyStmt) && ((CopyStmt *) node)->relation != NULL)
 		shard_check_copy((CopyStmt *) node, u->text);
@@ -530,6 +591,8 @@ run_other(Utility *u)
 	/* Temporary types keep their ids.  A DO block may define more. */
 	if (changes_definitions(node))
 		definition = NULL;
+	in_explain |= IsA(node, ExplainStmt);
+	shard_restarts_identity = IsA(node, TruncateStmt) && ((TruncateStmt *) node)->restart_seqs;
 	PG_TRY();
 	{
 		run(u);
@@ -537,6 +600,8 @@ run_other(Utility *u)
 	PG_FINALLY();
 	{
 		definition = outer;
+		in_explain = was_in_explain;
+		shard_restarts_identity = restarted;
 		shard_executed_text = outer_text;
 		shard_in_top_level_set = false;
 	}

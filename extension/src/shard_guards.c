@@ -26,14 +26,19 @@
 #include "access/parallel.h"
 #include "access/table.h"
 #include "access/xact.h"
+#include "catalog/dependency.h"
 #include "catalog/pg_largeobject.h"
+#include "catalog/pg_namespace.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "commands/copy.h"
 #include "commands/extension.h"
+#include "common/string.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
+#include "parser/parse_expr.h"
 #include "tcop/tcopprot.h"
+#include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
@@ -187,6 +192,13 @@ check_use(Oid relation, Use use)
 				 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
 				 errdetail("Its gateway does not know that the database has shards."),
 				 errhint("Connect again, through a gateway whose configuration names the shards.")));
+	if (rows.kind == ROWS_SHARDED && (Transform_null_equals || !Array_nulls) && has_gateway())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("cannot use a sharded table with this value of \"%s\"",
+						Array_nulls ? "transform_null_equals" : "array_nulls"),
+				 errdetail("It changes which keys a statement names."),
+				 errhint("Use the default of that setting.")));
 	if (rows.kind == ROWS_SINGLE)
 	{
 		/* An extension's script fills its tables on all shards. */
@@ -248,7 +260,11 @@ shard_check_plan(QueryDesc *query, int eflags)
 	bool		only_inserts = plan->commandType == CMD_INSERT && !plan->hasModifyingCTE;
 	Use			use;
 
-	if (shard_in_own_code || plan->permInfos == NIL || is_for_foreign_key(query, eflags))
+	if (shard_in_own_code || plan->permInfos == NIL)
+		return;
+	/* A cascade writes one table, unless a rule has put another statement in its place. */
+	if (is_for_foreign_key(query, eflags) &&
+		(plan->commandType == CMD_SELECT || list_length(plan->permInfos) == 1))
 		return;
 	use.nested = !shard_is_clients_text(query->sourceText) || has_temporary_query(plan);
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
@@ -309,6 +325,9 @@ check_truncate(Oid relation)
 	if (rows.kind == ROWS_LOCAL)
 		return;
 	shard_compare_map();
+	/* Each shard must hear of it, or it goes on with its blocks. */
+	if (shard_restarts_identity && getOwnedSequences(relation) != NIL)
+		require_same_on_all("restart the sequences of", relation, unseen != NIL);
 	if (rows.kind != ROWS_SINGLE)
 		require_same_on_all("truncate", relation, unseen != NIL);
 	else if (!shard_everywhere)
@@ -342,12 +361,26 @@ takes_advisory_lock(Oid function)
 	}
 }
 
-/* The stable ones differ between the branches of a transaction. */
+/* The same rule as quorate.varies().  The stable ones differ between the branches of a transaction. */
 bool
 shard_function_varies(Oid function)
 {
-	return func_volatile(function) == PROVOLATILE_VOLATILE || function == F_STATEMENT_TIMESTAMP ||
-		function == F_TXID_CURRENT || function == F_PG_CURRENT_XACT_ID || function == F_PG_BACKEND_PID;
+	static const char *const beginnings[] = {
+		"txid_", "pg_current_", "inet_", "pg_stat_", "pg_backend_pid", "pg_my_temp_schema",
+		"statement_timestamp", "mxid_age", "to_reg"
+	};
+	char		volatility = func_volatile(function);
+	char	   *name;
+
+	if (volatility != PROVOLATILE_STABLE || get_func_namespace(function) != PG_CATALOG_NAMESPACE)
+		return volatility == PROVOLATILE_VOLATILE;
+	name = get_func_name(function);
+	for (int i = 0; i < lengthof(beginnings); i++)
+	{
+		if (strncmp(name, beginnings[i], strlen(beginnings[i])) == 0)
+			return true;
+	}
+	return strncmp(name, "pg_", 3) == 0 && pg_str_endswith(name, "_time");
 }
 
 /* A gateway refuses such calls in the statement and in defaults.  It doesn't see those in functions. */
@@ -367,6 +400,13 @@ static void
 check_call(Oid function)
 {
 	check_same_for_copies(function);
+	/* A planned call has become one of our functions (shard_sequences.c). */
+	if (this_shard.is_home &&
+		(function == F_CURRVAL || function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("%s() is not supported here in a sharded database", get_func_name(function)),
+				 errhint("Call it in a SELECT or in PL/pgSQL, not in a SQL function or an argument of CALL.")));
 	if (shard_is_defining())
 		shard_check_function_in_definition(function);
 	else if (function >= FirstNormalObjectId)
@@ -439,13 +479,14 @@ is_unseen(Oid function)
 
 /*
  * This also keeps the planner from inlining a function.  The tables of one that
- * returns a set would look like the client's own.
+ * returns a set would look like the client's own.  In our own code its body
+ * would be parsed past check_trusted().
  */
 static bool
 needs_watching(Oid function)
 {
 	if (unlikely(shard_known) && function >= FirstNormalObjectId && IsTransactionState() &&
-		(is_unseen(function) || shard_use_of(function).declared || get_func_retset(function)))
+		(shard_in_own_code || is_unseen(function) || shard_use_of(function).declared || get_func_retset(function)))
 		return true;
 	return next_needs_fmgr != NULL && next_needs_fmgr(function);
 }

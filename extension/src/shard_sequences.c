@@ -40,6 +40,7 @@
 #include "nodes/nodeFuncs.h"
 #include "optimizer/planner.h"
 #include "parser/parse_coerce.h"
+#include "storage/lmgr.h"
 #include "storage/shmem.h"
 #include "storage/spin.h"
 #include "utils/acl.h"
@@ -425,13 +426,20 @@ quorate_sql_currval(PG_FUNCTION_ARGS)
 Datum
 quorate_sql_setval(PG_FUNCTION_ARGS)
 {
+	Oid			blocks = get_relname_relid("blocks", this_shard.schema);
+	Datum		value;
+
+	/* quorate.take_block() may be taking the first one. */
+	LockRelationOid(blocks, ShareLock);
 	if (has_given_blocks(PG_GETARG_OID(0)))
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("setval() is not supported for a sequence that other shards have drawn from"),
 				 errhint("Use ALTER SEQUENCE ... RESTART WITH.")));
 	quorate_note_function(F_SETVAL_REGCLASS_INT8);
-	return PG_NARGS() == 2 ? setval_oid(fcinfo) : setval3_oid(fcinfo);
+	value = PG_NARGS() == 2 ? setval_oid(fcinfo) : setval3_oid(fcinfo);
+	UnlockRelationOid(blocks, ShareLock);
+	return value;
 }
 
 /* The name of our function that takes the place of this call, or NULL */

@@ -61,6 +61,7 @@ static char *gateway_key = NULL;
 static bool has_shown_key = false;
 static char *now_text = NULL;
 static char *branch_name = NULL;
+static bool sharded = false;
 static char *shard_by = NULL;	/* read by SQL */
 static bool snapshot_per_shard = false; /* read by gateways */
 
@@ -283,6 +284,12 @@ shard_define_settings(void)
 							   &branch_name, "",
 							   PGC_USERSET, of_gateway | GUC_IS_NAME,
 							   NULL, assign_branch, NULL);
+	DefineCustomBoolVariable("quorate.sharded",
+							 "Tells the other databases of the cluster that this one is a shard.",
+							 "quorate.init_shard() sets it for its database.",
+							 &sharded, false,
+							 PGC_SUSET, GUC_NOT_IN_SAMPLE,
+							 NULL, NULL, NULL);
 	DefineCustomStringVariable("quorate.shard_by",
 							   "New tables with a column of this name are sharded by it.",
 							   NULL,

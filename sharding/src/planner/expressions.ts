@@ -14,11 +14,14 @@ import { sourcesOf } from "./values.ts";
  * home can judge.
  */
 const homeOnly =
-  /^(nextval|currval|setval|lastval|pg_notify|pg_(cancel|terminate)_backend|pg_(try_)?advisory_.*|lo_.*|loread|lowrite|.*_to_xml.*|ts_stat)$/;
+  /^(nextval|currval|setval|lastval|pg_sequence_last_value|pg_notify|pg_listening_channels|pg_notification_queue_usage|pg_(cancel|terminate)_backend|pg_(try_)?advisory_.*|lo_.*|loread|lowrite|.*_to_xml.*|ts_stat)$/;
 
 /** Functions and types. */
 const usesObjectIds =
   /^(pg_backend_pid|pg_get_.*|pg_.*_is_visible|pg_(identify|describe)_object.*|has_.*_privilege|pg_has_role|.*_description|(to_)?reg(class|proc|procedure|namespace|role|oper|operator|collation))$/;
+
+/** One server gives all rows of a statement the same value. Each shard has its own. */
+const ofBranch = /^(statement_timestamp|txid_current.*|pg_current_(xact_id.*|snapshot))$/;
 
 function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, scope: Scope): void {
   const names = namesOf(funcname);
@@ -34,8 +37,12 @@ function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, sc
     needs.traits.add("sets");
   }
   readMapFunction(needs, names, scope.searchPath);
+  // ctid(t) and (t).ctid are t.ctid.
+  if (ofBranch.test(own) || systemColumns.has(own)) {
+    needs.traits.add("varies").add("varies once");
+  }
   // The order of rows differs between shards.
-  if (/agg(_|$)/.test(own) && agg_order === undefined) {
+  if (/agg(_|$)|^any_value$/.test(own) && agg_order === undefined) {
     needs.traits.add("varies");
   }
   for (const { schema, routine } of needs.routines(names, scope.searchPath)) {

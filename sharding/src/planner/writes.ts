@@ -180,11 +180,15 @@ function readInsert(needs: Needs, insert: InsertStmt, scope: Scope): Write {
     readTarget(needs, target);
   }
   const columns = columnsOf(target, insert.cols);
+  readExpressions(needs, insert.cols, scope); // their subscripts
   const rows = rowsOf(insert)?.map((row) => readRow(needs, target, columns, row, scope));
   const given = rows ?? [keyOfQuery(needs, insert, target, scope)];
   // OVERRIDING USER VALUE takes the default of an identity column in place of what is given.
   const overridden = insert.override === "OVERRIDING_USER_VALUE";
-  if (overridden) {
+  // Of rows that conflict, the first is kept, and each copy of a reference table has its own order.
+  const byOrder =
+    insert.onConflictClause !== undefined && needs.traits.has("reads reference") && rows === undefined;
+  if (overridden || (byOrder && target.relation?.kind === "reference")) {
     needs.traits.add("varies");
   }
   const key = newRows(needs, target, overridden ? [undefined] : given);
@@ -244,6 +248,7 @@ function readMerge(needs: Needs, merge: MergeStmt, scope: Scope): Write {
     if (commandType !== "CMD_INSERT") {
       return readAssignments(needs, target, targetList, level);
     }
+    readExpressions(needs, targetList, level);
     const given = readRow(needs, target, columnsOf(target, targetList), values, level);
     const overridden = override === "OVERRIDING_USER_VALUE";
     if (overridden) {
