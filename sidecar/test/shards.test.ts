@@ -43,8 +43,9 @@ function resolverOf(
   const errors: string[] = [];
   let nowMs = 0;
   const prepared = [...before, name, "quorate:of somebody else"];
+  const ages = new Map<string, number>();
   const { sql, changes } = fakeSql(() =>
-    prepared.map((each) => ({ name: each, database: "app", ageMs: 60_000 })),
+    prepared.map((each) => ({ name: each, database: "app", ageMs: ages.get(each) ?? 60_000 })),
   );
   const resolver = new Resolver({
     self: { shard: "s2", identifier },
@@ -62,7 +63,7 @@ function resolverOf(
     await resolver.look(urgent);
     await turn();
   };
-  return { resolver, questions, changes, errors, lookAt };
+  return { resolver, questions, changes, errors, lookAt, prepared, ages };
 }
 
 test("only age aborts: a new leader, or one that hands over, only asks", async (t) => {
@@ -74,6 +75,18 @@ test("only age aborts: a new leader, or one that hands over, only asks", async (
   t.same([questions, changes], [["ask", "ask"], []], "although it was prepared a minute ago");
   await lookAt(2_000);
   t.same([questions.at(-1), changes], ["settle", [`app rollback prepared '${name}'`]]);
+});
+
+test("the 2 s count from the PREPARE, however late a look finds it", async (t) => {
+  const { resolver, questions, lookAt, prepared, ages } = resolverOf("222", () => "undecided");
+  prepared.length = 0;
+  await lookAt(0);
+  prepared.push(name);
+  ages.set(name, 1_700);
+  await lookAt(1_800);
+  t.same([questions, resolver.nextDueInMs], [[], 300]);
+  await lookAt(2_100);
+  t.same([questions, resolver.nextDueInMs], [["settle"], Infinity]);
 });
 
 test("a decision is followed at the second look", async (t) => {

@@ -4,7 +4,13 @@
  */
 import { codeOf, type Logger, messageOf } from "@quorate/common";
 import type { Asker, Doubt } from "@quorate/proto/shards.ts";
-import { type InDoubt, parseName, type Question, questionFor } from "@quorate/sharding/resolve.ts";
+import {
+  type InDoubt,
+  parseName,
+  type Question,
+  questionFor,
+  settleAfterMs,
+} from "@quorate/sharding/resolve.ts";
 import type { Shards } from "./other-shards.ts";
 import type { Sql } from "./sessions.ts";
 
@@ -21,7 +27,8 @@ type Prepared = { readonly name: string; readonly database: string; readonly age
 
 type Case = Prepared & {
   readonly doubt: InDoubt;
-  readonly firstSeenMs: number;
+  /** Its PREPARE, but not before the first look of this leader. */
+  readonly sinceMs: number;
   /** Shared by all looks at this transaction. */
   readonly progress: { why: string; state: "waiting" | "asking" | "given up"; askedMs: number };
 };
@@ -48,6 +55,7 @@ export class Resolver {
   #cases = new Map<string, Case>();
   /** By system identifier. */
   readonly #deciders = new Map<string, string>();
+  #firstLookMs: number | undefined;
   #looks: Promise<unknown> = Promise.resolve();
 
   constructor(parts: ResolverParts) {
@@ -68,6 +76,13 @@ export class Resolver {
       .reduce((oldest, { doubt }) => Math.min(oldest, doubt.begunMs), Infinity);
   }
 
+  /** Until the next one may be aborted. Infinity: none is that young. */
+  get nextDueInMs(): number {
+    const nowMs = this.#parts.nowMs();
+    const leftMs = [...this.#cases.values()].map(({ sinceMs }) => sinceMs + settleAfterMs - nowMs);
+    return leftMs.reduce((least, each) => (each > 0 ? Math.min(least, each) : least), Infinity);
+  }
+
   /** Looks, and asks the deciders without waiting for them. `urgent`: even about what it sees for the first time. */
   look(urgent: boolean): Promise<void> {
     const look = this.#looks.then(() => this.#look(urgent));
@@ -78,13 +93,14 @@ export class Resolver {
   async #look(urgent: boolean): Promise<void> {
     const rows = await this.#parts.sql<Prepared>("postgres", preparedSql);
     const nowMs = this.#parts.nowMs();
+    this.#firstLookMs ??= nowMs;
     const before = this.#cases;
     this.#cases = new Map();
     for (const row of rows) {
       const doubt = parseName(row.name);
       if (doubt !== undefined) {
         const progress = { why: whys.undecided, state: "waiting", askedMs: -1 } as const;
-        const first = { firstSeenMs: nowMs, progress };
+        const first = { sinceMs: Math.max(nowMs - row.ageMs, this.#firstLookMs), progress };
         this.#cases.set(row.name, { ...(before.get(row.name) ?? first), ...row, doubt });
       }
     }
@@ -93,7 +109,7 @@ export class Resolver {
       // In turn, so that those that always fail don't take all the room.
       const waiting = cases.filter(({ progress }) => progress.state === "waiting");
       for (const each of waiting.sort((a, b) => a.progress.askedMs - b.progress.askedMs)) {
-        const question = questionFor(nowMs - each.firstSeenMs, urgent || before.has(each.name));
+        const question = questionFor(nowMs - each.sinceMs, urgent || before.has(each.name));
         if (each.doubt.participant !== this.#parts.self.identifier) {
           this.#needsPerson(each, whys.copied);
         } else if (question !== undefined && room-- > 0) {

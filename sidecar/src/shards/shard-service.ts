@@ -36,10 +36,10 @@ type Leadership = {
   readonly over: AbortController;
 };
 
-/** A transaction is settled at the latest two looks and 2 s after its PREPARE. */
+/** Another look comes when a transaction may be aborted. */
 const lookMs = 500;
-/** While the leader hands over, running transactions may wait for prepared ones, and all new ones wait for them. */
-const handOverLookMs = 50;
+/** For a leader that hands over: running transactions may wait for prepared ones, and all new ones wait for them. */
+const shortestLookMs = 50;
 const blocksMs = 200;
 const slowBlocksMs = 1_000;
 const forgetMs = 60_000;
@@ -143,7 +143,9 @@ export class ShardService {
     void repeat("look for transactions in doubt", 0, lookMs, async () => {
       await resolver.look(isNew || status().quiesced);
       isNew = false;
-      return status().quiesced ? handOverLookMs : lookMs;
+      return status().quiesced
+        ? shortestLookMs
+        : Math.max(shortestLookMs, Math.min(lookMs, resolver.nextDueInMs));
     });
     void repeat("fetch values of sequences", 0, slowBlocksMs, async () => {
       const databases = await blocks.turn();
