@@ -27,7 +27,7 @@ test("two shards", async (t) => {
     t.equal(await cluster.run("psql", "--", "-Atc", "select current_user"), "app\n");
     t.match(await cluster.run("logs", "--lines", "1000"), /^(?=.* s1n1 )(?=.* s2n1 )/s);
     t.match(await cluster.run("logs", "s2n1"), "s2n1/pg");
-    for (const words of [["switchover"], ["psql", "--superuser"], ["backup", "list"]]) {
+    for (const words of [["switchover"], ["psql", "--superuser"], ["backup", "verify"]]) {
       t.match(await cluster.try(...words), { code: 1, stderr: /add --shard with one of s1, s2/ });
     }
   });

@@ -20,17 +20,24 @@ export type ShardedClusterOptions = {
 export class ShardedCluster {
   readonly dir: string;
   readonly names: readonly string[];
-  readonly #basePort: number;
+  readonly basePort: number;
   readonly #options: Required<ShardedClusterOptions>;
 
   private constructor(dir: string, basePort: number, options: Required<ShardedClusterOptions>) {
     this.dir = dir;
     this.names = Array.from({ length: options.shards }, (_, at) => `s${at + 1}`);
-    this.#basePort = basePort;
+    this.basePort = basePort;
     this.#options = options;
   }
 
-  static async start(
+  static async start(test: Teardown, options: ShardedClusterOptions = {}): Promise<ShardedCluster> {
+    const cluster = await ShardedCluster.prepare(test, options);
+    await cluster.up();
+    return cluster;
+  }
+
+  /** An empty directory and free ports; nothing runs yet. */
+  static async prepare(
     test: Teardown,
     { shards = 2, nodes = 1, backup = false }: ShardedClusterOptions = {},
   ): Promise<ShardedCluster> {
@@ -41,7 +48,6 @@ export class ShardedCluster {
       await tellIfFailed(test, () => cluster.shard("s1").story());
       await cluster.#clean();
     });
-    await cluster.up();
     return cluster;
   }
 
@@ -62,12 +68,12 @@ export class ShardedCluster {
 
   up(): Promise<string> {
     const { shards, nodes, backup } = this.#options;
-    const size = ["--shards", shards, "--nodes", nodes, "--base-port", this.#basePort].map(String);
+    const size = ["--shards", shards, "--nodes", nodes, "--base-port", this.basePort].map(String);
     return this.run("up", ...size, "--detach", ...(backup ? [] : ["--no-backup"]));
   }
 
   shard(name: string): TestCluster {
-    const basePort = this.#basePort + this.names.indexOf(name) * shardStride(this.#options.nodes);
+    const basePort = this.basePort + this.names.indexOf(name) * shardStride(this.#options.nodes);
     return TestCluster.at(shardDir(this.dir, this.names, name), basePort);
   }
 

@@ -27,7 +27,7 @@ type Outcome = ReplyOf<"backUp">;
 const workTimeoutMs = 48 * 3_600_000;
 
 /** A local cluster's backups can be read while it is stopped. */
-async function backupsOf(cluster: OpenCluster): Promise<Readonly<ReplyOf<"listBackups">>> {
+export async function backupsOf(cluster: OpenCluster): Promise<Readonly<ReplyOf<"listBackups">>> {
   if (cluster.remote === true) {
     return manage(grpcAddress(await anyNode(cluster)), "listBackups", {});
   }
@@ -97,10 +97,14 @@ async function tell(
   return outcome;
 }
 
-function report({ run, problem }: Outcome, json: boolean): void {
+function runOf({ run, problem }: Outcome): Outcome["run"] {
   if (problem !== null) {
     throw new QuorateError(problem.code, `${run.what}: ${problem.message}; ${problem.todo}`);
   }
+  return run;
+}
+
+function report(run: Outcome["run"], json: boolean): void {
   console.log(json ? JSON.stringify(run, undefined, 2) : run.message);
 }
 
@@ -109,20 +113,23 @@ export async function backupVerify(cluster: OpenCluster, { json }: JsonOption): 
     cluster.remote === true
       ? manage(grpcAddress(await anyNode(cluster)), "verifyBackups", {}, workTimeoutMs)
       : withBackupSource(cluster, (source) => runVerify(workOf(source)));
-  report(await tell(cluster, "verify", verify), json === true);
+  report(runOf(await tell(cluster, "verify", verify)), json === true);
 }
 
-/** Taken from a follower that streams, else from the leader; by the node that has the repository, if only one has. */
 export async function backupNow(
   cluster: OpenCluster,
   options: JsonOption & { readonly type?: BackupType },
 ): Promise<void> {
+  report(await makeBackup(cluster, options.type), options.json === true);
+}
+
+/** Taken from a follower that streams, else from the leader; by the node that has the repository, if only one has. */
+export async function makeBackup(cluster: OpenCluster, type: BackupType = "incr"): Promise<Outcome["run"]> {
   const { leader, nodes, term } = await takeLivePicture(cluster);
   if (leader === null) {
     throw cliErrors.error("no_leader", 'a backup needs a leader: see "quorate status" for the reason');
   }
   const follower = nodes.find(({ id, streaming }) => id !== leader && streaming)?.id;
-  const { type = "incr" } = options;
   if (cluster.remote === true) {
     const maker = findNode(cluster, follower ?? leader);
     await withSocketOf(findNode(cluster, leader), (server) => nameTimeline(server, term));
@@ -130,7 +137,7 @@ export async function backupNow(
       follower === undefined ? null : await placeIn(cluster, leader, { host: maker.host, tls: true });
     console.error(`${maker.id} makes the backup`);
     const make = () => manage(grpcAddress(maker), "backUp", { type, other: place }, workTimeoutMs);
-    return report(await tell(cluster, "backup", make), options.json === true);
+    return runOf(await tell(cluster, "backup", make));
   }
   const { backup, host, node } = backupConfigOf(cluster);
   const exclusive = backup.repository.type === "posix" && backup.repository.host !== undefined;
@@ -138,11 +145,10 @@ export async function backupNow(
   const other = from === leader ? (exclusive ? follower : undefined) : leader;
   const reach = { host, tls: backup.tls !== undefined };
   await nameTimeline(localServer(cluster, leader), term);
-  await withBackupSource(reordered(cluster, from), async (source) => {
+  return withBackupSource(reordered(cluster, from), async (source) => {
     const place = other === undefined ? "self" : await placeIn(cluster, other, reach);
     const due = { type, sinceMs: 0, reason: `requested by an operator, taken from ${from}` };
-    const outcome = await tell(cluster, "backup", () => runBackup(workOf(source), due, place));
-    report(outcome, options.json === true);
+    return runOf(await tell(cluster, "backup", () => runBackup(workOf(source), due, place)));
   });
 }
 
@@ -152,7 +158,7 @@ function reordered(cluster: OpenCluster, first: string): OpenCluster {
   return { ...cluster, file: { ...cluster.file, nodes } };
 }
 
-function localServer(cluster: OpenCluster, id: string): LocalServer {
+export function localServer(cluster: OpenCluster, id: string): LocalServer {
   return {
     socketDirectory: path.join(paths.node(cluster.dir, id), "run"),
     port: findNode(cluster, id).ports.postgres,

@@ -14,7 +14,7 @@ import {
   parseShardCount,
   parseZones,
 } from "./cluster/plan.ts";
-import { findCluster, findShardOrHome, type Target } from "./cluster/target.ts";
+import { findCluster, findShardOrHome, isForAllShards, type Target } from "./cluster/target.ts";
 import type { OperatorAction } from "./node-control.ts";
 import { addMachines } from "./program-machines.ts";
 import { addOperations } from "./program-operations.ts";
@@ -321,8 +321,10 @@ function addBackups(program: Command): void {
     .option("--dry-run", "only show which backup and which WAL would be used")
     .option("--json", "for programs: one JSON object")
     .action(async (target: string | undefined, options) => {
-      const { restore } = await import("./restore.ts");
-      await restore(await findCluster(options), target, options);
+      const cluster = await findShardOrHome(options);
+      await (isForAllShards(cluster, options)
+        ? (await import("./shards/backup.ts")).restoreShards(cluster, target, options)
+        : (await import("./restore.ts")).restore(cluster, target, options));
     });
   const backup = program
     .command("backup")
@@ -331,15 +333,19 @@ function addBackups(program: Command): void {
   verb(backup, "list", "list the backups in the repository", "quorate backup list --json")
     .option("--json", "for programs: a JSON array")
     .action(async (options) => {
-      const { backupList } = await import("./backup.ts");
-      await backupList(await findCluster(options), options);
+      const cluster = await findShardOrHome(options);
+      await (isForAllShards(cluster, options)
+        ? (await import("./shards/backup.ts")).listPoints(cluster, options)
+        : (await import("./backup.ts")).backupList(cluster, options));
     });
   verb(backup, "now", "make a backup now, from a follower", "quorate backup now --type full")
     .addOption(new Option("--type <type>", "default: incr").choices(["full", "diff", "incr"]))
     .option("--json", "for programs: one JSON object")
     .action(async (options) => {
-      const { backupNow } = await import("./backup.ts");
-      await backupNow(await findCluster(options), options);
+      const cluster = await findShardOrHome(options);
+      await (isForAllShards(cluster, options)
+        ? (await import("./shards/backup.ts")).backUpShards(cluster, options)
+        : (await import("./backup.ts")).backupNow(cluster, options));
     });
   verb(backup, "verify", "check all checksums in the repository", "quorate backup verify")
     .option("--json", "for programs: one JSON object")

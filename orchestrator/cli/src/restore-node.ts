@@ -23,10 +23,15 @@ export type FirstNodeRestore = {
   readonly into: SidecarConfig;
   readonly check: boolean;
   readonly say: (line: string) => void;
+  /** If all shards are restored: what its system identifier is made of, and what makes it one of the new shards. */
+  readonly shard?: {
+    readonly born: { readonly nowMs: number; readonly random: number };
+    readonly join: (client: ReplayClient) => Promise<void>;
+  };
 };
 
 /** Returns the new identity, and the settings that the old cluster had at that moment. */
-export async function restoreFirstNode({ source, found, into, check, say }: FirstNodeRestore) {
+export async function restoreFirstNode({ source, found, into, check, say, shard }: FirstNodeRestore) {
   const { config, owner } = source;
   const node = into.dir;
   const data = path.join(node, "data");
@@ -57,6 +62,7 @@ export async function restoreFirstNode({ source, found, into, check, say }: Firs
     work: async (client) => {
       const [row] = await client.query("select pg_last_xact_replay_timestamp() as at");
       lastCommit = row?.["at"] instanceof Date ? row["at"].toISOString() : lastCommit;
+      await shard?.join(client);
       await leavePublishers(client);
       settings = withoutJobs(await becomeOther(client, into), into);
       if (check) {
@@ -78,6 +84,7 @@ export async function restoreFirstNode({ source, found, into, check, say }: Firs
     owner,
     nowMs: Date.now(),
     random: randomInt(4096),
+    ...shard?.born,
   });
   const state = path.join(node, "state");
   mkdirSync(state, { recursive: true, mode: 0o700 });

@@ -10,8 +10,10 @@ import { lookForRestore, type RestoreSource } from "@quorate/backup/restore-data
 import { parseTime, type RunningCluster } from "@quorate/backup/restore-plan.ts";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import { messageOf, poll, writeCheckedJson } from "@quorate/common";
+import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { manage } from "@quorate/proto/management.ts";
@@ -111,7 +113,7 @@ export async function restore(
     return prepareForMachines(original, target, request, say);
   }
   if (request.dryRun !== true) {
-    await checkInto(original, request);
+    await checkInto(request, [newPlan(original, request)]);
   }
   await withBackupSource(original, async (source) => {
     if (request.dryRun !== true) {
@@ -175,7 +177,8 @@ async function prepareForMachines(
   }
 }
 
-async function checkInto(original: OpenCluster, request: RestoreRequest): Promise<void> {
+/** Returns the directory. */
+export async function checkInto(request: RestoreRequest, plans: readonly ClusterFile[]): Promise<string> {
   const { into } = request;
   if (into === undefined) {
     throw bad("the directory of the new cluster is missing: add --into DIR");
@@ -188,7 +191,7 @@ async function checkInto(original: OpenCluster, request: RestoreRequest): Promis
     );
   }
   checkReachable(dir);
-  for (const { port, purpose } of allPorts(newPlan(original, request))) {
+  for (const { port, purpose } of plans.flatMap(allPorts)) {
     if (await isPortFree("127.0.0.1", port)) {
       continue;
     }
@@ -197,9 +200,10 @@ async function checkInto(original: OpenCluster, request: RestoreRequest): Promis
       `port ${port} (${purpose}) is used by another program: choose other ports with --base-port`,
     );
   }
+  return dir;
 }
 
-function newPlan(original: OpenCluster, request: RestoreRequest) {
+export function newPlan(original: OpenCluster, request: RestoreRequest): ClusterFile {
   const { file } = original;
   const oldBase = basePortOf(file);
   const plan = planCluster({
@@ -222,7 +226,7 @@ async function runningCluster(original: OpenCluster): Promise<RunningCluster | u
 }
 
 /** If the original runs, its last WAL is archived first, so that "latest" is what it says. */
-async function archiveNow(original: OpenCluster): Promise<void> {
+export async function archiveNow(original: OpenCluster): Promise<void> {
   const picture = await takePicture(original);
   const leader = original.file.nodes.find(({ id }) => id === picture.leader);
   if (leader === undefined) {
@@ -284,6 +288,14 @@ function showPlan({ plan }: RestoreSource, request: RestoreRequest, say: (line: 
   say(`to ${describe(plan.target)}; the archive reaches ${new Date(plan.archivedUntilMs).toISOString()}`);
 }
 
+export async function writeRecords(dir: string, { nodes }: ClusterFile, settings: Settings): Promise<void> {
+  for (const { id } of nodes) {
+    const { state, record } = nodePaths(paths.node(dir, id));
+    mkdirSync(state, { recursive: true, mode: 0o700 });
+    await writeCheckedJson(record, { ...emptyRecord, version: 1, settings });
+  }
+}
+
 export type RestoredCluster = {
   readonly cluster: string;
   readonly dir: string;
@@ -315,11 +327,7 @@ async function restoreInto(
       check: request.check === true,
       say,
     });
-    for (const { id } of plan.nodes) {
-      const { state, record } = nodePaths(paths.node(dir, id));
-      mkdirSync(state, { recursive: true, mode: 0o700 });
-      await writeCheckedJson(record, { ...emptyRecord, version: 1, settings });
-    }
+    await writeRecords(dir, plan, settings);
     say("");
     say(
       `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
@@ -327,7 +335,7 @@ async function restoreInto(
     say(`  quorate up --dir ${dir}`);
     if (original.file.shards !== undefined) {
       say(
-        `It has only the rows of ${original.file.cluster}, and can't take that shard's place: see docs/scale-out.md.`,
+        `It has only the rows of ${original.file.cluster}, and can't take that shard's place. Without --shard, all shards are restored.`,
       );
     }
     const { label } = found.plan.backup;

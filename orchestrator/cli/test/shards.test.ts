@@ -40,7 +40,7 @@ test("the files of three shards, and which of them a command is for", async (t) 
   t.teardown(() => rmSync(root, { recursive: true, force: true }));
   chmodSync(root, 0o755);
   const dir = path.join(root, "many");
-  const home = writeShards({ dir, shards: 3, nodes: 2, detach: true }, "/bin");
+  const home = writeShards({ dir, shards: 3, nodes: 2 }, "/bin");
   const shards = shardsOf(home);
   introduce(shards);
   for (const secret of ["app.password", "gateway.password", "api.token"]) {

@@ -53,9 +53,9 @@ export async function stepsOf(
   };
 }
 
-export async function connect(cluster: ShardedCluster, name: string): Promise<pg.Client> {
+export async function connect(cluster: ShardedCluster, name: string, database = "app"): Promise<pg.Client> {
   const shard = cluster.shard(name);
-  const client = new pg.Client(shard.superuser(await shard.leader()));
+  const client = new pg.Client(shard.superuser(await shard.leader(), database));
   client.on("error", () => undefined);
   await client.connect();
   return client;

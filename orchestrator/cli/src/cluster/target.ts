@@ -188,6 +188,9 @@ export async function findWhole(target: Target): Promise<OpenCluster> {
   return cluster;
 }
 
+export const isForAllShards = ({ file }: OpenCluster, { shard }: Target): boolean =>
+  file.shards !== undefined && shard === undefined;
+
 /** For a command that works with and without --shard. */
 export async function findShardOrHome(target: Target): Promise<OpenCluster> {
   const cluster = await findNamed(target);

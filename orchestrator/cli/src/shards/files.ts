@@ -4,6 +4,7 @@ import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { livePid, sendSignal } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
 import {
   homeDirOf,
   type OpenCluster,
@@ -15,11 +16,15 @@ import {
   writeCluster,
   writeJson,
 } from "../cluster/files.ts";
-import type { UpRequest } from "../up.ts";
+import type { UpOptions } from "../cluster/plan.ts";
 import { planShards, shardSettings } from "./plan.ts";
 
 /** All shards get the same secrets. Home is written last, because its cluster.json says that all are there. */
-export function writeShards(request: UpRequest, binDir: string, backup?: BackupConfigInput): OpenCluster {
+export function writeShards(
+  request: UpOptions & { readonly dir: string; readonly settings?: Settings },
+  binDir: string,
+  backup?: BackupConfigInput,
+): OpenCluster {
   const plans = planShards(request, binDir);
   const names = plans.map(({ cluster }) => cluster);
   let model: string | undefined;

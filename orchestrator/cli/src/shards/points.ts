@@ -1,0 +1,158 @@
+/**
+ * A common restore point: one on each shard, all written while no shard can decide a transaction. So whatever is decided
+ * before it has been prepared everywhere before it, and nothing else has been committed anywhere (S3).
+ */
+import { randomBytes } from "node:crypto";
+import { existsSync, readFileSync } from "node:fs";
+import path from "node:path";
+import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+import { codeOf, sleep } from "@quorate/common";
+import pg from "pg";
+import { backupsOf, localServer } from "../backup.ts";
+import { type OpenCluster, paths, shardsOf, writeJson } from "../cluster/files.ts";
+import { cliErrors } from "../error-codes.ts";
+import { archiveNow } from "../restore.ts";
+import { leaderNode } from "../sightings.ts";
+
+export type Point = {
+  readonly name: string;
+  readonly at: string;
+  /** By shard: the label of a backup that ends before it. */
+  readonly backups: Readonly<Record<string, string>>;
+  /** Prepared transactions that were decided before it. A restore commits these, and rolls back all others. */
+  readonly decided: readonly string[];
+};
+
+type Session = { readonly shard: string; readonly database: string; readonly client: pg.Client };
+type Ask = (sql: string, database?: string) => Promise<Record<string, unknown>[]>;
+
+/** Commits on several shards wait meanwhile, and are aborted after 2 s. */
+const options = `${ownSession} -c lock_timeout=500ms -c idle_in_transaction_session_timeout=5s -c statement_timeout=30s`;
+const mostTries = 10;
+const pauseMs = 500;
+const mostPoints = 1_000;
+
+const preparedSql = `select gid, split_part(gid, ':', 4) as decider from pg_prepared_xacts
+  where gid like 'quorate:%' and database = current_database()`;
+const decisionsSql = `select gid, quorate.decision(split_part(gid, ':', 2), split_part(gid, ':', 3)::bigint, '') as outcome
+  from unnest($1::text[]) as gid where split_part(gid, ':', 4) = (select system_identifier::text from pg_control_system())`;
+
+const fileOf = ({ dir }: OpenCluster): string => path.join(paths.shards(dir), "restore-points.json");
+
+/** The newest comes last. */
+export function pointsOf(home: OpenCluster): Point[] {
+  return existsSync(fileOf(home)) ? JSON.parse(readFileSync(fileOf(home), "utf8")) : [];
+}
+
+export async function shardedDatabases(ask: Ask): Promise<string[]> {
+  const all = await ask(
+    "select datname from pg_database where datallowconn and not datistemplate and datconnlimit <> -2",
+  );
+  const sharded: string[] = [];
+  for (const database of all.map(({ datname }) => String(datname))) {
+    if ((await ask("select from pg_extension where extname = 'quorate_sharding'", database)).length > 0) {
+      sharded.push(database);
+    }
+  }
+  return sharded;
+}
+
+async function decidedAmongPrepared(sessions: readonly Session[]): Promise<string[]> {
+  const prepared = await Promise.all(sessions.map(({ client }) => client.query(preparedSql)));
+  const answers = sessions.map(async ({ client, database }) => {
+    const own = prepared.filter((_, at) => sessions[at]?.database === database).flatMap(({ rows }) => rows);
+    return (await client.query(decisionsSql, [own.map(({ gid }) => gid)])).rows;
+  });
+  const rows = (await Promise.all(answers)).flat();
+  const open = rows.find(({ outcome }) => outcome === "unknown");
+  if (open !== undefined) {
+    throw cliErrors.error("refused", `a person must decide ${open.gid} first: see "quorate status"`);
+  }
+  return rows.filter(({ outcome }) => outcome === "committed").map(({ gid }) => gid);
+}
+
+/** `sessions`: home's come first. */
+async function writePoint(sessions: readonly Session[], name: string): Promise<string[]> {
+  const onAll = (sql: string) => Promise.all(sessions.map(({ client }) => client.query(sql)));
+  await onAll("begin; lock quorate.decisions in share mode");
+  const decided = await decidedAmongPrepared(sessions);
+  const [home, ...others] = [...Map.groupBy(sessions, ({ shard }) => shard).values()].map(([first]) => first);
+  const write = (session: Session | undefined) =>
+    session?.client.query("select pg_create_restore_point($1)", [name]);
+  await Promise.all(others.map(write));
+  await write(home); // last, so that its sequences are beyond all values that the others have used
+  await onAll("select from quorate.shard; commit"); // each has held its lock, and has led, until now
+  return decided;
+}
+
+async function withSessions<T>(
+  shards: readonly OpenCluster[],
+  work: (sessions: Session[]) => Promise<T>,
+): Promise<T> {
+  const servers = await Promise.all(
+    shards.map(async (shard) => localServer(shard, (await leaderNode(shard)).id)),
+  );
+  const sessions: Session[] = [];
+  try {
+    for (const [at, server] of servers.entries()) {
+      const ask: Ask = (sql, database = "postgres") =>
+        localQuery(server, sql, { database, options: ownSession });
+      for (const database of await shardedDatabases(ask)) {
+        const client = new pg.Client({
+          host: server.socketDirectory,
+          port: server.port,
+          user: "postgres",
+          database,
+          options,
+        });
+        client.on("error", () => undefined);
+        await client.connect();
+        sessions.push({ shard: shards[at]?.file.cluster ?? "", database, client });
+      }
+    }
+    return await work(sessions);
+  } finally {
+    await Promise.allSettled(sessions.map(({ client }) => client.end()));
+  }
+}
+
+async function newestBackup(shard: OpenCluster): Promise<[string, string]> {
+  const { cluster } = shard.file;
+  const label = (await backupsOf(shard)).findLast(({ damaged }) => !damaged)?.label;
+  if (label === undefined) {
+    throw cliErrors.error("no_backups", `the shard ${cluster} has no backup yet: run "quorate backup now"`);
+  }
+  return [cluster, label];
+}
+
+/** Only a point that is listed is common to all shards: an attempt that has failed may leave its name on some. */
+export async function makePoint(home: OpenCluster): Promise<Point> {
+  const shards = shardsOf(home);
+  const backups = Object.fromEntries(await Promise.all(shards.map(newestBackup)));
+  for (let tries = 1; ; tries++) {
+    const at = new Date().toISOString();
+    const name = `shards-${at.slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}-${randomBytes(2).toString("hex")}`;
+    try {
+      const point = {
+        name,
+        at,
+        backups,
+        decided: await withSessions(shards, (each) => writePoint(each, name)),
+      };
+      writeJson(fileOf(home), [...pointsOf(home), point].slice(-mostPoints));
+      await Promise.all(shards.map(archiveNow));
+      return point;
+    } catch (error) {
+      if (codeOf(error) !== "55P03") {
+        throw error;
+      }
+      if (tries === mostTries) {
+        throw cliErrors.error(
+          "refused",
+          "a commit on several shards takes too long for a restore point: try again",
+        );
+      }
+      await sleep(pauseMs);
+    }
+  }
+}

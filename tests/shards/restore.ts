@@ -1,0 +1,75 @@
+/** All shards are restored to one moment, at which transactions were half done. */
+import { poll } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import { test } from "tap";
+import { connect, createMarks, shardsWithMark, stepsOf, untilResolved } from "./lib/by-hand.ts";
+
+test("a backup of all shards", async (t) => {
+  const cluster = await ShardedCluster.start(t, { backup: true });
+  await createMarks(cluster);
+  const orders = "create table orders (key int, id serial); select quorate.shard_table('orders', 'key')";
+  const order = (url: string) =>
+    withClient(url, (client) => client.query("insert into orders values (1), (2)"));
+  await withClient(cluster.url, (client) => client.query(orders));
+  await order(cluster.url);
+  const copy = await ShardedCluster.prepare(t);
+  const place = ["--into", copy.dir, "--base-port", String(copy.basePort)];
+  t.match(await cluster.try("restore", "--to-time", "2030-01-01 00:00", ...place), {
+    code: 1,
+    stderr: /half of a transaction.*none yet/,
+  });
+  const backUp = async () => (await cluster.try("backup", "now")).code === 0;
+  await poll(backUp, { what: "a backup of all shards", timeoutMs: 240_000, intervalMs: 1_000 });
+
+  // As long as a session locks their view, the resolver of s2 doesn't see its prepared transactions.
+  const blind = await connect(cluster, "s2", "postgres");
+  await blind.query("begin; lock pg_prepared_xacts");
+  const [decided, undecided, deciding] = await Promise.all(
+    [1, 2, 3].map((id) => stepsOf(cluster, "s2", "s1", id)),
+  );
+  await cluster.query("s2", `${decided?.prepare}; ${undecided?.prepare}; ${deciding?.prepare}`);
+  await cluster.query("s1", `${decided?.decide}; commit`);
+  const gateway = await connect(cluster, "s1");
+  await gateway.query(`${deciding?.decide}; set local idle_in_transaction_session_timeout = 0`);
+  const made = cluster.run("backup", "now", "--json");
+  const waits = async () =>
+    (
+      await gateway.query(
+        "select from pg_locks where relation = 'quorate.decisions'::regclass and not granted",
+      )
+    ).rowCount === 1;
+  await poll(waits, {
+    what: "the restore point to wait for a decision",
+    timeoutMs: 240_000,
+    intervalMs: 100,
+  });
+  await gateway.query("commit").finally(() => gateway.end());
+  const { name } = JSON.parse(await made);
+  await cluster.query("s1", `${undecided?.decide}; commit`);
+  t.same(await shardsWithMark(cluster, 1), ["s1"], "control: the original had only half of it");
+  await blind.end();
+  await untilResolved(cluster);
+  t.match(await cluster.run("backup", "list"), name);
+
+  await cluster.run("down");
+  t.match(await cluster.try("restore", "latest", ...place), {
+    code: 1,
+    stderr: `The newest is --to-name ${name}`,
+  });
+  t.match(await cluster.run("restore", "--to-name", name, ...place), "All 2 shards are restored");
+  await copy.up();
+  t.same(await copy.prepared(), []);
+  t.same(await Promise.all([1, 2, 3].map((id) => shardsWithMark(copy, id))), [
+    ["s1", "s2"],
+    [],
+    ["s1", "s2"],
+  ]);
+  await order(copy.url);
+  const ids = (
+    await Promise.all(copy.names.map((shard) => copy.query(shard, "select id from orders")))
+  ).flat();
+  t.equal(new Set(ids.map(({ id }) => id)).size, 4, "the copies commit together, and give no value twice");
+  await copy.query("s2", (await stepsOf(copy, "s2", "s1", 4)).prepare);
+  await t.resolves(untilResolved(copy), "their resolvers know each other");
+});
