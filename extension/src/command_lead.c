@@ -275,7 +275,7 @@ step_quiesce(Operation *op, const QuorumInfo *info)
 		respond_error(op->client, op->id, "superseded", "this node no longer leads");
 		return true;
 	}
-	if (quorate_in_flight() > 0)
+	if (!quorate_seal())
 		return false;
 	respond_lsn(op->client, op->id, GetFlushRecPtr(NULL));
 	return true;

@@ -10,6 +10,11 @@
  * sets the flag first and looks at the declarations afterwards.  With a full
  * barrier on both sides one of them sees the other.
  *
+ * On a shard, a transaction in flight may wait, on another shard, for one that
+ * has yet to begin here.  Only gateways know which these are, and they hold all
+ * others themselves.  So their sessions pass until nothing is in flight.  Then
+ * the control worker seals the gate, in the same way as it has closed it.
+ *
  * Quiescing ends by itself after its timeout, because the coordinator that
  * asked for it may be gone, and the sidecar may be frozen.
  *
@@ -45,6 +50,10 @@ static LocalTransactionId declared = InvalidLocalTransactionId;
 
 static uint32 wait_event = 0;
 
+#define GATE_OPEN			0
+#define GATE_CLOSED			1	/* except for the gateways of shards */
+#define GATE_SEALED			2
+
 #define QUIESCE_LOOK_MS		1000	/* if there's no time limit */
 
 /* How long to sleep until the gate may have opened by itself */
@@ -72,6 +81,13 @@ quorate_end_if_fenced(const char *detail)
 				 detail ? errdetail("%s", detail) : 0));
 }
 
+static bool
+is_held(void)
+{
+	return quorate_is_quiesced() &&
+		!(shard_has_shown_key && pg_atomic_read_u32(&quorate_shared->quiesced) == GATE_CLOSED);
+}
+
 static void
 wait_for_admission(pg_atomic_uint32 *slot)
 {
@@ -85,11 +101,11 @@ wait_for_admission(pg_atomic_uint32 *slot)
 	ConditionVariablePrepareToSleep(&quorate_shared->quiesce_cv);
 	for (;;)
 	{
-		if (!quorate_is_quiesced())
+		if (!is_held())
 		{
 			pg_atomic_write_u32(slot, MyProc->vxid.lxid);
 			pg_memory_barrier();
-			if (!quorate_is_quiesced())
+			if (!is_held())
 				break;
 			pg_atomic_write_u32(slot, InvalidLocalTransactionId);
 		}
@@ -117,7 +133,7 @@ admit(void)
 	slot = &quorate_shared->admitted[MyProcNumber];
 	pg_atomic_write_u32(slot, lxid);
 	pg_memory_barrier();
-	if (unlikely(quorate_is_quiesced()) && !quorate_control)
+	if (unlikely(is_held()) && !quorate_control)
 		wait_for_admission(slot);
 	declared = lxid;
 }
@@ -204,7 +220,7 @@ quorate_is_quiesced(void)
 {
 	uint64		until;
 
-	if (likely(pg_atomic_read_u32(&quorate_shared->quiesced) == 0))
+	if (likely(pg_atomic_read_u32(&quorate_shared->quiesced) == GATE_OPEN))
 		return false;
 	until = pg_atomic_read_u64(&quorate_shared->quiesced_until);
 	return until == 0 || QuorumClock() < until;
@@ -217,11 +233,14 @@ quorate_is_quiesced(void)
 void
 quorate_quiesce(bool on, int timeout_ms)
 {
+	/* An earlier coordinator may rely on the seal. */
+	uint32		closed = quorate_is_quiesced() ? pg_atomic_read_u32(&quorate_shared->quiesced) : GATE_CLOSED;
+
 	if (on)
 		pg_atomic_write_u64(&quorate_shared->quiesced_until, timeout_ms == 0 ? 0 :
 							QuorumClock() + (uint64) timeout_ms * 1000);
 	pg_write_barrier();
-	pg_atomic_write_u32(&quorate_shared->quiesced, on ? 1 : 0);
+	pg_atomic_write_u32(&quorate_shared->quiesced, on ? closed : GATE_OPEN);
 	pg_memory_barrier();
 	if (!on)
 		ConditionVariableBroadcast(&quorate_shared->quiesce_cv);
@@ -249,13 +268,31 @@ quorate_in_flight(void)
 	return n;
 }
 
+/* Control worker: if nothing is in flight, nothing begins any more. */
+bool
+quorate_seal(void)
+{
+	uint32		closed = GATE_CLOSED;
+
+	if (quorate_in_flight() > 0)
+		return false;
+	if (!pg_atomic_compare_exchange_u32(&quorate_shared->quiesced, &closed, GATE_SEALED) ||
+		quorate_in_flight() == 0)
+		return true;
+
+	/* One has just passed, and may wait for others. */
+	pg_atomic_write_u32(&quorate_shared->quiesced, GATE_CLOSED);
+	ConditionVariableBroadcast(&quorate_shared->quiesce_cv);
+	return false;
+}
+
 /* Control worker: fence, and tell those who wait for admission. */
 QuorumResult
 quorate_fence(uint32 term)
 {
 	QuorumResult result = QuorumFence(term);
 
-	if (pg_atomic_read_u32(&quorate_shared->quiesced) != 0)
+	if (pg_atomic_read_u32(&quorate_shared->quiesced) != GATE_OPEN)
 		ConditionVariableBroadcast(&quorate_shared->quiesce_cv);
 	return result;
 }

@@ -126,7 +126,7 @@ typedef struct QuorateShared
 	RefusedNode refused[QUORATE_MAX_REFUSED];
 
 	/* Quiesce, see quiesce.c */
-	pg_atomic_uint32 quiesced;
+	pg_atomic_uint32 quiesced;	/* GATE_* of quiesce.c */
 	pg_atomic_uint64 quiesced_until;	/* QuorumClock(), or 0: no end */
 	ConditionVariable quiesce_cv;
 	int			nadmitted;		/* constant */
@@ -188,6 +188,7 @@ extern void quorate_quiesce(bool on, int timeout_ms);
 extern bool quorate_is_quiesced(void);
 extern QuorumResult quorate_fence(uint32 term);
 extern int	quorate_in_flight(void);
+extern bool quorate_seal(void);
 extern void quorate_end_if_fenced(const char *detail);
 
 /* outcome.c */

@@ -108,6 +108,7 @@ extern int	shard_next_oid;
 extern int	shard_block_timeout_ms;
 extern bool shard_in_top_level_set;
 extern char *shard_gateway_key_hash;
+extern bool shard_has_shown_key;
 extern void shard_define_settings(void);
 extern void shard_check_branch(TransactionStmt *statement);
 extern Size shard_branches_size(void);

@@ -56,9 +56,9 @@ int			shard_next_oid = 0;
 int			shard_block_timeout_ms = 5000;
 char	   *shard_gateway_key_hash = NULL;
 bool		shard_in_top_level_set = false;
+bool		shard_has_shown_key = false;
 
 static char *gateway_key = NULL;
-static bool has_shown_key = false;
 static char *now_text = NULL;
 static char *branch_name = NULL;
 static bool sharded = false;
@@ -77,7 +77,7 @@ check_gateway_key(char **newval, void **extra, GucSource source)
 		char		hex[2 * PG_SHA256_DIGEST_LENGTH + 1] = {0};
 
 		hex_encode(VARDATA_ANY(hash), PG_SHA256_DIGEST_LENGTH, hex);
-		has_shown_key = strcmp(hex, shard_gateway_key_hash) == 0;
+		shard_has_shown_key = strcmp(hex, shard_gateway_key_hash) == 0;
 	}
 	(*newval)[0] = '\0';
 	return true;
@@ -86,7 +86,7 @@ check_gateway_key(char **newval, void **extra, GucSource source)
 static bool
 is_trusted(void)
 {
-	return has_shown_key || shard_gateway_key_hash[0] == '\0' || superuser_arg(GetSessionUserId());
+	return shard_has_shown_key || shard_gateway_key_hash[0] == '\0' || superuser_arg(GetSessionUserId());
 }
 
 /*

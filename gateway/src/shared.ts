@@ -47,11 +47,13 @@ export const aboveProcessIds = 2 ** 22;
 
 export class Shared {
   readonly options: WorkerOptions;
-  readonly tally = new Tally();
+  readonly tally: Tally;
   #config: Config;
   #draining = false;
 
-  constructor(options: WorkerOptions) {
+  /** `tally`: home's, if this is for another shard. */
+  constructor(options: WorkerOptions, tally = new Tally()) {
+    this.tally = tally;
     this.options = options;
     this.#config = options.config;
   }

@@ -1,5 +1,6 @@
 /** Starts a gateway in this process: one worker on this thread, or several threads that share the port. */
 import { type Logger, messageOf, SecretFile, watchTlsFiles } from "@quorate/common";
+import { homeName } from "./admin/clusters.ts";
 import { type Answered, answerCommand } from "./admin/commands.ts";
 import { leaseMetrics, metricsText } from "./admin/metrics.ts";
 import type { Orders } from "./admin/orders.ts";
@@ -142,7 +143,7 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
     command: (words) => new Promise((resolve) => transport.turn(() => resolve(answerCommand(worker, words)))),
     cancel: (key) =>
       new Promise<void>((done) => transport.turn(() => worker.clients.cancel(key, done, true))),
-    adopt: async (parcel) => worker.clients.unload(parcel),
+    adopt: async (parcel) => worker.clients.unload(parcel, worker.shards),
     handOver: (pass) => worker.handOver(pass),
     relay: () => worker.relay(),
     metrics: () => metricsText(worker),
@@ -217,7 +218,10 @@ async function around(
   let started: Body | undefined;
   const { door } = options;
   const healthy = () => started !== undefined && leaders.view.leader !== undefined && !draining;
-  const metrics = async () => ((await started?.metrics()) ?? "") + leaseMetrics(budget.limits.all);
+  const budgets = [{ name: shards.length === 0 ? undefined : homeName, limits: budget.limits }, ...shards];
+  const leases = () =>
+    budgets.flatMap(({ name, limits }) => limits.all.map((use) => ({ ...use, shard: name })));
+  const metrics = async () => ((await started?.metrics()) ?? "") + leaseMetrics(leases());
   const monitoring = new Monitoring(config, { metrics, healthy, log });
   // What can fail comes before this process listens: until then the one before it has everything.
   await monitoring.open((port) => door?.mayHaveHeld(port) ?? false);

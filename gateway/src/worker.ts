@@ -166,15 +166,21 @@ export class Worker {
     this.#stopListening();
     const departures = new Departures(this.clients, pass, this.#relays);
     this.clients.leaveBy(departures);
+    const sharded = this.shards?.leave(pass, this.#relays);
     const sinceMs = this.nowMs();
     while (this.#busy && this.nowMs() - sinceMs < this.config.drainMs) {
-      if ((await departures.send()) === 0) {
+      if ((await departures.send()) + ((await sharded?.send()) ?? 0) === 0) {
         // Of many who can't go, each costs something.
         const pauseMs = departMs + this.clients.size / 100;
         await new Promise((resolve) => setTimeout(resolve, pauseMs));
       }
-      this.options.transport.turn(() => this.pools.shrink());
+      this.options.transport.turn(() => {
+        for (const pools of this.allPools) {
+          pools.shrink();
+        }
+      });
     }
+    sharded?.end();
     this.#logStayers();
     this.#stopServing();
   }

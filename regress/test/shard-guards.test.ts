@@ -1,5 +1,6 @@
 /** A shard refuses what it can't answer alone (extension/src/shard_guards.c, shard_definitions.c). */
 import { createHash } from "node:crypto";
+import { poll } from "@quorate/common";
 import { type Test, test } from "tap";
 import { connectTo, forAll, keyOn, Session, startShards } from "../lib/shards.ts";
 
@@ -346,5 +347,26 @@ test("guards of a shard", async (t) => {
       await s2.run(`rollback prepared 'quorate:${ended === "ok" ? "a" : "b"}'`);
     }
     t.equal(await unsharded.attempt(ownRole), "0A000", "roles can't be changed from another database");
+  });
+
+  await t.test("a quiesced server admits gateways as long as something is in flight", async (t) => {
+    const withKey = async (key: string) =>
+      new Session(await server.connect(`-cquorate.gateway_key=${key} -cstatement_timeout=300`, "s2"));
+    const [running, gateway, stranger] = [await withKey(""), await withKey("secret"), await withKey("guess")];
+    await running.run("set statement_timeout = 0; begin");
+    await gateway.run("set statement_timeout = 0");
+    const control = await server.control();
+    const quiesced = control.request({ cmd: "quiesce", on: true, timeoutMs: 60_000 });
+    await poll(async () => (await running.value("select quiesced::text from quorate.status()")) === "true", {
+      what: "the gate to close",
+      timeoutMs: 30_000,
+    });
+    t.equal(await stranger.attempt("select"), "57014", "control");
+    await gateway.run("begin");
+    await running.run("commit");
+    await gateway.run("set statement_timeout = 300; commit");
+    t.has(await quiesced, { ok: true });
+    t.equal(await gateway.attempt("select"), "57014", "afterwards nothing begins");
+    await control.request({ cmd: "quiesce", on: false });
   });
 });

@@ -3,10 +3,13 @@
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
 import { pinReasons } from "../facts/statement-facts.ts";
+import type { Clients } from "../session/clients.ts";
+import type { Session } from "../session/session.ts";
 import { stateOf } from "../session/session-sweep.ts";
 import type { Worker } from "../worker.ts";
 import { latencyRows } from "../workers/merge.ts";
 import { changeBans } from "./bans.ts";
+import { showEach } from "./clusters.ts";
 import { fingerprintName, readFingerprint } from "./query.ts";
 import { killQuery, runningOf, showBans, showQueries } from "./query-commands.ts";
 import { done, show } from "./table.ts";
@@ -135,7 +138,8 @@ function kill(worker: Worker, what: string, id: number): Table {
 
 function showPools(worker: Worker): Table {
   const now = worker.nowMs();
-  return show(
+  return showEach(
+    worker,
     [
       "database",
       "user",
@@ -154,50 +158,51 @@ function showPools(worker: Worker): Table {
       "lease",
       "lease_used",
     ],
-    [...worker.pools.values()].map((pool) => {
-      const { limits } = worker.options;
-      const node = pool.endpoint?.node;
-      const lease = node === undefined ? Number.POSITIVE_INFINITY : limits.limit(node);
-      let pinned = 0;
-      let active = 0;
-      for (const server of pool.servers) {
-        if (server.holder !== undefined) {
-          active++;
+    ({ shared, pools, clients }) =>
+      [...pools.values()].map((pool) => {
+        const { limits } = shared.options;
+        const node = pool.endpoint?.node;
+        const lease = node === undefined ? Number.POSITIVE_INFINITY : limits.limit(node);
+        let pinned = 0;
+        let active = 0;
+        for (const server of pool.servers) {
+          if (server.holder !== undefined) {
+            active++;
+          }
         }
-      }
-      for (const client of worker.clients.values()) {
-        if (client.branch.pool === pool && !client.branch.ties.none) {
-          pinned++;
+        for (const client of clients.values()) {
+          if (client.branch.pool === pool && !client.branch.ties.none) {
+            pinned++;
+          }
         }
-      }
-      return [
-        pool.account.database,
-        pool.account.user,
-        pool.account.clients,
-        active,
-        pool.waitingCount + worker.pools.turns.waitingFor(pool),
-        pool.servers.size,
-        pool.idle.length,
-        pinned,
-        Math.round(pool.longestWaitMs(now)),
-        pool.limits.size,
-        pool.gate.paused ? "t" : "f",
-        pool.node === undefined ? "leader" : "follower",
-        pool.endpoint?.node ?? pool.node ?? null,
-        pool.endpoint?.term ?? null,
-        Number.isFinite(lease) ? lease : null,
-        node === undefined ? null : limits.open(node),
-      ];
-    }),
+        return [
+          pool.account.database,
+          pool.account.user,
+          pool.account.clients,
+          active,
+          pool.waitingCount + pools.turns.waitingFor(pool),
+          pool.servers.size,
+          pool.idle.length,
+          pinned,
+          Math.round(pool.longestWaitMs(now)),
+          pool.limits.size,
+          pool.gate.paused ? "t" : "f",
+          pool.node === undefined ? "leader" : "follower",
+          pool.endpoint?.node ?? pool.node ?? null,
+          pool.endpoint?.term ?? null,
+          Number.isFinite(lease) ? lease : null,
+          node === undefined ? null : limits.open(node),
+        ];
+      }),
   );
 }
 
 /** All pools of a database in one row. */
 function showDatabases(worker: Worker): Table {
   const rows = new Map<string, [string, number, number, number, number, string]>();
-  for (const pool of worker.pools.values()) {
+  for (const pool of everyPool(worker)) {
     const row = rows.get(pool.account.database) ?? [pool.account.database, 0, 0, 0, 0, "f"];
-    row[1] += pool.account.clients;
+    row[1] += pool.host === worker.pools ? pool.account.clients : 0; // each is at home, too
     row[2] += pool.waitingCount;
     row[3] += pool.servers.size;
     row[4] += pool.idle.length;
@@ -209,8 +214,12 @@ function showDatabases(worker: Worker): Table {
   return show(["database", "clients", "waiting", "servers", "idle", "paused"], [...rows.values()]);
 }
 
+/** A client of a sharded database has a row for home, and one for each other shard on which it isn't idle. */
 function showClients(worker: Worker): Table {
-  return show(
+  const shown = (clients: Clients): Session[] =>
+    [...clients.values()].filter((each) => clients === worker.clients || stateOf(each) !== "idle");
+  return showEach(
+    worker,
     [
       "id",
       "database",
@@ -227,46 +236,47 @@ function showClients(worker: Worker): Table {
       "query",
       "query_ms",
     ],
-    [...worker.clients.values()].map((client) => {
-      const { id, branch, settings, activity, statements } = client;
-      const running = runningOf(client, worker.nowMs());
-      return [
-        worker.clients.processId(id),
-        branch.pool.account.database,
-        branch.pool.account.user,
-        settings.now.values.get("application_name") ?? null,
-        client.link.peer,
-        stateOf(client),
-        branch.server?.id ?? null,
-        pinReasons(branch.ties.pins).join(", "),
-        client.readOnly ? "read port" : settings.level.kind,
-        activity.requests,
-        activity.transactions,
-        statements.named?.size ?? 0,
-        running === undefined ? null : fingerprintName(running.fingerprint),
-        running?.ms ?? null,
-      ];
-    }),
+    ({ clients }) =>
+      shown(clients).map((client) => {
+        const { id, branch, settings, activity, statements } = client;
+        const running = runningOf(client, worker.nowMs());
+        return [
+          clients === worker.clients ? clients.processId(id) : client.processId,
+          branch.pool.account.database,
+          branch.pool.account.user,
+          settings.now.values.get("application_name") ?? null,
+          client.link.peer,
+          stateOf(client),
+          branch.server?.id ?? null,
+          pinReasons(branch.ties.pins).join(", "),
+          client.readOnly ? "read port" : settings.level.kind,
+          activity.requests,
+          activity.transactions,
+          statements.named?.size ?? 0,
+          running === undefined ? null : fingerprintName(running.fingerprint),
+          running?.ms ?? null,
+        ];
+      }),
   );
 }
 
 function showServers(worker: Worker): Table {
-  const rows: Cell[][] = [];
-  for (const pool of everyPool(worker)) {
-    for (const server of pool.servers) {
-      const state = server.phase === "login" ? "login" : server.holder === undefined ? "idle" : "active";
-      rows.push([
-        server.id,
-        pool.account.database,
-        pool.account.user,
-        state,
-        server.processId === 0 ? null : server.processId,
-        server.statements.size,
-        server.endpoint.node,
-      ]);
-    }
-  }
-  return show(["id", "database", "user", "state", "process_id", "prepared", "node"], rows);
+  return showEach(
+    worker,
+    ["id", "database", "user", "state", "process_id", "prepared", "node"],
+    ({ pools }) =>
+      [...pools.values()].flatMap(({ account, servers }) =>
+        [...servers].map((server) => [
+          server.id,
+          account.database,
+          account.user,
+          server.phase === "login" ? "login" : server.holder === undefined ? "idle" : "active",
+          server.processId === 0 ? null : server.processId,
+          server.statements.size,
+          server.endpoint.node,
+        ]),
+      ),
+  );
 }
 
 function showStats(worker: Worker): Table {
@@ -308,9 +318,8 @@ function showConfig(worker: Worker): Table {
 
 /** Of all workers together. */
 function showLeases(worker: Worker): Table {
-  return show(
-    ["node", "share", "leased", "used", "wanted"],
-    worker.options.limits.all.map(({ node, limit, leased, open, wants }) => [
+  return showEach(worker, ["node", "share", "leased", "used", "wanted"], ({ shared }) =>
+    shared.options.limits.all.map(({ node, limit, leased, open, wants }) => [
       node,
       Number.isFinite(limit) ? limit : null,
       leased ? "t" : "f",
@@ -321,13 +330,14 @@ function showLeases(worker: Worker): Table {
 }
 
 function showLeader(worker: Worker): Table {
-  const { leader, followers } = worker.options.leaders.view;
-  const rows: Cell[][] = [];
-  if (leader !== undefined) {
-    rows.push(["leader", leader.node, leader.term, leader.host, leader.port]);
-  }
-  for (const each of followers) {
-    rows.push(["follower", each.node, each.term, each.host, each.port]);
-  }
-  return show(["role", "node", "term", "host", "port"], rows);
+  return showEach(worker, ["role", "node", "term", "host", "port"], ({ shared }) => {
+    const { leader, followers } = shared.options.leaders.view;
+    return [...(leader === undefined ? [] : [leader]), ...followers].map((each) => [
+      each === leader ? "leader" : "follower",
+      each.node,
+      each.term,
+      each.host,
+      each.port,
+    ]);
+  });
 }

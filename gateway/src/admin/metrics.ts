@@ -1,12 +1,16 @@
 /** The worker's counters in Prometheus's text format, made when they are asked for: nothing is paid on the hot path. */
+import type { Pool } from "../backend/pool.ts";
 import type { NodeUse } from "../budget/node-limits.ts";
 import type { Worker } from "../worker.ts";
+import { clustersOf } from "./clusters.ts";
 import { fingerprintName, type Query } from "./query.ts";
 
 /** More would be too many series: SHOW QUERIES has them all. */
 const hottestShown = 20;
 
 type Sample = { readonly labels: Record<string, string | number>; readonly value: number };
+
+const shardLabel = (shard: string | undefined): Sample["labels"] => (shard === undefined ? {} : { shard });
 
 export function metricsText(worker: Worker): string {
   const id = worker.options.workerId;
@@ -35,12 +39,36 @@ export function metricsText(worker: Worker): string {
     "Texts that needed the parser.",
     one(worker.pools.facts.counts.parses),
   );
-  const pools = [...worker.pools.values()];
-  const perPool = (value: (pool: (typeof pools)[number]) => number): Sample[] =>
-    pools.map((pool) => ({
-      labels: { database: pool.account.database, user: pool.account.user, node: pool.node ?? "leader" },
-      value: value(pool),
-    }));
+  const clusters = clustersOf(worker);
+  const perPool = (value: (pool: Pool) => number): Sample[] =>
+    clusters.flatMap(({ name, pools }) =>
+      [...pools.values()].map((pool) => ({
+        labels: {
+          database: pool.account.database,
+          user: pool.account.user,
+          node: pool.node ?? "leader",
+          ...shardLabel(name),
+        },
+        value: value(pool),
+      })),
+    );
+  if (worker.shards !== undefined) {
+    add(
+      "shard_has_leader",
+      "gauge",
+      "1 if the gateway knows a leader of the shard.",
+      clusters.map(({ name, shared }) => ({
+        labels: shardLabel(name),
+        value: Number(shared.options.leaders.view.leader !== undefined),
+      })),
+    );
+    add(
+      "shard_commits_total",
+      "counter",
+      "Commits of transactions on several shards, by what the client was told.",
+      Object.entries(tally.shardCommits).map(([outcome, value]) => ({ labels: { outcome }, value })),
+    );
+  }
   add(
     "pool_clients",
     "gauge",
@@ -51,7 +79,7 @@ export function metricsText(worker: Worker): string {
     "pool_waiting",
     "gauge",
     "Clients that wait for a server connection.",
-    perPool((pool) => pool.waitingCount + worker.pools.turns.waitingFor(pool)),
+    perPool((pool) => pool.waitingCount + pool.host.turns.waitingFor(pool)),
   );
   add(
     "pool_servers",
@@ -134,7 +162,7 @@ function labelText(labels: Record<string, string | number>): string {
 }
 
 /** Shares of servers' connections; the same for all workers. */
-export function leaseMetrics(nodes: readonly NodeUse[]): string {
+export function leaseMetrics(nodes: readonly (NodeUse & { readonly shard?: string | undefined })[]): string {
   const gauges = [
     ["lease_connections", "Connections to a node that this gateway may have.", "limit"],
     ["lease_used", "Connections to a node that are open or being opened.", "open"],
@@ -145,7 +173,10 @@ export function leaseMetrics(nodes: readonly NodeUse[]): string {
     `# TYPE quorate_gateway_${name} gauge`,
     ...nodes
       .filter((each) => Number.isFinite(each[field]))
-      .map((each) => `quorate_gateway_${name}${labelText({ node: each.node })} ${each[field]}`),
+      .map(
+        (each) =>
+          `quorate_gateway_${name}${labelText({ node: each.node, ...shardLabel(each.shard) })} ${each[field]}`,
+      ),
   ]);
   return `${lines.join("\n")}\n`;
 }

@@ -3,6 +3,7 @@ import { wireError } from "@quorate/wire/errors.ts";
 import type { Session } from "../session/session.ts";
 import type { Worker } from "../worker.ts";
 import { hottestFirst } from "../workers/merge.ts";
+import { everySession } from "./clusters.ts";
 import type { Cell, Table } from "./commands.ts";
 import { fingerprintName } from "./query.ts";
 import { show } from "./table.ts";
@@ -32,9 +33,10 @@ const queryColumns = [
   "query",
 ];
 
-export function showQueries({ pools, clients }: Worker): Table {
+export function showQueries(worker: Worker): Table {
+  const { pools } = worker;
   const running = new Map<number, { count: number; ms: number }>();
-  for (const session of clients.values()) {
+  for (const session of everySession(worker)) {
     const now = runningOf(session, pools.nowMs());
     if (now !== undefined) {
       const { count, ms } = running.get(now.fingerprint) ?? { count: 0, ms: 0 };
@@ -79,15 +81,15 @@ export function showBans({ pools }: Worker): Table {
 }
 
 /** Cancels it wherever it runs. A request that is about to execute it is cancelled as a whole. */
-export function killQuery({ clients }: Worker, fingerprint: number): Table {
+export function killQuery(worker: Worker, fingerprint: number): Table {
   const text = `canceling statement: an operator has ended this query (${fingerprintName(fingerprint)})`;
   const error = wireError("ERROR", "57014", text);
   let cancelled = 0;
-  for (const { branch } of clients.values()) {
+  for (const { branch, host } of everySession(worker)) {
     const { server } = branch;
     if (server?.ledger.executes(fingerprint)) {
       server.cancels.because(error);
-      clients.cancelRequest(branch, server);
+      host.cancelRequest(branch, server);
       cancelled++;
     }
   }

@@ -1,12 +1,24 @@
 /** What a worker counts, for the console and /metrics. */
 import { Histogram } from "./histogram.ts";
 
+type Outcome = "committed" | "rolled back" | "unknown";
+
 export class Tally {
   /** From a request's arrival to its last byte. */
   readonly latency = new Histogram();
   #connections = 0;
   #loginsFailed = 0;
   #followerReads = 0;
+  readonly #shardCommits = { committed: 0, "rolled back": 0, unknown: 0 };
+
+  /** Of transactions on several shards. */
+  get shardCommits(): Readonly<Record<Outcome, number>> {
+    return this.#shardCommits;
+  }
+
+  shardCommitEnded(outcome: Outcome): void {
+    this.#shardCommits[outcome]++;
+  }
 
   /** Clients that logged in. */
   get connections(): number {

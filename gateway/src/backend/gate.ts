@@ -6,9 +6,22 @@ export class Gate {
   #holding = false;
   #over = false;
   #handedOver: Endpoint | undefined;
+  #passedAtMs = Number.NEGATIVE_INFINITY;
 
   get open(): boolean {
     return !this.#paused && !this.#holding && !this.#over;
+  }
+
+  /** While it isn't open: transactions that have begun on another shard pass if they have waited since then. */
+  get passesSinceMs(): number {
+    if (this.#over) {
+      return Number.NEGATIVE_INFINITY;
+    }
+    return this.#holding ? this.#passedAtMs : Number.POSITIVE_INFINITY;
+  }
+
+  pass(nowMs: number): void {
+    this.#passedAtMs = nowMs;
   }
 
   /** By PAUSE on the console. */

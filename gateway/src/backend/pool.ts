@@ -10,6 +10,7 @@ import { type Endpoint, sameEndpoint } from "./endpoint.ts";
 import { Gate } from "./gate.ts";
 import { Handover } from "./handover.ts";
 import type { ConnectionOwner } from "./holder.ts";
+import { whileHolding } from "./holding.ts";
 import { Known } from "./known.ts";
 import { lookAround } from "./look-around.ts";
 import type { PoolHost, PoolLimits, PoolStart } from "./pool-host.ts";
@@ -18,16 +19,13 @@ import { hopelessLogin, ServerLogin } from "./server-login.ts";
 import { Stock } from "./stock.ts";
 import { Target } from "./target.ts";
 import { waitedTooLong } from "./waited-too-long.ts";
-import type { Waiter } from "./waiters.ts";
+import type { Place, Waiter } from "./waiters.ts";
 
 /** A node that has lost the leadership has this time to finish earlier requests: answers may be on their way. */
 const lastWordsMs = 1_000;
 
 /** For this time, waiters get only connections that others return. A timer for each waiter would cost more. */
 const askAfterMs = 5;
-
-/** What a leader that is handing over hasn't answered in this time, it probably holds. */
-const takeBackMs = 40;
 
 /**
  * A connection keeps its database from being dropped, renamed or copied (template1 is, by CREATE DATABASE). PostgreSQL
@@ -71,7 +69,7 @@ export class Pool implements ConnectionOwner {
       release: (server) => this.release(server),
       waitAgain: (place) => {
         this.#queues.addFirst(place);
-        this.#serve();
+        this.serve();
       },
     });
   }
@@ -138,6 +136,15 @@ export class Pool implements ConnectionOwner {
     return this.#queues.count;
   }
 
+  /** The waiters that may have a connection now. */
+  get admittedCount(): number {
+    return this.gate.open ? this.#queues.count : this.#queues.underWay(this.gate.passesSinceMs).length;
+  }
+
+  #nextUnderWay(): Place | undefined {
+    return this.#queues.nextUnderWay(this.gate.passesSinceMs);
+  }
+
   longestWaitMs(nowMs: number): number {
     return this.#queues.longestWaitMs(nowMs);
   }
@@ -168,7 +175,7 @@ export class Pool implements ConnectionOwner {
       }
       return;
     }
-    const next = this.gate.open ? this.#queues.nextFor(server) : undefined;
+    const next = this.gate.open ? this.#queues.nextFor(server) : this.#nextUnderWay();
     if (next !== undefined) {
       this.#handover.begin(server, next);
     } else {
@@ -181,7 +188,7 @@ export class Pool implements ConnectionOwner {
     if (this.gate.over) {
       return "its role or database has been replaced";
     }
-    if (this.gate.paused) {
+    if (this.gate.paused && this.admittedCount === 0) {
       return "the database is paused";
     }
     if (!sameEndpoint(endpoint, this.endpoint)) {
@@ -208,7 +215,7 @@ export class Pool implements ConnectionOwner {
 
   openMore(): void {
     const { host, endpoint } = this;
-    if (!this.gate.open || endpoint === undefined || this.#target.retryAtMs > host.nowMs()) {
+    if (this.admittedCount === 0 || endpoint === undefined || this.#target.retryAtMs > host.nowMs()) {
       return;
     }
     const used = this.#lacksNew ? this.idle[0] : undefined;
@@ -216,7 +223,7 @@ export class Pool implements ConnectionOwner {
       this.#endServer(used, wantedNew);
     }
     while (
-      this.#stock.connecting < this.waitingCount &&
+      this.#stock.connecting < this.admittedCount &&
       (this.servers.size < this.#limits.size ||
         (this.#stock.connecting === 0 && this.#queues.overdue(host.nowMs()))) &&
       host.mayConnect(this, endpoint.node)
@@ -398,24 +405,11 @@ export class Pool implements ConnectionOwner {
     }
     if (view.holding) {
       this.gate.holdFrom(this.endpoint);
-      this.#takeBackSoon();
+      whileHolding(this);
     } else {
       this.gate.holdNoMore(this.endpoint);
-      this.#serve();
+      this.serve();
     }
-  }
-
-  /** Requests that came to the leader after it had begun to hold transactions wait there, and would die with it. */
-  #takeBackSoon(): void {
-    this.host.later(takeBackMs, () => {
-      if (!this.gate.holding) {
-        return;
-      }
-      for (const server of this.servers) {
-        server.holder?.takeBack();
-      }
-      this.#takeBackSoon();
-    });
   }
 
   /** Another node leads, or another term, or none: no byte goes to the old one any more. */
@@ -459,15 +453,12 @@ export class Pool implements ConnectionOwner {
 
   resume(): void {
     this.gate.resume();
-    this.#serve();
+    this.serve();
   }
 
-  #serve(): void {
-    if (!this.gate.open) {
-      return;
-    }
+  serve(): void {
     while (this.idle.length > 0) {
-      const next = this.#queues.nextForAny();
+      const next = this.gate.open ? this.#queues.nextForAny() : this.#nextUnderWay();
       if (next === undefined) {
         break;
       }

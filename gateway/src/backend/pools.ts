@@ -194,9 +194,9 @@ export class Pools implements PoolHost {
   /** How many connections PAUSE still waits for. */
   leftOfPaused(database: string | undefined): number {
     let left = 0;
-    for (const [name, { account, servers }] of this.#all) {
+    for (const [name, { account, servers, admittedCount }] of this.#all) {
       if (!isOwn(name) && (database === undefined || account.database === database)) {
-        left += servers.size;
+        left += servers.size + admittedCount;
       }
     }
     return left;

@@ -70,6 +70,19 @@ export class Queues {
     return this.#urgent.next() ?? this.#forAny.next();
   }
 
+  /** Those whose transaction has begun on another shard, and who have waited since that time. */
+  underWay(sinceMs: number): Place[] {
+    return this.#urgent.filter((place) => place.client.link.whole !== undefined && place.sinceMs <= sinceMs);
+  }
+
+  nextUnderWay(sinceMs: number): Place | undefined {
+    const [place] = this.underWay(sinceMs);
+    if (place !== undefined) {
+      this.#urgent.remove(place.client);
+    }
+    return place;
+  }
+
   longestWaitMs(nowMs: number): number {
     return Math.max(
       this.#urgent.longestWaitMs(nowMs),

@@ -64,6 +64,11 @@ export class Waiters {
     return oldest === undefined || oldest.sinceMs > sinceMs ? undefined : this.#takeHead();
   }
 
+  /** In their order. They stay. */
+  filter(fits: (place: Place) => boolean): Place[] {
+    return this.#queue.slice(this.#head).filter(fits);
+  }
+
   longestWaitMs(nowMs: number): number {
     const oldest = this.#queue[this.#head];
     return oldest === undefined ? 0 : nowMs - oldest.sinceMs;

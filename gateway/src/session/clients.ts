@@ -8,6 +8,8 @@ import type { Endpoint } from "../backend/endpoint.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Pools } from "../backend/pools.ts";
 import type { View } from "../route/leader-source.ts";
+import type { MovedWhole } from "../shards/moving.ts";
+import type { Shards } from "../shards/shards.ts";
 import { aboveProcessIds, numberBits, type Shared } from "../shared.ts";
 import type { Link, LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { identityOf, mostConnections } from "./access.ts";
@@ -25,7 +27,12 @@ import type { Startup } from "./startup.ts";
 import { Tunnel } from "./tunnel.ts";
 
 /** What a session takes from its startup packet. */
-export type Wish = Pick<Startup, "database" | "user" | "settings" | "readOnly" | "own" | "minorVersion">;
+export type Wish = Pick<Startup, "database" | "user" | "settings" | "readOnly" | "own" | "minorVersion"> & {
+  /** Only for the legs of a sharded session that another process has begun: what its client was told there. */
+  readonly moved?:
+    | { readonly processId: number; readonly cancelKey: string; readonly readsOwn: boolean }
+    | undefined;
+};
 
 export class Clients implements SessionHost {
   readonly shared: Shared;
@@ -85,7 +92,8 @@ export class Clients implements SessionHost {
   begin(link: Link, request: Wish, proof: Proof | undefined, known?: number): Session {
     const { settings, readOnly } = request;
     const pool = this.poolOf(request, proof);
-    const id = known === undefined ? this.newId() : this.#idOf(known);
+    const told = known ?? request.moved?.processId;
+    const id = told === undefined ? this.newId() : this.#idOf(told);
     const own = request.own || pool.known.surroundings.loginTriggers;
     const session = new Session({ host: this, link, pool, id, settings, readOnly, own }, (error, raw) => {
       if (error === undefined) {
@@ -114,6 +122,12 @@ export class Clients implements SessionHost {
     session.hasProcessId(own?.processId ?? this.processId(id));
     const key = this.newCancelKey(id, request.minorVersion, session.processId);
     link.send(key, 0, key.length);
+    if (request.moved !== undefined) {
+      session.hasProcessId(request.moved.processId);
+      this.#cancelKeys.forget(id);
+      this.#cancelKeys.take(id, request.moved.cancelKey);
+      branch.positionKnown(!request.moved.readsOwn); // a leader answers here first
+    }
     for (const notice of own?.login.notices ?? []) {
       link.send(notice, 0, notice.length);
     }
@@ -132,20 +146,23 @@ export class Clients implements SessionHost {
   // --- moving
 
   /** Clients of another process go on here: those for which this gives true. */
-  unload({ fds, clients }: Parcel): boolean[] {
-    const moved = deserialize(clients) as MovedClient[];
-    return fds.map((fd, at) => this.#adopt(fd, moved[at] as MovedClient));
+  unload({ fds, clients }: Parcel, shards?: Pick<Shards, "adopt">): boolean[] {
+    const moved = deserialize(clients) as (MovedClient | MovedWhole)[];
+    return fds.map((fd, at) => this.#adopt(fd, moved[at] as MovedClient | MovedWhole, shards));
   }
 
-  #adopt(fd: number, moved: MovedClient): boolean {
+  #adopt(fd: number, moved: MovedClient | MovedWhole, shards: Pick<Shards, "adopt"> | undefined): boolean {
     const { database, user, identity, startup, readOnly } = moved;
     const before = this.#pools.get(`${database}\0${user}`);
-    if (before?.belongsTo(identity) === false) {
+    if (before?.belongsTo(identity) === false || ("prepared" in moved && shards === undefined)) {
       closeSync(fd);
       return false;
     }
     const keys = before?.account.keys === undefined ? moved.keys : undefined;
     const pool = this.#pools.of(database, user, keys, undefined, identity);
+    if ("prepared" in moved) {
+      return shards?.adopt(fd, moved) ?? false;
+    }
     const { transport } = this.shared.options;
     let arrived: Session | undefined;
     const adopted = transport.adopt(fd, (link) => {
@@ -180,6 +197,10 @@ export class Clients implements SessionHost {
   /** What goes with a client to another process. */
   packUp(session: Session, peer: string): MovedClient {
     return packUp(session, this.#cancelKeys.of(session.id), peer);
+  }
+
+  cancelKeyOf({ id }: Session): string {
+    return this.#cancelKeys.of(id);
   }
 
   /** That by which the process id names it, as a rule. */

@@ -17,14 +17,14 @@ export type Parcel = {
 /** Which of them go on there; undefined: nobody knows, and nobody will take more. */
 export type Pass = (parcel: Parcel) => Promise<readonly boolean[] | undefined>;
 
-const mostAtOnce = 64;
+export const mostAtOnce = 64;
 /** Clients with many prepared statements go in smaller groups: nobody is served while one is packed. */
-const mostBytesAtOnce = 1_000_000;
-const mostTries = 50;
+export const mostBytesAtOnce = 1_000_000;
+export const mostTries = 50;
 
 type Leaving = { readonly session: Session; readonly peer: string; readonly fd: number };
 
-const hasTls = (link: Link): link is ServerSideLink => "alpn" in link && link.alpn !== null;
+export const hasTls = (link: Link): link is ServerSideLink => "alpn" in link && link.alpn !== null;
 
 export class Departures {
   readonly #clients: Clients;

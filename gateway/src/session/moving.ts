@@ -128,7 +128,7 @@ export function unpack(session: Session, pool: Pool, moved: MovedClient): void {
   session.to(open);
 }
 
-function reportedOf(values: ReadonlyMap<string, string>): Reported {
+export function reportedOf(values: ReadonlyMap<string, string>): Reported {
   let reported = nothingReported;
   for (const [name, value] of values) {
     reported = reported.with(name, value);

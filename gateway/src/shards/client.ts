@@ -36,7 +36,16 @@ export class Client {
     return this.#link === deadLink;
   }
 
+  /** None while it moves; the same connection again if it could not go. */
+  has(link: Link): void {
+    this.#link = link;
+  }
+
   // --- what it sends
+
+  get unread(): Buffer {
+    return this.#input.all;
+  }
 
   data(bytes: Buffer, start: number, end: number): void {
     this.#input.add(bytes, start, end);

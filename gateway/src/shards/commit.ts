@@ -90,7 +90,7 @@ class DistributedCommit {
     const members = [...this.#transaction.members.keys()];
     this.#step = beginCommit(await this.#askMembers(members), legs.home);
     const { decider, participants } = this.#step.state;
-    let outcome: string | undefined;
+    let outcome: "committed" | "rolled back" | "unknown" | undefined;
     while (outcome === undefined) {
       const events: Promise<CommitEvent>[] = [];
       for (const effect of this.#step.effects) {
@@ -106,6 +106,7 @@ class DistributedCommit {
       }
     }
     legs.used(members.find(({ shard }) => shard === decider) ?? (members[0] as Leg));
+    this.#context.tally.shardCommitEnded(outcome);
     if (outcome === "committed") {
       return;
     }

@@ -1,5 +1,6 @@
 /** The parts of a sharded session, and a statement that it is to run. */
 import type { ShardName } from "@quorate/sharding";
+import type { Tally } from "../admin/tally.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Catalog } from "./catalog.ts";
 import type { Client } from "./client.ts";
@@ -18,6 +19,7 @@ export type Context = {
   readonly names: Names;
   readonly catalog: Catalog;
   readonly texts: Texts;
+  readonly tally: Tally;
   /** The session's own, at home. */
   readonly pool: Pool;
   readonly prepared: Map<string, Prepared>;

@@ -319,6 +319,11 @@ export class Express implements TripOwner {
 
   // --- for its session
 
+  /** The session is to read the next request, which the express may have begun. */
+  get leavesRequest(): boolean {
+    return this.#verdict === "no";
+  }
+
   /** The request that it has handed over fails. */
   throwFailure(): void {
     const failure = this.#failure;

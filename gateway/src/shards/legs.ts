@@ -69,6 +69,11 @@ export class Legs {
     return this.#settings;
   }
 
+  /** The session had these in another process. */
+  goOn(settings: Settings): void {
+    this.#settings = settings;
+  }
+
   get identity(): string | undefined {
     return this.#identity;
   }

@@ -110,6 +110,10 @@ export class Frames {
     return this.#size;
   }
 
+  get all(): Buffer {
+    return Buffer.concat(this.#pieces);
+  }
+
   /** Takes a copy. */
   add(bytes: Uint8Array, start: number, end: number): void {
     if (end > start) {

@@ -20,6 +20,7 @@ import { Express } from "./express.ts";
 import { Leg, type LegOwner } from "./leg.ts";
 import { isGuard, Legs } from "./legs.ts";
 import { asFailure, cancelled, Failure, failure } from "./messages.ts";
+import { type MovedWhole, unpack } from "./moving.ts";
 import { checkShard, Names } from "./names.ts";
 import {
   handleBind,
@@ -41,6 +42,8 @@ export type SessionParts = {
   readonly pool: Pool;
   readonly link: Link;
   readonly wish: Wish;
+  /** Another process has begun it. */
+  readonly moved: MovedWhole | undefined;
 };
 
 type Handler = (context: Context, bytes: Buffer) => Promise<void>;
@@ -66,6 +69,7 @@ const handlers = new Map<number | undefined, Handler>([
 export class ShardedSession implements LinkOwner, LegOwner {
   readonly client: Client;
   readonly home: ShardName;
+  readonly wish: Wish;
   readonly #context: Context;
   readonly #shards: Shards;
   readonly #express: Express;
@@ -74,16 +78,17 @@ export class ShardedSession implements LinkOwner, LegOwner {
   #request: "none" | "open" | "cancelled" | "skipping" = "none";
   #ended = false;
 
-  constructor({ shards, catalog, map, pool, link, wish }: SessionParts) {
+  constructor({ shards, catalog, map, pool, link, wish, moved }: SessionParts) {
     const { clients, shared } = shards.home;
     this.#shards = shards;
     this.home = map.home;
+    this.wish = wish;
     this.client = new Client(link, shared.options.transport);
     const { database, user, readOnly, own, minorVersion } = wish;
     const settings = settingsOf(new Map([...wish.settings.values].filter(([name]) => name !== aimSetting)));
     const legs = new Legs(
       map.home,
-      { database, user, readOnly, own, minorVersion, settings },
+      { database, user, readOnly, own, minorVersion, settings, moved: wish.moved },
       this,
       (shard) => (shard === map.home ? clients : shards.reach(shard, pool).clients),
     );
@@ -102,6 +107,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
       names,
       catalog,
       texts: shards.texts,
+      tally: shared.tally,
       pool,
       prepared: new Map(),
       portals: new Map(),
@@ -123,13 +129,13 @@ export class ShardedSession implements LinkOwner, LegOwner {
       },
     };
     this.#express = new Express(this.#context, shards.shortcuts, shared.options.transport);
-    void this.#live();
+    void this.#live(moved);
   }
 
-  async #live(): Promise<void> {
+  async #live(moved: MovedWhole | undefined): Promise<void> {
     const { client, legs } = this.#context;
     try {
-      await this.#greet();
+      await (moved === undefined ? this.#greet() : this.#arrive(moved));
       for (let bytes = await this.#next(); bytes[0] !== fe.terminate; bytes = await this.#next()) {
         await this.#handle(bytes);
       }
@@ -156,9 +162,21 @@ export class ShardedSession implements LinkOwner, LegOwner {
     client.send(readyForQuery(txIdle));
   }
 
+  async #arrive(moved: MovedWhole): Promise<void> {
+    this.#request = "open"; // it can't move on, or be shut down, half unpacked
+    await this.#context.legs.of(this.home);
+    this.#told = await unpack(this.#context, moved);
+    this.#request = "none";
+  }
+
   async #next(): Promise<Buffer> {
     for (;;) {
       const bytes = await this.client.peek();
+      const leaving = this.#shards.departures?.offer(this);
+      if (leaving !== undefined) {
+        await leaving;
+        continue;
+      }
       const taken = this.#between ? this.#express.takeWaiting() : "no";
       if (taken === "no") {
         this.client.drop();
@@ -271,6 +289,16 @@ export class ShardedSession implements LinkOwner, LegOwner {
     }
   }
 
+  // --- for moving
+
+  get context(): Context {
+    return this.#context;
+  }
+
+  get told(): Reported {
+    return this.#told;
+  }
+
   // --- for its legs
 
   get holds(): boolean {
@@ -278,7 +306,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   get rests(): boolean {
-    return this.#request === "none" && !this.client.lent && this.#context.transactions.current === undefined;
+    return this.#request === "none" && !this.client.lent && !this.#express.leavesRequest && this.#context.transactions.current === undefined;
   }
 
   get idleSinceMs(): number {
@@ -334,7 +362,8 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   data(bytes: Buffer, start: number, end: number): void {
-    const at = this.#between && this.client.awaited ? this.#express.take(bytes, start, end) : start;
+    const isQuick = this.#between && this.client.awaited && this.#shards.departures === undefined;
+    const at = isQuick ? this.#express.take(bytes, start, end) : start;
     if (at < end) {
       this.client.data(bytes, at, end);
     }

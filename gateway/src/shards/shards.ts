@@ -5,12 +5,15 @@ import type { Pool } from "../backend/pool.ts";
 import { Pools } from "../backend/pools.ts";
 import type { Config } from "../config.ts";
 import { Clients, type Wish } from "../session/clients.ts";
+import type { Pass } from "../session/departures.ts";
 import type { Proof } from "../session/login.ts";
 import { Shared } from "../shared.ts";
+import type { Relays } from "../succession/relays.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { Arrival } from "./arrival.ts";
 import { Catalog } from "./catalog.ts";
 import { failure } from "./messages.ts";
+import { type MovedWhole, ShardedDepartures, wishOf } from "./moving.ts";
 import { ShardedSession } from "./session.ts";
 import { Shortcuts } from "./shortcuts.ts";
 import { Texts } from "./statements.ts";
@@ -26,6 +29,7 @@ export class Shards {
   readonly others: readonly (Cluster & { readonly name: ShardName; readonly unsubscribe: () => void })[];
   readonly texts = new Texts();
   readonly shortcuts = new Shortcuts(this.texts);
+  #departures: ShardedDepartures | undefined;
   readonly #catalogs = new Map<string, Catalog>();
   /** For a pool of another shard: the one at home with the same role and database. */
   readonly #twins = new WeakMap<Pool, Pool>();
@@ -34,7 +38,7 @@ export class Shards {
     const { options } = home.shared;
     this.home = home;
     this.others = options.shards.map(({ name, ...own }) => {
-      const shared = new Shared({ ...options, ...own });
+      const shared = new Shared({ ...options, ...own }, home.shared.tally);
       const pools = new Pools(shared, () => 0, home.pools);
       const unsubscribe = own.leaders.subscribe((view) => options.transport.turn(() => pools.follow(view)));
       return { name, shared, pools, clients: new Clients(shared, pools), unsubscribe };
@@ -42,23 +46,25 @@ export class Shards {
   }
 
   /** Whoever has proved himself gets a session, of the kind that his database needs. */
-  begin(link: ServerSideLink, wish: Wish, proof: Proof | undefined): LinkOwner {
+  begin(link: ServerSideLink, wish: Wish, proof: Proof | undefined, moved?: MovedWhole): LinkOwner {
     const { clients, shared } = this.home;
     const { transport } = shared.options;
     const catalog = this.#catalogs.get(wish.database) ?? new Catalog(transport);
-    if (catalog.staysUnsharded) {
+    if (catalog.staysUnsharded && moved === undefined) {
       return clients.begin(link, wish, proof);
     }
     const pool = clients.poolOf(wish, proof);
     this.#catalogs.set(wish.database, catalog);
     const arrival = new Arrival(link, transport, clients.expect(pool));
     const admit = () =>
-      arrival.becomes(() => {
-        const { map } = catalog;
-        return map === undefined
-          ? clients.begin(link, wish, proof)
-          : new ShardedSession({ shards: this, catalog, map, pool, link, wish });
-      });
+      moved !== undefined && catalog.map === undefined
+        ? arrival.refuse(failure({ code: "57P01", message: "this database isn't sharded any more" }))
+        : arrival.becomes(() => {
+            const { map } = catalog;
+            return map === undefined
+              ? clients.begin(link, wish, proof)
+              : new ShardedSession({ shards: this, catalog, map, pool, link, wish, moved });
+          });
     // That a database is not sharded counts only if home has just said so.
     const wasSharded = catalog.map !== undefined;
     transport.began();
@@ -75,6 +81,31 @@ export class Shards {
       shared.later(answerMs, admit);
     }
     return arrival;
+  }
+
+  /** A client of another process goes on here. */
+  adopt(fd: number, moved: MovedWhole): boolean {
+    const { transport } = this.home.shared.options;
+    let arrival: LinkOwner | undefined;
+    const adopted = transport.adopt(fd, (link) => {
+      link.speaksFor(moved.peer);
+      arrival = this.begin(link, wishOf(moved), undefined, moved);
+      return arrival;
+    });
+    if (moved.kept.length > 0) {
+      transport.turn(() => arrival?.data(moved.kept, 0, moved.kept.length));
+    }
+    return adopted;
+  }
+
+  /** From now on clients leave for another process. */
+  leave(pass: Pass, relays: Relays): ShardedDepartures {
+    this.#departures = new ShardedDepartures(this.home.clients, pass, relays);
+    return this.#departures;
+  }
+
+  get departures(): ShardedDepartures | undefined {
+    return this.#departures;
   }
 
   /** They would take home's rows for all. */

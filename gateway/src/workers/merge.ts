@@ -8,7 +8,7 @@ export type Part = { readonly table: Table; readonly latency: Latency };
 type Shape = { readonly keys: ReadonlySet<string>; readonly maxima: ReadonlySet<string> };
 
 const pools: Shape = {
-  keys: new Set(["database", "user", "role", "node", "term"]),
+  keys: new Set(["database", "user", "role", "node", "term", "shard"]),
   maxima: new Set(["maxwait_ms", "paused", "lease", "lease_used"]),
 };
 const queries: Shape = {

@@ -159,7 +159,11 @@ port.on("message", (message: ToThread) => {
       worker.relay().then(() => say({ kind: "done", what: "relay" }));
       return;
     case "adopt":
-      say({ kind: "answer", id: message.id, answer: { taken: worker.clients.unload(message.parcel) } });
+      say({
+        kind: "answer",
+        id: message.id,
+        answer: { taken: worker.clients.unload(message.parcel, worker.shards) },
+      });
       return;
     case "passed":
       passing.get(message.id)?.(message.taken);

@@ -1,0 +1,36 @@
+/** The clusters behind a worker, as the console and the metrics name them. */
+import type { Session } from "../session/session.ts";
+import type { Cluster } from "../shards/shards.ts";
+import type { Worker } from "../worker.ts";
+import type { Cell, Table } from "./commands.ts";
+import { show } from "./table.ts";
+
+/** `name`: undefined in a gateway without shards. */
+export type NamedCluster = Cluster & { readonly name: string | undefined };
+
+/** The configuration has no name for the first shard. */
+export const homeName = "home";
+
+export function clustersOf({ shared, pools, clients, shards }: Worker): NamedCluster[] {
+  return [{ name: shards && homeName, shared, pools, clients }, ...(shards?.others ?? [])];
+}
+
+/** The rows of all clusters. With shards, a last column says whose they are. */
+export function showEach(
+  worker: Worker,
+  columns: readonly string[],
+  rowsOf: (cluster: Cluster) => Cell[][],
+): Table {
+  if (worker.shards === undefined) {
+    return show(columns, rowsOf(worker));
+  }
+  const rows = clustersOf(worker).flatMap((each) => rowsOf(each).map((row) => [...row, each.name ?? null]));
+  return show([...columns, "shard"], rows);
+}
+
+/** A client of a sharded database has one on each shard that it has used. */
+export function* everySession(worker: Worker): Iterable<Session> {
+  for (const { clients } of clustersOf(worker)) {
+    yield* clients.values();
+  }
+}

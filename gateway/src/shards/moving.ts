@@ -1,0 +1,231 @@
+/**
+ * Clients of sharded databases that go on in another process. They leave between transactions, as those of
+ * ../session/moving.ts do. Their legs stay behind, and the next process makes new ones.
+ */
+import { closeSync } from "node:fs";
+import { serialize } from "node:v8";
+import type { ShardName } from "@quorate/sharding";
+import type { Clients, Wish } from "../session/clients.ts";
+import { hasTls, mostAtOnce, mostBytesAtOnce, mostTries, type Pass } from "../session/departures.ts";
+import { type MovedClient, reportedOf, rests } from "../session/moving.ts";
+import { type Reported, settingsOf } from "../session/settings.ts";
+import type { Relays } from "../succession/relays.ts";
+import { deadLink, type LinkOwner, type WholeSession } from "../transport/transport.ts";
+import type { Context, Prepared } from "./context.ts";
+
+export type MovedWhole = Omit<MovedClient, "statements" | "seenLsn" | "idleMs"> & {
+  readonly prepared: readonly (Omit<Prepared, "statement" | "known"> & { readonly name: string })[];
+  readonly aim: ShardName | undefined;
+  /** It reads on followers what it has written. */
+  readonly readsOwn: boolean;
+};
+
+/** A sharded session, as far as it moves. */
+export type Traveller = LinkOwner &
+  WholeSession & {
+    readonly context: Context;
+    /** As at its login. */
+    readonly wish: Wish;
+    readonly told: Reported;
+  };
+
+/** Its next message waits until it has gone, or stays. */
+type Ticket = {
+  readonly over: PromiseWithResolvers<void>;
+  state: "settling" | "ready" | "under way";
+  tries: number;
+};
+type Leaving = { readonly session: Traveller; readonly fd: number; readonly moved: MovedWhole };
+
+/** During a PAUSE the next process could not ask for the map. */
+function isFree({ rests: isAtRest, context: { client, legs, portals, pool } }: Traveller): boolean {
+  const isLoose = ({ session }: (typeof legs.all)[number]): boolean =>
+    session.phase.kind === "looking" || rests(session);
+  return (
+    isAtRest &&
+    !client.gone &&
+    !pool.gate.paused &&
+    portals.size === 0 &&
+    legs.all.every((leg) => leg.state === "open" && isLoose(leg))
+  );
+}
+
+export class ShardedDepartures {
+  readonly #clients: Clients;
+  readonly #pass: Pass;
+  readonly #relays: Relays;
+  readonly #tickets = new Map<Traveller, Ticket>();
+  readonly #staying = new WeakSet<Traveller>();
+  #over = false;
+
+  /** `clients`: of home. */
+  constructor(clients: Clients, pass: Pass, relays: Relays) {
+    this.#clients = clients;
+    this.#pass = pass;
+    this.#relays = relays;
+  }
+
+  /** Ends when the session has gone, or may go on here. Undefined: it can't go now. */
+  offer(session: Traveller): Promise<void> | undefined {
+    const known = this.#tickets.get(session);
+    if (known !== undefined || this.#over || this.#staying.has(session) || !isFree(session)) {
+      return known?.over.promise;
+    }
+    const ticket: Ticket = { over: Promise.withResolvers(), state: "settling", tries: 0 };
+    this.#tickets.set(session, ticket);
+    session.context.legs.settle().then(
+      () => {
+        ticket.state = "ready";
+      },
+      () => this.#stay(session),
+    );
+    return ticket.over.promise;
+  }
+
+  /** Gives how many have gone. */
+  async send(): Promise<number> {
+    const { workerId, transport } = this.#clients.shared.options;
+    const leaving: Leaving[] = [];
+    transport.turn(() => this.#collect(leaving));
+    if (leaving.length === 0) {
+      return 0;
+    }
+    const clients = serialize(leaving.map(({ moved }) => moved));
+    const taken = await this.#pass({ worker: workerId, fds: leaving.map(({ fd }) => fd), clients });
+    this.#over = taken === undefined;
+    transport.turn(() => {
+      for (const [at, each] of leaving.entries()) {
+        this.#settle(each, taken === undefined || taken[at] === true);
+      }
+    });
+    return leaving.length;
+  }
+
+  #collect(leaving: Leaving[]): void {
+    let bytes = 0;
+    for (const [session, ticket] of this.#tickets) {
+      if (ticket.state !== "ready" || leaving.length === mostAtOnce || bytes > mostBytesAtOnce) {
+        continue;
+      }
+      if (this.#over || !isFree(session)) {
+        this.#goOn(session);
+        continue;
+      }
+      const { client } = session.context;
+      const { link } = client;
+      const { peer } = link;
+      const fd = hasTls(link) ? this.#relays.detach(link) : link.detach();
+      if (fd !== undefined) {
+        ticket.state = "under way";
+        client.has(deadLink);
+        const moved = packUp(session, this.#clients, peer);
+        leaving.push({ session, fd, moved });
+        bytes += moved.prepared.reduce((sum, { text }) => sum + text.length, moved.kept.length);
+      } else if (++ticket.tries > mostTries) {
+        this.#stay(session);
+      }
+    }
+    for (const { link, phase } of this.#clients.values()) {
+      if (link.whole !== undefined && phase.kind !== "greeting") {
+        void this.offer(link.whole as Traveller);
+      }
+    }
+  }
+
+  #goOn(session: Traveller): void {
+    this.#clients.shared.options.transport.began();
+    this.#tickets.get(session)?.over.resolve();
+    this.#tickets.delete(session);
+  }
+
+  #stay(session: Traveller): void {
+    this.#staying.add(session);
+    this.#goOn(session);
+  }
+
+  /** If nobody knows, the client may have been heard there: it must not wait here for an answer. */
+  #settle({ session, fd, moved }: Leaving, taken: boolean): void {
+    const { client } = session.context;
+    if (taken) {
+      closeSync(fd);
+    }
+    const stays =
+      !taken &&
+      this.#clients.shared.options.transport.adopt(fd, (link) => {
+        link.speaksFor(moved.peer);
+        client.has(link);
+        return session;
+      });
+    if (!stays) {
+      client.close();
+    }
+    this.#stay(session);
+  }
+
+  /** Nobody leaves any more. */
+  end(): void {
+    this.#over = true;
+    for (const session of this.#tickets.keys()) {
+      this.#goOn(session);
+    }
+  }
+}
+
+function packUp({ context, wish, told }: Traveller, clients: Clients, peer: string): MovedWhole {
+  const { client, legs, names, pool, prepared } = context;
+  const { database, user, keys, identity } = pool.account;
+  const { session: home } = legs.all.find(({ shard }) => shard === legs.home) ?? legs.last;
+  return {
+    database,
+    user,
+    peer,
+    keys,
+    identity,
+    readOnly: wish.readOnly,
+    processId: home.processId,
+    cancelKey: clients.cancelKeyOf(home),
+    startup: wish.settings.values,
+    settings: legs.settings.values,
+    reported: told.values,
+    prepared: [...prepared].map(([name, { statement: _, known: __, ...rest }]) => ({ name, ...rest })),
+    aim: names.aim,
+    readsOwn: told.readLevel.kind === "session",
+    kept: client.unread,
+  };
+}
+
+export function wishOf({
+  database,
+  user,
+  readOnly,
+  startup,
+  processId,
+  cancelKey,
+  readsOwn,
+}: MovedWhole): Wish {
+  const settings = settingsOf(startup);
+  return {
+    database,
+    user,
+    readOnly,
+    settings,
+    own: false,
+    minorVersion: 0,
+    moved: { processId, cancelKey, readsOwn },
+  };
+}
+
+/** A session whose leg at home has just been opened is that of this client. Returns what the client has been told. */
+export async function unpack(
+  { legs, names, transactions, texts, prepared }: Context,
+  moved: MovedWhole,
+): Promise<Reported> {
+  legs.goOn(settingsOf(moved.settings));
+  names.aimAt(moved.aim ?? "", false);
+  for (const { name, ...statement } of moved.prepared) {
+    prepared.set(name, { ...statement, statement: (await texts.statementsOf(statement.text))?.[0] });
+  }
+  // A server says what it reports with these settings.
+  await (await transactions.outside(legs.home)).ask("SELECT", true);
+  return reportedOf(moved.reported);
+}
