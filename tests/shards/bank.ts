@@ -1,5 +1,6 @@
 /**
- * Transfers between accounts on different shards, while the gateway and the leaders are killed (S3).
+ * Transfers between accounts on different shards, while the gateway and the leaders are killed (S3). Unlike in kills.ts,
+ * they wait for each other's locks. Then each shard has a switchover, which no client may notice.
  * QUORATE_KILLS: how often (default 6). QUORATE_SHARDS: default 2. QUORATE_NODES: of each shard, default 3.
  * QUORATE_SEED repeats the choices.
  */
@@ -8,6 +9,8 @@ import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
+import { mostInDoubtMs, Watch } from "./kills/watch.ts";
+import { type Known, mistakesIn, openBooks, readBooks, type Told, toldBy } from "./lib/books.ts";
 import { untilResolved } from "./lib/by-hand.ts";
 
 const setting = (name: string, usual: number): number => Number(process.env[`QUORATE_${name}`] ?? usual);
@@ -15,46 +18,9 @@ const kills = setting("KILLS", 6);
 const seed = setting("SEED", Date.now() % 1_000_000);
 const accounts = 40;
 const clients = 4;
-const opening = 1_000;
-const mostInDoubtMs = 5_000;
-
-type Account = { readonly id: number; readonly balance: number };
-type Entry = { readonly account: number; readonly transfer: number; readonly amount: number };
-type Books = { readonly accounts: readonly Account[]; readonly entries: readonly Entry[] };
-/** What a client knows of a transfer. */
-type Told = "committed" | "failed" | "unknown";
-
-function mistakesIn(books: Books, told: ReadonlyMap<number, Told>): string[] {
-  const sum = (amounts: readonly number[]): number => amounts.reduce((a, b) => a + b, 0);
-  const ofTransfer = Map.groupBy(books.entries, ({ transfer }) => transfer);
-  const ofAccount = Map.groupBy(books.entries, ({ account }) => account);
-  const total = sum(books.accounts.map(({ balance }) => balance));
-  return [
-    total !== accounts * opening && `the sum is ${total}`,
-    ...books.accounts.map(({ id, balance }) => {
-      const booked = sum((ofAccount.get(id) ?? []).map(({ amount }) => amount));
-      return balance !== opening + booked && `account ${id} differs from its entries`;
-    }),
-    ...[...told].map(([transfer, outcome]) => {
-      const found = ofTransfer.get(transfer)?.length ?? 0;
-      const allowed = { committed: [2], failed: [0], unknown: [0, 2] }[outcome];
-      return !allowed.includes(found) && `transfer ${transfer} (${outcome}) has ${found} entries`;
-    }),
-  ].filter((mistake) => mistake !== false);
-}
-
-async function readBooks(cluster: ShardedCluster): Promise<Books> {
-  const all = async <Row>(table: string) =>
-    (await Promise.all(cluster.names.map((shard) => cluster.query<Row>(shard, `table ${table}`)))).flat();
-  return { accounts: await all("accounts"), entries: await all("entries") };
-}
-
-/** These leave open what became of a COMMIT. Any other error of the gateway says that it failed. */
-const isOpen = (code: string | undefined): boolean =>
-  code === undefined || !/^[\dA-Z]{5}$/.test(code) || /^(08|57P|40003|EPIPE)/.test(code);
 
 class Bank {
-  readonly told = new Map<number, Told>();
+  readonly told = new Map<string, Known>();
   readonly errors = new Map<string, number>();
   committed = 0;
   readonly #ended = new AbortController();
@@ -80,13 +46,14 @@ class Bank {
 
   /** The lower account comes first, so there are no deadlocks. Either shard may decide. */
   async #transfer(
-    query: (sql: string, values?: number[]) => Promise<{ command: string }>,
+    query: (sql: string, values?: unknown[]) => Promise<{ command: string }>,
     random: Random,
   ): Promise<void> {
-    const transfer = this.told.size;
+    const transfer = `transfer ${this.told.size}`;
+    const tell = (told: Told) => this.told.set(transfer, { told, parts: 2 });
     const low = random.whole(1, accounts - 1);
     const amount = random.whole(1, 50);
-    this.told.set(transfer, "failed");
+    tell("failed");
     await query("begin");
     for (const [account, change] of [
       [low, -amount],
@@ -101,11 +68,11 @@ class Bank {
     }
     try {
       if ((await query("commit")).command === "COMMIT") {
-        this.told.set(transfer, "committed");
+        tell("committed");
         this.committed++;
       }
     } catch (error) {
-      this.told.set(transfer, isOpen(codeOf(error)) ? "unknown" : "failed");
+      tell(toldBy(error));
       throw error;
     }
   }
@@ -124,25 +91,18 @@ class Bank {
 
 test(`a bank survives ${kills} kills during commits (seed ${seed})`, async (t) => {
   const cluster = await ShardedCluster.start(t, { shards: setting("SHARDS", 2), nodes: setting("NODES", 3) });
-  await withClient(cluster.url, async (client) => {
-    for (const sql of [
-      "create table accounts (id int primary key, balance int not null)",
-      "create table entries (account int not null references accounts, id bigserial, transfer int, amount int, primary key (account, id))",
-      "select quorate.shard_table('accounts', 'id'), quorate.shard_table('entries', 'account')",
-      `insert into accounts values ${Array.from({ length: accounts }, (_, at) => `(${at + 1}, ${opening})`)}`,
-    ]) {
-      await client.query(sql);
-    }
-  });
+  await openBooks(cluster, accounts);
+  const watch = new Watch(cluster);
+  t.teardown(() => watch.close());
   const random = new Random(seed);
   const bank = new Bank(cluster.url, random);
   t.teardown(() => bank.stop());
   const victims = ["gateway", "leader", "both"] as const;
-  let slowestMs = 0;
   for (let kill = 0; kill < kills; kill++) {
     await bank.progress();
     const victim = victims[kill % victims.length];
-    const shard = cluster.shard(random.pick(cluster.names));
+    const name = random.pick(cluster.names);
+    const shard = cluster.shard(name);
     const leader = await shard.leader();
     const gateway = await cluster.gatewayPid();
     const prepared = () =>
@@ -157,31 +117,35 @@ test(`a bank survives ${kills} kills during commits (seed ${seed})`, async (t) =
       return found;
     };
     await poll(frozenInCommit, { what: "a commit on several shards", timeoutMs: 120_000, intervalMs: 100 });
+    const term = watch.view(name).leader?.term ?? 0;
+    const outageEnds = watch.outage();
     if (victim !== "gateway") {
       shard.killPostgres(leader);
     }
     sendSignal(gateway, victim === "leader" ? "SIGCONT" : "SIGKILL");
-    const old = new Set(await prepared());
-    const sinceMs = performance.now();
-    await poll(async () => !(await prepared()).some((name) => old.has(name)), {
-      what: "the resolvers",
-      timeoutMs: 120_000,
-    });
-    slowestMs = Math.max(slowestMs, performance.now() - sinceMs);
+    const isBack = () => victim === "gateway" || (watch.view(name).leader?.term ?? 0) > term;
+    await poll(isBack, { what: "a new leader", timeoutMs: 120_000, intervalMs: 20 }).finally(outageEnds);
+    await watch.untilResolved();
     await cluster.waitUntilWhole();
   }
   for (const shard of cluster.shard("s1").ids.length > 1 ? cluster.names : []) {
     await bank.progress();
-    // It gives up if a running transaction waits, on another shard, for one that is held.
-    const switched = async () => (await cluster.try("switchover", "--shard", shard)).code === 0;
-    await poll(switched, { what: `a switchover of ${shard}`, timeoutMs: 120_000 });
+    const before = [...bank.errors];
+    t.has(
+      await cluster.try("switchover", "--shard", shard),
+      { code: 0 },
+      `a switchover of ${shard} at the first try`,
+    );
+    await bank.progress();
+    t.same([...bank.errors], before, "no client has noticed it");
   }
   await bank.progress();
   await bank.stop();
   await untilResolved(cluster);
 
   const books = await readBooks(cluster);
-  const unknown = [...bank.told.values()].filter((told) => told === "unknown").length;
+  const unknown = [...bank.told.values()].filter(({ told }) => told === "unknown").length;
+  const slowestMs = [...watch.inDoubtMs.values()].reduce((a, b) => Math.max(a, b), 0);
   const logs = cluster.names
     .map((name) => cluster.shard(name))
     .flatMap((shard) => shard.ids.map((id) => shard.log(id, "sidecar")))
@@ -192,7 +156,7 @@ test(`a bank survives ${kills} kills during commits (seed ${seed})`, async (t) =
     `resolvers have committed ${resolved[0]}, and aborted ${resolved[1]}`,
   );
   t.comment(`${bank.committed} committed, ${unknown} unknown; errors ${JSON.stringify([...bank.errors])}`);
-  t.same(mistakesIn(books, bank.told), []);
+  t.same(mistakesIn(books, accounts, bank.told), []);
   t.ok(
     slowestMs < mostInDoubtMs,
     `in doubt for at most ${Math.round(slowestMs)} ms once all shards had leaders`,
@@ -203,8 +167,8 @@ test(`a bank survives ${kills} kills during commits (seed ${seed})`, async (t) =
   const [lost] = books.entries;
   const half = { ...books, entries: books.entries.slice(1) };
   t.match(
-    mistakesIn(half, bank.told),
-    [/differs from its entries/, `transfer ${lost?.transfer} `],
+    mistakesIn(half, accounts, bank.told),
+    [/differs from its entries/, `${lost?.transfer} `],
     "control",
   );
 });
