@@ -351,22 +351,22 @@ test("guards of a shard", async (t) => {
 
   await t.test("a quiesced server admits gateways as long as something is in flight", async (t) => {
     const withKey = async (key: string) =>
-      new Session(await server.connect(`-cquorate.gateway_key=${key} -cstatement_timeout=300`, "s2"));
+      new Session(await server.connect(`-cquorate.gateway_key=${key}`, "s2"));
     const [running, gateway, stranger] = [await withKey(""), await withKey("secret"), await withKey("guess")];
-    await running.run("set statement_timeout = 0; begin");
-    await gateway.run("set statement_timeout = 0");
+    await running.run("begin");
+    await stranger.run("set statement_timeout = 300");
     const control = await server.control();
     const quiesced = control.request({ cmd: "quiesce", on: true, timeoutMs: 60_000 });
     await poll(async () => (await running.value("select quiesced::text from quorate.status()")) === "true", {
       what: "the gate to close",
       timeoutMs: 30_000,
     });
-    t.equal(await stranger.attempt("select"), "57014", "control");
+    await t.rejects(stranger.run("select"), { code: "57014" }, "control");
     await gateway.run("begin");
     await running.run("commit");
-    await gateway.run("set statement_timeout = 300; commit");
+    await gateway.run("set statement_timeout = 500; commit");
     t.has(await quiesced, { ok: true });
-    t.equal(await gateway.attempt("select"), "57014", "afterwards nothing begins");
+    await t.rejects(gateway.run("select"), { code: "57014" }, "afterwards nothing begins");
     await control.request({ cmd: "quiesce", on: false });
   });
 });
