@@ -306,7 +306,12 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   get rests(): boolean {
-    return this.#request === "none" && !this.client.lent && !this.#express.leavesRequest && this.#context.transactions.current === undefined;
+    return (
+      this.#request === "none" &&
+      !this.client.lent &&
+      !this.#express.leavesRequest &&
+      this.#context.transactions.current === undefined
+    );
   }
 
   get idleSinceMs(): number {
