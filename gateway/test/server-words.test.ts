@@ -77,7 +77,8 @@ t.test("a view that writes isn't read twice when its answer is lost", async (t) 
 t.test(
   "a connection that is newer than the first loss is a second server, whatever is lost in between",
   async (t) => {
-    const { login, proxy } = await scene(t, postgres);
+    // Else the gateway's own questions may open a third connection before the first loss.
+    const { login, proxy } = await scene(t, postgres, { pool: { size: 2 } });
     const [client, other] = [await login(), await login()];
     for (const text of ["begin; select 1", "commit"]) {
       await client.query(text);
