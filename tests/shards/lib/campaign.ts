@@ -3,6 +3,8 @@
  *
  *   --statements N   default 1,000,000
  *   --seed N         the first one; default 1. Each has about 400 statements
+ *   --differences N  it stops at so many; default 3
+ *   --shrink N       attempts to make the requests of a difference fewer; default 100
  *   --log FILE       gets a line for each batch, so a run that is stopped isn't lost
  *   --sum FILE…      runs nothing, and adds up such files. Seeds that come twice are refused
  */
@@ -22,6 +24,7 @@ const { values: options, positionals: files } = parseArgs({
     statements: { type: "string", default: "1000000" },
     seed: { type: "string", default: "1" },
     shrink: { type: "string", default: "100" },
+    differences: { type: "string", default: "3" },
     log: { type: "string" },
     sum: { type: "boolean", default: false },
   },
@@ -45,6 +48,7 @@ async function run(): Promise<Batch[]> {
           firstSeed: batches.at(-1)?.nextSeed ?? Number(options.seed),
           statements: Math.min(left, statementsPerBatch),
           shrinkTries: Number(options.shrink),
+          mostDifferences: Number(options.differences),
         });
         const inDoubt = (await shards.prepared()) > 0 ? ["a transaction was left prepared"] : [];
         const differences = [...batch.differences, ...inDoubt];

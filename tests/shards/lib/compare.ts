@@ -201,7 +201,7 @@ export function describeRequest({ style, binary, commands }: Request): string {
     );
     const copied =
       data === undefined ? "" : ` ${JSON.stringify(data.map((bytes) => bytes.toString("latin1")))}`;
-    return `${sql}${shown.length > 0 ? ` [${shown.join(", ")}]` : ""}${copied}`;
+    return `${sql.replaceAll("\n", "\\n")}${shown.length > 0 ? ` [${shown.join(", ")}]` : ""}${copied}`;
   });
   return `${style}${binary && style !== "simple" ? ", binary" : ""}: ${texts.join("; ")}`;
 }

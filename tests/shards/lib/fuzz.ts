@@ -5,13 +5,14 @@ import { randomRequests } from "./random-requests.ts";
 import { newTally, statementsIn, type Tally } from "./tally.ts";
 
 const statementsPerRound = 400;
-const mostDifferences = 3;
 
 export type Rounds = {
   readonly firstSeed: number;
   /** Those that are skipped after an error don't count. */
   readonly statements: number;
   readonly shrinkTries: number;
+  /** Default 3. */
+  readonly mostDifferences?: number;
 };
 
 /** The seeds from `firstSeed` up to, but not including, `nextSeed`. */
@@ -25,7 +26,7 @@ export type Batch = {
 /** Each difference comes with its seed, and with the few requests that are enough to show it. */
 export async function fuzz(
   databases: Databases,
-  { firstSeed, statements, shrinkTries }: Rounds,
+  { firstSeed, statements, shrinkTries, mostDifferences = 3 }: Rounds,
 ): Promise<Batch> {
   const [differences, tally] = [[] as string[], newTally()];
   let seed = firstSeed;

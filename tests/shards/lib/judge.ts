@@ -33,7 +33,7 @@ export const areEqual = (one: Answer, other: Answer): boolean => {
 };
 
 const writesSeveralRows =
-  /^(COPY .* FROM STDIN|INSERT .*\), \(|EXECUTE seat|UPDATE (?!.* WHERE k = [^A])|MERGE)/s;
+  /^(COPY .* FROM STDIN|INSERT .*(\), \(|SELECT)|EXECUTE seat|UPDATE (?!.* WHERE k = [^A])|MERGE)/s;
 
 /** Gives the plain answer as the sharded one may be, and the reason. Undefined: nothing allows them to differ. */
 export function tolerate(

@@ -185,7 +185,11 @@ class CommandMaker {
       () =>
         `DELETE FROM ${this.#one("customers", "orders", "seats", "seats")} WHERE ${this.#where()}${returning()}`,
       () =>
-        `MERGE INTO seats s USING customers c ON s.k = c.k AND s.n = c.n WHEN MATCHED THEN DELETE WHEN NOT MATCHED AND c.n < ${small()} THEN INSERT VALUES (c.k, c.n)`,
+        `MERGE INTO seats s USING customers c ON s.k = c.k AND s.n = c.n WHEN MATCHED AND c.n < ${small()} THEN DELETE`,
+      () =>
+        `MERGE INTO seats s USING (SELECT k, n FROM customers WHERE k = ${key()}) c ON s.k = c.k AND s.n = c.n WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (c.k, c.n)`,
+      () => `INSERT INTO seats VALUES (${key()} + 1, ${small()}), (${this.#random.pick(keys)} * 2, 3)${returning()}`,
+      () => `INSERT INTO seats SELECT id, n + ${small()} FROM ${this.#one("settings", "countries")}`,
       () => `WITH gone AS (DELETE FROM orders WHERE k = ${key()} RETURNING n) SELECT sum(n) FROM gone`,
       () => `SELECT pay(${key()}, (${small()})::int)`,
     ];
@@ -278,7 +282,8 @@ class CommandMaker {
       () => `SELECT everybody() FROM customers WHERE k = ${key()}`,
       () => `UPDATE seats SET k = ${key()} WHERE k = ${key()}`,
       () => `SELECT c.n FROM customers c, settings s WHERE c.k = ${key()}`,
-      () => `INSERT INTO seats VALUES (${this.#random.pick(keys)} + 1, 3)`,
+      () =>
+        `MERGE INTO seats s USING customers c ON s.k = c.k AND s.n = c.n WHEN MATCHED THEN DELETE WHEN NOT MATCHED AND c.n < ${this.#small()} THEN INSERT VALUES (c.k, c.n)`,
       () => this.#one("SELEC 1", "TABLE nowhere", "SELECT nothing FROM customers WHERE k = 1", "/* empty */"),
     ];
   }
