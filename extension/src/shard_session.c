@@ -90,16 +90,52 @@ shard_note_nested_utility(Node *statement, bool is_temporary)
 {
 	if (IsA(statement, VariableSetStmt))
 		note_settings();
-	else if (is_temporary && outlasts_transaction(statement))
+	else if (is_temporary || IsA(statement, DiscardStmt))
 	{
-		shard_require_home("temporary tables and views");
+		if (outlasts_transaction(statement))
+			shard_require_home("temporary tables and views");
 		tell_gateway("temporary");
 	}
-	else if (this_shard.is_home && (is_temporary || IsA(statement, DiscardStmt)))
-		tell_gateway("temporary");
 }
 
-/* What this transaction has set or reset.  (name, value, is_local) */
+/* The value that a SET LOCAL hides, if this transaction has set one that lasts.  Else NULL. */
+static const char *
+hidden_value(struct config_generic *setting)
+{
+	GucStack   *entry = setting->stack;
+	config_var_value *value = NULL;
+
+	for (; entry != NULL && entry->state == GUC_LOCAL; entry = entry->prev)
+		value = &entry->prior;
+	if (entry != NULL && entry->state == GUC_SET_LOCAL)
+		value = &entry->masked;
+	if (entry == NULL || value == NULL)
+		return NULL;
+	switch (setting->vartype)
+	{
+		case PGC_BOOL:
+			return value->val.boolval ? "on" : "off";
+		case PGC_INT:
+			return psprintf("%d", value->val.intval);
+		case PGC_REAL:
+			return psprintf("%g", value->val.realval);
+		case PGC_ENUM:
+			return config_enum_lookup_by_value((struct config_enum *) setting, value->val.enumval);
+		default:
+			return value->val.stringval != NULL ? value->val.stringval : "";
+	}
+}
+
+static void
+add_setting(ReturnSetInfo *result, const char *name, const char *value, bool is_local)
+{
+	Datum		values[3] = {CStringGetTextDatum(name), CStringGetTextDatum(value), BoolGetDatum(is_local)};
+	bool		nulls[3] = {false, false, false};
+
+	tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
+}
+
+/* What this transaction has set or reset: (name, value, is_local).  A value that lasts comes first. */
 Datum
 quorate_sql_transaction_settings(PG_FUNCTION_ARGS)
 {
@@ -112,15 +148,14 @@ quorate_sql_transaction_settings(PG_FUNCTION_ARGS)
 	for (int i = 0; i < n; i++)
 	{
 		struct config_generic *setting = all[i];
-		Datum		values[3];
-		bool		nulls[3] = {false, false, false};
+		const char *hidden;
 
 		if (setting->stack == NULL || setting->context == PGC_INTERNAL || !ConfigOptionIsVisible(setting))
 			continue;
-		values[0] = CStringGetTextDatum(setting->name);
-		values[1] = CStringGetTextDatum(ShowGUCOption(setting, false));
-		values[2] = BoolGetDatum(setting->stack->state != GUC_SET);
-		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
+		hidden = hidden_value(setting);
+		if (hidden != NULL)
+			add_setting(result, setting->name, hidden, false);
+		add_setting(result, setting->name, ShowGUCOption(setting, false), setting->stack->state != GUC_SET);
 	}
 	pfree(all);
 	return (Datum) 0;

@@ -231,6 +231,24 @@ test("guards of a sharded database", async (t) => {
     }
   });
 
+  await t.test("a function's temporary table is never taken for the sharded table of its name", async (t) => {
+    await a.query(`create procedure stage() language plpgsql as 'begin create temp table t (like public.t); end';
+      create function stage_at(k int) returns void language plpgsql as 'begin create temp table t () on commit drop; end';
+      select quorate.shard_function('stage_at(int)', 'k')`);
+    for (const texts of [
+      ["begin", "call stage()", "delete from t", "commit"],
+      ["create temp table other ()", "select 1", "call stage()", "delete from t"],
+    ]) {
+      const c = await client();
+      for (const text of texts) {
+        await c.query(text);
+      }
+      await c.end();
+    }
+    t.equal(await attempt("begin; select stage_at(2); delete from t"), "QR012");
+    t.same(await onEach("select count(*)::int from public.t"), [1, 1]);
+  });
+
   await t.test("signals reach the shard that works", async (t) => {
     for (const [signal, sqlstate] of [
       ["cancel", "57014"],

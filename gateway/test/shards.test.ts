@@ -112,6 +112,14 @@ const scenes: Record<string, readonly Step[]> = {
       "rollback",
     ],
   ],
+  "what only a block of the gateway's own would hide": [
+    [1, ...run("set local app.x = 1"), ...run("set constraints all deferred"), sync()],
+    "select 1; commit; declare c cursor for select from accounts where id = 2",
+    ...["begin; savepoint a; set transaction read only; rollback and chain", add(2), "rollback"],
+    ...[`begin isolation level repeatable read; ${add(2)}; close all; ${add(2)}`, "rollback"],
+    ...["begin read only; create table never ()", "rollback"],
+    ...["begin; savepoint a; set timezone = 'Asia/Tokyo'; execute nothing", "rollback"],
+  ],
   "a failed transaction describes what has no rows": [
     [1, parse("none", add(2)), parse("some", "select 1"), sync()],
     "begin; select 1/0",
@@ -122,6 +130,7 @@ const scenes: Record<string, readonly Step[]> = {
     ...[`begin; ${add(1)}; insert into visits values (2, 7)`, "show app.last", last(1), "savepoint a"],
     ...["insert into visits values (1, 8)", last(2), "rollback to a", last(1), last(2)],
     ...["insert into visits values (2, 2)", "insert into visits values (1, 1)", "commit", last(1), last(2)],
+    ...["begin; insert into visits values (2, 2); insert into visits values (1, 3), (1, 9)", "commit", last(2)],
   ],
   "PREPARE and EXECUTE": [
     "prepare get (int) as select id, mood from accounts where id = $1",
@@ -160,6 +169,9 @@ const scenes: Record<string, readonly Step[]> = {
     ],
   ],
   roles: [
+    ...["begin; select choose('b'); savepoint s; select balance_of(2); rollback to s", tenant, "rollback"],
+    ...["set app.tenant = 'a'", "begin; set local app.tenant = 'b'; select choose('a')", tenant, "rollback"],
+    ...["begin; set local role clerk; do 'begin reset role; reset app.tenant; end'", tenant, "rollback"],
     ...[
       "begin",
       "select choose('a')",

@@ -91,6 +91,16 @@ const warn = ({ client }: Context, code: string, text: string): void =>
 export const needsBlock = (what: string) =>
   failure({ code: "25P01", message: `${what} can only be used in transaction blocks` });
 
+/** As the first of a request it may go to a shard in a block of the gateway's own, where it gets no warning. */
+export function warnWithoutBlock(context: Context, node: Node): void {
+  const { is_local: local, name = "" } = as(node, "VariableSetStmt") ?? {};
+  const ofSet = name === "TRANSACTION" ? "SET TRANSACTION" : local === true ? "SET LOCAL" : undefined;
+  const what = kindOf(node) === "ConstraintsSetStmt" ? "SET CONSTRAINTS" : ofSet;
+  if (what !== undefined) {
+    warn(context, "25P01", needsBlock(what).message);
+  }
+}
+
 /** Gives the tag. */
 async function runControl(context: Context, control: TransactionStmt, sql: string): Promise<string> {
   const { transactions } = context;
@@ -153,7 +163,7 @@ async function finish(context: Context, verb: "COMMIT" | "ROLLBACK", chain: bool
     warn(context, "25P01", "there is no transaction in progress");
   }
   const commits = verb === "COMMIT" && transaction?.phase !== "failed";
-  const modes = chain ? transaction?.modesToChain : undefined;
+  const modes = chain ? transaction?.modesToChain(commits) : undefined;
   await (commits ? commit(context) : transactions.end());
   if (chain) {
     await transactions.begin(modes);
@@ -318,7 +328,13 @@ async function runCursor(reply: Reply, name: string | undefined): Promise<End> {
   const { context } = reply;
   const { legs, portals, transactions } = context;
   if (name === undefined) {
-    const end = await runOnEach(reply, [...holders(context), transactions.atHand]);
+    const transaction = transactions.current;
+    let end: End;
+    // It reads no rows, so it is no work that would need a snapshot or a commit.
+    for (const shard of new Set([...holders(context), transactions.atHand])) {
+      const leg = await (transaction ? transactions.join(transaction, shard) : transactions.outside(shard));
+      end = await reply.run(leg, reply.request(false));
+    }
     portals.clear();
     return end;
   }

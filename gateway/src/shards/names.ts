@@ -170,7 +170,15 @@ export class Names {
     if (typeof known !== "object" || (known.transaction ?? transaction) !== transaction) {
       const leg = await transactions.visit(legs.home);
       const names = new Set((await leg.ask(temporarySql)).map(([name]) => name ?? ""));
-      known = { names, transaction: transaction?.members.has(leg) === true ? transaction : undefined };
+      // Such a name is then sent home, and fails there. Else it would mean the real table on the other shards.
+      const away = transaction?.marks.has("temporary away") === true ? transaction.workers : [];
+      for (const each of away) {
+        for (const [name] of await each.ask(temporarySql)) {
+          names.add(name ?? "");
+        }
+      }
+      const isOwn = away.length > 0 || transaction?.members.has(leg) === true;
+      known = { names, transaction: isOwn ? transaction : undefined };
       this.#temporary = names.size === 0 && !pinned && known.transaction === undefined ? undefined : known;
     }
     if (known.names.size === 0) {

@@ -12,7 +12,7 @@ import {
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node } from "libpg-query";
-import { endsTransaction, isCommand, needsBlock, runCommand, runSetConfig } from "./commands.ts";
+import { endsTransaction, isCommand, needsBlock, runCommand, runSetConfig, warnWithoutBlock } from "./commands.ts";
 import { commit } from "./commit.ts";
 import { runComputed } from "./computed.ts";
 import type { Binding, Context, End, Work } from "./context.ts";
@@ -99,6 +99,9 @@ async function attempt(reply: Reply): Promise<End> {
   if (isCommand(node)) {
     if (!executes) {
       return keep(reply, binding);
+    }
+    if (binding !== undefined && !work.last && transactions.current === undefined) {
+      warnWithoutBlock(context, node);
     }
     const standsAlone = as(node, "TransactionStmt") ?? (binding && as(node, "DiscardStmt"));
     await (standsAlone === undefined && beginUnlessLast(reply));
@@ -187,7 +190,7 @@ function refuseWithoutBlock(reply: Reply, node: Node): void {
 
 /** Statements of one request are one transaction. */
 async function beginUnlessLast({ context: { transactions }, work }: Reply): Promise<void> {
-  if (transactions.current === undefined && !work.last) {
+  if (transactions.current === undefined && (!work.last || work.amongOthers === true)) {
     await transactions.begin();
   }
 }

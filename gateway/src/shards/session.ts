@@ -340,6 +340,9 @@ export class ShardedSession implements LinkOwner, LegOwner {
     const { names, transactions } = this.#context;
     if (touched === "temporary") {
       names.temporaryMayChange();
+      if (leg.shard !== this.home) {
+        transactions.current?.marks.add("temporary away");
+      }
     } else {
       transactions.current?.setsInCode(leg);
     }

@@ -38,6 +38,10 @@ export type Routed = {
  */
 const referenceLock = query("SELECT pg_catalog.pg_advisory_xact_lock(1903521650, 1)");
 
+/** In a read-only transaction the definition itself is to fail. */
+const leaseSql =
+  "SELECT CASE WHEN pg_catalog.current_setting('transaction_read_only')::pg_catalog.bool THEN 0 ELSE quorate.lease_oids() END";
+
 const unheard = (): void => {};
 
 export async function runEach(
@@ -96,7 +100,10 @@ export async function draw({ context }: Reply, sql: string, { scope, guards }: R
   const { transactions, texts, legs } = context;
   const [statement] = (await texts.statementsOf(sql)) ?? [];
   if (statement !== undefined && !planned(statement, scope).runsCode) {
-    return (await transactions.visit(legs.home)).ask(sql);
+    return (await transactions.visit(legs.home)).ask(sql).catch((error: unknown) => {
+      const isReadOnly = error instanceof Failure && error.code === "25006";
+      throw isReadOnly ? error.with({ M: "cannot execute INSERT in a read-only transaction" }) : error;
+    });
   }
   await transactions.ensure();
   return (await transactions.enter(legs.home, guards)).ask(sql);
@@ -141,9 +148,7 @@ export async function runEverywhere(
     !/^(Lock|Truncate|Vacuum|Reindex|Cluster|CheckPoint)/.test(kindOf(statement.node));
   // Each server connection remembers the ids of types that it has rolled back. A lease is above all of them.
   if (defines) {
-    const [[oid] = []] = await (await transactions.enter(legs.home, guards, true)).ask(
-      "SELECT quorate.lease_oids()",
-    );
+    const [[oid] = []] = await (await transactions.enter(legs.home, guards, true)).ask(leaseSql);
     guards = { ...guards, "quorate.next_oid": oid ?? "" };
   }
   // With a salt for each shard, the keys of a login at home wouldn't fit the others.

@@ -30,6 +30,8 @@ export type Mark =
   | "notifies"
   /** A function or trigger has changed settings. */
   | "sets"
+  /** A function has made a temporary table away from home, which ends with the transaction. */
+  | "temporary away"
   /** The log lacks entries. */
   | "overflows";
 
@@ -143,9 +145,10 @@ export class Transaction {
     );
   }
 
-  /** For AND CHAIN. An error has taken back what was set since the last savepoint, or since the start. */
-  get modesToChain(): Entry[] {
-    const kept = this.#phase === "failed" ? this.savepointAt() : this.#log.length;
+  /** For AND CHAIN. A rollback takes back what was set in savepoints. An error outside of them takes back all. */
+  modesToChain(commits: boolean): Entry[] {
+    const first = commits ? -1 : this.#log.findIndex(({ kind }) => kind === "savepoint");
+    const kept = first >= 0 || this.#phase === "failed" ? first : this.#log.length;
     const modes = this.#log.flatMap((each, index) =>
       each.kind === "mode" && (index < kept || each.inherited) ? [{ ...each, inherited: true } as const] : [],
     );

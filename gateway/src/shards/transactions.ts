@@ -2,7 +2,7 @@
 import { randomBytes } from "node:crypto";
 import type { ShardName } from "@quorate/sharding";
 import { be, txIdle, txOpen } from "@quorate/wire/codec.ts";
-import { literal } from "../session/settings.ts";
+import { literal, quoteName } from "../session/settings.ts";
 import type { Leg } from "./leg.ts";
 import { type Guards, isGuard, type Legs } from "./legs.ts";
 import { failure, unsupported } from "./messages.ts";
@@ -259,7 +259,7 @@ export class Transactions {
     return transaction.workers.every(({ status }) => status === txOpen);
   }
 
-  /** A statement has failed. Locks are given up at once, unless a savepoint may bring the transaction back. */
+  /** A statement has failed. As in PostgreSQL, locks and settings since the last savepoint are given up at once. */
   async fail(): Promise<void> {
     const transaction = this.#current;
     if (transaction?.explicit !== true) {
@@ -267,9 +267,14 @@ export class Transactions {
       return;
     }
     transaction.to("failed");
-    if (transaction.savepointAt() < 0) {
+    const savepoint = transaction.log[transaction.savepointAt()];
+    if (savepoint?.kind !== "savepoint") {
       await this.#leave(transaction, () => true);
+      return;
     }
+    // A leg that fails here says so again when the client rolls back.
+    const sound = [...transaction.members.keys()].filter(({ status }) => status === txOpen);
+    await Promise.allSettled(sound.map((leg) => leg.ask(`ROLLBACK TO ${quoteName(savepoint.name)}`, true)));
   }
 
   /** What hasn't been committed is rolled back. */

@@ -16,7 +16,9 @@ import { type Batch, fuzz } from "./fuzz.ts";
 import { startRawShards } from "./raw-shards.ts";
 import { add, describeTally, newTally, statementsIn } from "./tally.ts";
 
-const statementsPerBatch = 20_000;
+const statementsPerBatch = 2_500;
+/** A table can't have more than 1,600 columns, dropped ones included. */
+const batchesPerSchema = 100;
 
 const { values: options, positionals: files } = parseArgs({
   allowPositionals: true,
@@ -42,13 +44,17 @@ async function run(): Promise<Batch[]> {
         sharded: shards.config,
         plain: { host: server.socket, port: server.port, user: "postgres" },
       };
-      for (let left = Number(options.statements); left > 0; ) {
-        forgetDefinitions(databases);
+      let [left, mostDifferences] = [Number(options.statements), Number(options.differences)];
+      while (left > 0 && mostDifferences > 0) {
+        if (batches.length % batchesPerSchema === 0) {
+          forgetDefinitions(databases);
+        }
         const batch = await fuzz(databases, {
           firstSeed: batches.at(-1)?.nextSeed ?? Number(options.seed),
           statements: Math.min(left, statementsPerBatch),
           shrinkTries: Number(options.shrink),
-          mostDifferences: Number(options.differences),
+          mostDifferences,
+          found: print,
         });
         const inDoubt = (await shards.prepared()) > 0 ? ["a transaction was left prepared"] : [];
         const differences = [...batch.differences, ...inDoubt];
@@ -56,13 +62,9 @@ async function run(): Promise<Batch[]> {
         if (options.log !== undefined) {
           appendFileSync(options.log, `${JSON.stringify(batches.at(-1))}\n`);
         }
-        print(
-          [
-            `seeds ${batch.firstSeed} to ${batch.nextSeed - 1}: ${differences.length} differences`,
-            ...differences,
-          ].join("\n"),
-        );
-        left = differences.length > 0 ? 0 : left - statementsIn(batch.tally);
+        print(`seeds ${batch.firstSeed} to ${batch.nextSeed - 1}: ${[`${differences.length} differences`, ...inDoubt].join(", ")}`);
+        left -= statementsIn(batch.tally);
+        mostDifferences -= differences.length;
       }
     } finally {
       await shards.stop();

@@ -13,6 +13,7 @@ export type Rounds = {
   readonly shrinkTries: number;
   /** Default 3. */
   readonly mostDifferences?: number;
+  readonly found?: (difference: string) => void;
 };
 
 /** The seeds from `firstSeed` up to, but not including, `nextSeed`. */
@@ -26,7 +27,7 @@ export type Batch = {
 /** Each difference comes with its seed, and with the few requests that are enough to show it. */
 export async function fuzz(
   databases: Databases,
-  { firstSeed, statements, shrinkTries, mostDifferences = 3 }: Rounds,
+  { firstSeed, statements, shrinkTries, mostDifferences = 3, found }: Rounds,
 ): Promise<Batch> {
   const [differences, tally] = [[] as string[], newTally()];
   let seed = firstSeed;
@@ -47,6 +48,7 @@ export async function fuzz(
         `  plain:   ${JSON.stringify(plain)}`,
       ];
       differences.push(lines.join("\n"));
+      found?.(lines.join("\n"));
     }
   }
   return { firstSeed, nextSeed: seed, differences, tally };

@@ -5,11 +5,21 @@
 import type { Answer } from "./bare-session.ts";
 import type { Command, Request } from "./random-requests.ts";
 
-/** What is known of a statement that has failed. `oneSnapshot`: its transaction may be REPEATABLE READ or SERIALIZABLE. */
-export type Failed = { readonly command: Command | undefined; readonly oneSnapshot: boolean };
+/** What is known of a statement that has failed. */
+export type Failed = {
+  readonly command: Command | undefined;
+  /** Its transaction may be REPEATABLE READ or SERIALIZABLE. */
+  readonly oneSnapshot: boolean;
+  /** "customers" may mean other.customers, which is at home. */
+  readonly otherPath: boolean;
+};
 
 /** The documented limits that ordinary statements meet, by their messages. */
 const limits: readonly (readonly [RegExp, (failed: Failed) => boolean])[] = [
+  [
+    /^(customers is on another shard|this statement needs rows of (orders|seats) from several)/,
+    ({ command, otherPath }) => otherPath && /customers/.test(command?.sql ?? "") && /orders|seats/.test(command?.sql ?? ""),
+  ],
   [/^a REPEATABLE READ or SERIALIZABLE transaction on several shards/, ({ oneSnapshot }) => oneSnapshot],
   [
     /^a function's cursor in a transaction on several shards/,

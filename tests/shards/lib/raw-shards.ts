@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { createLogger } from "@quorate/common";
 import { parseConfig, startGateway } from "@quorate/gateway";
-import { type Cluster, makeCluster } from "@quorate/lab/servers/cluster.ts";
+import { binDirectory, type Cluster, makeCluster } from "@quorate/lab/servers/cluster.ts";
 import type pg from "pg";
 
 export type RawShards = {
@@ -52,7 +52,8 @@ async function handOutBlocks([home, ...others]: readonly pg.Client[]): Promise<v
 
 export async function startRawShards(count: number): Promise<RawShards> {
   const names = Array.from({ length: count }, (_, at) => `s${at + 1}`);
-  const clusters = await Promise.all(names.map(() => makeCluster({ nodes: 1, settings })));
+  const bin = await binDirectory();
+  const clusters = await Promise.all(names.map(() => makeCluster({ nodes: 1, settings, bin })));
   const admins = await Promise.all(clusters.map(startServer));
   const onEach = (text: string) =>
     Promise.all(admins.map(async (admin) => (await admin.query(text)).rows[0].value));
