@@ -118,6 +118,7 @@ const scenes: Record<string, readonly Step[]> = {
     ...["begin; savepoint a; set transaction read only; rollback and chain", add(2), "rollback"],
     ...[`begin isolation level repeatable read; ${add(2)}; close all; ${add(2)}`, "rollback"],
     ...["begin read only; create table never ()", "rollback"],
+    ...["begin; prepare early as select 1; set transaction isolation level serializable", "rollback"],
     ...["begin; savepoint a; set timezone = 'Asia/Tokyo'; execute nothing", "rollback"],
   ],
   "a failed transaction describes what has no rows": [
@@ -130,7 +131,11 @@ const scenes: Record<string, readonly Step[]> = {
     ...[`begin; ${add(1)}; insert into visits values (2, 7)`, "show app.last", last(1), "savepoint a"],
     ...["insert into visits values (1, 8)", last(2), "rollback to a", last(1), last(2)],
     ...["insert into visits values (2, 2)", "insert into visits values (1, 1)", "commit", last(1), last(2)],
-    ...["begin; insert into visits values (2, 2); insert into visits values (1, 3), (1, 9)", "commit", last(2)],
+    ...[
+      "begin; insert into visits values (2, 2); insert into visits values (1, 3), (1, 9)",
+      "commit",
+      last(2),
+    ],
   ],
   "PREPARE and EXECUTE": [
     "prepare get (int) as select id, mood from accounts where id = $1",

@@ -60,6 +60,7 @@ export async function runCommand(reply: Reply): Promise<End> {
     case "DiscardStmt":
       return runDiscard(reply, as(node, "DiscardStmt")?.target === "DISCARD_ALL");
     case "DeallocateStmt":
+      context.transactions.noteQuery();
       reply.opens();
       return deallocate(context, as(node, "DeallocateStmt")?.name);
     case "LoadStmt":
@@ -92,12 +93,14 @@ export const needsBlock = (what: string) =>
   failure({ code: "25P01", message: `${what} can only be used in transaction blocks` });
 
 /** As the first of a request it may go to a shard in a block of the gateway's own, where it gets no warning. */
-export function warnWithoutBlock(context: Context, node: Node): void {
+export function warnWithoutBlock(reply: Reply): void {
+  const { node } = reply.work.statement;
   const { is_local: local, name = "" } = as(node, "VariableSetStmt") ?? {};
   const ofSet = name === "TRANSACTION" ? "SET TRANSACTION" : local === true ? "SET LOCAL" : undefined;
   const what = kindOf(node) === "ConstraintsSetStmt" ? "SET CONSTRAINTS" : ofSet;
   if (what !== undefined) {
-    warn(context, "25P01", needsBlock(what).message);
+    reply.opens();
+    warn(reply.context, "25P01", needsBlock(what).message);
   }
 }
 
@@ -134,6 +137,13 @@ async function runControl(context: Context, control: TransactionStmt, sql: strin
   }
 }
 
+/** The isolation level can't change after a query. A shard says so if it has had one. */
+async function beforeModes(context: Context): Promise<void> {
+  if (context.transactions.current?.hasQueried === true) {
+    await (await atHand(context)).ask("SELECT");
+  }
+}
+
 async function beginAgain(
   context: Context,
   transaction: Transaction,
@@ -143,7 +153,8 @@ async function beginAgain(
   if (transaction.explicit) {
     warn(context, "25001", "there is already a transaction in progress");
   }
-  if (hasModes && transaction.members.size > 0) {
+  if (hasModes && (transaction.members.size > 0 || transaction.hasQueried)) {
+    await beforeModes(context);
     await onMembers(context, transaction, sql);
   }
   if (!transaction.explicit) {
@@ -225,6 +236,7 @@ async function runSet(
   }
   noteSet(reply.context, name, local);
   const isMode = /^transaction($|_(isolation|read_only|deferrable)$)/.test(name ?? "");
+  await (isMode && beforeModes(reply.context));
   const end = await runOnMembers(reply, isMode ? "mode" : "set");
   if (kind === "VAR_RESET_ALL") {
     names.aimAt(undefined, false);

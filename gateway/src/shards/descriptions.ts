@@ -71,6 +71,7 @@ export async function describeAny(context: Context, prepared: Prepared, fresh = 
     return { types, rows: inner?.described.rows ?? noData };
   }
   if (statement !== undefined && isQuery(statement)) {
+    transactions.noteQuery();
     return describeQuery(context, prepared, planned(statement, await names.scope(true)), fresh);
   }
   const [show, fetch] = [as(statement?.node, "VariableShowStmt"), as(statement?.node, "FetchStmt")];

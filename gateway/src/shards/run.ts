@@ -12,7 +12,14 @@ import {
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node } from "libpg-query";
-import { endsTransaction, isCommand, needsBlock, runCommand, runSetConfig, warnWithoutBlock } from "./commands.ts";
+import {
+  endsTransaction,
+  isCommand,
+  needsBlock,
+  runCommand,
+  runSetConfig,
+  warnWithoutBlock,
+} from "./commands.ts";
 import { commit } from "./commit.ts";
 import { runComputed } from "./computed.ts";
 import type { Binding, Context, End, Work } from "./context.ts";
@@ -101,7 +108,7 @@ async function attempt(reply: Reply): Promise<End> {
       return keep(reply, binding);
     }
     if (binding !== undefined && !work.last && transactions.current === undefined) {
-      warnWithoutBlock(context, node);
+      warnWithoutBlock(reply);
     }
     const standsAlone = as(node, "TransactionStmt") ?? (binding && as(node, "DiscardStmt"));
     await (standsAlone === undefined && beginUnlessLast(reply));

@@ -45,6 +45,8 @@ export class Transaction {
   /** The members that the present statement has worked on, and whether they had worked before it. */
   readonly touched = new Map<Leg, boolean>();
   readonly marks = new Set<Mark>();
+  /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
+  hasQueried = false;
   #log: Entry[];
   #explicit: boolean;
   #phase: "open" | "failed" | "ending" = "open";

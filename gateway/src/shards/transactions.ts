@@ -72,6 +72,12 @@ export class Transactions {
     this.#current = undefined;
   }
 
+  noteQuery(): void {
+    if (this.#current !== undefined) {
+      this.#current.hasQueried = true;
+    }
+  }
+
   /** The open one, or a new implicit one. */
   async ensure(): Promise<Transaction> {
     return this.#current ?? this.begin();

@@ -62,7 +62,9 @@ async function run(): Promise<Batch[]> {
         if (options.log !== undefined) {
           appendFileSync(options.log, `${JSON.stringify(batches.at(-1))}\n`);
         }
-        print(`seeds ${batch.firstSeed} to ${batch.nextSeed - 1}: ${[`${differences.length} differences`, ...inDoubt].join(", ")}`);
+        print(
+          `seeds ${batch.firstSeed} to ${batch.nextSeed - 1}: ${[`${differences.length} differences`, ...inDoubt].join(", ")}`,
+        );
         left -= statementsIn(batch.tally);
         mostDifferences -= differences.length;
       }

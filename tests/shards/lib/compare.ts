@@ -63,7 +63,11 @@ class Pair {
     const command = request.commands[sharded.results.length];
     this.#oneSnapshot ||= request.commands.some(({ sql }) => sql.includes("ISOLATION LEVEL"));
     this.#otherPath ||= request.commands.some(({ sql }) => sql.includes("search_path = other"));
-    const refused = isRefusal(sharded, { command, oneSnapshot: this.#oneSnapshot, otherPath: this.#otherPath });
+    const refused = isRefusal(sharded, {
+      command,
+      oneSnapshot: this.#oneSnapshot,
+      otherPath: this.#otherPath,
+    });
     const plain = refused ? await this.#follow(request, sharded) : await act();
     this.#status = plain.status;
     this.#oneSnapshot &&= plain.status !== "I";

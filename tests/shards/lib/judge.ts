@@ -18,7 +18,8 @@ export type Failed = {
 const limits: readonly (readonly [RegExp, (failed: Failed) => boolean])[] = [
   [
     /^(customers is on another shard|this statement needs rows of (orders|seats) from several)/,
-    ({ command, otherPath }) => otherPath && /customers/.test(command?.sql ?? "") && /orders|seats/.test(command?.sql ?? ""),
+    ({ command, otherPath }) =>
+      otherPath && /customers/.test(command?.sql ?? "") && /orders|seats/.test(command?.sql ?? ""),
   ],
   [/^a REPEATABLE READ or SERIALIZABLE transaction on several shards/, ({ oneSnapshot }) => oneSnapshot],
   [

@@ -188,7 +188,8 @@ class CommandMaker {
         `MERGE INTO seats s USING customers c ON s.k = c.k AND s.n = c.n WHEN MATCHED AND c.n < ${small()} THEN DELETE`,
       () =>
         `MERGE INTO seats s USING (SELECT k, n FROM customers WHERE k = ${key()}) c ON s.k = c.k AND s.n = c.n WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (c.k, c.n)`,
-      () => `INSERT INTO seats VALUES (${key()} + 1, ${small()}), (${this.#random.pick(keys)} * 2, 3)${returning()}`,
+      () =>
+        `INSERT INTO seats VALUES (${key()} + 1, ${small()}), (${this.#random.pick(keys)} * 2, 3)${returning()}`,
       () => `INSERT INTO seats SELECT id, n + ${small()} FROM ${this.#one("settings", "countries")}`,
       () => `WITH gone AS (DELETE FROM orders WHERE k = ${key()} RETURNING n) SELECT sum(n) FROM gone`,
       () => `SELECT pay(${key()}, (${small()})::int)`,
