@@ -1,6 +1,5 @@
 /** All shards are restored to one moment, at which transactions were half done. */
 import { poll } from "@quorate/common";
-import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { test } from "tap";
 import { connect, createMarks, shardsWithMark, stepsOf, untilResolved } from "./lib/by-hand.ts";
@@ -8,11 +7,9 @@ import { connect, createMarks, shardsWithMark, stepsOf, untilResolved } from "./
 test("a backup of all shards", async (t) => {
   const cluster = await ShardedCluster.start(t, { backup: true });
   await createMarks(cluster);
-  const orders = "create table orders (key int, id serial); select quorate.shard_table('orders', 'key')";
-  const order = (url: string) =>
-    withClient(url, (client) => client.query("insert into orders values (1), (2)"));
-  await withClient(cluster.url, (client) => client.query(orders));
-  await order(cluster.url);
+  const order = "insert into orders values (1), (2)";
+  await cluster.sql("create table orders (key int, id serial); select quorate.shard_table('orders', 'key')");
+  await cluster.sql(order);
   const copy = await ShardedCluster.prepare(t);
   const place = ["--into", copy.dir, "--base-port", String(copy.basePort)];
   t.match(await cluster.try("restore", "--to-time", "2030-01-01 00:00", ...place), {
@@ -65,7 +62,7 @@ test("a backup of all shards", async (t) => {
     [],
     ["s1", "s2"],
   ]);
-  await order(copy.url);
+  await copy.sql(order);
   const ids = (
     await Promise.all(copy.names.map((shard) => copy.query(shard, "select id from orders")))
   ).flat();

@@ -17,6 +17,9 @@ export type ShardedClusterOptions = {
   readonly backup?: boolean;
 };
 
+/** Many processes have just started, and a first login may take seconds on a busy machine. */
+const patiently = { connectionTimeoutMillis: 60_000 };
+
 export class ShardedCluster {
   readonly dir: string;
   readonly names: readonly string[];
@@ -82,11 +85,16 @@ export class ShardedCluster {
     return gatewayUrl(openCluster(this.dir)) ?? "";
   }
 
+  /** Through the gateway. */
+  async sql(text: string): Promise<void> {
+    await withClient({ connectionString: this.url, ...patiently }, (client) => client.query(text));
+  }
+
   /** As the superuser, on that shard's leader, even while that hands over. */
   async query<Row = Record<string, unknown>>(name: string, sql: string, database = "app"): Promise<Row[]> {
     const shard = this.shard(name);
     const results = await withClient(
-      { ...shard.superuser(await shard.leader(), database), options: "-c quorate.control=on" },
+      { ...shard.superuser(await shard.leader(), database), options: "-c quorate.control=on", ...patiently },
       (client) => client.query(sql),
     );
     return [results].flat().at(-1)?.rows ?? [];

@@ -1,6 +1,5 @@
 /** The books of a bank over shards, and what can be wrong with them (S3). */
 import { codeOf } from "@quorate/common";
-import { withClient } from "@quorate/lab/checkers/contents.ts";
 import type { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 
 const opening = 1_000;
@@ -14,16 +13,14 @@ export type Told = "committed" | "failed" | "unknown";
 export type Known = { readonly told: Told; readonly parts: number };
 
 export async function openBooks(cluster: ShardedCluster, accounts: number): Promise<void> {
-  await withClient(cluster.url, async (client) => {
-    for (const sql of [
-      "create table accounts (id int primary key, balance int not null)",
-      "create table entries (account int not null references accounts, id bigserial, transfer text, amount int, primary key (account, id))",
-      "select quorate.shard_table('accounts', 'id'), quorate.shard_table('entries', 'account')",
-      `insert into accounts values ${Array.from({ length: accounts }, (_, at) => `(${at + 1}, ${opening})`)}`,
-    ]) {
-      await client.query(sql);
-    }
-  });
+  for (const sql of [
+    "create table accounts (id int primary key, balance int not null)",
+    "create table entries (account int not null references accounts, id bigserial, transfer text, amount int, primary key (account, id))",
+    "select quorate.shard_table('accounts', 'id'), quorate.shard_table('entries', 'account')",
+    `insert into accounts values ${Array.from({ length: accounts }, (_, at) => `(${at + 1}, ${opening})`)}`,
+  ]) {
+    await cluster.sql(sql);
+  }
 }
 
 export async function readBooks(cluster: ShardedCluster): Promise<Books> {
