@@ -21,7 +21,9 @@ test("a backup of all shards", async (t) => {
 
   // As long as a session locks their view, the resolver of s2 doesn't see its prepared transactions.
   const blind = await connect(cluster, "s2", "postgres");
-  await blind.query("begin; lock pg_prepared_xacts");
+  await blind.query(
+    "set allow_system_table_mods = on; begin; alter view pg_prepared_xacts set (security_barrier)",
+  );
   const [decided, undecided, deciding] = await Promise.all(
     [1, 2, 3].map((id) => stepsOf(cluster, "s2", "s1", id)),
   );
