@@ -42,6 +42,7 @@ function resolverOf(
   const questions: string[] = [];
   const errors: string[] = [];
   let nowMs = 0;
+  const clock = { queryMs: 0 };
   const prepared = [...before, name, "quorate:of somebody else"];
   const ages = new Map<string, number>();
   const { sql, changes } = fakeSql(() =>
@@ -49,7 +50,10 @@ function resolverOf(
   );
   const resolver = new Resolver({
     self: { shard: "s2", identifier },
-    sql,
+    sql: (...query) => {
+      nowMs += clock.queryMs;
+      return sql(...query);
+    },
     shards: fakeShards(["s1"], ({ question, name: asked }: ShardRequest<"outcome">) => {
       questions.push(question);
       return { outcome: outcomeOf(question, asked) };
@@ -63,7 +67,7 @@ function resolverOf(
     await resolver.look(urgent);
     await turn();
   };
-  return { resolver, questions, changes, errors, lookAt, prepared, ages };
+  return { resolver, questions, changes, errors, lookAt, prepared, ages, clock };
 }
 
 test("only age aborts: a new leader, or one that hands over, only asks", async (t) => {
@@ -87,6 +91,13 @@ test("the 2 s count from the PREPARE, however late a look finds it", async (t) =
   t.same([questions, resolver.nextDueInMs], [[], 300]);
   await lookAt(2_100);
   t.same([questions, resolver.nextDueInMs], [["settle"], Infinity]);
+});
+
+test("a first look that is slow gives no gateway more time", async (t) => {
+  const { resolver, questions, lookAt, clock } = resolverOf("222", () => "undecided");
+  clock.queryMs = 1_500;
+  await lookAt(0, true);
+  t.same([questions, resolver.nextDueInMs], [["ask"], 500]);
 });
 
 test("a decision is followed at the second look", async (t) => {

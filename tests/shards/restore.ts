@@ -1,15 +1,24 @@
 /** All shards are restored to one moment, at which transactions were half done. */
-import { poll } from "@quorate/common";
+import { codeOf, poll } from "@quorate/common";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { test } from "tap";
 import { connect, createMarks, shardsWithMark, stepsOf, untilResolved } from "./lib/by-hand.ts";
 
+/** A shard that has just started may not have its first block of values in time. */
+function orderIn(cluster: ShardedCluster): Promise<boolean> {
+  const order = () =>
+    cluster.sql("insert into orders values (1), (2)").then(
+      () => true,
+      (error: unknown) => (codeOf(error) === "QR013" ? false : Promise.reject(error)),
+    );
+  return poll(order, { what: "a block of values", timeoutMs: 60_000 });
+}
+
 test("a backup of all shards", async (t) => {
   const cluster = await ShardedCluster.start(t, { backup: true });
   await createMarks(cluster);
-  const order = "insert into orders values (1), (2)";
   await cluster.sql("create table orders (key int, id serial); select quorate.shard_table('orders', 'key')");
-  await cluster.sql(order);
+  await orderIn(cluster);
   const copy = await ShardedCluster.prepare(t);
   const place = ["--into", copy.dir, "--base-port", String(copy.basePort)];
   t.match(await cluster.try("restore", "--to-time", "2030-01-01 00:00", ...place), {
@@ -64,7 +73,7 @@ test("a backup of all shards", async (t) => {
     [],
     ["s1", "s2"],
   ]);
-  await copy.sql(order);
+  await orderIn(copy);
   const ids = (
     await Promise.all(copy.names.map((shard) => copy.query(shard, "select id from orders")))
   ).flat();

@@ -91,9 +91,9 @@ export class Resolver {
   }
 
   async #look(urgent: boolean): Promise<void> {
+    this.#firstLookMs ??= this.#parts.nowMs(); // a new leader's first connection may take seconds
     const rows = await this.#parts.sql<Prepared>("postgres", preparedSql);
     const nowMs = this.#parts.nowMs();
-    this.#firstLookMs ??= nowMs;
     const before = this.#cases;
     this.#cases = new Map();
     for (const row of rows) {
