@@ -43,6 +43,8 @@ const tenant = "select current_setting('app.tenant'), current_user from accounts
 
 const last = (id: number) => `select current_setting('app.last') from accounts where id = ${id}`;
 
+const cursor = (id: number) => `declare c cursor for select from accounts where id = ${id}`;
+
 const scenes: Record<string, readonly Step[]> = {
   "one shard, and rows for several": [
     "insert into accounts values (1, 10, 'glad'), (2, 20, 'sad'), (3, 30, null), (4, 40, null) returning id, mood",
@@ -201,6 +203,8 @@ const scenes: Record<string, readonly Step[]> = {
     ],
   ],
   "temporary tables and cursors": [
+    [1, ...run("vacuum accounts"), ...run(cursor(2)), sync()],
+    ...[`begin; savepoint a; ${cursor(2)}; rollback to a; ${cursor(1)}; ${cursor(2)}`, "rollback"],
     ...[
       "create temp table accounts (id int)",
       "insert into accounts values (2)",

@@ -22,7 +22,7 @@ import {
 } from "./commands.ts";
 import { commit } from "./commit.ts";
 import { runComputed } from "./computed.ts";
-import type { Binding, Context, End, Work } from "./context.ts";
+import { type Binding, type Context, type End, portalOf, type Work } from "./context.ts";
 import { copyIn, copyLines, copyOut } from "./copy.ts";
 import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
 import { copyFilled } from "./filled-copy.ts";
@@ -166,7 +166,10 @@ async function attempt(reply: Reply): Promise<End> {
     return finished(reply, commandComplete("EXPLAIN"));
   }
   await (!(way.kind === "steps" && binding !== undefined) && beginUnlessLast(reply));
-  return finished(reply, await runWide(reply, way, routed));
+  const end = await runWide(reply, way, routed);
+  // PostgreSQL has begun another transaction by then, which lasts until Sync.
+  await (way.kind === "steps" && !/^(Createdb|Dropdb)Stmt$/.test(kindOf(node)) && beginUnlessLast(reply));
+  return finished(reply, end);
 }
 
 async function attemptExecute(reply: Reply): Promise<End> {
@@ -251,6 +254,10 @@ async function runOne(reply: Reply, shard: ShardName, { guards }: Routed): Promi
   const { context, work } = reply;
   const { transactions, names, legs, portals } = context;
   const { node, text } = work.statement;
+  const cursor = as(node, "DeclareCursorStmt");
+  for (const name of [work.binding?.portal, cursor?.portalname && cursorName(cursor.portalname)]) {
+    await (name && refuseIfOpen(context, name, shard));
+  }
   const leg = await transactions.enter(shard, guards);
   const transaction = transactions.current;
   if (shard === legs.home) {
@@ -264,7 +271,6 @@ async function runOne(reply: Reply, shard: ShardName, { guards }: Routed): Promi
     }
   }
   const end = await reply.run(leg, reply.request(true));
-  const cursor = as(node, "DeclareCursorStmt");
   if (cursor !== undefined) {
     const holds = ((cursor.options ?? 0) & withHold) !== 0;
     portals.set(cursorName(cursor.portalname), {
@@ -277,6 +283,19 @@ async function runOne(reply: Reply, shard: ShardName, { guards }: Routed): Promi
     portals.set(work.binding.portal, { kind: "bound", leg, transaction });
   }
   return end;
+}
+
+/** Each shard knows only its own cursors. One that the gateway remembers may have ended with a savepoint. */
+async function refuseIfOpen(context: Context, name: string, shard: ShardName): Promise<void> {
+  const portal = portalOf(context, name);
+  if (portal?.kind !== "bound" || portal.leg.shard === shard) {
+    return;
+  }
+  const open = await (await context.transactions.visit(portal.leg.shard)).ask("SELECT name FROM pg_catalog.pg_cursors");
+  const found = open.find(([each]) => cursorName(each ?? "") === name);
+  if (found !== undefined) {
+    throw failure({ code: "42P03", message: `cursor "${found[0]}" already exists` });
+  }
 }
 
 /** CURSOR_OPT_HOLD in PostgreSQL's source. */

@@ -24,7 +24,7 @@ const limits: readonly (readonly [RegExp, (failed: Failed) => boolean])[] = [
   [/^a REPEATABLE READ or SERIALIZABLE transaction on several shards/, ({ oneSnapshot }) => oneSnapshot],
   [
     /^a function's cursor in a transaction on several shards/,
-    ({ command }) => /^FETCH/.test(command?.sql ?? ""),
+    ({ command }) => /^(FETCH|MOVE|CLOSE cur)/.test(command?.sql ?? ""),
   ],
 ];
 

@@ -193,6 +193,7 @@ class CommandMaker {
       () => `INSERT INTO seats SELECT id, n + ${small()} FROM ${this.#one("settings", "countries")}`,
       () => `WITH gone AS (DELETE FROM orders WHERE k = ${key()} RETURNING n) SELECT sum(n) FROM gone`,
       () => `SELECT pay(${key()}, (${small()})::int)`,
+      () => `CALL refund(${key()}, (${small()})::int)`,
     ];
   }
 
@@ -235,7 +236,7 @@ class CommandMaker {
         one(
           `DECLARE cur CURSOR FOR SELECT id FROM orders WHERE k = ${k} ORDER BY id`,
           "FETCH 2 FROM cur",
-          "CLOSE ALL",
+          one("CLOSE ALL", "CLOSE cur", "MOVE 1 IN cur"),
         ),
       () => `SELECT remember_at(${k}, ${this.#random.below(6)}, ${one("true", "false")})`,
       () => `INSERT INTO visits VALUES (${k}, ${this.#random.below(6)}, ${one("true", "false")})`,
@@ -244,7 +245,7 @@ class CommandMaker {
           "CREATE TEMP TABLE IF NOT EXISTS scratch (n int)",
           "INSERT INTO scratch VALUES (1)",
           "SELECT n FROM scratch",
-          "DROP TABLE scratch",
+          one("DROP TABLE scratch", "DISCARD TEMP"),
           `SELECT hide(${one("true", "false", "false")})`,
         ),
     ];
@@ -349,7 +350,7 @@ export function randomRequests(random: Random, statements: number): Request[] {
     const command = new CommandMaker(random, style).make(random.pick(kinds));
     const isLeftOut =
       (style === "pipelined" && command.data !== undefined) ||
-      (!usesTemporary && /scratch|hide/.test(command.sql));
+      (!usesTemporary && /scratch|hide|TEMP/.test(command.sql));
     return isLeftOut ? next(style) : command;
   };
   let isInTransaction = false;

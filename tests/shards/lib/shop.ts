@@ -15,6 +15,8 @@ export const definitions = `
   CREATE VIEW shop.totals AS SELECT k, sum(n) AS n FROM shop.orders GROUP BY k;
   CREATE FUNCTION shop.pay(who bigint, amount int) RETURNS int LANGUAGE sql
     AS 'UPDATE shop.customers SET n = n - amount WHERE k = who RETURNING n';
+  CREATE PROCEDURE shop.refund(who bigint, INOUT amount int) LANGUAGE plpgsql
+    AS 'BEGIN UPDATE shop.customers SET n = n + amount WHERE k = who RETURNING n INTO amount; END';
   CREATE FUNCTION shop.remember(n int, local boolean) RETURNS text LANGUAGE plpgsql
     AS 'BEGIN RETURN set_config(''app.n'', n::text, local); END';
   CREATE FUNCTION shop.remember_at(who bigint, n int, local boolean) RETURNS text LANGUAGE plpgsql
@@ -30,7 +32,7 @@ export const definitions = `
 const sharded = ["customers", "orders", "seats", "logins", "devices", "tickets", "visits"];
 
 export const placements = `SELECT quorate.reference_table('shop.countries'), quorate.shard_function('shop.pay(bigint, int)', 'who'),
-  quorate.shard_function('shop.remember_at(bigint, int, boolean)', 'who'),
+  quorate.shard_function('shop.refund(bigint, int)', 'who'), quorate.shard_function('shop.remember_at(bigint, int, boolean)', 'who'),
   ${sharded.map((table) => `quorate.shard_table('shop.${table}', 'k')`).join(", ")}`;
 
 export const constraints =
