@@ -7,6 +7,8 @@
  *   --shrink N       attempts to make the requests of a difference fewer; default 100
  *   --log FILE       gets a line for each batch, so a run that is stopped isn't lost
  *   --sum FILE…      runs nothing, and adds up such files. Seeds that come twice are refused
+ *
+ * Ctrl-C ends it after the present round.
  */
 import { appendFileSync, readFileSync } from "node:fs";
 import { parseArgs } from "node:util";
@@ -37,6 +39,8 @@ const print = (text: string): void => void process.stdout.write(`${text}\n`);
 async function run(): Promise<Batch[]> {
   const server = await startPostgres({ jit: "off", log_min_messages: "fatal", max_wal_size: "128MB" });
   const batches: Batch[] = [];
+  const stopping = new AbortController();
+  process.once("SIGINT", () => stopping.abort()).once("SIGTERM", () => stopping.abort());
   try {
     const shards = await startRawShards(4);
     try {
@@ -45,7 +49,7 @@ async function run(): Promise<Batch[]> {
         plain: { host: server.socket, port: server.port, user: "postgres" },
       };
       let [left, mostDifferences] = [Number(options.statements), Number(options.differences)];
-      while (left > 0 && mostDifferences > 0) {
+      while (left > 0 && mostDifferences > 0 && !stopping.signal.aborted) {
         if (batches.length % batchesPerSchema === 0) {
           forgetDefinitions(databases);
         }
@@ -55,6 +59,7 @@ async function run(): Promise<Batch[]> {
           shrinkTries: Number(options.shrink),
           mostDifferences,
           found: print,
+          signal: stopping.signal,
         });
         const inDoubt = (await shards.prepared()) > 0 ? ["a transaction was left prepared"] : [];
         const differences = [...batch.differences, ...inDoubt];

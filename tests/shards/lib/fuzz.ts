@@ -13,6 +13,8 @@ export type Rounds = {
   readonly shrinkTries: number;
   /** Default 3. */
   readonly mostDifferences?: number;
+  /** No further round begins. */
+  readonly signal?: AbortSignal;
   readonly found?: (difference: string) => void;
 };
 
@@ -27,11 +29,11 @@ export type Batch = {
 /** Each difference comes with its seed, and with the few requests that are enough to show it. */
 export async function fuzz(
   databases: Databases,
-  { firstSeed, statements, shrinkTries, mostDifferences = 3, found }: Rounds,
+  { firstSeed, statements, shrinkTries, mostDifferences = 3, found, signal }: Rounds,
 ): Promise<Batch> {
   const [differences, tally] = [[] as string[], newTally()];
   let seed = firstSeed;
-  for (; statementsIn(tally) < statements && differences.length < mostDifferences; seed++) {
+  for (; statementsIn(tally) < statements && differences.length < mostDifferences && !signal?.aborted; seed++) {
     const requests = randomRequests(Random.stream(seed, "requests"), statementsPerRound);
     const first = await firstDifference(databases, requests, tally);
     if (first !== undefined) {

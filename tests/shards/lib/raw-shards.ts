@@ -29,7 +29,7 @@ async function startServer(cluster: Cluster): Promise<pg.Client> {
   await server.start();
   await cluster.lead("n1", 2, "n1");
   await server.sql("create role app login");
-  await server.sql("create database app owner app");
+  await server.sql("create database app owner app", 300_000);
   const admin = await server.connect("", "app");
   await admin.query("create extension quorate");
   return admin;
