@@ -328,13 +328,17 @@ test("a sharded database answers as one server does", async (t) => {
   });
   const sharded = await raw();
   t.teardown(() => [plain, sharded].forEach((each) => void each.close()));
-  const errorsOf = (received: Received[]) => readable(received).filter((each) => each.startsWith("E"));
+  /** So many definitions take long on a busy machine. */
+  const errorsOf = async (client: RawClient, text: string) => {
+    client.send(query(text));
+    return readable(await client.until(1, 300_000)).filter((each) => each.startsWith("E"));
+  };
   const grants = "grant select, update on accounts to clerk";
   t.same(
-    errorsOf(await sharded.query(`${schema}; ${placing}; create role clerk; grant clerk to app; ${grants}`)),
+    await errorsOf(sharded, `${schema}; ${placing}; create role clerk; grant clerk to app; ${grants}`),
     [],
   );
-  t.same(errorsOf(await plain.query(`${schema}; ${grants}`)), []);
+  t.same(await errorsOf(plain, `${schema}; ${grants}`), []);
   for (const [name, steps] of Object.entries(scenes)) {
     await t.test(name, async (t) => {
       for (const step of steps) {

@@ -4,7 +4,11 @@ import { argumentsOfExecute, beforeExecute, partsOfPrepare } from "../src/index.
 test("the parts of PREPARE", async (t) => {
   for (const [text, types, statement] of [
     ["PREPARE p AS SELECT 1 AS a", [], "SELECT 1 AS a"],
-    ['prepare "as" (numeric(5, 2), int[] /* , */) as (values ($1))', ["numeric(5, 2)", "int[]"], "(values ($1))"],
+    [
+      'prepare "as" (numeric(5, 2), int[] /* , */) as (values ($1))',
+      ["numeric(5, 2)", "int[]"],
+      "(values ($1))",
+    ],
     ["prepare p(timestamp with time zone)as/**/table t", ["timestamp with time zone"], "table t"],
   ] as const) {
     const parts = partsOfPrepare(text);

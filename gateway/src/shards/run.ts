@@ -291,7 +291,9 @@ async function refuseIfOpen(context: Context, name: string, shard: ShardName): P
   if (portal?.kind !== "bound" || portal.leg.shard === shard) {
     return;
   }
-  const open = await (await context.transactions.visit(portal.leg.shard)).ask("SELECT name FROM pg_catalog.pg_cursors");
+  const open = await (await context.transactions.visit(portal.leg.shard)).ask(
+    "SELECT name FROM pg_catalog.pg_cursors",
+  );
   const found = open.find(([each]) => cursorName(each ?? "") === name);
   if (found !== undefined) {
     throw failure({ code: "42P03", message: `cursor "${found[0]}" already exists` });

@@ -33,7 +33,11 @@ export async function fuzz(
 ): Promise<Batch> {
   const [differences, tally] = [[] as string[], newTally()];
   let seed = firstSeed;
-  for (; statementsIn(tally) < statements && differences.length < mostDifferences && !signal?.aborted; seed++) {
+  for (
+    ;
+    statementsIn(tally) < statements && differences.length < mostDifferences && !signal?.aborted;
+    seed++
+  ) {
     const requests = randomRequests(Random.stream(seed, "requests"), statementsPerRound);
     const first = await firstDifference(databases, requests, tally);
     if (first !== undefined) {
