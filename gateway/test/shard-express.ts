@@ -54,6 +54,11 @@ const quick: Record<string, readonly Step[]> = {
   batches: [
     batch(named("get", "2"), run(add("$1"), "2"), named("", "2"), run("select 1"), named("get", "2")),
   ],
+  "constants in unnamed statements": [
+    batch(run(get(1))),
+    batch(run(add(2, 4)), run(get(2))),
+    batch(run(get(-7))),
+  ],
   "a long batch": [batch(...Array.from({ length: 500 }, () => named("get", "2")))],
   pipelines: [[3, ...named("get", "1"), sync(), query(add(2)), ...named("get", "2"), sync()]],
   transactions: [
@@ -84,6 +89,10 @@ const mixed: Record<string, readonly Step[]> = {
     batch(named("get")),
   ],
   "the unnamed statement": [batch(run(get("$1"), "2")), batch(named("", "1")), get(1), batch(named("", "1"))],
+  "an unnamed statement with constants is used again": [
+    ...[batch(run(get(2))), batch(named("")), batch(run(get(1)), named("")), batch([describe("S", "")])],
+    ...["begin", batch(run(add(2, -1000))), batch([describe("S", "")]), "rollback"],
+  ],
   "a portal in parts": [
     "begin",
     batch([parse("", "select generate_series(1, 3) from t where id = 2"), bind("", ""), execute("", 2)]),
@@ -216,6 +225,32 @@ test("the express", async (t) => {
     );
     await answer(sharded, "rollback");
     await definer.end();
+  });
+
+  await t.test("a transaction on two shards, and a deadlock in it", async (t) => {
+    const other = await raw();
+    t.teardown(() => other.close());
+    await warm(other, add(1), add(2));
+    await warm(sharded, add(1), add(2));
+    for (const [to, id] of [
+      [sharded, 1],
+      [other, 2],
+    ] as const) {
+      for (const step of ["begin", get(3 - id), add(id)]) {
+        await answer(to, step);
+      }
+    }
+    requests();
+    const answers = await Promise.all([answer(sharded, add(2)), answer(other, add(1))]);
+    t.match(answers, [
+      [/^C UPDATE 1/, "Z T"],
+      [/C40P01/, "Z E"],
+    ]);
+    t.notOk(
+      requests().some(({ args }) => args[0].includes("update")),
+      "both were the express's",
+    );
+    await Promise.all([answer(sharded, "rollback"), answer(other, "rollback")]);
   });
 
   await t.test("a commit that fails", async (t) => {

@@ -8,7 +8,7 @@ import { setFlagsFromString } from "node:v8";
 import type * as Library from "libpg-query";
 
 /** A text of this length can't be nested deeply enough. */
-const longestHarmless = 2048;
+export const longestHarmless = 2048;
 
 let library: typeof Library | undefined;
 let damaged = false;

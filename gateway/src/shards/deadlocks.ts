@@ -5,7 +5,7 @@
 import { deadlockVictims, type ShardName, type Wait } from "@quorate/sharding";
 import type { Context } from "./context.ts";
 import type { Answer, Leg } from "./leg.ts";
-import { failure } from "./messages.ts";
+import { type Failure, failure } from "./messages.ts";
 
 /** As PostgreSQL's deadlock_timeout. The pauses between later looks grow to `longestPauseMs`. */
 const firstLookMs = 1_000;
@@ -46,15 +46,14 @@ async function isVictim(context: Context, name: string, shard: ShardName): Promi
   );
 }
 
-/** The answer to a request that is under way on this leg, which is cancelled if it is in a deadlock. */
-export async function unlessDeadlocked(
-  context: Context,
-  leg: Leg,
-  pending: Promise<Answer>,
-): Promise<Answer> {
+/** Ends a watch. Takes the request's error, and gives the one that the client gets. */
+export type Watch = (error: Failure | undefined) => Failure | undefined;
+
+/** A request is under way on this leg, and is cancelled if it is in a deadlock. Undefined: it can't be in one. */
+export function watchForDeadlock(context: Context, leg: Leg): Watch | undefined {
   const name = context.transactions.current?.spread?.guards["quorate.branch"];
   if (name === undefined) {
-    return pending;
+    return undefined;
   }
   let timer: NodeJS.Timeout | undefined;
   let chosen = false;
@@ -72,8 +71,21 @@ export async function unlessDeadlocked(
     }, pauseMs).unref();
   };
   lookIn(firstLookMs);
+  return (error) => {
+    clearTimeout(timer);
+    timer = undefined;
+    return chosen && error?.code === "57014" ? deadlock : error;
+  };
+}
+
+/** The answer to such a request. */
+export async function unlessDeadlocked(
+  context: Context,
+  leg: Leg,
+  pending: Promise<Answer>,
+): Promise<Answer> {
+  const watch = watchForDeadlock(context, leg);
   const answer = await pending;
-  clearTimeout(timer);
-  timer = undefined;
-  return chosen && answer.error?.code === "57014" ? { end: undefined, error: deadlock } : answer;
+  const error = watch === undefined ? answer.error : watch(answer.error);
+  return error === answer.error ? answer : { end: undefined, error };
 }

@@ -39,7 +39,7 @@ export const longestRequest = 64 * 1024;
 /** On shards every statement is the unnamed one, so a Bind gets a Parse in front. Valid until the next reading. */
 export const rewritten: Buffer = Buffer.allocUnsafeSlow(4 * longestRequest);
 
-const noRows: Description = { types: noTypes, rows: noData };
+export const noRows: Description = { types: noTypes, rows: noData };
 const noneParsed: readonly undefined[] = [];
 
 /** Where the message at `at` ends, if it is of this type and whole; else -1. */
@@ -120,14 +120,9 @@ export class ExpressReader {
       : { kind: "statements", shortcut, end, shard, parsed: noneParsed, length: 0 };
   }
 
-  #parse(bytes: Buffer, start: number, end: number): Prepared | undefined {
+  #parse(bytes: Buffer, start: number, end: number): KnownText | undefined {
     const unnamed = end > start + 5 && bytes[start + 5] === 0;
-    const known = unnamed
-      ? this.#came(this.#shortcuts.ofBody(bytes, start + 6, end, this.#last?.next))
-      : undefined;
-    return (
-      known && { text: known.text, statement: known.statement, types: known.types, shape: undefined, known }
-    );
+    return unnamed ? this.#came(this.#shortcuts.ofBody(bytes, start + 6, end, this.#last?.next)) : undefined;
   }
 
   /** Each statement: perhaps Parse, then Bind, perhaps Describe, then Execute. Only the unnamed portal is used. */
@@ -135,13 +130,15 @@ export class ExpressReader {
     const { values } = this.#shortcuts;
     const all: (Prepared | undefined)[] = [];
     let unnamed: Prepared | undefined;
+    let onShard: KnownText | undefined;
     let before: StatementShortcut | undefined;
     let shard: ShardName | undefined;
     let copied = start;
     let length = 0;
     for (let at = start; ; ) {
       const parseEnd = endOf(fe.parse, bytes, at, end);
-      const parsed = parseEnd < 0 ? undefined : this.#parse(bytes, at, parseEnd);
+      const text = parseEnd < 0 ? undefined : this.#parse(bytes, at, parseEnd);
+      const parsed = text && this.#shortcuts.preparedOf(text, bytes, at + 6, parseEnd);
       const bindAt = parsed === undefined ? at : parseEnd;
       const bindEnd = endOf(fe.bind, bytes, bindAt, end);
       if (bindEnd < 0) {
@@ -152,8 +149,8 @@ export class ExpressReader {
       const name = nameEnd < 0 ? undefined : nameIn(bytes, bindAt + 6, nameEnd);
       const prepared =
         name === "" ? unnamed : name !== undefined && !parsed ? this.#prepared.get(name) : undefined;
-      const known = prepared && this.#shortcuts.ofPrepared(prepared);
-      const shortcut = known && this.#shortcuts.shortcut(known, scope, prepared?.statement);
+      const known = prepared && (text ?? this.#shortcuts.ofPrepared(prepared));
+      const shortcut = known && this.#shortcuts.shortcut(known, scope, (text ?? prepared)?.statement);
       if (
         prepared === undefined ||
         known === undefined ||
@@ -174,7 +171,10 @@ export class ExpressReader {
       if (!readValues(bytes, nameEnd + 1, bindEnd, count, values)) {
         return "no";
       }
-      prepared.described ??= (shortcut.kind === "statement" && shortcut.description) || noRows;
+      const described = shortcut.kind === "statement" ? shortcut.description : noRows;
+      if (described !== undefined) {
+        prepared.described ??= described;
+      }
       if (shortcut.kind !== "statement") {
         const alone =
           before === undefined && prepared.types.length === 2 && (synced || shortcut.kind === "begin");
@@ -192,20 +192,22 @@ export class ExpressReader {
       if ((prepared.shape ?? shortcut.shape) !== shortcut.shape) {
         return "no";
       }
-      if (describes) {
+      if (describes && described !== undefined) {
         prepared.shape = shortcut.shape; // as it will be in any case
       }
       shard ??= own;
       before = shortcut;
       all.push(parsed);
       if (parsed === undefined) {
-        if (length + known.parse.length + 2 * longestRequest > rewritten.length) {
+        const again = known === onShard ? 0 : known.parse.length;
+        if (length + again + 2 * longestRequest > rewritten.length) {
           return "no";
         }
-        length = add(known.parse, 0, known.parse.length, add(bytes, copied, bindAt, length));
+        length = add(known.parse, 0, again, add(bytes, copied, bindAt, length));
         length = addBindHead(bindEnd - nameEnd - 1, length);
         copied = nameEnd + 1;
       }
+      onShard = known;
       if (synced) {
         length = length === 0 ? 0 : add(bytes, copied, at + 5, length);
         return { kind: "statements", shortcut, end: at + 5, shard, parsed: all, length };

@@ -1,8 +1,10 @@
 /** One request of the express on a leg. It gives the client the answers, but for errors and ReadyForQuery. */
 import { parseCompleteBytes } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
+import { rowShape } from "@quorate/wire/row-shape.ts";
 import { heldBytes } from "./client.ts";
 import type { Context, Prepared } from "./context.ts";
+import { noRows } from "./express-reader.ts";
 import type { Leg, Taker } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { type Failure, forgetTables } from "./messages.ts";
@@ -29,6 +31,7 @@ export class Trip implements Taker {
   readonly #owner: TripOwner;
   /** For each statement what its Parse makes; undefined: the client has sent none. */
   readonly #parsed: readonly (Prepared | undefined)[];
+  /** Statements up to the last one that was parsed, and those that have ended. */
   #parses = 0;
   #ends = 0;
   #committed = false;
@@ -77,18 +80,20 @@ export class Trip implements Taker {
         this.#ends++;
         leg.completed(bytes, at, next);
       } else if (type === be.parseComplete) {
-        const made = this.#parsed[this.#parses++];
+        const made = this.#parsed[this.#ends];
+        this.#parses = this.#ends + 1;
         this.#hold(bytes, run, at);
         run = next;
         if (made !== undefined) {
           prepared.set("", made);
           client.send(parseCompleteBytes);
         }
-      } else if (type === be.rowDescription) {
+      } else if (type === be.rowDescription || type === be.noData) {
+        this.#described(bytes, at, next);
         if (leg.shard !== legs.home) {
           forgetTables(bytes, at, next);
         }
-      } else if (type !== be.dataRow && type !== be.bindComplete && type !== be.noData) {
+      } else if (type !== be.dataRow && type !== be.bindComplete) {
         break;
       }
       at = next;
@@ -99,6 +104,17 @@ export class Trip implements Taker {
       this.#hold(bytes, run, at);
     }
     return at;
+  }
+
+  /** The rows of a template are known only now. */
+  #described(bytes: Buffer, start: number, end: number): void {
+    const made = this.#parsed[this.#ends];
+    if (made !== undefined && made.described === undefined) {
+      made.shape = rowShape(bytes, start, end);
+      if (bytes[start] === be.noData) {
+        made.described = noRows;
+      }
+    }
   }
 
   /** An error may follow, after which they are taken back. */
@@ -119,7 +135,7 @@ export class Trip implements Taker {
   }
 
   done(error: Failure | undefined): void {
-    if (error !== undefined && this.#parses === this.#ends && this.#parsed[this.#parses] !== undefined) {
+    if (error !== undefined && this.#parses <= this.#ends && this.#parsed[this.#ends] !== undefined) {
       this.#owner.context.prepared.delete(""); // its Parse has failed
     }
     this.#owner.arrived(this, error);

@@ -3,6 +3,7 @@
  * around them. It leaves the session and its legs as the ordinary way would, but waits for no promise and passes answers
  * on where they lie. The ordinary way gets all other requests, and finishes those that meet an error.
  */
+import type { ShardName } from "@quorate/sharding";
 import { copyBytes, giveBuffer, takeBuffer } from "@quorate/wire/buffer.ts";
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
@@ -10,6 +11,7 @@ import type { Reported } from "../session/settings.ts";
 import type { Transport } from "../transport/transport.ts";
 import { rolledBack } from "./commit.ts";
 import type { Context } from "./context.ts";
+import { type Watch, watchForDeadlock } from "./deadlocks.ts";
 import { type Control, ExpressReader, longestRequest, rewritten, type Statements } from "./express-reader.ts";
 import { Trip, type TripOwner } from "./express-trip.ts";
 import type { Leg } from "./leg.ts";
@@ -38,6 +40,7 @@ export class Express implements TripOwner {
   #kept: Kept | undefined;
   /** A leg has begun the transaction. The kept request follows when its session is ready for it. */
   #joined: Leg | undefined;
+  #watch: Watch | undefined;
   #failure: Failure | undefined;
   /** What has become of the client's next request, if it has been read already. */
   #verdict: "no" | "incomplete" | undefined;
@@ -102,11 +105,7 @@ export class Express implements TripOwner {
     const simple =
       transaction === undefined
         ? legs.settled
-        : transaction.explicit &&
-          transaction.phase === "open" &&
-          transaction.marks.size === 0 &&
-          transaction.spread === undefined &&
-          transaction.members.size <= 1;
+        : transaction.explicit && transaction.phase === "open" && transaction.marks.size === 0;
     const { told } = legs.last.session.settings;
     if (told !== this.#plainTold) {
       if (told.get("client_encoding") !== "UTF8" || told.get("standard_conforming_strings") !== "on") {
@@ -117,17 +116,19 @@ export class Express implements TripOwner {
     return simple ? names.usualScope : undefined;
   }
 
-  /** Its only member. */
-  #memberOf(transaction: Transaction): Leg | undefined {
-    const { last } = this.context.legs;
-    const sound = last.state === "open" && last.status === txOpen && last.session.phase.kind === "open";
-    return sound && transaction.members.has(last) ? last : undefined;
+  /** The member on that shard, if it can take a request at once. Undefined: any shard. */
+  #memberOf(transaction: Transaction, shard: ShardName | undefined): Leg | undefined {
+    const { legs, transactions } = this.context;
+    const wanted = shard ?? (transaction.members.size === 1 ? legs.last.shard : transactions.atHand);
+    const leg = wanted === legs.last.shard ? legs.last : transaction.memberAt(wanted);
+    const sound = leg?.state === "open" && leg.status === txOpen && leg.session.phase.kind === "open";
+    return sound && transaction.members.has(leg) && transaction.isReadyOn(leg) ? leg : undefined;
   }
 
   #control({ shortcut, bound, synced }: Control): boolean {
     const { client, transactions, prepared, portals } = this.context;
     const transaction = transactions.current;
-    const leg = transaction && this.#memberOf(transaction);
+    const leg = transaction?.members.size === 1 ? this.#memberOf(transaction, undefined) : undefined;
     const hasCursors = portals.size > (portals.has("") ? 1 : 0);
     if (shortcut.kind === "begin" ? transaction !== undefined : leg === undefined || hasCursors) {
       return false;
@@ -168,19 +169,19 @@ export class Express implements TripOwner {
     const leg =
       transaction === undefined || joins
         ? legs.readyNow(reading.shard ?? transactions.atHand, shortcut.guards)
-        : this.#memberOf(transaction);
+        : this.#memberOf(transaction, reading.shard);
     if (leg === undefined || leg.session.settings.told !== this.#plainTold) {
       return false;
     }
     const member = transaction?.members.get(leg);
     const [mode, more] = joins ? transaction.log : noEntries;
-    if (joins && (mode?.kind !== "mode" || more !== undefined || !shortcut.usual)) {
+    if (
+      joins &&
+      (mode?.kind !== "mode" || more !== undefined || !shortcut.usual || transaction.spread !== undefined)
+    ) {
       return false;
     }
-    if (
-      member !== undefined &&
-      ((reading.shard ?? leg.shard) !== leg.shard || !has(member.guards, shortcut.ofMember))
-    ) {
+    if (member !== undefined && !has(member.guards, shortcut.ofMember)) {
       return false;
     }
     this.#keep(bytes, start, end);
@@ -206,6 +207,10 @@ export class Express implements TripOwner {
     if (shortcut.runsCode) {
       transaction?.ranCode(leg);
     }
+    if (transaction?.spread !== undefined) {
+      this.#transport.began();
+      this.#watch = watchForDeadlock(this.context, leg);
+    }
     legs.passed(leg);
     if (reading.length === 0) {
       leg.pass(bytes, start, end, trip);
@@ -229,7 +234,9 @@ export class Express implements TripOwner {
 
   // --- for its trips
 
-  arrived(trip: Trip, error: Failure | undefined): void {
+  arrived(trip: Trip, found: Failure | undefined): void {
+    const error = this.#watch === undefined ? found : this.#watch(found);
+    this.#watch = undefined;
     const { client, legs, names, transactions } = this.context;
     const { leg, purpose } = trip;
     const transaction = transactions.current;

@@ -42,7 +42,8 @@ export function rivalsOf(node: Node, { map, searchPath, temporary }: Scope): str
         }
       }
     }
-    for (const value of Object.values(next as object)) {
+    for (const field in next as object) {
+      const value = (next as Record<string, unknown>)[field];
       if (typeof value === "object" && value !== null) {
         left.push(value);
       }

@@ -12,9 +12,10 @@ import {
 import { sameShort, wordsOf } from "@quorate/wire/buffer.ts";
 import { commandComplete } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
+import { longestHarmless } from "../facts/parser.ts";
 import type { Prepared } from "./context.ts";
 import type { Guards } from "./legs.ts";
-import { oidsOf, parse } from "./messages.ts";
+import { noTypes, oidsOf, parse } from "./messages.ts";
 import { readersOf } from "./run.ts";
 import { as, type Description, kindOf, type Parsed, planned, type Scope, type Texts } from "./statements.ts";
 import type { Entry } from "./transaction.ts";
@@ -152,7 +153,7 @@ export class Shortcuts {
     return known?.template && fills(known.template, bytes, start, end, this.values) ? known : undefined;
   }
 
-  /** [start, end): what follows the name in Parse. */
+  /** [start, end): what follows the name in Parse. A text with constants and no parameters gives a template. */
   ofBody(bytes: Buffer, start: number, end: number, guess: KnownText | undefined): KnownText | undefined {
     if (guess?.body.byteLength === end - start && end > start && sameShort(bytes, start, end, guess.body)) {
       return guess;
@@ -162,6 +163,12 @@ export class Shortcuts {
     }
     const key = bytes.latin1Slice(start, end);
     let known = this.#bodies.get(key);
+    if (known === undefined && key.endsWith("\0\0\0") && key.length <= longestHarmless) {
+      const like = this.ofQuery(bytes, start, end - 3, guess);
+      if (like !== undefined && like.template?.holes.length !== 0) {
+        return like;
+      }
+    }
     if (known === undefined && this.#comesAgain(hashOf(key))) {
       const textEnd = key.indexOf("\0");
       const types = Buffer.from(bytes.subarray(start + textEnd + 1, end));
@@ -170,6 +177,22 @@ export class Shortcuts {
       this.#keep(key, known);
     }
     return known ?? undefined;
+  }
+
+  /** What Parse makes of that. The text of a template is parsed only if the client uses it again. */
+  preparedOf(known: KnownText, bytes: Buffer, start: number, end: number): Prepared {
+    if (known.template === undefined) {
+      return { text: known.text, statement: known.statement, types: known.types, shape: undefined, known };
+    }
+    const [texts, text] = [this.#texts, bytes.utf8Slice(start, end - 3)];
+    return {
+      text,
+      get statement() {
+        return texts.statementsNow(text)?.[0];
+      },
+      types: noTypes,
+      shape: undefined,
+    };
   }
 
   ofPrepared(prepared: Prepared): KnownText | undefined {

@@ -60,7 +60,8 @@ export function callsIn(node: Node): Call[] {
     if (funcname !== undefined) {
       calls.push({ name: as(funcname.at(-1), "String")?.sval ?? "", args });
     }
-    for (const value of Object.values(next as object)) {
+    for (const field in next as object) {
+      const value = (next as Record<string, unknown>)[field];
       if (typeof value === "object" && value !== null) {
         left.push(value);
       }

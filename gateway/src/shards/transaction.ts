@@ -103,6 +103,20 @@ export class Transaction {
     }
   }
 
+  /** A statement can run on this member at once: no member must leave, or be told anything first. */
+  isReadyOn(leg: Leg): boolean {
+    const spread = this.#spread;
+    if (spread === undefined) {
+      return this.members.size === 1;
+    }
+    for (const { worked, guards } of this.members.values()) {
+      if (!worked || guards["quorate.branch"] === undefined) {
+        return false;
+      }
+    }
+    return !spread.oneSnapshot && (this.#setter ?? leg) === leg;
+  }
+
   /** The member whose settings this shard may lack; without a shard, any other. The caller shares them. */
   takeSetter(shard: ShardName | undefined): Leg | undefined {
     const setter = this.#setter;
