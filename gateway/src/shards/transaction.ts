@@ -46,7 +46,7 @@ export class Transaction {
   readonly touched = new Map<Leg, boolean>();
   readonly marks = new Set<Mark>();
   /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
-  hasQueried = false;
+  #hasQueried = false;
   #log: Entry[];
   #explicit: boolean;
   #phase: "open" | "failed" | "ending" = "open";
@@ -62,6 +62,14 @@ export class Transaction {
 
   get explicit(): boolean {
     return this.#explicit;
+  }
+
+  get hasQueried(): boolean {
+    return this.#hasQueried;
+  }
+
+  queried(): void {
+    this.#hasQueried = true;
   }
 
   get phase(): "open" | "failed" | "ending" {

@@ -73,9 +73,7 @@ export class Transactions {
   }
 
   noteQuery(): void {
-    if (this.#current !== undefined) {
-      this.#current.hasQueried = true;
-    }
+    this.#current?.queried();
   }
 
   /** The open one, or a new implicit one. */

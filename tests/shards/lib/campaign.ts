@@ -1,15 +1,4 @@
-/**
- * `npm run fuzz:shards`: the fuzzer of differential.ts for long runs, on four shards that cost little.
- *
- *   --statements N   default 1,000,000
- *   --seed N         the first one; default 1. Each has about 400 statements
- *   --differences N  it stops at so many; default 3
- *   --shrink N       attempts to make the requests of a difference fewer; default 100
- *   --log FILE       gets a line for each batch, so a run that is stopped isn't lost
- *   --sum FILE…      runs nothing, and adds up such files. Seeds that come twice are refused
- *
- * Ctrl-C ends it after the present round.
- */
+/** The fuzzer of differential.ts for long runs, on four shards that cost little. */
 import { appendFileSync, readFileSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
@@ -17,6 +6,17 @@ import { forgetDefinitions } from "./compare.ts";
 import { type Batch, fuzz } from "./fuzz.ts";
 import { startRawShards } from "./raw-shards.ts";
 import { add, describeTally, newTally, statementsIn } from "./tally.ts";
+
+const usage = `Usage: npm run fuzz:shards -- [options]
+
+  --statements N   default 1,000,000
+  --seed N         the first one; default 1. Each has about 400 statements
+  --differences N  it stops at so many; default 3
+  --shrink N       attempts to make the requests of a difference fewer; default 100
+  --log FILE       gets a line for each batch, so a run that is stopped isn't lost
+  --sum FILE…      runs nothing, and adds up such files. Seeds that come twice are refused
+
+Ctrl-C ends it after the present round.`;
 
 const statementsPerBatch = 2_500;
 /** A table can't have more than 1,600 columns, dropped ones included. */
@@ -30,6 +30,7 @@ const { values: options, positionals: files } = parseArgs({
     shrink: { type: "string", default: "100" },
     differences: { type: "string", default: "3" },
     log: { type: "string" },
+    help: { type: "boolean", default: false },
     sum: { type: "boolean", default: false },
   },
 });
@@ -94,11 +95,18 @@ function read(): Batch[] {
   return batches;
 }
 
-const batches = options.sum ? read() : await run();
-const sum = newTally();
-for (const { tally } of batches) {
-  add(sum, tally);
+function report(batches: readonly Batch[]): void {
+  const sum = newTally();
+  for (const { tally } of batches) {
+    add(sum, tally);
+  }
+  const differences = batches.flatMap((batch) => batch.differences).length;
+  print(`${describeTally(sum)}\n${differences} different answers`);
+  process.exitCode = differences === 0 ? 0 : 1;
 }
-const differences = batches.flatMap((batch) => batch.differences).length;
-print(`${describeTally(sum)}\n${differences} different answers`);
-process.exitCode = differences === 0 ? 0 : 1;
+
+if (options.help) {
+  print(usage);
+} else {
+  report(options.sum ? read() : await run());
+}
