@@ -72,7 +72,8 @@ const command = new Command("judge:gateway")
   .argument("[tests...]", "only these tests of the suite (of one suite)")
   .option("--suite <list>", `which suites: ${Object.keys(unsharded).join(",")} or all`, "core")
   .option("--shards <count>", `judge so many shards, with the suites ${Object.keys(sharded).join(",")}`)
-  .option("--cluster <directory>", "the same, on shards that run there; each run leaves a database behind")
+  .option("--cluster <directory>", "the same, on shards that run there")
+  .option("--variants <count>", "of a test in Python with parameters, run at most so many variants")
   .option("--sources <directory>", "where checkouts lie, for suites that packages don't have")
   .option("--keep <directory>", "where suites that were made ready stay, to be used again")
   .addOption(new Option("--transport <name>", "the gateway's").choices(["native", "net"]).default("native"))
@@ -163,6 +164,7 @@ function print(said: Said): void {
 
 async function main(): Promise<number> {
   process.env["GATEWAY_TRANSPORT"] = given.transport;
+  process.env["JUDGE_VARIANTS"] = given.variants ?? "0";
   useShards(given);
   const names = given.suite === "all" ? Object.keys(suites) : given.suite.split(",");
   for (const name of names) {

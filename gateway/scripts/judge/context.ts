@@ -29,6 +29,7 @@ export type Given = {
   readonly sources?: string;
   /** A directory for what was made ready, to be used again. */
   readonly keep?: string;
+  readonly variants?: string;
   /** How many shards to start. */
   readonly shards?: string;
   /** The directory of shards that run already. */

@@ -9,8 +9,12 @@ import json, os, signal, pytest
 out = open(os.environ["JUDGE_RESULTS"], "a")
 own = json.loads(os.environ.get("JUDGE_OWN_SESSIONS", "[]"))
 wanted = os.environ.get("JUDGE_RUN") == "own"
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
     items[:] = [i for i in items if (i.nodeid.split("[")[0].removeprefix("tests/") in own) == wanted]
+    most, tests = int(os.environ.get("JUDGE_VARIANTS", 0)), {}
+    for item in items: tests.setdefault(item.nodeid.split("[")[0], []).append(item)
+    if most: items[:] = [i for each in tests.values() for i in each[::-(-len(each) // most)]]
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item, call):
     report, error = (yield).get_result(), call.excinfo and call.excinfo.value

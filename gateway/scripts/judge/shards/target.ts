@@ -26,6 +26,7 @@ export type Database = {
 const cleaners: (() => Promise<void> | void)[] = [];
 let given: Given = {};
 let plain: Promise<TestPostgres> | undefined;
+let gatewayUrl: string | undefined;
 let directory: Promise<string> | undefined;
 
 export function useShards(options: Given): void {
@@ -41,7 +42,7 @@ export async function stopShards(): Promise<void> {
 async function startPlain(): Promise<TestPostgres> {
   const server = await startPostgres({});
   cleaners.push(() => server.stop());
-  await server.sql("create role app login");
+  await server.sql("create role app login password 'app'");
   return server;
 }
 
@@ -67,12 +68,19 @@ export async function newDatabase(way: Way): Promise<Database> {
   await (way === "direct"
     ? server.sql(`create database ${name} owner app`)
     : command("database", "create", name, "--owner", "app"));
-  const url = new URL(way === "direct" ? `postgresql://app@127.0.0.1:${server.port}` : await command("url"));
+  if (way === "through") {
+    gatewayUrl ??= await command("url");
+  }
+  const url = new URL(way === "direct" ? `postgresql://app:app@127.0.0.1:${server.port}` : (gatewayUrl ?? ""));
   url.pathname = `/${name}`;
   const client: Database["client"] = async (program, args, env = {}, input = "") => {
     const options = { timeoutMs: 900_000, maxOutputBytes: 256 << 20, env, input };
     return (await run(path.join(server.build.bin, program), [...args, url.href], options)).stdout;
   };
+  if (way === "through" && given.cluster !== undefined) {
+    const args = ["-Xqc", `drop database ${name}`, gatewayUrl ?? ""];
+    cleaners.push(async () => void (await run(path.join(server.build.bin, "psql"), args, { timeoutMs: 300_000 })));
+  }
   const sql = (text: string) => client("psql", ["-XqAt", "-v", "ON_ERROR_STOP=1"], {}, text);
   const place = async (text: string) =>
     void (way === "through" && (await sql(text.replace("$database", name))));
