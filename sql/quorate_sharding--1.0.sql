@@ -498,12 +498,12 @@ DECLARE
 BEGIN
 	FOR r IN
 		SELECT t.relation FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.key
-		WHERE (a.attnotnull AND a.attgenerated = '' AND a.atttypmod = -1
+		WHERE (a.attnotnull AND a.attgenerated = ''
 			AND quorate.key_type(a.atttypid, a.attcollation) = t.key_type) IS NOT TRUE
 	LOOP
 		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s would have no valid key', r.relation),
 			HINT = 'A key is a NOT NULL column that is not generated. Its type is an integer, uuid, or text or varchar '
-				'without a length and with a deterministic collation. It can change only within its kind.';
+				'with a deterministic collation. It can change only within its kind.';
 	END LOOP;
 
 	FOR r IN

@@ -13,7 +13,7 @@ type Step = string | readonly Buffer[];
 const schema = `
   create type mood as enum ('sad', 'glad'); create type pair as (a int, b text);
   create table items (k int, n int default 7, day date, code varchar(3), primary key (k, n));
-  create table kinds (k text primary key, f float8, fs float4[], c char(4), b bit(3), j jsonb, y bytea, m mood, p pair, r text);
+  create table kinds (k varchar(2) primary key, f float8, fs float4[], c char(4), b bit(3), j jsonb, y bytea, m mood, p pair, r text);
   create table people (id serial primary key, name text, twice int generated always as (2 * id) stored);
   create table visits (k bigint, id smallint generated always as identity, no serial, note text);
   create table devices (id uuid primary key default gen_random_uuid(), n int);
@@ -61,6 +61,7 @@ const scenes: Record<string, readonly Step[]> = {
       "insert into items values (lower('1'))",
       "insert into items values (1 / 0)",
     ],
+    ...["insert into kinds (k) values ('abc')", "select k, p from kinds where k = 'a'", "select k, p from kinds where k = '2'"],
     "insert into visits (k, id) values (1 + 1, 1)",
     dump("items"),
   ],

@@ -245,7 +245,8 @@ test("guards of a shard", async (t) => {
       ["create table t as table orders", "0A000"],
       ["select quorate.shard_table('orders', 'id')", "0A000"],
       ["create table t (k numeric); select quorate.shard_table('t', 'k')", "42P16"],
-      ["create table t (k varchar(3)); select quorate.shard_table('t', 'k')", "42P16"],
+      ["create table t (k char(3)); select quorate.shard_table('t', 'k')", "42P16"],
+      ["create table t (k varchar(3)); select quorate.shard_table('t', 'k')", "ok"],
       ["create table t (k varchar); select quorate.shard_table('t', 'k')", "ok"],
     ];
     await expect(t, s2, cases, forAll(""));

@@ -24,7 +24,7 @@ export type TableColumn = {
 };
 
 type Columns = { readonly columns: readonly TableColumn[] };
-/** The key is NOT NULL, and its type has no length. */
+/** The key is NOT NULL. If its length cuts spaces off a value, the shard checks where the rest belongs. */
 export type ShardedTable = Columns & {
   readonly kind: "sharded";
   readonly group: Group;

@@ -76,7 +76,7 @@ async function pytest(
   args: readonly string[],
   env: Readonly<Record<string, string>>,
 ): Promise<Results> {
-  const results = path.join(directory, "results.jsonl");
+  const results = path.join(directory, `results-${process.pid}.jsonl`);
   await rm(results, { force: true });
   const { stdout } = await run(
     path.join(directory, "venv/bin/python"),

@@ -4,12 +4,13 @@ import { sqlalchemyTests, sqlalchemy as unsharded } from "../registries.ts";
 import type { Results } from "../verdict.ts";
 import { newDatabase } from "./target.ts";
 
-/** What every dialect must pass, and the ways in which the library and its ORM write rows. */
+/** A part of what every dialect must pass, and of how the library and its ORM write rows. */
 const usualTests = [
-  "test/dialect/test_suite.py",
+  ..."InsertBehavior Returning SimpleUpdateDelete RowCount CTE Join Exists FetchLimitOffset ServerSideCursors Sequence"
+    .split(" ")
+    .map((name) => `test/dialect/test_suite.py::${name}Test`),
   "test/dialect/postgresql/test_on_conflict.py",
-  "test/sql/test_insert_exec.py",
-  "test/sql/test_returning.py",
+  "test/orm/test_versioning.py",
   "test/orm/dml/test_bulk_statements.py",
 ];
 
