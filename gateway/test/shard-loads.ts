@@ -61,7 +61,11 @@ const scenes: Record<string, readonly Step[]> = {
       "insert into items values (lower('1'))",
       "insert into items values (1 / 0)",
     ],
-    ...["insert into kinds (k) values ('abc')", "select k, p from kinds where k = 'a'", "select k, p from kinds where k = '2'"],
+    ...[
+      "insert into kinds (k) values ('abc')",
+      "select k, p from kinds where k = 'a'",
+      "select k, p from kinds where k = '2'",
+    ],
     "insert into visits (k, id) values (1 + 1, 1)",
     dump("items"),
   ],

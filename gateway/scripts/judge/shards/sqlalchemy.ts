@@ -4,14 +4,12 @@ import { sqlalchemyTests, sqlalchemy as unsharded } from "../registries.ts";
 import type { Results } from "../verdict.ts";
 import { newDatabase } from "./target.ts";
 
-/** A part of what every dialect must pass, and of how the library and its ORM write rows. */
+/** A short part of what every dialect must pass, and of the ORM's tests. The argument `test` runs all. */
 const usualTests = [
-  ..."InsertBehavior Returning SimpleUpdateDelete RowCount CTE Join Exists FetchLimitOffset ServerSideCursors Sequence"
+  ..."InsertBehavior Returning SimpleUpdateDelete RowCount CTE Join ServerSideCursors"
     .split(" ")
     .map((name) => `test/dialect/test_suite.py::${name}Test`),
-  "test/dialect/postgresql/test_on_conflict.py",
-  "test/orm/test_versioning.py",
-  "test/orm/dml/test_bulk_statements.py",
+  "test/orm/test_versioning.py::VersioningTest",
 ];
 
 /** Both suites compare with the same run. */

@@ -71,16 +71,14 @@ export async function newDatabase(way: Way): Promise<Database> {
   if (way === "through") {
     gatewayUrl ??= await command("url");
   }
-  const url = new URL(way === "direct" ? `postgresql://app:app@127.0.0.1:${server.port}` : (gatewayUrl ?? ""));
+  const url = new URL(
+    way === "direct" ? `postgresql://app:app@127.0.0.1:${server.port}` : (gatewayUrl ?? ""),
+  );
   url.pathname = `/${name}`;
   const client: Database["client"] = async (program, args, env = {}, input = "") => {
     const options = { timeoutMs: 900_000, maxOutputBytes: 256 << 20, env, input };
     return (await run(path.join(server.build.bin, program), [...args, url.href], options)).stdout;
   };
-  if (way === "through" && given.cluster !== undefined) {
-    const args = ["-Xqc", `drop database ${name}`, gatewayUrl ?? ""];
-    cleaners.push(async () => void (await run(path.join(server.build.bin, "psql"), args, { timeoutMs: 300_000 })));
-  }
   const sql = (text: string) => client("psql", ["-XqAt", "-v", "ON_ERROR_STOP=1"], {}, text);
   const place = async (text: string) =>
     void (way === "through" && (await sql(text.replace("$database", name))));
