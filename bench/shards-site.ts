@@ -2,12 +2,18 @@
  * What bench/shards.ts measures on: raw cohorts without sidecars, a gateway that knows them as shards, and one that
  * knows only the first. The database "shards_N" spans the first N cohorts, and "plain" is an unsharded one on the first.
  */
-import { readFileSync } from "node:fs";
+import { type ChildProcess, spawn } from "node:child_process";
+import { readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
+import { createInterface } from "node:readline";
+import { fileURLToPath } from "node:url";
 import { descendants, run } from "@quorate/common";
 import { type Cluster, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
-import { type GatewayProcess, GatewayProcesses } from "../gateway/test/lib/gateway-process.ts";
 import { cpuMicroseconds } from "./gateway-measure.ts";
+
+type GatewayProcess = { readonly pid: number; readonly port: number };
+
+const gatewayMain = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
 
 /** A database behind a gateway. */
 export type Side = {
@@ -46,7 +52,7 @@ function serverMicroseconds(server: Server): number {
 
 export class Site {
   readonly #cohorts: Cluster[] = [];
-  readonly #configurations: GatewayProcesses[] = [];
+  readonly #children: ChildProcess[] = [];
   readonly #gateways = new Map<"plain" | "sharded", GatewayProcess>();
 
   /** `spans`: the numbers of shards that databases are made for. */
@@ -81,10 +87,25 @@ export class Site {
   }
 
   async #startGateway(name: "plain" | "sharded", config: Record<string, unknown>): Promise<void> {
-    const processes = new GatewayProcesses();
-    this.#configurations.push(processes);
-    processes.configure(config);
-    this.#gateways.set(name, await processes.start());
+    const file = path.join(this.#cohorts[0]?.dir ?? "", `${name}.json`);
+    writeFileSync(file, JSON.stringify(config));
+    const child = spawn(process.execPath, [gatewayMain, "--config", file], {
+      stdio: ["ignore", "pipe", "pipe"],
+    });
+    this.#children.push(child);
+    const port = await new Promise<number>((resolve, reject) => {
+      let last = "";
+      for (const stream of [child.stdout, child.stderr]) {
+        createInterface(stream).on("line", (line) => {
+          last = line;
+          if (line.includes('"msg":"listening"')) {
+            resolve(JSON.parse(line).port);
+          }
+        });
+      }
+      child.once("close", () => reject(new Error(`the gateway has ended: ${last}`)));
+    });
+    this.#gateways.set(name, { pid: child.pid as number, port });
   }
 
   async #makeDatabase(database: string, count: number): Promise<void> {
@@ -114,8 +135,8 @@ export class Site {
   }
 
   async stop(): Promise<void> {
-    for (const each of this.#configurations) {
-      await each.end();
+    for (const child of this.#children) {
+      child.kill("SIGKILL");
     }
     for (const cohort of this.#cohorts) {
       await cohort.dispose();

@@ -5,13 +5,13 @@
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { loadavg, tmpdir } from "node:os";
 import path from "node:path";
-import { messageOf } from "@quorate/common";
+import { messageOf, run } from "@quorate/common";
 import { formatRatio, median } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";
 import pg from "pg";
+import { repoRoot } from "../scripts/lib/repo.ts";
 import { accountsSql, scripts, tpccScripts, tpccSql } from "./shards-loads.ts";
 import { type Cost, pgbench, psql, type Side, Site } from "./shards-site.ts";
-import { type Kind, type Replay, requests, startReplay } from "./shards-statement.ts";
 
 const given = new Command("bench:shards")
   .description("processor time on one shard and on several, time added to a statement, distributed commits")
@@ -124,23 +124,18 @@ async function statement(site: Site): Promise<void> {
     "added, µs (aim: hit 1, miss 100)",
     "one shard ÷ unsharded, µs",
   );
-  for (const kind of (Object.keys(requests) as Kind[]).filter(wanted)) {
-    const replays: Replay[] = [];
-    try {
-      for (const database of ["shards_1", "plain"]) {
-        replays.push(await startReplay(site.config, database, kind));
-      }
-      const count = kind.startsWith("hit") ? 50_000 : 1_000;
-      const [own = [], base = []] = await inTurns(replays, (replay) => replay.run(count));
-      const added = formatRatio(own.map((each, round) => each - (base[round] as number)));
-      row(
-        kind,
-        added.padEnd(36),
-        compared(own, base, (each) => each),
-      );
-    } finally {
-      await Promise.all(replays.map((each) => each.close()));
-    }
+  const program = path.join(repoRoot, "gateway/test/lib/replay.ts");
+  for (const kind of ["hit, simple", "hit, extended", "hit, prepared", "miss, simple"].filter(wanted)) {
+    const count = kind.startsWith("hit") ? sized(50_000) : 1_000;
+    const order = { config: site.config, databases: ["shards_1", "plain"], kind, rounds, count };
+    const { stdout } = await run(process.execPath, [program, JSON.stringify(order)], { timeoutMs: 600_000 });
+    const [own = [], base = []]: number[][] = JSON.parse(stdout.trim().split("\n").at(-1) ?? "");
+    const added = formatRatio(own.map((each, round) => each - (base[round] as number)));
+    row(
+      kind,
+      added.padEnd(36),
+      compared(own, base, (each) => each),
+    );
   }
 }
 

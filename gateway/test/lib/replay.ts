@@ -1,16 +1,17 @@
 /**
  * The gateway's own work for one statement, without system calls: a gateway in this process first has a real client and
  * a real server. Then it is handed requests, and the server's last answer again and again, and what it sends is dropped.
+ * bench/shards.ts runs it, and reads for each database the µs of each round.
  */
 import { createLogger } from "@quorate/common";
 import { receivesInto } from "@quorate/wire/buffer.ts";
-import type { Connection } from "../gateway/src/backend/connection.ts";
-import { parseConfig } from "../gateway/src/config.ts";
-import type { Session } from "../gateway/src/session/session.ts";
-import type { ShardedSession } from "../gateway/src/shards/session.ts";
-import { startSingle } from "../gateway/src/start.ts";
-import type { Link, LinkOwner } from "../gateway/src/transport/transport.ts";
-import { RawClient, wire } from "../gateway/test/lib/raw-client.ts";
+import type { Connection } from "../../src/backend/connection.ts";
+import { parseConfig } from "../../src/config.ts";
+import type { Session } from "../../src/session/session.ts";
+import type { ShardedSession } from "../../src/shards/session.ts";
+import { startSingle } from "../../src/start.ts";
+import type { Link, LinkOwner } from "../../src/transport/transport.ts";
+import { RawClient, wire } from "./raw-client.ts";
 
 const text = (key: string | number, alias = "a") => `SELECT balance FROM accounts ${alias} WHERE id = ${key}`;
 const bound = (name: string, key: number): Buffer[] => [
@@ -21,16 +22,16 @@ const bound = (name: string, key: number): Buffer[] => [
 ];
 
 /** The request with this number. */
-export const requests = {
+const requests = {
   "hit, simple": (at) => [wire.query(text(at))],
   "hit, extended": (at) => [wire.parse("", text("$1")), ...bound("", at)],
   "hit, prepared": (at) => bound("get", at),
   "miss, simple": (at) => [wire.query(text(at, `a${at}`))],
 } satisfies Record<string, (at: number) => Buffer[]>;
 
-export type Kind = keyof typeof requests;
+type Kind = keyof typeof requests;
 
-export type Replay = {
+type Replay = {
   /** µs of this process's processor time for each. */
   run(count: number): Promise<number>;
   close(): Promise<void>;
@@ -41,7 +42,7 @@ const input = Buffer.allocUnsafeSlow(1024 * 1024);
 const differentRequests = 1_000;
 let numbers = 0;
 
-export async function startReplay(config: object, database: string, kind: Kind): Promise<Replay> {
+async function startReplay(config: object, database: string, kind: Kind): Promise<Replay> {
   const log = createLogger({ name: "gateway", level: "warn" });
   const gateway = await startSingle({
     config: parseConfig({ ...config, transport: "net", pool: { size: 1 } }),
@@ -122,3 +123,18 @@ class Drain {
     return took;
   }
 }
+
+type Order = { config: object; databases: string[]; kind: Kind; rounds: number; count: number };
+const { config, databases, kind, rounds, count }: Order = JSON.parse(process.argv[2] ?? "");
+const warmUpRounds = 4;
+const sides: { readonly replay: Replay; readonly results: number[] }[] = [];
+for (const database of databases) {
+  sides.push({ replay: await startReplay(config, database, kind), results: [] });
+}
+for (let round = 0; round < warmUpRounds + rounds; round++) {
+  for (const { replay, results } of round % 2 === 0 ? sides : sides.toReversed()) {
+    results.push(await replay.run(count));
+  }
+}
+console.log(JSON.stringify(sides.map(({ results }) => results.slice(warmUpRounds))));
+await Promise.all(sides.map(({ replay }) => replay.close()));
