@@ -9,6 +9,7 @@ import {
   resultLines,
   surefireResults,
   unexplained,
+  withRefusals,
 } from "../scripts/judge/verdict.ts";
 
 const output = `# parallel group (3 tests):  a b c
@@ -159,5 +160,22 @@ t.test("surefire's reports: tests with parameters may have the same name", async
       ["CopyTest.three (2)", { outcome: "failed", detail: "late" }],
       ["CopyTest.four", { outcome: "ok", detail: "" }],
     ],
+  );
+});
+
+t.test("on shards only their own refusals explain a failure", async (test) => {
+  const details = {
+    refused: "E  failed\nSQLSTATE 0A000: this statement needs rows of t from several shards",
+    wrong: "E  AssertionError: 1 != 2",
+    other: "SQLSTATE 0A000: cached plan must not change result type",
+  };
+  const direct = resultLines(Object.keys(details).map((name) => JSON.stringify([name, "ok", ""])));
+  const through = resultLines(
+    Object.entries(details).map(([name, said]) => JSON.stringify([name, "failed", said])),
+  );
+  const left = unexplained(withRefusals(compare("suite", direct, through, [])));
+  test.same(
+    left.map((each) => each.test),
+    ["wrong", "other"],
   );
 });
