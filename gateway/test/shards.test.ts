@@ -55,6 +55,7 @@ const scenes: Record<string, readonly Step[]> = {
     "insert into single values (1); select * from single",
     "",
     "selec 1",
+    "select from accounts, missing",
     "select 'ä'; select nothing from accounts where id = 2",
   ],
   "reference tables": [

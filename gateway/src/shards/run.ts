@@ -26,7 +26,7 @@ import { type Binding, type Context, type End, portalOf, type Work } from "./con
 import { copyIn, copyLines, copyOut } from "./copy.ts";
 import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
 import { copyFilled } from "./filled-copy.ts";
-import { Failure, failure, oidsOf, readValues, unsupported, withFormats } from "./messages.ts";
+import { Failure, failure, noTypes, oidsOf, readValues, unsupported, withFormats } from "./messages.ts";
 import { workToExecute } from "./prepared.ts";
 import { Reply } from "./reply.ts";
 import { hasKeys } from "./rivals.ts";
@@ -136,6 +136,10 @@ async function attempt(reply: Reply): Promise<End> {
   const guards = guardsFor(scope.map.version, aim === undefined ? readersOf(plan) : "allow");
   const routed: Routed = { scope, guards, values };
   if (way.kind === "refused" && !explains) {
+    // A missing table is planned as one at home. Its own error says more than the refusal. Bind has asked already.
+    if (binding === undefined && isQuery(statement)) {
+      await describeQuery(context, { text: work.text, statement, types: noTypes, shape: undefined }, plan);
+    }
     throw new Refusal(failure(errorOf(way.refusal)).bytes);
   }
   if (!explains && (way.kind === "place" || way.kind === "any") && kindOf(node) !== "CopyStmt") {
