@@ -12,8 +12,9 @@
  *
  * On a shard, a transaction in flight may wait, on another shard, for one that
  * has yet to begin here.  Only gateways know which these are, and they hold all
- * others themselves.  So their sessions pass until nothing is in flight.  Then
- * the control worker seals the gate, in the same way as it has closed it.
+ * others themselves.  So their sessions in sharded databases pass until nothing
+ * is in flight.  Then the control worker seals the gate, in the same way as it
+ * has closed it.
  *
  * Quiescing ends by itself after its timeout, because the coordinator that
  * asked for it may be gone, and the sidecar may be frozen.
@@ -85,7 +86,8 @@ static bool
 is_held(void)
 {
 	return quorate_is_quiesced() &&
-		!(shard_has_shown_key && pg_atomic_read_u32(&quorate_shared->quiesced) == GATE_CLOSED);
+		!(shard_has_shown_key && shard_possible &&
+		  pg_atomic_read_u32(&quorate_shared->quiesced) == GATE_CLOSED);
 }
 
 static void

@@ -85,14 +85,28 @@ test("the gateway of a sharded database", async (t) => {
 
   await t.test("a shard that hands over gets only transactions that have begun on another one", async (t) => {
     const leaders = gateway.worker.options.shards[0]?.leaders as SettableLeaderSource;
+    await a.query("create role clerk; grant clerk to app; grant all on t to clerk");
+    const pinned = await client();
+    await pinned.query("set role clerk");
+    await pinned.query("select from t where id = 2");
     await a.query(`begin; ${add(1)}`);
     leaders.set({ ...leaders.view, holding: true });
-    const held = b.query(add(2));
+    const held = [b.query(add(2)), pinned.query(add(2))];
     await waitsForS2();
     await a.query(`${add(2)}; commit`);
     t.same(await onEach("select n from t"), [1, 1]);
     leaders.set({ ...leaders.view, holding: false });
-    await held;
+    await Promise.all(held);
+    await pinned.end();
+
+    const home = gateway.worker.options.leaders as SettableLeaderSource;
+    await a.query(`begin; ${add(1)}`);
+    home.set({ ...home.view, holding: true });
+    const sinceMs = performance.now();
+    await t.rejects(a.query("select count(*) from t"), { code: "0A000" });
+    t.ok(performance.now() - sinceMs < gateway.worker.config.pool.waitMs, "the map is read meanwhile");
+    home.set({ ...home.view, holding: false });
+    await a.query("rollback");
   });
 
   await t.test("another process takes over clients between their transactions", async (t) => {
@@ -114,7 +128,7 @@ test("the gateway of a sharded database", async (t) => {
     const [idle, aimed, open, busy, pinned] = [
       await login({ options: "-c work_mem=5MB" }),
       await login(),
-      await login(),
+      await login({ options: "-c role=clerk" }),
       await login(),
       await login(),
     ];
@@ -126,6 +140,9 @@ test("the gateway of a sharded database", async (t) => {
     (idle as unknown as { connection: NodeJS.EventEmitter }).connection.on("parameterStatus", (each) =>
       told.push(each.parameterName),
     );
+    await open.query("set role none");
+    t.equal(await value(open, "select current_user from t where id = 1"), "app");
+    t.equal(await value(open, "select current_user from t where id = 2"), "app");
     await aimed.query("set quorate.shard = 's2'");
     await pinned.query("create temp table mine (id int)");
     await open.query(`begin; update t set n = 5 where id = 1`);
@@ -162,6 +179,7 @@ test("the gateway of a sharded database", async (t) => {
     await open.query("commit");
     await until("the transaction's client to follow", async () => (await there()) === 4);
     t.equal(await value(open, "select n from t where id = 2"), 5);
+    t.equal(await value(open, "select current_user"), "app", "the role that it has dropped");
     await t.resolves(pinned.query("table mine"), "a pinned client stays");
     await pinned.end();
     t.equal(await old.ended, 0);

@@ -356,6 +356,8 @@ test("guards of a shard", async (t) => {
     const [running, gateway, stranger] = [await withKey(""), await withKey("secret"), await withKey("guess")];
     await running.run("begin");
     await stranger.run("set statement_timeout = 300");
+    const unsharded = new Session(await server.connect("-cquorate.gateway_key=secret", "postgres"));
+    await unsharded.run("set statement_timeout = 300");
     const control = await server.control();
     const quiesced = control.request({ cmd: "quiesce", on: true, timeoutMs: 60_000 });
     await poll(async () => (await running.value("select quiesced::text from quorate.status()")) === "true", {
@@ -363,6 +365,7 @@ test("guards of a shard", async (t) => {
       timeoutMs: 30_000,
     });
     await t.rejects(stranger.run("select"), { code: "57014" }, "control");
+    await t.rejects(unsharded.run("select"), { code: "57014" }, "only in a sharded database");
     await gateway.run("begin");
     await running.run("commit");
     await gateway.run("set statement_timeout = 500; commit");

@@ -70,9 +70,15 @@ export class Queues {
     return this.#urgent.next() ?? this.#forAny.next();
   }
 
-  /** Those whose transaction has begun on another shard, and who have waited since that time. */
+  /**
+   * Those whose transaction has begun on another shard, and who have waited since that time. During a change of the
+   * leader, also the questions of the gateway that such transactions wait for.
+   */
   underWay(sinceMs: number): Place[] {
-    return this.#urgent.filter((place) => place.client.link.whole !== undefined && place.sinceMs <= sinceMs);
+    return this.#urgent.filter(
+      (place) =>
+        (Number.isFinite(sinceMs) || place.client.link.whole !== undefined) && place.sinceMs <= sinceMs,
+    );
   }
 
   nextUnderWay(sinceMs: number): Place | undefined {

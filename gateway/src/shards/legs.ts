@@ -2,6 +2,7 @@
  * The legs of a session, and the settings that they share. What a statement sets on one shard is found there
  * afterwards, and given to each other leg before its next transaction.
  */
+import { sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
 import { txIdle } from "@quorate/wire/codec.ts";
@@ -17,6 +18,8 @@ export const isGuard = (name: string): boolean =>
 
 /** A server keeps these in its own way: they are asked for, and set by statements. */
 const isIdentity = (name: string): boolean => name === "role" || name === "session_authorization";
+
+const heldLookMs = 20;
 
 const identitySql = "SELECT SESSION_USER, pg_catalog.current_setting('role')";
 
@@ -70,7 +73,9 @@ export class Legs {
   }
 
   /** The session had these in another process. */
-  goOn(settings: Settings): void {
+  goOn(settings: Settings, identity: string | undefined): void {
+    this.#identity = identity ?? this.#identity;
+    this.#unsettled = false; // the new leg still has the role of the login
     this.#settings = settings;
   }
 
@@ -167,7 +172,7 @@ export class Legs {
   /** What `ready` would give, if it had nothing to do for that. `guards`: as JSON. */
   readyNow(shard: ShardName, guards: string): Leg | undefined {
     const leg = this.#legs.get(shard);
-    if (leg?.state !== "open" || leg.status !== txIdle || !this.#isCalm(leg)) {
+    if (leg?.state !== "open" || leg.status !== txIdle || !this.#isCalm(leg) || this.#isHeld(leg)) {
       return undefined;
     }
     const { from } = this.#about(leg);
@@ -195,7 +200,9 @@ export class Legs {
   /** Another role than that of the login pins its leg. */
   async #identityOf(leg: Leg): Promise<string> {
     const { branch, settings } = leg.session;
-    const unpinned = [[this.wish.user, settings.now.values.get("role")]];
+    // RESET ROLE would bring back a startup parameter that SET ROLE NONE has dropped.
+    const dropped = this.wish.settings.values.has("role") ? "none" : undefined;
+    const unpinned = [[this.wish.user, settings.now.values.get("role") ?? dropped]];
     const [[user, role] = []] = branch.server === undefined ? unpinned : await leg.ask(identitySql);
     const setRole = typeof role === "string" ? `SET ROLE ${quoteName(role)}` : "RESET ROLE";
     return `SET SESSION AUTHORIZATION ${quoteName(user ?? "")}; ${setRole}`;
@@ -224,11 +231,19 @@ export class Legs {
     known.from = undefined;
   }
 
+  /** Its shard hands over. A pinned leg needn't ask its pool, which holds new transactions, so it waits here. */
+  #isHeld({ state, session: { branch } }: Leg): boolean {
+    return branch.pool.gate.holding && branch.server !== undefined && state === "open" && !this.#owner.holds;
+  }
+
   /** A leg without a transaction, with the session's settings and role, and these guards. */
   async ready(shard: ShardName, guards: Guards): Promise<Leg> {
     const leg = await this.of(shard);
     if (leg.status !== txIdle) {
       throw new Error(`the leg to shard ${shard} is in a transaction`);
+    }
+    while (this.#isHeld(leg)) {
+      await sleep(heldLookMs);
     }
     await this.#rest(leg);
     const known = this.#about(leg);

@@ -12,10 +12,13 @@ import { type Reported, settingsOf } from "../session/settings.ts";
 import type { Relays } from "../succession/relays.ts";
 import { deadLink, type LinkOwner, type WholeSession } from "../transport/transport.ts";
 import type { Context, Prepared } from "./context.ts";
+import { failure } from "./messages.ts";
 
 export type MovedWhole = Omit<MovedClient, "statements" | "seenLsn" | "idleMs"> & {
   readonly prepared: readonly (Omit<Prepared, "statement" | "known"> & { readonly name: string })[];
   readonly aim: ShardName | undefined;
+  /** Statements that make its role. */
+  readonly role: string | undefined;
   /** It reads on followers what it has written. */
   readonly readsOwn: boolean;
 };
@@ -189,6 +192,7 @@ function packUp({ context, wish, told }: Traveller, clients: Clients, peer: stri
     reported: told.values,
     prepared: [...prepared].map(([name, { statement: _, known: __, ...rest }]) => ({ name, ...rest })),
     aim: names.aim,
+    role: legs.identity,
     readsOwn: told.readLevel.kind === "session",
     kept: client.unread,
   };
@@ -220,10 +224,15 @@ export async function unpack(
   { legs, names, transactions, texts, prepared }: Context,
   moved: MovedWhole,
 ): Promise<Reported> {
-  legs.goOn(settingsOf(moved.settings));
+  legs.goOn(settingsOf(moved.settings), moved.role);
   names.aimAt(moved.aim ?? "", false);
   for (const { name, ...statement } of moved.prepared) {
-    prepared.set(name, { ...statement, statement: (await texts.statementsOf(statement.text))?.[0] });
+    const parsed = (await texts.statementsOf(statement.text)) ?? (await texts.statementsOf(statement.text));
+    if (parsed === undefined) {
+      const message = "the new gateway process can't read a prepared statement of this session";
+      throw failure({ code: "57P01", message, hint: "Connect again." });
+    }
+    prepared.set(name, { ...statement, statement: parsed[0] });
   }
   // A server says what it reports with these settings.
   await (await transactions.outside(legs.home)).ask("SELECT", true);

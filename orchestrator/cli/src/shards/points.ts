@@ -6,12 +6,11 @@ import { randomBytes } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
-import { codeOf, sleep } from "@quorate/common";
+import { codeOf, poll, sleep } from "@quorate/common";
 import pg from "pg";
 import { backupsOf, localServer } from "../backup.ts";
 import { type OpenCluster, paths, shardsOf, writeJson } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
-import { archiveNow } from "../restore.ts";
 import { leaderNode } from "../sightings.ts";
 
 export type Point = {
@@ -30,6 +29,7 @@ type Ask = (sql: string, database?: string) => Promise<Record<string, unknown>[]
 const options = `${ownSession} -c lock_timeout=500ms -c idle_in_transaction_session_timeout=5s -c statement_timeout=30s`;
 const mostTries = 10;
 const pauseMs = 500;
+const archiveWaitMs = 60_000;
 const mostPoints = 1_000;
 
 const preparedSql = `select gid, split_part(gid, ':', 4) as decider from pg_prepared_xacts
@@ -71,17 +71,35 @@ async function decidedAmongPrepared(sessions: readonly Session[]): Promise<strin
   return rows.filter(({ outcome }) => outcome === "committed").map(({ gid }) => gid);
 }
 
+/** The server that wrote the point must archive it: the next leader's log may lack it. */
+async function archive(client: pg.Client, shard: string, file: string): Promise<void> {
+  await client.query("select pg_switch_wal()");
+  const sql =
+    'select from pg_stat_archiver where last_archived_wal >= $1 collate "C" and left(last_archived_wal, 8) = left($1, 8)';
+  await poll(async () => (await client.query(sql, [file])).rowCount === 1, {
+    what: `${shard} to archive the restore point: see "quorate status --shard ${shard}"`,
+    timeoutMs: archiveWaitMs,
+    intervalMs: 200,
+  });
+}
+
 /** `sessions`: home's come first. */
 async function writePoint(sessions: readonly Session[], name: string): Promise<string[]> {
   const onAll = (sql: string) => Promise.all(sessions.map(({ client }) => client.query(sql)));
   await onAll("begin; lock quorate.decisions in share mode");
   const decided = await decidedAmongPrepared(sessions);
   const [home, ...others] = [...Map.groupBy(sessions, ({ shard }) => shard).values()].map(([first]) => first);
-  const write = (session: Session | undefined) =>
-    session?.client.query("select pg_create_restore_point($1)", [name]);
-  await Promise.all(others.map(write));
-  await write(home); // last, so that its sequences are beyond all values that the others have used
+  const write = async (session: Session | undefined) => {
+    const { client, shard } = session as Session;
+    const { rows } = await client.query("select pg_walfile_name(pg_create_restore_point($1)) as file", [
+      name,
+    ]);
+    return { client, shard, file: String(rows[0].file) };
+  };
+  const written = await Promise.all(others.map(write));
+  written.push(await write(home)); // last, so that its sequences are beyond all values that the others have used
   await onAll("select from quorate.shard; commit"); // each has held its lock, and has led, until now
+  await Promise.all(written.map(({ client, shard, file }) => archive(client, shard, file)));
   return decided;
 }
 
@@ -140,7 +158,6 @@ export async function makePoint(home: OpenCluster): Promise<Point> {
         decided: await withSessions(shards, (each) => writePoint(each, name)),
       };
       writeJson(fileOf(home), [...pointsOf(home), point].slice(-mostPoints));
-      await Promise.all(shards.map(archiveNow));
       return point;
     } catch (error) {
       if (codeOf(error) !== "55P03") {
