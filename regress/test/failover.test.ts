@@ -10,6 +10,8 @@ test("failover: acknowledged rows stay, an ex-leader drops its tail and follows,
   await n1.sql("insert into t select generate_series(1, 100)");
   await n1.sql("begin; insert into t values (101); prepare transaction 'p'");
   await n1.sql("create table u as select generate_series(1, 1000) as b");
+  // A checkpoint that waits for the quorum keeps its page locked. Statements that need the page would wait behind it.
+  await n1.sql("checkpoint");
   for (const each of [n2, n3]) {
     freezeReceiver(each);
   }
@@ -17,14 +19,14 @@ test("failover: acknowledged rows stay, an ex-leader drops its tail and follows,
   const doomed = [
     "insert into t values (-1)",
     "create table doomed as select 1",
-    "checkpoint",
     "create index on u (b)",
+    "checkpoint",
   ];
-  for (const statement of doomed) {
+  for (const [before, statement] of doomed.entries()) {
     const client = await n1.connect();
     client.query(statement).catch(() => undefined);
+    await untilWaiting(n1, before + 1);
   }
-  await untilWaiting(n1, 3);
   await n1.kill9();
   for (const each of [n2, n3]) {
     await each.kill9();
