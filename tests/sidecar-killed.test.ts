@@ -7,14 +7,10 @@ t.test("kill -9 of each sidecar, the leader's first", async (test) => {
   const done = await scenario(test, async ({ cluster, append }) => {
     const before = await cluster.picture();
     const leader = await cluster.leader();
-    const startsOf = (id: string): number => cluster.log(id, "sidecar").split("the sidecar runs").length - 1;
     for (const id of [leader, ...cluster.ids.filter((each) => each !== leader)]) {
       const postmaster = cluster.postmasterPid(id);
-      const starts = startsOf(id);
       const sidecar = cluster.killSidecar(id);
       await nextAck(append);
-      // On a crowded host a program may need long to start.
-      await poll(() => startsOf(id) > starts, { what: `a new sidecar of ${id} to run`, timeoutMs: 60_000 });
       await poll(
         async () => {
           const node = await cluster.pictureOf(id);

@@ -329,11 +329,8 @@ test("a sharded database answers as one server does", async (t) => {
   });
   const sharded = await raw();
   t.teardown(() => [plain, sharded].forEach((each) => void each.close()));
-  /** So many definitions take long on a busy machine. */
-  const errorsOf = async (client: RawClient, text: string) => {
-    client.send(query(text));
-    return readable(await client.until(1, 300_000)).filter((each) => each.startsWith("E"));
-  };
+  const errorsOf = async (client: RawClient, text: string) =>
+    readable(await client.query(text)).filter((each) => each.startsWith("E"));
   const grants = "grant select, update on accounts to clerk";
   t.same(
     await errorsOf(sharded, `${schema}; ${placing}; create role clerk; grant clerk to app; ${grants}`),

@@ -8,7 +8,7 @@ export async function withClient<T>(
   use: (client: pg.Client) => Promise<T>,
 ): Promise<T> {
   const config = typeof target === "string" ? { connectionString: target } : target;
-  const client = new pg.Client({ connectionTimeoutMillis: 5_000, ...config });
+  const client = new pg.Client({ ...config, connectionTimeoutMillis: 5_000 });
   client.on("error", () => undefined);
   await client.connect();
   try {

@@ -17,9 +17,6 @@ export type ShardedClusterOptions = {
   readonly backup?: boolean;
 };
 
-/** Many processes have just started, and a first login may take seconds on a busy machine. */
-const patiently = { connectionTimeoutMillis: 60_000 };
-
 export class ShardedCluster {
   readonly dir: string;
   readonly names: readonly string[];
@@ -87,14 +84,14 @@ export class ShardedCluster {
 
   /** Through the gateway. */
   async sql(text: string): Promise<void> {
-    await withClient({ connectionString: this.url, ...patiently }, (client) => client.query(text));
+    await withClient(this.url, (client) => client.query(text));
   }
 
   /** As the superuser, on that shard's leader, even while that hands over. */
   async query<Row = Record<string, unknown>>(name: string, sql: string, database = "app"): Promise<Row[]> {
     const shard = this.shard(name);
     const results = await withClient(
-      { ...shard.superuser(await shard.leader(), database), options: "-c quorate.control=on", ...patiently },
+      { ...shard.superuser(await shard.leader(), database), options: "-c quorate.control=on" },
       (client) => client.query(sql),
     );
     return [results].flat().at(-1)?.rows ?? [];
