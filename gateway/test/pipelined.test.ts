@@ -36,6 +36,8 @@ t.test("startup parameters hold for what comes right behind a reset", async (t) 
     }
     client.send(wire.query("BEGIN"), wire.query("RESET ALL"), wire.query("show search_path"));
     t.equal(answerOf(await client.until(3)), "tenant");
+    client.send(wire.query("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE"));
+    t.equal(told(await client.until(1)), "C Z", "and bringing them back is no query");
     client.close();
   }
   t.equal(

@@ -6,7 +6,7 @@ import type { Connection } from "../backend/connection.ts";
 import type { Branch } from "./branch.ts";
 import { open, restoring } from "./phase.ts";
 import { goOnAfter } from "./ready.ts";
-import { noSettings, settingsChangeSql, settingsOf, takeRoleSql } from "./settings.ts";
+import { settingsChangeSql, setWithoutQuerySql, takeRoleSql } from "./settings.ts";
 
 /** True: the client will be told later that its request is done. */
 export function restoreAll(branch: Branch, server: Connection): boolean {
@@ -42,7 +42,7 @@ export function restoreInTransaction(branch: Branch, server: Connection): boolea
   for (const [name, value] of wanted) {
     transaction.completed({ kind: "set", name, value }, false);
   }
-  const sql = settingsChangeSql(noSettings, settingsOf(wanted));
+  const sql = setWithoutQuerySql(wanted);
   if (role === undefined) {
     restore(branch, server, sql, txOpen);
     return true;

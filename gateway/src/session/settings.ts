@@ -143,7 +143,7 @@ export function settingsChangeSql(from: Settings, to: Settings, optional = mayBe
     if (optional.has(name)) {
       sets.push(setIfKnown(name, "NULL"));
     } else {
-      resets.push(`RESET ${name.split(".").map(quoteName).join(".")}`);
+      resets.push(`RESET ${quoteSetting(name)}`);
     }
   }
   for (const [name, value] of to.values) {
@@ -168,6 +168,28 @@ export function settingsChangeSql(from: Settings, to: Settings, optional = mayBe
   }
   return resets.join(";");
 }
+
+/** SET puts quotes around the parts of these lists where they need them. */
+const listsOfNames = /^(search_path|temp_tablespaces|.*_preload_libraries)$/;
+const plainNames = /^([a-z_][a-z\d_]*|"\$user")(, ([a-z_][a-z\d_]*|"\$user"))*$/;
+
+/** SQL that sets these. Where SET gives exactly the value, it takes no snapshot, which would fix the isolation level. */
+export function setWithoutQuerySql(values: ReadonlyMap<string, string>): string {
+  const statements: string[] = [];
+  const others = new Map<string, string>();
+  for (const [name, value] of values) {
+    const isList = listsOfNames.test(name);
+    if (mayBeMissing.has(name) || (isList && !plainNames.test(value))) {
+      others.set(name, value);
+    } else {
+      const parts = isList ? value.replaceAll('"', "").split(", ") : [value];
+      statements.push(`SET ${quoteSetting(name)} = ${parts.map(literal).join()}`);
+    }
+  }
+  return [...statements, settingsChangeSql(noSettings, settingsOf(others))].filter(Boolean).join(";");
+}
+
+const quoteSetting = (name: string): string => name.split(".").map(quoteName).join(".");
 
 /** Takes this role and returns a row, unless SET LOCAL or a function has chosen one. */
 export const takeRoleSql = (role: string): string =>
