@@ -39,6 +39,15 @@ t.test("statements that would take too long are refused", async (test) => {
   const stars = `${"SELECT *, *, *, *, *, *, *, *, *, * FROM (".repeat(9)}TABLE orders${") s".repeat(9)}`;
   test.match(planned(stars), /too_complex/);
   const keys = Array.from({ length: 20_000 }, (_, at) => at);
+  const chain = (length: number): string => {
+    const names = Array.from({ length }, (_, at) => `o${at}`);
+    const equal = names.slice(1).map((name, at) => `o${at}.customer = ${name}.customer`);
+    return `SELECT FROM ${names.map((name) => `orders ${name}`)} WHERE ${equal.join(" AND ")} AND ${names.at(-1)}.customer`;
+  };
+  test.match(planned(`${chain(200)} IN (${keys.slice(0, 1_200)})`), /too_complex/);
+  test.match(planned(`${chain(4)} IN (${keys})`), /^one /, "control: a few joins with a long list are not");
+  const many = keys.slice(0, 5_000).map((at) => `q${at} AS (SELECT)`);
+  test.match(planned(`WITH ${many} SELECT`), /too_complex/);
   test.match(
     planned(`SELECT FROM orders WHERE customer IN (${keys})`),
     /^one \(0, 1, 2, /,

@@ -1,9 +1,9 @@
 /** What must be equal for a condition to be true. Only equalities, AND and OR prove anything. */
 import type { A_Expr, Node } from "libpg-query";
-import type { Flow, Source } from "./flows.ts";
+import type { Column, Flow, Source } from "./flows.ts";
 import { type Scope, type Shape, unknownShape } from "./names.ts";
 import { as, isStar, itemsOf } from "./tree.ts";
-import { allKnown, builtIn, elementsOf, sourceOf, sourcesOf } from "./values.ts";
+import { builtIn, elementsOf, sourceOf, sourcesOf } from "./values.ts";
 
 /** The columns of the condition's subqueries, by the subquery's node. */
 export type Subqueries = ReadonlyMap<unknown, Shape>;
@@ -57,16 +57,17 @@ function ofComparison({ kind, name, lexpr, rexpr }: A_Expr, scope: Scope): Flow[
 /** A column is limited if each alternative limits it. Constants are the better limit. */
 function ofAlternatives(alternatives: readonly Flow[][]): Flow[] {
   const isConstant = ({ from }: Flow): boolean => from.every(({ kind }) => kind !== "column");
-  return [...new Set(alternatives[0]?.map(({ into }) => into))].flatMap((column) => {
-    const chosen = alternatives.map((flows) => {
-      const own = flows.filter(({ into }) => into === column);
-      return own.find(isConstant) ?? own[0];
-    });
-    return oneOf(
-      column,
-      allKnown(chosen)?.flatMap(({ from }) => from),
-    );
-  });
+  const byColumn = new Map<Column, Flow[]>();
+  for (const flows of alternatives) {
+    for (const [column, own] of Map.groupBy(flows, ({ into }) => into)) {
+      const chosen = byColumn.get(column) ?? [];
+      chosen.push(own.find(isConstant) ?? (own[0] as Flow));
+      byColumn.set(column, chosen);
+    }
+  }
+  return [...byColumn]
+    .filter(([, chosen]) => chosen.length === alternatives.length)
+    .map(([into, chosen]) => ({ into, from: chosen.flatMap(({ from }) => from) }));
 }
 
 /**

@@ -66,7 +66,13 @@ function weightOf(constants: ReadonlySet<Constant>): number {
 
 export class Flows {
   readonly #flows: Flow[] = [];
+  readonly #spend: (steps: number) => void;
   #columns = 0;
+
+  /** `spend`: throws if the statement takes too long. */
+  constructor(spend: (steps: number) => void) {
+    this.#spend = spend;
+  }
 
   /** The number that the next column gets. */
   get next(): number {
@@ -107,6 +113,7 @@ export class Flows {
         if (constants === undefined) {
           return false;
         }
+        this.#spend("size" in constants ? constants.size : 1);
         for (const constant of constants) {
           if (source.type === "constant" && !connects(constant, into)) {
             return false;
@@ -143,6 +150,7 @@ export class Flows {
     for (let changed = true; changed; ) {
       changed = false;
       for (const flow of this.#flows) {
+        this.#spend(flow.from.length);
         changed = changes(flow) || changed;
       }
     }

@@ -48,7 +48,7 @@ export type Trait =
 
 export class Needs {
   readonly setting: Setting;
-  readonly flows = new Flows();
+  readonly flows = new Flows((steps) => this.spend(steps / 10));
   readonly keys: KeyNeed[] = [];
   /** With the name of something that is only there. */
   readonly places = new Map<ShardName, string>();

@@ -116,6 +116,7 @@ export function readWith(needs: Needs, clause: WithClause | undefined, outer: Sc
   const scope = { ...within(outer, []), queries };
   const all = (clause.ctes ?? []).flatMap((node) => as(node, "CommonTableExpr") ?? []);
   for (const query of all) {
+    needs.spend(queries.size / 10);
     const seen = recursive ? scope : { ...scope, queries: new Map(queries) };
     queries.set(query.ctename ?? "", withQuery(needs, query, seen, recursive));
   }
