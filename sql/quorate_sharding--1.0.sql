@@ -133,6 +133,9 @@ LANGUAGE C ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_transaction_settings';
 CREATE FUNCTION quorate.as_parameter(number integer, type oid, value "any") RETURNS text
 LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_as_parameter';
 
+CREATE FUNCTION quorate.confirm() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_confirm';
+
 CREATE FUNCTION quorate.write_again() RETURNS boolean
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_write_again';
 
@@ -827,5 +830,5 @@ GRANT EXECUTE ON FUNCTION
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
 	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,
-	quorate.decide, quorate.decision, quorate.settle, quorate.waits
+	quorate.confirm, quorate.decide, quorate.decision, quorate.settle, quorate.waits
 TO PUBLIC;

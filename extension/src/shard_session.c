@@ -18,6 +18,7 @@
 #include "quorate.h"
 
 #include "access/xact.h"
+#include "access/xlog.h"
 #include "catalog/pg_type.h"
 #include "executor/executor.h"
 #include "funcapi.h"
@@ -36,6 +37,7 @@
 PG_FUNCTION_INFO_V1(quorate_sql_transaction_settings);
 PG_FUNCTION_INFO_V1(quorate_sql_as_parameter);
 PG_FUNCTION_INFO_V1(quorate_sql_write_again);
+PG_FUNCTION_INFO_V1(quorate_sql_confirm);
 
 /* When the last statement began whose settings need no further message */
 static TimestampTz told_at = 0;
@@ -206,6 +208,18 @@ quorate_sql_as_parameter(PG_FUNCTION_ARGS)
 	}
 	FreeExecutorState(state);
 	return result;
+}
+
+/*
+ * Wait for the WAL that reserves the sequence values of this transaction, as its
+ * commit would.  Another shard may commit rows with them first.
+ */
+Datum
+quorate_sql_confirm(PG_FUNCTION_ARGS)
+{
+	if (!XLogRecPtrIsInvalid(QuorumSeenLSN))
+		XLogFlushCommit(QuorumSeenLSN);
+	PG_RETURN_VOID();
 }
 
 /*

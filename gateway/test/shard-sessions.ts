@@ -47,7 +47,6 @@ test("sessions of a sharded database", async (t) => {
       "set quorate.everywhere = on",
       "select set_config('quorate.map', '', false)",
       `begin isolation level repeatable read; ${add(1)}; ${add(2)}`,
-      "begin; select set_config('app.x', random()::text, true); update t set n = 1",
       "explain analyze update t set n = 1",
       "set client_encoding = 'LATIN1'; select 'é'",
       "set standard_conforming_strings = off; select 'a\\'",

@@ -45,6 +45,9 @@ const last = (id: number) => `select current_setting('app.last') from accounts w
 
 const cursor = (id: number) => `declare c cursor for select from accounts where id = ${id}`;
 
+const failingCursor = (id: number) =>
+  `declare h cursor with hold for select 1 / (balance - balance) from accounts where id = ${id}`;
+
 const scenes: Record<string, readonly Step[]> = {
   "one shard, and rows for several": [
     "insert into accounts values (1, 10, 'glad'), (2, 20, 'sad'), (3, 30, null), (4, 40, null) returning id, mood",
@@ -123,12 +126,23 @@ const scenes: Record<string, readonly Step[]> = {
     ...["begin read only; create table never ()", "rollback"],
     ...["begin; prepare early as select 1; set transaction isolation level serializable", "rollback"],
     ...["begin; savepoint a; set timezone = 'Asia/Tokyo'; execute nothing", "rollback"],
+    ...["begin; reset all", "set transaction isolation level serializable", "rollback"],
+    ...["reset all; start transaction isolation level repeatable read", add(2), "rollback"],
   ],
   "a failed transaction describes what has no rows": [
     [1, parse("none", add(2)), parse("some", "select 1"), sync()],
     "begin; select 1/0",
     [1, parse("", ""), describe("S", ""), describe("S", "none"), describe("S", "some"), sync()],
     "rollback",
+  ],
+  "timeouts that are set on several shards": [
+    ...[`begin; ${add(1)}; ${add(2)}; set local lock_timeout = '100ms'; savepoint a; rollback to a`],
+    ...["select current_setting('lock_timeout') from accounts where id = 2", "rollback"],
+  ],
+  "a held cursor that fails in the commit": [
+    `begin; select from accounts where id = 1; ${failingCursor(2)}`,
+    "commit",
+    ...[`begin; ${add(2)}; ${failingCursor(1)}`, "commit", both],
   ],
   "settings of triggers": [
     ...[`begin; ${add(1)}; insert into visits values (2, 7)`, "show app.last", last(1), "savepoint a"],
@@ -148,6 +162,9 @@ const scenes: Record<string, readonly Step[]> = {
     "prepare wipe as delete from later; execute wipe; execute wipe",
     "explain (costs off) execute wipe",
     [1, ...run("execute get (2)"), bind("", "get", ["2"]), execute(""), sync()],
+    "begin; alter table accounts rename to ledger; savepoint a",
+    ...([[1, ...run("execute get (true)"), sync()], "rollback to a"] as const),
+    ...([[1, parse("", "execute get (1)"), describe("S", ""), sync()], "rollback"] as const),
     ...["deallocate get", "execute get (1)", "deallocate all"],
   ],
   settings: [

@@ -15,7 +15,7 @@ export type BranchState = { readonly shard: ShardName; readonly hasId: boolean }
 export type Order =
   /** PREPARE TRANSACTION, with a name that says who decides. */
   | "prepare"
-  /** Any statement in a branch without an ID. Its answer proves that the branch lives, and that its leader still leads. */
+  /** For a branch without an ID. Its answer proves that the branch lives, and that no value it has drawn is given again. */
   | "confirm"
   /** COMMIT of such a branch. It comes last, because its locks guard what the others write. */
   | "release"

@@ -1,7 +1,6 @@
 /** Statements about a sharded session itself: its transaction, its settings, its cursors. */
 import type { ShardName } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
-import { be } from "@quorate/wire/codec.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import type { Node, TransactionStmt, VariableSetStmt } from "libpg-query";
 import { commit } from "./commit.ts";
@@ -266,23 +265,33 @@ async function runOnMembers(reply: Reply, kind: "mode" | "set" | "call"): Promis
   const { context, work } = reply;
   const first = await atHand(context);
   const bytes = reply.request(false);
-  const rows: Buffer[] = [];
-  const end = await reply.run(first, bytes, (message) => {
-    if (message[0] === be.dataRow) {
-      rows.push(message);
-    }
-    reply.hear(message);
-  });
+  const end = await reply.run(first, bytes);
   const transaction = context.transactions.current;
-  if (transaction !== undefined) {
-    const entry: Entry =
-      kind === "call" ? { kind, bytes, rows: Buffer.concat(rows) } : { kind, sql: work.statement.text };
+  if (transaction !== undefined && kind === "call" && !setsConstants(work.statement.node)) {
+    transaction.ranCode(first); // another shard might compute other values
+    await context.transactions.shareSettings(transaction);
+  } else if (transaction !== undefined) {
+    const entry: Entry = kind === "call" ? { kind, bytes } : { kind, sql: work.statement.text };
     for (const leg of [...transaction.members.keys()].filter((each) => each !== first)) {
       await (entry.kind === "call" ? repeatCall(leg, entry) : leg.ask(work.statement.text));
     }
     transaction.add(entry);
   }
   return end;
+}
+
+/** It is nothing but calls of set_config with constants and parameters. */
+function setsConstants(node: Node): boolean {
+  const { targetList = [], limitOption: _, op: __, ...clauses } = as(node, "SelectStmt") ?? { op: undefined };
+  const isGiven = (value: Node) => /^(A_Const|ParamRef)$/.test(kindOf(as(value, "TypeCast")?.arg ?? value));
+  const calls = targetList.map((target) => as(as(target, "ResTarget")?.val, "FuncCall"));
+  return (
+    calls.length > 0 &&
+    Object.keys(clauses).length === 0 &&
+    calls.every(
+      (call) => as(call?.funcname?.at(-1), "String")?.sval === "set_config" && call?.args?.every(isGiven),
+    )
+  );
 }
 
 const enter = ({ transactions, names }: Context, shard: ShardName): Promise<Leg> =>

@@ -16,7 +16,7 @@ import type { Context } from "./context.ts";
 import type { Answer, Leg } from "./leg.ts";
 import { type Failure, failure, tagOf } from "./messages.ts";
 import type { Transaction } from "./transaction.ts";
-import { guardsFor, rollBack } from "./transactions.ts";
+import { confirmSql, guardsFor, rollBack } from "./transactions.ts";
 
 export const rolledBack = (message: string, detail?: string): Failure =>
   failure({
@@ -30,6 +30,10 @@ const unknown = failure({
   code: "08007",
   message: "outcome unknown: the shard that decides the transaction was lost during its commit",
   hint: "The transaction is committed on all of its shards, or on none. Check before you repeat it.",
+});
+
+const givenUp = rolledBack("its commit took too long, and a shard has given it up").with({
+  H: "Nothing was committed. If deferred constraints take seconds, run SET CONSTRAINTS ALL IMMEDIATE before COMMIT.",
 });
 
 /** After these errors an order may have been carried out. */
@@ -107,7 +111,7 @@ class DistributedCommit {
     }
     legs.used(members.find(({ shard }) => shard === decider) ?? (members[0] as Leg));
     this.#context.tally.shardCommitEnded(outcome);
-    if (outcome === "committed") {
+    if (outcome === "committed" && (decider !== undefined || this.#error === undefined)) {
       return;
     }
     for (const leg of members.filter(({ shard }) => participants.includes(shard))) {
@@ -119,13 +123,13 @@ class DistributedCommit {
   /** Who has written is what the servers say, or have said. NOTIFY takes no ID before the commit, so it is given one. */
   async #askMembers(members: readonly Leg[]): Promise<{ shard: ShardName; hasId: boolean }[]> {
     const { transactions, legs } = this.#context;
-    const { marks, spread } = this.#transaction;
+    const { marks, spreadGuards } = this.#transaction;
     const digest = marks.has("defines") ? "quorate.definitions_digest()" : "NULL";
     const answers = await Promise.allSettled(
       members.map(async (leg) => {
         const { shard } = leg;
         const id = marks.has("notifies") && shard === legs.home ? "id" : "id_if_assigned";
-        await transactions.join(this.#transaction, shard, spread?.guards); // deferred triggers wait for locks, too
+        await transactions.join(this.#transaction, shard, spreadGuards); // deferred triggers wait for locks, too
         if (leg.wrote && !marks.has("defines")) {
           return { shard, hasId: true, digest: null };
         }
@@ -139,6 +143,11 @@ class DistributedCommit {
       }
       return each.value;
     });
+    // The query of a cursor WITH HOLD runs in the commit, and may fail. So it must not come after the decision.
+    const writes = states.some(({ hasId }) => hasId);
+    for (const state of states.filter(({ shard }) => writes && this.#transaction.holdsCursorOn(shard))) {
+      state.hasId = true;
+    }
     const other = states.find((each) => each.digest !== states[0]?.digest);
     if (other !== undefined) {
       const detail =
@@ -163,7 +172,7 @@ class DistributedCommit {
       case "prepare":
         return `${this.#ownerSql}PREPARE TRANSACTION ${name}`;
       case "confirm":
-        return "SELECT";
+        return confirmSql;
       case "commit":
       case "release":
         return "COMMIT";
@@ -214,7 +223,7 @@ class DistributedCommit {
     }
     const tooLate = order === "decide" && end === undefined && /^(23505|40000)$/.test(error.code);
     if (!finishes) {
-      this.#error ??= tooLate ? rolledBack("its commit took too long, and a shard has given it up") : error;
+      this.#error ??= tooLate ? givenUp : error;
     }
     return { kind: "error", shard };
   }

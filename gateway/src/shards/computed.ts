@@ -4,7 +4,6 @@ import {
   ComputedInsert,
   type Deal,
   errorOf,
-  inOrderOfValues,
   type Parameter,
   type Route,
   type Values,
@@ -13,7 +12,6 @@ import { syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import type { End } from "./context.ts";
-import { inOrder, totalOf } from "./copy.ts";
 import { askDescription } from "./descriptions.ts";
 import type { Leg, Row } from "./leg.ts";
 import {
@@ -27,9 +25,10 @@ import {
   typesOf,
   unsupported,
   valuesOf,
+  withoutPosition,
 } from "./messages.ts";
 import type { Reply } from "./reply.ts";
-import { draw, lockReferences, type Routed, runEverywhere, withoutPosition } from "./spread.ts";
+import { draw, lockReferences, type Routed, runEverywhere, runPieces } from "./spread.ts";
 import { as, planned } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";
 
@@ -176,21 +175,5 @@ async function runDeal(reply: Reply, deal: Deal, onAll: boolean, routed: Routed)
   const requests = deal.pieces.map(({ text, parameters }) =>
     request(text, parameters, routed.values?.results ?? [], describes),
   );
-  if (onAll) {
-    return runEverywhere(reply, "rows", routed, requests[0]);
-  }
-  const shards = deal.pieces.map(({ shard }) => shard);
-  const returned = shards.map((): Buffer[] => []);
-  const ends: End[] = [];
-  for (const shard of inOrder(routed.scope.map, shards)) {
-    const at = shards.indexOf(shard);
-    const hear = (message: Buffer) =>
-      void (message[0] === be.dataRow ? returned[at]?.push(message) : reply.hear(message));
-    const leg = await reply.context.transactions.enter(shard, routed.guards);
-    ends.push(await reply.run(leg, requests[at] as Buffer, hear));
-  }
-  for (const row of inOrderOfValues(deal, returned)) {
-    reply.hear(row);
-  }
-  return totalOf(ends);
+  return onAll ? runEverywhere(reply, "rows", routed, requests[0]) : runPieces(reply, deal, requests, routed);
 }

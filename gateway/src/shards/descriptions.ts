@@ -2,9 +2,10 @@
 import { beforeExecute, explainedByShards } from "@quorate/sharding";
 import { rowDescription, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
+import { rowShape } from "@quorate/wire/row-shape.ts";
 import { type Context, type Prepared, portalOf } from "./context.ts";
 import type { Leg } from "./leg.ts";
-import { describe, noData, parse, unsupported } from "./messages.ts";
+import { describe, noData, otherRows, parse, unsupported, withoutPosition } from "./messages.ts";
 import {
   as,
   type Description,
@@ -67,7 +68,7 @@ export async function describeAny(context: Context, prepared: Prepared, fresh = 
   const execute = executedBy(statement?.node);
   if (statement !== undefined && execute !== undefined) {
     const named = context.prepared.get(cursorName(execute.name));
-    const inner = named && (await executed(context, statement, named));
+    const inner = named && (await executed(context, statement, named, fresh));
     return { types, rows: inner?.described.rows ?? noData };
   }
   if (statement !== undefined && isQuery(statement)) {
@@ -86,11 +87,12 @@ export async function describeAny(context: Context, prepared: Prepared, fresh = 
   return askDescription(await transactions.visit(shard), text, types);
 }
 
-/** What EXECUTE runs: the prepared statement, or EXPLAIN of it. */
+/** What EXECUTE runs: the prepared statement, or EXPLAIN of it. `describes`: PostgreSQL then checks it again if it has rows. */
 export async function executed(
   context: Context,
   execute: Parsed,
   named: Prepared,
+  describes: boolean,
 ): Promise<Prepared & { described: Description }> {
   if (
     named.statement === undefined ||
@@ -100,6 +102,12 @@ export async function executed(
   }
   named.described ??= await describeAny(context, named);
   if (kindOf(execute.node) === "ExecuteStmt") {
+    if (describes && named.described.rows[0] !== be.noData) {
+      const { rows } = await describeAny(context, named).catch(withoutPosition);
+      if (rowShape(rows, 0, rows.length) !== (named.shape ?? rowShape(rows, 0, rows.length))) {
+        throw otherRows;
+      }
+    }
     return { ...named, described: named.described };
   }
   const text = `${beforeExecute(execute.text)}${named.statement.text}`;

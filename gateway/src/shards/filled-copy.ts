@@ -17,9 +17,9 @@ import { be, fe } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../session/settings.ts";
 import type { End } from "./context.ts";
 import { inOrder, isOutOfPlace, totalOf } from "./copy.ts";
-import { copyDone, failure } from "./messages.ts";
+import { copyDone, failure, withoutPosition } from "./messages.ts";
 import type { Reply } from "./reply.ts";
-import { draw, lockReferences, type Routed, withoutPosition } from "./spread.ts";
+import { draw, lockReferences, type Routed } from "./spread.ts";
 import { as } from "./statements.ts";
 import { everywhere } from "./transactions.ts";
 

@@ -47,6 +47,18 @@ export class Failure extends Error {
 export const failure = (error: ClientError & Pick<WireError, "detail" | "routine">): Failure =>
   new Failure(errorBytes({ ...error, severity: "ERROR" }));
 
+/** The error is about another text than the client's. */
+export function withoutPosition(error: unknown): never {
+  throw error instanceof Failure ? error.with({ P: undefined }) : error;
+}
+
+/** As PostgreSQL says it, by a routine that drivers look for. */
+export const otherRows = failure({
+  code: "0A000",
+  message: "cached plan must not change result type",
+  routine: "RevalidateCachedQuery",
+});
+
 export const cancelled = failure({ code: "57014", message: "canceling statement due to user request" });
 
 /** What is no failure of a statement is a bug. */

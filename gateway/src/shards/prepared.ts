@@ -8,9 +8,18 @@ import { rowShape } from "@quorate/wire/row-shape.ts";
 import type { Node } from "libpg-query";
 import type { Context, End, Prepared, Work } from "./context.ts";
 import { askDescription, cursorName, describeAny, executed } from "./descriptions.ts";
-import { Failure, failure, noTypes, oidsOf, readValues, typesOf, unsupported, valuesOf } from "./messages.ts";
+import {
+  Failure,
+  failure,
+  noTypes,
+  oidsOf,
+  readValues,
+  typesOf,
+  unsupported,
+  valuesOf,
+  withoutPosition,
+} from "./messages.ts";
 import type { Reply } from "./reply.ts";
-import { withoutPosition } from "./spread.ts";
 import { as, executedBy, planned } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";
 
@@ -120,7 +129,7 @@ export async function workToExecute(reply: Reply): Promise<Work> {
   if (named === undefined) {
     throw failure({ code: "26000", message: `prepared statement "${name}" does not exist` });
   }
-  const inner = await executed(context, work.statement, named);
+  const inner = await executed(context, work.statement, named, work.binding?.describes === true);
   const prepared: Prepared = { ...inner, types: inner.described.types };
   const types = oidsOf(prepared.types);
   // PostgreSQL ignores the arguments of a statement that has no parameters.

@@ -136,12 +136,14 @@ export async function handleParse(context: Context, bytes: Buffer): Promise<void
   context.client.send(parseCompleteBytes);
 }
 
-function preparedOf(context: Context, name: string): Prepared {
+async function preparedOf(context: Context, name: string): Promise<Prepared> {
   const prepared = context.prepared.get(name);
   if (prepared === undefined) {
     const what = name === "" ? "unnamed prepared statement" : `prepared statement "${shown(name)}"`;
     throw failure({ code: "26000", message: `${what} does not exist` });
   }
+  // What the express has made isn't parsed yet, and the parser may be away.
+  await (prepared.statement === undefined && context.texts.statementsOf(prepared.text));
   return prepared;
 }
 
@@ -159,7 +161,7 @@ async function follows({ client }: Context, type: number, names: string): Promis
 export async function handleBind(context: Context, bytes: Buffer): Promise<void> {
   const fields = new Fields(bytes);
   const [portal, name] = [fields.name(), fields.name()];
-  const prepared = preparedOf(context, name);
+  const prepared = await preparedOf(context, name);
   refuseIfFailed(context, prepared.statement);
   if (portal === "") {
     context.portals.delete("");
@@ -265,7 +267,7 @@ export async function handleDescribe(context: Context, bytes: Buffer): Promise<v
   const { client } = context;
   const { ofStatement, name } = targetOf(bytes, "DESCRIBE");
   if (ofStatement) {
-    const prepared = preparedOf(context, name);
+    const prepared = await preparedOf(context, name);
     const { types, rows } = await describeForClient(context, prepared);
     prepared.types = types;
     prepared.shape = rowShape(rows, 0, rows.length);

@@ -26,25 +26,28 @@ import { type Binding, type Context, type End, portalOf, type Work } from "./con
 import { copyIn, copyLines, copyOut } from "./copy.ts";
 import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
 import { copyFilled } from "./filled-copy.ts";
-import { Failure, failure, noTypes, oidsOf, readValues, unsupported, withFormats } from "./messages.ts";
+import {
+  Failure,
+  failure,
+  noTypes,
+  oidsOf,
+  otherRows,
+  readValues,
+  unsupported,
+  withFormats,
+  withoutPosition,
+} from "./messages.ts";
 import { workToExecute } from "./prepared.ts";
 import { Reply } from "./reply.ts";
 import { hasKeys } from "./rivals.ts";
 import { signalledShard } from "./signals.ts";
-import { type Routed, runEach, runEverywhere, runRows, runSteps, withoutPosition } from "./spread.ts";
+import { type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
 import { as, type Description, executedBy, kindOf, type Planned, planned } from "./statements.ts";
 import { everywhere, guardsFor, type Readers } from "./transactions.ts";
 
 export const aborted = failure({
   code: "25P02",
   message: "current transaction is aborted, commands ignored until end of transaction block",
-});
-
-/** As PostgreSQL says it, by a routine that drivers look for. */
-const otherRows = failure({
-  code: "0A000",
-  message: "cached plan must not change result type",
-  routine: "RevalidateCachedQuery",
 });
 
 /** Shards differ in their maps while a change of definitions commits. The pauses between attempts grow to this. */
@@ -76,7 +79,9 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
       }
       const stale = error instanceof Failure && error.code === "QR010" && error.field("D") !== "committed";
       const inTime = pool.host.nowMs() - sinceMs < pool.limits.waitMs;
-      if (!stale || !inTime || !client.takeBack(mark) || !(await transactions.undoStatement())) {
+      // A deferred trigger may fail a COMMIT. A second one would find no transaction, and succeed.
+      const goesOn = before === undefined || before === transactions.current;
+      if (!stale || !inTime || !goesOn || !client.takeBack(mark) || !(await transactions.undoStatement())) {
         throw error;
       }
       if (before === undefined) {
@@ -277,6 +282,7 @@ async function runOne(reply: Reply, shard: ShardName, { guards }: Routed): Promi
   const end = await reply.run(leg, reply.request(true));
   if (cursor !== undefined) {
     const holds = ((cursor.options ?? 0) & withHold) !== 0;
+    void (holds && transaction?.declaresHeld(leg));
     portals.set(cursorName(cursor.portalname), {
       kind: "bound",
       leg,

@@ -32,6 +32,7 @@ import {
   handleQuery,
 } from "./requests.ts";
 import type { Shards } from "./shards.ts";
+import { idleTimeout } from "./transaction.ts";
 import { Transactions } from "./transactions.ts";
 
 export type SessionParts = {
@@ -47,6 +48,11 @@ export type SessionParts = {
 };
 
 type Handler = (context: Context, bytes: Buffer) => Promise<void>;
+
+const idleTooLong = failure({
+  code: "25P03",
+  message: "terminating connection due to idle-in-transaction timeout",
+});
 
 const ignore: Handler = async () => {};
 
@@ -77,6 +83,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
   /** "skipping": up to Sync, after an error. */
   #request: "none" | "open" | "cancelled" | "skipping" = "none";
   #ended = false;
+  #idleTimer: NodeJS.Timeout | undefined;
 
   constructor({ shards, catalog, map, pool, link, wish, moved }: SessionParts) {
     const { clients, shared } = shards.home;
@@ -92,7 +99,11 @@ export class ShardedSession implements LinkOwner, LegOwner {
       this,
       (shard) => (shard === map.home ? clients : shards.reach(shard, pool).clients),
     );
-    const transactions = new Transactions(legs, () => names.map.version);
+    const transactions = new Transactions(
+      legs,
+      () => names.map.version,
+      ({ idleMs }) => this.#watchIdle(idleMs),
+    );
     const names: Names = new Names({
       catalog,
       pool,
@@ -147,6 +158,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
       client.fatal(asFailure(error));
     }
     this.#ended = true;
+    clearTimeout(this.#idleTimer);
     legs.close();
   }
 
@@ -240,7 +252,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
       });
     }
     const timedOut = error.code === "55P03" && error.field("R") === "ProcessInterrupts";
-    if (timedOut && this.#context.transactions.current?.spread?.guards["lock_timeout"] !== undefined) {
+    if (timedOut && this.#context.transactions.current?.spreadGuards["lock_timeout"] !== undefined) {
       return error.with({
         C: "40P01",
         M: "possible deadlock: a transaction on several shards has waited too long for a lock",
@@ -278,6 +290,25 @@ export class ShardedSession implements LinkOwner, LegOwner {
 
   get #nowMs(): number {
     return this.#shards.home.shared.nowMs();
+  }
+
+  /** In the place of the shards, see `Spread.idleMs`. */
+  #watchIdle(leftMs: number): void {
+    clearTimeout(this.#idleTimer);
+    const look = (): void => {
+      const transaction = this.#context.transactions.current;
+      if (this.#ended || transaction?.spread === undefined || !(idleTimeout in transaction.spreadGuards)) {
+        return;
+      }
+      const idleMs = this.#between ? this.#nowMs - this.idleSinceMs : 0;
+      if (idleMs < transaction.spread.idleMs) {
+        this.#watchIdle(transaction.spread.idleMs - idleMs);
+      } else {
+        this.client.fatal(idleTooLong);
+        this.#end();
+      }
+    };
+    this.#idleTimer = leftMs > 0 ? setTimeout(look, leftMs).unref() : undefined;
   }
 
   /** A commit goes on to its end. Whatever else runs is given up. */

@@ -3,6 +3,7 @@
  * for each other.
  */
 import {
+  type Deal,
   dealRows,
   errorOf,
   inOrderOfValues,
@@ -20,10 +21,10 @@ import type { End } from "./context.ts";
 import { copyIn, inOrder, totalOf } from "./copy.ts";
 import type { Row } from "./leg.ts";
 import type { Guards } from "./legs.ts";
-import { Failure, failure, tagOf, typesOf, valuesOf } from "./messages.ts";
+import { Failure, failure, tagOf, typesOf, valuesOf, withoutPosition } from "./messages.ts";
 import type { Reply } from "./reply.ts";
 import { kindOf, planned, type Scope } from "./statements.ts";
-import { everywhere } from "./transactions.ts";
+import { confirmSql, everywhere } from "./transactions.ts";
 
 export type Routed = {
   readonly scope: Scope;
@@ -75,19 +76,50 @@ export async function runRows(
   const deal = dealRows(insert, shards, drawn?.map(([key]) => key ?? null) ?? [], values?.parameters);
   // More rows than the limit fail the statement, so it must not have committed by then.
   await ((deal.pieces.length > 1 || (reply.work.binding?.limit ?? 0) > 0) && transactions.ensure());
-  const returned = deal.pieces.map((): Buffer[] => []);
+  const requests = deal.pieces.map(({ text, parameters }) =>
+    reply.request(false, {
+      text,
+      types: typesOf(parameters),
+      values: valuesOf(parameters, values?.results ?? []),
+    }),
+  );
+  return runPieces(reply, deal, requests, { scope, guards, values }).catch(withoutPosition);
+}
+
+const mostReturnedBytes = 32 * 1024 * 1024;
+
+const returnsTooMuch = failure({
+  code: "54000",
+  message: "an INSERT into several shards can return at most 32 MB",
+  hint: "Insert the rows in several statements, or return fewer columns.",
+});
+
+/** `requests`: one for each piece. The rows that several return are held, to give them the order of VALUES. */
+export async function runPieces(
+  reply: Reply,
+  deal: Deal,
+  requests: readonly Buffer[],
+  { scope, guards }: Routed,
+): Promise<End> {
+  const shards = deal.pieces.map(({ shard }) => shard);
+  const returned = shards.map((): Buffer[] => []);
   const ends: End[] = [];
-  for (const shard of inOrder(
-    scope.map,
-    deal.pieces.map((piece) => piece.shard),
-  )) {
-    const at = deal.pieces.findIndex((piece) => piece.shard === shard);
-    const { text = "", parameters = [] } = deal.pieces[at] ?? {};
-    const instead = { text, types: typesOf(parameters), values: valuesOf(parameters, values?.results ?? []) };
-    const hear = (message: Buffer) =>
-      void (message[0] === be.dataRow ? returned[at]?.push(message) : reply.hear(message));
-    const leg = await transactions.enter(shard, guards);
-    ends.push(await reply.run(leg, reply.request(false, instead), hear).catch(withoutPosition));
+  let bytes = 0;
+  for (const shard of inOrder(scope.map, shards)) {
+    const at = shards.indexOf(shard);
+    const hear = (message: Buffer): void => {
+      if (message[0] !== be.dataRow || shards.length === 1) {
+        reply.hear(message);
+        return;
+      }
+      bytes += message.length;
+      void (bytes <= mostReturnedBytes && returned[at]?.push(message));
+    };
+    const leg = await reply.context.transactions.enter(shard, guards);
+    ends.push(await reply.run(leg, requests[at] as Buffer, hear));
+    if (bytes > mostReturnedBytes) {
+      throw returnsTooMuch;
+    }
   }
   for (const row of inOrderOfValues(deal, returned)) {
     reply.hear(row);
@@ -100,18 +132,17 @@ export async function draw({ context }: Reply, sql: string, { scope, guards }: R
   const { transactions, texts, legs } = context;
   const [statement] = (await texts.statementsOf(sql)) ?? [];
   if (statement !== undefined && !planned(statement, scope).runsCode) {
-    return (await transactions.visit(legs.home)).ask(sql).catch((error: unknown) => {
+    const home = await transactions.visit(legs.home);
+    const rows = await home.ask(sql).catch((error: unknown) => {
       const isReadOnly = error instanceof Failure && error.code === "25006";
       throw isReadOnly ? error.with({ M: "cannot execute INSERT in a read-only transaction" }) : error;
     });
+    // A member that hasn't worked may leave by a rollback, which waits for no WAL.
+    await (transactions.current?.members.get(home)?.worked === false && home.ask(confirmSql));
+    return rows;
   }
   await transactions.ensure();
   return (await transactions.enter(legs.home, guards)).ask(sql);
-}
-
-/** The error is about another text than the client's. */
-export function withoutPosition(error: unknown): never {
-  throw error instanceof Failure ? error.with({ P: undefined }) : error;
 }
 
 export async function lockReferences(reply: Reply, { scope, guards }: Routed): Promise<void> {

@@ -8,8 +8,10 @@ export type Entry =
   | { readonly kind: "mode"; readonly sql: string; readonly inherited?: true }
   | { readonly kind: "savepoint"; readonly sql: string; readonly name: string }
   | { readonly kind: "set"; readonly sql: string }
-  /** A query that calls set_config: its messages, and the rows that it must give on every shard. */
-  | { readonly kind: "call"; readonly bytes: Buffer; readonly rows: Buffer }
+  /** The messages of a query that calls set_config with constants or parameters. */
+  | { readonly kind: "call"; readonly bytes: Buffer }
+  /** The entry before it has set a timeout after the transaction had spread. No guard overrides that. */
+  | { readonly kind: "timeout"; readonly name: string }
   /** SET quorate.shard, which no server hears of. */
   | { readonly kind: "aim"; readonly shard: ShardName | undefined; readonly local: boolean };
 
@@ -18,6 +20,8 @@ export type Member = {
   worked: boolean;
   /** Its shard has said that a function or trigger changes settings. Each later statement there may do so, too. */
   sets?: true;
+  /** It has declared a cursor WITH HOLD. */
+  holds?: true;
   /** As far as they are known to be in effect. */
   guards: Guards;
 };
@@ -35,8 +39,17 @@ export type Mark =
   /** The log lacks entries. */
   | "overflows";
 
-/** What holds once it uses a second shard. `oneSnapshot`: REPEATABLE READ or SERIALIZABLE. */
-export type Spread = { readonly oneSnapshot: boolean; readonly guards: Guards };
+/** What holds once it uses a second shard. */
+export type Spread = {
+  /** REPEATABLE READ or SERIALIZABLE. */
+  readonly oneSnapshot: boolean;
+  /** The client's `idleTimeout`. The gateway watches it, because one shard is idle while another one works. */
+  readonly idleMs: number;
+  readonly guards: Guards;
+};
+
+export const idleTimeout = "idle_in_transaction_session_timeout";
+const timeouts = ["lock_timeout", idleTimeout];
 
 const mostEntries = 10_000;
 
@@ -90,6 +103,28 @@ export class Transaction {
 
   spreads(spread: Spread): void {
     this.#spread = spread;
+  }
+
+  /** Those of `spread` that are in force. */
+  get spreadGuards(): Guards {
+    const guards = { ...this.#spread?.guards };
+    for (const entry of this.#log) {
+      if (entry.kind === "timeout") {
+        delete guards[entry.name];
+      }
+    }
+    return guards;
+  }
+
+  declaresHeld(leg: Leg): void {
+    const member = this.members.get(leg);
+    if (member !== undefined) {
+      member.holds = true;
+    }
+  }
+
+  holdsCursorOn(shard: ShardName): boolean {
+    return [...this.members].some(([leg, { holds }]) => leg.shard === shard && holds === true);
   }
 
   ranCode(leg: Leg): void {
@@ -154,6 +189,13 @@ export class Transaction {
       this.marks.add("overflows");
     } else {
       this.#log.push(entry);
+    }
+    if (this.#spread !== undefined && (entry.kind === "set" || entry.kind === "call")) {
+      const text = (entry.kind === "set" ? entry.sql : entry.bytes.toString("latin1")).toLowerCase();
+      const guards = this.spreadGuards;
+      for (const name of timeouts.filter((each) => each in guards && text.includes(each))) {
+        this.#log.push({ kind: "timeout", name });
+      }
     }
   }
 

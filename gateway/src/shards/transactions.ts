@@ -1,12 +1,12 @@
 /** Gives a session's statements their legs: by themselves, or as members of its transaction. */
 import { randomBytes } from "node:crypto";
 import type { ShardName } from "@quorate/sharding";
-import { be, txIdle, txOpen } from "@quorate/wire/codec.ts";
+import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../session/settings.ts";
 import type { Leg } from "./leg.ts";
 import { type Guards, isGuard, type Legs } from "./legs.ts";
-import { failure, unsupported } from "./messages.ts";
-import { type Entry, type Spread, Transaction } from "./transaction.ts";
+import { unsupported } from "./messages.ts";
+import { type Entry, idleTimeout, type Spread, Transaction } from "./transaction.ts";
 
 /**
  * For deadlocks that deadlocks.ts can't see: those through a prepared transaction, or through a question of the gateway.
@@ -17,7 +17,13 @@ const lockTimeoutMs = 30_000;
 const spreadSql =
   "SELECT pg_catalog.current_setting('transaction_isolation'), pg_catalog.current_setting('lock_timeout'), " +
   "EXTRACT(epoch FROM pg_catalog.now()), pg_catalog.current_setting('transaction_read_only'), " +
-  "pg_catalog.current_setting('quorate.snapshot_per_shard')";
+  "pg_catalog.current_setting('quorate.snapshot_per_shard'), " +
+  `pg_catalog.current_setting('${idleTimeout}')`;
+
+/** As SHOW writes them. */
+const unitsMs: Readonly<Record<string, number>> = { ms: 1, s: 1e3, min: 6e4, h: 36e5, d: 864e5 };
+
+export const confirmSql = "SELECT quorate.confirm()";
 
 const settingsSql = "SELECT name, value, is_local FROM quorate.transaction_settings()";
 /** The seed of random() can't be read. */
@@ -44,11 +50,13 @@ const setLocal = (wanted: Guards, given: Guards): string[] =>
 export class Transactions {
   readonly #legs: Legs;
   readonly #version: () => string;
+  readonly #spreads: (spread: Spread) => void;
   #current: Transaction | undefined;
 
-  /** `version`: of the newest map that is known. */
-  constructor(legs: Legs, version: () => string) {
+  /** `version`: of the newest map that is known. `spreads`: hears of each transaction that reaches a second shard. */
+  constructor(legs: Legs, version: () => string, spreads: (spread: Spread) => void) {
     this.#legs = legs;
+    this.#spreads = spreads;
     this.#version = version;
   }
 
@@ -120,10 +128,12 @@ export class Transactions {
     await this.shareSettings(transaction, shard);
     const other = transaction.workers.find((leg) => leg.shard !== shard);
     if (other !== undefined && transaction.spread === undefined) {
-      transaction.spreads(await spreadOf(other));
+      const spread = await spreadOf(other);
+      transaction.spreads(spread);
+      this.#spreads(spread);
     }
     for (const worker of other === undefined ? [] : transaction.workers) {
-      await this.join(transaction, worker.shard, transaction.spread?.guards); // others may wait for it under its name
+      await this.join(transaction, worker.shard, transaction.spreadGuards); // others may wait for it under its name
     }
     if (other !== undefined && transaction.spread?.oneSnapshot === true && !defines) {
       throw unsupported(
@@ -134,7 +144,7 @@ export class Transactions {
     }
     const leg = await this.join(transaction, shard, {
       ...notEverywhere,
-      ...transaction.spread?.guards,
+      ...transaction.spreadGuards,
       ...guards,
     });
     const member = transaction.members.get(leg);
@@ -161,7 +171,7 @@ export class Transactions {
         local: local === "t",
       }))
       .filter(({ name }) => !isGuard(name) && !neverShared.test(name))
-      .filter(({ name, value }) => name !== "lock_timeout" || value !== transaction.spread?.guards[name])
+      .filter(({ name, value }) => value !== transaction.spread?.guards[name])
       // The role comes last: it may not be allowed to set the others.
       .sort((left, right) => identity.indexOf(left.name) - identity.indexOf(right.name));
     if (changed.length === 0) {
@@ -214,7 +224,7 @@ export class Transactions {
           await askAll(leg, texts);
           texts = [];
           await repeatCall(leg, entry);
-        } else if (entry.kind !== "aim") {
+        } else if ("sql" in entry) {
           texts.push(entry.sql);
           // A leg puts startup parameters back at the end of a request. That must come before the next savepoint.
           if (entry.kind === "set" && /reset|default/i.test(entry.sql)) {
@@ -299,18 +309,10 @@ async function askAll(leg: Leg, texts: readonly string[]): Promise<void> {
   }
 }
 
-/** The same call must set the same values. */
-export async function repeatCall(leg: Leg, { bytes, rows }: Extract<Entry, { kind: "call" }>): Promise<void> {
-  const found: Buffer[] = [];
-  const { error } = await leg.request(bytes, {
-    hear: (each) => void (each[0] === be.dataRow && found.push(each)),
-  });
+export async function repeatCall(leg: Leg, { bytes }: Extract<Entry, { kind: "call" }>): Promise<void> {
+  const { error } = await leg.request(bytes);
   if (error !== undefined) {
     throw error;
-  }
-  if (!Buffer.concat(found).equals(rows)) {
-    const message = `set_config has given another value on shard ${leg.shard}`;
-    throw failure({ code: "0A000", message, hint: "Compute the value first, and pass it as a constant." });
   }
 }
 
@@ -328,15 +330,19 @@ export async function rollBack(leg: Leg): Promise<void> {
 }
 
 async function spreadOf(first: Leg): Promise<Spread> {
-  const [[isolation, timeout, epoch, readOnly, perShard] = []] = await first.ask(spreadSql);
+  const [[isolation, timeout, epoch, readOnly, perShard, idle] = []] = await first.ask(spreadSql);
+  const [, count = "0", unit = ""] = /^(\d+)([a-z]+)$/.exec(idle ?? "") ?? [];
+  const idleMs = Number(count) * (unitsMs[unit] ?? 0);
   const timeoutMs = Math.round(lockTimeoutMs * (1 + Math.random() / 2));
   return {
     oneSnapshot:
       /^(repeatable read|serializable)$/.test(isolation ?? "") && !(readOnly === "on" && perShard === "on"),
+    idleMs,
     guards: {
       "quorate.branch": `${epoch} ${randomBytes(8).toString("hex")}`,
       "quorate.now": (epoch ?? "").replace(".", ""), // it has six decimals
       ...(timeout === "0" && { lock_timeout: String(timeoutMs) }),
+      ...(idleMs > 0 && { [idleTimeout]: "0" }),
     },
   };
 }

@@ -1,0 +1,86 @@
+/** Corners of transactions on several shards. It is too slow for `npm test`; `npm run shards` runs it. */
+import { once } from "node:events";
+import type pg from "pg";
+import { test } from "tap";
+import { startShards } from "./lib/shards.ts";
+
+const value = async (client: pg.Client, text: string): Promise<unknown> =>
+  [await client.query({ text, rowMode: "array" })].flat().at(-1)?.rows[0]?.[0];
+/** Key 1 is on s1, and key 2 on s2. */
+const add = (id: number) => `update t set n = n + 1 where id = ${id}`;
+
+test("transactions on several shards", async (t) => {
+  const { servers, client, onEach } = await startShards(t);
+  const [a, b] = [await client(), await client()];
+  await a.query("create table t (id int primary key, n int); select quorate.shard_table('t', 'id')");
+  await a.query("insert into t values (1, 0), (2, 0)");
+  const counts = () => onEach("select n from t");
+  t.beforeEach(() => a.query("update t set n = 0"));
+
+  await t.test(
+    "a COMMIT whose deferred trigger meets newer definitions doesn't report success",
+    async (t) => {
+      await a.query(`
+      create table noted (id int); create table audit (id int);
+      select quorate.shard_table('noted', 'id'), quorate.shard_table('audit', 'id');
+      create function note() returns trigger language plpgsql as 'begin insert into audit values (new.id); return null; end';
+      create constraint trigger note after insert on noted initially deferred for each row execute function note()`);
+      for (const text of ["begin", add(1), "insert into noted values (2)"]) {
+        await a.query(text);
+      }
+      await b.query("create function unrelated() returns int return 1");
+      await t.rejects(a.query("commit"), { code: "40001" });
+      t.same(await counts(), [0, 0]);
+    },
+  );
+
+  await t.test("the WAL that reserves a key is committed before a row with that key", async (t) => {
+    await a.query("create table drawn (id bigserial primary key); select quorate.shard_table('drawn', 'id')");
+    await a.query("alter sequence drawn_id_seq restart with 2");
+    const walWriter = servers[0]?.child(/walwriter/) as number;
+    process.kill(walWriter, "SIGSTOP");
+    t.teardown(() => void process.kill(walWriter, "SIGCONT"));
+    const [before] = await onEach("select pg_current_wal_insert_lsn()");
+    t.equal(await value(a, "begin; set local app.x = 1; insert into drawn default values returning id"), "2");
+    t.equal((await onEach(`select pg_current_wal_flush_lsn() > '${before}'`))[0], true);
+    await a.query("commit");
+  });
+
+  await t.test("a computed setting has one value on all shards", async (t) => {
+    for (const call of ["select 1 from set_config", "select set_config"]) {
+      await a.query(`begin; ${call}('app.x', gen_random_uuid()::text, true)`);
+      const on = (id: number) => value(a, `select current_setting('app.x') from t where id = ${id}`);
+      const first = await on(2);
+      t.match(first, /-/);
+      t.equal(await on(1), first, call);
+      await a.query("rollback");
+    }
+  });
+
+  await t.test("idle_in_transaction_session_timeout counts for the session, not for a shard", async (t) => {
+    const c = await client({ options: "-c idle_in_transaction_session_timeout=2s" });
+    await c.query(`begin; ${add(1)}; select pg_sleep(2.5) from t where id = 2; commit`);
+    t.same(await counts(), [1, 0]);
+    const ended = once(c, "error");
+    await c.query(`begin; ${add(1)}; ${add(2)}`);
+    t.match(await ended, [{ code: "25P03" }]);
+    await a.query("update t set n = n + 10");
+    t.same(await counts(), [11, 10]);
+  });
+
+  await t.test("the client's own lock_timeout gives its own error", async (t) => {
+    await b.query(`begin; ${add(2)}`);
+    await a.query(`begin; ${add(1)}; select from t where id = 2; set local lock_timeout = '50ms'`);
+    await t.rejects(a.query(add(2)), { code: "55P03" });
+    await Promise.all([a.query("rollback"), b.query("rollback")]);
+  });
+
+  await t.test("the rows that an INSERT returns from several shards are bounded", async (t) => {
+    await a.query("create table big (id int); select quorate.shard_table('big', 'id')");
+    const insert = (values: string) => `insert into big ${values} returning repeat('x', 17000000)`;
+    await t.rejects(a.query(insert("values (1), (2)")), { code: "54000" });
+    await t.rejects(a.query(insert("select generate_series(1, 2)")), { code: "54000" });
+    t.same(await onEach("select count(*)::int from big"), [0, 0]);
+    t.equal((await a.query(insert("values (1 + 1), (2)"))).rowCount, 2, "control: one shard's are passed on");
+  });
+});
