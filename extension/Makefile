@@ -33,6 +33,7 @@ OBJS = \
 	src/shard_session.o \
 	src/shard_settings.o \
 	src/shard_guards.o \
+	src/shard_statements.o \
 	src/shard_definitions.o \
 	src/shard_types.o \
 	src/shard_sequences.o

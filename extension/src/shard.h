@@ -7,6 +7,7 @@
  *	  shard_settings.c		what a gateway tells a shard
  *	  shard_guards.c		refuses statements whose answer would be wrong here
  *	  shard_session.c		helps a gateway to keep one session on all shards
+ *	  shard_statements.c	which statements change definitions
  *	  shard_definitions.c	keeps definitions the same on all shards
  *	  shard_types.c			gives new types the same ids on all shards
  *	  shard_sequences.c		values of home's sequences on other shards
@@ -130,9 +131,13 @@ extern void shard_require_everywhere(const char *what);
 extern void shard_note_set_config(void);
 extern void shard_note_nested_utility(Node *statement, bool is_temporary);
 
+/* shard_statements.c */
+extern bool shard_changes_definitions(Node *node);
+extern bool shard_is_about_temporary(Node *node, const char *text);
+extern void shard_check_shared_objects(Node *statement);
+
 /* shard_definitions.c */
 extern bool shard_is_defining(void);
-extern void shard_check_shared_objects(Node *statement);
 extern bool shard_restarts_identity;
 extern void shard_note_created(Oid catalog, Oid object);
 extern void shard_check_function_in_definition(Oid function);

@@ -3,9 +3,8 @@
  * shard_definitions.c
  *	  Keep the definitions of all shards the same.
  *
- * A statement that changes definitions runs only if a gateway says that it
- * sends it to all shards ("quorate.everywhere").  Temporary objects and
- * maintenance are exempt.  Such a statement
+ * A statement that changes definitions (shard_statements.c) runs only if a
+ * gateway says that it sends it to all shards ("quorate.everywhere").  It
  *
  *	1. raises the schema version, which waits for other changes,
  *	2. runs,
@@ -29,13 +28,10 @@
 #include "catalog/pg_namespace.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
-#include "commands/dbcommands.h"
 #include "commands/extension.h"
 #include "commands/prepare.h"
 #include "commands/tablecmds.h"
 #include "miscadmin.h"
-#include "parser/analyze.h"
-#include "parser/parse_relation.h"
 #include "tcop/pquery.h"
 #include "utils/acl.h"
 #include "utils/array.h"
@@ -99,224 +95,6 @@ refuse(const char *what, const char *hint)
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 			 errmsg("%s is not supported in a sharded database", what),
 			 errhint("%s", hint)));
-}
-
-static bool
-becomes_temporary(RangeVar *name)
-{
-	return name->relpersistence == RELPERSISTENCE_TEMP ||
-		isTempNamespace(RangeVarGetCreationNamespace(name));
-}
-
-static bool
-name_becomes_temporary(List *names)
-{
-	char	   *name;
-
-	return isTempNamespace(QualifiedNameGetCreationNamespace(names, &name));
-}
-
-/* A statement about a relation that doesn't exist changes nothing, either. */
-static bool
-is_temporary(RangeVar *name)
-{
-	Oid			relation;
-
-	if (name == NULL)
-		return false;
-	relation = RangeVarGetRelid(name, NoLock, true);
-	if (!OidIsValid(relation))
-		shard_compare_map();
-	return !OidIsValid(relation) || isTempNamespace(get_rel_namespace(relation));
-}
-
-static bool
-is_temporary_object(ObjectType type, Node *object)
-{
-	switch (type)
-	{
-		case OBJECT_TABLE:
-		case OBJECT_VIEW:
-		case OBJECT_SEQUENCE:
-		case OBJECT_INDEX:
-			return is_temporary(IsA(object, RangeVar) ? (RangeVar *) object :
-								makeRangeVarFromNameList(castNode(List, object)));
-		case OBJECT_COLUMN:
-		case OBJECT_TABCONSTRAINT:
-		case OBJECT_TRIGGER:
-		case OBJECT_RULE:
-		case OBJECT_POLICY:
-			{
-				List	   *names = castNode(List, object);
-
-				return list_length(names) > 1 &&
-					is_temporary(makeRangeVarFromNameList(list_copy_head(names, list_length(names) - 1)));
-			}
-		case OBJECT_FUNCTION:
-		case OBJECT_PROCEDURE:
-		case OBJECT_ROUTINE:
-			{
-				List	   *names = castNode(ObjectWithArgs, object)->objname;
-
-				return list_length(names) == 2 && strcmp(strVal(linitial(names)), "pg_temp") == 0;
-			}
-		default:
-			return false;
-	}
-}
-
-static bool
-are_temporary_objects(ObjectType type, List *objects)
-{
-	foreach_ptr(Node, object, objects)
-	{
-		if (!is_temporary_object(type, object))
-			return false;
-	}
-	return true;
-}
-
-static bool
-view_becomes_temporary(ViewStmt *view, const char *text)
-{
-	RawStmt    *raw;
-
-	if (becomes_temporary(view->view))
-		return true;
-	raw = makeNode(RawStmt);
-	raw->stmt = copyObject(view->query);
-	return isQueryUsingTempRelation(parse_analyze_fixedparams(raw, text, NULL, 0, NULL));
-}
-
-/* In doubt it is not: then the statement is refused, or runs on all shards. */
-static bool
-is_about_temporary(Node *node, const char *text)
-{
-	switch (nodeTag(node))
-	{
-		case T_CreateStmt:
-			return becomes_temporary(((CreateStmt *) node)->relation);
-		case T_CreateSeqStmt:
-			return becomes_temporary(((CreateSeqStmt *) node)->sequence);
-		case T_CreateTableAsStmt:
-			return becomes_temporary(((CreateTableAsStmt *) node)->into->rel);
-		case T_CreateFunctionStmt:
-			return name_becomes_temporary(((CreateFunctionStmt *) node)->funcname);
-		case T_ViewStmt:
-			return view_becomes_temporary((ViewStmt *) node, text);
-		case T_AlterTableStmt:
-			return is_temporary(((AlterTableStmt *) node)->relation);
-		case T_AlterSeqStmt:
-			return is_temporary(((AlterSeqStmt *) node)->sequence);
-		case T_IndexStmt:
-			return is_temporary(((IndexStmt *) node)->relation);
-		case T_RenameStmt:
-			return is_temporary(((RenameStmt *) node)->relation);
-		case T_CreateTrigStmt:
-			return is_temporary(((CreateTrigStmt *) node)->relation);
-		case T_RuleStmt:
-			return is_temporary(((RuleStmt *) node)->relation);
-		case T_CreatePolicyStmt:
-			return is_temporary(((CreatePolicyStmt *) node)->table);
-		case T_CommentStmt:
-			return is_temporary_object(((CommentStmt *) node)->objtype, ((CommentStmt *) node)->object);
-		case T_DropStmt:
-			/* A concurrent build that has failed leaves its index on only some shards. */
-			if (shard_everywhere && ((DropStmt *) node)->removeType == OBJECT_INDEX)
-				return false;
-			return are_temporary_objects(((DropStmt *) node)->removeType, ((DropStmt *) node)->objects);
-		case T_GrantStmt:
-			return ((GrantStmt *) node)->targtype == ACL_TARGET_OBJECT &&
-				are_temporary_objects(((GrantStmt *) node)->objtype, ((GrantStmt *) node)->objects);
-		default:
-			return false;
-	}
-}
-
-static bool
-changes_definitions(Node *node)
-{
-	switch (nodeTag(node))
-	{
-		case T_ExplainStmt:
-		case T_PrepareStmt:
-		case T_ExecuteStmt:
-		case T_ClusterStmt:
-		case T_AlterSystemStmt:
-		case T_CreatedbStmt:
-		case T_DropdbStmt:
-		case T_CreateTableSpaceStmt:
-		case T_DropTableSpaceStmt:
-		case T_CreateSubscriptionStmt:
-		case T_AlterSubscriptionStmt:
-		case T_DropSubscriptionStmt:
-			return false;
-		case T_CreateRoleStmt:
-		case T_AlterRoleStmt:
-		case T_AlterRoleSetStmt:
-		case T_DropRoleStmt:
-		case T_GrantRoleStmt:
-		case T_AlterDatabaseStmt:
-		case T_AlterDatabaseSetStmt:
-			/* These belong to the cluster.  Its operator could use another database. */
-			return shard_everywhere || shard_gateway_map[0] != '\0' || !superuser();
-		default:
-			return GetCommandLogLevel(node) == LOGSTMT_DDL;
-	}
-}
-
-/* The names of the databases that a statement changes */
-static List *
-changed_databases(Node *node)
-{
-	switch (nodeTag(node))
-	{
-		case T_AlterDatabaseStmt:
-			return list_make1(makeString(((AlterDatabaseStmt *) node)->dbname));
-		case T_AlterDatabaseSetStmt:
-			return list_make1(makeString(((AlterDatabaseSetStmt *) node)->dbname));
-		case T_DropdbStmt:
-			return list_make1(makeString(((DropdbStmt *) node)->dbname));
-		case T_RenameStmt:
-			return ((RenameStmt *) node)->renameType != OBJECT_DATABASE ? NIL :
-				list_make1(makeString(((RenameStmt *) node)->subname));
-		case T_AlterOwnerStmt:
-			return ((AlterOwnerStmt *) node)->objectType != OBJECT_DATABASE ? NIL :
-				list_make1(((AlterOwnerStmt *) node)->object);
-		case T_GrantStmt:
-			return ((GrantStmt *) node)->objtype != OBJECT_DATABASE ? NIL : ((GrantStmt *) node)->objects;
-		default:
-			return NIL;
-	}
-}
-
-/*
- * In any database of a cluster that is a shard.  Roles and databases belong to
- * the whole cluster, but only a sharded session reaches the other clusters.
- */
-void
-shard_check_shared_objects(Node *statement)
-{
-	foreach_node(String, name, changed_databases(statement))
-	{
-		Oid			database = get_database_oid(name->sval, true);
-
-		if (OidIsValid(database) && shard_is_marked(database) && !superuser() &&
-			(!is_shard() || IsA(statement, DropdbStmt)))
-			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("cannot change the sharded database \"%s\" on only one shard", name->sval),
-					 errhint("Connect to it through a gateway. Only a superuser can drop or rename it, on each shard.")));
-	}
-	if ((IsA(statement, CreateRoleStmt) || IsA(statement, AlterRoleStmt) ||
-		 IsA(statement, AlterRoleSetStmt) || IsA(statement, DropRoleStmt) ||
-		 IsA(statement, GrantRoleStmt) || IsA(statement, ReassignOwnedStmt) || IsA(statement, DropOwnedStmt) ||
-		 (IsA(statement, RenameStmt) && ((RenameStmt *) statement)->renameType == OBJECT_ROLE)) &&
-		!is_shard() && !superuser())
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot change roles on only one shard"),
-				 errhint("Connect to a sharded database, through a gateway.")));
 }
 
 /* Each shard would fill it with its own rows. */
@@ -577,7 +355,7 @@ run_other(Utility *u)
 	{
 		Node	   *inner = inner_utility(node);
 
-		if (inner != NULL && changes_definitions(inner) && !is_about_temporary(inner, u->text))
+		if (inner != NULL && shard_changes_definitions(inner) && !shard_is_about_temporary(inner, u->text))
 			refuse("EXPLAIN of a definition", "Explain its query.");
 	}
 
@@ -587,9 +365,9 @@ run_other(Utility *u)
 		shard_in_top_level_set = IsA(node, VariableSetStmt);
 	}
 	else
-		shard_note_nested_utility(node, changes_definitions(node));
+		shard_note_nested_utility(node, shard_changes_definitions(node));
 	/* Temporary types keep their ids.  A DO block may define more. */
-	if (changes_definitions(node))
+	if (shard_changes_definitions(node))
 		definition = NULL;
 	in_explain |= IsA(node, ExplainStmt);
 	shard_restarts_identity = IsA(node, TruncateStmt) && ((TruncateStmt *) node)->restart_seqs;
@@ -624,7 +402,7 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 		run(&u);
 	else if (context == PROCESS_UTILITY_SUBCOMMAND)
 		run_definition(&u);
-	else if (!changes_definitions(node) || is_about_temporary(node, text))
+	else if (!shard_changes_definitions(node) || shard_is_about_temporary(node, text))
 		run_other(&u);
 	else
 	{
