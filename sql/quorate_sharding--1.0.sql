@@ -133,6 +133,9 @@ LANGUAGE C ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_transaction_settings';
 CREATE FUNCTION quorate.as_parameter(number integer, type oid, value "any") RETURNS text
 LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_as_parameter';
 
+CREATE FUNCTION quorate.varies(volatility "char", schema oid, name name) RETURNS boolean
+LANGUAGE C IMMUTABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_varies';
+
 CREATE FUNCTION quorate.write_again() RETURNS boolean
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_write_again';
 
@@ -229,12 +232,6 @@ RETURN CASE
 		WHERE p.classid = 'pg_attrdef'::regclass AND p.objid = d.oid AND p.deptype = 'n' AND p.refclassid = 'pg_class'::regclass)
 	END;
 
--- Also a stable function whose answer differs between the branches of a transaction.
-CREATE FUNCTION quorate.varies(p pg_proc) RETURNS boolean
-LANGUAGE SQL IMMUTABLE
-RETURN p.provolatile = 'v' OR (p.provolatile = 's' AND p.pronamespace = 'pg_catalog'::regnamespace AND p.proname ~
-	'^(txid_|pg_current_|inet_|pg_stat_|pg_backend_pid|pg_my_temp_schema|statement_timestamp|mxid_age|pg_.*_time$|to_reg)');
-
 CREATE FUNCTION quorate.describe_columns(relation oid, key smallint) RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN (
@@ -245,7 +242,7 @@ RETURN (
 				WHEN a.attgenerated <> '' THEN 'generated'
 				WHEN a.attidentity <> '' OR EXISTS (
 					SELECT FROM quorate.ids_in(coalesce(d.adbin, t.typdefaultbin)::text, '(?:op)?funcid') f
-					WHERE (SELECT quorate.varies(p) FROM pg_proc p WHERE p.oid = f)) THEN 'volatile'
+					WHERE (SELECT quorate.varies(p.provolatile, p.pronamespace, p.proname) FROM pg_proc p WHERE p.oid = f)) THEN 'volatile'
 				WHEN coalesce(d.adbin, t.typdefaultbin) IS NOT NULL THEN 'fixed' END,
 			'identity', CASE a.attidentity WHEN 'a' THEN 'always' WHEN 'd' THEN 'default' END,
 			'sequence', CASE
@@ -283,14 +280,14 @@ CREATE FUNCTION quorate.describe_routines() RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN (
 	SELECT jsonb_agg(jsonb_strip_nulls(to_jsonb(r)) ORDER BY r.schema, r.name) FROM (
-		SELECT n.nspname AS schema, p.proname AS name, bool_or(quorate.varies(p)) AS volatile,
+		SELECT n.nspname AS schema, p.proname AS name, bool_or(quorate.varies(p.provolatile, p.pronamespace, p.proname)) AS volatile,
 			CASE WHEN count(k.key) = count(*) AND min(k.key) = max(k.key) THEN min(k.key)::jsonb END AS key
 		FROM pg_proc p
 		JOIN pg_namespace n ON n.oid = p.pronamespace
 		LEFT JOIN (
 			SELECT f.function, jsonb_build_object('group', f.key_type, 'position', f.position, 'name', a.name)::text AS key
 			FROM quorate.functions f, quorate.arguments(f.function) a WHERE a.position = f.position) k ON k.function = p.oid
-		WHERE n.nspname !~ '^(pg_|information_schema$)' OR (n.nspname = 'pg_catalog' AND quorate.varies(p))
+		WHERE n.nspname !~ '^(pg_|information_schema$)' OR (n.nspname = 'pg_catalog' AND quorate.varies(p.provolatile, p.pronamespace, p.proname))
 		GROUP BY 1, 2) r);
 
 -- All that sharding/src/map.ts needs.  Names are written for an empty search path.

@@ -209,6 +209,7 @@ extern void quorate_check_utility(Node *statement);
 extern void quorate_install_report(void);
 extern XLogRecPtr quorate_visible_here(void);
 extern bool quorate_is_pooled(void);
+extern List *quorate_visible_settings(void);
 extern void quorate_note_read(void);
 extern void quorate_note_function(Oid function);
 extern void quorate_note_utility(Node *statement);

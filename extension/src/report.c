@@ -329,6 +329,23 @@ report_after_transaction(XactEvent event, void *arg)
 	}
 }
 
+/* Of struct config_generic: the settings that the current user may see. */
+List *
+quorate_visible_settings(void)
+{
+	List	   *visible = NIL;
+	int			n;
+	struct config_generic **all = get_guc_variables(&n);
+
+	for (int i = 0; i < n; i++)
+	{
+		if (ConfigOptionIsVisible(all[i]))
+			visible = lappend(visible, all[i]);
+	}
+	pfree(all);
+	return visible;
+}
+
 /*
  * What this session has set and that lasts.  In contrast to pg_settings with
  * parameters that no module has defined.  (name, value)
@@ -337,24 +354,19 @@ Datum
 quorate_sql_session_settings(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
-	struct config_generic **all;
-	int			n;
 
 	InitMaterializedSRF(fcinfo, 0);
-	all = get_guc_variables(&n);
-	for (int i = 0; i < n; i++)
+	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
 	{
-		struct config_generic *setting = all[i];
 		Datum		values[2];
 		bool		nulls[2] = {false, false};
 
-		if (setting->source != PGC_S_SESSION || !ConfigOptionIsVisible(setting))
+		if (setting->source != PGC_S_SESSION)
 			continue;
 		values[0] = CStringGetTextDatum(setting->name);
 		values[1] = CStringGetTextDatum(ShowGUCOption(setting, false));
 		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 	}
-	pfree(all);
 	return (Datum) 0;
 }
 

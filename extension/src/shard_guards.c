@@ -48,6 +48,8 @@
 
 #include "shard.h"
 
+PG_FUNCTION_INFO_V1(quorate_sql_varies);
+
 /* What a statement does with a table */
 typedef struct Use
 {
@@ -361,26 +363,39 @@ takes_advisory_lock(Oid function)
 	}
 }
 
-/* The same rule as quorate.varies().  The stable ones differ between the branches of a transaction. */
-bool
-shard_function_varies(Oid function)
+/* Also a stable function whose answer differs between the branches of a transaction. */
+static bool
+varies(char volatility, Oid schema, const char *name)
 {
 	static const char *const beginnings[] = {
 		"txid_", "pg_current_", "inet_", "pg_stat_", "pg_backend_pid", "pg_my_temp_schema",
 		"statement_timestamp", "mxid_age", "to_reg"
 	};
-	char		volatility = func_volatile(function);
-	char	   *name;
 
-	if (volatility != PROVOLATILE_STABLE || get_func_namespace(function) != PG_CATALOG_NAMESPACE)
+	if (volatility != PROVOLATILE_STABLE || schema != PG_CATALOG_NAMESPACE)
 		return volatility == PROVOLATILE_VOLATILE;
-	name = get_func_name(function);
 	for (int i = 0; i < lengthof(beginnings); i++)
 	{
 		if (strncmp(name, beginnings[i], strlen(beginnings[i])) == 0)
 			return true;
 	}
 	return strncmp(name, "pg_", 3) == 0 && pg_str_endswith(name, "_time");
+}
+
+bool
+shard_function_varies(Oid function)
+{
+	char		volatility = func_volatile(function);
+
+	return volatility != PROVOLATILE_IMMUTABLE &&
+		varies(volatility, get_func_namespace(function), get_func_name(function));
+}
+
+/* It takes columns of pg_proc, because the map's snapshot may show a function that is gone. */
+Datum
+quorate_sql_varies(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(varies(PG_GETARG_CHAR(0), PG_GETARG_OID(1), NameStr(*PG_GETARG_NAME(2))));
 }
 
 /* A gateway refuses such calls in the statement and in defaults.  It doesn't see those in functions. */

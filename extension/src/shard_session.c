@@ -140,24 +140,19 @@ Datum
 quorate_sql_transaction_settings(PG_FUNCTION_ARGS)
 {
 	ReturnSetInfo *result = (ReturnSetInfo *) fcinfo->resultinfo;
-	struct config_generic **all;
-	int			n;
 
 	InitMaterializedSRF(fcinfo, 0);
-	all = get_guc_variables(&n);
-	for (int i = 0; i < n; i++)
+	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
 	{
-		struct config_generic *setting = all[i];
 		const char *hidden;
 
-		if (setting->stack == NULL || setting->context == PGC_INTERNAL || !ConfigOptionIsVisible(setting))
+		if (setting->stack == NULL || setting->context == PGC_INTERNAL)
 			continue;
 		hidden = hidden_value(setting);
 		if (hidden != NULL)
 			add_setting(result, setting->name, hidden, false);
 		add_setting(result, setting->name, ShowGUCOption(setting, false), setting->stack->state != GUC_SET);
 	}
-	pfree(all);
 	return (Datum) 0;
 }
 
