@@ -64,7 +64,7 @@ CREATE TABLE quorate.blocks (
 	high bigint NOT NULL);
 
 -- For extension/src/shard_types.c.  Below 2^31, because some drivers read ids as signed.
-CREATE SEQUENCE quorate.oid_leases MINVALUE 1000100000 MAXVALUE 2140000000 INCREMENT 1000 CYCLE;
+CREATE SEQUENCE quorate.oid_leases MINVALUE 1000000100 MAXVALUE 2140000000 INCREMENT 100 CYCLE;
 
 /*
  * Functions in C
@@ -111,6 +111,9 @@ LANGUAGE C STRICT ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_wanted_blocks';
 
 CREATE FUNCTION quorate.add_block(sequence text, low bigint, high bigint) RETURNS boolean
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_block';
+
+CREATE FUNCTION quorate.hold_sequence(regclass) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_hold_sequence';
 
 CREATE FUNCTION quorate.announce_shard() RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_announce_shard';
@@ -664,21 +667,23 @@ RETURN (
 		UNION ALL SELECT (n.nspname, p.proname, p.proargtypes, p.prorettype, p.provolatile, hashtextextended(p.prosrc, 0))::text
 			FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace) lines (line));
 
+-- Anybody may ask, so asking uses up nothing.
 CREATE FUNCTION quorate.lease_oids() RETURNS oid
 LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-RETURN nextval('quorate.oid_leases')::oid;
+RETURN coalesce(pg_sequence_last_value('quorate.oid_leases'), 1000000000)::oid;
 
 /*
  * Decisions about distributed transactions, by the rules of
  * sharding/src/resolve.ts.  None of them waits for a change of definitions.
  */
 
--- Anybody can read an id in pg_prepared_xacts.  Only its gateway knows what it is the hash of.
+-- Anybody can read an id in pg_prepared_xacts.  Its gateway knows what it is the hash of.
+-- But pg_stat_activity shows the call to the client's role, so the call must be the gateway's own, too.
 CREATE FUNCTION quorate.check_proof(id text, proof text) RETURNS void
 LANGUAGE plpgsql
 AS $$
 BEGIN
-	IF (id = left(encode(sha256(convert_to(proof, 'UTF8')), 'hex'), 32)) IS NOT TRUE
+	IF (id = left(encode(sha256(convert_to(proof, 'UTF8')), 'hex'), 32) AND id = current_setting('quorate.deciding')) IS NOT TRUE
 		AND NOT (SELECT rolsuper FROM pg_roles WHERE rolname = session_user) THEN
 		RAISE insufficient_privilege USING MESSAGE = format('only its own gateway can decide transaction %s', id);
 	END IF;
@@ -780,7 +785,7 @@ BEGIN
 	IF (SELECT h.name = h.home FROM quorate.shard h) IS NOT TRUE THEN
 		RAISE SQLSTATE 'QR011' USING MESSAGE = 'blocks are taken only at home';
 	END IF;
-	LOCK quorate.blocks IN ROW EXCLUSIVE MODE; -- setval() waits for this
+	PERFORM quorate.hold_sequence(sequence::regclass);
 	SELECT * INTO STRICT s FROM pg_sequence WHERE seqrelid = sequence::regclass;
 	remaining := div(CASE WHEN s.seqincrement > 0 THEN s.seqmax ELSE s.seqmin END::numeric
 		- coalesce(pg_sequence_last_value(s.seqrelid), s.seqstart), s.seqincrement);

@@ -197,7 +197,7 @@ hold_ProcessUtility(PlannedStmt *pstmt, const char *queryString,
 	quorate_note_utility(pstmt->utilityStmt);
 	if (unlikely(shard_gateway_key_hash[0] != '\0'))
 		shard_check_shared_objects(pstmt->utilityStmt);
-	if (unlikely(shard_possible) && IsA(pstmt->utilityStmt, TransactionStmt))
+	if (IsA(pstmt->utilityStmt, TransactionStmt))
 		shard_check_branch(castNode(TransactionStmt, pstmt->utilityStmt));
 	if (!IsA(pstmt->utilityStmt, TransactionStmt) && is_shard())
 		shard_run_utility(next, pstmt, queryString, readOnlyTree, context,

@@ -253,8 +253,9 @@ note_function_call(ObjectAccessType access, Oid classId, Oid objectId, int subId
 		if (ActivePortal == NULL)
 			quorate_check_read();
 	}
-	if (unlikely(shard_known))
-		shard_note_access(access, classId, objectId, subId);
+	/* Such a call may be the session's first request. */
+	if (unlikely(shard_known) || (access == OAT_FUNCTION_EXECUTE && is_shard()))
+		shard_note_access(access, classId, objectId, subId, arg);
 	if (next_object_access)
 		next_object_access(access, classId, objectId, subId, arg);
 }

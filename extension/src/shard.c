@@ -28,10 +28,12 @@
 #include "access/table.h"
 #include "access/tableam.h"
 #include "access/xact.h"
+#include "catalog/dependency.h"
 #include "catalog/namespace.h"
 #include "catalog/objectaddress.h"
 #include "catalog/pg_authid.h"
 #include "catalog/pg_collation.h"
+#include "catalog/pg_constraint.h"
 #include "catalog/pg_db_role_setting.h"
 #include "catalog/pg_depend.h"
 #include "catalog/pg_inherits.h"
@@ -39,6 +41,7 @@
 #include "catalog/pg_policy.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_rewrite.h"
+#include "catalog/pg_trigger.h"
 #include "commands/extension.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
@@ -317,19 +320,56 @@ shard_rows_of(Oid relation)
 	return rows;
 }
 
-static Oid
-view_of_rule(Oid rule)
+/* A short column of an object's row, or 0.  The row may be newer than this command. */
+static Datum
+newest_value(Oid catalog, Oid index, Oid object, AttrNumber number)
 {
-	Relation	table = table_open(RewriteRelationId, AccessShareLock);
-	HeapTuple	row = get_catalog_object_by_oid(table, Anum_pg_rewrite_oid, rule);
+	Relation	table = table_open(catalog, AccessShareLock);
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+	Datum		value;
 
+	ScanKeyInit(&key, 1, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(object));
+	scan = systable_beginscan(table, index, true, SnapshotSelf, 1, &key);
+	row = systable_getnext(scan);
+	value = row == NULL ? (Datum) 0 : column(row, RelationGetDescr(table), number);
+	systable_endscan(scan);
 	table_close(table, AccessShareLock);
-	return row == NULL ? InvalidOid : ((Form_pg_rewrite) GETSTRUCT(row))->ev_class;
+	return value;
 }
 
-/* Also through operators and views.  "seen": the rules that have been followed. */
+/* The relation that an object is, or is a part of.  Else InvalidOid. */
+Oid
+shard_relation_of(Oid catalog, Oid object)
+{
+	switch (catalog)
+	{
+		case RelationRelationId:
+			return object;
+		case ConstraintRelationId:
+			return DatumGetObjectId(newest_value(catalog, ConstraintOidIndexId, object, Anum_pg_constraint_conrelid));
+		case PolicyRelationId:
+			return DatumGetObjectId(newest_value(catalog, PolicyOidIndexId, object, Anum_pg_policy_polrelid));
+		case RewriteRelationId:
+			return DatumGetObjectId(newest_value(catalog, RewriteOidIndexId, object, Anum_pg_rewrite_ev_class));
+		case TriggerRelationId:
+			return DatumGetObjectId(newest_value(catalog, TriggerOidIndexId, object, Anum_pg_trigger_tgrelid));
+		default:
+			return InvalidOid;
+	}
+}
+
+/* Also for a relation that is just being created. */
+Oid
+shard_schema_of(Oid relation)
+{
+	return DatumGetObjectId(newest_value(RelationRelationId, ClassOidIndexId, relation, Anum_pg_class_relnamespace));
+}
+
+/* Adds the operators and views that use this object to "reached".  True: a policy uses it. */
 static bool
-is_in_policy(Oid catalog, Oid object, List **seen)
+find_users(const ObjectAddress *object, ObjectAddresses *seen, List **reached)
 {
 	Relation	table = table_open(DependRelationId, AccessShareLock);
 	ScanKeyData keys[2];
@@ -338,26 +378,51 @@ is_in_policy(Oid catalog, Oid object, List **seen)
 	bool		found = false;
 
 	ScanKeyInit(&keys[0], Anum_pg_depend_refclassid, BTEqualStrategyNumber, F_OIDEQ,
-				ObjectIdGetDatum(catalog));
+				ObjectIdGetDatum(object->classId));
 	ScanKeyInit(&keys[1], Anum_pg_depend_refobjid, BTEqualStrategyNumber, F_OIDEQ,
-				ObjectIdGetDatum(object));
+				ObjectIdGetDatum(object->objectId));
 	scan = systable_beginscan(table, DependReferenceIndexId, true, NULL, 2, keys);
 	while (!found && (row = systable_getnext(scan)) != NULL)
 	{
-		Form_pg_depend user = (Form_pg_depend) GETSTRUCT(row);
+		Form_pg_depend depend = (Form_pg_depend) GETSTRUCT(row);
+		ObjectAddress user = {depend->classid, depend->objid, 0};
 
-		if (user->classid == OperatorRelationId)
-			found = is_in_policy(OperatorRelationId, user->objid, seen);
-		else if (user->classid != RewriteRelationId)
-			found = user->classid == PolicyRelationId;
-		else if (!list_member_oid(*seen, user->objid))
+		CHECK_FOR_INTERRUPTS();
+		if (user.classId == PolicyRelationId || user.classId == RewriteRelationId)
 		{
-			*seen = lappend_oid(*seen, user->objid);
-			found = is_in_policy(RelationRelationId, view_of_rule(user->objid), seen);
+			Oid			relation = shard_relation_of(user.classId, user.objectId);
+
+			/* Anybody can make those, and they never run in this session. */
+			if (isOtherTempNamespace(shard_schema_of(relation)))
+				continue;
+			found = user.classId == PolicyRelationId;
+			ObjectAddressSet(user, RelationRelationId, relation);
+		}
+		else if (user.classId != OperatorRelationId)
+			continue;
+		if (!object_address_present(&user, seen))
+		{
+			add_exact_object_address(&user, seen);
+			*reached = lappend(*reached, memcpy(palloc(sizeof(user)), &user, sizeof(user)));
 		}
 	}
 	systable_endscan(scan);
 	table_close(table, AccessShareLock);
+	return found;
+}
+
+/* Also through operators and views.  Without recursion: a chain of views has any length. */
+static bool
+is_in_policy(Oid function)
+{
+	ObjectAddress first = {ProcedureRelationId, function, 0};
+	ObjectAddresses *seen = new_object_addresses();
+	List	   *reached = list_make1(&first);
+	bool		found = false;
+
+	for (int i = 0; !found && i < list_length(reached); i++)
+		found = find_users(list_nth(reached, i), seen, &reached);
+	free_object_addresses(seen);
 	return found;
 }
 
@@ -366,7 +431,6 @@ shard_use_of(Oid function)
 {
 	KnownFunction *known;
 	FunctionUse use = {false, false};
-	List	   *seen = NIL;
 	TupleDesc	columns;
 
 	if (function < FirstNormalObjectId || !is_shard())
@@ -376,7 +440,7 @@ shard_use_of(Oid function)
 		return known->use;
 
 	use.declared = read_row("functions", function, &columns) != NULL;
-	use.in_policy = is_in_policy(ProcedureRelationId, function, &seen);
+	use.in_policy = is_in_policy(function);
 	known = hash_search(functions, &function, HASH_ENTER, NULL);
 	known->use = use;
 	return use;

@@ -82,6 +82,8 @@ extern bool shard_possible;		/* false: known to be no shard */
 extern bool shard_in_own_code;
 extern bool shard_refresh(void);
 extern Rows shard_rows_of(Oid relation);
+extern Oid	shard_relation_of(Oid catalog, Oid object);
+extern Oid	shard_schema_of(Oid relation);
 extern FunctionUse shard_use_of(Oid function);
 extern bool shard_has_given_blocks(Oid sequence, RelFileNumber file);
 extern bool shard_is_marked(Oid database);
@@ -124,7 +126,7 @@ extern void shard_check_copy(CopyStmt *copy, const char *text);
 extern void shard_check_notify(void);
 extern bool shard_function_varies(Oid function);
 extern void shard_require_home(const char *what);
-extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part);
+extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg);
 extern void shard_require_everywhere(const char *what);
 
 /* shard_session.c */
@@ -134,11 +136,14 @@ extern void shard_note_nested_utility(Node *statement, bool is_temporary);
 /* shard_statements.c */
 extern bool shard_changes_definitions(Node *node);
 extern bool shard_is_about_temporary(Node *node, const char *text);
+extern void shard_check_temporary_change(ObjectAccessType access, Oid catalog, Oid object, void *arg);
 extern void shard_check_shared_objects(Node *statement);
 
 /* shard_definitions.c */
 extern bool shard_is_defining(void);
+extern bool shard_is_defining_temporary(void);
 extern bool shard_restarts_identity;
+extern bool shard_truncates_nested;
 extern void shard_note_created(Oid catalog, Oid object);
 extern void shard_check_function_in_definition(Oid function);
 extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,

@@ -79,8 +79,12 @@ static bool keys_unchecked = false;
 
 static bool in_explain = false;
 
-/* TRUNCATE ... RESTART IDENTITY is running. */
+/* The innermost statement changes only temporary objects, as far as its names tell. */
+static bool in_temporary = false;
+
+/* TRUNCATE is running: with RESTART IDENTITY, and in a function or a DO block. */
 bool		shard_restarts_identity = false;
+bool		shard_truncates_nested = false;
 
 static void
 run(Utility *u)
@@ -194,6 +198,12 @@ bool
 shard_is_defining(void)
 {
 	return definition != NULL;
+}
+
+bool
+shard_is_defining_temporary(void)
+{
+	return in_temporary && definition == NULL;
 }
 
 static void
@@ -343,7 +353,9 @@ run_other(Utility *u)
 	const char *outer_text = shard_executed_text;
 	Definition *outer = definition;
 	bool		was_in_explain = in_explain;
+	bool		was_in_temporary = in_temporary;
 	bool		restarted = shard_restarts_identity;
+	bool		truncated_nested = shard_truncates_nested;
 
 	if (IsA(node, CopyStmt) && ((CopyStmt *) node)->relation != NULL)
 		shard_check_copy((CopyStmt *) node, u->text);
@@ -367,10 +379,12 @@ run_other(Utility *u)
 	else
 		shard_note_nested_utility(node, shard_changes_definitions(node));
 	/* Temporary types keep their ids.  A DO block may define more. */
-	if (shard_changes_definitions(node))
+	in_temporary = shard_changes_definitions(node);
+	if (in_temporary)
 		definition = NULL;
 	in_explain |= IsA(node, ExplainStmt);
 	shard_restarts_identity = IsA(node, TruncateStmt) && ((TruncateStmt *) node)->restart_seqs;
+	shard_truncates_nested = IsA(node, TruncateStmt) && u->context != PROCESS_UTILITY_TOPLEVEL;
 	PG_TRY();
 	{
 		run(u);
@@ -379,7 +393,9 @@ run_other(Utility *u)
 	{
 		definition = outer;
 		in_explain = was_in_explain;
+		in_temporary = was_in_temporary;
 		shard_restarts_identity = restarted;
+		shard_truncates_nested = truncated_nested;
 		shard_executed_text = outer_text;
 		shard_in_top_level_set = false;
 	}

@@ -27,6 +27,7 @@
 #include "access/table.h"
 #include "access/xact.h"
 #include "catalog/dependency.h"
+#include "catalog/pg_language.h"
 #include "catalog/pg_largeobject.h"
 #include "catalog/pg_namespace.h"
 #include "catalog/pg_proc.h"
@@ -329,9 +330,9 @@ check_truncate(Oid relation)
 	shard_compare_map();
 	/* Each shard must hear of it, or it goes on with its blocks. */
 	if (shard_restarts_identity && getOwnedSequences(relation) != NIL)
-		require_same_on_all("restart the sequences of", relation, unseen != NIL);
+		require_same_on_all("restart the sequences of", relation, shard_truncates_nested);
 	if (rows.kind != ROWS_SINGLE)
-		require_same_on_all("truncate", relation, unseen != NIL);
+		require_same_on_all("truncate", relation, shard_truncates_nested);
 	else if (!shard_everywhere)
 		require_here(relation, &rows);
 }
@@ -398,12 +399,25 @@ quorate_sql_varies(PG_FUNCTION_ARGS)
 	PG_RETURN_BOOL(varies(PG_GETARG_CHAR(0), PG_GETARG_OID(1), NameStr(*PG_GETARG_NAME(2))));
 }
 
+/* We see the calls that other functions make.  Our own draw from sequences, for sharded tables. */
+static bool
+is_opaque(Oid function)
+{
+	Oid			language;
+
+	if (function < FirstNormalObjectId)
+		return true;
+	language = GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function));
+	return (language == ClanguageId || language == INTERNALlanguageId) &&
+		get_func_namespace(function) != this_shard.schema;
+}
+
 /* A gateway refuses such calls in the statement and in defaults.  It doesn't see those in functions. */
 static void
 check_same_for_copies(Oid function)
 {
 	if (shard_everywhere && writes_copies_at == GetCurrentStatementStartTimestamp() &&
-		function < FirstNormalObjectId && function != F_SET_CONFIG && function != F_PG_NOTIFY &&
+		is_opaque(function) && function != F_SET_CONFIG && function != F_PG_NOTIFY &&
 		!takes_advisory_lock(function) && shard_function_varies(function))
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
@@ -469,8 +483,11 @@ check_trusted(Oid function)
 }
 
 void
-shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part)
+shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg)
 {
+	if (!shard_in_own_code && shard_is_defining_temporary())
+		shard_check_temporary_change(access, catalog, object, arg);
+
 	if (shard_in_own_code)
 	{
 		if (access == OAT_FUNCTION_EXECUTE && object >= FirstNormalObjectId)

@@ -19,7 +19,8 @@
  * At home the planner puts a check in front of currval() and setval().
  *
  * Runs in client backends of a shard.  Locks: nextval()'s lock on the sequence;
- * a spinlock for each bucket of blocks.
+ * an object lock on it, between take_block() and setval(); a spinlock for each
+ * bucket of blocks.
  *
  *-------------------------------------------------------------------------
  */
@@ -68,6 +69,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_next_id);
 PG_FUNCTION_INFO_V1(quorate_sql_next_identity);
 PG_FUNCTION_INFO_V1(quorate_sql_next_key);
 PG_FUNCTION_INFO_V1(quorate_sql_currval);
+PG_FUNCTION_INFO_V1(quorate_sql_hold_sequence);
 PG_FUNCTION_INFO_V1(quorate_sql_setval);
 PG_FUNCTION_INFO_V1(quorate_sql_wanted_blocks);
 PG_FUNCTION_INFO_V1(quorate_sql_add_block);
@@ -422,15 +424,22 @@ quorate_sql_currval(PG_FUNCTION_ARGS)
 	return currval_oid(fcinfo);
 }
 
+/* For quorate.take_block(): setval() of this sequence waits until the transaction ends. */
+Datum
+quorate_sql_hold_sequence(PG_FUNCTION_ARGS)
+{
+	LockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, RowExclusiveLock);
+	PG_RETURN_VOID();
+}
+
 /* The other shards would go on with their blocks. */
 Datum
 quorate_sql_setval(PG_FUNCTION_ARGS)
 {
-	Oid			blocks = get_relname_relid("blocks", this_shard.schema);
 	Datum		value;
 
 	/* quorate.take_block() may be taking the first one. */
-	LockRelationOid(blocks, ShareLock);
+	LockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, ShareLock);
 	if (has_given_blocks(PG_GETARG_OID(0)))
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
@@ -438,7 +447,7 @@ quorate_sql_setval(PG_FUNCTION_ARGS)
 				 errhint("Use ALTER SEQUENCE ... RESTART WITH.")));
 	quorate_note_function(F_SETVAL_REGCLASS_INT8);
 	value = PG_NARGS() == 2 ? setval_oid(fcinfo) : setval3_oid(fcinfo);
-	UnlockRelationOid(blocks, ShareLock);
+	UnlockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, ShareLock);
 	return value;
 }
 

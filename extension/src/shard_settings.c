@@ -61,6 +61,7 @@ bool		shard_has_shown_key = false;
 static char *gateway_key = NULL;
 static char *now_text = NULL;
 static char *branch_name = NULL;
+static char *deciding = NULL;	/* read by SQL */
 static bool sharded = false;
 static char *shard_by = NULL;	/* read by SQL */
 static bool snapshot_per_shard = false; /* read by gateways */
@@ -91,15 +92,17 @@ is_trusted(void)
 
 /*
  * PostgreSQL lets a role end its own prepared transactions.  That would split
- * a distributed one.  A made-up branch would keep the resolver busy.
+ * a distributed one.  A made-up branch, in any database of the cluster, would
+ * keep the resolver busy, and old decisions from being removed.
  */
 void
 shard_check_branch(TransactionStmt *statement)
 {
 	if (statement->gid == NULL || strncmp(statement->gid, BRANCH_PREFIX, strlen(BRANCH_PREFIX)) != 0 ||
-		!is_shard() || superuser_arg(GetSessionUserId()))
+		!IsTransactionState() || superuser_arg(GetSessionUserId()))
 		return;
-	if (!is_trusted() || (quorate_is_pooled() && shard_gateway_map[0] == '\0'))
+	if (is_shard() ? !is_trusted() || (quorate_is_pooled() && shard_gateway_map[0] == '\0') :
+		shard_gateway_key_hash[0] != '\0')
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("only a gateway or a superuser can prepare or end a transaction whose name begins with \"%s\"",
@@ -128,6 +131,12 @@ static bool
 check_next_oid(int *newval, void **extra, GucSource source)
 {
 	return *newval == 0 || (may_be_set(source) && *newval >= FirstNormalObjectId);
+}
+
+static bool
+check_deciding(char **newval, void **extra, GucSource source)
+{
+	return (*newval)[0] == '\0' || may_be_set(source);
 }
 
 static bool
@@ -278,6 +287,12 @@ shard_define_settings(void)
 							   &now_text, "",
 							   PGC_USERSET, of_gateway,
 							   check_now, assign_now, NULL);
+	DefineCustomStringVariable("quorate.deciding",
+							   "Id of the distributed transaction that a gateway decides in this one.",
+							   NULL,
+							   &deciding, "",
+							   PGC_USERSET, of_gateway,
+							   check_deciding, NULL, NULL);
 	DefineCustomStringVariable("quorate.branch",
 							   "Name of this transaction on all of its shards.",
 							   "quorate.waits() shows it.",

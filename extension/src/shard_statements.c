@@ -8,18 +8,21 @@
  * too.  shard_definitions.c runs the statements.
  *
  * Runs in client backends of a cluster that is a shard.  Locks: those of parse
- * analysis, for the query of a new view.
+ * analysis, for the query of a new view; AccessShareLock on catalogs.
  *
  *-------------------------------------------------------------------------
  */
 #include "quorate.h"
 
+#include "catalog/dependency.h"
 #include "catalog/namespace.h"
 #include "catalog/pg_class.h"
+#include "catalog/pg_inherits.h"
 #include "commands/dbcommands.h"
 #include "miscadmin.h"
 #include "parser/analyze.h"
 #include "parser/parse_relation.h"
+#include "utils/inval.h"
 #include "utils/lsyscache.h"
 
 #include "shard.h"
@@ -47,6 +50,8 @@ is_temporary(RangeVar *name)
 
 	if (name == NULL)
 		return false;
+	/* The statement will do so, too, when it asks for its lock. */
+	AcceptInvalidationMessages();
 	relation = RangeVarGetRelid(name, NoLock, true);
 	if (!OidIsValid(relation))
 		shard_compare_map();
@@ -154,6 +159,42 @@ shard_is_about_temporary(Node *node, const char *text)
 		default:
 			return false;
 	}
+}
+
+/*
+ * Such a statement is changing this object.  PostgreSQL has looked its names up
+ * again, and a function may have changed the search path meanwhile.  CASCADE
+ * reaches objects that the statement doesn't name.
+ */
+void
+shard_check_temporary_change(ObjectAccessType access, Oid catalog, Oid object, void *arg)
+{
+	Oid			relation = InvalidOid;
+	Oid			schema;
+
+	if (access == OAT_POST_ALTER && catalog == InheritsRelationId)
+	{
+		/* Only one shard would count the child's rows among the parent's. */
+		Oid			parent = ((ObjectAccessPostAlter *) arg)->auxiliary_id;
+		RowsKind	kind = shard_rows_of(parent).kind;
+
+		if (kind == ROWS_SHARDED || kind == ROWS_REFERENCE)
+			relation = parent;
+	}
+	else if (access == OAT_POST_CREATE || access == OAT_POST_ALTER)
+		relation = shard_relation_of(catalog, object);
+	/* Not while PostgreSQL removes what a crashed session has left. */
+	else if (access == OAT_DROP && (((ObjectAccessDrop *) arg)->dropflags & PERFORM_DELETION_INTERNAL) == 0)
+		relation = shard_relation_of(catalog, object);
+
+	schema = OidIsValid(relation) ? shard_schema_of(relation) : InvalidOid;
+	if (!OidIsValid(schema) || isAnyTempNamespace(schema))
+		return;
+	shard_compare_map();
+	ereport(ERROR,
+			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+			 errmsg("a statement about temporary objects cannot change a table or view of all shards"),
+			 errhint("Change that table or view in a statement of its own. A temporary table can inherit only from single tables.")));
 }
 
 bool

@@ -14,9 +14,10 @@
  * type: it would treat values of the new one like those of the old one.  All
  * backends may know a committed type, so quorate.shard has the first id that
  * none has had.  Only this backend knows the types that it has rolled back.  A
- * gateway leases a start above those ("quorate.next_oid").  If a shard must skip
- * an id all the same, quorate.definitions_digest() differs, and the gateway
- * rolls back.
+ * gateway leases a start above those ("quorate.next_oid") from home, which runs
+ * each definition first: a sequence, which no rollback sets back, stays above
+ * the ids that were given.  If a shard must skip an id all the same,
+ * quorate.definitions_digest() differs, and the gateway rolls back.
  *
  * Other objects, and the labels of enums, keep their ids: no value on the wire
  * contains them.
@@ -44,6 +45,7 @@
 #include "catalog/pg_range.h"
 #include "catalog/pg_shdepend.h"
 #include "catalog/pg_type.h"
+#include "commands/sequence.h"
 #include "miscadmin.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
@@ -55,6 +57,9 @@
 #include "shard.h"
 
 #define MAX_COLUMNS			4
+
+/* The increment of quorate.oid_leases */
+#define IDS_PER_LEASE		100
 
 /* Above all ids that this backend has given */
 Oid			shard_unused_type_id = InvalidOid;
@@ -286,6 +291,8 @@ choose_ids(List *created)
 		check_dependents(object->objectId, created);
 		while (SearchSysCacheExists1(TYPEOID, ObjectIdGetDatum(next)))
 			next++;
+		if (list_length(changes) % IDS_PER_LEASE == 0)
+			(void) nextval_internal(get_relname_relid("oid_leases", this_shard.schema), false);
 		change = palloc_object(Change);
 		change->from = object->objectId;
 		change->to = next++;

@@ -40,6 +40,7 @@ const pairs: readonly Pair[] = [
   ["select count(*) from t", "0A000", "select count(*) from t where id = 2"],
   ["begin; prepare transaction 'x'", "0A000", "begin; commit"],
   ["set quorate.everywhere = on", "0A000", "set local quorate.block_timeout = 1"],
+  ["set quorate.deciding = 'a'", "0A000", "set local app.deciding = 'a'"],
   ["select set_config('quorate.map', '', true)", "0A000", "select set_config('app.map', '', true)"],
   ["select set_config('quorate.shard', 's2', true)", "0A000", "begin; set local quorate.shard = s2"],
   ["load 'plpgsql'", "0A000", "do 'begin end'"],
@@ -271,6 +272,24 @@ test("guards of a sharded database", async (t) => {
       await holder.query("rollback");
       t.equal(await waiting, sqlstate);
     }
+  });
+
+  await t.test("commits that fail at their decider", async (t) => {
+    await a.query(`create table ends (id int, n int, unique (id, n) deferrable initially deferred);
+      select quorate.shard_table('ends', 'id');
+      create function die() returns trigger language plpgsql as
+        'begin perform pg_terminate_backend(pg_backend_pid()); return null; end';
+      create constraint trigger dies after insert on ends initially deferred
+        for each row when (new.n < 0) execute function die()`);
+    const insert = async (atHome: string) =>
+      codeOf(await client(), `insert into ends values ${atHome}, (2, 0)`);
+    t.equal(await insert("(1, 0), (1, 0)"), "23505", "a deferred constraint");
+    t.equal(await insert("(1, -1)"), "40001", "it is lost, and asked again");
+    await asSuperuser(0, `update quorate.decisions_kept set since_ms = ${Number.MAX_SAFE_INTEGER}`);
+    t.equal(await insert("(1, 0)"), "40001", "the decision comes too late");
+    await asSuperuser(0, "update quorate.decisions_kept set since_ms = 0");
+    t.equal(await insert("(1, 0)"), "ok");
+    t.same(await onEach("select count(*)::int from ends"), [1, 1]);
   });
 
   await t.test("shards that differ", async (t) => {

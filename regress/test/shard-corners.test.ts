@@ -1,5 +1,9 @@
 /** Ways around a shard's guards. Each refusal stands next to the nearest statement that is allowed. */
 import { createHash } from "node:crypto";
+import { runAsPostgres } from "@quorate/common";
+import { int32Bytes, message } from "@quorate/wire/build.ts";
+import { fe } from "@quorate/wire/codec.ts";
+import type pg from "pg";
 import { test } from "tap";
 import { connectTo, forAll, type Session, startShards } from "../lib/shards.ts";
 
@@ -9,6 +13,19 @@ async function outcomes(session: Session, texts: readonly string[]): Promise<str
     found.push(await session.attempt(text));
   }
   return found;
+}
+
+/** The SQLSTATE of a call over the fast path. The driver doesn't know its result, and gives an error without one. */
+function callFast(client: pg.Client, id: number, values: readonly string[]): Promise<string> {
+  const parts = values.flatMap((value) => [int32Bytes(value.length), Buffer.from(value)]);
+  const allText = Buffer.alloc(2);
+  const call = message(fe.functionCall, int32Bytes(id), int32Bytes(values.length), ...parts, allText);
+  return new Promise((resolve) => {
+    client.query({
+      submit: ({ stream }: pg.Connection) => void stream.write(call),
+      handleError: ({ code }: pg.DatabaseError) => resolve(code ?? "ok"),
+    });
+  });
 }
 
 test("corners of a shard", async (t) => {
@@ -113,6 +130,86 @@ test("corners of a shard", async (t) => {
     t.same(await outcomes(s2, reads), ["0A000", "0A000", "ok"]);
   });
 
+  await t.test("no function lets the copies differ", async (t) => {
+    await everywhere(`create extension pgcrypto;
+      create function empty() returns void language plpgsql as 'begin truncate rates; end'`);
+    t.same(await outcomes(s1, ["select empty()", "truncate rates"].map(forAll)), ["0A000", "ok"], "TRUNCATE");
+    const planned = `set local quorate.map = '${await s1.value("select quorate.map_version()")}'`;
+    const writes = ["gen_random_bytes(1)", "digest('a', 'sha1')"].map((bytes) =>
+      forAll(`${planned}; update rates set id = get_byte(${bytes}, 0)`),
+    );
+    t.same(await outcomes(s1, writes), ["0A000", "ok"], "a volatile function of an extension");
+  });
+
+  await t.test("a table that has just been made isn't taken for a missing one", async (t) => {
+    await other.run("begin; drop table if exists fresh");
+    await everywhere("create table fresh (k int); select quorate.shard_table('fresh', 'k')");
+    await t.rejects(other.run("alter table fresh drop constraint quorate_here"), { code: "0A000" });
+    await other.run("rollback");
+  });
+
+  await t.test("a statement about temporary objects changes no others", async (t) => {
+    await everywhere(`
+      create function turn() returns bool immutable language plpgsql as
+        $$ begin return set_config('search_path', 'public, pg_temp', true) <> ''; end $$;
+      create domain turning as text check (public.turn());
+      create view replaced as select '{}'::turning[] as a`);
+    const hidden = "create temp table batches ()";
+    const cases: [string, string, string][] = [
+      [`${hidden}; create rule r as on insert to batches do instead select ?`, "'{x}'::turning[]", "1"],
+      [`${hidden}; create or replace view replaced as select ? as a from batches`, "'{x}'::turning[]", "1"],
+      ["set local search_path = pg_temp; create table lonely as select ?", "public.turn()", "1"],
+      [forAll("create temp table own (); alter table batches add c ?; drop table own cascade"), "own", "int"],
+      ["create temp table heir () inherits (?)", "rates", "batches"],
+      ["create temp table heir () inherits (?)", "orders", "batches"],
+    ];
+    for (const [text, ...parts] of cases) {
+      const texts = parts.map((part) => text.replace("?", part));
+      t.same(await outcomes(await connectTo(server, "s1"), texts), ["0A000", "ok"], text);
+    }
+    const onlyTemporary = `
+      create temp table p (id int generated always as identity primary key, note text check (note <> ''));
+      create temp table c (like orders including all, p int references p) partition by list (id);
+      create temp table c1 partition of c default; create index on c (p); alter table p alter id type bigint;
+      create trigger t before update on p for each row execute function suppress_redundant_updates_trigger();
+      create policy o on p using (true); create view v as select from p, rates; alter table p rename to q;
+      comment on column q.id is ''; drop trigger t on q; drop table c, q cascade; discard temp`;
+    t.equal(await other.attempt(onlyTemporary), "ok");
+  });
+
+  await t.test("the guards hold for a session's first message", async (t) => {
+    const setval = Number(await s1.value("select 'setval(regclass, bigint)'::regprocedure::oid"));
+    const length = Number(await s1.value("select 'length(text)'::regprocedure::oid"));
+    t.equal(await callFast(await server.connect("", "s1"), setval, ["orders_id_seq", "1"]), "0A000");
+    t.equal(await callFast(await server.connect("", "s1"), length, ["a"]), "ok");
+  });
+
+  await t.test("a stranger can't keep blocks from other shards", async (t) => {
+    const [holder, waiter] = [
+      await connectTo(server, "s1", "stranger"),
+      await connectTo(server, "s1", "stranger"),
+    ];
+    const own = await holder.value("create temp table own (); select 'own'::regclass::oid");
+    await holder.run("begin; lock own");
+    const waiting = waiter.attempt(`select setval(${own}, 1)`);
+    await server.untilValue("select count(*) from pg_locks where not granted", "1");
+    const sidecar = await connectTo(server, "s1", "postgres");
+    t.equal(await sidecar.attempt("select quorate.take_block('public.orders_id_seq', 10)"), "ok");
+    await holder.run("rollback");
+    await waiting;
+  });
+
+  await t.test("a stranger's temporary policy doesn't take a declaration away", async (t) => {
+    await everywhere(`
+      create function spent(k int) returns bigint language sql as 'select count(*) from orders where customer = k';
+      select quorate.shard_function('spent(int)', 'k')`);
+    const stranger = await connectTo(server, "s1", "stranger");
+    await stranger.run("create temp table own (); create policy p on own using (spent(1) > 0)");
+    const call = "set local quorate.nested = declared; select spent(1)";
+    t.equal(await (await connectTo(server, "s1")).attempt(call), "ok");
+    t.equal(await stranger.attempt(call), "QR012", "control: it counts in its own session");
+  });
+
   await t.test("a sharded database can't be changed from another one", async (t) => {
     const hash = createHash("sha256").update("secret").digest("hex");
     await server.sql("create database plain owner app");
@@ -132,5 +229,20 @@ test("corners of a shard", async (t) => {
     const ends = ["alter database s2 rename to s9", "drop database s2", "drop owned by app"];
     t.same(await outcomes(unsharded, ends), ["0A000", "0A000", "0A000"]);
     await t.resolves(unsharded.run("drop database unused"));
+    const branches = ["prepare transaction 'quorate:a'", "prepare transaction 'own'"];
+    t.same(await outcomes(unsharded, branches), ["42501", "ok"], "the resolver sees those of all databases");
+    await unsharded.run("rollback prepared 'own'");
+  });
+
+  await t.test("a long chain of views needs no large stack", async (t) => {
+    const stranger = await connectTo(server, "s1", "stranger");
+    const pid = await stranger.value("select pg_backend_pid()");
+    // With the usual 8 MB it would take more than 30,000 views.
+    await runAsPostgres("prlimit", [`--pid=${pid}`, `--stack=${256 * 1024}`]);
+    const chain = `create function pg_temp.f() returns int language plpgsql as 'begin return 1; end';
+      create temp view v0 as select pg_temp.f();
+      do $$ begin for n in 1..2000 loop execute format('create temp view v%s as table v%s', n, n - 1); end loop; end $$;
+      select pg_temp.f()`;
+    t.equal(await stranger.attempt(chain), "ok");
   });
 });

@@ -153,6 +153,19 @@ test("the state of a shard", async (t) => {
     t.not((await made(s2, 0))?.[1], first?.[1], "control: the digest shows another id");
   });
 
+  await t.test("only new types use up their ids", async (t) => {
+    const lease = async () => Number(await s1.value("select quorate.lease_oids()"));
+    const before = await lease();
+    const stranger = await connectTo(server, "s1", "stranger");
+    await stranger.run("select quorate.lease_oids() from generate_series(1, 1000)");
+    t.equal(await stranger.attempt(forAll("create type e as enum ()")), "42501");
+    t.equal(await lease(), before);
+    const create = `set local quorate.next_oid = ${before}; create type e as enum (); select 'e[]'::regtype::oid`;
+    const rolledBack = Number(await s1.value(`begin; ${forAll(create)}`));
+    await s1.run("rollback");
+    t.ok((await lease()) > rolledBack);
+  });
+
   await t.test("now() is that of the first branch", async (t) => {
     const now = "select extract(epoch from now())";
     t.equal(await s2.value(`set local quorate.now = '1700000000000001'; ${now}`), "1700000000.000001");
@@ -161,9 +174,24 @@ test("the state of a shard", async (t) => {
     t.equal(await s2.attempt("select set_config('quorate.now', '1700000000000001', true)"), "42501");
   });
 
+  await t.test("a proof that was read in pg_stat_activity decides nothing", async (t) => {
+    const { id, proof } = newTransaction();
+    for (const call of [
+      `decide('${id}', 100, '{s2}', '${proof}')`,
+      `settle('${id}', 100, '7', '${proof}')`,
+    ]) {
+      const text = `select quorate.${call}`;
+      t.equal(await s1.attempt(text), "42501");
+      t.equal(await s1.attempt(`select set_config('quorate.deciding', '${id}', true); ${text}`), "42501");
+      t.equal(await s1.attempt(`set local quorate.deciding = '${newTransaction().id}'; ${text}`), "42501");
+      t.equal(await s1.attempt(`set local quorate.deciding = '${id}'; ${text}`), "ok", "control");
+    }
+  });
+
   await t.test("decisions", async (t) => {
+    const asGateway = (id: string) => `set local quorate.deciding = '${id}'`;
     const decide = ({ id, proof }: { id: string; proof: string }, begunMs = 100) =>
-      `select quorate.decide('${id}', ${begunMs}, '{s2}', '${proof}')`;
+      `${asGateway(id)}; select quorate.decide('${id}', ${begunMs}, '{s2}', '${proof}')`;
     const ask = (how: string, { id }: { id: string }, asker = identifier, begunMs = 100) =>
       home.value(`select quorate.${how}('${id}', ${begunMs}, '${asker}')`);
     const [a, b, c, d] = [newTransaction(), newTransaction(), newTransaction(), newTransaction()];
@@ -176,12 +204,10 @@ test("the state of a shard", async (t) => {
     t.equal(await settled, "committed", "a resolver waits for the gateway's row");
 
     t.equal(await s1.attempt(decide({ ...b, proof: a.proof })), "42501", "nobody forges a decision");
-    t.equal(await s1.attempt(`select quorate.settle('${b.id}', 100, '${identifier}')`), "42501", "or aborts");
+    const settle = (proof: string) => `select quorate.settle('${b.id}', 100, '${identifier}', ${proof})`;
+    t.equal(await s1.attempt(`${asGateway(b.id)}; ${settle("null")}`), "42501", "or aborts");
     t.equal(await ask("settle", b, "7"), null, "nor does a copy of a shard");
-    t.equal(
-      await s1.value(`select quorate.settle('${b.id}', 100, '${identifier}', '${b.proof}')`),
-      "aborted",
-    );
+    t.equal(await s1.value(`${asGateway(b.id)}; ${settle(`'${b.proof}'`)}`), "aborted");
     t.equal(await s1.attempt(decide(b)), "23505");
 
     await home.run("begin; update quorate.shards set identifier = '7' where name = 's1'");

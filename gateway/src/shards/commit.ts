@@ -169,7 +169,7 @@ class DistributedCommit {
         return "COMMIT";
       case "decide": {
         const list = participants.map((each) => `"${each}"`).join(",");
-        return `SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); COMMIT`;
+        return `${this.#decidingSql}SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); COMMIT`;
       }
       case "commit prepared":
         return `COMMIT PREPARED ${name}`;
@@ -180,6 +180,11 @@ class DistributedCommit {
       default:
         return order satisfies never;
     }
+  }
+
+  /** The client's role can read the proof in pg_stat_activity, but it can't make this setting. */
+  get #decidingSql(): string {
+    return `SET LOCAL quorate.deciding = '${this.#id}'; `;
   }
 
   /** Only the role that has prepared a transaction can finish it, so that must be one that the leg has afterwards. */
@@ -212,7 +217,7 @@ class DistributedCommit {
     if (leg.state === "over" || isLoss(error)) {
       return { kind: "lost", shard };
     }
-    const tooLate = order === "decide" && end === undefined && /^(23505|40000)$/.test(error.code);
+    const tooLate = order === "decide" && tagOf(end) === "SET" && /^(23505|40000)$/.test(error.code);
     if (!finishes) {
       this.#error ??= tooLate ? rolledBack("its commit took too long, and a shard has given it up") : error;
     }
@@ -228,7 +233,7 @@ class DistributedCommit {
       default_transaction_read_only: "off",
       "quorate.read": "leader",
     });
-    const sql = `SELECT quorate.settle('${this.#id}', ${this.#begunMs}, '${this.#identifier(shard)}', '${this.#proof}')`;
+    const sql = `${this.#decidingSql}SELECT quorate.settle('${this.#id}', ${this.#begunMs}, '${this.#identifier(shard)}', '${this.#proof}')`;
     const [[verdict] = []] = await leg.ask(sql, true);
     return verdict === "committed" || verdict === "aborted"
       ? { kind: "settled", shard, committed: verdict === "committed" }
