@@ -64,7 +64,7 @@ CREATE TABLE quorate.blocks (
 	high bigint NOT NULL);
 
 -- For extension/src/shard_types.c.  Below 2^31, because some drivers read ids as signed.
-CREATE SEQUENCE quorate.oid_leases MINVALUE 1000100000 MAXVALUE 2140000000 INCREMENT 1000 CYCLE;
+CREATE SEQUENCE quorate.oid_leases MINVALUE 1000000100 MAXVALUE 2140000000 INCREMENT 100 CYCLE;
 
 /*
  * Functions in C
@@ -112,6 +112,9 @@ LANGUAGE C STRICT ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_wanted_blocks';
 CREATE FUNCTION quorate.add_block(sequence text, low bigint, high bigint) RETURNS boolean
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_block';
 
+CREATE FUNCTION quorate.hold_sequence(regclass) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_hold_sequence';
+
 CREATE FUNCTION quorate.announce_shard() RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_announce_shard';
 
@@ -135,6 +138,9 @@ LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_as_parameter';
 
 CREATE FUNCTION quorate.confirm() RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_confirm';
+
+CREATE FUNCTION quorate.varies(volatility "char", schema oid, name name) RETURNS boolean
+LANGUAGE C IMMUTABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_varies';
 
 CREATE FUNCTION quorate.write_again() RETURNS boolean
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_write_again';
@@ -232,12 +238,6 @@ RETURN CASE
 		WHERE p.classid = 'pg_attrdef'::regclass AND p.objid = d.oid AND p.deptype = 'n' AND p.refclassid = 'pg_class'::regclass)
 	END;
 
--- Also a stable function whose answer differs between the branches of a transaction.
-CREATE FUNCTION quorate.varies(p pg_proc) RETURNS boolean
-LANGUAGE SQL IMMUTABLE
-RETURN p.provolatile = 'v' OR (p.provolatile = 's' AND p.pronamespace = 'pg_catalog'::regnamespace AND p.proname ~
-	'^(txid_|pg_current_|inet_|pg_stat_|pg_backend_pid|pg_my_temp_schema|statement_timestamp|mxid_age|pg_.*_time$|to_reg)');
-
 CREATE FUNCTION quorate.describe_columns(relation oid, key smallint) RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN (
@@ -248,7 +248,7 @@ RETURN (
 				WHEN a.attgenerated <> '' THEN 'generated'
 				WHEN a.attidentity <> '' OR EXISTS (
 					SELECT FROM quorate.ids_in(coalesce(d.adbin, t.typdefaultbin)::text, '(?:op)?funcid') f
-					WHERE (SELECT quorate.varies(p) FROM pg_proc p WHERE p.oid = f)) THEN 'volatile'
+					WHERE (SELECT quorate.varies(p.provolatile, p.pronamespace, p.proname) FROM pg_proc p WHERE p.oid = f)) THEN 'volatile'
 				WHEN coalesce(d.adbin, t.typdefaultbin) IS NOT NULL THEN 'fixed' END,
 			'identity', CASE a.attidentity WHEN 'a' THEN 'always' WHEN 'd' THEN 'default' END,
 			'sequence', CASE
@@ -286,14 +286,14 @@ CREATE FUNCTION quorate.describe_routines() RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN (
 	SELECT jsonb_agg(jsonb_strip_nulls(to_jsonb(r)) ORDER BY r.schema, r.name) FROM (
-		SELECT n.nspname AS schema, p.proname AS name, bool_or(quorate.varies(p)) AS volatile,
+		SELECT n.nspname AS schema, p.proname AS name, bool_or(quorate.varies(p.provolatile, p.pronamespace, p.proname)) AS volatile,
 			CASE WHEN count(k.key) = count(*) AND min(k.key) = max(k.key) THEN min(k.key)::jsonb END AS key
 		FROM pg_proc p
 		JOIN pg_namespace n ON n.oid = p.pronamespace
 		LEFT JOIN (
 			SELECT f.function, jsonb_build_object('group', f.key_type, 'position', f.position, 'name', a.name)::text AS key
 			FROM quorate.functions f, quorate.arguments(f.function) a WHERE a.position = f.position) k ON k.function = p.oid
-		WHERE n.nspname !~ '^(pg_|information_schema$)' OR (n.nspname = 'pg_catalog' AND quorate.varies(p))
+		WHERE n.nspname !~ '^(pg_|information_schema$)' OR (n.nspname = 'pg_catalog' AND quorate.varies(p.provolatile, p.pronamespace, p.proname))
 		GROUP BY 1, 2) r);
 
 -- All that sharding/src/map.ts needs.  Names are written for an empty search path.
@@ -670,21 +670,23 @@ RETURN (
 		UNION ALL SELECT (n.nspname, p.proname, p.proargtypes, p.prorettype, p.provolatile, hashtextextended(p.prosrc, 0))::text
 			FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace) lines (line));
 
+-- Anybody may ask, so asking uses up nothing.
 CREATE FUNCTION quorate.lease_oids() RETURNS oid
 LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-RETURN nextval('quorate.oid_leases')::oid;
+RETURN coalesce(pg_sequence_last_value('quorate.oid_leases'), 1000000000)::oid;
 
 /*
  * Decisions about distributed transactions, by the rules of
  * sharding/src/resolve.ts.  None of them waits for a change of definitions.
  */
 
--- Anybody can read an id in pg_prepared_xacts.  Only its gateway knows what it is the hash of.
+-- Anybody can read an id in pg_prepared_xacts.  Its gateway knows what it is the hash of.
+-- But pg_stat_activity shows the call to the client's role, so the call must be the gateway's own, too.
 CREATE FUNCTION quorate.check_proof(id text, proof text) RETURNS void
 LANGUAGE plpgsql
 AS $$
 BEGIN
-	IF (id = left(encode(sha256(convert_to(proof, 'UTF8')), 'hex'), 32)) IS NOT TRUE
+	IF (id = left(encode(sha256(convert_to(proof, 'UTF8')), 'hex'), 32) AND id = current_setting('quorate.deciding')) IS NOT TRUE
 		AND NOT (SELECT rolsuper FROM pg_roles WHERE rolname = session_user) THEN
 		RAISE insufficient_privilege USING MESSAGE = format('only its own gateway can decide transaction %s', id);
 	END IF;
@@ -786,7 +788,7 @@ BEGIN
 	IF (SELECT h.name = h.home FROM quorate.shard h) IS NOT TRUE THEN
 		RAISE SQLSTATE 'QR011' USING MESSAGE = 'blocks are taken only at home';
 	END IF;
-	LOCK quorate.blocks IN ROW EXCLUSIVE MODE; -- setval() waits for this
+	PERFORM quorate.hold_sequence(sequence::regclass);
 	SELECT * INTO STRICT s FROM pg_sequence WHERE seqrelid = sequence::regclass;
 	remaining := div(CASE WHEN s.seqincrement > 0 THEN s.seqmax ELSE s.seqmin END::numeric
 		- coalesce(pg_sequence_last_value(s.seqrelid), s.seqstart), s.seqincrement);

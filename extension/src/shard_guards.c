@@ -27,6 +27,7 @@
 #include "access/table.h"
 #include "access/xact.h"
 #include "catalog/dependency.h"
+#include "catalog/pg_language.h"
 #include "catalog/pg_largeobject.h"
 #include "catalog/pg_namespace.h"
 #include "catalog/pg_proc.h"
@@ -47,6 +48,8 @@
 #include "utils/syscache.h"
 
 #include "shard.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_varies);
 
 /* What a statement does with a table */
 typedef struct Use
@@ -327,9 +330,9 @@ check_truncate(Oid relation)
 	shard_compare_map();
 	/* Each shard must hear of it, or it goes on with its blocks. */
 	if (shard_restarts_identity && getOwnedSequences(relation) != NIL)
-		require_same_on_all("restart the sequences of", relation, unseen != NIL);
+		require_same_on_all("restart the sequences of", relation, shard_truncates_nested);
 	if (rows.kind != ROWS_SINGLE)
-		require_same_on_all("truncate", relation, unseen != NIL);
+		require_same_on_all("truncate", relation, shard_truncates_nested);
 	else if (!shard_everywhere)
 		require_here(relation, &rows);
 }
@@ -361,20 +364,17 @@ takes_advisory_lock(Oid function)
 	}
 }
 
-/* The same rule as quorate.varies().  The stable ones differ between the branches of a transaction. */
-bool
-shard_function_varies(Oid function)
+/* Also a stable function whose answer differs between the branches of a transaction. */
+static bool
+varies(char volatility, Oid schema, const char *name)
 {
 	static const char *const beginnings[] = {
 		"txid_", "pg_current_", "inet_", "pg_stat_", "pg_backend_pid", "pg_my_temp_schema",
 		"statement_timestamp", "mxid_age", "to_reg"
 	};
-	char		volatility = func_volatile(function);
-	char	   *name;
 
-	if (volatility != PROVOLATILE_STABLE || get_func_namespace(function) != PG_CATALOG_NAMESPACE)
+	if (volatility != PROVOLATILE_STABLE || schema != PG_CATALOG_NAMESPACE)
 		return volatility == PROVOLATILE_VOLATILE;
-	name = get_func_name(function);
 	for (int i = 0; i < lengthof(beginnings); i++)
 	{
 		if (strncmp(name, beginnings[i], strlen(beginnings[i])) == 0)
@@ -383,12 +383,41 @@ shard_function_varies(Oid function)
 	return strncmp(name, "pg_", 3) == 0 && pg_str_endswith(name, "_time");
 }
 
+bool
+shard_function_varies(Oid function)
+{
+	char		volatility = func_volatile(function);
+
+	return volatility != PROVOLATILE_IMMUTABLE &&
+		varies(volatility, get_func_namespace(function), get_func_name(function));
+}
+
+/* It takes columns of pg_proc, because the map's snapshot may show a function that is gone. */
+Datum
+quorate_sql_varies(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(varies(PG_GETARG_CHAR(0), PG_GETARG_OID(1), NameStr(*PG_GETARG_NAME(2))));
+}
+
+/* We see the calls that other functions make.  Our own draw from sequences, for sharded tables. */
+static bool
+is_opaque(Oid function)
+{
+	Oid			language;
+
+	if (function < FirstNormalObjectId)
+		return true;
+	language = GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function));
+	return (language == ClanguageId || language == INTERNALlanguageId) &&
+		get_func_namespace(function) != this_shard.schema;
+}
+
 /* A gateway refuses such calls in the statement and in defaults.  It doesn't see those in functions. */
 static void
 check_same_for_copies(Oid function)
 {
 	if (shard_everywhere && writes_copies_at == GetCurrentStatementStartTimestamp() &&
-		function < FirstNormalObjectId && function != F_SET_CONFIG && function != F_PG_NOTIFY &&
+		is_opaque(function) && function != F_SET_CONFIG && function != F_PG_NOTIFY &&
 		!takes_advisory_lock(function) && shard_function_varies(function))
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
@@ -454,8 +483,11 @@ check_trusted(Oid function)
 }
 
 void
-shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part)
+shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg)
 {
+	if (!shard_in_own_code && shard_is_defining_temporary())
+		shard_check_temporary_change(access, catalog, object, arg);
+
 	if (shard_in_own_code)
 	{
 		if (access == OAT_FUNCTION_EXECUTE && object >= FirstNormalObjectId)
