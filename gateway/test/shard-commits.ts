@@ -2,6 +2,7 @@
 import { once } from "node:events";
 import type pg from "pg";
 import { test } from "tap";
+import { readable, wire } from "./lib/raw-client.ts";
 import { startShards } from "./lib/shards.ts";
 
 const value = async (client: pg.Client, text: string): Promise<unknown> =>
@@ -10,7 +11,7 @@ const value = async (client: pg.Client, text: string): Promise<unknown> =>
 const add = (id: number) => `update t set n = n + 1 where id = ${id}`;
 
 test("transactions on several shards", async (t) => {
-  const { servers, client, onEach } = await startShards(t);
+  const { servers, client, raw, onEach } = await startShards(t);
   const [a, b] = [await client(), await client()];
   await a.query("create table t (id int primary key, n int); select quorate.shard_table('t', 'id')");
   await a.query("insert into t values (1, 0), (2, 0)");
@@ -73,6 +74,22 @@ test("transactions on several shards", async (t) => {
     await a.query(`begin; ${add(1)}; select from t where id = 2; set local lock_timeout = '50ms'`);
     await t.rejects(a.query(add(2)), { code: "55P03" });
     await Promise.all([a.query("rollback"), b.query("rollback")]);
+  });
+
+  await t.test("Describe of EXECUTE finds that its table was renamed", async (t) => {
+    const c = await raw();
+    t.teardown(() => c.close());
+    await c.query("prepare get (int) as select n from t where id = $1");
+    await c.query("begin; alter table t rename to u; savepoint a");
+    for (const describe of [
+      [wire.describe("S", "")],
+      [wire.bind("", ""), wire.describe("P", ""), wire.execute("")],
+    ]) {
+      c.send(wire.parse("", "execute get (true)"), ...describe, wire.sync());
+      t.match(readable(await c.until(1)).at(-2), /C42P01/);
+      await c.query("rollback to a");
+    }
+    await c.query("rollback");
   });
 
   await t.test("the rows that an INSERT returns from several shards are bounded", async (t) => {

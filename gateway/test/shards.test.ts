@@ -162,9 +162,6 @@ const scenes: Record<string, readonly Step[]> = {
     "prepare wipe as delete from later; execute wipe; execute wipe",
     "explain (costs off) execute wipe",
     [1, ...run("execute get (2)"), bind("", "get", ["2"]), execute(""), sync()],
-    "begin; alter table accounts rename to ledger; savepoint a",
-    ...([[1, ...run("execute get (true)"), sync()], "rollback to a"] as const),
-    ...([[1, parse("", "execute get (1)"), describe("S", ""), sync()], "rollback"] as const),
     ...["deallocate get", "execute get (1)", "deallocate all"],
   ],
   settings: [
