@@ -20,11 +20,14 @@ const defaultLimits: Limits = { jobs: 4, timeoutMs: 1_200_000 };
 /** After the timeout, tap has this long to say what hangs, and to stop what the test has started. */
 const graceMs = 30_000;
 
+const filesLike = (pattern: string): string[] => globSync(pattern, { cwd: repoRoot }).sort();
+
+/** What `npm run shards` runs. */
+const ofShards = ["tests/shards/*.ts", "gateway/test/shard-*.ts"].flatMap(filesLike);
+
 /** Whole clusters come first: they take longest, so no processor is idle in the end. */
 export function allTestFiles(): string[] {
-  return ["tests/*.test.ts", "{*,orchestrator/cli}/test/*.test.ts"].flatMap((pattern) =>
-    globSync(pattern, { cwd: repoRoot }).sort(),
-  );
+  return [...filesLike("tests/*.test.ts"), ...ofShards, ...filesLike("{*,orchestrator/cli}/test/*.test.ts")];
 }
 
 /**
@@ -32,6 +35,7 @@ export function allTestFiles(): string[] {
  * `npm test -- --all` and CI run both.
  */
 export const longForms: Readonly<Record<string, readonly string[]>> = {
+  "gateway/test/shards.test.ts": ofShards,
   "tests/as-machines.test.ts": ["tests/machines.test.ts"],
   "tests/backup.test.ts": [
     "tests/backup-hosts.test.ts",
