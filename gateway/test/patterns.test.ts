@@ -63,6 +63,22 @@ t.test("where it isn't plain what a constant is, nothing is known", async (t) =>
   }
 });
 
+t.test("the statements of a commit on several shards are parsed only once", async (t) => {
+  const texts = (id: string): string[] => [
+    `BEGIN\n;SET LOCAL quorate.branch = '1.5 ${id}';SET LOCAL lock_timeout = '3000'`,
+    `PREPARE TRANSACTION 'quorate:${id}:1'`,
+    `SET LOCAL quorate.deciding = '${id}'; SELECT quorate.decide('${id}', 17, '{"s2"}', '${id}'); COMMIT`,
+    `COMMIT PREPARED 'quorate:${id}:1'`,
+  ];
+  const facts = await Facts.load();
+  const of = (text: string) => facts.query(Buffer.from(`${text}\0`), 0, text.length).facts;
+  const first = texts("a").map(of);
+  const { parses } = facts.counts;
+  t.same(texts("b").map(of), first);
+  t.equal(facts.counts.parses, parses);
+  t.notSame(of("SET app.x = 'a'"), of("SET app.x = 'b'"), "control: a value that lasts counts");
+});
+
 t.test("what is known is what a look would say, whatever came before", async (t) => {
   const seed = Number(process.env["GATEWAY_FUZZ_SEED"] ?? 1);
   const random = new Random(seed);

@@ -23,6 +23,10 @@ const cacheBytes = 16 * 1024 * 1024;
 /** Longer texts are not analysed: their client is pinned. */
 const longestAnalysed = 4 * 1024 * 1024;
 
+/** What the gateway sends to shards in a transaction on several. Each has other strings, which change no fact. */
+const ownStatement =
+  /^(BEGIN|COMMIT|SET LOCAL [\w.]+ = '[\w .]*'|(PREPARE TRANSACTION|COMMIT PREPARED) '[\w:]*'|SELECT quorate\.decide\('\w*', \d+, '[^';]*', '\w*'\))$/;
+
 export class Facts {
   readonly #safe = new WordSet();
   readonly #safeNames = new Set<string>();
@@ -128,6 +132,9 @@ export class Facts {
     }
     try {
       const facts = analyse(statementsOf(text) as never, (name) => this.#safeNames.has(name));
+      if (text.split(";").every((each) => ownStatement.test(each.trim()))) {
+        this.#holdsFor = "all";
+      }
       if (!facts.probe || !/set/i.test(text)) {
         return facts;
       }
