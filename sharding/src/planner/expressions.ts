@@ -20,6 +20,10 @@ const homeOnly =
 const usesObjectIds =
   /^(pg_backend_pid|pg_get_.*|pg_.*_is_visible|pg_(identify|describe)_object.*|has_.*_privilege|pg_has_role|.*_description|(to_)?reg(class|proc|procedure|namespace|role|oper|operator|collation))$/;
 
+/** Home answers for them, as it does for the views of statistics. */
+const describesServer =
+  /^pg_((total_)?relation_size|(table|indexes|database|tablespace)_size|relation_file(node|path)|stat_get_.*)$/;
+
 /** One server gives all rows of a statement the same value. Each shard has its own. */
 const ofBranch = /^(statement_timestamp|txid_current.*|pg_current_(xact_id.*|snapshot))$/;
 
@@ -30,7 +34,7 @@ function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, sc
   if (homeOnly.test(own)) {
     needs.atHome(name);
   }
-  if (usesObjectIds.test(own)) {
+  if (usesObjectIds.test(own) || describesServer.test(own)) {
     needs.traits.add("object ids");
   }
   if (own === "set_config") {

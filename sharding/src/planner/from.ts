@@ -168,9 +168,11 @@ export function readItem(needs: Needs, node: Node | undefined, place: Place): It
   }
   const sample = as(node, "RangeTableSample");
   if (sample !== undefined) {
-    needs.traits.add("varies");
     readExpressions(needs, [sample.args, sample.repeatable], lateral);
-    return readItem(needs, sample.relation, place);
+    return needs.computedOnce(() => {
+      needs.traits.add("varies");
+      return readItem(needs, sample.relation, place);
+    });
   }
   needs.computedOnce(() => readExpressions(needs, node, lateral));
   const { alias } = as(node, "RangeFunction") ?? as(node, "RangeTableFunc") ?? as(node, "JsonTable") ?? {};

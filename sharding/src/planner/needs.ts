@@ -71,7 +71,7 @@ export class Needs {
     this.#effects += 1;
   }
 
-  /** `read`: of a subquery, or of a function in FROM. */
+  /** `read`: of a subquery, or of a function or a sample in FROM. */
   computedOnce<T>(read: () => T): T {
     const keys = this.keys.length;
     const varied = this.traits.delete("varies");

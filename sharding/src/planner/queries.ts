@@ -89,6 +89,10 @@ function withQuery(needs: Needs, query: CommonTableExpr, scope: Scope, recursive
   let written: Shape | undefined;
   const read = (): Shape => {
     if (select === undefined) {
+      const { usingClause, returningClause } = as(query.ctequery, "DeleteStmt") ?? {};
+      if (usingClause !== undefined && returningClause !== undefined) {
+        needs.traits.add("varies"); // if several rows match, any of them is returned
+      }
       written ??= readWrite(needs, query.ctequery, scope).shape;
       return closed(needs, written);
     }
