@@ -33,8 +33,10 @@ OBJS = \
 	src/shard_session.o \
 	src/shard_settings.o \
 	src/shard_guards.o \
+	src/shard_refusals.o \
 	src/shard_statements.o \
 	src/shard_definitions.o \
+	src/shard_nested.o \
 	src/shard_types.o \
 	src/shard_sequences.o
 

@@ -142,6 +142,9 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_confirm';
 CREATE FUNCTION quorate.varies(volatility "char", schema oid, name name) RETURNS boolean
 LANGUAGE C IMMUTABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_varies';
 
+CREATE FUNCTION quorate.nested_definitions() RETURNS bigint
+LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_nested_definitions';
+
 CREATE FUNCTION quorate.write_again() RETURNS boolean
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_write_again';
 
@@ -159,6 +162,7 @@ AS $$
 DECLARE
 	n bigint := cardinality(names);
 	place bigint := array_position(names, own);
+	object text;
 BEGIN
 	IF NOT (quorate.status()).enabled THEN
 		RAISE object_not_in_prerequisite_state
@@ -187,6 +191,22 @@ BEGIN
 		END IF;
 		RAISE object_not_in_prerequisite_state USING MESSAGE = 'this database is a shard already, with other arguments';
 	END IF;
+
+	-- Other shards may lack it, and its type has no common id.  "quorate_cluster" is the sidecar's.
+	FOR object IN
+		WITH schemas AS (SELECT s.oid, s.nspname FROM quorate.user_schemas s WHERE s.nspname <> 'quorate_cluster')
+		SELECT pg_describe_object(o.classid, o.objid, 0) FROM (
+			SELECT d.classid, d.objid FROM pg_depend d JOIN schemas s ON s.oid = d.refobjid
+			WHERE d.refclassid = 'pg_namespace'::regclass AND d.deptype = 'n' AND d.classid <> 'pg_extension'::regclass
+			UNION ALL
+			SELECT 'pg_namespace'::regclass::oid, s.oid FROM schemas s
+			WHERE s.nspname <> 'public' AND NOT EXISTS (SELECT FROM pg_extension e WHERE e.extnamespace = s.oid)) o
+		WHERE NOT EXISTS (SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.deptype) = (o.classid, o.objid, 'e'))
+	LOOP
+		RAISE object_not_in_prerequisite_state
+		USING MESSAGE = format('database "%s" cannot become shard "%s" while it has %s', current_database(), own, object),
+			HINT = 'Drop it. Make it again through a gateway when all shards are up.';
+	END LOOP;
 
 	INSERT INTO quorate.shards SELECT names[i], identifiers[i], (i - 1) * 4294967296 / n FROM generate_series(1, n) i;
 	INSERT INTO quorate.shard VALUES (own, home, (place - 1) * 4294967296 / n, place * 4294967296 / n, 1, 1);
@@ -653,7 +673,7 @@ LANGUAGE SQL STABLE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET jit = off
 RETURN (
 	SELECT encode(sha256(textsend(string_agg(line, ' ' ORDER BY line COLLATE "C"))), 'hex') FROM (
-		SELECT (version, schema_version, next_type_id, home)::text FROM quorate.shard
+		SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard
 		UNION ALL SELECT nspname::text FROM quorate.user_schemas
 		UNION ALL SELECT (schema, place)::text FROM quorate.schemas
 		UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions

@@ -147,6 +147,7 @@ _PG_init(void)
 	quorate_install_refused();
 	quorate_install_outcome();
 	shard_install_guards();
+	shard_install_refusals();
 	shard_install_planner();
 	quorum_routine = &routine;
 

@@ -538,7 +538,8 @@ refuse_map(const char *ours)
 			(errcode(ERRCODE_QUORATE_OTHER_MAP),
 			 errmsg("shard \"%s\" has map %s, but the statement was planned with map %s",
 					NameStr(this_shard.name), ours, shard_gateway_map),
-			 quorate_request_has_committed() ? errdetail_internal("committed") : 0));
+			 quorate_request_has_committed() ? errdetail_internal("committed") : 0,
+			 shard_note_refusal()));
 }
 
 /* Is the gateway's map exactly ours? */
@@ -631,11 +632,15 @@ shard_run_own(const char *sql, int nargs, Oid *types, Datum *values, const char 
 		SPI_finish();
 		PopActiveSnapshot();
 	}
-	PG_FINALLY();
+	PG_CATCH();
 	{
 		shard_in_own_code = was_in_own_code;
+		if (geterrcode() == ERRCODE_FEATURE_NOT_SUPPORTED || geterrcode() == ERRCODE_INVALID_TABLE_DEFINITION)
+			shard_note_refusal();
+		PG_RE_THROW();
 	}
 	PG_END_TRY();
+	shard_in_own_code = was_in_own_code;
 	AtEOXact_GUC(false, level);
 	SetUserIdAndSecContext(user, security);
 }
@@ -695,7 +700,10 @@ quorate_sql_here(PG_FUNCTION_ARGS)
 	if (!is_shard() || (OidIsValid(table) && shard_rows_of(table).kind != ROWS_SHARDED))
 		PG_RETURN_BOOL(true);
 	hash = hash_of_key(PG_GETARG_DATUM(1), get_fn_expr_argtype(fcinfo->flinfo, 1));
-	PG_RETURN_BOOL(hash >= this_shard.low && hash < this_shard.high);
+	if (hash >= this_shard.low && hash < this_shard.high)
+		PG_RETURN_BOOL(true);
+	shard_note_misplaced_row();
+	PG_RETURN_BOOL(false);
 }
 
 /* Backends that know the database as no shard listen to nothing else. */

@@ -6,9 +6,11 @@
  *	  shard.c				what this backend knows of the map
  *	  shard_settings.c		what a gateway tells a shard
  *	  shard_guards.c		refuses statements whose answer would be wrong here
+ *	  shard_refusals.c		lets no EXCEPTION block hide a refusal
  *	  shard_session.c		helps a gateway to keep one session on all shards
  *	  shard_statements.c	which statements change definitions
  *	  shard_definitions.c	keeps definitions the same on all shards
+ *	  shard_nested.c		definitions that a DO block or a function makes
  *	  shard_types.c			gives new types the same ids on all shards
  *	  shard_sequences.c		values of home's sequences on other shards
  *
@@ -129,6 +131,12 @@ extern void shard_require_home(const char *what);
 extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg);
 extern void shard_require_everywhere(const char *what);
 
+/* shard_refusals.c */
+extern void shard_install_refusals(void);
+extern int	shard_note_refusal(void);
+extern void shard_note_misplaced_row(void);
+extern void shard_raise_caught_refusal(void);
+
 /* shard_session.c */
 extern void shard_note_set_config(void);
 extern void shard_note_nested_utility(Node *statement, bool is_temporary);
@@ -151,6 +159,10 @@ extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
 							  ProcessUtilityContext context, ParamListInfo params,
 							  QueryEnvironment *queryEnv, DestReceiver *dest,
 							  QueryCompletion *qc);
+
+/* shard_nested.c */
+extern void shard_note_nested_definition(Node *statement, const char *text);
+extern PlannedStmt *shard_with_common_salt(PlannedStmt *pstmt);
 
 /* shard_types.c */
 extern Oid	shard_unused_type_id;

@@ -98,7 +98,8 @@ refuse(const char *what, const char *hint)
 	ereport(ERROR,
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 			 errmsg("%s is not supported in a sharded database", what),
-			 errhint("%s", hint)));
+			 errhint("%s", hint),
+			 shard_note_refusal()));
 }
 
 /* Each shard would fill it with its own rows. */
@@ -158,7 +159,8 @@ check_new_values(Oid table, bool from_sequence)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("each shard would draw its own values for the rows of \"%s\"", get_rel_name(table)),
-				 errhint("Add the column without a default, fill it, and then set the default.")));
+				 errhint("Add the column without a default, fill it, and then set the default."),
+				 shard_note_refusal()));
 }
 
 void
@@ -428,6 +430,11 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 			(ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_DO))
 			refuse("changing definitions in a function", "Send the statement by itself.");
 		check_table_from_query(node);
+		if (context != PROCESS_UTILITY_TOPLEVEL && !creating_extension)
+		{
+			shard_note_nested_definition(node, text);
+			u.pstmt = shard_with_common_salt(pstmt);
+		}
 		if (!is_concurrent(node))
 			run_definition(&u);
 		else
@@ -439,6 +446,8 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 			run(&u);
 		}
 	}
+	if (context == PROCESS_UTILITY_TOPLEVEL)
+		shard_raise_caught_refusal();
 }
 
 static void

@@ -15,7 +15,8 @@
  * A row in the wrong place is refused by the table's constraint.
  *
  * A query is the client's own if it has the text that the client sent.  Every
- * other query is nested, whatever has started it.
+ * other query is nested, whatever has started it.  No function can catch a
+ * refusal for good (shard_refusals.c).
  *
  * Runs in all backends of a shard.  Locks: COPY's lock, a moment earlier.
  *
@@ -27,6 +28,7 @@
 #include "access/table.h"
 #include "access/xact.h"
 #include "catalog/dependency.h"
+#include "catalog/pg_aggregate.h"
 #include "catalog/pg_language.h"
 #include "catalog/pg_largeobject.h"
 #include "catalog/pg_namespace.h"
@@ -38,6 +40,7 @@
 #include "executor/executor.h"
 #include "miscadmin.h"
 #include "parser/parse_expr.h"
+#include "parser/parsetree.h"
 #include "tcop/tcopprot.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
@@ -103,7 +106,8 @@ shard_require_everywhere(const char *what)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("cannot %s on only one shard", what),
-				 errhint("Send the statement through a gateway, and not from a function or a DO block.")));
+				 errhint("Send the statement through a gateway, and not from a function or a DO block."),
+				 shard_note_refusal()));
 }
 
 /* A function may run on only some shards, for instance as a trigger of their rows. */
@@ -117,7 +121,8 @@ require_same_on_all(const char *verb, Oid relation, bool nested)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("cannot %s in a function", what),
-				 errhint("Send the statement by itself.")));
+				 errhint("Send the statement by itself."),
+				 shard_note_refusal()));
 }
 
 void
@@ -128,7 +133,8 @@ shard_require_home(const char *what)
 				(errcode(ERRCODE_QUORATE_NOT_HERE),
 				 errmsg("%s are on shard \"%s\", not on \"%s\"", what,
 						NameStr(this_shard.home), NameStr(this_shard.name)),
-				 errhint("Use them in a statement of its own, not in a trigger or a function.")));
+				 errhint("Use them in a statement of its own, not in a trigger or a function."),
+				 shard_note_refusal()));
 }
 
 /* Nobody listens on other shards. */
@@ -146,7 +152,8 @@ require_here(Oid relation, Rows *rows)
 				(errcode(ERRCODE_QUORATE_NOT_HERE),
 				 errmsg("\"%s\" is on shard \"%s\", not on \"%s\"", get_rel_name(relation),
 						NameStr(rows->place), NameStr(this_shard.name)),
-				 errhint("Use it in a statement of its own. A small table can become a reference table.")));
+				 errhint("Use it in a statement of its own. A small table can become a reference table."),
+				 shard_note_refusal()));
 }
 
 /* Operators, casts and constraints call functions that a gateway doesn't see. */
@@ -172,13 +179,15 @@ check_nested_read(Oid relation)
 							get_func_name(function), get_rel_name(relation)),
 					 get_func_rettype(function) == TRIGGEROID ?
 					 errhint("If it needs only rows with the key of its own row, declare it with quorate.shard_function(function, NULL).") :
-					 errhint("A policy can read the row itself, settings and reference tables.")));
+					 errhint("A policy can read the row itself, settings and reference tables."),
+					 shard_note_refusal()));
 	}
 	else if (!may_functions_read())
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("a function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
-				 errhint("If it needs only rows with one key, pass that key and declare the function with quorate.shard_function().")));
+				 errhint("If it needs only rows with one key, pass that key and declare the function with quorate.shard_function()."),
+				 shard_note_refusal()));
 }
 
 static void
@@ -194,14 +203,16 @@ check_use(Oid relation, Use use)
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
 				 errdetail("Its gateway does not know that the database has shards."),
-				 errhint("Connect again, through a gateway whose configuration names the shards.")));
+				 errhint("Connect again, through a gateway whose configuration names the shards."),
+				 shard_note_refusal()));
 	if (rows.kind == ROWS_SHARDED && (Transform_null_equals || !Array_nulls) && has_gateway())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("cannot use a sharded table with this value of \"%s\"",
 						Array_nulls ? "transform_null_equals" : "array_nulls"),
 				 errdetail("It changes which keys a statement names."),
-				 errhint("Use the default of that setting.")));
+				 errhint("Use the default of that setting."),
+				 shard_note_refusal()));
 	if (rows.kind == ROWS_SINGLE)
 	{
 		/* An extension's script fills its tables on all shards. */
@@ -221,7 +232,8 @@ check_use(Oid relation, Use use)
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("this statement would see only one shard's rows of \"%s\"", get_rel_name(relation)),
 				 errdetail("The gateway did not find this table in the statement."),
-				 errhint("Name the table itself, with its schema.")));
+				 errhint("Name the table itself, with its schema."),
+				 shard_note_refusal()));
 }
 
 /*
@@ -256,6 +268,18 @@ has_temporary_query(PlannedStmt *plan)
 	return found;
 }
 
+/* Two sessions that lock different copies of a row wouldn't wait for each other. */
+static void
+check_row_locks(PlannedStmt *plan)
+{
+	foreach_node(PlanRowMark, mark, plan->rowMarks)
+	{
+		if (mark->strength >= LCS_FORNOKEYUPDATE &&
+			shard_rows_of(rt_fetch(mark->rti, plan->rtable)->relid).kind == ROWS_REFERENCE)
+			shard_require_home("exclusive locks on rows of reference tables");
+	}
+}
+
 void
 shard_check_plan(QueryDesc *query, int eflags)
 {
@@ -279,6 +303,8 @@ shard_check_plan(QueryDesc *query, int eflags)
 			 !bms_is_empty(table->updatedCols));
 		check_use(table->relid, use);
 	}
+	if (use.nested && !shard_everywhere && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
+		check_row_locks(plan);
 }
 
 /* COPY draws these values past the planner, so from this shard's own sequence. */
@@ -302,7 +328,8 @@ check_copied_identities(CopyStmt *copy, Relation table)
 					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 					 errmsg("COPY cannot draw values for identity column \"%s\" on several shards",
 							NameStr(column->attname)),
-					 errhint("Give the column's values, or use INSERT.")));
+					 errhint("Give the column's values, or use INSERT."),
+					 shard_note_refusal()));
 	}
 }
 
@@ -412,17 +439,44 @@ is_opaque(Oid function)
 		get_func_namespace(function) != this_shard.schema;
 }
 
-/* A gateway refuses such calls in the statement and in defaults.  It doesn't see those in functions. */
+/* An aggregate that rounds on its way, or that we know nothing of.  One with a sort operator is min() or max(). */
+static bool
+depends_on_order(Oid function)
+{
+	HeapTuple	row = SearchSysCache1(AGGFNOID, ObjectIdGetDatum(function));
+	Form_pg_aggregate aggregate;
+	bool		depends;
+
+	if (row == NULL)
+		return false;
+	aggregate = (Form_pg_aggregate) GETSTRUCT(row);
+	depends = !OidIsValid(aggregate->aggsortop) &&
+		(function >= FirstNormalObjectId || aggregate->aggtranstype == FLOAT4OID ||
+		 aggregate->aggtranstype == FLOAT8OID || aggregate->aggtranstype == FLOAT8ARRAYOID);
+	ReleaseSysCache(row);
+	return depends;
+}
+
+/* A gateway refuses such calls in the statement and in defaults.  It doesn't see those in functions, nor types. */
 static void
 check_same_for_copies(Oid function)
 {
-	if (shard_everywhere && writes_copies_at == GetCurrentStatementStartTimestamp() &&
-		is_opaque(function) && function != F_SET_CONFIG && function != F_PG_NOTIFY &&
+	if (!shard_everywhere || writes_copies_at != GetCurrentStatementStartTimestamp())
+		return;
+	if (depends_on_order(function))
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("%s() could give each copy of a reference table another value", get_func_name(function)),
+				 errdetail("Its result may depend on the order of rows, and each copy has its own."),
+				 errhint("Compute the value first. Sums and averages of numeric don't depend on the order."),
+				 shard_note_refusal()));
+	if (is_opaque(function) && function != F_SET_CONFIG && function != F_PG_NOTIFY &&
 		!takes_advisory_lock(function) && shard_function_varies(function))
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("%s() could give each copy of a reference table another value", get_func_name(function)),
-				 errhint("Use now(), which is the same on all shards, or compute the value first.")));
+				 errhint("Use now(), which is the same on all shards, or compute the value first."),
+				 shard_note_refusal()));
 }
 
 static void
@@ -435,7 +489,8 @@ check_call(Oid function)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("%s() is not supported here in a sharded database", get_func_name(function)),
-				 errhint("Call it in a SELECT or in PL/pgSQL, not in a SQL function or an argument of CALL.")));
+				 errhint("Call it in a SELECT or in PL/pgSQL, not in a SQL function or an argument of CALL."),
+				 shard_note_refusal()));
 	if (shard_is_defining())
 		shard_check_function_in_definition(function);
 	else if (function >= FirstNormalObjectId)
@@ -454,7 +509,8 @@ check_call(Oid function)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("lastval() is not supported in a sharded database"),
-				 errhint("Use INSERT ... RETURNING.")));
+				 errhint("Use INSERT ... RETURNING."),
+				 shard_note_refusal()));
 	else if (!this_shard.is_home &&
 			 (function == F_NEXTVAL || function == F_CURRVAL ||
 			  function == F_SETVAL_REGCLASS_INT8 || function == F_SETVAL_REGCLASS_INT8_BOOL))
@@ -463,7 +519,8 @@ check_call(Oid function)
 				 errmsg("sequences are on shard \"%s\", not on \"%s\"",
 						NameStr(this_shard.home), NameStr(this_shard.name)),
 				 errhint("Call %s() in a statement of its own. quorate.next_id() works on all shards.",
-						 get_func_name(function))));
+						 get_func_name(function)),
+				 shard_note_refusal()));
 }
 
 /*
@@ -523,6 +580,17 @@ needs_watching(Oid function)
 	return next_needs_fmgr != NULL && next_needs_fmgr(function);
 }
 
+/* A gateway has sent no call behind an operator or a cast to the shard of its key. */
+static bool
+is_keyed(FmgrInfo *function)
+{
+	Node	   *call = function->fn_expr;
+
+	return shard_use_of(function->fn_oid).declared &&
+		(keyed != NIL || call == NULL ||
+		 (IsA(call, FuncExpr) && ((FuncExpr *) call)->funcformat == COERCE_EXPLICIT_CALL));
+}
+
 static void
 watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 {
@@ -537,8 +605,7 @@ watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 	}
 	else if (unlikely(shard_known))
 	{
-		List	  **running = is_unseen(function->fn_oid) ? &unseen :
-			shard_use_of(function->fn_oid).declared ? &keyed : NULL;
+		List	  **running = is_unseen(function->fn_oid) ? &unseen : is_keyed(function) ? &keyed : NULL;
 		MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
 
 		if (running != NULL)

@@ -223,14 +223,16 @@ draw_from_block(Relation sequence)
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("cannot use the unlogged sequence \"%s\" on several shards",
 						RelationGetRelationName(sequence)),
-				 errhint("Use ALTER SEQUENCE ... SET LOGGED.")));
+				 errhint("Use ALTER SEQUENCE ... SET LOGGED."),
+				 shard_note_refusal()));
 	if (sequence->rd_createSubid != InvalidSubTransactionId ||
 		sequence->rd_firstRelfilelocatorSubid != InvalidSubTransactionId)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("shard \"%s\" cannot draw from sequence \"%s\" in the transaction that created or changed it",
 						NameStr(this_shard.name), RelationGetRelationName(sequence)),
-				 errhint("Commit first.")));
+				 errhint("Commit first."),
+				 shard_note_refusal()));
 	if (!read_facts(RelationGetRelid(sequence), &facts))
 		elog(ERROR, "cache lookup failed for sequence %u", RelationGetRelid(sequence));
 
@@ -246,7 +248,8 @@ draw_from_block(Relation sequence)
 					 errdetail("Its sidecar got none from shard \"%s\" within \"quorate.block_timeout\".",
 							   NameStr(this_shard.home)),
 					 errhint("Check that shard \"%s\" has a leader and that the sequence is not used up. Then try again.",
-							 NameStr(this_shard.home))));
+							 NameStr(this_shard.home)),
+					 shard_note_refusal()));
 		if (wait_event == 0)
 			wait_event = WaitEventExtensionNew("QuorateBlock");
 		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH,
@@ -419,7 +422,8 @@ quorate_sql_currval(PG_FUNCTION_ARGS)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("currval() is not supported for a sequence that other shards draw from"),
-				 errhint("Use INSERT ... RETURNING.")));
+				 errhint("Use INSERT ... RETURNING."),
+				 shard_note_refusal()));
 	quorate_note_function(F_CURRVAL);
 	return currval_oid(fcinfo);
 }
@@ -444,7 +448,8 @@ quorate_sql_setval(PG_FUNCTION_ARGS)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("setval() is not supported for a sequence that other shards have drawn from"),
-				 errhint("Use ALTER SEQUENCE ... RESTART WITH.")));
+				 errhint("Use ALTER SEQUENCE ... RESTART WITH."),
+				 shard_note_refusal()));
 	quorate_note_function(F_SETVAL_REGCLASS_INT8);
 	value = PG_NARGS() == 2 ? setval_oid(fcinfo) : setval3_oid(fcinfo);
 	UnlockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, ShareLock);

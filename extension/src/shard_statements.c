@@ -194,7 +194,8 @@ shard_check_temporary_change(ObjectAccessType access, Oid catalog, Oid object, v
 	ereport(ERROR,
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 			 errmsg("a statement about temporary objects cannot change a table or view of all shards"),
-			 errhint("Change that table or view in a statement of its own. A temporary table can inherit only from single tables.")));
+			 errhint("Change that table or view in a statement of its own. A temporary table can inherit only from single tables."),
+			 shard_note_refusal()));
 }
 
 bool

@@ -107,7 +107,8 @@ refuse_early_use(void)
 	ereport(ERROR,
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 			 errmsg("cannot use a type in the statement that creates it in a sharded database"),
-			 errhint("Create the type or table first, in a statement of its own.")));
+			 errhint("Create the type or table first, in a statement of its own."),
+			 shard_note_refusal()));
 }
 
 static bool

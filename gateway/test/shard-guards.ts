@@ -1,5 +1,6 @@
 /** What keeps a sharded database from answering wrongly without an error. Each refusal stands next to its control. */
 import { poll } from "@quorate/common";
+import { scramVerifier } from "@quorate/wire/scram.ts";
 import type pg from "pg";
 import { test } from "tap";
 import { startTestGateway } from "./lib/gateway.ts";
@@ -84,6 +85,11 @@ const pairs: readonly Pair[] = [
   [`${manySets(10_000)} ${add(2)}`, "0A000", `${manySets(10)} ${add(2)}`],
   ["select own(2), total(1)", "QR012", "select own(2)"],
   ["select own(2), ## 1", "QR012", "select own(2), #= 1"],
+  [
+    "do 'begin update t set n = 1; exception when others then null; end'",
+    "QR012",
+    "do 'begin perform 1 / 0; exception when others then null; end'",
+  ],
   [
     "prepare p as select count(*) from t; execute p",
     "0A000",
@@ -221,6 +227,19 @@ test("guards of a sharded database", async (t) => {
         select quorate.shard_function('stamp()', null);
         create trigger stamp before update on r for each row execute function stamp(); update r set id = id`);
     t.same([await byTrigger("clock_timestamp()"), await byTrigger("now()")], ["0A000", "ok"]);
+  });
+
+  await t.test("a block does the same on all shards", async (t) => {
+    const comment = (text: string) =>
+      codeOf(a, `do $$ begin execute format('comment on table r is %L', ${text}); end $$`);
+    t.same([await comment("gen_random_uuid()"), await comment("now()")], ["40001", "ok"]);
+    await a.query(
+      "do $$ begin create role ro login password 'secret'; exception when duplicate_object then null; end $$",
+    );
+    const [one, other] = await onEach("select rolpassword from pg_authid where rolname = 'ro'");
+    t.equal(one, other);
+    const salt = Buffer.from(String(one).split(/[$:]/)[2] ?? "", "base64");
+    t.equal(one, scramVerifier("secret", salt), "it is the verifier of that password");
   });
 
   await t.test("a function makes temporary tables only at home", async (t) => {
