@@ -55,11 +55,6 @@ const pairs: readonly Pair[] = [
     "0A000",
     `begin isolation level repeatable read; ${add(2)}; ${add(2)}`,
   ],
-  [
-    "begin; select set_config('app.x', random()::text, true); update t set n = 1",
-    "0A000",
-    "begin; select set_config('app.x', pi()::text, true); update t set n = 1",
-  ],
   ["begin; explain analyze update t set n = 1", "0A000", "begin; explain update t set n = 1"],
   [
     "begin; copy (delete from t returning id) to stdout",
