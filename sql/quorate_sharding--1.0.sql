@@ -197,11 +197,11 @@ BEGIN
 		WITH schemas AS (SELECT s.oid, s.nspname FROM quorate.user_schemas s WHERE s.nspname <> 'quorate_cluster')
 		SELECT pg_describe_object(o.classid, o.objid, 0) FROM (
 			SELECT d.classid, d.objid FROM pg_depend d JOIN schemas s ON s.oid = d.refobjid
-			WHERE d.refclassid = 'pg_namespace'::regclass AND d.deptype = 'n' AND d.classid <> 'pg_extension'::regclass
+			WHERE d.refclassid = 'pg_namespace'::regclass AND d.deptype = 'n'
 			UNION ALL
 			SELECT 'pg_namespace'::regclass::oid, s.oid FROM schemas s
-			WHERE s.nspname <> 'public' AND NOT EXISTS (SELECT FROM pg_extension e WHERE e.extnamespace = s.oid)) o
-		WHERE NOT EXISTS (SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.deptype) = (o.classid, o.objid, 'e'))
+			WHERE s.nspname <> 'public') o
+		ORDER BY o.classid <> 'pg_extension'::regclass
 	LOOP
 		RAISE object_not_in_prerequisite_state
 		USING MESSAGE = format('database "%s" cannot become shard "%s" while it has %s', current_database(), own, object),

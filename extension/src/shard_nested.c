@@ -89,13 +89,21 @@ drops_listed_object(Node *statement)
 		return false;
 	switch (((DropStmt *) statement)->removeType)
 	{
-		case OBJECT_INDEX:
-		case OBJECT_POLICY:
-		case OBJECT_RULE:
-		case OBJECT_TRIGGER:
-			return false;
-		default:
+		case OBJECT_AGGREGATE:
+		case OBJECT_DOMAIN:
+		case OBJECT_FOREIGN_TABLE:
+		case OBJECT_FUNCTION:
+		case OBJECT_MATVIEW:
+		case OBJECT_PROCEDURE:
+		case OBJECT_ROUTINE:
+		case OBJECT_SCHEMA:
+		case OBJECT_SEQUENCE:
+		case OBJECT_TABLE:
+		case OBJECT_TYPE:
+		case OBJECT_VIEW:
 			return true;
+		default:
+			return false;
 	}
 }
 

@@ -24,6 +24,7 @@
 
 #include "shard.h"
 
+static MemoryContext memory = NULL;
 static ErrorData *refusal = NULL;
 static bool is_caught = false;
 
@@ -34,7 +35,7 @@ static void
 forget(void)
 {
 	if (refusal != NULL)
-		FreeErrorData(refusal);
+		MemoryContextReset(memory);
 	refusal = NULL;
 	is_caught = false;
 }
@@ -79,7 +80,7 @@ make_room(void)
 int
 shard_note_refusal(void)
 {
-	MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
+	MemoryContext old = MemoryContextSwitchTo(memory);
 
 	if (make_room())
 		refusal = CopyErrorData();
@@ -91,7 +92,7 @@ shard_note_refusal(void)
 void
 shard_note_misplaced_row(void)
 {
-	MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
+	MemoryContext old = MemoryContextSwitchTo(memory);
 
 	if (make_room())
 	{
@@ -164,6 +165,7 @@ finish_query(QueryDesc *query)
 void
 shard_install_refusals(void)
 {
+	memory = AllocSetContextCreate(TopMemoryContext, "quorate refusal", ALLOCSET_SMALL_SIZES);
 	next_ExecutorRun = ExecutorRun_hook;
 	ExecutorRun_hook = run_query;
 	next_ExecutorFinish = ExecutorFinish_hook;

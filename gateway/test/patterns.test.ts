@@ -76,6 +76,9 @@ t.test("the statements of a commit on several shards are parsed only once", asyn
   const { parses } = facts.counts;
   t.same(texts("b").map(of), first);
   t.equal(facts.counts.parses, parses);
+  const odd = "SET LOCAL a = ''; SELECT quorate.decide('a', 1, 'set_config(x', 'b')";
+  t.not(of(odd).pins, 0);
+  t.equal(of(odd.replace("set_config(x", "{}")).pins, 0, "a string that counts is nobody's pattern");
   t.notSame(of("SET app.x = 'a'"), of("SET app.x = 'b'"), "control: a value that lasts counts");
 });
 

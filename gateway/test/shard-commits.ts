@@ -58,6 +58,24 @@ test("transactions on several shards", async (t) => {
     }
   });
 
+  await t.test("a computed READ ONLY holds on all shards", async (t) => {
+    await a.query(
+      `begin; select set_config(key, value, true) from json_each_text('{"transaction_read_only":"on"}')`,
+    );
+    await t.rejects(a.query(add(2)), { code: "25006" });
+    await a.query("rollback");
+  });
+
+  await t.test("a definition that has waited doesn't get the ids of one that was rolled back", async (t) => {
+    await b.query("begin; create table first ()");
+    const waiting = a.query("create type late as (p text)");
+    await servers[0]?.untilValue("select count(*) from pg_locks where not granted", "1");
+    const gone = await value(b, "create type gone as enum ('1'); select 'gone'::regtype::oid");
+    await b.query("rollback");
+    await waiting;
+    t.ok(Number(await value(a, "select 'late'::regtype::oid")) > Number(gone) + 1);
+  });
+
   await t.test("idle_in_transaction_session_timeout counts for the session, not for a shard", async (t) => {
     const c = await client({ options: "-c idle_in_transaction_session_timeout=2s" });
     await c.query(`begin; ${add(1)}; select pg_sleep(2.5) from t where id = 2; commit`);
@@ -74,6 +92,10 @@ test("transactions on several shards", async (t) => {
     await a.query(`begin; ${add(1)}; select from t where id = 2; set local lock_timeout = '50ms'`);
     await t.rejects(a.query(add(2)), { code: "55P03" });
     await Promise.all([a.query("rollback"), b.query("rollback")]);
+    await a.query(`begin; ${add(1)}; ${add(2)}; set local quorate.block_timeout = '9s'; reset all`);
+    const read = "select current_setting('lock_timeout') from t where id = 2";
+    t.not(await value(a, read), "0", "a setting with a similar name leaves the gateway's own");
+    await a.query("rollback");
   });
 
   await t.test("Describe of EXECUTE finds that its table was renamed", async (t) => {

@@ -179,7 +179,7 @@ test("functions and blocks on a shard", async (t) => {
       ["create type state as enum ()", "55000"],
       ["create function f() returns int return 1", "55000"],
       ["create schema own", "55000"],
-      ["create extension citext; create schema more; create extension pg_stat_statements schema more", "ok"],
+      ["create extension citext", "55000"],
       [
         "create temp table own (); alter default privileges in schema public grant all on tables to app",
         "ok",

@@ -231,7 +231,7 @@ function transactionEffect(node: Tree): Effect {
 }
 
 /** Settings whose values are lists of names, each quoted by itself. */
-const nameLists = new Set([
+export const nameLists: ReadonlySet<string> = new Set([
   "search_path",
   "temp_tablespaces",
   "local_preload_libraries",

@@ -25,7 +25,7 @@ const longestAnalysed = 4 * 1024 * 1024;
 
 /** What the gateway sends to shards in a transaction on several. Each has other strings, which change no fact. */
 const ownStatement =
-  /^(BEGIN|COMMIT|SET LOCAL [\w.]+ = '[\w .]*'|(PREPARE TRANSACTION|COMMIT PREPARED) '[\w:]*'|SELECT quorate\.decide\('\w*', \d+, '[^';]*', '\w*'\))$/;
+  /^(BEGIN|COMMIT|SET LOCAL [\w.]+ = '[\w .]*'|(PREPARE TRANSACTION|COMMIT PREPARED) '[\w:]*'|SELECT quorate\.decide\('\w*', \d+, '\{[\w",-]*\}', '\w*'\))$/;
 
 export class Facts {
   readonly #safe = new WordSet();

@@ -4,7 +4,7 @@
  */
 
 import { parameterStatus } from "@quorate/wire/build.ts";
-import { mattersForParsing } from "../facts/analyse.ts";
+import { mattersForParsing, nameLists } from "../facts/analyse.ts";
 import { parseReadLevel, type ReadLevel } from "../route/choose-follower.ts";
 
 export class Settings {
@@ -169,8 +169,7 @@ export function settingsChangeSql(from: Settings, to: Settings, optional = mayBe
   return resets.join(";");
 }
 
-/** SET puts quotes around the parts of these lists where they need them. */
-const listsOfNames = /^(search_path|temp_tablespaces|.*_preload_libraries)$/;
+/** A list of names as SET writes it. */
 const plainNames = /^([a-z_][a-z\d_]*|"\$user")(, ([a-z_][a-z\d_]*|"\$user"))*$/;
 
 /** SQL that sets these. Where SET gives exactly the value, it takes no snapshot, which would fix the isolation level. */
@@ -178,7 +177,7 @@ export function setWithoutQuerySql(values: ReadonlyMap<string, string>): string 
   const statements: string[] = [];
   const others = new Map<string, string>();
   for (const [name, value] of values) {
-    const isList = listsOfNames.test(name);
+    const isList = nameLists.has(name);
     if (mayBeMissing.has(name) || (isList && !plainNames.test(value))) {
       others.set(name, value);
     } else {

@@ -297,10 +297,11 @@ export class ShardedSession implements LinkOwner, LegOwner {
     clearTimeout(this.#idleTimer);
     const look = (): void => {
       const transaction = this.#context.transactions.current;
-      if (this.#ended || transaction?.spread === undefined || !(idleTimeout in transaction.spreadGuards)) {
+      if (this.#ended || transaction?.spread === undefined) {
         return;
       }
-      const idleMs = this.#between ? this.#nowMs - this.idleSinceMs : 0;
+      const counts = this.#between && idleTimeout in transaction.spreadGuards;
+      const idleMs = counts ? this.#nowMs - this.idleSinceMs : 0;
       if (idleMs < transaction.spread.idleMs) {
         this.#watchIdle(transaction.spread.idleMs - idleMs);
       } else {

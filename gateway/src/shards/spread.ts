@@ -39,9 +39,13 @@ export type Routed = {
  */
 const referenceLock = query("SELECT pg_catalog.pg_advisory_xact_lock(1903521650, 1)");
 
-/** In a read-only transaction the definition itself is to fail. */
+/**
+ * Definitions take turns, and a lease counts only if it is read in its turn. In a read-only transaction the definition
+ * itself is to fail.
+ */
 const leaseSql =
-  "SELECT CASE WHEN pg_catalog.current_setting('transaction_read_only')::pg_catalog.bool THEN 0 ELSE quorate.lease_oids() END";
+  "SELECT CASE WHEN pg_catalog.current_setting('transaction_read_only')::pg_catalog.bool THEN 0 ELSE " +
+  "(SELECT quorate.lease_oids() FROM pg_catalog.pg_advisory_xact_lock(1903521650, 2)) END";
 
 const unheard = (): void => {};
 

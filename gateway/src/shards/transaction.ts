@@ -192,8 +192,8 @@ export class Transaction {
     }
     if (this.#spread !== undefined && (entry.kind === "set" || entry.kind === "call")) {
       const text = (entry.kind === "set" ? entry.sql : entry.bytes.toString("latin1")).toLowerCase();
-      const guards = this.spreadGuards;
-      for (const name of timeouts.filter((each) => each in guards && text.includes(each))) {
+      const [guards, words] = [this.spreadGuards, text.split(/[^\w.]+/)];
+      for (const name of timeouts.filter((each) => each in guards && words.includes(each))) {
         this.#log.push({ kind: "timeout", name });
       }
     }

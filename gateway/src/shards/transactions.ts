@@ -28,6 +28,7 @@ export const confirmSql = "SELECT quorate.confirm()";
 const settingsSql = "SELECT name, value, is_local FROM quorate.transaction_settings()";
 /** The seed of random() can't be read. */
 const neverShared = /^(transaction_(isolation|read_only|deferrable)|seed)$/;
+const readOnly = { kind: "mode", sql: "SET TRANSACTION READ ONLY" } as const;
 const identity = ["session_authorization", "role"];
 
 /** Who may read sharded tables: everybody, the statement and declared functions, the statement, or nobody. */
@@ -164,12 +165,20 @@ export class Transactions {
     if (setter === undefined) {
       return;
     }
-    const changed = (await setter.ask(settingsSql))
-      .map(([name, value, local]) => ({
-        name: (name ?? "").toLowerCase(),
-        value: value ?? "",
-        local: local === "t",
-      }))
+    const all = (await setter.ask(settingsSql)).map(([name, value, local]) => ({
+      name: (name ?? "").toLowerCase(),
+      value: value ?? "",
+      local: local === "t",
+    }));
+    const tell = async (entry: Extract<Entry, { sql: string }>): Promise<void> => {
+      for (const leg of [...transaction.members.keys()].filter((each) => each !== setter)) {
+        await leg.ask(entry.sql);
+      }
+      transaction.add(entry);
+    };
+    const isReadOnly = all.some(({ name, value }) => name === "transaction_read_only" && value === "on");
+    await (isReadOnly && !transaction.log.includes(readOnly) && tell(readOnly));
+    const changed = all
       .filter(({ name }) => !isGuard(name) && !neverShared.test(name))
       .filter(({ name, value }) => value !== transaction.spread?.guards[name])
       // The role comes last: it may not be allowed to set the others.
@@ -177,10 +186,12 @@ export class Transactions {
     if (changed.length === 0) {
       return;
     }
-    const calls = changed.map(
-      ({ name, value, local }) => `pg_catalog.set_config(${literal(name)},${literal(value)},${local})`,
-    );
-    const sql = `SELECT ${calls.join(",")}`;
+    // Nor may it be allowed to set again what holds already.
+    const calls = changed.map(({ name, value, local }) => {
+      const call = `pg_catalog.set_config(${literal(name)},${literal(value)},${local})`;
+      const holds = `pg_catalog.current_setting(${literal(name)},true) OPERATOR(pg_catalog.=) ${literal(value)}`;
+      return local ? `CASE WHEN ${holds} THEN NULL ELSE ${call} END` : call;
+    });
     const roles = changed.filter(({ name }) => identity.includes(name));
     if (roles.length > 0) {
       transaction.marks.add("names");
@@ -188,10 +199,7 @@ export class Transactions {
     if (roles.some(({ local }) => !local)) {
       this.#legs.roleMayChange();
     }
-    for (const leg of [...transaction.members.keys()].filter((each) => each !== setter)) {
-      await leg.ask(sql);
-    }
-    transaction.add({ kind: "set", sql });
+    await tell({ kind: "set", sql: `SELECT ${calls.join(",")}` });
   }
 
   /** The member on that shard, with these guards. */
@@ -330,13 +338,13 @@ export async function rollBack(leg: Leg): Promise<void> {
 }
 
 async function spreadOf(first: Leg): Promise<Spread> {
-  const [[isolation, timeout, epoch, readOnly, perShard, idle] = []] = await first.ask(spreadSql);
+  const [[isolation, timeout, epoch, onlyReads, perShard, idle] = []] = await first.ask(spreadSql);
   const [, count = "0", unit = ""] = /^(\d+)([a-z]+)$/.exec(idle ?? "") ?? [];
   const idleMs = Number(count) * (unitsMs[unit] ?? 0);
   const timeoutMs = Math.round(lockTimeoutMs * (1 + Math.random() / 2));
   return {
     oneSnapshot:
-      /^(repeatable read|serializable)$/.test(isolation ?? "") && !(readOnly === "on" && perShard === "on"),
+      /^(repeatable read|serializable)$/.test(isolation ?? "") && !(onlyReads === "on" && perShard === "on"),
     idleMs,
     guards: {
       "quorate.branch": `${epoch} ${randomBytes(8).toString("hex")}`,
