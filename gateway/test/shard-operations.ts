@@ -83,6 +83,23 @@ test("the gateway of a sharded database", async (t) => {
     await Promise.all([held, other.end()]);
   });
 
+  await t.test("a deadlock over shards doesn't keep PAUSE waiting", async (t) => {
+    await a.query(`begin; ${add(1)}`);
+    await b.query(`begin; ${add(2)}`);
+    const other = await client({ user: "postgres", database: "quorate" });
+    const paused = other.query("pause");
+    await until("the pause", async () => (await show("databases")).some((row) => row.paused === "t"));
+    const older = a.query(`${add(2)}; commit`);
+    await t.rejects(b.query(`set local lock_timeout = '30s'; ${add(1)}`), { code: "40P01" });
+    await Promise.all([older, b.query("rollback"), paused]);
+    t.same(
+      (await show("servers")).filter(({ database }) => database === "app"),
+      [],
+    );
+    await admin.query("resume");
+    await other.end();
+  });
+
   await t.test("a shard that hands over gets only transactions that have begun on another one", async (t) => {
     const leaders = gateway.worker.options.shards[0]?.leaders as SettableLeaderSource;
     await a.query("create role clerk; grant clerk to app; grant all on t to clerk");

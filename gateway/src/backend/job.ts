@@ -46,6 +46,10 @@ export class Job implements Waiter {
     return false;
   }
 
+  get passesPause(): boolean {
+    return false;
+  }
+
   tell(): void {}
   ran(): void {}
   tooLarge(): boolean {

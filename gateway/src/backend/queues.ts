@@ -76,8 +76,7 @@ export class Queues {
    */
   underWay(sinceMs: number): Place[] {
     return this.#urgent.filter(
-      (place) =>
-        (Number.isFinite(sinceMs) || place.client.link.whole !== undefined) && place.sinceMs <= sinceMs,
+      (place) => (Number.isFinite(sinceMs) || place.client.passesPause) && place.sinceMs <= sinceMs,
     );
   }
 

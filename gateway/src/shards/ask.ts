@@ -13,10 +13,22 @@ class UrgentJob extends Job {
   }
 }
 
-export async function ask(transport: Transport, pool: Pool, sql: string): Promise<readonly Row[]> {
+class PassingJob extends UrgentJob {
+  override get passesPause(): boolean {
+    return true;
+  }
+}
+
+/** `passesPause`: only if the asker has a server connection now. Then PAUSE hasn't answered, and waits for this, too. */
+export async function ask(
+  transport: Transport,
+  pool: Pool,
+  sql: string,
+  passesPause = false,
+): Promise<readonly Row[]> {
   const { rows, error } = await new Promise<InternalResult>((resolve) =>
     transport.turn(() => {
-      new UrgentJob(pool, sql, (result) => {
+      new (passesPause ? PassingJob : UrgentJob)(pool, sql, (result) => {
         transport.began();
         resolve(result);
       });

@@ -127,7 +127,8 @@ export class ShardedSession implements LinkOwner, LegOwner {
         if (own.endpoint === undefined) {
           throw failure({ code: "57P03", message: `shard ${shard} has no leader` });
         }
-        return ask(shared.options.transport, own, sql);
+        const hasServer = legs.all.some(({ session }) => session.branch.server !== undefined);
+        return ask(shared.options.transport, own, sql, hasServer);
       },
       shardWorkingFor: (processId) => {
         const target = clients.branchOf(processId)?.link;
