@@ -81,7 +81,7 @@ export const isGone = (error: unknown): boolean => codeOf(error) === "3D000";
 export async function shardedDatabases(sql: Sql, known: readonly string[] = []): Promise<string[]> {
   const all = await sql<{ name: string }>(
     "postgres",
-    "select datname as name from pg_database where datallowconn and not datistemplate and datconnlimit <> -2 and datname <> 'postgres'",
+    "select datname as name from pg_database where datallowconn and datconnlimit <> -2 and datname not in ('postgres', 'template1')",
   );
   const isSharded = (name: string): Promise<boolean> =>
     sql(name, "select from pg_extension where extname = 'quorate_sharding'").then(

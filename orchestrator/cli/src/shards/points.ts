@@ -46,7 +46,7 @@ export function pointsOf(home: OpenCluster): Point[] {
 
 export async function shardedDatabases(ask: Ask): Promise<string[]> {
   const all = await ask(
-    "select datname from pg_database where datallowconn and not datistemplate and datconnlimit <> -2",
+    "select datname from pg_database where datallowconn and datconnlimit <> -2 and datname <> 'template1'",
   );
   const sharded: string[] = [];
   for (const database of all.map(({ datname }) => String(datname))) {
