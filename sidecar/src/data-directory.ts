@@ -145,7 +145,9 @@ export class DataDirectory {
   }
 
   #rolesAndDatabase(): string {
-    const { app, replication, monitor } = this.#config;
+    const { app, replication, monitor, shards } = this.#config;
+    // `quorate up` opens it when it is a shard.
+    const limit = shards === undefined ? "" : " CONNECTION LIMIT 0";
     const verifier = (file: string, what: string): string => scramVerifier(readSecret(file, what));
     const statements = [
       `CREATE ROLE ${replication.user} LOGIN REPLICATION PASSWORD '${verifier(replication.passwordFile, "replication.passwordFile")}'`,
@@ -157,7 +159,7 @@ export class DataDirectory {
             `CREATE ROLE ${monitor.user} LOGIN CONNECTION LIMIT 10 PASSWORD '${verifier(monitor.passwordFile, "monitor.passwordFile")}'`,
             `GRANT pg_monitor TO ${monitor.user}`,
           ]),
-      ...(app.database === "postgres" ? [] : [`CREATE DATABASE ${app.database} OWNER ${app.user}`]),
+      ...(app.database === "postgres" ? [] : [`CREATE DATABASE ${app.database} OWNER ${app.user}${limit}`]),
     ];
     return statements.map((statement) => `${statement};\n`).join("");
   }

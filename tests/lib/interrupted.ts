@@ -23,7 +23,7 @@ export type Interrupted = {
 const most = 60;
 
 /** The exit code, or the signal that ended it. */
-function endedAt(step: number, args: readonly string[]): Promise<string> {
+export function endedAt(step: number, args: readonly string[]): Promise<string> {
   return new Promise((resolve) => {
     const env = { ...process.env, QUORATE_TEST_END_AT_STEP: String(step) };
     const child = execFile(process.execPath, [quorateBin, ...args], { env });

@@ -6,15 +6,26 @@ import { killTree, poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { test } from "tap";
+import { endedAt } from "../lib/interrupted.ts";
 import { createMarks, shardsWithMark, stepsOf, untilResolved } from "./lib/by-hand.ts";
 
 test("two shards", async (t) => {
-  const cluster = await ShardedCluster.start(t);
+  const cluster = await ShardedCluster.prepare(t);
   const onEach = (sql: string, database?: string) =>
     Promise.all(cluster.names.map((shard) => cluster.query(shard, sql, database)));
   const verifiers = (role: string) => onEach(`select rolpassword from pg_authid where rolname = '${role}'`);
   const isSharded = "select jsonb_array_length(quorate.map()->'shards') as shards";
   const both = [[{ shards: 2 }], [{ shards: 2 }]];
+
+  await t.test("nobody gets in before the database is sharded", async (t) => {
+    const size = ["--shards", "2", "--nodes", "1", "--base-port", String(cluster.basePort)];
+    t.equal(await endedAt(1, ["up", ...size, "--detach", "--no-backup", "--dir", cluster.dir]), "SIGKILL");
+    const early = withClient(cluster.shard("s1").url("s1n1"), (client) =>
+      client.query("create table early ()"),
+    );
+    await t.rejects(early, { code: "53300" });
+    await cluster.up();
+  });
 
   await t.test("they are one database", async (t) => {
     t.same(await onEach(isSharded), both);
@@ -45,6 +56,11 @@ test("two shards", async (t) => {
     const url = Object.assign(new URL(cluster.url), { username: "shop", password, pathname: "/shop" });
     await t.resolves(withClient(url.href, (client) => client.query("create table t (id int)")));
     t.match(await cluster.try("database", "create", "shop"), { code: 1, stderr: /already exists/ });
+    await cluster.query("s1", "create database closed owner app connection limit 0");
+    const taken = { code: 1, stderr: /already exists on s1/ };
+    t.match(await cluster.try("database", "create", "closed", "--owner", "shop"), taken, "another's");
+    await cluster.query("s1", "create table old (id int)", "closed");
+    t.match(await cluster.try("database", "create", "closed"), taken, "one with tables");
     await cluster.run("database", "create", "brief");
     const sidecarIsIn = async () =>
       (await cluster.query("s2", "select from pg_stat_activity where datname = 'brief'")).length > 0;
@@ -125,6 +141,20 @@ test("two shards", async (t) => {
     await untilResolved(cluster);
     t.same(await shardsWithMark(cluster, 1), ["s1", "s2"]);
     t.equal(await cluster.run("psql", "--", "-Atc", "drop table later"), "DROP TABLE\n");
+  });
+
+  await t.test("up and database create leave a database closed that was closed on purpose", async (t) => {
+    await cluster.sql("alter database app connection limit 0");
+    await cluster.up();
+    t.match(await cluster.try("database", "create", "app"), { code: 1, stderr: /already exists/ });
+    await t.rejects(cluster.sql("select"), { code: "53300" });
+  });
+
+  await t.test("up needs no first database, and knows the shards by the others", async (t) => {
+    await onEach("drop database app with (force)", "postgres");
+    t.match(await cluster.up(), "All 2 shards are up");
+    await cluster.query("s1", "update quorate.shards set identifier = '1' where name = 's2'", "shop");
+    t.match(await cluster.try("up"), { code: 1, stderr: /the shard s2 isn't the cluster/ });
   });
 
   await cluster.run("down", "--purge");

@@ -56,7 +56,7 @@ export async function createDatabase(
   const sql = `create database ${quoted(name)} owner ${quoted(owner)}`;
   await (cluster.file.shards === undefined
     ? onLeader(cluster, sql)
-    : (await withShards()).createDatabase(cluster, name, sql));
+    : (await withShards()).createDatabase(cluster, name, owner, sql));
   say(`made the database ${name}, owned by ${owner}`);
   answer({ database: name, owner });
 }

@@ -8,6 +8,7 @@ import { type OpenCluster, shardsOf } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
 import { leaderNode } from "../sightings.ts";
 import { withSocketOf } from "../superuser.ts";
+import { shardedDatabases } from "./points.ts";
 
 type Leader = {
   readonly shard: string;
@@ -39,19 +40,21 @@ async function oneValue({ run }: Leader, ...query: Parameters<Leader["run"]>): P
 }
 
 /** Not from quorate.map(), which may wait for the locks of a transaction in doubt. */
-async function knownShards(leader: Leader, database: string): ReturnType<Leader["run"]> {
-  const isShard = (await oneValue(leader, "select quorate.map_version()", [], database)) !== null;
-  return isShard ? leader.run("select name, identifier from quorate.shards", [], database) : [];
+async function knownShards({ run }: Leader): ReturnType<Leader["run"]> {
+  const known: Record<string, unknown>[] = [];
+  for (const database of await shardedDatabases((sql, database) => run(sql, [], database))) {
+    known.push(...(await run("select name, identifier from quorate.shards", [], database)));
+  }
+  return known;
 }
 
-/** Does nothing where it was done before. */
-async function shardDatabase(leaders: readonly Leader[], database: string): Promise<void> {
+/** Fails if a sharded database knows other ones. */
+async function identifiersOf(leaders: readonly Leader[]): Promise<unknown[]> {
   const names = leaders.map(({ shard }) => shard);
   const identifiers = await Promise.all(
     leaders.map((leader) => oneValue(leader, "select system_identifier::text from pg_control_system()")),
   );
-  const known = await Promise.all(leaders.map((leader) => knownShards(leader, database)));
-  const stranger = known
+  const stranger = (await Promise.all(leaders.map(knownShards)))
     .flat()
     .find(({ name, identifier }) => identifiers[names.indexOf(String(name))] !== identifier);
   if (stranger !== undefined) {
@@ -60,17 +63,52 @@ async function shardDatabase(leaders: readonly Leader[], database: string): Prom
       `the shard ${stranger["name"]} isn't the cluster that the other shards know (system identifier ${stranger["identifier"]}): put its own data back`,
     );
   }
-  for (const { shard, run } of leaders.filter((_, at) => known[at]?.length === 0).reverse()) {
-    const values = [shard, names[0] ?? "", `{${names}}`, `{${identifiers}}`];
-    await run("select quorate.init_shard($1, $2, $3, $4)", values, database);
+  return identifiers;
+}
+
+async function isShard({ run }: Leader, database: string): Promise<boolean> {
+  return (await run("select from pg_extension where extname = 'quorate_sharding'", [], database)).length > 0;
+}
+
+/** A database is made closed, and opens in the transaction that makes it a shard. So one that is closed later stays so. */
+async function isUnfinished([home]: readonly Leader[], database: string): Promise<boolean> {
+  const sql = "select from pg_database where datname = $1 and datallowconn and datconnlimit = 0";
+  return (
+    home !== undefined && (await home.run(sql, [database])).length > 0 && !(await isShard(home, database))
+  );
+}
+
+/** Does nothing where it was done before. */
+async function finishDatabase(
+  leaders: readonly Leader[],
+  database: string,
+  identifiers: readonly unknown[],
+): Promise<void> {
+  const names = leaders.map(({ shard }) => shard);
+  for (const leader of leaders.toReversed()) {
+    if (!(await isShard(leader, database))) {
+      const values = [leader.shard, names[0] ?? "", `{${names}}`, `{${identifiers}}`];
+      const statements = [
+        "create extension if not exists quorate",
+        `alter database ${pg.escapeIdentifier(database)} connection limit -1`,
+        `select quorate.init_shard(${values.map(pg.escapeLiteral).join(", ")})`,
+      ];
+      await leader.run(statements.join(";"), [], database);
+    }
   }
+}
+
+/** Undefined where the database doesn't exist. */
+function ownersOf(leaders: readonly Leader[], database: string): Promise<unknown[]> {
+  const sql = "select pg_get_userbyid(datdba) from pg_database where datname = $1";
+  return Promise.all(leaders.map((leader) => oneValue(leader, sql, [database])));
 }
 
 /** At each start. The gateway logs in everywhere with what a client proved once, so the salts must be equal, too. */
 export async function joinShards(home: OpenCluster): Promise<void> {
   const leaders = await leadersOf(home);
   const { user, database } = home.file.app;
-  await shardDatabase(leaders, database);
+  const identifiers = await identifiersOf(leaders);
   const [wanted = [], ...found] = await Promise.all(
     leaders.map(({ run }) =>
       run("select rolname, rolpassword from pg_authid where rolname in ($1, 'quorate_monitor')", [user]),
@@ -85,36 +123,39 @@ export async function joinShards(home: OpenCluster): Promise<void> {
       }
     }
   }
+  // The first database may have been dropped or renamed since.
+  if ((await isUnfinished(leaders, database)) && !(await ownersOf(leaders, database)).includes(undefined)) {
+    await finishDatabase(leaders, database, identifiers);
+  }
 }
 
-/** Until it is complete everywhere, only superusers can connect. */
-export async function createDatabase(home: OpenCluster, name: string, sql: string): Promise<void> {
+/** Until it is complete everywhere, only superusers can connect at home. */
+export async function createDatabase(
+  home: OpenCluster,
+  name: string,
+  owner: string,
+  sql: string,
+): Promise<void> {
   const leaders = await leadersOf(home);
-  const limits = await Promise.all(
-    leaders.map((leader) =>
-      oneValue(leader, "select datconnlimit from pg_database where datname = $1", [name]),
-    ),
-  );
-  const interrupted = limits[0] === 0;
-  const taken = leaders.find((_, at) => limits[at] !== undefined && !interrupted);
-  if (taken !== undefined) {
-    throw cliErrors.error(
-      "refused",
-      `the database ${name} already exists on ${taken.shard}: choose another name`,
-    );
-  }
-  for (const [at, { run }] of leaders.entries()) {
-    if (limits[at] === undefined) {
-      await run(`${sql} connection limit 0`);
-    }
-    if ((await run("select from pg_extension where extname = 'quorate'", [], name)).length === 0) {
-      await run("create extension quorate", [], name);
+  const owners = await ownersOf(leaders, name);
+  const interrupted = await isUnfinished(leaders, name);
+  const tablesSql = "select from pg_stat_user_tables where schemaname <> 'quorate' limit 1";
+  for (const [at, { shard, run }] of leaders.entries()) {
+    const isFree =
+      owners[at] === undefined ||
+      (interrupted && owners[at] === owner && (await run(tablesSql, [], name)).length === 0);
+    if (!isFree) {
+      throw cliErrors.error(
+        "refused",
+        `the database ${name} already exists on ${shard}: choose another name`,
+      );
     }
   }
-  await shardDatabase(leaders, name);
-  for (const { run } of leaders.toReversed()) {
-    await run(`alter database ${pg.escapeIdentifier(name)} connection limit -1`);
+  const identifiers = await identifiersOf(leaders);
+  for (const { run } of leaders.filter((_, at) => owners[at] === undefined)) {
+    await run(`${sql} connection limit 0`);
   }
+  await finishDatabase(leaders, name, identifiers);
 }
 
 export async function setRole(

@@ -1,6 +1,7 @@
 /** What `quorate up` does besides, if the cluster has shards. Other clusters never load it. */
 import { type BroughtUp, bringUp } from "../bring-up.ts";
 import { type OpenCluster, shardsOf } from "../cluster/files.ts";
+import { betweenSteps } from "../interrupt.ts";
 import { joinShards } from "./accounts.ts";
 
 export { introduce, writeShards } from "./files.ts";
@@ -11,6 +12,7 @@ export { watchShards } from "./status.ts";
 export async function bringUpShards(home: OpenCluster, progress: (line: string) => void): Promise<BroughtUp> {
   const each = (shard: OpenCluster) => bringUp(shard, (line) => progress(`${shard.file.cluster} ${line}`));
   const [brought] = await Promise.all([each(home), ...shardsOf(home).slice(1).map(each)]);
+  betweenSteps();
   await joinShards(home);
   return brought;
 }
