@@ -1,7 +1,9 @@
 /** All shards are restored to one moment, at which transactions were half done. */
+import { existsSync } from "node:fs";
 import { codeOf, poll } from "@quorate/common";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { test } from "tap";
+import { endedAt } from "../lib/interrupted.ts";
 import { connect, createMarks, shardsWithMark, stepsOf, untilResolved } from "./lib/by-hand.ts";
 
 /** A shard that has just started may not have its first block of values in time. */
@@ -16,6 +18,7 @@ function orderIn(cluster: ShardedCluster): Promise<boolean> {
 
 test("a backup of all shards", async (t) => {
   const cluster = await ShardedCluster.start(t, { backup: true });
+  await cluster.sql("alter database app is_template true"); // it needs blocks and restore points all the same
   await createMarks(cluster);
   await cluster.sql("create table orders (key int, id serial); select quorate.shard_table('orders', 'key')");
   await orderIn(cluster);
@@ -65,6 +68,13 @@ test("a backup of all shards", async (t) => {
     code: 1,
     stderr: `The newest is --to-name ${name}`,
   });
+  for (const which of [[], ["--shard", "s2"]]) {
+    const words = ["restore", "--to-name", name, ...place, ...which, "--dir", cluster.dir];
+    t.equal(await endedAt(1, words), "SIGKILL");
+    t.match(await copy.try("up", "--detach"), { code: 1, stderr: /restore into .* has not finished/ });
+    await copy.run("down", "--purge");
+    t.notOk(existsSync(copy.dir));
+  }
   t.match(await cluster.run("restore", "--to-name", name, ...place), "All 2 shards are restored");
   await copy.up();
   t.same(await copy.prepared(), []);

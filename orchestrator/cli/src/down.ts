@@ -95,7 +95,12 @@ export function purge(dir: string): void {
   for (const name of ["nodes", "orchestrators", "gateways", "backup", "secrets", "tls", "ca.pem"]) {
     rmSync(path.join(dir, name), { recursive: true, force: true });
   }
-  for (const file of [paths.supervisorPid(dir), paths.supervisorLog(dir), paths.clusterFile(dir)]) {
+  for (const file of [
+    paths.supervisorPid(dir),
+    paths.supervisorLog(dir),
+    paths.clusterFile(dir),
+    paths.restoring(dir),
+  ]) {
     rmSync(file, { force: true });
   }
   removeIfEmpty(dir);

@@ -60,6 +60,10 @@ export const cliErrors = defineErrors({
     means: "A node refused a request. The message has the reason.",
     todo: 'Run "quorate status", and fix the reason.',
   },
+  restore_unfinished: {
+    means: "A restore into the directory still runs, or was interrupted. Nothing was started.",
+    todo: "Wait for the restore. If it no longer runs, remove the directory and restore again.",
+  },
   shards_differ: {
     means:
       "A shard has other data than the other shards expect, for example because it was made again or restored.",

@@ -9,7 +9,7 @@ import { shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import { lookForRestore, type RestoreSource } from "@quorate/backup/restore-data.ts";
 import { parseTime, type RunningCluster } from "@quorate/backup/restore-plan.ts";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
-import { messageOf, poll, writeCheckedJson } from "@quorate/common";
+import { messageOf, poll, removeDurable, writeCheckedJson, writeDurable } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
@@ -29,6 +29,7 @@ import {
 import { allPorts, basePortOf, planCluster, shardStride } from "./cluster/plan.ts";
 import { isPortFree } from "./cluster/processes.ts";
 import { cliErrors } from "./error-codes.ts";
+import { betweenSteps } from "./interrupt.ts";
 import { restoreFirstNode } from "./restore-node.ts";
 import { anyNode, grpcAddress, takePicture } from "./sightings.ts";
 import { withSocketOf } from "./superuser.ts";
@@ -296,6 +297,25 @@ export async function writeRecords(dir: string, { nodes }: ClusterFile, settings
   }
 }
 
+/** A failure removes what `work` has made. After a signal the mark stays, or `up` would make empty nodes there. */
+export async function fillDirectory<T>(dir: string, work: () => Promise<T>): Promise<T> {
+  const fresh = !existsSync(dir);
+  try {
+    mkdirSync(dir, { recursive: true, mode: 0o755 });
+    await writeDurable(paths.restoring(dir), "");
+    const made = await work();
+    await removeDurable(paths.restoring(dir));
+    return made;
+  } catch (error) {
+    if (process.env["QUORATE_KEEP"] === undefined) {
+      for (const name of fresh ? ["."] : readdirSync(dir)) {
+        rmSync(path.join(dir, name), { recursive: true, force: true });
+      }
+    }
+    throw error;
+  }
+}
+
 export type RestoredCluster = {
   readonly cluster: string;
   readonly dir: string;
@@ -312,12 +332,12 @@ async function restoreInto(
   say: (line: string) => void,
 ): Promise<RestoredCluster> {
   const dir = path.resolve(request.into ?? "");
-  const fresh = !existsSync(dir);
   const { config } = source;
-  try {
-    const plan = newPlan(original, request);
+  const plan = newPlan(original, request);
+  const identity = await fillDirectory(dir, async () => {
     writeCluster(dir, plan, config.postgres.settings, localBackup(config.backup.pgbackrest));
     openDirToPostgres(dir);
+    betweenSteps();
     const first = plan.nodes[0]?.id ?? "n1";
     const into = loadSidecarConfig(paths.sidecarConfig(dir, first));
     const { identity, settings } = await restoreFirstNode({
@@ -328,28 +348,18 @@ async function restoreInto(
       say,
     });
     await writeRecords(dir, plan, settings);
-    say("");
+    return identity;
+  });
+  say("");
+  say(
+    `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
+  );
+  say(`  quorate up --dir ${dir}`);
+  if (original.file.shards !== undefined) {
     say(
-      `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
+      `It has only the rows of ${original.file.cluster}, and can't take that shard's place. Without --shard, all shards are restored.`,
     );
-    say(`  quorate up --dir ${dir}`);
-    if (original.file.shards !== undefined) {
-      say(
-        `It has only the rows of ${original.file.cluster}, and can't take that shard's place. Without --shard, all shards are restored.`,
-      );
-    }
-    const { label } = found.plan.backup;
-    return { cluster: plan.cluster, dir, backup: label, ...identity };
-  } catch (error) {
-    if (process.env["QUORATE_KEEP"] === undefined) {
-      if (fresh) {
-        rmSync(dir, { recursive: true, force: true });
-      } else {
-        for (const name of readdirSync(dir)) {
-          rmSync(path.join(dir, name), { recursive: true, force: true });
-        }
-      }
-    }
-    throw error;
   }
+  const { label } = found.plan.backup;
+  return { cluster: plan.cluster, dir, backup: label, ...identity };
 }

@@ -58,6 +58,12 @@ const withShards = () => import("./shards/up.ts");
 async function checkRequest(request: UpRequest): Promise<void> {
   const { dir } = request;
   checkPostgresUser();
+  if (existsSync(paths.restoring(dir))) {
+    throw cliErrors.error(
+      "restore_unfinished",
+      `the restore into ${dir} has not finished: if it no longer runs, remove the directory and restore again`,
+    );
+  }
   if (clusterExists(dir)) {
     const { file } = openWhole(dir);
     const difference = contradiction(file, request);

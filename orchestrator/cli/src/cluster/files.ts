@@ -73,6 +73,8 @@ export const paths = {
   gatewayLog: (dir: string, id: string): string => path.join(dir, "gateways", id, "log", "gateway.log"),
   repository: (dir: string): string => path.join(dir, "backup"),
   repositoryKey: (dir: string): string => path.join(dir, "secrets", "repository.key"),
+  /** It is there until a restore into the directory has ended. */
+  restoring: (dir: string): string => path.join(dir, "restoring"),
   supervisorPid: (dir: string): string => path.join(dir, "supervisor.pid"),
   supervisorLog: (dir: string): string => path.join(dir, "supervisor.log"),
 };

@@ -1,6 +1,4 @@
 /** quorate backup now | list, and quorate restore, for all shards together. */
-import { existsSync, readdirSync, rmSync } from "node:fs";
-import path from "node:path";
 import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
 import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
@@ -12,7 +10,15 @@ import { backupConfigOf, withBackupSource } from "../cluster/backup-source.ts";
 import { localBackup, type OpenCluster, paths, shardsOf } from "../cluster/files.ts";
 import { basePortOf } from "../cluster/plan.ts";
 import { cliErrors } from "../error-codes.ts";
-import { checkInto, newPlan, type RestoreRequest, targetOf, writeRecords } from "../restore.ts";
+import { betweenSteps } from "../interrupt.ts";
+import {
+  checkInto,
+  fillDirectory,
+  newPlan,
+  type RestoreRequest,
+  targetOf,
+  writeRecords,
+} from "../restore.ts";
 import { restoreFirstNode } from "../restore-node.ts";
 import { takePicture } from "../sightings.ts";
 import { writeShards } from "./files.ts";
@@ -133,17 +139,17 @@ export async function restoreShards(
   const chosen = await choosePoint(home, word, request);
   const dir = await checkInto(request, planShards(size, binDir));
   const point = chosen ?? (await makePoint(home));
-  const fresh = !existsSync(dir);
   const { postgres, backup } = backupConfigOf(home);
   const nowMs = Date.now();
   const identifiers = new Map(
     originals.map(({ file }, at) => [file.cluster, String(newSystemIdentifier(nowMs, at))]),
   );
-  try {
+  await fillDirectory(dir, async () => {
     const copies = shardsOf(
       writeShards({ ...size, dir, settings: postgres.settings }, binDir, localBackup(backup.pgbackrest)),
     );
     for (const [at, copy] of copies.entries()) {
+      betweenSteps();
       const {
         cluster,
         nodes: [first],
@@ -164,12 +170,7 @@ export async function restoreShards(
         await writeRecords(copy.dir, copy.file, settings);
       });
     }
-  } catch (error) {
-    for (const name of fresh ? ["."] : readdirSync(dir)) {
-      rmSync(path.join(dir, name), { recursive: true, force: true });
-    }
-    throw error;
-  }
+  });
   say(
     `\nAll ${originals.length} shards are restored to ${point.at}. Start them with\n  quorate up --dir ${dir}`,
   );
