@@ -46,10 +46,6 @@ export class Job implements Waiter {
     return false;
   }
 
-  get passesPause(): boolean {
-    return false;
-  }
-
   tell(): void {}
   ran(): void {}
   tooLarge(): boolean {

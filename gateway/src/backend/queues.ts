@@ -76,7 +76,11 @@ export class Queues {
    */
   underWay(sinceMs: number): Place[] {
     return this.#urgent.filter(
-      (place) => (Number.isFinite(sinceMs) || place.client.passesPause) && place.sinceMs <= sinceMs,
+      (place) =>
+        (Number.isFinite(sinceMs) ||
+          place.client.link.whole !== undefined ||
+          place.client.passesPause === true) &&
+        place.sinceMs <= sinceMs,
     );
   }
 

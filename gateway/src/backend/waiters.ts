@@ -12,8 +12,8 @@ export interface Waiter extends Holder {
   readonly own: boolean;
   /** It may hold what others wait for: it is served first, and beyond the size of the pool if that takes long. */
   readonly urgent: boolean;
-  /** If it is urgent, it is served during a PAUSE, too: that waits for its transaction. */
-  readonly passesPause: boolean;
+  /** It is urgent, and a transaction that PAUSE waits for needs its answer. */
+  readonly passesPause?: true;
   granted(server: Connection): void;
   /** No connection can be had. `raw`: the server's own words. */
   refused(error: WireError, raw: Buffer | undefined): void;

@@ -54,10 +54,6 @@ export class Branch implements Waiter {
     return this.link.whole?.holds === true;
   }
 
-  get passesPause(): boolean {
-    return this.link.whole !== undefined;
-  }
-
   /** Where a connection is waited for, or was had from last. */
   get from(): Pool {
     return this.#from;

@@ -14,7 +14,8 @@ class UrgentJob extends Job {
 }
 
 class PassingJob extends UrgentJob {
-  override get passesPause(): boolean {
+  /** No field: Job's constructor already asks the pool. */
+  get passesPause(): true {
     return true;
   }
 }
