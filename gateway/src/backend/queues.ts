@@ -77,7 +77,10 @@ export class Queues {
   underWay(sinceMs: number): Place[] {
     return this.#urgent.filter(
       (place) =>
-        (Number.isFinite(sinceMs) || place.client.link.whole !== undefined) && place.sinceMs <= sinceMs,
+        (Number.isFinite(sinceMs) ||
+          place.client.link.whole !== undefined ||
+          place.client.passesPause === true) &&
+        place.sinceMs <= sinceMs,
     );
   }
 
