@@ -43,6 +43,18 @@ test("two shards", async (t) => {
     }
   });
 
+  // Before there are more databases than a sidecar keeps connections to.
+  await t.test("a database can be dropped", async (t) => {
+    await cluster.run("database", "create", "brief");
+    const sidecarIsIn = async () =>
+      (await cluster.query("s2", "select from pg_stat_activity where datname = 'brief'")).length > 0;
+    await poll(sidecarIsIn, { what: "the sidecar to ask for blocks", timeoutMs: 60_000 });
+    await t.resolves(
+      onEach("drop database brief", "postgres"),
+      "its connection doesn't keep a database from being dropped",
+    );
+  });
+
   await t.test("roles, databases and settings change on all shards, or on none", async (t) => {
     const { password } = JSON.parse(await cluster.run("role", "create", "shop", "--json"));
     const [home, other] = await verifiers("shop");
@@ -61,14 +73,6 @@ test("two shards", async (t) => {
     t.match(await cluster.try("database", "create", "closed", "--owner", "shop"), taken, "another's");
     await cluster.query("s1", "create table old (id int)", "closed");
     t.match(await cluster.try("database", "create", "closed"), taken, "one with tables");
-    await cluster.run("database", "create", "brief");
-    const sidecarIsIn = async () =>
-      (await cluster.query("s2", "select from pg_stat_activity where datname = 'brief'")).length > 0;
-    await poll(sidecarIsIn, { what: "the sidecar to ask for blocks", timeoutMs: 60_000 });
-    await t.resolves(
-      onEach("drop database brief", "postgres"),
-      "its connection doesn't keep a database from being dropped",
-    );
     await cluster.run("cluster", "set", "work_mem=7MB");
     t.same((await onEach("show work_mem")).flat(), [{ work_mem: "7MB" }, { work_mem: "7MB" }]);
 
