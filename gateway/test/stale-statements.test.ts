@@ -288,3 +288,23 @@ t.test("DEALLOCATE ALL in one client's function doesn't take statements from oth
   client.close();
   other.close();
 });
+
+t.test(
+  "a temporary table that a function has made hides the real one from a text that is known",
+  async (t) => {
+    const client = await login();
+    t.teardown(() => client.close());
+    await client.query(`create table hidden (x text); insert into hidden values ('real');
+    create function hide() returns void language plpgsql as $$
+      begin create temp table hidden as select 'temporary' as x; end $$`);
+    // PostgreSQL plans everything again only at a process's first temporary table.
+    await client.query("create temp table earlier (); drop table earlier");
+    const read = async () => {
+      client.send(extended("select x from hidden"));
+      return answerOf(await client.until(1));
+    };
+    t.same([await read(), await read(), await read()], ["real", "real", "real"]);
+    await client.query("select hide()");
+    t.equal(await read(), "temporary");
+  },
+);

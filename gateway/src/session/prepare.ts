@@ -8,6 +8,7 @@ import type { Connection } from "../backend/connection.ts";
 import { owed } from "../backend/ledger.ts";
 import { isText, type Statement, serverNamePrefix } from "../backend/statements.ts";
 import { fingerprintOf } from "../facts/fingerprint.ts";
+import { pins } from "../facts/statement-facts.ts";
 import { admit, mightFail, mustDrain, parseAs, parseKeyOf, wantsFreshTemp } from "./admission.ts";
 import { blocked, done, ended, fail, incomplete, longestWhole, malformed, type Outcome } from "./outcome.ts";
 import { draining } from "./phase.ts";
@@ -85,7 +86,11 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
     if (server.statements.outdated(statement, pool.host.statements.epoch)) {
       statement = pool.host.statements.renew(statement);
     }
-    server.statements.dropIfOld(statement, pool.host.nowMs());
+    if ((ties.pins & pins.temp) !== 0) {
+      server.statements.drop(statement); // a function may have made a temporary table that hides one of its tables
+    } else {
+      server.statements.dropIfOld(statement, pool.host.nowMs());
+    }
   }
   const isThere = !ties.verbatim || ties.notMade?.get(name) === previous;
   if (name !== "" && previous !== undefined && isThere && request.redo !== "sending") {
