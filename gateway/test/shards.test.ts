@@ -227,6 +227,9 @@ const scenes: Record<string, readonly Step[]> = {
       "drop table accounts",
       both,
     ],
+    "create temp table kept ()",
+    [1, ...run("discard temp"), ...run(add(2, -1000)), sync()],
+    "drop table kept",
     ...[
       "begin; do 'begin create temp table accounts (id int); end'",
       "select * from accounts where id = 2",

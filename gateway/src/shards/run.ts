@@ -115,8 +115,8 @@ async function attempt(reply: Reply): Promise<End> {
     if (binding !== undefined && !work.last && transactions.current === undefined) {
       warnWithoutBlock(reply);
     }
-    const standsAlone = as(node, "TransactionStmt") ?? (binding && as(node, "DiscardStmt"));
-    await (standsAlone === undefined && beginUnlessLast(reply));
+    const discardsAll = binding !== undefined && as(node, "DiscardStmt")?.target === "DISCARD_ALL";
+    await (kindOf(node) !== "TransactionStmt" && !discardsAll && beginUnlessLast(reply));
     return finished(reply, await runCommand(reply));
   }
   if (executes && transactions.current === undefined && work.amongOthers !== true) {
