@@ -21,7 +21,7 @@ const refusals = {
   },
   key_changes: {
     message: (name) => `this statement may move a row of ${name} to another shard`,
-    hint: "Delete the row, and insert it with the new key.",
+    hint: "Leave the key out of SET, or compare it with the same value in WHERE. To change it, delete the row and insert it.",
   },
   reference_differs: {
     message: (name) => `this statement could write other rows into each copy of the reference table ${name}`,

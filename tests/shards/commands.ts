@@ -76,7 +76,9 @@ test("two shards", async (t) => {
     await cluster.run("cluster", "set", "work_mem=7MB");
     t.same((await onEach("show work_mem")).flat(), [{ work_mem: "7MB" }, { work_mem: "7MB" }]);
 
+    await cluster.sql("create table busy (id int)");
     await cluster.run("node", "stop", "s2n1", "--force", "--shard", "s2");
+    const migration = cluster.sql("alter table busy add n int");
     for (const words of [
       ["role", "create", "late"],
       ["database", "create", "late"],
@@ -84,7 +86,10 @@ test("two shards", async (t) => {
     ]) {
       t.match(await cluster.try(...words), { code: 1, stderr: /no node leads s2/ });
     }
+    const locks = await cluster.query("s1", "select from pg_locks where relation = 'busy'::regclass");
+    t.same(locks, [], "a statement for all shards locks nothing while it waits for one");
     await cluster.run("node", "start", "s2n1", "--shard", "s2");
+    await migration.catch((error: unknown) => t.match(error, { message: /no node leads shard s2/ }));
     const late =
       "select from pg_roles where rolname = 'late' union all select from pg_database where datname = 'late'";
     t.same(await onEach(late), [[], []]);

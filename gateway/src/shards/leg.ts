@@ -209,9 +209,16 @@ export class Leg implements Link {
       this.#pending.error =
         this.#words === undefined
           ? failure({ code: "08006", message: `the session on shard ${this.shard} has ended` })
-          : new Failure(this.#words).with({ S: "ERROR", V: "ERROR" });
+          : this.#failure(this.#words).with({ S: "ERROR", V: "ERROR" });
     }
     this.#finish();
+  }
+
+  /** Its session doesn't know that its cluster is one of several. */
+  #failure(message: Buffer): Failure {
+    const found = new Failure(message);
+    const text = found.code === "57P03" ? found.field("M") : undefined;
+    return text === undefined ? found : found.with({ M: text.replace("the cluster", `shard ${this.shard}`) });
   }
 
   #hear(message: Buffer): void {
@@ -231,7 +238,7 @@ export class Leg implements Link {
       this.#state = "open";
       this.#finish();
     } else if (type === be.error) {
-      pending.error ??= new Failure(message);
+      pending.error ??= this.#failure(message);
     } else if (pending.taker !== undefined) {
       if (pending.taker.skim(message, 0, message.length) === 0) {
         pending.taker.hear(message);

@@ -56,6 +56,7 @@ export async function runEach(
 ): Promise<End> {
   const { transactions } = reply.context;
   await transactions.ensure();
+  await transactions.awaitLeaders(shards);
   const ends: End[] = [];
   for (const shard of inOrder(scope.map, shards)) {
     ends.push(await reply.run(await transactions.enter(shard, guards), reply.request(false)));
@@ -109,6 +110,7 @@ export async function runPieces(
   const returned = shards.map((): Buffer[] => []);
   const ends: End[] = [];
   let bytes = 0;
+  await reply.context.transactions.awaitLeaders(shards);
   for (const shard of inOrder(scope.map, shards)) {
     const at = shards.indexOf(shard);
     const hear = (message: Buffer): void => {
@@ -150,6 +152,7 @@ export async function draw({ context }: Reply, sql: string, { scope, guards }: R
 }
 
 export async function lockReferences(reply: Reply, { scope, guards }: Routed): Promise<void> {
+  await reply.context.transactions.awaitLeaders(inOrder(scope.map));
   for (const shard of inOrder(scope.map)) {
     const leg = await reply.context.transactions.enter(shard, { ...guards, ...everywhere });
     await reply.run(leg, referenceLock, unheard);
@@ -170,6 +173,7 @@ export async function runEverywhere(
   const { statement } = reply.work;
   const transaction = await transactions.ensure();
   const shards = inOrder(routed.scope.map);
+  await transactions.awaitLeaders(shards);
   const used = /^(AlterTable|Index|Truncate|Drop)Stmt$/.test(kindOf(statement.node))
     ? transaction.workers.map(({ shard }) => shard)
     : [];

@@ -109,6 +109,14 @@ export class Transactions {
     return this.#legs.ready(shard, guards);
   }
 
+  /** Before a statement locks anything on the first of these shards: else one shard's outage would block all. */
+  async awaitLeaders(shards: readonly ShardName[]): Promise<void> {
+    for (const shard of shards.filter((each) => this.#current?.memberAt(each) === undefined)) {
+      const { session } = await this.#legs.of(shard);
+      await (session.branch.pool.endpoint === undefined && (await this.outside(shard)).ask("SELECT"));
+    }
+  }
+
   /** For a question of the gateway's own. The leg joins the transaction only if the answer may depend on that. */
   async visit(shard: ShardName): Promise<Leg> {
     const transaction = this.#current;

@@ -375,7 +375,11 @@ export function randomRequests(random: Random, statements: number): Request[] {
       commands.push(...(controls ?? [next(style)]));
     }
     made += commands.length;
-    requests.push({ style, binary: random.chance(0.3), commands });
+    // In one text it gets no answer, so later answers would be taken for those of other commands.
+    const answered = commands.filter(
+      ({ sql }, at) => style !== "simple" || sql !== "/* empty */" || at === commands.length - 1,
+    );
+    requests.push({ style, binary: random.chance(0.3), commands: answered });
   }
   return requests;
 }

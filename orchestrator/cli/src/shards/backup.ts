@@ -23,7 +23,7 @@ import { restoreFirstNode } from "../restore-node.ts";
 import { takePicture } from "../sightings.ts";
 import { writeShards } from "./files.ts";
 import { planShards } from "./plan.ts";
-import { makePoint, type Point, pointsOf, shardedDatabases } from "./points.ts";
+import { makePoint, type Point, pointsFile, pointsOf, shardedDatabases } from "./points.ts";
 
 const speaker = ({ json }: JsonOption) => (json === true ? console.error : console.log);
 const shown = ({ name, at, backups }: Point) => ({ name, at, backups });
@@ -34,10 +34,16 @@ export async function backUpShards(
 ): Promise<void> {
   const say = speaker(options);
   for (const shard of shardsOf(home)) {
-    say(`${shard.file.cluster}: ${(await makeBackup(shard, options.type)).message}`);
+    const { cluster } = shard.file;
+    const made = await makeBackup(shard, options.type).catch((error: unknown) => {
+      console.error(`${cluster} has no new backup, so no restore point was made`);
+      throw error;
+    });
+    say(`${cluster}: ${made.message}`);
   }
   const point = await makePoint(home);
   say(`All shards can be restored to one moment with: quorate restore --to-name ${point.name} --into DIR`);
+  say(`Keep a copy of ${pointsFile(home)}: a restore needs it, and the backups don't hold it.`);
   if (options.json === true) {
     console.log(JSON.stringify(shown(point), undefined, 2));
   }
@@ -90,7 +96,7 @@ async function choosePoint(
   const newest = points.at(-1);
   const instead =
     newest === undefined
-      ? 'There is none yet: "quorate backup now" makes one'
+      ? `${pointsFile(home)} lists none: put your copy of that file back, or make one with "quorate backup now"`
       : `The newest is --to-name ${newest.name}`;
   throw cliErrors.error(
     "wrong_shard",

@@ -37,11 +37,12 @@ const preparedSql = `select gid, split_part(gid, ':', 4) as decider from pg_prep
 const decisionsSql = `select gid, quorate.decision(split_part(gid, ':', 2), split_part(gid, ':', 3)::bigint, '') as outcome
   from unnest($1::text[]) as gid where split_part(gid, ':', 4) = (select system_identifier::text from pg_control_system())`;
 
-const fileOf = ({ dir }: OpenCluster): string => path.join(paths.shards(dir), "restore-points.json");
+export const pointsFile = ({ dir }: OpenCluster): string =>
+  path.join(paths.shards(dir), "restore-points.json");
 
 /** The newest comes last. */
 export function pointsOf(home: OpenCluster): Point[] {
-  return existsSync(fileOf(home)) ? JSON.parse(readFileSync(fileOf(home), "utf8")) : [];
+  return existsSync(pointsFile(home)) ? JSON.parse(readFileSync(pointsFile(home), "utf8")) : [];
 }
 
 export async function shardedDatabases(ask: Ask): Promise<string[]> {
@@ -157,7 +158,7 @@ export async function makePoint(home: OpenCluster): Promise<Point> {
         backups,
         decided: await withSessions(shards, (each) => writePoint(each, name)),
       };
-      writeJson(fileOf(home), [...pointsOf(home), point].slice(-mostPoints));
+      writeJson(pointsFile(home), [...pointsOf(home), point].slice(-mostPoints));
       return point;
     } catch (error) {
       if (codeOf(error) !== "55P03") {
