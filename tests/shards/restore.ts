@@ -26,7 +26,7 @@ test("a backup of all shards", async (t) => {
   const place = ["--into", copy.dir, "--base-port", String(copy.basePort)];
   t.match(await cluster.try("restore", "--to-time", "2030-01-01 00:00", ...place), {
     code: 1,
-    stderr: /half of a transaction.*none yet/,
+    stderr: /half of a transaction.*restore-points.json lists none/,
   });
   const backUp = async () => (await cluster.try("backup", "now")).code === 0;
   await poll(backUp, { what: "a backup of all shards", timeoutMs: 240_000, intervalMs: 1_000 });
