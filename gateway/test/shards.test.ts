@@ -126,6 +126,11 @@ const scenes: Record<string, readonly Step[]> = {
     ...["begin read only; create table never ()", "rollback"],
     ...["begin; prepare early as select 1; set transaction isolation level serializable", "rollback"],
     ...["begin; savepoint a; set timezone = 'Asia/Tokyo'; execute nothing", "rollback"],
+    ...[
+      "begin; savepoint a; execute nothing",
+      "rollback to a; begin isolation level serializable",
+      "rollback",
+    ],
     ...["begin; reset all", "set transaction isolation level serializable", "rollback"],
     ...["reset all; start transaction isolation level repeatable read", add(2), "rollback"],
   ],

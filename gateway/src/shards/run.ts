@@ -105,6 +105,9 @@ async function attempt(reply: Reply): Promise<End> {
   const { statement, binding } = work;
   const { node } = statement;
   const executes = binding === undefined || binding.limit !== undefined;
+  if (isQuery(statement) || executedBy(node) !== undefined) {
+    transactions.noteQuery(); // also if it fails before a shard hears of it
+  }
   if (executedBy(node) !== undefined) {
     return executes ? attemptExecute(reply) : keep(reply, binding);
   }
