@@ -141,7 +141,7 @@ export class Legs {
     this.#known.set(leg, { settings: leg.session.settings.now });
   }
 
-  /** The express has used it. That begins only while all are settled, so no other one needs a look. */
+  /** It is the last one now, and no leg needs a look for that. The express begins only while all are settled. */
   passed(leg: Leg): void {
     this.#last = leg;
   }

@@ -161,6 +161,9 @@ export class Transactions {
       transaction.touched.set(leg, transaction.touched.get(leg) ?? member.worked);
       member.worked = true;
     }
+    if (!transaction.members.has(this.#legs.last)) {
+      this.#legs.passed(leg); // one that has left no longer has the transaction's settings
+    }
     return leg;
   }
 
