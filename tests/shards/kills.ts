@@ -110,11 +110,13 @@ test(`a bank survives ${kills} kills at the steps of its commits (seed ${seed})`
   await proxy.open(cluster);
   const lanes: Lane[] = [];
   for (let at = 0; at <= setting("LANES", 1); at++) {
-    const gateway = await Gateway.prepare(cluster, `lane${at}`, proxy.detours);
+    const gateway = await Gateway.start(cluster, `lane${at}`, proxy.detours);
     lanes.push({ gateway, random: Random.stream(seed, `lane ${at}`) });
   }
-  t.teardown(async () => {
-    await Promise.all(lanes.map(({ gateway }) => gateway.kill()));
+  t.teardown(() => {
+    for (const { gateway } of lanes) {
+      gateway.stop();
+    }
     watch.close();
     proxy.close();
   });

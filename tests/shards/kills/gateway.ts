@@ -1,78 +1,71 @@
-/** A gateway process besides the cluster's own. It is started again when it is needed after its death. */
+/** A gateway process besides the cluster's own. After its death the next one starts (lives.ts). */
 import { type ChildProcess, spawn } from "node:child_process";
-import { once } from "node:events";
 import { appendFileSync, mkdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { createInterface } from "node:readline";
-import { fileURLToPath } from "node:url";
 import { paths, writeJson } from "@quorate/cli/cluster/files.ts";
-import { freePort } from "@quorate/common";
+import { freePort, poll, run, sendSignal } from "@quorate/common";
 import type { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import pg from "pg";
+import { patiently } from "./watch.ts";
 
-const main = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
-const detour = import.meta.resolve("./detour.ts");
-/** It lives for a second, so it would compile and collect on other threads in vain. */
-const shortLived = [
+const lives = path.join(import.meta.dirname, "lives");
+/** A copy of a process has only one thread. What is compiled before the copy needn't be compiled in each. */
+const forCopies = [
   "--single-threaded",
   "--no-opt",
   "--no-maglev",
   "--no-sparkplug",
   "--liftoff-only",
+  "--no-lazy",
+  "--no-flush-bytecode",
+  "--no-wasm-lazy-compilation",
   "--min-semi-space-size=16",
+  "--expose-gc",
 ];
 
 export class Gateway {
   readonly #dir: string;
   readonly #url: string;
-  readonly #detours: string;
-  #running: { readonly child: ChildProcess; readonly listens: Promise<void> } | undefined;
+  readonly #original: ChildProcess;
+  /** Of the one that listens. */
+  #pid: number | undefined;
 
-  private constructor(dir: string, url: string, detours: string) {
+  private constructor(dir: string, url: string, original: ChildProcess) {
     this.#dir = dir;
     this.#url = url;
-    this.#detours = detours;
+    this.#original = original;
+    for (const stream of [original.stdout, original.stderr]) {
+      createInterface(stream as NodeJS.ReadableStream).on("line", (line) => {
+        const pid = /^listening (\d+)$/.exec(line)?.[1];
+        if (pid === undefined) {
+          appendFileSync(path.join(dir, "gateway.log"), `${line}\n`);
+        } else {
+          this.#pid = Number(pid);
+        }
+      });
+    }
   }
 
   /** It leases no connections: the leases of its earlier lives would use them all up. */
-  static async prepare(cluster: ShardedCluster, id: string, detours: object): Promise<Gateway> {
+  static async start(cluster: ShardedCluster, id: string, detours: object): Promise<Gateway> {
     const port = await freePort();
     const { metrics: _, ...model } = JSON.parse(readFileSync(paths.gatewayConfig(cluster.dir, "g1"), "utf8"));
     const dir = paths.gateway(cluster.dir, id);
+    const [config, addon] = [path.join(dir, "gateway.json"), path.join(dir, "lives.node")];
     mkdirSync(dir);
-    writeJson(path.join(dir, "gateway.json"), { ...model, listen: { port }, budget: { lease: false } });
+    writeJson(config, { ...model, listen: { port }, budget: { lease: false } });
+    await run("cc", ["-Wall", "-shared", "-fPIC", "-o", addon, `${lives}.c`], { timeoutMs: 60_000 });
     const url = Object.assign(new URL(cluster.url), { port: String(port) });
-    return new Gateway(dir, url.href, JSON.stringify(detours));
-  }
-
-  #start() {
-    const config = path.join(this.#dir, "gateway.json");
-    const child = spawn(process.execPath, [...shortLived, "--import", detour, main, "--config", config], {
-      env: { ...process.env, QUORATE_DETOURS: this.#detours },
-    });
-    const listens = new Promise<void>((resolve, reject) => {
-      let last = "";
-      for (const stream of [child.stdout, child.stderr]) {
-        createInterface(stream).on("line", (line) => {
-          last = line;
-          if (line.includes('"listening"')) {
-            resolve();
-          } else if (!line.includes('"level":"info"')) {
-            appendFileSync(path.join(this.#dir, "gateway.log"), `${line}\n`);
-          }
-        });
-      }
-      child.on("close", () => reject(new Error(`the gateway has ended: ${last}`)));
-    });
-    return { child, listens };
+    const args = [...forCopies, `${lives}.ts`, config, addon, JSON.stringify(detours)];
+    return new Gateway(dir, url.href, spawn(process.execPath, args));
   }
 
   /** Throws if it doesn't start, or has ended by itself. */
-  async run(): Promise<void> {
-    this.#running ??= this.#start();
-    const { child, listens } = this.#running;
-    await listens;
-    if ((child.exitCode ?? child.signalCode) !== null) {
+  async untilListening(): Promise<void> {
+    const hasEnded = () => (this.#original.exitCode ?? this.#original.signalCode) !== null;
+    await poll(() => hasEnded() || this.#pid, { what: "a gateway", ...patiently, intervalMs: 10 });
+    if (hasEnded()) {
       throw new Error(`a gateway has ended by itself: see ${this.#dir}`);
     }
   }
@@ -84,12 +77,15 @@ export class Gateway {
     return client;
   }
 
-  /** The signal is sent before this returns. */
+  /** The signal is sent before this returns. It resolves when the process is gone, because the next one listens. */
   async kill(): Promise<void> {
-    const child = this.#running?.child;
-    this.#running = undefined;
-    if (child?.kill("SIGKILL") === true) {
-      await once(child, "exit");
-    }
+    const pid = this.#pid as number;
+    this.#pid = undefined;
+    process.kill(pid, "SIGKILL");
+    await this.untilListening();
+  }
+
+  stop(): void {
+    sendSignal(this.#original.pid as number, "SIGKILL");
   }
 }

@@ -82,7 +82,7 @@ export class Rounds {
     const first = this.#make({ shards: wanted[0]?.shards ?? all, step: undefined }, random);
     const transfers = wanted.map((each) => this.#make(each, random));
     const clients: pg.Client[] = [];
-    await gateway.run();
+    await gateway.untilListening();
     await this.#parts.watch.untilUp();
     const arrive = async (): Promise<Transfer[]> => {
       for (const [at, transfer] of transfers.entries()) {
