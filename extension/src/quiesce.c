@@ -161,6 +161,8 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 		next_ExecutorStart(queryDesc, eflags);
 	else
 		standard_ExecutorStart(queryDesc, eflags);
+	if (is_shard())
+		shard_prepare_constraints(queryDesc->estate);
 }
 
 static bool

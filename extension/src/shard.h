@@ -124,6 +124,7 @@ extern const char *shard_executed_text;
 extern void shard_install_guards(void);
 extern bool shard_is_clients_text(const char *text);
 extern void shard_check_plan(QueryDesc *query, int eflags);
+extern void shard_prepare_constraints(EState *estate);
 extern void shard_check_copy(CopyStmt *copy, const char *text);
 extern void shard_check_notify(void);
 extern bool shard_function_varies(Oid function);

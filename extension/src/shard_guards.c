@@ -307,6 +307,51 @@ shard_check_plan(QueryDesc *query, int eflags)
 		check_row_locks(plan);
 }
 
+/* There is one such text for each position and type of a key.  It calls quorate.here() with two columns. */
+static Expr *
+constraint_of(const char *stored)
+{
+	static List *known = NIL;	/* of pairs: text, expression */
+	MemoryContext old;
+
+	foreach_ptr(List, pair, known)
+	{
+		if (strcmp(linitial(pair), stored) == 0)
+			return lsecond(pair);
+	}
+	old = MemoryContextSwitchTo(TopMemoryContext);
+	known = lappend(known, list_make2(pstrdup(stored), stringToNode(stored)));
+	MemoryContextSwitchTo(old);
+	return lsecond(llast(known));
+}
+
+/*
+ * PostgreSQL parses and plans a table's constraints for each statement that
+ * writes it, which takes a tenth of a short one.  If ours is the only one, we
+ * give the executor what it would make of it.  quorate.check_keys() ensures
+ * that nobody has changed it.
+ */
+void
+shard_prepare_constraints(EState *estate)
+{
+	if ((estate->es_top_eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 || shard_is_defining())
+		return;
+	foreach_ptr(ResultRelInfo, target, estate->es_opened_result_relations)
+	{
+		TupleConstr *constraints = RelationGetDescr(target->ri_RelationDesc)->constr;
+		MemoryContext old;
+
+		if (shard_rows_of(RelationGetRelid(target->ri_RelationDesc)).kind != ROWS_SHARDED ||
+			constraints == NULL || constraints->num_check != 1 ||
+			strcmp(constraints->check->ccname, "quorate_here") != 0)
+			continue;
+		old = MemoryContextSwitchTo(estate->es_query_cxt);
+		target->ri_CheckConstraintExprs = palloc_object(ExprState *);
+		*target->ri_CheckConstraintExprs = ExecInitExpr(constraint_of(constraints->check->ccbin), NULL);
+		MemoryContextSwitchTo(old);
+	}
+}
+
 /* COPY draws these values past the planner, so from this shard's own sequence. */
 static void
 check_copied_identities(CopyStmt *copy, Relation table)

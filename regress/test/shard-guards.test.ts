@@ -39,11 +39,23 @@ test("guards of a shard", async (t) => {
   const version = async () => (await s2.value("select quorate.map_version()")) ?? "";
 
   await t.test("a row in the wrong place", async (t) => {
+    await everywhere(`create table remarks (id int, customer int); create table checked (customer int, n int check (n > 0));
+      select quorate.shard_table('remarks', 'customer'), quorate.shard_table('checked', 'customer')`);
     await expect(t, s2, [
       [`insert into customers values (${atHome})`, "23514"],
       [`insert into orders values (${away}, 2)`, "ok"],
       [`update orders set customer = ${atHome}`, "23514"],
       [`select add(${atHome})`, "23514"],
+      // The same connection, and a key in another position.
+      [`insert into remarks values (${away}, ${atHome})`, "23514"],
+      [`insert into remarks values (${atHome}, ${away})`, "ok"],
+      [
+        `merge into remarks using (select) s on false when not matched then insert values (0, ${atHome})`,
+        "23514",
+      ],
+      [`insert into checked values (${atHome}, 1)`, "23514"],
+      [`insert into checked values (${away}, 0)`, "23514"],
+      [`insert into checked values (${away}, 1)`, "ok"],
       [
         `create temp table copied (like customers including all); insert into copied values (${atHome})`,
         "ok",
