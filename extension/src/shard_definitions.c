@@ -22,6 +22,7 @@
 #include "quorate.h"
 
 #include "access/xact.h"
+#include "catalog/index.h"
 #include "catalog/namespace.h"
 #include "catalog/objectaddress.h"
 #include "catalog/pg_class.h"
@@ -32,6 +33,7 @@
 #include "commands/prepare.h"
 #include "commands/tablecmds.h"
 #include "miscadmin.h"
+#include "nodes/makefuncs.h"
 #include "tcop/pquery.h"
 #include "utils/acl.h"
 #include "utils/array.h"
@@ -117,10 +119,8 @@ check_table_from_query(Node *node)
 
 /* It commits on its way, so check_definitions() would come too late. */
 static void
-check_concurrent_index(IndexStmt *index)
+check_concurrent_index(IndexStmt *index, Oid table)
 {
-	Oid			table = RangeVarGetRelidExtended(index->relation, ShareUpdateExclusiveLock, 0,
-												 RangeVarCallbackOwnsRelation, NULL);
 	Rows		rows = shard_rows_of(table);
 	char	   *key;
 
@@ -138,6 +138,33 @@ check_concurrent_index(IndexStmt *index)
 			(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
 			 errmsg("a unique index of the sharded table \"%s\" must contain its key", get_rel_name(table)),
 			 errhint("Add the column \"%s\" to it.", key)));
+}
+
+/*
+ * IF NOT EXISTS goes on with an index that has failed on some shard.  PostgreSQL
+ * would keep what is left of it, and clients see only home's catalog.  Nobody
+ * else is building it, because we have locked its table.
+ */
+static void
+build_concurrently(Utility *u, IndexStmt *index)
+{
+	Oid			table = RangeVarGetRelidExtended(index->relation, ShareUpdateExclusiveLock, 0,
+												 RangeVarCallbackOwnsRelation, NULL);
+	Oid			schema = get_rel_namespace(table);
+	Oid			old = index->if_not_exists ? get_relname_relid(index->idxname, schema) : InvalidOid;
+
+	check_concurrent_index(index, table);
+	if (get_rel_relkind(old) == RELKIND_INDEX && IndexGetRelation(old, false) == table && !get_index_isvalid(old))
+	{
+		ReindexStmt *again = makeNode(ReindexStmt);
+
+		again->kind = REINDEX_OBJECT_INDEX;
+		again->relation = makeRangeVar(get_namespace_name(schema), pstrdup(index->idxname), -1);
+		again->params = list_make1(makeDefElem("concurrently", NULL, -1));
+		u->pstmt = copyObject(u->pstmt);
+		u->pstmt->utilityStmt = (Node *) again;
+	}
+	run(u);
 }
 
 static bool
@@ -442,8 +469,9 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 			/* The map has no indexes, so its version stays. */
 			shard_compare_map();
 			if (IsA(node, IndexStmt))
-				check_concurrent_index((IndexStmt *) node);
-			run(&u);
+				build_concurrently(&u, (IndexStmt *) node);
+			else
+				run(&u);
 		}
 	}
 	if (context == PROCESS_UTILITY_TOPLEVEL)

@@ -306,6 +306,21 @@ test("guards of a sharded database", async (t) => {
     t.same(await onEach("select count(*)::int from ends"), [1, 1]);
   });
 
+  await t.test("an index that was built on only some shards is completed", async (t) => {
+    await a.query("create table twins (id int); select quorate.shard_table('twins', 'id')");
+    await a.query("insert into twins values (1), (2), (2)");
+    const build = (words = "") => a.query(`create unique index concurrently ${words} single on twins (id)`);
+    const hint = /IF NOT EXISTS/;
+    await t.rejects(build(), { code: "23505", where: /on shard s2/, hint });
+    await t.rejects(build(), { code: "42P07", hint }, "who has missed that error hears of it");
+    await a.query("delete from twins where id = 2");
+    t.equal((await build("if not exists")).command, "CREATE");
+    const valid = "select string_agg(indisvalid::text, ' ') from pg_index where indrelid = 'twins'::regclass";
+    t.same(await onEach(valid), ["true", "true"]);
+    t.equal(await codeOf(a, "insert into twins values (2), (2)"), "23505");
+    await t.resolves(build("if not exists"));
+  });
+
   await t.test("shards that differ", async (t) => {
     const update = "begin; update r set id = id";
     t.equal(await attempt(update), "ok");

@@ -259,16 +259,31 @@ export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
       const leg = await transactions.outside(shard, { ...routed.guards, ...everywhere });
       end = await reply.run(leg, reply.request(false), end && unheard);
     } catch (error) {
-      throw error instanceof Failure && done.length > 0 ? halfDone(error, done, shard) : error;
+      throw error instanceof Failure
+        ? halfDone(error, kindOf(reply.work.statement.node), done, shard)
+        : error;
     }
     done.push(shard);
   }
   return end;
 }
 
-const halfDone = (error: Failure, done: readonly ShardName[], shard: ShardName): Failure =>
-  error.with({
+/** By the kind of statement: how it goes on where it has stopped. The shards' catalogs know what is done. */
+const waysOn: Readonly<Record<string, string>> = {
+  IndexStmt:
+    "Repeat it with IF NOT EXISTS and the index's name: that builds what is missing or invalid on any shard.",
+  DropStmt: "Repeat it with IF EXISTS: that drops it on the other shards.",
+};
+
+function halfDone(error: Failure, kind: string, done: readonly ShardName[], shard: ShardName): Failure {
+  const wayOn = waysOn[kind];
+  if (done.length === 0) {
+    const wasDoneAtHome = wayOn !== undefined && error.code === (kind === "DropStmt" ? "42704" : "42P07");
+    return wasDoneAtHome ? error.with({ H: `Did an earlier attempt stop half way? ${wayOn}` }) : error;
+  }
+  return error.with({
     C: error.code === "QR010" ? "55000" : error.code,
     W: `on shard ${shard}, after it was done on ${done.join(", ")}`,
-    H: "Take it back with IF EXISTS, or complete it with IF NOT EXISTS: until then the shards differ.",
+    H: wayOn ?? "Run it again.",
   });
+}
