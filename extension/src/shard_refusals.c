@@ -31,6 +31,15 @@ static bool is_caught = false;
 static ExecutorRun_hook_type next_ExecutorRun = NULL;
 static ExecutorFinish_hook_type next_ExecutorFinish = NULL;
 
+/* Made at its first use: our SQL functions also run in a server without our hooks. */
+static MemoryContext
+own_memory(void)
+{
+	if (memory == NULL)
+		memory = AllocSetContextCreate(TopMemoryContext, "quorate refusal", ALLOCSET_SMALL_SIZES);
+	return memory;
+}
+
 static void
 forget(void)
 {
@@ -80,7 +89,7 @@ make_room(void)
 int
 shard_note_refusal(void)
 {
-	MemoryContext old = MemoryContextSwitchTo(memory);
+	MemoryContext old = MemoryContextSwitchTo(own_memory());
 
 	if (make_room())
 		refusal = CopyErrorData();
@@ -92,7 +101,7 @@ shard_note_refusal(void)
 void
 shard_note_misplaced_row(void)
 {
-	MemoryContext old = MemoryContextSwitchTo(memory);
+	MemoryContext old = MemoryContextSwitchTo(own_memory());
 
 	if (make_room())
 	{
@@ -165,7 +174,6 @@ finish_query(QueryDesc *query)
 void
 shard_install_refusals(void)
 {
-	memory = AllocSetContextCreate(TopMemoryContext, "quorate refusal", ALLOCSET_SMALL_SIZES);
 	next_ExecutorRun = ExecutorRun_hook;
 	ExecutorRun_hook = run_query;
 	next_ExecutorFinish = ExecutorFinish_hook;

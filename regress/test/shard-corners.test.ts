@@ -5,7 +5,7 @@ import { int32Bytes, message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import type pg from "pg";
 import { test } from "tap";
-import { connectTo, forAll, type Session, startShards } from "../lib/shards.ts";
+import { connectTo, forAll, keyOn, type Session, startShards } from "../lib/shards.ts";
 
 async function outcomes(session: Session, texts: readonly string[]): Promise<string[]> {
   const found: string[] = [];
@@ -244,5 +244,15 @@ test("corners of a shard", async (t) => {
       do $$ begin for n in 1..2000 loop execute format('create temp view v%s as table v%s', n, n - 1); end loop; end $$;
       select pg_temp.f()`;
     t.equal(await stranger.attempt(chain), "ok");
+  });
+
+  await t.test("a server that hasn't loaded the library at its start refuses, and lives", async (t) => {
+    await server.stop();
+    await server.configure("shared_preload_libraries = ''");
+    await server.launch();
+    await server.untilValue("select 1", "1");
+    const session = await connectTo(server, "s1");
+    t.equal(await session.value(`select quorate.here('orders'::regclass, ${keyOn.s2})`), "f");
+    t.equal(await session.attempt("select quorate.reference_table('batches')"), "0A000");
   });
 });
