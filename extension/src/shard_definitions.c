@@ -21,6 +21,9 @@
  */
 #include "quorate.h"
 
+#include "access/genam.h"
+#include "access/htup_details.h"
+#include "access/table.h"
 #include "access/xact.h"
 #include "catalog/index.h"
 #include "catalog/namespace.h"
@@ -190,11 +193,39 @@ check_new_values(Oid table, bool from_sequence)
 				 shard_note_refusal()));
 }
 
+/* ALTER TYPE ... CASCADE alters the tables that were made OF the type. */
+static List *
+tables_altered_with(Oid relation)
+{
+	List	   *tables = NIL;
+	Relation	catalog;
+	ScanKeyData key;
+	SysScanDesc scan;
+	HeapTuple	row;
+
+	if (get_rel_relkind(relation) != RELKIND_COMPOSITE_TYPE)
+		return list_make1_oid(relation);
+	catalog = table_open(RelationRelationId, AccessShareLock);
+	ScanKeyInit(&key, Anum_pg_class_reloftype, BTEqualStrategyNumber, F_OIDEQ,
+				ObjectIdGetDatum(get_rel_type_id(relation)));
+	scan = systable_beginscan(catalog, InvalidOid, false, NULL, 1, &key);
+	while ((row = systable_getnext(scan)) != NULL)
+		tables = lappend_oid(tables, ((Form_pg_class) GETSTRUCT(row))->oid);
+	systable_endscan(scan);
+	table_close(catalog, AccessShareLock);
+	return tables;
+}
+
 void
 shard_check_function_in_definition(Oid function)
 {
 	if (OidIsValid(definition->altered) && shard_function_varies(function))
-		check_new_values(definition->altered, function == F_NEXTVAL);
+	{
+		List	   *tables = tables_altered_with(definition->altered);
+
+		foreach_oid(table, tables)
+			check_new_values(table, function == F_NEXTVAL);
+	}
 }
 
 /* Afterwards: the statement has checked permissions, and has its lock. */

@@ -118,6 +118,20 @@ test("corners of a shard", async (t) => {
     t.equal(await s2.attempt(forAll(checked)), "ok", "a new foreign key may read its tables");
   });
 
+  await t.test("ALTER TYPE draws no values for the rows of its tables", async (t) => {
+    await everywhere(`
+      create type copied as (k int); create table copies of copied; select quorate.reference_table('copies');
+      create type split as (k int); create table splits of split; select quorate.shard_table('splits', 'k');
+      create domain chance as float8 default random();
+      create domain number as bigint default nextval('batches_id_seq');
+      insert into copies values (1)`);
+    await s2.run(`insert into splits values (${keyOn.s2})`);
+    const changes = ["copied chance", "copied int", "split number", "split chance"].map((each) =>
+      forAll(`alter type ${each.replace(" ", " add attribute a ")} cascade`),
+    );
+    t.same(await outcomes(s2, changes), ["0A000", "ok", "0A000", "ok"]);
+  });
+
   await t.test("keys are compared as the gateway expects", async (t) => {
     const operator = (name: string) =>
       forAll(`create function alike(varchar, varchar) returns bool return lower($1) = lower($2);
