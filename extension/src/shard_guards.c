@@ -190,11 +190,23 @@ check_nested_read(Oid relation)
 				 shard_note_refusal()));
 }
 
+/* Members of pg_write_all_data need no grant, and could forge the map or a decision. */
+static void
+check_own_table(Oid relation)
+{
+	if (!superuser() && get_rel_namespace(relation) == this_shard.schema)
+		ereport(ERROR,
+				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
+				 errmsg("only a superuser can write \"quorate.%s\"", get_rel_name(relation))));
+}
+
 static void
 check_use(Oid relation, Use use)
 {
 	Rows		rows = shard_rows_of(relation);
 
+	if (rows.kind == ROWS_LOCAL && use.writes)
+		check_own_table(relation);
 	if (rows.kind == ROWS_LOCAL)
 		return;
 	shard_compare_map_for(relation);

@@ -132,6 +132,21 @@ test("corners of a shard", async (t) => {
     t.same(await outcomes(s2, changes), ["0A000", "ok", "0A000", "ok"]);
   });
 
+  await t.test("who may write all data may not write the map, nor decisions", async (t) => {
+    await server.sql("create role writer in role pg_write_all_data");
+    const writes = [
+      "insert into quorate.decisions values ('a', 1, 'committed')",
+      "update quorate.shard set high = 0",
+      "delete from quorate.tables",
+      "copy quorate.decisions from stdin",
+      "create temp view own as table quorate.decisions; delete from own",
+      "create temp table own (); delete from own; delete from batches",
+    ];
+    const refused = await outcomes(await connectTo(server, "s1", "writer"), writes);
+    t.same(refused, ["42501", "42501", "42501", "42501", "42501", "ok"]);
+    t.equal(await (await connectTo(server, "s1", "postgres")).attempt("delete from quorate.decisions"), "ok");
+  });
+
   await t.test("keys are compared as the gateway expects", async (t) => {
     const operator = (name: string) =>
       forAll(`create function alike(varchar, varchar) returns bool return lower($1) = lower($2);
