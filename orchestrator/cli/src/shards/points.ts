@@ -5,7 +5,7 @@
 import { randomBytes } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { codeOf, poll, sleep } from "@quorate/common";
 import pg from "pg";
 import { backupsOf, localServer } from "../backup.ts";
@@ -25,8 +25,8 @@ export type Point = {
 type Session = { readonly shard: string; readonly database: string; readonly client: pg.Client };
 type Ask = (sql: string, database?: string) => Promise<Record<string, unknown>[]>;
 
-/** Commits on several shards wait meanwhile, and are aborted after 2 s. */
-const options = `${ownSession} -c lock_timeout=500ms -c idle_in_transaction_session_timeout=5s -c statement_timeout=30s`;
+/** Commits on several shards wait meanwhile, and are aborted after 2 s. Autovacuum gives way only after deadlock_timeout. */
+const options = `${ownSession} -c lock_timeout=500ms -c deadlock_timeout=50ms -c idle_in_transaction_session_timeout=5s -c statement_timeout=30s`;
 const mostTries = 10;
 const pauseMs = 500;
 const archiveWaitMs = 60_000;
@@ -104,16 +104,15 @@ async function writePoint(sessions: readonly Session[], name: string): Promise<s
   return decided;
 }
 
-async function withSessions<T>(
-  shards: readonly OpenCluster[],
-  work: (sessions: Session[]) => Promise<T>,
-): Promise<T> {
-  const servers = await Promise.all(
-    shards.map(async (shard) => localServer(shard, (await leaderNode(shard)).id)),
-  );
+async function leaderOf(shard: OpenCluster): Promise<[string, LocalServer]> {
+  return [shard.file.cluster, localServer(shard, (await leaderNode(shard)).id)];
+}
+
+/** One attempt. `leaders`: by shard, home's first. Returns the prepared transactions that were decided. */
+export async function tryPoint(leaders: readonly [string, LocalServer][], name: string): Promise<string[]> {
   const sessions: Session[] = [];
   try {
-    for (const [at, server] of servers.entries()) {
+    for (const [shard, server] of leaders) {
       const ask: Ask = (sql, database = "postgres") =>
         localQuery(server, sql, { database, options: ownSession });
       for (const database of await shardedDatabases(ask)) {
@@ -126,10 +125,10 @@ async function withSessions<T>(
         });
         client.on("error", () => undefined);
         await client.connect();
-        sessions.push({ shard: shards[at]?.file.cluster ?? "", database, client });
+        sessions.push({ shard, database, client });
       }
     }
-    return await work(sessions);
+    return await writePoint(sessions, name);
   } finally {
     await Promise.allSettled(sessions.map(({ client }) => client.end()));
   }
@@ -156,7 +155,7 @@ export async function makePoint(home: OpenCluster): Promise<Point> {
         name,
         at,
         backups,
-        decided: await withSessions(shards, (each) => writePoint(each, name)),
+        decided: await tryPoint(await Promise.all(shards.map(leaderOf)), name),
       };
       writeJson(pointsFile(home), [...pointsOf(home), point].slice(-mostPoints));
       return point;
