@@ -1,5 +1,6 @@
 import { setImmediate as turn } from "node:timers/promises";
 import { nodeId } from "@quorate/consensus";
+import { makeCluster } from "@quorate/lab/servers/cluster.ts";
 import type { ShardRequest } from "@quorate/proto/shards.ts";
 import { nameOf } from "@quorate/sharding/resolve.ts";
 import { test } from "tap";
@@ -7,7 +8,7 @@ import { answerOutcome, answerTakeBlock } from "../src/shards/answers.ts";
 import { forgetOldDecisions, marginMs, neededSinceMs } from "../src/shards/old-decisions.ts";
 import type { Shards } from "../src/shards/other-shards.ts";
 import { Resolver } from "../src/shards/resolver.ts";
-import type { Sql } from "../src/shards/sessions.ts";
+import { Sessions, type Sql, shardedDatabases } from "../src/shards/sessions.ts";
 
 const name = nameOf({ id: "a".repeat(32), begunMs: 5, decider: "111", participant: "222" });
 const place = (shard: string) => ({
@@ -214,4 +215,34 @@ test("decisions stay while a shard or one of its backups may ask for them", asyn
     nowMs,
   );
   t.match(changes, [new RegExp(`forget_decisions.* ${2 * marginMs} `)]);
+});
+
+test("a database that can't be entered doesn't hide the sharded ones", async (t) => {
+  const cluster = await makeCluster({ nodes: 1 });
+  const server = cluster.node("n1");
+  const sessions = new Sessions({ socketDirectory: server.socketDirectory, port: 5432 }, "test");
+  t.teardown(() => {
+    sessions.end();
+    return cluster.dispose();
+  });
+  await server.start();
+  await cluster.lead("n1", 2, "n1");
+  await server.sql("create database app");
+  await server.sql("create database busy");
+  await (await server.connect("", "app")).query("create extension quorate_sharding cascade");
+  const list = () => shardedDatabases(sessions.sql).catch(String);
+
+  const holder = await server.connect();
+  await holder.query("begin; alter database busy rename to moved");
+  t.same(await list(), ["app"], "logins wait for its lock");
+  t.equal(
+    await server.value("select count(*) from pg_locks where not granted"),
+    "0",
+    "and none is left over",
+  );
+  await holder.query("rollback");
+  await server.sql(
+    "create database odd encoding 'MULE_INTERNAL' template template0 locale_provider libc locale 'C'",
+  );
+  t.same(await list(), ["app"], "its encoding has no conversion");
 });

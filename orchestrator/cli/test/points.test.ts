@@ -25,4 +25,11 @@ test("a restore point", async (t) => {
     await poll(async () => (await app.query(sql)).rowCount === 1, { what: "autovacuum", timeoutMs: 60_000 });
     await t.resolves(point());
   });
+
+  await t.test("doesn't need a database that is no shard and can't be entered", async (t) => {
+    await server.sql(
+      "create database odd encoding 'MULE_INTERNAL' template template0 locale_provider libc locale 'C'",
+    );
+    await t.resolves(point());
+  });
 });

@@ -77,12 +77,18 @@ export class Sessions {
 /** The error of a database that has just been dropped. */
 export const isGone = (error: unknown): boolean => codeOf(error) === "3D000";
 
+/**
+ * A shard has UTF8; with another encoding a database may refuse our connection. While one is copied, moved, renamed or
+ * dropped, a login waits for its lock, and keeps its backend after we have given up.
+ */
+const databasesSql = `select datname as name from pg_database
+  where datallowconn and datconnlimit <> -2 and datname not in ('postgres', 'template1')
+  and encoding = pg_char_to_encoding('UTF8') and oid not in (select objid from pg_locks
+    where classid = 'pg_database'::regclass and mode in ('ShareLock', 'AccessExclusiveLock') and locktype = 'object')`;
+
 /** Not those that were made in SQL, or are just being made. `known`: these needn't be checked again. */
 export async function shardedDatabases(sql: Sql, known: readonly string[] = []): Promise<string[]> {
-  const all = await sql<{ name: string }>(
-    "postgres",
-    "select datname as name from pg_database where datallowconn and datconnlimit <> -2 and datname not in ('postgres', 'template1')",
-  );
+  const all = await sql<{ name: string }>("postgres", databasesSql);
   const isSharded = (name: string): Promise<boolean> =>
     sql(name, "select from pg_extension where extname = 'quorate_sharding'").then(
       (rows) => rows.length > 0,

@@ -45,10 +45,10 @@ export function pointsOf(home: OpenCluster): Point[] {
   return existsSync(pointsFile(home)) ? JSON.parse(readFileSync(pointsFile(home), "utf8")) : [];
 }
 
+/** A shard has UTF8. With another encoding a database may even refuse our connection. */
 export async function shardedDatabases(ask: Ask): Promise<string[]> {
-  const all = await ask(
-    "select datname from pg_database where datallowconn and datconnlimit <> -2 and datname <> 'template1'",
-  );
+  const all = await ask(`select datname from pg_database
+    where datallowconn and datconnlimit <> -2 and datname <> 'template1' and encoding = pg_char_to_encoding('UTF8')`);
   const sharded: string[] = [];
   for (const database of all.map(({ datname }) => String(datname))) {
     if ((await ask("select from pg_extension where extname = 'quorate_sharding'", database)).length > 0) {
