@@ -340,6 +340,7 @@ RETURN (
 				ORDER BY r.nspname, r.relname), '[]')
 			FROM quorate.user_relations r),
 		'routines', quorate.describe_routines(),
+		'defersOnlyChecks', (SELECT coalesce(bool_and(tgisinternal), false) FROM pg_trigger WHERE tgdeferrable),
 		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
 	FROM quorate.shard s);
 
@@ -603,7 +604,7 @@ BEGIN
 		RAISE invalid_table_definition
 		USING MESSAGE = format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
 			DETAIL = format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
-			HINT = 'Shard both tables in one transaction, with their keys in the foreign key. Or refer to a reference table.';
+			HINT = 'Shard both tables first, and then add a foreign key that has their keys. Or refer to a reference table.';
 	END LOOP;
 END
 $$;

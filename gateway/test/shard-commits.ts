@@ -1,5 +1,6 @@
 /** Corners of transactions on several shards. It is too slow for `npm test`; `npm run shards` runs it. */
 import { once } from "node:events";
+import { poll } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
 import { readable, wire } from "./lib/raw-client.ts";
@@ -17,6 +18,26 @@ test("transactions on several shards", async (t) => {
   await a.query("insert into t values (1, 0), (2, 0)");
   const counts = () => onEach("select n from t");
   t.beforeEach(() => a.query("update t set n = 0"));
+
+  // This comes first, because a deferred trigger of the user's keeps all checks in the commit.
+  await t.test("a deadlock through a deferred foreign key is broken", async (t) => {
+    await a.query(`create table child (id int); select quorate.shard_table('child', 'id');
+      alter table child add foreign key (id) references t initially deferred`);
+    const timeout = "begin; set local lock_timeout = '20s'";
+    await b.query(`${timeout}; select from t where id = 1 for update`);
+    await a.query(`${timeout}; insert into child values (1); ${add(2)}`);
+    const commit = a.query("commit").catch((error: pg.DatabaseError) => error.code);
+    const waits = async () => (await onEach("select count(*)::int from pg_locks where not granted"))[0] === 1;
+    await poll(waits, { what: "the check to wait", timeoutMs: 20_000 });
+    await t.resolves(b.query(`${add(2)}; commit`));
+    t.equal(await commit, "40P01", "the younger one gives up");
+    await b.query("rollback");
+    t.same(await counts(), [0, 1]);
+    await t.rejects(a.query(`begin; ${add(2)}; insert into child values (1), (3); commit`), {
+      code: "23503",
+    });
+    await a.query("drop table child");
+  });
 
   await t.test(
     "a COMMIT whose deferred trigger meets newer definitions doesn't report success",

@@ -7,6 +7,8 @@ export type LoadedMap = ShardMap & {
   /** As `quorate.map_version()` writes it. */
   readonly version: string;
   readonly shards: readonly { readonly name: ShardName; readonly identifier: string }[];
+  /** Some foreign keys or unique constraints can be deferred, and no triggers of users. */
+  readonly defersOnlyChecks: boolean;
 };
 
 /** It may throw. */
@@ -157,5 +159,6 @@ export function mapFromJson(json: unknown, parse: Parser): LoadedMap {
     routines.set(name, routineOf(routine, known, routines.get(name)));
   }
   const version = `${wholeOf(fields, "version")}.${wholeOf(fields, "schemaVersion")}`;
-  return { version, home: oneOf(fields, "home", names), shards, schemas };
+  const defersOnlyChecks = fields["defersOnlyChecks"] === true;
+  return { version, home: oneOf(fields, "home", names), shards, schemas, defersOnlyChecks };
 }

@@ -115,7 +115,12 @@ export async function tryPoint(leaders: readonly [string, LocalServer][], name: 
     for (const [shard, server] of leaders) {
       const ask: Ask = (sql, database = "postgres") =>
         localQuery(server, sql, { database, options: ownSession });
-      for (const database of await shardedDatabases(ask)) {
+      const databases = await shardedDatabases(ask);
+      if (databases.length === 0) {
+        const message = `${shard} has no sharded database, so it gets no restore point: see "quorate database create"`;
+        throw cliErrors.error("refused", message);
+      }
+      for (const database of databases) {
         const client = new pg.Client({
           host: server.socketDirectory,
           port: server.port,
