@@ -97,6 +97,25 @@ test("transactions on several shards", async (t) => {
     t.ok(Number(await value(a, "select 'late'::regtype::oid")) > Number(gone) + 1);
   });
 
+  await t.test("a deadlock is found wherever the younger transaction waits", async (t) => {
+    const c = await raw();
+    t.teardown(() => c.close());
+    const portal = [wire.parse("", add(1)), wire.bind("p", ""), wire.flush(), wire.execute("p"), wire.sync()];
+    const waits = {
+      "for its turn to define": ["create table older ()", [wire.query("create table younger ()")]],
+      "in a portal": [add(1), portal],
+    } as const;
+    for (const [where, [first, messages]] of Object.entries(waits)) {
+      await a.query(`begin; set local lock_timeout = '8s'; ${first}`);
+      await c.query(`begin; ${add(2)}`);
+      c.send(...messages);
+      await t.resolves(a.query(add(2)), where);
+      await a.query("rollback");
+      t.match(readable(await c.until(1)).at(-2), /C40P01\|Mdeadlock detected/, where);
+      await c.query("rollback");
+    }
+  });
+
   await t.test("idle_in_transaction_session_timeout counts for the session, not for a shard", async (t) => {
     const c = await client({ options: "-c idle_in_transaction_session_timeout=2s" });
     await c.query(`begin; ${add(1)}; select pg_sleep(2.5) from t where id = 2; commit`);

@@ -13,7 +13,6 @@ import { commandComplete, message, query } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import type { Client } from "./client.ts";
 import type { End } from "./context.ts";
-import { unlessDeadlocked } from "./deadlocks.ts";
 import type { Answer, Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { copyDone, type Failure, failure, tagOf } from "./messages.ts";
@@ -94,15 +93,13 @@ async function start(reply: Reply, leg: Leg, heard: boolean): Promise<Stream> {
       reply.hear(each);
     }
   };
-  const answer = unlessDeadlocked(reply.context, leg, leg.request(query(reply.work.text), { hear })).finally(
-    () => {
-      over = true;
-      legs.used(leg);
-      reply.context.transactions.current?.ranOn(leg);
-      resolve(undefined);
-      client.wake();
-    },
-  );
+  const answer = leg.request(query(reply.work.text), { hear }).finally(() => {
+    over = true;
+    legs.used(leg);
+    reply.context.transactions.current?.ranOn(leg);
+    resolve(undefined);
+    client.wake();
+  });
   return { leg, answer, response: await promise, over: () => over };
 }
 

@@ -31,6 +31,8 @@ export interface LegOwner extends WholeSession {
   legEnded(words: Buffer | undefined): void;
   /** A shard says what a function or trigger has touched: "settings" or "temporary". */
   codeHasRun(leg: Leg, touched: string): void;
+  /** The answer to a request that may be cancelled, unless that is in a deadlock over shards. */
+  unlessDeadlocked(leg: Leg, pending: Promise<Answer>): Promise<Answer>;
   /** The shard that works for it now. */
   readonly worksAt: ShardName | undefined;
 }
@@ -145,10 +147,11 @@ export class Leg implements Link {
 
   request(bytes: Buffer, options: Options = {}): Promise<Answer> {
     // The session may write into what it is given.
-    return this.#begin(options, () => {
+    const pending = this.#begin(options, () => {
       this.session.drained();
       this.session.data(Buffer.from(bytes), 0, bytes.length);
     });
+    return options.firm === true ? pending : this.whole.unlessDeadlocked(this, pending);
   }
 
   /** The same for a leg that is open and has no request, within a turn. The session may write into the bytes. */

@@ -2,7 +2,6 @@
 import { query, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import type { Context, End, Work } from "./context.ts";
-import { unlessDeadlocked } from "./deadlocks.ts";
 import type { Hear, Leg } from "./leg.ts";
 import { bind, bindComplete, describe, execute, noData, parse, unsupported } from "./messages.ts";
 
@@ -43,7 +42,7 @@ export class Reply {
   /** Throws the shard's error. */
   async run(leg: Leg, bytes: Buffer, hear: Hear = (message) => this.hear(message)): Promise<End> {
     this.context.checkCancel();
-    const { end, error } = await unlessDeadlocked(this.context, leg, leg.request(bytes, { hear }));
+    const { end, error } = await leg.request(bytes, { hear });
     this.context.legs.used(leg);
     this.context.transactions.current?.ranOn(leg);
     if (error !== undefined) {

@@ -15,9 +15,10 @@ import { brokenLength, Client } from "./client.ts";
 import { guardRefused } from "./commands.ts";
 import { commit } from "./commit.ts";
 import type { Context } from "./context.ts";
+import { unlessDeadlocked } from "./deadlocks.ts";
 import { aimSetting } from "./descriptions.ts";
 import { Express } from "./express.ts";
-import { Leg, type LegOwner } from "./leg.ts";
+import { type Answer, Leg, type LegOwner } from "./leg.ts";
 import { isGuard, Legs } from "./legs.ts";
 import { asFailure, cancelled, Failure, failure } from "./messages.ts";
 import { type MovedWhole, unpack } from "./moving.ts";
@@ -363,6 +364,10 @@ export class ShardedSession implements LinkOwner, LegOwner {
       leg.cancel(one);
     }
     one();
+  }
+
+  unlessDeadlocked(leg: Leg, pending: Promise<Answer>): Promise<Answer> {
+    return unlessDeadlocked(this.#context, leg, pending);
   }
 
   get worksAt(): ShardName | undefined {
