@@ -18,9 +18,12 @@ const mostScopes = 1_000;
 const shardedSql =
   "SELECT d.oid FROM pg_catalog.pg_database d, pg_catalog.pg_extension e WHERE e.extname OPERATOR(pg_catalog.=) 'quorate_sharding' " +
   "AND d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()";
-export const mapSql = "SELECT quorate.map()";
+/** All roles share the map, and the one that reads it may have any client_encoding. */
+export const mapSql =
+  "SELECT pg_catalog.encode(pg_catalog.convert_to(quorate.map()::pg_catalog.text, 'UTF8'), 'base64')";
 
-export const readMap = (json: string): LoadedMap => mapFromJson(JSON.parse(json), statementsOf);
+export const readMap = (answer: string): LoadedMap =>
+  mapFromJson(JSON.parse(Buffer.from(answer, "base64").toString()), statementsOf);
 
 type Reading = { readonly now: Promise<void>; next?: Promise<void> };
 
@@ -100,12 +103,12 @@ export class Catalog {
     const oid = await this.#ask(pool, shardedSql);
     const version = oid && (await this.#ask(pool, "SELECT quorate.map_version()"));
     const same = oid === this.#oid && version === this.#map?.version;
-    const json = same || version === undefined ? undefined : await this.#ask(pool, mapSql);
+    const answer = same || version === undefined ? undefined : await this.#ask(pool, mapSql);
     if (number < this.#taken) {
       return;
     }
     if (!same) {
-      this.#map = json === undefined ? undefined : readMap(json);
+      this.#map = answer === undefined ? undefined : readMap(answer);
       this.#oid = oid;
       this.#scopes = new Map();
     }

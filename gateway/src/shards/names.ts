@@ -106,8 +106,8 @@ export class Names {
     catalog.poll(pool);
     const own = this.#own?.transaction === transaction ? this.#own : undefined;
     if (own?.outdated === true && usesRows) {
-      const [[json] = []] = await (await transactions.visit(legs.home)).ask(mapSql);
-      own.map = readMap(json ?? "");
+      const [[answer] = []] = await (await transactions.visit(legs.home)).ask(mapSql);
+      own.map = readMap(answer ?? "");
       own.outdated = false;
     }
     const map = own?.map ?? this.map;
