@@ -53,6 +53,9 @@ function levelSettings(level: ReadLevel, waitMs: number): ReadonlyMap<string, st
   }
 }
 
+export const isLevelSetting = (name: string): boolean =>
+  /^quorate\.(report_(commit|read)_lsn|max_staleness|staleness_timeout)$/.test(name);
+
 /** What has to be set, or go back to its default (null), when a session's level changes. */
 export function levelChanges(
   from: ReadLevel,

@@ -13,6 +13,9 @@ import {
   setInParts,
 } from "./settings.ts";
 
+export const sameReads = (left: Settings, right: Settings): boolean =>
+  left.values.get("quorate.read") === right.values.get("quorate.read");
+
 export class SessionSettings {
   #now: Settings;
   #startup: Settings;
@@ -120,6 +123,10 @@ export class SessionSettings {
 
   /** It is the part of a sharded session on one shard, and takes over the settings of the whole. */
   follow(now: Settings, startup: Settings): void {
+    if (!sameReads(now, this.#now)) {
+      this.#level = leaderLevel; // until a server has said what it is
+      this.#levelFrom = nothingReported;
+    }
     this.#now = now;
     this.#startup = startup;
   }

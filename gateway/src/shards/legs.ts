@@ -7,7 +7,9 @@ import type { ShardName } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
 import { txIdle } from "@quorate/wire/codec.ts";
 import { pins } from "../facts/statement-facts.ts";
+import { isLevelSetting } from "../route/choose-follower.ts";
 import type { Clients, Wish } from "../session/clients.ts";
+import { sameReads } from "../session/session-settings.ts";
 import { quoteName, type Settings, settingsChangeSql, settingsOf } from "../session/settings.ts";
 import { type Hear, Leg, type LegOwner } from "./leg.ts";
 import { failure } from "./messages.ts";
@@ -257,6 +259,7 @@ export class Legs {
       const make = (shared: Settings, own: Settings): Settings =>
         settingsOf(
           new Map([
+            ...[...own.values].filter(([name]) => isLevelSetting(name) && sameReads(shared, own)),
             ...[...shared.values].filter(([name]) => !isIdentity(name)),
             ...[...own.values].filter(([name]) => isIdentity(name)),
             ...Object.entries(guards),
