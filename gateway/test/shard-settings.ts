@@ -2,13 +2,14 @@
 import type pg from "pg";
 import { test } from "tap";
 import { Pools } from "../src/backend/pools.ts";
+import type { SettableLeaderSource } from "../src/route/leader-source.ts";
 import { startShards } from "./lib/shards.ts";
 
 const value = async (client: pg.Client, text: string): Promise<unknown> =>
   [await client.query({ text, rowMode: "array" })].flat().at(-1)?.rows[0]?.[0];
 
 test("settings in a sharded database", async (t) => {
-  const { client } = await startShards(t);
+  const { gateway, client } = await startShards(t, { config: { pool: { waitMs: 3_000 } } });
   const a = await client();
   await a.query("create table t (id int primary key, n int); select quorate.shard_table('t', 'id')");
   await a.query("insert into t values (1, 0), (2, 0)"); // key 1 is on s1, and key 2 on s2
@@ -52,5 +53,44 @@ test("settings in a sharded database", async (t) => {
     await read();
     t.equal(asked().length, 0);
     await c.end();
+  });
+
+  await t.test("a shard never reads a text otherwise than the gateway", async (t) => {
+    /** One string and a comment, or with standard_conforming_strings off a second statement. */
+    const twoFaced = "'x\\' --'; select 1/0; --";
+    const refused = { code: "0A000", message: /backslash/ };
+    const c = await client();
+
+    await c.query("set standard_conforming_strings = off");
+    await c.query("begin; set local standard_conforming_strings = on");
+    await c.query(`set local app.x = ${twoFaced}`);
+    const late = value(c, "select current_setting('app.x') from t where id = 2").catch(String);
+    t.equal(await late, "x\\", "one that joins late");
+    await c.query("rollback; reset all");
+
+    await a.query(`
+      create function lax() returns trigger language plpgsql
+        as 'begin perform set_config(''standard_conforming_strings'', ''off'', true); return new; end';
+      create trigger lax before update on t for each row execute function lax()`);
+    await t.rejects(c.query(`update t set n = 1 where '' <> ${twoFaced}`), refused, "after a trigger");
+    await a.query("drop trigger lax on t");
+
+    // The last shard has failed before it had the session's settings.
+    await c.query("select from t where id = 2");
+    await c.query("set standard_conforming_strings = off");
+    const s2 = gateway.worker.options.shards[0]?.leaders as SettableLeaderSource;
+    const { view } = s2;
+    s2.set({ ...view, leader: undefined });
+    await t.rejects(c.query("select from t where id = 2"), { code: "57P03" });
+    s2.set(view);
+    await t.rejects(c.query(`select ${twoFaced}`), refused, "after an outage");
+    await c.end();
+
+    const d = await client();
+    await d.query("do 'begin reset standard_conforming_strings; end'");
+    await a.query("alter role app set standard_conforming_strings = off");
+    t.equal(await value(d, `select ${twoFaced}`).catch(String), "x\\", "after a new default");
+    await a.query("alter role app reset all");
+    await d.end();
   });
 });

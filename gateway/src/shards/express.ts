@@ -170,7 +170,7 @@ export class Express implements TripOwner {
       transaction === undefined || joins
         ? legs.readyNow(reading.shard ?? transactions.atHand, shortcut.guards)
         : this.#memberOf(transaction, reading.shard);
-    if (leg === undefined || leg.session.settings.told !== this.#plainTold) {
+    if (leg === undefined || leg.session.settings.told !== this.#plainTold || leg.misreading !== undefined) {
       return false;
     }
     const member = transaction?.members.get(leg);

@@ -5,7 +5,7 @@
  */
 import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
-import { be, txIdle } from "@quorate/wire/codec.ts";
+import { be, fe, txIdle } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readErrorFields, severityAt } from "@quorate/wire/errors.ts";
 import type { Clients, Wish } from "../session/clients.ts";
@@ -13,6 +13,7 @@ import type { Session } from "../session/session.ts";
 import { type Link, queueHighBytes, type WholeSession } from "../transport/transport.ts";
 import type { Client } from "./client.ts";
 import { changesRows, Failure, Frames, failure, forgetTables } from "./messages.ts";
+import { misreading } from "./reading.ts";
 
 export type Hear = (message: Buffer) => void;
 
@@ -80,6 +81,8 @@ export class Leg implements Link {
   #full = false;
   #wrote = false;
   #whenRoom: (() => void) | undefined;
+  /** Settings with which its shard reads texts as the gateway does. */
+  #plain: ReadonlyMap<string, string> | undefined;
 
   constructor(shard: ShardName, whole: LegOwner, clients: Clients) {
     this.shard = shard;
@@ -108,6 +111,15 @@ export class Leg implements Link {
   /** A statement of its open transaction has changed rows, so that has an ID. False says nothing. */
   get wrote(): boolean {
     return this.#wrote;
+  }
+
+  /** What the client was told may be of another leg, or older than what a trigger has set. */
+  get misreading(): Failure | undefined {
+    const { branch, settings } = this.session;
+    const { values } = branch.server?.state.reported ?? settings.now;
+    const found = values === this.#plain ? undefined : misreading(values);
+    this.#plain = found === undefined ? values : undefined;
+    return found;
   }
 
   /** CommandComplete in [start, end) has come. */
@@ -146,6 +158,10 @@ export class Leg implements Link {
   }
 
   request(bytes: Buffer, options: Options = {}): Promise<Answer> {
+    const error = bytes[0] === fe.query ? this.misreading : undefined;
+    if (error !== undefined && bytes.subarray(5, bytes.indexOf(0, 5)).includes("\\")) {
+      return Promise.resolve({ end: undefined, error });
+    }
     // The session may write into what it is given.
     const pending = this.#begin(options, () => {
       this.session.drained();

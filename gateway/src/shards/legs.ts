@@ -13,6 +13,7 @@ import { sameReads } from "../session/session-settings.ts";
 import { quoteName, type Settings, settingsChangeSql, settingsOf } from "../session/settings.ts";
 import { type Hear, Leg, type LegOwner } from "./leg.ts";
 import { failure } from "./messages.ts";
+import { readingSettings } from "./reading.ts";
 
 /** Settings that only the gateway makes. */
 export const isGuard = (name: string): boolean =>
@@ -44,6 +45,8 @@ export class Legs {
   readonly #legs = new Map<ShardName, Leg>();
   readonly #known = new WeakMap<Leg, Known>();
   #settings: Settings;
+  /** What RESET goes back to. */
+  #startup: Settings;
   #last: Leg | undefined;
   /** Statements that make the session's role. Undefined: it has never been another one than at the login. */
   #identity: string | undefined;
@@ -56,6 +59,7 @@ export class Legs {
     this.#owner = owner;
     this.#clientsOf = clientsOf;
     this.#settings = wish.settings;
+    this.#startup = wish.settings;
     if (wish.settings.values.has("role")) {
       this.roleMayChange();
     }
@@ -104,7 +108,13 @@ export class Legs {
       throw error;
     }
     this.#known.set(leg, { settings: leg.session.settings.now });
-    this.#last ??= leg;
+    if (this.#last === undefined) {
+      // Later server connections may have other defaults.
+      const told = [...leg.session.settings.told.values].filter(([name]) => readingSettings.includes(name));
+      this.#startup = settingsOf(new Map([...told, ...this.wish.settings.values]));
+      this.#settings = this.#startup;
+      this.#last = leg;
+    }
     // A number that clients were told names this client's legs, and never another client's.
     leg.session.hasProcessId(this.#last.session.processId);
     return leg;
@@ -259,13 +269,14 @@ export class Legs {
       const make = (shared: Settings, own: Settings): Settings =>
         settingsOf(
           new Map([
+            ...[...this.#startup.values].filter(([name]) => readingSettings.includes(name)),
             ...[...own.values].filter(([name]) => isLevelSetting(name) && sameReads(shared, own)),
             ...[...shared.values].filter(([name]) => !isIdentity(name)),
             ...[...own.values].filter(([name]) => isIdentity(name)),
             ...Object.entries(guards),
           ]),
         );
-      await give(leg, make(from.shared, settings.now), make(this.wish.settings, settings.startup));
+      await give(leg, make(from.shared, settings.now), make(this.#startup, settings.startup));
       known.settings = settings.now;
       known.from = from;
     }

@@ -19,9 +19,9 @@ import {
   noData,
   noTypes,
   readValues,
-  unsupported,
   withFormats,
 } from "./messages.ts";
+import { backslash, otherEncoding } from "./reading.ts";
 import { aborted, runStatement } from "./run.ts";
 import { as, type Description, kindOf, type Parsed } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";
@@ -36,10 +36,10 @@ function checkReading({ legs }: Context, text: Buffer | string, statements: read
   const { told } = legs.last.session.settings;
   const utf8 = /^(UTF8|SQL_ASCII)$/.test(told.get("client_encoding") ?? "");
   if (!utf8 && !(isAscii(Buffer.from(text)) && statements.every(({ node }) => isCommand(node)))) {
-    throw unsupported("this client_encoding", "Use UTF8.");
+    throw otherEncoding;
   }
   if (told.get("standard_conforming_strings") === "off" && text.includes("\\")) {
-    throw unsupported("a backslash with standard_conforming_strings off", "Set it to on.");
+    throw backslash;
   }
 }
 

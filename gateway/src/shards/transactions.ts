@@ -244,6 +244,10 @@ export class Transactions {
           texts = [];
           await repeatCall(leg, entry);
         } else if ("sql" in entry) {
+          // A query is read as a whole, and those before this one may change how.
+          if (/[\\\u0080-\uffff]/.test(entry.sql)) {
+            await askAll(leg, texts.splice(0));
+          }
           texts.push(entry.sql);
           // A leg puts startup parameters back at the end of a request. That must come before the next savepoint.
           if (entry.kind === "set" && /reset|default/i.test(entry.sql)) {
