@@ -9,7 +9,7 @@ const value = async (client: pg.Client, text: string): Promise<unknown> =>
   [await client.query({ text, rowMode: "array" })].flat().at(-1)?.rows[0]?.[0];
 
 test("settings in a sharded database", async (t) => {
-  const { gateway, client } = await startShards(t, { config: { pool: { waitMs: 3_000 } } });
+  const { gateway, client } = await startShards(t, { config: { pool: { size: 2, waitMs: 3_000 } } });
   const a = await client();
   await a.query("create table t (id int primary key, n int); select quorate.shard_table('t', 'id')");
   await a.query("insert into t values (1, 0), (2, 0)"); // key 1 is on s1, and key 2 on s2
@@ -92,5 +92,15 @@ test("settings in a sharded database", async (t) => {
     t.equal(await value(d, `select ${twoFaced}`).catch(String), "x\\", "after a new default");
     await a.query("alter role app reset all");
     await d.end();
+  });
+
+  await t.test("RESET ROLE frees the connections on all shards", async (t) => {
+    await a.query("create role clerk; grant clerk to app; grant all on t to clerk");
+    const clients = [await client(), await client(), await client()];
+    for (const c of clients) {
+      await c.query("set role clerk");
+      await t.resolves(c.query("select from t where id = 2"));
+      await c.query("reset role");
+    }
   });
 });

@@ -22,6 +22,8 @@ export const isGuard = (name: string): boolean =>
 /** A server keeps these in its own way: they are asked for, and set by statements. */
 const isIdentity = (name: string): boolean => name === "role" || name === "session_authorization";
 
+const hasRole = ({ session }: Leg): boolean => (session.branch.ties.pins & pins.role) !== 0;
+
 const heldLookMs = 20;
 
 const identitySql = "SELECT SESSION_USER, pg_catalog.current_setting('role')";
@@ -147,7 +149,7 @@ export class Legs {
     }
   }
 
-  /** What has changed there was part of a transaction that was rolled back after its PREPARE. */
+  /** What has changed there isn't the session's, as after a transaction that was rolled back after its PREPARE. */
   async disregard(leg: Leg): Promise<void> {
     await this.#rest(leg);
     this.#known.set(leg, { settings: leg.session.settings.now });
@@ -202,11 +204,25 @@ export class Legs {
       this.#adopt(leg);
     }
     const { last } = this;
-    if (this.#identity !== undefined || (last.session.branch.ties.pins & pins.role) !== 0) {
+    if (this.#identity !== undefined || hasRole(last)) {
       this.#identity = await this.#identityOf(last);
       this.#about(last).identity = this.#identity;
     }
     this.#unsettled = false;
+  }
+
+  /** Between transactions. If the session has its own role again, no shard needs to keep a connection for another. */
+  async freeFromRole(): Promise<void> {
+    const others = this.all.filter((leg) => leg !== this.last && hasRole(leg));
+    await (others.length > 0 && this.#rest(this.last));
+    if (others.length === 0 || hasRole(this.last)) {
+      return;
+    }
+    await this.settle();
+    for (const leg of others) {
+      await leg.ask(this.#identity ?? "", true);
+      await this.disregard(leg);
+    }
   }
 
   /** Another role than that of the login pins its leg. */

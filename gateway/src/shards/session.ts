@@ -209,7 +209,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
 
   /** What this throws ends the session. */
   async #handle(bytes: Buffer): Promise<void> {
-    const { transactions } = this.#context;
+    const { transactions, legs } = this.#context;
     const [type] = bytes;
     const handler = handlers.get(type);
     if (handler === undefined) {
@@ -237,6 +237,9 @@ export class ShardedSession implements LinkOwner, LegOwner {
       this.#request = "skipping";
       this.client.send(this.#forClient(error).bytes);
       await transactions.fail();
+    }
+    if (ends && legs.identity !== undefined && transactions.current === undefined) {
+      await legs.freeFromRole().catch(() => {}); // no fault of this request
     }
     if (ends) {
       this.#ready();
