@@ -13,7 +13,6 @@ import {
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import type { Context } from "./context.ts";
-import { unlessDeadlocked } from "./deadlocks.ts";
 import type { Answer, Leg } from "./leg.ts";
 import { type Failure, failure, tagOf } from "./messages.ts";
 import type { Transaction } from "./transaction.ts";
@@ -37,8 +36,11 @@ const givenUp = rolledBack("its commit took too long, and a shard has given it u
   H: "Nothing was committed. If deferred constraints take seconds, run SET CONSTRAINTS ALL IMMEDIATE before COMMIT.",
 });
 
-/** In a commit, too, PostgreSQL would check without a timeout. */
-const checkNow = query("SET LOCAL statement_timeout = 0; SET CONSTRAINTS ALL IMMEDIATE");
+/**
+ * Once a branch is prepared, it has 2 s, and no name in a deadlock. So deferred checks come before that, without a
+ * timeout as in a commit. Not if there are triggers of users: what those write may rely on being checked later.
+ */
+const checkSql = "SET LOCAL statement_timeout = 0; SET CONSTRAINTS ALL IMMEDIATE";
 
 /** After these errors an order may have been carried out. */
 const isLoss = ({ code }: Failure): boolean => /^(08|57|58|XX|40003)/.test(code);
@@ -134,7 +136,7 @@ class DistributedCommit {
         const { shard } = leg;
         const id = marks.has("notifies") && shard === legs.home ? "id" : "id_if_assigned";
         await transactions.join(this.#transaction, shard, spreadGuards); // deferred triggers wait for locks, too
-        await (this.#map.defersOnlyChecks && !marks.has("defines") && this.#check(leg));
+        await (this.#map.defersOnlyChecks && !marks.has("defines") && leg.ask(checkSql));
         if (leg.wrote && !marks.has("defines")) {
           return { shard, hasId: true, digest: null };
         }
@@ -163,17 +165,6 @@ class DistributedCommit {
       );
     }
     return states;
-  }
-
-  /**
-   * Once a branch is prepared, it has 2 s, and no name in a deadlock. So deferred checks come before that. Not those of
-   * users: what their triggers write may rely on being checked later.
-   */
-  async #check(leg: Leg): Promise<void> {
-    const { error } = await unlessDeadlocked(this.#context, leg, leg.request(checkNow));
-    if (error !== undefined) {
-      throw error;
-    }
   }
 
   #identifier(shard: ShardName | undefined): string {
