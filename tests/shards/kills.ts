@@ -38,6 +38,7 @@ const nodeTurns: readonly NodeKill[] = [
 const gatewaySteps = steps.filter(({ obstacle }) => obstacle !== "quorum");
 const mostTries = 10;
 const stepNamed = (name: string) => steps.find((step) => step.name === name) as Step;
+const killsIn = ({ counts }: Rounds) => victims.reduce((sum, each) => sum + (counts[each] ?? 0), 0);
 
 /** Else each change of a leader would wait longer than the one before. */
 function undamp(cluster: ShardedCluster): void {
@@ -60,7 +61,7 @@ async function tryTo(kill: () => Promise<boolean>): Promise<void> {
 async function killAll(rounds: Rounds, [first, ...others]: readonly Lane[]): Promise<void> {
   const untilMs = performance.now() + setting("MINUTES", Infinity) * 60_000;
   const ofGateways = () => rounds.counts["gateway"] ?? 0;
-  const ofNodes = () => victims.reduce((sum, each) => sum + (rounds.counts[each] ?? 0), 0) - ofGateways();
+  const ofNodes = () => killsIn(rounds) - ofGateways();
   const lead = () => ofGateways() - (ofNodes() * (kills - nodeKills)) / nodeKills;
   let failed = false;
   const run = async (goesOn: () => boolean, mayGo: () => boolean, kill: () => Promise<void>) => {
@@ -131,7 +132,9 @@ test(`a bank survives ${kills} kills at the steps of its commits (seed ${seed})`
   };
 
   const startMs = performance.now();
+  const progress = setInterval(() => t.comment(`${killsIn(rounds)} of ${kills} kills`), 60_000);
   await killAll(rounds, lanes).catch((error: unknown) => t.error(error));
+  clearInterval(progress);
   const found = await mistakes();
   const late = [...watch.inDoubtMs].filter(([, ms]) => ms >= mostInDoubtMs);
   for (const { heard, answered } of rounds.transfers.values()) {
