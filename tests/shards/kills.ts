@@ -27,7 +27,7 @@ const kills = setting("KILLS", 16);
 const seed = setting("SEED", Date.now() % 1_000_000);
 const accounts = 900;
 /** The others are gateways. */
-const nodeKills = Math.max(4, Math.round(kills * 0.14));
+const nodeKills = Math.max(4, Math.round(kills * 0.1));
 const nodeTurns: readonly NodeKill[] = [
   { victim: "decider", orchestrator: true },
   { victim: "leader" },
