@@ -94,6 +94,22 @@ test("settings in a sharded database", async (t) => {
     await d.end();
   });
 
+  await t.test("a shard without a leader doesn't bring back old settings", async (t) => {
+    const c = await client();
+    await c.query("select from t where id = 2");
+    await c.query("set standard_conforming_strings = off");
+    const told: string[] = [];
+    c.connection.on("parameterStatus", ({ parameterValue }) => told.push(parameterValue));
+    const s2 = gateway.worker.options.shards[0]?.leaders as SettableLeaderSource;
+    const { view } = s2;
+    s2.set({ ...view, leader: undefined });
+    await t.rejects(c.query("select from t where id = 2"), { code: "57P03" });
+    s2.set(view);
+    t.same(told, [], "the client would quote its strings wrongly");
+    await t.rejects(c.query("select 'a\\\\b', $1::int", [1]), { code: "0A000", message: /backslash/ });
+    await c.end();
+  });
+
   await t.test("RESET ROLE frees the connections on all shards", async (t) => {
     await a.query("create role clerk; grant clerk to app; grant all on t to clerk");
     const clients = [await client(), await client(), await client()];

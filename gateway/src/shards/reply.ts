@@ -43,7 +43,10 @@ export class Reply {
   async run(leg: Leg, bytes: Buffer, hear: Hear = (message) => this.hear(message)): Promise<End> {
     this.context.checkCancel();
     const { end, error } = await leg.request(bytes, { hear });
-    this.context.legs.used(leg);
+    // Only a server names its routine. A leg that got none still reports the settings of its last use.
+    if (error === undefined || error.field("R") !== undefined || leg.session.branch.server !== undefined) {
+      this.context.legs.used(leg);
+    }
     this.context.transactions.current?.ranOn(leg);
     if (error !== undefined) {
       throw error;
