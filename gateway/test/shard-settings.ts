@@ -3,13 +3,14 @@ import type pg from "pg";
 import { test } from "tap";
 import { Pools } from "../src/backend/pools.ts";
 import type { SettableLeaderSource } from "../src/route/leader-source.ts";
+import { readable, wire } from "./lib/raw-client.ts";
 import { startShards } from "./lib/shards.ts";
 
 const value = async (client: pg.Client, text: string): Promise<unknown> =>
   [await client.query({ text, rowMode: "array" })].flat().at(-1)?.rows[0]?.[0];
 
 test("settings in a sharded database", async (t) => {
-  const { gateway, client } = await startShards(t, { config: { pool: { size: 2, waitMs: 3_000 } } });
+  const { gateway, client, raw } = await startShards(t, { config: { pool: { size: 2, waitMs: 3_000 } } });
   const a = await client();
   await a.query("create table t (id int primary key, n int); select quorate.shard_table('t', 'id')");
   await a.query("insert into t values (1, 0), (2, 0)"); // key 1 is on s1, and key 2 on s2
@@ -108,6 +109,19 @@ test("settings in a sharded database", async (t) => {
     t.same(told, [], "the client would quote its strings wrongly");
     await t.rejects(c.query("select 'a\\\\b', $1::int", [1]), { code: "0A000", message: /backslash/ });
     await c.end();
+  });
+
+  await t.test("a shard that has left a transaction doesn't undo its SET", async (t) => {
+    await a.query("create schema away; select quorate.place_schema('away', 's2'); create table away.u ()");
+    const c = await raw();
+    await c.query("set role app");
+    await c.query("set timezone = 'utc'"); // s2 will spell it UTC, when it gets the role
+    await c.query("begin; set timezone = 'Asia/Tokyo'");
+    c.send(wire.parse("", "select from away.u"), wire.sync());
+    await c.until(1);
+    await c.query("select from t where id = 1; commit");
+    t.match(readable(await c.query("show timezone")).join(), "Asia/Tokyo");
+    c.close();
   });
 
   await t.test("RESET ROLE frees the connections on all shards", async (t) => {

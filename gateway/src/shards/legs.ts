@@ -199,11 +199,12 @@ export class Legs {
       return;
     }
     this.#settlings++;
-    for (const leg of this.#legs.values()) {
+    const { last } = this;
+    // It has the last word: one that has left the transaction may have found an old value in another spelling.
+    for (const leg of [...this.all.filter((each) => each !== last), last]) {
       await this.#rest(leg);
       this.#adopt(leg);
     }
-    const { last } = this;
     if (this.#identity !== undefined || hasRole(last)) {
       this.#identity = await this.#identityOf(last);
       this.#about(last).identity = this.#identity;
