@@ -46,7 +46,7 @@ function planWith(needs: Needs, node: Node): ShardPlan {
   const call = as(node, "CallStmt");
   if (query !== undefined) {
     readQuery(needs, query, scope);
-    if (needs.traits.has("sets") && readsOnlySettings(query)) {
+    if (needs.traits.has("sets") && needs.keys.length === 0 && readsOnlySettings(query)) {
       return planWith(new Needs(setting), { SelectStmt: { ...query, fromClause: [] } });
     }
   } else if (call !== undefined) {
