@@ -48,7 +48,7 @@ export function shapeOf(
 function nameOf(node: Node | undefined): string | undefined {
   const names = as(node, "ColumnRef")?.fields ?? as(node, "FuncCall")?.funcname;
   if (names !== undefined) {
-    return namesOf(names).at(-1);
+    return namesOf(names).findLast((name) => name !== ""); // t.*::text is called t
   }
   if (
     (as(node, "A_Const") ?? as(node, "ParamRef")) !== undefined ||
