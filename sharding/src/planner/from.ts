@@ -96,8 +96,9 @@ function merged(
   const names = join.isNatural === true ? common : namesOf(join.usingClause);
   const pairs = names.map((name) => [fieldNamed(left, name), fieldNamed(right, name)]);
   const fields = pairs.map(([one, other], at): Field => {
-    // With different types it is a cast of one side, and in a full join it is either side.
-    const isOneSide = one?.column?.type === other?.column?.type && join.jointype !== "JOIN_FULL";
+    // With different types it is a cast of one side, and in a full join it is either side. Constants may have any type.
+    const type = one?.column?.type;
+    const isOneSide = type === other?.column?.type && type !== "constant" && join.jointype !== "JOIN_FULL";
     return {
       name: names[at],
       column: isOneSide ? (join.jointype === "JOIN_RIGHT" ? other : one)?.column : undefined,
