@@ -14,18 +14,21 @@ type Planner = (node: Node) => ShardPlan;
 
 const nothing: Node = { A_Const: { isnull: true } };
 
+/** Of the names with `pg_`, too many to list return sets. */
 const builtInSets =
-  /^(generate_(series|subscripts)|unnest|regexp_(matches|split_to_table)|string_to_table|jsonb?_(array_elements|each|object_keys|populate_recordset)(_text)?|jsonb_path_query(_tz)?)$/;
+  /^(generate_(series|subscripts)|unnest|regexp_(matches|split_to_table)|string_to_table|jsonb?_(array_elements|each|object_keys|(populate|to)_recordset)(_text)?|jsonb_path_query(_tz)?|ts_(debug|parse|stat|token_type)|aclexplode|txid_snapshot_xip|pg_.*)$/;
 
 /** A single row of VALUES may become several. The map doesn't say which of the user's functions return sets. */
 function mayMultiply(rows: readonly Node[][] | undefined, setting: Setting): boolean {
+  const maySet = (names: readonly string[]): boolean =>
+    builtInSets.test(names.at(-1) ?? "") ||
+    (names.at(-2) ?? "pg_catalog") !== "pg_catalog" ||
+    new Needs(setting).routines(names, setting.searchPath).some(({ schema }) => schema !== "pg_catalog");
   let found = false;
   walk(rows?.length === 1 ? rows : [], (field, value) => {
-    const names = field === "FuncCall" ? namesOf((value as FuncCall).funcname) : undefined;
-    found ||=
-      names !== undefined &&
-      (builtInSets.test(names.at(-1) ?? "") ||
-        new Needs(setting).routines(names, setting.searchPath).some(({ schema }) => schema !== "pg_catalog"));
+    found ||= field === "FuncCall" && maySet(namesOf((value as FuncCall).funcname));
+    // (value).f may be f(value).
+    found ||= field === "indirection" && namesOf(value as Node[]).some((name) => maySet([name]));
     return true;
   });
   return found;
