@@ -159,13 +159,31 @@ t.test("what is in doubt is refused", async (test) => {
   test.equal(splitter.push(new Uint8Array(1)).error?.code, "54000", "a row without an end");
 });
 
+t.test("an option may be a star or a list", async (test) => {
+  const data = Buffer.from("a*1\nb*2\nc*3\nd*4\n");
+  for (const options of ["DELIMITER *", "DELIMITER ('*'), HEADER (off)"]) {
+    const text = `COPY by_integer (a, k) FROM STDIN (${options})`;
+    const wanted = await copied("whole", text, "by_integer", [data]);
+    test.equal(wanted.length, 4);
+    test.same(await copiedToShards(Random.stream(1, "copy"), text, "by_integer", data), wanted, options);
+  }
+});
+
 t.test("COPY TO of all shards is COPY TO of their rows in that order", async (test) => {
   for (const keys of [0, 1, 2, 20]) {
     for (const schema of shards) {
       const rows = `SELECT 'a', k, NULL FROM generate_series(1, ${keys}) k WHERE ${isOn(schema, "integer", "k")}`;
       await ask(schema, `DELETE FROM by_integer; INSERT INTO by_integer ${rows}`);
     }
-    for (const options of ["", "(HEADER)", "CSV", "CSV HEADER", "BINARY"]) {
+    for (const options of [
+      "",
+      "(HEADER)",
+      "CSV",
+      "CSV HEADER",
+      "BINARY",
+      "(HEADER (false))",
+      "(FORMAT (binary))",
+    ]) {
       const text = `COPY by_integer TO STDOUT ${options}`;
       const joiner = new CopyJoiner(statementOf(text));
       const messages = [];

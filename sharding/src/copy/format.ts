@@ -1,6 +1,6 @@
 /** The options of COPY that say where rows and fields end. PostgreSQL checks them before any data is sent. */
 import type { Node } from "libpg-query";
-import { as } from "../planner/tree.ts";
+import { as, itemsOf } from "../planner/tree.ts";
 
 export type CopyFormat = {
   readonly kind: "text" | "csv" | "binary";
@@ -12,7 +12,14 @@ export type CopyFormat = {
   readonly hasRejectLimit: boolean;
 };
 
+/** As PostgreSQL's defGetString. */
 function textOf(value: Node | undefined): string {
+  if (as(value, "List") !== undefined) {
+    return itemsOf(value).map(textOf).join(".");
+  }
+  if (as(value, "A_Star") !== undefined) {
+    return "*";
+  }
   const [number, truth] = [as(value, "Integer"), as(value, "Boolean")];
   if (number !== undefined) {
     return String(number.ival ?? 0);
