@@ -1,6 +1,7 @@
 import { parseSync } from "libpg-query";
 import t from "tap";
 import {
+  ComputedInsert,
   deadlockVictims,
   describePlan,
   explainedByShards,
@@ -155,4 +156,12 @@ t.test("deadlocks over shards", async (test) => {
     deadlockVictims(tie, tie, () => 0),
     deadlockVictims(tie, tie.toReversed(), () => 0),
   );
+});
+
+t.test("the query of an INSERT may end in a number with a point", async (test) => {
+  const setting = { map: mapFromJson(json, (text) => parseSync(text).stmts), searchPath: ["public"] };
+  const queryOf = (rest: string) => new ComputedInsert(statementOf(`INSERT INTO a ${rest}`), setting).query();
+  test.match(queryOf("SELECT 1. RETURNING k"), "(SELECT 1.)");
+  test.match(queryOf("SELECT 1. ON CONFLICT DO NOTHING"), "(SELECT 1.)");
+  test.match(queryOf("SELECT 1 RETURNING a.returning"), "(SELECT 1)", "control: a column of that name");
 });

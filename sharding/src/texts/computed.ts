@@ -37,7 +37,10 @@ function tailOf(tokens: readonly Token[], from: number, insert: InsertStmt): num
     insert.onConflictClause === undefined
       ? insert.returningClause !== undefined && word(at) === "returning"
       : word(at) === "on" && word(at + 1) === "conflict";
-  return outer.findLast((at) => isClause(at) && !/^(as|\.)$/.test(word(at - 1))) ?? tokens.length;
+  // The point of `1.` belongs to its number.
+  const isName = (at: number): boolean =>
+    word(at - 1) === "as" || (word(at - 1) === "." && !/^\d/.test(word(at - 2)));
+  return outer.findLast((at) => isClause(at) && !isName(at)) ?? tokens.length;
 }
 
 function literalOf(node: Node | undefined): string | undefined {
