@@ -2,7 +2,14 @@
 import { Random } from "@quorate/lab/random.ts";
 import t from "tap";
 import { longestRowBytes } from "../src/copy/splitter.ts";
-import { CopyJoiner, type CopySplitter, copySplitter, planStatement } from "../src/index.ts";
+import {
+  type CopyFiller,
+  CopyJoiner,
+  type CopySplitter,
+  copyFiller,
+  copySplitter,
+  planStatement,
+} from "../src/index.ts";
 import { mapOf } from "./lib/map-text.ts";
 import { isOn, shards, startSchemas, statementOf } from "./lib/schemas.ts";
 
@@ -166,6 +173,21 @@ t.test("an option may be a star or a list", async (test) => {
     const wanted = await copied("whole", text, "by_integer", [data]);
     test.equal(wanted.length, 4);
     test.same(await copiedToShards(Random.stream(1, "copy"), text, "by_integer", data), wanted, options);
+  }
+});
+
+t.test("a drawn value isn't read as NULL", async (test) => {
+  await ask("whole", "CREATE TABLE filled (id int, a text)");
+  for (const options of ["NULL '7'", "FORMAT csv, NULL '-7'", "NULL 7", "NULL '07'"]) {
+    const statement = statementOf(`COPY filled (a) FROM STDIN (${options})`);
+    const filler = copyFiller(
+      statement,
+      [{ name: "id", type: "integer", sequence: "s" }],
+      "UTF8",
+    ) as CopyFiller;
+    const rows = filler.rowsOf([Buffer.from("a\nb\n")], true) as Uint8Array[];
+    await ask("whole", filler.text, { data: [filler.dataOf(rows, [{ bytes: 4, values: ["7", "-7"] }])] });
+    test.same((await ask("whole", "DELETE FROM filled RETURNING id")).rows.flat(), ["7", "-7"], options);
   }
 });
 

@@ -80,6 +80,9 @@ export class CopyFiller {
     const delimiter = String.fromCharCode(this.#format.delimiter);
     const fields = (values: readonly string[]) =>
       encoder.encode(values.map((each) => each + delimiter).join(""));
+    // With a zero in front a number isn't read as NULL.
+    const written = (value = "") =>
+      value === this.#format.nullText ? value.replace(/^-?(?=\d+$)/, "$&0") : value;
     const parts = this.#header === undefined ? [] : [this.#header];
     if (this.#header !== undefined && !this.isBinary) {
       parts.unshift(fields(this.columns.map(({ name }) => name)));
@@ -90,7 +93,7 @@ export class CopyFiller {
         const own = fillings.map(({ bytes, values }) => binaryField(values[at] ?? "", bytes));
         parts.push(Uint8Array.of(count >> 8, count), ...own, row.subarray(2));
       } else {
-        parts.push(fields(fillings.map(({ values }) => values[at] ?? "")), row);
+        parts.push(fields(fillings.map(({ values }) => written(values[at]))), row);
       }
     }
     return joined(parts);

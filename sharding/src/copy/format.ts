@@ -8,6 +8,8 @@ export type CopyFormat = {
   readonly delimiter: number;
   readonly quote: number;
   readonly escape: number;
+  /** The option NULL. */
+  readonly nullText: string | undefined;
   readonly encoding: string | undefined;
   readonly hasRejectLimit: boolean;
 };
@@ -24,7 +26,8 @@ function textOf(value: Node | undefined): string {
   if (number !== undefined) {
     return String(number.ival ?? 0);
   }
-  return truth === undefined ? (as(value, "String")?.sval ?? "true") : String(truth.boolval === true);
+  const text = as(value, "String")?.sval ?? as(value, "Float")?.fval;
+  return truth === undefined ? (text ?? "true") : String(truth.boolval === true);
 }
 
 export function formatOf(statement: Node): CopyFormat {
@@ -43,6 +46,7 @@ export function formatOf(statement: Node): CopyFormat {
     delimiter: (options.get("delimiter") ?? (kind === "csv" ? "," : "\t")).charCodeAt(0),
     quote: quote.charCodeAt(0),
     escape: (options.get("escape") ?? quote).charCodeAt(0),
+    nullText: options.get("null"),
     encoding: options.get("encoding"),
     hasRejectLimit: options.has("reject_limit"),
   };
