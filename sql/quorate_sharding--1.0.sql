@@ -316,10 +316,11 @@ RETURN (
 		WHERE n.nspname !~ '^(pg_|information_schema$)' OR (n.nspname = 'pg_catalog' AND quorate.varies(p.provolatile, p.pronamespace, p.proname))
 		GROUP BY 1, 2) r);
 
--- All that sharding/src/map.ts needs.  Names are written for an empty search path.
+-- All that sharding/src/map.ts needs.  Names are written for an empty search path, and constants for any session.
 CREATE FUNCTION quorate.describe_map() RETURNS jsonb
 LANGUAGE SQL STABLE
 SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET standard_conforming_strings = on
+SET DateStyle = ISO SET IntervalStyle = postgres SET extra_float_digits = 3
 SET jit = off SET plan_cache_mode = force_generic_plan
 RETURN (
 	SELECT jsonb_build_object(

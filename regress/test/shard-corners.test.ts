@@ -103,6 +103,21 @@ test("corners of a shard", async (t) => {
     t.match(await s1.value(definition), /FROM public\.orders/);
   });
 
+  await t.test("the map is the same whatever its reader has set", async (t) => {
+    await everywhere(`create table offers (day date default date '2026-02-01' + random(0, 1),
+        share float8 default random() * float8 '0.123456789', span interval default random() * interval '-1 day -2 hours');
+      select quorate.reference_table('offers')`);
+    const defaults = `select jsonb_path_query_array(quorate.map(), '$.relations[*] ? (@.name == "offers").columns.expression')`;
+    const wanted = await s1.value(defaults);
+    for (const setting of [
+      "DateStyle = 'SQL, DMY'",
+      "extra_float_digits = -12",
+      "IntervalStyle = sql_standard",
+    ]) {
+      t.equal(await s1.value(`set local ${setting}; ${defaults}`), wanted, setting);
+    }
+  });
+
   await t.test("an index that only one shard has can be dropped", async (t) => {
     await s1.run("set quorate.everywhere = on");
     await s1.run("create index concurrently half on orders (id)");
