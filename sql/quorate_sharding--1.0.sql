@@ -550,10 +550,12 @@ BEGIN
 	END LOOP;
 
 	-- It could be chosen before PostgreSQL's own, and hold for keys with different hashes.
+	-- varchar has none of its own, so beside a literal any operator for varchar wins.
 	FOR r IN
 		SELECT o.oid::regoperator AS operator FROM pg_operator o
 		WHERE o.oprname = '=' AND o.oprnamespace <> 'pg_catalog'::regnamespace
-			AND quorate.key_type(o.oprleft, 0) IS NOT NULL AND quorate.key_type(o.oprright, 0) IS NOT NULL
+			AND (quorate.key_type(o.oprleft, 0) IS NOT NULL AND quorate.key_type(o.oprright, 0) IS NOT NULL
+				OR 'varchar'::regtype IN (o.oprleft, o.oprright))
 	LOOP
 		RAISE feature_not_supported USING MESSAGE = format('operator %s would change which keys are equal', r.operator),
 			HINT = 'Give it another name.';

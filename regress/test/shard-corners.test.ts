@@ -180,6 +180,14 @@ test("corners of a shard", async (t) => {
       forAll(`create function alike(varchar, varchar) returns bool return lower($1) = lower($2);
         create operator ${name} (leftarg = varchar, rightarg = varchar, function = alike)`);
     t.same(await outcomes(s2, [operator("="), operator("=~")]), ["0A000", "ok"]);
+    const mixed = (left: string) =>
+      forAll(`create function alike(${left}, name) returns bool return lower($1) = lower($2);
+        create operator = (leftarg = ${left}, rightarg = name, function = alike)`);
+    t.same(
+      await outcomes(s2, ["varchar", "text"].map(mixed)),
+      ["0A000", "ok"],
+      "varchar has no = of its own",
+    );
     const planned = `set local quorate.map = '${await s2.value("select quorate.map_version()")}'`;
     const reads = ["transform_null_equals = on", "array_nulls = off", "array_nulls = on"].map(
       (setting) => `${planned}; set local ${setting}; table orders`,
