@@ -19,6 +19,7 @@ import { psycopg3 } from "./judge/psycopg3.ts";
 import { asyncpg, pgjdbc, pgx, sqlalchemy } from "./judge/registries.ts";
 import { core, isolation } from "./judge/regress.ts";
 import * as batches from "./judge/shards/drivers.ts";
+import { peewee, peeweeSharded } from "./judge/shards/peewee.ts";
 import { pgbench as shardedPgbench } from "./judge/shards/pgbench.ts";
 import * as orm from "./judge/shards/sqlalchemy.ts";
 import { stopShards, useShards } from "./judge/shards/target.ts";
@@ -60,6 +61,8 @@ const sharded: Readonly<Record<string, Suite>> = {
   ...batches,
   sqlalchemy: orm.sqlalchemy,
   "sqlalchemy-sharded": orm.sqlalchemySharded,
+  peewee,
+  "peewee-sharded": peeweeSharded,
 };
 
 type Said = { readonly name: string } & (

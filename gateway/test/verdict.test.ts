@@ -179,3 +179,13 @@ t.test("on shards only their own refusals explain a failure", async (test) => {
     ["wrong", "other"],
   );
 });
+
+t.test("a known difference explains only the failure that it names", async (test) => {
+  const known = [{ test: "a", reason: "a table was left", said: /SQLSTATE 42703/ }];
+  const reasonFor = (detail: string) => {
+    const through = new Map([["a", { outcome: "failed", detail } as const]]);
+    return compare("suite", new Map([["a", { outcome: "ok" }]]), through, known).differences[0]?.reason;
+  };
+  test.equal(reasonFor("SQLSTATE 42703: no such column"), "a table was left");
+  test.equal(reasonFor("AssertionError: 1 != 2"), undefined);
+});

@@ -16,6 +16,8 @@ export type Known = {
   readonly reason: string;
   /** If given, the test may differ in nothing but such lines. */
   readonly lines?: RegExp;
+  /** If given, the test must have said this. */
+  readonly said?: RegExp;
 };
 
 export type Difference = {
@@ -45,7 +47,10 @@ function explains(known: Known, test: string, detail: string): boolean {
   if (typeof known.test === "string" ? known.test !== test : !known.test.test(test)) {
     return false;
   }
-  const { lines } = known;
+  const { lines, said } = known;
+  if (said?.test(detail) === false) {
+    return false;
+  }
   return lines === undefined || changedLines(detail).every((line) => lines.test(line.slice(1)));
 }
 

@@ -53,18 +53,30 @@ async function startShards(): Promise<string> {
 
 async function command(...args: string[]): Promise<string> {
   directory ??= startShards();
-  const { code, stdout, stderr } = await quorate(...args, "--dir", await directory);
+  const own = args.includes("--") ? args.indexOf("--") : args.length;
+  const { code, stdout, stderr } = await quorate(...args.toSpliced(own, 0, "--dir", await directory));
   if (code !== 0) {
     throw new Error(`quorate ${args.join(" ")} failed: ${stderr}`);
   }
   return stdout.trim();
 }
 
-/** It belongs to the user app, who is no superuser. */
-export async function newDatabase(way: Way): Promise<Database> {
+async function dropOnShards(sql: string): Promise<void> {
+  const { shards } = JSON.parse(await command("status", "--json")) as { shards: { cluster: string }[] };
+  for (const { cluster: shard } of shards) {
+    await command("psql", "--superuser", "--shard", shard, "--", "-d", "postgres", "-c", sql);
+  }
+}
+
+/** It belongs to the user app, who is no superuser. One with a `fixedName` replaces that of an earlier run. */
+export async function newDatabase(way: Way, fixedName?: string): Promise<Database> {
   plain ??= startPlain();
   const server = await plain;
-  const name = `judge_${randomBytes(4).toString("hex")}`;
+  const name = fixedName ?? `judge_${randomBytes(4).toString("hex")}`;
+  if (fixedName !== undefined) {
+    const drop = `drop database if exists ${name} with (force)`;
+    await (way === "direct" ? server.sql(drop) : dropOnShards(drop));
+  }
   await (way === "direct"
     ? server.sql(`create database ${name} owner app`)
     : command("database", "create", name, "--owner", "app"));
