@@ -37,8 +37,8 @@ const givenUp = rolledBack("its commit took too long, and a shard has given it u
 });
 
 /**
- * Once a branch is prepared, it has 2 s, and no name in a deadlock. So deferred checks come before that, without a
- * timeout as in a commit. Not if there are triggers of users: what those write may rely on being checked later.
+ * A prepared branch is aborted after 2 s, and the search for deadlocks can't see it. So deferred checks run first. As in a
+ * commit, they have no timeout. Users' deferred triggers rule this out: their writes may rely on being checked later.
  */
 const checkSql = "SET LOCAL statement_timeout = 0; SET CONSTRAINTS ALL IMMEDIATE";
 

@@ -1,6 +1,6 @@
 /**
  * `node lives.ts CONFIG ADDON DETOURS`: one gateway after the other, each a process of its own, until one ends by itself.
- * Loading a gateway's code takes far longer than all it does before the next kill. So it is loaded once, and each
+ * Loading a gateway's code takes longer than all it does before the next kill. So it is loaded once, and each
  * gateway starts in a copy of this process. It reaches each Postgres through the port that DETOURS names.
  */
 import { readFileSync, readlinkSync, writeSync } from "node:fs";
