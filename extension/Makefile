@@ -30,6 +30,8 @@ OBJS = \
 	src/ruleset_leader.o \
 	src/functions.o \
 	src/shard.o \
+	src/shard_clock.o \
+	src/shard_stamps.o \
 	src/shard_session.o \
 	src/shard_settings.o \
 	src/shard_guards.o \

@@ -56,6 +56,10 @@ CREATE INDEX ON quorate.decisions (begun_ms);
 -- One row.  Decisions about older transactions may have been removed.
 CREATE TABLE quorate.decisions_kept (since_ms bigint PRIMARY KEY);
 
+-- One row, which extension/src/shard_clock.c overwrites in place.
+CREATE TABLE quorate.clock (ceiling bigint NOT NULL, life bigint NOT NULL);
+INSERT INTO quorate.clock VALUES (0, 0);
+
 -- At home: the last block that was taken from each sequence.
 CREATE TABLE quorate.blocks (
 	sequence regclass PRIMARY KEY,
@@ -138,6 +142,9 @@ LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_as_parameter';
 
 CREATE FUNCTION quorate.confirm() RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_confirm';
+
+CREATE FUNCTION quorate.read_clock() RETURNS bigint
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_clock';
 
 CREATE FUNCTION quorate.varies(volatility "char", schema oid, name name) RETURNS boolean
 LANGUAGE C IMMUTABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_varies';
@@ -856,5 +863,5 @@ GRANT EXECUTE ON FUNCTION
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
 	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,
-	quorate.confirm, quorate.decide, quorate.decision, quorate.settle, quorate.waits
+	quorate.confirm, quorate.read_clock, quorate.decide, quorate.decision, quorate.settle, quorate.waits
 TO PUBLIC;

@@ -156,7 +156,10 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 		}
 	}
 	if (is_shard())
+	{
 		shard_check_plan(queryDesc, eflags);
+		shard_check_shared_plan(queryDesc);
+	}
 	if (next_ExecutorStart)
 		next_ExecutorStart(queryDesc, eflags);
 	else
@@ -179,7 +182,7 @@ needs_admission(Node *statement)
 
 		if (end->kind == TRANS_STMT_COMMIT_PREPARED ||
 			end->kind == TRANS_STMT_ROLLBACK_PREPARED)
-			return strncmp(end->gid, BRANCH_PREFIX, strlen(BRANCH_PREFIX)) != 0;
+			return !is_branch_name(end->gid);
 	}
 	return true;
 }
@@ -192,6 +195,7 @@ hold_ProcessUtility(PlannedStmt *pstmt, const char *queryString,
 {
 	ProcessUtility_hook_type next = next_ProcessUtility ? next_ProcessUtility :
 		standard_ProcessUtility;
+	bool		is_control = IsA(pstmt->utilityStmt, TransactionStmt) || IsA(pstmt->utilityStmt, VariableSetStmt);
 
 	if (needs_admission(pstmt->utilityStmt))
 		admit();
@@ -200,7 +204,10 @@ hold_ProcessUtility(PlannedStmt *pstmt, const char *queryString,
 	if (unlikely(shard_gateway_key_hash[0] != '\0'))
 		shard_check_shared_objects(pstmt->utilityStmt);
 	if (IsA(pstmt->utilityStmt, TransactionStmt))
+	{
 		shard_check_branch(castNode(TransactionStmt, pstmt->utilityStmt));
+		pstmt = shard_before_control(pstmt);
+	}
 	if (!IsA(pstmt->utilityStmt, TransactionStmt) && is_shard())
 		shard_run_utility(next, pstmt, queryString, readOnlyTree, context,
 						  params, queryEnv, dest, qc);
@@ -208,6 +215,8 @@ hold_ProcessUtility(PlannedStmt *pstmt, const char *queryString,
 		next(pstmt, queryString, readOnlyTree, context,
 			 params, queryEnv, dest, qc);
 	quorate_note_utility_done(pstmt->utilityStmt);
+	if (is_control && context == PROCESS_UTILITY_TOPLEVEL)
+		shard_after_utility(pstmt->utilityStmt);
 }
 
 void

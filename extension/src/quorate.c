@@ -50,6 +50,7 @@ request_shmem(void)
 	RequestAddinShmemSpace(shared_size());
 	RequestAddinShmemSpace(shard_branches_size());
 	RequestAddinShmemSpace(shard_blocks_size());
+	shard_request_stamps();
 	RequestNamedLWLockTranche(QUORATE_TRANCHE, 1);
 }
 
@@ -79,6 +80,7 @@ start_shmem(void)
 	}
 	shard_attach_branches();
 	shard_attach_blocks();
+	shard_attach_stamps();
 	LWLockRelease(AddinShmemInitLock);
 }
 
@@ -146,6 +148,7 @@ _PG_init(void)
 	quorate_install_read_hooks();
 	quorate_install_refused();
 	quorate_install_outcome();
+	shard_install_stamps();
 	shard_install_guards();
 	shard_install_refusals();
 	shard_install_planner();

@@ -8,6 +8,8 @@
  *	  shard_guards.c		refuses statements whose answer would be wrong here
  *	  shard_refusals.c		lets no EXCEPTION block hide a refusal
  *	  shard_session.c		helps a gateway to keep one session on all shards
+ *	  shard_stamps.c		one snapshot over all shards
+ *	  shard_clock.c			keeps the clock of stamps from going back
  *	  shard_statements.c	which statements change definitions
  *	  shard_definitions.c	keeps definitions the same on all shards
  *	  shard_nested.c		definitions that a DO block or a function makes
@@ -27,6 +29,12 @@
 
 /* How the names of prepared branches begin, see sharding/src/resolve.ts */
 #define BRANCH_PREFIX		"quorate:"
+
+static inline bool
+is_branch_name(const char *gid)
+{
+	return strncmp(gid, BRANCH_PREFIX, strlen(BRANCH_PREFIX)) == 0;
+}
 
 #define MAP_VERSION_LEN		48
 
@@ -77,6 +85,14 @@ typedef enum Nested
 	NESTED_NONE,				/* neither */
 } Nested;
 
+/* "quorate.snapshot" */
+typedef enum ShardSnapshot
+{
+	SHARD_SNAPSHOT_SHARED,
+	SHARD_SNAPSHOT_LOCAL,
+	SHARD_SNAPSHOT_ALWAYS,
+} ShardSnapshot;
+
 /* shard.c */
 extern Shard this_shard;		/* valid after is_shard() has said yes */
 extern bool shard_known;		/* what is_shard() said last */
@@ -109,6 +125,8 @@ is_shard(void)
 extern char *shard_gateway_map;
 extern int	shard_nested;
 extern bool shard_everywhere;
+extern int	shard_snapshot;
+extern char *shard_stamp_order;
 extern int	shard_next_oid;
 extern int	shard_block_timeout_ms;
 extern bool shard_in_top_level_set;
@@ -125,7 +143,7 @@ extern void shard_install_guards(void);
 extern bool shard_is_clients_text(const char *text);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern void shard_prepare_constraints(EState *estate);
-extern void shard_check_copy(CopyStmt *copy, const char *text);
+extern Oid	shard_check_copy(CopyStmt *copy, const char *text);
 extern void shard_check_notify(void);
 extern bool shard_function_varies(Oid function);
 extern void shard_require_home(const char *what);
@@ -141,6 +159,24 @@ extern void shard_raise_caught_refusal(void);
 /* shard_session.c */
 extern void shard_note_set_config(void);
 extern void shard_note_nested_utility(Node *statement, bool is_temporary);
+
+/* shard_stamps.c */
+extern Snapshot shard_snapshot_as_of(int64 stamp, int64 *clock);
+extern Snapshot shard_take_held_snapshot(void);
+extern void shard_check_unchanged(Snapshot snapshot, Oid relation);
+extern void shard_check_shared_plan(QueryDesc *query);
+extern bool shard_begin_copy_to(Oid relation);
+extern void shard_tell_clock(void);
+extern PlannedStmt *shard_before_control(PlannedStmt *pstmt);
+extern void shard_after_utility(Node *node);
+extern int64 shard_life(void);
+extern void shard_resume_stamps(int64 ceiling);
+extern void shard_request_stamps(void);
+extern void shard_attach_stamps(void);
+extern void shard_install_stamps(void);
+
+/* shard_clock.c */
+extern int64 shard_ceiling_for(int64 wanted);
 
 /* shard_statements.c */
 extern bool shard_changes_definitions(Node *node);

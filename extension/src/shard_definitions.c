@@ -45,6 +45,7 @@
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
+#include "utils/snapmgr.h"
 #include "utils/syscache.h"
 
 #include "shard.h"
@@ -416,9 +417,14 @@ run_other(Utility *u)
 	bool		was_in_temporary = in_temporary;
 	bool		restarted = shard_restarts_identity;
 	bool		truncated_nested = shard_truncates_nested;
+	volatile bool has_snapshot = false;
 
 	if (IsA(node, CopyStmt) && ((CopyStmt *) node)->relation != NULL)
-		shard_check_copy((CopyStmt *) node, u->text);
+	{
+		Oid			table = shard_check_copy((CopyStmt *) node, u->text);
+
+		has_snapshot = !((CopyStmt *) node)->is_from && shard_begin_copy_to(table);
+	}
 	else if (IsA(node, NotifyStmt) || IsA(node, ListenStmt))
 		shard_check_notify();
 	else if (IsA(node, DoStmt))
@@ -460,6 +466,8 @@ run_other(Utility *u)
 		shard_in_top_level_set = false;
 	}
 	PG_END_TRY();
+	if (has_snapshot)
+		PopActiveSnapshot();
 
 	/* Now they have their locks. */
 	if (shard_everywhere && (IsA(node, TruncateStmt) || IsA(node, LockStmt)))

@@ -406,18 +406,20 @@ check_copied_identities(CopyStmt *copy, Relation table)
 	}
 }
 
-/* COPY of a table has no plan. */
-void
+/* COPY of a table has no plan.  Gives the table. */
+Oid
 shard_check_copy(CopyStmt *copy, const char *text)
 {
 	Use			use = {!copy->is_from, copy->is_from, !shard_is_clients_text(text)};
 	Relation	table = table_openrv(copy->relation, copy->is_from ? RowExclusiveLock : AccessShareLock);
-	RowsKind	kind = shard_rows_of(RelationGetRelid(table)).kind;
+	Oid			relation = RelationGetRelid(table);
+	RowsKind	kind = shard_rows_of(relation).kind;
 
-	check_use(RelationGetRelid(table), use);
+	check_use(relation, use);
 	if (copy->is_from && kind != ROWS_LOCAL && (kind != ROWS_SINGLE || !this_shard.is_home))
 		check_copied_identities(copy, table);
 	table_close(table, NoLock);
+	return relation;
 }
 
 static void

@@ -49,9 +49,18 @@ static const struct config_enum_entry nested_choices[] = {
 	{NULL, 0, false}
 };
 
+static const struct config_enum_entry snapshot_choices[] = {
+	{"shared", SHARD_SNAPSHOT_SHARED, false},
+	{"local", SHARD_SNAPSHOT_LOCAL, false},
+	{"always", SHARD_SNAPSHOT_ALWAYS, false},
+	{NULL, 0, false}
+};
+
 char	   *shard_gateway_map = NULL;
 int			shard_nested = NESTED_ALLOW;
 bool		shard_everywhere = false;
+int			shard_snapshot = SHARD_SNAPSHOT_SHARED;
+char	   *shard_stamp_order = NULL;
 int			shard_next_oid = 0;
 int			shard_block_timeout_ms = 5000;
 char	   *shard_gateway_key_hash = NULL;
@@ -64,7 +73,6 @@ static char *branch_name = NULL;
 static char *deciding = NULL;	/* read by SQL */
 static bool sharded = false;
 static char *shard_by = NULL;	/* read by SQL */
-static bool snapshot_per_shard = false; /* read by gateways */
 
 static Branch *branches = NULL; /* by proc number */
 
@@ -98,7 +106,7 @@ is_trusted(void)
 void
 shard_check_branch(TransactionStmt *statement)
 {
-	if (statement->gid == NULL || strncmp(statement->gid, BRANCH_PREFIX, strlen(BRANCH_PREFIX)) != 0 ||
+	if (statement->gid == NULL || !is_branch_name(statement->gid) ||
 		!IsTransactionState() || superuser_arg(GetSessionUserId()))
 		return;
 	if (is_shard() ? !is_trusted() || (quorate_is_pooled() && shard_gateway_map[0] == '\0') :
@@ -134,7 +142,7 @@ check_next_oid(int *newval, void **extra, GucSource source)
 }
 
 static bool
-check_deciding(char **newval, void **extra, GucSource source)
+check_gateways_text(char **newval, void **extra, GucSource source)
 {
 	return (*newval)[0] == '\0' || may_be_set(source);
 }
@@ -292,7 +300,7 @@ shard_define_settings(void)
 							   NULL,
 							   &deciding, "",
 							   PGC_USERSET, of_gateway,
-							   check_deciding, NULL, NULL);
+							   check_gateways_text, NULL, NULL);
 	DefineCustomStringVariable("quorate.branch",
 							   "Name of this transaction on all of its shards.",
 							   "quorate.waits() shows it.",
@@ -311,12 +319,18 @@ shard_define_settings(void)
 							   &shard_by, "",
 							   PGC_USERSET, GUC_IS_NAME,
 							   NULL, NULL, NULL);
-	DefineCustomBoolVariable("quorate.snapshot_per_shard",
-							 "Lets a read-only REPEATABLE READ transaction use several shards.",
-							 "It then sees each shard at another moment. Only gateways read this setting.",
-							 &snapshot_per_shard, false,
+	DefineCustomEnumVariable("quorate.snapshot",
+							 "Whether a read of several shards has one snapshot.",
+							 "\"local\": each shard has its own. \"always\": every REPEATABLE READ transaction is opened on all shards.",
+							 &shard_snapshot, SHARD_SNAPSHOT_SHARED, snapshot_choices,
 							 PGC_USERSET, 0,
 							 NULL, NULL, NULL);
+	DefineCustomStringVariable("quorate.stamp",
+							   "A gateway's order about a snapshot or a stamp.",
+							   NULL,
+							   &shard_stamp_order, "",
+							   PGC_USERSET, of_gateway,
+							   check_gateways_text, NULL, NULL);
 	DefineCustomIntVariable("quorate.block_timeout",
 							"How long a shard waits for values of a sequence.",
 							NULL,

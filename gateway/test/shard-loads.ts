@@ -207,15 +207,19 @@ test("filling a sharded database", async (t) => {
     t.same(await onEach("select count(*)::int from items"), before);
   });
 
-  await t.test("a snapshot for each shard must be asked for, and only reads", async (t) => {
-    const reads = `isolation level repeatable read; ${dump("devices")}`;
+  await t.test("above READ COMMITTED only some transactions reach a second shard", async (t) => {
+    const reads = `select from items where k = 1; ${dump("devices")}`;
     for (const [value, mode, code] of [
-      ["off", "read only", "0A000"],
-      ["on", "read only", undefined],
-      ["on", "read write", "0A000"],
+      ["shared", "repeatable read, read only", undefined],
+      ["shared", "repeatable read", "0A000"],
+      ["always", "repeatable read", undefined],
+      ["always", "serializable, read only", "0A000"],
+      ["local", "repeatable read, read only", undefined],
+      ["local", "serializable, read only", undefined],
+      ["local", "repeatable read", "0A000"],
     ] as const) {
-      await sharded.query(`set quorate.snapshot_per_shard = ${value}`);
-      t.equal(await codeOf(`begin ${mode}, ${reads}`), code, `${value}, ${mode}`);
+      await sharded.query(`set quorate.snapshot = ${value}`);
+      t.equal(await codeOf(`begin isolation level ${mode}; ${reads}`), code, `${value}, ${mode}`);
       await sharded.query("rollback");
     }
   });

@@ -14,7 +14,7 @@ const doubt = z.object({ name, database: name, ageMs: z.int().min(0), why: z.str
 const calls = {
   outcome: [
     z.object({ asker, database: name, name, question: z.enum(["ask", "settle"]) }),
-    z.object({ outcome: z.enum(["committed", "aborted", "undecided", "unknown"]) }),
+    z.object({ outcome: z.enum(["committed", "aborted", "undecided", "unknown"]), clock: bigint }),
   ],
   takeBlock: [
     z.object({

@@ -40,6 +40,7 @@ export {
   type Question,
   questionFor,
   settleAfterMs,
+  stampSuffix,
   type Verdict,
   verdictOf,
 } from "./resolve.ts";

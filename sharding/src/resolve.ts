@@ -18,6 +18,9 @@ export type InDoubt = {
 export const nameOf = ({ id, begunMs, decider, participant }: InDoubt): string =>
   `quorate:${id}:${begunMs}:${decider}:${participant}`;
 
+/** Follows the name in COMMIT PREPARED (S4). "at": the transaction's stamp. "by": the decider's clock after the decision. */
+export const stampSuffix = (kind: "at" | "by", stamp: bigint): string => `:${kind}:${stamp}`;
+
 /** Undefined: somebody else has prepared it. */
 export function parseName(name: string): InDoubt | undefined {
   const [, id, begun, decider = "", participant = ""] =

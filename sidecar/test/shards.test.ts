@@ -57,7 +57,7 @@ function resolverOf(
     },
     shards: fakeShards(["s1"], ({ question, name: asked }: ShardRequest<"outcome">) => {
       questions.push(question);
-      return { outcome: outcomeOf(question, asked) };
+      return { outcome: outcomeOf(question, asked), clock: "77" };
     }),
     nowMs: () => nowMs,
     resolved: () => undefined,
@@ -106,7 +106,7 @@ test("a decision is followed at the second look", async (t) => {
   await lookAt(0);
   t.same(questions, [], "its gateway is probably at it");
   await lookAt(500);
-  t.same(changes, [`app commit prepared '${name}'`]);
+  t.same(changes, [`app commit prepared '${name}:by:77'`]);
   t.same(resolver.doubts, []);
 });
 
@@ -145,7 +145,7 @@ test("many that can't be resolved starve no other, and hopeless ones keep no dec
     for (const atMs of [0, 500, 1_000]) {
       await lookAt(atMs);
     }
-    t.same([changes, resolver.oldestBegunMs], [[`app commit prepared '${name}'`], oldestBegunMs]);
+    t.same([changes, resolver.oldestBegunMs], [[`app commit prepared '${name}:by:77'`], oldestBegunMs]);
   }
 });
 
@@ -161,7 +161,9 @@ test("a restored copy leaves the original's transactions alone", async (t) => {
 });
 
 test("a decider checks who asks, and that it is the decider", async (t) => {
-  const { sql, changes } = fakeSql(() => [{ outcome: "aborted", low: "1", high: "2", version: "1.7" }]);
+  const { sql, changes } = fakeSql(() => [
+    { outcome: "aborted", clock: "77", low: "1", high: "2", version: "1.7" },
+  ]);
   const here = {
     identifier: "111",
     others: [place("s2"), place("s3")],
@@ -184,7 +186,7 @@ test("a decider checks who asks, and that it is the decider", async (t) => {
   await t.rejects(answerTakeBlock(block, { ...here, identifier: "888" }), /not the home/);
   await t.rejects(answerTakeBlock(block, { ...here, certified: "g1" }), /certificate of g1/);
   t.same(changes, []);
-  t.same(await answerOutcome(request, here), { outcome: "aborted" }, "control");
+  t.same(await answerOutcome(request, here), { outcome: "aborted", clock: "77" }, "control");
   await answerOutcome({ ...request, question: "ask" }, here);
   await answerTakeBlock(block, here);
   t.match(changes, [/quorate.settle.* a{32} 5 222$/, /quorate.decision/, /take_block.* s 2$/]);

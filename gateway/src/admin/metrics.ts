@@ -68,6 +68,12 @@ export function metricsText(worker: Worker): string {
       "Commits of transactions on several shards, by what the client was told.",
       Object.entries(tally.shardCommits).map(([outcome, value]) => ({ labels: { outcome }, value })),
     );
+    add(
+      "late_snapshots_total",
+      "counter",
+      "Attempts at one snapshot over several shards that came too late.",
+      [{ labels: {}, value: tally.lateSnapshots }],
+    );
   }
   add(
     "pool_clients",

@@ -9,6 +9,7 @@ export class Tally {
   #connections = 0;
   #loginsFailed = 0;
   #followerReads = 0;
+  #lateSnapshots = 0;
   readonly #shardCommits = { committed: 0, "rolled back": 0, unknown: 0 };
 
   /** Of transactions on several shards. */
@@ -18,6 +19,15 @@ export class Tally {
 
   shardCommitEnded(outcome: Outcome): void {
     this.#shardCommits[outcome]++;
+  }
+
+  /** Attempts at one snapshot over several shards that a shard was late for. */
+  get lateSnapshots(): number {
+    return this.#lateSnapshots;
+  }
+
+  snapshotWasLate(): void {
+    this.#lateSnapshots++;
   }
 
   /** Clients that logged in. */

@@ -8,6 +8,7 @@ import {
   nameOf,
   type Order,
   type ShardName,
+  stampSuffix,
   stepCommit,
 } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
@@ -15,6 +16,7 @@ import { be } from "@quorate/wire/codec.ts";
 import type { Context } from "./context.ts";
 import type { Answer, Leg } from "./leg.ts";
 import { type Failure, failure, tagOf } from "./messages.ts";
+import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";
 import { confirmSql, guardsFor, rollBack } from "./transactions.ts";
 
@@ -88,6 +90,10 @@ class DistributedCommit {
   readonly #begunMs = Date.now();
   #step: CommitStep | undefined;
   #error: Failure | undefined;
+  /** The highest clock that a member has told before the decision. The stamp is above it. */
+  #bound = 0n;
+  /** What follows the name in COMMIT PREPARED: the stamp, or a value that it doesn't exceed. */
+  #stamp = "";
 
   constructor(context: Context, transaction: Transaction) {
     this.#context = context;
@@ -131,7 +137,7 @@ class DistributedCommit {
     const { transactions, legs } = this.#context;
     const { marks, spreadGuards } = this.#transaction;
     const digest = marks.has("defines") ? "quorate.definitions_digest()" : "NULL";
-    const answers = await Promise.allSettled(
+    const states = await allOf(
       members.map(async (leg) => {
         const { shard } = leg;
         const id = marks.has("notifies") && shard === legs.home ? "id" : "id_if_assigned";
@@ -144,12 +150,6 @@ class DistributedCommit {
         return { shard, hasId: row[0] !== null, digest: row[1] };
       }),
     );
-    const states = answers.map((each) => {
-      if (each.status === "rejected") {
-        throw each.reason;
-      }
-      return each.value;
-    });
     // The query of a cursor WITH HOLD runs in the commit, and may fail. So it must not come after the decision.
     const writes = states.some(({ hasId }) => hasId);
     for (const state of states.filter(({ shard }) => writes && this.#transaction.holdsCursorOn(shard))) {
@@ -174,23 +174,25 @@ class DistributedCommit {
   #sqlOf(order: Exclude<Order, "settle">, shard: ShardName): string {
     const { decider, participants } = (this.#step as CommitStep).state;
     const doubt = { id: this.#id, begunMs: this.#begunMs, decider: this.#identifier(decider) };
-    const name = `'${nameOf({ ...doubt, participant: this.#identifier(shard) })}'`;
+    const name = nameOf({ ...doubt, participant: this.#identifier(shard) });
+    const commitSql = `SET LOCAL quorate.stamp = 'decide ${this.#bound}'; COMMIT`;
     switch (order) {
       case "prepare":
-        return `${this.#ownerSql}PREPARE TRANSACTION ${name}`;
+        return `${this.#ownerSql}PREPARE TRANSACTION '${name}'`;
       case "confirm":
         return confirmSql;
       case "commit":
+        return commitSql; // what it has written may follow from what it has read elsewhere
       case "release":
         return "COMMIT";
       case "decide": {
         const list = participants.map((each) => `"${each}"`).join(",");
-        return `${this.#decidingSql}SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); COMMIT`;
+        return `${this.#decidingSql}SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); ${commitSql}`;
       }
       case "commit prepared":
-        return `COMMIT PREPARED ${name}`;
+        return `COMMIT PREPARED '${name}${this.#stamp}'`;
       case "rollback prepared":
-        return `ROLLBACK PREPARED ${name}`;
+        return `ROLLBACK PREPARED '${name}'`;
       case "rollback":
         return "ROLLBACK";
       default:
@@ -222,9 +224,14 @@ class DistributedCommit {
       this.#context.legs.roleChanged(leg);
     }
     const sql = this.#sqlOf(order, shard);
-    let { end, error } = await send(this.#context, leg, sql);
+    let { end, error, told } = await send(this.#context, leg, sql);
     if (finishes && error !== undefined && isLoss(error)) {
       ({ end, error } = await send(this.#context, leg, sql)); // the next leader has it
+    }
+    if (told !== undefined && order === "decide") {
+      this.#stamp = stampSuffix("at", told.clock);
+    } else if (told !== undefined && told.clock > this.#bound) {
+      this.#bound = told.clock;
     }
     if (error === undefined) {
       return { kind: "tag", shard, tag: tagOf(end) };
@@ -249,8 +256,11 @@ class DistributedCommit {
       default_transaction_read_only: "off",
       "quorate.read": "leader",
     });
-    const sql = `${this.#decidingSql}SELECT quorate.settle('${this.#id}', ${this.#begunMs}, '${this.#identifier(shard)}', '${this.#proof}')`;
-    const [[verdict] = []] = await leg.ask(sql, true);
+    const sql = `${this.#decidingSql}SELECT quorate.settle('${this.#id}', ${this.#begunMs}, '${this.#identifier(shard)}', '${this.#proof}'), quorate.read_clock()`;
+    const [[verdict, clock] = []] = await leg.ask(sql, true);
+    if (verdict === "committed") {
+      this.#stamp ||= stampSuffix("by", BigInt(clock as string));
+    }
     return verdict === "committed" || verdict === "aborted"
       ? { kind: "settled", shard, committed: verdict === "committed" }
       : { kind: "lost", shard };

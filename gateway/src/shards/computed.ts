@@ -132,6 +132,7 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
   const { statement, binding, text } = reply.work;
   const insert = new ComputedInsert(statement, routed.scope);
   const transaction = await transactions.ensure();
+  transaction.needs(routed.scope.map.shards.map(({ name }) => name)); // its rows may belong anywhere
   await (insert.table.kind === "reference" && lockReferences(reply, routed));
   const leg = await transactions.enter(
     way.at ?? transactions.atHand,

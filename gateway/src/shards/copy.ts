@@ -17,6 +17,7 @@ import type { Answer, Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { copyDone, type Failure, failure, tagOf } from "./messages.ts";
 import type { Reply } from "./reply.ts";
+import { holdSnapshot } from "./snapshots.ts";
 import type { Routed } from "./spread.ts";
 
 /** Home, then the others as the map lists them. Without `wanted`: all. */
@@ -51,7 +52,7 @@ export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): 
 
 export async function copyOut(reply: Reply, shards: readonly ShardName[], guards: Guards): Promise<End> {
   const { transactions, client } = reply.context;
-  await (shards.length > 1 && transactions.ensure());
+  await (shards.length > 1 && holdSnapshot(reply.context, shards, guards, "copy"));
   const joiner = shards.length > 1 ? new CopyJoiner(reply.work.statement) : undefined;
   const send = (body: Uint8Array | undefined) => body && client.send(message(be.copyData, body));
   const ends: End[] = [];
@@ -113,6 +114,7 @@ export async function copyIn(
   const { context } = reply;
   const { transactions, client } = context;
   await (shards.length > 1 && transactions.ensure());
+  transactions.current?.needs(shards);
   const legs: Leg[] = [];
   for (const shard of shards) {
     legs.push(await transactions.enter(shard, guards));

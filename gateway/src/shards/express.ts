@@ -184,6 +184,9 @@ export class Express implements TripOwner {
     if (member !== undefined && !has(member.guards, shortcut.ofMember)) {
       return false;
     }
+    if (member !== undefined && member.snapshot === undefined && leg.sharing === "at once") {
+      return false;
+    }
     this.#keep(bytes, start, end);
     client.lend();
     if (mode?.kind === "mode") {
@@ -203,6 +206,7 @@ export class Express implements TripOwner {
     const trip = new Trip(this, leg, member?.worked === true ? "more" : "first", parsed);
     if (member !== undefined) {
       member.worked = true;
+      member.snapshot ??= "own";
     }
     if (shortcut.runsCode) {
       transaction?.ranCode(leg);

@@ -108,7 +108,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   if (filler.kind === "refused") {
     throw failure(errorOf(filler.refusal));
   }
-  await transactions.ensure();
+  (await transactions.ensure()).needs(inOrder(routed.scope.map));
   const toAll = way.key === undefined;
   await (toAll && lockReferences(reply, routed));
   const lengths = await lengthsOf(reply, filler, routed);

@@ -14,6 +14,7 @@ import { type Link, queueHighBytes, type WholeSession } from "../transport/trans
 import type { Client } from "./client.ts";
 import { changesRows, Failure, Frames, failure, forgetTables } from "./messages.ts";
 import { misreading } from "./reading.ts";
+import { heardClock } from "./snapshots.ts";
 
 export type Hear = (message: Buffer) => void;
 
@@ -21,7 +22,14 @@ export type Answer = {
   /** The last CommandComplete, PortalSuspended or EmptyQueryResponse. */
   readonly end: Buffer | undefined;
   readonly error: Failure | undefined;
+  readonly told?: Told | undefined;
 };
+
+/** A shard's clock, or the bound or stamp that it has drawn. `late`: it couldn't take the snapshot that was asked for. */
+type Told = { readonly clock: bigint; readonly late: boolean };
+
+/** Whether a transaction wants one snapshot on all shards. In the order of `Wish` in extension/src/shard_stamps.c. */
+const sharings = ["never", "if needed", "at once"] as const;
 
 export type Row = readonly (string | null)[];
 
@@ -32,6 +40,8 @@ export interface LegOwner extends WholeSession {
   legEnded(words: Buffer | undefined): void;
   /** A shard says what a function or trigger has touched: "settings" or "temporary". */
   codeHasRun(leg: Leg, touched: string): void;
+  /** A snapshot over several shards has to be taken again. */
+  wasLate(): void;
   /** The answer to a request that may be cancelled, unless that is in a deadlock over shards. */
   unlessDeadlocked(leg: Leg, pending: Promise<Answer>): Promise<Answer>;
   /** The shard that works for it now. */
@@ -41,10 +51,8 @@ export interface LegOwner extends WholeSession {
 /** Of a notice that is only for the gateway, see extension/src/shard_session.c. */
 const codeHasRun = "QR014";
 
-function touchedBy(notice: Buffer): string | undefined {
-  const fields = readErrorFields(notice, 0, notice.length);
-  return fields.get("C") === codeHasRun ? fields.get("M") : undefined;
-}
+/** Any function can raise such a notice, but not in the name of this routine. */
+const stampsRoutine = "tell_stamps";
 
 /** `firm`: the client can't cancel it. */
 type Options = { readonly hear?: Hear | undefined; readonly firm?: boolean };
@@ -65,6 +73,7 @@ type Pending = Options & {
   readonly resolve?: (answer: Answer) => void;
   end?: Buffer;
   error?: Failure;
+  told?: Told;
 };
 
 export class Leg implements Link {
@@ -80,6 +89,7 @@ export class Leg implements Link {
   #words: Buffer | undefined;
   #full = false;
   #wrote = false;
+  #sharing: (typeof sharings)[number] = "never";
   #whenRoom: (() => void) | undefined;
   /** Settings with which its shard reads texts as the gateway does. */
   #plain: ReadonlyMap<string, string> | undefined;
@@ -113,6 +123,11 @@ export class Leg implements Link {
     return this.#wrote;
   }
 
+  /** Of its open transaction. */
+  get sharing(): (typeof sharings)[number] {
+    return this.#sharing;
+  }
+
   /** What the client was told may be of another leg, or older than what a trigger has set. */
   get misreading(): Failure | undefined {
     const { branch, settings } = this.session;
@@ -129,7 +144,10 @@ export class Leg implements Link {
 
   #ready(status: number): void {
     this.#status = status;
-    this.#wrote &&= status !== txIdle;
+    if (status === txIdle) {
+      this.#wrote = false;
+      this.#sharing = "never";
+    }
   }
 
   #begin(options: Options, action: () => void): Promise<Answer> {
@@ -213,7 +231,7 @@ export class Leg implements Link {
     this.#pending = undefined;
     this.wake();
     pending?.taker?.done(pending.error);
-    pending?.resolve?.({ end: pending.end, error: pending.error });
+    pending?.resolve?.({ end: pending.end, error: pending.error, told: pending.told });
   }
 
   /** Something that is awaited may go on after this turn. */
@@ -240,13 +258,26 @@ export class Leg implements Link {
     return text === undefined ? found : found.with({ M: text.replace("the cluster", `shard ${this.shard}`) });
   }
 
+  #note(text: string, routine: string | undefined): void {
+    const [word, number = ""] = text.split(" ");
+    if (routine !== stampsRoutine) {
+      this.whole.codeHasRun(this, text);
+    } else if (word === "wish") {
+      this.#sharing = sharings[Number(number)] ?? "never";
+    } else if (this.#pending !== undefined) {
+      this.#pending.told = { clock: BigInt(number), late: word === "late" };
+      heardClock(this.#pending.told.clock);
+    }
+  }
+
   #hear(message: Buffer): void {
     const pending = this.#pending;
     const type = message[0];
+    const notice = type === be.notice ? readErrorFields(message, 0, message.length) : undefined;
     if (type === be.error && /[FP]/.test(String.fromCharCode(severityAt(message, 0)))) {
       this.#words = message;
-    } else if (type === be.notice && touchedBy(message) !== undefined) {
-      this.whole.codeHasRun(this, touchedBy(message) ?? "");
+    } else if (notice?.get("C") === codeHasRun) {
+      this.#note(notice.get("M") ?? "", notice.get("R"));
     } else if (type === be.notification) {
       this.whole.client.send(message);
       this.whole.client.flush();

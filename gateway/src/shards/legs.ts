@@ -17,7 +17,7 @@ import { readingSettings } from "./reading.ts";
 
 /** Settings that only the gateway makes. */
 export const isGuard = (name: string): boolean =>
-  /^quorate\.(map|nested|everywhere|next_oid|now|branch|deciding)$/.test(name);
+  /^quorate\.(map|nested|everywhere|next_oid|now|branch|deciding|stamp)$/.test(name);
 
 /** A server keeps these in its own way: they are asked for, and set by statements. */
 const isIdentity = (name: string): boolean => name === "role" || name === "session_authorization";

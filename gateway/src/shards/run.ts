@@ -270,7 +270,7 @@ async function runOne(reply: Reply, shard: ShardName, { guards }: Routed): Promi
   for (const name of [work.binding?.portal, cursor?.portalname && cursorName(cursor.portalname)]) {
     await (name && refuseIfOpen(context, name, shard));
   }
-  const leg = await transactions.enter(shard, guards);
+  const leg = await transactions.enter(shard, guards, kindOf(node) === "LockStmt");
   const transaction = transactions.current;
   if (shard === legs.home) {
     const select = as(node, "SelectStmt");

@@ -102,7 +102,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
     );
     const transactions = new Transactions(
       legs,
-      () => names.map.version,
+      () => names.map,
       ({ idleMs }) => this.#watchIdle(idleMs),
     );
     const names: Names = new Names({
@@ -387,6 +387,10 @@ export class ShardedSession implements LinkOwner, LegOwner {
     } else {
       transactions.current?.setsInCode(leg);
     }
+  }
+
+  wasLate(): void {
+    this.#context.tally.snapshotWasLate();
   }
 
   answered(): void {

@@ -18,6 +18,8 @@ export type Entry =
 export type Member = {
   /** False: it has only done what the log says, so it can leave and join again. */
   worked: boolean;
+  /** The client has seen rows there. "shared": by the snapshot that a REPEATABLE READ transaction has on all shards. */
+  snapshot?: "own" | "shared";
   /** Its shard has said that a function or trigger changes settings. Each later statement there may do so, too. */
   sets?: true;
   /** It has declared a cursor WITH HOLD. */
@@ -60,6 +62,7 @@ export class Transaction {
   readonly marks = new Set<Mark>();
   /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
   #hasQueried = false;
+  #isWide = false;
   #log: Entry[];
   #explicit: boolean;
   #phase: "open" | "failed" | "ending" = "open";
@@ -83,6 +86,23 @@ export class Transaction {
 
   queried(): void {
     this.#hasQueried = true;
+  }
+
+  /** A statement has said that it needs several shards. */
+  get isWide(): boolean {
+    return this.#isWide;
+  }
+
+  needs(shards: readonly ShardName[]): void {
+    this.#isWide ||= shards.length > 1;
+  }
+
+  get hasRead(): boolean {
+    return [...this.members.values()].some(({ snapshot }) => snapshot !== undefined);
+  }
+
+  get isShared(): boolean {
+    return [...this.members.values()].some(({ snapshot }) => snapshot === "shared");
   }
 
   get phase(): "open" | "failed" | "ending" {
@@ -157,7 +177,8 @@ export class Transaction {
         return false;
       }
     }
-    return !spread.oneSnapshot && (this.#setter ?? leg) === leg;
+    const shares = this.members.get(leg)?.snapshot === "shared";
+    return (!spread.oneSnapshot || shares) && (this.#setter ?? leg) === leg;
   }
 
   /** The member whose settings this shard may lack; without a shard, any other. The caller shares them. */

@@ -1,12 +1,13 @@
 /** Gives a session's statements their legs: by themselves, or as members of its transaction. */
 import { randomBytes } from "node:crypto";
-import type { ShardName } from "@quorate/sharding";
+import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../session/settings.ts";
 import type { Leg } from "./leg.ts";
 import { type Guards, isGuard, type Legs } from "./legs.ts";
 import { unsupported } from "./messages.ts";
-import { type Entry, idleTimeout, type Spread, Transaction } from "./transaction.ts";
+import { allOf, shareSnapshot } from "./snapshots.ts";
+import { type Entry, idleTimeout, type Member, type Spread, Transaction } from "./transaction.ts";
 
 /**
  * For deadlocks that deadlocks.ts can't see: those through a prepared transaction, or through a question of the gateway.
@@ -17,7 +18,7 @@ const lockTimeoutMs = 30_000;
 const spreadSql =
   "SELECT pg_catalog.current_setting('transaction_isolation'), pg_catalog.current_setting('lock_timeout'), " +
   "EXTRACT(epoch FROM pg_catalog.now()), pg_catalog.current_setting('transaction_read_only'), " +
-  "pg_catalog.current_setting('quorate.snapshot_per_shard'), " +
+  "pg_catalog.current_setting('quorate.snapshot'), " +
   `pg_catalog.current_setting('${idleTimeout}')`;
 
 /** As SHOW writes them. */
@@ -50,15 +51,15 @@ const setLocal = (wanted: Guards, given: Guards): string[] =>
 
 export class Transactions {
   readonly #legs: Legs;
-  readonly #version: () => string;
+  readonly #map: () => LoadedMap;
   readonly #spreads: (spread: Spread) => void;
   #current: Transaction | undefined;
 
-  /** `version`: of the newest map that is known. `spreads`: hears of each transaction that reaches a second shard. */
-  constructor(legs: Legs, version: () => string, spreads: (spread: Spread) => void) {
+  /** `map`: the newest that is known. `spreads`: hears of each transaction that reaches a second shard. */
+  constructor(legs: Legs, map: () => LoadedMap, spreads: (spread: Spread) => void) {
     this.#legs = legs;
     this.#spreads = spreads;
-    this.#version = version;
+    this.#map = map;
   }
 
   get current(): Transaction | undefined {
@@ -102,7 +103,7 @@ export class Transactions {
   }
 
   /** A leg that isn't in the transaction, if there is one. */
-  async outside(shard: ShardName, guards = guardsFor(this.#version())): Promise<Leg> {
+  async outside(shard: ShardName, guards = guardsFor(this.#map().version)): Promise<Leg> {
     if (this.#current === undefined) {
       await this.#legs.settle();
     }
@@ -111,6 +112,7 @@ export class Transactions {
 
   /** Before a statement locks anything on the first of these shards: else one shard's outage would block all. */
   async awaitLeaders(shards: readonly ShardName[]): Promise<void> {
+    this.#current?.needs(shards);
     for (const shard of shards.filter((each) => this.#current?.memberAt(each) === undefined)) {
       const { session } = await this.#legs.of(shard);
       await (session.branch.pool.endpoint === undefined && (await this.outside(shard)).ask("SELECT"));
@@ -136,35 +138,82 @@ export class Transactions {
     await this.#leave(transaction, (leg) => leg.shard !== shard && !transaction.workers.includes(leg));
     await this.shareSettings(transaction, shard);
     const other = transaction.workers.find((leg) => leg.shard !== shard);
-    if (other !== undefined && transaction.spread === undefined) {
-      const spread = await spreadOf(other);
-      transaction.spreads(spread);
-      this.#spreads(spread);
+    await (other && this.#spread(transaction, other));
+    const opens = ({ sharing }: Leg): boolean =>
+      (sharing === "at once" || (sharing === "if needed" && (transaction.isWide || other !== undefined))) &&
+      !defines &&
+      !transaction.hasRead;
+    if (other !== undefined && !defines && !opens(other)) {
+      checkSnapshotOn(transaction, shard);
     }
-    for (const worker of other === undefined ? [] : transaction.workers) {
-      await this.join(transaction, worker.shard, transaction.spreadGuards); // others may wait for it under its name
-    }
-    if (other !== undefined && transaction.spread?.oneSnapshot === true && !defines) {
-      throw unsupported(
-        "a REPEATABLE READ or SERIALIZABLE transaction on several shards",
-        "Keep the transaction to one key, or use READ COMMITTED and lock rows with FOR UPDATE. " +
-          "For pg_dump and other READ ONLY transactions, set quorate.snapshot_per_shard.",
-      );
-    }
-    const leg = await this.join(transaction, shard, {
-      ...notEverywhere,
-      ...transaction.spreadGuards,
-      ...guards,
-    });
-    const member = transaction.members.get(leg);
-    if (member !== undefined) {
-      transaction.touched.set(leg, transaction.touched.get(leg) ?? member.worked);
-      member.worked = true;
+    const leg = await this.#work(transaction, shard, guards);
+    await (opens(other ?? leg) && this.#open(transaction, leg));
+    if (!defines) {
+      (transaction.members.get(leg) as Member).snapshot ??= "own";
     }
     if (!transaction.members.has(this.#legs.last)) {
       this.#legs.passed(leg); // one that has left no longer has the transaction's settings
     }
     return leg;
+  }
+
+  /** The same for several shards at once, in the open transaction. */
+  async enterAll(shards: readonly ShardName[], guards: Guards): Promise<Leg[]> {
+    const transaction = this.#current as Transaction;
+    transaction.needs(shards);
+    const first = await this.enter(shards[0] as ShardName, guards);
+    if (shards.length === 1) {
+      return [first];
+    }
+    await this.shareSettings(transaction);
+    await this.#spread(transaction, first);
+    for (const shard of shards) {
+      checkSnapshotOn(transaction, shard);
+    }
+    const legs = await allOf(shards.map((shard) => this.#work(transaction, shard, guards)));
+    for (const leg of legs) {
+      (transaction.members.get(leg) as Member).snapshot ??= "own";
+    }
+    return legs;
+  }
+
+  /** It is about to use another shard than that of this worker. */
+  async #spread(transaction: Transaction, first: Leg): Promise<void> {
+    if (transaction.spread === undefined) {
+      const spread = await spreadOf(first);
+      transaction.spreads(spread);
+      this.#spreads(spread);
+    }
+    for (const worker of transaction.workers) {
+      await this.join(transaction, worker.shard, transaction.spreadGuards); // others may wait for it under its name
+    }
+  }
+
+  async #work(transaction: Transaction, shard: ShardName, guards: Guards): Promise<Leg> {
+    const leg = await this.join(transaction, shard, {
+      ...notEverywhere,
+      ...transaction.spreadGuards,
+      ...guards,
+    });
+    const member = transaction.members.get(leg) as Member;
+    transaction.touched.set(leg, transaction.touched.get(leg) ?? member.worked);
+    member.worked = true;
+    return leg;
+  }
+
+  /** Gives a REPEATABLE READ transaction one snapshot on all shards. A shard can't take it later. */
+  async #open(transaction: Transaction, first: Leg): Promise<void> {
+    const others = this.#map().shards.filter(({ name }) => name !== first.shard);
+    if (others.length === 0) {
+      return;
+    }
+    await this.shareSettings(transaction);
+    await this.#spread(transaction, first);
+    const legs = await allOf(others.map(({ name }) => this.#work(transaction, name, {})));
+    await shareSnapshot([first, ...legs], "open");
+    for (const member of transaction.members.values()) {
+      member.snapshot = "shared";
+    }
   }
 
   /**
@@ -233,7 +282,7 @@ export class Transactions {
     if (transaction.marks.has("overflows")) {
       throw unsupported("another shard after so many SET commands", "Use fewer of them in one transaction.");
     }
-    const usual = guardsFor(this.#version());
+    const usual = guardsFor(this.#map().version);
     const leg = await this.#legs.ready(shard, usual);
     const given = { ...usual, ...notEverywhere };
     try {
@@ -325,6 +374,21 @@ export class Transactions {
   }
 }
 
+/** For a transaction that has worked on another shard. */
+function checkSnapshotOn(transaction: Transaction, shard: ShardName): void {
+  const leg = transaction.memberAt(shard);
+  if (
+    transaction.spread?.oneSnapshot === true &&
+    (leg && transaction.members.get(leg))?.snapshot !== "shared"
+  ) {
+    throw unsupported(
+      "a second shard in this REPEATABLE READ or SERIALIZABLE transaction",
+      "Keep the transaction to one key. Or use REPEATABLE READ on the leaders, and make it READ ONLY or " +
+        "set quorate.snapshot to always before its first query.",
+    );
+  }
+}
+
 /** A text may end in a comment. */
 async function askAll(leg: Leg, texts: readonly string[]): Promise<void> {
   if (texts.length > 0) {
@@ -353,13 +417,14 @@ export async function rollBack(leg: Leg): Promise<void> {
 }
 
 async function spreadOf(first: Leg): Promise<Spread> {
-  const [[isolation, timeout, epoch, onlyReads, perShard, idle] = []] = await first.ask(spreadSql);
+  const [[isolation, timeout, epoch, onlyReads, snapshot, idle] = []] = await first.ask(spreadSql);
   const [, count = "0", unit = ""] = /^(\d+)([a-z]+)$/.exec(idle ?? "") ?? [];
   const idleMs = Number(count) * (unitsMs[unit] ?? 0);
   const timeoutMs = Math.round(lockTimeoutMs * (1 + Math.random() / 2));
   return {
     oneSnapshot:
-      /^(repeatable read|serializable)$/.test(isolation ?? "") && !(onlyReads === "on" && perShard === "on"),
+      /^(repeatable read|serializable)$/.test(isolation ?? "") &&
+      !(onlyReads === "on" && snapshot === "local"),
     idleMs,
     guards: {
       "quorate.branch": `${epoch} ${randomBytes(8).toString("hex")}`,

@@ -37,12 +37,13 @@ export async function answerOutcome(
       `that transaction was prepared by ${doubt.participant}, not by ${asker.identifier}`,
     );
   }
-  const [row] = await answering.sql<{ outcome: "committed" | "aborted" | "unknown" | null }>(
+  // The clock is read second, so the stamp of a committed transaction doesn't exceed it.
+  const [row] = await answering.sql<{ outcome: "committed" | "aborted" | "unknown" | null; clock: string }>(
     database,
-    `select quorate.${question === "settle" ? "settle" : "decision"}($1, $2, $3) as outcome`,
+    `select quorate.${question === "settle" ? "settle" : "decision"}($1, $2, $3) as outcome, quorate.read_clock()::text as clock`,
     [doubt.id, doubt.begunMs, asker.identifier],
   );
-  return { outcome: row?.outcome ?? "undecided" };
+  return { outcome: row?.outcome ?? "undecided", clock: row?.clock ?? "0" };
 }
 
 export async function answerTakeBlock(

@@ -10,6 +10,7 @@ import {
   type Question,
   questionFor,
   settleAfterMs,
+  stampSuffix,
 } from "@quorate/sharding/resolve.ts";
 import type { Shards } from "./other-shards.ts";
 import type { Sql } from "./sessions.ts";
@@ -127,7 +128,12 @@ export class Resolver {
     progress.state = "asking";
     progress.askedMs = this.#parts.nowMs();
     try {
-      const { outcome, shard } = await shards.ask(candidates, "outcome", { asker, database, name, question });
+      const { outcome, clock, shard } = await shards.ask(candidates, "outcome", {
+        asker,
+        database,
+        name,
+        question,
+      });
       this.#deciders.set(doubt.decider, shard);
       if (outcome === "unknown") {
         this.#needsPerson(each, whys.unknown);
@@ -136,7 +142,7 @@ export class Resolver {
       if (outcome === "undecided") {
         progress.why = whys.undecided;
       } else {
-        await this.#finish(each, outcome);
+        await this.#finish(each, outcome, BigInt(clock));
       }
     } catch (error) {
       progress.why = finishedByOthers.includes(codeOf(error))
@@ -146,10 +152,19 @@ export class Resolver {
     progress.state = "waiting";
   }
 
-  async #finish({ name, database, ageMs }: Case, outcome: "committed" | "aborted"): Promise<void> {
+  async #finish(
+    { name, database, ageMs }: Case,
+    outcome: "committed" | "aborted",
+    clock: bigint,
+  ): Promise<void> {
     const { sql, resolved, logger } = this.#parts;
     // parseName has accepted the name, so it has no quote.
-    await sql(database, `${outcome === "committed" ? "commit" : "rollback"} prepared '${name}'`);
+    await sql(
+      database,
+      outcome === "committed"
+        ? `commit prepared '${name}${stampSuffix("by", clock)}'`
+        : `rollback prepared '${name}'`,
+    );
     this.#cases.delete(name);
     resolved(outcome);
     logger.info({ transaction: name, database, ageMs, outcome }, "finished a transaction that was in doubt");

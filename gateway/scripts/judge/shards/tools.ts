@@ -64,13 +64,12 @@ async function contentsOf(database: Database): Promise<string> {
 
 /** The steps of docs/scale-out.md. */
 async function restored(from: Database): Promise<string> {
-  const env = from.way === "through" ? { PGOPTIONS: "-c quorate.snapshot_per_shard=on" } : {};
   const dump = (section: string) =>
-    from.client(
-      "pg_dump",
-      [`--section=${section}`, "--exclude-extension=quorate*", "--exclude-schema=quorate"],
-      env,
-    );
+    from.client("pg_dump", [
+      `--section=${section}`,
+      "--exclude-extension=quorate*",
+      "--exclude-schema=quorate",
+    ]);
   const to = await newDatabase(from.way);
   await to.sql(await dump("pre-data"));
   await to.place(placing);

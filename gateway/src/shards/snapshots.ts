@@ -1,0 +1,81 @@
+/**
+ * One snapshot over several shards (S4). The gateway names a stamp, and each shard shows the distributed transactions up to
+ * it. A shard that already shows a later one is late, and all are asked again. See extension/src/shard_stamps.c.
+ */
+import type { ShardName } from "@quorate/sharding";
+import { query } from "@quorate/wire/build.ts";
+import type { Context } from "./context.ts";
+import type { Leg } from "./leg.ts";
+import type { Guards } from "./legs.ts";
+import { failure } from "./messages.ts";
+
+const monotonicUs = (): bigint => process.hrtime.bigint() / 1000n;
+
+/** It needn't be right. It only decides how often a read is late. */
+let offsetUs = BigInt(Date.now()) * 1000n - monotonicUs();
+
+export const mostTries = 30;
+const longestMarginMs = 1_000;
+
+/** `tries`: how often this read has been late. The first repetition has no margin, or gateways would leap over each other. */
+export function nextStamp(tries: number): bigint {
+  const marginMs = tries < 2 ? 0 : Math.min(2 ** (tries - 2), longestMarginMs);
+  return offsetUs + monotonicUs() + BigInt(marginMs * 1000);
+}
+
+/** Only from what no function of a user can forge: the next stamp raises the clocks of all shards. */
+export function heardClock(clock: bigint): void {
+  const least = clock - monotonicUs();
+  offsetUs = least > offsetUs ? least : offsetUs;
+}
+
+export const tooLate = failure({
+  code: "40001",
+  message: "could not take one snapshot on all shards: transactions on several shards kept overtaking it",
+  hint: "Repeat the transaction. To read each shard at its own moment, set quorate.snapshot to local.",
+});
+
+/** Waits for all, so that no leg has a request afterwards. Throws the first error. */
+export async function allOf<Value>(pending: readonly Promise<Value>[]): Promise<Value[]> {
+  return (await Promise.allSettled(pending)).map((each) => {
+    if (each.status === "rejected") {
+      throw each.reason;
+    }
+    return each.value;
+  });
+}
+
+/** Who gets the snapshot: a statement that asks for it, the next COPY TO, or the whole transaction. */
+type Taker = "hold" | "copy" | "open";
+
+export async function shareSnapshot(legs: readonly Leg[], taker: Taker): Promise<void> {
+  for (let tries = 0; tries < mostTries; tries++) {
+    const order = query(`SET LOCAL quorate.stamp = '${taker} ${nextStamp(tries)}'`);
+    const answers = await Promise.all(legs.map((leg) => leg.request(order)));
+    const failed = answers.find(({ error }) => error !== undefined);
+    if (failed !== undefined) {
+      throw failed.error;
+    }
+    if (answers.every(({ told }) => told?.late === false)) {
+      return;
+    }
+    legs[0]?.whole.wasLate();
+  }
+  throw tooLate;
+}
+
+/**
+ * Makes these shards members of the transaction, and gives their legs in the same order. In READ COMMITTED each holds the
+ * snapshot for the next statement that takes it. Above that level they have the transaction's snapshot.
+ */
+export async function holdSnapshot(
+  { transactions }: Context,
+  shards: readonly ShardName[],
+  guards: Guards,
+  taker: Exclude<Taker, "open"> = "hold",
+): Promise<Leg[]> {
+  const transaction = await transactions.ensure();
+  const legs = await transactions.enterAll(shards, guards);
+  await (transaction.isShared || shareSnapshot(legs, taker));
+  return legs;
+}
