@@ -39,6 +39,12 @@ OBJS = \
 	src/shard_statements.o \
 	src/shard_definitions.o \
 	src/shard_nested.o \
+	src/shard_places.o \
+	src/shard_split.o \
+	src/shard_partial.o \
+	src/shard_rows.o \
+	src/shard_pieces.o \
+	src/shard_staged.o \
 	src/shard_types.o \
 	src/shard_sequences.o
 

@@ -89,6 +89,9 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_place_schema';
 CREATE FUNCTION quorate.here("table" oid, key anyelement) RETURNS boolean
 LANGUAGE C STABLE STRICT PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_here';
 
+CREATE FUNCTION quorate.is_here(key anyelement) RETURNS boolean
+LANGUAGE C STABLE PARALLEL SAFE AS 'MODULE_PATHNAME', 'quorate_sql_is_here';
+
 CREATE FUNCTION quorate.next_id(sequence regclass) RETURNS bigint
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_next_id';
 
@@ -145,6 +148,13 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_confirm';
 
 CREATE FUNCTION quorate.read_clock() RETURNS bigint
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_clock';
+
+-- Only for gateways.  Their arguments are the parameters of the request.
+CREATE FUNCTION quorate.pieces() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_pieces';
+
+CREATE FUNCTION quorate.stage() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_stage';
 
 CREATE FUNCTION quorate.varies(volatility "char", schema oid, name name) RETURNS boolean
 LANGUAGE C IMMUTABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_varies';
@@ -862,6 +872,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.shard_table, quorate.reference_table, quorate.shard_function, quorate.place_schema,
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
+	quorate.is_here, quorate.pieces, quorate.stage,
 	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,
 	quorate.confirm, quorate.read_clock, quorate.decide, quorate.decision, quorate.settle, quorate.waits
 TO PUBLIC;

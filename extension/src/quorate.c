@@ -152,6 +152,7 @@ _PG_init(void)
 	shard_install_guards();
 	shard_install_refusals();
 	shard_install_planner();
+	shard_install_staging();
 	quorum_routine = &routine;
 
 	if (IsPostmasterEnvironment)

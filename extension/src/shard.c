@@ -80,6 +80,7 @@ enum
 
 PG_FUNCTION_INFO_V1(quorate_sql_map_version);
 PG_FUNCTION_INFO_V1(quorate_sql_here);
+PG_FUNCTION_INFO_V1(quorate_sql_is_here);
 PG_FUNCTION_INFO_V1(quorate_sql_announce_shard);
 PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
 PG_FUNCTION_INFO_V1(quorate_sql_run_as_owner);
@@ -704,6 +705,18 @@ quorate_sql_here(PG_FUNCTION_ARGS)
 		PG_RETURN_BOOL(true);
 	shard_note_misplaced_row();
 	PG_RETURN_BOOL(false);
+}
+
+/* (key): the same question, where "no" is no fault */
+Datum
+quorate_sql_is_here(PG_FUNCTION_ARGS)
+{
+	int64		hash;
+
+	if (PG_ARGISNULL(0) || !is_shard())
+		PG_RETURN_BOOL(true);
+	hash = hash_of_key(PG_GETARG_DATUM(0), get_fn_expr_argtype(fcinfo->flinfo, 0));
+	PG_RETURN_BOOL(hash >= this_shard.low && hash < this_shard.high);
 }
 
 /* Backends that know the database as no shard listen to nothing else. */

@@ -133,6 +133,8 @@ extern bool shard_in_top_level_set;
 extern char *shard_gateway_key_hash;
 extern bool shard_has_shown_key;
 extern void shard_define_settings(void);
+extern bool shard_is_gateways_session(void);
+extern void shard_set_now(int64 unix_us);
 extern void shard_check_branch(TransactionStmt *statement);
 extern Size shard_branches_size(void);
 extern void shard_attach_branches(void);
@@ -200,6 +202,11 @@ extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
 /* shard_nested.c */
 extern void shard_note_nested_definition(Node *statement, const char *text);
 extern PlannedStmt *shard_with_common_salt(PlannedStmt *pstmt);
+
+/* shard_split.c and shard_staged.c, see shard_split.h */
+extern bool shard_push_down;
+extern int	shard_staged_limit_kb;
+extern void shard_install_staging(void);
 
 /* shard_types.c */
 extern Oid	shard_unused_type_id;

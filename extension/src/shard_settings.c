@@ -98,6 +98,12 @@ is_trusted(void)
 	return shard_has_shown_key || shard_gateway_key_hash[0] == '\0' || superuser_arg(GetSessionUserId());
 }
 
+bool
+shard_is_gateways_session(void)
+{
+	return is_trusted() && shard_gateway_map[0] != '\0';
+}
+
 /*
  * PostgreSQL lets a role end its own prepared transactions.  That would split
  * a distributed one.  A made-up branch, in any database of the cluster, would
@@ -184,16 +190,21 @@ check_now(char **newval, void **extra, GucSource source)
  * It holds until the transaction ends.  PostgreSQL has a function for this, but
  * asserts that a parallel worker calls it.
  */
-static void
-assign_now(const char *newval, void *extra)
+void
+shard_set_now(int64 unix_us)
 {
 	int			worker = ParallelWorkerNumber;
 
-	if (extra == NULL || !shard_in_top_level_set)
-		return;
 	ParallelWorkerNumber = 0;
-	SetParallelStartTimestamps(*(TimestampTz *) extra, GetCurrentStatementStartTimestamp());
+	SetParallelStartTimestamps(unix_us - UNIX_EPOCH_US, GetCurrentStatementStartTimestamp());
 	ParallelWorkerNumber = worker;
+}
+
+static void
+assign_now(const char *newval, void *extra)
+{
+	if (extra != NULL && shard_in_top_level_set)
+		shard_set_now(*(TimestampTz *) extra + UNIX_EPOCH_US);
 }
 
 static void
@@ -331,6 +342,18 @@ shard_define_settings(void)
 							   &shard_stamp_order, "",
 							   PGC_USERSET, of_gateway,
 							   check_gateways_text, NULL, NULL);
+	DefineCustomBoolVariable("quorate.push_down",
+							 "Lets each shard filter, join, sort and aggregate its own rows.",
+							 "Off: one shard gets the rows of all tables, and does all the work.",
+							 &shard_push_down, true,
+							 PGC_USERSET, 0,
+							 NULL, NULL, NULL);
+	DefineCustomIntVariable("quorate.staged_limit",
+							"How much one statement may gather from several shards.",
+							"Each piece that exceeds \"work_mem\" goes into a temporary file.",
+							&shard_staged_limit_kb, 256 * 1024, 1, MAX_KILOBYTES,
+							PGC_USERSET, GUC_UNIT_KB,
+							NULL, NULL, NULL);
 	DefineCustomIntVariable("quorate.block_timeout",
 							"How long a shard waits for values of a sequence.",
 							NULL,

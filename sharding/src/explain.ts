@@ -24,9 +24,14 @@ function whereOf(route: Route, { shards }: LoadedMap): string[] {
       return [`Runs on ${route.at}`];
     case "any":
       return ["Runs on any one shard"];
+    case "gather":
+      return [
+        `Runs pieces on ${route.shards.toSorted().join(", ")}, and the rest on ${route.rest?.toSorted().join(", ") ?? "one of them"}`,
+        "  EXPLAIN without SHARDS shows the pieces",
+      ];
     case "computed":
       return [
-        `Computes on ${route.at ?? "any one shard"}, and then sends each row to its shard, in one transaction`,
+        `Computes on ${route.at ?? route.gathering?.shards.toSorted().join(", ") ?? "any one shard"}, and then sends each row to its shard, in one transaction`,
       ];
     case "filled lines":
     case "everywhere":

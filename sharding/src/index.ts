@@ -44,7 +44,7 @@ export {
   type Verdict,
   verdictOf,
 } from "./resolve.ts";
-export { type Route, route } from "./route.ts";
+export { type Gathering, type Route, route } from "./route.ts";
 export { type Cells, ComputedInsert, type Values } from "./texts/computed.ts";
 export { type Deal, dealRows, inOrderOfValues, type Piece } from "./texts/deal.ts";
 export { defaultSql, type Insert, prepareInsert } from "./texts/insert.ts";

@@ -43,8 +43,33 @@ export type Computed = {
   readonly refusal: Refusal;
 };
 
+/**
+ * Each shard cuts the statement into pieces and runs those. Then one shard runs the rest over their rows; for a write of a
+ * sharded table, each of its shards does. See extension/src/shard_split.c.
+ */
+export type Gather = {
+  readonly kind: "gather";
+  /** "reads": it calls no code of the user, and uses nothing of the session. "locks": it has FOR UPDATE or FOR SHARE. */
+  readonly effect: "reads" | "locks" | "any";
+  /** It uses temporary tables, which the other shards must be told of. */
+  readonly temporary: boolean;
+};
+
+/** The shards of these keys, or of all these groups. */
+export type Reach = { readonly groups: readonly Group[]; readonly keys: readonly KeyInput[] | undefined };
+
 export type ShardPlan =
   | FixedPlan
+  | (Gather & {
+      readonly reads: Reach;
+      /** Of its single tables. */
+      readonly places: readonly ShardName[];
+      /** Where the rest must run. */
+      readonly at: ShardName | undefined;
+      readonly writes?: Reach;
+      /** For an INSERT whose rows turn out to belong to other shards than those that make them. */
+      readonly otherwise?: ShardPlan;
+    })
   | (Computed & { readonly source: ShardPlan })
   /** Unchanged, if all keys are on one shard, and that is `at` if there is one. */
   | {
@@ -87,6 +112,12 @@ export function describePlan(plan: ShardPlan): string {
       return `refused: ${plan.refusal.id} (${plan.refusal.name})`;
     case "one":
       return `one ${keysText(plan.keys)}${plan.at === undefined ? "" : ` at ${plan.at}`}, else ${describePlan(plan.otherwise)}`;
+    case "gather": {
+      const reach = ({ keys }: Reach): string => (keys === undefined ? "all" : keysText(keys));
+      const from = [...(plan.reads.groups.length > 0 ? [reach(plan.reads)] : []), ...plan.places].join(", ");
+      const to = plan.writes ? ` for ${reach(plan.writes)}` : plan.at === undefined ? "" : ` at ${plan.at}`;
+      return `gather${from && ` ${from}`}${to}${plan.otherwise ? `, else ${describePlan(plan.otherwise)}` : ""}`;
+    }
     case "each":
       return plan.keys === undefined ? "each" : `each of ${keysText(plan.keys)}`;
     case "rows":

@@ -5,7 +5,7 @@ type Words = { readonly message: (name: string) => string; readonly hint: string
 const refusals = {
   several_shards: {
     message: (name) => `this statement needs rows of ${name} from several shards`,
-    hint: "Compare the key of each sharded table with one value, or join the table on its key.",
+    hint: "Compare the key of each sharded table with one value. Or read the rows in a statement of their own.",
   },
   several_places: {
     message: (name) => `${name} is on another shard than the rest of this statement`,

@@ -1,12 +1,27 @@
 /** A plan and its parameters give the shards. */
 import { type Hashes, hashesOfParameter, type Parameter } from "./key-values.ts";
 import { type ShardName, shardOf, shardsOf } from "./map.ts";
-import type { Computed, FixedPlan, KeyInput, ShardPlan } from "./plans.ts";
+import type { Computed, FixedPlan, Gather, KeyInput, Reach, ShardPlan } from "./plans.ts";
+
+export type Gathering = Gather & {
+  /** All that take part. */
+  readonly shards: readonly ShardName[];
+  /** Those that run the rest. Undefined: any one of them. */
+  readonly rest: readonly ShardName[] | undefined;
+  /** The rest writes a sharded table. */
+  readonly onEach: boolean;
+  readonly otherwise: Route | undefined;
+};
 
 export type Route =
   | FixedPlan
-  /** `at`: where the first step runs; undefined: on any shard. */
-  | (Computed & { readonly at: ShardName | undefined; readonly nested: boolean })
+  | Gathering
+  /** `at`: where the first step runs; undefined: on any shard, or by `gathering`. */
+  | (Computed & {
+      readonly at: ShardName | undefined;
+      readonly nested: boolean;
+      readonly gathering: Gathering | undefined;
+    })
   | { readonly kind: "each"; readonly shards: readonly ShardName[] }
   /** The shard of each row. */
   | { readonly kind: "rows"; readonly shards: readonly (ShardName | { readonly draw: true })[] };
@@ -37,6 +52,13 @@ function shardsFor(keys: readonly KeyInput[], parameters: readonly Parameter[]):
   return shards;
 }
 
+/** Without any key no row matters, but a shard must still say so. */
+function reached({ groups, keys }: Reach, parameters: readonly Parameter[]): ShardName[] {
+  const all = groups.flatMap(shardsOf);
+  const shards = (keys && shardsFor(keys, parameters)) ?? all;
+  return shards.length > 0 ? shards : all.slice(0, 1);
+}
+
 /** Without any key no row matters, and every shard gives the same answer. */
 const onOne = (at: ShardName | undefined): Route =>
   at === undefined ? { kind: "any" } : { kind: "place", at };
@@ -51,6 +73,21 @@ export function route(plan: ShardPlan, parameters: readonly Parameter[]): Route 
     case "each": {
       const shards = (plan.keys && shardsFor(plan.keys, parameters)) ?? shardsOf(plan.group);
       return shards.length > 1 ? { kind: "each", shards } : onOne(shards[0]);
+    }
+    case "gather": {
+      const { kind, effect, temporary, reads, places, at, writes, otherwise } = plan;
+      const rest = writes ? [...new Set(reached(writes, parameters))] : at === undefined ? undefined : [at];
+      const shards = [...new Set([...reached(reads, parameters), ...places, ...(rest ?? [])])];
+      const onEach = writes !== undefined;
+      return {
+        kind,
+        effect,
+        temporary,
+        shards,
+        rest,
+        onEach,
+        otherwise: otherwise && route(otherwise, parameters),
+      };
     }
     case "rows": {
       const shards = plan.keys.map((key) => {
@@ -70,9 +107,15 @@ export function route(plan: ShardPlan, parameters: readonly Parameter[]): Route 
       const { source, ...computed } = plan;
       const first = route(source, parameters);
       const nested = source.kind === "one" && source.nested === true;
+      const gathering = first.kind === "gather" ? first : undefined;
       return first.kind === "refused"
         ? first
-        : { ...computed, at: first.kind === "place" ? first.at : undefined, nested };
+        : {
+            ...computed,
+            at: first.kind === "place" ? first.at : undefined,
+            nested: nested && !gathering,
+            gathering,
+          };
     }
     default:
       return plan;

@@ -4,6 +4,7 @@ import {
   ComputedInsert,
   type Deal,
   errorOf,
+  type Gathering,
   type Parameter,
   type Route,
   type Values,
@@ -13,6 +14,7 @@ import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import type { End } from "./context.ts";
 import { askDescription } from "./descriptions.ts";
+import { gathererOf, stageFor } from "./gather.ts";
 import type { Leg, Row } from "./leg.ts";
 import {
   bind,
@@ -72,7 +74,12 @@ const request = (
     syncBytes,
   ]);
 
-async function fetch(reply: Reply, leg: Leg, sql: string, { values }: Routed): Promise<Row[]> {
+/** The shard that computes, or that gathers from others. */
+type Source = { readonly leg: Leg; readonly gathering: Gathering | undefined };
+
+async function fetch(reply: Reply, { leg, gathering }: Source, sql: string, routed: Routed): Promise<Row[]> {
+  const limited = `${sql} LIMIT ${mostRows + 1}`;
+  const text = gathering ? await stageFor(reply, gathering, leg.shard, limited, routed) : limited;
   const rows: Row[] = [];
   let bytes = 0;
   const hear = (message: Buffer): void => {
@@ -83,21 +90,32 @@ async function fetch(reply: Reply, leg: Leg, sql: string, { values }: Routed): P
       void (bytes <= mostBytes && rows.push(readRow(message, 0)));
     }
   };
-  await reply.run(leg, request(`${sql} LIMIT ${mostRows + 1}`, values?.parameters ?? [], [], false), hear);
+  await reply.run(leg, request(text, routed.values?.parameters ?? [], [], false), hear);
   if (bytes > mostBytes || rows.length > mostRows) {
     throw tooMany;
   }
   return rows;
 }
 
-async function fromValues(reply: Reply, insert: ComputedInsert, leg: Leg, routed: Routed): Promise<Found> {
+async function fromValues(
+  reply: Reply,
+  insert: ComputedInsert,
+  source: Source,
+  routed: Routed,
+): Promise<Found> {
   const { count, cells } = insert.written();
   const sql = insert.keysQuery(cells);
-  const rows = sql === undefined ? [] : await fetch(reply, leg, sql, routed);
+  const rows = sql === undefined ? [] : await fetch(reply, source, sql, routed);
   return { count, cells, keys: rows.map(([key]) => key ?? null) };
 }
 
-async function fromQuery(reply: Reply, insert: ComputedInsert, leg: Leg, routed: Routed): Promise<Found> {
+async function fromQuery(
+  reply: Reply,
+  insert: ComputedInsert,
+  source: Source,
+  routed: Routed,
+): Promise<Found> {
+  const { leg } = source;
   const description = await askDescription(leg, insert.query(), typesOf(routed.values?.parameters ?? []));
   const fields = new Fields(description.rows);
   const names = Array.from({ length: description.rows[0] === be.rowDescription ? fields.count() : 0 }, () => {
@@ -108,7 +126,7 @@ async function fromQuery(reply: Reply, insert: ComputedInsert, leg: Leg, routed:
   if (exact !== "t") {
     throw inexact;
   }
-  const rows = await fetch(reply, leg, insert.query(types.length), routed);
+  const rows = await fetch(reply, source, insert.query(types.length), routed);
   return { count: rows.length, cells: insert.cellsOf(types.map(String), rows), keys: [] };
 }
 
@@ -134,8 +152,10 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
   const transaction = await transactions.ensure();
   transaction.needs(routed.scope.map.shards.map(({ name }) => name)); // its rows may belong anywhere
   await (insert.table.kind === "reference" && lockReferences(reply, routed));
+  const { gathering } = way;
+  transaction.needs(gathering?.shards ?? []);
   const leg = await transactions.enter(
-    way.at ?? transactions.atHand,
+    gathering ? gathererOf(gathering, routed) : (way.at ?? transactions.atHand),
     guardsFor(routed.scope.map.version, way.nested ? "declared" : "refuse"),
   );
   // What is wrong with the statement as a whole might be right in its parts. Bind has described it already.
@@ -144,7 +164,7 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
     const { count, cells, keys } = await (way.form === "values" ? fromValues : fromQuery)(
       reply,
       insert,
-      leg,
+      { leg, gathering },
       routed,
     );
     if (planned(statement, routed.scope).runsCode) {

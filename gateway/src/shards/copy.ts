@@ -50,7 +50,12 @@ export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): 
   return copyIn(reply, shards, guards, splitter);
 }
 
-export async function copyOut(reply: Reply, shards: readonly ShardName[], guards: Guards): Promise<End> {
+export async function copyOut(
+  reply: Reply,
+  shards: readonly ShardName[],
+  guards: Guards,
+  text = reply.work.text,
+): Promise<End> {
   const { transactions, client } = reply.context;
   await (shards.length > 1 && holdSnapshot(reply.context, shards, guards, "copy"));
   const joiner = shards.length > 1 ? new CopyJoiner(reply.work.statement) : undefined;
@@ -65,7 +70,7 @@ export async function copyOut(reply: Reply, shards: readonly ShardName[], guards
   };
   reply.opens();
   for (const shard of shards) {
-    ends.push(await reply.run(await transactions.enter(shard, guards), query(reply.work.text), hear));
+    ends.push(await reply.run(await transactions.enter(shard, guards), query(text), hear));
     joiner?.nextShard();
   }
   send(joiner?.end());

@@ -54,8 +54,13 @@ const codeHasRun = "QR014";
 /** Any function can raise such a notice, but not in the name of this routine. */
 const stampsRoutine = "tell_stamps";
 
-/** `firm`: the client can't cancel it. */
-type Options = { readonly hear?: Hear | undefined; readonly firm?: boolean };
+type Options = {
+  readonly hear?: Hear | undefined;
+  /** The client can't cancel it. */
+  readonly firm?: boolean;
+  /** Who hears has no room for more, until `readOn`. */
+  readonly isFull?: () => boolean;
+};
 
 /** Takes the answer to a request as it comes, without copies or promises. */
 export interface Taker {
@@ -218,6 +223,13 @@ export class Leg implements Link {
     }
   }
 
+  /** Within a turn: there may be room for more of its answer. */
+  readOn(): void {
+    if (this.#pending?.isFull?.() !== true) {
+      this.session.drained();
+    }
+  }
+
   cancel(done: () => void): void {
     if (this.#pending === undefined || this.#pending.firm === true) {
       done();
@@ -326,7 +338,7 @@ export class Leg implements Link {
 
   /** A slow client stops only the shard that answers it, and never a commit. */
   get queued(): number {
-    const { queued } = this.whole.client.link;
+    const queued = this.#pending?.isFull?.() ? Number.POSITIVE_INFINITY : this.whole.client.link.queued;
     return this.#pending?.firm === true ? Math.min(queued, queueHighBytes) : queued;
   }
 

@@ -3,7 +3,13 @@
  * portals itself: which shard a statement needs is known only at its Bind.
  */
 import { isAscii, isUtf8 } from "node:buffer";
-import { closeCompleteBytes, message, parseCompleteBytes, syncBytes } from "@quorate/wire/build.ts";
+import {
+  closeCompleteBytes,
+  commandComplete,
+  message,
+  parseCompleteBytes,
+  syncBytes,
+} from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import { endsTransaction, isCommand } from "./commands.ts";
@@ -236,6 +242,9 @@ export async function handleExecute(context: Context, bytes: Buffer): Promise<vo
     await passOn(context, await legOf(context, portal), bytes);
   } else if (portal.kind === "kept") {
     await runBinding(context, { ...portal.binding, binds: false, describes: false, limit });
+  } else if (as(portal.binding.prepared.statement?.node, "SelectStmt") !== undefined) {
+    refuseIfFailed(context, undefined);
+    context.client.send(commandComplete("SELECT 0"));
   } else {
     throw failure({ code: "55000", message: `portal "${shown(name)}" cannot be run` });
   }

@@ -54,4 +54,6 @@ export function rivalsOf(node: Node, { map, searchPath, temporary }: Scope): str
 
 /** False: the plan is right only if the statement reads no sharded table. */
 export const hasKeys = (plan: ShardPlan): boolean =>
-  plan.kind !== "place" && plan.kind !== "any" && (plan.kind !== "everywhere" || plan.changes !== "rows");
+  plan.kind === "gather"
+    ? plan.reads.groups.length > 0
+    : plan.kind !== "place" && plan.kind !== "any" && (plan.kind !== "everywhere" || plan.changes !== "rows");

@@ -4,6 +4,7 @@ import {
   errorOf,
   explainedByShards,
   explainRows,
+  type Gathering,
   type Parameter,
   type Route,
   route,
@@ -26,6 +27,7 @@ import { type Binding, type Context, type End, portalOf, type Work } from "./con
 import { copyIn, copyLines, copyOut } from "./copy.ts";
 import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
 import { copyFilled } from "./filled-copy.ts";
+import { gather, onlyExplains, writeGathered } from "./gather.ts";
 import {
   Failure,
   failure,
@@ -37,8 +39,9 @@ import {
   withFormats,
   withoutPosition,
 } from "./messages.ts";
+import { isGatewaysCall } from "./pieces.ts";
 import { workToExecute } from "./prepared.ts";
-import { Reply } from "./reply.ts";
+import { type Instead, Reply } from "./reply.ts";
 import { hasKeys } from "./rivals.ts";
 import { signalledShard } from "./signals.ts";
 import { type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
@@ -150,6 +153,13 @@ async function attempt(reply: Reply): Promise<End> {
     }
     throw new Refusal(failure(errorOf(way.refusal)).bytes);
   }
+  if (isGatewaysCall(work.text)) {
+    throw unsupported("this call", "Only a gateway makes it.");
+  }
+  if (!explains && way.kind === "gather" && !way.onEach) {
+    await beginUnlessLast(reply);
+    return runGathered(reply, way, routed, plan);
+  }
   if (!explains && (way.kind === "place" || way.kind === "any") && kindOf(node) !== "CopyStmt") {
     await beginUnlessLast(reply);
     const alsoElsewhere = found.kind === "everywhere" && aim === undefined; // it is only explained
@@ -244,25 +254,48 @@ function narrow({ context, work: { statement } }: Reply, way: Route): Route {
     return { kind: "place", at: first };
   }
   const explain = as(node, "ExplainStmt");
+  if (way.kind === "gather" && way.onEach && explainedByShards(statement) === undefined) {
+    refuseWrapped(node);
+  }
   const wraps = (explain ?? as(node, "CopyStmt")?.query) !== undefined;
   const spreads =
     way.kind === "each" || way.kind === "rows" || way.kind === "everywhere" || way.kind === "session";
   if (!wraps || !spreads || explainedByShards(statement) !== undefined) {
     return way;
   }
-  if (explain === undefined || explain.options?.some((each) => as(each, "DefElem")?.defname === "analyze")) {
-    const what = explain === undefined ? "COPY of a statement" : "EXPLAIN ANALYZE";
-    throw unsupported(
-      `${what} for several shards`,
-      "Name one key, or choose a shard with SET quorate.shard.",
-    );
-  }
+  refuseWrapped(node);
   return { kind: "place", at: typeof first === "string" ? first : context.legs.home };
+}
+
+/** Of a write on several shards. */
+function refuseWrapped(node: Node): void {
+  const explain = as(node, "ExplainStmt");
+  if (explain === undefined ? kindOf(node) === "CopyStmt" : !onlyExplains(node)) {
+    const what = explain === undefined ? "COPY of a write" : "EXPLAIN ANALYZE of a write";
+    throw unsupported(`${what} on several shards`, "Name one key, or choose a shard with SET quorate.shard.");
+  }
+}
+
+/** Its rest is a statement for one shard, so it can be a cursor or a portal like any other. */
+async function runGathered(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<End> {
+  const { context, work } = reply;
+  const { node } = work.statement;
+  const found = await gather(reply, way, routed, plan);
+  if (found.kind === "answered") {
+    return finished(reply, found.end);
+  }
+  const end = await (kindOf(node) === "CopyStmt"
+    ? copyOut(reply, [found.shard], routed.guards, found.text)
+    : runOne(reply, found.shard, routed, { text: found.text }));
+  if (plan.runsCode) {
+    context.transactions.current?.ranCode(context.legs.last);
+  }
+  return end;
 }
 
 const neverDefines = /^(Insert|Update|Delete|Merge|Explain|DeclareCursor|Notify|Listen|Unlisten)Stmt$/;
 
-async function runOne(reply: Reply, shard: ShardName, { guards }: Routed): Promise<End> {
+async function runOne(reply: Reply, shard: ShardName, { guards }: Routed, instead?: Instead): Promise<End> {
   const { context, work } = reply;
   const { transactions, names, legs, portals } = context;
   const { node, text } = work.statement;
@@ -282,7 +315,7 @@ async function runOne(reply: Reply, shard: ShardName, { guards }: Routed): Promi
       transaction.marks.add("notifies");
     }
   }
-  const end = await reply.run(leg, reply.request(true));
+  const end = await reply.run(leg, reply.request(true, instead));
   if (cursor !== undefined) {
     const holds = ((cursor.options ?? 0) & withHold) !== 0;
     void (holds && transaction?.declaresHeld(leg));
@@ -329,6 +362,8 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
     }
     case "session":
       return runSetConfig(reply);
+    case "gather":
+      return (await writeGathered(reply, way, routed)) ?? runWide(reply, way.otherwise as Route, routed);
     case "each":
       return runEach(reply, way.shards, routed);
     case "rows":

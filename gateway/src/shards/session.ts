@@ -423,8 +423,8 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   drained(): void {
-    for (const { session } of this.#context.legs.all) {
-      session.drained();
+    for (const leg of this.#context.legs.all) {
+      leg.readOn();
     }
     this.client.wake();
   }

@@ -32,6 +32,8 @@ export type Planned = {
   readonly doubtful: boolean;
   /** By the types that the client has given. */
   readonly descriptions: Map<string, Description>;
+  /** When it last ran on several shards, their rows could go to the client as they were. */
+  wasFinal?: boolean;
 };
 
 export type Parsed = Statement & { readonly plans: WeakMap<Scope, Planned> };

@@ -85,7 +85,9 @@ function computed(
   const from = (form: "values" | "query", query: Node): ShardPlan | undefined => {
     const fromClause = [{ RangeSubselect: { subquery: query } }];
     const source = plan({ SelectStmt: { fromClause, ...(withClause && { withClause }) } });
-    return /^(any|place|one)$/.test(source.kind) ? { kind: "computed", form, source, refusal } : undefined;
+    return /^(any|place|one|gather)$/.test(source.kind)
+      ? { kind: "computed", form, source, refusal }
+      : undefined;
   };
   if (
     rows !== undefined &&
@@ -117,6 +119,10 @@ export function orComputed(first: ShardPlan, insert: InsertStmt, setting: Settin
   switch (first.kind) {
     case "one":
       return { ...first, otherwise: orComputed(first.otherwise, insert, setting, plan) };
+    case "gather":
+      return first.otherwise
+        ? { ...first, otherwise: orComputed(first.otherwise, insert, setting, plan) }
+        : first;
     case "refused":
       return computed(insert, first.refusal, setting, plan) ?? first;
     case "rows":

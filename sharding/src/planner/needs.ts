@@ -41,6 +41,9 @@ export type Trait =
   | "declared code"
   /** It takes or gives the id of an object. Only those of types are the same on all shards. */
   | "object ids"
+  /** It uses something that only home has, and that is no single table. */
+  | "at home"
+  | "locks"
   | "sets"
   | "changes map"
   | "reads reference"
@@ -95,6 +98,7 @@ export class Needs {
 
   atHome(name: string): void {
     this.places.set(this.setting.map.home, name);
+    this.traits.add("at home");
   }
 
   /** A key that the statement computes: of a new row, or for a function. Without sources it is unknown. */

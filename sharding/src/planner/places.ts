@@ -1,6 +1,6 @@
 /** From what a statement needs to its plan. */
 import type { Group } from "../map.ts";
-import type { KeyInput, ShardPlan } from "../plans.ts";
+import type { KeyInput, Reach, ShardPlan } from "../plans.ts";
 import { type Refusal, refused } from "../refusals.ts";
 import { type Column, type Constant, fits, hashesOfLiteral } from "./flows.ts";
 import type { KeyNeed, Needs } from "./needs.ts";
@@ -57,6 +57,9 @@ function spreadPlan(needs: Needs, spread: Write["spread"], limits: Limits): Shar
   if (spread === undefined || own === undefined || needs.written.length > 1 || needs.places.size > 0) {
     return undefined;
   }
+  if (spread.by === "query") {
+    return undefined;
+  }
   if (needs.traits.has("varies once")) {
     return refused("shards_differ", own.otherwise.name);
   }
@@ -66,11 +69,68 @@ function spreadPlan(needs: Needs, spread: Write["spread"], limits: Limits): Shar
   if (apart !== undefined) {
     return apart;
   }
-  if (spread.by === "table") {
+  if (spread.by !== "rows") {
     return { kind: "each", group, keys: inputsOf([own], limits) };
   }
   const keys = allKnown(spread.rows.map((key) => rowKey(key, group)));
   return keys === undefined ? own : { kind: "rows", keys, unknown: own.otherwise };
+}
+
+const reachOf = (keys: readonly KeyNeed[], limits: Limits): Reach => ({
+  groups: [...new Set(keys.map(({ group }) => group))],
+  keys: inputsOf(keys, limits),
+});
+
+/** The keys whose shards write. Undefined: they can't, each by itself, even with all the rows that the statement reads. */
+function writersOf(needs: Needs, spread: NonNullable<Write["spread"]>): KeyNeed[] | undefined {
+  const { keys, flows, traits, written } = needs;
+  const own = keys.find(({ column }) => column === spread.key) as KeyNeed;
+  const beside = flows.following(own.column);
+  const changesKey = keys.some(
+    ({ otherwise, column }) => otherwise.id === "key_changes" && !beside.has(column),
+  );
+  if (spread.by === "rows" || changesKey || written.length > 1 || traits.has("at home")) {
+    return undefined;
+  }
+  if (spread.by === "query") {
+    const read = keys.filter(({ otherwise }) => otherwise.id === "several_shards");
+    return read.some(({ column }) => flows.following(column).has(own.column)) ? read : undefined;
+  }
+  return traits.has("varies once")
+    ? undefined
+    : keys.filter((key) => key === own || key.otherwise.id === "key_unknown");
+}
+
+/** Undefined: it takes more than to bring rows together. A declared function needs the one shard of its key. */
+function gatherPlan(needs: Needs, spread: Write["spread"], limits: Limits): ShardPlan | undefined {
+  const { keys, places, traits, written, setting } = needs;
+  const { home } = setting.map;
+  const writers = spread && writersOf(needs, spread);
+  const bound = new Set(
+    written.map(({ relation }) =>
+      relation === undefined ? home : relation.kind === "single" ? relation.place : "",
+    ),
+  );
+  if (traits.has("at home")) {
+    bound.add(home);
+  }
+  if (traits.has("declared code") || (writers === undefined && (bound.has("") || bound.size > 1))) {
+    return undefined;
+  }
+  const runsCode = traits.has("own code") || traits.has("object ids");
+  const [at = runsCode || places.has(home) ? home : places.keys().next().value] = bound;
+  const isPlain = bound.size === 0 && !traits.has("own code");
+  const read = keys.filter(({ otherwise }) => otherwise.id === "several_shards");
+  return {
+    kind: "gather",
+    effect: traits.has("locks") ? "locks" : isPlain ? "reads" : "any",
+    temporary: traits.has("reads temporary"),
+    reads: reachOf(read, limits),
+    places: [...places.keys()],
+    at: writers === undefined ? at : undefined,
+    ...(writers && { writes: reachOf(writers, limits) }),
+    ...(spread?.by === "query" && { otherwise: { kind: "refused", refusal: refusalOf(needs, limits) } }),
+  };
 }
 
 /** Names what the writer of the statement should change first. */
@@ -109,7 +169,9 @@ export function planOf(needs: Needs, spread?: Write["spread"]): ShardPlan {
   }
   const [at, other] = places.keys();
   if (other !== undefined) {
-    return refused("several_places", places.get(other) ?? "");
+    return (
+      gatherPlan(needs, spread, needs.flows.limits()) ?? refused("several_places", places.get(other) ?? "")
+    );
   }
   if (keys.length === 0) {
     const place = at ?? (traits.has("own code") || traits.has("object ids") ? setting.map.home : undefined);
@@ -120,7 +182,10 @@ export function planOf(needs: Needs, spread?: Write["spread"]): ShardPlan {
   const otherwise: ShardPlan =
     wider !== undefined && "kind" in wider
       ? wider
-      : { kind: "refused", refusal: wider?.otherwise ?? refusalOf(needs, limits) };
+      : (gatherPlan(needs, spread, limits) ?? {
+          kind: "refused",
+          refusal: wider?.otherwise ?? refusalOf(needs, limits),
+        });
   const inputs = inputsOf(keys, limits);
   const nested = traits.has("declared code") && !traits.has("own code");
   return inputs === undefined

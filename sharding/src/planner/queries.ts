@@ -222,6 +222,7 @@ export function readQuery(needs: Needs, query: SelectStmt, outer: Scope, locked 
   const shape = needs.computedOnce(() => readLevel(needs, query, outer, locked));
   if (query.lockingClause !== undefined) {
     needs.noteEffect();
+    needs.traits.add("locks");
   }
   // It may call functions for rows that nobody wants, or lock them.
   return needs.effects === effects ? shape : closed(needs, shape);

@@ -24,9 +24,12 @@ export type RowKey = Source | "default" | undefined;
 export type Write = {
   /** Of RETURNING. */
   readonly shape: Shape;
-  /** The key of the sharded table's rows that it changes or makes, and how it could be spread over shards. */
+  /**
+   * The key of the sharded table's rows that it changes or makes, and how it could be spread over shards. "merge": it
+   * changes rows and makes others.
+   */
   readonly spread?: { readonly key: Column } & (
-    | { readonly by: "table" }
+    | { readonly by: "table" | "merge" | "query" }
     | { readonly by: "rows"; readonly rows: readonly RowKey[] }
   );
 };
@@ -202,9 +205,10 @@ function readInsert(needs: Needs, insert: InsertStmt, scope: Scope): Write {
     insert.returningClause,
     within(scope, [afterwards(needs, target, [key, ...changed])]),
   );
-  return key === undefined || rows === undefined || overridden
-    ? { shape }
-    : { shape, spread: { by: "rows", key, rows } };
+  if (key === undefined || overridden) {
+    return { shape };
+  }
+  return { shape, spread: rows === undefined ? { by: "query", key } : { by: "rows", key, rows } };
 }
 
 function readChange(needs: Needs, change: UpdateStmt & DeleteStmt, scope: Scope): Write {
@@ -261,7 +265,7 @@ function readMerge(needs: Needs, merge: MergeStmt, scope: Scope): Write {
     merge.returningClause,
     within(scope, [source, afterwards(needs, target, [key, ...keys])]),
   );
-  return key === undefined ? { shape } : { shape, spread: { by: "table", key } };
+  return key === undefined ? { shape } : { shape, spread: { by: has("TARGET") ? "merge" : "table", key } };
 }
 
 export function readWrite(needs: Needs, node: Node | undefined, outer: Scope): Write {

@@ -1,0 +1,117 @@
+/*-------------------------------------------------------------------------
+ *
+ * shard_split.h
+ *	  Shared by the files that answer a statement from several shards.
+ *
+ *	  shard_places.c	which parts of a query each shard can answer by itself
+ *	  shard_split.c		cuts a query into such pieces, and the rest
+ *	  shard_partial.c	aggregates that pieces begin, and the rest ends
+ *	  shard_pieces.c	runs the pieces for a gateway
+ *	  shard_rows.c		rows on their way from one shard to another
+ *	  shard_staged.c	keeps them, and runs the rest over them
+ *
+ * docs/decisions/0019-every-shard-splits.md has the whole way of a statement.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_SHARD_SPLIT_H
+#define QUORATE_SHARD_SPLIT_H
+
+#include "executor/tuptable.h"
+#include "lib/stringinfo.h"
+#include "nodes/parsenodes.h"
+#include "utils/snapshot.h"
+
+/* What each shard gets if it computes a part of a query from its own rows */
+typedef enum Share
+{
+	SHARE_UNKNOWN,				/* nothing of use: only the rest can compute it */
+	SHARE_ALL,					/* all of its rows */
+	SHARE_PART,					/* some, and no other shard gets these */
+} Share;
+
+/* A column whose value, unless it is null, is a key of the shard that has the row */
+typedef struct Key
+{
+	int			relation;		/* 0: it is a column of a query's result */
+	AttrNumber	column;
+	bool		nullable;
+} Key;
+
+typedef struct Place
+{
+	Share		share;
+	List	   *keys;
+	bool		pinned;			/* SHARE_ALL, because it has an outer row's key */
+} Place;
+
+/* A query while it is judged.  Nothing outside of the outermost one may be used. */
+typedef struct Level
+{
+	Query	   *query;
+	struct Level *outer;
+	Bitmapset  *relations;		/* those that are judged, and may be used */
+	List	   *keys;			/* theirs */
+	bool		allows_random;	/* the query runs once */
+	bool		varies;			/* two shards might compute different values */
+} Level;
+
+/* shard_places.c */
+extern void shard_flatten_joins(Node *node, List **members, List **conditions);
+extern List *shard_conjuncts(Node *condition);
+extern Place shard_place_of_join(Level *level, List *members, List *conditions);
+extern Place shard_place_below_cut(Level *level, bool *is_cut);
+extern bool shard_can_compute(Level *level, Node *expression);
+extern bool shard_can_filter(Level *level, Node *condition);
+extern Key *shard_key_in(Level *level, List *keys, Node *expression);
+extern bool shard_groups_by_key(Level *level, List *keys, List *clauses, List *targets);
+extern bool shard_is_only_key(Node *condition, int relation, AttrNumber key, Node *value);
+extern bool shard_picks_rows(Query *query);
+
+typedef struct Piece
+{
+	Query	   *query;
+	const char *shard;			/* the only one that has rows, or NULL */
+	const char *table;			/* one that it reads, for messages */
+	RangeTblEntry *staged;		/* in its place in the rest */
+} Piece;
+
+typedef enum SplitKind
+{
+	SPLIT_STAGED,				/* the rest runs over the rows of the pieces */
+	SPLIT_FINAL,				/* the only piece gives the client's rows */
+	SPLIT_APART,				/* an INSERT whose rows belong to other shards */
+} SplitKind;
+
+typedef struct Split
+{
+	SplitKind	kind;
+	List	   *pieces;
+	bool		on_each;		/* each shard runs the rest, for its own rows */
+	uint32		shape;			/* the same on all shards */
+} Split;
+
+/* shard_split.c */
+extern void shard_inline_ctes(Query *query);
+extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement);
+extern Var *shard_piece_column(Piece *piece, int relation, Expr *expression);
+
+/* shard_partial.c */
+extern bool shard_split_aggregates(Level *level, Place place, Piece *piece, int relation);
+extern bool shard_ignores_order(Aggref *aggregate);
+
+/* shard_rows.c */
+typedef struct RowCoder RowCoder;
+extern bool shard_can_travel(Oid type);
+extern RowCoder *shard_row_coder(TupleDesc columns, bool writes);
+extern void shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo into);
+extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls);
+
+/* shard_staged.c */
+extern void shard_begin_staging(const char *text, Split split, Snapshot snapshot);
+extern void shard_describe_piece(int piece, const char *plan, double rows);
+extern void shard_stage_own_row(int piece, TupleTableSlot *row);
+extern void shard_stage_rows(StringInfo chunk);
+extern void shard_check_files(Snapshot snapshot, List *relations);
+
+#endif							/* QUORATE_SHARD_SPLIT_H */

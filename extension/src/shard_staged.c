@@ -1,0 +1,448 @@
+/*-------------------------------------------------------------------------
+ *
+ * shard_staged.c
+ *	  Keep the rows of pieces, and run the rest of a statement over them.
+ *
+ * quorate.pieces() begins a Staging, and quorate.stage() fills it.  Then the
+ * gateway sends the client's own statement, with a comment at its end.  The
+ * planner splits that statement again and plans the rest.  So cursors, portals,
+ * EXPLAIN and COPY work as they always do.  The comment also keeps a pool from
+ * taking the plan for the statement without it.
+ *
+ * A Staging belongs to the executor that runs the rest, and ends with it.  That
+ * executor gets the snapshot of the pieces.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/detoast.h"
+#include "access/htup_details.h"
+#include "access/xact.h"
+#include "commands/explain.h"
+#include "commands/explain_format.h"
+#include "commands/explain_state.h"
+#include "executor/executor.h"
+#include "libpq/pqformat.h"
+#include "miscadmin.h"
+#include "optimizer/planner.h"
+#include "tcop/tcopprot.h"
+#include "utils/guc.h"
+#include "utils/memutils.h"
+#include "utils/queryenvironment.h"
+#include "utils/resowner.h"
+#include "utils/snapmgr.h"
+#include "utils/tuplestore.h"
+
+#include "shard.h"
+#include "shard_split.h"
+
+/* How the comment begins, see gateway/src/shards/gather.ts */
+#define REST_MARK	"\n/* quorate: the rest "
+
+int			shard_staged_limit_kb = 256 * 1024;
+
+typedef struct Store
+{
+	EphemeralNamedRelationData relation;
+	RowCoder   *coder;
+	const char *table;
+	const char *shard;
+	const char *plan;			/* for EXPLAIN */
+	double		guessed_rows;	/* if the piece hasn't run */
+	int64		bytes;
+} Store;
+
+typedef struct Staging
+{
+	MemoryContext memory;
+	MemoryContext row_memory;
+	uintptr_t	number;
+	SubTransactionId subtransaction;
+	const char *text;
+	uint32		shape;
+	Snapshot	snapshot;		/* NULL: that of the transaction */
+	List	   *stores;
+	int64		bytes;
+	QueryDesc  *rest;			/* while that runs */
+} Staging;
+
+/* All in TopTransactionContext.  One that is neither waiting nor running only awaits its end. */
+static List *stagings = NIL;
+static Staging *waiting = NULL;
+
+static planner_hook_type next_planner = NULL;
+static ExecutorStart_hook_type next_ExecutorStart = NULL;
+static ExecutorRun_hook_type next_ExecutorRun = NULL;
+static explain_per_plan_hook_type next_explain = NULL;
+
+static void
+end_staging(Staging *staging)
+{
+	stagings = list_delete_ptr(stagings, staging);
+	foreach_ptr(Store, store, staging->stores)
+		tuplestore_end(store->relation.reldata);
+	UnregisterSnapshotFromOwner(staging->snapshot, TopTransactionResourceOwner);
+	MemoryContextDelete(staging->memory);
+}
+
+static void
+end_idle_stagings(void)
+{
+	waiting = NULL;
+	foreach_ptr(Staging, staging, list_copy(stagings))
+	{
+		if (staging->rest == NULL)
+			end_staging(staging);
+	}
+}
+
+/* In an abort no file may be written.  The transaction's own end frees everything. */
+static void
+end_rest(void *number)
+{
+	foreach_ptr(Staging, staging, stagings)
+	{
+		if (staging->number == (uintptr_t) number)
+		{
+			staging->rest = NULL;
+			if (IsTransactionState())
+				end_staging(staging);
+			return;
+		}
+	}
+}
+
+static void
+end_transaction(XactEvent event, void *arg)
+{
+	if (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE)
+		end_idle_stagings();
+	else
+	{
+		stagings = NIL;
+		waiting = NULL;
+	}
+}
+
+static void
+end_subtransaction(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
+{
+	/* A function of a piece may have blocks of its own. */
+	if (event == SUBXACT_EVENT_ABORT_SUB && waiting != NULL && own <= waiting->subtransaction)
+		waiting = NULL;
+}
+
+static Store *
+make_store(Piece *piece)
+{
+	RangeTblEntry *staged = piece->staged;
+	Store	   *store = palloc0_object(Store);
+	ResourceOwner owner = CurrentResourceOwner;
+
+	store->relation.md.name = pstrdup(staged->enrname);
+	store->relation.md.enrtype = ENR_NAMED_TUPLESTORE;
+	store->relation.md.tupdesc = BuildDescFromLists(staged->eref->colnames, staged->coltypes,
+													staged->coltypmods, staged->colcollations);
+	store->table = pstrdup(piece->table);
+	store->shard = piece->shard != NULL ? pstrdup(piece->shard) : NULL;
+	CurrentResourceOwner = TopTransactionResourceOwner;
+	store->relation.reldata = tuplestore_begin_heap(false, false, work_mem);
+	CurrentResourceOwner = owner;
+	return store;
+}
+
+/* It takes the snapshot over. */
+void
+shard_begin_staging(const char *text, Split split, Snapshot snapshot)
+{
+	static uintptr_t count = 0;
+	MemoryContext memory = AllocSetContextCreate(TopTransactionContext, "quorate staged rows", ALLOCSET_DEFAULT_SIZES);
+	MemoryContext old;
+
+	if (count++ == 0)
+	{
+		RegisterXactCallback(end_transaction, NULL);
+		RegisterSubXactCallback(end_subtransaction, NULL);
+	}
+	end_idle_stagings();
+	old = MemoryContextSwitchTo(memory);
+	waiting = palloc_object(Staging);
+	*waiting = (Staging) {
+		.memory = memory, .row_memory = AllocSetContextCreate(memory, "quorate staged row", ALLOCSET_DEFAULT_SIZES),
+		.number = count, .subtransaction = GetCurrentSubTransactionId(),
+		.text = pstrdup(text), .shape = split.shape, .snapshot = snapshot
+	};
+	MemoryContextSwitchTo(TopTransactionContext);
+	stagings = lappend(stagings, waiting);
+	MemoryContextSwitchTo(memory);
+	foreach_ptr(Piece, piece, split.pieces)
+		waiting->stores = lappend(waiting->stores, make_store(piece));
+	MemoryContextSwitchTo(old);
+}
+
+void
+shard_describe_piece(int piece, const char *plan, double rows)
+{
+	Store	   *store = list_nth(waiting->stores, piece);
+
+	store->plan = MemoryContextStrdup(waiting->memory, plan);
+	store->guessed_rows = rows;
+}
+
+pg_noreturn static void
+refuse_more(void)
+{
+	Store	   *largest = linitial(waiting->stores);
+
+	foreach_ptr(Store, store, waiting->stores)
+		largest = store->bytes > largest->bytes ? store : largest;
+	ereport(ERROR,
+			(errcode(ERRCODE_CONFIGURATION_LIMIT_EXCEEDED),
+			 errmsg("this statement would gather more than %s from several shards",
+					GetConfigOptionByName("quorate.staged_limit", NULL, false)),
+			 errdetail("The most came from \"%s\": " INT64_FORMAT " rows so far.",
+					   largest->table, tuplestore_tuple_count(largest->relation.reldata)),
+			 errhint("Filter that table, read fewer of its columns, or join and group it on its key. "
+					 "EXPLAIN shows what each shard sends. Or raise \"quorate.staged_limit\".")));
+}
+
+static void
+keep_row(Store *store, Datum *values, bool *nulls)
+{
+	TupleDesc	columns = store->relation.md.tupdesc;
+	int64		bytes = MAXALIGN(SizeofMinimalTupleHeader) + heap_compute_data_size(columns, values, nulls);
+
+	store->bytes += bytes;
+	waiting->bytes += bytes;
+	if (waiting->bytes > shard_staged_limit_kb * INT64CONST(1024))
+		refuse_more();
+	tuplestore_putvalues(store->relation.reldata, columns, values, nulls);
+}
+
+/* Large values are fetched now: a cursor doesn't keep their table from being truncated. */
+void
+shard_stage_own_row(int piece, TupleTableSlot *row)
+{
+	Store	   *store = list_nth(waiting->stores, piece);
+	TupleDesc	columns = store->relation.md.tupdesc;
+	Datum	   *values = palloc_array(Datum, columns->natts);
+
+	slot_getallattrs(row);
+	for (int i = 0; i < columns->natts; i++)
+	{
+		values[i] = row->tts_values[i];
+		if (!row->tts_isnull[i] && TupleDescCompactAttr(columns, i)->attlen == -1 &&
+			VARATT_IS_EXTERNAL(DatumGetPointer(values[i])))
+			values[i] = PointerGetDatum(detoast_external_attr((struct varlena *) DatumGetPointer(values[i])));
+	}
+	keep_row(store, values, row->tts_isnull);
+}
+
+pg_noreturn static void
+refuse_other_shape(void)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
+			 errmsg("the shards have understood this statement in different ways"),
+			 errhint("Repeat it. If it fails again, see that all shards have the same version of Quorate and the same settings.")));
+}
+
+/* What another shard's quorate.pieces() has sent: the shape, the piece, the number of rows, the rows. */
+void
+shard_stage_rows(StringInfo chunk)
+{
+	uint32		shape = pq_getmsgint(chunk, 4);
+	uint32		piece = pq_getmsgint(chunk, 4);
+	uint32		rows = pq_getmsgint(chunk, 4);
+	MemoryContext old = CurrentMemoryContext;
+	Store	   *store;
+	Datum	   *values;
+	bool	   *nulls;
+
+	if (waiting == NULL || shape != waiting->shape || piece >= list_length(waiting->stores))
+		refuse_other_shape();
+	store = list_nth(waiting->stores, piece);
+	values = palloc_array(Datum, store->relation.md.tupdesc->natts);
+	nulls = palloc_array(bool, store->relation.md.tupdesc->natts);
+	MemoryContextSwitchTo(waiting->memory);
+	if (store->coder == NULL)
+		store->coder = shard_row_coder(store->relation.md.tupdesc, false);
+	MemoryContextSwitchTo(waiting->row_memory);
+	for (; rows > 0; rows--)
+	{
+		CHECK_FOR_INTERRUPTS();
+		shard_read_row(store->coder, chunk, values, nulls);
+		keep_row(store, values, nulls);
+		MemoryContextReset(waiting->row_memory);
+	}
+	MemoryContextSwitchTo(old);
+	pq_getmsgend(chunk);
+}
+
+/* Each table of a plan's range table must still have the rows that this snapshot has seen. */
+void
+shard_check_files(Snapshot snapshot, List *relations)
+{
+	foreach_node(RangeTblEntry, entry, relations)
+	{
+		if (snapshot != NULL && entry->rtekind == RTE_RELATION)
+			shard_check_unchanged(snapshot, entry->relid);
+	}
+}
+
+/* The client's text must be all that comes before the comment. */
+static bool
+is_awaited(const char *text)
+{
+	return waiting != NULL && text != NULL && strncmp(text, waiting->text, strlen(waiting->text)) == 0 &&
+		strncmp(text + strlen(waiting->text), REST_MARK, strlen(REST_MARK)) == 0;
+}
+
+static bool
+is_rest(const char *text)
+{
+	const char *last_line = text != NULL && text == debug_query_string ? strrchr(text, '\n') : NULL;
+
+	return is_awaited(text) || (last_line != NULL && strncmp(last_line, REST_MARK, strlen(REST_MARK)) == 0);
+}
+
+static PlannedStmt *
+plan_rest(Query *query, const char *text, int options, ParamListInfo params)
+{
+	/* Without a Staging it must fail: a pool would use its plan again. */
+	if (unlikely(shard_known) && is_rest(text))
+	{
+		Split		split;
+
+		if (!is_awaited(text))
+			ereport(ERROR,
+					(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+					 errmsg("no rows are staged for this statement"),
+					 errhint("Remove its last line. Only a gateway writes that comment.")));
+		shard_inline_ctes(query);
+		split = shard_split(query, NameStr(this_shard.name), false, true);
+		if (split.kind != SPLIT_STAGED || split.shape != waiting->shape)
+			refuse_other_shape();
+		foreach_ptr(Piece, piece, split.pieces)
+		{
+			Store	   *store = list_nth(waiting->stores, foreach_current_index(piece));
+
+			piece->staged->enrtuples = Max(tuplestore_tuple_count(store->relation.reldata), store->guessed_rows);
+		}
+	}
+	return (next_planner ? next_planner : standard_planner) (query, text, options, params);
+}
+
+static void
+start_rest(QueryDesc *query, int eflags)
+{
+	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
+	Staging    *staging = waiting;
+	MemoryContextCallback *at_end;
+	MemoryContext old;
+
+	if (likely(staging == NULL) || !is_awaited(query->sourceText))
+	{
+		next(query, eflags);
+		return;
+	}
+	waiting = NULL;
+	old = MemoryContextSwitchTo(staging->memory);
+	query->queryEnv = create_queryEnv();
+	foreach_ptr(Store, store, staging->stores)
+		register_ENR(query->queryEnv, &store->relation);
+	MemoryContextSwitchTo(old);
+
+	shard_check_files(staging->snapshot, query->plannedstmt->rtable);
+	if (staging->snapshot != NULL)
+	{
+		PushCopiedSnapshot(staging->snapshot);
+		UpdateActiveSnapshotCommandId();
+		UnregisterSnapshot(query->snapshot);
+		query->snapshot = RegisterSnapshot(GetActiveSnapshot());
+	}
+	next(query, eflags);
+	if (staging->snapshot != NULL)
+		PopActiveSnapshot();
+
+	at_end = MemoryContextAlloc(query->estate->es_query_cxt, sizeof(MemoryContextCallback));
+	at_end->func = end_rest;
+	at_end->arg = (void *) staging->number;
+	MemoryContextRegisterResetCallback(query->estate->es_query_cxt, at_end);
+	staging->rest = query;
+}
+
+/* Stable functions and parallel workers take the active snapshot. */
+static void
+run_rest(QueryDesc *query, ScanDirection direction, uint64 count)
+{
+	bool		pushes = unlikely(stagings != NIL) && query->snapshot != GetActiveSnapshot();
+
+	if (pushes)
+		PushActiveSnapshot(query->snapshot);
+	(next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun) (query, direction, count);
+	if (pushes)
+		PopActiveSnapshot();
+}
+
+static void
+explain_piece(Store *store, ExplainState *state)
+{
+	const char *from = store->shard != NULL ? psprintf("shard %s", store->shard) : "each shard";
+	int64		rows = tuplestore_tuple_count(store->relation.reldata);
+	char	   *plan = pstrdup(store->plan);
+
+	if (state->format != EXPLAIN_FORMAT_TEXT)
+	{
+		ExplainOpenGroup("Piece", NULL, true, state);
+		ExplainPropertyText("Name", store->relation.md.name, state);
+		ExplainPropertyText("From", from, state);
+		if (state->analyze)
+		{
+			ExplainPropertyInteger("Staged Rows", NULL, rows, state);
+			ExplainPropertyInteger("Staged Size", "kB", (store->bytes + 1023) / 1024, state);
+		}
+		ExplainPropertyText("Plan", plan, state);
+		ExplainCloseGroup("Piece", NULL, true, state);
+		return;
+	}
+	appendStringInfo(state->str, "Staged as %s, from %s:", store->relation.md.name, from);
+	if (state->analyze)
+		appendStringInfo(state->str, " rows=" INT64_FORMAT " size=" INT64_FORMAT "kB", rows, (store->bytes + 1023) / 1024);
+	for (char *line = strsep(&plan, "\n"); plan != NULL; line = strsep(&plan, "\n"))
+		appendStringInfo(state->str, "\n  %s", line);
+	appendStringInfoChar(state->str, '\n');
+}
+
+static void
+explain_pieces(PlannedStmt *plan, IntoClause *into, ExplainState *state, const char *text,
+			   ParamListInfo params, QueryEnvironment *environment)
+{
+	if (next_explain)
+		next_explain(plan, into, state, text, params, environment);
+	foreach_ptr(Staging, staging, stagings)
+	{
+		if (staging->rest == NULL || staging->rest->plannedstmt != plan)
+			continue;
+		ExplainOpenGroup("Pieces", "Pieces", false, state);
+		foreach_ptr(Store, store, staging->stores)
+			explain_piece(store, state);
+		ExplainCloseGroup("Pieces", "Pieces", false, state);
+	}
+}
+
+void
+shard_install_staging(void)
+{
+	next_planner = planner_hook;
+	planner_hook = plan_rest;
+	next_ExecutorStart = ExecutorStart_hook;
+	ExecutorStart_hook = start_rest;
+	next_ExecutorRun = ExecutorRun_hook;
+	ExecutorRun_hook = run_rest;
+	next_explain = explain_per_plan_hook;
+	explain_per_plan_hook = explain_pieces;
+}

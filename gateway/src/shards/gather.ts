@@ -1,0 +1,305 @@
+/**
+ * Statements that need rows of several shards. Each shard cuts the client's text into the same pieces, and runs them in one
+ * snapshot (S4). Their rows go to the client, or are staged where the rest of the statement then runs. The gateway only
+ * passes chunks of rows on.
+ */
+import type { Gathering, ShardName } from "@quorate/sharding";
+import { commandComplete, syncBytes } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import type { Node } from "libpg-query";
+import type { End } from "./context.ts";
+import { inOrder, totalOf } from "./copy.ts";
+import type { Leg } from "./leg.ts";
+import type { Guards } from "./legs.ts";
+import { bind, describe, execute, failure, noTypes, parse, valuesOf } from "./messages.ts";
+import { call, kindAt, type Outcome, piecesCall, type Question, Round, stageCall } from "./pieces.ts";
+import type { Reply } from "./reply.ts";
+import { allOf, holdSnapshot, mostTries, nextStamp, tooLate } from "./snapshots.ts";
+import type { Routed } from "./spread.ts";
+import { as, kindOf, type Planned } from "./statements.ts";
+import { rollBack } from "./transactions.ts";
+
+const batchBytes = 512 * 1024;
+
+/** A shard can't take rows while it sends its own, so the gateway holds all that a write needs. */
+const mostHeldBytes = 32 * 1024 * 1024;
+
+const tooMuchForWrite = failure({
+  code: "53400",
+  message: "a write of a sharded table can gather at most 32 MB from other tables",
+  hint: "Filter the tables that it reads, join them on their keys, or write in several statements.",
+});
+
+/** In the form that `stand_ins_for` in extension/src/shard_pieces.c reads. */
+const temporarySql =
+  "SELECT pg_catalog.array_agg(ARRAY[c.relname, a.attname, a.atttypid, a.atttypmod, " +
+  "a.attcollation::pg_catalog.regcollation]::pg_catalog.text[] ORDER BY c.oid, a.attnum) " +
+  "FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute a ON a.attrelid OPERATOR(pg_catalog.=) c.oid " +
+  "WHERE c.relnamespace OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema() AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped";
+
+const [begin, commit] = [call("BEGIN"), call("COMMIT")];
+const unheard = (): void => {};
+
+/** With any value of the option it may run. */
+export const onlyExplains = (node: Node): boolean =>
+  as(node, "ExplainStmt")?.options?.every((each) => as(each, "DefElem")?.defname !== "analyze") ??
+  kindOf(node) === "ExplainStmt";
+
+/** Always the same one, or rows without ORDER BY would come in another order each time. */
+export const gathererOf = ({ rest, shards }: Gathering, { scope }: Routed): ShardName =>
+  inOrder(scope.map, rest ?? shards)[0] as ShardName;
+
+const gathererFirst = (gatherer: ShardName, { shards }: Gathering, { scope }: Routed): ShardName[] => [
+  ...new Set([gatherer, ...inOrder(scope.map, shards)]),
+];
+
+/** A pool keeps a plan for each text. So the text says which pieces it has, and about how large they are. */
+const restOf = (text: string, { shape }: Outcome, bytes: number): string =>
+  `${text}\n/* quorate: the rest ${shape} ${(32 - Math.clz32(bytes)) >> 1} */`;
+
+/** Date.now() has only milliseconds, and the other clock doesn't follow when the time is set. */
+function nowUs(): bigint {
+  const [coarse, fine] = [Date.now(), performance.timeOrigin + performance.now()];
+  return BigInt(Math.round((Math.abs(fine - coarse) < 2 ? fine : coarse + 1) * 1000));
+}
+
+const stageOn = (reply: Reply, legs: readonly Leg[], rows: readonly Buffer[]): Promise<End[]> =>
+  allOf(legs.map((leg) => reply.run(leg, Buffer.concat([stageCall(rows), syncBytes]), unheard)));
+
+/** Gives the rows that are still to be staged. `bytes`: of all. */
+async function stageMost(
+  reply: Reply,
+  legs: readonly Leg[],
+  all: AsyncIterable<readonly Buffer[]> | Iterable<readonly Buffer[]>,
+): Promise<{ left: Buffer[]; bytes: number }> {
+  const left: Buffer[] = [];
+  let [bytes, staged] = [0, 0];
+  for await (const rows of all) {
+    for (const row of rows) {
+      left.push(row);
+      bytes += row.length;
+      if (bytes - staged >= batchBytes) {
+        await stageOn(reply, legs, left.splice(0));
+        staged = bytes;
+      }
+    }
+  }
+  return { left, bytes };
+}
+
+const descriptionKind = "T".charCodeAt(0);
+
+async function passOn(reply: Reply, round: Round): Promise<End> {
+  let count = 0;
+  for await (const rows of round.rows()) {
+    for (const row of rows) {
+      if (row[kindAt] === descriptionKind) {
+        reply.opens(row.subarray(kindAt + 1));
+      } else {
+        count += row.readUInt32BE(kindAt + 1);
+        reply.context.client.send(row.subarray(kindAt + 5));
+      }
+    }
+  }
+  return commandComplete(`SELECT ${count}`);
+}
+
+/** The last rows, the rest and the COMMIT go in one request. */
+async function finishAlone(reply: Reply, leg: Leg, left: readonly Buffer[], text: string): Promise<End> {
+  const { binding } = reply.work;
+  let count = left.length > 0 ? -1 : 0; // quorate.stage() has a row, too
+  const request = Buffer.concat([
+    ...(left.length > 0 ? [stageCall(left)] : []),
+    parse(text, binding?.prepared.types ?? noTypes),
+    bind("", binding?.values ?? valuesOf([], [])),
+    describe("P", ""),
+    execute("", 0),
+    commit,
+    syncBytes,
+  ]);
+  await reply.run(leg, request, (message) => {
+    if (count >= 0) {
+      reply.hear(message);
+    }
+    count += Number(message[0] === be.dataRow);
+  });
+  return commandComplete(`SELECT ${count}`);
+}
+
+/** Only leaders have stamps. */
+function onLeaders({ context: { legs } }: Reply, guards: Guards): Guards {
+  const { values } = legs.settings;
+  return values.has("quorate.read") && values.get("quorate.snapshot") !== "local"
+    ? { ...guards, "quorate.read": "leader" }
+    : guards;
+}
+
+/** A SELECT that is its own transaction. Only the gatherer needs a block, and only if there is a rest. */
+async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<End> {
+  const { context, work } = reply;
+  const { parameters = [], results: formats = [] } = routed.values ?? {};
+  const guards = onLeaders(reply, routed.guards);
+  const legs: Leg[] = [];
+  for (const shard of gathererFirst(gathererOf(way, routed), way, routed)) {
+    legs.push(await context.transactions.outside(shard, guards));
+  }
+  const gatherer = legs[0] as Leg;
+  const question = { text: work.text, parameters, formats, gatherer: gatherer.shard, temporary: undefined };
+  const now = nowUs();
+  for (let tries = 0; tries < mostTries; tries++) {
+    const ask = piecesCall({ ...question, alone: { stamp: nextStamp(tries), nowUs: now } });
+    const opens = plan.wasFinal !== true;
+    const round = new Round(
+      reply,
+      legs,
+      (leg) => (opens && leg === gatherer ? Buffer.concat([begin, ask]) : ask),
+      false,
+    );
+    try {
+      const outcome = await round.outcome();
+      if (outcome.kind === "late") {
+        gatherer.whole.wasLate();
+        continue;
+      }
+      plan.wasFinal = outcome.kind === "final";
+      if (plan.wasFinal) {
+        return await passOn(reply, round);
+      }
+      if (opens) {
+        const { left, bytes } = await stageMost(reply, [gatherer], round.rows());
+        return await finishAlone(reply, gatherer, left, restOf(work.text, outcome, bytes));
+      }
+    } finally {
+      await round.end();
+      await rollBack(gatherer);
+    }
+  }
+  throw tooLate;
+}
+
+type Asked = { readonly text: string; readonly shards: readonly ShardName[]; readonly formats?: number[] };
+
+/** In the session's transaction. The first shard gathers. */
+async function inTransaction<Result>(
+  reply: Reply,
+  { effect, temporary: usesTemporary }: Gathering,
+  { guards, values }: Routed,
+  { text, shards, formats }: Asked,
+  take: (round: Round, outcome: Outcome, legs: readonly Leg[]) => Promise<Result>,
+): Promise<Result> {
+  const { context } = reply;
+  const { transactions } = context;
+  const transaction = await transactions.ensure();
+  await transactions.awaitLeaders(shards);
+  const legs = await holdSnapshot(context, shards, guards);
+  const first = legs[0] as Leg;
+  const temporary = (usesTemporary && (await first.ask(temporarySql))[0]?.[0]) || undefined;
+  const question: Question = {
+    text,
+    parameters: values?.parameters ?? [],
+    gatherer: first.shard,
+    formats,
+    temporary,
+  };
+  const ask = piecesCall(question);
+  const round = new Round(reply, legs, () => ask, effect === "locks");
+  try {
+    return await take(round, await round.outcome(), legs);
+  } finally {
+    await round.end();
+    for (const leg of legs) {
+      transaction.ranOn(leg);
+    }
+  }
+}
+
+/** Gives the text of the rest. */
+async function stageAll(
+  reply: Reply,
+  legs: readonly Leg[],
+  all: Parameters<typeof stageMost>[2],
+  text: string,
+  outcome: Outcome,
+): Promise<string> {
+  const { left, bytes } = await stageMost(reply, legs, all);
+  await (left.length > 0 && stageOn(reply, legs, left));
+  return restOf(text, outcome, bytes);
+}
+
+/** For a query of the gateway's own, with the client's parameters. Gives the text that the gatherer is to get. */
+export function stageFor(
+  reply: Reply,
+  way: Gathering,
+  gatherer: ShardName,
+  text: string,
+  routed: Routed,
+): Promise<string> {
+  return inTransaction(
+    reply,
+    way,
+    routed,
+    { text, shards: gathererFirst(gatherer, way, routed) },
+    (round, outcome, legs) => stageAll(reply, legs.slice(0, 1), round.rows(), text, outcome),
+  );
+}
+
+export type Gathered =
+  | { readonly kind: "answered"; readonly end: End }
+  /** This shard has the rows, and awaits this text. */
+  | { readonly kind: "staged"; readonly shard: ShardName; readonly text: string };
+
+/** For a statement whose rest runs on one shard. */
+export async function gather(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<Gathered> {
+  const { context, work } = reply;
+  const { text, statement, binding } = work;
+  const shard = gathererOf(way, routed);
+  // With INTO it has a table to fill.
+  const isWhole =
+    kindOf(statement.node) === "SelectStmt" &&
+    (binding === undefined || binding.limit === 0) &&
+    (way.effect === "reads" || !/\binto\b/i.test(text));
+  if (isWhole && way.effect === "reads" && context.transactions.current === undefined) {
+    return { kind: "answered", end: await readAlone(reply, way, routed, plan) };
+  }
+  const shards = onlyExplains(statement.node) ? [shard] : gathererFirst(shard, way, routed);
+  const asked = { text, shards, ...(isWhole && { formats: routed.values?.results ?? [] }) };
+  return inTransaction<Gathered>(reply, way, routed, asked, async (round, outcome, legs) =>
+    outcome.kind === "final"
+      ? { kind: "answered", end: await passOn(reply, round) }
+      : { kind: "staged", shard, text: await stageAll(reply, legs.slice(0, 1), round.rows(), text, outcome) },
+  );
+}
+
+async function heldRows(round: Round): Promise<Buffer[]> {
+  const held: Buffer[] = [];
+  let bytes = 0;
+  for await (const rows of round.rows()) {
+    held.push(...rows);
+    bytes = rows.reduce((sum, { length }) => sum + length, bytes);
+    if (bytes > mostHeldBytes) {
+      throw tooMuchForWrite;
+    }
+  }
+  return held;
+}
+
+/** Each shard of a sharded table gets all rows, and writes its own. Undefined: it is an INSERT that can't be done so. */
+export async function writeGathered(reply: Reply, way: Gathering, routed: Routed): Promise<End> {
+  const { text, statement } = reply.work;
+  const explains = onlyExplains(statement.node);
+  const writers = inOrder(routed.scope.map, way.rest).slice(0, explains ? 1 : undefined);
+  const shards = explains ? writers : inOrder(routed.scope.map, way.shards);
+  return inTransaction(reply, way, routed, { text, shards }, async (round, outcome, all) => {
+    const rows = await heldRows(round);
+    if (outcome.kind === "apart") {
+      return undefined;
+    }
+    const legs = all.filter(({ shard }) => writers.includes(shard));
+    const rest = await stageAll(reply, legs, [rows], text, outcome);
+    const ends: End[] = [];
+    for (const leg of legs) {
+      ends.push(await reply.run(leg, reply.request(false, { text: rest })));
+    }
+    return explains ? ends[0] : totalOf(ends);
+  });
+}

@@ -1,0 +1,213 @@
+/**
+ * One round of `quorate.pieces()` on several shards, see extension/src/shard_pieces.c. The shards work at the same time, but
+ * their answers are taken one after the other, so the same rows always come in the same order.
+ */
+import type { Parameter } from "@quorate/sharding";
+import { syncBytes } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import type { Answer, Leg } from "./leg.ts";
+import { bind, execute, type Failure, failure, parse, typesOf, valuesOf } from "./messages.ts";
+import type { Reply } from "./reply.ts";
+import { heardClock } from "./snapshots.ts";
+
+const [piecesSql, stageSql] = ["SELECT quorate.pieces()", "SELECT quorate.stage()"];
+
+/** A shard trusts these texts, so no client may send them. */
+export const isGatewaysCall = (text: string): boolean => text === piecesSql || text === stageSql;
+
+export type Question = {
+  readonly text: string;
+  readonly parameters: readonly Parameter[];
+  readonly gatherer: string;
+  /** Without a transaction of the session: what its shards would have agreed on. */
+  readonly alone?: { readonly stamp: bigint; readonly nowUs: bigint };
+  /** Of the client's rows, if it may get them from each shard as they are. */
+  readonly formats: readonly number[] | undefined;
+  /** The columns of its temporary tables, as an array of texts. */
+  readonly temporary: string | undefined;
+};
+
+const oids = { bytea: 17, int8: 20, text: 25, texts: 1009 } as const;
+
+const given = (typeOid: number, value: Buffer | string | bigint | undefined): Parameter => ({
+  typeOid,
+  binary: value instanceof Buffer,
+  bytes: value === undefined ? null : value instanceof Buffer ? value : Buffer.from(String(value)),
+});
+
+/** Without its Sync. */
+export const call = (sql: string, parameters: readonly Parameter[] = []): Buffer =>
+  Buffer.concat([parse(sql, typesOf(parameters)), bind("", valuesOf(parameters, [])), execute("", 0)]);
+
+export const piecesCall = ({ text, parameters, gatherer, alone, formats, temporary }: Question): Buffer =>
+  call(piecesSql, [
+    ...parameters,
+    given(oids.text, text),
+    given(oids.text, gatherer),
+    given(oids.int8, alone?.stamp),
+    given(oids.int8, alone?.nowUs),
+    given(oids.bytea, formats && Buffer.from(formats)),
+    given(oids.texts, temporary),
+  ]);
+
+/** A DataRow has its type, its length and a count before the length of its one value. */
+const lengthAt = 7;
+export const kindAt = 11;
+
+export const stageCall = (rows: readonly Buffer[]): Buffer =>
+  call(stageSql, [given(oids.bytea, Buffer.concat(rows.map((row) => row.subarray(lengthAt))))]);
+
+export type Outcome = { readonly kind: "late" | "staged" | "final" | "apart"; readonly shape: string };
+
+type Stream = {
+  readonly leg: Leg;
+  readonly request: Buffer;
+  started: boolean;
+  outcome?: Outcome;
+  rows: Buffer[];
+  bytes: number;
+  answer?: Answer;
+};
+
+/** Of one shard's answer, while it isn't that shard's turn. */
+const mostHeldBytes = 1024 * 1024;
+/** A cancel request takes a new process. Most answers are here sooner. */
+const cancelAfterMs = 50;
+
+const misunderstood = failure({
+  code: "40001",
+  message: "the shards have understood this statement in different ways",
+  hint: "Repeat it. If it fails again, see that all shards have the same version of Quorate and the same settings.",
+});
+
+export class Round {
+  readonly #reply: Reply;
+  readonly #streams: readonly Stream[];
+  #isOver = false;
+  #error: Failure | undefined;
+  #wake: (() => void) | undefined;
+
+  /** `inTurn`: a shard begins when those before it have ended, so that two statements take their locks in the same order. */
+  constructor(reply: Reply, legs: readonly Leg[], requestFor: (leg: Leg) => Buffer, inTurn: boolean) {
+    reply.context.checkCancel();
+    this.#reply = reply;
+    this.#streams = legs.map((leg) => ({
+      leg,
+      request: requestFor(leg),
+      started: false,
+      rows: [],
+      bytes: 0,
+    }));
+    for (const stream of this.#streams.slice(0, inTurn ? 1 : undefined)) {
+      this.#start(stream);
+    }
+  }
+
+  #start(stream: Stream): void {
+    stream.started = true;
+    const hear = (message: Buffer): void => this.#hear(stream, message);
+    const isFull = (): boolean => stream.bytes > mostHeldBytes;
+    void stream.leg.request(Buffer.concat([stream.request, syncBytes]), { hear, isFull }).then((answer) => {
+      stream.answer = answer;
+      this.#error ??= answer.error;
+      this.#wake?.();
+    });
+  }
+
+  /** The rest of the statement repeats the notices that come before the outcome. */
+  #hear(stream: Stream, message: Buffer): void {
+    if (this.#isOver) {
+      return;
+    }
+    if (message[0] === be.notice && stream.outcome !== undefined) {
+      this.#reply.hear(message);
+    }
+    if (message[0] !== be.dataRow || message.length <= kindAt) {
+      return;
+    }
+    if (stream.outcome === undefined) {
+      const [kind, clock = "", shape = ""] = message.toString("latin1", kindAt + 1).split(" ");
+      heardClock(BigInt(clock));
+      stream.outcome = { kind: kind as Outcome["kind"], shape };
+    } else {
+      stream.rows.push(message);
+      stream.bytes += message.length;
+    }
+    stream.leg.wake();
+    this.#wake?.();
+  }
+
+  #changed(): Promise<void> {
+    return new Promise((resolve) => {
+      this.#wake = resolve;
+    });
+  }
+
+  async #until(holds: () => boolean): Promise<void> {
+    while (this.#error === undefined && !holds()) {
+      await this.#changed();
+    }
+    if (this.#error !== undefined) {
+      throw this.#error;
+    }
+  }
+
+  /** "late" as soon as one shard is. Else that of the first. */
+  async outcome(): Promise<Outcome> {
+    const late = () => this.#streams.find(({ outcome }) => outcome?.kind === "late");
+    await this.#until(
+      () => late() !== undefined || this.#streams.every(({ started, outcome }) => !started || outcome),
+    );
+    return (late() ?? this.#streams[0])?.outcome as Outcome;
+  }
+
+  /** The DataRows of one shard after the other. The first shard's leg is free once another one's rows come. */
+  async *rows(): AsyncGenerator<readonly Buffer[]> {
+    const first = this.#streams[0]?.outcome;
+    for (const stream of this.#streams) {
+      if (!stream.started) {
+        this.#reply.context.checkCancel();
+        this.#start(stream);
+      }
+      do {
+        await this.#until(() => stream.rows.length > 0 || stream.answer !== undefined);
+        if (stream.outcome?.kind !== first?.kind || stream.outcome?.shape !== first?.shape) {
+          throw misunderstood;
+        }
+        yield this.#take(stream);
+      } while (stream.rows.length > 0 || stream.answer === undefined);
+    }
+    await this.#until(() => true);
+  }
+
+  #take(stream: Stream): Buffer[] {
+    const { rows, bytes, leg } = stream;
+    stream.rows = [];
+    stream.bytes = 0;
+    if (bytes > mostHeldBytes) {
+      leg.turn(() => leg.readOn());
+    }
+    return rows;
+  }
+
+  /** Afterwards no leg has a request of this round. What still runs is given up. */
+  async end(): Promise<void> {
+    const running = () => this.#streams.filter(({ started, answer }) => started && answer === undefined);
+    this.#isOver = true;
+    if (running().length === 0) {
+      return;
+    }
+    const timer = setTimeout(() => {
+      for (const { leg } of running()) {
+        leg.turn(() => leg.cancel(() => {}));
+      }
+    }, cancelAfterMs);
+    for (const stream of running()) {
+      this.#take(stream);
+    }
+    while (running().length > 0) {
+      await this.#changed();
+    }
+    clearTimeout(timer);
+  }
+}
