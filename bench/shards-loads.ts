@@ -29,6 +29,36 @@ export const scripts = {
   batch: `${draw}\\startpipeline\n${select.repeat(10)}\\endpipeline\n`,
 } as const;
 
+const few = "SELECT sum(balance) FROM accounts WHERE id BETWEEN :id AND :id + 20;\n";
+
+/** Small, so that the snapshot is as large a share of them as it can be. */
+export const reads = {
+  "a sum": draw + few,
+  "some rows": `${draw}SELECT * FROM accounts WHERE id BETWEEN :id AND :id + 20;\n`,
+  "a sum in a transaction": `${draw}BEGIN;\n${few}COMMIT;\n`,
+  "REPEATABLE READ": `${draw}BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;\n${few}COMMIT;\n`,
+} as const;
+
+/** `shards`: 0 for the unsharded database. Each shard makes its own rows. */
+export function salesSql(rows: number, shards: number): string {
+  const made = `INSERT INTO sales SELECT n / 100, n % 1000, n::bigint * 7919 % 100003 FROM generate_series(1, ${rows}) n`;
+  const filling = range(shards).map(
+    (at) => `SET quorate.shard = s${at};\n${made} WHERE quorate.is_here(n / 100);\n`,
+  );
+  return `
+CREATE UNLOGGED TABLE sales (buyer int NOT NULL, product int NOT NULL, cents int NOT NULL);
+${shards > 0 ? `${placing({ sales: "buyer" })}${filling.join("")}RESET quorate.shard` : made};
+VACUUM ANALYZE sales;`;
+}
+
+export const reports = {
+  total: "SELECT count(*), sum(cents), avg(cents) FROM sales;",
+  "by product": "SELECT product, count(*), avg(cents) FROM sales GROUP BY 1 ORDER BY 1;",
+  "top buyers": "SELECT buyer, sum(cents) FROM sales GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT 10;",
+  /** No shard can begin it, so a tenth of the rows is staged. */
+  median: "SELECT percentile_disc(0.5) WITHIN GROUP (ORDER BY cents) FROM sales WHERE product < 100;",
+} as const;
+
 // Like TPC-C in its tables, its mix, and how often it leaves a warehouse. But it is small, nobody thinks between
 // transactions, an order has ten lines, and a delivery serves one district.
 

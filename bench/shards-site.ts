@@ -20,6 +20,8 @@ export type Side = {
   readonly gateway: GatewayProcess;
   readonly database: string;
   readonly cohorts: readonly Cluster[];
+  /** Of its sessions, without spaces. */
+  readonly options?: string;
 };
 
 /** µs of processor time for each transaction. `all`: the gateway, and all processes of all nodes of the database. */
@@ -145,12 +147,12 @@ export class Site {
 }
 
 function program(
-  { cohorts, gateway, database }: Side,
+  { cohorts, gateway, database, options: settings = "" }: Side,
   name: string,
   args: readonly string[],
   input?: string,
 ) {
-  const where = `host=127.0.0.1 port=${gateway.port} user=app dbname=${database} sslmode=disable`;
+  const where = `host=127.0.0.1 port=${gateway.port} user=app dbname=${database} sslmode=disable options='${settings}'`;
   const options = { timeoutMs: 600_000, ...(input !== undefined && { input }) };
   return run(path.join(cohorts[0]?.bin ?? "", name), [...args, where], options);
 }
@@ -159,10 +161,13 @@ export async function psql(side: Side, script: string): Promise<void> {
   await program(side, "psql", ["-X", "-q", "-v", "ON_ERROR_STOP=1"], script);
 }
 
-const clients = 8;
-
 /** `args`: those of pgbench, but for the numbers of clients and transactions. */
-export async function pgbench(side: Side, args: readonly string[], transactions: number): Promise<Cost> {
+export async function pgbench(
+  side: Side,
+  args: readonly string[],
+  transactions: number,
+  clients = 8,
+): Promise<Cost> {
   const each = Math.ceil(transactions / clients);
   const servers = side.cohorts.flatMap((cohort) => cohort.servers);
   const used = (): [number, number] => [

@@ -10,23 +10,23 @@ import { formatRatio, median } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";
 import pg from "pg";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { accountsSql, scripts, tpccScripts, tpccSql } from "./shards-loads.ts";
+import { accountsSql, reads, reports, salesSql, scripts, tpccScripts, tpccSql } from "./shards-loads.ts";
 import { type Cost, pgbench, psql, type Side, Site } from "./shards-site.ts";
 
 const given = new Command("bench:shards")
-  .description("processor time on one shard and on several, time added to a statement, distributed commits")
-  .option("--parts <list>", "what to measure", "one,unsharded,statement,commit,tpcc")
+  .description("processor time on one shard and on several, distributed commits, reads over shards")
+  .option("--parts <list>", "what to measure", "one,unsharded,statement,commit,tpcc,snapshot,aggregate")
   .option("--rounds <count>", "rounds in turn", "7")
   .option("--size <factor>", "of the number of transactions in a round", "1")
   .option("--nodes <count>", "of each shard: 1 or 3", "3")
-  .option("--shards <list>", "numbers of shards under the load like TPC-C", "1,2,4")
+  .option("--shards <list>", "numbers of shards under the load like TPC-C, and for the aggregates", "1,2,4")
   .option("--only <pattern>", "only the cases whose titles match", "")
   .parse()
   .opts<Record<string, string>>();
 
 const parts = (given["parts"] ?? "").split(",");
 const rounds = Number(given["rounds"]);
-const spans = parts.includes("tpcc") ? (given["shards"] ?? "").split(",").map(Number) : [];
+const spans = /tpcc|aggregate/.test(parts.join()) ? (given["shards"] ?? "").split(",").map(Number) : [];
 const sized = (count: number): number => Math.ceil(count * Number(given["size"]));
 const wanted = (title: string): boolean => new RegExp(given["only"] ?? "").test(title);
 
@@ -196,6 +196,53 @@ async function tpcc(site: Site): Promise<void> {
   }
 }
 
+async function snapshot(site: Site): Promise<void> {
+  heading(
+    "Reads over 4 shards, no writes: one snapshot ÷ quorate.snapshot = local (aim: 1.1)",
+    ...costColumns,
+    "time by the clock, µs",
+  );
+  const side = site.side(4);
+  await psql(side, accountsSql(true));
+  const sides = [side, { ...side, options: "-cquorate.snapshot=local" }];
+  for (const [title, script] of Object.entries(reads).filter(([name]) => wanted(name))) {
+    const args = ["-f", await fileOf("read", script), "-M", "prepared"];
+    const [own = [], base = []] = await inTurns(sides, (each) => pgbench(each, args, sized(800)));
+    row(
+      title,
+      ...costs(own, base),
+      compared(own, base, ({ tps }) => 1e6 / tps),
+    );
+  }
+}
+
+async function aggregate(site: Site): Promise<void> {
+  const rows = sized(10_000_000);
+  heading(
+    `Reports over ${rows} rows, one client, no parallel workers: ÷ unsharded`,
+    "time by the clock, ms",
+    "processor time of all, ms",
+  );
+  const sides = [0, ...spans].map((count) => ({
+    ...site.side(count),
+    options: "-cmax_parallel_workers_per_gather=0",
+  }));
+  for (const [at, side] of sides.entries()) {
+    await psql(side, salesSql(rows, spans[at - 1] ?? 0));
+  }
+  for (const [title, text] of Object.entries(reports).filter(([name]) => wanted(name))) {
+    const args = ["-f", await fileOf("report", text)];
+    const [base = [], ...others] = await inTurns(sides, (side) => pgbench(side, args, 1, 1));
+    for (const [at, own] of others.entries()) {
+      row(
+        `${title}, ${spans[at]} shard${spans[at] === 1 ? "" : "s"}`,
+        compared(own, base, ({ tps }) => 1000 / tps),
+        compared(own, base, ({ all }) => all / 1000),
+      );
+    }
+  }
+}
+
 for (const signal of ["SIGINT", "SIGTERM"] as const) {
   process.once(signal, () => void end().finally(() => process.exit(1)));
 }
@@ -209,14 +256,25 @@ async function end(): Promise<void> {
 }
 
 try {
-  await site.start([...new Set([1, 2, ...spans])], Number(given["nodes"]));
+  await site.start(
+    [...new Set([1, 2, ...spans, ...(parts.includes("snapshot") ? [4] : [])])],
+    Number(given["nodes"]),
+  );
   for (const count of [0, 1, 2]) {
     await psql(site.side(count), accountsSql(count > 0));
   }
   console.log(
     `nodes per shard: ${given["nodes"]}, rounds: ${rounds}, load average before: ${loadavg()[0]?.toFixed(1)}`,
   );
-  for (const [name, part] of Object.entries({ one: oneShard, unsharded, statement, commit, tpcc })) {
+  for (const [name, part] of Object.entries({
+    one: oneShard,
+    unsharded,
+    statement,
+    commit,
+    tpcc,
+    snapshot,
+    aggregate,
+  })) {
     await (parts.includes(name) && part(site));
   }
 } catch (error) {

@@ -38,7 +38,7 @@ const manySets = (count: number): string => `begin; ${add(1)}; ${"set local app.
 const long = (length: number): string => `select 1 /*${"x".repeat(length)}*/`;
 
 const pairs: readonly Pair[] = [
-  ["select count(*) from t", "0A000", "select count(*) from t where id = 2"],
+  ["with d as (delete from t) select", "0A000", "with d as (delete from t where id = 0) select"],
   ["begin; prepare transaction 'x'", "0A000", "begin; commit"],
   ["set quorate.everywhere = on", "0A000", "set local quorate.block_timeout = 1"],
   ["set quorate.deciding = 'a'", "0A000", "set local app.deciding = 'a'"],
@@ -86,7 +86,7 @@ const pairs: readonly Pair[] = [
     "do 'begin perform 1 / 0; exception when others then null; end'",
   ],
   [
-    "prepare p as select count(*) from t; execute p",
+    "prepare p as with d as (delete from t) select; execute p",
     "0A000",
     "prepare q as select count(*) from t where id = 2; execute q",
   ],
@@ -172,7 +172,7 @@ test("guards of a sharded database", async (t) => {
     // As from another database: roles belong to the cluster.
     await Promise.all(servers.map((server) => server.sql("grant insider to outsider")));
     t.equal(await value(c, read), 1);
-    t.equal(await codeOf(c, "table things"), "0A000");
+    t.equal(await value(c, "select count(*)::int from things"), 2);
 
     const nested = "select current_setting('quorate.nested') from (select count(*) from things) c";
     t.equal(await value(a, nested), "none", "a shard would refuse the other table");

@@ -186,7 +186,6 @@ test("filling a sharded database", async (t) => {
   await t.test("what can't be done this way is refused", async (t) => {
     const before = await onEach("select count(*)::int from items");
     for (const text of [
-      "insert into items (k, n) select k, n + 1000 from items",
       "with gone as (delete from single returning n) insert into items select n + 100 from gone",
       "insert into items select generate_series(100, 110) on conflict (k, n) do update set k = 1",
       "insert into items select generate_series(100, 110) returning (select count(*) from items)",
@@ -197,7 +196,7 @@ test("filling a sharded database", async (t) => {
     }
     t.equal(
       await codeOf(
-        "insert into single select 1, repeat('x', 9e6::int) from items, generate_series(1, 4) where k = 2 and n = 7",
+        "insert into visits (k, note) select n, repeat('x', 9e6::int) from items, generate_series(1, 4) where k = 2 and n = 7",
       ),
       "54000",
     );

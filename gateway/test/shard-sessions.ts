@@ -42,7 +42,7 @@ test("sessions of a sharded database", async (t) => {
 
   await t.test("what can't be done is refused", async (t) => {
     for (const text of [
-      "select count(*) from t",
+      "with d as (delete from t) select",
       "begin; prepare transaction 'x'",
       "set quorate.everywhere = on",
       "select set_config('quorate.map', '', false)",
@@ -73,7 +73,7 @@ test("sessions of a sharded database", async (t) => {
     t.equal(await value(a, "set quorate.shard = 's2'; select min(id) from t"), 2);
     t.equal(await value(a, "begin; set quorate.shard = s1; rollback; show quorate.shard"), "s2");
     t.equal(await codeOf(a, "set quorate.shard = 's9'"), "22023");
-    t.equal(await codeOf(a, "reset quorate.shard; select min(id) from t"), "0A000");
+    t.equal(await value(a, "reset quorate.shard; select min(id) from t"), 1);
     await a.query("reset quorate.shard");
     t.match(JSON.stringify((await a.query(`explain (shards) ${add(2)}`)).rows), /s2/);
     t.same(await counts(), [0, 0]);

@@ -152,14 +152,16 @@ t.test("routed statements do what one PostgreSQL does", async (test) => {
     const text = maker.statement();
     const plan = planStatement(parse(text), { map, searchPath: ["public"] });
     const where = route(plan, [{ typeOid: 23, binary: false, bytes: Buffer.from(String(maker.focus)) }]);
-    if (where.kind === "refused" && unsound < 20) {
+    if (/^(refused|gather)$/.test(where.kind) && unsound < 20) {
       unsound += Number((await compare(text, maker.focus, { kind: "any" }, random)) === "different");
     }
-    // The gateway makes other statements of a computed INSERT; its own tests compare those.
+    // A computed INSERT and a gathering take a gateway; its own tests compare those.
     const outcome =
       "refusal" in where
         ? `${where.kind}: ${where.refusal.id}`
-        : await compare(text, maker.focus, where, random);
+        : where.kind === "gather"
+          ? where.kind
+          : await compare(text, maker.focus, where, random);
     if (outcome === "different") {
       different.push(`seed ${seed}, $1 = ${maker.focus}, ${describePlan(plan)}: ${text}`);
     }
@@ -172,5 +174,5 @@ t.test("routed statements do what one PostgreSQL does", async (test) => {
     (counts["place"] ?? 0) > statements / 10 && (counts["each"] ?? 0) > statements / 100,
     "many were routed",
   );
-  test.equal(unsound, 20, "control: refused statements give wrong answers on one shard");
+  test.equal(unsound, 20, "control: the other statements give wrong answers on one shard");
 });

@@ -120,7 +120,11 @@ t.test("EXPLAIN (SHARDS)", async (test) => {
     "Runs on s1, s2, in one transaction",
     "  Plan: each",
   ]);
-  test.match(explained("EXPLAIN (SHARDS) TABLE a"), [/^Refused: .* rows of a/, /Hint: Compare the key/]);
+  test.match(explained("EXPLAIN (SHARDS) TABLE a"), [/^Runs pieces on s1, s2, and the rest on one of them/]);
+  test.match(explained("EXPLAIN (SHARDS) WITH d AS (DELETE FROM a) SELECT"), [
+    /^Refused: .* rows of a/,
+    /Hint: Compare the key/,
+  ]);
   test.match(explained("EXPLAIN (SHARDS) INSERT INTO a VALUES (1), (2), (3), (4)"), [
     /^Each row/,
     /on s\d$/,

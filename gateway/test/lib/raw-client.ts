@@ -1,6 +1,6 @@
 /** A client that speaks bare messages: what a library would hide is what these tests compare. */
 import * as net from "node:net";
-import { message, startup } from "@quorate/wire/build.ts";
+import { int32Bytes, message, startup } from "@quorate/wire/build.ts";
 import { fe, int32 } from "@quorate/wire/codec.ts";
 
 export type Received = { readonly type: string; readonly body: Buffer };
@@ -139,7 +139,8 @@ export class RawClient {
 const int16 = (value: number) => Buffer.from([value >>> 8, value & 255]);
 
 export const wire = {
-  parse: (name: string, sql: string) => message(fe.parse, `${name}\0${sql}\0`, int16(0)),
+  parse: (name: string, sql: string, types: readonly number[] = []) =>
+    message(fe.parse, `${name}\0${sql}\0`, int16(types.length), ...types.map(int32Bytes)),
   bind: (portal: string, name: string, values: readonly string[] = []) =>
     message(
       fe.bind,
