@@ -340,11 +340,16 @@ static void
 start_rest(QueryDesc *query, int eflags)
 {
 	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
-	Staging    *staging = waiting;
+	Snapshot	held = unlikely(shard_known) && query->operation != CMD_SELECT ? shard_take_held_snapshot() : NULL;
+	Staging    *staging;
 	MemoryContextCallback *at_end;
 	MemoryContext old;
 
-	if (likely(staging == NULL) || !is_awaited(query->sourceText))
+	/* A write that each shard does by itself has no pieces, but has their snapshot. */
+	if (held != NULL)
+		shard_begin_staging(query->sourceText, (Split) {SPLIT_STAGED}, held);
+	staging = waiting;
+	if (likely(staging == NULL) || (held == NULL && !is_awaited(query->sourceText)))
 	{
 		next(query, eflags);
 		return;

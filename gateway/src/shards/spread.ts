@@ -23,6 +23,7 @@ import type { Row } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { Failure, failure, tagOf, typesOf, valuesOf, withoutPosition } from "./messages.ts";
 import type { Reply } from "./reply.ts";
+import { holdSnapshot } from "./snapshots.ts";
 import { kindOf, planned, type Scope } from "./statements.ts";
 import { confirmSql, everywhere } from "./transactions.ts";
 
@@ -57,6 +58,7 @@ export async function runEach(
   const { transactions } = reply.context;
   await transactions.ensure();
   await transactions.awaitLeaders(shards);
+  await holdSnapshot(reply.context, inOrder(scope.map, shards), guards);
   const ends: End[] = [];
   for (const shard of inOrder(scope.map, shards)) {
     ends.push(await reply.run(await transactions.enter(shard, guards), reply.request(false)));
