@@ -41,6 +41,7 @@ OBJS = \
 	src/shard_nested.o \
 	src/shard_places.o \
 	src/shard_split.o \
+	src/shard_rounds.o \
 	src/shard_partial.o \
 	src/shard_rows.o \
 	src/shard_pieces.o \

@@ -7,13 +7,15 @@
  * request has the client's parameters, and then those of Argument.  The shard
  * answers with DataRows of one value, whose first byte says what it is:
  *
- *	H	"<outcome> <clock> <shape>".  The outcome is "late" if the snapshot
- *		can't be had, or else the SplitKind: "staged", "final" or "apart".
+ *	H	"<outcome> <clock> <shape> <rounds>".  The outcome is the SplitKind:
+ *		"staged", "final" or "apart".  Or nothing has run: "late" if the snapshot
+ *		can't be had, "rounds" if several of them would need a transaction.
  *	T	"final": the client's RowDescription
  *	F	"final": a count of 32 bits, and so many of the client's DataRows
- *	S	"staged": rows for quorate.stage() on the shards that run the rest
+ *	S	"staged": rows for quorate.stage() on the gatherer, which keeps its own
+ *	A	"staged": the same for all shards
  *
- * The gatherer stages its own rows itself.
+ * Each round is a request of its own, after the rows of the last one were staged.
  *
  * A piece may have rows and columns that a view hides from the client.  So
  * these functions work only as the whole text of a gateway's request, and a
@@ -56,7 +58,6 @@
 #include "utils/snapmgr.h"
 #include "varatt.h"
 
-#include "shard.h"
 #include "shard_split.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_pieces);
@@ -72,10 +73,11 @@ typedef enum Argument
 	ARGUMENT_NOW,				/* null: it has its time */
 	ARGUMENT_FORMATS,			/* a byte each, as in Bind.  Null: never "final". */
 	ARGUMENT_TEMPORARY,			/* the columns of the temporary tables at home */
+	ARGUMENT_ROUND,
 	ARGUMENT_COUNT
 } Argument;
 
-static const Oid argument_types[] = {TEXTOID, TEXTOID, INT8OID, INT8OID, BYTEAOID, TEXTARRAYOID};
+static const Oid argument_types[] = {TEXTOID, TEXTOID, INT8OID, INT8OID, BYTEAOID, TEXTARRAYOID, INT8OID};
 
 typedef struct Request
 {
@@ -85,7 +87,10 @@ typedef struct Request
 	ExplainState *explains;		/* how to show the pieces, or NULL */
 	bool		runs;			/* false: nobody wants the rows */
 	bool		is_statement;	/* false: only the source of an INSERT is read */
-	Snapshot	snapshot;		/* NULL: that of the transaction */
+	const char *gatherer;
+	int			round;
+	Snapshot	snapshot;
+	QueryEnvironment *staged;
 	Split		split;
 } Request;
 
@@ -94,7 +99,7 @@ typedef struct Receiver
 	DestReceiver functions;
 	Request    *request;
 	int			piece;
-	bool		keeps;			/* this shard gathers */
+	char		kind;			/* of its chunks.  0: this shard keeps the rows. */
 	RowCoder   *coder;
 	FmgrInfo   *outputs;		/* SPLIT_FINAL */
 	MemoryContext row_memory;
@@ -162,6 +167,7 @@ stand_ins_for(ParamExternData *temporary)
 
 		table->md.name = TextDatumGetCString(texts[at]);
 		table->md.enrtype = ENR_NAMED_TUPLESTORE;
+		table->md.enrtuples = STAND_IN_ROWS;
 		for (; at + 5 <= count && strcmp(TextDatumGetCString(texts[at]), table->md.name) == 0; at += 5)
 		{
 			char	   *collation = TextDatumGetCString(texts[at + 4]);
@@ -384,7 +390,7 @@ send_chunk(DestReceiver *self)
 		pq_sendint32(&head, receiver->piece);
 	}
 	pq_sendint32(&head, receiver->rows);
-	send_value(receiver->outputs != NULL ? 'F' : 'S', &head, &receiver->chunk);
+	send_value(receiver->kind, &head, &receiver->chunk);
 	resetStringInfo(&receiver->chunk);
 	receiver->rows = 0;
 }
@@ -398,7 +404,7 @@ begin_rows(DestReceiver *self, int operation, TupleDesc columns)
 	initStringInfo(&receiver->chunk);
 	if (receiver->request->split.kind != SPLIT_FINAL)
 	{
-		receiver->coder = receiver->keeps ? NULL : shard_row_coder(columns, true);
+		receiver->coder = receiver->kind == 0 ? NULL : shard_row_coder(columns, true);
 		return;
 	}
 	receiver->outputs = palloc_array(FmgrInfo, columns->natts);
@@ -420,7 +426,7 @@ receive_row(TupleTableSlot *row, DestReceiver *self)
 	Receiver   *receiver = (Receiver *) self;
 	MemoryContext old = MemoryContextSwitchTo(receiver->row_memory);
 
-	if (receiver->keeps)
+	if (receiver->kind == 0)
 		shard_stage_own_row(receiver->piece, row);
 	else
 	{
@@ -444,7 +450,7 @@ static QueryDesc *
 start_piece(Request *request, PlannedStmt *plan, DestReceiver *receiver, int flags)
 {
 	QueryDesc  *query = CreateQueryDesc(plan, request->text, GetActiveSnapshot(), InvalidSnapshot,
-										receiver, request->params, NULL, 0);
+										receiver, request->params, request->staged, 0);
 
 	ExecutorStart(query, flags);
 	return query;
@@ -463,9 +469,9 @@ explain_piece(Request *request, PlannedStmt *plan, int piece)
 }
 
 static void
-run_piece(Request *request, PlannedStmt *plan, int piece, bool keeps)
+run_piece(Request *request, PlannedStmt *plan, int piece, char kind)
 {
-	Receiver	receiver = {{receive_row, begin_rows, send_chunk, NULL, DestNone}, request, piece, keeps};
+	Receiver	receiver = {{receive_row, begin_rows, send_chunk, NULL, DestNone}, request, piece, kind};
 	QueryDesc  *query = start_piece(request, plan, &receiver.functions, 0);
 
 	ExecutorRun(query, ForwardScanDirection, 0);
@@ -480,83 +486,115 @@ has_rows_here(Piece *piece)
 	return piece->shard == NULL || strcmp(piece->shard, NameStr(this_shard.name)) == 0;
 }
 
-/* False: it is too late for that stamp. */
-static bool
+/* NULL: it is too late for that stamp.  It is our own copy, so later commands don't become visible in it. */
+static Snapshot
 take_snapshot(Request *request, int64 *clock)
 {
 	ParamExternData *stamp = &request->arguments[ARGUMENT_STAMP];
+	Snapshot	taken;
+	Snapshot	own;
 
-	if (stamp->isnull)
-	{
-		request->snapshot = shard_take_held_snapshot();
-		return true;
-	}
-	if (IsolationIsSerializable())
+	if (!stamp->isnull && IsolationIsSerializable())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("a SERIALIZABLE transaction on several shards is not supported in a sharded database"),
 				 errhint("Name one key, or use REPEATABLE READ.")));
-	request->snapshot = shard_snapshot_as_of(DatumGetInt64(stamp->value), clock);
-	return request->snapshot != NULL;
+	taken = stamp->isnull ? shard_take_held_snapshot() : shard_snapshot_as_of(DatumGetInt64(stamp->value), clock);
+	if (taken == NULL && !stamp->isnull)
+		return NULL;
+	PushCopiedSnapshot(taken != NULL ? taken : GetActiveSnapshot());
+	UpdateActiveSnapshotCommandId();
+	own = RegisterSnapshotOnOwner(GetActiveSnapshot(), TopTransactionResourceOwner);
+	PopActiveSnapshot();
+	UnregisterSnapshotFromOwner(taken, TopTransactionResourceOwner);
+	return own;
 }
 
 static void
-tell_outcome(const char *outcome, int64 clock, uint32 shape)
+tell_outcome(Request *request, const char *outcome, int64 clock)
 {
 	StringInfoData text;
 
 	initStringInfo(&text);
-	appendStringInfo(&text, "%s " INT64_FORMAT " %u", outcome, clock, shape);
+	appendStringInfo(&text, "%s " INT64_FORMAT " %u %d", outcome, clock, request->split.shape, request->split.rounds);
 	send_value('H', &text, NULL);
 }
 
-/* Locks come before the snapshot, so that a wait for TRUNCATE doesn't fail the statement. */
-static void
-run_request(Request *request, const char *gatherer)
+/* One for each piece.  NULL: it is of another round, or nothing to this shard. */
+static List *
+plan_pieces(Request *request, bool explains)
 {
-	Query	   *query = analyse(request);
-	Split	   *split = &request->split;
-	bool		gathers = strcmp(gatherer, NameStr(this_shard.name)) == 0;
 	List	   *plans = NIL;
-	int64		clock = 0;
-	bool		stages;
 
-	shard_inline_ctes(query);
-	(void) check_rights((Node *) query, NULL);
-	*split = shard_split(query, gatherer, !request->arguments[ARGUMENT_FORMATS].isnull, request->is_statement);
-	foreach_ptr(Piece, piece, split->pieces)
-		plans = lappend(plans, has_rows_here(piece) || request->explains != NULL ?
-						pg_plan_query(piece->query, request->text, CURSOR_OPT_PARALLEL_OK, request->params) : NULL);
-	if (!take_snapshot(request, &clock))
+	foreach_ptr(Piece, piece, request->split.pieces)
 	{
-		tell_outcome("late", clock, 0);
-		return;
-	}
-	tell_outcome(split->kind == SPLIT_FINAL ? "final" : split->kind == SPLIT_APART ? "apart" : "staged", clock, split->shape);
-	if (split->kind == SPLIT_FINAL && gathers)
-		describe_final_rows(request, linitial(plans));
+		bool		is_due = piece->round == request->round && (has_rows_here(piece) || explains);
 
-	PushCopiedSnapshot(request->snapshot != NULL ? request->snapshot : GetActiveSnapshot());
-	UpdateActiveSnapshotCommandId();
-	stages = split->kind == SPLIT_STAGED && (gathers || split->on_each);
-	if (stages)
-		shard_begin_staging(request->text, *split, request->snapshot);
-	foreach_ptr(Piece, piece, split->pieces)
+		if (is_due && request->round > 0)
+			request->staged = shard_staged_for(piece->query);
+		plans = lappend(plans, is_due ? pg_plan_query(piece->query, request->text, CURSOR_OPT_PARALLEL_OK, request->params) : NULL);
+	}
+	return plans;
+}
+
+static void
+run_pieces(Request *request, List *plans, bool gathers, bool explains)
+{
+	PushCopiedSnapshot(request->snapshot);
+	foreach_ptr(Piece, piece, request->split.pieces)
 	{
 		int			number = foreach_current_index(piece);
 		PlannedStmt *plan = list_nth(plans, number);
 
-		if (stages && request->explains != NULL)
+		if (plan != NULL && explains)
 			explain_piece(request, plan, number);
-		if (request->runs && has_rows_here(piece))
-		{
-			shard_check_files(request->snapshot, plan->rtable);
-			run_piece(request, plan, number, stages && !split->on_each);
-		}
+		if (plan == NULL || !request->runs || !has_rows_here(piece))
+			continue;
+		shard_check_files(request->snapshot, plan->rtable);
+		run_piece(request, plan, number,
+				  request->split.kind == SPLIT_FINAL ? 'F' : piece->is_shared ? 'A' : gathers ? 0 : 'S');
 	}
 	PopActiveSnapshot();
-	if (!stages)
+}
+
+/* Locks come before the snapshot, so that a wait for TRUNCATE doesn't fail the statement. */
+static void
+run_request(Request *request)
+{
+	Query	   *query = analyse(request);
+	Split	   *split = &request->split;
+	bool		gathers = strcmp(request->gatherer, NameStr(this_shard.name)) == 0;
+	bool		explains = gathers && request->explains != NULL;
+	List	   *plans;
+	int64		clock = 0;
+
+	shard_inline_ctes(query);
+	(void) check_rights((Node *) query, NULL);
+	*split = shard_split(query, request->gatherer, !request->arguments[ARGUMENT_FORMATS].isnull, request->is_statement);
+	if (split->rounds > 1 && !request->arguments[ARGUMENT_STAMP].isnull)
+	{
+		tell_outcome(request, "rounds", clock);
+		return;
+	}
+	if (request->round > 0)
+		request->snapshot = shard_go_on_staging(request->text, *split);
+	plans = plan_pieces(request, explains);
+	if (request->round == 0 && (request->snapshot = take_snapshot(request, &clock)) == NULL)
+	{
+		tell_outcome(request, "late", clock);
+		return;
+	}
+	tell_outcome(request, split->kind == SPLIT_FINAL ? "final" : split->kind == SPLIT_APART ? "apart" : "staged", clock);
+	if (split->kind == SPLIT_FINAL && gathers)
+		describe_final_rows(request, linitial(plans));
+	if (split->kind == SPLIT_STAGED && request->round == 0)
+		shard_begin_staging(request->text, request->gatherer, *split, request->snapshot);
+
+	run_pieces(request, plans, gathers, explains);
+	if (split->kind != SPLIT_STAGED)
 		UnregisterSnapshotFromOwner(request->snapshot, TopTransactionResourceOwner);
+	else if (request->round == split->rounds - 1 && !gathers && !split->on_each)
+		shard_end_staging();
 }
 
 Datum
@@ -566,6 +604,8 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	Request		request = {ActivePortal->portalParams, arguments, .runs = true, .is_statement = true};
 
 	request.text = TextDatumGetCString(arguments[ARGUMENT_TEXT].value);
+	request.gatherer = arguments[ARGUMENT_GATHERER].isnull ? "" : TextDatumGetCString(arguments[ARGUMENT_GATHERER].value);
+	request.round = arguments[ARGUMENT_ROUND].isnull ? 0 : DatumGetInt64(arguments[ARGUMENT_ROUND].value);
 	pgstat_report_activity(STATE_RUNNING, request.text);
 	if (!arguments[ARGUMENT_NOW].isnull)
 	{
@@ -579,7 +619,7 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	shard_executed_text = request.text;
 	PG_TRY();
 	{
-		run_request(&request, arguments[ARGUMENT_GATHERER].isnull ? "" : TextDatumGetCString(arguments[ARGUMENT_GATHERER].value));
+		run_request(&request);
 	}
 	PG_FINALLY();
 	{
@@ -590,7 +630,7 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	PG_RETURN_NULL();
 }
 
-/* Its parameter has values of the kind S, each behind its length. */
+/* Its parameter has values of the kinds S and A, each behind its length. */
 Datum
 quorate_sql_stage(PG_FUNCTION_ARGS)
 {

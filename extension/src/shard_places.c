@@ -24,17 +24,19 @@
  */
 #include "quorate.h"
 
+#include "access/stratnum.h"
 #include "access/transam.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "miscadmin.h"
+#include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
+#include "optimizer/clauses.h"
 #include "optimizer/optimizer.h"
 #include "parser/parsetree.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
 
-#include "shard.h"
 #include "shard_split.h"
 
 static const Place unknown = {SHARE_UNKNOWN};
@@ -369,6 +371,72 @@ shard_flatten_joins(Node *node, List **members, List **conditions)
 		*members = lappend(*members, node);
 }
 
+/* Of "column = constant" or the reverse: where the constant is.  Else -1. */
+static int
+side_of_constant(Node *condition)
+{
+	OpExpr	   *equality = (OpExpr *) condition;
+
+	for (int side = 0; IsA(equality, OpExpr) && list_length(equality->args) == 2 && side < 2; side++)
+	{
+		Node	   *value = strip_implicit_coercions(list_nth(equality->args, side));
+
+		if (IsA(value, Const) || (IsA(value, Param) && ((Param *) value)->paramkind == PARAM_EXTERN))
+			return side;
+	}
+	return -1;
+}
+
+/* From "a = b" and the fact "a = 5" follows "b = 5".  The planner would find that, but only in the rest. */
+static Expr *
+implied_by(OpExpr *equality, OpExpr *fact, int side)
+{
+	int			constant = side_of_constant((Node *) fact);
+	Oid			types[2];
+	Oid			fact_types[2];
+
+	if (constant < 0 || equality->inputcollid != fact->inputcollid ||
+		!equal(list_nth(equality->args, side), list_nth(fact->args, 1 - constant)))
+		return NULL;
+	op_input_types(equality->opno, &types[0], &types[1]);
+	op_input_types(fact->opno, &fact_types[0], &fact_types[1]);
+	foreach_oid(family, get_mergejoin_opfamilies(equality->opno))
+	{
+		Oid			operator = get_opfamily_member(family, types[1 - side], fact_types[constant], BTEqualStrategyNumber);
+
+		if (family < FirstNormalObjectId && OidIsValid(operator) && !IsPolymorphicType(types[0]) &&
+			get_op_opfamily_strategy(fact->opno, family) == BTEqualStrategyNumber)
+			return make_opclause(operator, BOOLOID, false, list_nth(equality->args, 1 - side),
+								 list_nth(fact->args, constant), InvalidOid, equality->inputcollid);
+	}
+	return NULL;
+}
+
+List *
+shard_implied_conditions(List *equalities, List *facts)
+{
+	List	   *implied = NIL;
+
+	foreach_ptr(Node, fact, facts)
+	{
+		foreach_ptr(OpExpr, equality, side_of_constant(fact) < 0 ? NIL : equalities)
+		{
+			bool		joins = IsA(equality, OpExpr) && list_length(equality->args) == 2 &&
+				side_of_constant((Node *) equality) < 0 && !contain_subplans((Node *) equality);
+
+			CHECK_FOR_INTERRUPTS();
+			for (int side = 0; joins && side < 2; side++)
+			{
+				Expr	   *condition = implied_by(equality, (OpExpr *) fact, side);
+
+				if (condition != NULL)
+					implied = lappend(implied, condition);
+			}
+		}
+	}
+	return implied;
+}
+
 /* The column equals a key.  So it is one, and so are all keys of the part that it is a key of. */
 static void
 add_key(Var *var, List **keys, List **parts)
@@ -537,6 +605,9 @@ place_of_entry(Level *level, int relation)
 			foreach_ptr(Key, key, place.keys)
 				key->relation = relation;
 			return place;
+		case RTE_NAMEDTUPLESTORE:
+			return shard_piece_number(entry) >= 0 && strncmp(entry->enrname, SHARED_NAME, strlen(SHARED_NAME)) == 0 ?
+				(Place) {SHARE_ALL} : unknown;
 		case RTE_FUNCTION:
 		case RTE_TABLEFUNC:
 		case RTE_VALUES:

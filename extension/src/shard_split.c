@@ -26,7 +26,6 @@
 #include "quorate.h"
 
 #include "access/sysattr.h"
-#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "common/hashfn.h"
 #include "miscadmin.h"
@@ -36,27 +35,15 @@
 #include "optimizer/prep.h"
 #include "optimizer/tlist.h"
 #include "parser/parsetree.h"
-#include "rewrite/rewriteManip.h"
-#include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
-#include "utils/syscache.h"
 
-#include "shard.h"
 #include "shard_split.h"
 
 /* Raise it when the same query gets other pieces: during an upgrade, shards run different code. */
 #define SPLIT_VERSION	1
 
 bool		shard_push_down = true;
-
-typedef struct Splitter
-{
-	Query	   *statement;		/* NULL: we see only a part of it */
-	const char *gatherer;		/* NULL: each shard runs the rest */
-	List	   *pieces;
-	uint32		shape;
-} Splitter;
 
 /* A piece that stands for some relations of one level */
 typedef struct Cut
@@ -79,11 +66,10 @@ typedef struct Cutter
 	int			depth;			/* of the Vars that are being looked at */
 } Cutter;
 
-static void split_query(Splitter *splitter, Query *query, bool needs_one_row);
 static Node *cut_tree(Cutter *cutter, Node *tree, List *inherited);
 
-pg_noreturn static void
-refuse(const char *what, const char *hint)
+void
+shard_cannot_split(const char *what, const char *hint)
 {
 	ereport(ERROR,
 			(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
@@ -94,82 +80,6 @@ refuse(const char *what, const char *hint)
 /*
  * Preparing
  */
-
-typedef struct Inliner
-{
-	CommonTableExpr *cte;
-	int			depth;
-} Inliner;
-
-static bool
-inline_cte(Node *node, Inliner *inliner)
-{
-	RangeTblEntry *entry = (RangeTblEntry *) node;
-
-	if (node == NULL)
-		return false;
-	if (IsA(node, Query))
-	{
-		inliner->depth++;
-		(void) query_tree_walker((Query *) node, inline_cte, inliner, QTW_EXAMINE_RTES_AFTER);
-		inliner->depth--;
-		return false;
-	}
-	if (!IsA(node, RangeTblEntry))
-		return expression_tree_walker(node, inline_cte, inliner);
-	if (entry->rtekind == RTE_CTE && entry->ctelevelsup == inliner->depth &&
-		strcmp(entry->ctename, inliner->cte->ctename) == 0)
-	{
-		*entry = (RangeTblEntry) {
-			.type = T_RangeTblEntry, .rtekind = RTE_SUBQUERY, .alias = entry->alias, .eref = entry->eref,
-			.inFromCl = entry->inFromCl, .subquery = (Query *) copyObject(inliner->cte->ctequery)
-		};
-		IncrementVarSublevelsUp((Node *) entry->subquery, inliner->depth, 1);
-	}
-	return false;
-}
-
-static bool
-has_effects(Node *node, void *context)
-{
-	if (node == NULL)
-		return false;
-	if (!IsA(node, Query))
-		return expression_tree_walker(node, has_effects, context);
-	return ((Query *) node)->commandType != CMD_SELECT || ((Query *) node)->rowMarks != NIL ||
-		query_tree_walker((Query *) node, has_effects, context, 0);
-}
-
-static bool
-inline_all(Node *node, void *context)
-{
-	Query	   *query = (Query *) node;
-
-	if (node == NULL)
-		return false;
-	if (!IsA(node, Query))
-		return expression_tree_walker(node, inline_all, context);
-	foreach_node(CommonTableExpr, cte, query->cteList)
-	{
-		Inliner		inliner = {cte, -1};
-		bool		is_used_once = cte->cterefcount == 1 && cte->ctematerialized != CTEMaterializeAlways &&
-			!cte->cterecursive && !contain_volatile_functions(cte->ctequery);
-
-		if ((is_used_once || cte->cterefcount == 0) && !has_effects(cte->ctequery, NULL))
-		{
-			query->cteList = foreach_delete_current(query->cteList, cte);
-			(void) inline_cte(node, &inliner);
-		}
-	}
-	return query_tree_walker(query, inline_all, context, 0);
-}
-
-/* WITH queries become subqueries where the planner would make them that.  Unused ones go. */
-void
-shard_inline_ctes(Query *query)
-{
-	(void) inline_all((Node *) query, NULL);
-}
 
 static Node *
 without_join_vars(Node *node, Query *query)
@@ -220,8 +130,8 @@ uses_system_column(Node *node, List *queries)
  * Pieces
  */
 
-static RangeTblEntry *
-unused_entry(void)
+RangeTblEntry *
+shard_unused_entry(void)
 {
 	RangeTblEntry *entry = makeNode(RangeTblEntry);
 
@@ -246,24 +156,34 @@ find_table(Node *node, const char **name)
 	return true;
 }
 
-static Piece *
-add_piece(Splitter *splitter, Query *query)
+Piece *
+shard_add_piece(Splitter *splitter, Query *query)
 {
 	Piece	   *piece = palloc0_object(Piece);
 
 	splitter->pieces = lappend(splitter->pieces, piece);
 	piece->query = query;
+	piece->is_shared = splitter->on_each;
 	(void) find_table((Node *) query, &piece->table);
 	piece->staged = makeNode(RangeTblEntry);
 	piece->staged->rtekind = RTE_NAMEDTUPLESTORE;
-	piece->staged->enrname = psprintf("piece%d", list_length(splitter->pieces));
+	piece->staged->enrname = psprintf("%s%d", piece->is_shared ? SHARED_NAME : "piece", list_length(splitter->pieces));
 	piece->staged->eref = makeAlias(piece->staged->enrname, NIL);
 	piece->staged->inFromCl = true;
 	return piece;
 }
 
-static Var *
-staged_column(Piece *piece, int relation, TargetEntry *target)
+/* Of the piece whose staged rows these are, from 0.  Else -1. */
+int
+shard_piece_number(RangeTblEntry *entry)
+{
+	if (entry->rtekind != RTE_NAMEDTUPLESTORE || entry->enrtuples == STAND_IN_ROWS)
+		return -1;
+	return atoi(strpbrk(entry->enrname, "123456789")) - 1;
+}
+
+Var *
+shard_staged_column(Piece *piece, int relation, TargetEntry *target)
 {
 	RangeTblEntry *staged = piece->staged;
 	Var		   *column = makeVarFromTargetEntry(relation, target);
@@ -294,7 +214,7 @@ shard_piece_column(Piece *piece, int relation, Expr *expression)
 			target->resname = get_rte_attribute_name(rt_fetch(var->varno, query->rtable), var->varattno);
 		query->targetList = lappend(query->targetList, target);
 	}
-	return staged_column(piece, relation, target);
+	return shard_staged_column(piece, relation, target);
 }
 
 static Node *
@@ -333,8 +253,8 @@ limit_piece(Query *piece, Query *query)
 						 InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL);
 }
 
-static FromExpr *
-from_one(int relation)
+FromExpr *
+shard_from_one(int relation)
 {
 	RangeTblRef *reference = makeNode(RangeTblRef);
 
@@ -384,7 +304,7 @@ push_query(Splitter *splitter, Query *query, bool needs_one_row)
 		if (!shard_can_travel(exprType((Node *) target->expr)))
 			return false;
 	}
-	piece = add_piece(splitter, copyObject(query));
+	piece = shard_add_piece(splitter, copyObject(query));
 	limit_piece(piece->query, query);
 	if (needs_one_row && query->limitCount == NULL && query->limitOffset == NULL)
 		piece->query->limitCount = bigint(1);
@@ -393,7 +313,7 @@ push_query(Splitter *splitter, Query *query, bool needs_one_row)
 	foreach_node(TargetEntry, target, piece->query->targetList)
 		target->resjunk = false;
 	foreach_node(TargetEntry, target, query->targetList)
-		target->expr = (Expr *) staged_column(piece, 1, target);
+		target->expr = (Expr *) shard_staged_column(piece, 1, target);
 
 	rest.commandType = CMD_SELECT;
 	rest.querySource = query->querySource;
@@ -401,7 +321,7 @@ push_query(Splitter *splitter, Query *query, bool needs_one_row)
 	rest.canSetTag = query->canSetTag;
 	rest.hasSubLinks = query->hasSubLinks;
 	rest.rtable = list_make1(piece->staged);
-	rest.jointree = from_one(1);
+	rest.jointree = shard_from_one(1);
 	rest.targetList = query->targetList;
 	rest.distinctClause = query->distinctClause;
 	rest.hasDistinctOn = query->hasDistinctOn;
@@ -454,8 +374,8 @@ make_cut(Cutter *cutter, Cut found, List *members, List *conditions)
 	foreach_node(RowMarkClause, mark, query->rowMarks)
 	{
 		if (bms_is_member(mark->rti, cut->replaced))
-			refuse("this use of FOR UPDATE or FOR SHARE",
-				   "Name one key. Or lock in a SELECT of its own, without LIMIT, that joins sharded tables only on their keys.");
+			shard_cannot_split("this use of FOR UPDATE or FOR SHARE",
+							   "Name one key. Or lock in a SELECT of its own, without LIMIT, that joins sharded tables only on their keys.");
 	}
 	foreach_ptr(Node, condition, conditions)
 	{
@@ -472,14 +392,14 @@ make_cut(Cutter *cutter, Cut found, List *members, List *conditions)
 	piece->jointree = copyObject(makeFromExpr(members, all_of(taken)));
 	foreach_node(RangeTblEntry, entry, query->rtable)
 		piece->rtable = lappend(piece->rtable, bms_is_member(foreach_current_index(entry) + 1, cut->replaced) ?
-								copyObject(entry) : unused_entry());
-	cut->piece = add_piece(cutter->splitter, piece);
+								copyObject(entry) : shard_unused_entry());
+	cut->piece = shard_add_piece(cutter->splitter, piece);
 	query->rtable = lappend(query->rtable, cut->piece->staged);
 	cut->relation = list_length(query->rtable);
 	cutter->cuts = lappend(cutter->cuts, cut);
 	cutter->splitter->shape = hash_combine(cutter->splitter->shape,
 										   hash_combine(bms_hash_value(cut->replaced), list_length(taken)));
-	return linitial(from_one(cut->relation)->fromlist);
+	return linitial(shard_from_one(cut->relation)->fromlist);
 }
 
 static Node *
@@ -493,10 +413,11 @@ static Node *
 cut_outer_join(Cutter *cutter, JoinExpr *join, List *inherited)
 {
 	List	   *own = shard_conjuncts(join->quals);
+	List	   *matching = list_concat(shard_implied_conditions(own, inherited), own);
 	JoinType	type = join->jointype;
 
-	join->larg = cut_tree(cutter, join->larg, type == JOIN_LEFT ? inherited : type == JOIN_RIGHT ? own : NIL);
-	join->rarg = cut_tree(cutter, join->rarg, type == JOIN_RIGHT ? inherited : type == JOIN_LEFT ? own : NIL);
+	join->larg = cut_tree(cutter, join->larg, type == JOIN_LEFT ? inherited : type == JOIN_RIGHT ? matching : NIL);
+	join->rarg = cut_tree(cutter, join->rarg, type == JOIN_RIGHT ? inherited : type == JOIN_LEFT ? matching : NIL);
 	join->quals = left_over(cutter, own);
 	return (Node *) join;
 }
@@ -505,27 +426,29 @@ cut_outer_join(Cutter *cutter, JoinExpr *join, List *inherited)
 static Node *
 cut_member(Cutter *cutter, Node *member, List *conditions)
 {
-	const char *gatherer = cutter->splitter->gatherer;
+	Splitter   *splitter = cutter->splitter;
 	Cut			cut = {.level = {.query = cutter->query}};
 	RangeTblEntry *entry;
 	Rows		rows;
+	const char *place;
 
 	if (IsA(member, JoinExpr))
 		return cut_outer_join(cutter, (JoinExpr *) member, conditions);
 	entry = rt_fetch(castNode(RangeTblRef, member)->rtindex, cutter->query->rtable);
-	if (entry->rtekind != RTE_RELATION || ((RangeTblRef *) member)->rtindex == cutter->query->resultRelation)
+	if ((entry->rtekind != RTE_RELATION && entry->enrtuples != STAND_IN_ROWS) ||
+		((RangeTblRef *) member)->rtindex == cutter->query->resultRelation)
 		return member;
+	/* Home answers for catalogs and temporary tables. */
 	rows = shard_rows_of(entry->relid);
-	if (rows.kind == ROWS_LOCAL && gatherer == NULL)
-		refuse("writing a sharded table from a catalog or a temporary table", "Read it in a statement of its own.");
-	if (rows.kind != ROWS_SHARDED &&
-		(rows.kind != ROWS_SINGLE || (gatherer != NULL && strcmp(NameStr(rows.place), gatherer) == 0)))
+	place = NameStr(*(rows.kind == ROWS_LOCAL ? &this_shard.home : &rows.place));
+	if (rows.kind == ROWS_REFERENCE ||
+		(rows.kind != ROWS_SHARDED && !splitter->on_each && (rows.kind == ROWS_LOCAL || strcmp(place, splitter->gatherer) == 0)))
 		return member;
 	if (rows.kind == ROWS_SHARDED || entry->tablesample != NULL)
-		refuse("this TABLESAMPLE", "Sample a sharded table by SYSTEM or BERNOULLI, with constant arguments.");
+		shard_cannot_split("this TABLESAMPLE", "Sample a sharded table by SYSTEM or BERNOULLI, with constant arguments.");
 	cut.replaced = cut.level.relations = relations_of(list_make1(member));
 	member = make_cut(cutter, cut, list_make1(member), conditions);
-	((Cut *) llast(cutter->cuts))->piece->shard = pstrdup(NameStr(rows.place));
+	((Cut *) llast(cutter->cuts))->piece->shard = pstrdup(place);
 	return member;
 }
 
@@ -596,6 +519,7 @@ cut_tree(Cutter *cutter, Node *tree, List *inherited)
 	conditions = list_concat_copy(own, inherited);
 	if (can_join_all(cutter, members, conditions, own, &cut))
 		return (Node *) makeFromExpr(list_make1(make_cut(cutter, cut, members, conditions)), NULL);
+	conditions = list_concat(conditions, shard_implied_conditions(conditions, conditions));
 	while (members != NIL)
 	{
 		Node	   *first = linitial(members);
@@ -699,7 +623,7 @@ only_cut(Cutter *cutter)
 	Cut		   *cut = linitial(cutter->cuts);
 
 	return shard_push_down && cutter->query->commandType == CMD_SELECT && from->quals == NULL &&
-		equal(from->fromlist, from_one(cut->relation)->fromlist) ? cut : NULL;
+		equal(from->fromlist, shard_from_one(cut->relation)->fromlist) ? cut : NULL;
 }
 
 /* Steps 2 and 3 */
@@ -718,7 +642,7 @@ cut_from(Splitter *splitter, Query *query)
 	query->jointree = (FromExpr *) cut_tree(&cutter, (Node *) query->jointree, NIL);
 	gone = bms_del_members(gone, get_relids_in_jointree((Node *) query->jointree, true, true));
 	while ((relation = bms_next_member(gone, relation)) >= 0)
-		lfirst(list_nth_cell(query->rtable, relation - 1)) = unused_entry();
+		lfirst(list_nth_cell(query->rtable, relation - 1)) = shard_unused_entry();
 	if (cutter.cuts == NIL)
 		return;
 
@@ -743,130 +667,32 @@ cut_from(Splitter *splitter, Query *query)
  * Statements
  */
 
-static bool
-split_subqueries(Node *node, Splitter *splitter)
+bool
+shard_split_subqueries(Node *node, Splitter *splitter)
 {
 	if (node == NULL)
 		return false;
 	if (IsA(node, SubLink) && ((SubLink *) node)->subLinkType == EXISTS_SUBLINK)
-		split_query(splitter, (Query *) ((SubLink *) node)->subselect, true);
+		shard_split_query(splitter, (Query *) ((SubLink *) node)->subselect, true);
 	else if (IsA(node, Query))
-		split_query(splitter, (Query *) node, false);
+		shard_split_query(splitter, (Query *) node, false);
 	else
-		return expression_tree_walker(node, split_subqueries, splitter);
+		return expression_tree_walker(node, shard_split_subqueries, splitter);
 	return false;
 }
 
-static Rows
-written_rows(Query *query)
-{
-	return shard_rows_of(query->resultRelation == 0 ? InvalidOid : rt_fetch(query->resultRelation, query->rtable)->relid);
-}
-
-/* Every shard has the whole source.  Only that of a row's key can tell that it has no match. */
-static void
-insert_only_here(Query *merge, MergeAction *action, AttrNumber key)
-{
-	TargetEntry *value = get_tle_by_resno(action->targetList, key);
-	Oid			function = GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum("is_here"),
-										   PointerGetDatum(buildoidvector((Oid[]) {ANYELEMENTOID}, 1)),
-										   ObjectIdGetDatum(this_shard.schema));
-
-	if (value == NULL || !shard_is_only_key(merge->mergeJoinCondition, merge->resultRelation, key, (Node *) value->expr))
-		refuse("this MERGE", "Compare the key in ON with the value that it gets in INSERT.");
-	action->qual = make_and_qual(action->qual, (Node *)
-								 makeFuncExpr(function, BOOLOID, list_make1(copyObject(value->expr)),
-											  InvalidOid, InvalidOid, COERCE_EXPLICIT_CALL));
-}
-
-static void
-check_write(Splitter *splitter, Query *query)
-{
-	Rows		rows = written_rows(query);
-
-	if (rows.kind == ROWS_REFERENCE || rows.kind == ROWS_NONE ||
-		(rows.kind == ROWS_SHARDED ? query != splitter->statement : splitter->gatherer == NULL))
-		refuse("this write", "Write one table in each statement, and not in WITH.");
-	if (query->commandType == CMD_MERGE && !IsA(linitial(query->jointree->fromlist), RangeTblRef))
-		refuse("MERGE with a join as its source", "Put the join into a subquery.");
-	foreach_node(MergeAction, action, query->mergeActionList)
-	{
-		if (rows.kind == ROWS_SHARDED && action->commandType == CMD_INSERT)
-			insert_only_here(query, action, rows.key);
-	}
-}
-
-static void
-split_query(Splitter *splitter, Query *query, bool needs_one_row)
+void
+shard_split_query(Splitter *splitter, Query *query, bool needs_one_row)
 {
 	check_stack_depth();
-	if (query->commandType != CMD_SELECT)
-		check_write(splitter, query);
-	else if (push_query(splitter, query, needs_one_row))
+	if (query->commandType == CMD_MERGE && !IsA(linitial(query->jointree->fromlist), RangeTblRef))
+		shard_cannot_split("MERGE with a join as its source", "Put the join into a subquery.");
+	if (query->commandType == CMD_SELECT && push_query(splitter, query, needs_one_row))
 		return;
 	/* An INSERT has at most a subquery there.  shard_pieces.c may see only that. */
 	if (query->commandType != CMD_INSERT)
 		cut_from(splitter, query);
-	(void) query_tree_walker(query, split_subqueries, splitter, 0);
-}
-
-/* Each row of the INSERT is made on the shard that it belongs to. */
-static bool
-inserts_in_place(Query *insert)
-{
-	TargetEntry *key = get_tle_by_resno(insert->targetList, written_rows(insert).key);
-	Level		outer = {.query = insert};
-	Level		level = {.outer = &outer, .allows_random = true};
-	RangeTblEntry *source;
-	bool		is_cut = false;
-	Place		place;
-	int			relation;
-
-	if (key == NULL || list_length(insert->jointree->fromlist) != 1 || insert->cteList != NIL)
-		return false;
-	relation = linitial_node(RangeTblRef, insert->jointree->fromlist)->rtindex;
-	source = rt_fetch(relation, insert->rtable);
-	if (source->rtekind != RTE_SUBQUERY || source->subquery->rowMarks != NIL)
-		return false;
-	level.query = source->subquery;
-	place = shard_place_below_cut(&level, &is_cut);
-	foreach_ptr(Key, each, place.keys)
-		each->relation = relation;
-	return place.share == SHARE_PART && !is_cut && shard_key_in(&outer, place.keys, (Node *) key->expr) != NULL;
-}
-
-typedef struct Variance
-{
-	bool		picks_rows;
-	bool		reads_copies;
-} Variance;
-
-static bool
-find_variance(Node *node, Variance *found)
-{
-	if (node == NULL)
-		return false;
-	if (IsA(node, Aggref))
-		found->picks_rows |= !shard_ignores_order((Aggref *) node);
-	if (IsA(node, SubLink))
-		found->picks_rows |= ((SubLink *) node)->subLinkType == ARRAY_SUBLINK;
-	if (!IsA(node, Query))
-		return expression_tree_walker(node, find_variance, found);
-	found->picks_rows |= shard_picks_rows((Query *) node);
-	foreach_node(RangeTblEntry, entry, ((Query *) node)->rtable)
-		found->reads_copies |= entry->rtekind == RTE_RELATION && shard_rows_of(entry->relid).kind == ROWS_REFERENCE;
-	return contain_volatile_functions(node) || query_tree_walker((Query *) node, find_variance, found, 0);
-}
-
-/* All shards get the same staged rows in the same order.  But each copy of a reference table has its own. */
-static void
-require_same_subqueries(Query *write, int flags)
-{
-	Variance	found = {0};
-
-	if (query_tree_walker(write, find_variance, &found, flags) || (found.picks_rows && found.reads_copies))
-		refuse("a write with a subquery that could give each shard other rows",
-			   "Run the subquery first, and pass its result as a parameter.");
+	(void) query_tree_walker(query, shard_split_subqueries, splitter, 0);
 }
 
 static uint32
@@ -876,11 +702,27 @@ shape_of(Splitter *splitter)
 
 	foreach_ptr(Piece, piece, splitter->pieces)
 	{
-		shape = hash_combine(shape, list_length(piece->query->groupClause));
+		shape = hash_combine(shape, list_length(piece->query->groupClause) * 2 + piece->is_shared);
 		foreach_oid(type, piece->staged->coltypes)
 			shape = hash_combine(shape, hash_bytes_uint32(type));
 	}
 	return shape;
+}
+
+/* A piece that reads staged rows runs in the round after theirs. */
+static bool
+find_round(Node *node, Splitter *splitter)
+{
+	if (node == NULL)
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, find_round, splitter);
+	foreach_node(RangeTblEntry, entry, ((Query *) node)->rtable)
+	{
+		if (shard_piece_number(entry) >= 0)
+			splitter->round = Max(splitter->round, ((Piece *) list_nth(splitter->pieces, shard_piece_number(entry)))->round + 1);
+	}
+	return query_tree_walker((Query *) node, find_round, splitter, 0);
 }
 
 /*
@@ -891,31 +733,27 @@ shape_of(Splitter *splitter)
 Split
 shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement)
 {
-	Split		split = {.kind = SPLIT_STAGED, .on_each = written_rows(query).kind == ROWS_SHARDED};
-	Splitter	splitter = {is_statement ? query : NULL, split.on_each ? NULL : gatherer};
+	Split		split = {.kind = SPLIT_STAGED, .on_each = shard_written_rows(query).kind == ROWS_SHARDED, .rounds = 1};
+	Splitter	splitter = {is_statement ? query : NULL, gatherer};
 	bool		is_cut = false;
 
 	(void) remove_join_vars((Node *) query, NULL);
 	if (uses_system_column((Node *) query, NIL))
-		refuse("a system column", "Each shard has its own values there. Name one key, or use the primary key.");
+		shard_cannot_split("a system column", "Each shard has its own values there. Name one key, or use the primary key.");
 	if (may_be_final && is_one_piece(&splitter, query, &is_cut) && !is_cut)
 	{
-		(void) add_piece(&splitter, query);
+		(void) shard_add_piece(&splitter, query);
 		split.kind = SPLIT_FINAL;
 	}
-	else if (!split.on_each || query->commandType != CMD_INSERT)
+	else if (!shard_split_statement(&splitter, query))
+		return (Split) {.kind = SPLIT_APART, .rounds = 1};
+	foreach_ptr(Piece, piece, splitter.pieces)
 	{
-		split_query(&splitter, query, false);
-		if (split.on_each)
-			require_same_subqueries(query, 0);
+		splitter.round = 0;
+		(void) find_round((Node *) piece->query, &splitter);
+		piece->round = splitter.round;
+		split.rounds = Max(split.rounds, piece->round + 1);
 	}
-	else if (inserts_in_place(query))
-	{
-		(void) query_tree_walker(query, split_subqueries, &splitter, QTW_IGNORE_RT_SUBQUERIES);
-		require_same_subqueries(query, QTW_IGNORE_RT_SUBQUERIES);
-	}
-	else
-		split.kind = SPLIT_APART;
 	split.pieces = splitter.pieces;
 	split.shape = shape_of(&splitter);
 	return split;

@@ -5,6 +5,7 @@
  *
  *	  shard_places.c	which parts of a query each shard can answer by itself
  *	  shard_split.c		cuts a query into such pieces, and the rest
+ *	  shard_rounds.c	what one round of pieces computes for the next; writes
  *	  shard_partial.c	aggregates that pieces begin, and the rest ends
  *	  shard_pieces.c	runs the pieces for a gateway
  *	  shard_rows.c		rows on their way from one shard to another
@@ -20,7 +21,16 @@
 #include "executor/tuptable.h"
 #include "lib/stringinfo.h"
 #include "nodes/parsenodes.h"
+#include "utils/queryenvironment.h"
 #include "utils/snapshot.h"
+
+#include "shard.h"
+
+/* How the names of staged rows begin if every shard gets them */
+#define SHARED_NAME		"shared"
+
+/* "enrtuples" of a temporary table on a shard that knows only its columns */
+#define STAND_IN_ROWS	(-1)
 
 /* What each shard gets if it computes a part of a query from its own rows */
 typedef enum Share
@@ -59,6 +69,7 @@ typedef struct Level
 /* shard_places.c */
 extern void shard_flatten_joins(Node *node, List **members, List **conditions);
 extern List *shard_conjuncts(Node *condition);
+extern List *shard_implied_conditions(List *equalities, List *facts);
 extern Place shard_place_of_join(Level *level, List *members, List *conditions);
 extern Place shard_place_below_cut(Level *level, bool *is_cut);
 extern bool shard_can_compute(Level *level, Node *expression);
@@ -74,6 +85,8 @@ typedef struct Piece
 	const char *shard;			/* the only one that has rows, or NULL */
 	const char *table;			/* one that it reads, for messages */
 	RangeTblEntry *staged;		/* in its place in the rest */
+	bool		is_shared;		/* every shard gets its rows, not only the gatherer */
+	int			round;			/* from 0 */
 } Piece;
 
 typedef enum SplitKind
@@ -88,13 +101,36 @@ typedef struct Split
 	SplitKind	kind;
 	List	   *pieces;
 	bool		on_each;		/* each shard runs the rest, for its own rows */
+	int			rounds;
 	uint32		shape;			/* the same on all shards */
 } Split;
 
+typedef struct Splitter
+{
+	Query	   *statement;		/* NULL: we see only a part of it */
+	const char *gatherer;
+	bool		on_each;		/* each shard will run the query that is being cut */
+	List	   *pieces;
+	uint32		shape;
+	int			round;
+} Splitter;
+
 /* shard_split.c */
-extern void shard_inline_ctes(Query *query);
 extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement);
+extern void shard_split_query(Splitter *splitter, Query *query, bool needs_one_row);
+extern bool shard_split_subqueries(Node *node, Splitter *splitter);
+extern Piece *shard_add_piece(Splitter *splitter, Query *query);
+extern int	shard_piece_number(RangeTblEntry *entry);
 extern Var *shard_piece_column(Piece *piece, int relation, Expr *expression);
+extern Var *shard_staged_column(Piece *piece, int relation, TargetEntry *target);
+extern FromExpr *shard_from_one(int relation);
+extern RangeTblEntry *shard_unused_entry(void);
+pg_noreturn extern void shard_cannot_split(const char *what, const char *hint);
+
+/* shard_rounds.c */
+extern void shard_inline_ctes(Query *query);
+extern Rows shard_written_rows(Query *query);
+extern bool shard_split_statement(Splitter *splitter, Query *query);
 
 /* shard_partial.c */
 extern bool shard_split_aggregates(Level *level, Place place, Piece *piece, int relation);
@@ -108,7 +144,10 @@ extern void shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo int
 extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls);
 
 /* shard_staged.c */
-extern void shard_begin_staging(const char *text, Split split, Snapshot snapshot);
+extern void shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot);
+extern Snapshot shard_go_on_staging(const char *text, Split split);
+extern void shard_end_staging(void);
+extern QueryEnvironment *shard_staged_for(Query *query);
 extern void shard_describe_piece(int piece, const char *plan, double rows);
 extern void shard_stage_own_row(int piece, TupleTableSlot *row);
 extern void shard_stage_rows(StringInfo chunk);

@@ -27,6 +27,7 @@
 #include "executor/executor.h"
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
+#include "nodes/nodeFuncs.h"
 #include "optimizer/planner.h"
 #include "tcop/tcopprot.h"
 #include "utils/guc.h"
@@ -36,7 +37,6 @@
 #include "utils/snapmgr.h"
 #include "utils/tuplestore.h"
 
-#include "shard.h"
 #include "shard_split.h"
 
 /* How the comment begins, see gateway/src/shards/gather.ts */
@@ -62,9 +62,11 @@ typedef struct Staging
 	uintptr_t	number;
 	SubTransactionId subtransaction;
 	const char *text;
+	const char *gatherer;
 	uint32		shape;
-	Snapshot	snapshot;		/* NULL: that of the transaction */
+	Snapshot	snapshot;
 	List	   *stores;
+	QueryEnvironment *by_name;
 	int64		bytes;
 	QueryDesc  *rest;			/* while that runs */
 } Staging;
@@ -146,7 +148,7 @@ make_store(Piece *piece)
 	store->relation.md.enrtype = ENR_NAMED_TUPLESTORE;
 	store->relation.md.tupdesc = BuildDescFromLists(staged->eref->colnames, staged->coltypes,
 													staged->coltypmods, staged->colcollations);
-	store->table = pstrdup(piece->table);
+	store->table = pstrdup(piece->table != NULL ? piece->table : staged->enrname);
 	store->shard = piece->shard != NULL ? pstrdup(piece->shard) : NULL;
 	CurrentResourceOwner = TopTransactionResourceOwner;
 	store->relation.reldata = tuplestore_begin_heap(false, false, work_mem);
@@ -156,7 +158,7 @@ make_store(Piece *piece)
 
 /* It takes the snapshot over. */
 void
-shard_begin_staging(const char *text, Split split, Snapshot snapshot)
+shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot)
 {
 	static uintptr_t count = 0;
 	MemoryContext memory = AllocSetContextCreate(TopTransactionContext, "quorate staged rows", ALLOCSET_DEFAULT_SIZES);
@@ -173,14 +175,25 @@ shard_begin_staging(const char *text, Split split, Snapshot snapshot)
 	*waiting = (Staging) {
 		.memory = memory, .row_memory = AllocSetContextCreate(memory, "quorate staged row", ALLOCSET_DEFAULT_SIZES),
 		.number = count, .subtransaction = GetCurrentSubTransactionId(),
-		.text = pstrdup(text), .shape = split.shape, .snapshot = snapshot
+		.text = pstrdup(text), .gatherer = pstrdup(gatherer), .shape = split.shape, .snapshot = snapshot,
+		.by_name = create_queryEnv()
 	};
 	MemoryContextSwitchTo(TopTransactionContext);
 	stagings = lappend(stagings, waiting);
 	MemoryContextSwitchTo(memory);
 	foreach_ptr(Piece, piece, split.pieces)
+	{
 		waiting->stores = lappend(waiting->stores, make_store(piece));
+		register_ENR(waiting->by_name, &((Store *) llast(waiting->stores))->relation);
+	}
 	MemoryContextSwitchTo(old);
+}
+
+/* This shard runs no rest. */
+void
+shard_end_staging(void)
+{
+	end_idle_stagings();
 }
 
 void
@@ -250,6 +263,40 @@ refuse_other_shape(void)
 			 errhint("Repeat it. If it fails again, see that all shards have the same version of Quorate and the same settings.")));
 }
 
+/* For a later round.  The snapshot stays the Staging's. */
+Snapshot
+shard_go_on_staging(const char *text, Split split)
+{
+	if (waiting == NULL || strcmp(text, waiting->text) != 0 || split.shape != waiting->shape)
+		refuse_other_shape();
+	return waiting->snapshot;
+}
+
+static bool
+count_staged_rows(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, count_staged_rows, context);
+	foreach_node(RangeTblEntry, entry, ((Query *) node)->rtable)
+	{
+		Store	   *store = shard_piece_number(entry) < 0 ? NULL : list_nth(waiting->stores, shard_piece_number(entry));
+
+		if (store != NULL)
+			entry->enrtuples = Max(tuplestore_tuple_count(store->relation.reldata), store->guessed_rows);
+	}
+	return query_tree_walker((Query *) node, count_staged_rows, context, 0);
+}
+
+/* Tells the planner how many rows are staged, and gives what the executor finds them by. */
+QueryEnvironment *
+shard_staged_for(Query *query)
+{
+	(void) count_staged_rows((Node *) query, NULL);
+	return waiting->by_name;
+}
+
 /* What another shard's quorate.pieces() has sent: the shape, the piece, the number of rows, the rows. */
 void
 shard_stage_rows(StringInfo chunk)
@@ -288,7 +335,7 @@ shard_check_files(Snapshot snapshot, List *relations)
 {
 	foreach_node(RangeTblEntry, entry, relations)
 	{
-		if (snapshot != NULL && entry->rtekind == RTE_RELATION)
+		if (entry->rtekind == RTE_RELATION)
 			shard_check_unchanged(snapshot, entry->relid);
 	}
 }
@@ -323,15 +370,10 @@ plan_rest(Query *query, const char *text, int options, ParamListInfo params)
 					 errmsg("no rows are staged for this statement"),
 					 errhint("Remove its last line. Only a gateway writes that comment.")));
 		shard_inline_ctes(query);
-		split = shard_split(query, NameStr(this_shard.name), false, true);
+		split = shard_split(query, waiting->gatherer, false, true);
 		if (split.kind != SPLIT_STAGED || split.shape != waiting->shape)
 			refuse_other_shape();
-		foreach_ptr(Piece, piece, split.pieces)
-		{
-			Store	   *store = list_nth(waiting->stores, foreach_current_index(piece));
-
-			piece->staged->enrtuples = Max(tuplestore_tuple_count(store->relation.reldata), store->guessed_rows);
-		}
+		(void) shard_staged_for(query);
 	}
 	return (next_planner ? next_planner : standard_planner) (query, text, options, params);
 }
@@ -343,11 +385,10 @@ start_rest(QueryDesc *query, int eflags)
 	Snapshot	held = unlikely(shard_known) && query->operation != CMD_SELECT ? shard_take_held_snapshot() : NULL;
 	Staging    *staging;
 	MemoryContextCallback *at_end;
-	MemoryContext old;
 
 	/* A write that each shard does by itself has no pieces, but has their snapshot. */
 	if (held != NULL)
-		shard_begin_staging(query->sourceText, (Split) {SPLIT_STAGED}, held);
+		shard_begin_staging(query->sourceText, "", (Split) {SPLIT_STAGED}, held);
 	staging = waiting;
 	if (likely(staging == NULL) || (held == NULL && !is_awaited(query->sourceText)))
 	{
@@ -355,23 +396,13 @@ start_rest(QueryDesc *query, int eflags)
 		return;
 	}
 	waiting = NULL;
-	old = MemoryContextSwitchTo(staging->memory);
-	query->queryEnv = create_queryEnv();
-	foreach_ptr(Store, store, staging->stores)
-		register_ENR(query->queryEnv, &store->relation);
-	MemoryContextSwitchTo(old);
-
+	query->queryEnv = staging->by_name;
 	shard_check_files(staging->snapshot, query->plannedstmt->rtable);
-	if (staging->snapshot != NULL)
-	{
-		PushCopiedSnapshot(staging->snapshot);
-		UpdateActiveSnapshotCommandId();
-		UnregisterSnapshot(query->snapshot);
-		query->snapshot = RegisterSnapshot(GetActiveSnapshot());
-	}
+	PushCopiedSnapshot(staging->snapshot);
+	UnregisterSnapshot(query->snapshot);
+	query->snapshot = RegisterSnapshot(GetActiveSnapshot());
 	next(query, eflags);
-	if (staging->snapshot != NULL)
-		PopActiveSnapshot();
+	PopActiveSnapshot();
 
 	at_end = MemoryContextAlloc(query->estate->es_query_cxt, sizeof(MemoryContextCallback));
 	at_end->func = end_rest;

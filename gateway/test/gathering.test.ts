@@ -97,6 +97,8 @@ const reads: Record<string, readonly Step[]> = {
     "select j from (customers natural join (select customer id, total from orders where id < 4) o) j",
     "select c.id, l.* from customers c left join lateral (select id from orders where customer = c.id order by total limit 1) l on true",
     "select id from orders where total > (select avg(total) from orders) and exists (select from parts where price = 30)",
+    "select id from orders where customer = (select min(n) from single) and id < (select max(id) from customers where id < (select 9 from parts limit 1))",
+    "select id from orders where customer = (select id from customers)",
     "select s from (select id, row(name, 1) from customers) s",
     "select name, note, n from customers c join far.notes on customer = id left join single on n = id + 2",
     "select * from single, far.notes; select relname, count(*) from pg_class, customers where relname = 'parts' group by 1",
@@ -169,6 +171,42 @@ const writes: Record<string, readonly Step[]> = {
     ...undone("insert into single select count(*) from orders returning n"),
     ...undone("insert into far.notes select id, name from customers, single where id = n returning *"),
     ...undone("insert into countries select code, code from parts", "select count(*) from countries"),
+  ],
+  "writes in WITH": [
+    ...undone(
+      "with changed as (update orders set total = 0 where id < 9 returning id) select (select sum(total) from orders), * from changed",
+    ),
+    ...undone(
+      "with moved as (delete from orders where id < 9 returning *) insert into archive select customer, id, total from moved",
+      "select count(*) from orders",
+    ),
+    ...undone(
+      "with c as (insert into customers values (40), (41), (42) returning id), s as (insert into single select count(*) from c), " +
+        "n as (insert into far.notes select id from c) insert into archive select id + 1, id from c returning customer",
+      "select * from single, far.notes",
+    ),
+    ...undone(
+      "with top as materialized (select id from orders order by id limit 3), gone as (delete from customers where id in (table top) returning id) " +
+        "insert into single select sum(id) from gone, top using_top (t) returning n",
+    ),
+    ...undone(
+      "with a as (insert into archive select customer, id from orders where id < 5) select count(*) from archive",
+    ),
+  ],
+  "sources that one shard computes for all": [
+    ...undone(
+      "delete from customers where country in (select code from countries order by 1 limit 1) returning id",
+    ),
+    ...undone(
+      "with gone as (delete from orders where id in (select id from orders order by random() limit 7) returning 1) select count(*) from gone",
+    ),
+    ...undone(
+      "create temp table doomed as select 2 as id union select 3",
+      "with gone as (delete from customers c using doomed d where d.id = c.id returning name) table gone",
+    ),
+    ...undone(
+      "insert into archive select customer, id from orders where total > (select avg(total) from orders) + 40",
+    ),
   ],
   "UPDATE, DELETE and MERGE": [
     ...undone(
@@ -243,7 +281,7 @@ test("statements over several shards", async (t) => {
       .map(Object.values)
       .join("\n");
   const stagedRows = async (sql: string): Promise<number[]> =>
-    [...(await explained(sql)).matchAll(/Staged as piece\d+, from .*: rows=(\d+)/g)].map(([, rows]) =>
+    [...(await explained(sql)).matchAll(/Staged as \w+, from .*: rows=(\d+)/g)].map(([, rows]) =>
       Number(rows),
     );
 
@@ -268,6 +306,20 @@ test("statements over several shards", async (t) => {
       await stagedRows("select count(*) from orders where customer in (1, 2)"),
       [2],
       "only their shards are asked",
+    );
+    t.same(
+      await stagedRows("select count(*) from orders where total > (select avg(total) from orders)"),
+      [3, 1, 3],
+    );
+    t.same(
+      await stagedRows(
+        "select from orders o left join parts p on code = part join customers c on c.name = p.code where part = 'p1'",
+      ),
+      [12, 1, 12],
+    );
+    t.same(
+      await stagedRows("select from orders o join customers c on c.id = o.id::bigint where o.id::bigint = 7"),
+      [1, 1],
     );
     await app.query("set quorate.push_down = off");
     t.same(await stagedRows("select count(*) from orders where id < 5"), [60], "control: pulled");
@@ -296,19 +348,19 @@ test("statements over several shards", async (t) => {
     for (const sql of [
       "select id from orders order by id limit 1 for update",
       "delete from orders where ctid in (select ctid from orders order by id limit 1)",
-      "delete from orders where id in (select id from orders order by random() limit 1)",
-      "delete from orders where part in (select n.code from countries n, single limit 1)",
+      "delete from orders o where id in (select id from orders where part = o.part order by random() limit 1)",
+      "delete from orders using unnest(array[random()]) r where weight < r",
       "merge into archive a using orders o on a.id = o.id when not matched then insert values (o.customer, o.id)",
       "update orders set customer = price from parts where code = part",
-      "with gone as (delete from orders returning id) select count(*) from gone",
+      "with gone as (delete from orders returning id) insert into countries select id from gone",
     ]) {
       await t.rejects(app.query(sql), { code: "0A000", hint: /./ }, sql);
     }
   });
 
   await t.test("no client gets at the pieces", async (t) => {
-    const values = ["table biggest", "s2", "1", "1", "", "{}"];
-    const types = [25, 25, 20, 20, 17, 1009];
+    const values = ["table biggest", "s2", "1", "1", "", "{}", "0"];
+    const types = [25, 25, 20, 20, 17, 1009, 20];
     await answer(sharded, "set quorate.shard = s1");
     const asked = async (text: string) =>
       (await errorsOf(sharded, [parse("", text, types), bind("", "", values), execute(""), sync()])).join();

@@ -49,7 +49,7 @@ export type Computed = {
  */
 export type Gather = {
   readonly kind: "gather";
-  /** "reads": it calls no code of the user, and uses nothing of the session. "locks": it has FOR UPDATE or FOR SHARE. */
+  /** "reads": it calls no code of the user, and uses nothing of the session. "locks": its pieces lock or write rows. */
   readonly effect: "reads" | "locks" | "any";
   /** It uses temporary tables, which the other shards must be told of. */
   readonly temporary: boolean;

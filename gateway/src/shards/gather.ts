@@ -21,12 +21,13 @@ import { rollBack } from "./transactions.ts";
 
 const batchBytes = 512 * 1024;
 
-/** A shard can't take rows while it sends its own, so the gateway holds all that a write needs. */
+/** A shard can't take rows while it sends its own, so the gateway holds those that all shards get. */
 const mostHeldBytes = 32 * 1024 * 1024;
 
-const tooMuchForWrite = failure({
+const tooMuchToShare = failure({
   code: "53400",
-  message: "a write of a sharded table can gather at most 32 MB from other tables",
+  message:
+    "a write on several shards can give each of them at most 32 MB of the rows that it reads or returns",
   hint: "Filter the tables that it reads, join them on their keys, or write in several statements.",
 });
 
@@ -66,11 +67,13 @@ function nowUs(): bigint {
 const stageOn = (reply: Reply, legs: readonly Leg[], rows: readonly Buffer[]): Promise<End[]> =>
   allOf(legs.map((leg) => reply.run(leg, Buffer.concat([stageCall(rows), syncBytes]), unheard)));
 
+type Rows = AsyncIterable<readonly Buffer[]> | Iterable<readonly Buffer[]>;
+
 /** Gives the rows that are still to be staged. `bytes`: of all. */
 async function stageMost(
   reply: Reply,
   legs: readonly Leg[],
-  all: AsyncIterable<readonly Buffer[]> | Iterable<readonly Buffer[]>,
+  all: Rows,
 ): Promise<{ left: Buffer[]; bytes: number }> {
   const left: Buffer[] = [];
   let [bytes, staged] = [0, 0];
@@ -134,7 +137,7 @@ function onLeaders({ context: { legs } }: Reply, guards: Guards): Guards {
     : guards;
 }
 
-/** A SELECT that is its own transaction. Only the gatherer needs a block, and only if there is a rest. */
+/** A SELECT that is its own transaction. Only the gatherer needs a block, and only if there is a rest. Undefined: it needs more. */
 async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<End> {
   const { context, work } = reply;
   const { parameters = [], results: formats = [] } = routed.values ?? {};
@@ -148,7 +151,7 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
   const now = nowUs();
   for (let tries = 0; tries < mostTries; tries++) {
     const ask = piecesCall({ ...question, alone: { stamp: nextStamp(tries), nowUs: now } });
-    const opens = plan.wasFinal !== true;
+    const opens = plan.outcome !== "final";
     const round = new Round(
       reply,
       legs,
@@ -161,8 +164,11 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
         gatherer.whole.wasLate();
         continue;
       }
-      plan.wasFinal = outcome.kind === "final";
-      if (plan.wasFinal) {
+      plan.outcome = outcome.kind;
+      if (outcome.kind === "rounds") {
+        return undefined;
+      }
+      if (outcome.kind === "final") {
         return await passOn(reply, round);
       }
       if (opens) {
@@ -177,76 +183,103 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
   throw tooLate;
 }
 
-type Asked = { readonly text: string; readonly shards: readonly ShardName[]; readonly formats?: number[] };
+const sharedKind = "A".charCodeAt(0);
 
-/** In the session's transaction. The first shard gathers. */
-async function inTransaction<Result>(
+/** Gives the gatherer's rows, and puts those for all shards aside. */
+async function* gathererRows(round: Round, shared: Buffer[]): AsyncGenerator<readonly Buffer[]> {
+  let bytes = 0;
+  for await (const rows of round.rows()) {
+    for (const row of rows.filter((each) => each[kindAt] === sharedKind)) {
+      bytes += row.length;
+      shared.push(row);
+    }
+    if (bytes > mostHeldBytes) {
+      throw tooMuchToShare;
+    }
+    yield rows.filter((each) => each[kindAt] !== sharedKind);
+  }
+}
+
+async function stageAll(reply: Reply, legs: readonly Leg[], all: Rows): Promise<number> {
+  const { left, bytes } = await stageMost(reply, legs, all);
+  await (left.length > 0 && stageOn(reply, legs, left));
+  return bytes;
+}
+
+type Asked = {
+  readonly text: string;
+  /** The first one gathers. */
+  readonly shards: readonly ShardName[];
+  /** Those that run the rest, if not the gatherer. */
+  readonly writers?: readonly ShardName[];
+  readonly formats?: number[];
+};
+
+export type Gathered =
+  /** Without an end: it is an INSERT that each shard can't do by itself. */
+  | { readonly kind: "answered"; readonly end: End }
+  /** The rows are staged. The shards that run the rest await this text. */
+  | { readonly kind: "staged"; readonly shard: ShardName; readonly text: string };
+
+/** In the session's transaction. */
+async function runRounds(
   reply: Reply,
   { effect, temporary: usesTemporary }: Gathering,
   { guards, values }: Routed,
-  { text, shards, formats }: Asked,
-  take: (round: Round, outcome: Outcome, legs: readonly Leg[]) => Promise<Result>,
-): Promise<Result> {
+  { text, shards, writers, formats }: Asked,
+): Promise<Gathered> {
   const { context } = reply;
-  const { transactions } = context;
-  const transaction = await transactions.ensure();
-  await transactions.awaitLeaders(shards);
+  const transaction = await context.transactions.ensure();
+  await context.transactions.awaitLeaders(shards);
   const legs = await holdSnapshot(context, shards, guards);
-  const first = legs[0] as Leg;
-  const temporary = (usesTemporary && (await first.ask(temporarySql))[0]?.[0]) || undefined;
+  const gatherer = legs[0] as Leg;
+  const runners = writers ? legs.filter(({ shard }) => writers.includes(shard)) : [gatherer];
+  const temporary = (usesTemporary && (await gatherer.ask(temporarySql))[0]?.[0]) || undefined;
   const question: Question = {
     text,
     parameters: values?.parameters ?? [],
-    gatherer: first.shard,
+    gatherer: gatherer.shard,
     formats,
     temporary,
   };
-  const ask = piecesCall(question);
-  const round = new Round(reply, legs, () => ask, effect === "locks");
-  try {
-    return await take(round, await round.outcome(), legs);
-  } finally {
-    await round.end();
-    for (const leg of legs) {
-      transaction.ranOn(leg);
+  let bytes = 0;
+  for (let number = 0; ; number++) {
+    const ask = piecesCall(question, number);
+    const round = new Round(reply, legs, () => ask, effect === "locks");
+    try {
+      const outcome = await round.outcome();
+      if (outcome.kind === "final") {
+        return { kind: "answered", end: await passOn(reply, round) };
+      }
+      const [shared, isLast]: [Buffer[], boolean] = [[], number === outcome.rounds - 1];
+      bytes += await stageAll(reply, [gatherer], gathererRows(round, shared));
+      bytes += await stageAll(reply, isLast ? runners : legs, [shared]);
+      if (outcome.kind === "apart") {
+        return { kind: "answered", end: undefined };
+      }
+      if (isLast) {
+        return { kind: "staged", shard: gatherer.shard, text: restOf(text, outcome, bytes) };
+      }
+    } finally {
+      await round.end();
+      for (const leg of legs) {
+        transaction.ranOn(leg);
+      }
     }
   }
 }
 
-/** Gives the text of the rest. */
-async function stageAll(
-  reply: Reply,
-  legs: readonly Leg[],
-  all: Parameters<typeof stageMost>[2],
-  text: string,
-  outcome: Outcome,
-): Promise<string> {
-  const { left, bytes } = await stageMost(reply, legs, all);
-  await (left.length > 0 && stageOn(reply, legs, left));
-  return restOf(text, outcome, bytes);
-}
-
 /** For a query of the gateway's own, with the client's parameters. Gives the text that the gatherer is to get. */
-export function stageFor(
+export async function stageFor(
   reply: Reply,
   way: Gathering,
   gatherer: ShardName,
   text: string,
   routed: Routed,
 ): Promise<string> {
-  return inTransaction(
-    reply,
-    way,
-    routed,
-    { text, shards: gathererFirst(gatherer, way, routed) },
-    (round, outcome, legs) => stageAll(reply, legs.slice(0, 1), round.rows(), text, outcome),
-  );
+  const found = await runRounds(reply, way, routed, { text, shards: gathererFirst(gatherer, way, routed) });
+  return (found as Extract<Gathered, { kind: "staged" }>).text;
 }
-
-export type Gathered =
-  | { readonly kind: "answered"; readonly end: End }
-  /** This shard has the rows, and awaits this text. */
-  | { readonly kind: "staged"; readonly shard: ShardName; readonly text: string };
 
 /** For a statement whose rest runs on one shard. */
 export async function gather(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<Gathered> {
@@ -258,48 +291,33 @@ export async function gather(reply: Reply, way: Gathering, routed: Routed, plan:
     kindOf(statement.node) === "SelectStmt" &&
     (binding === undefined || binding.limit === 0) &&
     (way.effect === "reads" || !/\binto\b/i.test(text));
-  if (isWhole && way.effect === "reads" && context.transactions.current === undefined) {
-    return { kind: "answered", end: await readAlone(reply, way, routed, plan) };
+  const isAlone = isWhole && way.effect === "reads" && context.transactions.current === undefined;
+  const end = isAlone && plan.outcome !== "rounds" ? await readAlone(reply, way, routed, plan) : undefined;
+  if (end !== undefined) {
+    return { kind: "answered", end };
   }
   const shards = onlyExplains(statement.node) ? [shard] : gathererFirst(shard, way, routed);
-  const asked = { text, shards, ...(isWhole && { formats: routed.values?.results ?? [] }) };
-  return inTransaction<Gathered>(reply, way, routed, asked, async (round, outcome, legs) =>
-    outcome.kind === "final"
-      ? { kind: "answered", end: await passOn(reply, round) }
-      : { kind: "staged", shard, text: await stageAll(reply, legs.slice(0, 1), round.rows(), text, outcome) },
-  );
-}
-
-async function heldRows(round: Round): Promise<Buffer[]> {
-  const held: Buffer[] = [];
-  let bytes = 0;
-  for await (const rows of round.rows()) {
-    held.push(...rows);
-    bytes = rows.reduce((sum, { length }) => sum + length, bytes);
-    if (bytes > mostHeldBytes) {
-      throw tooMuchForWrite;
-    }
-  }
-  return held;
+  return runRounds(reply, way, routed, {
+    text,
+    shards,
+    ...(isWhole && { formats: routed.values?.results ?? [] }),
+  });
 }
 
 /** Each shard of a sharded table gets all rows, and writes its own. Undefined: it is an INSERT that can't be done so. */
 export async function writeGathered(reply: Reply, way: Gathering, routed: Routed): Promise<End> {
-  const { text, statement } = reply.work;
-  const explains = onlyExplains(statement.node);
-  const writers = inOrder(routed.scope.map, way.rest).slice(0, explains ? 1 : undefined);
-  const shards = explains ? writers : inOrder(routed.scope.map, way.shards);
-  return inTransaction(reply, way, routed, { text, shards }, async (round, outcome, all) => {
-    const rows = await heldRows(round);
-    if (outcome.kind === "apart") {
-      return undefined;
-    }
-    const legs = all.filter(({ shard }) => writers.includes(shard));
-    const rest = await stageAll(reply, legs, [rows], text, outcome);
-    const ends: End[] = [];
-    for (const leg of legs) {
-      ends.push(await reply.run(leg, reply.request(false, { text: rest })));
-    }
-    return explains ? ends[0] : totalOf(ends);
-  });
+  const { context, work } = reply;
+  const explains = onlyExplains(work.statement.node);
+  const shards = inOrder(routed.scope.map, way.shards).slice(0, explains ? 1 : undefined);
+  const writers = explains ? shards : inOrder(routed.scope.map, way.rest);
+  const found = await runRounds(reply, way, routed, { text: work.text, shards, writers });
+  if (found.kind === "answered") {
+    return undefined;
+  }
+  const ends: End[] = [];
+  for (const shard of writers) {
+    const leg = await context.transactions.enter(shard, routed.guards);
+    ends.push(await reply.run(leg, reply.request(false, { text: found.text })));
+  }
+  return explains ? ends[0] : totalOf(ends);
 }

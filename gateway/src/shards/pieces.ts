@@ -39,7 +39,10 @@ const given = (typeOid: number, value: Buffer | string | bigint | undefined): Pa
 export const call = (sql: string, parameters: readonly Parameter[] = []): Buffer =>
   Buffer.concat([parse(sql, typesOf(parameters)), bind("", valuesOf(parameters, [])), execute("", 0)]);
 
-export const piecesCall = ({ text, parameters, gatherer, alone, formats, temporary }: Question): Buffer =>
+export const piecesCall = (
+  { text, parameters, gatherer, alone, formats, temporary }: Question,
+  round = 0,
+): Buffer =>
   call(piecesSql, [
     ...parameters,
     given(oids.text, text),
@@ -48,6 +51,7 @@ export const piecesCall = ({ text, parameters, gatherer, alone, formats, tempora
     given(oids.int8, alone?.nowUs),
     given(oids.bytea, formats && Buffer.from(formats)),
     given(oids.texts, temporary),
+    given(oids.int8, String(round)),
   ]);
 
 /** A DataRow has its type, its length and a count before the length of its one value. */
@@ -57,7 +61,11 @@ export const kindAt = 11;
 export const stageCall = (rows: readonly Buffer[]): Buffer =>
   call(stageSql, [given(oids.bytea, Buffer.concat(rows.map((row) => row.subarray(lengthAt))))]);
 
-export type Outcome = { readonly kind: "late" | "staged" | "final" | "apart"; readonly shape: string };
+export type Outcome = {
+  readonly kind: "late" | "rounds" | "staged" | "final" | "apart";
+  readonly shape: string;
+  readonly rounds: number;
+};
 
 type Stream = {
   readonly leg: Leg;
@@ -126,9 +134,9 @@ export class Round {
       return;
     }
     if (stream.outcome === undefined) {
-      const [kind, clock = "", shape = ""] = message.toString("latin1", kindAt + 1).split(" ");
+      const [kind, clock = "", shape = "", rounds] = message.toString("latin1", kindAt + 1).split(" ");
       heardClock(BigInt(clock));
-      stream.outcome = { kind: kind as Outcome["kind"], shape };
+      stream.outcome = { kind: kind as Outcome["kind"], shape, rounds: Number(rounds) };
     } else {
       stream.rows.push(message);
       stream.bytes += message.length;

@@ -10,6 +10,7 @@ import {
 } from "@quorate/sharding";
 import type { ExecuteStmt, FuncCall, Node } from "libpg-query";
 import { canParse, loadParser, statementsOf } from "../facts/parser.ts";
+import type { Outcome } from "./pieces.ts";
 import { hasKeys, rivalsOf } from "./rivals.ts";
 
 /** What names mean for some sessions. Plans last as long as it does. */
@@ -32,8 +33,8 @@ export type Planned = {
   readonly doubtful: boolean;
   /** By the types that the client has given. */
   readonly descriptions: Map<string, Description>;
-  /** When it last ran on several shards, their rows could go to the client as they were. */
-  wasFinal?: boolean;
+  /** What the shards made of it when it last ran on several. */
+  outcome?: Outcome["kind"];
 };
 
 export type Parsed = Statement & { readonly plans: WeakMap<Scope, Planned> };

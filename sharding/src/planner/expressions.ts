@@ -43,7 +43,7 @@ function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, sc
   readMapFunction(needs, names, scope.searchPath);
   // ctid(t) and (t).ctid are t.ctid.
   if (ofBranch.test(own) || systemColumns.has(own)) {
-    needs.traits.add("varies").add("varies once");
+    needs.traits.add("varies").add("of branch");
   }
   // The order of rows differs between shards.
   if (/agg(_|$)|^any_value$/.test(own) && agg_order === undefined) {
@@ -72,7 +72,7 @@ function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, sc
 function readName(needs: Needs, names: readonly string[], scope: Scope): void {
   const name = names.at(-1) ?? "";
   if (systemColumns.has(name)) {
-    needs.traits.add("varies").add("varies once");
+    needs.traits.add("varies").add("of branch");
   } else if (names.length > 1) {
     // t.f is f(t) if t has no such column.
     const shape = shapeNamed(scope, names.slice(0, -1));

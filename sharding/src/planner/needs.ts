@@ -36,6 +36,8 @@ export type Trait =
   | "varies"
   /** The same, for something that one server would compute only once for all rows. */
   | "varies once"
+  /** It uses a value that each shard has of its own, such as a system column or the ID of its transaction. */
+  | "of branch"
   /** It calls a function that isn't declared. */
   | "own code"
   | "declared code"
@@ -55,8 +57,8 @@ export class Needs {
   readonly keys: KeyNeed[] = [];
   /** With the name of something that is only there. */
   readonly places = new Map<ShardName, string>();
-  /** The tables that the statement writes, also in WITH. */
-  readonly written: { readonly name: string; readonly relation: Relation | undefined }[] = [];
+  /** The tables that the statement writes, also in WITH. `isMain`: not there. */
+  readonly written: { readonly name: string; readonly relation: Relation | undefined; isMain?: true }[] = [];
   readonly traits = new Set<Trait>();
   #steps = 0;
   #effects = 0;

@@ -1,5 +1,5 @@
 /** From what a statement needs to its plan. */
-import type { Group } from "../map.ts";
+import type { Group, ShardName } from "../map.ts";
 import type { KeyInput, Reach, ShardPlan } from "../plans.ts";
 import { type Refusal, refused } from "../refusals.ts";
 import { type Column, type Constant, fits, hashesOfLiteral } from "./flows.ts";
@@ -60,8 +60,11 @@ function spreadPlan(needs: Needs, spread: Write["spread"], limits: Limits): Shar
   if (spread.by === "query") {
     return undefined;
   }
-  if (needs.traits.has("varies once")) {
+  if (needs.traits.has("of branch") || (needs.traits.has("varies once") && spread.by === "rows")) {
     return refused("shards_differ", own.otherwise.name);
+  }
+  if (needs.traits.has("varies once")) {
+    return undefined;
   }
   const { group } = own;
   const beside = needs.flows.following(own.column);
@@ -81,55 +84,80 @@ const reachOf = (keys: readonly KeyNeed[], limits: Limits): Reach => ({
   keys: inputsOf(keys, limits),
 });
 
+const readKeys = ({ keys }: Needs): KeyNeed[] =>
+  keys.filter(({ otherwise }) => otherwise.id === "several_shards");
+
 /** The keys whose shards write. Undefined: they can't, each by itself, even with all the rows that the statement reads. */
-function writersOf(needs: Needs, spread: NonNullable<Write["spread"]>): KeyNeed[] | undefined {
+function writersOf(needs: Needs, spread: Write["spread"]): KeyNeed[] | undefined {
   const { keys, flows, traits, written } = needs;
-  const own = keys.find(({ column }) => column === spread.key) as KeyNeed;
-  const beside = flows.following(own.column);
-  const changesKey = keys.some(
-    ({ otherwise, column }) => otherwise.id === "key_changes" && !beside.has(column),
-  );
-  if (spread.by === "rows" || changesKey || written.length > 1 || traits.has("at home")) {
+  const own = keys.find(({ column }) => column === spread?.key);
+  const hasWritesInWith = written.length > 1 || own === undefined;
+  const follows = (column: Column, from: readonly KeyNeed[]): boolean =>
+    from.some((key) => flows.following(key.column).has(column));
+  const moves = ({ otherwise, column }: KeyNeed): boolean =>
+    otherwise.id === "key_changes" &&
+    !follows(column, hasWritesInWith ? keys.filter((key) => key.otherwise.id !== "key_changes") : [own]);
+  const isStored = ({ relation }: Needs["written"][number]) =>
+    /^(sharded|single)$/.test(relation?.kind ?? "");
+  if (keys.some(moves) || traits.has("of branch") || traits.has("locks") || !written.every(isStored)) {
     return undefined;
   }
-  if (spread.by === "query") {
-    const read = keys.filter(({ otherwise }) => otherwise.id === "several_shards");
-    return read.some(({ column }) => flows.following(column).has(own.column)) ? read : undefined;
+  if (hasWritesInWith) {
+    return keys;
   }
-  return traits.has("varies once")
+  if (spread?.by === "query") {
+    return follows(own.column, readKeys(needs)) ? readKeys(needs) : undefined;
+  }
+  return spread?.by === "rows"
     ? undefined
     : keys.filter((key) => key === own || key.otherwise.id === "key_unknown");
 }
 
+/** Where the rest must run, if it writes no sharded table. More than one: it can't. */
+function placesOfRest({ traits, written, setting }: Needs, all: boolean): ShardName[] {
+  const { home } = setting.map;
+  // With a write of a sharded table, those in WITH are pieces.
+  const places = written
+    .filter(({ isMain }) => all || isMain)
+    .map(({ relation }) => (relation?.kind === "single" ? relation.place : home));
+  return [...new Set(traits.has("at home") ? [...places, home] : places)];
+}
+
 /** Undefined: it takes more than to bring rows together. A declared function needs the one shard of its key. */
 function gatherPlan(needs: Needs, spread: Write["spread"], limits: Limits): ShardPlan | undefined {
-  const { keys, places, traits, written, setting } = needs;
+  const { places, traits, written, setting } = needs;
   const { home } = setting.map;
-  const writers = spread && writersOf(needs, spread);
-  const bound = new Set(
-    written.map(({ relation }) =>
-      relation === undefined ? home : relation.kind === "single" ? relation.place : "",
-    ),
-  );
-  if (traits.has("at home")) {
-    bound.add(home);
-  }
-  if (traits.has("declared code") || (writers === undefined && (bound.has("") || bound.size > 1))) {
+  const writesSharded = written.some(({ relation }) => relation?.kind === "sharded");
+  const onEach = written.some(({ relation, isMain }) => isMain && relation?.kind === "sharded");
+  const writers = writesSharded && (spread || !onEach) ? writersOf(needs, spread) : undefined;
+  const inWith = writesSharded && written.some(({ isMain }) => !isMain);
+  const bound = onEach ? [] : placesOfRest(needs, !writesSharded);
+  const throughView = written.some(({ relation }) => relation?.kind === "view");
+  // Only home can read the text of the rest if that names a temporary table.
+  const isUnreadable = onEach && traits.has("reads temporary");
+  if (
+    traits.has("declared code") ||
+    throughView ||
+    isUnreadable ||
+    bound.length > 1 ||
+    (writesSharded && !writers)
+  ) {
     return undefined;
   }
   const runsCode = traits.has("own code") || traits.has("object ids");
   const [at = runsCode || places.has(home) ? home : places.keys().next().value] = bound;
-  const isPlain = bound.size === 0 && !traits.has("own code");
-  const read = keys.filter(({ otherwise }) => otherwise.id === "several_shards");
+  const isPlain = written.length + bound.length === 0 && !traits.has("own code");
   return {
     kind: "gather",
-    effect: traits.has("locks") ? "locks" : isPlain ? "reads" : "any",
+    effect: traits.has("locks") || inWith ? "locks" : isPlain ? "reads" : "any",
     temporary: traits.has("reads temporary"),
-    reads: reachOf(read, limits),
-    places: [...places.keys()],
-    at: writers === undefined ? at : undefined,
-    ...(writers && { writes: reachOf(writers, limits) }),
-    ...(spread?.by === "query" && { otherwise: { kind: "refused", refusal: refusalOf(needs, limits) } }),
+    reads: reachOf(inWith ? needs.keys : readKeys(needs), limits),
+    // Subqueries that all shards need run on the first one.
+    places: [...new Set([...places.keys(), ...(onEach && runsCode ? [home] : [])])],
+    at: onEach ? undefined : at,
+    ...(onEach && writers && { writes: reachOf(writers, limits) }),
+    ...(spread?.by === "query" &&
+      !inWith && { otherwise: { kind: "refused", refusal: refusalOf(needs, limits) } }),
   };
 }
 

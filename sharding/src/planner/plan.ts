@@ -55,7 +55,7 @@ function planWith(needs: Needs, node: Node): ShardPlan {
       needs.traits.add("own code");
     }
   } else if (/^(Insert|Update|Delete|Merge)Stmt$/.test(tagOf(node))) {
-    return planOf(needs, readWrite(needs, node, scope).spread);
+    return planOf(needs, readWrite(needs, node, scope, true).spread);
   } else {
     return planCommand(node, setting);
   }

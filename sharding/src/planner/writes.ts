@@ -268,12 +268,16 @@ function readMerge(needs: Needs, merge: MergeStmt, scope: Scope): Write {
   return key === undefined ? { shape } : { shape, spread: { by: has("TARGET") ? "merge" : "table", key } };
 }
 
-export function readWrite(needs: Needs, node: Node | undefined, outer: Scope): Write {
+export function readWrite(needs: Needs, node: Node | undefined, outer: Scope, isMain = false): Write {
   const [insert, merge] = [as(node, "InsertStmt"), as(node, "MergeStmt")];
   const change = as(node, "UpdateStmt") ?? as(node, "DeleteStmt");
   const scope = readWith(needs, (insert ?? merge ?? change)?.withClause, outer);
-  if (insert !== undefined) {
-    return readInsert(needs, insert, scope);
-  }
-  return merge === undefined ? readChange(needs, change ?? {}, scope) : readMerge(needs, merge, scope);
+  const own = needs.written.length;
+  const write = insert
+    ? readInsert(needs, insert, scope)
+    : merge
+      ? readMerge(needs, merge, scope)
+      : readChange(needs, change ?? {}, scope);
+  Object.assign(needs.written[own] ?? {}, isMain && { isMain });
+  return write;
 }
