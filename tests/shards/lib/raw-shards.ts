@@ -24,11 +24,11 @@ const settings = [
 ];
 const blocksEveryMs = 250;
 
-async function startServer(cluster: Cluster): Promise<pg.Client> {
+async function startServer(cluster: Cluster, role: string): Promise<pg.Client> {
   const server = cluster.node("n1");
   await server.start();
   await cluster.lead("n1", 2, "n1");
-  await server.sql("create role app login");
+  await server.sql(`create role app login ${role}`);
   await server.sql("create database app owner app", 300_000);
   const admin = await server.connect("", "app");
   await admin.query("create extension quorate");
@@ -50,11 +50,12 @@ async function handOutBlocks([home, ...others]: readonly pg.Client[]): Promise<v
   }
 }
 
-export async function startRawShards(count: number): Promise<RawShards> {
+/** `role`: more attributes of the role `app`. */
+export async function startRawShards(count: number, role = ""): Promise<RawShards> {
   const names = Array.from({ length: count }, (_, at) => `s${at + 1}`);
   const bin = await binDirectory();
   const clusters = await Promise.all(names.map(() => makeCluster({ nodes: 1, settings, bin })));
-  const admins = await Promise.all(clusters.map(startServer));
+  const admins = await Promise.all(clusters.map((cluster) => startServer(cluster, role)));
   const onEach = (text: string) =>
     Promise.all(admins.map(async (admin) => (await admin.query(text)).rows[0].value));
   const identifiers = await onEach("select system_identifier::text as value from pg_control_system()");
