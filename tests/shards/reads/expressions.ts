@@ -161,12 +161,12 @@ export class Expressions {
       0.8,
     );
     const partners = left.filter((term) => areComparable(term, one));
-    const { sql } = this.column(partners, 0.8);
+    const { sql, type } = this.column(partners, 0.8);
     const loose = isStrict ? 0 : 1;
     return choose.among(
       [10, () => `${sql} = ${one.sql}`],
       [6, () => `${one.sql} = ${sql}`],
-      [2 * loose, () => `${sql} = ${this.#disguised(one)}`],
+      [type === "ci" || type === "icu" ? 0 : 2 * loose, () => `${sql} = ${this.#disguised(one)}`],
       [loose, () => `${sql} ${choose.pick(["IS NOT DISTINCT FROM", "<", "<>", ">="])} ${one.sql}`],
       [
         loose,

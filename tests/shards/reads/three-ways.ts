@@ -3,7 +3,7 @@ import { Random } from "@quorate/lab/random.ts";
 import { type Answer, BareSession } from "../lib/bare-session.ts";
 import { type Databases, describeRequest } from "../lib/compare.ts";
 import { hasNames, type Request, simple } from "../lib/random-requests.ts";
-import { count, note, type Tally } from "../lib/tally.ts";
+import { count, note, statementsIn, type Tally } from "../lib/tally.ts";
 import { type Choice, Choices, shrinkChoices } from "./choices.ts";
 import { common, randomRows, randomTables } from "./schemas.ts";
 import { randomTrial, randomView, type Schema, type Trial } from "./statements.ts";
@@ -55,11 +55,16 @@ export async function compare(
   sessions: Sessions,
   trial: Trial,
   tally?: Tally,
+  needsRows = false,
 ): Promise<Difference | undefined> {
   const { requests } = trial;
   const expected = await answersOf(sessions.plain, requests);
   if (expected.some(isUseless)) {
     tally && count(tally, "left out: too large, or PostgreSQL has no plan");
+    return undefined;
+  }
+  if (needsRows && expected[0]?.results[0]?.includes("C SELECT 0\0")) {
+    tally && count(tally, "left out: no rows");
     return undefined;
   }
   // Two writers would wait for each other.
@@ -263,13 +268,15 @@ export async function* differencesOf(databases: Databases, round: Round): AsyncG
     const schema = await define(sessions, Choices.from(Random.stream(seed, "schema")), definitions);
     const random = Random.stream(seed, "statements");
     let [last, found]: [readonly Choice[], number] = [[], 0];
-    for (let at = 0; at < round.statements && found < round.mostDifferences; at++) {
+    const end = statementsIn(tally) + round.statements;
+    for (let at = 0; statementsIn(tally) < end && found < round.mostDifferences; at++) {
       if (at % statementsPerRows === 0) {
         await fill(sessions, Choices.from(Random.stream(seed, `rows ${at}`)), schema, rows);
       }
       // The same shape with other constants may meet a plan in a cache.
       const choices = at > 0 && random.chance(0.15) ? Choices.again(last, random) : Choices.from(random);
-      const difference = await compare(sessions, randomTrial(choices, schema), tally);
+      // An answer without rows shows little, so most of those are left out.
+      const difference = await compare(sessions, randomTrial(choices, schema), tally, random.chance(0.7));
       last = choices.made;
       if (difference !== undefined) {
         found++;
