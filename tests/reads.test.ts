@@ -64,6 +64,7 @@ test("the judge of suites tells wrong answers from refusals and ties", (t) =>
         ["SELECT string_agg(k::text, '') FROM t", "excused"],
         [`SELECT k * ${sign} FROM t`, "wrong"],
         [`SELECT k * ${sign} FROM t ORDER BY 1 LIMIT 1`, "wrong"],
+        [`SELECT 1 / (${sign} - 1)`, "other error"],
         ["CREATE UNIQUE INDEX i ON t ((k + n))", "refused"],
         ["DROP INDEX i", "follows from a refusal"],
       ] as const) {

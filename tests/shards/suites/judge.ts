@@ -27,7 +27,8 @@ const usage = `Usage: npm run judge:reads -- --suite NAME [options] [files…]
   --most N        sqllogictest: at most N records of a file
   --details       prints the statements that were refused or excused, too
 
-It fails if an answer is wrong. docs/evidence/reads.md says how answers are compared.`;
+It fails on a wrong answer, and on an error that is no refusal.
+docs/evidence/reads.md says how answers are compared.`;
 
 const { values: options, positionals: wanted } = parseArgs({
   allowPositionals: true,
@@ -45,6 +46,8 @@ const { values: options, positionals: wanted } = parseArgs({
 
 const print = (text: string): void => void process.stdout.write(`${text}\n`);
 
+const isFault = (outcome: Judged["outcome"]): boolean => outcome === "wrong" || outcome === "other error";
+
 const counted = (all: readonly { readonly outcome: string }[]): string =>
   outcomes
     .map((outcome) => [all.filter((each) => each.outcome === outcome).length, outcome] as const)
@@ -59,8 +62,8 @@ const outcomeOf = (judged: readonly Judged[]): string =>
 function printFile(file: string, judged: readonly Judged[], seconds: number): void {
   print(`${file}: ${counted(judged)} (${seconds.toFixed(1)} s)`);
   for (const { outcome, line, sql, why = "", detail } of judged) {
-    if (outcome === "wrong" || (options.details && (outcome === "refused" || outcome === "excused"))) {
-      print(`  ${outcome === "wrong" ? "WRONG" : outcome} ${file}:${line} ${why}`);
+    if (isFault(outcome) || (options.details && (outcome === "refused" || outcome === "excused"))) {
+      print(`  ${isFault(outcome) ? outcome.toUpperCase() : outcome} ${file}:${line} ${why}`);
       const lines = [sql.replaceAll(/\s+/g, " ").slice(0, 1_500), ...(detail?.split("\n") ?? [])];
       print(lines.map((each) => `      ${each}`).join("\n"));
     }
@@ -108,7 +111,7 @@ async function judge(suite: Suite): Promise<void> {
     ),
   );
   printSum(files);
-  process.exitCode = files.flat().some(({ outcome }) => outcome === "wrong") ? 1 : 0;
+  process.exitCode = files.flat().some(({ outcome }) => isFault(outcome)) ? 1 : 0;
 }
 
 const suite = suites[options.suite];

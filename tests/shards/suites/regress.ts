@@ -15,7 +15,7 @@ const settings =
 
 /** The three servers would share files and ports. The others go past the gateway: they change one server. */
 const outside =
-  /\bcopy\b[\s\S]*\bto\s+'|\blo_export|\bsubscription\b|^alter system|^(create|drop|alter) database|^(update|delete from|insert into) (pg_catalog\.)?pg_/i;
+  /\bcopy\b[\s\S]*\bto\s+'|\blo_export|\bpg_toast_\d|\bsubscription\b|^alter system|^(create|drop|alter) database|^(update|delete from|insert into) (pg_catalog\.)?pg_/i;
 
 /** The client sends a file's rows, which each shard would read for itself. */
 function withData({ sql, data }: Statement): [string, Buffer | undefined] {
@@ -65,7 +65,7 @@ async function runScript(
     } else if (part.kind === "sql") {
       const [sql, data] = withData({ ...part, sql: withVariables(part.sql, variables) });
       if (outside.test(sql)) {
-        trio.leaveOut(part.line, sql, "it writes files or catalogs, or changes the server");
+        trio.leaveOut(part.line, sql, "it needs files or ids of one server, or changes it");
         continue;
       }
       const answer = await trio.judge(part.line, sql, data);

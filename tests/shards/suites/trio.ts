@@ -10,11 +10,13 @@ import { areSame, excuseFor, resultOf, shown } from "./answers.ts";
 const names = ["sharded", "plain", "whole"] as const;
 export type Three<Item> = Readonly<Record<(typeof names)[number], Item>>;
 
+/** `other error`: the shards fail without a refusal, and PostgreSQL succeeds or fails otherwise. */
 export const outcomes = [
   "identical",
   "excused",
   "follows from a refusal",
   "refused",
+  "other error",
   "wrong",
   "left out",
 ] as const;
@@ -121,7 +123,8 @@ export class Trio {
     } else {
       const excuse = isStrict ? undefined : excuseFor(sql, sharded, plain, isSpread);
       const detail = `shards: ${shown(sharded, plain)}\nplain:  ${shown(plain, sharded)}`;
-      note(excuse === undefined ? "wrong" : "excused", { detail, ...(excuse && { why: excuse }) });
+      const fault = sharded.error === undefined ? "wrong" : "other error";
+      note(excuse === undefined ? fault : "excused", { detail, ...(excuse && { why: excuse }) });
     }
     this.#status = plain.status;
     if (sharded.status.length !== 1) {
