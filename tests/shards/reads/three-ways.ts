@@ -21,11 +21,20 @@ export type Difference = {
   readonly plain: Answer;
 };
 
-const refusal = /^(0A000|QR01\d|42P16|53400)$/;
+/** Writes that may be refused, and the messages. No other statement may, unless it was made to be doubtful. */
+const limits: readonly (readonly [statement: RegExp, message: RegExp])[] = [
+  [/^(UPDATE|DELETE FROM|MERGE INTO) ref\d/, /^this statement could write other rows into each copy/],
+  [/^(UPDATE|DELETE FROM|MERGE INTO) sh\d/, /^each shard of \w+ could compute another value/],
+  [/^(UPDATE|DELETE FROM|MERGE INTO) sh\d/, /^a write with a subquery that could give each shard other rows/],
+  [/^MERGE INTO sh\d/, /^this MERGE is not supported/],
+];
 
-/** All that may be refused. Any other refusal is a difference. */
-function mayBeRefused({ commands: [command] }: Request): boolean {
-  return command?.kind === "doubtful" || command?.sql.startsWith("MERGE") === true;
+function isAllowedRefusal({ commands: [command] }: Request, { error }: Answer): boolean {
+  return (
+    error?.code === "0A000" &&
+    (command?.kind === "doubtful" ||
+      limits.some(([statement, message]) => statement.test(command?.sql ?? "") && message.test(error.message)))
+  );
 }
 
 /** The plain server's answer says nothing: it depends on its plan, or the generator has made too many rows. */
@@ -84,7 +93,7 @@ export async function compare(
     );
     const [request, sharded, plain] = [requests[at], got[way][at], expected[at]];
     if (request && sharded && plain) {
-      if (refusal.test(sharded.error?.code ?? "") && mayBeRefused(request)) {
+      if (isAllowedRefusal(request, sharded)) {
         refused = sharded.error;
       } else {
         difference ??= { way, request, sharded, plain };
