@@ -137,7 +137,8 @@ static bool
 can_group_by(Partial *partial, SortGroupClause *clause, Node *expression)
 {
 	partial->groupings = lappend(partial->groupings, clause);
-	return shard_can_travel(exprType(expression)) && shard_can_compute(partial->level, expression);
+	return shard_can_travel(exprType(expression)) && !expression_returns_set(expression) &&
+		shard_can_compute(partial->level, expression);
 }
 
 static bool
