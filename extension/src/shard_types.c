@@ -303,6 +303,27 @@ choose_ids(List *created)
 	return changes;
 }
 
+/* A type that was a shell keeps its id, but it names its new array and multirange. */
+static List *
+with_filled_shells(List *created, List *changes)
+{
+	List	   *all = list_copy(created);
+
+	foreach_ptr(Change, change, changes)
+	{
+		Oid			element = get_element_type(change->from);
+
+		if (OidIsValid(element) && !will_be_changed(TypeRelationId, element, created))
+		{
+			ObjectAddress *shell = palloc_object(ObjectAddress);
+
+			ObjectAddressSet(*shell, TypeRelationId, element);
+			all = lappend(all, shell);
+		}
+	}
+	return all;
+}
+
 /* "created": the addresses of what this statement has created, each once. */
 void
 shard_renumber_types(Node *statement, List *created)
@@ -316,6 +337,7 @@ shard_renumber_types(Node *statement, List *created)
 		return;
 	CommandCounterIncrement();
 	changes = choose_ids(created);
+	created = with_filled_shells(created, changes);
 
 	/* PostgreSQL notes by an enum's id that its labels may be used at once. */
 	foreach_ptr(Change, change, changes)

@@ -108,6 +108,7 @@ test("the state of a shard", async (t) => {
       select w, array[w]::text, span_multirange(s, span(3, 4)), s::span_multirange, 'A'::citext = 'a' from whole w`;
     t.match(await s1.run(use), [[/fine/, /fine/, "{[1,2),[3,4)}", "{[1,2)}", "t"]]);
     t.equal(await s2.attempt("select 0::positive"), "23514");
+    t.equal(await s2.value("select array['A'::citext]"), "{A}", "a type that began as a shell");
     const ids =
       "select array_agg(oid order by typname) from pg_type where typnamespace = 'public'::regnamespace";
     t.equal(await s1.value(ids), await s2.value(ids));
