@@ -19,9 +19,15 @@ const limits: readonly (readonly [RegExp, (failed: Failed) => boolean])[] = [
   [
     /^(customers is on another shard|this statement needs rows of (orders|seats) from several)/,
     ({ command, otherPath }) =>
-      otherPath && /customers/.test(command?.sql ?? "") && /orders|seats/.test(command?.sql ?? ""),
+      otherPath &&
+      !/^SELECT/.test(command?.sql ?? "") &&
+      /customers/.test(command?.sql ?? "") &&
+      /orders|seats/.test(command?.sql ?? ""),
   ],
-  [/^a REPEATABLE READ or SERIALIZABLE transaction on several shards/, ({ oneSnapshot }) => oneSnapshot],
+  [
+    /^a (second shard in this REPEATABLE READ or )?SERIALIZABLE transaction/,
+    ({ oneSnapshot }) => oneSnapshot,
+  ],
   [
     /^a function's cursor in a transaction on several shards/,
     ({ command }) => /^(FETCH|MOVE|CLOSE cur)/.test(command?.sql ?? ""),

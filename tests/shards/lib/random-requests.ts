@@ -138,6 +138,9 @@ class CommandMaker {
       () =>
         `SELECT c.n, o.id, r.n FROM customers c LEFT JOIN orders o USING (k) LEFT JOIN countries r ON r.id = o.id WHERE c.k = ${key()}`,
       () => `SELECT n FROM totals WHERE k = ${key()}`,
+      () => `SELECT count(*) FROM customers WHERE ${this.#where()}`,
+      () => `SELECT c.n FROM customers c, settings s WHERE c.k = ${key()}`,
+      () => `SELECT k, id, n FROM orders WHERE n >= ${small()} ORDER BY n DESC, k, id LIMIT 5`,
       () => `SELECT n FROM customers WHERE k = ${key()} FOR UPDATE`,
       () => `SELECT n FROM logins WHERE k = ${this.#text()}`,
       () => `SELECT count(*) FROM devices WHERE k = ${this.#uuid()}`,
@@ -273,7 +276,6 @@ class CommandMaker {
   doubtful(): (() => string)[] {
     const key = this.#key;
     return [
-      () => `SELECT count(*) FROM customers WHERE ${this.#where()}`,
       () =>
         this.#one(
           "SELECT everybody()",
@@ -283,7 +285,6 @@ class CommandMaker {
       () => `SELECT pay(${key()}, 0), everybody()`,
       () => `SELECT everybody() FROM customers WHERE k = ${key()}`,
       () => `UPDATE seats SET k = ${key()} WHERE k = ${key()}`,
-      () => `SELECT c.n FROM customers c, settings s WHERE c.k = ${key()}`,
       () =>
         `MERGE INTO seats s USING customers c ON s.k = c.k AND s.n = c.n WHEN MATCHED THEN DELETE WHEN NOT MATCHED AND c.n < ${this.#small()} THEN INSERT VALUES (c.k, c.n)`,
       () => this.#one("SELEC 1", "TABLE nowhere", "SELECT nothing FROM customers WHERE k = 1", "/* empty */"),
