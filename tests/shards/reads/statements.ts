@@ -105,6 +105,7 @@ class Maker {
       () => `SELECT count(*) FROM (SELECT FROM ${from.sql} LIMIT ${factor()} OFFSET ${factor()}) q`,
       () => `SELECT ${number} * ${factor()} FROM ${from.sql} GROUP BY ${number} * ${factor()}`,
       () => `SELECT ${number}, count(*) FROM ${from.sql} GROUP BY ${choose.value(["1", "2", "3"])}`,
+      () => `SELECT generate_series(1, ${number} % 4), count(*) FROM ${from.sql} GROUP BY 1`,
       () => `SELECT FROM ${from.sql}`,
       () => `SELECT nothing FROM ${from.sql}`,
       () => `SELECT (SELECT ${number} FROM ${from.sql})`,

@@ -11,8 +11,8 @@ import { randomTrial, randomView, type Schema, type Trial } from "./statements.t
 const ways = ["pushed", "pulled"] as const;
 type Sessions = Readonly<Record<"plain" | (typeof ways)[number], BareSession>>;
 
-export const statementsPerSeed = 500;
-const statementsPerRows = 100;
+export const statementsPerSeed = 1_000;
+const statementsPerRows = 250;
 
 export type Difference = {
   readonly way: string;
@@ -26,6 +26,8 @@ const limits: readonly (readonly [statement: RegExp, message: RegExp])[] = [
   [/^(UPDATE|DELETE FROM|MERGE INTO) ref\d/, /^this statement could write other rows into each copy/],
   [/^(UPDATE|DELETE FROM|MERGE INTO) sh\d/, /^each shard of \w+ could compute another value/],
   [/^(UPDATE|DELETE FROM|MERGE INTO) sh\d/, /^a write with a subquery that could give each shard other rows/],
+  // So it says if the source has LIMIT, DISTINCT ON or a window over tables that aren't sharded.
+  [/^(UPDATE|DELETE FROM|MERGE INTO) sh\d/, /^(this statement needs rows of|\w+ is on another shard)/],
   [/^MERGE INTO sh\d/, /^this MERGE is not supported/],
 ];
 
@@ -33,7 +35,9 @@ function isAllowedRefusal({ commands: [command] }: Request, { error }: Answer): 
   return (
     error?.code === "0A000" &&
     (command?.kind === "doubtful" ||
-      limits.some(([statement, message]) => statement.test(command?.sql ?? "") && message.test(error.message)))
+      limits.some(
+        ([statement, message]) => statement.test(command?.sql ?? "") && message.test(error.message),
+      ))
   );
 }
 

@@ -118,6 +118,9 @@ export function excuseFor(
     ),
   });
   const [x, y] = [rounded(a), rounded(b)];
+  if (/\bnextval\s*\(/i.test(sql)) {
+    return "it shows a sequence's value, and shards draw from blocks";
+  }
   if (!haveSameOrder(sql, x, y) || !isDeepStrictEqual(sharded.notices.toSorted(), plain.notices.toSorted())) {
     return undefined;
   }
