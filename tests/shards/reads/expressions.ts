@@ -166,6 +166,7 @@ export class Expressions {
     return choose.among(
       [10, () => `${sql} = ${one.sql}`],
       [6, () => `${one.sql} = ${sql}`],
+      [type === "text" && one.type === "text" ? 2 : 0, () => `${sql} = ${one.sql} COLLATE ci`],
       [type === "ci" || type === "icu" ? 0 : 2 * loose, () => `${sql} = ${this.#disguised(one)}`],
       [loose, () => `${sql} ${choose.pick(["IS NOT DISTINCT FROM", "<", "<>", ">="])} ${one.sql}`],
       [
