@@ -120,6 +120,25 @@ class Maker {
     return [this.#request("read", sql)];
   }
 
+  /** A key is equal to a column that ignores case. Other rows that equal this column may be on other shards. */
+  #overCollation(): Request[] {
+    const has = (name: string, type: string) => (table: Table) =>
+      table.columns.some((column) => column.name === name && column.type === type);
+    const byText = this.#tables.filter((table) => table.place === "sharded" && has(table.key, "text")(table));
+    const [first, second] = [this.#choose.pick(byText), this.#choose.pick(byText)];
+    const middle = this.#choose.pick(this.#tables.filter(has("ci", "ci")));
+    if (first === undefined || middle === undefined) {
+      return this.#read();
+    }
+    const from = `${first.name} x JOIN ${middle.name} y ON x.k = y.ci`;
+    const sql = this.#choose.pick([
+      `SELECT x.id, z.id FROM ${from} JOIN ${second.name} z ON y.ci = z.k`,
+      `SELECT count(*) FROM ${from} GROUP BY y.ci`,
+      `SELECT x.id FROM ${from} WHERE EXISTS (SELECT FROM ${second.name} z WHERE z.k = y.ci AND z.k <> x.k)`,
+    ]);
+    return [this.#request("read", sql)];
+  }
+
   /** The documented limits. These must be refused, or right. */
   #doubtful(): Request[] {
     const sql = this.#choose.pick([
@@ -229,6 +248,7 @@ class Maker {
     const [what, requests] = this.#choose.among<[string, Request[]]>(
       [84, () => ["SELECT", this.#read()]],
       [4, () => ["SELECT", this.#odd()]],
+      [1, () => ["SELECT", this.#overCollation()]],
       [2, () => ["cursor", this.#cursor()]],
       [2, () => ["COPY", this.#copy()]],
       [3, () => ["INSERT", this.#write(true)]],
