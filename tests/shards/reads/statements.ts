@@ -145,7 +145,6 @@ class Maker {
       "SELECT x.id, y.id FROM sh1 x JOIN sh2 y ON x.a = y.id ORDER BY 1, 2 LIMIT 3 FOR UPDATE",
       "SELECT count(*) FROM sh1 TABLESAMPLE BERNOULLI (100)",
       "SELECT count(DISTINCT (tableoid, ctid, k)) FROM sh1",
-      "WITH gone AS (DELETE FROM sh1 WHERE a > 1 RETURNING id) SELECT count(*), sum(id) FROM gone",
     ]);
     return [control("BEGIN"), this.#request("doubtful", sql), control("ROLLBACK")];
   }
@@ -233,12 +232,16 @@ class Maker {
     const [alias = ""] = target.aliases;
     const sql = isInsert ? this.#insert(table, target) : this.#change(table, target);
     const returning = choose.maybe(0.3) ? ` RETURNING ${alias}.id, ${alias}.k, ${alias}.a` : "";
+    // Its query must not see what it has written.
+    const around = (write: string) =>
+      `WITH done AS (${write}) SELECT d.*, (SELECT sum(a) FROM ${table.name}) FROM done d LEFT JOIN sh2 o ON o.a = d.a`;
+    const text = returning !== "" && choose.maybe(0.5) ? around(sql + returning) : sql + returning;
     // The join shows the copies of a reference table on the shards of sh1's rows.
     const contents = `SELECT * FROM ${table.name}${table.place === "reference" ? ", (SELECT k FROM sh1) q" : ""}`;
     this.#queries.features.add(`a target: ${table.place}`);
     return [
       control("BEGIN"),
-      this.#request("write", sql + returning),
+      this.#request("write", text),
       plainly(commandOf("read", contents)),
       control("ROLLBACK"),
     ];

@@ -23,12 +23,15 @@ export type Difference = {
 
 /** Writes that may be refused, and the messages. No other statement may, unless it was made to be doubtful. */
 const limits: readonly (readonly [statement: RegExp, message: RegExp])[] = [
-  [/^(UPDATE|DELETE FROM|MERGE INTO) ref\d/, /^this statement could write other rows into each copy/],
-  [/^(UPDATE|DELETE FROM|MERGE INTO) sh\d/, /^each shard of \w+ could compute another value/],
-  [/^(UPDATE|DELETE FROM|MERGE INTO) sh\d/, /^a write with a subquery that could give each shard other rows/],
-  // So it says if the source has LIMIT, DISTINCT ON or a window over tables that aren't sharded.
-  [/^(UPDATE|DELETE FROM|MERGE INTO) sh\d/, /^(this statement needs rows of|\w+ is on another shard)/],
-  [/^MERGE INTO sh\d/, /^this MERGE is not supported/],
+  [
+    /(UPDATE|DELETE FROM|MERGE INTO|\(INSERT INTO) ref\d/,
+    /^this statement could write other rows into each copy/,
+  ],
+  [
+    /(UPDATE|DELETE FROM|MERGE INTO) sh\d/,
+    /^a write (with a subquery that|whose source) could give each shard other rows/,
+  ],
+  [/MERGE INTO sh\d/, /^this MERGE is not supported/],
 ];
 
 function isAllowedRefusal({ commands: [command] }: Request, { error }: Answer): boolean {
