@@ -77,9 +77,13 @@ export const queryGenerator: Suite = {
   title: "Citus's query generator",
   isSpread: true,
   isStrict: true,
+  settings: "-c statement_timeout=5s",
   files(given, wanted) {
     const all = globSync("queries*.sql", { cwd: path.join(regressIn(given), generated) }).sort();
     return ["ddls.sql", ...(wanted.length === 0 ? all : wanted)];
   },
-  run: (trio, file, given) => runScript(trio, read(given, `${generated}/${file}`)),
+  async run(trio, file, given) {
+    await trio.prepare("ANALYZE");
+    await runScript(trio, read(given, `${generated}/${file}`));
+  },
 };

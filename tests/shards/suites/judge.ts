@@ -88,6 +88,9 @@ async function judge(suite: Suite): Promise<void> {
   await loadModule();
   const role = suite.needsSuperuser ? "superuser" : "";
   const files: Judged[][] = [];
+  const stopping = new AbortController();
+  process.once("SIGINT", () => stopping.abort()).once("SIGTERM", () => stopping.abort());
+  const all = { ...suite, isPulled: options.pulled, signal: stopping.signal };
   print(suite.title);
   await withPlainServer(role, (whole) =>
     withServers(
@@ -100,7 +103,7 @@ async function judge(suite: Suite): Promise<void> {
           most: Number(options.most),
         };
         for (const file of suite.files(given, wanted)) {
-          const trio = new Trio({ sharded, plain, whole }, { ...suite, isPulled: options.pulled });
+          const trio = new Trio({ sharded, plain, whole }, all);
           const startedMs = performance.now();
           await suite.run(trio, file, given).finally(() => trio.close());
           printFile(file, trio.judged, (performance.now() - startedMs) / 1000);

@@ -34,11 +34,12 @@ export type Judged = {
 export type Options = {
   /** Some tables are sharded. */
   readonly isSpread: boolean;
-  /** Each statement has one right answer, so nothing is excused. */
+  /** Each query has one right answer, so nothing is excused. One that times out on a plain server is left out. */
   readonly isStrict?: boolean;
   /** For each new session. */
   readonly settings?: string;
   readonly isPulled: boolean;
+  readonly signal?: AbortSignal;
 };
 
 /** A table, and its key. Without a key it becomes a reference table. */
@@ -67,6 +68,7 @@ export class Trio {
   }
 
   async #open(): Promise<Three<BareSession>> {
+    this.#options.signal?.throwIfAborted();
     if (this.#sessions === undefined) {
       const open = (config: pg.ClientConfig) =>
         BareSession.open({ ...config, options: this.#options.settings ?? "" });
@@ -108,6 +110,10 @@ export class Trio {
       run(sessions.sharded, sql, data),
       run(sessions.whole, sql, data),
     ]);
+    if (this.#options.isStrict && whole.error?.code === "57014") {
+      this.leaveOut(line, sql, "one PostgreSQL takes too long");
+      return whole;
+    }
     const why = `${sharded.error?.code} ${sharded.error?.message}`;
     const isRefused = refusal.test(why) && sharded.error?.message !== whole.error?.message;
     const failing = sharded.status === "I" ? "ROLLBACK; SELECT 1 / 0" : "SELECT 1 / 0";
