@@ -295,6 +295,13 @@ land(TransactionId xid, bool committed)
 	LWLockRelease(stamps->lock);
 }
 
+static void
+land_if_over(TransactionId xid)
+{
+	if (!TransactionIdIsInProgress(xid))
+		land(xid, TransactionIdDidCommit(xid));
+}
+
 /*
  * The first use of this database in the server's life.  Any stamp up to the
  * ceiling may be visible, and the bounds of prepared transactions are lost.
@@ -382,10 +389,10 @@ watch_transaction(XactEvent event, void *arg)
 	}
 	if (TransactionIdIsValid(own.flying))
 	{
-		if (event == XACT_EVENT_COMMIT)
-			land(own.flying, true);
-		else if (event == XACT_EVENT_ABORT && !TransactionIdIsInProgress(own.flying))
-			land(own.flying, TransactionIdDidCommit(own.flying));
+		if (own.flying != GetTopTransactionIdIfAny())
+			land_if_over(own.flying);
+		else if (event != XACT_EVENT_PREPARE)
+			land(own.flying, event == XACT_EVENT_COMMIT);
 	}
 	memset(&own, 0, sizeof(own));
 }
@@ -434,6 +441,23 @@ begin_finishing(TransactionStmt *statement)
 			flight->stamp.low = stamp;
 	}
 	LWLockRelease(stamps->lock);
+}
+
+/* It looks again: a slow PREPARE may have come in since begin_finishing(). */
+static void
+end_finishing(TransactionStmt *statement)
+{
+	TransactionId xid = own.flying;
+	Flight	   *flight;
+
+	own.flying = InvalidTransactionId;
+	LWLockAcquire(stamps->lock, LW_SHARED);
+	flight = flight_named(statement->gid);
+	if (flight != NULL && !TransactionIdIsValid(xid))
+		xid = flight->stamp.xid;
+	LWLockRelease(stamps->lock);
+	if (TransactionIdIsValid(xid))
+		land_if_over(xid);
 }
 
 /* ------------------------------------------------------------------------
@@ -865,6 +889,8 @@ shard_before_control(PlannedStmt *pstmt)
 		strlcpy(own.gid, statement->gid, GIDSIZE);
 		return pstmt;
 	}
+	if (IsTransactionBlock())
+		return pstmt;			/* it fails */
 	pstmt = copyObject(pstmt);
 	begin_finishing(castNode(TransactionStmt, pstmt->utilityStmt));
 	return pstmt;
@@ -876,15 +902,12 @@ shard_after_utility(Node *node)
 {
 	if (IsA(node, TransactionStmt))
 	{
-		TransactionStmtKind kind = ((TransactionStmt *) node)->kind;
+		TransactionStmt *statement = (TransactionStmt *) node;
 
-		if (kind == TRANS_STMT_BEGIN || kind == TRANS_STMT_START)
+		if (statement->kind == TRANS_STMT_BEGIN || statement->kind == TRANS_STMT_START)
 			tell_wish();
-		else if (TransactionIdIsValid(own.flying))
-		{
-			land(own.flying, kind == TRANS_STMT_COMMIT_PREPARED);
-			own.flying = InvalidTransactionId;
-		}
+		else if (statement->kind == TRANS_STMT_COMMIT_PREPARED || statement->kind == TRANS_STMT_ROLLBACK_PREPARED)
+			end_finishing(statement);
 	}
 	else if (IsA(node, VariableSetStmt))
 	{
