@@ -6,11 +6,10 @@
  * QUORATE_SEED repeats the choices, but not the timing. QUORATE_MINUTES ends the kills early. QUORATE_RESULTS names a
  * directory for this run's figures, which kills/tally.ts adds up.
  */
-import { mkdirSync, readFileSync } from "node:fs";
+import { mkdirSync } from "node:fs";
 import path from "node:path";
-import { paths, writeJson } from "@quorate/cli/cluster/files.ts";
-import { livePid } from "@quorate/cli/cluster/processes.ts";
-import { poll, sendSignal, sleep } from "@quorate/common";
+import { writeJson } from "@quorate/cli/cluster/files.ts";
+import { poll, sleep } from "@quorate/common";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
@@ -19,6 +18,7 @@ import { HoldingProxy } from "./kills/proxy.ts";
 import { type Lane, type NodeKill, Rounds } from "./kills/rounds.ts";
 import { type Step, steps } from "./kills/steps.ts";
 import { describeTally, type Tally, victims } from "./kills/tally.ts";
+import { undamp } from "./kills/undamp.ts";
 import { mostInDoubtMs, patiently, Watch } from "./kills/watch.ts";
 import { mistakesIn, openBooks, readBooks } from "./lib/books.ts";
 
@@ -39,17 +39,6 @@ const gatewaySteps = steps.filter(({ obstacle }) => obstacle !== "quorum");
 const mostTries = 10;
 const stepNamed = (name: string) => steps.find((step) => step.name === name) as Step;
 const killsIn = ({ counts }: Rounds) => victims.reduce((sum, each) => sum + (counts[each] ?? 0), 0);
-
-/** Else each change of a leader would wait longer than the one before. */
-function undamp(cluster: ShardedCluster): void {
-  for (const { dir, open } of cluster.names.map((name) => cluster.shard(name))) {
-    for (const { id } of open.file.orchestrators) {
-      const file = paths.orchestratorConfig(dir, id);
-      writeJson(file, { ...JSON.parse(readFileSync(file, "utf8")), dampFree: 1_000_000 });
-      sendSignal(livePid(paths.orchestratorPid(dir, id)) as number, "SIGTERM");
-    }
-  }
-}
 
 async function tryTo(kill: () => Promise<boolean>): Promise<void> {
   for (let tries = 0; tries < mostTries && !(await kill()); tries++) {
