@@ -175,19 +175,19 @@ class DistributedCommit {
     const { decider, participants } = (this.#step as CommitStep).state;
     const doubt = { id: this.#id, begunMs: this.#begunMs, decider: this.#identifier(decider) };
     const name = nameOf({ ...doubt, participant: this.#identifier(shard) });
-    const commitSql = `SET LOCAL quorate.stamp = 'decide ${this.#bound}'; COMMIT`;
+    const stampSql = `SET LOCAL quorate.stamp = 'decide ${this.#bound}'; `;
     switch (order) {
       case "prepare":
         return `${this.#ownerSql}PREPARE TRANSACTION '${name}'`;
       case "confirm":
         return confirmSql;
       case "commit":
-        return commitSql; // what it has written may follow from what it has read elsewhere
+        return `${stampSql}COMMIT`; // what it has written may follow from what it has read elsewhere
       case "release":
         return "COMMIT";
       case "decide": {
         const list = participants.map((each) => `"${each}"`).join(",");
-        return `${this.#decidingSql}SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); ${commitSql}`;
+        return `${stampSql}${this.#decidingSql}SELECT quorate.decide('${this.#id}', ${this.#begunMs}, '{${list}}', '${this.#proof}'); COMMIT`;
       }
       case "commit prepared":
         return `COMMIT PREPARED '${name}${this.#stamp}'`;
