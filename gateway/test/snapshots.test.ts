@@ -129,6 +129,31 @@ test("one snapshot over shards", async (t) => {
     t.same(await clocks(), [ahead + 3n, ahead + 3n], "COMMIT PREPARED brings the stamp");
   });
 
+  await t.test("stamps make no pool read the session's settings", async (t) => {
+    const logAll = async (value: string) => {
+      for (const server of servers) {
+        await server.sql(`alter system set log_statement = '${value}'`);
+        await server.sql("select pg_reload_conf()");
+        await server.untilValue("show log_statement", value);
+      }
+    };
+    const looks = async () => (await servers[1]?.log())?.split("quorate.session_settings()").length;
+    await logAll("all");
+    await writer.query(transfer);
+    const before = await looks();
+    for (let round = 0; round < 3; round++) {
+      await writer.query(transfer);
+      await writer.query(`${repeatable} read only`);
+      await balance(writer, 1);
+      await writer.query("commit");
+    }
+    t.equal(await looks(), before);
+    await writer.query(`begin; ${transfer}; select set_config('app.x', 'y', false); commit`);
+    await writer.query(transfer);
+    t.not(await looks(), before, "control");
+    await logAll("none");
+  });
+
   await t.test("neither a client nor its function can move the clocks", async (t) => {
     const far = 10n ** 18n;
     await t.rejects(reader.query(`set quorate.stamp = 'hold ${far}'`), { code: "0A000" });

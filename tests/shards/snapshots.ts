@@ -3,7 +3,7 @@
  * differ by two hours, and run at different rates. The control is quorate.snapshot = local.
  *
  * QUORATE_READS: default 5,000. QUORATE_KILLS: spread over the reads, default 3. QUORATE_SHARDS: default 2.
- * QUORATE_NODES: of each shard, default 3. QUORATE_READERS: clients, default 6. QUORATE_SEED repeats the choices.
+ * QUORATE_NODES: of each shard, default 3. QUORATE_READERS: clients, default 16. QUORATE_SEED repeats the choices.
  */
 import { poll } from "@quorate/common";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
@@ -12,6 +12,7 @@ import { test } from "tap";
 import { undamp } from "./kills/undamp.ts";
 import { patiently, Watch } from "./kills/watch.ts";
 import { openBooks } from "./lib/books.ts";
+import { checkFollowers } from "./snapshots/followers.ts";
 import { SkewedGateway } from "./snapshots/gateway.ts";
 import { Readers, Transfers, type WayName, ways } from "./snapshots/load.ts";
 
@@ -37,6 +38,7 @@ test(`${reads} sums are right under transfers and ${kills} kills (seed ${seed})`
     cluster.query<{ id: number }>(name, "select id from accounts"),
   );
   const accounts = (await Promise.all(onShards)).map((rows) => rows.map(({ id }) => id));
+  await (setting("NODES", 3) > 1 && t.test("on followers", (t) => checkFollowers(t, cluster, accounts)));
   const gateways: SkewedGateway[] = [];
   const watch = new Watch(cluster);
   const running: { stop(): Promise<void> }[] = [];
@@ -69,7 +71,7 @@ test(`${reads} sums are right under transfers and ${kills} kills (seed ${seed})`
 
   const [startMs, transfersBefore] = [performance.now(), transfers.distributed];
   const nextWay = (): WayName => (random.chance(0.94) ? "statement" : random.pick(names.slice(1)));
-  const readers = new Readers(urls(setting("READERS", 6)), accounts, right, nextWay);
+  const readers = new Readers(urls(setting("READERS", 16)), accounts, right, nextWay);
   running.push(readers.clients);
   const seen = () =>
     `${readers.total} reads, wrong ${shown(readers.wrong)}, errors ${shown(readers.clients.errors)}`;

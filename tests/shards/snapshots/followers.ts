@@ -1,0 +1,36 @@
+/** Followers have no clock, so a read there stays on one shard, or does without a shared snapshot. */
+import { gatewayUrl, openCluster } from "@quorate/cli/cluster/files.ts";
+import { codeOf, poll } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import type { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import type { Test } from "tap";
+import { patiently } from "../kills/watch.ts";
+import type { Accounts } from "./load.ts";
+
+export async function checkFollowers(t: Test, cluster: ShardedCluster, accounts: Accounts): Promise<void> {
+  const readPort = gatewayUrl(openCluster(cluster.dir), "read") ?? "";
+  const outcome = (url: string, texts: readonly string[]) =>
+    withClient(url, async (client) => {
+      for (const text of texts) {
+        await client.query(text);
+      }
+      return "ok";
+    }).catch(codeOf);
+  const each = accounts.map(([id]) => `select 1 / pg_is_in_recovery()::int from accounts where id = ${id}`);
+  await poll(async () => (await outcome(readPort, each)) === "ok", { what: "followers", ...patiently });
+  const [begin, local] = ["begin isolation level repeatable read read only", "set quorate.snapshot = local"];
+  const [eventual, sum] = ["set quorate.read = eventual", "select sum(balance) from accounts"];
+  for (const [wanted, url, ...texts] of [
+    ["ok", readPort, begin, ...each.slice(0, 1)],
+    ["0A000", readPort, begin, ...each],
+    ["0A000", readPort, "copy accounts to stdout"],
+    ["0A000", readPort, sum],
+    ["ok", readPort, local, begin, ...each, "copy accounts to stdout", sum],
+    ["ok", readPort, local, sum],
+    ["ok", cluster.url, eventual, "copy accounts to stdout", sum, "begin", sum],
+    ["0A000", cluster.url, eventual, begin, ...each],
+    ["0A000", cluster.url, eventual, "begin read only", sum],
+  ] as const) {
+    t.equal(await outcome(url, texts), wanted, texts.join("; "));
+  }
+}
