@@ -86,6 +86,7 @@ typedef struct Request
 	char	   *text;
 	ExplainState *explains;		/* how to show the pieces, or NULL */
 	bool		runs;			/* false: nobody wants the rows */
+	bool		may_be_skipped;	/* only the shard of the rest will know */
 	bool		is_statement;	/* false: only the source of an INSERT is read */
 	const char *gatherer;
 	int			round;
@@ -107,8 +108,8 @@ typedef struct Receiver
 	uint32		rows;
 } Receiver;
 
-/* Code of the user must not call us in the gateway's name. */
-static bool is_running = false;
+/* Code of the user must not call us in the gateway's name, nor run the rest meanwhile. */
+bool		shard_is_in_call = false;
 
 /* Gives the last parameters of the request. */
 static ParamExternData *
@@ -116,7 +117,7 @@ arguments_of(const char *call, const Oid *types, int count)
 {
 	Portal		portal = ActivePortal;
 	ParamListInfo params = portal != NULL ? portal->portalParams : NULL;
-	bool		fits = !is_running && is_shard() && shard_is_gateways_session() &&
+	bool		fits = !shard_is_in_call && is_shard() && shard_is_gateways_session() &&
 		params != NULL && params->paramFetch == NULL && params->numParams >= count && portal->name[0] == '\0' &&
 		debug_query_string != NULL && strcmp(debug_query_string, call) == 0 && strcmp(portal->sourceText, call) == 0;
 
@@ -214,6 +215,7 @@ query_in(Request *request, Node *statement, QueryEnvironment *stand_ins)
 				return query_in(request, ((ExplainStmt *) statement)->query, stand_ins);
 			}
 		case T_CreateTableAsStmt:
+			request->may_be_skipped = ((CreateTableAsStmt *) statement)->if_not_exists;
 			request->runs &= !((CreateTableAsStmt *) statement)->into->skipData;
 			return query_in(request, ((CreateTableAsStmt *) statement)->query, stand_ins);
 		case T_DeclareCursorStmt:
@@ -259,6 +261,8 @@ analyse(Request *request)
 	setup_parse_fixed_parameters(state, types, count);
 	query = transformStmt(state, statement);
 	free_parsestate(state);
+	if (request->may_be_skipped && query->hasModifyingCTE)
+		shard_cannot_split("IF NOT EXISTS with a write in WITH", "Leave IF NOT EXISTS out.");
 	queries = QueryRewrite(query);
 	if (list_length(queries) != 1 || linitial_node(Query, queries)->querySource != QSRC_ORIGINAL ||
 		linitial_node(Query, queries)->commandType == CMD_UTILITY)
@@ -386,7 +390,7 @@ send_chunk(DestReceiver *self)
 	initStringInfo(&head);
 	if (receiver->outputs == NULL)
 	{
-		pq_sendint32(&head, receiver->request->split.shape);
+		pq_sendbytes(&head, receiver->request->split.shape, SHAPE_LENGTH);
 		pq_sendint32(&head, receiver->piece);
 	}
 	pq_sendint32(&head, receiver->rows);
@@ -504,7 +508,7 @@ take_snapshot(Request *request, int64 *clock)
 		return NULL;
 	PushCopiedSnapshot(taken != NULL ? taken : GetActiveSnapshot());
 	UpdateActiveSnapshotCommandId();
-	own = RegisterSnapshotOnOwner(GetActiveSnapshot(), TopTransactionResourceOwner);
+	own = RegisterSnapshot(GetActiveSnapshot());
 	PopActiveSnapshot();
 	UnregisterSnapshotFromOwner(taken, TopTransactionResourceOwner);
 	return own;
@@ -516,7 +520,7 @@ tell_outcome(Request *request, const char *outcome, int64 clock)
 	StringInfoData text;
 
 	initStringInfo(&text);
-	appendStringInfo(&text, "%s " INT64_FORMAT " %u %d", outcome, clock, request->split.shape, request->split.rounds);
+	appendStringInfo(&text, "%s " INT64_FORMAT " %s %d", outcome, clock, request->split.shape, request->split.rounds);
 	send_value('H', &text, NULL);
 }
 
@@ -577,7 +581,7 @@ run_request(Request *request)
 		return;
 	}
 	if (request->round > 0)
-		request->snapshot = shard_go_on_staging(request->text, *split);
+		request->snapshot = RegisterSnapshot(shard_go_on_staging(request->text, *split));
 	plans = plan_pieces(request, explains);
 	if (request->round == 0 && (request->snapshot = take_snapshot(request, &clock)) == NULL)
 	{
@@ -591,9 +595,8 @@ run_request(Request *request)
 		shard_begin_staging(request->text, request->gatherer, *split, request->snapshot);
 
 	run_pieces(request, plans, gathers, explains);
-	if (split->kind != SPLIT_STAGED)
-		UnregisterSnapshotFromOwner(request->snapshot, TopTransactionResourceOwner);
-	else if (request->round == split->rounds - 1 && !gathers && !split->on_each)
+	UnregisterSnapshot(request->snapshot);
+	if (split->kind == SPLIT_STAGED && request->round == split->rounds - 1 && !gathers && !split->on_each)
 		shard_end_staging();
 }
 
@@ -615,7 +618,7 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 			(void) set_config_option("idle_in_transaction_session_timeout", "0", PGC_USERSET, PGC_S_SESSION,
 									 GUC_ACTION_LOCAL, true, 0, false);
 	}
-	is_running = true;
+	shard_is_in_call = true;
 	shard_executed_text = request.text;
 	PG_TRY();
 	{
@@ -623,7 +626,7 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	}
 	PG_FINALLY();
 	{
-		is_running = false;
+		shard_is_in_call = false;
 		shard_executed_text = NULL;
 	}
 	PG_END_TRY();
@@ -636,7 +639,7 @@ quorate_sql_stage(PG_FUNCTION_ARGS)
 {
 	bytea	   *values = DatumGetByteaPP(arguments_of("SELECT quorate.stage()", (Oid[]) {BYTEAOID}, 1)->value);
 
-	is_running = true;
+	shard_is_in_call = true;
 	PG_TRY();
 	{
 		StringInfoData all;
@@ -654,7 +657,7 @@ quorate_sql_stage(PG_FUNCTION_ARGS)
 	}
 	PG_FINALLY();
 	{
-		is_running = false;
+		shard_is_in_call = false;
 	}
 	PG_END_TRY();
 	PG_RETURN_NULL();

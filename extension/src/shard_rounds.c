@@ -252,9 +252,11 @@ share_values(Node *node, Splitter *splitter)
 		return false;
 	if (!IsA(node, Query))
 		return expression_tree_walker(node, share_values, splitter);
+	/* First, as in shard_split_query() */
+	(void) share_values((Node *) query->cteList, splitter);
 	if (query->commandType == CMD_SELECT && range_table_walker(query->rtable, reads_rows, &sharded, QTW_EXAMINE_RTES_BEFORE))
 		(void) share_in_condition((Node *) query->jointree, splitter);
-	return query_tree_walker(query, share_values, splitter, 0);
+	return query_tree_walker(query, share_values, splitter, QTW_IGNORE_CTE_SUBQUERIES);
 }
 
 /*
@@ -288,13 +290,14 @@ share_what_varies(Node *node, Splitter *splitter)
 {
 	Query	   *query = (Query *) (node != NULL && IsA(node, SubLink) ? ((SubLink *) node)->subselect : node);
 
-	if (node == NULL)
+	if (node == NULL || shard_is_policy(splitter, node))
 		return false;
 	if (IsA(query, Query) && varies(node) && can_share(query))
 		(void) share(splitter, query);
-	if (IsA(node, Query))
-		return query_tree_walker(query, share_what_varies, splitter, 0);
-	return expression_tree_walker(node, share_what_varies, splitter);
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, share_what_varies, splitter);
+	shard_note_policies(splitter, query);
+	return query_tree_walker(query, share_what_varies, splitter, 0);
 }
 
 /* What couldn't be shared.  The write's own expressions run once for each row, on that row's shard. */
@@ -337,7 +340,7 @@ insert_only_here(Query *merge, MergeAction *action, AttrNumber key)
 
 	if (value == NULL || !shard_is_only_key(merge->mergeJoinCondition, merge->resultRelation, key, (Node *) value->expr))
 		shard_cannot_split("this MERGE", "Compare the key in ON with the value that it gets in INSERT.");
-	action->qual = make_and_qual(action->qual, is_here(value->expr));
+	action->qual = make_and_qual(is_here(value->expr), action->qual);
 }
 
 /* Each row of the INSERT is made on the shard that it belongs to. */
@@ -422,6 +425,7 @@ split_write(Splitter *splitter, Query *write, bool is_in_place)
 			insert_only_here(write, action, rows.key);
 	}
 	splitter->on_each = true;
+	shard_note_policies(splitter, write);
 	(void) query_tree_walker(write, share_what_varies, splitter, flags);
 	if (is_in_place)
 		(void) query_tree_walker(write, shard_split_subqueries, splitter, flags);

@@ -54,6 +54,13 @@ shard_can_travel(Oid type)
 	return get_typtype(type) != TYPTYPE_PSEUDO;
 }
 
+/* Only their names are the same on all shards. */
+static bool
+has_own_ids(Oid type)
+{
+	return type == REGCONFIGOID || type == REGDICTIONARYOID;
+}
+
 static bool
 has_binary_format(Oid type)
 {
@@ -62,6 +69,9 @@ has_binary_format(Oid type)
 
 	check_stack_depth();
 	type = getBaseType(type);
+	/* tsqueryrecv() fails for an empty query. */
+	if (type == TSQUERYOID || has_own_ids(type))
+		return false;
 	row = SearchSysCache1(TYPEOID, ObjectIdGetDatum(type));
 	if (row == NULL)
 		elog(ERROR, "cache lookup failed for type %u", type);
@@ -86,7 +96,7 @@ has_binary_format(Oid type)
 static Form
 form_of(Oid type)
 {
-	if (type < FirstGenbkiObjectId && get_typbyval(type))
+	if (type < FirstGenbkiObjectId && get_typbyval(type) && !has_own_ids(type))
 		return FORM_DATUM;
 	if (type == TEXTOID || type == VARCHAROID || type == BPCHAROID || type == BYTEAOID)
 		return FORM_BYTES;

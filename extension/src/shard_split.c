@@ -26,22 +26,25 @@
 #include "quorate.h"
 
 #include "access/sysattr.h"
+#include "catalog/namespace.h"
 #include "catalog/pg_type.h"
-#include "common/hashfn.h"
 #include "miscadmin.h"
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
 #include "optimizer/prep.h"
 #include "optimizer/tlist.h"
+#include "parser/parse_relation.h"
 #include "parser/parsetree.h"
+#include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
+#include "varatt.h"
 
 #include "shard_split.h"
 
 /* Raise it when the same query gets other pieces: during an upgrade, shards run different code. */
-#define SPLIT_VERSION	1
+#define SPLIT_VERSION	2
 
 bool		shard_push_down = true;
 
@@ -173,11 +176,11 @@ shard_add_piece(Splitter *splitter, Query *query)
 	return piece;
 }
 
-/* Of the piece whose staged rows these are, from 0.  Else -1. */
+/* Of the piece whose staged rows these are, from 0.  Else -1, also for a trigger's transition table. */
 int
 shard_piece_number(RangeTblEntry *entry)
 {
-	if (entry->rtekind != RTE_NAMEDTUPLESTORE || entry->enrtuples == STAND_IN_ROWS)
+	if (entry->rtekind != RTE_NAMEDTUPLESTORE || entry->enrtuples == STAND_IN_ROWS || OidIsValid(entry->relid))
 		return -1;
 	return atoi(strpbrk(entry->enrname, "123456789")) - 1;
 }
@@ -397,8 +400,7 @@ make_cut(Cutter *cutter, Cut found, List *members, List *conditions)
 	query->rtable = lappend(query->rtable, cut->piece->staged);
 	cut->relation = list_length(query->rtable);
 	cutter->cuts = lappend(cutter->cuts, cut);
-	cutter->splitter->shape = hash_combine(cutter->splitter->shape,
-										   hash_combine(bms_hash_value(cut->replaced), list_length(taken)));
+	appendStringInfo(&cutter->splitter->shape, "%s%d", bmsToString(cut->replaced), list_length(taken));
 	return linitial(shard_from_one(cut->relation)->fromlist);
 }
 
@@ -667,10 +669,25 @@ cut_from(Splitter *splitter, Query *query)
  * Statements
  */
 
+/* Before the query is walked */
+void
+shard_note_policies(Splitter *splitter, Query *query)
+{
+	foreach_node(RangeTblEntry, entry, query->rtable)
+		splitter->policies = list_concat(splitter->policies, entry->securityQuals);
+}
+
+/* A gateway doesn't see policies.  So it may not have asked the shard of a table that they read. */
+bool
+shard_is_policy(Splitter *splitter, Node *node)
+{
+	return IsA(node, WithCheckOption) || list_member_ptr(splitter->policies, node);
+}
+
 bool
 shard_split_subqueries(Node *node, Splitter *splitter)
 {
-	if (node == NULL)
+	if (node == NULL || shard_is_policy(splitter, node))
 		return false;
 	if (IsA(node, SubLink) && ((SubLink *) node)->subLinkType == EXISTS_SUBLINK)
 		shard_split_query(splitter, (Query *) ((SubLink *) node)->subselect, true);
@@ -689,24 +706,89 @@ shard_split_query(Splitter *splitter, Query *query, bool needs_one_row)
 		shard_cannot_split("MERGE with a join as its source", "Put the join into a subquery.");
 	if (query->commandType == CMD_SELECT && push_query(splitter, query, needs_one_row))
 		return;
+	/* These come first, whether they belong to an INSERT or to its source. */
+	(void) shard_split_subqueries((Node *) query->cteList, splitter);
 	/* An INSERT has at most a subquery there.  shard_pieces.c may see only that. */
 	if (query->commandType != CMD_INSERT)
 		cut_from(splitter, query);
-	(void) query_tree_walker(query, shard_split_subqueries, splitter, 0);
+	shard_note_policies(splitter, query);
+	(void) query_tree_walker(query, shard_split_subqueries, splitter, QTW_IGNORE_CTE_SUBQUERIES);
 }
 
-static uint32
-shape_of(Splitter *splitter)
+typedef struct Namer
 {
-	uint32		shape = hash_combine(splitter->shape, SPLIT_VERSION * 2 + shard_push_down);
+	StringInfo	shape;
+	const char *views;			/* around the node */
+	bool		names_tables;
+} Namer;
 
+static const char *
+name_of(Oid relation)
+{
+	return quote_qualified_identifier(get_namespace_name_or_temp(get_rel_namespace(relation)), get_rel_name(relation));
+}
+
+/* Only home knows temporary tables, and what temporary views read. */
+static bool
+add_names(Node *node, Namer *namer)
+{
+	Query	   *query = (Query *) node;
+
+	if (node == NULL)
+		return false;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, add_names, namer);
+	(void) add_names((Node *) query->cteList, namer);
+	(void) query_tree_walker(query, add_names, namer, QTW_IGNORE_RC_SUBQUERIES);
+	foreach_node(RangeTblEntry, entry, query->rtable)
+	{
+		Namer		inner = *namer;
+
+		inner.names_tables &= !OidIsValid(entry->relid) || !isTempNamespace(get_rel_namespace(entry->relid));
+		if (entry->rtekind == RTE_SUBQUERY)
+		{
+			if (OidIsValid(entry->relid))
+				inner.views = psprintf("%s/%s", namer->views, name_of(entry->relid));
+			(void) add_names((Node *) entry->subquery, &inner);
+		}
+		else if (shard_piece_number(entry) >= 0)
+			appendStringInfo(namer->shape, " %s@%s", entry->enrname, namer->views);
+		else if (entry->rtekind == RTE_RELATION && entry->perminfoindex != 0 && inner.names_tables)
+		{
+			Oid			reader = getRTEPermissionInfo(query->rteperminfos, entry)->checkAsUser;
+
+			appendStringInfo(namer->shape, " %s=%s", name_of(entry->relid),
+							 OidIsValid(reader) ? quote_identifier(GetUserNameFromId(reader, false)) : "");
+		}
+	}
+	return false;
+}
+
+/*
+ * A user's function can change what names mean, on one shard or before the rest
+ * is cut.  A piece's rows must still reach only the views that it was cut from.
+ * Users choose those names, and must not find two with the same hash.
+ */
+static void
+hash_shape(Splitter *splitter, Query *rest, char *into)
+{
+	StringInfo	shape = &splitter->shape;
+	Namer		namer = {shape, "", false};
+	Datum		hash;
+
+	appendStringInfo(shape, ";%d,%d", SPLIT_VERSION, shard_push_down);
+	(void) add_names((Node *) rest, &namer);
+	namer.names_tables = true;
 	foreach_ptr(Piece, piece, splitter->pieces)
 	{
-		shape = hash_combine(shape, list_length(piece->query->groupClause) * 2 + piece->is_shared);
+		appendStringInfo(shape, ";%d,%d", list_length(piece->query->groupClause), piece->is_shared);
 		foreach_oid(type, piece->staged->coltypes)
-			shape = hash_combine(shape, hash_bytes_uint32(type));
+			appendStringInfo(shape, ",%u", type);
+		(void) add_names((Node *) piece->query, &namer);
 	}
-	return shape;
+	hash = DirectFunctionCall1(sha256_bytea, CStringGetTextDatum(shape->data));
+	hex_encode(VARDATA_ANY(DatumGetByteaPP(hash)), SHAPE_LENGTH / 2, into);
+	into[SHAPE_LENGTH] = '\0';
 }
 
 /* A piece that reads staged rows runs in the round after theirs. */
@@ -737,6 +819,7 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 	Splitter	splitter = {is_statement ? query : NULL, gatherer};
 	bool		is_cut = false;
 
+	initStringInfo(&splitter.shape);
 	(void) remove_join_vars((Node *) query, NULL);
 	if (uses_system_column((Node *) query, NIL))
 		shard_cannot_split("a system column", "Each shard has its own values there. Name one key, or use the primary key.");
@@ -755,6 +838,6 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 		split.rounds = Max(split.rounds, piece->round + 1);
 	}
 	split.pieces = splitter.pieces;
-	split.shape = shape_of(&splitter);
+	hash_shape(&splitter, query, split.shape);
 	return split;
 }

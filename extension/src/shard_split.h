@@ -96,13 +96,15 @@ typedef enum SplitKind
 	SPLIT_APART,				/* an INSERT whose rows belong to other shards */
 } SplitKind;
 
+#define SHAPE_LENGTH	32
+
 typedef struct Split
 {
 	SplitKind	kind;
 	List	   *pieces;
 	bool		on_each;		/* each shard runs the rest, for its own rows */
 	int			rounds;
-	uint32		shape;			/* the same on all shards */
+	char		shape[SHAPE_LENGTH + 1];	/* the same on all shards, and for the rest */
 } Split;
 
 typedef struct Splitter
@@ -111,7 +113,8 @@ typedef struct Splitter
 	const char *gatherer;
 	bool		on_each;		/* each shard will run the query that is being cut */
 	List	   *pieces;
-	uint32		shape;
+	List	   *policies;		/* conditions of tables, which are never cut */
+	StringInfoData shape;		/* what is hashed */
 	int			round;
 } Splitter;
 
@@ -119,6 +122,8 @@ typedef struct Splitter
 extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement);
 extern void shard_split_query(Splitter *splitter, Query *query, bool needs_one_row);
 extern bool shard_split_subqueries(Node *node, Splitter *splitter);
+extern void shard_note_policies(Splitter *splitter, Query *query);
+extern bool shard_is_policy(Splitter *splitter, Node *node);
 extern Piece *shard_add_piece(Splitter *splitter, Query *query);
 extern int	shard_piece_number(RangeTblEntry *entry);
 extern Var *shard_piece_column(Piece *piece, int relation, Expr *expression);
@@ -135,6 +140,9 @@ extern bool shard_split_statement(Splitter *splitter, Query *query);
 /* shard_partial.c */
 extern bool shard_split_aggregates(Level *level, Place place, Piece *piece, int relation);
 extern bool shard_ignores_order(Aggref *aggregate);
+
+/* shard_pieces.c */
+extern bool shard_is_in_call;
 
 /* shard_rows.c */
 typedef struct RowCoder RowCoder;

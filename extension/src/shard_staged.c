@@ -59,11 +59,12 @@ typedef struct Staging
 {
 	MemoryContext memory;
 	MemoryContext row_memory;
+	ResourceOwner owner;		/* of its files and its snapshot */
 	uintptr_t	number;
 	SubTransactionId subtransaction;
-	const char *text;
+	const char *text;			/* of the rest, up to the shape in its comment */
 	const char *gatherer;
-	uint32		shape;
+	const char *shape;
 	Snapshot	snapshot;
 	List	   *stores;
 	QueryEnvironment *by_name;
@@ -80,13 +81,15 @@ static ExecutorStart_hook_type next_ExecutorStart = NULL;
 static ExecutorRun_hook_type next_ExecutorRun = NULL;
 static explain_per_plan_hook_type next_explain = NULL;
 
+/* As in an abort: tuplestore_end() would repeat a write that has failed. */
 static void
 end_staging(Staging *staging)
 {
 	stagings = list_delete_ptr(stagings, staging);
-	foreach_ptr(Store, store, staging->stores)
-		tuplestore_end(store->relation.reldata);
-	UnregisterSnapshotFromOwner(staging->snapshot, TopTransactionResourceOwner);
+	ResourceOwnerRelease(staging->owner, RESOURCE_RELEASE_BEFORE_LOCKS, false, false);
+	ResourceOwnerRelease(staging->owner, RESOURCE_RELEASE_LOCKS, false, false);
+	ResourceOwnerRelease(staging->owner, RESOURCE_RELEASE_AFTER_LOCKS, false, false);
+	ResourceOwnerDelete(staging->owner);
 	MemoryContextDelete(staging->memory);
 }
 
@@ -101,7 +104,7 @@ end_idle_stagings(void)
 	}
 }
 
-/* In an abort no file may be written.  The transaction's own end frees everything. */
+/* In an abort its owner may be gone.  The transaction's own end frees everything. */
 static void
 end_rest(void *number)
 {
@@ -150,13 +153,18 @@ make_store(Piece *piece)
 													staged->coltypmods, staged->colcollations);
 	store->table = pstrdup(piece->table != NULL ? piece->table : staged->enrname);
 	store->shard = piece->shard != NULL ? pstrdup(piece->shard) : NULL;
-	CurrentResourceOwner = TopTransactionResourceOwner;
+	CurrentResourceOwner = waiting->owner;
 	store->relation.reldata = tuplestore_begin_heap(false, false, work_mem);
 	CurrentResourceOwner = owner;
 	return store;
 }
 
-/* It takes the snapshot over. */
+static char *
+text_of_rest(const char *text, Split split)
+{
+	return psprintf("%s" REST_MARK "%s", text, split.shape);
+}
+
 void
 shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot)
 {
@@ -175,9 +183,10 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 	*waiting = (Staging) {
 		.memory = memory, .row_memory = AllocSetContextCreate(memory, "quorate staged row", ALLOCSET_DEFAULT_SIZES),
 		.number = count, .subtransaction = GetCurrentSubTransactionId(),
-		.text = pstrdup(text), .gatherer = pstrdup(gatherer), .shape = split.shape, .snapshot = snapshot,
-		.by_name = create_queryEnv()
+		.text = text_of_rest(text, split), .gatherer = pstrdup(gatherer), .shape = pstrdup(split.shape),
+		.by_name = create_queryEnv(), .owner = ResourceOwnerCreate(TopTransactionResourceOwner, "quorate staged rows")
 	};
+	waiting->snapshot = RegisterSnapshotOnOwner(snapshot, waiting->owner);
 	MemoryContextSwitchTo(TopTransactionContext);
 	stagings = lappend(stagings, waiting);
 	MemoryContextSwitchTo(memory);
@@ -267,7 +276,7 @@ refuse_other_shape(void)
 Snapshot
 shard_go_on_staging(const char *text, Split split)
 {
-	if (waiting == NULL || strcmp(text, waiting->text) != 0 || split.shape != waiting->shape)
+	if (waiting == NULL || strcmp(text_of_rest(text, split), waiting->text) != 0)
 		refuse_other_shape();
 	return waiting->snapshot;
 }
@@ -301,7 +310,7 @@ shard_staged_for(Query *query)
 void
 shard_stage_rows(StringInfo chunk)
 {
-	uint32		shape = pq_getmsgint(chunk, 4);
+	const char *shape = pq_getmsgbytes(chunk, SHAPE_LENGTH);
 	uint32		piece = pq_getmsgint(chunk, 4);
 	uint32		rows = pq_getmsgint(chunk, 4);
 	MemoryContext old = CurrentMemoryContext;
@@ -309,7 +318,7 @@ shard_stage_rows(StringInfo chunk)
 	Datum	   *values;
 	bool	   *nulls;
 
-	if (waiting == NULL || shape != waiting->shape || piece >= list_length(waiting->stores))
+	if (waiting == NULL || memcmp(shape, waiting->shape, SHAPE_LENGTH) != 0 || piece >= list_length(waiting->stores))
 		refuse_other_shape();
 	store = list_nth(waiting->stores, piece);
 	values = palloc_array(Datum, store->relation.md.tupdesc->natts);
@@ -340,12 +349,11 @@ shard_check_files(Snapshot snapshot, List *relations)
 	}
 }
 
-/* The client's text must be all that comes before the comment. */
+/* Anybody may send such a text.  But a plan for it, also a cached one, is of a query with the same shape. */
 static bool
 is_awaited(const char *text)
 {
-	return waiting != NULL && text != NULL && strncmp(text, waiting->text, strlen(waiting->text)) == 0 &&
-		strncmp(text + strlen(waiting->text), REST_MARK, strlen(REST_MARK)) == 0;
+	return waiting != NULL && !shard_is_in_call && text != NULL && strncmp(text, waiting->text, strlen(waiting->text)) == 0;
 }
 
 static bool
@@ -354,6 +362,15 @@ is_rest(const char *text)
 	const char *last_line = text != NULL && text == debug_query_string ? strrchr(text, '\n') : NULL;
 
 	return is_awaited(text) || (last_line != NULL && strncmp(last_line, REST_MARK, strlen(REST_MARK)) == 0);
+}
+
+pg_noreturn static void
+refuse_mark(void)
+{
+	ereport(ERROR,
+			(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+			 errmsg("no rows are staged for this statement"),
+			 errhint("Remove its last line. Only a gateway writes that comment.")));
 }
 
 static PlannedStmt *
@@ -365,13 +382,10 @@ plan_rest(Query *query, const char *text, int options, ParamListInfo params)
 		Split		split;
 
 		if (!is_awaited(text))
-			ereport(ERROR,
-					(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
-					 errmsg("no rows are staged for this statement"),
-					 errhint("Remove its last line. Only a gateway writes that comment.")));
+			refuse_mark();
 		shard_inline_ctes(query);
 		split = shard_split(query, waiting->gatherer, false, true);
-		if (split.kind != SPLIT_STAGED || split.shape != waiting->shape)
+		if (split.kind != SPLIT_STAGED || strcmp(split.shape, waiting->shape) != 0)
 			refuse_other_shape();
 		(void) shard_staged_for(query);
 	}
@@ -388,13 +402,19 @@ start_rest(QueryDesc *query, int eflags)
 
 	/* A write that each shard does by itself has no pieces, but has their snapshot. */
 	if (held != NULL)
+	{
 		shard_begin_staging(query->sourceText, "", (Split) {SPLIT_STAGED}, held);
+		UnregisterSnapshotFromOwner(held, TopTransactionResourceOwner);
+	}
 	staging = waiting;
 	if (likely(staging == NULL) || (held == NULL && !is_awaited(query->sourceText)))
 	{
 		next(query, eflags);
 		return;
 	}
+	/* A trigger's transition table could have the name of a piece. */
+	if (held == NULL && query->queryEnv != NULL)
+		refuse_mark();
 	waiting = NULL;
 	query->queryEnv = staging->by_name;
 	shard_check_files(staging->snapshot, query->plannedstmt->rtable);
@@ -429,7 +449,7 @@ explain_piece(Store *store, ExplainState *state)
 {
 	const char *from = store->shard != NULL ? psprintf("shard %s", store->shard) : "each shard";
 	int64		rows = tuplestore_tuple_count(store->relation.reldata);
-	char	   *plan = pstrdup(store->plan);
+	char	   *plan = pstrdup(store->plan != NULL ? store->plan : "");
 
 	if (state->format != EXPLAIN_FORMAT_TEXT)
 	{

@@ -16,6 +16,7 @@ const schema = `
   create table parts (code text primary key, price int, rights aclitem[]);
   create table archive (customer int, id int, total numeric, primary key (customer, id));
   create table countries (code text primary key, name text);
+  create text search configuration own (copy = english); create table queries (q tsquery);
   create table single (n int); create schema far; create table far.notes (customer int, note text);
   create view totals as select customer, sum(total) as total from orders group by 1;
   create view biggest with (security_barrier) as select name from customers where id > 3 order by id desc limit 3;
@@ -23,7 +24,8 @@ const schema = `
   create function doubled(n bigint) returns bigint immutable language plpgsql as 'begin return 2 * n; end'`;
 const placing = `
   select quorate.shard_table('customers', 'id'), quorate.shard_table('orders', 'customer'), quorate.shard_table('parts', 'code'),
-    quorate.shard_table('archive', 'customer'), quorate.reference_table('countries'), quorate.place_schema('far', 's3')`;
+    quorate.shard_table('archive', 'customer'), quorate.reference_table('countries'), quorate.place_schema('far', 's3'),
+    quorate.reference_table('queries')`;
 const filling = `
   insert into countries values ('de', 'Germany'), ('fr', 'France'), ('it', 'Italy');
   insert into customers select n, 'c' || n, (array['de', 'fr', null])[1 + n % 3], (array['sad', 'glad']::mood[])[1 + n % 2]
@@ -31,6 +33,7 @@ const filling = `
   insert into orders select 1 + n % 10, n, n * 1.5, 'p' || n % 5, n * interval '1 hour', n / 4.0, array['t' || n % 3]
     from generate_series(1, 60) n;
   insert into parts select 'p' || n, n * 10, '{app=r/app}' from generate_series(0, 3) n;
+  insert into queries values ('');
   insert into single values (3), (7); insert into far.notes values (1, 'one'), (2, 'two'), (99, 'none');
   grant select on totals, biggest to clerk`;
 
@@ -69,6 +72,8 @@ const reads: Record<string, readonly Step[]> = {
     "select distinct part from orders order by 1 limit 3; select distinct on (part) part, id from orders order by 1, 2 desc",
     "select id + limit_of() from orders order by total limit 2",
     "select generate_series(1, 3), id from orders order by id limit 7",
+    "select id, 'own'::regconfig from customers order by 1",
+    "select id, q, array[q] from customers, queries order by 1 limit 5",
   ],
   aggregates: [
     "select count(*), sum(id), sum(customer), avg(id), avg(total), min(part), max(tags), avg(took), avg(weight), bool_or(id > 59) from orders",
@@ -116,6 +121,9 @@ const reads: Record<string, readonly Step[]> = {
     'create temp table wanted as select id, name collate "C", mood from customers where id % 4 = 0',
     "select w.name, w.mood, count(*) from wanted w join orders o on o.customer = w.id group by 1, 2",
     "with big as (select max(id) m from orders) insert into wanted select m, 'big', 'sad' from big returning id",
+    "with a as materialized (select id from customers where id < 3) insert into wanted select 100 * c.id + a.id from customers c, a where c.id > 10 returning id",
+    "with a as materialized (select id from customers where id < (select min(id) + 2 from orders)) insert into wanted " +
+      "select 100 * c.id + a.id from customers c, a where c.id > (select max(id) - 50 from orders) returning id",
     "select id into temp more from customers where id not in (select id from wanted); table more",
     "drop table wanted, more",
   ],
@@ -211,6 +219,17 @@ const writes: Record<string, readonly Step[]> = {
   ],
   "UPDATE, DELETE and MERGE": [
     ...undone(
+      [
+        parse("", "with d as (delete from orders returning id) select count(*) from d"),
+        bind("p", ""),
+        describe("P", "p"),
+        sync(),
+      ],
+      "select count(*) from orders",
+      [execute("p"), sync()],
+      "select count(*) from orders",
+    ),
+    ...undone(
       run(
         "update orders o set total = p.price from parts p where p.code = o.part and o.id < $1 returning id, total",
         "9",
@@ -226,6 +245,7 @@ const writes: Record<string, readonly Step[]> = {
       "insert into archive values (1, 1, 0), (2, 1, 0)",
       "merge into archive a using (values (1, 5), (3, 6), (4, 7), (5, 8)) v (k, t) on a.customer = v.k " +
         "when matched then update set total = t when not matched then insert values (k, 1, t) when not matched by source then delete",
+      "merge into archive a using (values (3, 0), (4, 0), (6, 1)) v (k, t) on a.customer = k when not matched and 1 / t > 0 then insert values (k, 1)",
       "merge into archive a using totals t on a.customer = t.customer when not matched then insert values (t.customer, 2)",
     ),
     ...undone(
@@ -348,6 +368,7 @@ test("statements over several shards", async (t) => {
   await t.test("refusals", async (t) => {
     for (const sql of [
       "select id from orders order by id limit 1 for update",
+      "create temp table if not exists gone as with d as (delete from orders returning id) table d",
       "delete from orders where ctid in (select ctid from orders order by id limit 1)",
       "delete from orders o where id in (select id from orders where part = o.part order by random() limit 1)",
       "delete from orders using unnest(array[random()]) r where weight < r",

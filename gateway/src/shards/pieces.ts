@@ -2,6 +2,7 @@
  * One round of `quorate.pieces()` on several shards, see extension/src/shard_pieces.c. The shards work at the same time, but
  * their answers are taken one after the other, so the same rows always come in the same order.
  */
+import { setTimeout as sleep } from "node:timers/promises";
 import type { Parameter } from "@quorate/sharding";
 import { syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
@@ -81,6 +82,7 @@ type Stream = {
 const mostHeldBytes = 1024 * 1024;
 /** A cancel request takes a new process. Most answers are here sooner. */
 const cancelAfterMs = 50;
+const cancelTakesMs = 5_000;
 
 const misunderstood = failure({
   code: "40001",
@@ -205,9 +207,10 @@ export class Round {
     if (running().length === 0) {
       return;
     }
+    const cancels: Promise<void>[] = [];
     const timer = setTimeout(() => {
       for (const { leg } of running()) {
-        leg.turn(() => leg.cancel(() => {}));
+        cancels.push(new Promise((resolve) => leg.turn(() => leg.cancel(resolve))));
       }
     }, cancelAfterMs);
     for (const stream of running()) {
@@ -217,5 +220,7 @@ export class Round {
       await this.#changed();
     }
     clearTimeout(timer);
+    // One that is still on its way could hit the next request.
+    await Promise.race([Promise.all(cancels), sleep(cancelTakesMs, undefined, { ref: false })]);
   }
 }

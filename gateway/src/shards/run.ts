@@ -12,7 +12,7 @@ import {
 } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
-import type { Node } from "libpg-query";
+import type { Node, WithClause } from "libpg-query";
 import {
   endsTransaction,
   isCommand,
@@ -156,7 +156,7 @@ async function attempt(reply: Reply): Promise<End> {
   if (isGatewaysCall(work.text)) {
     throw unsupported("this call", "Only a gateway makes it.");
   }
-  if (!explains && way.kind === "gather" && !way.onEach) {
+  if (!explains && way.kind === "gather" && !way.onEach && (executes || !writesInWith(node))) {
     await beginUnlessLast(reply);
     return runGathered(reply, way, routed, plan);
   }
@@ -274,6 +274,12 @@ function refuseWrapped(node: Node): void {
     const what = explain === undefined ? "COPY of a write" : "EXPLAIN ANALYZE of a write";
     throw unsupported(`${what} on several shards`, "Name one key, or choose a shard with SET quorate.shard.");
   }
+}
+
+/** Such a write is a piece, which must not run for a Bind alone. */
+function writesInWith(node: Node): boolean {
+  const { withClause } = Object.values(node)[0] as { withClause?: WithClause };
+  return withClause?.ctes?.some((each) => !as(as(each, "CommonTableExpr")?.ctequery, "SelectStmt")) === true;
 }
 
 /** Its rest is a statement for one shard, so it can be a cursor or a portal like any other. */
