@@ -39,6 +39,7 @@ OBJS = \
 	src/shard_statements.o \
 	src/shard_definitions.o \
 	src/shard_nested.o \
+	src/shard_filled.o \
 	src/shard_places.o \
 	src/shard_split.o \
 	src/shard_rounds.o \

@@ -353,7 +353,7 @@ RETURN (
 			SELECT coalesce(jsonb_agg(jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
 				jsonb_strip_nulls(jsonb_build_object(
 					'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
-					'definition', CASE WHEN r.relkind = 'v' THEN
+					'definition', CASE WHEN r.relkind IN ('v', 'm') THEN
 						coalesce((SELECT v.definition FROM quorate.views v WHERE v.view = r.oid), pg_get_viewdef(r.oid), '') END))
 				ORDER BY r.nspname, r.relname), '[]')
 			FROM quorate.user_relations r),
@@ -463,6 +463,21 @@ RETURN coalesce(
 		FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase, unnest(s.setconfig) c
 		WHERE d.datname = current_database() AND s.setrole = 0 AND starts_with(c, 'quorate.shard_by=')));
 
+-- Before a query fills a new table with these columns.
+CREATE FUNCTION quorate.check_stays_home(target oid, columns text[]) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	place name := (SELECT s.place FROM quorate.schemas s WHERE s.schema = target);
+BEGIN
+	IF coalesce(place <> (SELECT h.home FROM quorate.shard h), quorate.shard_by() = ANY (columns)) THEN
+		RAISE feature_not_supported USING MESSAGE = 'a query can fill a new table only if its rows are at home',
+			DETAIL = coalesce('Its schema is on shard "' || place || '".', format('"quorate.shard_by" would shard it by "%s".', quorate.shard_by())),
+			HINT = 'Use CREATE TABLE ... AS ... WITH NO DATA, then INSERT ... SELECT.';
+	END IF;
+END
+$$;
+
 CREATE FUNCTION quorate.update_map(created oid[]) RETURNS void
 LANGUAGE plpgsql
 AS $$
@@ -491,7 +506,7 @@ BEGIN
 	FOR r IN
 		SELECT u.oid, coalesce(s.place, h.home) AS place, h.home
 		FROM quorate.shard h, quorate.user_relations u LEFT JOIN quorate.schemas s ON s.schema = u.schema
-		WHERE u.kind = 'single' AND u.relkind <> 'S' AND u.place <> coalesce(s.place, h.home)
+		WHERE u.kind = 'single' AND u.relkind NOT IN ('S', 'm') AND u.place <> coalesce(s.place, h.home)
 	LOOP
 		PERFORM quorate.require_empty(r.oid);
 		DELETE FROM quorate.tables t WHERE t.relation = r.oid;
@@ -526,7 +541,7 @@ BEGIN ATOMIC
 			FROM (SELECT DISTINCT d.refclassid, d.refobjid FROM pg_depend d
 				WHERE d.classid = 'pg_rewrite'::regclass AND d.objid = w.oid) u))) AS source
 		FROM pg_rewrite w JOIN pg_class c ON c.oid = w.ev_class JOIN quorate.user_schemas n ON n.oid = c.relnamespace
-		WHERE c.relkind = 'v' AND w.ev_type = '1') now ON now.view = v.view
+		WHERE c.relkind IN ('v', 'm') AND w.ev_type = '1') now ON now.view = v.view
 	WHEN MATCHED AND now.source <> v.source THEN UPDATE SET source = now.source, definition = pg_get_viewdef(now.view)
 	WHEN NOT MATCHED THEN INSERT VALUES (now.view, now.source, pg_get_viewdef(now.view))
 	WHEN NOT MATCHED BY SOURCE THEN DELETE;
@@ -647,7 +662,8 @@ BEGIN
 			WHERE w.ev_type <> '1'
 			UNION
 			SELECT u.what, u.owner, x
-			FROM uses u JOIN pg_rewrite w ON w.ev_class = u.relation AND w.ev_type = '1', quorate.ids_in(w.ev_action::text, 'relid') x)
+			FROM uses u JOIN pg_rewrite w ON w.ev_class = u.relation AND w.ev_type = '1', quorate.ids_in(w.ev_action::text, 'relid') x
+			WHERE (SELECT c.relkind = 'v' FROM pg_class c WHERE c.oid = u.relation))
 		SELECT u.what, u.owner::regclass, t.relation, t.kind
 		FROM uses u JOIN quorate.tables t ON t.relation = u.relation JOIN quorate.user_relations o ON o.oid = u.owner
 		WHERE t.kind = 'sharded' OR (t.kind = 'reference' AND u.what LIKE 'rule%' AND u.relation = u.owner)

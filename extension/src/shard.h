@@ -13,6 +13,7 @@
  *	  shard_statements.c	which statements change definitions
  *	  shard_definitions.c	keeps definitions the same on all shards
  *	  shard_nested.c		definitions that a DO block or a function makes
+ *	  shard_filled.c		tables and materialized views that a query fills
  *	  shard_types.c			gives new types the same ids on all shards
  *	  shard_sequences.c		values of home's sequences on other shards
  *
@@ -25,6 +26,7 @@
 
 #include "catalog/objectaccess.h"
 #include "executor/execdesc.h"
+#include "parser/parse_node.h"
 #include "tcop/utility.h"
 
 /* How the names of prepared branches begin, see sharding/src/resolve.ts */
@@ -198,6 +200,14 @@ extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
 							  ProcessUtilityContext context, ParamListInfo params,
 							  QueryEnvironment *queryEnv, DestReceiver *dest,
 							  QueryCompletion *qc);
+
+/* shard_filled.c */
+extern bool shard_is_filling(Node *statement);
+extern PlannedStmt *shard_own_part_of_filling(PlannedStmt *pstmt);
+extern void shard_check_refresh(RefreshMatViewStmt *refresh);
+extern Query *shard_analyse_part(ParseState *state, Node *statement, Node *part, bool *runs);
+extern void shard_begin_as_owner(void);
+extern void shard_end_as_owner(void);
 
 /* shard_nested.c */
 extern void shard_note_nested_definition(Node *statement, const char *text);

@@ -76,6 +76,7 @@ typedef struct Definition
 	MemoryContext memory;
 	List	   *created;		/* of ObjectAddress, with those of inner ones */
 	Oid			altered;		/* by ALTER TABLE */
+	bool		fills;			/* it runs a query, which only home does */
 } Definition;
 
 static Definition *definition = NULL;
@@ -106,19 +107,6 @@ refuse(const char *what, const char *hint)
 			 errmsg("%s is not supported in a sharded database", what),
 			 errhint("%s", hint),
 			 shard_note_refusal()));
-}
-
-/* Each shard would fill it with its own rows. */
-static void
-check_table_from_query(Node *node)
-{
-	if (creating_extension)
-		return;
-	if (IsA(node, RefreshMatViewStmt) ||
-		(IsA(node, CreateTableAsStmt) && ((CreateTableAsStmt *) node)->objtype == OBJECT_MATVIEW))
-		refuse("a materialized view", "Use a table, and fill it with INSERT ... SELECT.");
-	if (IsA(node, CreateTableAsStmt) && !((CreateTableAsStmt *) node)->into->skipData)
-		refuse("making a table from a query", "Use CREATE TABLE, then INSERT ... SELECT.");
 }
 
 /* It commits on its way, so check_definitions() would come too late. */
@@ -258,7 +246,7 @@ check_detach(AlterTableStmt *alter)
 bool
 shard_is_defining(void)
 {
-	return definition != NULL;
+	return definition != NULL && !definition->fills;
 }
 
 bool
@@ -335,8 +323,9 @@ static void
 run_definition(Utility *u)
 {
 	Node	   *node = u->pstmt->utilityStmt;
-	Definition	own = {definition, CurrentMemoryContext, NIL, InvalidOid};
+	Definition	own = {definition, CurrentMemoryContext, NIL, InvalidOid, shard_is_filling(node)};
 	AlterTableStmt *alter = NULL;
+	bool		was_everywhere = shard_everywhere;
 	Oid			unused_before = shard_unused_type_id;
 
 	if (own.outer == NULL)
@@ -352,6 +341,12 @@ run_definition(Utility *u)
 		own.altered = RangeVarGetRelid(alter->relation, NoLock, true);
 	}
 
+	if (own.fills)
+	{
+		u->pstmt = shard_own_part_of_filling(u->pstmt);
+		shard_everywhere = false;	/* for the functions of its query */
+	}
+
 	definition = &own;
 	PG_TRY();
 	{
@@ -360,6 +355,8 @@ run_definition(Utility *u)
 	PG_FINALLY();
 	{
 		definition = own.outer;
+		if (own.fills)
+			shard_everywhere = was_everywhere;
 	}
 	PG_END_TRY();
 
@@ -427,6 +424,8 @@ run_other(Utility *u)
 	}
 	else if (IsA(node, NotifyStmt) || IsA(node, ListenStmt))
 		shard_check_notify();
+	else if (IsA(node, RefreshMatViewStmt))
+		shard_check_refresh((RefreshMatViewStmt *) node);
 	else if (IsA(node, DoStmt))
 		shard_compare_map_for(InvalidOid);
 	else if (IsA(node, ExplainStmt))
@@ -495,7 +494,6 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 		if (context != PROCESS_UTILITY_TOPLEVEL && definition == NULL &&
 			(ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_DO))
 			refuse("changing definitions in a function", "Send the statement by itself.");
-		check_table_from_query(node);
 		if (context != PROCESS_UTILITY_TOPLEVEL && !creating_extension)
 		{
 			shard_note_nested_definition(node, text);

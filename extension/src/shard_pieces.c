@@ -259,7 +259,7 @@ analyse(Request *request)
 	state->p_queryEnv = stand_ins;
 	state->p_resolve_unknowns = request->is_statement;
 	setup_parse_fixed_parameters(state, types, count);
-	query = transformStmt(state, statement);
+	query = shard_analyse_part(state, linitial_node(RawStmt, statements)->stmt, statement, &request->runs);
 	free_parsestate(state);
 	if (request->may_be_skipped && query->hasModifyingCTE)
 		shard_cannot_split("IF NOT EXISTS with a write in WITH", "Leave IF NOT EXISTS out.");
@@ -623,6 +623,7 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	PG_TRY();
 	{
 		run_request(&request);
+		shard_end_as_owner();
 	}
 	PG_FINALLY();
 	{
@@ -644,6 +645,7 @@ quorate_sql_stage(PG_FUNCTION_ARGS)
 	{
 		StringInfoData all;
 
+		shard_begin_as_owner();
 		initReadOnlyStringInfo(&all, VARDATA_ANY(values), VARSIZE_ANY_EXHDR(values));
 		while (all.cursor < all.len)
 		{
@@ -654,6 +656,7 @@ quorate_sql_stage(PG_FUNCTION_ARGS)
 			(void) pq_getmsgbyte(&chunk);
 			shard_stage_rows(&chunk);
 		}
+		shard_end_as_owner();
 	}
 	PG_FINALLY();
 	{

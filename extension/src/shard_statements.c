@@ -207,6 +207,7 @@ shard_changes_definitions(Node *node)
 		case T_PrepareStmt:
 		case T_ExecuteStmt:
 		case T_ClusterStmt:
+		case T_RefreshMatViewStmt:
 		case T_AlterSystemStmt:
 		case T_CreatedbStmt:
 		case T_DropdbStmt:

@@ -17,7 +17,7 @@ export function explainedByShards({ node }: Statement): Node | undefined {
   return options.length === 1 && defname === "shards" && isOn ? query : undefined;
 }
 
-function whereOf(route: Route, { shards }: LoadedMap): string[] {
+function whereOf(route: Route, { shards, home }: LoadedMap): string[] {
   const all = shards.map(({ name }) => name).join(", ");
   switch (route.kind) {
     case "place":
@@ -32,6 +32,11 @@ function whereOf(route: Route, { shards }: LoadedMap): string[] {
     case "computed":
       return [
         `Computes on ${route.at ?? route.gathering?.shards.toSorted().join(", ") ?? "any one shard"}, and then sends each row to its shard, in one transaction`,
+      ];
+    case "filled":
+      return [
+        `Reads on ${route.gathering?.shards.toSorted().join(", ") ?? home}, and keeps the rows on ${home}`,
+        ...(route.defines ? [`  Defines on ${all}, in one transaction`] : []),
       ];
     case "filled lines":
     case "everywhere":

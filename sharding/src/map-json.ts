@@ -74,7 +74,11 @@ function columnOf(fields: Fields): TableColumn {
 }
 
 /** A view is parsed when a statement first uses it. */
-function viewOf(columns: readonly TableColumn[], definition: string, parse: Parser): Relation {
+function viewOf(
+  columns: readonly TableColumn[],
+  definition: string,
+  parse: Parser,
+): Relation & { kind: "view" } {
   let query: SelectStmt | undefined;
   return {
     kind: "view",
@@ -103,8 +107,12 @@ function relationOf(fields: Fields, known: Known): Relation {
   const columns = objectsOf(fields, "columns").map(columnOf);
   const kind = oneOf(fields, "kind", ["single", "sharded", "reference", "view"]);
   switch (kind) {
-    case "single":
-      return { kind, columns, place: oneOf(fields, "place", known.shards) };
+    case "single": {
+      const table = { kind, columns, place: oneOf(fields, "place", known.shards) };
+      return isAbsent(fields["definition"])
+        ? table
+        : { ...table, filledBy: viewOf(columns, textOf(fields, "definition"), known.parse) };
+    }
     case "sharded": {
       const names = columns.map(({ name }) => name);
       return { kind, columns, group: groupNamed(fields, known), key: oneOf(fields, "key", names) };

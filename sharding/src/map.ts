@@ -31,13 +31,16 @@ export type ShardedTable = Columns & {
   readonly key: string;
 };
 
+/** `query`: as `pg_get_viewdef` writes it with an empty search path. Undefined: it can't be parsed. */
+type Defined = { readonly query: SelectStmt | undefined };
+
 /** Each partition is a relation of its own. */
 export type Relation =
   | ShardedTable
-  | (Columns & { readonly kind: "single"; readonly place: ShardName })
+  /** `filledBy`: it is a materialized view. */
+  | (Columns & { readonly kind: "single"; readonly place: ShardName; readonly filledBy?: Defined })
   | (Columns & { readonly kind: "reference" })
-  /** `query`: as `pg_get_viewdef` writes it with an empty search path. Undefined: it can't be parsed. */
-  | (Columns & { readonly kind: "view"; readonly query: SelectStmt | undefined });
+  | (Columns & Defined & { readonly kind: "view" });
 
 /** All functions and procedures of one name. */
 export type Routine = {

@@ -71,6 +71,8 @@ export type ShardPlan =
       readonly otherwise?: ShardPlan;
     })
   | (Computed & { readonly source: ShardPlan })
+  /** Its query fills a table or a materialized view at home. `defines`: all shards first make that. */
+  | { readonly kind: "filled"; readonly defines: boolean; readonly source: ShardPlan }
   /** Unchanged, if all keys are on one shard, and that is `at` if there is one. */
   | {
       readonly kind: "one";
@@ -106,6 +108,8 @@ export function describePlan(plan: ShardPlan): string {
       return `lines filled with ${plan.columns.map(({ name }) => name).join(", ")}`;
     case "computed":
       return `${plan.form === "values" ? "keys" : "rows"} from (${describePlan(plan.source)})`;
+    case "filled":
+      return `${plan.defines ? "everywhere, " : ""}filled from (${describePlan(plan.source)})`;
     case "all lines":
       return "lines of all shards";
     case "refused":

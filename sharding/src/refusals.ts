@@ -44,7 +44,7 @@ const refusals = {
     hint: "Write to its table.",
   },
   table_from_query: {
-    message: (name) => `can't make ${name} from a query in a sharded database`,
+    message: (name) => `can't make ${name} from a temporary table in a sharded database`,
     hint: "Use CREATE TABLE, then INSERT … SELECT.",
   },
   too_complex: {

@@ -2,6 +2,7 @@
 import { type Hashes, hashesOfParameter, type Parameter } from "./key-values.ts";
 import { type ShardName, shardOf, shardsOf } from "./map.ts";
 import type { Computed, FixedPlan, Gather, KeyInput, Reach, ShardPlan } from "./plans.ts";
+import { refused } from "./refusals.ts";
 
 export type Gathering = Gather & {
   /** All that take part. */
@@ -22,6 +23,8 @@ export type Route =
       readonly nested: boolean;
       readonly gathering: Gathering | undefined;
     })
+  /** Without `gathering` home has all that the query needs. */
+  | { readonly kind: "filled"; readonly defines: boolean; readonly gathering: Gathering | undefined }
   | { readonly kind: "each"; readonly shards: readonly ShardName[] }
   /** The shard of each row. */
   | { readonly kind: "rows"; readonly shards: readonly (ShardName | { readonly draw: true })[] };
@@ -116,6 +119,14 @@ export function route(plan: ShardPlan, parameters: readonly Parameter[]): Route 
             nested: nested && !gathering,
             gathering,
           };
+    }
+    case "filled": {
+      const source = route(plan.source, parameters);
+      const gathering = source.kind === "gather" && !source.onEach ? source : undefined;
+      if (gathering !== undefined || source.kind === "place") {
+        return { kind: "filled", defines: plan.defines, gathering };
+      }
+      return source.kind === "refused" ? source : refused("unsupported", "a table from this query");
     }
     default:
       return plan;

@@ -107,7 +107,7 @@ const refusals: readonly (readonly [RegExp, string?])[] = [
   [/^0A000: the key for .* is not known/, "a key that is not known before the statement runs"],
   [/^0A000: this statement may move a row/, "a change of a key"],
   [/^0A000: each shard of .* could compute another value/, "a value that each shard would compute by itself"],
-  [/^0A000: can't make .* from a query/, "a table or materialized view from a query"],
+  [/^0A000: can't make .* from a temporary table/, "a table from a temporary one"],
   [/^0A000: (.*) is not supported (?:in a sharded database|for a sequence that other shards)/],
   [/^0A000: .*cannot draw from sequence/, "a sequence in the transaction that has made it"],
   [/^42P16: foreign key .* could refer to a row on another shard/, "a foreign key without the key"],

@@ -196,5 +196,7 @@ async function runDeal(reply: Reply, deal: Deal, onAll: boolean, routed: Routed)
   const requests = deal.pieces.map(({ text, parameters }) =>
     request(text, parameters, routed.values?.results ?? [], describes),
   );
-  return onAll ? runEverywhere(reply, "rows", routed, requests[0]) : runPieces(reply, deal, requests, routed);
+  return onAll
+    ? runEverywhere(reply, "rows", routed, { request: requests[0] })
+    : runPieces(reply, deal, requests, routed);
 }

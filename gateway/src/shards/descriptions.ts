@@ -5,9 +5,10 @@ import { be } from "@quorate/wire/codec.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import { type Context, type Prepared, portalOf } from "./context.ts";
 import type { Leg } from "./leg.ts";
-import { describe, noData, otherRows, parse, unsupported, withoutPosition } from "./messages.ts";
+import { describe, failure, noData, otherRows, parse, unsupported, withoutPosition } from "./messages.ts";
 import {
   as,
+  createdBy,
   type Description,
   executedBy,
   kindOf,
@@ -87,7 +88,7 @@ export async function describeAny(context: Context, prepared: Prepared, fresh = 
   return askDescription(await transactions.visit(shard), text, types);
 }
 
-/** What EXECUTE runs: the prepared statement, or EXPLAIN of it. `describes`: PostgreSQL then checks it again if it has rows. */
+/** What EXECUTE runs: the prepared statement, or EXPLAIN or CREATE TABLE AS of it. `describes`: PostgreSQL then checks it again if it has rows. */
 export async function executed(
   context: Context,
   execute: Parsed,
@@ -110,7 +111,12 @@ export async function executed(
     }
     return { ...named, described: named.described };
   }
-  const text = `${beforeExecute(execute.text)}${named.statement.text}`;
+  const create = createdBy(execute.node);
+  if (create !== undefined && kindOf(named.statement.node) !== "SelectStmt") {
+    throw failure({ code: "42809", message: "prepared statement is not a SELECT" });
+  }
+  const end = create?.into?.skipData === true ? "\nWITH NO DATA" : "";
+  const text = `${beforeExecute(execute.text)}${named.statement.text}${end}`;
   const [statement] = (await context.texts.statementsOf(text)) ?? [];
   const { types } = named.described;
   const described =

@@ -11,8 +11,8 @@ function indexOf(map: ShardMap): ReadonlyMap<string, readonly string[]> {
   if (index === undefined) {
     const found = new Map<string, string[]>();
     for (const [schema, { relations }] of map.schemas) {
-      for (const [name, { kind }] of relations) {
-        if (kind === "sharded" || kind === "view") {
+      for (const [name, relation] of relations) {
+        if (relation.kind === "sharded" || relation.kind === "view" || "filledBy" in relation) {
           found
             .set(name, found.get(name) ?? [])
             .get(name)
@@ -54,6 +54,10 @@ export function rivalsOf(node: Node, { map, searchPath, temporary }: Scope): str
 
 /** False: the plan is right only if the statement reads no sharded table. */
 export const hasKeys = (plan: ShardPlan): boolean =>
-  plan.kind === "gather"
-    ? plan.reads.groups.length > 0
-    : plan.kind !== "place" && plan.kind !== "any" && (plan.kind !== "everywhere" || plan.changes !== "rows");
+  plan.kind === "filled"
+    ? hasKeys(plan.source)
+    : plan.kind === "gather"
+      ? plan.reads.groups.length > 0
+      : plan.kind !== "place" &&
+        plan.kind !== "any" &&
+        (plan.kind !== "everywhere" || plan.changes !== "rows");

@@ -26,6 +26,7 @@ import { runComputed } from "./computed.ts";
 import { type Binding, type Context, type End, portalOf, type Work } from "./context.ts";
 import { copyIn, copyLines, copyOut } from "./copy.ts";
 import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
+import { runFilled } from "./filled.ts";
 import { copyFilled } from "./filled-copy.ts";
 import { gather, onlyExplains, writeGathered } from "./gather.ts";
 import {
@@ -128,7 +129,7 @@ async function attempt(reply: Reply): Promise<End> {
   if (executes && transactions.current === undefined && work.amongOthers !== true) {
     refuseWithoutBlock(reply, node);
   }
-  let scope = await names.scope(isQuery(statement) || kindOf(node) === "CopyStmt");
+  let scope = await names.scope(isQuery(statement) || /^(Copy|RefreshMatView)Stmt$/.test(kindOf(node)));
   let plan = planned(statement, scope);
   if (plan.doubtful || (plan.rivals.length > 0 && transactions.current?.marks.has("sets") === true)) {
     scope = await names.confirm(scope);
@@ -201,7 +202,8 @@ async function attemptExecute(reply: Reply): Promise<End> {
 
 /** "none" costs a change of settings. Without a rival no name could mean a sharded table. */
 export function readersOf({ plan, rivals }: Planned): Readers {
-  if (plan.kind === "one" && plan.nested === true) {
+  const query = plan.kind === "filled" ? plan.source : plan;
+  if (query.kind === "one" && query.nested === true) {
     return "declared";
   }
   return rivals.length > 0 && !hasKeys(plan) ? "none" : "refuse";
@@ -376,6 +378,8 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
       return runRows(reply, way.shards, routed);
     case "computed":
       return runComputed(reply, way, routed);
+    case "filled":
+      return runFilled(reply, way, routed);
     case "filled lines":
       return copyFilled(reply, way, routed);
     case "everywhere":

@@ -22,7 +22,7 @@ import { copyIn, inOrder, totalOf } from "./copy.ts";
 import type { Row } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { Failure, failure, tagOf, typesOf, valuesOf, withoutPosition } from "./messages.ts";
-import type { Reply } from "./reply.ts";
+import type { Instead, Reply } from "./reply.ts";
 import { holdSnapshot } from "./snapshots.ts";
 import { kindOf, planned, type Scope } from "./statements.ts";
 import { confirmSql, everywhere } from "./transactions.ts";
@@ -161,15 +161,19 @@ export async function lockReferences(reply: Reply, { scope, guards }: Routed): P
   }
 }
 
-/**
- * Home comes first: its locks put such statements in order. Only home answers the client. `request`: in the place of the
- * client's own, from a caller that has locked the reference tables.
- */
+type Otherwise = {
+  /** In the place of the client's own, from a caller that has locked the reference tables. */
+  readonly request?: Buffer | undefined;
+  /** What home gets. It is called when the definition has its turn. */
+  readonly atHome?: () => Promise<Instead | undefined>;
+};
+
+/** Home comes first: its locks put such statements in order. Only home answers the client. */
 export async function runEverywhere(
   reply: Reply,
   changes: "definitions" | "rows",
   routed: Routed,
-  request?: Buffer,
+  { request, atHome }: Otherwise = {},
 ): Promise<End> {
   const { transactions, names, legs } = reply.context;
   const { statement } = reply.work;
@@ -196,11 +200,12 @@ export async function runEverywhere(
   const password = passwordOf(statement);
   const instead =
     password === undefined ? undefined : { text: withVerifier(statement, scramVerifier(password)) };
+  const first = (await atHome?.()) ?? instead;
   let end: End;
   for (const shard of shards) {
     const leg = await transactions.enter(shard, guards, changes === "definitions");
     const own = await reply
-      .run(leg, request ?? reply.request(false, instead), end && unheard)
+      .run(leg, request ?? reply.request(false, shard === legs.home ? first : instead), end && unheard)
       .catch(async (error: unknown) => {
         const later = used.filter((each) => shards.indexOf(each) > shards.indexOf(shard));
         throw (await inUseOn(reply, later, guards, error)) ?? error;

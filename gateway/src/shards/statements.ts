@@ -8,7 +8,7 @@ import {
   type Statement,
   splitStatements,
 } from "@quorate/sharding";
-import type { ExecuteStmt, FuncCall, Node } from "libpg-query";
+import type { CreateTableAsStmt, ExecuteStmt, FuncCall, Node } from "libpg-query";
 import { canParse, loadParser, statementsOf } from "../facts/parser.ts";
 import type { Outcome } from "./pieces.ts";
 import { hasKeys, rivalsOf } from "./rivals.ts";
@@ -48,9 +48,13 @@ export const as = <Name extends Tag>(node: Node | undefined, tag: Name): Content
 
 export const kindOf = (node: Node): string => Object.keys(node)[0] ?? "";
 
-/** Of EXECUTE, also behind EXPLAIN. */
+/** Also behind EXPLAIN. */
+export const createdBy = (node: Node | undefined): CreateTableAsStmt | undefined =>
+  as(as(node, "ExplainStmt")?.query ?? node, "CreateTableAsStmt");
+
+/** Of EXECUTE, also behind EXPLAIN and CREATE TABLE AS. */
 export const executedBy = (node: Node | undefined): ExecuteStmt | undefined =>
-  as(as(node, "ExplainStmt")?.query ?? node, "ExecuteStmt");
+  as((createdBy(node) ?? as(node, "ExplainStmt"))?.query ?? node, "ExecuteStmt");
 
 export type Call = { readonly name: string; readonly args: readonly Node[] };
 

@@ -29,7 +29,6 @@ const unsupported = new Map([
   ["DropSubscriptionStmt", "DROP SUBSCRIPTION"],
   ["CreateTableSpaceStmt", "CREATE TABLESPACE"],
   ["DropTableSpaceStmt", "DROP TABLESPACE"],
-  ["RefreshMatViewStmt", "REFRESH MATERIALIZED VIEW"],
 ]);
 
 /** Of a relation that a statement makes. */

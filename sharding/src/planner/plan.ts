@@ -1,19 +1,16 @@
 /** The planner: a statement's parse tree and the map give its plan. */
-import type { IntoClause, Node, SelectStmt } from "libpg-query";
+import type { Node, SelectStmt } from "libpg-query";
 import type { ShardPlan } from "../plans.ts";
 import { refused } from "../refusals.ts";
 import { becomesTemporary, planCommand, planCopy } from "./commands.ts";
 import { orComputed } from "./computed.ts";
 import { readExpressions } from "./expressions.ts";
+import { intoOf, planFilled } from "./filled.ts";
 import { Needs, Refused, type Setting } from "./needs.ts";
 import { planOf } from "./places.ts";
 import { readQuery } from "./queries.ts";
 import { as, tagOf } from "./tree.ts";
 import { readWrite } from "./writes.ts";
-
-/** In a set operation, INTO stands in the first SELECT. */
-const intoOf = (query: SelectStmt | undefined): IntoClause | undefined =>
-  query && (query.intoClause ?? intoOf(query.larg));
 
 /** pg_dump sets a setting only if the server has it. Every shard has the same ones. */
 function readsOnlySettings({ fromClause = [] }: SelectStmt): boolean {
@@ -25,10 +22,10 @@ function planWith(needs: Needs, node: Node): ShardPlan {
   const { setting } = needs;
   const scope = { items: [], searchPath: setting.searchPath };
   const [query, create, copy] = [as(node, "SelectStmt"), as(node, "CreateTableAsStmt"), as(node, "CopyStmt")];
-  const made = (create?.into ?? intoOf(query))?.rel;
+  const made = intoOf(node)?.rel;
   if (made !== undefined) {
-    if (!becomesTemporary(made, setting) || as(create?.query, "ExecuteStmt") !== undefined) {
-      return refused("table_from_query", made.relname ?? "");
+    if (!becomesTemporary(made, setting)) {
+      return refused("unsupported", "a definition inside another statement");
     }
     needs.atHome(made.relname ?? "");
   }
@@ -67,7 +64,9 @@ export function planStatement(statement: Node, setting: Setting): ShardPlan {
   try {
     const plan = (node: Node): ShardPlan => planWith(new Needs(setting), node);
     const insert = as(statement, "InsertStmt");
-    return insert === undefined ? plan(statement) : orComputed(plan(statement), insert, setting, plan);
+    return insert === undefined
+      ? (planFilled(statement, setting) ?? plan(statement))
+      : orComputed(plan(statement), insert, setting, plan);
   } catch (error) {
     if (error instanceof Refused) {
       return { kind: "refused", refusal: error.refusal };

@@ -23,16 +23,20 @@ export function partsOfPrepare(text: string): { readonly types: string[]; readon
   return { types: itemsAt(text, tokens, 2), start: tokens[as + 1]?.start ?? text.length };
 }
 
-/** Options of EXPLAIN in brackets may have any name. */
+/** Options of EXPLAIN in brackets may have any name, and so may a new table. */
 function executeAt(tokens: readonly Token[]): number {
-  let at = 0;
-  while (at < tokens.length && tokens[at]?.value !== "execute") {
+  let [at, creates] = [0, false];
+  while (
+    at < tokens.length &&
+    (tokens[at]?.value !== "execute" || (creates && tokens[at - 1]?.value !== "as"))
+  ) {
+    creates ||= tokens[at]?.value === "create";
     at = behind(tokens, at);
   }
   return at;
 }
 
-/** Of `[EXPLAIN …] EXECUTE name (arguments)`. */
+/** Of `[EXPLAIN …] [CREATE TABLE … AS] EXECUTE name (arguments)`. */
 export function argumentsOfExecute(text: string): string[] {
   const tokens = tokensOf(text);
   return itemsAt(text, tokens, executeAt(tokens) + 2);

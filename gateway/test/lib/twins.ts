@@ -1,0 +1,55 @@
+/** A sharded database and a plain one, which get the same messages and must give the same answers. */
+import type { Test } from "tap";
+import { RawClient, readable, wire } from "./raw-client.ts";
+import { startShards, type TestShards } from "./shards.ts";
+
+/** A query, or messages that end with one Sync. */
+export type Step = string | readonly Buffer[];
+
+export const bound = (sql: string, ...values: string[]): Step => [
+  wire.parse("", sql),
+  wire.bind("", "", values),
+  wire.describe("P", ""),
+  wire.execute(""),
+  wire.sync(),
+];
+
+export type Twins = TestShards & {
+  /** `fails`: how many of the steps end in an error, so that a slip in one of them can't pass. */
+  same(t: Test, steps: readonly Step[], fails?: number): Promise<void>;
+  /** Only the sharded one gets it. Gives its errors. */
+  errorsOf(step: Step): Promise<string>;
+};
+
+/** Types have other oids. */
+async function answer(to: RawClient, step: Step): Promise<string[]> {
+  to.send(...(typeof step === "string" ? [wire.query(step)] : step));
+  return readable(await to.until(1)).map((each) => each.replace(/:\d{5,}/g, ""));
+}
+
+const isError = (line: string): boolean => line.startsWith("E");
+
+export async function startTwins(t: Test): Promise<Twins> {
+  const shards = await startShards(t, { shards: 3 });
+  const [home] = shards.servers;
+  await home?.sql("create database plain owner app");
+  const plain = await RawClient.login(`${home?.socketDirectory}/.s.PGSQL.5432`, {
+    user: "app",
+    database: "plain",
+  });
+  const sharded = await shards.raw();
+  t.teardown(() => [plain, sharded].forEach((each) => void each.close()));
+  return {
+    ...shards,
+    errorsOf: async (step) => (await answer(sharded, step)).filter(isError).join(),
+    async same(t, steps, fails = 0) {
+      const errors: string[] = [];
+      for (const step of steps) {
+        const [found, wanted] = await Promise.all([answer(sharded, step), answer(plain, step)]);
+        t.same(found, wanted, typeof step === "string" ? step : step.join("").replace(/[^ -~]+/g, " "));
+        errors.push(...wanted.filter(isError));
+      }
+      t.equal(errors.length, fails, "errors", { errors });
+    },
+  };
+}
