@@ -233,15 +233,33 @@ BEGIN
 END
 $$;
 
--- Null unless equal values have equal hashes.
-CREATE FUNCTION quorate.key_type(type oid, "collation" oid) RETURNS text
+-- What a domain is made of, through all domains between them.
+CREATE FUNCTION quorate.base_of(domain oid, OUT type oid, OUT modifier integer)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH RECURSIVE chain (type, modifier, depth) AS (
+		SELECT domain, -1, 0
+		UNION ALL
+		SELECT t.typbasetype, t.typtypmod, c.depth + 1 FROM chain c JOIN pg_type t ON t.oid = c.type AND t.typtype = 'd')
+	SELECT c.type, c.modifier FROM chain c ORDER BY c.depth DESC LIMIT 1;
+END;
+
+CREATE FUNCTION quorate.base_key_type(type oid, "collation" oid) RETURNS text
 LANGUAGE SQL STABLE
 RETURN CASE
 	WHEN type IN ('int2'::regtype, 'int4'::regtype, 'int8'::regtype) THEN 'integer'
 	WHEN type = 'uuid'::regtype THEN 'uuid'
+	WHEN type = 'date'::regtype THEN 'date'
+	WHEN type = 'timestamp'::regtype THEN 'timestamp'
+	WHEN type = 'timestamptz'::regtype THEN 'timestamptz'
 	WHEN type IN ('text'::regtype, 'varchar'::regtype)
 		AND NOT EXISTS (SELECT FROM pg_collation c WHERE c.oid = "collation" AND NOT c.collisdeterministic) THEN 'text'
 	END;
+
+-- Null unless equal values have equal hashes.  No built-in type with a fixed id is a domain.
+CREATE FUNCTION quorate.key_type(type oid, "collation" oid) RETURNS text
+LANGUAGE SQL STABLE
+RETURN quorate.base_key_type(CASE WHEN type < 10000 THEN type ELSE (quorate.base_of(type)).type END, "collation");
 
 -- The numbers that follow a field's name in a stored expression or query.
 CREATE FUNCTION quorate.ids_in(tree text, field text) RETURNS SETOF oid
@@ -301,7 +319,7 @@ RETURN (
 				WHEN a.attidentity <> '' THEN format('quorate.next_value(%L::regclass, %s)', relation::regclass, a.attnum)
 				WHEN a.attnum = key OR (d.adbin IS NOT NULL AND a.attgenerated = ''
 					AND EXISTS (SELECT FROM quorate.tables r WHERE r.relation = a.attrelid AND r.kind = 'reference'))
-					THEN pg_get_expr(d.adbin, 0) END))
+					THEN pg_get_expr(coalesce(d.adbin, t.typdefaultbin), 0) END))
 		ORDER BY a.attnum), '[]')
 	FROM pg_attribute a
 	JOIN pg_type t ON t.oid = a.atttypid
@@ -346,9 +364,13 @@ RETURN (
 		'home', s.home,
 		'shards', (SELECT jsonb_agg(jsonb_build_object('name', name, 'identifier', identifier) ORDER BY low) FROM quorate.shards),
 		'groups', (
-			SELECT jsonb_agg(jsonb_build_object('name', type, 'type', type, 'ranges',
+			SELECT jsonb_agg(jsonb_build_object('name', g.type, 'type', g.type, 'domains', (
+				SELECT coalesce(jsonb_agg(jsonb_build_object('id', t.oid::bigint, 'base',
+					(SELECT CASE b.modifier WHEN -1 THEN b.type::bigint ELSE 0 END FROM quorate.base_of(t.oid) b)) ORDER BY t.oid), '[]')
+				FROM pg_type t JOIN quorate.user_schemas n ON n.oid = t.typnamespace
+				WHERE CASE WHEN t.typtype = 'd' THEN quorate.key_type(t.oid, 0) = g.type END), 'ranges',
 				(SELECT jsonb_agg(jsonb_build_object('low', low, 'shard', name) ORDER BY low) FROM quorate.shards)))
-			FROM unnest(ARRAY['integer', 'text', 'uuid']) type),
+			FROM unnest(ARRAY['integer', 'text', 'uuid', 'date', 'timestamp', 'timestamptz']) g (type)),
 		'relations', (
 			SELECT coalesce(jsonb_agg(jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
 				jsonb_strip_nulls(jsonb_build_object(
@@ -431,11 +453,12 @@ AS $$
 DECLARE
 	a record;
 BEGIN
-	SELECT x.position, quorate.key_type(x.type, 0) AS key_type INTO a
+	-- A domain with a length or a precision would change the value after it is routed.
+	SELECT x.position, CASE (quorate.base_of(x.type)).modifier WHEN -1 THEN quorate.key_type(x.type, 0) END AS key_type INTO a
 	FROM quorate.arguments(target) x WHERE argument IN (nullif(x.name, ''), '$' || x.position + 1);
 	IF a.key_type IS NULL AND NOT (argument IS NULL AND (SELECT prorettype = 'trigger'::regtype FROM pg_proc WHERE oid = target)) THEN
 		RAISE invalid_parameter_value USING MESSAGE = format('%s has no argument "%s" that could be a key', target, argument),
-			HINT = 'Name an input of an integer type, text or uuid, or give its number as $1. For a trigger function give NULL.';
+			HINT = 'Name an input of an integer type, text, uuid, date or a timestamp, or give its number as $1. For a trigger function give NULL.';
 	END IF;
 	DELETE FROM quorate.functions f WHERE f.function = target;
 	INSERT INTO quorate.functions VALUES (target, a.position, a.key_type);
@@ -556,11 +579,13 @@ BEGIN
 	FOR r IN
 		SELECT t.relation FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.key
 		WHERE (a.attnotnull AND a.attgenerated = ''
-			AND quorate.key_type(a.atttypid, a.attcollation) = t.key_type) IS NOT TRUE
+			AND quorate.key_type(a.atttypid, a.attcollation) = t.key_type
+			-- A gateway would hash the value before it is rounded.
+			AND (t.key_type NOT LIKE 'timestamp%' OR greatest(a.atttypmod, (quorate.base_of(a.atttypid)).modifier) IN (-1, 6))) IS NOT TRUE
 	LOOP
 		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s would have no valid key', r.relation),
-			HINT = 'A key is a NOT NULL column that is not generated. Its type is an integer, uuid, or text or varchar '
-				'with a deterministic collation. It can change only within its kind.';
+			HINT = 'A key is a NOT NULL column that is not generated. Its type is an integer, uuid, date, a timestamp '
+				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.';
 	END LOOP;
 
 	FOR r IN

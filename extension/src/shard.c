@@ -666,9 +666,12 @@ hash_of_key(Datum key, Oid type)
 			hash = hashint2extended;
 			break;
 		case INT4OID:
+		case DATEOID:
 			hash = hashint4extended;
 			break;
 		case INT8OID:
+		case TIMESTAMPOID:
+		case TIMESTAMPTZOID:
 			hash = hashint8extended;
 			break;
 		case TEXTOID:
@@ -679,6 +682,8 @@ hash_of_key(Datum key, Oid type)
 			hash = uuid_hash_extended;
 			break;
 		default:
+			if (getBaseType(type) != type)
+				return hash_of_key(key, getBaseType(type));
 			ereport(ERROR,
 					(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
 					 errmsg("a key cannot have type %s", format_type_be(type))));

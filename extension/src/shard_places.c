@@ -78,6 +78,9 @@ is_key_equality(Oid operator, Oid collation)
 		case F_INT84EQ:
 		case F_INT8EQ:
 		case F_UUID_EQ:
+		case F_DATE_EQ:
+		case F_TIMESTAMP_EQ:
+		case F_TIMESTAMPTZ_EQ:
 			return true;
 		case F_TEXTEQ:
 			return OidIsValid(collation) && get_collation_isdeterministic(collation);
@@ -101,6 +104,8 @@ without_casts(Node *node)
 	{
 		if (IsA(node, RelabelType))
 			node = (Node *) ((RelabelType *) node)->arg;
+		else if (IsA(node, CoerceToDomain))
+			node = (Node *) ((CoerceToDomain *) node)->arg;
 		else if (IsA(node, FuncExpr) && casts_integer(((FuncExpr *) node)->funcid))
 			node = linitial(((FuncExpr *) node)->args);
 		else

@@ -1,18 +1,27 @@
 /**
  * The hash of a key, as PostgreSQL computes it on little-endian machines: the upper half of `hashint8extended`,
  * `hashtextextended` and `uuid_hash_extended` with the seed of its hash partitions. All three are Bob Jenkins's lookup3.
+ * Dates and timestamps hash as the integers that they are stored as.
  */
 
 /** 0 ≤ hash < 2³². */
 export type KeyHash = number;
 
-/** Keys of one type hash alike: `integer` stands for all three sizes, `text` also for `varchar`. */
-export type KeyType = "integer" | "text" | "uuid";
+/** Keys of one type hash alike: `integer` stands for all three sizes, `text` also for `varchar`. A domain has its base's. */
+export const keyTypes = ["integer", "text", "uuid", "date", "timestamp", "timestamptz"] as const;
+export type KeyType = (typeof keyTypes)[number];
 
 const seed = 0x7a5b22367996dcfdn;
 const [seedHigh, seedLow] = [Number(seed >> 32n), Number(seed & 0xffffffffn)];
 
-const hashFunctions = { integer: "hashint8extended", text: "hashtextextended", uuid: "uuid_hash_extended" };
+const hashFunctions = {
+  integer: "hashint8extended",
+  text: "hashtextextended",
+  uuid: "uuid_hash_extended",
+  date: "hashdateextended",
+  timestamp: "timestamp_hash_extended",
+  timestamptz: "timestamptz_hash_extended",
+};
 
 /** The same hash in SQL. It needs no extension. */
 export function hashSql(type: KeyType, key: string): string {

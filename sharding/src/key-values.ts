@@ -3,6 +3,7 @@
  * unknown, and the statement then gets the wider plan. Texts are UTF-8.
  */
 import { hashBytes, hashInteger, type KeyHash, type KeyType } from "./key-hash.ts";
+import { integerOfTime } from "./key-times.ts";
 
 /** NULL is no key, so it gives an empty list. Undefined: unknown. */
 export type Hashes = readonly KeyHash[] | undefined;
@@ -21,6 +22,9 @@ export const scalarTypes = new Map<number, KeyType>([
   [25, "text"],
   [1043, "text"],
   [2950, "uuid"],
+  [1082, "date"],
+  [1114, "timestamp"],
+  [1184, "timestamptz"],
 ]);
 
 const arrayTypes = new Map<number, KeyType>([
@@ -30,6 +34,9 @@ const arrayTypes = new Map<number, KeyType>([
   [1009, "text"],
   [1015, "text"],
   [2951, "uuid"],
+  [1182, "date"],
+  [1115, "timestamp"],
+  [1185, "timestamptz"],
 ]);
 
 const encoder = new TextEncoder();
@@ -51,6 +58,12 @@ export function hashOfText(type: KeyType, text: string): KeyHash | undefined {
         ? undefined
         : hashBytes(Uint8Array.from(pairs, (pair) => Number.parseInt(pair, 16)));
     }
+    case "date":
+    case "timestamp":
+    case "timestamptz": {
+      const value = integerOfTime(type, text);
+      return value === undefined ? undefined : hashInteger(value);
+    }
     default:
       return type satisfies never;
   }
@@ -59,7 +72,7 @@ export function hashOfText(type: KeyType, text: string): KeyHash | undefined {
 const viewOf = (bytes: Uint8Array): DataView => new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 
 export function hashOfBinary(type: KeyType, bytes: Uint8Array): KeyHash | undefined {
-  if (type !== "integer") {
+  if (type === "text" || type === "uuid") {
     return hashBytes(bytes);
   }
   const view = viewOf(bytes);

@@ -1,5 +1,6 @@
 /** Reads what `quorate.map()` returns. */
 import type { RawStmt, SelectStmt } from "libpg-query";
+import { keyTypes } from "./key-hash.ts";
 import type { Group, Relation, Routine, ShardMap, ShardName, TableColumn } from "./map.ts";
 import { as } from "./planner/tree.ts";
 
@@ -48,8 +49,6 @@ function oneOf<const Value extends string>(fields: Fields, name: string, values:
   return values.find((value) => value === fields[name]) ?? malformed(`${name} is ${String(fields[name])}`);
 }
 
-const keyTypes = ["integer", "text", "uuid"] as const;
-
 function groupOf(fields: Fields, shards: readonly ShardName[]): Group {
   const name = textOf(fields, "name");
   const ranges = objectsOf(fields, "ranges")
@@ -58,7 +57,10 @@ function groupOf(fields: Fields, shards: readonly ShardName[]): Group {
   if (ranges[0]?.low !== 0 || ranges.some(({ low }, at) => low >= (ranges[at + 1]?.low ?? 2 ** 32))) {
     malformed(`the ranges of ${name} don't cover each hash once`);
   }
-  return { name, type: oneOf(fields, "type", keyTypes), ranges };
+  const domains = new Map(
+    objectsOf(fields, "domains").map((each) => [wholeOf(each, "id"), wholeOf(each, "base")]),
+  );
+  return { name, type: oneOf(fields, "type", keyTypes), ranges, ...(domains.size > 0 && { domains }) };
 }
 
 function columnOf(fields: Fields): TableColumn {

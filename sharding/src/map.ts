@@ -8,7 +8,13 @@ export type ShardName = string;
 export type KeyRange = { readonly low: KeyHash; readonly shard: ShardName };
 
 /** Tables whose rows of one key are on one shard. The ranges are sorted, and the first begins at 0. */
-export type Group = { readonly name: string; readonly type: KeyType; readonly ranges: readonly KeyRange[] };
+export type Group = {
+  readonly name: string;
+  readonly type: KeyType;
+  readonly ranges: readonly KeyRange[];
+  /** The ids of domains over its type, with those of their base types. A parameter may have one. 0: it may round or cut a value. */
+  readonly domains?: ReadonlyMap<number, number>;
+};
 
 export type TableColumn = {
   readonly name: string;

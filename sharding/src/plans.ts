@@ -85,7 +85,13 @@ export type ShardPlan =
   /** Unchanged on each shard of these keys, or of the whole group. The counts are added. */
   | { readonly kind: "each"; readonly group: Group; readonly keys: readonly KeyInput[] | undefined }
   /** INSERT … VALUES: each row goes to its own shard. "default": the key must first be drawn from the column's default. */
-  | { readonly kind: "rows"; readonly keys: readonly (KeyInput | "default")[]; readonly unknown: Refusal };
+  | {
+      readonly kind: "rows";
+      readonly keys: readonly (KeyInput | "default")[];
+      readonly unknown: Refusal;
+      /** For a parameter that only a shard can read. */
+      readonly otherwise?: ShardPlan;
+    };
 
 const keyText = (key: KeyInput | "default"): string =>
   key === "default" ? key : key.kind === "literal" ? key.text : `$${key.number}${key.list ? "[]" : ""}`;
@@ -125,7 +131,7 @@ export function describePlan(plan: ShardPlan): string {
     case "each":
       return plan.keys === undefined ? "each" : `each of ${keysText(plan.keys)}`;
     case "rows":
-      return `rows ${keysText(plan.keys)}`;
+      return `rows ${keysText(plan.keys)}${plan.otherwise ? `, else ${describePlan(plan.otherwise)}` : ""}`;
     default:
       return plan satisfies never;
   }

@@ -118,7 +118,12 @@ function hashOfPlain(type: KeyType, bytes: Uint8Array, start: number, end: numbe
   if (type === "text") {
     return hashBytes(bytes, start, end);
   }
-  const hash = type === "integer" ? hashOfDigits(bytes, start, end) : hashOfHex(bytes, start, end);
+  const hash =
+    type === "integer"
+      ? hashOfDigits(bytes, start, end)
+      : type === "uuid"
+        ? hashOfHex(bytes, start, end)
+        : undefined;
   return hash ?? hashOfText(type, decoder.decode(bytes.subarray(start, end)));
 }
 
@@ -130,7 +135,9 @@ function hashAt(type: KeyType, bytes: Uint8Array, values: Spans, index: number):
     case "text":
       return hashOfPlain(type, bytes, start, end);
     case "binary":
-      return type === "integer" ? hashOfBinaryInteger(bytes, start, end) : hashBytes(bytes, start, end);
+      return type === "text" || type === "uuid"
+        ? hashBytes(bytes, start, end)
+        : hashOfBinaryInteger(bytes, start, end);
     case "quoted":
       return bytes.indexOf(quote, start + 1) === end - 1
         ? hashOfPlain(type, bytes, start + 1, end - 1)

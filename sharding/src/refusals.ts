@@ -17,7 +17,7 @@ const refusals = {
   },
   key_in_doubt: {
     message: (name) => `a key for ${name} is written in a way that can't be routed`,
-    hint: "Write integers as decimal digits, and texts in UTF-8.",
+    hint: "Write integers as decimal digits, texts in UTF-8, and times as 2026-12-31 23:59:00, with an offset for timestamptz.",
   },
   key_changes: {
     message: (name) => `this statement may move a row of ${name} to another shard`,

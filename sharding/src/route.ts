@@ -34,7 +34,11 @@ function hashesOf(key: KeyInput, parameters: readonly Parameter[]): Hashes {
     return key.hashes;
   }
   const parameter = parameters[key.number - 1];
-  return parameter && hashesOfParameter(key.group.type, key, parameter);
+  const base = parameter && key.group.domains?.get(parameter.typeOid);
+  return (
+    parameter &&
+    hashesOfParameter(key.group.type, key, base === undefined ? parameter : { ...parameter, typeOid: base })
+  );
 }
 
 /** Undefined: a key is unknown. */
@@ -104,7 +108,7 @@ export function route(plan: ShardPlan, parameters: readonly Parameter[]): Route 
       const known = shards.filter((shard) => shard !== undefined);
       return known.length === shards.length
         ? { kind: "rows", shards: known }
-        : { kind: "refused", refusal: plan.unknown };
+        : route(plan.otherwise ?? { kind: "refused", refusal: plan.unknown }, parameters);
     }
     case "computed": {
       const { source, ...computed } = plan;

@@ -106,7 +106,11 @@ async function fromValues(
   const { count, cells } = insert.written();
   const sql = insert.keysQuery(cells);
   const rows = sql === undefined ? [] : await fetch(reply, source, sql, routed);
-  return { count, cells, keys: rows.map(([key]) => key ?? null) };
+  const keys = rows.map(([key]) => key ?? null);
+  if (!insert.canRead(keys)) {
+    throw inexact;
+  }
+  return { count, cells, keys };
 }
 
 async function fromQuery(

@@ -135,11 +135,12 @@ export async function runPieces(
   return totalOf(ends);
 }
 
-/** Keys come from home. A function of the user may write there, so it is a part of the transaction. */
+/** Keys come from home. A function of the user may write there, so it is a part of the transaction. So is a time. */
 export async function draw({ context }: Reply, sql: string, { scope, guards }: Routed): Promise<Row[]> {
   const { transactions, texts, legs } = context;
   const [statement] = (await texts.statementsOf(sql)) ?? [];
-  if (statement !== undefined && !planned(statement, scope).runsCode) {
+  const isTime = /::pg_catalog\.(date|timestamp)/.test(sql);
+  if (statement !== undefined && !isTime && !planned(statement, scope).runsCode) {
     const home = await transactions.visit(legs.home);
     const rows = await home.ask(sql).catch((error: unknown) => {
       const isReadOnly = error instanceof Failure && error.code === "25006";

@@ -1,5 +1,6 @@
 /** COPY FROM: each row goes to the shard of its key, unchanged. */
 import { hashBytes } from "../key-hash.ts";
+import { isTimeType } from "../key-times.ts";
 import { hashOfBinary, hashOfText } from "../key-values.ts";
 import { type Group, type ShardName, shardOf, shardsOf } from "../map.ts";
 import { as } from "../planner/tree.ts";
@@ -44,7 +45,7 @@ function placerOf(group: Group, binary: boolean, isUtf8: boolean): Placer {
     }
     const text = decoder.decode(key);
     const hash = hashOfText(type, text);
-    return hash === undefined && type === "integer" && mayBeInteger(text)
+    return hash === undefined && (type === "integer" ? mayBeInteger(text) : isTimeType(type))
       ? undefined
       : shardOf(group, hash ?? 0);
   };

@@ -3,6 +3,7 @@
  * copy of a reference table would compute other values. One shard computes first, and the others get its values.
  */
 import type { FuncCall, InsertStmt, Node } from "libpg-query";
+import { isTimeType } from "../key-times.ts";
 import type { Relation } from "../map.ts";
 import type { ShardPlan } from "../plans.ts";
 import type { Refusal } from "../refusals.ts";
@@ -125,11 +126,20 @@ export function orComputed(first: ShardPlan, insert: InsertStmt, setting: Settin
         : first;
     case "refused":
       return computed(insert, first.refusal, setting, plan) ?? first;
-    case "rows":
+    case "rows": {
+      const otherwise = () => orComputed({ kind: "refused", refusal: first.unknown }, insert, setting, plan);
+      const table = new Needs(setting).relation(insert.relation ?? {}, setting.searchPath)?.relation;
+      // The text of a time depends on settings.
+      if (table?.kind === "sharded" && isTimeType(table.group.type)) {
+        return first.keys.includes("default") ? otherwise() : { ...first, otherwise: otherwise() };
+      }
       // One key would be drawn for all rows.
-      return first.keys[0] === "default" && mayMultiply(rowsOf(insert), setting)
-        ? orComputed({ kind: "refused", refusal: first.unknown }, insert, setting, plan)
-        : first;
+      if (first.keys[0] === "default" && mayMultiply(rowsOf(insert), setting)) {
+        return otherwise();
+      }
+      const mayCut = table?.kind === "sharded" && table.group.domains?.values().some((base) => base === 0);
+      return mayCut === true ? { ...first, otherwise: otherwise() } : first;
+    }
     default:
       return first;
   }

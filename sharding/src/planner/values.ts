@@ -12,6 +12,9 @@ const keyTypes = new Map<string, KeyType>([
   ["text", "text"],
   ["varchar", "text"],
   ["uuid", "uuid"],
+  ["date", "date"],
+  ["timestamp", "timestamp"],
+  ["timestamptz", "timestamptz"],
 ]);
 
 /** The name without its schema, if it surely means PostgreSQL's own object. A schema before `pg_catalog` could hide that. */

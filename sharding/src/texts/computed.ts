@@ -130,6 +130,15 @@ export class ComputedInsert {
     return rows.length === 0 ? undefined : `VALUES ${rows.join(", ")}`;
   }
 
+  /** Whether what `keysQuery` gave can be routed. Only DateStyle can prevent that. */
+  canRead(keys: readonly (string | null)[]): boolean {
+    const { table } = this;
+    return (
+      table.kind !== "sharded" ||
+      keys.every((key) => key === null || hashOfText(table.group.type, key) !== undefined)
+    );
+  }
+
   /** For the form "query": its text, its expressions as far as they are known, and the columns that it fills. */
   get #source(): { sql: string; nodes: (Node | undefined)[]; names: string[] } {
     const [row] = rowsOf(this.#insert) ?? [];

@@ -27,6 +27,9 @@ export const sqlTypes = {
   integer: { name: "pg_catalog.int8", oid: 20 },
   text: { name: "pg_catalog.text", oid: 25 },
   uuid: { name: "pg_catalog.uuid", oid: 2950 },
+  date: { name: "pg_catalog.date", oid: 1082 },
+  timestamp: { name: "pg_catalog.timestamp", oid: 1114 },
+  timestamptz: { name: "pg_catalog.timestamptz", oid: 1184 },
 } as const satisfies Record<KeyType, unknown>;
 
 const drawn = { drawn: true } as const;
