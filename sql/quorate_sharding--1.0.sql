@@ -30,7 +30,7 @@ CREATE TABLE quorate.tables (
 	key smallint CHECK ((key IS NOT NULL) = (kind = 'sharded')),
 	key_type text);
 
--- "position" counts the arguments of a call from 0.  A trigger function has none.
+-- "position" counts the arguments of a call from 0.  A trigger function has none, nor one that does the same on all shards.
 CREATE TABLE quorate.functions (
 	function regprocedure PRIMARY KEY,
 	position integer,
@@ -342,12 +342,14 @@ LANGUAGE SQL STABLE
 RETURN (
 	SELECT jsonb_agg(jsonb_strip_nulls(to_jsonb(r)) ORDER BY r.schema, r.name) FROM (
 		SELECT n.nspname AS schema, p.proname AS name, bool_or(quorate.varies(p.provolatile, p.pronamespace, p.proname)) AS volatile,
-			CASE WHEN count(k.key) = count(*) AND min(k.key) = max(k.key) THEN min(k.key)::jsonb END AS key
+			CASE WHEN count(k.key) = count(*) AND min(k.key) = max(k.key) THEN min(k.key)::jsonb END AS key,
+			nullif(bool_and(s.function IS NOT NULL AND p.prorettype <> 'trigger'::regtype), false) AS same
 		FROM pg_proc p
 		JOIN pg_namespace n ON n.oid = p.pronamespace
 		LEFT JOIN (
 			SELECT f.function, jsonb_build_object('group', f.key_type, 'position', f.position, 'name', a.name)::text AS key
 			FROM quorate.functions f, quorate.arguments(f.function) a WHERE a.position = f.position) k ON k.function = p.oid
+		LEFT JOIN quorate.functions s ON s.function = p.oid AND s.position IS NULL
 		WHERE n.nspname !~ '^(pg_|information_schema$)' OR (n.nspname = 'pg_catalog' AND quorate.varies(p.provolatile, p.pronamespace, p.proname))
 		GROUP BY 1, 2) r);
 
@@ -456,9 +458,9 @@ BEGIN
 	-- A domain with a length or a precision would change the value after it is routed.
 	SELECT x.position, CASE (quorate.base_of(x.type)).modifier WHEN -1 THEN quorate.key_type(x.type, 0) END AS key_type INTO a
 	FROM quorate.arguments(target) x WHERE argument IN (nullif(x.name, ''), '$' || x.position + 1);
-	IF a.key_type IS NULL AND NOT (argument IS NULL AND (SELECT prorettype = 'trigger'::regtype FROM pg_proc WHERE oid = target)) THEN
+	IF a.key_type IS NULL AND argument IS NOT NULL THEN
 		RAISE invalid_parameter_value USING MESSAGE = format('%s has no argument "%s" that could be a key', target, argument),
-			HINT = 'Name an input of an integer type, text, uuid, date or a timestamp, or give its number as $1. For a trigger function give NULL.';
+			HINT = 'Name an input of an integer type, text, uuid, date or a timestamp, or give its number as $1. For a trigger function, or one that does the same on all shards, give NULL.';
 	END IF;
 	DELETE FROM quorate.functions f WHERE f.function = target;
 	INSERT INTO quorate.functions VALUES (target, a.position, a.key_type);

@@ -85,6 +85,7 @@ typedef enum Nested
 	NESTED_DECLARED,			/* the statement, and declared functions */
 	NESTED_REFUSE,				/* only the statement */
 	NESTED_NONE,				/* neither */
+	NESTED_SAME,				/* neither, but functions may write reference tables */
 } Nested;
 
 /* "quorate.snapshot" */
@@ -149,6 +150,7 @@ extern void shard_check_plan(QueryDesc *query, int eflags);
 extern void shard_prepare_constraints(EState *estate);
 extern Oid	shard_check_copy(CopyStmt *copy, const char *text);
 extern void shard_check_notify(void);
+extern void shard_refuse_in_same_call(const char *what);
 extern bool shard_function_varies(Oid function);
 extern void shard_require_home(const char *what);
 extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg);

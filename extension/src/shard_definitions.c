@@ -542,6 +542,7 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
 				 errmsg("this database is not a shard")));
 	shard_require_everywhere("change the map");
+	shard_refuse_in_same_call("change the map");
 	if (definition == NULL && (ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_SELECT))
 		refuse("changing the map in this statement", "Call the function in a SELECT of its own.");
 	shard_raise_schema_version();

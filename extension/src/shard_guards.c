@@ -78,6 +78,9 @@ static List *keyed = NIL;
 /* When the last statement began that writes a reference table */
 static TimestampTz writes_copies_at = 0;
 
+/* The same for one that only calls a function that does the same on all shards */
+static TimestampTz calls_same_at = 0;
+
 static needs_fmgr_hook_type next_needs_fmgr = NULL;
 static fmgr_hook_type next_fmgr = NULL;
 
@@ -110,6 +113,32 @@ shard_require_everywhere(const char *what)
 				 shard_note_refusal()));
 }
 
+static bool
+is_in_same_call(void)
+{
+	return shard_everywhere && calls_same_at == GetCurrentStatementStartTimestamp();
+}
+
+void
+shard_refuse_in_same_call(const char *what)
+{
+	if (is_in_same_call())
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a function that runs on all shards cannot %s", what),
+				 errhint("It can use only reference tables. Do the rest in a statement of its own."),
+				 shard_note_refusal()));
+}
+
+/* Only home has the session's temporary tables, and they may hide others. */
+static void
+check_use_in_same_call(Oid relation, RowsKind kind)
+{
+	if (is_in_same_call() &&
+		(kind == ROWS_SINGLE || kind == ROWS_SHARDED || get_rel_persistence(relation) == RELPERSISTENCE_TEMP))
+		shard_refuse_in_same_call(psprintf("use \"%s\"", get_rel_name(relation)));
+}
+
 /* A function may run on only some shards, for instance as a trigger of their rows. */
 static void
 require_same_on_all(const char *verb, Oid relation, bool nested)
@@ -117,7 +146,7 @@ require_same_on_all(const char *verb, Oid relation, bool nested)
 	char	   *what = psprintf("%s \"%s\"", verb, get_rel_name(relation));
 
 	shard_require_everywhere(what);
-	if (nested && !creating_extension)
+	if (nested && !creating_extension && !is_in_same_call())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("cannot %s in a function", what),
@@ -205,6 +234,7 @@ check_use(Oid relation, Use use)
 {
 	Rows		rows = shard_rows_of(relation);
 
+	check_use_in_same_call(relation, rows.kind);
 	if (rows.kind == ROWS_LOCAL && use.writes)
 		check_own_table(relation);
 	if (rows.kind == ROWS_LOCAL)
@@ -239,7 +269,7 @@ check_use(Oid relation, Use use)
 	}
 	else if (rows.kind == ROWS_SHARDED && use.reads && use.nested)
 		check_nested_read(relation);
-	else if (rows.kind == ROWS_SHARDED && use.reads && shard_nested == NESTED_NONE)
+	else if (rows.kind == ROWS_SHARDED && use.reads && (shard_nested == NESTED_NONE || shard_nested == NESTED_SAME))
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("this statement would see only one shard's rows of \"%s\"", get_rel_name(relation)),
@@ -427,6 +457,7 @@ check_truncate(Oid relation)
 {
 	Rows		rows = shard_rows_of(relation);
 
+	shard_refuse_in_same_call("run TRUNCATE");
 	if (rows.kind == ROWS_LOCAL)
 		return;
 	shard_compare_map();
@@ -511,7 +542,7 @@ is_opaque(Oid function)
 		return true;
 	language = GetSysCacheOid1(PROCOID, Anum_pg_proc_prolang, ObjectIdGetDatum(function));
 	return (language == ClanguageId || language == INTERNALlanguageId) &&
-		get_func_namespace(function) != this_shard.schema;
+		(get_func_namespace(function) != this_shard.schema || is_in_same_call());
 }
 
 /* An aggregate that rounds on its way, or that we know nothing of.  One with a sort operator is min() or max(). */
@@ -683,6 +714,9 @@ watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 		List	  **running = is_unseen(function->fn_oid) ? &unseen : is_keyed(function) ? &keyed : NULL;
 		MemoryContext old = MemoryContextSwitchTo(TopMemoryContext);
 
+		/* The setting outlasts the statement, and a gateway's own calls follow. */
+		if (running == &keyed && shard_nested == NESTED_SAME && shard_everywhere)
+			calls_same_at = writes_copies_at = GetCurrentStatementStartTimestamp();
 		if (running != NULL)
 			*running = lappend_oid(*running, function->fn_oid);
 		MemoryContextSwitchTo(old);

@@ -46,6 +46,7 @@ static const struct config_enum_entry nested_choices[] = {
 	{"declared", NESTED_DECLARED, false},
 	{"refuse", NESTED_REFUSE, false},
 	{"none", NESTED_NONE, false},
+	{"same", NESTED_SAME, false},
 	{NULL, 0, false}
 };
 

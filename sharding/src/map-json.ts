@@ -132,7 +132,7 @@ function relationOf(fields: Fields, known: Known): Relation {
 function routineOf(fields: Fields, known: Known, before: Routine | undefined): Routine {
   const volatile = fields["volatile"] !== false || before?.volatile === true;
   if (isAbsent(fields["key"])) {
-    return { ...before, volatile };
+    return { ...before, volatile, ...(fields["same"] === true && { same: true }) };
   }
   const key = objectOf(fields["key"], "a routine's key");
   const name = isAbsent(key["name"]) ? "" : textOf(key, "name");

@@ -52,6 +52,8 @@ export type Relation =
 export type Routine = {
   /** Also a stable one whose answer differs between the branches of a transaction, such as `txid_current`. */
   readonly volatile: boolean;
+  /** It is declared to do the same on all shards. */
+  readonly same?: true;
   /** It is declared for the shard of this argument. Positions begin at 0. */
   readonly key?: { readonly group: Group; readonly position: number; readonly name: string };
 };

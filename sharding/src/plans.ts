@@ -16,7 +16,12 @@ export type FixedPlan =
   /** Unchanged, on whichever shard is at hand. */
   | { readonly kind: "any" }
   /** At home, then on all other shards, in one distributed transaction. "rows": of a reference table. */
-  | { readonly kind: "everywhere"; readonly changes: "definitions" | "rows" }
+  | {
+      readonly kind: "everywhere";
+      readonly changes: "definitions" | "rows";
+      /** A function writes them, which is declared to do the same on all shards. */
+      readonly calls?: true;
+    }
   /** On one shard after the other, because it refuses transactions. */
   | { readonly kind: "steps" }
   /** It is about the session, its transaction or its cursors. The gateway knows which shards that concerns. */

@@ -27,6 +27,10 @@ const refusals = {
     message: (name) => `this statement could write other rows into each copy of the reference table ${name}`,
     hint: "Compute the values first, and give all columns that have volatile defaults.",
   },
+  arguments_differ: {
+    message: (name) => `each shard could call ${name} with other arguments`,
+    hint: "Compute the values first, and pass them as parameters.",
+  },
   shards_differ: {
     message: (name) => `each shard of ${name} could compute another value for a part of this statement`,
     hint: "Compute the value first, or name the key. Don't use system columns.",

@@ -202,6 +202,9 @@ async function attemptExecute(reply: Reply): Promise<End> {
 
 /** "none" costs a change of settings. Without a rival no name could mean a sharded table. */
 export function readersOf({ plan, rivals }: Planned): Readers {
+  if (plan.kind === "everywhere" && plan.calls === true) {
+    return "same";
+  }
   const query = plan.kind === "filled" ? plan.source : plan;
   if (query.kind === "one" && query.nested === true) {
     return "declared";

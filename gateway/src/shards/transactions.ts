@@ -32,8 +32,8 @@ const neverShared = /^(transaction_(isolation|read_only|deferrable)|seed)$/;
 const readOnly = { kind: "mode", sql: "SET TRANSACTION READ ONLY" } as const;
 const identity = ["session_authorization", "role"];
 
-/** Who may read sharded tables: everybody, the statement and declared functions, the statement, or nobody. */
-export type Readers = "allow" | "declared" | "refuse" | "none";
+/** Who may read sharded tables: everybody, the statement and declared functions, the statement, or nobody. "same": see `calls` of a plan. */
+export type Readers = "allow" | "declared" | "refuse" | "none" | "same";
 
 /** `version`: of the map that a statement was planned with. */
 export const guardsFor = (version: string, readers: Readers = "refuse"): Guards => ({

@@ -9,6 +9,7 @@ import { intoOf, planFilled } from "./filled.ts";
 import { Needs, Refused, type Setting } from "./needs.ts";
 import { planOf } from "./places.ts";
 import { readQuery } from "./queries.ts";
+import { planSameCall } from "./same-calls.ts";
 import { as, tagOf } from "./tree.ts";
 import { readWrite } from "./writes.ts";
 
@@ -65,7 +66,7 @@ export function planStatement(statement: Node, setting: Setting): ShardPlan {
     const plan = (node: Node): ShardPlan => planWith(new Needs(setting), node);
     const insert = as(statement, "InsertStmt");
     return insert === undefined
-      ? (planFilled(statement, setting) ?? plan(statement))
+      ? (planFilled(statement, setting) ?? planSameCall(statement, setting) ?? plan(statement))
       : orComputed(plan(statement), insert, setting, plan);
   } catch (error) {
     if (error instanceof Refused) {
