@@ -9,7 +9,7 @@
  *
  *	H	"<outcome> <clock> <shape> <rounds>".  The outcome is the SplitKind:
  *		"staged", "final" or "apart".  Or nothing has run: "late" if the snapshot
- *		can't be had, "rounds" if several of them would need a transaction.
+ *		can't be had, "transaction" if it has several rounds or may write.
  *	T	"final": the client's RowDescription
  *	F	"final": a count of 32 bits, and so many of the client's DataRows
  *	S	"staged": rows for quorate.stage() on the gatherer, which keeps its own
@@ -30,6 +30,7 @@
 #include "access/xact.h"
 #include "catalog/namespace.h"
 #include "catalog/objectaddress.h"
+#include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "commands/explain.h"
 #include "commands/explain_format.h"
@@ -561,6 +562,23 @@ run_pieces(Request *request, List *plans, bool gathers, bool explains)
 	PopActiveSnapshot();
 }
 
+static bool
+is_volatile_code(Oid function, void *context)
+{
+	return function >= FirstNormalObjectId && func_volatile(function) == PROVOLATILE_VOLATILE;
+}
+
+/* A gateway doesn't see the functions of operators, casts and policies. */
+static bool
+calls_volatile_code(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, calls_volatile_code, context, 0);
+	return check_functions_in_node(node, is_volatile_code, context) || expression_tree_walker(node, calls_volatile_code, context);
+}
+
 /* Locks come before the snapshot, so that a wait for TRUNCATE doesn't fail the statement. */
 static void
 run_request(Request *request)
@@ -569,15 +587,17 @@ run_request(Request *request)
 	Split	   *split = &request->split;
 	bool		gathers = strcmp(request->gatherer, NameStr(this_shard.name)) == 0;
 	bool		explains = gathers && request->explains != NULL;
+	bool		is_alone = !request->arguments[ARGUMENT_STAMP].isnull;
+	bool		may_write = is_alone && calls_volatile_code((Node *) query, NULL);
 	List	   *plans;
 	int64		clock = 0;
 
 	shard_inline_ctes(query);
 	(void) check_rights((Node *) query, NULL);
 	*split = shard_split(query, request->gatherer, !request->arguments[ARGUMENT_FORMATS].isnull, request->is_statement);
-	if (split->rounds > 1 && !request->arguments[ARGUMENT_STAMP].isnull)
+	if (is_alone && (split->rounds > 1 || may_write))
 	{
-		tell_outcome(request, "rounds", clock);
+		tell_outcome(request, "transaction", clock);
 		return;
 	}
 	if (request->round > 0)

@@ -63,7 +63,7 @@ export const stageCall = (rows: readonly Buffer[]): Buffer =>
   call(stageSql, [given(oids.bytea, Buffer.concat(rows.map((row) => row.subarray(lengthAt))))]);
 
 export type Outcome = {
-  readonly kind: "late" | "rounds" | "staged" | "final" | "apart";
+  readonly kind: "late" | "transaction" | "staged" | "final" | "apart";
   readonly shape: string;
   readonly rounds: number;
 };

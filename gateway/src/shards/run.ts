@@ -28,7 +28,7 @@ import { copyIn, copyLines, copyOut } from "./copy.ts";
 import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
 import { runFilled } from "./filled.ts";
 import { copyFilled } from "./filled-copy.ts";
-import { gather, onlyExplains, writeGathered } from "./gather.ts";
+import { gather, LostRead, onlyExplains, writeGathered } from "./gather.ts";
 import {
   Failure,
   failure,
@@ -67,6 +67,7 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
   }
   const sinceMs = pool.host.nowMs();
   let end: End;
+  let wasLost = false;
   for (let tries = 0; ; tries++) {
     const [mark, before, { map }] = [client.mark, transactions.current, catalog];
     before?.touched.clear();
@@ -82,6 +83,11 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
         }
       }
       const stale = error instanceof Failure && error.code === "QR010" && error.field("D") !== "committed";
+      // Only once: it may be what crashes the servers.
+      if (error instanceof LostRead && !wasLost && client.takeBack(mark)) {
+        wasLost = true;
+        continue;
+      }
       const inTime = pool.host.nowMs() - sinceMs < pool.limits.waitMs;
       // A deferred trigger may fail a COMMIT. A second one would find no transaction, and succeed.
       const goesOn = before === undefined || before === transactions.current;
