@@ -758,7 +758,7 @@ add_names(Node *node, Namer *namer)
 			Oid			reader = getRTEPermissionInfo(query->rteperminfos, entry)->checkAsUser;
 
 			appendStringInfo(namer->shape, " %s=%s", name_of(entry->relid),
-							 OidIsValid(reader) ? quote_identifier(GetUserNameFromId(reader, false)) : "");
+							 quote_identifier(GetUserNameFromId(OidIsValid(reader) ? reader : GetUserId(), false)));
 		}
 	}
 	return false;

@@ -137,7 +137,7 @@ export function orComputed(first: ShardPlan, insert: InsertStmt, setting: Settin
       if (first.keys[0] === "default" && mayMultiply(rowsOf(insert), setting)) {
         return otherwise();
       }
-      const mayCut = table?.kind === "sharded" && table.group.domains?.values().some((base) => base === 0);
+      const mayCut = table?.kind === "sharded" && [...(table.group.domains?.values() ?? [])].includes(0);
       return mayCut === true ? { ...first, otherwise: otherwise() } : first;
     }
     default:
