@@ -1,4 +1,7 @@
 /** CREATE TABLE AS, SELECT INTO and materialized views in a sharded database do what they do in a plain one. */
+import path from "node:path";
+import { runAsPostgres } from "@quorate/common";
+import { binDirectory } from "@quorate/lab/servers/cluster.ts";
 import { test } from "tap";
 import { bound, startTwins } from "./lib/twins.ts";
 
@@ -24,7 +27,7 @@ const filling = `
   grant create on schema public to clerk; grant select on orders to clerk`;
 
 test("what a query fills", async (t) => {
-  const { same, errorsOf, onEach, servers } = await startTwins(t);
+  const { same, errorsOf, onEach, servers, gateway } = await startTwins(t);
   await same(t, [schema]);
   t.equal(await errorsOf(placing), "");
   await same(t, [filling]);
@@ -45,6 +48,9 @@ test("what a query fills", async (t) => {
       "create table i as select 1 / (id - id) from orders with no data; table i",
       "create table if not exists a as select 1 / (id - id) from orders",
       "create table j as with gone as (delete from log returning n) select n, id from gone, orders; table log",
+      "begin; create table gone as with w as (delete from orders where id > 9 returning id) table w",
+      "create table if not exists a as with w as (delete from orders returning id) table w",
+      "select count(*) from gone; select count(*) from orders; rollback",
       "set search_path = first, public; create table orders as table orders; select count(*) from orders; drop table orders; reset search_path",
       "begin; insert into orders values (2, 99); create table k as table orders; select count(*) from k; rollback",
       "begin isolation level repeatable read; create table k as table orders; select count(*) from k, orders; commit",
@@ -141,6 +147,14 @@ test("what a query fills", async (t) => {
       ],
       3,
     );
+  });
+
+  await t.test("a dump makes and fills them again", async (t) => {
+    await same(t, ["create materialized view kept as select customer, count(*) from orders group by 1; create index on kept (count)"]);
+    const from = `host=127.0.0.1 port=${gateway.port} user=app dbname=app`;
+    const { stdout } = await runAsPostgres(path.join(await binDirectory(), "pg_dump"), ["--table=kept", from]);
+    t.equal(await errorsOf(`drop materialized view kept; ${stdout.replace(/^\\.*/gm, "")}; reset all`), "");
+    await same(t, ["select * from kept order by 1", "select indexdef from pg_indexes where tablename = 'kept'"]);
   });
 
   t.equal(new Set(await onEach("select quorate.definitions_digest()")).size, 1, "the same definitions");

@@ -70,7 +70,7 @@ test("the state of a shard", async (t) => {
           sequence: "public.customers_id_seq",
           expression: "quorate.next_key('public.customers'::regclass)",
         },
-        { name: "since", type: null, default: "fixed" },
+        { name: "since", type: "date", default: "fixed" },
         { name: "twice", type: "integer", default: "generated" },
       ],
     });
