@@ -49,7 +49,6 @@ test("what a query fills", async (t) => {
       "create table if not exists a as select 1 / (id - id) from orders",
       "create table j as with gone as (delete from log returning n) select n, id from gone, orders; table log",
       "begin; create table gone as with w as (delete from orders where id > 9 returning id) table w",
-      "create table if not exists a as with w as (delete from orders returning id) table w",
       "select count(*) from gone; select count(*) from orders; rollback",
       "set search_path = first, public; create table orders as table orders; select count(*) from orders; drop table orders; reset search_path",
       "begin; insert into orders values (2, 99); create table k as table orders; select count(*) from k; rollback",
@@ -83,6 +82,7 @@ test("what a query fills", async (t) => {
   await t.test("refusals", async (t) => {
     for (const [sql, code] of [
       ["create table x as table q", "0A000"],
+      ["create table if not exists a as with w as (delete from orders returning id) table w", "0A000"],
       ["create table far.x as table orders", "0A000"],
       ["set local quorate.shard_by = customer; create table x as table orders", "0A000"],
       ["create table x as select defines()", "0A000"],
@@ -150,11 +150,19 @@ test("what a query fills", async (t) => {
   });
 
   await t.test("a dump makes and fills them again", async (t) => {
-    await same(t, ["create materialized view kept as select customer, count(*) from orders group by 1; create index on kept (count)"]);
+    await same(t, [
+      "create materialized view kept as select customer, count(*) from orders group by 1; create index on kept (count)",
+    ]);
     const from = `host=127.0.0.1 port=${gateway.port} user=app dbname=app`;
-    const { stdout } = await runAsPostgres(path.join(await binDirectory(), "pg_dump"), ["--table=kept", from]);
+    const { stdout } = await runAsPostgres(path.join(await binDirectory(), "pg_dump"), [
+      "--table=kept",
+      from,
+    ]);
     t.equal(await errorsOf(`drop materialized view kept; ${stdout.replace(/^\\.*/gm, "")}; reset all`), "");
-    await same(t, ["select * from kept order by 1", "select indexdef from pg_indexes where tablename = 'kept'"]);
+    await same(t, [
+      "select * from kept order by 1",
+      "select indexdef from pg_indexes where tablename = 'kept'",
+    ]);
   });
 
   t.equal(new Set(await onEach("select quorate.definitions_digest()")).size, 1, "the same definitions");

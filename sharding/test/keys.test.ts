@@ -151,7 +151,7 @@ t.test("parameters choose between a plan and the next one", async (test) => {
   test.same(where("DELETE FROM a WHERE k = $1", odd), { kind: "each", shards: ["s1", "s2"] });
   test.match(
     where("SELECT FROM a WHERE k = $1"),
-    { refusal: { id: "several_shards" } },
+    { kind: "gather", shards: ["s1", "s2"] },
     "a parameter is missing",
   );
   test.same(where("SELECT FROM a WHERE k = $1", { ...first, bytes: null }), { kind: "any" });

@@ -39,7 +39,11 @@ export function mapOf(text: string): ShardMap {
     } else if (kind === "routine") {
       const group = groups.get(second);
       const key = group && { key: { group, position: Number(third), name: fourth } };
-      schema.routines.set(name, { volatile: first === "volatile", ...key, ...(second === "same" && { same: true }) });
+      schema.routines.set(name, {
+        volatile: first === "volatile",
+        ...key,
+        ...(second === "same" && { same: true }),
+      });
     } else if (kind === "view") {
       schema.relations.set(name, { kind, columns, query: as(parse(query.join(": ")), "SelectStmt") });
     } else {

@@ -25,14 +25,6 @@ function withData({ sql, data }: Statement): [string, Buffer | undefined] {
     : [sql, data === undefined ? undefined : Buffer.from(data)];
 }
 
-/** Shards refuse to make a table from a query, and most files need these copies. */
-function adaptedSetUp(text: string): string {
-  return text.replaceAll(
-    /^CREATE TABLE (\w+) AS SELECT \* FROM (\w+);/gm,
-    "CREATE TABLE $1 (LIKE $2); INSERT INTO $1 SELECT * FROM $2;",
-  );
-}
-
 /** `after`: is told of each statement that has succeeded. */
 async function runScript(
   trio: Trio,
@@ -86,8 +78,7 @@ async function runScript(
   }
 }
 
-const scriptOf = (given: Given, file: string): string =>
-  file === "test_setup" ? adaptedSetUp(read(given, `sql/${file}.sql`)) : read(given, `sql/${file}.sql`);
+const scriptOf = (given: Given, file: string): string => read(given, `sql/${file}.sql`);
 
 export const regress: Suite = {
   title: "PostgreSQL's regression suite, with single tables",
