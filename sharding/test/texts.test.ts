@@ -121,9 +121,9 @@ t.test("EXPLAIN (SHARDS)", async (test) => {
     "  Plan: each",
   ]);
   test.match(explained("EXPLAIN (SHARDS) TABLE a"), [/^Runs pieces on s1, s2, and the rest on one of them/]);
-  test.match(explained("EXPLAIN (SHARDS) WITH d AS (DELETE FROM a) SELECT"), [
-    /^Refused: .* rows of a/,
-    /Hint: Compare the key/,
+  test.match(explained("EXPLAIN (SHARDS) UPDATE a SET k = k + 1"), [
+    /^Refused: .* a row of a/,
+    /Hint: Leave the key out/,
   ]);
   test.match(explained("EXPLAIN (SHARDS) INSERT INTO a VALUES (1), (2), (3), (4)"), [
     /^Each row/,
