@@ -43,6 +43,7 @@ OBJS = \
 	src/shard_places.o \
 	src/shard_split.o \
 	src/shard_rounds.o \
+	src/shard_functions.o \
 	src/shard_partial.o \
 	src/shard_rows.o \
 	src/shard_pieces.o \

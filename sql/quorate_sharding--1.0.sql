@@ -156,6 +156,9 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_pieces';
 CREATE FUNCTION quorate.stage() RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_stage';
 
+CREATE FUNCTION quorate.deliver() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_deliver';
+
 CREATE FUNCTION quorate.varies(volatility "char", schema oid, name name) RETURNS boolean
 LANGUAGE C IMMUTABLE STRICT AS 'MODULE_PATHNAME', 'quorate_sql_varies';
 
@@ -915,7 +918,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.shard_table, quorate.reference_table, quorate.shard_function, quorate.place_schema,
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
-	quorate.is_here, quorate.pieces, quorate.stage,
+	quorate.is_here, quorate.pieces, quorate.stage, quorate.deliver,
 	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,
 	quorate.confirm, quorate.read_clock, quorate.decide, quorate.decision, quorate.settle, quorate.waits
 TO PUBLIC;

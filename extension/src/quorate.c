@@ -153,6 +153,7 @@ _PG_init(void)
 	shard_install_refusals();
 	shard_install_planner();
 	shard_install_staging();
+	shard_install_functions();
 	quorum_routine = &routine;
 
 	if (IsPostmasterEnvironment)

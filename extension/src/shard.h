@@ -38,6 +38,8 @@ is_branch_name(const char *gid)
 	return strncmp(gid, BRANCH_PREFIX, strlen(BRANCH_PREFIX)) == 0;
 }
 
+#define UNIX_EPOCH_US	((int64) (POSTGRES_EPOCH_JDATE - UNIX_EPOCH_JDATE) * USECS_PER_DAY)
+
 #define MAP_VERSION_LEN		48
 
 /* The row of quorate.shard */
@@ -146,6 +148,7 @@ extern void shard_attach_branches(void);
 extern const char *shard_executed_text;
 extern void shard_install_guards(void);
 extern bool shard_is_clients_text(const char *text);
+extern bool shard_needs_all_rows(void);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern void shard_prepare_constraints(EState *estate);
 extern Oid	shard_check_copy(CopyStmt *copy, const char *text);
@@ -215,7 +218,9 @@ extern void shard_end_as_owner(void);
 extern void shard_note_nested_definition(Node *statement, const char *text);
 extern PlannedStmt *shard_with_common_salt(PlannedStmt *pstmt);
 
-/* shard_split.c and shard_staged.c, see shard_split.h */
+/* shard_split.c, shard_staged.c and shard_functions.c, see shard_split.h */
+extern bool shard_gathers_in_functions;
+extern void shard_install_functions(void);
 extern bool shard_push_down;
 extern int	shard_staged_limit_kb;
 extern void shard_install_staging(void);

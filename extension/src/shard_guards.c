@@ -193,6 +193,13 @@ may_functions_read(void)
 		(shard_nested == NESTED_DECLARED && (keyed != NIL || IsParallelWorker()));
 }
 
+/* The running function is neither declared, nor a trigger's or a policy's. */
+bool
+shard_needs_all_rows(void)
+{
+	return unseen == NIL && !may_functions_read();
+}
+
 static void
 check_nested_read(Oid relation)
 {
@@ -215,6 +222,7 @@ check_nested_read(Oid relation)
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
 				 errmsg("a function would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+				 errdetail("Only a plain SELECT with the session's own rights can ask other shards from a function."),
 				 errhint("If it needs only rows with one key, pass that key and declare the function with quorate.shard_function()."),
 				 shard_note_refusal()));
 }

@@ -66,19 +66,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_stage);
 
 #define CHUNK_BYTES		(32 * 1024)
 
-typedef enum Argument
-{
-	ARGUMENT_TEXT,				/* the client's statement */
-	ARGUMENT_GATHERER,
-	ARGUMENT_STAMP,				/* null: the transaction has its snapshot */
-	ARGUMENT_NOW,				/* null: it has its time */
-	ARGUMENT_FORMATS,			/* a byte each, as in Bind.  Null: never "final". */
-	ARGUMENT_TEMPORARY,			/* the columns of the temporary tables at home */
-	ARGUMENT_ROUND,
-	ARGUMENT_COUNT
-} Argument;
-
-static const Oid argument_types[] = {TEXTOID, TEXTOID, INT8OID, INT8OID, BYTEAOID, TEXTARRAYOID, INT8OID};
+const Oid	shard_argument_types[] = {TEXTOID, TEXTOID, INT8OID, INT8OID, BYTEAOID, TEXTARRAYOID, INT8OID, TEXTARRAYOID};
 
 typedef struct Request
 {
@@ -94,6 +82,9 @@ typedef struct Request
 	Snapshot	snapshot;
 	QueryEnvironment *staged;
 	Split		split;
+	int64		clock;
+	AskOthers	ask;			/* a function on this shard asks, not a gateway */
+	void	   *context;
 } Request;
 
 typedef struct Receiver
@@ -113,8 +104,8 @@ typedef struct Receiver
 bool		shard_is_in_call = false;
 
 /* Gives the last parameters of the request. */
-static ParamExternData *
-arguments_of(const char *call, const Oid *types, int count)
+ParamExternData *
+shard_arguments_of(const char *call, const Oid *types, int count)
 {
 	Portal		portal = ActivePortal;
 	ParamListInfo params = portal != NULL ? portal->portalParams : NULL;
@@ -493,9 +484,10 @@ has_rows_here(Piece *piece)
 
 /* NULL: it is too late for that stamp.  It is our own copy, so later commands don't become visible in it. */
 static Snapshot
-take_snapshot(Request *request, int64 *clock)
+take_snapshot(Request *request)
 {
 	ParamExternData *stamp = &request->arguments[ARGUMENT_STAMP];
+	CommandId	command = request->ask != NULL ? GetActiveSnapshot()->curcid : GetCurrentCommandId(false);
 	Snapshot	taken;
 	Snapshot	own;
 
@@ -504,11 +496,11 @@ take_snapshot(Request *request, int64 *clock)
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("a SERIALIZABLE transaction on several shards is not supported in a sharded database"),
 				 errhint("Name one key, or use REPEATABLE READ.")));
-	taken = stamp->isnull ? shard_take_held_snapshot() : shard_snapshot_as_of(DatumGetInt64(stamp->value), clock);
+	taken = stamp->isnull ? shard_take_held_snapshot() : shard_snapshot_as_of(DatumGetInt64(stamp->value), &request->clock);
 	if (taken == NULL && !stamp->isnull)
 		return NULL;
 	PushCopiedSnapshot(taken != NULL ? taken : GetActiveSnapshot());
-	UpdateActiveSnapshotCommandId();
+	GetActiveSnapshot()->curcid = command;
 	own = RegisterSnapshot(GetActiveSnapshot());
 	PopActiveSnapshot();
 	UnregisterSnapshotFromOwner(taken, TopTransactionResourceOwner);
@@ -516,12 +508,18 @@ take_snapshot(Request *request, int64 *clock)
 }
 
 static void
-tell_outcome(Request *request, const char *outcome, int64 clock)
+tell_outcome(Request *request, const char *outcome)
 {
 	StringInfoData text;
 
+	if (request->ask != NULL)
+	{
+		if (request->snapshot != NULL)
+			request->ask(request->split.shape, request->context);
+		return;
+	}
 	initStringInfo(&text);
-	appendStringInfo(&text, "%s " INT64_FORMAT " %s %d", outcome, clock, request->split.shape, request->split.rounds);
+	appendStringInfo(&text, "%s " INT64_FORMAT " %s %d", outcome, request->clock, request->split.shape, request->split.rounds);
 	send_value('H', &text, NULL);
 }
 
@@ -587,28 +585,28 @@ run_request(Request *request)
 	Split	   *split = &request->split;
 	bool		gathers = strcmp(request->gatherer, NameStr(this_shard.name)) == 0;
 	bool		explains = gathers && request->explains != NULL;
-	bool		is_alone = !request->arguments[ARGUMENT_STAMP].isnull;
+	bool		in_function = !request->arguments[ARGUMENT_SETTINGS].isnull;
+	bool		is_alone = !request->arguments[ARGUMENT_STAMP].isnull && !in_function;
 	bool		may_write = is_alone && calls_volatile_code((Node *) query, NULL);
 	List	   *plans;
-	int64		clock = 0;
 
 	shard_inline_ctes(query);
 	(void) check_rights((Node *) query, NULL);
-	*split = shard_split(query, request->gatherer, !request->arguments[ARGUMENT_FORMATS].isnull, request->is_statement);
+	*split = shard_split(query, request->gatherer, !request->arguments[ARGUMENT_FORMATS].isnull, request->is_statement, in_function);
 	if (is_alone && (split->rounds > 1 || may_write))
 	{
-		tell_outcome(request, "transaction", clock);
+		tell_outcome(request, "transaction");
 		return;
 	}
 	if (request->round > 0)
 		request->snapshot = RegisterSnapshot(shard_go_on_staging(request->text, *split));
 	plans = plan_pieces(request, explains);
-	if (request->round == 0 && (request->snapshot = take_snapshot(request, &clock)) == NULL)
+	if (request->round == 0 && (request->snapshot = take_snapshot(request)) == NULL)
 	{
-		tell_outcome(request, "late", clock);
+		tell_outcome(request, "late");
 		return;
 	}
-	tell_outcome(request, split->kind == SPLIT_FINAL ? "final" : split->kind == SPLIT_APART ? "apart" : "staged", clock);
+	tell_outcome(request, split->kind == SPLIT_FINAL ? "final" : split->kind == SPLIT_APART ? "apart" : "staged");
 	if (split->kind == SPLIT_FINAL && gathers)
 		describe_final_rows(request, linitial(plans));
 	if (split->kind == SPLIT_STAGED && request->round == 0)
@@ -620,16 +618,54 @@ run_request(Request *request)
 		shard_end_staging();
 }
 
+static void
+answer(Request *request)
+{
+	ParamExternData *arguments = &request->params->params[request->params->numParams - ARGUMENT_COUNT];
+	const char *executed = shard_executed_text;
+
+	request->arguments = arguments;
+	request->runs = request->is_statement = true;
+	request->text = TextDatumGetCString(arguments[ARGUMENT_TEXT].value);
+	request->gatherer = arguments[ARGUMENT_GATHERER].isnull ? "" : TextDatumGetCString(arguments[ARGUMENT_GATHERER].value);
+	request->round = arguments[ARGUMENT_ROUND].isnull ? 0 : DatumGetInt64(arguments[ARGUMENT_ROUND].value);
+	shard_is_in_call = true;
+	shard_executed_text = request->text;
+	PG_TRY();
+	{
+		run_request(request);
+		shard_end_as_owner();
+	}
+	PG_FINALLY();
+	{
+		shard_is_in_call = false;
+		shard_executed_text = executed;
+	}
+	PG_END_TRY();
+}
+
+/*
+ * For a function's query, which this shard gathers.  "ask" is called when it has
+ * its snapshot.  Gives the text of the rest, or NULL and the clock if it is late.
+ */
+char *
+shard_run_own_pieces(ParamListInfo params, AskOthers ask, void *context, int64 *clock)
+{
+	Request		request = {.params = params, .ask = ask, .context = context};
+
+	answer(&request);
+	*clock = request.clock;
+	return request.snapshot == NULL ? NULL : shard_text_of_rest(request.text, request.split);
+}
+
 Datum
 quorate_sql_pieces(PG_FUNCTION_ARGS)
 {
-	ParamExternData *arguments = arguments_of("SELECT quorate.pieces()", argument_types, ARGUMENT_COUNT);
-	Request		request = {ActivePortal->portalParams, arguments, .runs = true, .is_statement = true};
+	ParamExternData *arguments = shard_arguments_of("SELECT quorate.pieces()", shard_argument_types, ARGUMENT_COUNT);
+	Request		request = {.params = ActivePortal->portalParams};
+	int			level = 0;
 
-	request.text = TextDatumGetCString(arguments[ARGUMENT_TEXT].value);
-	request.gatherer = arguments[ARGUMENT_GATHERER].isnull ? "" : TextDatumGetCString(arguments[ARGUMENT_GATHERER].value);
-	request.round = arguments[ARGUMENT_ROUND].isnull ? 0 : DatumGetInt64(arguments[ARGUMENT_ROUND].value);
-	pgstat_report_activity(STATE_RUNNING, request.text);
+	pgstat_report_activity(STATE_RUNNING, TextDatumGetCString(arguments[ARGUMENT_TEXT].value));
 	if (!arguments[ARGUMENT_NOW].isnull)
 	{
 		shard_set_now(DatumGetInt64(arguments[ARGUMENT_NOW].value));
@@ -638,41 +674,28 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 			(void) set_config_option("idle_in_transaction_session_timeout", "0", PGC_USERSET, PGC_S_SESSION,
 									 GUC_ACTION_LOCAL, true, 0, false);
 	}
-	shard_is_in_call = true;
-	shard_executed_text = request.text;
-	PG_TRY();
-	{
-		run_request(&request);
-		shard_end_as_owner();
-	}
-	PG_FINALLY();
-	{
-		shard_is_in_call = false;
-		shard_executed_text = NULL;
-	}
-	PG_END_TRY();
+	if (!arguments[ARGUMENT_SETTINGS].isnull)
+		level = shard_take_settings(arguments[ARGUMENT_SETTINGS].value);
+	answer(&request);
+	if (level > 0)
+		AtEOXact_GUC(true, level);
 	PG_RETURN_NULL();
 }
 
-/* Its parameter has values of the kinds S and A, each behind its length. */
-Datum
-quorate_sql_stage(PG_FUNCTION_ARGS)
+/* Values of the kinds S and A, each behind its length */
+void
+shard_stage_chunks(StringInfo all)
 {
-	bytea	   *values = DatumGetByteaPP(arguments_of("SELECT quorate.stage()", (Oid[]) {BYTEAOID}, 1)->value);
-
 	shard_is_in_call = true;
 	PG_TRY();
 	{
-		StringInfoData all;
-
 		shard_begin_as_owner();
-		initReadOnlyStringInfo(&all, VARDATA_ANY(values), VARSIZE_ANY_EXHDR(values));
-		while (all.cursor < all.len)
+		while (all->cursor < all->len)
 		{
-			int			length = pq_getmsgint(&all, 4);
+			int			length = pq_getmsgint(all, 4);
 			StringInfoData chunk;
 
-			initReadOnlyStringInfo(&chunk, unconstify(char *, pq_getmsgbytes(&all, length)), length);
+			initReadOnlyStringInfo(&chunk, unconstify(char *, pq_getmsgbytes(all, length)), length);
 			(void) pq_getmsgbyte(&chunk);
 			shard_stage_rows(&chunk);
 		}
@@ -683,5 +706,15 @@ quorate_sql_stage(PG_FUNCTION_ARGS)
 		shard_is_in_call = false;
 	}
 	PG_END_TRY();
+}
+
+Datum
+quorate_sql_stage(PG_FUNCTION_ARGS)
+{
+	bytea	   *values = DatumGetByteaPP(shard_arguments_of("SELECT quorate.stage()", (Oid[]) {BYTEAOID}, 1)->value);
+	StringInfoData all;
+
+	initReadOnlyStringInfo(&all, VARDATA_ANY(values), VARSIZE_ANY_EXHDR(values));
+	shard_stage_chunks(&all);
 	PG_RETURN_NULL();
 }

@@ -208,16 +208,16 @@ share(Splitter *splitter, Query *query)
 	return piece;
 }
 
-static bool
-reads_rows(Node *node, RowsKind *kind)
+bool
+shard_reads_rows(Node *node, RowsKind *kind)
 {
 	if (node == NULL)
 		return false;
 	if (IsA(node, RangeTblEntry))
 		return ((RangeTblEntry *) node)->rtekind == RTE_RELATION && shard_rows_of(((RangeTblEntry *) node)->relid).kind == *kind;
 	if (IsA(node, Query))
-		return query_tree_walker((Query *) node, reads_rows, kind, QTW_EXAMINE_RTES_BEFORE);
-	return expression_tree_walker(node, reads_rows, kind);
+		return query_tree_walker((Query *) node, shard_reads_rows, kind, QTW_EXAMINE_RTES_BEFORE);
+	return expression_tree_walker(node, shard_reads_rows, kind);
 }
 
 /* A second row is an error, but only if the value is needed. */
@@ -248,13 +248,13 @@ share_values(Node *node, Splitter *splitter)
 	Query	   *query = (Query *) node;
 	RowsKind	sharded = ROWS_SHARDED;
 
-	if (node == NULL || !shard_push_down)
+	if (node == NULL || !shard_push_down || splitter->one_round)
 		return false;
 	if (!IsA(node, Query))
 		return expression_tree_walker(node, share_values, splitter);
 	/* First, as in shard_split_query() */
 	(void) share_values((Node *) query->cteList, splitter);
-	if (query->commandType == CMD_SELECT && range_table_walker(query->rtable, reads_rows, &sharded, QTW_EXAMINE_RTES_BEFORE))
+	if (query->commandType == CMD_SELECT && range_table_walker(query->rtable, shard_reads_rows, &sharded, QTW_EXAMINE_RTES_BEFORE))
 		(void) share_in_condition((Node *) query->jointree, splitter);
 	return query_tree_walker(query, share_values, splitter, QTW_IGNORE_CTE_SUBQUERIES);
 }
@@ -282,7 +282,7 @@ varies(Node *subquery)
 {
 	RowsKind	reference = ROWS_REFERENCE;
 
-	return contain_volatile_functions(subquery) || (picks_rows(subquery, NULL) && reads_rows(subquery, &reference));
+	return contain_volatile_functions(subquery) || (picks_rows(subquery, NULL) && shard_reads_rows(subquery, &reference));
 }
 
 static bool

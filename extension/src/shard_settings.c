@@ -30,8 +30,6 @@
 
 #include "shard.h"
 
-#define UNIX_EPOCH_US	((int64) (POSTGRES_EPOCH_JDATE - UNIX_EPOCH_JDATE) * USECS_PER_DAY)
-
 PG_FUNCTION_INFO_V1(quorate_sql_branch_of);
 
 typedef struct Branch
@@ -347,6 +345,12 @@ shard_define_settings(void)
 							 "Lets each shard filter, join, sort and aggregate its own rows.",
 							 "Off: one shard gets the rows of all tables, and does all the work.",
 							 &shard_push_down, true,
+							 PGC_USERSET, 0,
+							 NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate.gather_in_functions",
+							 "Lets a SELECT in an undeclared function ask all shards.",
+							 "Off: it is refused if it reads a sharded table.",
+							 &shard_gathers_in_functions, true,
 							 PGC_USERSET, 0,
 							 NULL, NULL, NULL);
 	DefineCustomIntVariable("quorate.staged_limit",

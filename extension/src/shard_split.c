@@ -813,10 +813,10 @@ find_round(Node *node, Splitter *splitter)
  * "is_statement": it isn't the source of an INSERT.
  */
 Split
-shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement)
+shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round)
 {
 	Split		split = {.kind = SPLIT_STAGED, .on_each = shard_written_rows(query).kind == ROWS_SHARDED, .rounds = 1};
-	Splitter	splitter = {is_statement ? query : NULL, gatherer};
+	Splitter	splitter = {is_statement ? query : NULL, gatherer, one_round};
 	bool		is_cut = false;
 
 	initStringInfo(&splitter.shape);
@@ -837,6 +837,7 @@ shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_state
 		piece->round = splitter.round;
 		split.rounds = Max(split.rounds, piece->round + 1);
 	}
+	split.one_round = one_round;
 	split.pieces = splitter.pieces;
 	hash_shape(&splitter, query, split.shape);
 	return split;

@@ -8,6 +8,7 @@
  *	  shard_rounds.c	what one round of pieces computes for the next; writes
  *	  shard_partial.c	aggregates that pieces begin, and the rest ends
  *	  shard_pieces.c	runs the pieces for a gateway
+ *	  shard_functions.c	the same for a query that a function runs
  *	  shard_rows.c		rows on their way from one shard to another
  *	  shard_staged.c	keeps them, and runs the rest over them
  *
@@ -20,6 +21,7 @@
 
 #include "executor/tuptable.h"
 #include "lib/stringinfo.h"
+#include "nodes/params.h"
 #include "nodes/parsenodes.h"
 #include "utils/queryenvironment.h"
 #include "utils/snapshot.h"
@@ -103,6 +105,7 @@ typedef struct Split
 	SplitKind	kind;
 	List	   *pieces;
 	bool		on_each;		/* each shard runs the rest, for its own rows */
+	bool		one_round;		/* it may have no more */
 	int			rounds;
 	char		shape[SHAPE_LENGTH + 1];	/* the same on all shards, and for the rest */
 } Split;
@@ -111,6 +114,7 @@ typedef struct Splitter
 {
 	Query	   *statement;		/* NULL: we see only a part of it */
 	const char *gatherer;
+	bool		one_round;
 	bool		on_each;		/* each shard will run the query that is being cut */
 	List	   *pieces;
 	List	   *policies;		/* conditions of tables, which are never cut */
@@ -119,7 +123,7 @@ typedef struct Splitter
 } Splitter;
 
 /* shard_split.c */
-extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement);
+extern Split shard_split(Query *query, const char *gatherer, bool may_be_final, bool is_statement, bool one_round);
 extern void shard_split_query(Splitter *splitter, Query *query, bool needs_one_row);
 extern bool shard_split_subqueries(Node *node, Splitter *splitter);
 extern void shard_note_policies(Splitter *splitter, Query *query);
@@ -134,6 +138,7 @@ pg_noreturn extern void shard_cannot_split(const char *what, const char *hint);
 
 /* shard_rounds.c */
 extern void shard_inline_ctes(Query *query);
+extern bool shard_reads_rows(Node *node, RowsKind *kind);
 extern Rows shard_written_rows(Query *query);
 extern bool shard_split_statement(Splitter *splitter, Query *query);
 
@@ -141,8 +146,31 @@ extern bool shard_split_statement(Splitter *splitter, Query *query);
 extern bool shard_split_aggregates(Level *level, Place place, Piece *piece, int relation);
 extern bool shard_ignores_order(Aggref *aggregate);
 
+/* The last parameters of a request for pieces */
+typedef enum Argument
+{
+	ARGUMENT_TEXT,				/* the client's statement */
+	ARGUMENT_GATHERER,
+	ARGUMENT_STAMP,				/* null: the transaction has its snapshot */
+	ARGUMENT_NOW,				/* null: it has its time */
+	ARGUMENT_FORMATS,			/* a byte each, as in Bind.  Null: never "final". */
+	ARGUMENT_TEMPORARY,			/* the columns of the temporary tables at home */
+	ARGUMENT_ROUND,
+	ARGUMENT_SETTINGS,			/* only for a function's query: see shard_functions.c */
+	ARGUMENT_COUNT
+} Argument;
+
+typedef void (*AskOthers) (const char *shape, void *context);
+
 /* shard_pieces.c */
 extern bool shard_is_in_call;
+extern const Oid shard_argument_types[];
+extern ParamExternData *shard_arguments_of(const char *call, const Oid *types, int count);
+extern char *shard_run_own_pieces(ParamListInfo params, AskOthers ask, void *context, int64 *clock);
+extern void shard_stage_chunks(StringInfo all);
+
+/* shard_functions.c */
+extern int	shard_take_settings(Datum settings);
 
 /* shard_rows.c */
 typedef struct RowCoder RowCoder;
@@ -155,6 +183,9 @@ extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool
 extern void shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot);
 extern Snapshot shard_go_on_staging(const char *text, Split split);
 extern void shard_end_staging(void);
+extern void *shard_suspend_staging(void);
+extern void shard_resume_staging(void *suspended);
+extern char *shard_text_of_rest(const char *text, Split split);
 extern QueryEnvironment *shard_staged_for(Query *query);
 extern void shard_describe_piece(int piece, const char *plan, double rows);
 extern void shard_stage_own_row(int piece, TupleTableSlot *row);

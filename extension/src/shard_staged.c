@@ -65,6 +65,8 @@ typedef struct Staging
 	const char *text;			/* of the rest, up to the shape in its comment */
 	const char *gatherer;
 	const char *shape;
+	bool		one_round;
+	bool		is_suspended;	/* it will be waiting again */
 	Snapshot	snapshot;
 	List	   *stores;
 	QueryEnvironment *by_name;
@@ -99,7 +101,7 @@ end_idle_stagings(void)
 	waiting = NULL;
 	foreach_ptr(Staging, staging, list_copy(stagings))
 	{
-		if (staging->rest == NULL)
+		if (staging->rest == NULL && !staging->is_suspended)
 			end_staging(staging);
 	}
 }
@@ -159,8 +161,8 @@ make_store(Piece *piece)
 	return store;
 }
 
-static char *
-text_of_rest(const char *text, Split split)
+char *
+shard_text_of_rest(const char *text, Split split)
 {
 	return psprintf("%s" REST_MARK "%s", text, split.shape);
 }
@@ -183,7 +185,8 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 	*waiting = (Staging) {
 		.memory = memory, .row_memory = AllocSetContextCreate(memory, "quorate staged row", ALLOCSET_DEFAULT_SIZES),
 		.number = count, .subtransaction = GetCurrentSubTransactionId(),
-		.text = text_of_rest(text, split), .gatherer = pstrdup(gatherer), .shape = pstrdup(split.shape),
+		.text = shard_text_of_rest(text, split), .gatherer = pstrdup(gatherer), .shape = pstrdup(split.shape),
+		.one_round = split.one_round,
 		.by_name = create_queryEnv(), .owner = ResourceOwnerCreate(TopTransactionResourceOwner, "quorate staged rows")
 	};
 	waiting->snapshot = RegisterSnapshotOnOwner(snapshot, waiting->owner);
@@ -196,6 +199,26 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 		register_ENR(waiting->by_name, &((Store *) llast(waiting->stores))->relation);
 	}
 	MemoryContextSwitchTo(old);
+}
+
+/* For a function's query, which has a Staging of its own */
+void *
+shard_suspend_staging(void)
+{
+	Staging    *suspended = waiting;
+
+	if (suspended != NULL)
+		suspended->is_suspended = true;
+	waiting = NULL;
+	return suspended;
+}
+
+void
+shard_resume_staging(void *suspended)
+{
+	waiting = suspended;
+	if (waiting != NULL)
+		waiting->is_suspended = false;
 }
 
 /* This shard runs no rest. */
@@ -276,7 +299,7 @@ refuse_other_shape(void)
 Snapshot
 shard_go_on_staging(const char *text, Split split)
 {
-	if (waiting == NULL || strcmp(text_of_rest(text, split), waiting->text) != 0)
+	if (waiting == NULL || strcmp(shard_text_of_rest(text, split), waiting->text) != 0)
 		refuse_other_shape();
 	return waiting->snapshot;
 }
@@ -384,7 +407,7 @@ plan_rest(Query *query, const char *text, int options, ParamListInfo params)
 		if (!is_awaited(text))
 			refuse_mark();
 		shard_inline_ctes(query);
-		split = shard_split(query, waiting->gatherer, false, true);
+		split = shard_split(query, waiting->gatherer, false, true, waiting->one_round);
 		if (split.kind != SPLIT_STAGED || strcmp(split.shape, waiting->shape) != 0)
 			refuse_other_shape();
 		(void) shard_staged_for(query);

@@ -381,8 +381,8 @@ test("statements over several shards", async (t) => {
   });
 
   await t.test("no client gets at the pieces", async (t) => {
-    const values = ["table biggest", "s2", "1", "1", "", "{}", "0"];
-    const types = [25, 25, 20, 20, 17, 1009, 20];
+    const values = ["table biggest", "s2", "1", "1", "", "{}", "0", "{}"];
+    const types = [25, 25, 20, 20, 17, 1009, 20, 1009];
     await answer(sharded, "set quorate.shard = s1");
     const asked = async (text: string) =>
       (await errorsOf(sharded, [parse("", text, types), bind("", "", values), execute(""), sync()])).join();

@@ -5,7 +5,7 @@ import type pg from "pg";
 import { test } from "tap";
 import { startTestGateway } from "./lib/gateway.ts";
 import { readable, wire } from "./lib/raw-client.ts";
-import { startShards } from "./lib/shards.ts";
+import { startShards, withoutGathering } from "./lib/shards.ts";
 
 const value = async (client: pg.Client, text: string): Promise<unknown> =>
   [await client.query({ text, rowMode: "array" })].flat().at(-1)?.rows[0]?.[0];
@@ -94,7 +94,7 @@ const pairs: readonly Pair[] = [
 ];
 
 test("guards of a sharded database", async (t) => {
-  const { servers, addresses, client, raw, onEach } = await startShards(t);
+  const { servers, addresses, client, raw, onEach } = await startShards(t, withoutGathering);
   const a = await client();
   await a.query(schema);
   /** Nothing stays. */

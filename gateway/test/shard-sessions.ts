@@ -11,7 +11,7 @@ import { parseConfig } from "../src/config.ts";
 import { startGateway } from "../src/start.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { readable, wire } from "./lib/raw-client.ts";
-import { startShards } from "./lib/shards.ts";
+import { startShards, withoutGathering } from "./lib/shards.ts";
 
 const value = async (client: pg.Client, text: string): Promise<unknown> =>
   [await client.query({ text, rowMode: "array" })].flat().at(-1)?.rows[0]?.[0];
@@ -25,7 +25,7 @@ const codeOf = (client: pg.Client, text: string): Promise<string | undefined> =>
 const add = (id: number) => `update t set n = n + 1 where id = ${id}`;
 
 test("sessions of a sharded database", async (t) => {
-  const { gateway, servers, addresses, client, raw, onEach } = await startShards(t);
+  const { gateway, servers, addresses, client, raw, onEach } = await startShards(t, withoutGathering);
   const [a, b] = [await client(), await client()];
   await a.query("create table t (id int primary key, n int); select quorate.shard_table('t', 'id')");
   await a.query("insert into t values (1, 0), (2, 0)");

@@ -188,7 +188,8 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
       legs.home,
       routed.values?.parameters ?? [],
     );
-    return await runDeal(reply, deal, insert.table.kind === "reference", routed);
+    const run = () => runDeal(reply, deal, insert.table.kind === "reference", routed);
+    return await (deal.pieces.length > 1 ? transactions.inParts(run) : run());
   } catch (error) {
     return withoutPosition(error);
   }

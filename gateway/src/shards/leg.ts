@@ -40,6 +40,8 @@ export interface LegOwner extends WholeSession {
   legEnded(words: Buffer | undefined): void;
   /** A shard says what a function or trigger has touched: "settings" or "temporary". */
   codeHasRun(leg: Leg, touched: string): void;
+  /** A function there needs rows of other shards. It never fails. */
+  answerFunction(leg: Leg, question: string, failed: Promise<void>): Promise<void>;
   /** A snapshot over several shards has to be taken again. */
   wasLate(): void;
   /** The answer to a request that may be cancelled, unless that is in a deadlock over shards. */
@@ -51,8 +53,9 @@ export interface LegOwner extends WholeSession {
 /** Of a notice that is only for the gateway, see extension/src/shard_session.c. */
 const codeHasRun = "QR014";
 
-/** Any function can raise such a notice, but not in the name of this routine. */
+/** Any function can raise such a notice, but not in the name of these routines. */
 const stampsRoutine = "tell_stamps";
+const questionRoutine = "ask_gateway";
 
 type Options = {
   readonly hear?: Hear | undefined;
@@ -93,6 +96,8 @@ export class Leg implements Link {
   /** A FATAL error. */
   #words: Buffer | undefined;
   #full = false;
+  /** While a function's question is being answered: the messages that have followed it. */
+  #asking: { readonly kept: Buffer[]; readonly fail: () => void } | undefined;
   #wrote = false;
   #sharing: (typeof sharings)[number] = "never";
   #whenRoom: (() => void) | undefined;
@@ -270,9 +275,48 @@ export class Leg implements Link {
     return text === undefined ? found : found.with({ M: text.replace("the cluster", `shard ${this.shard}`) });
   }
 
+  async #answer(question: string): Promise<void> {
+    const { promise: failed, resolve: fail } = Promise.withResolvers<void>();
+    const kept: Buffer[] = [];
+    this.#asking = { kept, fail };
+    this.wake();
+    await Promise.resolve(); // not within this turn
+    await this.whole.answerFunction(this, question, failed);
+    this.#asking = undefined;
+    this.turn(() => kept.forEach((message) => void this.#hear(message)));
+  }
+
+  /** On another connection to its shard, which belongs to no session. Throws the error. */
+  async askBeside(wish: Wish, bytes: Buffer): Promise<void> {
+    const nothing = (): void => {};
+    const owner: LegOwner = {
+      client: this.whole.client,
+      home: this.whole.home,
+      holds: true,
+      rests: false,
+      idleSinceMs: this.whole.idleSinceMs,
+      worksAt: undefined,
+      cancel: (done) => done(),
+      answered: nothing,
+      legEnded: nothing,
+      codeHasRun: nothing,
+      wasLate: nothing,
+      answerFunction: async () => {},
+      unlessDeadlocked: (_, pending) => pending,
+    };
+    const leg = new Leg(this.shard, owner, this.#clients);
+    const error = (await leg.open(wish)).error ?? (await leg.request(bytes, { firm: true })).error;
+    leg.turn(() => leg.close());
+    if (error !== undefined) {
+      throw error;
+    }
+  }
+
   #note(text: string, routine: string | undefined): void {
     const [word, number = ""] = text.split(" ");
-    if (routine !== stampsRoutine) {
+    if (routine === questionRoutine) {
+      void this.#answer(text);
+    } else if (routine !== stampsRoutine) {
       this.whole.codeHasRun(this, text);
     } else if (word === "wish") {
       this.#sharing = sharings[Number(number)] ?? "never";
@@ -285,6 +329,12 @@ export class Leg implements Link {
   #hear(message: Buffer): void {
     const pending = this.#pending;
     const type = message[0];
+    if (this.#asking !== undefined) {
+      this.#asking.kept.push(message);
+      this.wake();
+      void (type === be.error && this.#asking.fail());
+      return;
+    }
     const notice = type === be.notice ? readErrorFields(message, 0, message.length) : undefined;
     if (type === be.error && /[FP]/.test(String.fromCharCode(severityAt(message, 0)))) {
       this.#words = message;
@@ -321,7 +371,7 @@ export class Leg implements Link {
   send(bytes: Uint8Array, start: number, end: number): void {
     const pending = this.#pending;
     let at = start;
-    if (pending?.taker !== undefined && this.#frames.size === 0) {
+    if (pending?.taker !== undefined && this.#frames.size === 0 && this.#asking === undefined) {
       at = pending.taker.skim(bytes as Buffer, start, end);
       if (end - at === 6 && bytes[at] === be.readyForQuery) {
         this.#ready(bytes[at + 5] as number);

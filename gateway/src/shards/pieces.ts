@@ -11,10 +11,11 @@ import { bind, execute, type Failure, failure, parse, typesOf, valuesOf } from "
 import type { Reply } from "./reply.ts";
 import { heardClock } from "./snapshots.ts";
 
-const [piecesSql, stageSql] = ["SELECT quorate.pieces()", "SELECT quorate.stage()"];
+export const piecesSql = "SELECT quorate.pieces()";
+const [stageSql, deliverSql] = ["SELECT quorate.stage()", "SELECT quorate.deliver()"];
 
 /** A shard trusts these texts, so no client may send them. */
-export const isGatewaysCall = (text: string): boolean => text === piecesSql || text === stageSql;
+export const isGatewaysCall = (text: string): boolean => [piecesSql, stageSql, deliverSql].includes(text);
 
 export type Question = {
   readonly text: string;
@@ -53,14 +54,21 @@ export const piecesCall = (
     given(oids.bytea, formats && Buffer.from(formats)),
     given(oids.texts, temporary),
     given(oids.int8, String(round)),
+    given(oids.texts, undefined),
   ]);
 
 /** A DataRow has its type, its length and a count before the length of its one value. */
 const lengthAt = 7;
 export const kindAt = 11;
 
+export const chunksOf = (rows: readonly Buffer[]): Buffer =>
+  Buffer.concat(rows.map((row) => row.subarray(lengthAt)));
+
 export const stageCall = (rows: readonly Buffer[]): Buffer =>
-  call(stageSql, [given(oids.bytea, Buffer.concat(rows.map((row) => row.subarray(lengthAt))))]);
+  call(stageSql, [given(oids.bytea, chunksOf(rows))]);
+
+export const deliverCall = (handle: string, secret: Buffer, answer: Buffer): Buffer =>
+  call(deliverSql, [given(oids.int8, handle), given(oids.bytea, secret), given(oids.bytea, answer)]);
 
 export type Outcome = {
   readonly kind: "late" | "transaction" | "staged" | "final" | "apart";
@@ -84,21 +92,23 @@ const mostHeldBytes = 1024 * 1024;
 const cancelAfterMs = 50;
 const cancelTakesMs = 5_000;
 
-const misunderstood = failure({
+export const misunderstood = failure({
   code: "40001",
   message: "the shards have understood this statement in different ways",
   hint: "Repeat it. If it fails again, see that all shards have the same version of Quorate and the same settings.",
 });
 
+type Listener = Pick<Reply, "context" | "hear">;
+
 export class Round {
-  readonly #reply: Reply;
+  readonly #reply: Listener;
   readonly #streams: readonly Stream[];
   #isOver = false;
   #error: Failure | undefined;
   #wake: (() => void) | undefined;
 
   /** `inTurn`: a shard begins when those before it have ended, so that two statements take their locks in the same order. */
-  constructor(reply: Reply, legs: readonly Leg[], requestFor: (leg: Leg) => Buffer, inTurn: boolean) {
+  constructor(reply: Listener, legs: readonly Leg[], requestFor: (leg: Leg) => Buffer, inTurn: boolean) {
     reply.context.checkCancel();
     this.#reply = reply;
     this.#streams = legs.map((leg) => ({
@@ -198,6 +208,12 @@ export class Round {
       leg.turn(() => leg.readOn());
     }
     return rows;
+  }
+
+  /** Who waits for its outcome or its rows gets this error. */
+  giveUp(error: Failure): void {
+    this.#error ??= error;
+    this.#wake?.();
   }
 
   /** Afterwards no leg has a request of this round. What still runs is given up. */

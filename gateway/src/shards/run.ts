@@ -380,24 +380,27 @@ async function runWide(reply: Reply, way: Route, routed: Routed): Promise<End> {
     case "session":
       return runSetConfig(reply);
     case "gather":
-      return (await writeGathered(reply, way, routed)) ?? runWide(reply, way.otherwise as Route, routed);
+      return (
+        (await transactions.inParts(() => writeGathered(reply, way, routed))) ??
+        runWide(reply, way.otherwise as Route, routed)
+      );
     case "each":
-      return runEach(reply, way.shards, routed);
+      return transactions.inParts(() => runEach(reply, way.shards, routed));
     case "rows":
-      return runRows(reply, way.shards, routed);
+      return transactions.inParts(() => runRows(reply, way.shards, routed));
     case "computed":
       return runComputed(reply, way, routed);
     case "filled":
       return runFilled(reply, way, routed);
     case "filled lines":
-      return copyFilled(reply, way, routed);
+      return transactions.inParts(() => copyFilled(reply, way, routed));
     case "everywhere":
       return runEverywhere(reply, way.changes, routed);
     case "steps":
       return runSteps(reply, routed);
     case "lines":
     case "all lines":
-      return copyLines(reply, way, routed);
+      return transactions.inParts(() => copyLines(reply, way, routed));
     case "refused":
       throw failure(errorOf(way.refusal));
     default:

@@ -18,6 +18,7 @@ import type { Context } from "./context.ts";
 import { unlessDeadlocked } from "./deadlocks.ts";
 import { aimSetting } from "./descriptions.ts";
 import { Express } from "./express.ts";
+import { answerFunction } from "./functions.ts";
 import { type Answer, Leg, type LegOwner } from "./leg.ts";
 import { isGuard, Legs } from "./legs.ts";
 import { asFailure, cancelled, Failure, failure } from "./messages.ts";
@@ -84,6 +85,8 @@ export class ShardedSession implements LinkOwner, LegOwner {
   /** "skipping": up to Sync, after an error. */
   #request: "none" | "open" | "cancelled" | "skipping" = "none";
   #ended = false;
+  /** By a function on one of its shards. */
+  #isAsked = false;
   #idleTimer: NodeJS.Timeout | undefined;
 
   constructor({ shards, catalog, map, pool, link, wish, moved }: SessionParts) {
@@ -339,7 +342,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
   // --- for its legs
 
   get holds(): boolean {
-    return (this.#context.transactions.current?.members.size ?? 0) > 0;
+    return this.#isAsked || (this.#context.transactions.current?.members.size ?? 0) > 0;
   }
 
   get rests(): boolean {
@@ -375,6 +378,12 @@ export class ShardedSession implements LinkOwner, LegOwner {
 
   get worksAt(): ShardName | undefined {
     return this.#context.legs.all.find(({ works }) => works)?.shard;
+  }
+
+  async answerFunction(leg: Leg, question: string, failed: Promise<void>): Promise<void> {
+    this.#isAsked = true;
+    await answerFunction(this.#context, leg, question, failed);
+    this.#isAsked = false;
   }
 
   codeHasRun(leg: Leg, touched: string): void {

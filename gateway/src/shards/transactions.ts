@@ -54,6 +54,7 @@ export class Transactions {
   readonly #map: () => LoadedMap;
   readonly #spreads: (spread: Spread) => void;
   #current: Transaction | undefined;
+  #isHalfDone = false;
 
   /** `map`: the newest that is known. `spreads`: hears of each transaction that reaches a second shard. */
   constructor(legs: Legs, map: () => LoadedMap, spreads: (spread: Spread) => void) {
@@ -84,6 +85,18 @@ export class Transactions {
 
   noteQuery(): void {
     this.#current?.queried();
+  }
+
+  /** A statement is writing on one shard after the other. A function that read them now would see a part of that. */
+  get isHalfDone(): boolean {
+    return this.#isHalfDone;
+  }
+
+  async inParts<Result>(write: () => Promise<Result>): Promise<Result> {
+    this.#isHalfDone = true;
+    return write().finally(() => {
+      this.#isHalfDone = false;
+    });
   }
 
   /** The open one, or a new implicit one. */

@@ -12,7 +12,12 @@ export type ShardsOptions = {
   readonly shards?: number;
   /** Of the gateway's configuration. */
   readonly config?: Record<string, unknown>;
+  /** Of the servers. */
+  readonly settings?: readonly string[];
 };
+
+/** For tests of the guard that stops the functions which can't ask other shards. */
+export const withoutGathering = { settings: ["quorate.gather_in_functions = off"] };
 
 export type TestShards = {
   readonly gateway: TestGateway;
@@ -25,10 +30,10 @@ export type TestShards = {
   onEach(text: string): Promise<unknown[]>;
 };
 
-async function startServer(t: Test): Promise<Server> {
+async function startServer(t: Test, settings: readonly string[]): Promise<Server> {
   const cluster = await makeCluster({
     nodes: 1,
-    settings: ["fsync = off", "max_prepared_transactions = 50"],
+    settings: ["fsync = off", "max_prepared_transactions = 50", ...settings],
   });
   t.teardown(() => cluster.dispose());
   const server = cluster.node("n1");
@@ -41,10 +46,10 @@ async function startServer(t: Test): Promise<Server> {
 
 export async function startShards(
   t: Test,
-  { shards = 2, config = {} }: ShardsOptions = {},
+  { shards = 2, config = {}, settings = [] }: ShardsOptions = {},
 ): Promise<TestShards> {
   const names = Array.from({ length: shards }, (_, at) => `s${at + 1}`);
-  const servers = await Promise.all(names.map(() => startServer(t)));
+  const servers = await Promise.all(names.map(() => startServer(t, settings)));
   // Their data directories are copies of one, so their identifiers may be equal.
   const identifiers = await Promise.all(
     servers.map((each) => each.value("select system_identifier from pg_control_system()")),

@@ -1,0 +1,525 @@
+/*-------------------------------------------------------------------------
+ *
+ * shard_functions.c
+ *	  A function's SELECT that needs the rows of all shards.
+ *
+ * A gateway doesn't see such a query.  So the planner keeps its text in the
+ * plan, and when the plan is to start, this shard becomes its gatherer:
+ *
+ *	1. It takes a snapshot, and sends the gateway the request that the other
+ *	   shards are to get.  Then it runs its own pieces.
+ *	2. The gateway asks the others.  Our connection is in the middle of a request,
+ *	   so it hands their answer to quorate.deliver() on a second one.
+ *	3. That backend puts it into a queue in dynamic shared memory.
+ *	4. The plan of the rest takes the place of the function's plan.
+ *
+ * The other shards read as the session's role, with our settings.  So a query
+ * with another user's rights is left to the guards, which refuse it.
+ *
+ * Runs in client backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "access/parallel.h"
+#include "access/xact.h"
+#include "access/xlog.h"
+#include "catalog/pg_class.h"
+#include "catalog/pg_type.h"
+#include "executor/executor.h"
+#include "libpq/libpq.h"
+#include "libpq/pqformat.h"
+#include "miscadmin.h"
+#include "nodes/makefuncs.h"
+#include "nodes/nodeFuncs.h"
+#include "optimizer/planner.h"
+#include "storage/dsm.h"
+#include "storage/proc.h"
+#include "storage/shm_mq.h"
+#include "tcop/tcopprot.h"
+#include "utils/array.h"
+#include "utils/builtins.h"
+#include "utils/guc_tables.h"
+#include "utils/lsyscache.h"
+#include "utils/memutils.h"
+#include "utils/ruleutils.h"
+#include "utils/snapmgr.h"
+#include "utils/timestamp.h"
+#include "utils/wait_event.h"
+#include "varatt.h"
+
+#include "shard_split.h"
+
+PG_FUNCTION_INFO_V1(quorate_sql_deliver);
+
+#define SECRET_BYTES	16
+#define QUEUE_BYTES		(64 * 1024)
+#define MOST_TRIES		30
+
+/* The name of the entry that has the text, at the end of a plan's range table */
+#define TEXT_ENTRY		"quorate: its text"
+
+bool		shard_gathers_in_functions = true;
+
+/* The segment begins with the secret.  The queue follows. */
+typedef struct Question
+{
+	dsm_segment *segment;
+	shm_mq_handle *queue;
+	ParamListInfo params;
+} Question;
+
+static planner_hook_type next_planner = NULL;
+static ExecutorStart_hook_type next_ExecutorStart = NULL;
+
+static bool
+may_ask(const char *text)
+{
+	return unlikely(shard_known) && shard_gathers_in_functions && shard_needs_all_rows() && !shard_everywhere &&
+		!shard_in_own_code && !shard_is_in_call && !IsParallelWorker() && quorate_is_pooled() &&
+		!shard_is_clients_text(text) && shard_is_gateways_session();
+}
+
+static void
+set_for_now(const char *name, const char *value)
+{
+	(void) set_config_option(name, value, superuser() ? PGC_SUSET : PGC_USERSET, PGC_S_SESSION, GUC_ACTION_SAVE, true, 0, false);
+}
+
+/* Until AtEOXact_GUC(), the text of a value means the same value again. */
+static int
+write_exactly(void)
+{
+	int			level = NewGUCNestLevel();
+
+	set_for_now("extra_float_digits", "3");
+	set_for_now("datestyle", "ISO");
+	return level;
+}
+
+/*
+ * The text
+ */
+
+/* Views get their names back, so that they keep their owners' rights.  True: no text can say what the query does. */
+static bool
+prepare_for_text(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, RangeTblEntry))
+	{
+		RangeTblEntry *entry = (RangeTblEntry *) node;
+
+		entry->securityQuals = NIL;
+		if (entry->rtekind == RTE_SUBQUERY && OidIsValid(entry->relid))
+		{
+			entry->rtekind = RTE_RELATION;
+			entry->subquery = NULL;
+			entry->inh = true;
+		}
+		return entry->rtekind == RTE_NAMEDTUPLESTORE ||
+			(entry->rtekind == RTE_RELATION && get_rel_persistence(entry->relid) == RELPERSISTENCE_TEMP);
+	}
+	if (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN)
+		return !shard_can_travel(exprType(node)) || exprCollation(node) != get_typcollation(exprType(node));
+	if (IsA(node, FieldStore) || (IsA(node, SubscriptingRef) && ((SubscriptingRef *) node)->refassgnexpr != NULL))
+		return true;
+	if (!IsA(node, Query))
+		return expression_tree_walker(node, prepare_for_text, context);
+	return ((Query *) node)->commandType != CMD_SELECT || ((Query *) node)->rowMarks != NIL ||
+		query_tree_walker((Query *) node, prepare_for_text, context, QTW_EXAMINE_RTES_BEFORE);
+}
+
+/* The plan itself stays that for one shard: a declared function may use it, too. */
+static PlannedStmt *
+plan_with_text(Query *query, const char *text, int options, ParamListInfo params)
+{
+	RangeTblEntry *entry = NULL;
+	PlannedStmt *plan;
+
+	if (may_ask(text) && query->commandType == CMD_SELECT && shard_reads_rows((Node *) query, &(RowsKind) {ROWS_SHARDED}))
+	{
+		Query	   *copy = copyObject(query);
+
+		copy->isReturn = false;
+		if (!prepare_for_text((Node *) copy, NULL))
+		{
+			int			level = write_exactly();
+
+			entry = shard_unused_entry();
+			entry->eref = makeAlias(TEXT_ENTRY, NIL);
+			entry->enrname = pg_get_querydef(copy, false);
+			AtEOXact_GUC(true, level);
+		}
+	}
+	plan = (next_planner ? next_planner : standard_planner) (query, text, options, params);
+	if (entry != NULL)
+		plan->rtable = lappend(plan->rtable, entry);
+	return plan;
+}
+
+static const char *
+text_in(PlannedStmt *plan)
+{
+	RangeTblEntry *entry = plan->rtable != NIL ? llast(plan->rtable) : NULL;
+
+	return entry != NULL && entry->rtekind == RTE_RESULT && strcmp(entry->eref->aliasname, TEXT_ENTRY) == 0 ?
+		entry->enrname : NULL;
+}
+
+/*
+ * Settings
+ */
+
+/* Of the transaction as a whole, or the gateway's own */
+static bool
+stays_here(const char *name)
+{
+	if (strncmp(name, "quorate.", 8) == 0)
+		return strcmp(name, "quorate.push_down") != 0 && strcmp(name, "quorate.snapshot") != 0;
+	return strncmp(name, "transaction_", 12) == 0 || strcmp(name, "seed") == 0 ||
+		strcmp(name, "role") == 0 || strcmp(name, "session_authorization") == 0;
+}
+
+static void
+add_text(ArrayBuildState *texts, const char *text)
+{
+	accumArrayResult(texts, CStringGetTextDatum(text), false, TEXTOID, CurrentMemoryContext);
+}
+
+/* The role, and then names and values */
+static Datum
+own_settings(void)
+{
+	ArrayBuildState *texts = initArrayResult(TEXTOID, CurrentMemoryContext, false);
+
+	add_text(texts, GetUserNameFromId(GetUserId(), false));
+	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
+	{
+		if ((setting->source == PGC_S_SESSION || setting->stack != NULL) && setting->context >= PGC_SUSET &&
+			!stays_here(setting->name))
+		{
+			add_text(texts, setting->name);
+			add_text(texts, ShowGUCOption(setting, false));
+		}
+	}
+	return makeArrayResult(texts, CurrentMemoryContext);
+}
+
+/* On the other shards, until AtEOXact_GUC() */
+int
+shard_take_settings(Datum settings)
+{
+	int			level = NewGUCNestLevel();
+	Datum	   *texts;
+	int			count;
+
+	deconstruct_array_builtin(DatumGetArrayTypeP(settings), TEXTOID, &texts, NULL, &count);
+	if (count == 0 || strcmp(TextDatumGetCString(texts[0]), GetUserNameFromId(GetUserId(), false)) != 0)
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("a function cannot read several shards with a role that a function has set"),
+				 errhint("Set the role in a statement of its own.")));
+	for (int i = 1; i + 1 < count; i += 2)
+	{
+		char	   *name = TextDatumGetCString(texts[i]);
+		char	   *value = TextDatumGetCString(texts[i + 1]);
+		const char *present = GetConfigOption(name, true, false);
+
+		if (present == NULL || strcmp(present, value) != 0)
+			set_for_now(name, value);
+	}
+	return level;
+}
+
+/*
+ * Asking
+ */
+
+static void
+set_parameter(ParamExternData *parameter, Oid type, Datum value, bool is_null)
+{
+	*parameter = (ParamExternData) {value, is_null, PARAM_FLAG_CONST, type};
+}
+
+/* Those of the query, and then the arguments of quorate.pieces().  A variable that it doesn't use has no type. */
+static ParamListInfo
+parameters_for(QueryDesc *query, const char *text)
+{
+	ParamListInfo own = copyParamList(query->params);
+	int			count = own != NULL ? own->numParams : 0;
+	ParamListInfo all = makeParamList(count + ARGUMENT_COUNT);
+	ParamExternData *arguments = &all->params[count];
+
+	for (int i = 0; i < count; i++)
+	{
+		bool		is_used = OidIsValid(own->params[i].ptype) && shard_can_travel(own->params[i].ptype);
+
+		set_parameter(&all->params[i], is_used ? own->params[i].ptype : TEXTOID, own->params[i].value,
+					  !is_used || own->params[i].isnull);
+	}
+	for (int i = 0; i < ARGUMENT_COUNT; i++)
+		set_parameter(&arguments[i], shard_argument_types[i], (Datum) 0, true);
+	set_parameter(&arguments[ARGUMENT_TEXT], TEXTOID, CStringGetTextDatum(text), false);
+	set_parameter(&arguments[ARGUMENT_GATHERER], TEXTOID, CStringGetTextDatum(NameStr(this_shard.name)), false);
+	set_parameter(&arguments[ARGUMENT_NOW], INT8OID, Int64GetDatum(GetCurrentTransactionStartTimestamp() + UNIX_EPOCH_US), false);
+	set_parameter(&arguments[ARGUMENT_SETTINGS], TEXTARRAYOID, own_settings(), false);
+	return all;
+}
+
+static void
+append_hex(StringInfo text, const char *bytes, int length)
+{
+	appendStringInfoChar(text, ' ');
+	enlargeStringInfo(text, 2 * length);
+	text->len += hex_encode(bytes, length, text->data + text->len);
+	text->data[text->len] = '\0';
+}
+
+/* A gateway believes only this routine, see gateway/src/shards/leg.ts.  Each parameter is its type and its text. */
+static void
+ask_gateway(const char *shape, void *context)
+{
+	Question   *question = context;
+	ParamListInfo params = question->params;
+	bool		has_stamp = !params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_STAMP].isnull;
+	int			level = write_exactly();
+	StringInfoData text;
+
+	initStringInfo(&text);
+	appendStringInfo(&text, "%s %s %u", shape, has_stamp ? "stamp" : "transaction", dsm_segment_handle(question->segment));
+	append_hex(&text, dsm_segment_address(question->segment), SECRET_BYTES);
+	for (int i = 0; i < params->numParams; i++)
+	{
+		Oid			output;
+		bool		is_varlena;
+		char	   *value;
+
+		appendStringInfo(&text, " %u", params->params[i].ptype);
+		getTypeOutputInfo(params->params[i].ptype, &output, &is_varlena);
+		if (params->params[i].isnull)
+			appendStringInfoString(&text, " null");
+		else
+		{
+			value = OidOutputFunctionCall(output, params->params[i].value);
+			append_hex(&text, value, strlen(value));
+		}
+	}
+	AtEOXact_GUC(true, level);
+	ereport(INFO, (errcode(ERRCODE_QUORATE_CODE_HAS_RUN), errmsg_internal("%s", text.data), errhidecontext(true)));
+	pq_flush();
+}
+
+static void
+open_question(Question *question)
+{
+	shm_mq	   *queue;
+
+	question->segment = dsm_create(SECRET_BYTES + QUEUE_BYTES, 0);
+	if (!pg_strong_random(dsm_segment_address(question->segment), SECRET_BYTES))
+		elog(ERROR, "could not generate random bytes");
+	queue = shm_mq_create((char *) dsm_segment_address(question->segment) + SECRET_BYTES, QUEUE_BYTES);
+	shm_mq_set_receiver(queue, MyProc);
+	question->queue = shm_mq_attach(queue, question->segment, NULL);
+}
+
+/* A gateway answers, cancels us, or goes away. */
+static StringInfoData
+await_answer(Question *question)
+{
+	static uint32 event = 0;
+	StringInfoData answer;
+	shm_mq_result result;
+	Size		length;
+	void	   *bytes;
+
+	if (event == 0)
+		event = WaitEventExtensionNew("QuorateOtherShards");
+	while ((result = shm_mq_receive(question->queue, &length, &bytes, true)) == SHM_MQ_WOULD_BLOCK)
+	{
+		if ((WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1000, event) & WL_TIMEOUT) != 0 &&
+			!pq_check_connection())
+			ClientConnectionLost = InterruptPending = true;
+		ResetLatch(MyLatch);
+		CHECK_FOR_INTERRUPTS();
+	}
+	if (result != SHM_MQ_SUCCESS)
+		ereport(ERROR,
+				(errcode(ERRCODE_CONNECTION_FAILURE),
+				 errmsg("the rows of other shards were lost on their way to this function"),
+				 shard_note_refusal()));
+	initReadOnlyStringInfo(&answer, bytes, length);
+	return answer;
+}
+
+/* No EXCEPTION block may hide it: the transaction has failed on that shard. */
+pg_noreturn static void
+raise_other_error(StringInfo answer)
+{
+	const char *code = pq_getmsgbytes(answer, 5);
+	char	  **fields = palloc_array(char *, 2);
+
+	for (int i = 0; i < 2; i++)
+	{
+		int			length = pq_getmsgint(answer, 4);
+
+		fields[i] = pnstrdup(pq_getmsgbytes(answer, length), length);
+	}
+	ereport(ERROR,
+			(errcode(MAKE_SQLSTATE(code[0], code[1], code[2], code[3], code[4])),
+			 errmsg_internal("%s", fields[0]), fields[1][0] != '\0' ? errhint("%s", fields[1]) : 0,
+			 shard_note_refusal()));
+}
+
+/* As in gateway/src/shards/snapshots.ts: it needn't be right.  "least": what a shard or the gateway has named. */
+static int64
+next_stamp(int64 least, int tries)
+{
+	static int64 offset = UNIX_EPOCH_US;
+	int64		now = GetCurrentTimestamp();
+
+	offset = Max(offset, least - now);
+	return now + offset + (tries < 2 ? 0 : INT64CONST(1000) << Min(tries - 2, 10));
+}
+
+/* Gives the text of the rest, up to its shape.  An answer begins with R and rows, L and a stamp, or E and an error. */
+static char *
+stage_all(ParamListInfo params)
+{
+	ParamExternData *stamp = &params->params[params->numParams - ARGUMENT_COUNT + ARGUMENT_STAMP];
+	int64		least = 0;
+
+	for (int tries = 0; tries < MOST_TRIES; tries++)
+	{
+		Question	question = {.params = params};
+		char		kind = 'L';
+		char	   *rest;
+
+		if (!IsolationUsesXactSnapshot() || !IsTransactionBlock())
+			set_parameter(stamp, INT8OID, Int64GetDatum(next_stamp(least, tries)), false);
+		open_question(&question);
+		rest = shard_run_own_pieces(params, ask_gateway, &question, &least);
+		if (rest != NULL)
+		{
+			StringInfoData answer = await_answer(&question);
+
+			kind = pq_getmsgbyte(&answer);
+			if (kind == 'E')
+				raise_other_error(&answer);
+			if (kind == 'L')
+				least = pq_getmsgint64(&answer);
+			else
+				shard_stage_chunks(&answer);
+		}
+		dsm_detach(question.segment);
+		if (kind == 'R')
+			return rest;
+	}
+	ereport(ERROR,
+			(errcode(ERRCODE_T_R_SERIALIZATION_FAILURE),
+			 errmsg("could not take one snapshot on all shards: transactions on several shards kept overtaking it"),
+			 errhint("Repeat the transaction.")));
+}
+
+/* The function has prepared for the columns of its own plan. */
+static void
+require_same_columns(PlannedStmt *own, PlannedStmt *rest)
+{
+	List	   *types[2] = {NIL, NIL};
+
+	for (int i = 0; i < 2; i++)
+	{
+		foreach_node(TargetEntry, target, (i == 0 ? own : rest)->planTree->targetlist)
+			types[i] = target->resjunk ? types[i] : lappend_oid(types[i], exprType((Node *) target->expr));
+	}
+	if (!equal(types[0], types[1]))
+		elog(ERROR, "the text of a function's query has other columns than the query");
+}
+
+static void
+start_gathered(QueryDesc *query, int eflags, const char *text)
+{
+	ExecutorStart_hook_type next = next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart;
+	ParamListInfo params = parameters_for(query, text);
+	Oid		   *types = palloc_array(Oid, params->numParams);
+	PlannedStmt *rest;
+	List	   *queries;
+
+	for (int i = 0; i < params->numParams; i++)
+		types[i] = params->params[i].ptype;
+	PushActiveSnapshot(query->snapshot);
+	text = psprintf("%s */", stage_all(params));
+	queries = pg_analyze_and_rewrite_fixedparams(linitial_node(RawStmt, pg_parse_query(text)), text, types,
+												 params->numParams - ARGUMENT_COUNT, NULL);
+	rest = pg_plan_query(linitial_node(Query, queries), text, (eflags & EXEC_FLAG_BACKWARD) ? CURSOR_OPT_SCROLL : 0, params);
+	PopActiveSnapshot();
+	require_same_columns(query->plannedstmt, rest);
+	query->plannedstmt = rest;
+	query->sourceText = text;
+	query->params = params;
+	next(query, eflags);
+}
+
+static void
+start_query(QueryDesc *query, int eflags)
+{
+	const char *text = unlikely(shard_known) ? text_in(query->plannedstmt) : NULL;
+	void	   *outer;
+
+	if (likely(text == NULL) || !may_ask(query->sourceText) || (eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 ||
+		query->queryEnv != NULL || RecoveryInProgress() ||
+		IsInParallelMode() || GetUserId() != GetOuterUserId() || InSecurityRestrictedOperation())
+	{
+		(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);
+		return;
+	}
+	/* The planner of another rest may be calling the function. */
+	outer = shard_suspend_staging();
+	PG_TRY();
+	{
+		start_gathered(query, eflags, text);
+	}
+	PG_FINALLY();
+	{
+		shard_resume_staging(outer);
+	}
+	PG_END_TRY();
+}
+
+/* Its parameters: the handle of the segment, its secret, and the answer */
+Datum
+quorate_sql_deliver(PG_FUNCTION_ARGS)
+{
+	ParamExternData *arguments = shard_arguments_of("SELECT quorate.deliver()", (Oid[]) {INT8OID, BYTEAOID, BYTEAOID}, 3);
+	dsm_segment *segment = arguments[1].isnull || arguments[2].isnull ? NULL : dsm_attach(DatumGetInt64(arguments[0].value));
+	bytea	   *secret;
+	bytea	   *answer;
+	shm_mq	   *queue;
+
+	/* The function may have been cancelled meanwhile. */
+	if (segment == NULL)
+		PG_RETURN_NULL();
+	secret = DatumGetByteaPP(arguments[1].value);
+	answer = DatumGetByteaPP(arguments[2].value);
+	queue = (shm_mq *) ((char *) dsm_segment_address(segment) + SECRET_BYTES);
+	if (dsm_segment_map_length(segment) >= SECRET_BYTES + QUEUE_BYTES && VARSIZE_ANY_EXHDR(secret) == SECRET_BYTES &&
+		memcmp(dsm_segment_address(segment), VARDATA_ANY(secret), SECRET_BYTES) == 0 && shm_mq_get_sender(queue) == NULL)
+	{
+		shm_mq_set_sender(queue, MyProc);
+		(void) shm_mq_send(shm_mq_attach(queue, segment, NULL), VARSIZE_ANY_EXHDR(answer), VARDATA_ANY(answer), false, true);
+	}
+	dsm_detach(segment);
+	PG_RETURN_NULL();
+}
+
+/* After shard_install_staging(), whose hooks then get the rest. */
+void
+shard_install_functions(void)
+{
+	next_planner = planner_hook;
+	planner_hook = plan_with_text;
+	next_ExecutorStart = ExecutorStart_hook;
+	ExecutorStart_hook = start_query;
+}

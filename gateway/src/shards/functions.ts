@@ -1,0 +1,145 @@
+/**
+ * A function on one shard needs rows of the others, see extension/src/shard_functions.c. Its leg is in the middle of a
+ * request, and keeps back whatever else it hears until this is over. So the session's other legs are free.
+ */
+import type { Parameter } from "@quorate/sharding";
+import { int32Bytes, syncBytes } from "@quorate/wire/build.ts";
+import { settingsOf } from "../session/settings.ts";
+import type { Context } from "./context.ts";
+import { inOrder } from "./copy.ts";
+import type { Leg } from "./leg.ts";
+import { asFailure, cancelled, failure, unsupported } from "./messages.ts";
+import { call, chunksOf, deliverCall, misunderstood, piecesSql, Round } from "./pieces.ts";
+import { nextStamp } from "./snapshots.ts";
+import { guardsFor, notEverywhere } from "./transactions.ts";
+
+const mostBytes = 32 * 1024 * 1024;
+
+const tooMuch = failure({
+  code: "53400",
+  message: "a query in a function can gather at most 32 MB from other shards",
+  hint: "Filter or aggregate its rows, or send the query by itself.",
+});
+
+const withoutSnapshot = unsupported(
+  "a function that reads a second shard in this REPEATABLE READ or SERIALIZABLE transaction",
+  "Use REPEATABLE READ, and make it READ ONLY or set quorate.snapshot to always before its first query.",
+);
+
+const inCommit = unsupported(
+  "a function that reads several shards in a commit",
+  "Close the cursor before COMMIT.",
+);
+
+const inWrite = failure({
+  code: "QR012",
+  message: "a function can't read several shards while its statement writes several",
+  hint: "Call it in a statement of its own, or write the rows of one key.",
+});
+
+const onLeader = { "quorate.read": "leader" };
+
+/** The transaction's members have its own rows. Other shards needn't join: the request has the settings. */
+async function otherLegs({ transactions, legs, names }: Context, asker: Leg): Promise<Leg[]> {
+  const transaction = transactions.current;
+  const guards = guardsFor(names.map.version);
+  const found: Leg[] = [];
+  for (const shard of inOrder(names.map).filter((each) => each !== asker.shard)) {
+    const joins = transaction?.memberAt(shard) !== undefined || transaction?.marks.has("names") === true;
+    found.push(
+      await (transaction && joins
+        ? transactions.join(transaction, shard, { ...notEverywhere, ...guards })
+        : legs.ready(shard, legs.settings.values.has("quorate.read") ? { ...guards, ...onLeader } : guards)),
+    );
+  }
+  return found;
+}
+
+async function answerTo(
+  context: Context,
+  asker: Leg,
+  [shape, snapshot]: readonly string[],
+  parameters: readonly Parameter[],
+  failed: Promise<void>,
+): Promise<Buffer> {
+  const transaction = context.transactions.current;
+  if (transaction !== undefined && transaction.phase !== "open") {
+    throw inCommit;
+  }
+  if (context.transactions.isHalfDone) {
+    throw inWrite;
+  }
+  if (snapshot === "transaction" && transaction?.isShared !== true && context.names.map.shards.length > 1) {
+    throw withoutSnapshot;
+  }
+  const legs = await otherLegs(context, asker);
+  const ask = call(piecesSql, parameters);
+  const round = new Round({ context, hear() {} }, legs, () => ask, false);
+  void failed.then(() => round.giveUp(cancelled));
+  const rows: Buffer[] = [];
+  let bytes = 0;
+  try {
+    const outcome = legs.length > 0 ? await round.outcome() : undefined;
+    if (outcome?.kind === "late") {
+      const late = Buffer.from("L________");
+      late.writeBigInt64BE(nextStamp(0), 1);
+      return late;
+    }
+    if (outcome !== undefined && outcome.shape !== shape) {
+      throw misunderstood;
+    }
+    for await (const more of round.rows()) {
+      rows.push(...more);
+      bytes = more.reduce((sum, { length }) => sum + length, bytes);
+      if (bytes > mostBytes) {
+        throw tooMuch;
+      }
+    }
+  } finally {
+    await round.end();
+  }
+  return Buffer.concat([Buffer.from("R"), chunksOf(rows)]);
+}
+
+/** The gateway would repeat a statement that gets QR010, also a procedure that has committed. */
+function asAnswer(error: unknown): Buffer {
+  const found = asFailure(error);
+  const texts = [found.field("M"), found.field("H")].map((text) => Buffer.from(text ?? ""));
+  const code = found.code === "QR010" ? "40001" : found.code;
+  return Buffer.concat([
+    Buffer.from(`E${code}`),
+    ...texts.flatMap((text) => [int32Bytes(text.length), text]),
+  ]);
+}
+
+/**
+ * `question`: as `ask_gateway` writes it. `failed`: the function waits no longer. This never fails: if the answer can't be
+ * delivered, the function is cancelled.
+ */
+export async function answerFunction(
+  context: Context,
+  asker: Leg,
+  question: string,
+  failed: Promise<void>,
+): Promise<void> {
+  const words = question.split(" ");
+  const [handle = "", secret = "", ...pairs] = words.slice(2);
+  const parameters = Array.from({ length: pairs.length / 2 }, (_, at) => {
+    const [type, value = ""] = pairs.slice(2 * at, 2 * at + 2);
+    return {
+      typeOid: Number(type),
+      binary: false,
+      bytes: value === "null" ? null : Buffer.from(value, "hex"),
+    };
+  });
+  const answer = await answerTo(context, asker, words, parameters, failed).catch(asAnswer);
+  try {
+    const { wish } = context.legs;
+    const guards = { ...guardsFor(context.names.map.version), ...onLeader, statement_timeout: "0" };
+    const settings = settingsOf(new Map([...wish.settings.values, ...Object.entries(guards)]));
+    const request = Buffer.concat([deliverCall(handle, Buffer.from(secret, "hex"), answer), syncBytes]);
+    await asker.askBeside({ ...wish, settings, own: false, moved: undefined }, request);
+  } catch {
+    asker.turn(() => asker.cancel(() => {}));
+  }
+}
