@@ -96,6 +96,19 @@ test("one snapshot over shards", async (t) => {
     await t.resolves(reader.query(`rollback to s; ${add(1, 0)}; commit`), "it goes on on its shard");
   });
 
+  await t.test("a DELETE on one shard after the other has one snapshot", async (t) => {
+    const holder = await client();
+    await holder.query(`begin; ${add(1, 0)}`);
+    const deleted = reader.query("begin; delete from accounts");
+    const waits = "select count(*)::int from pg_locks where not granted";
+    await poll(async () => (await onEach(waits))[0] === 1, { what: "its wait at home", timeoutMs: 30_000 });
+    await writer.query("insert into accounts select generate_series(11, 20), 0");
+    t.notOk((await onEach("select count(*)::int from accounts where id > 10")).includes(0), "on both shards");
+    await holder.query("rollback");
+    t.equal(((await deleted) as unknown as pg.QueryResult[])[1]?.rowCount, 2);
+    await writer.query("delete from accounts where id > 10");
+  });
+
   await t.test("a first query is planned again if the map has changed", async (t) => {
     await balance(reader, 1);
     await Promise.all(
