@@ -225,6 +225,15 @@ query_in(Request *request, Node *statement, QueryEnvironment *stand_ins)
 				request->is_statement = table->schemaname != NULL || get_ENR(stand_ins, table->relname) == NULL;
 				return request->is_statement ? statement : source_of((InsertStmt *) statement);
 			}
+		case T_UpdateStmt:
+		case T_DeleteStmt:
+			{
+				RangeVar   *table = IsA(statement, UpdateStmt) ? ((UpdateStmt *) statement)->relation : ((DeleteStmt *) statement)->relation;
+
+				if (table->schemaname == NULL && get_ENR(stand_ins, table->relname) != NULL)
+					shard_cannot_split("UPDATE or DELETE of a temporary table", "Read the other shards' rows into a second temporary table first.");
+				return statement;
+			}
 		default:
 			return statement;
 	}

@@ -285,7 +285,7 @@ find_obstacle(Node *node, Level *level)
 				Place		place = place_of_query(level, (Query *) ((SubLink *) node)->subselect);
 
 				/* Each copy of a reference table has its own order. */
-				return place.share != SHARE_ALL || !place.pinned;
+				return place.share != SHARE_ALL || (!place.pinned && shard_reads_rows(node, &(RowsKind) {ROWS_REFERENCE}));
 			}
 			break;
 		case T_CurrentOfExpr:

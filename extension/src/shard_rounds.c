@@ -229,12 +229,13 @@ share_in_condition(Node *node, Splitter *splitter)
 
 	if (node == NULL || IsA(node, Query))
 		return false;
-	if (IsA(node, SubLink) && (link->subLinkType == EXPR_SUBLINK || link->subLinkType == EXISTS_SUBLINK) &&
+	if (IsA(node, SubLink) &&
+		(link->subLinkType == EXPR_SUBLINK || link->subLinkType == EXISTS_SUBLINK || link->subLinkType == ARRAY_SUBLINK) &&
 		can_share((Query *) link->subselect) && !contain_volatile_functions(node) && !shard_can_compute(&nowhere, node))
 	{
 		Query	   *query = (Query *) link->subselect;
 
-		if (query->limitCount == NULL)
+		if (query->limitCount == NULL && link->subLinkType != ARRAY_SUBLINK)
 			query->limitCount = (Node *) makeConst(INT8OID, -1, InvalidOid, sizeof(int64), Int64GetDatum(2), false, FLOAT8PASSBYVAL);
 		(void) share(splitter, query);
 	}

@@ -71,6 +71,7 @@ typedef struct Staging
 	List	   *stores;
 	QueryEnvironment *by_name;
 	int64		bytes;
+	instr_time	pieces_time;	/* when they began; later, how long they took */
 	QueryDesc  *rest;			/* while that runs */
 } Staging;
 
@@ -189,6 +190,7 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 		.one_round = split.one_round,
 		.by_name = create_queryEnv(), .owner = ResourceOwnerCreate(TopTransactionResourceOwner, "quorate staged rows")
 	};
+	INSTR_TIME_SET_CURRENT(waiting->pieces_time);
 	waiting->snapshot = RegisterSnapshotOnOwner(snapshot, waiting->owner);
 	MemoryContextSwitchTo(TopTransactionContext);
 	stagings = lappend(stagings, waiting);
@@ -251,6 +253,7 @@ refuse_more(void)
 			 errdetail("The most came from \"%s\": " INT64_FORMAT " rows so far.",
 					   largest->table, tuplestore_tuple_count(largest->relation.reldata)),
 			 errhint("Filter that table, read fewer of its columns, or join and group it on its key. "
+					 "A cursor, a fetch size and COPY (SELECT ...) stage their whole result. "
 					 "EXPLAIN shows what each shard sends. Or raise \"quorate.staged_limit\".")));
 }
 
@@ -422,6 +425,7 @@ start_rest(QueryDesc *query, int eflags)
 	Snapshot	held = unlikely(shard_known) && query->operation != CMD_SELECT ? shard_take_held_snapshot() : NULL;
 	Staging    *staging;
 	MemoryContextCallback *at_end;
+	instr_time	now;
 
 	/* A write that each shard does by itself has no pieces, but has their snapshot. */
 	if (held != NULL)
@@ -438,6 +442,9 @@ start_rest(QueryDesc *query, int eflags)
 	/* A trigger's transition table could have the name of a piece. */
 	if (held == NULL && query->queryEnv != NULL)
 		refuse_mark();
+	INSTR_TIME_SET_CURRENT(now);
+	INSTR_TIME_SUBTRACT(now, staging->pieces_time);
+	staging->pieces_time = now;
 	waiting = NULL;
 	query->queryEnv = staging->by_name;
 	shard_check_files(staging->snapshot, query->plannedstmt->rtable);
@@ -510,6 +517,8 @@ explain_pieces(PlannedStmt *plan, IntoClause *into, ExplainState *state, const c
 		foreach_ptr(Store, store, staging->stores)
 			explain_piece(store, state);
 		ExplainCloseGroup("Pieces", "Pieces", false, state);
+		if (state->analyze && state->summary)
+			ExplainPropertyFloat("Pieces Time", "ms", INSTR_TIME_GET_MILLISEC(staging->pieces_time), 3, state);
 	}
 }
 

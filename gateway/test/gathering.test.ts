@@ -1,4 +1,5 @@
 /** Statements that need rows of several shards are answered, message by message, as one PostgreSQL answers them. */
+import { codeOf, poll } from "@quorate/common";
 import { test } from "tap";
 import { RawClient, type Received, readable, wire } from "./lib/raw-client.ts";
 import { startShards } from "./lib/shards.ts";
@@ -105,6 +106,7 @@ const reads: Record<string, readonly Step[]> = {
     "select id from orders where total > (select avg(total) from orders) and exists (select from parts where price = 30)",
     "select id from orders where customer = (select min(n) from single) and id < (select max(id) from customers where id < (select 9 from parts limit 1))",
     "select id from orders where customer = (select id from customers)",
+    "select id from orders where id = any (array(select price from parts)) and array[part] < array(select code from parts order by 1 desc)",
     "select s from (select id, row(name, 1) from customers) s",
     "select name, note, n from customers c join far.notes on customer = id left join single on n = id + 2",
     "select * from single, far.notes; select relname, count(*) from pg_class, customers where relname = 'parts' group by 1",
@@ -342,6 +344,11 @@ test("statements over several shards", async (t) => {
       await stagedRows("select from orders o join customers c on c.id = o.id::bigint where o.id::bigint = 7"),
       [1, 1],
     );
+    t.same(
+      await stagedRows("select from orders where id = any (array(select price from parts)) order by id"),
+      [4, 4, 3],
+    );
+    t.match(await explained("select count(*) from orders"), /^Pieces Time: [\d.]+ ms$/m);
     await app.query("set quorate.push_down = off");
     t.same(await stagedRows("select count(*) from orders where id < 5"), [60], "control: pulled");
     await app.query("reset quorate.push_down");
@@ -363,6 +370,14 @@ test("statements over several shards", async (t) => {
     await app.query("reset quorate.staged_limit; set work_mem = '64kB'");
     t.equal((await app.query(`${wide} order by n`)).rowCount, 6000, "control");
     await app.query("reset work_mem");
+  });
+
+  await t.test("a read that somebody ends isn't repeated", async (t) => {
+    const reading = app.query("select pg_sleep(60), count(*) from customers").catch(codeOf);
+    const ending =
+      "select count(pg_terminate_backend(pid))::int from pg_stat_activity where wait_event = 'PgSleep'";
+    await poll(async () => (await onEach(ending)).includes(1), { what: "its rest", timeoutMs: 30_000 });
+    t.equal(await reading, "08006");
   });
 
   await t.test("refusals", async (t) => {

@@ -231,7 +231,7 @@ async function runSet(
     throw guardRefused(name);
   }
   if (name === "transaction snapshot") {
-    throw unsupported("SET TRANSACTION SNAPSHOT", "A snapshot belongs to one shard. Connect to that shard.");
+    throw unsupported("SET TRANSACTION SNAPSHOT", "Read in one transaction. Run pg_dump without --jobs.");
   }
   noteSet(reply.context, name, local);
   const isMode = /^transaction($|_(isolation|read_only|deferrable)$)/.test(name ?? "");

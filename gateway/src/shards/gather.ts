@@ -11,7 +11,8 @@ import type { End } from "./context.ts";
 import { inOrder, totalOf } from "./copy.ts";
 import type { Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
-import { bind, describe, execute, Failure, failure, noTypes, parse, valuesOf } from "./messages.ts";
+import { orLostRead } from "./lost-reads.ts";
+import { bind, describe, execute, failure, noTypes, parse, valuesOf } from "./messages.ts";
 import { call, kindAt, type Outcome, piecesCall, type Question, Round, stageCall } from "./pieces.ts";
 import type { Reply } from "./reply.ts";
 import { allOf, holdSnapshot, mostTries, nextStamp, tooLate } from "./snapshots.ts";
@@ -127,23 +128,6 @@ async function finishAlone(reply: Reply, leg: Leg, left: readonly Buffer[], text
     count += Number(message[0] === be.dataRow);
   });
   return commandComplete(`SELECT ${count}`);
-}
-
-/** It has written nothing, so it can be repeated when its shard has a leader again. */
-export class LostRead extends Failure {}
-
-function asLostRead(error: unknown): never {
-  if (
-    error instanceof Failure &&
-    /^(08006|08007|40001)$/.test(error.code) &&
-    error.field("R") === undefined &&
-    error !== tooLate
-  ) {
-    throw new LostRead(
-      error.with({ C: "08006", M: "a shard was lost during this read", D: undefined, H: "Repeat it." }).bytes,
-    );
-  }
-  throw error;
 }
 
 /** Only leaders have stamps. */
@@ -311,7 +295,7 @@ export async function gather(reply: Reply, way: Gathering, routed: Routed, plan:
   const isAlone = isWhole && way.effect === "reads" && context.transactions.current === undefined;
   const end =
     isAlone && plan.outcome !== "transaction"
-      ? await readAlone(reply, way, routed, plan).catch(asLostRead)
+      ? await orLostRead(context, way.shards, () => readAlone(reply, way, routed, plan))
       : undefined;
   if (end !== undefined) {
     return { kind: "answered", end };

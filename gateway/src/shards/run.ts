@@ -28,7 +28,8 @@ import { copyIn, copyLines, copyOut } from "./copy.ts";
 import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
 import { runFilled } from "./filled.ts";
 import { copyFilled } from "./filled-copy.ts";
-import { gather, LostRead, onlyExplains, writeGathered } from "./gather.ts";
+import { gather, onlyExplains, writeGathered } from "./gather.ts";
+import { LostRead } from "./lost-reads.ts";
 import {
   Failure,
   failure,
