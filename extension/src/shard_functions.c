@@ -34,6 +34,8 @@
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/planner.h"
+#include "parser/parse_coerce.h"
+#include "parser/parser.h"
 #include "storage/dsm.h"
 #include "storage/proc.h"
 #include "storage/shm_mq.h"
@@ -73,12 +75,26 @@ typedef struct Question
 static planner_hook_type next_planner = NULL;
 static ExecutorStart_hook_type next_ExecutorStart = NULL;
 
+/* A parameter of a request for pieces may have a domain with a function.  The other shards are busy then. */
 static bool
-may_ask(const char *text)
+is_being_asked(void)
 {
-	return unlikely(shard_known) && shard_gathers_in_functions && shard_needs_all_rows() && !shard_everywhere &&
-		!shard_in_own_code && !shard_is_in_call && !IsParallelWorker() && quorate_is_pooled() &&
+	return shard_is_in_call || (debug_query_string != NULL && strcmp(debug_query_string, PIECES_CALL) == 0);
+}
+
+static bool
+is_functions_query(const char *text)
+{
+	return unlikely(shard_known) && !shard_in_own_code && !IsParallelWorker() && quorate_is_pooled() &&
 		!shard_is_clients_text(text) && shard_is_gateways_session();
+}
+
+/* Without "standard_conforming_strings" the text would have other strings. */
+static bool
+may_ask(void)
+{
+	return shard_gathers_in_functions && shard_needs_all_rows() && !shard_everywhere && !is_being_asked() &&
+		!shard_is_after_writes && standard_conforming_strings;
 }
 
 static void
@@ -95,6 +111,8 @@ write_exactly(void)
 
 	set_for_now("extra_float_digits", "3");
 	set_for_now("datestyle", "ISO");
+	set_for_now("intervalstyle", "postgres");
+	set_for_now("standard_conforming_strings", "on");
 	return level;
 }
 
@@ -102,9 +120,67 @@ write_exactly(void)
  * The text
  */
 
+/* An assignment's check of a length.  Written as a cast, it would cut the value instead. */
+static bool
+checks_length(Node *node)
+{
+	FuncExpr   *call = (FuncExpr *) node;
+
+	return IsA(node, FuncExpr) && call->funcformat == COERCE_IMPLICIT_CAST && list_length(call->args) == 3 &&
+		IsA(lthird(call->args), Const) && !DatumGetBool(((Const *) lthird(call->args))->constvalue);
+}
+
+/* The text of an array's cast says nothing about its elements. */
+static bool
+has_check_of_length(Node *node, void *context)
+{
+	return node != NULL && (checks_length(node) || expression_tree_walker(node, has_check_of_length, context));
+}
+
+/* PL/pgSQL assigns through a value's text, also where a cast would do something else. */
+static bool
+is_no_cast(CoerceViaIO *coercion)
+{
+	Oid			function;
+
+	return find_coercion_pathway(coercion->resulttype, exprType((Node *) coercion->arg), COERCION_EXPLICIT,
+								 &function) != COERCION_PATH_COERCEVIAIO;
+}
+
+static bool
+uses_whole_record(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Var))
+		return ((Var *) node)->varattno == 0 && ((Var *) node)->vartype == RECORDOID;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, uses_whole_record, context, 0);
+	return expression_tree_walker(node, uses_whole_record, context);
+}
+
+/* The text makes names unique, see set_relation_column_names() and has_dangerous_join_using() in ruleutils.c. */
+static bool
+may_rename_columns(RangeTblEntry *entry)
+{
+	List	   *names = entry->eref->colnames;
+
+	if (entry->rtekind == RTE_JOIN && entry->alias == NULL)
+	{
+		for (int i = 0; i < entry->joinmergedcols; i++)
+		{
+			if (!IsA(list_nth(entry->joinaliasvars, i), Var))
+				return true;
+		}
+		return false;
+	}
+	return entry->rtekind != RTE_RELATION && entry->rtekind != RTE_GROUP &&
+		list_length(list_union(NIL, names)) < list_length(names);
+}
+
 /* Views get their names back, so that they keep their owners' rights.  True: no text can say what the query does. */
 static bool
-prepare_for_text(Node *node, void *context)
+prepare_for_text(Node *node, Query *whole)
 {
 	if (node == NULL)
 		return false;
@@ -119,6 +195,9 @@ prepare_for_text(Node *node, void *context)
 			entry->subquery = NULL;
 			entry->inh = true;
 		}
+		/* to_json() would show the new names. */
+		if (may_rename_columns(entry) && uses_whole_record((Node *) whole, NULL))
+			return true;
 		return entry->rtekind == RTE_NAMEDTUPLESTORE ||
 			(entry->rtekind == RTE_RELATION && get_rel_persistence(entry->relid) == RELPERSISTENCE_TEMP);
 	}
@@ -126,25 +205,34 @@ prepare_for_text(Node *node, void *context)
 		return !shard_can_travel(exprType(node)) || exprCollation(node) != get_typcollation(exprType(node));
 	if (IsA(node, FieldStore) || (IsA(node, SubscriptingRef) && ((SubscriptingRef *) node)->refassgnexpr != NULL))
 		return true;
+	if ((IsA(node, CoerceViaIO) && is_no_cast((CoerceViaIO *) node)) ||
+		(IsA(node, ArrayCoerceExpr) && has_check_of_length((Node *) ((ArrayCoerceExpr *) node)->elemexpr, NULL)))
+		return true;
+	if (checks_length(node))
+		((FuncExpr *) node)->funcformat = COERCE_EXPLICIT_CALL;
 	if (!IsA(node, Query))
-		return expression_tree_walker(node, prepare_for_text, context);
+		return expression_tree_walker(node, prepare_for_text, whole);
 	return ((Query *) node)->commandType != CMD_SELECT || ((Query *) node)->rowMarks != NIL ||
-		query_tree_walker((Query *) node, prepare_for_text, context, QTW_EXAMINE_RTES_BEFORE);
+		query_tree_walker((Query *) node, prepare_for_text, whole, QTW_EXAMINE_RTES_BEFORE);
 }
 
-/* The plan itself stays that for one shard: a declared function may use it, too. */
+/*
+ * The plan itself stays that for one shard: a declared function may use it, too.
+ * One without parameters may be cached, and then be used by a caller that may ask.
+ */
 static PlannedStmt *
 plan_with_text(Query *query, const char *text, int options, ParamListInfo params)
 {
 	RangeTblEntry *entry = NULL;
 	PlannedStmt *plan;
 
-	if (may_ask(text) && query->commandType == CMD_SELECT && shard_reads_rows((Node *) query, &(RowsKind) {ROWS_SHARDED}))
+	if (is_functions_query(text) && (params == NULL || may_ask()) && query->commandType == CMD_SELECT &&
+		shard_reads_rows((Node *) query, &(RowsKind) {ROWS_SHARDED}))
 	{
 		Query	   *copy = copyObject(query);
 
 		copy->isReturn = false;
-		if (!prepare_for_text((Node *) copy, NULL))
+		if (!prepare_for_text((Node *) copy, copy))
 		{
 			int			level = write_exactly();
 
@@ -189,17 +277,20 @@ add_text(ArrayBuildState *texts, const char *text)
 	accumArrayResult(texts, CStringGetTextDatum(text), false, TEXTOID, CurrentMemoryContext);
 }
 
-/* The role, and then names and values */
+/* The role, and then names and values.  After a procedure's COMMIT nothing shows what it has reset. */
 static Datum
 own_settings(void)
 {
 	ArrayBuildState *texts = initArrayResult(TEXTOID, CurrentMemoryContext, false);
+	bool		has_committed = GetCurrentTransactionStartTimestamp() > GetCurrentStatementStartTimestamp();
 
 	add_text(texts, GetUserNameFromId(GetUserId(), false));
 	foreach_ptr(struct config_generic, setting, quorate_visible_settings())
 	{
-		if ((setting->source == PGC_S_SESSION || setting->stack != NULL) && setting->context >= PGC_SUSET &&
-			!stays_here(setting->name))
+		bool		may_differ = setting->source == PGC_S_SESSION || setting->stack != NULL ||
+			(has_committed && setting->context == PGC_USERSET);
+
+		if (may_differ && setting->context >= PGC_SUSET && !stays_here(setting->name))
 		{
 			add_text(texts, setting->name);
 			add_text(texts, ShowGUCOption(setting, false));
@@ -288,6 +379,8 @@ ask_gateway(const char *shape, void *context)
 	int			level = write_exactly();
 	StringInfoData text;
 
+	/* The others read the parameters before they have our settings. */
+	RestrictSearchPath();
 	initStringInfo(&text);
 	appendStringInfo(&text, "%s %s %u", shape, has_stamp ? "stamp" : "transaction", dsm_segment_handle(question->segment));
 	append_hex(&text, dsm_segment_address(question->segment), SECRET_BYTES);
@@ -397,7 +490,7 @@ stage_all(ParamListInfo params)
 		char		kind = 'L';
 		char	   *rest;
 
-		if (!IsolationUsesXactSnapshot() || !IsTransactionBlock())
+		if (!IsolationUsesXactSnapshot())
 			set_parameter(stamp, INT8OID, Int64GetDatum(next_stamp(least, tries)), false);
 		open_question(&question);
 		rest = shard_run_own_pieces(params, ask_gateway, &question, &least);
@@ -468,8 +561,8 @@ start_query(QueryDesc *query, int eflags)
 	const char *text = unlikely(shard_known) ? text_in(query->plannedstmt) : NULL;
 	void	   *outer;
 
-	if (likely(text == NULL) || !may_ask(query->sourceText) || (eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 ||
-		query->queryEnv != NULL || RecoveryInProgress() ||
+	if (likely(text == NULL) || !is_functions_query(query->sourceText) || !may_ask() ||
+		(eflags & EXEC_FLAG_EXPLAIN_ONLY) != 0 || query->queryEnv != NULL || RecoveryInProgress() ||
 		IsInParallelMode() || GetUserId() != GetOuterUserId() || InSecurityRestrictedOperation())
 	{
 		(next_ExecutorStart ? next_ExecutorStart : standard_ExecutorStart) (query, eflags);

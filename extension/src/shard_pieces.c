@@ -670,7 +670,7 @@ shard_run_own_pieces(ParamListInfo params, AskOthers ask, void *context, int64 *
 Datum
 quorate_sql_pieces(PG_FUNCTION_ARGS)
 {
-	ParamExternData *arguments = shard_arguments_of("SELECT quorate.pieces()", shard_argument_types, ARGUMENT_COUNT);
+	ParamExternData *arguments = shard_arguments_of(PIECES_CALL, shard_argument_types, ARGUMENT_COUNT);
 	Request		request = {.params = ActivePortal->portalParams};
 	int			level = 0;
 

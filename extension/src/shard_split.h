@@ -99,6 +99,7 @@ typedef enum SplitKind
 } SplitKind;
 
 #define SHAPE_LENGTH	32
+#define PIECES_CALL		"SELECT quorate.pieces()"
 
 typedef struct Split
 {
@@ -180,6 +181,7 @@ extern void shard_write_row(RowCoder *coder, TupleTableSlot *row, StringInfo int
 extern void shard_read_row(RowCoder *coder, StringInfo from, Datum *values, bool *nulls);
 
 /* shard_staged.c */
+extern bool shard_is_after_writes;
 extern void shard_begin_staging(const char *text, const char *gatherer, Split split, Snapshot snapshot);
 extern Snapshot shard_go_on_staging(const char *text, Split split);
 extern void shard_end_staging(void);

@@ -44,6 +44,9 @@
 
 int			shard_staged_limit_kb = 256 * 1024;
 
+/* A rest is running whose pieces have written.  Only this shard could hide that from a function's query. */
+bool		shard_is_after_writes = false;
+
 typedef struct Store
 {
 	EphemeralNamedRelationData relation;
@@ -66,6 +69,7 @@ typedef struct Staging
 	const char *gatherer;
 	const char *shape;
 	bool		one_round;
+	bool		has_writes;		/* among its pieces */
 	bool		is_suspended;	/* it will be waiting again */
 	Snapshot	snapshot;
 	List	   *stores;
@@ -198,6 +202,7 @@ shard_begin_staging(const char *text, const char *gatherer, Split split, Snapsho
 	foreach_ptr(Piece, piece, split.pieces)
 	{
 		waiting->stores = lappend(waiting->stores, make_store(piece));
+		waiting->has_writes |= piece->query->commandType != CMD_SELECT || piece->query->hasModifyingCTE;
 		register_ENR(waiting->by_name, &((Store *) llast(waiting->stores))->relation);
 	}
 	MemoryContextSwitchTo(old);
@@ -461,15 +466,41 @@ start_rest(QueryDesc *query, int eflags)
 	staging->rest = query;
 }
 
+static bool
+follows_writes(QueryDesc *query)
+{
+	foreach_ptr(Staging, staging, stagings)
+	{
+		if (staging->rest == query)
+			return staging->has_writes;
+	}
+	return false;
+}
+
 /* Stable functions and parallel workers take the active snapshot. */
 static void
 run_rest(QueryDesc *query, ScanDirection direction, uint64 count)
 {
+	ExecutorRun_hook_type next = next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun;
 	bool		pushes = unlikely(stagings != NIL) && query->snapshot != GetActiveSnapshot();
 
 	if (pushes)
 		PushActiveSnapshot(query->snapshot);
-	(next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun) (query, direction, count);
+	if (likely(!follows_writes(query)) || shard_is_after_writes)
+		next(query, direction, count);
+	else
+	{
+		shard_is_after_writes = true;
+		PG_TRY();
+		{
+			next(query, direction, count);
+		}
+		PG_FINALLY();
+		{
+			shard_is_after_writes = false;
+		}
+		PG_END_TRY();
+	}
 	if (pushes)
 		PopActiveSnapshot();
 }

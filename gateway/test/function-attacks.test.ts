@@ -1,0 +1,101 @@
+/** What a review of functions that read all shards has found. */
+import { test } from "tap";
+import { wire } from "./lib/raw-client.ts";
+import { bound, startTwins } from "./lib/twins.ts";
+
+const schema = `
+  create table orders (customer int primary key, name text, span interval);
+  create schema other; create table other.notes ();
+  create function total() returns bigint stable language sql as 'select sum(customer) from orders'`;
+const placing = "select quorate.shard_table('orders', 'customer')";
+const filling = "insert into orders select n, E'a\\\\b', '-1 day -2 hours' from generate_series(1, 30) n";
+
+const assign = (type: string, value: string): string =>
+  `do $$ declare x ${type}; begin x := ${value}; raise notice '%', x; end $$`;
+
+test("functions that read several shards", async (t) => {
+  const { same, errorsOf } = await startTwins(t);
+  await same(t, [schema]);
+  t.equal(await errorsOf(placing), "");
+  await same(t, [filling]);
+
+  await t.test("values mean the same under other settings", async (t) => {
+    await same(t, [
+      `create function spans(n interval) returns bigint language plpgsql as $$ begin
+         return (select count(*) from orders where span = n and span = '-1 day -2 hours'); end $$`,
+      `create function of_table(r regclass) returns bigint set search_path = other, public language sql as
+         'select count(*) from public.orders where r is not null'`,
+      "begin; set local intervalstyle = sql_standard",
+      ...Array.from({ length: 7 }, () => "select spans('-1 day -2 hours')"),
+      ...["commit", "select spans('-1 day -2 hours')", "select of_table('other.notes')"],
+      `create function slashes() returns bigint language plpgsql as $$ begin
+         return (select count(*) from orders where name = E'a\\\\b'); end $$`,
+      "create function old_slashes() returns bigint set standard_conforming_strings = off return slashes()",
+      "select slashes()",
+    ]);
+    t.match(await errorsOf("select old_slashes()"), "|CQR012|");
+  });
+
+  await t.test("a setting that a procedure has reset", (t) =>
+    same(t, [
+      "set app.tenant = 'a'; set bytea_output = escape",
+      `do $$ begin reset app.tenant; reset bytea_output; commit; raise notice '%', (select count(*) from orders
+         where current_setting('app.tenant') = '' and format('%s', int4send(customer)) like '_x%'); end $$`,
+    ]),
+  );
+
+  await t.test("an assignment is no explicit cast", async (t) => {
+    await same(t, [
+      "create domain short as varchar(2)",
+      "create function longest() returns short language sql as 'select max(name) from orders'",
+      assign("varchar(3)", "(select max(name) from orders)"),
+      assign("char(5)", "(select max(name) from orders)"),
+      assign("numeric(5, 1)", "(select avg(customer) from orders)"),
+      assign("int", "(select max(customer)::text from orders)"),
+      assign("text", "(select max(customer) from orders)"),
+    ]);
+    t.match(await errorsOf(assign("varchar(2)", "(select max(name) from orders)")), "|C22001|");
+    t.match(await errorsOf("select longest()"), "|C22001|");
+    t.match(await errorsOf(assign("varchar(2)[]", "array(select name from orders)")), "|CQR012|");
+    t.match(await errorsOf(assign("int", "(select bit_or(customer::bit(5)) from orders)")), "|CQR012|");
+  });
+
+  await t.test("a row keeps the names of its columns", async (t) => {
+    const asJson = (columns: string) =>
+      assign("text", `(select to_json(q) from (select ${columns} from orders) q)`);
+    await same(t, [
+      asJson("count(*), max(name)"),
+      assign("text", "(select count(*) from (select name, name from orders) q)"),
+    ]);
+    t.match(await errorsOf(asJson("count(*), count(name)")), "|CQR012|");
+  });
+
+  await t.test("a function would see a part of a write in WITH", async (t) => {
+    const sql = "with gone as (delete from orders returning 1) select total() from gone";
+    const inParts = [wire.parse("", sql), wire.bind("", "", []), wire.execute("", 1), wire.sync()];
+    for (const step of [sql, inParts]) {
+      await errorsOf("begin");
+      t.match(await errorsOf(step), "|CQR012|");
+      await errorsOf("rollback");
+    }
+    await same(t, ["begin", sql.replace("total()", "count(*)"), "select total()", "rollback"]);
+  });
+
+  await t.test("a plan that was made where its function couldn't ask", async (t) => {
+    await same(t, ["create function counted() returns bigint language sql as 'select count(*) from orders'"]);
+    t.match(await errorsOf("set local quorate.gather_in_functions = off; select counted()"), "|CQR012|");
+    await same(t, ["select counted()"]);
+  });
+
+  await t.test("REPEATABLE READ without BEGIN", async (t) => {
+    await errorsOf("set default_transaction_isolation = 'repeatable read'");
+    t.match(await errorsOf("select total(), total()"), "|C0A000|");
+    await errorsOf("reset default_transaction_isolation");
+  });
+
+  await t.test("the domain of a parameter asks while other shards are being asked", async (t) => {
+    await same(t, ["create domain small as int check (value < total())"]);
+    t.match(await errorsOf(bound("select count(*) from orders where customer > $1::small", "3")), "|CQR012|");
+    await same(t, ["select total()"]);
+  });
+});
