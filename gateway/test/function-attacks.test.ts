@@ -1,6 +1,8 @@
 /** What a review of functions that read all shards has found. */
+import { poll } from "@quorate/common";
 import { test } from "tap";
 import { wire } from "./lib/raw-client.ts";
+import { startShards } from "./lib/shards.ts";
 import { bound, startTwins } from "./lib/twins.ts";
 
 const schema = `
@@ -14,7 +16,7 @@ const assign = (type: string, value: string): string =>
   `do $$ declare x ${type}; begin x := ${value}; raise notice '%', x; end $$`;
 
 test("functions that read several shards", async (t) => {
-  const { same, errorsOf } = await startTwins(t);
+  const { same, errorsOf, servers, raw } = await startTwins(t);
   await same(t, [schema]);
   t.equal(await errorsOf(placing), "");
   await same(t, [filling]);
@@ -98,4 +100,42 @@ test("functions that read several shards", async (t) => {
     t.match(await errorsOf(bound("select count(*) from orders where customer > $1::small", "3")), "|CQR012|");
     await same(t, ["select total()"]);
   });
+
+  await t.test("a gateway doesn't keep all that a function says while other shards are slow", async (t) => {
+    await same(t, [
+      `create function floods() returns setof text language plpgsql as $$ begin
+         begin perform max(1 / (customer - customer)) from orders; exception when division_by_zero then null; end;
+         return query select repeat('x', 100000) from generate_series(1, 200); end $$`,
+    ]);
+    const holders = await Promise.all(servers.slice(1).map((each) => each.connect("", "app")));
+    const flooded = await raw();
+    t.teardown(() => Promise.all([flooded.close(), ...holders.map((each) => each.end())]));
+    await Promise.all(
+      holders.map((each) => each.query("begin; set local quorate.everywhere = on; lock orders")),
+    );
+    flooded.send(wire.query("select floods()"));
+    const stateSql = "select max(wait_event) from pg_stat_activity where query = 'select floods()'";
+    const settled = async (): Promise<boolean> => /^Client/.test(String(await servers[0]?.value(stateSql)));
+    await poll(settled, { what: "the function's rows", timeoutMs: 20_000 });
+    await new Promise((resolve) => setTimeout(resolve, 2_000));
+    t.equal(await servers[0]?.value(stateSql), "ClientWrite");
+    await Promise.all(holders.map((each) => each.query("rollback")));
+    t.ok((await flooded.until(1)).length > 200, "all rows come afterwards");
+  });
+});
+
+test("a late shard doesn't fail the transaction on a slow one", async (t) => {
+  const { servers, client, onEach } = await startShards(t, { shards: 4 });
+  const session = await client();
+  await session.query(`${schema}; ${placing}; ${filling};
+    create function slow(n int) returns int immutable language plpgsql as 'begin perform pg_sleep(0.05); return n; end';
+    create function slowly() returns bigint language sql as 'select sum(slow(customer)) from orders'`);
+  const keys = await onEach("select min(customer) from orders");
+  const admin = await servers[1]?.connect("", "app");
+  await admin?.query(`begin; set local quorate.stamp = 'hold ${(Date.now() + 600_000) * 1000}'; commit`);
+  await admin?.end();
+  await session.query(`update orders set name = '' where customer in (${keys[1]}, ${keys[2]})`);
+  await session.query("begin; update orders set name = 'b'");
+  t.same((await session.query("select slowly()")).rows, [{ slowly: "465" }]);
+  await session.query("commit");
 });

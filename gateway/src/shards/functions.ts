@@ -23,7 +23,7 @@ const tooMuch = failure({
 
 const withoutSnapshot = unsupported(
   "a function that reads a second shard in this REPEATABLE READ or SERIALIZABLE transaction",
-  "Use REPEATABLE READ, and make it READ ONLY or set quorate.snapshot to always before its first query.",
+  "Use BEGIN and REPEATABLE READ, and make it READ ONLY or set quorate.snapshot to always before its first query.",
 );
 
 const inCommit = unsupported(
@@ -78,9 +78,11 @@ async function answerTo(
   void failed.then(() => round.giveUp(cancelled));
   const rows: Buffer[] = [];
   let bytes = 0;
+  let isLate = false;
   try {
     const outcome = legs.length > 0 ? await round.outcome() : undefined;
-    if (outcome?.kind === "late") {
+    isLate = outcome?.kind === "late";
+    if (isLate) {
       const late = Buffer.from("L________");
       late.writeBigInt64BE(nextStamp(0), 1);
       return late;
@@ -96,7 +98,8 @@ async function answerTo(
       }
     }
   } finally {
-    await round.end();
+    // A cancel request would fail the transaction, in which the function is about to ask again.
+    await round.end(({ shard }) => isLate && transaction?.memberAt(shard) !== undefined);
   }
   return Buffer.concat([Buffer.from("R"), chunksOf(rows)]);
 }

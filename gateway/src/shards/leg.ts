@@ -96,8 +96,8 @@ export class Leg implements Link {
   /** A FATAL error. */
   #words: Buffer | undefined;
   #full = false;
-  /** While a function's question is being answered: the messages that have followed it. */
-  #asking: { readonly kept: Buffer[]; readonly fail: () => void } | undefined;
+  /** While a function's question is being answered: the messages since the function has stopped waiting for that. */
+  #asking: { readonly kept: Buffer[]; bytes: number; readonly fail: () => void } | undefined;
   #wrote = false;
   #sharing: (typeof sharings)[number] = "never";
   #whenRoom: (() => void) | undefined;
@@ -278,12 +278,16 @@ export class Leg implements Link {
   async #answer(question: string): Promise<void> {
     const { promise: failed, resolve: fail } = Promise.withResolvers<void>();
     const kept: Buffer[] = [];
-    this.#asking = { kept, fail };
+    const asking = { kept, bytes: 0, fail };
+    this.#asking = asking;
     this.wake();
     await Promise.resolve(); // not within this turn
     await this.whole.answerFunction(this, question, failed);
     this.#asking = undefined;
-    this.turn(() => kept.forEach((message) => void this.#hear(message)));
+    this.turn(() => {
+      kept.forEach((message) => void this.#hear(message));
+      void (asking.bytes > queueHighBytes && this.readOn());
+    });
   }
 
   /** On another connection to its shard, which belongs to no session. Throws the error. */
@@ -329,13 +333,16 @@ export class Leg implements Link {
   #hear(message: Buffer): void {
     const pending = this.#pending;
     const type = message[0];
-    if (this.#asking !== undefined) {
+    const notice = type === be.notice ? readErrorFields(message, 0, message.length) : undefined;
+    // The function's own pieces may raise notices. If those had to wait, it would never take its answer.
+    const isAside = notice !== undefined && notice.get("R") !== questionRoutine;
+    if (this.#asking !== undefined && !(isAside && this.#asking.kept.length === 0)) {
       this.#asking.kept.push(message);
+      this.#asking.bytes += message.length;
       this.wake();
       void (type === be.error && this.#asking.fail());
       return;
     }
-    const notice = type === be.notice ? readErrorFields(message, 0, message.length) : undefined;
     if (type === be.error && /[FP]/.test(String.fromCharCode(severityAt(message, 0)))) {
       this.#words = message;
     } else if (notice?.get("C") === codeHasRun) {
@@ -388,6 +395,9 @@ export class Leg implements Link {
 
   /** A slow client stops only the shard that answers it, and never a commit. */
   get queued(): number {
+    if (this.#asking !== undefined && this.#asking.bytes > queueHighBytes) {
+      return Number.POSITIVE_INFINITY;
+    }
     const queued = this.#pending?.isFull?.() ? Number.POSITIVE_INFINITY : this.whole.client.link.queued;
     return this.#pending?.firm === true ? Math.min(queued, queueHighBytes) : queued;
   }

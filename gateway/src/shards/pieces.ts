@@ -216,8 +216,8 @@ export class Round {
     this.#wake?.();
   }
 
-  /** Afterwards no leg has a request of this round. What still runs is given up. */
-  async end(): Promise<void> {
+  /** Afterwards no leg has a request of this round. What still runs is cancelled, unless it `isSpared`. */
+  async end(isSpared: (leg: Leg) => boolean = () => false): Promise<void> {
     const running = () => this.#streams.filter(({ started, answer }) => started && answer === undefined);
     this.#isOver = true;
     if (running().length === 0) {
@@ -225,7 +225,7 @@ export class Round {
     }
     const cancels: Promise<void>[] = [];
     const timer = setTimeout(() => {
-      for (const { leg } of running()) {
+      for (const { leg } of running().filter((each) => !isSpared(each.leg))) {
         cancels.push(new Promise((resolve) => leg.turn(() => leg.cancel(resolve))));
       }
     }, cancelAfterMs);
