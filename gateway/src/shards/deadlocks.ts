@@ -3,9 +3,9 @@
  * asks each shard who waits for whom, and gives up if it is the youngest in a cycle.
  */
 import { deadlockVictims, type ShardName, type Wait } from "@quorate/sharding";
+import { wireError } from "@quorate/wire/errors.ts";
 import type { Context } from "./context.ts";
 import type { Answer, Leg } from "./leg.ts";
-import { type Failure, failure } from "./messages.ts";
 
 /** As PostgreSQL's deadlock_timeout. The pauses between later looks grow to `longestPauseMs`. */
 const firstLookMs = 1_000;
@@ -13,9 +13,7 @@ const longestPauseMs = 4_000;
 
 const waitsSql = "SELECT waiter_pid, waiter, holder_pid, holder, since FROM quorate.waits()";
 
-const deadlock = failure({
-  code: "40P01",
-  message: "deadlock detected",
+const deadlock = wireError("ERROR", "40P01", "deadlock detected", {
   detail: "Transactions on several shards were waiting for each other.",
   hint: "Repeat the transaction. Lock rows in the same order everywhere to avoid this.",
 });
@@ -46,8 +44,8 @@ async function isVictim(context: Context, name: string, shard: ShardName): Promi
   );
 }
 
-/** Ends a watch. Takes the request's error, and gives the one that the client gets. */
-export type Watch = (error: Failure | undefined) => Failure | undefined;
+/** Ends a watch. */
+export type Watch = () => void;
 
 /** A request is under way on this leg, and is cancelled if it is in a deadlock. Undefined: it can't be in one. */
 export function watchForDeadlock(context: Context, leg: Leg): Watch | undefined {
@@ -56,7 +54,6 @@ export function watchForDeadlock(context: Context, leg: Leg): Watch | undefined 
     return undefined;
   }
   let timer: NodeJS.Timeout | undefined;
-  let chosen = false;
   const lookIn = (pauseMs: number): void => {
     timer = setTimeout(async () => {
       const found = await isVictim(context, name, leg.shard).catch(() => false);
@@ -64,28 +61,20 @@ export function watchForDeadlock(context: Context, leg: Leg): Watch | undefined 
         return;
       }
       if (found) {
-        chosen = true;
-        leg.turn(() => leg.cancel(() => {}));
+        leg.turn(() => leg.interrupt(deadlock));
       }
       lookIn(Math.min(pauseMs * 2, longestPauseMs));
     }, pauseMs).unref();
   };
   lookIn(firstLookMs);
-  return (error) => {
+  return () => {
     clearTimeout(timer);
     timer = undefined;
-    return chosen && error?.code === "57014" ? deadlock : error;
   };
 }
 
 /** The answer to such a request. */
-export async function unlessDeadlocked(
-  context: Context,
-  leg: Leg,
-  pending: Promise<Answer>,
-): Promise<Answer> {
+export function unlessDeadlocked(context: Context, leg: Leg, pending: Promise<Answer>): Promise<Answer> {
   const watch = watchForDeadlock(context, leg);
-  const answer = await pending;
-  const error = watch === undefined ? answer.error : watch(answer.error);
-  return error === answer.error ? answer : { end: undefined, error };
+  return watch === undefined ? pending : pending.finally(watch);
 }

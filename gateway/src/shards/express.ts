@@ -238,8 +238,8 @@ export class Express implements TripOwner {
 
   // --- for its trips
 
-  arrived(trip: Trip, found: Failure | undefined): void {
-    const error = this.#watch === undefined ? found : this.#watch(found);
+  arrived(trip: Trip, error: Failure | undefined): void {
+    this.#watch?.();
     this.#watch = undefined;
     const { client, legs, names, transactions } = this.context;
     const { leg, purpose } = trip;

@@ -7,7 +7,7 @@ import type { ShardName } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, fe, txIdle } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
-import { readErrorFields, severityAt } from "@quorate/wire/errors.ts";
+import { readErrorFields, severityAt, type WireError } from "@quorate/wire/errors.ts";
 import type { Clients, Wish } from "../session/clients.ts";
 import type { Session } from "../session/session.ts";
 import { type Link, queueHighBytes, type WholeSession } from "../transport/transport.ts";
@@ -240,6 +240,15 @@ export class Leg implements Link {
       done();
     } else {
       this.#clients.cancelSession(this.session, done);
+    }
+  }
+
+  /** Cancels its request, which then fails with this error. If that ends first, the next one waits for the cancel request. */
+  interrupt(reason: WireError): void {
+    const { branch } = this.session;
+    if (this.works && branch.server !== undefined && branch.server.ledger.length > 0) {
+      branch.server.cancels.because(reason);
+      this.cancel(() => {});
     }
   }
 
