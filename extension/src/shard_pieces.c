@@ -667,6 +667,12 @@ shard_run_own_pieces(ParamListInfo params, AskOthers ask, void *context, int64 *
 	return request.snapshot == NULL ? NULL : shard_text_of_rest(request.text, request.split);
 }
 
+static void
+set_local(const char *name, const char *value)
+{
+	(void) set_config_option(name, value, PGC_USERSET, PGC_S_SESSION, GUC_ACTION_LOCAL, true, 0, false);
+}
+
 Datum
 quorate_sql_pieces(PG_FUNCTION_ARGS)
 {
@@ -677,11 +683,15 @@ quorate_sql_pieces(PG_FUNCTION_ARGS)
 	pgstat_report_activity(STATE_RUNNING, TextDatumGetCString(arguments[ARGUMENT_TEXT].value));
 	if (!arguments[ARGUMENT_NOW].isnull)
 	{
-		shard_set_now(DatumGetInt64(arguments[ARGUMENT_NOW].value));
+		int64		now = DatumGetInt64(arguments[ARGUMENT_NOW].value);
+
+		shard_set_now(now);
 		/* The transaction is the gateway's own.  It is idle while other shards work. */
 		if (IdleInTransactionSessionTimeout > 0)
-			(void) set_config_option("idle_in_transaction_session_timeout", "0", PGC_USERSET, PGC_S_SESSION,
-									 GUC_ACTION_LOCAL, true, 0, false);
+			set_local("idle_in_transaction_session_timeout", "0");
+		/* By this name the gateway finds deadlocks.  A function's query may be in a transaction that has one. */
+		if (arguments[ARGUMENT_SETTINGS].isnull)
+			set_local("quorate.branch", psprintf(INT64_FORMAT " " INT64_FORMAT, now, DatumGetInt64(arguments[ARGUMENT_STAMP].value)));
 	}
 	if (!arguments[ARGUMENT_SETTINGS].isnull)
 		level = shard_take_settings(arguments[ARGUMENT_SETTINGS].value);

@@ -1,5 +1,6 @@
 /** Readers and writers of several shards don't stand still, and what ends a wait hits nothing else. */
 import { codeOf } from "@quorate/common";
+import type pg from "pg";
 import { test } from "tap";
 import { Clients } from "../src/session/clients.ts";
 import { startShards } from "./lib/shards.ts";
@@ -7,6 +8,8 @@ import { startShards } from "./lib/shards.ts";
 /** Key 1 is on s1, and key 2 on s2. */
 const add = (id: number) => `update t set n = n + 1 where id = ${id}`;
 const outcome = (pending: Promise<unknown>) => pending.then(() => "ok", codeOf);
+const sum = async (reader: pg.Client): Promise<number> =>
+  (await reader.query("select sum(n)::int from t")).rows[0].sum;
 
 test("waits over shards", async (t) => {
   const { servers, client } = await startShards(t);
@@ -45,6 +48,19 @@ test("waits over shards", async (t) => {
         t.equal(await outcome(b.query("select pg_sleep(0.8) from t where id = 1")), "ok", text);
         await b.query("rollback");
       }
+    },
+  );
+
+  await t.test(
+    "a SELECT outside of a transaction gives way to a definition, and is made again",
+    async (t) => {
+      await a.query(`${add(1)}; ${add(2)}`);
+      await a.query("begin; set local lock_timeout = '8s'; set local quorate.shard = s2");
+      await a.query("lock t; set local quorate.shard = ''");
+      const read = sum(reader);
+      await untilWaiting(1);
+      t.equal(await outcome(a.query("truncate t; insert into t values (1, 3), (2, 4); commit")), "ok");
+      t.equal(await read, 7);
     },
   );
 });

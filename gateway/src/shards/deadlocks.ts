@@ -49,7 +49,7 @@ export type Watch = () => void;
 
 /** A request is under way on this leg, and is cancelled if it is in a deadlock. Undefined: it can't be in one. */
 export function watchForDeadlock(context: Context, leg: Leg): Watch | undefined {
-  const name = context.transactions.current?.spread?.guards["quorate.branch"];
+  const name = context.transactions.name;
   if (name === undefined) {
     return undefined;
   }

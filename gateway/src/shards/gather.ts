@@ -12,7 +12,7 @@ import { inOrder, totalOf } from "./copy.ts";
 import type { Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { orLostRead } from "./lost-reads.ts";
-import { bind, describe, execute, failure, noTypes, parse, valuesOf } from "./messages.ts";
+import { bind, describe, execute, Failure, failure, noTypes, parse, valuesOf } from "./messages.ts";
 import { call, kindAt, type Outcome, piecesCall, type Question, Round, stageCall } from "./pieces.ts";
 import type { Reply } from "./reply.ts";
 import { allOf, holdSnapshot, mostTries, nextStamp, tooLate } from "./snapshots.ts";
@@ -138,6 +138,13 @@ function onLeaders({ context: { legs } }: Reply, guards: Guards): Guards {
     : guards;
 }
 
+/** The client has got nothing yet, so the statement can give up its locks and begin again. */
+function unlessDeadlock(error: unknown): undefined {
+  if (!(error instanceof Failure && error.code === "40P01")) {
+    throw error;
+  }
+}
+
 /** A SELECT that is its own transaction. Only the gatherer needs a block, and only if there is a rest. Undefined: it needs more. */
 async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Planned): Promise<End> {
   const { context, work } = reply;
@@ -151,7 +158,11 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
   const question = { text: work.text, parameters, formats, gatherer: gatherer.shard, temporary: undefined };
   const now = nowUs();
   for (let tries = 0; tries < mostTries; tries++) {
-    const ask = piecesCall({ ...question, alone: { stamp: nextStamp(tries), nowUs: now } });
+    const stamp = nextStamp(tries);
+    const ask = piecesCall({ ...question, alone: { stamp, nowUs: now } });
+    context.checkCancel();
+    // As quorate.pieces() names it. Transactions count seconds, so in a deadlock it seems the youngest.
+    context.transactions.readsAloneAs(`${now} ${stamp}`);
     const opens = plan.outcome !== "final";
     const round = new Round(
       reply,
@@ -160,7 +171,10 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
       false,
     );
     try {
-      const outcome = await round.outcome();
+      const outcome = await round.outcome().catch(unlessDeadlock);
+      if (outcome === undefined) {
+        continue;
+      }
       if (outcome.kind === "late") {
         gatherer.whole.wasLate();
         continue;
@@ -177,6 +191,7 @@ async function readAlone(reply: Reply, way: Gathering, routed: Routed, plan: Pla
         return await finishAlone(reply, gatherer, left, restOf(work.text, outcome, bytes));
       }
     } finally {
+      context.transactions.readsAloneAs(undefined);
       await round.end();
       await rollBack(gatherer);
     }

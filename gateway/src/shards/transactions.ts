@@ -55,6 +55,7 @@ export class Transactions {
   readonly #spreads: (spread: Spread) => void;
   #current: Transaction | undefined;
   #isHalfDone = false;
+  #aloneName: string | undefined;
 
   /** `map`: the newest that is known. `spreads`: hears of each transaction that reaches a second shard. */
   constructor(legs: Legs, map: () => LoadedMap, spreads: (spread: Spread) => void) {
@@ -65,6 +66,16 @@ export class Transactions {
 
   get current(): Transaction | undefined {
     return this.#current;
+  }
+
+  /** What shards call the session's present work in `quorate.waits()`. Undefined: it is on one shard. */
+  get name(): string | undefined {
+    return this.#current?.spread?.guards["quorate.branch"] ?? this.#aloneName;
+  }
+
+  /** A SELECT on several shards is its own transaction. Undefined: it has ended. */
+  readsAloneAs(name: string | undefined): void {
+    this.#aloneName = name;
   }
 
   /** No shard hears of it before a statement needs that shard. */
