@@ -385,7 +385,7 @@ RETURN (
 				ORDER BY r.nspname, r.relname), '[]')
 			FROM quorate.user_relations r),
 		'routines', quorate.describe_routines(),
-		'defersOnlyChecks', (SELECT coalesce(bool_and(tgisinternal), false) FROM pg_trigger WHERE tgdeferrable),
+		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),
 		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
 	FROM quorate.shard s);
 

@@ -23,6 +23,7 @@
  *	hold T		keep a snapshot for shard_take_held_snapshot()
  *	copy T		keep one for the next COPY TO
  *	open T		make it the snapshot of this REPEATABLE READ transaction
+ *	fire 0		run the deferred triggers now, as the commit would
  *	decide B	this commit draws a stamp above B
  *
  * The name in COMMIT PREPARED ends with ":at:" and the stamp, or with ":by:" and
@@ -46,6 +47,7 @@
 #include "access/xact.h"
 #include "access/xlog.h"
 #include "catalog/pg_class.h"
+#include "commands/trigger.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
 #include "port/pg_lfind.h"
@@ -833,6 +835,19 @@ shard_begin_copy_to(Oid relation)
  * ------------------------------------------------------------------------
  */
 
+/*
+ * Unlike after SET CONSTRAINTS, what the triggers write is checked after them.
+ * PostgreSQL recycles the events, so no subtransaction may bring them back.
+ */
+static void
+fire_deferred(void)
+{
+	if (IsSubTransaction())
+		elog(ERROR, "cannot run deferred triggers in a subtransaction");
+	AfterTriggerFireDeferred();
+	shard_raise_caught_refusal();
+}
+
 /* The setting's check has made sure that a gateway has sent it. */
 static void
 obey(const char *order)
@@ -845,6 +860,8 @@ obey(const char *order)
 		hold_as_of(stamp, order[0] == 'c');
 	else if (strncmp(order, "open ", 5) == 0)
 		open_as_of(stamp);
+	else if (strncmp(order, "fire ", 5) == 0)
+		fire_deferred();
 	else if (strncmp(order, "decide ", 7) == 0)
 	{
 		own.decides = true;

@@ -19,7 +19,6 @@ test("transactions on several shards", async (t) => {
   const counts = () => onEach("select n from t");
   t.beforeEach(() => a.query("update t set n = 0"));
 
-  // This comes first, because a deferred trigger of the user's keeps all checks in the commit.
   await t.test("a deadlock through a deferred foreign key is broken", async (t) => {
     await a.query(`create table child (id int); select quorate.shard_table('child', 'id');
       alter table child add foreign key (id) references t initially deferred`);

@@ -298,7 +298,13 @@ test("guards of a sharded database", async (t) => {
     const insert = async (atHome: string) =>
       codeOf(await client(), `insert into ends values ${atHome}, (2, 0)`);
     t.equal(await insert("(1, 0), (1, 0)"), "23505", "a deferred constraint");
-    t.equal(await insert("(1, -1)"), "40001", "it is lost, and asked again");
+    t.equal(await insert("(1, -1)"), "40001", "it is lost before the commit");
+    const admin = await servers[0]?.connect("", "app");
+    await admin?.query("begin; lock quorate.decisions in share mode");
+    const lost = insert("(1, 0)");
+    await servers[0]?.untilValue("select count(*) from pg_locks where not granted", "1");
+    await admin?.query("select pg_terminate_backend(pid, 10000) from pg_locks where not granted; rollback");
+    t.equal(await lost, "40001", "it is lost, and asked again");
     await asSuperuser(0, `update quorate.decisions_kept set since_ms = ${Number.MAX_SAFE_INTEGER}`);
     t.equal(await insert("(1, 0)"), "40001", "the decision comes too late");
     await asSuperuser(0, "update quorate.decisions_kept set since_ms = 0");

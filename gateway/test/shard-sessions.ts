@@ -320,16 +320,12 @@ test("sessions of a sharded database", async (t) => {
   });
 
   await t.test("a decider that is lost in its commit is asked again", async (t) => {
-    await a.query(`
-      create function hold() returns trigger language plpgsql as 'begin perform pg_sleep(60); return null; end';
-      create constraint trigger hold after update on t initially deferred for each row when (new.id = 1 and new.n = 9)
-        execute function hold()`);
-    const c = await client();
+    const [c, admin] = [await client(), await servers[0]?.connect("", "app")];
+    await admin?.query("begin; lock quorate.decisions in share mode");
     const commit = codeOf(c, "update t set n = 9");
-    await until("the commit", "select 1 from pg_stat_activity where wait_event = 'PgSleep'");
+    await until("the commit", "select 1 from pg_locks where not granted");
     t.same(await onEach("select count(*)::int from pg_prepared_xacts"), [0, 1]);
-    const [[pid] = []] =
-      (await servers[0]?.sql("select pid from pg_stat_activity where wait_event = 'PgSleep'")) ?? [];
+    const [[pid] = []] = (await servers[0]?.sql("select pid from pg_locks where not granted")) ?? [];
     for (const pool of gateway.worker.pools.values()) {
       for (const server of [...pool.servers].filter(({ processId }) => processId === Number(pid))) {
         gateway.worker.options.transport.turn(() =>
@@ -337,6 +333,8 @@ test("sessions of a sharded database", async (t) => {
         );
       }
     }
+    await servers[0]?.untilValue(`select count(*) from pg_stat_activity where pid = ${pid}`, "0");
+    await admin?.end();
     t.equal(await commit, "40001", "a certain answer");
     t.same(await onEach("select count(*)::int from pg_prepared_xacts"), [0, 0]);
     t.same(await counts(), [0, 0]);

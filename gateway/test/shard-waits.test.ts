@@ -63,4 +63,47 @@ test("waits over shards", async (t) => {
       t.equal(await read, 7);
     },
   );
+
+  await t.test(
+    "deferred triggers run before any shard is prepared, so no reader waits for them",
+    async (t) => {
+      await a.query(`create function late() returns trigger language plpgsql as $$ begin
+        if new.id = 2 then raise check_violation; end if;
+        perform pg_advisory_xact_lock_shared(7); raise notice 'late %', new.id;
+        return null;
+      end $$;
+      create constraint trigger late after insert on u initially deferred for each row execute function late()`);
+      const notices: unknown[] = [];
+      a.on("notice", ({ message }) => notices.push(message));
+      await reader.query("set lock_timeout = '2s'");
+      for (const savepoints of ["", 'savepoint s; savepoint "S"; savepoint s;']) {
+        await b.query("begin; select pg_advisory_xact_lock(7)");
+        const before = await sum(reader);
+        await a.query(`begin; ${add(1)}; ${add(2)}; ${savepoints} insert into u values (1)`);
+        const commit = a.query("commit");
+        await untilWaiting(0);
+        t.equal(await sum(reader).catch(codeOf), before, savepoints);
+        await b.query("commit");
+        await commit;
+        t.equal(await sum(reader), before + 2);
+      }
+      t.same(notices, ["late 1", "late 1"]);
+      await a.query("begin; update t set n = -1; savepoint s; insert into u values (1), (2)");
+      t.equal(await outcome(a.query("commit")), "23514");
+      t.equal(await sum(reader), 4);
+    },
+  );
+
+  await t.test("what a deferred trigger writes is checked after it", async (t) => {
+    await a.query(`create table child (id int); select quorate.shard_table('child', 'id');
+      alter table child add foreign key (id) references t initially deferred;
+      create function replace() returns trigger language plpgsql as $$ begin
+        delete from t where id = new.id; insert into t values (new.id, 5); return null;
+      end $$;
+      create constraint trigger replace after insert on child initially deferred
+        for each row execute function replace();
+      select quorate.shard_function('replace()', null)`);
+    await a.query("insert into child values (1), (2)");
+    t.equal(await sum(reader), 10);
+  });
 });

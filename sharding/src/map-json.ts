@@ -8,8 +8,8 @@ export type LoadedMap = ShardMap & {
   /** As `quorate.map_version()` writes it. */
   readonly version: string;
   readonly shards: readonly { readonly name: ShardName; readonly identifier: string }[];
-  /** Some foreign keys or unique constraints can be deferred, and no triggers of users. */
-  readonly defersOnlyChecks: boolean;
+  /** Some constraints or triggers can be deferred. */
+  readonly defers: boolean;
 };
 
 /** It may throw. */
@@ -169,6 +169,6 @@ export function mapFromJson(json: unknown, parse: Parser): LoadedMap {
     routines.set(name, routineOf(routine, known, routines.get(name)));
   }
   const version = `${wholeOf(fields, "version")}.${wholeOf(fields, "schemaVersion")}`;
-  const defersOnlyChecks = fields["defersOnlyChecks"] === true;
-  return { version, home: oneOf(fields, "home", names), shards, schemas, defersOnlyChecks };
+  const defers = fields["defers"] === true;
+  return { version, home: oneOf(fields, "home", names), shards, schemas, defers };
 }

@@ -13,6 +13,7 @@ import {
 } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
+import { quoteName } from "../session/settings.ts";
 import type { Context } from "./context.ts";
 import type { Answer, Leg } from "./leg.ts";
 import { type Failure, failure, tagOf } from "./messages.ts";
@@ -34,15 +35,17 @@ const unknown = failure({
   hint: "The transaction is committed on all of its shards, or on none. Check before you repeat it.",
 });
 
-const givenUp = rolledBack("its commit took too long, and a shard has given it up").with({
-  H: "Nothing was committed. If deferred constraints take seconds, run SET CONSTRAINTS ALL IMMEDIATE before COMMIT.",
-});
+const givenUp = rolledBack("its commit took too long, and a shard has given it up");
 
 /**
- * A prepared branch is aborted after 2 s, and the search for deadlocks can't see it. So deferred checks run first. As in a
- * commit, they have no timeout. Users' deferred triggers rule this out: their writes may rely on being checked later.
+ * Deferred triggers run before any branch is prepared. Readers wait for such a branch, it is aborted after 2 s, and the
+ * search for deadlocks can't see it. As in a commit, savepoints end first, and there is no timeout.
  */
-const checkSql = "SET LOCAL statement_timeout = 0; SET CONSTRAINTS ALL IMMEDIATE";
+function fireSql({ log }: Transaction): string {
+  const names = log.flatMap((each) => (each.kind === "savepoint" ? [each.name] : []));
+  const releases = names.filter((name) => name === names[0]).map((name) => `RELEASE ${quoteName(name)}; `);
+  return `${releases.join("")}SET LOCAL statement_timeout = 0; SET LOCAL quorate.stamp = 'fire 0'`;
+}
 
 /** After these errors an order may have been carried out. */
 const isLoss = ({ code }: Failure): boolean => /^(08|57|58|XX|40003)/.test(code);
@@ -77,8 +80,8 @@ export async function commit(context: Context): Promise<void> {
 }
 
 /** Deferred triggers may have notices. */
-const send = ({ client }: Context, leg: Leg, sql: string): Promise<Answer> =>
-  leg.request(query(sql), { firm: true, hear: (each) => void (each[0] === be.notice && client.send(each)) });
+const send = ({ client }: Context, leg: Leg, sql: string, firm = true): Promise<Answer> =>
+  leg.request(query(sql), { firm, hear: (each) => void (each[0] === be.notice && client.send(each)) });
 
 class DistributedCommit {
   readonly #context: Context;
@@ -142,7 +145,7 @@ class DistributedCommit {
         const { shard } = leg;
         const id = marks.has("notifies") && shard === legs.home ? "id" : "id_if_assigned";
         await transactions.join(this.#transaction, shard, spreadGuards); // deferred triggers wait for locks, too
-        await (this.#map.defersOnlyChecks && !marks.has("defines") && leg.ask(checkSql));
+        await ((this.#map.defers || marks.has("defines")) && this.#fireDeferred(leg));
         if (leg.wrote && !marks.has("defines")) {
           return { shard, hasId: true, digest: null };
         }
@@ -165,6 +168,13 @@ class DistributedCommit {
       );
     }
     return states;
+  }
+
+  async #fireDeferred(leg: Leg): Promise<void> {
+    const { error } = await send(this.#context, leg, fireSql(this.#transaction), false);
+    if (error !== undefined) {
+      throw error;
+    }
   }
 
   #identifier(shard: ShardName | undefined): string {
