@@ -269,7 +269,7 @@ class DistributedCommit {
     const sql = `${this.#decidingSql}SELECT quorate.settle('${this.#id}', ${this.#begunMs}, '${this.#identifier(shard)}', '${this.#proof}'), quorate.read_clock()`;
     const [[verdict, clock] = []] = await leg.ask(sql, true);
     if (verdict === "committed") {
-      this.#stamp ||= stampSuffix("by", BigInt(clock as string));
+      this.#stamp = stampSuffix("by", BigInt(clock as string));
     }
     return verdict === "committed" || verdict === "aborted"
       ? { kind: "settled", shard, committed: verdict === "committed" }

@@ -6,8 +6,6 @@ import type { Context } from "./context.ts";
 import { Failure } from "./messages.ts";
 import { tooLate } from "./snapshots.ts";
 
-export class LostRead extends Failure {}
-
 /** As without shards: if the server still leads after this time, somebody has ended the read on purpose. */
 const stopsWithinMs = 1_000;
 const lookEveryMs = 20;
@@ -50,3 +48,5 @@ export async function orLostRead<Result>(
     throw lost;
   }
 }
+
+export class LostRead extends Failure {}
