@@ -41,7 +41,7 @@ test("shards answer as one PostgreSQL does", async (t) => {
   );
   t.match(control?.request.commands[0]?.sql, /^COPY shop.customers/, "control: other contents are found");
   for (const [what, text] of Object.entries({
-    "a refusal of an ordinary statement": "SELECT everybody()",
+    "a refusal of an ordinary statement": "DO 'BEGIN DELETE FROM seats WHERE false; END'",
     "another message": "SELECT current_user::text::int",
     "another notice": "DO 'BEGIN RAISE NOTICE ''%'', current_user; END'",
     "another reported setting":
