@@ -217,6 +217,15 @@ shard_changes_definitions(Node *node)
 		case T_AlterSubscriptionStmt:
 		case T_DropSubscriptionStmt:
 			return false;
+			/* Large objects are only at home. */
+		case T_GrantStmt:
+			return ((GrantStmt *) node)->objtype != OBJECT_LARGEOBJECT;
+		case T_CommentStmt:
+			return ((CommentStmt *) node)->objtype != OBJECT_LARGEOBJECT;
+		case T_SecLabelStmt:
+			return ((SecLabelStmt *) node)->objtype != OBJECT_LARGEOBJECT;
+		case T_AlterOwnerStmt:
+			return ((AlterOwnerStmt *) node)->objectType != OBJECT_LARGEOBJECT;
 		case T_CreateRoleStmt:
 		case T_AlterRoleStmt:
 		case T_AlterRoleSetStmt:

@@ -80,6 +80,7 @@ const scenes: Record<string, readonly Step[]> = {
     ),
     "insert into items (k, n) select 1, n + 100 from items where k = 2 order by n returning *",
     "insert into single select n, code from items where k = 2 order by n returning *",
+    "with gone as (delete from single where n = 6 returning n) insert into items select n + 200 from gone returning *",
     "insert into items (k, code) select g, 'abcd' || g from generate_series(50, 60) g",
     "insert into items (k, n) select g % 2 + 1, 9 from generate_series(1, 3) g on conflict (k, n) do update set code = 'z'",
     "insert into items (k) select g from generate_series(1, 4) g join (select 1 as conflict) c on conflict = 1 on conflict do nothing",
@@ -132,6 +133,12 @@ const scenes: Record<string, readonly Step[]> = {
     "update people set name = right(name, 2); commit",
     [query("copy people (name) from stdin"), copyData("f\n"), copyFail("no")],
     ...[dump("people"), dump("devices (n)")],
+  ],
+  "large objects": [
+    "select lo_from_bytea(4711, 'x'); grant select on large object 4711 to public",
+    "comment on large object 4711 is 'one'; alter large object 4711 owner to app",
+    "select lomacl::text, obj_description(oid, 'pg_largeobject') from pg_largeobject_metadata",
+    "revoke all on large object 4712 from public",
   ],
   "definitions in DO": [
     ...Array.from({ length: 2 }, () => [
@@ -186,7 +193,6 @@ test("filling a sharded database", async (t) => {
   await t.test("what can't be done this way is refused", async (t) => {
     const before = await onEach("select count(*)::int from items");
     for (const text of [
-      "with gone as (delete from single returning n) insert into items select n + 100 from gone",
       "insert into items select generate_series(100, 110) on conflict (k, n) do update set k = 1",
       "insert into items select generate_series(100, 110) returning (select count(*) from items)",
       "set local extra_float_digits = 0; insert into items select generate_series(100, 110)",

@@ -120,7 +120,7 @@ test("the gateway of a sharded database", async (t) => {
     await a.query(`begin; ${add(1)}`);
     home.set({ ...home.view, holding: true });
     const sinceMs = performance.now();
-    await t.rejects(a.query("with d as (delete from t) select"), { code: "0A000" });
+    await t.rejects(a.query("update t set id = id + 1"), { code: "0A000" });
     t.ok(performance.now() - sinceMs < gateway.worker.config.pool.waitMs, "the map is read meanwhile");
     home.set({ ...home.view, holding: false });
     await a.query("rollback");

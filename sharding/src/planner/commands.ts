@@ -181,6 +181,12 @@ function whyUnsupported(node: Node): string | undefined {
   return moves === true ? "ALTER DATABASE … SET TABLESPACE" : unsupported.get(tagOf(node));
 }
 
+/** Large objects are at home, and so are their owners, rights and comments. */
+function isAboutLargeObjects(node: Node): boolean {
+  const about = as(node, "GrantStmt") ?? as(node, "CommentStmt") ?? as(node, "SecLabelStmt");
+  return (about?.objtype ?? as(node, "AlterOwnerStmt")?.objectType) === "OBJECT_LARGEOBJECT";
+}
+
 export function planCommand(node: Node, setting: Setting): ShardPlan {
   const tag = tagOf(node);
   const name = whyUnsupported(node);
@@ -194,7 +200,7 @@ export function planCommand(node: Node, setting: Setting): ShardPlan {
   if (block !== undefined && onlyDefines(block, setting)) {
     return { kind: "everywhere", changes: "definitions" };
   }
-  if (atHome.has(tag)) {
+  if (atHome.has(tag) || isAboutLargeObjects(node)) {
     return { kind: "place", at: setting.map.home };
   }
   const defines = definitions.has(tag) || inSteps.has(tag) || /^(Create|Alter|Drop)/.test(tag);
