@@ -1,0 +1,59 @@
+/** What differs between the kinds of workflows. Each method may be cut off at any point, and is then called again. */
+import type { Logger } from "@quorate/common";
+import type { Serving, Side } from "@quorate/sharding/workflow.ts";
+import type { Server } from "./server.ts";
+import type { StreamPlan } from "./stream/plan.ts";
+
+/** One try to get on with a workflow. A process that was replaced may still be at work, with a lower number. */
+export type Turn = {
+  readonly number: number;
+  /** Ends its sessions. */
+  readonly signal: AbortSignal;
+  /** What takes time now, for `quorate workflow show`. */
+  readonly doing: (text: string) => void;
+};
+
+export type SwitchOptions = {
+  /** Transactions that are older when the pause begins are cancelled. Without it they only are named. */
+  readonly cancelAfterMs?: number | undefined;
+};
+
+/** The serving side takes no writes. */
+export interface Fence {
+  /** The other side has all changes, and the streams have ended. Checks what else must agree, and makes that side serve. */
+  decide(): Promise<void>;
+}
+
+export interface Mover {
+  /** Checks, and makes the empty targets, their ledgers and the publications. Nothing in it is the application's yet. */
+  prepare(turn: Turn): Promise<void>;
+  /** Says which side serves. From now on no lower turn can change that (M4). It needs only our own cluster. */
+  settle(turn: Turn): Promise<Serving>;
+  /** The serving side takes writes, and the other one doesn't. This undoes a fence. No lower turn can change it (M3). */
+  open(serving: Side, turn: Turn): Promise<void>;
+  /** The streams from that side, while it serves or is about to. Always in the same order. */
+  streams(from: Side, turn: Turn): Promise<readonly StreamPlan[]>;
+  /** May that side be emptied and filled again, if a stream to it is lost? */
+  copiesAgain(to: Side): boolean;
+  /** Adds what would have slowed the copy: indexes, constraints, statistics. `catchUp` lets the streams run in between. */
+  finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void>;
+  /** All that can be checked and made before the pause, also publications and ledgers for the streams from `to`. */
+  ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void>;
+  /** Waits for the open writers of the serving side. The turn's signal ends it if the pause gets too long. */
+  fence(from: Side, options: SwitchOptions, turn: Turn): Promise<Fence>;
+  /** Where the workflow may have slots. */
+  sources(turn: Turn): Promise<readonly Server[]>;
+  /** Removes all that the workflow made, except what `keep` needs. With `force` a foreign server may be away. Returns what a person should know. */
+  cleanUp(keep: Side, force: boolean, turn: Turn): Promise<readonly string[]>;
+}
+
+/** What a mover is made from, besides its wish. */
+export type Surroundings = {
+  /** Twelve hexadecimal digits. Whatever the workflow makes has them in its name (M5). */
+  readonly id: string;
+  /** A database on this node, which leads. In a sharded cluster it is home. */
+  readonly own: (database: string) => Server;
+  /** PostgreSQL's programs. */
+  readonly binDir: string;
+  readonly logger: Logger;
+};

@@ -1,0 +1,96 @@
+/** A database that streams read or write, and sessions on it. */
+import pg from "pg";
+
+export type Server = {
+  /** For people: "s2", "db.example.com:5432/shop". */
+  readonly name: string;
+  /** A Quorate leader, on which we are the superuser. */
+  readonly isOurs: boolean;
+  /** Asked for each connection, because leaders change. */
+  readonly address: () => Promise<pg.ClientConfig>;
+};
+
+/** Every server must write and read values alike, whatever its roles and databases have set. */
+export const sessionSettings = Object.entries({
+  search_path: "pg_catalog, pg_temp",
+  DateStyle: "'ISO, YMD'",
+  IntervalStyle: "postgres",
+  TimeZone: "'UTC'",
+  extra_float_digits: "3",
+  bytea_output: "hex",
+  lc_monetary: "'C'",
+  xmloption: "content",
+  array_nulls: "on",
+  client_encoding: "'UTF8'",
+  standard_conforming_strings: "on",
+  quote_all_identifiers: "off",
+  default_transaction_isolation: "'read committed'",
+  default_transaction_read_only: "off",
+  statement_timeout: "0",
+  lock_timeout: "0",
+  idle_in_transaction_session_timeout: "0",
+  idle_session_timeout: "0",
+  client_connection_check_interval: "'1s'",
+  synchronous_commit: "on",
+  row_security: "off",
+  jit: "off",
+})
+  .map(([name, value]) => `set ${name} = ${value};`)
+  .concat("select set_config(name, '0', false) from pg_settings where name = 'transaction_timeout';")
+  .join(" ");
+
+export async function clientConfig(server: Server): Promise<pg.ClientConfig> {
+  return {
+    application_name: "quorate materializer",
+    connectionTimeoutMillis: 10_000,
+    keepAlive: true,
+    keepAliveInitialDelayMillis: 10_000,
+    ...(await server.address()),
+  };
+}
+
+/** The session ends with the signal. What it was doing then fails, and its transaction is rolled back. */
+export async function connect(
+  server: Server,
+  signal: AbortSignal,
+  kind: "sql" | "replication" = "sql",
+): Promise<pg.Client> {
+  const config = await clientConfig(server);
+  signal.throwIfAborted();
+  const client = new pg.Client({ ...config, ...(kind === "replication" && { replication: "database" }) });
+  const end = (): void => void client.connection.stream.destroy();
+  client.on("error", () => undefined);
+  client.connection.once("end", () => signal.removeEventListener("abort", end));
+  signal.addEventListener("abort", end, { once: true });
+  try {
+    await client.connect();
+    await client.query(sessionSettings);
+    return client;
+  } catch (error) {
+    end();
+    throw new Error(`can't connect to ${server.name}`, { cause: error });
+  }
+}
+
+/** `work` gets a signal that ends its sessions when it is done. */
+export async function scoped<T>(signal: AbortSignal, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  const scope = new AbortController();
+  try {
+    return await work(AbortSignal.any([signal, scope.signal]));
+  } finally {
+    scope.abort(new Error("this work has ended"));
+  }
+}
+
+export async function withSession<T>(
+  server: Server,
+  signal: AbortSignal,
+  work: (client: pg.Client) => Promise<T>,
+): Promise<T> {
+  const client = await connect(server, signal);
+  try {
+    return await work(client);
+  } finally {
+    void client.end().catch(() => undefined);
+  }
+}

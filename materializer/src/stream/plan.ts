@@ -1,0 +1,44 @@
+/** What a stream copies, and where to. A workflow's mover makes the plans. */
+import pg from "pg";
+import type { Server } from "../server.ts";
+
+export type TableName = { readonly schema: string; readonly name: string };
+
+export const sqlName = ({ schema, name }: TableName): string =>
+  `${pg.escapeIdentifier(schema)}.${pg.escapeIdentifier(name)}`;
+
+/** The same condition twice: for the source, and for changes. Its column is NOT NULL, and in the replica identity. */
+export type RowFilter = {
+  readonly column: string;
+  readonly sql: string;
+  readonly has: (value: string) => boolean;
+};
+
+/** Tables with storage, so partitions count one by one. Columns are matched by name. */
+export type TablePlan = {
+  readonly source: TableName;
+  /** Before the copy it needs only one index: on the columns of the source's replica identity, or of its primary key. */
+  readonly target: TableName;
+  readonly filter?: RowFilter;
+};
+
+/** The part of a stream that goes to one target. */
+export type LanePlan = {
+  readonly target: Server;
+  /** A table there with `ledgerColumns`, in which positions commit with their rows. */
+  readonly ledger: TableName;
+  readonly tables: readonly TablePlan[];
+};
+
+/** One slot. The publication has the source tables of all lanes. Several streams may write one table. */
+export type StreamPlan = {
+  readonly source: Server;
+  readonly publication: string;
+  readonly lanes: readonly LanePlan[];
+};
+
+export const ledgerColumns =
+  "name text primary key, version bigint not null, position pg_lsn, copied jsonb not null default '{}'";
+
+/** Sessions that write for a stream set this to "on", and `session_replication_role` to "replica". */
+export const applyingSetting = "quorate_stream.applying";

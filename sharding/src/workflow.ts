@@ -1,0 +1,205 @@
+/**
+ * The life of a workflow: which step comes next, and what must be written down before it (docs/workflows.md). It is the
+ * same for all kinds. Data is on two sides, of which one serves; streams keep the other one equal to it.
+ */
+
+export type Side = "old" | "new";
+/** `since`: the turn that made it serve, or 0. */
+export type Serving = { readonly side: Side; readonly since: number };
+
+export const otherSide = (side: Side): Side => (side === "old" ? "new" : "old");
+
+export type WorkflowState =
+  | "preparing"
+  | "copying"
+  | "indexing"
+  | "following"
+  | "switched"
+  | "completing"
+  | "complete"
+  | "cancelling"
+  | "cancelled";
+
+export type OrderKind = "compare" | "switch" | "reverse" | "complete" | "cancel";
+
+/** What a person has asked for. It stays in the record until it has an answer. */
+export type Order = {
+  readonly kind: OrderKind;
+  /** A switch that comes much later than it was asked for is a surprise. */
+  readonly isLate: boolean;
+  readonly uncompared: boolean;
+};
+
+/** What is durable. Only the highest turn can change it. */
+export type WorkflowRecord = {
+  readonly state: WorkflowState;
+  /** The result of the last comparison since the copy. */
+  readonly compared: "equal" | "different" | null;
+};
+
+export type Step =
+  | { readonly kind: "prepare" | "settle" | "end" }
+  | { readonly kind: "cleanUp"; readonly keep: Side }
+  | {
+      readonly kind: "open" | "copy" | "index" | "compare" | "follow" | SwitchStep;
+      readonly serving: Serving;
+    };
+
+/** The application waits from "fence" to the end of "decide". */
+type SwitchStep = "ready" | "fence" | "drain" | "decide";
+
+export type Outcome =
+  | { readonly kind: "done" }
+  | { readonly kind: "settled"; readonly serving: Serving }
+  | { readonly kind: "compared"; readonly equal: boolean }
+  /** The targets were emptied, because a stream was lost. */
+  | { readonly kind: "emptied" };
+
+export type Answer = { readonly done: boolean; readonly text: string };
+
+/** The record and the answer are written first. "settle" and "prepare" begin a new turn. */
+export type Next = { readonly record: WorkflowRecord; readonly step: Step; readonly answer?: Answer };
+
+export const isSwitchStep = ({ kind }: Step): boolean => ["ready", "fence", "drain", "decide"].includes(kind);
+
+/** Where a process begins, and where it begins again after any failure. */
+export function firstStep(record: WorkflowRecord, order: Order | undefined): Next {
+  switch (record.state) {
+    case "preparing":
+      return order?.kind === "cancel" ? ending(record, "old") : { record, step: { kind: "prepare" } };
+    case "cancelling":
+      return ending(record, "old");
+    case "completing":
+      return ending(record, "new");
+    case "complete":
+    case "cancelled":
+      return { record, step: { kind: "end" } };
+    default:
+      return { record, step: { kind: "settle" } };
+  }
+}
+
+function ending(record: WorkflowRecord, keep: Side): Next {
+  return {
+    record: { ...record, state: keep === "old" ? "cancelling" : "completing" },
+    step: { kind: "cleanUp", keep },
+  };
+}
+
+const wantedSide = { switch: "new", complete: "new", reverse: "old", cancel: "old" } as const;
+
+/** Only what `settle` has just said may decide which side is kept: the record may be older than a switch. */
+function afterSettle(before: WorkflowRecord, serving: Serving, order: Order | undefined): Next {
+  const isFilled = before.state === "following" || before.state === "switched";
+  const record = isFilled ? { ...before, state: stateWhile(serving) } : before;
+  const step = { kind: "open", serving } as const;
+  if (order?.kind !== "cancel" && order?.kind !== "complete") {
+    return { record, step };
+  }
+  if (wantedSide[order.kind] === serving.side) {
+    return ending(record, serving.side);
+  }
+  const text =
+    order.kind === "cancel"
+      ? "it is switched, so the new side has the application's writes: reverse it first, or complete it"
+      : "it isn't switched: switch first, or cancel it";
+  return { record, step, answer: { done: false, text } };
+}
+
+const stateWhile = ({ side }: Serving): WorkflowState => (side === "old" ? "following" : "switched");
+
+function whyNoSwitch({ compared }: WorkflowRecord, order: Order): string | undefined {
+  if (order.isLate) {
+    return "it couldn't begin in time, and nothing has changed: try again";
+  }
+  return compared === "equal" || order.uncompared
+    ? undefined
+    : "the last comparison found differences: compare again, or switch with --uncompared";
+}
+
+/** Everything is copied and indexed. */
+function whileFollowing(record: WorkflowRecord, serving: Serving, order: Order | undefined): Next {
+  const follow = { kind: "follow", serving } as const;
+  if (order?.kind === "cancel" || order?.kind === "complete") {
+    return { record, step: { kind: "settle" } };
+  }
+  if (order?.kind === "compare" || (record.compared === null && order?.uncompared !== true)) {
+    return { record, step: { kind: "compare", serving } };
+  }
+  if (order === undefined) {
+    return { record, step: follow };
+  }
+  const refusal = whyNoSwitch(record, order);
+  return refusal === undefined
+    ? { record, step: { kind: "ready", serving } }
+    : { record, step: follow, answer: { done: false, text: refusal } };
+}
+
+/** `order`: what the record holds now. */
+export function nextStep(
+  record: WorkflowRecord,
+  step: Step,
+  outcome: Outcome,
+  order: Order | undefined,
+): Next {
+  if (outcome.kind === "settled") {
+    return afterSettle(record, outcome.serving, order);
+  }
+  if (!("serving" in step)) {
+    return step.kind === "cleanUp"
+      ? ended(record, step.keep)
+      : firstStep({ ...record, state: "copying" }, order);
+  }
+  const { serving } = step;
+  const to = (kind: typeof step.kind, changes: Partial<WorkflowRecord> = {}): Next => ({
+    record: { ...record, ...changes },
+    step: { kind, serving },
+  });
+  if (outcome.kind === "emptied") {
+    return to("copy", { state: "copying", compared: null });
+  }
+  const hasArrived =
+    (order?.kind === "switch" || order?.kind === "reverse") && wantedSide[order.kind] === serving.side;
+  const arrived = { done: true, text: `the ${serving.side} side serves` };
+  switch (step.kind) {
+    case "open":
+      return hasArrived ? { ...to("copy"), answer: arrived } : to("copy");
+    case "copy":
+      return record.state === "copying" || record.state === "indexing"
+        ? to("index", { state: "indexing" })
+        : to("follow");
+    case "index":
+      return to("follow", { state: stateWhile(serving) });
+    case "compare": {
+      const equal = outcome.kind === "compared" && outcome.equal;
+      const next = to("follow", { compared: equal ? "equal" : "different" });
+      const text = equal ? "both sides have the same rows" : "the sides differ";
+      return order?.kind === "compare" ? { ...next, answer: { done: equal, text } } : next;
+    }
+    case "follow":
+      return hasArrived ? { ...to("follow"), answer: arrived } : whileFollowing(record, serving, order);
+    case "ready":
+      return to("fence");
+    case "fence":
+      return to("drain");
+    case "drain":
+      return to("decide");
+    case "decide":
+      return { record, step: { kind: "settle" } };
+    default:
+      return step satisfies never;
+  }
+}
+
+function ended(record: WorkflowRecord, keep: Side): Next {
+  const state = keep === "old" ? "cancelled" : "complete";
+  return {
+    record: { ...record, state },
+    step: { kind: "end" },
+    answer: { done: true, text: `it is ${state}` },
+  };
+}
+
+/** "follow" lasts while this is false. */
+export const hasWork = (record: WorkflowRecord, order: Order | undefined): boolean =>
+  order !== undefined || record.compared === null;
