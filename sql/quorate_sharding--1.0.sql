@@ -7,7 +7,7 @@
 -- restored dump is a database without shards.  extension/src/shard.c reads
 -- "shard", "tables", "functions", "decisions_kept" and "blocks" by column numbers.
 
--- One row.  This shard has the keys with low <= hash < high.
+-- One row.  This shard has the keys with low <= hash < high.  Without a range both are 0.
 CREATE TABLE quorate.shard (
 	name name PRIMARY KEY,
 	home name NOT NULL,
@@ -17,10 +17,11 @@ CREATE TABLE quorate.shard (
 	schema_version bigint NOT NULL,
 	next_type_id oid NOT NULL DEFAULT 1000000000);
 
+-- A range ends where the next one begins.  Null: the shard has none.
 CREATE TABLE quorate.shards (
 	name name PRIMARY KEY,
 	identifier text NOT NULL,
-	low bigint NOT NULL UNIQUE);
+	low bigint UNIQUE);
 
 -- A table without a row is a single table at home.  Each partition has a row.
 CREATE TABLE quorate.tables (
@@ -124,6 +125,9 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_hold_sequence';
 
 CREATE FUNCTION quorate.announce_shard() RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_announce_shard';
+
+CREATE FUNCTION quorate.announce_map() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_announce_map';
 
 CREATE FUNCTION quorate.claim_table(regclass) RETURNS boolean
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_claim_table';
@@ -367,14 +371,14 @@ RETURN (
 		'version', s.version,
 		'schemaVersion', s.schema_version,
 		'home', s.home,
-		'shards', (SELECT jsonb_agg(jsonb_build_object('name', name, 'identifier', identifier) ORDER BY low) FROM quorate.shards),
+		'shards', (SELECT jsonb_agg(jsonb_build_object('name', name, 'identifier', identifier) ORDER BY low, name) FROM quorate.shards),
 		'groups', (
 			SELECT jsonb_agg(jsonb_build_object('name', g.type, 'type', g.type, 'domains', (
 				SELECT coalesce(jsonb_agg(jsonb_build_object('id', t.oid::bigint, 'base',
 					(SELECT CASE b.modifier WHEN -1 THEN b.type::bigint ELSE 0 END FROM quorate.base_of(t.oid) b)) ORDER BY t.oid), '[]')
 				FROM pg_type t JOIN quorate.user_schemas n ON n.oid = t.typnamespace
 				WHERE CASE WHEN t.typtype = 'd' THEN quorate.key_type(t.oid, 0) = g.type END), 'ranges',
-				(SELECT jsonb_agg(jsonb_build_object('low', low, 'shard', name) ORDER BY low) FROM quorate.shards)))
+				(SELECT jsonb_agg(jsonb_build_object('low', low, 'shard', name) ORDER BY low) FROM quorate.shards WHERE low IS NOT NULL)))
 			FROM unnest(ARRAY['integer', 'text', 'uuid', 'date', 'timestamp', 'timestamptz']) g (type)),
 		'relations', (
 			SELECT coalesce(jsonb_agg(jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
@@ -388,6 +392,67 @@ RETURN (
 		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),
 		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
 	FROM quorate.shard s);
+
+/*
+ * Changes of the shards and their ranges.  A superuser calls each of them on all
+ * shards, home first, in one distributed transaction (docs/resharding.md).
+ */
+
+-- Each shard has the hashes from its "low" up to the next one.  The caller has locked the sharded tables, and puts their rows in place.
+CREATE FUNCTION quorate.set_ranges(names text[], lows bigint[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	UPDATE quorate.shard SET version = version + 1;
+	IF (lows[1] = 0 AND lows = ARRAY(SELECT DISTINCT l FROM unnest(lows) l WHERE l < 4294967296 ORDER BY l)
+			AND cardinality(names) = cardinality(lows)
+			AND cardinality(names) = (SELECT count(*) FROM quorate.shards s WHERE s.name = ANY (names))) IS NOT TRUE THEN
+		RAISE invalid_parameter_value
+		USING MESSAGE = 'ranges must begin at 0, rise, stay below 2^32, and belong to different shards of this database';
+	END IF;
+	UPDATE quorate.shards SET low = NULL;
+	UPDATE quorate.shards s SET low = lows[array_position(names, s.name::text)];
+	UPDATE quorate.shard h
+	SET low = coalesce(s.low, 0), high = CASE WHEN s.low IS NULL THEN 0 ELSE coalesce((SELECT min(l) FROM unnest(lows) l WHERE l > s.low), 4294967296) END
+	FROM quorate.shards s WHERE s.name = h.name;
+	PERFORM quorate.announce_map();
+END
+$$;
+
+-- It has no range.  It must have all definitions, and the rows of the reference tables.
+CREATE FUNCTION quorate.add_shard(shard name, identifier text) RETURNS void
+LANGUAGE SQL
+BEGIN ATOMIC
+	UPDATE quorate.shard SET version = version + 1;
+	INSERT INTO quorate.shards VALUES (shard, identifier);
+	SELECT quorate.announce_map();
+END;
+
+CREATE FUNCTION quorate.remove_shard(shard name) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	placed regnamespace;
+BEGIN
+	-- No gateway has the map 0, so the shard itself refuses all.
+	UPDATE quorate.shard h SET version = CASE h.name WHEN shard THEN 0 ELSE h.version + 1 END;
+	IF shard = (SELECT h.home FROM quorate.shard h) THEN
+		RAISE object_not_in_prerequisite_state USING MESSAGE = format('shard "%s" is home, which cannot be removed', shard);
+	END IF;
+	IF EXISTS (SELECT FROM quorate.shards s WHERE s.name = shard AND s.low IS NOT NULL) THEN
+		RAISE object_not_in_prerequisite_state
+		USING MESSAGE = format('shard "%s" has a range of keys in database "%s"', shard, current_database()),
+			HINT = 'Give it to another shard with "quorate reshard merge".';
+	END IF;
+	FOR placed IN SELECT s.schema FROM quorate.schemas s WHERE s.place = shard LOOP
+		RAISE object_not_in_prerequisite_state
+		USING MESSAGE = format('shard "%s" has the schema %s of database "%s"', shard, placed, current_database()),
+			HINT = 'Drop the schema, or empty its tables and give it another place.';
+	END LOOP;
+	DELETE FROM quorate.shards s WHERE s.name = shard;
+	PERFORM quorate.announce_map();
+END
+$$;
 
 /*
  * Definitions.  extension/src/shard_definitions.c calls these as a superuser,
@@ -741,6 +806,7 @@ SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET jit = 
 RETURN (
 	SELECT encode(sha256(textsend(string_agg(line, ' ' ORDER BY line COLLATE "C"))), 'hex') FROM (
 		SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard
+		UNION ALL SELECT (name, identifier, low)::text FROM quorate.shards
 		UNION ALL SELECT nspname::text FROM quorate.user_schemas
 		UNION ALL SELECT (schema, place)::text FROM quorate.schemas
 		UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions

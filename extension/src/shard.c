@@ -12,7 +12,9 @@
  * A gateway says by "quorate.map" which map it has planned with.  Another one,
  * older or newer, is refused.  The exception is an open transaction that has
  * passed this check: it goes on while nothing that it uses has changed.  Else
- * each CREATE TABLE would abort all open transactions.
+ * each CREATE TABLE would abort all open transactions.  A gateway reads its map
+ * at home, where a change commits first.  So a shard that still has that change
+ * open or prepared waits for it, before it refuses.
  *
  * Runs in all backends of a database.  Locks: AccessShareLock on our tables
  * while they are read.  The row of quorate.shard puts transactions that change
@@ -45,8 +47,10 @@
 #include "commands/extension.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
+#include "storage/latch.h"
 #include "storage/lmgr.h"
 #include "storage/proc.h"
+#include "storage/procarray.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/guc.h"
@@ -55,6 +59,8 @@
 #include "utils/rel.h"
 #include "utils/snapmgr.h"
 #include "utils/syscache.h"
+#include "utils/timestamp.h"
+#include "utils/wait_event.h"
 
 #include "shard.h"
 
@@ -62,6 +68,9 @@
 #define KEY_HASH_SEED		INT64CONST(0x7a5b22367996dcfd)
 
 #define MAX_CHANGED			256
+
+/* A resolver finishes a prepared transaction within this time. */
+#define MAP_WAIT_MS			5000
 
 /* Columns of our tables */
 enum
@@ -82,6 +91,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_map_version);
 PG_FUNCTION_INFO_V1(quorate_sql_here);
 PG_FUNCTION_INFO_V1(quorate_sql_is_here);
 PG_FUNCTION_INFO_V1(quorate_sql_announce_shard);
+PG_FUNCTION_INFO_V1(quorate_sql_announce_map);
 PG_FUNCTION_INFO_V1(quorate_sql_claim_table);
 PG_FUNCTION_INFO_V1(quorate_sql_run_as_owner);
 PG_FUNCTION_INFO_V1(quorate_sql_kept_since);
@@ -97,6 +107,9 @@ static bool is_current = false;
 static uint64 invalidations = 0;
 static Oid	shard_table = InvalidOid;
 static char map_version[MAP_VERSION_LEN];
+
+/* The last transaction that has updated the row that we have read */
+static TransactionId updated_by = InvalidTransactionId;
 
 typedef struct KnownRelation
 {
@@ -119,6 +132,8 @@ static struct
 	LocalTransactionId transaction;
 	char		map[MAP_VERSION_LEN];
 	int64		version;
+	int64		low;
+	int64		high;
 	int			nchanged;
 	Oid			changed[MAX_CHANGED];
 }			passed;
@@ -232,6 +247,8 @@ read_shard(void)
 	this_shard.schema_version = DatumGetInt64(column(row, columns, SHARD_SCHEMA_VERSION));
 	this_shard.next_type_id = DatumGetObjectId(column(row, columns, SHARD_NEXT_TYPE_ID));
 	this_shard.written_by = HeapTupleHeaderGetXmin(row->t_data);
+	updated_by = HEAP_XMAX_IS_LOCKED_ONLY(row->t_data->t_infomask) ? InvalidTransactionId :
+		HeapTupleHeaderGetUpdateXid(row->t_data);
 	snprintf(map_version, sizeof(map_version), INT64_FORMAT "." INT64_FORMAT,
 			 this_shard.version, this_shard.schema_version);
 
@@ -543,6 +560,41 @@ refuse_map(const char *ours)
 			 shard_note_refusal()));
 }
 
+static bool
+read_again(void)
+{
+	/* A commit is visible a moment before its invalidations are sent. */
+	AcceptInvalidationMessages();
+	is_current = false;
+	return is_shard();
+}
+
+static bool
+is_behind_gateway(void)
+{
+	char	   *dot;
+	int64		version = strtoi64(shard_gateway_map, &dot, 10);
+
+	return *dot == '.' &&
+		(version > this_shard.version || strtoi64(dot + 1, NULL, 10) > this_shard.schema_version);
+}
+
+/* Not by the transaction's lock: a follower has none, and the wait needs an end. */
+static void
+wait_for_change(TransactionId change)
+{
+	uint32		event = WaitEventExtensionNew("QuorateMap");
+	TimestampTz since = GetCurrentTimestamp();
+
+	while (TransactionIdIsInProgress(change) &&
+		   !TimestampDifferenceExceeds(since, GetCurrentTimestamp(), MAP_WAIT_MS))
+	{
+		(void) WaitLatch(MyLatch, WL_LATCH_SET | WL_TIMEOUT | WL_EXIT_ON_PM_DEATH, 1, event);
+		ResetLatch(MyLatch);
+		CHECK_FOR_INTERRUPTS();
+	}
+}
+
 /* Is the gateway's map exactly ours? */
 void
 shard_compare_map(void)
@@ -551,13 +603,14 @@ shard_compare_map(void)
 		return;
 	if (strcmp(shard_gateway_map, map_version) != 0)
 	{
-		if (shard_has_changed_definitions())
+		if (shard_has_changed_definitions() || !read_again())
 			return;
-		/* A commit is visible a moment before its invalidations are sent. */
-		AcceptInvalidationMessages();
-		is_current = false;
-		if (!is_shard())
-			return;
+		if (is_behind_gateway() && TransactionIdIsValid(updated_by))
+		{
+			wait_for_change(updated_by);
+			if (!read_again())
+				return;
+		}
 		if (strcmp(shard_gateway_map, map_version) != 0)
 			refuse_map(map_version);
 	}
@@ -566,8 +619,18 @@ shard_compare_map(void)
 		passed.transaction = MyProc->vxid.lxid;
 		strlcpy(passed.map, map_version, sizeof(passed.map));
 		passed.version = this_shard.version;
+		passed.low = this_shard.low;
+		passed.high = this_shard.high;
 		passed.nchanged = 0;
 	}
+}
+
+/* If a key has moved, its old shard says so.  Those whose range has stayed needn't. */
+static bool
+has_other_keys(Oid relation)
+{
+	return (passed.low != this_shard.low || passed.high != this_shard.high) &&
+		shard_rows_of(relation).kind == ROWS_SHARDED;
 }
 
 /* Is it right about this relation, which is locked?  InvalidOid: about functions. */
@@ -575,8 +638,16 @@ void
 shard_compare_map_for(Oid relation)
 {
 	if (has_map_to_compare() &&
-		(passed.transaction != MyProc->vxid.lxid || passed.version != this_shard.version ||
-		 strcmp(passed.map, shard_gateway_map) != 0 || has_changed(relation)))
+		(passed.transaction != MyProc->vxid.lxid || strcmp(passed.map, shard_gateway_map) != 0 ||
+		 has_changed(relation) || has_other_keys(relation)))
+		shard_compare_map();
+}
+
+/* After that: does it know all shards that have a copy of the reference tables? */
+void
+shard_compare_shards(void)
+{
+	if (passed.version != this_shard.version)
 		shard_compare_map();
 }
 
@@ -729,6 +800,15 @@ Datum
 quorate_sql_announce_shard(PG_FUNCTION_ARGS)
 {
 	CacheInvalidateRelcacheAll();
+	PG_RETURN_VOID();
+}
+
+/* The row of quorate.shard has been updated. */
+Datum
+quorate_sql_announce_map(PG_FUNCTION_ARGS)
+{
+	if (is_shard())
+		shard_announce_change();
 	PG_RETURN_VOID();
 }
 

@@ -114,6 +114,7 @@ extern bool shard_is_empty(Oid relation);
 extern bool shard_has_changed_definitions(void);
 extern void shard_compare_map(void);
 extern void shard_compare_map_for(Oid relation);
+extern void shard_compare_shards(void);
 extern void shard_announce_change(void);
 extern void shard_raise_schema_version(void);
 extern void shard_run_own(const char *sql, int nargs, Oid *types, Datum *values,

@@ -272,6 +272,7 @@ check_use(Oid relation, Use use)
 	else if (rows.kind == ROWS_REFERENCE && use.writes)
 	{
 		require_same_on_all("write the reference table", relation, use.nested);
+		shard_compare_shards();
 		if (has_gateway() && !creating_extension)
 			writes_copies_at = GetCurrentStatementStartTimestamp();
 	}

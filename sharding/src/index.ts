@@ -19,6 +19,7 @@ export type { Parameter } from "./key-values.ts";
 export {
   evenRanges,
   type Group,
+  type KeyRange,
   type Relation,
   type ShardMap,
   type ShardName,
