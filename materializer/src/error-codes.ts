@@ -2,10 +2,26 @@
 import { defineErrors } from "@quorate/common";
 
 export const materializerErrors = defineErrors({
+  held_up: {
+    means: "Transactions that stay open keep a workflow from getting a lock. The message names them.",
+    todo: "End them, or let a switch do that with --cancel-after.",
+  },
+  import_blocked: {
+    means: "Something on the old server or in this cluster would make the import fail.",
+    todo: 'Run "quorate import check". It says how to mend each finding.',
+  },
+  old_server_away: {
+    means: "An import can't remove its slots and triggers, because the old server doesn't answer.",
+    todo: "The workflow tries again. If the server is gone for good, add --force.",
+  },
   rows_differ: {
     means:
       "A change didn't fit the rows of its target. Somebody else has written there, or the source has lost commits.",
     todo: 'Nothing was applied wrongly. See "quorate workflow show"; cancel the workflow, and start it again.',
+  },
+  sides_disagree: {
+    means: "A switch was refused, because the other side would lack something. The serving side goes on.",
+    todo: "The message says what differs, and how to mend it.",
   },
   stream_lost: {
     means:

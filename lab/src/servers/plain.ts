@@ -21,13 +21,17 @@ export type TestPostgres = {
   stop(): Promise<void>;
 };
 
-export async function startPostgres(settings: Record<string, string | number> = {}): Promise<TestPostgres> {
+/** `bin`: another installation than ours. */
+export async function startPostgres(
+  settings: Record<string, string | number> = {},
+  bin?: string,
+): Promise<TestPostgres> {
   const build = await ensurePostgres({ flavour: "patched" });
   const directory = await makePostgresTempDirectory("gateway-");
   const data = path.join(directory, "data");
   const port = await freePort();
-  const program = (name: string) => path.join(build.bin, name);
-  await makeDataDirectory(build.bin, data);
+  const program = (name: string) => path.join(bin ?? build.bin, name);
+  await makeDataDirectory(bin ?? build.bin, data);
   const all = {
     port,
     listen_addresses: "'127.0.0.1'",

@@ -1,0 +1,51 @@
+/** What `quorate import` asks of the leader, and what its check answers (docs/import.md). */
+import { z } from "zod";
+
+export const sslModes = ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"] as const;
+
+const name = z
+  .string()
+  .min(1)
+  .refine((text) => Buffer.byteLength(text) <= 63, "a name in PostgreSQL has at most 63 bytes");
+
+export const importWishSchema = z.object({
+  /** Certificates are given as text, because any node may lead. */
+  source: z.object({
+    host: z.string().min(1),
+    port: z.int().min(1).max(65_535),
+    user: name,
+    database: name,
+    sslmode: z.enum(sslModes).default("prefer"),
+    /** Without it, the modes that verify use the system's authorities. */
+    rootCert: z.string().optional(),
+    cert: z.string().optional(),
+  }),
+  /** Never shown, and erased when the workflow ends. */
+  secret: z.object({ password: z.string().optional(), key: z.string().optional() }).default({}),
+  /** Its name here. */
+  database: name,
+  /** Where clients find this cluster. The old server tells them after the switch. */
+  address: z.string().optional(),
+  /** The old server isn't kept up to date after the switch. */
+  oneWay: z.boolean().default(false),
+});
+
+export type ImportWish = z.output<typeof importWishSchema>;
+
+const findingSchema = z.object({
+  level: z.enum(["blocks", "warns"]),
+  /** For programs: it stays the same when the text changes. */
+  topic: z.string(),
+  text: z.string(),
+  /** Commands, or a sentence. */
+  mend: z.array(z.string()),
+});
+
+export const importReportSchema = z.object({
+  /** Null: it couldn't be asked. */
+  source: z.object({ version: z.string(), tables: z.number(), size: z.string() }).nullable(),
+  findings: z.array(findingSchema),
+});
+
+export type Finding = z.output<typeof findingSchema>;
+export type ImportReport = z.output<typeof importReportSchema>;

@@ -1,0 +1,96 @@
+/** What must hold for a switch, besides equal rows. It is checked before the pause, and again behind the closed gate. */
+import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
+import type pg from "pg";
+import { materializerErrors } from "../error-codes.ts";
+import type { Turn } from "../mover.ts";
+import { sqlName } from "../stream/plan.ts";
+import { copiedTables, listed, namesWhere } from "./catalog.ts";
+import { differences, readDefinitions } from "./definitions.ts";
+import { readLineage, readList } from "./facts.ts";
+import { unpublishedTables } from "./publication.ts";
+import { changeRecordSql, readRecord } from "./record.ts";
+import type { Import } from "./sides.ts";
+
+export type Sessions = Readonly<Record<Side, pg.Client>>;
+
+const refusal = (text: string): Error => materializerErrors.error("sides_disagree", text);
+
+function refuseIfAny(names: readonly string[], text: (names: string) => string): void {
+  if (names.length > 0) {
+    throw refusal(text(listed(names)));
+  }
+}
+
+async function checkTables(it: Import, sessions: Sessions, from: Side): Promise<void> {
+  const { tables } = await readRecord(it, sessions.new, "tables");
+  const imported = new Set(tables.map(sqlName));
+  const present = (await copiedTables(sessions[from])).map(sqlName);
+  const again = from === "old" ? "cancel the import and start it again" : "do without the way back";
+  refuseIfAny(
+    present.filter((table) => !imported.has(table)),
+    (names) => `the ${from} side has tables that no stream follows: ${names}. Drop them, or ${again}`,
+  );
+  refuseIfAny(
+    await unpublishedTables(sessions[from], it.schema, tables),
+    (names) => `the ${from} side has dropped or unpublished ${names}, so changes may be missing: ${again}`,
+  );
+  refuseIfAny(
+    await readList(sessions[from], "subscriptions"),
+    (names) => `subscriptions write on the ${from} side, and would go on with it: disable ${names}`,
+  );
+  refuseIfAny(
+    await readList(sessions[from], "largeObjects"),
+    () => `the ${from} side has large objects now, which no stream follows: move them into bytea columns`,
+  );
+}
+
+async function checkDefinitions(it: Import, sessions: Sessions): Promise<void> {
+  const record = await readRecord(it, sessions.new, "old_definitions", "new_definitions");
+  const [old, ours] = await Promise.all([readDefinitions(sessions.old), readDefinitions(sessions.new)]);
+  const imported = { old: record.old_definitions, new: record.new_definitions ?? {} };
+  refuseIfAny(
+    differences(imported, { old, new: ours }),
+    (names) => `definitions have changed: ${names}. Make the same change on the other side, or undo it`,
+  );
+}
+
+/** A failover may lose commits that the copy has. Only a comparison can tell, so the first switch after one is refused. */
+async function checkLineage(it: Import, here: pg.Client, turn: Turn): Promise<void> {
+  const now = await readLineage(it.old.server, turn.signal);
+  const { lineage } = await readRecord(it, here, "lineage");
+  if (now.systemid !== lineage.systemid) {
+    throw refusal(`${it.old.server.name} is another server than the one that was imported`);
+  }
+  if (now.timeline !== lineage.timeline) {
+    await it.new.gate.inTurn(here, turn, changeRecordSql(it, { lineage: now }));
+    throw refusal(
+      `${it.old.server.name} has had a failover (timeline ${lineage.timeline} to ${now.timeline}), and may have lost commits. ` +
+        'Run "quorate workflow compare", and then try again',
+    );
+  }
+}
+
+export async function checkAgreement(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
+  await checkLineage(it, sessions.new, turn);
+  await checkTables(it, sessions, from);
+  await checkDefinitions(it, sessions);
+}
+
+/** A transaction that has disabled the gate's trigger passes the gate, and shows only by its lock until it commits. */
+export async function checkBehindGate(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
+  const isBeingChanged = `relkind in ('r', 'p') and c.oid in (select relation from pg_locks
+    where granted and mode in ('ShareRowExclusiveLock', 'AccessExclusiveLock')
+      and database = (select oid from pg_database where datname = current_database()))`;
+  refuseIfAny(
+    await namesWhere(sessions[from], isBeingChanged),
+    (names) => `a transaction is changing the definition of ${names}: try again when it has ended`,
+  );
+  await checkAgreement(it, sessions, from, turn);
+  for (const side of [from, otherSide(from)]) {
+    refuseIfAny(
+      await it[side].gate.unguardedTables(sessions[side]),
+      (names) =>
+        `the trigger ${it.schema} of ${names} was disabled or dropped on the ${side} side: try again`,
+    );
+  }
+}

@@ -1,0 +1,123 @@
+/** The end of an import. Each function returns what a person should know. */
+import { messageOf } from "@quorate/common";
+import type { Side } from "@quorate/sharding/workflow.ts";
+import pg from "pg";
+import { materializerErrors } from "../error-codes.ts";
+import type { Turn } from "../mover.ts";
+import { connect, scoped, withSession } from "../server.ts";
+import { sqlName } from "../stream/plan.ts";
+import { dropRoles, forgetAccounts, hasAccounts, madeDatabase } from "./accounts.ts";
+import { column, copiedTables, hasDatabase, hasSchema, listed } from "./catalog.ts";
+import { readRecord } from "./record.ts";
+import type { Import } from "./sides.ts";
+
+/** The database is then as if it had never been part of an import. */
+async function release(it: Import, side: Side, session: pg.Client, turn: Turn): Promise<void> {
+  if (await hasSchema(session, it.schema)) {
+    await it[side].gate.open(session, turn);
+    await it[side].gate.releaseTables(session, turn);
+  }
+  await session.query(`drop publication if exists ${it.schema}; drop schema if exists ${it.schema} cascade`);
+}
+
+async function leaveClosed(it: Import, there: pg.Client, turn: Turn): Promise<string[]> {
+  const { gate, server } = it.old;
+  if (
+    (await column(there, "select from pg_class where oid = to_regclass($1)", [`${it.schema}.gate`])).length >
+    0
+  ) {
+    await gate.close(there, turn);
+  }
+  await there.query(
+    `drop publication if exists ${it.schema}; drop table if exists ${it.schema}.ledger; ${gate.freezeSql()}`,
+  );
+  const unguarded = await gate.unguardedTables(there);
+  return [
+    ...(unguarded.length > 0
+      ? [`${server.name} still takes writes to ${listed(unguarded)}. They don't arrive here.`]
+      : []),
+    `${server.name} stays closed for writes. To open it, run there: DROP SCHEMA ${it.schema} CASCADE`,
+  ];
+}
+
+/** Undefined: it is away, and `force` allows that. */
+async function reachOld(it: Import, force: boolean, signal: AbortSignal): Promise<pg.Client | undefined> {
+  return connect(it.old.server, signal).catch((error: unknown) => {
+    signal.throwIfAborted();
+    if (!force) {
+      throw materializerErrors.error(
+        "old_server_away",
+        `${messageOf(error)}. If it is gone for good, add --force`,
+      );
+    }
+    return undefined;
+  });
+}
+
+const leftOnOld = ({ old, schema }: Import): string =>
+  `${old.server.name} wasn't reached. If it comes back, drop the import's replication slots there, or they fill its disk. ` +
+  `To remove the rest and open it: DROP PUBLICATION ${schema}; DROP SCHEMA ${schema} CASCADE`;
+
+export function complete(it: Import, force: boolean, turn: Turn): Promise<string[]> {
+  return scoped(turn.signal, async (signal) => {
+    await release(it, "new", await connect(it.new.server, signal), turn);
+    const there = await reachOld(it, force, signal);
+    const notes = there === undefined ? [leftOnOld(it)] : await leaveClosed(it, there, turn);
+    await forgetAccounts(it, await connect(it.own("postgres"), signal));
+    return notes;
+  });
+}
+
+/** Undefined: all in it is a copy of what the old server has. */
+async function whyCopyStays(it: Import, postgres: pg.Client, here: pg.Client): Promise<string | undefined> {
+  if (!(await madeDatabase(it, postgres))) {
+    return "it was there before the import";
+  }
+  const tables = (await hasSchema(here, it.schema)) ? (await readRecord(it, here, "tables")).tables : [];
+  const imported = new Set(tables.map(sqlName));
+  const others = (await copiedTables(here)).map(sqlName).filter((table) => !imported.has(table));
+  return others.length > 0 ? `the import hasn't made ${listed(others)}` : undefined;
+}
+
+async function removeCopy(it: Import, postgres: pg.Client, hasOld: boolean, turn: Turn): Promise<string[]> {
+  const { database } = it.wish;
+  if (!(await hasDatabase(postgres, database))) {
+    return [];
+  }
+  const reason = await withSession(it.new.server, turn.signal, async (here) => {
+    const why = hasOld ? await whyCopyStays(it, postgres, here) : "it may be all that is left";
+    if (why !== undefined) {
+      await release(it, "new", here, turn);
+    }
+    return why;
+  });
+  if (reason !== undefined) {
+    return [
+      `The database ${database} stays here with what was copied, because ${reason}. Drop it before another import.`,
+    ];
+  }
+  await postgres.query(`drop database ${pg.escapeIdentifier(database)} with (force)`);
+  return [];
+}
+
+export function cancel(it: Import, force: boolean, turn: Turn): Promise<string[]> {
+  return scoped(turn.signal, async (signal) => {
+    const postgres = await connect(it.own("postgres"), signal);
+    const notes: string[] = [];
+    // Nothing else is made before the accounts.
+    if (await hasAccounts(it, postgres)) {
+      const there = await reachOld(it, force, signal);
+      if (there === undefined) {
+        notes.push(leftOnOld(it));
+      } else {
+        await release(it, "old", there, turn);
+      }
+      notes.push(
+        ...(await removeCopy(it, postgres, there !== undefined, turn)),
+        ...(await dropRoles(it, postgres)),
+      );
+    }
+    await forgetAccounts(it, postgres);
+    return notes;
+  });
+}

@@ -1,0 +1,93 @@
+/** Definitions are in no stream, and nothing keeps them from changing. So they are compared before a switch. */
+import type pg from "pg";
+import { isNotOfExtension, isUserSchema, ownPrefix, relations } from "./catalog.ts";
+
+/** From "column public.orders.total" to a hash of its definition. */
+export type Definitions = Readonly<Record<string, string>>;
+export type BothDefinitions = { readonly old: Definitions; readonly new: Definitions };
+
+/** Major versions print these differently, or they name the role postgres. */
+const isPrintedDifferently = (name: string): boolean => /^(query of|rights on) /.test(name);
+
+const definitionsSql = `
+  with c as materialized ${relations},
+  t as (select t.*, format_type(t.oid, null) as name from pg_type t
+    where typtype in ('d', 'e') and ${isUserSchema("typnamespace")} and ${isNotOfExtension("pg_type", "t.oid")}),
+  definitions (name, definition) as (
+    select case relkind when 'S' then 'sequence ' when 'v' then 'view ' when 'm' then 'materialized view '
+        when 'c' then 'type ' else 'table ' end || name,
+      concat_ws(' ', relkind, relpersistence, relreplident, relrowsecurity, relforcerowsecurity,
+        pg_get_expr(relpartbound, oid), (select string_agg(inhparent::regclass::text, ' ' order by inhseqno)
+          from pg_inherits where inhrelid = c.oid),
+        (select (seqtypid, seqincrement, seqmin, seqmax, seqcycle) from pg_sequence where seqrelid = c.oid))
+    from c where relkind in ('r', 'p', 'f', 'S', 'v', 'm', 'c')
+    union all select 'rights on ' || name, concat_ws(' ', relowner::regrole, relacl)
+    from c where relkind in ('r', 'p', 'f', 'S', 'v', 'm')
+    union all select format('column %s.%I', name, attname),
+      concat_ws(' ', format_type(atttypid, atttypmod), attcollation::regcollation, attnotnull, attidentity,
+        attgenerated, pg_get_expr(adbin, adrelid))
+    from c join pg_attribute on attrelid = c.oid left join pg_attrdef on (adrelid, adnum) = (attrelid, attnum)
+    where relkind in ('r', 'p', 'f', 'c') and attnum > 0 and not attisdropped
+    union all select 'index ' || indexrelid::regclass, concat_ws(' ', pg_get_indexdef(indexrelid), indisreplident)
+    from c join pg_index on indrelid = c.oid where indisvalid or relkind = 'p'
+    union all select format('constraint %I of %s', conname, name), pg_get_constraintdef(k.oid)
+    from c join pg_constraint k on conrelid = c.oid where contype not in ('n', 't') and conparentid = 0
+    union all select format('trigger %I of %s', tgname, name), concat_ws(' ', pg_get_triggerdef(g.oid), tgenabled)
+    from c join pg_trigger g on tgrelid = c.oid where not tgisinternal and tgname !~ '^${ownPrefix}'
+    union all select format('policy %I of %s', polname, name), concat_ws(' ', polcmd, polpermissive,
+      polroles::regrole[], pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))
+    from c join pg_policy on polrelid = c.oid
+    union all select 'query of ' || case rulename when '_RETURN' then '' else format('rule %I of ', rulename) end || name,
+      concat_ws(' ', pg_get_ruledef(r.oid), ev_enabled)
+    from c join pg_rewrite r on ev_class = c.oid
+    union all select 'type ' || name, concat_ws(' ', format_type(typbasetype, typtypmod), typnotnull, typdefault,
+      (select array_agg(enumlabel order by enumsortorder) from pg_enum where enumtypid = t.oid),
+      (select array_agg(pg_get_constraintdef(oid) order by conname) from pg_constraint
+        where contypid = t.oid and contype = 'c'))
+    from t
+    union all select case when prosqlbody is null then '' else 'query of ' end || 'function ' || p.oid::regprocedure,
+      concat_ws(' ', prosrc, pg_get_function_sqlbody(p.oid), prorettype::regtype, prosecdef, provolatile, proconfig)
+    from pg_proc p where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}
+    union all select format('schema %I', nspname), '' from pg_namespace n
+    where ${isUserSchema("n.oid")} and ${isNotOfExtension("pg_namespace", "n.oid")}
+    union all select format('extension %I', extname), '' from pg_extension where extname !~ '^quorate')
+  select name, left(encode(sha256(convert_to(definition, 'UTF8')), 'hex'), 16) as hash from definitions`;
+
+export async function readDefinitions(session: pg.Client): Promise<Definitions> {
+  const { rows } = await session.query<{ name: string; hash: string }>(definitionsSql);
+  return Object.fromEntries(rows.map(({ name, hash }) => [name, hash]));
+}
+
+/** What belongs to a relation that only one side has needs no line of its own. */
+function withoutParts(names: readonly string[], now: BothDefinitions): string[] {
+  const wholes = names
+    .filter((name) => !(name in now.old && name in now.new))
+    .flatMap((name) => /^(?:table|sequence|view|materialized view|type) (.*)$/s.exec(name)?.[1] ?? []);
+  const isPart = (name: string): boolean =>
+    wholes.some(
+      (whole) =>
+        name.startsWith(`column ${whole}.`) || name.endsWith(` of ${whole}`) || name === `rights on ${whole}`,
+    );
+  return names.filter((name) => !isPart(name));
+}
+
+/** Pure. `imported`: the old side when its schema was read, and the new side when that schema was complete. */
+export function differences(imported: BothDefinitions, now: BothDefinitions): string[] {
+  const differs = (name: string): boolean => {
+    const changedOld = now.old[name] !== imported.old[name];
+    const changedNew = now.new[name] !== imported.new[name];
+    const isMirrored = changedOld && changedNew && name in now.old && name in now.new;
+    return (
+      now.old[name] !== now.new[name] &&
+      (changedOld || changedNew) &&
+      !(isMirrored && isPrintedDifferently(name))
+    );
+  };
+  const names = Object.keys({ ...now.old, ...now.new }).filter(differs);
+  return withoutParts(names.sort(), now).map((name) => {
+    if (name in now.old && name in now.new) {
+      return `${name} differs`;
+    }
+    return `${name} is only on the ${name in now.old ? "old" : "new"} side`;
+  });
+}

@@ -1,0 +1,269 @@
+/** What the check of an import needs to know about the old server and about this cluster. It only reads. */
+import { codeOf, messageOf } from "@quorate/common";
+import type pg from "pg";
+import { connect, type Server, scoped, withSession } from "../server.ts";
+import {
+  column,
+  hasDatabase,
+  isCopied,
+  isIdentityIndex,
+  isNotOfExtension,
+  isUserSchema,
+  lacksIdentity,
+  onlyRow,
+  ownPrefix,
+  relations,
+} from "./catalog.ts";
+import type { Membership, OldRoles, OurRoles, Role, Setting } from "./role-plan.ts";
+
+const here = "(select oid from pg_database where datname = current_database())";
+const tablesWhere = (condition: string): string => `select c.name from ${relations} c where ${condition}`;
+
+/** Each gives names, or the start of a command, as SQL needs them. */
+const listSql = {
+  tables: tablesWhere(isCopied),
+  foreignOwners: `select distinct relowner::regrole::text from ${relations} c
+    where relkind in ('r', 'p', 'S') and not pg_has_role(relowner, 'usage')`,
+  closedSchemas: `select distinct relnamespace::regnamespace::text from ${relations} c
+    where not has_schema_privilege(relnamespace, 'usage')`,
+  revoked: tablesWhere(`pg_has_role(relowner, 'usage') and case
+    when relkind in ('r', 'p') then (select not bool_and(has_table_privilege(c.oid, each))
+      from unnest('{select,insert,update,delete,truncate,trigger}'::text[]) each)
+    when relkind = 'S' then not (has_sequence_privilege(c.oid, 'select') and has_sequence_privilege(c.oid, 'update')) end`),
+  keyless: tablesWhere(`${isCopied} and ${lacksIdentity}`),
+  generatedKeys: tablesWhere(`${isCopied} and exists (select from pg_attribute a
+    where attrelid = c.oid and attgenerated <> '' and not attisdropped and (attgenerated = 'v' and relreplident = 'f'
+      or exists (select from pg_index i where ${isIdentityIndex} and attnum = any (indkey))))`),
+  forcedRowSecurity: tablesWhere(
+    `${isCopied} and row_security_active(c.oid) and pg_has_role(relowner, 'usage')`,
+  ),
+  unlogged: tablesWhere("relkind = 'r' and relpersistence = 'u'"),
+  foreignTables: tablesWhere("relkind = 'f'"),
+  materializedViews: tablesWhere("relkind = 'm'"),
+  inTablespaces: tablesWhere("reltablespace <> 0"),
+  firingOnReplicas: `select format('%s ENABLE TRIGGER %I', name, tgname) from ${relations} c
+    join pg_trigger on tgrelid = c.oid where tgenabled in ('A', 'R') and tgname !~ '^${ownPrefix}'
+    union all select format('%s ENABLE RULE %I', name, rulename) from ${relations} c
+    join pg_rewrite on ev_class = c.oid where ev_enabled in ('A', 'R')`,
+  cFunctions: `select p.oid::regprocedure::text from pg_proc p join pg_language l on l.oid = prolang
+    where lanname = 'c' and ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}`,
+  extensions: "select extname from pg_extension where extname !~ '^quorate'",
+  extensionTables: "select unnest(extconfig)::regclass::text from pg_extension where extname !~ '^quorate'",
+  collations: `select distinct collname from pg_depend join pg_collation o on o.oid = refobjid
+    where refclassid = 'pg_collation'::regclass and collnamespace = 'pg_catalog'::regnamespace`,
+  collationLocales: `select distinct unnest(array[collcollate, collctype]::text[]) from pg_collation
+    where collprovider = 'c' and ${isUserSchema("collnamespace")}`,
+  eventTriggers: `select quote_ident(evtname) from pg_event_trigger t where ${isNotOfExtension("pg_event_trigger", "t.oid")}`,
+  publications: `select quote_ident(pubname) from pg_publication where pubname !~ '^${ownPrefix}'`,
+  publicationsOfAll: "select quote_ident(pubname) from pg_publication where puballtables",
+  subscriptions: `select quote_ident(subname) from pg_subscription where subenabled and subdbid = ${here}`,
+  largeObjects: "select oid::text from pg_largeobject_metadata limit 1",
+  prepared: "select quote_literal(gid) from pg_prepared_xacts where prepared < now() - interval '1 min'",
+  imports: `select nspname from pg_namespace where nspname ~ '^${ownPrefix}'`,
+  ofPostgres: `${tablesWhere("relkind in ('r', 'p') and pg_get_userbyid(relowner) = 'postgres'")}
+    union all select p.oid::regprocedure::text from pg_proc p where pg_get_userbyid(proowner) = 'postgres'
+      and ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}`,
+} as const;
+
+export type ListName = keyof typeof listSql;
+
+export const readList = (session: pg.Client, name: ListName): Promise<string[]> =>
+  column(session, `select name from (${listSql[name]}) list (name) order by name collate "C"`);
+
+export type Locale = {
+  readonly encoding: string;
+  readonly collate: string;
+  readonly ctype: string;
+  readonly provider: "libc" | "icu" | "builtin";
+  /** Of a provider other than libc. */
+  readonly locale: string | null;
+  readonly icuRules: string | null;
+};
+
+const localeSql = `select pg_encoding_to_char(encoding) as encoding, datcollate as collate, datctype as ctype,
+    case j ->> 'datlocprovider' when 'i' then 'icu' when 'b' then 'builtin' else 'libc' end as provider,
+    coalesce(j ->> 'datlocale', j ->> 'daticulocale') as locale, j ->> 'daticurules' as "icuRules"
+  from pg_database d, to_jsonb(d) j where datname = current_database()`;
+
+export type Version = { readonly major: number; readonly text: string };
+
+export const readVersion = (session: pg.Client): Promise<Version> =>
+  onlyRow(
+    session,
+    `select current_setting('server_version_num')::int / 10000 as major,
+       split_part(current_setting('server_version'), ' ', 1) as text`,
+  );
+
+type OldServer = {
+  readonly size: string;
+  readonly isStandby: boolean;
+  readonly walLevel: string;
+  readonly slots: number;
+  readonly freeSlots: number;
+  readonly senders: number;
+  readonly freeSenders: number;
+  /** -1: no limit. */
+  readonly slotKeepMb: number;
+  readonly mayCreate: boolean;
+  readonly owner: string;
+  readonly grants: readonly {
+    readonly role: string | null;
+    readonly right: string;
+    readonly mayGrant: boolean;
+  }[];
+};
+
+const serverSql = `select pg_size_pretty(pg_database_size(oid)) as size, pg_is_in_recovery() as "isStandby",
+    current_setting('wal_level') as "walLevel", slots, senders,
+    slots - (select count(*)::int from pg_replication_slots) as "freeSlots",
+    senders - (select count(*)::int from pg_stat_replication) as "freeSenders",
+    (select setting::int from pg_settings where name = 'max_slot_wal_keep_size') as "slotKeepMb",
+    has_database_privilege(oid, 'create') as "mayCreate", pg_get_userbyid(datdba) as owner,
+    (select coalesce(json_agg(json_build_object('role', pg_get_userbyid(nullif(grantee, 0)), 'right', privilege_type,
+      'mayGrant', is_grantable)), '[]') from aclexplode(coalesce(datacl, acldefault('d', datdba)))) as grants
+  from pg_database, cast(current_setting('max_replication_slots') as int) slots,
+    cast(current_setting('max_wal_senders') as int) senders
+  where datname = current_database()`;
+
+export type OldFacts = OldServer &
+  OldRoles & {
+    readonly version: Version;
+    readonly locale: Locale;
+    readonly lists: Readonly<Record<ListName, readonly string[]>>;
+    readonly maySetReplicaRole: boolean;
+    /** Why a replication connection fails. */
+    readonly replicationProblem: string | null;
+  };
+
+export type OurFacts = {
+  readonly version: Version;
+  readonly isSharded: boolean;
+  readonly roles: OurRoles;
+  readonly extensions: readonly string[];
+  readonly collations: readonly string[];
+  /** Of those that the old server needs. */
+  readonly missingLocales: readonly string[];
+  /** Null: there is no such database yet. */
+  readonly target: { readonly objects: readonly string[]; readonly locale: Locale } | null;
+};
+
+/** It lasts for this one statement. */
+async function maySet(session: pg.Client, name: string, value: string): Promise<boolean> {
+  try {
+    await session.query("select set_config($1, $2, true)", [name, value]);
+    return true;
+  } catch (error) {
+    if (codeOf(error) === "42501" || codeOf(error) === "22023") {
+      return false;
+    }
+    throw error;
+  }
+}
+
+async function readRoles(session: pg.Client): Promise<OldRoles> {
+  const { readable } = await onlyRow<{ readable: boolean }>(
+    session,
+    "select has_table_privilege('pg_authid', 'select') as readable",
+  );
+  const roles = await session.query<Role>(
+    `select rolname as name, rolsuper as "isSuperuser", rolreplication as replicates, rolcanlogin as "logsIn",
+       concat_ws(' ', case when not rolinherit then 'NOINHERIT' end, case when rolcreatedb then 'CREATEDB' end,
+         case when rolcreaterole then 'CREATEROLE' end, case when rolbypassrls then 'BYPASSRLS' end,
+         'CONNECTION LIMIT ' || rolconnlimit, 'VALID UNTIL ' || quote_literal(rolvaliduntil)) as attributes
+       ${readable ? ", rolpassword as verifier from pg_authid" : "from pg_roles"} where rolname !~ '^pg_' order by 1`,
+  );
+  const memberships = await session.query<Membership>(
+    `select r.rolname as member, pg_get_userbyid(roleid) as group,
+       format('ADMIN %s, INHERIT %s, SET %s', bool_or(admin_option)::text,
+         bool_or(coalesce((j ->> 'inherit_option')::boolean, rolinherit))::text,
+         bool_or(coalesce((j ->> 'set_option')::boolean, true))::text) as options
+     from pg_auth_members m join pg_roles r on r.oid = m.member, to_jsonb(m) j group by 1, 2 order by 1, 2`,
+  );
+  const settings = await session.query<Setting>(
+    `select pg_get_userbyid(nullif(setrole, 0)) as role, setdatabase <> 0 or setrole = 0 as "inDatabase",
+       split_part(each, '=', 1) as name, substr(each, strpos(each, '=') + 1) as value
+     from pg_db_role_setting, unnest(setconfig) each where setdatabase in (0, ${here}) order by setdatabase, 1, 3`,
+  );
+  return { roles: roles.rows, memberships: memberships.rows, settings: settings.rows };
+}
+
+/** What a server is, and which history it has. A failover changes the timeline. */
+export type Lineage = { readonly systemid: string; readonly timeline: string };
+
+export function readLineage(server: Server, outer: AbortSignal): Promise<Lineage> {
+  return scoped(outer, async (signal) => {
+    const session = await connect(server, signal, "replication");
+    const [row] = (await session.query<Lineage>("IDENTIFY_SYSTEM")).rows;
+    await session.end();
+    return { systemid: String(row?.systemid), timeline: String(row?.timeline) };
+  });
+}
+
+export async function readOldFacts(
+  session: pg.Client,
+  server: Server,
+  signal: AbortSignal,
+): Promise<OldFacts> {
+  const lists = {} as Record<ListName, string[]>;
+  for (const name of Object.keys(listSql) as ListName[]) {
+    lists[name] = await readList(session, name);
+  }
+  return {
+    ...(await onlyRow<OldServer>(session, serverSql)),
+    ...(await readRoles(session)),
+    version: await readVersion(session),
+    locale: await onlyRow<Locale>(session, localeSql),
+    maySetReplicaRole: await maySet(session, "session_replication_role", "replica"),
+    replicationProblem: await readLineage(server, signal).then(
+      () => null,
+      (error: Error) => messageOf(error.cause ?? error),
+    ),
+    lists,
+  };
+}
+
+/** All that an empty database lacks. */
+const objectsSql = `${tablesWhere("relkind not in ('i', 'I')")}
+  union all select p.oid::regprocedure::text from pg_proc p
+    where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}
+  union all select format_type(t.oid, null) from pg_type t
+    where typtype in ('d', 'e', 'r') and ${isUserSchema("typnamespace")} and ${isNotOfExtension("pg_type", "t.oid")}
+  union all select 'schema ' || quote_ident(nspname) from pg_namespace n where nspname ~ '^${ownPrefix}'
+    or nspname <> 'public' and ${isUserSchema("n.oid")} and ${isNotOfExtension("pg_namespace", "n.oid")}`;
+
+/** `session` is on any of our databases. */
+export async function readOurFacts(
+  session: pg.Client,
+  target: { readonly name: string; readonly server: Server },
+  { locale, lists }: OldFacts,
+  signal: AbortSignal,
+): Promise<OurFacts> {
+  const missingLocales: string[] = [];
+  for (const name of new Set([locale.collate, locale.ctype, ...lists.collationLocales])) {
+    if (!(await maySet(session, "lc_time", name))) {
+      missingLocales.push(name);
+    }
+  }
+  const settable = `select lower(name) from pg_settings where name !~ 'tablespace'
+    and (context = 'user' or context = 'superuser' and name ~ '^(log_|track_|deadlock_|temp_file_)')`;
+  const readTarget = async (inTarget: pg.Client) => ({
+    objects: await column(inTarget, objectsSql),
+    locale: await onlyRow<Locale>(inTarget, localeSql),
+  });
+  return {
+    version: await readVersion(session),
+    isSharded:
+      (await column(session, "select where current_setting('quorate.gateway_key_hash', true) <> ''")).length >
+      0,
+    roles: {
+      names: await column(session, "select rolname from pg_roles"),
+      settable: await column(session, settable),
+    },
+    extensions: await column(session, "select name from pg_available_extensions"),
+    collations: await column(session, "select collname from pg_collation"),
+    missingLocales,
+    target: (await hasDatabase(session, target.name))
+      ? await withSession(target.server, signal, readTarget)
+      : null,
+  };
+}

@@ -1,0 +1,370 @@
+/** What blocks an import, what one should know about it, and how each is mended. Pure. */
+import { isDeepStrictEqual } from "node:util";
+import type { Finding, ImportWish } from "@quorate/config/import-wish.ts";
+import pg from "pg";
+import { listed } from "./catalog.ts";
+import type { Locale, OldFacts, OurFacts, Version } from "./facts.ts";
+import { hasScram, heirOfPostgres, membershipSql, planRoles, settingSql } from "./role-plan.ts";
+
+type Maybe = Finding | false;
+type Mend = readonly string[] | ((name: string) => string);
+
+const oldestMajor = 14;
+/** The stream, and the snapshot of a copy or a comparison. One more walsender says which server it is. */
+const neededSlots = 2;
+const neededSenders = 3;
+const quoted = pg.escapeIdentifier;
+
+export const blocks = (topic: string, text: string, ...mend: string[]): Finding => ({
+  level: "blocks",
+  topic,
+  text,
+  mend,
+});
+const warns = (topic: string, text: string, ...mend: string[]): Finding => ({
+  level: "warns",
+  topic,
+  text,
+  mend,
+});
+
+/** A finding about these names, if there are any. */
+function about(
+  level: typeof blocks,
+  topic: string,
+  names: readonly string[],
+  text: string,
+  mend: Mend = [],
+): Maybe {
+  const commands = typeof mend === "function" ? names.map(mend) : mend;
+  return names.length > 0 && { ...level(topic, `${text}: ${listed(names)}.`), mend: [...commands] };
+}
+
+/** Nothing else is read from a server of another version. */
+export function judgeVersion(old: Version, ours: Version): Finding | undefined {
+  if (old.major < oldestMajor) {
+    const text = `It is PostgreSQL ${old.text}, and an import needs ${oldestMajor} or later.`;
+    return blocks("version", text, "Upgrade it first, or use pg_dump.");
+  }
+  return old.major > ours.major
+    ? blocks("version", `It is PostgreSQL ${old.text}, which is later than this cluster's ${ours.text}.`)
+    : undefined;
+}
+
+function ofServer(old: OldFacts): Maybe[] {
+  const raise = (name: string, has: number, free: number, needed: number): Maybe =>
+    free < needed &&
+    blocks(
+      name,
+      `${name} leaves ${free} free, and an import needs ${needed}.`,
+      `ALTER SYSTEM SET ${name} = ${has - free + needed}; -- and restart`,
+    );
+  const keep =
+    "ALTER SYSTEM SET max_slot_wal_keep_size = '50GB'; SELECT pg_reload_conf(); -- what its disk can spare";
+  return [
+    old.isStandby && blocks("standby", "It is a standby.", "Name the primary in the URL."),
+    old.walLevel !== "logical" &&
+      blocks(
+        "wal_level",
+        `Its wal_level is ${old.walLevel}, so its changes can't be followed.`,
+        "ALTER SYSTEM SET wal_level = logical; -- and restart",
+        "On RDS and Aurora set rds.logical_replication = 1, on Cloud SQL cloudsql.logical_decoding = on.",
+      ),
+    raise("max_replication_slots", old.slots, old.freeSlots, neededSlots),
+    raise("max_wal_senders", old.senders, old.freeSenders, neededSenders),
+    old.slotKeepMb < 0 &&
+      warns(
+        "wal_unbounded",
+        "It keeps WAL for the import without a limit. If the import stalls, its disk fills.",
+        keep,
+      ),
+    old.slotKeepMb >= 0 &&
+      old.slotKeepMb < 4096 &&
+      warns(
+        "wal_short",
+        `It keeps ${old.slotKeepMb} MB of WAL for the import. Beyond that the copy begins again.`,
+        keep,
+      ),
+    about(
+      blocks,
+      "prepared",
+      old.lists.prepared,
+      "No slot can be made while these prepared transactions stay open",
+      (gid) => `ROLLBACK PREPARED ${gid}; -- or COMMIT PREPARED`,
+    ),
+    about(
+      blocks,
+      "other_import",
+      old.lists.imports,
+      "Another import uses this database, or has closed it",
+      (schema) => `DROP SCHEMA ${schema} CASCADE; -- only if that import has ended`,
+    ),
+  ];
+}
+
+function ofRights(old: OldFacts, { source, oneWay }: ImportWish): Maybe[] {
+  const { lists } = old;
+  const user = quoted(source.user);
+  const isRds = old.roles.some(({ name }) => name === "rds_replication");
+  return [
+    old.replicationProblem !== null &&
+      blocks(
+        "replication",
+        `${source.user} gets no replication connection: ${old.replicationProblem}`,
+        isRds ? `GRANT rds_replication TO ${user};` : `ALTER ROLE ${user} REPLICATION;`,
+      ),
+    !old.mayCreate &&
+      blocks(
+        "create",
+        `${source.user} may not make a publication and a schema.`,
+        `GRANT CREATE ON DATABASE ${quoted(source.database)} TO ${user};`,
+      ),
+    about(
+      blocks,
+      "owners",
+      lists.foreignOwners,
+      `Only owners can publish and close tables, and ${source.user} lacks the rights of`,
+      (owner) => `GRANT ${owner} TO ${user};`,
+    ),
+    about(
+      blocks,
+      "schemas",
+      lists.closedSchemas,
+      `${source.user} may not use these schemas`,
+      (schema) => `GRANT USAGE ON SCHEMA ${schema} TO ${user};`,
+    ),
+    about(
+      blocks,
+      "revoked",
+      lists.revoked,
+      "The owners of these have given up rights that the import needs",
+      (name) => `GRANT ALL ON ${name} TO ${user};`,
+    ),
+    about(
+      blocks,
+      "row_security",
+      lists.forcedRowSecurity,
+      `Row security would hide rows from ${source.user} in`,
+      [`ALTER ROLE ${user} BYPASSRLS;`],
+    ),
+    !(oneWay || old.maySetReplicaRole) &&
+      blocks(
+        "way_back",
+        `${source.user} may not set session_replication_role, so the old server can't be kept up to date after the switch.`,
+        ...(old.version.major >= 15 ? [`GRANT SET ON PARAMETER session_replication_role TO ${user};`] : []),
+        "Or do without the way back: --one-way.",
+      ),
+  ];
+}
+
+function ofContents({ lists }: OldFacts): Maybe[] {
+  return [
+    about(
+      blocks,
+      "identity",
+      lists.keyless,
+      "These tables have no key for replication. The import would make their UPDATEs and DELETEs fail",
+      (table) => `ALTER TABLE ${table} REPLICA IDENTITY FULL; -- or add a primary key, which is faster`,
+    ),
+    about(blocks, "generated_key", lists.generatedKeys, "The key for replication has a generated column in", [
+      "Give each a unique index on plain columns, and ALTER TABLE … REPLICA IDENTITY USING INDEX.",
+    ]),
+    about(
+      blocks,
+      "always",
+      lists.firingOnReplicas.map((each) => each.replace(/ ENABLE (TRIGGER|RULE) /, ": ")),
+      "These triggers or rules are enabled for replicas, so they would fire on both sides",
+      lists.firingOnReplicas.map((each) => `ALTER TABLE ${each};`),
+    ),
+    about(
+      blocks,
+      "subscriptions",
+      lists.subscriptions,
+      "Subscriptions aren't imported, and no switch can keep them from writing",
+      (name) => `ALTER SUBSCRIPTION ${name} DISABLE;`,
+    ),
+    lists.largeObjects.length > 0 &&
+      blocks(
+        "large_objects",
+        "It has large objects, whose changes PostgreSQL doesn't publish.",
+        "Move them into bytea columns with lo_get(), and remove them with lo_unlink().",
+      ),
+    about(blocks, "c_functions", lists.cFunctions, "These functions in C belong to no extension", [
+      "Drop them, or make an extension of them and install it on every node.",
+    ]),
+    about(
+      warns,
+      "unlogged",
+      lists.unlogged,
+      "Unlogged tables arrive empty",
+      (table) => `ALTER TABLE ${table} SET LOGGED;`,
+    ),
+    about(
+      warns,
+      "extension_tables",
+      lists.extensionTables,
+      "Rows that were added to tables of extensions aren't copied",
+    ),
+    about(
+      warns,
+      "foreign_tables",
+      lists.foreignTables,
+      "Foreign tables arrive as definitions. Check their user mappings",
+    ),
+    about(
+      warns,
+      "materialized_views",
+      lists.materializedViews,
+      "Materialized views are computed once, after the copy. Refresh them after a switch",
+    ),
+    about(
+      warns,
+      "tablespaces",
+      lists.inTablespaces,
+      "Tablespaces aren't imported. These go to the default one",
+    ),
+    about(
+      warns,
+      "event_triggers",
+      lists.eventTriggers,
+      "Event triggers aren't imported. Make them after the import",
+    ),
+    about(warns, "publications", lists.publications, "Publications and their slots aren't imported"),
+    about(
+      warns,
+      "publications_of_all",
+      lists.publicationsOfAll,
+      "The import's own tables will appear in these publications, and stop subscribers that lack them",
+    ),
+  ];
+}
+
+const shown = ({ encoding, provider, locale, collate }: Locale): string =>
+  `${encoding}, ${provider} ${locale ?? collate}`;
+
+function ofTarget(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe[] {
+  const { target } = ours;
+  const missing = (needed: readonly string[], has: readonly string[]) =>
+    needed.filter((name) => !has.includes(name));
+  const another = "Choose another name with --database.";
+  const isOwn = /^(postgres|template[01])$/.test(database);
+  const isEmpty = !isOwn && target !== null && target.objects.length === 0;
+  const needed = target === null ? [old.locale.collate, old.locale.ctype] : [];
+  return [
+    ours.isSharded && blocks("sharded", "This cluster has shards, and an import needs one without."),
+    isOwn && blocks("target", `The database ${database} is this cluster's own.`, another),
+    !isOwn &&
+      about(blocks, "target", target?.objects ?? [], `The database ${database} exists here, and has`, [
+        another,
+      ]),
+    isEmpty &&
+      warns("target_exists", `The empty database ${database} gets the old one's owner, rights and settings.`),
+    isEmpty &&
+      !isDeepStrictEqual(target.locale, old.locale) &&
+      warns(
+        "target_locale",
+        `${database} has ${shown(target.locale)} here and ${shown(old.locale)} there, so text may sort differently.`,
+        another,
+      ),
+    old.locale.encoding === "SQL_ASCII" &&
+      warns("encoding", "Its encoding is SQL_ASCII. The copy stops at a text that isn't valid UTF-8."),
+    about(
+      blocks,
+      "extensions",
+      missing(old.lists.extensions, ours.extensions),
+      "This cluster lacks the extensions",
+      ["Install them on every node (docs/extensions.md), or drop them on the old server."],
+    ),
+    about(
+      blocks,
+      "locales",
+      ours.missingLocales.filter((name) => [...needed, ...old.lists.collationLocales].includes(name)),
+      "The leader's machine lacks the locales",
+      [
+        "Make them on every node (locale-gen), and run: quorate cluster restart",
+        ...(target === null
+          ? [`Or accept this cluster's sort order: quorate database create ${database}`]
+          : []),
+      ],
+    ),
+    about(
+      blocks,
+      "collations",
+      missing(old.lists.collations, ours.collations),
+      "This cluster lacks the collations",
+      [
+        "Make their locales on every node (locale-gen), and run here, in template0 or in the empty database:",
+        "SELECT pg_import_system_collations('pg_catalog');",
+      ],
+    ),
+  ];
+}
+
+function ofRoles(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe[] {
+  const plan = planRoles(old, ours.roles, database);
+  const users = plan.made.filter(({ logsIn }) => logsIn);
+  const names = (roles: readonly { name: string }[]): string[] => roles.map(({ name }) => name);
+  const setPassword = (name: string): string => `quorate role password ${name} --password-file FILE`;
+  const heir = heirOfPostgres(database);
+  return [
+    (old.lists.ofPostgres.length > 0 || old.owner === "postgres") &&
+      warns(
+        "postgres",
+        `postgres is this cluster's own role. The old one is called ${heir} here, and keeps what it owns.`,
+      ),
+    about(
+      warns,
+      "roles_exist",
+      plan.existing,
+      "These roles exist here. They keep their passwords, and get the old ones' objects",
+    ),
+    about(
+      warns,
+      "passwords_hidden",
+      names(users.filter(({ verifier }) => verifier === undefined)),
+      "The server hides passwords. Set them here before the switch",
+      setPassword,
+    ),
+    about(
+      warns,
+      "passwords_md5",
+      names(users.filter((role) => typeof role.verifier === "string" && !hasScram(role))),
+      "This cluster accepts no md5 passwords. Set them here before the switch",
+      setPassword,
+    ),
+    about(
+      warns,
+      "privileged",
+      names(users.filter(({ isSuperuser, replicates }) => isSuperuser || replicates)),
+      "These roles arrive without SUPERUSER and REPLICATION",
+    ),
+    about(
+      warns,
+      "memberships",
+      plan.withheldMemberships.map(({ member, group }) => `${member} in ${group}`),
+      "These memberships would reach beyond the database, and aren't imported",
+      plan.withheldMemberships.map((each) => `${membershipSql(each)}; -- here, if you want it`),
+    ),
+    about(
+      warns,
+      "settings",
+      plan.withheldSettings.map(({ role, name }) => `${name} of ${role ?? "the database"}`),
+      "These settings aren't imported",
+      plan.withheldSettings.map((each) => `${settingSql(each, database)}; -- here, if you want it`),
+    ),
+  ];
+}
+
+/** What blocks comes first. */
+export function judge(old: OldFacts, ours: OurFacts, wish: ImportWish): Finding[] {
+  return [
+    ofServer(old),
+    ofRights(old, wish),
+    ofContents(old),
+    ofTarget(old, ours, wish),
+    ofRoles(old, ours, wish),
+  ]
+    .flat()
+    .filter((each) => each !== false)
+    .sort((a, b) => a.level.localeCompare(b.level));
+}

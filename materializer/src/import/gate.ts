@@ -1,0 +1,182 @@
+/**
+ * A side's gate. While it is closed, the database refuses the writes of every role.
+ *
+ * Each table has a statement trigger that reads one view, which holds the refusal or NULL. So every transaction that has
+ * written has a share lock on that view. Replacing the view waits for them, makes new writers wait, and is seen by old
+ * snapshots, too. It needs only this one lock, so no transaction can lose a deadlock against it.
+ */
+import { codeOf, sleep } from "@quorate/common";
+import pg from "pg";
+import { materializerErrors } from "../error-codes.ts";
+import type { SwitchOptions, Turn } from "../mover.ts";
+import { applyingSetting } from "../stream/plan.ts";
+import { column, namesWhere, onlyRow } from "./catalog.ts";
+import {
+  cancelOld,
+  changePolitely,
+  type Holder,
+  heldUp,
+  isLockTimeout,
+  named,
+  patienceMs,
+  watchHolders,
+} from "./locks.ts";
+
+export const closedState = "QR020";
+const lateState = "QR021";
+/**
+ * A writer may wait for a row of somebody who waits at the gate. Giving up lets both go on. Later tries wait longer, for
+ * applications whose transactions are slow.
+ */
+const closeWaitsMs = [50, 100, 200, 400, ...Array<number>(40).fill(800)];
+
+export class Gate {
+  readonly #schema: string;
+  readonly #view: string;
+  readonly #user: string;
+  readonly #refusal: string;
+
+  /** `user`: the role of our sessions on that side. */
+  constructor(schema: string, user: string, refusal: string) {
+    this.#schema = schema;
+    this.#view = `${schema}.refusal`;
+    this.#user = user;
+    this.#refusal = refusal;
+  }
+
+  /** The schema must exist. */
+  createSql(isOpen: boolean): string {
+    const schema = this.#schema;
+    return `create table ${schema}.gate (turn bigint not null, is_open boolean not null);
+      alter table ${schema}.gate replica identity full;
+      insert into ${schema}.gate values (0, ${isOpen});
+      ${this.#setSql(isOpen)};
+      create function ${schema}.guard() returns trigger language plpgsql as $$
+        declare said pg_catalog.text;
+        begin
+          select r.message into said from ${this.#view} r;
+          if said is not null then
+            raise exception using errcode = '${closedState}', message = said;
+          end if;
+          return null;
+        end $$;
+      create function ${schema}.claim(number bigint) returns boolean language plpgsql as $$
+        declare was_open boolean;
+        begin
+          update ${schema}.gate set turn = number where turn <= number returning is_open into was_open;
+          if not found then
+            raise exception using errcode = '${lateState}', message = 'a later turn has been here';
+          end if;
+          return was_open;
+        end $$;
+      revoke all on function ${schema}.guard, ${schema}.claim from public;
+      grant usage on schema ${schema} to public;
+      grant select on ${this.#view}, ${schema}.gate to public`;
+  }
+
+  #setSql(isOpen: boolean): string {
+    const isStream = `current_setting('${applyingSetting}', true) = 'on' and session_user = ${pg.escapeLiteral(this.#user)}`;
+    const message = isOpen
+      ? "null"
+      : `case when ${isStream} then null else ${pg.escapeLiteral(this.#refusal)} end`;
+    return `update ${this.#schema}.gate set is_open = ${isOpen};
+      create or replace view ${this.#view} as select (${message})::text as message`;
+  }
+
+  /**
+   * Runs `sql` in one transaction and one round trip, unless a higher turn has been on this side. From now on lower
+   * turns are refused (M3, M4).
+   */
+  async inTurn(session: pg.Client, turn: Turn, sql = ""): Promise<void> {
+    await session.query(`select ${this.#schema}.claim(${turn.number}); ${sql}`).catch((error: unknown) => {
+      throw codeOf(error) === lateState
+        ? materializerErrors.error("turn_over", `turn ${turn.number} is over`, { cause: error })
+        : error;
+    });
+  }
+
+  async isOpen(session: pg.Client): Promise<boolean> {
+    return (await onlyRow<{ is_open: boolean }>(session, `select is_open from ${this.#schema}.gate`)).is_open;
+  }
+
+  async open(session: pg.Client, turn: Turn): Promise<void> {
+    await this.inTurn(session, turn);
+    if (!(await this.isOpen(session))) {
+      await this.inTurn(session, turn, `set local lock_timeout = ${patienceMs}; ${this.#setSql(true)}`);
+    }
+  }
+
+  /** When it returns, all writers have ended. */
+  async close(session: pg.Client, turn: Turn, options: SwitchOptions = {}): Promise<void> {
+    await this.inTurn(session, turn);
+    if (!(await this.isOpen(session))) {
+      return;
+    }
+    const writersNow = watchHolders(session, this.#view);
+    let writers: Holder[] = [];
+    for (const waitMs of closeWaitsMs) {
+      try {
+        await this.inTurn(session, turn, `set local lock_timeout = ${waitMs}; ${this.#setSql(false)}`);
+        return;
+      } catch (error) {
+        if (turn.signal.aborted && writers.length > 0) {
+          break;
+        }
+        if (!isLockTimeout(error)) {
+          throw error;
+        }
+      }
+      writers = await writersNow();
+      await cancelOld(session, writers, options);
+    }
+    throw heldUp("the switch", writers);
+  }
+
+  /** Waits for the transactions that have written so far, so that no pause begins behind a long one. */
+  async awaitWriters(session: pg.Client, turn: Turn, options: SwitchOptions): Promise<void> {
+    const deadlineMs = performance.now() + patienceMs + (options.cancelAfterMs ?? 0);
+    const writersNow = watchHolders(session, this.#view);
+    let writers = await writersNow();
+    const first = new Set(writers.map(({ transaction }) => transaction));
+    while (writers.length > 0) {
+      if (performance.now() > deadlineMs) {
+        throw heldUp("the switch", writers);
+      }
+      turn.doing(`waits for ${named(writers)}`);
+      await cancelOld(session, writers, options);
+      await sleep(100, turn.signal);
+      writers = (await writersNow()).filter(({ transaction }) => first.has(transaction));
+    }
+  }
+
+  /** A statement fires the triggers of the table that it names, so parents and their partitions each need one. */
+  unguardedTables(session: pg.Client): Promise<string[]> {
+    return namesWhere(
+      session,
+      `c.relkind in ('r', 'p') and not exists (select from pg_trigger
+        where tgrelid = c.oid and tgname = '${this.#schema}' and tgenabled = 'A')`,
+    );
+  }
+
+  async guardTables(session: pg.Client, turn: Turn, options: SwitchOptions = {}): Promise<void> {
+    for (const table of await this.unguardedTables(session)) {
+      const sql = `create or replace trigger ${this.#schema} before insert or update or delete or truncate on ${table}
+          for each statement execute function ${this.#schema}.guard();
+        alter table only ${table} enable always trigger ${this.#schema}`;
+      await changePolitely(session, { table, sql, conflicts: "Exclusive|^ShareLock" }, turn, options);
+    }
+  }
+
+  async releaseTables(session: pg.Client, turn: Turn): Promise<void> {
+    const guarded = "select tgrelid::regclass::text from pg_trigger where tgname = $1";
+    for (const table of await column(session, guarded, [this.#schema])) {
+      const sql = `drop trigger if exists ${this.#schema} on ${table}`;
+      await changePolitely(session, { table, sql, conflicts: "" }, turn);
+    }
+  }
+
+  /** The gate stays as it is, and no turn can change it. */
+  freezeSql(): string {
+    return `drop function if exists ${this.#schema}.claim; drop table if exists ${this.#schema}.gate`;
+  }
+}

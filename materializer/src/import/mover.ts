@@ -1,0 +1,186 @@
+/** Imports a database from any PostgreSQL while it is used (docs/import.md). Our side's record says which side serves. */
+import { messageOf } from "@quorate/common";
+import { importWishSchema } from "@quorate/config/import-wish.ts";
+import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.ts";
+import type pg from "pg";
+import { materializerErrors } from "../error-codes.ts";
+import type { Fence, Mover, Surroundings, SwitchOptions, Turn } from "../mover.ts";
+import { connect, type Server, withSession } from "../server.ts";
+import type { StreamPlan } from "../stream/plan.ts";
+import { hasAccounts } from "./accounts.ts";
+import { checkAgreement, checkBehindGate, type Sessions } from "./agreement.ts";
+import { hasDatabase } from "./catalog.ts";
+import { cancel, complete } from "./clean-up.ts";
+import { readDefinitions } from "./definitions.ts";
+import { readLineage } from "./facts.ts";
+import { prepare } from "./prepare.ts";
+import { publish } from "./publication.ts";
+import { changeRecordSql, readRecord, runSteps } from "./record.ts";
+import { sequenceValuesSql } from "./sequences.ts";
+import { type Import, importOf } from "./sides.ts";
+
+/** While indexes are made, the old server keeps WAL for us. */
+const catchUpEveryMs = 5_000;
+
+class ImportMover implements Mover {
+  readonly #it: Import;
+
+  constructor(it: Import) {
+    this.#it = it;
+  }
+
+  #on<T>(side: Side, turn: Turn, work: (session: pg.Client) => Promise<T>): Promise<T> {
+    return withSession(this.#it[side].server, turn.signal, work);
+  }
+
+  prepare(turn: Turn): Promise<void> {
+    return prepare(this.#it, turn);
+  }
+
+  settle(turn: Turn): Promise<Serving> {
+    return this.#on("new", turn, async (here) => {
+      await this.#it.new.gate.inTurn(here, turn);
+      return (await readRecord(this.#it, here, "serving")).serving;
+    });
+  }
+
+  /** The other side was closed before `serving` was decided, so our side opens without the old server. */
+  async open(serving: Side, turn: Turn): Promise<void> {
+    const it = this.#it;
+    await this.#on(serving, turn, (session) => it[serving].gate.open(session, turn));
+    if (serving === "new") {
+      void this.#keepOldClosed(turn);
+    }
+  }
+
+  /** A failover of the old server can lose the commit that has closed it. */
+  async #keepOldClosed(turn: Turn): Promise<void> {
+    const { old, logger } = this.#it;
+    try {
+      await this.#on("old", turn, async (there) => {
+        if (await old.gate.isOpen(there)) {
+          await old.gate.close(there, turn);
+          logger.error(
+            `${old.server.name} took writes after the switch, and is closed again: compare the sides`,
+          );
+        }
+      });
+    } catch (error) {
+      if (!turn.signal.aborted) {
+        logger.warn(`can't see whether ${old.server.name} is still closed: ${messageOf(error)}`);
+      }
+    }
+  }
+
+  async streams(from: Side, turn: Turn): Promise<readonly StreamPlan[]> {
+    const it = this.#it;
+    if (from === "new" && it.wish.oneWay) {
+      return [];
+    }
+    const { tables } = await this.#on("new", turn, (here) => readRecord(it, here, "tables"));
+    const lane = {
+      target: it[otherSide(from)].server,
+      ledger: { schema: it.schema, name: "ledger" },
+      tables: tables.map((table) => ({ source: table, target: table })),
+    };
+    return [{ source: it[from].server, publication: it.schema, lanes: [lane] }];
+  }
+
+  /** The old server is never emptied: it is the way back. */
+  copiesAgain(to: Side): boolean {
+    return to === "new";
+  }
+
+  async finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void> {
+    const it = this.#it;
+    let caughtUpMs = Number.NEGATIVE_INFINITY;
+    const between = async (): Promise<void> => {
+      if (performance.now() - caughtUpMs > catchUpEveryMs) {
+        await catchUp();
+        caughtUpMs = performance.now();
+      }
+    };
+    await this.#on("new", turn, (here) => runSteps(it, here, { isBeforeCopy: false, between }, turn));
+    await this.#on("new", turn, async (here) => {
+      const record = await readRecord(it, here, "new_definitions", "lineage");
+      const new_definitions = record.new_definitions ?? (await readDefinitions(here));
+      // A comparison follows, so a failover until now does no harm.
+      const lineage = {
+        ...(await readLineage(it.old.server, turn.signal)),
+        systemid: record.lineage.systemid,
+      };
+      await it.new.gate.inTurn(here, turn, changeRecordSql(it, { new_definitions, lineage }));
+      turn.doing("analyzes the tables");
+      await here.query("analyze");
+    });
+  }
+
+  async ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void> {
+    const it = this.#it;
+    const from = otherSide(to);
+    if (to === "old" && it.wish.oneWay) {
+      const text =
+        "the import was started with --one-way, so the old server lacks all writes since the switch";
+      throw materializerErrors.error("sides_disagree", text);
+    }
+    await this.#on("new", turn, (here) =>
+      this.#on("old", turn, async (there) => {
+        const sessions = { old: there, new: here };
+        turn.doing("compares the definitions");
+        await checkAgreement(it, sessions, from, turn);
+        if (to === "new" && !it.wish.oneWay) {
+          await publish(here, it.schema, (await readRecord(it, here, "tables")).tables, turn);
+        }
+        turn.doing("puts triggers on the tables");
+        await it[to].gate.guardTables(sessions[to], turn, options);
+        await it[from].gate.guardTables(sessions[from], turn, options);
+        await it[from].gate.awaitWriters(sessions[from], turn, options);
+      }),
+    );
+  }
+
+  /** The sessions of the pause are made before it. They end with the turn. */
+  async fence(from: Side, options: SwitchOptions, turn: Turn): Promise<Fence> {
+    const it = this.#it;
+    const [there, here] = await Promise.all([
+      connect(it.old.server, turn.signal),
+      connect(it.new.server, turn.signal),
+    ]);
+    const sessions = { old: there, new: here };
+    await it[from].gate.close(sessions[from], turn, options);
+    return { decide: () => this.#decide(sessions, from, turn) };
+  }
+
+  /** No rollback undoes setval(). So it comes behind the claim, or a late turn would set back the sequences that serve. */
+  async #decide(sessions: Sessions, from: Side, turn: Turn): Promise<void> {
+    const it = this.#it;
+    const to = otherSide(from);
+    await checkBehindGate(it, sessions, from, turn);
+    await it[to].gate.inTurn(sessions[to], turn, await sequenceValuesSql(sessions[from]));
+    await it.new.gate.inTurn(
+      sessions.new,
+      turn,
+      changeRecordSql(it, { serving: { side: to, since: turn.number } }),
+    );
+  }
+
+  /** Slots are made only after `prepare`, and a cancellation may have dropped our database. */
+  sources(turn: Turn): Promise<readonly Server[]> {
+    const it = this.#it;
+    return withSession(it.own("postgres"), turn.signal, async (postgres) => {
+      if (!(await hasAccounts(it, postgres))) {
+        return [];
+      }
+      return (await hasDatabase(postgres, it.wish.database))
+        ? [it.old.server, it.new.server]
+        : [it.old.server];
+    });
+  }
+
+  cleanUp(keep: Side, force: boolean, turn: Turn): Promise<readonly string[]> {
+    return (keep === "new" ? complete : cancel)(this.#it, force, turn);
+  }
+}
+
+export const importMover = (wish: unknown, surroundings: Surroundings): Mover =>
+  new ImportMover(importOf(importWishSchema.parse(wish), surroundings));

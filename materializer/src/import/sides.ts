@@ -1,0 +1,36 @@
+/** The two sides of an import. Each has a schema of the import's own, with its gate and its ledger. */
+import type { ImportWish } from "@quorate/config/import-wish.ts";
+import type { Side } from "@quorate/sharding/workflow.ts";
+import type { Surroundings } from "../mover.ts";
+import type { Server } from "../server.ts";
+import { ledgerColumns } from "../stream/plan.ts";
+import { ownPrefix } from "./catalog.ts";
+import { Gate } from "./gate.ts";
+import { oldServer } from "./source.ts";
+
+export type Import = Surroundings &
+  Readonly<Record<Side, { readonly server: Server; readonly gate: Gate }>> & {
+    readonly wish: ImportWish;
+    /** Also the name of its publications and triggers. It needs no quotes. */
+    readonly schema: string;
+  };
+
+export function importOf(wish: ImportWish, surroundings: Surroundings): Import {
+  const schema = `${ownPrefix}${surroundings.id}`;
+  const server = oldServer(wish);
+  const here = wish.address === undefined ? `, as ${wish.database}` : ` at ${wish.address}/${wish.database}`;
+  const moved = `this database has moved to Quorate${here}, and takes no writes here`;
+  const isCopy = `this is a copy that takes no writes before "quorate workflow switch": the database is at ${server.name}`;
+  return {
+    ...surroundings,
+    wish,
+    schema,
+    old: { server, gate: new Gate(schema, wish.source.user, moved) },
+    new: { server: surroundings.own(wish.database), gate: new Gate(schema, "postgres", isCopy) },
+  };
+}
+
+/** Anybody may read these tables, so that the application's pg_dump goes on working. */
+export const createSideSql = (it: Import, side: Side): string =>
+  `create schema ${it.schema}; ${it[side].gate.createSql(side === "old")};
+   create table ${it.schema}.ledger (${ledgerColumns}); grant select on ${it.schema}.ledger to public`;

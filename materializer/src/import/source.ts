@@ -1,0 +1,90 @@
+/** The old server, for our own sessions and for pg_dump. Both treat sslmode as libpq does. */
+import { writeFile } from "node:fs/promises";
+import path from "node:path";
+import { type ConnectionOptions, rootCertificates } from "node:tls";
+import { codeOf, messageOf } from "@quorate/common";
+import type { ImportWish } from "@quorate/config/import-wish.ts";
+import pg from "pg";
+import { clientConfig, type Server } from "../server.ts";
+
+function tlsOptions({ source, secret }: ImportWish): ConnectionOptions {
+  const { host, sslmode, rootCert, cert } = source;
+  return {
+    host,
+    ca: rootCert,
+    cert,
+    key: secret.key,
+    rejectUnauthorized: sslmode.startsWith("verify") || rootCert !== undefined,
+    ...(sslmode !== "verify-full" && { checkServerIdentity: () => undefined }),
+  };
+}
+
+function configOf(wish: ImportWish, usesTls: boolean): pg.ClientConfig {
+  const { host, port, user, database } = wish.source;
+  const missing = () =>
+    Promise.reject(new Error("it asks for a password: give it in --password-file or PGPASSWORD"));
+  const password = wish.secret.password || missing;
+  return { host, port, user, database, password, ssl: usesTls && tlsOptions(wish) };
+}
+
+/** False if the server has no TLS, or if its pg_hba.conf wants the other kind of connection. */
+async function admits(name: string, config: pg.ClientConfig): Promise<boolean> {
+  const client = new pg.Client(await clientConfig({ name, isOurs: false, address: async () => config }));
+  client.on("error", () => undefined);
+  try {
+    await client.connect();
+    return true;
+  } catch (error) {
+    if (codeOf(error) === "28000" || /does not support SSL/.test(messageOf(error))) {
+      return false;
+    }
+    throw new Error(`can't connect to ${name}`, { cause: error });
+  } finally {
+    void client.end().catch(() => undefined);
+  }
+}
+
+export function oldServer(wish: ImportWish): Server {
+  const { host, port, database, sslmode } = wish.source;
+  const name = `${host}:${port}/${database}`;
+  const triesTls = sslmode !== "disable" && sslmode !== "allow";
+  let usesTls = sslmode === "prefer" || sslmode === "allow" ? undefined : triesTls;
+  return {
+    name,
+    isOurs: false,
+    async address() {
+      usesTls ??= (await admits(name, configOf(wish, triesTls))) ? triesTls : !triesTls;
+      return configOf(wish, usesTls);
+    },
+  };
+}
+
+/** Arguments would show in `ps`. `directory` is private, and takes the files. */
+export async function libpqEnvironment(
+  { source, secret }: ImportWish,
+  directory: string,
+): Promise<Record<string, string | undefined>> {
+  const file = async (name: string, text: string | undefined): Promise<string> => {
+    // A file that is missing keeps libpq from looking into the home directory.
+    if (text !== undefined) {
+      await writeFile(path.join(directory, name), text, { mode: 0o600 });
+    }
+    return path.join(directory, name);
+  };
+  const system = source.sslmode.startsWith("verify") ? rootCertificates.join("\n") : undefined;
+  const inherited = Object.keys(process.env).filter((name) => name.startsWith("PG"));
+  return {
+    ...Object.fromEntries(inherited.map((name) => [name, undefined])),
+    PGHOST: source.host,
+    PGPORT: String(source.port),
+    PGUSER: source.user,
+    PGDATABASE: source.database,
+    PGPASSWORD: secret.password,
+    PGCONNECT_TIMEOUT: "10",
+    PGOPTIONS: "-c standard_conforming_strings=on",
+    PGSSLMODE: source.sslmode,
+    PGSSLROOTCERT: await file("root.crt", source.rootCert ?? system),
+    PGSSLCERT: await file("client.crt", source.cert),
+    PGSSLKEY: await file("client.key", secret.key),
+  };
+}
