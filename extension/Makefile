@@ -15,6 +15,7 @@ OBJS = \
 	src/ruleset.o \
 	src/ruleset_rmgr.o \
 	src/quiesce.o \
+	src/act_as.o \
 	src/report.o \
 	src/reads.o \
 	src/refused.o \
@@ -51,8 +52,8 @@ OBJS = \
 	src/shard_types.o \
 	src/shard_sequences.o
 
-EXTENSION = quorate quorate_sharding
-DATA = ../sql/quorate--1.0.sql ../sql/quorate_sharding--1.0.sql
+EXTENSION = quorate quorate_sharding quorate_workflows
+DATA = ../sql/quorate--1.0.sql ../sql/quorate_sharding--1.0.sql ../sql/quorate_workflows--1.0.sql
 
 REGRESS = functions settings cohort
 REGRESS_OPTS = --inputdir=../regress --outputdir=$(or $(REGRESS_OUTPUT),../regress/results)

@@ -92,3 +92,23 @@ export function cleanEnvironment(): NodeJS.ProcessEnv {
   const kept = Object.entries(process.env).filter(([name]) => !/^(PG|LC_|LANG)/.test(name));
   return { ...Object.fromEntries(kept), LC_ALL: "C" };
 }
+
+/** This process becomes that user, for good. */
+export function giveUpRoot(user: OsUser): void {
+  process.setgroups?.([user.gid]);
+  process.setgid?.(user.gid);
+  process.setuid?.(user.uid);
+  if (process.getuid?.() !== user.uid || process.geteuid?.() !== user.uid || canBeRootAgain()) {
+    throw new Error(`could not become the user ${user.name}`);
+  }
+  Object.assign(process.env, { HOME: user.home, USER: user.name, LOGNAME: user.name });
+}
+
+function canBeRootAgain(): boolean {
+  try {
+    process.setuid?.(0);
+    return true;
+  } catch {
+    return false;
+  }
+}

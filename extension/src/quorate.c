@@ -125,6 +125,7 @@ _PG_init(void)
 
 	quorate_install_report();
 	shard_define_settings();
+	quorate_define_act_as();
 	quorate_define_settings();
 	quorate_register_rmgr();
 
@@ -154,6 +155,7 @@ _PG_init(void)
 	shard_install_planner();
 	shard_install_staging();
 	shard_install_functions();
+	quorate_install_act_as();
 	quorum_routine = &routine;
 
 	if (IsPostmasterEnvironment)

@@ -197,6 +197,10 @@ extern void quorate_install_outcome(void);
 extern bool quorate_request_has_committed(void);
 extern void quorate_note_utility_done(Node *statement);
 
+/* act_as.c */
+extern void quorate_define_act_as(void);
+extern void quorate_install_act_as(void);
+
 /* reads.c */
 extern int	quorate_lease_ms;
 extern void quorate_install_reads(void);

@@ -4,7 +4,7 @@
  * before it has threads.
  */
 import { closeSync, openSync } from "node:fs";
-import { findOsUser, type Logger, messageOf } from "@quorate/common";
+import { findOsUser, giveUpRoot, type Logger, messageOf } from "@quorate/common";
 import { ConfigError } from "./config.ts";
 
 /** Files that it opens later (threads, the parser): their names as of any module's `import.meta`. */
@@ -42,20 +42,5 @@ export function becomeUser(name: string, log: Logger, resolve = import.meta.reso
     );
     return;
   }
-  process.setgroups?.([user.gid]);
-  process.setgid?.(user.gid);
-  process.setuid?.(user.uid);
-  if (process.getuid?.() !== user.uid || process.geteuid?.() !== user.uid || canBeRootAgain()) {
-    throw new Error(`could not become the user ${name}`);
-  }
-  Object.assign(process.env, { HOME: user.home, USER: user.name, LOGNAME: user.name });
-}
-
-function canBeRootAgain(): boolean {
-  try {
-    process.setuid?.(0);
-    return true;
-  } catch {
-    return false;
-  }
+  giveUpRoot(user);
 }

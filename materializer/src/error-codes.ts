@@ -14,6 +14,11 @@ export const materializerErrors = defineErrors({
     means: "An import can't remove its slots and triggers, because the old server doesn't answer.",
     todo: "The workflow tries again. If the server is gone for good, add --force.",
   },
+  pause_too_long: {
+    means:
+      "A switch would have held the application for too long, and was undone. The same side serves as before.",
+    todo: "Try again. --cancel-after ends old transactions, and --most-pause allows a longer pause.",
+  },
   rows_differ: {
     means:
       "A change didn't fit the rows of its target. Somebody else has written there, or the source has lost commits.",

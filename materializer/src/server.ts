@@ -49,6 +49,14 @@ export async function clientConfig(server: Server): Promise<pg.ClientConfig> {
   };
 }
 
+/** Says goodbye, so that the server logs no broken connection, but waits for no answer. */
+function hangUp({ connection: { stream } }: pg.Client): void {
+  if (stream.writable && stream.writableLength === 0) {
+    stream.write("X\0\0\0\x04");
+  }
+  stream.destroy();
+}
+
 /** The session ends with the signal. What it was doing then fails, and its transaction is rolled back. */
 export async function connect(
   server: Server,
@@ -58,7 +66,7 @@ export async function connect(
   const config = await clientConfig(server);
   signal.throwIfAborted();
   const client = new pg.Client({ ...config, ...(kind === "replication" && { replication: "database" }) });
-  const end = (): void => void client.connection.stream.destroy();
+  const end = (): void => hangUp(client);
   client.on("error", () => undefined);
   client.connection.once("end", () => signal.removeEventListener("abort", end));
   signal.addEventListener("abort", end, { once: true });
@@ -70,6 +78,20 @@ export async function connect(
     end();
     throw new Error(`can't connect to ${server.name}`, { cause: error });
   }
+}
+
+export type Session = { readonly query: (text: string, values?: unknown[]) => Promise<pg.QueryResult> };
+
+/** For several users at a time. Their statements run one after the other. */
+export function shared(client: pg.Client): Session {
+  let last: Promise<unknown> = Promise.resolve();
+  return {
+    query(text, values) {
+      const result = last.then(() => client.query(text, values));
+      last = result.catch(() => undefined);
+      return result;
+    },
+  };
 }
 
 /** `work` gets a signal that ends its sessions when it is done. */

@@ -100,6 +100,9 @@ export const operations = {
     z.object({ lines: texts, offset: z.number() }),
   ],
 
+  /** On the leader: a workflow has been started. */
+  lookForWorkflows: [nothing, nothing],
+
   listBackups: [nothing, z.array(backup)],
   backUp: [z.object({ type: z.enum(["full", "diff", "incr"]), other: otherPostgres.nullable() }), outcome],
   verifyBackups: [nothing, outcome],

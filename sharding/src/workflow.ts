@@ -28,6 +28,8 @@ export type Order = {
   /** A switch that comes much later than it was asked for is a surprise. */
   readonly isLate: boolean;
   readonly uncompared: boolean;
+  /** Why an earlier turn of this process failed while the order stood. A switch may have happened all the same. */
+  readonly failure?: string | undefined;
 };
 
 /** What is durable. Only the highest turn can change it. */
@@ -59,8 +61,6 @@ export type Answer = { readonly done: boolean; readonly text: string };
 
 /** The record and the answer are written first. "settle" and "prepare" begin a new turn. */
 export type Next = { readonly record: WorkflowRecord; readonly step: Step; readonly answer?: Answer };
-
-export const isSwitchStep = ({ kind }: Step): boolean => ["ready", "fence", "drain", "decide"].includes(kind);
 
 /** Where a process begins, and where it begins again after any failure. */
 export function firstStep(record: WorkflowRecord, order: Order | undefined): Next {
@@ -120,7 +120,7 @@ function whyNoSwitch({ compared }: WorkflowRecord, order: Order): string | undef
 /** Everything is copied and indexed. */
 function whileFollowing(record: WorkflowRecord, serving: Serving, order: Order | undefined): Next {
   const follow = { kind: "follow", serving } as const;
-  if (order?.kind === "cancel" || order?.kind === "complete") {
+  if (endsWorkflow(order?.kind)) {
     return { record, step: { kind: "settle" } };
   }
   if (order?.kind === "compare" || (record.compared === null && order?.uncompared !== true)) {
@@ -163,7 +163,12 @@ export function nextStep(
   const arrived = { done: true, text: `the ${serving.side} side serves` };
   switch (step.kind) {
     case "open":
-      return hasArrived ? { ...to("copy"), answer: arrived } : to("copy");
+      if (hasArrived) {
+        return { ...to("copy"), answer: arrived };
+      }
+      return order?.failure === undefined
+        ? to("copy")
+        : { ...to("copy"), answer: { done: false, text: order.failure } };
     case "copy":
       return record.state === "copying" || record.state === "indexing"
         ? to("index", { state: "indexing" })
@@ -199,6 +204,9 @@ function ended(record: WorkflowRecord, keep: Side): Next {
     answer: { done: true, text: `it is ${state}` },
   };
 }
+
+export const endsWorkflow = (kind: OrderKind | undefined): boolean =>
+  kind === "cancel" || kind === "complete";
 
 /** "follow" lasts while this is false. */
 export const hasWork = (record: WorkflowRecord, order: Order | undefined): boolean =>

@@ -21,6 +21,7 @@ import { operationHandlers } from "./cluster/operations.ts";
 import { RecordKeeper } from "./cluster/record-keeper.ts";
 import { prepareEnvironment } from "./environment.ts";
 import { startHttp } from "./http.ts";
+import { Materializer } from "./materializer/materializer.ts";
 import { SidecarMetrics } from "./metrics.ts";
 import { openNodeLog } from "./node-log.ts";
 import { stopAsPlanned } from "./planned-stop.ts";
@@ -102,9 +103,10 @@ async function run(): Promise<void> {
   const { loggerOf, wrote, flush } = openNodeLog(config, paths);
   const logger = loggerOf("sidecar");
   const status = (): NodeStatus => node.status();
+  const postgres = { socketDirectory: paths.run, port: config.ports.postgres };
   const keeper: RecordKeeper = new RecordKeeper({
     file: paths.record,
-    postgres: { socketDirectory: paths.run, port: config.ports.postgres },
+    postgres,
     status,
     changed: () => membership.orchestrate(),
     logger,
@@ -115,6 +117,7 @@ async function run(): Promise<void> {
   let metrics: SidecarMetrics | undefined;
   let slots: SlotKeeper | undefined;
   let shards: ShardService | undefined;
+  let materializer: Materializer | undefined;
   const { backup: backupConfig } = config;
   const backup =
     backupConfig === undefined
@@ -140,6 +143,7 @@ async function run(): Promise<void> {
       metrics?.record(event);
       slots?.noticed();
       shards?.noticed();
+      materializer?.noticed();
     },
   });
   metrics = new SidecarMetrics(
@@ -172,9 +176,20 @@ async function run(): Promise<void> {
           logger,
         });
   const membership = new Membership({ config, paths, node, keeper, loggerOf });
+  materializer = new Materializer({ file, postgres, status, wrote, logger });
   const restart = (): void => end("restart");
   const management = {
-    handlers: operationHandlers({ file, config, node, keeper, settings, membership, pooler, restart }),
+    handlers: operationHandlers({
+      file,
+      config,
+      node,
+      keeper,
+      settings,
+      membership,
+      pooler,
+      materializer,
+      restart,
+    }),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
     hasCertificates: config.tls !== undefined,
     asked: (operator: string, what: string) =>
@@ -237,6 +252,7 @@ async function run(): Promise<void> {
     logger.info({ why }, "stopping");
     membership.end();
     slots?.end();
+    materializer.end();
     const others = Promise.all([backup?.end(), restarts ? pooler?.leave() : pooler?.stop()]);
     if (restarts || config.onTerminate === "leave") {
       shutdown.abort();
@@ -281,6 +297,7 @@ async function run(): Promise<void> {
   membership.start();
   slots?.noticed();
   shards?.noticed();
+  materializer.noticed();
   await pooler?.start();
   backup?.start({
     status,

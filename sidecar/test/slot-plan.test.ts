@@ -33,6 +33,8 @@ t.test("only an own failover slot that nobody uses is in the way, and only if th
   const { blocking } = planSlots(slots);
   t.same(blocking, ["mine", "lonely"]);
   t.same(slotsToDrop(blocking, new Set(["mine", "copy"])), ["mine"], "the only one of its name stays");
+  const ofWorkflow = "quorate_0123456789ab_4_0";
+  t.same(slotsToDrop([ofWorkflow], new Set()), [ofWorkflow], "unless it is a workflow's");
   t.end();
 });
 

@@ -27,6 +27,15 @@ export const cliErrors = defineErrors({
     means: "No pgBackRest that supports PostgreSQL 18 is available. Nothing was started or changed.",
     todo: "Install pgBackRest 2.57 or newer, or start the cluster with --no-backup.",
   },
+  no_workflow: {
+    means: "The cluster has no workflow of that name, or it isn't clear which one is meant.",
+    todo: 'Take a name from "quorate workflow list".',
+  },
+  workflow_stuck: {
+    means:
+      "A workflow has had a problem for a minute. The command has stopped watching; the workflow keeps trying.",
+    todo: 'Mend what the message says, or run "quorate workflow cancel".',
+  },
   no_backups: {
     means: "The cluster has no backups, because its sidecar.json files have no backup section.",
     todo: "Add the section as described in docs/backup.md, then restart the sidecars.",

@@ -23,6 +23,7 @@ import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quora
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
+import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { checkWish, markNode } from "./admission.ts";
@@ -45,6 +46,7 @@ export type OperationParts = {
   readonly settings: SettingsOnTrial;
   readonly membership: Membership;
   readonly pooler: Pooler | undefined;
+  readonly materializer: Materializer;
   readonly restart: () => void;
 };
 
@@ -262,6 +264,10 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
         throw refuse(`there is no node ${id}`);
       }
       return { shared: sharedOf(ofMachine(config)), node: known, record };
+    },
+    lookForWorkflows: async () => {
+      parts.materializer.lookIn(0);
+      return done();
     },
     putAside: () => putAside(parts).then(done),
 

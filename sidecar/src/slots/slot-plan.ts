@@ -31,7 +31,10 @@ export function planSlots(own: readonly Slot[]): SlotPlan {
   };
 }
 
-/** A slot of which the leader knows nothing may be the only one left of its name: it stays. */
+/** The materializer never returns to a slot that the leader lacks. */
+const ofWorkflow = /^quorate_[0-9a-f]{12}_\d+_\d+$/;
+
+/** Another slot of which the leader knows nothing may be the only one left of its name: it stays. */
 export function slotsToDrop(blocking: readonly string[], ofLeader: ReadonlySet<string>): string[] {
-  return blocking.filter((name) => ofLeader.has(name));
+  return blocking.filter((name) => ofLeader.has(name) || ofWorkflow.test(name));
 }

@@ -1,0 +1,16 @@
+/** The kinds of workflows. */
+import { importMover } from "./import/mover.ts";
+import type { Mover, Surroundings } from "./mover.ts";
+
+/** Each checks its wish. */
+const movers: Readonly<Record<string, (wish: unknown, surroundings: Surroundings) => Mover>> = {
+  import: importMover,
+};
+
+export function moverOf(kind: string, wish: unknown, surroundings: Surroundings): Mover {
+  const make = movers[kind];
+  if (make === undefined) {
+    throw new Error(`the leader's release knows no workflow of the kind "${kind}": upgrade it`);
+  }
+  return make(wish, surroundings);
+}

@@ -1,0 +1,95 @@
+/** The workflows' records in the database "postgres" (sql/quorate_workflows--1.0.sql). */
+import { unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
+import type { Answer, OrderKind, Side, WorkflowRecord } from "@quorate/sharding/workflow.ts";
+import { materializerErrors } from "./error-codes.ts";
+import type { Session } from "./server.ts";
+import type { Comparison } from "./stream/compare.ts";
+
+export type Workflow = {
+  readonly name: string;
+  readonly id: string;
+  readonly kind: string;
+  readonly wish: unknown;
+};
+
+export type StandingOrder = {
+  readonly number: number;
+  readonly kind: OrderKind;
+  readonly isLate: boolean;
+  readonly options: {
+    readonly mostPauseMs?: number;
+    readonly cancelAfterMs?: number;
+    readonly uncompared?: boolean;
+    readonly force?: boolean;
+  };
+};
+
+/** By the names of the columns. */
+export type RecordChanges = Partial<
+  WorkflowRecord & {
+    readonly serving: Side;
+    readonly comparison: Comparison;
+    readonly progress: object;
+    readonly problem: string | null;
+    readonly pause_ms: number;
+    readonly notes: readonly string[];
+    readonly wish: object;
+  }
+>;
+
+const table = "quorate.workflow_records";
+const orderSql = `case when order_number > answer_number then json_build_object(
+  'number', order_number, 'kind', order_kind, 'isLate', order_until < now(), 'options', order_options) end as "order"`;
+
+export async function unfinishedWorkflows(session: Session): Promise<Workflow[]> {
+  return (await session.query(unfinishedWorkflowsSql("name, id, kind, wish"))).rows;
+}
+
+const overtaken = (): Error =>
+  materializerErrors.error("turn_over", "a later turn has taken over this workflow");
+
+/** A record as one turn has it. */
+export class TurnRecord {
+  readonly #session: Session;
+  readonly #id: string;
+  readonly turn: number;
+  readonly atFirst: WorkflowRecord;
+
+  private constructor(session: Session, id: string, turn: number, atFirst: WorkflowRecord) {
+    this.#session = session;
+    this.#id = id;
+    this.turn = turn;
+    this.atFirst = atFirst;
+  }
+
+  /** Earlier turns can't change it any more. Undefined: it is gone. */
+  static async begin(session: Session, id: string): Promise<TurnRecord | undefined> {
+    const sql = `update ${table} set turn = turn + 1 where id = $1 returning turn, state, compared`;
+    const [row] = (await session.query(sql, [id])).rows;
+    return row && new TurnRecord(session, id, row.turn, { state: row.state, compared: row.compared });
+  }
+
+  async order(): Promise<StandingOrder | undefined> {
+    const sql = `select ${orderSql} from ${table} where id = $1 and turn = $2`;
+    const [row] = (await this.#session.query(sql, [this.#id, this.turn])).rows;
+    if (row === undefined) {
+      throw overtaken();
+    }
+    return row.order ?? undefined;
+  }
+
+  async write(changes: RecordChanges, answer?: Answer & { readonly number: number }): Promise<void> {
+    const columns = Object.entries({
+      ...changes,
+      ...(answer && { answer_number: answer.number, answer_done: answer.done, answer: answer.text }),
+    });
+    const sets = columns.map(([name], at) => `${name} = $${at + 3}`);
+    const { rowCount } = await this.#session.query(
+      `update ${table} set ${sets} where id = $1 and turn = $2`,
+      [this.#id, this.turn, ...columns.map(([, value]) => value)],
+    );
+    if (rowCount !== 1) {
+      throw overtaken();
+    }
+  }
+}

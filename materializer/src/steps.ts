@@ -1,0 +1,229 @@
+/** Carries out the steps of one turn (sharding/src/workflow.ts says which), with the workflow's mover and streams. */
+import { assert, type Logger } from "@quorate/common";
+import { type Outcome, otherSide, type Serving, type Side, type Step } from "@quorate/sharding/workflow.ts";
+import { materializerErrors } from "./error-codes.ts";
+import type { Fence, Mover, Turn } from "./mover.ts";
+import type { RecordChanges, StandingOrder } from "./records.ts";
+import { withSession } from "./server.ts";
+import type { CopyLimits } from "./stream/copier.ts";
+import { dropSlots } from "./stream/slots.ts";
+import { Streams } from "./stream/streams.ts";
+
+export type StepsOptions = {
+  readonly id: string;
+  readonly mover: Mover;
+  readonly turn: Turn;
+  readonly limits: CopyLimits;
+  /** Ends the turn. */
+  readonly fail: (error: unknown) => void;
+  /** Resolves when "follow" is over. */
+  readonly untilWork: () => Promise<void>;
+  readonly logger: Logger;
+};
+
+/** What the step has found goes into the record with the next one. */
+export type Performed = { readonly outcome: Outcome; readonly found?: RecordChanges };
+
+const done: Performed = { outcome: { kind: "done" } };
+
+const defaultMostPauseMs = 2_000;
+/** Only a server that hangs takes so long. The next turn then finds out which side serves. */
+const mostDecideMs = 10_000;
+const mostCatchUps = 10;
+
+/** From "ready" to "decide". */
+type Switch = {
+  readonly next: Streams;
+  readonly options: StandingOrder["options"];
+  pause?: { readonly sinceMs: number; limit: NodeJS.Timeout; waitsFor: string; fence?: Fence };
+};
+
+export class Steps {
+  readonly #options: StepsOptions;
+  #streams: Streams | undefined;
+  #switch: Switch | undefined;
+
+  constructor(options: StepsOptions) {
+    this.#options = options;
+    options.turn.signal.addEventListener("abort", () => clearTimeout(this.#switch?.pause?.limit));
+  }
+
+  get streams(): Streams | undefined {
+    return this.#streams;
+  }
+
+  async perform(step: Step, options: StandingOrder["options"]): Promise<Performed> {
+    const { mover, turn } = this.#options;
+    switch (step.kind) {
+      case "prepare":
+        await mover.prepare(turn);
+        return done;
+      case "settle": {
+        const serving = await mover.settle(turn);
+        return { outcome: { kind: "settled", serving }, found: { serving: serving.side } };
+      }
+      case "open":
+        await mover.open(step.serving.side, turn);
+        return done;
+      case "copy":
+        return this.#copy(step.serving);
+      case "index":
+        await mover.finishCopy(turn, () => this.#opened().drain());
+        return done;
+      case "compare": {
+        const comparison = await this.#opened().compare();
+        return {
+          outcome: { kind: "compared", equal: comparison.differences.length === 0 },
+          found: { comparison },
+        };
+      }
+      case "follow":
+        await this.#opened().catchUp();
+        await this.#options.untilWork();
+        return done;
+      case "ready":
+        await this.#ready(otherSide(step.serving.side), options);
+        return done;
+      case "fence":
+        await this.#fence(step.serving.side);
+        return done;
+      case "drain":
+        await this.#drain();
+        return done;
+      case "decide":
+        return { ...done, found: { pause_ms: await this.#decide() } };
+      case "cleanUp":
+        return {
+          ...done,
+          found: { notes: await this.#cleanUp(step.keep, options.force === true), wish: {} },
+        };
+      case "end":
+        return done;
+      default:
+        return step satisfies never;
+    }
+  }
+
+  #opened(): Streams {
+    assert(this.#streams !== undefined, "the step copy has opened the streams");
+    return this.#streams;
+  }
+
+  async #open({ side, since }: Serving): Promise<Streams> {
+    const { id, mover, turn, limits, fail } = this.#options;
+    const copiesAgain = mover.copiesAgain(otherSide(side));
+    return Streams.open(await mover.streams(side, turn), {
+      id,
+      since,
+      turn,
+      limits,
+      copiesAgain,
+      failed: fail,
+    });
+  }
+
+  async #copy(serving: Serving): Promise<Performed> {
+    const { id, mover, turn, logger } = this.#options;
+    if (this.#streams === undefined) {
+      this.#streams = await this.#open(serving);
+      // A higher number may be a later turn's.
+      const isOver = (since: number): boolean => since !== serving.since && since < turn.number;
+      for (const server of await mover.sources(turn)) {
+        await withSession(server, turn.signal, (source) => dropSlots(source, id, isOver, turn.signal));
+      }
+    }
+    const why = await this.#streams.whyLost();
+    if (why === undefined) {
+      await this.#streams.copy();
+      return done;
+    }
+    if (!mover.copiesAgain(otherSide(serving.side))) {
+      const advice = serving.side === "new" ? "There is no way back any more: complete" : "Cancel";
+      throw materializerErrors.error("stream_lost", `${why}. ${advice} the workflow`);
+    }
+    logger.warn({ why }, "a stream is lost, so everything is copied again");
+    await this.#streams.empty();
+    return { outcome: { kind: "emptied" } };
+  }
+
+  async #ready(to: Side, options: Switch["options"]): Promise<void> {
+    const { mover, turn } = this.#options;
+    const streams = this.#opened();
+    streams.follow();
+    await mover.ready(to, options, turn);
+    const next = await this.#open({ side: to, since: turn.number });
+    await next.prepareTakeOver();
+    this.#switch = { next, options };
+    turn.doing("waiting for the streams to catch up");
+    for (let tries = 1; ; tries++) {
+      const sinceMs = performance.now();
+      await streams.catchUp();
+      const lagMs = Math.round(performance.now() - sinceMs);
+      if (lagMs < (options.mostPauseMs ?? defaultMostPauseMs) / 4) {
+        return;
+      }
+      if (tries === mostCatchUps) {
+        throw materializerErrors.error(
+          "pause_too_long",
+          `the streams stay ${lagMs} ms behind: switch when less is written, or with a higher --most-pause`,
+        );
+      }
+    }
+  }
+
+  #limit(ms: number): NodeJS.Timeout {
+    return setTimeout(() => {
+      const text = `the pause was ended after ${ms} ms, while it waited for ${this.#switch?.pause?.waitsFor}`;
+      this.#options.fail(materializerErrors.error("pause_too_long", text));
+    }, ms);
+  }
+
+  async #fence(from: Side): Promise<void> {
+    assert(this.#switch !== undefined, "the switch is ready");
+    const { options } = this.#switch;
+    this.#switch.pause = {
+      sinceMs: performance.now(),
+      limit: this.#limit(options.mostPauseMs ?? defaultMostPauseMs),
+      waitsFor: "open transactions: try again, maybe with --cancel-after or a higher --most-pause",
+    };
+    this.#switch.pause.fence = await this.#options.mover.fence(from, options, this.#options.turn);
+  }
+
+  async #drain(): Promise<void> {
+    assert(this.#switch?.pause !== undefined, "the serving side is fenced");
+    this.#switch.pause.waitsFor = "the last changes: try again, maybe with a higher --most-pause";
+    await this.#opened().drain();
+    await this.#switch.next.takeOver();
+  }
+
+  /** Returns how long the pause was. */
+  async #decide(): Promise<number> {
+    const pause = this.#switch?.pause;
+    assert(pause?.fence !== undefined, "the serving side is fenced");
+    clearTimeout(pause.limit);
+    pause.limit = this.#limit(mostDecideMs);
+    pause.waitsFor = "its last commit";
+    await pause.fence.decide();
+    clearTimeout(pause.limit);
+    return Math.ceil(performance.now() - pause.sinceMs);
+  }
+
+  async #cleanUp(keep: Side, force: boolean): Promise<string[]> {
+    const { id, mover, turn } = this.#options;
+    const notes: string[] = [];
+    for (const server of await mover.sources(turn)) {
+      turn.doing(`removing the slots on ${server.name}`);
+      try {
+        await withSession(server, turn.signal, (source) => dropSlots(source, id, () => true, turn.signal));
+      } catch (error) {
+        if (!force || server.isOurs || turn.signal.aborted) {
+          throw error;
+        }
+        notes.push(
+          `${server.name} keeps its log until you run there: SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name ^@ 'quorate_${id}_'`,
+        );
+      }
+    }
+    return [...notes, ...(await mover.cleanUp(keep, force, turn))];
+  }
+}

@@ -1,0 +1,123 @@
+/**
+ * The connection on which a source sends its changes. What it confirms, the source forgets. So two habits of the package
+ * pg-logical-replication are undone here, and materializer/test/changes.test.ts fails if it changes either:
+ *
+ * 1. It confirms what has merely arrived, unless both its ways to do so are switched off. Then it answers no keepalive.
+ * 2. It confirms one byte more than it is told. That loses a transaction whose commit record comes next.
+ */
+import type { Duplex } from "node:stream";
+import pg from "pg";
+import { LogicalReplicationService } from "pg-logical-replication";
+import { clientConfig, sessionSettings } from "../server.ts";
+import { formatLsn, type Lsn, parseLsn } from "./lsn.ts";
+import { decode, type Message } from "./pgoutput.ts";
+import type { StreamPlan } from "./plan.ts";
+
+/** "passed": between transactions, the source has nothing more before this place. */
+export type News = Message | { readonly kind: "passed"; readonly lsn: Lsn };
+
+/** Our own servers hang up after 5 s. */
+const reportMs = 1_000;
+const silenceMs = 180_000;
+const mostQueuedBytes = 4 << 20;
+
+export class Changes {
+  #service: LogicalReplicationService | undefined;
+  #socket: Duplex | undefined;
+  #queue: News[] = [];
+  #queuedBytes = 0;
+  #confirmed: Lsn;
+  #heardMs = performance.now();
+  #failure: unknown;
+  #wake: (() => void) | undefined;
+
+  /** It begins with the first transaction that commits at `from` or later, and ends with the signal. */
+  constructor(
+    plan: Pick<StreamPlan, "source" | "publication">,
+    slot: string,
+    from: Lsn,
+    signal: AbortSignal,
+  ) {
+    this.#confirmed = from;
+    const reporter = setInterval(() => this.#report(), reportMs);
+    const fail = (error: unknown): void => {
+      this.#failure ??= error;
+      clearInterval(reporter);
+      this.#socket?.destroy();
+      this.#wake?.();
+    };
+    signal.addEventListener("abort", () => fail(signal.reason), { once: true });
+    const ended = (cause?: unknown): void =>
+      fail(new Error(`${plan.source.name} no longer sends changes`, { cause }));
+    this.#subscribe(plan, slot, signal).then(() => ended(), ended);
+  }
+
+  async #subscribe(
+    { source, publication }: Pick<StreamPlan, "source" | "publication">,
+    slot: string,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const acknowledge = { auto: false, timeoutSeconds: 0 } as const;
+    const service = new LogicalReplicationService(await clientConfig(source), { acknowledge });
+    this.#service = service;
+    // The subscription fails with the same error.
+    service.on("error", () => undefined);
+    service.on("data", (_, message: Message) => this.#hear(message));
+    service.on("heartbeat", (lsn) => this.#hear({ kind: "passed", lsn: parseLsn(lsn) }));
+    const start = async (client: pg.Client): Promise<unknown> => {
+      this.#socket = client.connection.stream;
+      signal.throwIfAborted();
+      await client.query(sessionSettings);
+      const names = pg.escapeLiteral(pg.escapeIdentifier(publication));
+      return client.query(
+        `START_REPLICATION SLOT ${slot} LOGICAL ${formatLsn(this.#confirmed)} (proto_version '1', publication_names ${names}, messages 'on')`,
+      );
+    };
+    await service.subscribe({ name: "pgoutput", options: {}, start, parse: decode }, slot);
+  }
+
+  #hear(news: News): void {
+    this.#queue.push(news);
+    this.#queuedBytes += "bytes" in news ? news.bytes + 64 : 64;
+    if (this.#queuedBytes > mostQueuedBytes) {
+      this.#socket?.pause();
+    }
+    this.#wake?.();
+  }
+
+  #report(): void {
+    if (this.#queue.length === 0 && performance.now() - this.#heardMs > silenceMs) {
+      this.#socket?.destroy(new Error(`it was silent for ${silenceMs / 1000} s`));
+    }
+    void this.#service?.acknowledge(formatLsn(this.#confirmed - 1n), true);
+  }
+
+  /** Only what has committed in every target. The source hears of it within a second. */
+  confirm(lsn: Lsn): void {
+    this.#confirmed = lsn;
+  }
+
+  /** Ends the wait of `next`. */
+  interrupt(): void {
+    this.#wake?.();
+  }
+
+  /** All that has arrived. If that is nothing, it waits. */
+  async next(): Promise<readonly News[]> {
+    if (this.#queue.length === 0 && this.#failure === undefined) {
+      await new Promise<void>((resolve) => {
+        this.#wake = resolve;
+      });
+      this.#wake = undefined;
+    }
+    if (this.#failure !== undefined) {
+      throw this.#failure;
+    }
+    const arrived = this.#queue;
+    this.#queue = [];
+    this.#queuedBytes = 0;
+    this.#heardMs = performance.now();
+    this.#socket?.resume();
+    return arrived;
+  }
+}

@@ -1,0 +1,161 @@
+/**
+ * Compares targets with their sources while these are in use. Each stream stops at a snapshot of its source, the targets
+ * take theirs, and the streams continue. Both sides then add up hashes of their rows, in buckets by key: no order is
+ * needed, so no collation can make a difference where there is none.
+ */
+import type pg from "pg";
+import { materializerErrors } from "../error-codes.ts";
+import { connect, type Server } from "../server.ts";
+import { followToSnapshot } from "./copier.ts";
+import { type Stream, tablesOf } from "./stream.ts";
+import { actAs, isRewritten, nameList, type Table } from "./tables.ts";
+
+export type Difference = {
+  readonly table: string;
+  readonly target: string;
+  readonly sourceRows: number;
+  readonly targetRows: number;
+  /** A few of the rows that differ. */
+  readonly examples: readonly { readonly key: string; readonly is: "missing" | "extra" | "different" }[];
+};
+
+export type Comparison = {
+  readonly tables: number;
+  readonly rows: number;
+  readonly differences: readonly Difference[];
+};
+
+/** Rows that a session can read. */
+type Part = {
+  readonly server: Server;
+  readonly reader: pg.Client;
+  readonly table: Table["source"];
+  readonly where: string;
+};
+
+/** A table of a target, and what it should be made of. */
+export type Pairing = { readonly table: Table; readonly target: Part; readonly sources: Part[] };
+
+const buckets = 4096;
+const mostExamples = 10;
+
+/** The streams must not be following. They may again as soon as this returns. */
+export async function takePairings(streams: readonly Stream[], signal: AbortSignal): Promise<Pairing[]> {
+  const snapshots = await Promise.all(streams.map((stream) => followToSnapshot(stream, 1, signal)));
+  const readers = new Map<string, pg.Client>();
+  const pairings = new Map<string, Pairing>();
+  for (const [at, stream] of streams.entries()) {
+    for (const [{ plan }, tables] of await tablesOf(stream)) {
+      const server = plan.target;
+      const reader = readers.get(server.name) ?? (await connect(server, signal));
+      if (!readers.has(server.name)) {
+        await reader.query("begin isolation level repeatable read read only; select");
+        readers.set(server.name, reader);
+      }
+      for (const table of tables) {
+        const name = `${server.name} ${table.target.name}`;
+        const target = { server, reader, table: table.target, where: "true" };
+        const pairing = pairings.get(name) ?? { table, target, sources: [] };
+        pairing.sources.push({
+          server: stream.plan.source,
+          reader: snapshots[at]?.readers[0] as pg.Client,
+          table: table.source,
+          where: table.filter?.sql ?? "true",
+        });
+        pairings.set(name, pairing);
+      }
+    }
+  }
+  return [...pairings.values()];
+}
+
+/** Expressions for a row and its key. Both sides write them with the target's types. */
+function textsOf({ source, target }: Table, part: Part): { readonly row: string; readonly key: string } {
+  const textOf = (names: readonly { readonly name: string }[]): string => {
+    const values = names.map((column) => {
+      const [own, wanted] = [part.table, target].map(({ columns }) =>
+        columns.find(({ name }) => name === column.name),
+      );
+      return nameList([column]) + (own?.type === wanted?.type ? "" : `::text::${wanted?.type}`);
+    });
+    return `row(${values})::text collate "C"`;
+  };
+  return { row: textOf(target.columns), key: textOf(source.key.length > 0 ? source.key : target.columns) };
+}
+
+/** `select` gets the rows as (key, hash, bucket). Its lock ends with it. */
+async function read<Row extends pg.QueryResultRow>(
+  table: Table,
+  part: Part,
+  select: (rows: string) => string,
+): Promise<Row[]> {
+  const { reader } = part;
+  const { row, key } = textsOf(table, part);
+  await reader.query(`savepoint unlocked; ${actAs(part.server, part.table.owner)}`);
+  if (await isRewritten(reader, part.table)) {
+    throw materializerErrors.error(
+      "tables_differ",
+      `${part.table.name} was truncated or rewritten while it was compared`,
+    );
+  }
+  const { rows } = await reader.query<Row>(
+    select(`(select ${key} as key, hashtextextended(${row}, 0) as hash, hashtext(${key}) & ${buckets - 1} as bucket
+      from only ${part.table.name} where ${part.where}) r`),
+  );
+  await reader.query("rollback to unlocked; release unlocked");
+  return rows;
+}
+
+type Sum = { readonly name: string; readonly rows: string; readonly sum: string };
+
+/** By name: what the sources have more than the target. Sums, not XOR, which would miss a row that is there twice. */
+async function balance({ table, target, sources }: Pairing, select: (rows: string) => string) {
+  const [stored = [], ...wanted] = await Promise.all(
+    [target, ...sources].map((part) => read<Sum>(table, part, select)),
+  );
+  const open = new Map<string, { rows: number; sum: bigint }>();
+  const add = (sums: readonly Sum[], sign: number): number => {
+    for (const { name, rows, sum } of sums) {
+      const before = open.get(name) ?? { rows: 0, sum: 0n };
+      open.set(name, {
+        rows: before.rows + sign * Number(rows),
+        sum: before.sum + BigInt(sign) * BigInt(sum),
+      });
+    }
+    return sums.reduce((all, { rows }) => all + Number(rows), 0);
+  };
+  const [sourceRows, targetRows] = [add(wanted.flat(), 1), add(stored, -1)];
+  return { sourceRows, targetRows, open: [...open].filter(([, { rows, sum }]) => rows !== 0 || sum !== 0n) };
+}
+
+const sumsBy = (name: string, where: string) => (rows: string) =>
+  `select ${name}::text as name, count(*) as rows, sum(hash) as sum from ${rows} where ${where} group by ${name}`;
+
+export async function compare(
+  pairings: readonly Pairing[],
+  doing: (text: string) => void,
+): Promise<Comparison> {
+  const differences: Difference[] = [];
+  let rows = 0;
+  for (const [at, pairing] of pairings.entries()) {
+    const { name } = pairing.table.source;
+    doing(`comparing ${name} (${at + 1} of ${pairings.length})`);
+    const { sourceRows, targetRows, open } = await balance(pairing, sumsBy("bucket", "true"));
+    rows += sourceRows;
+    if (open.length > 0) {
+      // Few enough of a large table's buckets to hold their keys in memory.
+      const looked = Math.max(
+        1,
+        Math.min(mostExamples, Math.floor((1e6 * buckets) / (sourceRows + targetRows))),
+      );
+      const some = open.slice(0, looked).map(([bucket]) => bucket);
+      const keys = await balance(pairing, sumsBy("key", `bucket in (${some})`));
+      const examples = keys.open.slice(0, mostExamples).map(([key, { rows }]) => ({
+        key: key.slice(0, 200),
+        is: rows > 0 ? ("missing" as const) : rows < 0 ? ("extra" as const) : ("different" as const),
+      }));
+      differences.push({ table: name, target: pairing.target.server.name, sourceRows, targetRows, examples });
+    }
+  }
+  return { tables: new Set(pairings.map(({ table }) => table.source.name)).size, rows, differences };
+}

@@ -1,0 +1,235 @@
+/** Applies a stream's changes. Whole transactions of the source are grouped into one transaction of each target. */
+import { sleep } from "@quorate/common";
+import { materializerErrors } from "../error-codes.ts";
+import { scoped } from "../server.ts";
+import { Changes, type News } from "./changes.ts";
+import type { Lsn } from "./lsn.ts";
+import type { Change, Relation } from "./pgoutput.ts";
+import { sqlName } from "./plan.ts";
+import { Receiver } from "./receiver.ts";
+import { freeSlot } from "./slots.ts";
+import { endOfLog, type Lane, positionOf, type Stream, tablesOf } from "./stream.ts";
+import type { Table } from "./tables.ts";
+
+/** More changes than this are written before their transaction has ended. */
+const mostHeldBytes = 4 << 20;
+/** Changes gather so long, unless somebody waits for them. It adds to the pause of a switch. */
+const gatherMs = 25;
+/** How often a lane without changes notes its position, so that the source can forget its log. */
+const idleMs = 5_000;
+
+/** A lane while it follows. */
+type Following = {
+  readonly lane: Lane;
+  /** By the source's name. */
+  readonly tables: ReadonlyMap<string, Table>;
+  /** By the source's id. None for a table that the copy has yet to reach. */
+  readonly receivers: Map<number, Receiver>;
+  /** Those that hold changes. */
+  readonly holding: Set<Receiver>;
+};
+
+export class Follower {
+  readonly #stream: Stream;
+  readonly #relations = new Map<number, string>();
+  #lanes: readonly Following[] = [];
+  /** The catalogs were read after this place. */
+  #describedAt = 0n;
+  /** The open transaction of the source: its commit record, and the lanes that don't have it yet. */
+  #open: { readonly lsn: Lsn; readonly lanes: readonly Following[] } | undefined;
+  #heldBytes = 0;
+  /** All before it has been taken. */
+  #taken = 0n;
+  #notedMs = performance.now();
+  #changes: Changes | undefined;
+  #stopAt: Lsn | undefined;
+  #waiters: { readonly lsn: Lsn; readonly resolve: () => void }[] = [];
+  /** All before it has committed in the targets. */
+  passed = 0n;
+  applied = 0;
+
+  constructor(stream: Stream) {
+    this.#stream = stream;
+  }
+
+  /** `run` then ends with the last transaction that commits before `lsn`. The source must not be idle there: see `mark`. */
+  stopAt(lsn: Lsn): void {
+    this.#stopAt = lsn;
+    this.#changes?.interrupt();
+  }
+
+  /** Never resolves if `run` fails. */
+  reach(lsn: Lsn): Promise<void> {
+    return new Promise((resolve) => (this.passed >= lsn ? resolve() : this.#waiters.push({ lsn, resolve })));
+  }
+
+  /** If it ends at its stop, that is the position of all lanes, unless they had passed it before it was set. */
+  run(signal: AbortSignal): Promise<void> {
+    return scoped(signal, async (signal) => {
+      const { name, plan, source } = this.#stream;
+      const from = positionOf(this.#stream);
+      if (from !== undefined) {
+        await this.#describe();
+        await freeSlot(source, name, signal);
+        this.#taken = from;
+        this.#changes = new Changes(plan, name, from, signal);
+        await this.#follow(this.#changes, signal);
+      }
+      this.#taken = this.#stopAt !== undefined && this.#stopAt > this.#taken ? this.#stopAt : this.#taken;
+      await this.#commit(true);
+    });
+  }
+
+  async #describe(): Promise<void> {
+    this.#describedAt = await endOfLog(this.#stream.source);
+    this.#lanes = [...(await tablesOf(this.#stream))].map(([lane, tables]) => ({
+      lane,
+      tables: new Map(tables.map((table) => [table.source.name, table])),
+      receivers: new Map(),
+      holding: new Set(),
+    }));
+  }
+
+  async #follow(changes: Changes, signal: AbortSignal): Promise<void> {
+    while (this.#open !== undefined || this.#stopAt === undefined || this.#taken < this.#stopAt) {
+      const arrived = await changes.next();
+      const beganMs = performance.now();
+      const last = arrived.findLast(({ kind }) => kind === "commit" || kind === "passed");
+      for (const news of arrived) {
+        if (this.#endsBefore(news)) {
+          return;
+        }
+        const work = this.#take(news);
+        if (work !== undefined) {
+          await work;
+        }
+        if (this.#open === undefined && (news === last || this.#heldBytes > mostHeldBytes / 2)) {
+          await this.#commit(performance.now() - this.#notedMs > idleMs);
+          changes.confirm(positionOf(this.#stream) as Lsn);
+        } else if (this.#heldBytes > mostHeldBytes) {
+          await this.#writeAll();
+        }
+      }
+      if (this.#stopAt === undefined && this.#waiters.length === 0 && this.#open === undefined) {
+        await sleep(Math.max(0, gatherMs - (performance.now() - beganMs)), signal);
+      }
+    }
+  }
+
+  #endsBefore(news: News): boolean {
+    const isBetween = this.#open === undefined && (news.kind === "begin" || news.kind === "passed");
+    return isBetween && this.#stopAt !== undefined && news.lsn >= this.#stopAt;
+  }
+
+  /** Most messages need no waiting. */
+  #take(news: News): Promise<void> | undefined {
+    switch (news.kind) {
+      case "begin": {
+        const lacks = ({ lane }: Following): boolean => news.lsn >= (lane.ledger.position ?? news.lsn);
+        this.#open = { lsn: news.lsn, lanes: this.#lanes.filter(lacks) };
+        return undefined;
+      }
+      case "commit":
+        this.#open = undefined;
+        this.#taken = news.lsn;
+        return undefined;
+      case "passed":
+        this.#taken = this.#open === undefined && news.lsn > this.#taken ? news.lsn : this.#taken;
+        return undefined;
+      case "relation":
+        return this.#relations.get(news.id) === JSON.stringify(news) ? undefined : this.#meet(news);
+      case "truncate":
+        return this.#truncate(news.relations);
+      case "other":
+        return undefined;
+      default:
+        this.#change(news);
+        return undefined;
+    }
+  }
+
+  #change(change: Change): void {
+    for (const { receivers, holding } of this.#open?.lanes ?? []) {
+      const receiver = receivers.get(change.relation);
+      if (receiver !== undefined) {
+        receiver.take(change);
+        holding.add(receiver);
+      }
+    }
+    this.#heldBytes += change.bytes;
+    this.applied++;
+  }
+
+  async #meet(relation: Relation): Promise<void> {
+    if (this.#relations.has(relation.id)) {
+      await this.#writeAll();
+    }
+    this.#relations.set(relation.id, JSON.stringify(relation));
+    for (const { lane, tables, receivers } of this.#lanes) {
+      // By its id, because it may have had another name for a while.
+      const table = [...tables.values()].find(({ source }) => source.id === relation.id);
+      const copied = lane.ledger.copied.get(table?.source.name ?? "");
+      if (table === undefined && tables.has(sqlName(relation))) {
+        throw materializerErrors.error(
+          "tables_differ",
+          `${sqlName(relation)} was replaced: cancel the workflow`,
+        );
+      }
+      if (table !== undefined && copied !== undefined) {
+        this.#requireKnown(table, relation);
+        receivers.set(relation.id, new Receiver(table, relation, copied));
+      }
+    }
+  }
+
+  /** The next turn reads the catalogs again. */
+  #requireKnown({ source }: Table, relation: Relation): void {
+    const columns = relation.columns.filter(({ name }) => !source.generated.includes(name));
+    const isSame =
+      columns.length === source.columns.length &&
+      source.columns.every(
+        ({ name, typeId }, at) => columns[at]?.name === name && columns[at].typeId === typeId,
+      );
+    if (!isSame && (this.#open?.lsn ?? 0n) >= this.#describedAt) {
+      throw materializerErrors.error("tables_differ", `the columns of ${source.name} have changed`);
+    }
+  }
+
+  async #truncate(relations: readonly number[]): Promise<void> {
+    await this.#writeAll();
+    for (const { lane, receivers } of this.#open?.lanes ?? []) {
+      for (const { table } of relations.flatMap((id) => receivers.get(id) ?? [])) {
+        await lane.writer.empty(table);
+      }
+    }
+  }
+
+  async #writeAll(): Promise<void> {
+    this.#heldBytes = 0;
+    await Promise.all(
+      this.#lanes.map(async ({ lane, holding }) => {
+        for (const receiver of holding) {
+          await lane.writer.write(receiver);
+        }
+        holding.clear();
+      }),
+    );
+  }
+
+  /** `everywhere`: also in lanes that had no changes. */
+  async #commit(everywhere: boolean): Promise<void> {
+    const position = this.#taken;
+    await this.#writeAll();
+    await Promise.all(
+      this.#stream.lanes
+        .filter(({ writer, ledger }) => writer.isOpen || (everywhere && position > (ledger.position ?? 0n)))
+        .map(({ writer, ledger }) => writer.finish((client) => ledger.commitPosition(client, position))),
+    );
+    this.#notedMs = everywhere ? performance.now() : this.#notedMs;
+    this.passed = position;
+    for (const { resolve } of this.#waiters.filter(({ lsn }) => lsn <= position)) {
+      resolve();
+    }
+    this.#waiters = this.#waiters.filter(({ lsn }) => lsn > position);
+  }
+}

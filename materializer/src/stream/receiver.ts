@@ -1,0 +1,118 @@
+/** Takes the changes of one table for one lane, and keeps those whose rows the target has or should have. Pure. */
+import { materializerErrors } from "../error-codes.ts";
+import { Fold, type NetEffect } from "./fold.ts";
+import type { Copied } from "./ledger.ts";
+import { type Change, type Relation, type Row, readable } from "./pgoutput.ts";
+import { Statements } from "./statements.ts";
+import type { Table } from "./tables.ts";
+
+const integers = new Set([20, 21, 23]);
+const uuid = 2950;
+
+/**
+ * The column by which a table is copied in chunks. Changes are compared with the last chunk's bound here, so its order
+ * must not depend on a collation.
+ */
+export function chunkColumn({
+  source,
+}: Table): { readonly name: string; readonly isInteger: boolean } | undefined {
+  const column = source.columns.find(({ name }) => name === source.key[0]?.name);
+  const isInteger = integers.has(column?.typeId ?? 0);
+  return column !== undefined && (isInteger || column.typeId === uuid)
+    ? { name: column.name, isInteger }
+    : undefined;
+}
+
+export class Receiver {
+  readonly table: Table;
+  readonly statements: Statements;
+  readonly #relation: Relation;
+  readonly #key: readonly number[];
+  readonly #tests: ((row: Row) => boolean)[] = [];
+  #fold: Fold;
+
+  /** `relation`: how the source sends its rows. Its columns may be those before a change of definitions. */
+  constructor(table: Table, relation: Relation, { upTo }: Copied) {
+    const names = relation.columns.map(({ name }) => name);
+    const { columns, generated, key } = table.source;
+    this.table = table;
+    this.#relation = relation;
+    this.statements = new Statements(table, names);
+    this.#key = key.map(({ name }) => this.#identifying(name));
+    this.#fold = new Fold(this.#key);
+    if (key.length === 0) {
+      names.forEach((name) => void this.#identifying(name));
+    }
+    const known = columns.filter(({ name }) => names.includes(name)).length;
+    if (known < columns.length && known < names.filter((name) => !generated.includes(name)).length) {
+      throw this.#lost("has renamed or replaced a column while older changes were waiting");
+    }
+    const { filter } = table;
+    if (filter !== undefined) {
+      const at = this.#identifying(filter.column);
+      this.#tests.push((row) => filter.has(readable(row[at] as string)));
+    }
+    if (upTo !== undefined) {
+      const chunked = chunkColumn(table);
+      const at = this.#identifying(chunked?.name ?? "");
+      const highest = chunked?.isInteger === true ? BigInt(upTo) : undefined;
+      this.#tests.push((row) =>
+        highest === undefined ? (row[at] as string) <= upTo : BigInt(row[at] as string) <= highest,
+      );
+    }
+  }
+
+  #lost(what: string): Error {
+    return materializerErrors.error("stream_lost", `${this.table.source.name} ${what}`);
+  }
+
+  #identifying(name: string): number {
+    const at = this.#relation.columns.findIndex((column) => column.name === name && column.identifies);
+    if (at < 0) {
+      throw this.#lost(`has changes without the old value of "${name}": give it REPLICA IDENTITY FULL`);
+    }
+    return at;
+  }
+
+  #has(row: Row): boolean {
+    return this.#tests.every((test) => test(row));
+  }
+
+  take(change: Change): void {
+    if (change.kind === "update") {
+      this.#update(change.old, change.row);
+    } else if (change.kind === "insert" && this.#has(change.row)) {
+      this.#fold.insert(change.row);
+    } else if (change.kind === "delete" && this.#has(change.old)) {
+      this.#fold.delete(change.old);
+    }
+  }
+
+  #update(sentOld: Row | undefined, sent: Row): void {
+    const { columns } = this.#relation;
+    const row =
+      sentOld === undefined
+        ? sent
+        : sent.map((value, at) => (value === undefined && columns[at]?.identifies ? sentOld[at] : value));
+    const old = sentOld ?? row;
+    const [had, has] = [this.#has(old), this.#has(row)];
+    if (had && has) {
+      this.#fold.update(old, row);
+    } else if (had) {
+      this.#fold.delete(old);
+    } else if (has && row.includes(undefined)) {
+      throw this.#lost(
+        "changed the key of a row, and didn't send its large values: give it REPLICA IDENTITY FULL",
+      );
+    } else if (has) {
+      this.#fold.insert(row);
+    }
+  }
+
+  /** Of the changes since the last call. */
+  net(): NetEffect {
+    const net = this.#fold.net();
+    this.#fold = new Fold(this.#key);
+    return net;
+  }
+}

@@ -1,0 +1,102 @@
+/** Slots, snapshots and marks in a source's log. */
+import { randomBytes } from "node:crypto";
+import { poll } from "@quorate/common";
+import type pg from "pg";
+import { connect, type Server, type Session } from "../server.ts";
+import { type Lsn, parseLsn } from "./lsn.ts";
+
+/** The name of a stream's slot, and of its rows in the ledgers. `since`: the turn that made its source serve. */
+export const streamName = (id: string, since: number, index: number): string =>
+  `quorate_${id}_${since}_${index}`;
+
+/** Waits for the transactions that are open. From PostgreSQL 17 on, followers copy the slot. */
+export async function createSlot(source: Session, name: string): Promise<void> {
+  const { rows } = await source.query(
+    "select current_setting('server_version_num')::int >= 170000 as copies",
+  );
+  const more = rows[0].copies === true ? ", failover => true" : "";
+  await source.query(`select pg_create_logical_replication_slot($1, 'pgoutput'${more})`, [name]);
+}
+
+/** Where the slot would begin at the earliest, or why it can't. */
+export async function slotStart(source: Session, name: string): Promise<Lsn | "is gone" | "is invalid"> {
+  const { rows } = await source.query(
+    `select confirmed_flush_lsn as lsn, wal_status = 'lost' or to_jsonb(s)->>'invalidation_reason' is not null as invalid
+     from pg_replication_slots s where slot_name = $1 and not temporary`,
+    [name],
+  );
+  const [slot] = rows;
+  return slot === undefined
+    ? "is gone"
+    : slot.invalid || slot.lsn === null
+      ? "is invalid"
+      : parseLsn(slot.lsn);
+}
+
+/** The source may not have noticed yet that its last reader is gone. */
+export async function freeSlot(source: Session, name: string, signal: AbortSignal): Promise<void> {
+  const sql =
+    "select pg_terminate_backend(active_pid) from pg_replication_slots where slot_name = $1 and active";
+  await poll(async () => (await source.query(sql, [name])).rowCount === 0, {
+    what: `the slot ${name} to be free`,
+    timeoutMs: 30_000,
+    signal,
+  });
+}
+
+export async function dropSlot(source: Session, name: string, signal: AbortSignal): Promise<void> {
+  await freeSlot(source, name, signal);
+  await source.query(
+    "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = $1",
+    [name],
+  );
+}
+
+/** Those of this workflow for which `isOver` says so. */
+export async function dropSlots(
+  source: Session,
+  id: string,
+  isOver: (since: number) => boolean,
+  signal: AbortSignal,
+): Promise<void> {
+  const { rows } = await source.query(
+    "select slot_name as name from pg_replication_slots where starts_with(slot_name, $1) and not temporary",
+    [`quorate_${id}_`],
+  );
+  for (const { name } of rows) {
+    if (isOver(Number(name.split("_")[2]))) {
+      await dropSlot(source, name, signal);
+    }
+  }
+}
+
+/**
+ * A place after every commit so far. It is as durable as a commit, and streams hear of it at once, because a transaction
+ * of its own follows it.
+ */
+export async function mark(source: Session): Promise<Lsn> {
+  const { rows } = await source.query("select pg_logical_emit_message(true, 'quorate', '') as lsn");
+  return parseLsn(rows[0].lsn);
+}
+
+/** It sees exactly the transactions that commit before `lsn`. */
+export type Snapshot = { readonly lsn: Lsn; readonly readers: readonly pg.Client[] };
+
+/** Waits for the transactions that are open. The readers end with the signal. */
+export async function takeSnapshot(source: Server, readers: number, signal: AbortSignal): Promise<Snapshot> {
+  const exporter = await connect(source, signal, "replication");
+  const { rows } = await exporter.query(
+    `CREATE_REPLICATION_SLOT quorate_snapshot_${randomBytes(6).toString("hex")} TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT`,
+  );
+  const [{ consistent_point: lsn, snapshot_name: name }] = rows;
+  const read = async (): Promise<pg.Client> => {
+    const reader = await connect(source, signal);
+    await reader.query(
+      `begin isolation level repeatable read read only; set transaction snapshot ${reader.escapeLiteral(name)}`,
+    );
+    return reader;
+  };
+  const snapshot = { lsn: parseLsn(lsn), readers: await Promise.all(Array.from({ length: readers }, read)) };
+  await exporter.end();
+  return snapshot;
+}

@@ -1,0 +1,153 @@
+/** The statements that write the net effect of changes into a table: one for each kind, over arrays of text. Pure. */
+import pg from "pg";
+import type { Row, Value } from "./pgoutput.ts";
+import { type Column, nameList, type Table } from "./tables.ts";
+
+export type Statement = { readonly text: string; readonly values: Buffer[] };
+
+const textType = 25;
+
+/** In binary form, so nothing is escaped. */
+function textArray(values: readonly Value[]): Buffer {
+  const bytes = Buffer.allocUnsafe(values.reduce((size, value) => size + 4 + (value?.length ?? 0), 20));
+  let at = [1, 1, textType, values.length, 1].reduce((at, word) => bytes.writeInt32BE(word, at), 0);
+  for (const value of values) {
+    at = bytes.writeInt32BE(value?.length ?? -1, at);
+    at += bytes.write(value ?? "", at, "latin1");
+  }
+  return bytes;
+}
+
+/** A statement's parameters, as the columns of the relation "u". */
+class Given<Item> {
+  readonly #items: readonly Item[];
+  readonly #values: Buffer[] = [];
+
+  constructor(items: readonly Item[]) {
+    this.#items = items;
+  }
+
+  column(read: (item: Item) => Value, type = "text"): string {
+    return `u.c${this.#values.push(textArray(this.#items.map(read)))}::${type}`;
+  }
+
+  /** `write` gets the relation. Its columns must have been named before. */
+  statement(write: (given: string) => string): Statement {
+    const columns = this.#values.map((_, at) => `unnest($${at + 1}::text[]) as c${at + 1}`);
+    const rows = columns.length > 0 ? columns.join(", ") : `from generate_series(1, ${this.#items.length})`;
+    return { text: write(`(select ${rows}) u`), values: this.#values };
+  }
+}
+
+type Update = { readonly old: Row; readonly row: Row };
+
+const stored = ({ name }: { readonly name: string }): string => `t.${pg.escapeIdentifier(name)}`;
+const listOf = (columns: readonly Column[]): string => (columns.length > 0 ? `(${nameList(columns)})` : "");
+
+export class Statements {
+  readonly #table: Table;
+  /** The target's columns, at their places in a row. A change from before a change of definitions may lack some. */
+  readonly #sent: readonly (Column & { readonly at: number })[];
+
+  constructor(table: Table, sentNames: readonly string[]) {
+    this.#table = table;
+    this.#sent = table.target.columns
+      .map((column) => ({ ...column, at: sentNames.indexOf(column.name) }))
+      .filter(({ at }) => at >= 0);
+  }
+
+  #isKey({ name }: Column): boolean {
+    return this.#table.source.key.some((column) => column.name === name);
+  }
+
+  #sameKey<Item>(given: Given<Item>, oldOf: (item: Item) => Row): string {
+    const { key } = this.#table.source;
+    return key
+      .flatMap(({ name, equals }) =>
+        this.#sent
+          .filter((column) => column.name === name)
+          .map(
+            ({ at, type }) =>
+              `${stored({ name })} ${equals} ${given.column((item) => oldOf(item)[at], type)}`,
+          ),
+      )
+      .join(" and ");
+  }
+
+  #newValue(given: Given<Update>, updates: readonly Update[], column: Column): string {
+    const at = this.#sent.find(({ name }) => name === column.name)?.at ?? -1;
+    if (updates.every(({ row }) => row[at] === undefined)) {
+      return stored(column);
+    }
+    const value = given.column(({ row }) => row[at], column.type);
+    return updates.some(({ row }) => row[at] === undefined)
+      ? `case when ${given.column(({ row }) => (row[at] === undefined ? "" : null))} is null then ${value} else ${stored(column)} end`
+      : value;
+  }
+
+  insert(rows: readonly Row[]): Statement {
+    const given = new Given(rows);
+    const values = this.#sent.map(({ at, type }) => given.column((row) => row[at], type));
+    return given.statement(
+      (u) =>
+        `insert into ${this.#table.target.name} ${listOf(this.#sent)} overriding system value select ${values} from ${u}`,
+    );
+  }
+
+  delete(rows: readonly Row[]): Statement {
+    const { source, target } = this.#table;
+    const given = new Given(rows);
+    if (source.key.length > 0) {
+      const same = this.#sameKey(given, (row) => row);
+      return given.statement((u) => `delete from only ${target.name} t using ${u} where ${same}`);
+    }
+    // As text, because not every type has an equality. Of equal rows, as many go as were named.
+    const values = this.#sent.map(({ at, type }) => given.column((row) => row[at], type));
+    return given.statement(
+      (u) => `delete from only ${target.name} where ctid = any (array(
+        select place from (
+          select t.ctid as place, g.times, row_number() over (partition by g.whole) as n
+          from only ${target.name} t
+          join (select row(${values})::text collate "C" as whole, count(*) as times from ${u} group by 1) g
+            on row(${this.#sent.map(stored)})::text collate "C" = g.whole) found
+        where n <= times))`,
+    );
+  }
+
+  /** Undefined if UPDATE can't do it. The keys must be unchanged. */
+  update(updates: readonly Update[]): Statement | undefined {
+    const changed = this.#sent.filter((column) => !this.#isKey(column));
+    if (changed.length === 0 || changed.some(({ isAlwaysIdentity }) => isAlwaysIdentity)) {
+      return undefined;
+    }
+    const given = new Given(updates);
+    const sets = changed.map(
+      (column) => `${pg.escapeIdentifier(column.name)} = ${this.#newValue(given, updates, column)}`,
+    );
+    const same = this.#sameKey(given, ({ old }) => old);
+    return given.statement(
+      (u) => `update only ${this.#table.target.name} t set ${sets} from ${u} where ${same}`,
+    );
+  }
+
+  /** Deletes all old rows before it inserts the first new one. So rows can exchange their keys, or other unique values. */
+  replace(updates: readonly Update[]): Statement {
+    const { name, columns } = this.#table.target;
+    const given = new Given(updates);
+    const values = columns.map((column) => this.#newValue(given, updates, column));
+    const same = this.#sameKey(given, ({ old }) => old);
+    return given.statement(
+      (
+        u,
+      ) => `with gone ${listOf(columns)} as (delete from only ${name} t using ${u} where ${same} returning ${values})
+        insert into ${name} ${listOf(columns)} overriding system value
+        select * from gone where (select count(*) from gone) > 0`,
+    );
+  }
+
+  /** Whether an UPDATE can fail only because of the order in which it meets its rows. */
+  get mayClash(): boolean {
+    const { source, target } = this.#table;
+    return target.uniques.some((columns) => !source.key.every(({ name }) => columns.includes(name)));
+  }
+}

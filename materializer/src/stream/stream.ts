@@ -1,0 +1,75 @@
+/** A stream as one turn has it: its sessions, and its claims in the ledgers. */
+import { connect, type Session, shared } from "../server.ts";
+import { Ledger } from "./ledger.ts";
+import { type Lsn, parseLsn } from "./lsn.ts";
+import type { LanePlan, StreamPlan } from "./plan.ts";
+import { slotStart } from "./slots.ts";
+import { describeTables, type Table } from "./tables.ts";
+import { Writer } from "./writer.ts";
+
+export type Lane = { readonly plan: LanePlan; readonly writer: Writer; readonly ledger: Ledger };
+
+export type Stream = {
+  readonly name: string;
+  readonly plan: StreamPlan;
+  /** For short statements. */
+  readonly source: Session;
+  readonly lanes: readonly Lane[];
+};
+
+export async function openStream(
+  plan: StreamPlan,
+  claim: { readonly id: string; readonly stream: string; readonly turn: number },
+  signal: AbortSignal,
+): Promise<Stream> {
+  const openLane = async (lane: LanePlan): Promise<Lane> => {
+    const writer = await Writer.connect(lane.target, signal);
+    return { plan: lane, writer, ledger: await Ledger.claim(writer.client, lane.ledger, claim) };
+  };
+  const [source, lanes] = await Promise.all([
+    connect(plan.source, signal),
+    Promise.all(plan.lanes.map(openLane)),
+  ]);
+  return { name: claim.stream, plan, source: shared(source), lanes };
+}
+
+/** As the catalogs are now. */
+export async function tablesOf({ plan, source, lanes }: Stream): Promise<Map<Lane, Table[]>> {
+  const tables = new Map<Lane, Table[]>();
+  for (const lane of lanes) {
+    tables.set(
+      lane,
+      await describeTables({ server: plan.source, client: source }, lane.writer.client, lane.plan),
+    );
+  }
+  return tables;
+}
+
+/** The lowest position of its lanes. Undefined: none has begun. */
+export function positionOf({ lanes }: Stream): Lsn | undefined {
+  const positions = lanes.flatMap(({ ledger }) => ledger.position ?? []);
+  return positions.length === 0 ? undefined : positions.reduce((a, b) => (a < b ? a : b));
+}
+
+export async function endOfLog(source: Session): Promise<Lsn> {
+  return parseLsn((await source.query("select pg_current_wal_flush_lsn() as lsn")).rows[0].lsn);
+}
+
+/** Why the source can't send all that the lanes lack. A slot that is ahead would leave changes out in silence. */
+export async function whyLost(stream: Stream): Promise<string | undefined> {
+  const position = positionOf(stream);
+  if (position === undefined) {
+    return undefined;
+  }
+  const start = await slotStart(stream.source, stream.name);
+  const slot = `the slot ${stream.name} on ${stream.plan.source.name}`;
+  if (typeof start === "string") {
+    return `${slot} ${start}`;
+  }
+  if (start > position) {
+    return `${slot} is ahead of its target`;
+  }
+  return position > (await endOfLog(stream.source))
+    ? `${stream.plan.source.name} has lost commits that it had sent`
+    : undefined;
+}

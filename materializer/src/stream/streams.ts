@@ -1,0 +1,206 @@
+/** All streams of one direction of a workflow, for one turn. */
+import { codeOf } from "@quorate/common";
+import type { Turn } from "../mover.ts";
+import { scoped } from "../server.ts";
+import { type Comparison, compare, takePairings } from "./compare.ts";
+import { Copier, type CopyLimits } from "./copier.ts";
+import { Follower } from "./follower.ts";
+import type { Lsn } from "./lsn.ts";
+import { type StreamPlan, sqlName } from "./plan.ts";
+import { createSlot, dropSlot, mark, slotStart, streamName } from "./slots.ts";
+import { endOfLog, openStream, positionOf, type Stream, tablesOf, whyLost } from "./stream.ts";
+
+export type StreamsOptions = {
+  readonly id: string;
+  readonly since: number;
+  readonly turn: Turn;
+  readonly limits: CopyLimits;
+  /** The targets may be emptied, if the streams are lost. */
+  readonly copiesAgain: boolean;
+  /** Hears when following fails, which nobody may be waiting for. It must end the turn. */
+  readonly failed: (error: unknown) => void;
+};
+
+export type StreamsProgress = {
+  readonly copiedBytes: number;
+  readonly totalBytes: number;
+  /** Since the streams began to follow. */
+  readonly changes: number;
+  /** The age of the oldest change that isn't applied. Undefined while they don't follow. */
+  readonly lagMs: number | undefined;
+};
+
+type Following = {
+  readonly stream: Stream;
+  readonly follower: Follower;
+  readonly ended: Promise<void>;
+  /** Ends of the source's log that it has yet to pass, oldest first. */
+  behind: { readonly lsn: Lsn; readonly atMs: number }[];
+};
+
+/** An hour of looks, at one a second. */
+const mostLooks = 3_600;
+
+export class Streams {
+  readonly #streams: readonly Stream[];
+  readonly #options: StreamsOptions;
+  readonly #copiers: readonly Copier[];
+  #following: readonly Following[] = [];
+
+  private constructor(streams: readonly Stream[], options: StreamsOptions) {
+    this.#streams = streams;
+    this.#options = options;
+    this.#copiers = streams.map((stream) => new Copier(stream, options.limits));
+  }
+
+  static async open(plans: readonly StreamPlan[], options: StreamsOptions): Promise<Streams> {
+    const { id, since, turn } = options;
+    const open = (plan: StreamPlan, at: number): Promise<Stream> =>
+      openStream(plan, { id, stream: streamName(id, since, at), turn: turn.number }, turn.signal);
+    return new Streams(await Promise.all(plans.map(open)), options);
+  }
+
+  async #each(work: (stream: Stream) => Promise<unknown>): Promise<void> {
+    await Promise.all(this.#streams.map(work));
+  }
+
+  async whyLost(): Promise<string | undefined> {
+    return (await Promise.all(this.#streams.map(whyLost))).find((why) => why !== undefined);
+  }
+
+  /** From then on they are lost. */
+  async #dropSlots(): Promise<void> {
+    await this.#each(({ source, name }) => dropSlot(source, name, this.#options.turn.signal));
+  }
+
+  /** All of them, because they may share tables. The slots go first, so that an interrupted call is noticed. */
+  async empty(): Promise<void> {
+    await this.#dropSlots();
+    for (const stream of this.#streams) {
+      for (const [{ writer, ledger }, tables] of await tablesOf(stream)) {
+        for (const table of tables) {
+          await writer.empty(table);
+        }
+        await writer.finish((client) => ledger.commitEmptied(client));
+      }
+    }
+  }
+
+  /** A change that can't be applied would come again and again. */
+  async #giveUpIfLost<T>(work: Promise<T>): Promise<T> {
+    try {
+      return await work;
+    } catch (error) {
+      if (codeOf(error) === "stream_lost" && this.#options.copiesAgain) {
+        await this.#dropSlots();
+      }
+      throw error;
+    }
+  }
+
+  async #createSlot({ source, name, plan }: Stream): Promise<void> {
+    const { signal, doing } = this.#options.turn;
+    if (typeof (await slotStart(source, name)) === "string") {
+      doing(`making a slot on ${plan.source.name}, which waits for its open transactions`);
+      await dropSlot(source, name, signal);
+      await createSlot(source, name);
+    }
+  }
+
+  /** They must not be lost. */
+  async copy(): Promise<void> {
+    const { signal, doing } = this.#options.turn;
+    await this.#each(async (stream) => positionOf(stream) === undefined && this.#createSlot(stream));
+    await Promise.all(this.#copiers.map((copier) => this.#giveUpIfLost(copier.run(signal, doing))));
+  }
+
+  /** Returns at once. */
+  follow(): void {
+    if (this.#following.length > 0) {
+      return;
+    }
+    this.#following = this.#streams.map((stream) => {
+      const follower = new Follower(stream);
+      const ended = this.#giveUpIfLost(follower.run(this.#options.turn.signal));
+      ended.catch(this.#options.failed);
+      return { stream, follower, ended, behind: [] };
+    });
+  }
+
+  /** Waits until what has committed so far is applied. */
+  async catchUp(): Promise<void> {
+    this.follow();
+    await Promise.all(
+      this.#following.map(async ({ stream, follower, ended }) =>
+        Promise.race([follower.reach(await mark(stream.source)), ended]),
+      ),
+    );
+  }
+
+  /** The same, and then they stop following. */
+  async drain(): Promise<void> {
+    this.follow();
+    await Promise.all(
+      this.#following.map(async ({ stream, follower, ended }) => {
+        follower.stopAt(await mark(stream.source));
+        await ended;
+      }),
+    );
+    this.#following = [];
+  }
+
+  /** They follow afterwards. */
+  compare(): Promise<Comparison> {
+    const { signal, doing } = this.#options.turn;
+    return scoped(signal, async (signal) => {
+      doing("taking snapshots to compare, which waits for open transactions");
+      await this.drain();
+      const pairings = await takePairings(this.#streams, signal);
+      this.follow();
+      return compare(pairings, doing);
+    });
+  }
+
+  /** For the streams of the side that is about to serve. Their targets will be equal to their sources. */
+  async prepareTakeOver(): Promise<void> {
+    await this.#each(async (stream) => {
+      await this.#createSlot(stream);
+      for (const { plan, writer, ledger } of stream.lanes) {
+        const all = new Map(plan.tables.map(({ source }) => [sqlName(source), { rows: 0 }]));
+        await writer.finish((client) => ledger.commitCopied(client, all));
+      }
+    });
+  }
+
+  /** Now they are, and nobody writes. What the sources have in their logs so far never comes back. */
+  async takeOver(): Promise<void> {
+    await this.#each(async ({ source, lanes }) => {
+      const position = await mark(source);
+      await Promise.all(
+        lanes.map(({ writer, ledger }) => writer.finish((client) => ledger.commitPosition(client, position))),
+      );
+    });
+  }
+
+  /** Each call looks at the sources' logs. */
+  async progress(): Promise<StreamsProgress> {
+    const following = this.#following;
+    const nowMs = performance.now();
+    const lags = await Promise.all(
+      following.map(async (each) => {
+        const now = { lsn: await endOfLog(each.stream.source), atMs: nowMs };
+        each.behind = [...each.behind.slice(0, mostLooks), now].filter(
+          ({ lsn }) => lsn > each.follower.passed,
+        );
+        return nowMs - (each.behind[0]?.atMs ?? nowMs);
+      }),
+    );
+    const copies = this.#copiers.map(({ progress }) => progress);
+    return {
+      copiedBytes: copies.reduce((sum, { done }) => sum + done, 0),
+      totalBytes: copies.reduce((sum, { total }) => sum + total, 0),
+      changes: following.reduce((sum, { follower }) => sum + follower.applied, 0),
+      lagMs: following.length === 0 ? undefined : Math.max(...lags),
+    };
+  }
+}

@@ -1,0 +1,130 @@
+/** What the catalogs of a source and a target say about the tables of a lane. */
+import pg from "pg";
+import { materializerErrors } from "../error-codes.ts";
+import type { Server, Session } from "../server.ts";
+import { type LanePlan, type RowFilter, sqlName, type TableName } from "./plan.ts";
+
+export type Column = {
+  readonly name: string;
+  /** As SQL writes it. */
+  readonly type: string;
+  readonly typeId: number;
+  readonly isAlwaysIdentity: boolean;
+  /** Its binary form means the same on every server. */
+  readonly isPortable: boolean;
+};
+
+/** `equals`: the operator of its index. */
+export type KeyColumn = { readonly name: string; readonly equals: string };
+
+type Described = {
+  /** As SQL writes it. */
+  readonly name: string;
+  readonly id: number;
+  readonly owner: string;
+  readonly bytes: number;
+  /** An estimate; -1 if there is none. */
+  readonly rows: number;
+  /** Without generated ones. */
+  readonly columns: readonly Column[];
+  readonly generated: readonly string[];
+  /** The replica identity, or with FULL the primary key. Empty: rows are found by all their values. */
+  readonly key: readonly KeyColumn[];
+  /** The columns of indexes in which two rows can clash. */
+  readonly uniques: readonly (readonly string[])[];
+  readonly isReferenced: boolean;
+};
+
+export type Table = {
+  readonly source: Described;
+  readonly target: Described;
+  readonly filter: RowFilter | undefined;
+};
+
+const describeSql = `
+  select n.name, c.oid as id, pg_get_userbyid(c.relowner) as owner, pg_table_size(c.oid)::float8 as bytes, c.reltuples as rows,
+    array(
+      select json_build_object('name', a.attname, 'type', format_type(a.atttypid, a.atttypmod), 'typeId', a.atttypid::int8,
+        'isAlwaysIdentity', a.attidentity = 'a',
+        'isPortable', t.oid < 10000 and t.typtype = 'b' and t.typname !~ '^_?(reg|aclitem|gtsvector|pg_|xml|money)')
+      from pg_attribute a join pg_type t on t.oid = a.atttypid
+      where a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = '' order by a.attnum) as columns,
+    array(select attname::text from pg_attribute where attrelid = c.oid and attgenerated <> '') as generated,
+    array(
+      select json_build_object('name', a.attname, 'equals', format('operator(%s.%s)', o.oprnamespace::regnamespace, o.oprname))
+      from pg_index i cross join generate_series(0, i.indnkeyatts - 1) k
+      join pg_attribute a on a.attrelid = i.indrelid and a.attnum = i.indkey[k]
+      join pg_opclass l on l.oid = i.indclass[k]
+      join pg_amop m on (m.amopfamily, m.amoplefttype, m.amoprighttype, m.amopstrategy) = (l.opcfamily, l.opcintype, l.opcintype, 3)
+      join pg_operator o on o.oid = m.amopopr
+      where i.indrelid = c.oid and i.indimmediate and not i.indisexclusion
+        and case c.relreplident when 'i' then i.indisreplident else i.indisprimary end
+        and not exists (select from pg_attribute g where g.attrelid = c.oid and g.attnum = any (i.indkey) and g.attgenerated <> '')
+      order by k) as key,
+    array(
+      select to_json(array(select a.attname from unnest(i.indkey) k left join pg_attribute a on (a.attrelid, a.attnum) = (c.oid, k)))
+      from pg_index i where i.indrelid = c.oid and (i.indisunique or i.indisexclusion)) as uniques,
+    exists (select from pg_constraint f where f.confrelid = c.oid) as "isReferenced"
+  from unnest($1::text[]) with ordinality n (name, place) left join pg_class c on c.oid = to_regclass(n.name) and c.relkind = 'r'
+  order by n.place`;
+
+async function describe(client: Session, server: Server, names: readonly TableName[]): Promise<Described[]> {
+  const rows: Described[] = (await client.query(describeSql, [names.map(sqlName)])).rows;
+  const gone = rows.find(({ owner }) => owner === null);
+  if (gone !== undefined) {
+    throw materializerErrors.error(
+      "tables_differ",
+      `${server.name} no longer has the table ${gone.name}: give it its old name, or cancel the workflow`,
+    );
+  }
+  return rows;
+}
+
+function requireColumns(wanted: Described, table: Described, server: Server): void {
+  const lacking = wanted.columns.find(({ name }) => !table.columns.some((column) => column.name === name));
+  if (lacking !== undefined) {
+    throw materializerErrors.error(
+      "tables_differ",
+      `${table.name} on ${server.name} lacks the column "${lacking.name}" (${lacking.type}): make the same change on both sides`,
+    );
+  }
+}
+
+export async function describeTables(
+  from: { readonly server: Server; readonly client: Session },
+  to: pg.Client,
+  { target: server, tables }: LanePlan,
+): Promise<Table[]> {
+  const [sources, targets] = await Promise.all([
+    describe(
+      from.client,
+      from.server,
+      tables.map(({ source }) => source),
+    ),
+    describe(
+      to,
+      server,
+      tables.map(({ target }) => target),
+    ),
+  ]);
+  return tables.map(({ filter }, at) => {
+    const [source, target] = [sources[at] as Described, targets[at] as Described];
+    requireColumns(source, target, server);
+    requireColumns(target, source, from.server);
+    return { source, target, filter };
+  });
+}
+
+export const nameList = (columns: readonly { readonly name: string }[]): string =>
+  columns.map(({ name }) => pg.escapeIdentifier(name)).join(", ");
+
+/** A table brings its owner's functions with it, in constraints and indexes. They must not run as our superuser. */
+export const actAs = (server: Server, owner = ""): string =>
+  server.isOurs ? `set local quorate.act_as = ${pg.escapeLiteral(owner)};` : "";
+
+/** Whether a statement has replaced the table's file since the reader's snapshot, which then sees no rows there. Locks it. */
+export async function isRewritten(reader: pg.Client, { name }: Described): Promise<boolean> {
+  await reader.query(`lock only ${name} in access share mode`);
+  const sql = "select from pg_class where oid = $1::regclass and relfilenode = pg_relation_filenode(oid)";
+  return (await reader.query(sql, [name])).rowCount === 0;
+}

@@ -1,0 +1,48 @@
+/** Runs all unfinished workflows of a cluster, as long as there are any. */
+import type { Logger } from "@quorate/common";
+import type { Mover } from "./mover.ts";
+import { unfinishedWorkflows, type Workflow } from "./records.ts";
+import { type RunnerOptions, runWorkflow } from "./runner.ts";
+import { connect, type Server, scoped, shared } from "./server.ts";
+
+export type WorkflowsOptions = Pick<RunnerOptions, "signal" | "limits" | "beforeStep"> & {
+  /** The database "postgres" of the leader. */
+  readonly records: Server;
+  readonly moverOf: (workflow: Workflow, logger: Logger) => Mover;
+  readonly logger: Logger;
+};
+
+/** Fails if the records can't be reached: this node may no longer lead. */
+export function runWorkflows({ records, moverOf, logger: parent, ...more }: WorkflowsOptions): Promise<void> {
+  return scoped(more.signal, async (signal) => {
+    const client = (await connect(records, signal)).setMaxListeners(0);
+    const session = shared(client);
+    const over = Promise.withResolvers<void>();
+    const running = new Set<string>();
+    const look = async (): Promise<void> => {
+      for (const workflow of (await unfinishedWorkflows(session)).filter(({ id }) => !running.has(id))) {
+        const logger = parent.child({ workflow: workflow.name });
+        running.add(workflow.id);
+        let made: Mover | undefined;
+        const mover = (): Mover => {
+          made ??= moverOf(workflow, logger);
+          return made;
+        };
+        runWorkflow({ ...more, id: workflow.id, mover, session, news: client, signal, logger })
+          .then(() => running.delete(workflow.id))
+          .then(look)
+          .catch(over.reject);
+      }
+      if (running.size === 0) {
+        over.resolve();
+      }
+    };
+    client.on("error", over.reject).on("notification", () => look().catch(over.reject));
+    // Two runners would take the turn from each other for ever.
+    session
+      .query("select pg_advisory_lock(hashtext('quorate_workflows'), 0); listen quorate_workflows")
+      .then(look)
+      .catch(over.reject);
+    await over.promise;
+  });
+}

@@ -1,0 +1,61 @@
+/** The verbs for data that moves while it is used. */
+import type { OrderKind } from "@quorate/sharding/workflow.ts";
+import { type Command, InvalidArgumentError } from "commander";
+import { findWhole } from "./cluster/target.ts";
+import { group, jsonOption, verb } from "./program-parts.ts";
+
+const verbs = () => import("./workflows/verbs.ts");
+
+function milliseconds(text: string): number {
+  const [, number, unit] = /^(\d+(?:\.\d+)?) ?(ms|s)$/.exec(text) ?? [];
+  const ms = Math.round(Number(number) * (unit === "s" ? 1000 : 1));
+  if (!(ms <= 3_600_000)) {
+    throw new InvalidArgumentError("Write a time like 500ms or 5s, of at most an hour.");
+  }
+  return ms;
+}
+
+export function addWorkflows(program: Command, exit: (code: number) => void): void {
+  const workflow = group(
+    program,
+    "workflow",
+    "watch, switch and end what moves data",
+    "quorate workflow list",
+  );
+  const about = (name: string, summary: string): Command =>
+    verb(workflow, name, summary, `quorate workflow ${name} import-shop`)
+      .argument("[name]", "the workflow (default: the only one under way)")
+      .addOption(jsonOption());
+  const order = (kind: OrderKind, summary: string): Command =>
+    about(kind, summary)
+      .option("--dry-run", "only show the steps, and change nothing")
+      .action(async (name: string | undefined, options) =>
+        (await verbs()).order(await findWhole(options), name, kind, options),
+      );
+
+  verb(workflow, "list", "all workflows, with their progress", "quorate workflow list")
+    .addOption(jsonOption())
+    .action(async (options) => (await verbs()).list(await findWhole(options)));
+  about("show", "one workflow, and what to do next; exits with 1 if it has a problem").action(
+    async (name: string | undefined, options) => {
+      const { problem, compared } = await (await verbs()).show(await findWhole(options), name);
+      exit(problem === null && compared !== "different" ? 0 : 1);
+    },
+  );
+  order("compare", "compare all rows of both sides, while they are in use");
+  for (const command of [
+    order("switch", "let the new side serve, after a short pause"),
+    order("reverse", "let the old side serve again, with all changes since the switch"),
+  ]) {
+    command
+      .option("--most-pause <time>", "undo it if the pause gets longer (default: 2s)", milliseconds)
+      .option("--cancel-after <time>", "cancel transactions that are older than this", milliseconds)
+      .option("--uncompared", "although the sides weren't found equal");
+  }
+  for (const command of [
+    order("complete", "give up the way back, and clean up"),
+    order("cancel", "stay on the old side, and clean up"),
+  ]) {
+    command.option("--force", "although a foreign server can't be reached");
+  }
+}

@@ -1,0 +1,137 @@
+/** The workflows of a cluster, as its leader has them (sql/quorate_workflows--1.0.sql). */
+import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+import { manage } from "@quorate/proto/management.ts";
+import type { Side, WorkflowState } from "@quorate/sharding/workflow.ts";
+import pg from "pg";
+import type { OpenCluster } from "../cluster/files.ts";
+import { cliErrors } from "../error-codes.ts";
+import { grpcAddress, leaderNode } from "../sightings.ts";
+import { withSocketOf } from "../superuser.ts";
+
+export type Difference = {
+  readonly table: string;
+  readonly target: string;
+  readonly sourceRows: number;
+  readonly targetRows: number;
+  readonly examples: readonly { readonly key: string; readonly is: string }[];
+};
+
+/** A row of the view quorate.workflows. */
+export type Workflow = {
+  readonly name: string;
+  readonly kind: string;
+  readonly summary: string;
+  readonly state: WorkflowState;
+  readonly serving: Side;
+  readonly asked_to: string | null;
+  readonly doing: string | null;
+  readonly copied_bytes: number | null;
+  readonly total_bytes: number | null;
+  readonly bytes_per_second: number | null;
+  readonly seconds_left: number | null;
+  readonly changes_per_second: number | null;
+  readonly lag_seconds: number | null;
+  readonly compared: "equal" | "different" | null;
+  readonly comparison: {
+    readonly tables: number;
+    readonly rows: number;
+    readonly differences: readonly Difference[];
+  } | null;
+  readonly pause_ms: number | null;
+  readonly problem: string | null;
+  readonly notes: readonly string[];
+  readonly started_at: string;
+};
+
+export type Answered = {
+  readonly workflow: Workflow;
+  readonly order_number: number;
+  readonly answer_number: number;
+  readonly answer_done: boolean | null;
+  readonly answer: string | null;
+};
+
+/** A wish may hold a password. Progress must be seen while a switch holds the application. */
+const options = `${ownSession} -c quorate.control=on -c log_min_error_statement=panic -c log_statement=none`;
+
+/** In the database "postgres" of the leader. The server's refusals come with their hints. */
+export async function askLeader<Row>(cluster: OpenCluster, sql: string, ...values: string[]): Promise<Row[]> {
+  const rows = await withSocketOf(await leaderNode(cluster), (server) =>
+    localQuery(server, sql, { applicationName: "quorate", options, values }),
+  ).catch((error: unknown) => {
+    const isRefusal = error instanceof pg.DatabaseError && /^(0A|22|42|55)/.test(error.code ?? "");
+    throw isRefusal
+      ? cliErrors.error("refused", [error.message, error.detail, error.hint].filter(Boolean).join("\n  "))
+      : error;
+  });
+  return rows as Row[];
+}
+
+/** `call` begins a workflow, and returns its name. */
+export async function beginWorkflow(
+  cluster: OpenCluster,
+  call: string,
+  ...values: string[]
+): Promise<string> {
+  await askLeader(cluster, "create extension if not exists quorate_workflows");
+  const [row] = await askLeader<{ name: string }>(cluster, `select ${call} as name`, ...values);
+  // Its sidecar would notice by itself, but later.
+  await manage(grpcAddress(await leaderNode(cluster)), "lookForWorkflows", {});
+  return row?.name ?? "";
+}
+
+export function startWorkflow(
+  cluster: OpenCluster,
+  { name, kind, summary, wish }: Pick<Workflow, "name" | "kind" | "summary"> & { readonly wish: object },
+): Promise<string> {
+  return beginWorkflow(
+    cluster,
+    "quorate.start_workflow($1, $2, $3, $4)",
+    name,
+    kind,
+    summary,
+    JSON.stringify(wish),
+  );
+}
+
+export async function allWorkflows(cluster: OpenCluster): Promise<Workflow[]> {
+  if (
+    (await askLeader(cluster, "select from pg_extension where extname = 'quorate_workflows'")).length === 0
+  ) {
+    return [];
+  }
+  const sql = "select to_json(w) as workflow from quorate.workflows w order by started_at";
+  return (await askLeader<Answered>(cluster, sql)).map(({ workflow }) => workflow);
+}
+
+export const hasEnded = ({ state }: Workflow): boolean => state === "complete" || state === "cancelled";
+
+/** Without a name: the only one that is under way. */
+export async function findWorkflow(cluster: OpenCluster, name: string | undefined): Promise<Workflow> {
+  const all = await allWorkflows(cluster);
+  const [found, another] = all.filter((each) => (name === undefined ? !hasEnded(each) : each.name === name));
+  if (found !== undefined && another === undefined) {
+    return found;
+  }
+  const problem =
+    name !== undefined
+      ? `there is no workflow "${name}"`
+      : found === undefined
+        ? "no workflow is under way"
+        : "several workflows are under way";
+  const names = all.length === 0 ? "" : `: name one of ${all.map((each) => each.name).join(", ")}`;
+  throw cliErrors.error("no_workflow", problem + names);
+}
+
+export async function lookAt(cluster: OpenCluster, name: string): Promise<Answered> {
+  const [row] = await askLeader<Answered>(
+    cluster,
+    `select to_json(w) as workflow, order_number, answer_number, answer_done, answer
+     from quorate.workflows w join quorate.workflow_records using (name) where name = $1`,
+    name,
+  );
+  if (row === undefined) {
+    throw cliErrors.error("no_workflow", `there is no workflow "${name}"`);
+  }
+  return row;
+}

@@ -1,0 +1,146 @@
+/** quorate workflow. The leader does the work: these verbs ask for it, and watch. They can be interrupted at any time. */
+import { codeOf, sleep } from "@quorate/common";
+import type { OrderKind } from "@quorate/sharding/workflow.ts";
+import type { OpenCluster } from "../cluster/files.ts";
+import { cliErrors } from "../error-codes.ts";
+import { answer, say } from "../voice.ts";
+import {
+  type Answered,
+  allWorkflows,
+  askLeader,
+  findWorkflow,
+  hasEnded,
+  lookAt,
+  type Workflow,
+} from "./records.ts";
+import { adviceOf, comparisonLines, describeWorkflow, listLines, progressLine, stepsOf } from "./view.ts";
+
+const lookMs = 250;
+const progressMs = 2_000;
+/** For a leader to come back, or a problem to go away. */
+const patienceMs = 60_000;
+
+export async function list(cluster: OpenCluster): Promise<void> {
+  const workflows = await allWorkflows(cluster);
+  listLines(workflows).forEach(say);
+  answer(workflows);
+}
+
+export async function show(cluster: OpenCluster, name: string | undefined): Promise<Workflow> {
+  const workflow = await findWorkflow(cluster, name);
+  describeWorkflow(workflow).forEach(say);
+  answer(workflow);
+  return workflow;
+}
+
+/** Says what happens, until `isOver`. */
+async function watch(
+  cluster: OpenCluster,
+  name: string,
+  isOver: (seen: Answered) => boolean,
+): Promise<Answered> {
+  const told = { state: "", line: "", problem: "", atMs: performance.now() };
+  for (let wellMs = performance.now(); ; await sleep(lookMs)) {
+    const nowMs = performance.now();
+    const seen = await lookAt(cluster, name).catch((error: unknown) =>
+      codeOf(error) === "no_workflow" || nowMs - wellMs > patienceMs ? Promise.reject(error) : undefined,
+    );
+    if (seen === undefined) {
+      continue;
+    }
+    if (isOver(seen)) {
+      return seen;
+    }
+    const { state, problem } = seen.workflow;
+    const line = progressLine(seen.workflow);
+    if (
+      (state !== told.state && told.state !== "") ||
+      (line !== told.line && nowMs - told.atMs > progressMs)
+    ) {
+      say(`  ${state}${line && `: ${line}`}`);
+      Object.assign(told, { line, atMs: nowMs });
+    }
+    if (problem === null || state !== told.state) {
+      wellMs = nowMs;
+    } else if (nowMs - wellMs > patienceMs) {
+      throw cliErrors.error(
+        "workflow_stuck",
+        `${name} doesn't get on: ${problem}\nIt keeps trying: see "quorate workflow show ${name}"`,
+      );
+    }
+    if (problem !== null && problem !== told.problem) {
+      say(`  it tries again: ${problem}`);
+    }
+    Object.assign(told, { state, problem });
+  }
+}
+
+/** For the verbs that start a workflow. Ends when it can be switched. */
+export async function watchUntilFollowing(cluster: OpenCluster, name: string): Promise<Workflow> {
+  say(`the workflow ${name} runs on the leader, also if you end this command`);
+  const { workflow } = await watch(
+    cluster,
+    name,
+    ({ workflow }) => workflow.compared !== null || hasEnded(workflow),
+  );
+  [...comparisonLines(workflow), ...adviceOf(workflow)].forEach(say);
+  if (workflow.compared !== "equal") {
+    throw cliErrors.error(
+      "refused",
+      `${name} can't be switched: ${hasEnded(workflow) ? `it is ${workflow.state}` : "the sides differ"}`,
+    );
+  }
+  return workflow;
+}
+
+export type OrderOptions = {
+  readonly dryRun?: boolean;
+  readonly mostPause?: number;
+  readonly cancelAfter?: number;
+  readonly uncompared?: boolean;
+  readonly force?: boolean;
+};
+
+export async function order(
+  cluster: OpenCluster,
+  wanted: string | undefined,
+  kind: OrderKind,
+  { dryRun, mostPause, cancelAfter, uncompared, force }: OrderOptions,
+): Promise<void> {
+  const before = await findWorkflow(cluster, wanted);
+  const { name } = before;
+  const options = JSON.stringify({ mostPauseMs: mostPause, cancelAfterMs: cancelAfter, uncompared, force });
+  if (dryRun === true) {
+    await askLeader(cluster, "select quorate.check_order($1, $2)", name, kind);
+    const steps = stepsOf(before, kind);
+    [`${kind} ${name} would:`, ...steps.map((step, at) => `  ${at + 1}. ${step}`)].forEach(say);
+    answer({ steps });
+    return;
+  }
+  const sql = "select quorate.order_workflow($1, $2, $3) as number";
+  const [{ number = 0 } = {}] = await askLeader<{ number?: number }>(cluster, sql, name, kind, options);
+  const seen = await watch(
+    cluster,
+    name,
+    (seen) => seen.answer_number >= number || seen.order_number > number,
+  );
+  const { workflow } = seen;
+  if (seen.answer_number !== number) {
+    throw cliErrors.error(
+      "refused",
+      `${name} got another order meanwhile: see "quorate workflow show ${name}"`,
+    );
+  }
+  if (kind === "compare") {
+    comparisonLines(workflow).forEach(say);
+  }
+  if (seen.answer_done !== true) {
+    throw cliErrors.error("refused", `${kind} ${name}: ${seen.answer}`);
+  }
+  const hasPaused = workflow.serving !== before.serving && workflow.pause_ms !== null;
+  if (kind !== "compare") {
+    say(`${name}: ${seen.answer}${hasPaused ? `; the pause was ${workflow.pause_ms} ms` : ""}`);
+  }
+  [...workflow.notes, ...adviceOf(workflow)].forEach(say);
+  answer(workflow);
+}

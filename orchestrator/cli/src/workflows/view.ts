@@ -1,0 +1,131 @@
+/** Workflows in words. Pure. */
+import type { OrderKind } from "@quorate/sharding/workflow.ts";
+import { formatTable } from "../view.ts";
+import type { Workflow } from "./records.ts";
+
+const count = (number: number): string => number.toLocaleString("en-US");
+
+function size(bytes: number): string {
+  const power = Math.max(1, Math.min(4, Math.floor(Math.log10(Math.max(1, bytes)) / 3)));
+  const value = bytes / 1000 ** power;
+  return `${value.toFixed(value < 10 && power > 1 ? 1 : 0)} ${" kMGT"[power]}B`;
+}
+
+function time(seconds: number): string {
+  if (seconds < 100) {
+    return `${seconds} s`;
+  }
+  return seconds < 6_000 ? `${Math.round(seconds / 60)} min` : `${(seconds / 3_600).toFixed(1)} h`;
+}
+
+export function progressLine(workflow: Workflow): string {
+  const { state, doing, copied_bytes: copied, total_bytes: total, bytes_per_second: rate } = workflow;
+  const { seconds_left: left, lag_seconds: lag, changes_per_second: changes } = workflow;
+  const isCopying = state === "copying" && copied !== null && total !== null && total > 0;
+  return [
+    isCopying && `${Math.floor((100 * copied) / total)} % of ${size(total)}`,
+    isCopying && rate !== null && `${size(rate)}/s`,
+    isCopying && left !== null && `${time(left)} left`,
+    lag !== null && (lag === 0 ? "up to date" : `${time(lag)} behind`),
+    changes !== null && changes > 0 && `${count(changes)} changes/s`,
+    doing,
+  ]
+    .filter(Boolean)
+    .join(", ");
+}
+
+export function comparisonLines({ comparison, compared }: Workflow): string[] {
+  if (comparison === null || compared === null) {
+    return [];
+  }
+  const { tables, rows, differences } = comparison;
+  const result = differences.length === 0 ? "no differences" : "THE SIDES DIFFER";
+  return [
+    `compared ${count(rows)} row${rows === 1 ? "" : "s"} in ${count(tables)} table${tables === 1 ? "" : "s"}: ${result}`,
+    ...differences.flatMap(({ table, target, sourceRows, targetRows, examples }) => [
+      `  ${table} on ${target} has ${count(targetRows)} rows; its source has ${count(sourceRows)}`,
+      ...examples.map(({ key, is }) => `    ${is}: ${key}`),
+    ]),
+  ];
+}
+
+export function adviceOf({ name, state, compared, problem }: Workflow): string[] {
+  const verb = (kind: OrderKind): string => `"quorate workflow ${kind} ${name}"`;
+  if (problem !== null || compared === null) {
+    return [];
+  }
+  if (state === "following" && compared === "equal") {
+    return [`next: ${verb("switch")}, or ${verb("cancel")}`];
+  }
+  return state === "switched" ? [`next: ${verb("complete")}, or the way back: ${verb("reverse")}`] : [];
+}
+
+export function describeWorkflow(workflow: Workflow): string[] {
+  const { name, summary, state, serving, asked_to: order, pause_ms: pauseMs, problem, notes } = workflow;
+  const rows = [
+    ["state", state + (order === null ? "" : `, asked to ${order}`)],
+    ["serving", `the ${serving} side`],
+    ["progress", progressLine(workflow)],
+    ["last pause", pauseMs === null ? "" : `${count(pauseMs)} ms`],
+    ["PROBLEM", problem ?? ""],
+  ].filter(([, value]) => value !== "");
+  return [
+    `${name}: ${summary}`,
+    ...formatTable(rows).map((line) => `  ${line}`),
+    ...comparisonLines(workflow),
+    ...notes,
+    ...adviceOf(workflow),
+  ];
+}
+
+export function listLines(workflows: readonly Workflow[]): string[] {
+  const rows = workflows.map((each) => [
+    each.name,
+    each.kind,
+    each.state,
+    each.compared ?? "",
+    each.problem === null ? progressLine(each) : `PROBLEM: ${each.problem}`,
+  ]);
+  return rows.length === 0
+    ? ["no workflows"]
+    : formatTable([["NAME", "KIND", "STATE", "COMPARED", "PROGRESS"], ...rows]);
+}
+
+function switchSteps({ compared }: Workflow, from: string, to: string): string[] {
+  return [
+    ...(compared === "equal"
+      ? []
+      : ["demand a comparison without differences, unless --uncompared is given"]),
+    `check the ${to} side, and prepare the streams back from it`,
+    `pause: wait for open transactions, and stop writes on the ${from} side`,
+    "apply the last changes",
+    `let the ${to} side serve, which ends the pause`,
+    `keep the ${from} side up to date`,
+  ];
+}
+
+export function stepsOf(workflow: Workflow, kind: OrderKind): string[] {
+  switch (kind) {
+    case "compare":
+      return [
+        "take a snapshot of both sides at the same commit",
+        "read all rows of both, while they are in use",
+      ];
+    case "switch":
+      return switchSteps(workflow, "old", "new");
+    case "reverse":
+      return switchSteps(workflow, "new", "old");
+    case "complete":
+      return [
+        "end the streams to the old side: there is no way back after that",
+        "remove what the workflow has made for them",
+      ];
+    case "cancel":
+      return [
+        "end the streams to the new side",
+        "remove what the workflow has made; the old side continues to serve",
+      ];
+    default:
+      return kind satisfies never;
+  }
+}

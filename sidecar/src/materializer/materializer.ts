@@ -1,0 +1,108 @@
+/**
+ * Runs the materializer on the leader, while the cluster has unfinished workflows. It is a process for the reasons of
+ * decision 0013. All that it knows is in the database, so the next leader's continues.
+ */
+import { type ChildProcess, spawn } from "node:child_process";
+import { createInterface } from "node:readline";
+import { fileURLToPath } from "node:url";
+import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+import { type Logger, restartPauseMs } from "@quorate/common";
+import { unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
+import type { NodeStatus } from "@quorate/proto";
+
+type MaterializerOptions = {
+  /** sidecar.json */
+  readonly file: string;
+  readonly postgres: LocalServer;
+  readonly status: () => NodeStatus;
+  /** Gets the lines of its log; without it they go to our standard output. */
+  readonly wrote: ((line: string) => void) | undefined;
+  readonly logger: Logger;
+};
+
+const main = fileURLToPath(import.meta.resolve("@quorate/materializer/main.ts"));
+/** For the first workflow that is started in SQL. The command line tells us at once. */
+const lookMs = 15_000;
+/** A new leader has more urgent work. */
+const settleMs = 300;
+const healthyAfterMs = 5_000;
+
+export class Materializer {
+  readonly #options: MaterializerOptions;
+  /** While this node leads one term, in one run of its Postgres. */
+  #leadership: string | undefined;
+  #child: ChildProcess | undefined;
+  #timer: NodeJS.Timeout | undefined;
+  #quickDeaths = 0;
+  #ended = false;
+
+  constructor(options: MaterializerOptions) {
+    this.#options = options;
+  }
+
+  /** Called at each event of this node. */
+  noticed(): void {
+    const { state, postgres, term, pid } = this.#options.status();
+    const leadership =
+      state === "leader" && postgres === "running" && !this.#ended ? `${term} ${pid}` : undefined;
+    if (leadership !== this.#leadership) {
+      this.#leadership = leadership;
+      this.#child?.kill("SIGKILL");
+      this.lookIn(settleMs);
+    }
+  }
+
+  end(): void {
+    this.#ended = true;
+    this.noticed();
+  }
+
+  lookIn(afterMs: number): void {
+    clearTimeout(this.#timer);
+    if (this.#leadership !== undefined) {
+      this.#timer = setTimeout(() => void this.#look(), afterMs).unref();
+    }
+  }
+
+  async #look(): Promise<void> {
+    const leadership = this.#leadership;
+    this.lookIn(lookMs);
+    if (this.#child !== undefined) {
+      return;
+    }
+    const ask = (sql: string) =>
+      localQuery(this.#options.postgres, sql, {
+        applicationName: "quorate sidecar",
+        options: ownSession,
+      }).catch(() => []);
+    const isInstalled =
+      (await ask("select from pg_extension where extname = 'quorate_workflows'")).length > 0;
+    const isNeeded = isInstalled && (await ask(unfinishedWorkflowsSql("1"))).length > 0;
+    if (isNeeded && leadership === this.#leadership && this.#child === undefined) {
+      this.#start();
+    }
+  }
+
+  #start(): void {
+    const { file, wrote, logger } = this.#options;
+    const sinceMs = performance.now();
+    // It ends when the channel does, so also if this process is killed.
+    const child = spawn(process.execPath, [main, "--config", file], {
+      stdio: ["ignore", wrote === undefined ? "inherit" : "pipe", "inherit", "ipc"],
+      detached: true,
+    });
+    this.#child = child;
+    if (wrote !== undefined && child.stdout !== null) {
+      createInterface(child.stdout).on("line", wrote);
+    }
+    logger.info({ childPid: child.pid }, "the materializer runs");
+    child.on("error", (error) => logger.warn({ err: error }, "the materializer can't be started"));
+    child.once("close", (code, signal) => {
+      logger.info({ how: signal ?? `exit code ${code}` }, "the materializer has ended");
+      this.#child = undefined;
+      this.#quickDeaths =
+        code !== 0 && performance.now() - sinceMs < healthyAfterMs ? this.#quickDeaths + 1 : 0;
+      this.lookIn(restartPauseMs(this.#quickDeaths));
+    });
+  }
+}

@@ -1,0 +1,188 @@
+/* sql/quorate_workflows--1.0.sql */
+
+-- complain if script is sourced in psql, rather than via CREATE EXTENSION
+\echo Use "CREATE EXTENSION quorate_workflows" to load this file. \quit
+
+-- Only for superusers.  The leader's materializer reads the records, and works on them: docs/workflows.md.
+
+DO $$
+BEGIN
+	IF current_database() <> 'postgres' THEN
+		RAISE feature_not_supported USING MESSAGE = 'workflows are kept in the database "postgres"',
+			HINT = 'Connect to that database, on home if there are shards.';
+	END IF;
+END
+$$;
+
+-- A wish may hold a password, and makes a superuser act.  Row security keeps pg_read_all_data and pg_write_all_data
+-- out, and the check also a writer with BYPASSRLS.
+CREATE TABLE quorate.workflow_records (
+	name text PRIMARY KEY CHECK (current_setting('is_superuser') = 'on'),
+	id text NOT NULL UNIQUE DEFAULT right(gen_random_uuid()::text, 12),
+	kind text NOT NULL,
+	-- For people.
+	summary text NOT NULL,
+	wish jsonb NOT NULL,
+	-- A restored copy of the cluster has another one, and must leave the original's sources alone.
+	identifier bigint NOT NULL DEFAULT (pg_control_system()).system_identifier,
+	started_at timestamptz NOT NULL DEFAULT now(),
+
+	-- Written by the highest turn: see sharding/src/workflow.ts.
+	turn integer NOT NULL DEFAULT 0,
+	state text NOT NULL DEFAULT 'preparing',
+	compared text,
+	serving text NOT NULL DEFAULT 'old',
+	comparison jsonb,
+	progress jsonb NOT NULL DEFAULT '{}',
+	problem text,
+	pause_ms integer,
+	notes text[] NOT NULL DEFAULT '{}',
+
+	-- The last order stands until the answer has its number.
+	order_number integer NOT NULL DEFAULT 0,
+	order_kind text,
+	order_options jsonb,
+	order_until timestamptz,
+	answer_number integer NOT NULL DEFAULT 0,
+	answer_done boolean,
+	answer text);
+ALTER TABLE quorate.workflow_records ENABLE ROW LEVEL SECURITY;
+
+CREATE VIEW quorate.workflows WITH (security_invoker) AS
+	SELECT name, kind, summary, state, serving,
+		CASE WHEN order_number > answer_number THEN order_kind END AS asked_to,
+		progress->>'doing' AS doing,
+		(progress->'copiedBytes')::bigint AS copied_bytes,
+		(progress->'totalBytes')::bigint AS total_bytes,
+		(progress->'bytesPerSecond')::bigint AS bytes_per_second,
+		(progress->'secondsLeft')::integer AS seconds_left,
+		(progress->'changesPerSecond')::integer AS changes_per_second,
+		(progress->'lagSeconds')::integer AS lag_seconds,
+		compared, comparison, pause_ms,
+		CASE WHEN identifier = (pg_control_system()).system_identifier OR state IN ('complete', 'cancelled') THEN problem
+			ELSE 'it belongs to the cluster from whose backup this one was made, and does not run here' END AS problem,
+		notes, started_at
+	FROM quorate.workflow_records;
+
+-- A name is free again when its workflow has ended.
+CREATE FUNCTION quorate.start_workflow(name text, kind text, summary text, wish jsonb) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	IF name !~ '^[[:alnum:]_][[:alnum:]_.-]{0,99}$' THEN
+		RAISE invalid_name USING MESSAGE = format('"%s" cannot be the name of a workflow', name),
+			HINT = 'Use at most 100 letters, digits, "_", "." and "-".';
+	END IF;
+	DELETE FROM quorate.workflow_records r WHERE r.name = start_workflow.name AND r.state IN ('complete', 'cancelled');
+	INSERT INTO quorate.workflow_records (name, kind, summary, wish) VALUES (name, kind, summary, wish) ON CONFLICT DO NOTHING;
+	IF NOT FOUND THEN
+		RAISE duplicate_object USING MESSAGE = format('the workflow "%s" is under way', name),
+			HINT = 'Complete or cancel it first, or choose another name.';
+	END IF;
+	NOTIFY quorate_workflows;
+	RETURN name;
+END
+$$;
+
+-- "complete" and "cancel" replace an order that stands.  The runner checks again: it knows for sure which side serves.
+CREATE FUNCTION quorate.check_order(name text, kind text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	w quorate.workflow_records;
+	refusal text;
+BEGIN
+	IF kind NOT IN ('compare', 'switch', 'reverse', 'complete', 'cancel') THEN
+		RAISE invalid_parameter_value USING MESSAGE = format('a workflow has no order "%s"', kind);
+	END IF;
+	SELECT * INTO w FROM quorate.workflow_records r WHERE r.name = check_order.name FOR UPDATE;
+	IF NOT FOUND THEN
+		RAISE undefined_object USING MESSAGE = format('there is no workflow "%s"', name);
+	END IF;
+	refusal := CASE
+		WHEN w.state IN ('complete', 'cancelled') THEN 'it is ' || w.state
+		WHEN w.identifier <> (pg_control_system()).system_identifier THEN 'it belongs to the cluster from whose backup this one was made'
+		WHEN w.state = 'completing' THEN CASE WHEN kind <> 'complete' THEN 'it is being completed' END
+		WHEN w.state = 'cancelling' THEN CASE WHEN kind <> 'cancel' THEN 'it is being cancelled' END
+		WHEN kind = 'complete' AND w.serving = 'old' AND w.order_number = w.answer_number
+			THEN 'it is not switched: switch first, or cancel it'
+		WHEN kind = 'cancel' AND w.serving = 'new' AND w.order_number = w.answer_number
+			THEN 'it is switched, so the new side has the application''s writes: reverse it first, or complete it'
+		WHEN kind IN ('complete', 'cancel') THEN NULL
+		WHEN w.state NOT IN ('following', 'switched') THEN format('it is still %s: wait until it follows', w.state)
+		WHEN w.order_number > w.answer_number AND (w.order_kind, w.order_until < now()) NOT IN (('switch', true), ('reverse', true))
+			THEN format('it has been asked to %s, and has not finished that', w.order_kind)
+		END;
+	IF refusal IS NOT NULL THEN
+		RAISE object_not_in_prerequisite_state USING MESSAGE = format('cannot %s the workflow "%s": %s', kind, name, refusal);
+	END IF;
+END
+$$;
+
+-- Returns the order's number.
+CREATE FUNCTION quorate.order_workflow(name text, kind text, options jsonb DEFAULT '{}') RETURNS integer
+LANGUAGE SQL SET search_path = pg_catalog, pg_temp
+AS $$
+	SELECT quorate.check_order(name, kind);
+	NOTIFY quorate_workflows;
+	UPDATE quorate.workflow_records r
+	SET order_number = r.order_number + 1, order_kind = order_workflow.kind, order_options = jsonb_strip_nulls(options),
+		order_until = now() + interval '5 minutes'
+	WHERE r.name = order_workflow.name
+	RETURNING r.order_number;
+$$;
+
+-- It commits, so it can set no search path.
+CREATE PROCEDURE quorate.ask_workflow(name text, kind text, options jsonb)
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	number integer := quorate.order_workflow(name, kind, options);
+	w quorate.workflow_records;
+	told text;
+BEGIN
+	LOOP
+		COMMIT;
+		PERFORM pg_catalog.pg_sleep(0.1);
+		SELECT * INTO STRICT w FROM quorate.workflow_records r WHERE r.name = ask_workflow.name;
+		EXIT WHEN w.answer_number = number;
+		IF w.order_number > number THEN
+			RAISE query_canceled USING MESSAGE = pg_catalog.format('the workflow was asked to %s meanwhile', w.order_kind);
+		END IF;
+		IF w.problem IS DISTINCT FROM told AND w.problem IS NOT NULL THEN
+			RAISE WARNING '%', w.problem;
+		END IF;
+		told := w.problem;
+	END LOOP;
+	IF NOT w.answer_done THEN
+		RAISE object_not_in_prerequisite_state USING MESSAGE = w.answer;
+	END IF;
+	RAISE NOTICE '%', w.answer;
+END
+$$;
+
+CREATE PROCEDURE quorate.compare_workflow(name text)
+LANGUAGE plpgsql AS $$ BEGIN CALL quorate.ask_workflow(name, 'compare', '{}'); END $$;
+
+CREATE FUNCTION quorate.switch_options(most_pause interval, cancel_after interval, uncompared boolean) RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN jsonb_build_object('mostPauseMs', 1000 * extract(epoch FROM most_pause),
+	'cancelAfterMs', 1000 * extract(epoch FROM cancel_after), 'uncompared', uncompared);
+
+CREATE PROCEDURE quorate.switch_workflow(name text,
+	most_pause interval DEFAULT NULL, cancel_after interval DEFAULT NULL, uncompared boolean DEFAULT false)
+LANGUAGE plpgsql
+AS $$ BEGIN CALL quorate.ask_workflow(name, 'switch', quorate.switch_options(most_pause, cancel_after, uncompared)); END $$;
+
+CREATE PROCEDURE quorate.reverse_workflow(name text,
+	most_pause interval DEFAULT NULL, cancel_after interval DEFAULT NULL, uncompared boolean DEFAULT false)
+LANGUAGE plpgsql
+AS $$ BEGIN CALL quorate.ask_workflow(name, 'reverse', quorate.switch_options(most_pause, cancel_after, uncompared)); END $$;
+
+CREATE PROCEDURE quorate.complete_workflow(name text, force boolean DEFAULT false)
+LANGUAGE plpgsql
+AS $$ BEGIN CALL quorate.ask_workflow(name, 'complete', pg_catalog.jsonb_build_object('force', force)); END $$;
+
+CREATE PROCEDURE quorate.cancel_workflow(name text, force boolean DEFAULT false)
+LANGUAGE plpgsql
+AS $$ BEGIN CALL quorate.ask_workflow(name, 'cancel', pg_catalog.jsonb_build_object('force', force)); END $$;
