@@ -88,9 +88,10 @@ export class Shared {
     this.options.log[level](fields, text);
   }
 
-  wayTo({ host, port }: Endpoint): ConnectOptions {
+  wayTo({ host, port, foreign }: Endpoint): ConnectOptions {
     const context = this.options.serverTls();
+    const tls = foreign === undefined ? context && { context } : foreign.tls;
     const timeoutMs = this.#config.pool.connectTimeoutMs;
-    return { host, port, timeoutMs, ...(context && { tls: { context } }) };
+    return { host, port, timeoutMs, ...(tls && { tls }) };
   }
 }

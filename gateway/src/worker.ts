@@ -42,7 +42,7 @@ export class Worker {
   constructor(options: WorkerOptions) {
     this.options = options;
     this.shared = new Shared(options);
-    this.pools = new Pools(this.shared, () => this.clients.tunnels.size);
+    this.pools = new Pools(this.shared, () => this.clients);
     this.clients = new Clients(this.shared, this.pools);
     this.shards = options.shards.length === 0 ? undefined : new Shards(this);
     this.#reception = new Reception(this);

@@ -1,9 +1,19 @@
 /** Where a pool's connections go to: a node in a term. */
+import type { ConnectOptions } from "../transport/transport.ts";
+
 export type Endpoint = {
   readonly node: string;
   readonly term: number;
   readonly host: string;
   readonly port: number;
+  /** Only for the old server of an import, which is no node of the cluster. */
+  readonly foreign?: {
+    /** What the database is called there. */
+    readonly database: string;
+    readonly tls: ConnectOptions["tls"];
+    /** By the ids that types have there. */
+    readonly ourTypeIds: ReadonlyMap<number, number>;
+  };
 };
 
 export const sameEndpoint = (a: Endpoint | undefined, b: Endpoint | undefined): boolean =>

@@ -2,22 +2,20 @@
 import { type Endpoint, sameEndpoint } from "./endpoint.ts";
 
 export class Gate {
-  #paused = false;
-  #holding = false;
-  #over = false;
+  readonly #closedBy = new Set<"pause" | "leader change" | "import" | "end">();
   #handedOver: Endpoint | undefined;
   #passedAtMs = Number.NEGATIVE_INFINITY;
 
   get open(): boolean {
-    return !this.#paused && !this.#holding && !this.#over;
+    return this.#closedBy.size === 0;
   }
 
   /** While it isn't open: transactions that have begun on another shard pass if they have waited since then. */
   get passesSinceMs(): number {
-    if (this.#over) {
+    if (this.over) {
       return Number.NEGATIVE_INFINITY;
     }
-    return this.#holding ? this.#passedAtMs : Number.POSITIVE_INFINITY;
+    return this.holding ? this.#passedAtMs : Number.POSITIVE_INFINITY;
   }
 
   pass(nowMs: number): void {
@@ -26,20 +24,20 @@ export class Gate {
 
   /** By PAUSE on the console. */
   get paused(): boolean {
-    return this.#paused;
+    return this.#closedBy.has("pause");
   }
 
   pause(): void {
-    this.#paused = true;
+    this.#closedBy.add("pause");
   }
 
   resume(): void {
-    this.#paused = false;
+    this.#closedBy.delete("pause");
   }
 
   /** A planned change of the leader: as if paused. */
   get holding(): boolean {
-    return this.#holding;
+    return this.#closedBy.has("leader change");
   }
 
   /** The leader that is being replaced, or has been, by a planned change. */
@@ -48,24 +46,37 @@ export class Gate {
   }
 
   holdFrom(leader: Endpoint | undefined): void {
-    this.#holding = true;
+    this.#closedBy.add("leader change");
     this.#handedOver = leader;
   }
 
   /** If the same node leads as before, the change has been given up. */
   holdNoMore(leader: Endpoint | undefined): void {
-    this.#holding = false;
+    this.#closedBy.delete("leader change");
     if (sameEndpoint(leader, this.#handedOver)) {
       this.#handedOver = undefined;
     }
   }
 
+  /** An import is being switched, or it is unknown which of its sides serves: as if paused. */
+  get awaitsImport(): boolean {
+    return this.#closedBy.has("import");
+  }
+
+  awaitImport(): void {
+    this.#closedBy.add("import");
+  }
+
+  awaitImportNoMore(): void {
+    this.#closedBy.delete("import");
+  }
+
   /** The names of its role and database are others' now: what is under way may end, nothing new begins. */
   get over(): boolean {
-    return this.#over;
+    return this.#closedBy.has("end");
   }
 
   end(): void {
-    this.#over = true;
+    this.#closedBy.add("end");
   }
 }

@@ -16,6 +16,8 @@ export type Trouble =
   | { readonly kind: "ending"; readonly code: string }
   /** A follower has refused: the leader can be asked. */
   | { readonly kind: "follower"; readonly code: string }
+  /** A side of an import has refused to write, because it doesn't serve. */
+  | { readonly kind: "closed side" }
   /** Only a warning, which the client gets: a signal has found no process. */
   | { readonly kind: "no process"; readonly processId: number }
   /** It was cancelled because it was taken back. */

@@ -23,6 +23,7 @@ export class Known {
     listsSettings: false,
     loginTriggers: false,
     identity: undefined,
+    isImport: false,
   };
 
   /** As it was when a connection was opened last. */

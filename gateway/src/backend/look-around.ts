@@ -12,6 +12,8 @@ export type Surroundings = {
   readonly loginTriggers: boolean;
   /** The oids of its role and its database: names may be given to others. */
   readonly identity: string | undefined;
+  /** The database is being imported: another server may serve it. */
+  readonly isImport: boolean;
 };
 
 /** `done` isn't called if the connection is lost over it. */
@@ -36,13 +38,15 @@ function lookAtDatabase(server: Connection, done: (found: Surroundings) => void)
     if (server.phase === "closed") {
       return;
     }
-    const [extension, loginTriggers, identity] = result.rows[0] ?? [];
+    const [extension, loginTriggers, identity, serves] = result.rows[0] ?? [];
     const hasExtension = extension === "t";
+    const isOurs = server.endpoint.foreign === undefined;
     done({
       hasExtension,
       listsSettings: server.login.reportsSettings && hasExtension,
       loginTriggers: loginTriggers === "true",
-      identity: identity ?? undefined,
+      identity: isOurs ? (identity ?? undefined) : undefined,
+      isImport: isOurs && serves != null,
     });
   });
 }

@@ -3,6 +3,7 @@
 import type { Secret } from "@quorate/wire/scram.ts";
 import type { Queries } from "../admin/queries.ts";
 import type { Facts } from "../facts/facts.ts";
+import type { Imports } from "../imports/imports.ts";
 import type { TimeLimits } from "../session/time-limits.ts";
 import type { Link } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
@@ -42,6 +43,7 @@ export type PoolHost = {
   readonly statements: Statements;
   readonly queries: Queries;
   readonly turns: Turns;
+  readonly imports: Imports;
   /** How long a read may wait on a follower for what its session has seen. */
   readonly readWaitMs: number;
   /** Connections to the present leader, by the process ids of their servers. */

@@ -3,6 +3,7 @@
  * connection that becomes free goes straight to the client that has waited longest.
  */
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
+import { refusedByOld } from "../imports/old-logins.ts";
 import type { View } from "../route/leader-source.ts";
 import { Account } from "./account.ts";
 import { Connection } from "./connection.ts";
@@ -316,8 +317,10 @@ export class Pool implements ConnectionOwner {
   // --- for its connections
 
   startup(): Buffer {
-    const { user, database } = this.account;
-    const key = this.host.gatewayKey();
+    const { user } = this.account;
+    const foreign = this.endpoint?.foreign;
+    const { database } = foreign ?? this.account;
+    const key = foreign === undefined ? this.host.gatewayKey() : undefined;
     const options = `-c quorate.report_settings=on${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
     return ServerLogin.startup(new Map(Object.entries({ user, database, options })));
   }
@@ -338,6 +341,9 @@ export class Pool implements ConnectionOwner {
         this.end();
       }
       this.account.learn(found.identity);
+      if (found.isImport) {
+        this.host.imports.found(this);
+      }
       this.release(server);
     });
   }
@@ -346,7 +352,8 @@ export class Pool implements ConnectionOwner {
     this.#stock.connected();
     this.#stock.remove(server);
     if (hopelessLogin.test(error.code)) {
-      this.#queues.refuseAll(error, raw);
+      const old = server.endpoint.foreign && refusedByOld(error, server.endpoint, this.account.user);
+      this.#queues.refuseAll(old ?? error, old === undefined ? raw : undefined);
       return;
     }
     this.#target.failed(error, this.host.nowMs() + retryMs);
@@ -477,7 +484,7 @@ export class Pool implements ConnectionOwner {
     const idleMs = lonely ? Math.min(lonelyMs, serverIdleMs) : serverIdleMs;
     const mostWaitMs = this.node === undefined ? waitMs : this.host.readWaitMs;
     this.#queues.refuseSince(now - mostWaitMs, () =>
-      waitedTooLong(waitMs, this.gate.paused, this.endpoint !== undefined, this.#target.lastError),
+      waitedTooLong(waitMs, this.gate, this.endpoint !== undefined, this.#target.lastError),
     );
     this.#endAll(this.#stock.idleSince(now - idleMs, now - serverLifetimeMs), "idle");
     if (this.gate.paused) {

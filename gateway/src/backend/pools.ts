@@ -1,15 +1,18 @@
 /** All pools of a worker, and what they need of it. */
 import { gatewayKey } from "@quorate/config/gateway-key.ts";
+import { meetingDatabase } from "@quorate/config/import-route.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
 import type { Orders } from "../admin/orders.ts";
 import { Queries } from "../admin/queries.ts";
 import { Room } from "../budget/room.ts";
 import type { Config } from "../config.ts";
 import type { Facts } from "../facts/facts.ts";
+import { Imports } from "../imports/imports.ts";
 import { limitsFor } from "../limits-for.ts";
 import { chooseFollower } from "../route/choose-follower.ts";
 import type { View } from "../route/leader-source.ts";
 import type { Branch } from "../session/branch.ts";
+import type { Clients } from "../session/clients.ts";
 import { numberBits, type Shared } from "../shared.ts";
 import type { Link } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
@@ -30,6 +33,7 @@ export class Pools implements PoolHost {
   readonly turns = new Turns();
   readonly processes = new Map<number, Connection>();
   readonly room: Room;
+  readonly imports: Imports;
   readonly #shared: Shared;
   readonly #all = new Map<string, Pool>();
   readonly pauses = new Pauses();
@@ -37,14 +41,28 @@ export class Pools implements PoolHost {
   readonly #home: Pools | undefined;
   readonly #ownPasswords = new WeakMap<Pool, string | undefined>();
 
-  /** `others`: server connections that belong to no pool. `home`: its pools, if these are for another shard. */
-  constructor(shared: Shared, others: () => number, home?: Pools) {
+  /** `home`: its pools, if these are for another shard. */
+  constructor(shared: Shared, clients: () => Clients, home?: Pools) {
     const { options } = shared;
     this.#shared = shared;
     this.#home = home;
     this.queries = home?.queries ?? new Queries();
     this.facts = options.facts;
-    this.room = new Room(options, this.#all, others, () => this.nowMs());
+    this.room = new Room(
+      options,
+      this.#all,
+      () => clients().tunnels.size,
+      () => this.nowMs(),
+    );
+    this.imports = new Imports({
+      view: () => options.leaders.view,
+      pools: (database) =>
+        [...this.#all].flatMap(([name, pool]) =>
+          !isOwn(name) && pool.account.database === database ? [pool] : [],
+        ),
+      sessions: () => clients().values(),
+      watchPool: (database) => this.#own(`\0${database}`, meetingDatabase, undefined),
+    });
     this.#nextServer = (options.workerId << numberBits) + 1;
   }
 
@@ -80,7 +98,7 @@ export class Pools implements PoolHost {
       if (!isOwn(name) && this.pauses.has(database)) {
         pool.pause();
       }
-      pool.follow(this.#shared.options.leaders.view);
+      this.#lead(name, pool, this.#shared.options.leaders.view);
     } else if (keys !== undefined) {
       pool.account.useKeys(keys);
     }
@@ -89,8 +107,12 @@ export class Pools implements PoolHost {
 
   /** The one that logins are looked up through. It is nobody else's, and isn't paused: RESUME needs a login. */
   ofGateway(node?: string): Pool {
-    const { user, database } = this.#shared.config.authentication;
-    const pool = this.#named(ownPrefix + (node ?? ""), { database, user, keys: undefined, node });
+    return this.#own(node ?? "", this.#shared.config.authentication.database, node);
+  }
+
+  #own(name: string, database: string, node: string | undefined): Pool {
+    const { user } = this.#shared.config.authentication;
+    const pool = this.#named(ownPrefix + name, { database, user, keys: undefined, node });
     const password = this.#shared.options.ownPassword();
     if (
       password !== undefined &&
@@ -105,7 +127,7 @@ export class Pools implements PoolHost {
   /** The pool of the follower that should answer a read, if there is one. */
   reader({ session, pool: home, seenLsn, lastReader }: Branch): Pool | undefined {
     const { database, user, keys, identity } = home.account;
-    if (home.gate.over) {
+    if (home.gate.over || this.imports.get(database)?.isHere === false) {
       return undefined;
     }
     const { config, options, tally } = this.#shared;
@@ -138,8 +160,17 @@ export class Pools implements PoolHost {
   }
 
   follow(view: View): void {
-    for (const pool of this.#all.values()) {
+    for (const [name, pool] of this.#all) {
+      this.#lead(name, pool, view);
+    }
+  }
+
+  #lead(name: string, pool: Pool, view: View): void {
+    const imported = isOwn(name) ? undefined : this.imports.get(pool.account.database);
+    if (imported === undefined) {
       pool.follow(view);
+    } else {
+      imported.lead(pool);
     }
   }
 
@@ -222,6 +253,7 @@ export class Pools implements PoolHost {
         this.#all.delete(name);
       }
     }
+    this.imports.sweep(this.nowMs());
     this.room.sweep();
   }
 
@@ -246,6 +278,7 @@ export class Pools implements PoolHost {
   }
 
   close(reason: string): void {
+    this.imports.close();
     for (const pool of this.#all.values()) {
       pool.close(reason);
     }

@@ -2,6 +2,7 @@
  * Looking at a server session's state, when a statement's text doesn't tell what it left behind (functions, DO,
  * temporary objects, locks …). Everything is qualified: the client's search_path must not matter.
  */
+import { importSettingSql } from "@quorate/config/import-route.ts";
 import { pins } from "../facts/statement-facts.ts";
 import { serverNamePrefix } from "./statements.ts";
 
@@ -24,10 +25,10 @@ const extensionSql =
   "AND p.prolang OPERATOR(pg_catalog.=) 13::pg_catalog.oid AND o.rolsuper";
 
 /**
- * Whether the extension is there, whether login event triggers are (from PostgreSQL 17 on), and whose connection it is:
- * the oids of role and database.
+ * Whether the extension is there, whether login event triggers are (from PostgreSQL 17 on), whose connection it is
+ * (the oids of role and database), and which side serves, if the database is an import.
  */
-export const aboutDatabaseSql = `SELECT EXISTS (${extensionSql}), pg_catalog.to_jsonb(d) OPERATOR(pg_catalog.->>) 'dathasloginevt', pg_catalog.concat((SELECT r.oid FROM pg_catalog.pg_roles r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER), ' ', d.oid) FROM pg_catalog.pg_database d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()`;
+export const aboutDatabaseSql = `SELECT EXISTS (${extensionSql}), pg_catalog.to_jsonb(d) OPERATOR(pg_catalog.->>) 'dathasloginevt', pg_catalog.concat((SELECT r.oid FROM pg_catalog.pg_roles r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER), ' ', d.oid), ${importSettingSql("serves", "d.datname")} FROM pg_catalog.pg_database d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()`;
 
 const probeBase = ` AND name OPERATOR(pg_catalog.<>) ALL ('{transaction_isolation,transaction_read_only,transaction_deferrable}'::pg_catalog.text[])
 UNION ALL SELECT 'r', pg_catalog.current_setting('role'), SESSION_USER::pg_catalog.text

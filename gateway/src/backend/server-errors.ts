@@ -8,6 +8,9 @@ import { type Statement, serverNamePrefix } from "./statements.ts";
 
 const sharedName = new RegExp(`${serverNamePrefix}\\d+`, "g");
 
+/** The code with which a side of an import refuses writes while it doesn't serve. */
+const closedSide = "QR020";
+
 /** What is taken back and can't be made again, as some of it has been answered. */
 const handedOver = wireError(
   "ERROR",
@@ -31,8 +34,11 @@ export function handleError(connection: Connection, bytes: Buffer, start: number
   if (head === owed.execute || head === owed.bind) {
     connection.ran("failed");
   }
-  const code = (): string => readError(bytes, start, end).code;
-  if (connection.reader && holder?.takesCareOf({ kind: "follower", code: code() })) {
+  const { code } = readError(bytes, start, end);
+  const goesElsewhere = connection.reader
+    ? holder?.takesCareOf({ kind: "follower", code })
+    : code === closedSide && holder?.takesCareOf({ kind: "closed side" });
+  if (goesElsewhere) {
     if (head !== owed.query) {
       skipToSync(connection);
     }
@@ -44,7 +50,7 @@ export function handleError(connection: Connection, bytes: Buffer, start: number
     return true;
   }
   const reason = cancels.reason ?? (cancels.takesBack ? handedOver : undefined);
-  if (reason !== undefined && code() === "57014") {
+  if (reason !== undefined && code === "57014") {
     if (cancels.takesBack && holder?.takesCareOf({ kind: "taken back" })) {
       if (head !== owed.query) {
         skipToSync(connection);

@@ -71,7 +71,7 @@ export function handleMessage(
       return true;
     }
     case be.rowDescription: {
-      const shape = rowShape(bytes, start, end);
+      const shape = rowShape(bytes, start, end, connection.endpoint.foreign?.ourTypeIds);
       if (head === owed.describeHidden) {
         return describedHidden(connection, shape);
       }

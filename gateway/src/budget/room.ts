@@ -40,7 +40,8 @@ export class Room {
   /** `node`: where the connection would go to; a place there is taken if the answer is yes. */
   take(wanting: Pool, node: string, total: number): boolean {
     const { counters, limits } = this.#options;
-    if (!limits.reserve(node)) {
+    // Nobody leases the connections of a foreign server.
+    if (wanting.endpoint?.foreign === undefined && !limits.reserve(node)) {
       this.#nodeIsFull(wanting, node);
       return false;
     }

@@ -9,6 +9,7 @@ import { owed } from "../backend/ledger.ts";
 import { isText, type Statement, serverNamePrefix } from "../backend/statements.ts";
 import { fingerprintOf } from "../facts/fingerprint.ts";
 import { pins } from "../facts/statement-facts.ts";
+import { withTypeIds } from "../imports/crossing.ts";
 import { admit, mightFail, mustDrain, parseAs, parseKeyOf, wantsFreshTemp } from "./admission.ts";
 import { blocked, done, ended, fail, incomplete, longestWhole, malformed, type Outcome } from "./outcome.ts";
 import { draining } from "./phase.ts";
@@ -55,14 +56,16 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
   const { pool, ties } = session.branch;
   const key = parseKeyOf(session);
   const before = name === "" ? session.statements.get("") : undefined;
+  const { typeIds } = session.statements;
+  const retyped = typeIds && withTypeIds(bytes.subarray(nameEnd + 1, next), typeIds);
   let statement: Statement;
-  if (before !== undefined && isText(before, key, bytes, nameEnd + 1, next)) {
+  if (retyped !== undefined) {
+    statement = intern(session, retyped, 0, retyped.length, key);
+  } else if (before !== undefined && isText(before, key, bytes, nameEnd + 1, next)) {
     statement = before;
     statement.parsed();
   } else {
-    statement = pool.host.statements.intern(bytes, nameEnd + 1, next, key, (body) =>
-      pool.host.facts.of(body, 0, body.indexOf(0)),
-    );
+    statement = intern(session, bytes, nameEnd + 1, next, key);
   }
   if (statement.facts.sqlPrepare && !ties.verbatim && !admit(session.branch, server, statement.facts)) {
     statement.notParsed();
@@ -109,7 +112,12 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
     if (name === "") {
       server.statements.hasUnnamed(statement);
     }
-    server.link.send(bytes, at, next);
+    if (retyped === undefined) {
+      server.link.send(bytes, at, next);
+    } else {
+      const parse = parseAs(name, statement);
+      server.link.send(parse, 0, parse.length);
+    }
   } else if (server.statements.has(statement)) {
     if (server.status === txFailed) {
       tryParse(server, statement, () => server.ledger.push(owed.parse, undefined, undefined, name, previous));
@@ -125,6 +133,11 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
     session.statements.told?.forget(statement);
   }
   return done;
+}
+
+function intern({ branch }: Session, bytes: Buffer, start: number, end: number, key: string): Statement {
+  const { statements, facts } = branch.pool.host;
+  return statements.intern(bytes, start, end, key, (body) => facts.of(body, 0, body.indexOf(0)));
 }
 
 /**

@@ -65,6 +65,15 @@ export function takesCareOf(branch: Branch, server: Connection, trouble: Trouble
       }
       request.willBe("elsewhere");
       return true;
+    case "closed side": {
+      const { host, account } = branch.pool;
+      const goesOn = host.imports.get(account.database)?.refused(request, host.nowMs()) === true;
+      if (!goesOn || !repeatable(branch, server, "refused")) {
+        return false;
+      }
+      request.willBe("elsewhere");
+      return true;
+    }
     case "no process":
       noSuchProcess(branch.session, trouble.processId);
       return false;

@@ -1,5 +1,6 @@
 /** The prepared statements that a client has named, and what it was told about them. */
 import type { Statement } from "../backend/statements.ts";
+import type { TypeIds } from "../imports/crossing.ts";
 
 /** A client may describe any number of texts without a name. */
 const mostTold = 2_000;
@@ -8,6 +9,7 @@ export class SessionStatements {
   #named: Map<string, Statement> | undefined;
   #unnamed: Statement | undefined;
   #told: Told | undefined;
+  #typeIds: TypeIds | undefined;
 
   get(name: string): Statement | undefined {
     return name === "" ? this.#unnamed : this.#named?.get(name);
@@ -57,6 +59,17 @@ export class SessionStatements {
   }
 
   forgetTold(): void {
+    this.#told = undefined;
+  }
+
+  /** Only while the client is on another side of an import than it began on, whose ids its driver may have kept. */
+  get typeIds(): TypeIds | undefined {
+    return this.#typeIds;
+  }
+
+  /** It goes to the other side, or back. What it was told must be noted again, with that side's ids. */
+  crossed(typeIds: TypeIds): void {
+    this.#typeIds = this.#typeIds === undefined ? typeIds : undefined;
     this.#told = undefined;
   }
 }

@@ -39,9 +39,10 @@ export class Shards {
     this.home = home;
     this.others = options.shards.map(({ name, ...own }) => {
       const shared = new Shared({ ...options, ...own }, home.shared.tally);
-      const pools = new Pools(shared, () => 0, home.pools);
+      const pools = new Pools(shared, () => clients, home.pools);
+      const clients: Clients = new Clients(shared, pools);
       const unsubscribe = own.leaders.subscribe((view) => options.transport.turn(() => pools.follow(view)));
-      return { name, shared, pools, clients: new Clients(shared, pools), unsubscribe };
+      return { name, shared, pools, clients, unsubscribe };
     });
   }
 

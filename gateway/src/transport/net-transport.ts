@@ -133,6 +133,8 @@ export class NetTransport implements Transport {
             host,
             ...(context && { secureContext: context }),
             ...(name === undefined ? {} : { servername: name }),
+            ...(wanted?.checks === "nothing" && { rejectUnauthorized: false }),
+            ...(wanted?.checks === "authority" && { checkServerIdentity: () => undefined }),
           },
           connected,
         );

@@ -89,7 +89,12 @@ export type ConnectOptions = {
   readonly port: number;
   readonly timeoutMs: number;
   /** The server must speak TLS and have a certificate that `context` trusts, for `servername` (else for the host). */
-  readonly tls?: { readonly context: SecureContext; readonly servername?: string };
+  readonly tls?: {
+    readonly context: SecureContext;
+    readonly servername?: string;
+    /** Less than the name is checked only where a user has asked for that. */
+    readonly checks?: "nothing" | "authority" | "name";
+  };
 };
 
 export type Listener = {

@@ -1,0 +1,62 @@
+/**
+ * What an import tells gateways, and how it makes them wait (gateway/README.md#imports). The runner writes it, and every
+ * worker of a gateway reads it on the leader.
+ */
+import { z } from "zod";
+
+/** Settings of the imported database. Only a superuser can make them, and they are in a catalog that all databases share. */
+export const importSettings = {
+  /** "old" or "new". It changes in the transaction that decides a switch. */
+  serves: "quorate_import.serves",
+  /** `OldServer` as JSON. It never changes. */
+  oldServer: "quorate_import.old_server",
+} as const;
+
+/** Every role can read it, so it holds no secret. */
+export const oldServerSchema = z.object({
+  host: z.string(),
+  port: z.int(),
+  database: z.string(),
+  tls: z
+    .object({
+      /** What is checked of its certificate. "name" includes the authority. */
+      checks: z.enum(["nothing", "authority", "name"]),
+      /** PEM. Without it, the authorities that Node knows. */
+      ca: z.string().optional(),
+    })
+    .optional(),
+  /** For each type that isn't PostgreSQL's own: its id there, and here. */
+  types: z.array(z.tuple([z.int(), z.int()])),
+});
+
+export type OldServer = z.infer<typeof oldServerSchema>;
+
+/** An expression: the setting's value for the database, or null. `database` is an expression, too. */
+export const importSettingSql = (setting: keyof typeof importSettings, database: string): string =>
+  `(SELECT pg_catalog.substr(c, ${importSettings[setting].length + 2}) ` +
+  "FROM pg_catalog.pg_db_role_setting s, pg_catalog.pg_database o, pg_catalog.unnest(s.setconfig) c " +
+  "WHERE s.setrole OPERATOR(pg_catalog.=) 0::pg_catalog.oid AND s.setdatabase OPERATOR(pg_catalog.=) o.oid " +
+  `AND o.datname OPERATOR(pg_catalog.=) ${database} AND pg_catalog.starts_with(c, '${importSettings[setting]}='))`;
+
+/** Where runner and gateways meet: advisory locks and channels belong to a database. */
+export const meetingDatabase = "postgres";
+
+/** The runner says there that it has taken the lock `hold`. */
+export const holdChannel = "quorate_import";
+
+/** The arguments of advisory locks. `database` is an expression. */
+export const importLocks = (database: string): { readonly hold: string; readonly use: string } => ({
+  /** While the runner has it, gateways begin no transaction. */
+  hold: `1903521651, pg_catalog.hashtext(${database})`,
+  /** A worker shares it for as long as its clients may have transactions. */
+  use: `1903521652, pg_catalog.hashtext(${database})`,
+});
+
+/**
+ * The application_name of a worker's session. Behind it are the processes on the serving side whose transactions would
+ * hold up a switch, as many as fit.
+ */
+export const watchName = (processIds: readonly number[]): string =>
+  ["quorate gateway", ...processIds.slice(0, 5)].join(" ");
+
+export const processIdsIn = (name: string): number[] => (name.match(/\d{1,9}/g) ?? []).map(Number);

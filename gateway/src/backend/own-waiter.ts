@@ -1,0 +1,48 @@
+/** The gateway itself, where it waits for a connection like a client. It has no session, so most news mean nothing to it. */
+
+import type { WireError } from "@quorate/wire/errors.ts";
+import { noSettings, nothingReported } from "../session/settings.ts";
+import { deadLink, type Link } from "../transport/transport.ts";
+import type { Connection } from "./connection.ts";
+import type { Waiter } from "./waiters.ts";
+
+export abstract class OwnWaiter implements Waiter {
+  readonly link: Link = deadLink;
+  readonly gone = false;
+  readonly processId = 0;
+  readonly settings = noSettings;
+  readonly reported = nothingReported;
+  readonly own = false;
+
+  abstract granted(server: Connection): void;
+  abstract refused(error: WireError): void;
+
+  get urgent(): boolean {
+    return false;
+  }
+
+  tell(): void {}
+  ran(): void {}
+  tooLarge(): boolean {
+    return false;
+  }
+  completed(): void {}
+  undo(): void {}
+  notNamed(): void {}
+  beforeReady(): boolean {
+    return true;
+  }
+  described(): void {}
+  describedTypes(): void {}
+  serverSkips(): void {}
+  afterReady(): void {}
+  takesCareOf(): boolean {
+    return false;
+  }
+  takeBack(): void {}
+  serverLost(): void {}
+  yieldServer(): boolean {
+    return false;
+  }
+  serverDrained(): void {}
+}

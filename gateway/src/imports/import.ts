@@ -1,0 +1,182 @@
+/** A database that is being imported: where the pools of its clients lead, and whether they wait. */
+import { createSecureContext } from "node:tls";
+import type { OldServer } from "@quorate/config/import-route.ts";
+import type { Connection } from "../backend/connection.ts";
+import type { Endpoint } from "../backend/endpoint.ts";
+import type { Pool } from "../backend/pool.ts";
+import type { View } from "../route/leader-source.ts";
+import { Branch } from "../session/branch.ts";
+import type { Request } from "../session/request.ts";
+import type { Session } from "../session/session.ts";
+import { cross } from "./crossing.ts";
+import { Watch, type Watcher } from "./watch.ts";
+
+/** What an import needs of its worker. */
+export type ImportHost = {
+  view(): View;
+  /** Those of clients. */
+  pools(database: string): readonly Pool[];
+  sessions(): Iterable<Session>;
+  /** Where the watch of this database gets its connection. */
+  watchPool(database: string): Pool;
+};
+
+/** A request that a closed side refuses is repeated for this time. */
+const repeatForMs = 5_000;
+
+/** A transaction of this age would probably outlast the pause of a switch. */
+const longTransactionMs = 1_000;
+
+const nowhere: View = { leader: undefined, holding: false, followers: [] };
+
+export class Import implements Watcher {
+  readonly database: string;
+  readonly #host: ImportHost;
+  readonly #firstRefusedAtMs = new WeakMap<Request, number>();
+  /** Undefined: the import has ended. */
+  #watch: Watch | undefined;
+  #old: Endpoint | undefined;
+  #side: "old" | "new" | "unknown" = "unknown";
+  #isHeld = false;
+
+  constructor(database: string, host: ImportHost) {
+    this.database = database;
+    this.#host = host;
+  }
+
+  /** A new connection has found that the database is an import. */
+  found(nowMs: number): void {
+    if (this.#watch === undefined) {
+      this.#watch = new Watch(this, () => this.#host.watchPool(this.database));
+      this.hold();
+      this.#watch.sweep(nowMs);
+    }
+  }
+
+  sweep(nowMs: number): void {
+    this.#watch?.sweep(nowMs);
+  }
+
+  close(): void {
+    this.#watch?.close();
+  }
+
+  /** Our followers may be given reads. */
+  get isHere(): boolean {
+    return this.#side === "new" && !this.#isHeld;
+  }
+
+  /** The pool gets the view that holds for this database. Its gate opens last. */
+  lead(pool: Pool): void {
+    const { gate } = pool;
+    const opens = gate.awaitsImport && !this.#isHeld;
+    if (this.#isHeld && pool.node === undefined) {
+      gate.awaitImport();
+    }
+    pool.follow(this.#view);
+    if (opens) {
+      gate.awaitImportNoMore();
+      pool.serve();
+    }
+  }
+
+  get #view(): View {
+    if (this.#side === "new") {
+      return this.#host.view();
+    }
+    return this.#side === "old" ? { ...nowhere, leader: this.#old } : nowhere;
+  }
+
+  #leadAll(): void {
+    for (const pool of this.#host.pools(this.database)) {
+      this.lead(pool);
+    }
+  }
+
+  /** A side has refused to write. True: the request may be repeated, if it can be. */
+  refused(request: Request, nowMs: number): boolean {
+    const sinceMs = this.#firstRefusedAtMs.get(request) ?? nowMs;
+    this.#firstRefusedAtMs.set(request, sinceMs);
+    this.#watch?.doubt();
+    return this.#watch !== undefined && nowMs - sinceMs < repeatForMs;
+  }
+
+  // --- for its watch
+
+  get isQuiet(): boolean {
+    return this.#servers.every((server) => server.holder?.yieldServer() === true || isQuiet(server));
+  }
+
+  hindrances(nowMs: number): readonly number[] {
+    const sinceMs = this.#isHeld ? nowMs : nowMs - longTransactionMs;
+    return this.#servers
+      .filter((server) => !server.reader && !isQuiet(server))
+      .filter(
+        ({ holder }) => holder instanceof Branch && holder.session.activity.transactionSinceMs <= sinceMs,
+      )
+      .map(({ processId }) => processId);
+  }
+
+  get #servers(): Connection[] {
+    return this.#host.pools(this.database).flatMap(({ servers }) => [...servers]);
+  }
+
+  learn({ host, port, database, tls, types }: OldServer): void {
+    const context = tls && createSecureContext({ ...(tls.ca && { ca: tls.ca }), minVersion: "TLSv1.2" });
+    const foreign = {
+      database,
+      tls: tls && context && { context, checks: tls.checks },
+      ourTypeIds: new Map(types),
+    };
+    this.#old = { node: `${host}:${port}/${database}`, term: 0, host, port, foreign };
+  }
+
+  hold(): void {
+    if (!this.#isHeld) {
+      this.#isHeld = true;
+      this.#leadAll();
+    }
+  }
+
+  serve(side: "old" | "new"): void {
+    if (side === this.#side && !this.#isHeld) {
+      return;
+    }
+    if (side !== this.#side) {
+      this.hold();
+      this.#changeTo(side);
+    }
+    this.#isHeld = false;
+    this.#leadAll();
+  }
+
+  ended(): void {
+    this.#watch = undefined;
+    this.serve("new");
+  }
+
+  #changeTo(side: "old" | "new"): void {
+    const pools = this.#host.pools(this.database);
+    for (const pool of pools) {
+      pool.known.forgetGreetings();
+    }
+    if (this.#side !== "unknown") {
+      const pairs = [...(this.#old?.foreign?.ourTypeIds ?? [])];
+      const typeIds = new Map(side === "new" ? pairs : pairs.map(([there, here]) => [here, there]));
+      for (const session of this.#host.sessions()) {
+        if (session.branch.pool.account.database === this.database) {
+          cross(session, typeIds);
+        }
+      }
+    }
+    this.#side = side;
+    const { database } = this;
+    pools[0]?.host.log("info", `the ${side} side of an import serves`, { database, old: this.#old?.node });
+  }
+}
+
+/** A pinned client never returns its connection, so it is enough that it rests. */
+function isQuiet(server: Connection): boolean {
+  const { holder } = server;
+  return server.idle && (!(holder instanceof Branch) || (!holder.ties.none && !holder.session.unsynced));
+}

@@ -1,0 +1,18 @@
+/** Errors of a login at the old server of an import. The client thinks that it talks to Quorate, so they say more. */
+import type { WireError } from "@quorate/wire/errors.ts";
+import type { Endpoint } from "../backend/endpoint.ts";
+
+export function refusedByOld(error: WireError, { node }: Endpoint, user: string): WireError {
+  const isPassword = error.code === "28P01";
+  return {
+    severity: "FATAL",
+    code: error.code,
+    message: `the gateway can't log in as "${user}" at ${node}, which serves this database until its import is switched`,
+    detail: isPassword
+      ? "The role's stored password differs from the one in Quorate, or has expired. The same password is not enough: the salt must be the same, too."
+      : `The reason: ${error.message}.`,
+    hint: isPassword
+      ? "Copy the role's rolpassword from pg_authid in Quorate, and run ALTER ROLE … PASSWORD '<that text>' on the old server (docs/import.md#logins)."
+      : "The old server must let this role in from the gateway's address, with scram-sha-256 (docs/import.md#logins).",
+  };
+}
