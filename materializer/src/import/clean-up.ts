@@ -9,6 +9,7 @@ import { sqlName } from "../stream/plan.ts";
 import { dropRoles, forgetAccounts, hasAccounts, madeDatabase } from "./accounts.ts";
 import { column, copiedTables, hasDatabase, hasSchema, listed } from "./catalog.ts";
 import { readRecord } from "./record.ts";
+import { endRouteSql, hasRoute } from "./route.ts";
 import type { Import } from "./sides.ts";
 
 /** The database is then as if it had never been part of an import. */
@@ -60,7 +61,9 @@ const leftOnOld = ({ old, schema }: Import): string =>
 
 export function complete(it: Import, force: boolean, turn: Turn): Promise<string[]> {
   return scoped(turn.signal, async (signal) => {
-    await release(it, "new", await connect(it.new.server, signal), turn);
+    const here = await connect(it.new.server, signal);
+    await release(it, "new", here, turn);
+    await here.query(endRouteSql(it));
     const there = await reachOld(it, force, signal);
     const notes = there === undefined ? [leftOnOld(it)] : await leaveClosed(it, there, turn);
     await forgetAccounts(it, await connect(it.own("postgres"), signal));
@@ -94,6 +97,10 @@ async function removeCopy(it: Import, postgres: pg.Client, hasOld: boolean, turn
   if (reason !== undefined) {
     return [
       `The database ${database} stays here with what was copied, because ${reason}. Drop it before another import.`,
+      // Clients that have moved to a gateway must not begin to write into the copy.
+      ...((await hasRoute(it, postgres))
+        ? [`Gateways still send its clients to ${it.old.server.name}. To end that: ${endRouteSql(it)}`]
+        : []),
     ];
   }
   await postgres.query(`drop database ${pg.escapeIdentifier(database)} with (force)`);

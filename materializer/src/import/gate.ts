@@ -5,7 +5,7 @@
  * written has a share lock on that view. Replacing the view waits for them, makes new writers wait, and is seen by old
  * snapshots, too. It needs only this one lock, so no transaction can lose a deadlock against it.
  */
-import { codeOf, sleep } from "@quorate/common";
+import { codeOf } from "@quorate/common";
 import pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { SwitchOptions, Turn } from "../mover.ts";
@@ -17,7 +17,7 @@ import {
   type Holder,
   heldUp,
   isLockTimeout,
-  named,
+  outwait,
   patienceMs,
   watchHolders,
 } from "./locks.ts";
@@ -132,21 +132,9 @@ export class Gate {
     throw heldUp("the switch", writers);
   }
 
-  /** Waits for the transactions that have written so far, so that no pause begins behind a long one. */
-  async awaitWriters(session: pg.Client, turn: Turn, options: SwitchOptions): Promise<void> {
-    const deadlineMs = performance.now() + patienceMs + (options.cancelAfterMs ?? 0);
-    const writersNow = watchHolders(session, this.#view);
-    let writers = await writersNow();
-    const first = new Set(writers.map(({ transaction }) => transaction));
-    while (writers.length > 0) {
-      if (performance.now() > deadlineMs) {
-        throw heldUp("the switch", writers);
-      }
-      turn.doing(`waits for ${named(writers)}`);
-      await cancelOld(session, writers, options);
-      await sleep(100, turn.signal);
-      writers = (await writersNow()).filter(({ transaction }) => first.has(transaction));
-    }
+  /** Waits for the transactions that have written so far. */
+  awaitWriters(session: pg.Client, turn: Turn, options: SwitchOptions): Promise<void> {
+    return outwait(session, watchHolders(session, this.#view), turn, options);
   }
 
   /** A statement fires the triggers of the table that it names, so parents and their partitions each need one. */

@@ -20,21 +20,23 @@ export const patienceMs = 10_000;
 export const isLockTimeout = (error: unknown): boolean => ["55P03", "40P01"].includes(codeOf(error) ?? "");
 
 /**
- * Makes a function that lists the holders. `modes`: a pattern for the modes of pg_locks. The server may hide when other
- * roles' transactions began. Their age then counts from when the function has first seen them.
+ * Makes a function that lists the holders of the locks `l` that meet a condition, and takes its parameters. The server may
+ * hide when other roles' transactions began. Their age then counts from when the function has first seen them.
  */
-export function watchHolders(session: pg.Client, relation: string, modes = ""): () => Promise<Holder[]> {
+export function watchLocks(
+  session: pg.Client,
+  condition: string,
+): (...values: unknown[]) => Promise<Holder[]> {
   let firstSeenMs = new Map<string, number>();
-  return async () => {
+  return async (...values) => {
     const { rows } = await session.query<Omit<Holder, "ageMs"> & { ageMs: number | null }>(
       `select distinct l.virtualtransaction as transaction, l.pid,
          (extract(epoch from now() - a.xact_start) * 1000)::float8 as "ageMs",
          coalesce('pid ' || l.pid || ' (' || concat_ws(', ', a.usename, nullif(a.application_name, ''), a.state) || ')',
            'a prepared transaction') as who
        from pg_locks l left join pg_stat_activity a using (pid)
-       where l.granted and l.relation = $1::regclass and l.mode ~ $2
-         and l.database = (select oid from pg_database where datname = current_database())`,
-      [relation, modes],
+       where l.granted and ${condition}`,
+      values,
     );
     const nowMs = performance.now();
     const seenMs = (transaction: string): number => firstSeenMs.get(transaction) ?? nowMs;
@@ -43,6 +45,16 @@ export function watchHolders(session: pg.Client, relation: string, modes = ""): 
       .map((row) => ({ ...row, ageMs: row.ageMs ?? nowMs - seenMs(row.transaction) }))
       .sort((a, b) => b.ageMs - a.ageMs);
   };
+}
+
+/** `modes`: a pattern for the modes of pg_locks. */
+export function watchHolders(session: pg.Client, relation: string, modes = ""): () => Promise<Holder[]> {
+  const holders = watchLocks(
+    session,
+    `l.relation = $1::regclass and l.mode ~ $2
+     and l.database = (select oid from pg_database where datname = current_database())`,
+  );
+  return () => holders(relation, modes);
 }
 
 export const named = (holders: readonly Holder[]): string =>
@@ -66,6 +78,27 @@ export async function cancelOld(
       const text = `can't cancel ${who}: end it yourself, or grant pg_signal_backend to ${session.user}`;
       throw materializerErrors.error("held_up", text, { cause });
     });
+  }
+}
+
+/** Waits for those that hold something now, so that no pause begins behind a long one. */
+export async function outwait(
+  session: pg.Client,
+  holdersNow: () => Promise<Holder[]>,
+  turn: Turn,
+  options: SwitchOptions,
+): Promise<void> {
+  const deadlineMs = performance.now() + patienceMs + (options.cancelAfterMs ?? 0);
+  let holders = await holdersNow();
+  const first = new Set(holders.map(({ transaction }) => transaction));
+  while (holders.length > 0) {
+    if (performance.now() > deadlineMs) {
+      throw heldUp("the switch", holders);
+    }
+    turn.doing(`waits for ${named(holders)}`);
+    await cancelOld(session, holders, options);
+    await sleep(100, turn.signal);
+    holders = (await holdersNow()).filter(({ transaction }) => first.has(transaction));
   }
 }
 

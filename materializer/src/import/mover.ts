@@ -13,9 +13,11 @@ import { hasDatabase } from "./catalog.ts";
 import { cancel, complete } from "./clean-up.ts";
 import { readDefinitions } from "./definitions.ts";
 import { readLineage } from "./facts.ts";
+import { awaitGateways, Hold } from "./hold.ts";
 import { prepare } from "./prepare.ts";
 import { publish } from "./publication.ts";
 import { changeRecordSql, readRecord, runSteps } from "./record.ts";
+import { routeSql } from "./route.ts";
 import { sequenceValuesSql } from "./sequences.ts";
 import { type Import, importOf } from "./sides.ts";
 
@@ -24,6 +26,8 @@ const catchUpEveryMs = 5_000;
 
 class ImportMover implements Mover {
   readonly #it: Import;
+  /** Of the last switch. */
+  #hold: Hold | undefined;
 
   constructor(it: Import) {
     this.#it = it;
@@ -48,6 +52,7 @@ class ImportMover implements Mover {
   async open(serving: Side, turn: Turn): Promise<void> {
     const it = this.#it;
     await this.#on(serving, turn, (session) => it[serving].gate.open(session, turn));
+    this.#hold?.end();
     if (serving === "new") {
       void this.#keepOldClosed(turn);
     }
@@ -134,6 +139,7 @@ class ImportMover implements Mover {
         turn.doing("puts triggers on the tables");
         await it[to].gate.guardTables(sessions[to], turn, options);
         await it[from].gate.guardTables(sessions[from], turn, options);
+        await awaitGateways(it, sessions[from], turn, options);
         await it[from].gate.awaitWriters(sessions[from], turn, options);
       }),
     );
@@ -147,6 +153,10 @@ class ImportMover implements Mover {
       connect(it.new.server, turn.signal),
     ]);
     const sessions = { old: there, new: here };
+    await it.new.gate.inTurn(here, turn); // a late turn must not make anybody wait
+    this.#hold?.end();
+    this.#hold = new Hold();
+    await this.#hold.begin(it, sessions[from], turn, options);
     await it[from].gate.close(sessions[from], turn, options);
     return { decide: () => this.#decide(sessions, from, turn) };
   }
@@ -160,7 +170,7 @@ class ImportMover implements Mover {
     await it.new.gate.inTurn(
       sessions.new,
       turn,
-      changeRecordSql(it, { serving: { side: to, since: turn.number } }),
+      `${changeRecordSql(it, { serving: { side: to, since: turn.number } })}; ${routeSql(it, to)}`,
     );
   }
 
@@ -178,7 +188,7 @@ class ImportMover implements Mover {
   }
 
   cleanUp(keep: Side, force: boolean, turn: Turn): Promise<readonly string[]> {
-    return (keep === "new" ? complete : cancel)(this.#it, force, turn);
+    return (keep === "new" ? complete : cancel)(this.#it, force, turn).finally(() => this.#hold?.end());
   }
 }
 

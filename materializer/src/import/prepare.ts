@@ -11,6 +11,7 @@ import { schemaSteps } from "./dump.ts";
 import { readLineage } from "./facts.ts";
 import { publish } from "./publication.ts";
 import { createRecordSql, readRecord, runSteps } from "./record.ts";
+import { beginRoute } from "./route.ts";
 import { createSideSql, type Import } from "./sides.ts";
 
 async function checkAndMakeAccounts(it: Import, session: pg.Client, turn: Turn): Promise<void> {
@@ -62,5 +63,6 @@ export function prepare(it: Import, turn: Turn): Promise<void> {
       await there.query(createSideSql(it, "old"));
     }
     await publish(there, it.schema, (await readRecord(it, here, "tables")).tables, turn);
+    await beginRoute(it, here, there, turn);
   });
 }

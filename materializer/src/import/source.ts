@@ -7,15 +7,23 @@ import type { ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
 import { clientConfig, type Server } from "../server.ts";
 
-function tlsOptions({ source, secret }: ImportWish): ConnectionOptions {
-  const { host, sslmode, rootCert, cert } = source;
+export function tlsChecks({ source: { sslmode, rootCert } }: ImportWish): "nothing" | "authority" | "name" {
+  if (sslmode === "verify-full") {
+    return "name";
+  }
+  return sslmode === "verify-ca" || rootCert !== undefined ? "authority" : "nothing";
+}
+
+function tlsOptions(wish: ImportWish): ConnectionOptions {
+  const { host, rootCert, cert } = wish.source;
+  const checks = tlsChecks(wish);
   return {
     host,
     ca: rootCert,
     cert,
-    key: secret.key,
-    rejectUnauthorized: sslmode.startsWith("verify") || rootCert !== undefined,
-    ...(sslmode !== "verify-full" && { checkServerIdentity: () => undefined }),
+    key: wish.secret.key,
+    rejectUnauthorized: checks !== "nothing",
+    ...(checks !== "name" && { checkServerIdentity: () => undefined }),
   };
 }
 

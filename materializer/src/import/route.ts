@@ -1,0 +1,56 @@
+/** What tells gateways to send the database's clients to the side that serves (gateway/README.md#imports). */
+import { importSettingSql, importSettings, type OldServer } from "@quorate/config/import-route.ts";
+import type { Side } from "@quorate/sharding/workflow.ts";
+import pg from "pg";
+import type { Turn } from "../mover.ts";
+import { column } from "./catalog.ts";
+import type { Import } from "./sides.ts";
+import { tlsChecks } from "./source.ts";
+
+const { escapeIdentifier: quoted, escapeLiteral: literal } = pg;
+
+const setSql = ({ wish }: Import, name: string, value: string): string =>
+  `alter database ${quoted(wish.database)} set ${name} = ${literal(value)}`;
+
+/** For the transaction that makes this side serve. */
+export const routeSql = (it: Import, side: Side): string => setSql(it, importSettings.serves, side);
+
+/** From then on gateways treat the database like any other. */
+export const endRouteSql = ({ wish }: Import): string =>
+  Object.values(importSettings)
+    .map((name) => `alter database ${quoted(wish.database)} reset ${name}`)
+    .join("; ");
+
+/** `session` is on our side, in any database. */
+export async function hasRoute({ wish }: Import, session: pg.Client): Promise<boolean> {
+  const sql = `select where ${importSettingSql("serves", literal(wish.database))} is not null`;
+  return (await column(session, sql)).length > 0;
+}
+
+async function typeIds(session: pg.Client): Promise<Map<string, number>> {
+  const { rows } = await session.query<{ name: string; oid: number }>(
+    "select format_type(oid, null) as name, oid from pg_type where oid >= 16384",
+  );
+  return new Map(rows.map(({ name, oid }) => [name, oid]));
+}
+
+/** Both sides have their types. A gateway looks only when it connects, so earlier connections must end. */
+export async function beginRoute(it: Import, here: pg.Client, there: pg.Client, turn: Turn): Promise<void> {
+  const { host, port, database, rootCert: ca } = it.wish.source;
+  const ours = await typeIds(here);
+  const types = [...(await typeIds(there))].flatMap(([name, id]): OldServer["types"] => {
+    const our = ours.get(name);
+    return our === undefined ? [] : [[id, our]];
+  });
+  const tls = (await it.old.server.address()).ssl ? { checks: tlsChecks(it.wish), ca } : undefined;
+  const oldServer = JSON.stringify({ host, port, database, tls, types } satisfies OldServer);
+  await it.new.gate.inTurn(
+    here,
+    turn,
+    `${setSql(it, importSettings.oldServer, oldServer)}; ${routeSql(it, "old")}`,
+  );
+  await here.query(
+    `select pg_terminate_backend(pid) from pg_stat_activity where datname = current_database()
+       and backend_type = 'client backend' and application_name <> current_setting('application_name')`,
+  );
+}
