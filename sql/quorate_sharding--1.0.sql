@@ -8,6 +8,7 @@
 -- "shard", "tables", "functions", "decisions_kept" and "blocks" by column numbers.
 
 -- One row.  This shard has the keys with low <= hash < high.  Without a range both are 0.
+-- The versions from "alike_from" to "alike_to" differ only in shards that have no rows of their own.
 CREATE TABLE quorate.shard (
 	name name PRIMARY KEY,
 	home name NOT NULL,
@@ -15,7 +16,9 @@ CREATE TABLE quorate.shard (
 	high bigint NOT NULL,
 	version bigint NOT NULL,
 	schema_version bigint NOT NULL,
-	next_type_id oid NOT NULL DEFAULT 1000000000);
+	next_type_id oid NOT NULL DEFAULT 1000000000,
+	alike_from bigint NOT NULL DEFAULT 0,
+	alike_to bigint NOT NULL DEFAULT 0);
 
 -- A range ends where the next one begins.  Null: the shard has none.
 CREATE TABLE quorate.shards (
@@ -419,14 +422,34 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION quorate.raise_alike_version() RETURNS void
+LANGUAGE SQL
+BEGIN ATOMIC
+	UPDATE quorate.shard
+	SET version = version + 1, alike_from = CASE alike_to WHEN version THEN alike_from ELSE version END, alike_to = version + 1;
+END;
+
 -- It has no range.  It must have all definitions, and the rows of the reference tables.
 CREATE FUNCTION quorate.add_shard(shard name, identifier text) RETURNS void
 LANGUAGE SQL
 BEGIN ATOMIC
-	UPDATE quorate.shard SET version = version + 1;
+	SELECT quorate.raise_alike_version();
 	INSERT INTO quorate.shards VALUES (shard, identifier);
 	SELECT quorate.announce_map();
 END;
+
+-- On that shard only, when our tables have been copied, too.  "model": home's row after quorate.add_shard().
+CREATE FUNCTION quorate.become_added_shard(own name, model quorate.shard) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	INSERT INTO quorate.shard VALUES (own, model.home, 0, 0, model.version, model.schema_version, model.next_type_id);
+	INSERT INTO quorate.decisions_kept VALUES (0);
+	INSERT INTO quorate.clock VALUES (0, 0);
+	PERFORM quorate.update_views();
+	PERFORM quorate.announce_shard();
+END
+$$;
 
 CREATE FUNCTION quorate.remove_shard(shard name) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
@@ -434,8 +457,9 @@ AS $$
 DECLARE
 	placed regnamespace;
 BEGIN
+	PERFORM quorate.raise_alike_version();
 	-- No gateway has the map 0, so the shard itself refuses all.
-	UPDATE quorate.shard h SET version = CASE h.name WHEN shard THEN 0 ELSE h.version + 1 END;
+	UPDATE quorate.shard h SET version = 0 WHERE h.name = shard;
 	IF shard = (SELECT h.home FROM quorate.shard h) THEN
 		RAISE object_not_in_prerequisite_state USING MESSAGE = format('shard "%s" is home, which cannot be removed', shard);
 	END IF;
@@ -800,28 +824,32 @@ BEGIN ATOMIC
 END;
 
 -- Equal on all shards.  Indexes are left out: each shard builds them CONCURRENTLY by itself.
+CREATE FUNCTION quorate.definitions() RETURNS SETOF text
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard
+	UNION ALL SELECT (name, identifier, low)::text FROM quorate.shards
+	UNION ALL SELECT nspname::text FROM quorate.user_schemas
+	UNION ALL SELECT (schema, place)::text FROM quorate.schemas
+	UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions
+	UNION ALL SELECT (nspname, relname, relkind, kind, place, key)::text FROM quorate.user_relations
+	UNION ALL SELECT (n.nspname, t.typname, t.oid, t.typtype, t.typelem, t.typbasetype)::text
+		FROM pg_type t JOIN quorate.user_schemas n ON n.oid = t.typnamespace
+	UNION ALL SELECT (enumtypid, enumlabel, rank() OVER (PARTITION BY enumtypid ORDER BY enumsortorder))::text
+		FROM pg_enum JOIN pg_type t ON t.oid = enumtypid JOIN quorate.user_schemas n ON n.oid = t.typnamespace
+	UNION ALL SELECT (c.reltype, a.attnum, a.attname, a.atttypid, a.atttypmod, a.attnotnull, a.atthasdef, a.attidentity)::text
+		FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid JOIN quorate.user_schemas n ON n.oid = c.relnamespace
+		WHERE c.reltype <> 0 AND a.attnum > 0 AND NOT a.attisdropped
+	UNION ALL SELECT (c.conrelid::regclass, c.contypid, c.conname, c.contype, c.conkey)::text
+		FROM pg_constraint c JOIN quorate.user_schemas n ON n.oid = c.connamespace
+	UNION ALL SELECT (n.nspname, p.proname, p.proargtypes, p.prorettype, p.provolatile, hashtextextended(p.prosrc, 0))::text
+		FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace;
+END;
+
 CREATE FUNCTION quorate.definitions_digest() RETURNS text
 LANGUAGE SQL STABLE SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET jit = off
-RETURN (
-	SELECT encode(sha256(textsend(string_agg(line, ' ' ORDER BY line COLLATE "C"))), 'hex') FROM (
-		SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard
-		UNION ALL SELECT (name, identifier, low)::text FROM quorate.shards
-		UNION ALL SELECT nspname::text FROM quorate.user_schemas
-		UNION ALL SELECT (schema, place)::text FROM quorate.schemas
-		UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions
-		UNION ALL SELECT (nspname, relname, relkind, kind, place, key)::text FROM quorate.user_relations
-		UNION ALL SELECT (n.nspname, t.typname, t.oid, t.typtype, t.typelem, t.typbasetype)::text
-			FROM pg_type t JOIN quorate.user_schemas n ON n.oid = t.typnamespace
-		UNION ALL SELECT (enumtypid, enumlabel, rank() OVER (PARTITION BY enumtypid ORDER BY enumsortorder))::text
-			FROM pg_enum JOIN pg_type t ON t.oid = enumtypid JOIN quorate.user_schemas n ON n.oid = t.typnamespace
-		UNION ALL SELECT (c.reltype, a.attnum, a.attname, a.atttypid, a.atttypmod, a.attnotnull, a.atthasdef, a.attidentity)::text
-			FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid JOIN quorate.user_schemas n ON n.oid = c.relnamespace
-			WHERE c.reltype <> 0 AND a.attnum > 0 AND NOT a.attisdropped
-		UNION ALL SELECT (c.conrelid::regclass, c.contypid, c.conname, c.contype, c.conkey)::text
-			FROM pg_constraint c JOIN quorate.user_schemas n ON n.oid = c.connamespace
-		UNION ALL SELECT (n.nspname, p.proname, p.proargtypes, p.prorettype, p.provolatile, hashtextextended(p.prosrc, 0))::text
-			FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace) lines (line));
+RETURN (SELECT encode(sha256(textsend(string_agg(line, ' ' ORDER BY line COLLATE "C"))), 'hex') FROM quorate.definitions() line);
 
 -- Anybody may ask, so asking uses up nothing.
 CREATE FUNCTION quorate.lease_oids() RETURNS oid

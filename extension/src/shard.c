@@ -76,7 +76,7 @@
 enum
 {
 	SHARD_NAME = 1, SHARD_HOME, SHARD_LOW, SHARD_HIGH, SHARD_VERSION, SHARD_SCHEMA_VERSION,
-	SHARD_NEXT_TYPE_ID
+	SHARD_NEXT_TYPE_ID, SHARD_ALIKE_FROM, SHARD_ALIKE_TO
 };
 enum
 {
@@ -107,6 +107,9 @@ static bool is_current = false;
 static uint64 invalidations = 0;
 static Oid	shard_table = InvalidOid;
 static char map_version[MAP_VERSION_LEN];
+
+/* Since this version, only shards without rows of their own have come or gone. */
+static int64 alike_since;
 
 /* The last transaction that has updated the row that we have read */
 static TransactionId updated_by = InvalidTransactionId;
@@ -251,6 +254,8 @@ read_shard(void)
 		HeapTupleHeaderGetUpdateXid(row->t_data);
 	snprintf(map_version, sizeof(map_version), INT64_FORMAT "." INT64_FORMAT,
 			 this_shard.version, this_shard.schema_version);
+	alike_since = DatumGetInt64(column(row, columns, SHARD_ALIKE_TO)) == this_shard.version ?
+		DatumGetInt64(column(row, columns, SHARD_ALIKE_FROM)) : this_shard.version;
 
 	if (relations == NULL)
 	{
@@ -569,14 +574,13 @@ read_again(void)
 	return is_shard();
 }
 
-static bool
-is_behind_gateway(void)
+static void
+parse_gateways_map(int64 *version, int64 *schema_version)
 {
 	char	   *dot;
-	int64		version = strtoi64(shard_gateway_map, &dot, 10);
 
-	return *dot == '.' &&
-		(version > this_shard.version || strtoi64(dot + 1, NULL, 10) > this_shard.schema_version);
+	*version = strtoi64(shard_gateway_map, &dot, 10);
+	*schema_version = *dot == '.' ? strtoi64(dot + 1, NULL, 10) : 0;
 }
 
 /* Not by the transaction's lock: a follower has none, and the wait needs an end. */
@@ -603,14 +607,23 @@ shard_compare_map(void)
 		return;
 	if (strcmp(shard_gateway_map, map_version) != 0)
 	{
+		int64		version;
+		int64		schema_version;
+
 		if (shard_has_changed_definitions() || !read_again())
 			return;
-		if (is_behind_gateway() && TransactionIdIsValid(updated_by))
+		parse_gateways_map(&version, &schema_version);
+		if ((version > this_shard.version || schema_version > this_shard.schema_version) &&
+			TransactionIdIsValid(updated_by))
 		{
 			wait_for_change(updated_by);
 			if (!read_again())
 				return;
 		}
+		/* Only what runs on all shards must know which there are. */
+		if (!shard_everywhere && schema_version == this_shard.schema_version &&
+			version >= alike_since && version < this_shard.version)
+			return;
 		if (strcmp(shard_gateway_map, map_version) != 0)
 			refuse_map(map_version);
 	}

@@ -71,6 +71,7 @@ static char *now_text = NULL;
 static char *branch_name = NULL;
 static char *deciding = NULL;	/* read by SQL */
 static bool sharded = false;
+static bool keep_ids = false;
 static char *shard_by = NULL;	/* read by SQL */
 
 static Branch *branches = NULL; /* by proc number */
@@ -206,6 +207,13 @@ assign_now(const char *newval, void *extra)
 		shard_set_now(*(TimestampTz *) extra + UNIX_EPOCH_US);
 }
 
+/* As "postgres -b" does for all sessions.  "off" must not undo that. */
+static void
+assign_keep_ids(bool newval, void *extra)
+{
+	IsBinaryUpgrade |= newval;
+}
+
 static void
 assign_branch(const char *newval, void *extra)
 {
@@ -323,6 +331,12 @@ shard_define_settings(void)
 							 &sharded, false,
 							 PGC_SUSET, GUC_NOT_IN_SAMPLE,
 							 NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate.keep_ids",
+							 "This session restores a dump that names the ids of its types and tables.",
+							 "\"quorate shard add\" uses it.",
+							 &keep_ids, false,
+							 PGC_SU_BACKEND, GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
+							 NULL, assign_keep_ids, NULL);
 	DefineCustomStringVariable("quorate.shard_by",
 							   "New tables with a column of this name are sharded by it.",
 							   NULL,

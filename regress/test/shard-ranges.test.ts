@@ -38,12 +38,21 @@ test("a map that changes", async (t) => {
   await t.test(
     "an open transaction goes on while a shard is added, but writes no reference table",
     async (t) => {
+      const old = `set local quorate.map = '${await version()}'; `;
       await begin();
       await t.resolves(s2.run(forAll("delete from rates")), "control: before");
       await onBoth("select quorate.add_shard('s3', '3')");
       await t.resolves(s2.run("table accounts; table rates"));
       await t.rejects(s2.run(forAll("delete from rates")), { code: "QR010" }, "s3's copy would stay");
       await s2.run("rollback");
+      t.equal(
+        await s2.attempt(old + insert(keyOn.s2)),
+        "ok",
+        "a new transaction can do with the old map, too",
+      );
+      for (const text of ["delete from rates", "truncate accounts", "create table t ()"]) {
+        t.equal(await s2.attempt(old + forAll(text)), "QR010", text);
+      }
       t.equal(await s1.value("select jsonb_array_length(quorate.map()->'shards')"), "3");
       t.equal(await s1.value("select jsonb_array_length(quorate.map()->'groups'->0->'ranges')"), "2");
     },
@@ -72,7 +81,7 @@ test("a map that changes", async (t) => {
     for (const [end, outcome] of [
       ["rollback", "QR010"],
       ["commit", "ok"],
-    ]) {
+    ] as const) {
       const change = "select quorate.set_ranges('{s1,s2}', '{0,2147483648}')";
       await away.run(`begin; ${change}; prepare transaction 'change'`);
       const [map = 0, schema] = (await version()).split(".").map(Number);

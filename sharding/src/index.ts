@@ -21,6 +21,7 @@ export {
   type Group,
   type KeyRange,
   type Relation,
+  referenceLockSql,
   type ShardMap,
   type ShardName,
   shardOf,
