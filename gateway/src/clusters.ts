@@ -72,24 +72,42 @@ export function leadersOf(
 
 export type OtherShard = Budget & { readonly name: string; readonly leaders: LeaderSource };
 
-/** `changed`: shares of connections have. */
-export function otherShardsOf(config: Config, log: Logger, changed: () => void): OtherShard[] {
-  return (config.shards ?? []).map((shard) => {
-    const { name } = shard;
-    const leaders = leadersOf(config, shard);
-    const budget = budgetOf(config, leaders, log, changed);
-    return {
-      ...budget,
-      name,
-      leaders,
-      reconfigure(fresh) {
-        budget.reconfigure(fresh);
-        leaders.follow?.((fresh.shards?.find((each) => each.name === name) ?? shard).sidecars);
-      },
-      async close() {
-        await budget.close();
-        leaders.close();
-      },
-    };
-  });
+/** The shards besides home, as the configuration names them now. */
+export class OtherShards {
+  readonly #log: Logger;
+  readonly #changed: () => void;
+  #all: readonly OtherShard[] = [];
+
+  /** `changed`: shares of connections have. */
+  constructor(config: Config, log: Logger, changed: () => void) {
+    this.#log = log;
+    this.#changed = changed;
+    this.reconfigure(config);
+  }
+
+  get all(): readonly OtherShard[] {
+    return this.#all;
+  }
+
+  reconfigure(config: Config): void {
+    const before = this.#all;
+    this.#all = (config.shards ?? []).map((shard) => {
+      const known = before.find(({ name }) => name === shard.name);
+      known?.reconfigure(config);
+      known?.leaders.follow?.(shard.sidecars);
+      return known ?? this.#open(config, shard.name, leadersOf(config, shard));
+    });
+    for (const gone of before.filter((each) => !this.#all.includes(each))) {
+      void gone.close();
+    }
+  }
+
+  #open(config: Config, name: string, leaders: LeaderSource): OtherShard {
+    const budget = budgetOf(config, leaders, this.#log, this.#changed);
+    return { ...budget, name, leaders, close: () => budget.close().finally(() => leaders.close()) };
+  }
+
+  async close(): Promise<void> {
+    await Promise.all(this.#all.map((each) => each.close()));
+  }
 }

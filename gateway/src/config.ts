@@ -60,13 +60,20 @@ const untilRestart = [
   "sidecarTokenFile",
 ] as const;
 
+type Shards = NonNullable<Config["shards"]>;
+
+/** Shards may come and go, and their sidecars may change. But a gateway that has none makes other sessions. */
+const canFollow = (now: Shards, fresh: Shards): boolean =>
+  (now.length === 0) === (fresh.length === 0) &&
+  now.every(({ name, server }) =>
+    fresh.every((each) => each.name !== name || isDeepStrictEqual(each.server, server)),
+  );
+
 /** What a gateway that runs with `now` makes of a new configuration, and the settings that wait for its restart. */
 export function whileRunning(now: Config, fresh: Config): { config: Config; waiting: readonly string[] } {
   const { keepMs } = now.authentication;
   const kept = Object.fromEntries(untilRestart.map((name) => [name, now[name]]));
-  // The sidecars of a shard may change, as those of home may.
-  const fixed = ({ shards }: Config) => shards?.map(({ name, server }) => ({ name, server }));
-  const sameShards = isDeepStrictEqual(fixed(now), fixed(fresh));
+  const sameShards = canFollow(now.shards ?? [], fresh.shards ?? []);
   return {
     config: {
       ...fresh,

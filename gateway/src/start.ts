@@ -6,7 +6,7 @@ import { leaseMetrics, metricsText } from "./admin/metrics.ts";
 import type { Orders } from "./admin/orders.ts";
 import { done } from "./admin/table.ts";
 import type { NodeLimits } from "./budget/node-limits.ts";
-import { budgetOf, leadersOf, type OtherShard, otherShardsOf } from "./clusters.ts";
+import { budgetOf, leadersOf, type OtherShard, OtherShards } from "./clusters.ts";
 import { type Config, isOpenWithoutTls, whileRunning } from "./config.ts";
 import { type ConfigFiles, readFiles } from "./config-files.ts";
 import { makeWorker } from "./make-worker.ts";
@@ -14,6 +14,7 @@ import { Monitoring } from "./monitoring.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
 import type { Parcel, Pass } from "./session/departures.ts";
 import { mockSecretOf } from "./session/login.ts";
+import type { ShardOptions } from "./shared.ts";
 import type { Door } from "./succession/door.ts";
 import { type OpenPort, sharePorts, wantedPorts } from "./succession/ports.ts";
 import { reachLeader } from "./succession/reach-leader.ts";
@@ -94,7 +95,7 @@ type BodyParts = {
   readonly wantMore: (node: string) => void;
   readonly config: Config;
   readonly leaders: LeaderSource;
-  readonly shards: readonly OtherShard[];
+  readonly shards: OtherShards;
   readonly log: Logger;
   readonly mockSecret: Buffer;
   readonly generation: number;
@@ -107,18 +108,20 @@ type BodyParts = {
   readonly spread: Spread;
 };
 
+const forOneWorker = ({ name, leaders, limits, wantMore }: OtherShard): ShardOptions => ({
+  name,
+  leaders,
+  limits,
+  wantMore,
+  counters: new Counters(Counters.bufferFor(1), 0),
+});
+
 async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }> {
   const { worker, reconfigure } = await makeWorker({
     ...parts,
     workerId: 0,
     counters: new Counters(Counters.bufferFor(1), 0),
-    shards: parts.shards.map(({ name, leaders, limits, wantMore }) => ({
-      name,
-      leaders,
-      limits,
-      wantMore,
-      counters: new Counters(Counters.bufferFor(1), 0),
-    })),
+    shards: parts.shards.all.map(forOneWorker),
     forwardCancel: (key, done) => {
       const { transport } = worker.options;
       transport.began();
@@ -147,7 +150,10 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
     handOver: (pass) => worker.handOver(pass),
     relay: () => worker.relay(),
     metrics: () => metricsText(worker),
-    reconfigure,
+    reconfigure(config, files) {
+      worker.shards?.follow(parts.shards.all.map(forOneWorker));
+      reconfigure(config, files);
+    },
     limitsChanged: () => transport.turn(() => worker.limitsChanged()),
     drain: () => worker.drain(),
     close: () => worker.close(),
@@ -173,7 +179,7 @@ async function around(
   const { config, log } = options;
   const leaders = options.leaders ?? leadersOf(config);
   const budget = budgetOf(config, leaders, log, () => started?.limitsChanged());
-  const shards = otherShardsOf(config, log, () => started?.limitsChanged());
+  const shards = new OtherShards(config, log, () => started?.limitsChanged());
   let draining = false;
   let ended: Promise<void> | undefined;
   let present = config;
@@ -182,13 +188,12 @@ async function around(
     try {
       const read = options.readConfig?.() ?? config;
       readFiles(read); // also those that would count after a restart
-      const { config: fresh, waiting } = whileRunning(config, read);
+      const { config: fresh, waiting } = whileRunning(present, read);
       files = readFiles(fresh);
+      shards.reconfigure(fresh);
       body.reconfigure(fresh, files);
       present = fresh;
-      for (const each of [budget, ...shards]) {
-        each.reconfigure(fresh);
-      }
+      budget.reconfigure(fresh);
       leaders.follow?.(fresh.sidecars);
       log.info(waiting.length === 0 ? {} : { waiting }, "configuration read again");
       const notice = `These settings take effect only after a restart of the gateway: ${waiting.join(", ")}.`;
@@ -218,9 +223,9 @@ async function around(
   let started: Body | undefined;
   const { door } = options;
   const healthy = () => started !== undefined && leaders.view.leader !== undefined && !draining;
-  const budgets = [{ name: shards.length === 0 ? undefined : homeName, limits: budget.limits }, ...shards];
+  const home = { name: shards.all.length === 0 ? undefined : homeName, limits: budget.limits };
   const leases = () =>
-    budgets.flatMap(({ name, limits }) => limits.all.map((use) => ({ ...use, shard: name })));
+    [home, ...shards.all].flatMap(({ name, limits }) => limits.all.map((use) => ({ ...use, shard: name })));
   const metrics = async () => ((await started?.metrics()) ?? "") + leaseMetrics(leases());
   const monitoring = new Monitoring(config, { metrics, healthy, log });
   // What can fail comes before this process listens: until then the one before it has everything.
@@ -257,7 +262,7 @@ async function around(
   const release = async (): Promise<void> => {
     unwatch();
     monitoring.close();
-    await Promise.all([door?.close(), ...[budget, ...shards].map((each) => each.close())]);
+    await Promise.all([door?.close(), budget.close(), shards.close()]);
     leaders.close();
   };
   const end = (): Promise<void> => {

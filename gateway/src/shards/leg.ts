@@ -427,18 +427,28 @@ export class Leg implements Link {
   }
 
   close(): void {
-    if (this.#state === "over") {
-      return;
-    }
     const wasOpen = this.#state === "open";
+    if (this.#state !== "over") {
+      this.#end();
+    }
+    if (wasOpen) {
+      this.whole.legEnded(this.#words);
+    }
+  }
+
+  /** Its shard has been removed. The client's session needn't end if it has nothing there. */
+  leaveIfIdle(): void {
+    if (this.#state === "open" && this.#pending === undefined && this.session.branch.server === undefined) {
+      this.#end();
+    }
+  }
+
+  #end(): void {
     this.#state = "over";
     this.#status = txIdle;
     this.#lose();
     // Like a connection, it tells its owner later.
     queueMicrotask(() => this.turn(() => this.#session?.closed()));
-    if (wasOpen) {
-      this.whole.legEnded(this.#words);
-    }
   }
 
   destroy(): void {

@@ -205,6 +205,9 @@ export class Legs {
       await this.#rest(leg);
       this.#adopt(leg);
     }
+    for (const { shard } of this.all.filter(({ state }) => state === "over")) {
+      this.#legs.delete(shard); // its shard has been removed
+    }
     if (this.#identity !== undefined || hasRole(last)) {
       this.#identity = await this.#identityOf(last);
       this.#about(last).identity = this.#identity;

@@ -5,6 +5,7 @@ import {
   explainedByShards,
   explainRows,
   type Gathering,
+  type LoadedMap,
   type Parameter,
   type Route,
   route,
@@ -46,7 +47,7 @@ import { workToExecute } from "./prepared.ts";
 import { type Instead, Reply } from "./reply.ts";
 import { hasKeys } from "./rivals.ts";
 import { signalledShard } from "./signals.ts";
-import { type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
+import { OtherShardsNow, type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
 import { as, type Description, executedBy, kindOf, type Planned, planned } from "./statements.ts";
 import { everywhere, guardsFor, type Readers } from "./transactions.ts";
 
@@ -83,7 +84,14 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
           continue;
         }
       }
-      const stale = error instanceof Failure && error.code === "QR010" && error.field("D") !== "committed";
+      // A shard would refuse it next, and that would fail a transaction which has worked before.
+      if (error instanceof OtherShardsNow && before !== undefined) {
+        await catalog.refresh(pool);
+        if (catalog.map !== map && client.takeBack(mark)) {
+          continue;
+        }
+      }
+      const stale = await isStale(context, error, map);
       // Only once: it may be what crashes the servers.
       if (error instanceof LostRead && !wasLost && client.takeBack(mark)) {
         wasLost = true;
@@ -108,6 +116,19 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
   if (end !== undefined) {
     client.send(end);
   }
+}
+
+/** `map`: what the attempt began with. It may name a shard that has been removed from the configuration since. */
+async function isStale(
+  { catalog, pool }: Context,
+  error: unknown,
+  map: LoadedMap | undefined,
+): Promise<boolean> {
+  if (error instanceof Failure && error.code === "F0000") {
+    await catalog.refresh(pool).catch(() => {});
+    return catalog.map !== map;
+  }
+  return error instanceof Failure && error.code === "QR010" && error.field("D") !== "committed";
 }
 
 async function attempt(reply: Reply): Promise<End> {

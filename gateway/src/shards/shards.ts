@@ -7,11 +7,12 @@ import type { Config } from "../config.ts";
 import { Clients, type Wish } from "../session/clients.ts";
 import type { Pass } from "../session/departures.ts";
 import type { Proof } from "../session/login.ts";
-import { Shared } from "../shared.ts";
+import { type ShardOptions, Shared } from "../shared.ts";
 import type { Relays } from "../succession/relays.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { Arrival } from "./arrival.ts";
 import { Catalog } from "./catalog.ts";
+import { Leg } from "./leg.ts";
 import { failure } from "./messages.ts";
 import { type MovedWhole, ShardedDepartures, wishOf } from "./moving.ts";
 import { ShardedSession } from "./session.ts";
@@ -20,29 +21,56 @@ import { Texts } from "./statements.ts";
 
 export type Cluster = { readonly shared: Shared; readonly pools: Pools; readonly clients: Clients };
 
+type OtherCluster = Cluster & { readonly name: ShardName; readonly unsubscribe: () => void };
+
 /** A login waits this long for home, if home has said before that its database is sharded. */
 const answerMs = 300;
 const forgetMs = 600_000;
 
 export class Shards {
   readonly home: Cluster;
-  readonly others: readonly (Cluster & { readonly name: ShardName; readonly unsubscribe: () => void })[];
   readonly texts = new Texts();
   readonly shortcuts = new Shortcuts(this.texts);
+  #others: readonly OtherCluster[];
   #departures: ShardedDepartures | undefined;
   readonly #catalogs = new Map<string, Catalog>();
   /** For a pool of another shard: the one at home with the same role and database. */
   readonly #twins = new WeakMap<Pool, Pool>();
 
   constructor(home: Cluster) {
-    const { options } = home.shared;
     this.home = home;
-    this.others = options.shards.map(({ name, ...own }) => {
-      const shared = new Shared({ ...options, ...own }, home.shared.tally);
-      const pools = new Pools(shared, () => clients, home.pools);
-      const clients: Clients = new Clients(shared, pools);
-      const unsubscribe = own.leaders.subscribe((view) => options.transport.turn(() => pools.follow(view)));
-      return { name, shared, pools, clients, unsubscribe };
+    this.#others = home.shared.options.shards.map((each) => this.#open(each));
+  }
+
+  get others(): readonly OtherCluster[] {
+    return this.#others;
+  }
+
+  #open({ name, ...own }: ShardOptions): OtherCluster {
+    const { options, config, tally } = this.home.shared;
+    const shared = new Shared({ ...options, ...own, config }, tally);
+    const pools = new Pools(shared, () => clients, this.home.pools);
+    const clients: Clients = new Clients(shared, pools);
+    const unsubscribe = own.leaders.subscribe((view) => options.transport.turn(() => pools.follow(view)));
+    return { name, shared, pools, clients, unsubscribe };
+  }
+
+  /** The configuration names these now. Sessions that have nothing open on a shard go on without it. */
+  follow(shards: readonly ShardOptions[]): void {
+    this.home.shared.options.transport.turn(() => {
+      const before = this.#others;
+      this.#others = shards.map((each) => before.find(({ name }) => name === each.name) ?? this.#open(each));
+      for (const added of this.#others.filter((each) => !before.includes(each))) {
+        added.pools.obey(this.home.pools.orders);
+      }
+      for (const gone of before.filter((each) => !this.#others.includes(each))) {
+        for (const { link } of [...gone.clients.values()]) {
+          if (link instanceof Leg) {
+            link.leaveIfIdle();
+          }
+        }
+        closeCluster(gone, `the shard ${gone.name} has been removed`);
+      }
     });
   }
 
@@ -124,7 +152,7 @@ export class Shards {
   reach(shard: ShardName, twin: Pool): { readonly clients: Clients; readonly pool: Pool } {
     const cluster = this.others.find(({ name }) => name === shard);
     if (cluster === undefined) {
-      const hint = "Add it to shards in the gateway's configuration, and restart the gateway.";
+      const hint = "Add it to shards in the gateway's configuration, and reload that.";
       throw failure({ code: "F0000", message: `the gateway doesn't know the shard ${shard}`, hint });
     }
     if (twin.gate.over) {
@@ -161,10 +189,14 @@ export class Shards {
   }
 
   close(reason: string): void {
-    for (const { pools, clients, unsubscribe } of this.others) {
-      unsubscribe();
-      clients.close(reason);
-      pools.close(reason);
+    for (const cluster of this.others) {
+      closeCluster(cluster, reason);
     }
   }
+}
+
+function closeCluster({ pools, clients, unsubscribe }: OtherCluster, reason: string): void {
+  unsubscribe();
+  clients.close(reason);
+  pools.close(reason);
 }

@@ -11,11 +11,13 @@ import {
   passwordOf,
   prepareInsert,
   type Route,
+  referenceLockSql,
   type ShardName,
   withVerifier,
 } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
+import { readRow } from "@quorate/wire/data-row.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import type { End } from "./context.ts";
 import { copyIn, inOrder, totalOf } from "./copy.ts";
@@ -36,9 +38,12 @@ export type Routed = {
 
 /**
  * Writers of reference tables take turns, because a write may read rows that it doesn't lock. The lock is taken on each
- * shard: home's is free while the others are still prepared. Its number is "quor" in ASCII.
+ * shard: home's is free while the others are still prepared.
  */
-const referenceLock = query("SELECT pg_catalog.pg_advisory_xact_lock(1903521650, 1)");
+const referenceLock = query(`${referenceLockSql}; SELECT quorate.map_version()`);
+
+/** Shards have come or gone while a statement waited for that lock. It has done nothing else yet. */
+export class OtherShardsNow extends Failure {}
 
 /**
  * Definitions take turns, and a lease counts only if it is read in its turn. In a read-only transaction the definition
@@ -158,7 +163,15 @@ export async function lockReferences(reply: Reply, { scope, guards }: Routed): P
   await reply.context.transactions.awaitLeaders(inOrder(scope.map));
   for (const shard of inOrder(scope.map)) {
     const leg = await reply.context.transactions.enter(shard, { ...guards, ...everywhere });
-    await reply.run(leg, referenceLock, unheard);
+    let version = "";
+    await reply.run(leg, referenceLock, (message) => {
+      version = message[0] === be.dataRow ? (readRow(message, 0)[0] ?? "") : version;
+    });
+    if (shard === scope.map.home && Number.parseInt(version, 10) !== Number.parseInt(scope.map.version, 10)) {
+      throw new OtherShardsNow(
+        failure({ code: "QR010", message: "the map of the shards has changed" }).bytes,
+      );
+    }
   }
 }
 

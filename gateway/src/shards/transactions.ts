@@ -119,11 +119,17 @@ export class Transactions {
   get atHand(): ShardName {
     const transaction = this.#current;
     if (transaction === undefined) {
-      return this.#legs.atHand;
+      return this.#unlessRemoved(this.#legs.atHand);
     }
     const { workers, members } = transaction;
-    const [first = this.#legs.last] = [...workers, ...members.keys()];
-    return (workers.find(({ shard }) => shard === this.#legs.home) ?? first).shard;
+    const [first] = [...workers, ...members.keys()];
+    const member = workers.find(({ shard }) => shard === this.#legs.home) ?? first;
+    return member?.shard ?? this.#unlessRemoved(this.#legs.last.shard);
+  }
+
+  #unlessRemoved(shard: ShardName): ShardName {
+    const { home } = this.#legs;
+    return shard === home || this.#map().shards.some(({ name }) => name === shard) ? shard : home;
   }
 
   /** A leg that isn't in the transaction, if there is one. */

@@ -12,7 +12,7 @@ import type { Orders } from "../admin/orders.ts";
 import { readFingerprint } from "../admin/query.ts";
 import { Pauses } from "../backend/pauses.ts";
 import { NodeLimits } from "../budget/node-limits.ts";
-import type { OtherShard } from "../clusters.ts";
+import type { OtherShard, OtherShards } from "../clusters.ts";
 import type { Config } from "../config.ts";
 import type { ConfigFiles } from "../config-files.ts";
 import type { LeaderSource } from "../route/leader-source.ts";
@@ -22,13 +22,13 @@ import type { Spread } from "../succession/shared-commands.ts";
 import { Descriptors } from "../transport/descriptors.ts";
 import { Counters } from "./counters.ts";
 import { mergeMetrics, mergeTables, type Part } from "./merge.ts";
-import type { Answer, Ending, FromThread, ThreadData, ToThread } from "./messages.ts";
+import type { Answer, Ending, FromThread, ShardData, ThreadData, ToThread } from "./messages.ts";
 
 export type CrewOptions = {
   readonly config: Config;
   readonly files: ConfigFiles;
   readonly leaders: LeaderSource;
-  readonly shards: readonly OtherShard[];
+  readonly shards: OtherShards;
   readonly log: Logger;
   readonly mockSecret: Buffer;
   readonly limits: NodeLimits;
@@ -39,6 +39,8 @@ export type CrewOptions = {
   readonly orders: Orders | undefined;
   readonly spread: Spread;
 };
+
+type CrewShard = OtherShard & { readonly counters: SharedArrayBuffer; readonly unsubscribe: () => void };
 
 const restartMs = 1_000;
 const answerMs = 5_000;
@@ -53,8 +55,8 @@ export class Crew {
   readonly #bans = new Bans();
   readonly #asked = new Map<number, (answer: Answer) => void>();
   readonly #pauses = new Pauses();
-  readonly #shards: readonly (OtherShard & { readonly counters: SharedArrayBuffer })[];
-  readonly #unsubscribe: readonly (() => void)[];
+  #shards: readonly CrewShard[] = [];
+  readonly #unsubscribe: () => void;
   #given: Pick<ThreadData, "config" | "files">;
   #nextId = 0;
   #port = 0;
@@ -70,16 +72,28 @@ export class Crew {
     if (options.orders !== undefined) {
       this.#keep(options.orders);
     }
-    this.#shards = options.shards.map((each) => ({
-      ...each,
-      counters: Counters.bufferFor(options.config.workers),
-    }));
-    this.#unsubscribe = [
-      options.leaders.subscribe((view) => this.#tellAll({ kind: "view", view, slots: options.limits.slots })),
-      ...options.shards.map(({ name: shard, leaders, limits }) =>
-        leaders.subscribe((view) => this.#tellAll({ kind: "view", view, slots: limits.slots, shard })),
-      ),
-    ];
+    this.#followShards();
+    this.#unsubscribe = options.leaders.subscribe((view) =>
+      this.#tellAll({ kind: "view", view, slots: options.limits.slots }),
+    );
+  }
+
+  #followShards(): void {
+    const before = this.#shards;
+    this.#shards = this.#options.shards.all.map(
+      (each) =>
+        before.find(({ leaders }) => leaders === each.leaders) ?? {
+          ...each,
+          counters: Counters.bufferFor(this.#options.config.workers),
+          unsubscribe: each.leaders.subscribe((view) =>
+            this.#tellAll({ kind: "view", view, slots: each.limits.slots, shard: each.name }),
+          ),
+        },
+    );
+    for (const gone of before.filter((each) => !this.#shards.includes(each))) {
+      gone.unsubscribe();
+    }
+    this.#tellAll({ kind: "shards", shards: this.#shards.map(dataOf) });
   }
 
   /** Each worker has its part of a pool's connections, and of what may run at once; clients are counted together. */
@@ -116,13 +130,7 @@ export class Crew {
       workerId,
       port,
       view: leaders.view,
-      shards: this.#shards.map((each) => ({
-        name: each.name,
-        view: each.leaders.view,
-        counters: each.counters,
-        limits: each.limits.buffer,
-        slots: each.limits.slots,
-      })),
+      shards: this.#shards.map(dataOf),
       counters: this.#buffer,
       limits: limits.buffer,
       slots: limits.slots,
@@ -202,7 +210,10 @@ export class Crew {
         }
         return;
       case "want-more":
-        (this.#shards.find(({ name }) => name === message.shard) ?? this.#options).wantMore(message.node);
+        (message.shard === undefined
+          ? this.#options
+          : this.#shards.find(({ name }) => name === message.shard)
+        )?.wantMore(message.node);
         return;
       case "answer":
         this.#asked.get(message.id)?.(message.answer);
@@ -311,6 +322,7 @@ export class Crew {
 
   reconfigure(config: Config, files: ConfigFiles): void {
     this.#given = { config: this.#share(config), files };
+    this.#followShards();
     this.#tellAll({ kind: "config", ...this.#given });
   }
 
@@ -366,11 +378,16 @@ export class Crew {
 
   async close(): Promise<void> {
     this.#stop();
-    for (const each of this.#unsubscribe) {
-      each();
+    this.#unsubscribe();
+    for (const { unsubscribe } of this.#shards) {
+      unsubscribe();
     }
     await Promise.all(this.#threads.map((each) => each?.terminate()));
   }
+}
+
+function dataOf({ name, leaders, counters, limits }: CrewShard): ShardData {
+  return { name, view: leaders.view, counters, limits: limits.buffer, slots: limits.slots };
 }
 
 /** For a worker: if it fails, the next one needs them again. */

@@ -10,7 +10,9 @@ import type { Parcel } from "../session/departures.ts";
 import type { OpenPort } from "../succession/ports.ts";
 
 /** Of a shard other than home. */
-type ShardData = Pick<ThreadData, "view" | "counters" | "limits" | "slots"> & { readonly name: string };
+export type ShardData = Pick<ThreadData, "view" | "counters" | "limits" | "slots"> & {
+  readonly name: string;
+};
 
 export type ThreadData = {
   readonly shards: readonly ShardData[];
@@ -44,6 +46,8 @@ export type Ending = "drain" | "hand-over" | "relay";
 
 export type ToThread =
   | { readonly kind: "view"; readonly view: View; readonly slots: NodeSlots; readonly shard?: string }
+  /** All of them, because some may have come or gone. */
+  | { readonly kind: "shards"; readonly shards: readonly ShardData[] }
   /** Shares of servers' connections have changed. */
   | { readonly kind: "limits" }
   | { readonly kind: "config"; readonly config: Config; readonly files: ConfigFiles }

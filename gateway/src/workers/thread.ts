@@ -9,7 +9,7 @@ import { makeWorker, type WorkerParts } from "../make-worker.ts";
 import { SettableLeaderSource } from "../route/leader-source.ts";
 import type { Pass } from "../session/departures.ts";
 import { Counters } from "./counters.ts";
-import type { Answer, FromThread, ThreadData, ToThread } from "./messages.ts";
+import type { Answer, FromThread, ShardData, ThreadData, ToThread } from "./messages.ts";
 
 const port = parentPort;
 if (port === null) {
@@ -35,7 +35,8 @@ const leaders = new SettableLeaderSource(data.view);
 const counters = new Counters(data.counters, data.workerId);
 const limits = new NodeLimits(data.limits, data.workerId);
 limits.learn(data.slots);
-const shards = data.shards.map(({ name, view, slots, ...buffers }) => {
+
+function shardOf({ name, view, slots, ...buffers }: ShardData) {
   const shard = {
     name,
     leaders: new SettableLeaderSource(view),
@@ -45,7 +46,9 @@ const shards = data.shards.map(({ name, view, slots, ...buffers }) => {
   };
   shard.limits.learn(slots);
   return shard;
-});
+}
+
+let shards = data.shards.map(shardOf);
 const asked = new Map<number, (result: Answered) => void>();
 const cancelling = new Map<number, () => void>();
 const passing = new Map<number, (taken: readonly boolean[] | undefined) => void>();
@@ -104,6 +107,10 @@ port.on("message", (message: ToThread) => {
       cluster.leaders.set(message.view);
       return;
     }
+    case "shards":
+      shards = message.shards.map((each) => shards.find(({ name }) => name === each.name) ?? shardOf(each));
+      worker.shards?.follow(shards);
+      return;
     case "config":
       try {
         reconfigure(message.config, message.files);
