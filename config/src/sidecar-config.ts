@@ -95,7 +95,13 @@ export const sidecarConfigSchema = z.strictObject({
       z.strictObject({
         name: labelSchema,
         sidecars: z.array(
-          z.strictObject({ id: nodeIdSchema, host: z.string().min(1), grpcPort: portSchema }),
+          z.strictObject({
+            id: nodeIdSchema,
+            host: z.string().min(1),
+            grpcPort: portSchema,
+            /** On this machine, for the materializer. */
+            postgres: z.strictObject({ socketDirectory: z.string().min(1), port: portSchema }).optional(),
+          }),
         ),
       }),
     )

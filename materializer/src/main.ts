@@ -1,10 +1,11 @@
 /** The materializer's process. The sidecar of a leader starts it while workflows are unfinished; it ends with that sidecar. */
 import { setMaxListeners } from "node:events";
 import { parseArgs } from "node:util";
-import { ownSession } from "@quorate/backup/local-sql.ts";
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { createLogger, giveUpRoot, messageOf, postgresUser } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { leaderAmong, leaderServer } from "./leaders.ts";
 import { moverOf } from "./movers.ts";
 import type { Server } from "./server.ts";
 import { runWorkflows } from "./workflows.ts";
@@ -21,18 +22,20 @@ if (owner !== undefined) {
   giveUpRoot(owner);
 }
 
-/** Its sessions continue while the leader hands over, or a switch holds the application. */
-const own = (database: string): Server => ({
-  name: `${config.cluster}/${database}`,
-  isOurs: true,
-  address: async () => ({
-    host: nodePaths(config.dir).run,
-    port: config.ports.postgres,
-    user: "postgres",
-    database,
-    options: `${ownSession} -c quorate.control=on -c log_min_error_statement=panic -c log_statement=none`,
-  }),
-});
+const here = { socketDirectory: nodePaths(config.dir).run, port: config.ports.postgres };
+const own = (database: string): Server => leaderServer(config.cluster, database, async () => here);
+
+/** Shards and their nodes come and go. */
+function nodesOf(shard: string): LocalServer[] {
+  const sidecars =
+    loadSidecarConfig(values.config).shards?.find(({ name }) => name === shard)?.sidecars ?? [];
+  return sidecars.flatMap(({ postgres }) => postgres ?? []);
+}
+
+const shard = (name: string, database: string): Server =>
+  name === config.cluster
+    ? own(database)
+    : leaderServer(name, database, () => leaderAmong(name, nodesOf(name)));
 
 // Each session listens to its turn's signal.
 setMaxListeners(0);
@@ -41,7 +44,7 @@ try {
   await runWorkflows({
     records: own("postgres"),
     moverOf: ({ id, kind, wish }, logger) =>
-      moverOf(kind, wish, { id, own, binDir: config.postgres.binDir, logger }),
+      moverOf(kind, wish, { id, own, shard, binDir: config.postgres.binDir, logger }),
     signal: new AbortController().signal,
     logger,
   });

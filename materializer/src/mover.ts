@@ -53,6 +53,8 @@ export type Surroundings = {
   readonly id: string;
   /** A database on this node, which leads. In a sharded cluster it is home. */
   readonly own: (database: string) => Server;
+  /** A database on the present leader of a shard, also of home. Its table quorate.shards names them. */
+  readonly shard: (name: string, database: string) => Server;
   /** PostgreSQL's programs. */
   readonly binDir: string;
   readonly logger: Logger;
