@@ -204,7 +204,7 @@ export async function certsInit(
   answer({ authority, days });
 }
 
-async function giveCertificates(cluster: OpenCluster, authority: string, days: number): Promise<void> {
+export async function giveCertificates(cluster: OpenCluster, authority: string, days: number): Promise<void> {
   const { dir } = cluster;
   for (const holder of holders(cluster)) {
     await issue(authority, holder, days);

@@ -19,6 +19,7 @@ import type { OperatorAction } from "./node-control.ts";
 import { addMachines } from "./program-machines.ts";
 import { addOperations } from "./program-operations.ts";
 import { jsonOption, localVerb, positiveInteger, setting, verb, withAddress } from "./program-parts.ts";
+import { addShards } from "./program-shards.ts";
 import { addWorkflows } from "./program-workflows.ts";
 import { speakTo } from "./voice.ts";
 
@@ -58,6 +59,7 @@ export function buildProgram(exit: Exit): Command {
   addExplaining(program);
   addOperations(program);
   addBackups(program);
+  addShards(program);
   addWorkflows(program, exit);
   return program;
 }

@@ -150,7 +150,7 @@ async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
 }
 
 /** With a lifeline the supervisor stops the cluster when this process ends, however it ends. */
-async function startSupervisor(dir: string, lifeline: boolean): Promise<number> {
+export async function startSupervisor(dir: string, lifeline: boolean): Promise<number> {
   const output = openSync(paths.supervisorLog(dir), "a");
   const args = [supervisorMain, "--dir", dir, ...(lifeline ? ["--lifeline"] : [])];
   const child = spawn(process.execPath, args, {
@@ -256,7 +256,7 @@ export async function up(request: UpRequest): Promise<void> {
     const awake = setInterval(() => undefined, 60_000);
     await interrupted.finally(() => clearInterval(awake));
   }
-  await stopSupervisors(shards);
+  await stopSupervisors(clusterExists(cluster.dir) ? shardsOf(openCluster(cluster.dir)) : shards); // some may be new
 }
 
 /** A cluster without its front door is a cluster all the same: then that is said. */

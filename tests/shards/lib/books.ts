@@ -12,7 +12,7 @@ export type Told = "committed" | "failed" | "unknown";
 /** `parts`: how many accounts it changes. */
 export type Known = { readonly told: Told; readonly parts: number };
 
-export async function openBooks(cluster: ShardedCluster, accounts: number): Promise<void> {
+export async function openBooks(cluster: Pick<ShardedCluster, "sql">, accounts: number): Promise<void> {
   for (const sql of [
     "create table accounts (id int primary key, balance int not null)",
     "create table entries (account int not null references accounts, id bigserial, transfer text, amount int, primary key (account, id))",
@@ -23,7 +23,7 @@ export async function openBooks(cluster: ShardedCluster, accounts: number): Prom
   }
 }
 
-export async function readBooks(cluster: ShardedCluster): Promise<Books> {
+export async function readBooks(cluster: Pick<ShardedCluster, "names" | "query">): Promise<Books> {
   const all = async <Row>(table: string) =>
     (await Promise.all(cluster.names.map((shard) => cluster.query<Row>(shard, `table ${table}`)))).flat();
   return { accounts: await all("accounts"), entries: await all("entries") };

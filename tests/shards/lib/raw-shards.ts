@@ -3,13 +3,28 @@
  * They can't be databases of one server, because the names of prepared transactions tell clusters apart, not databases.
  */
 import { setTimeout as sleep } from "node:timers/promises";
+import type { Members } from "@quorate/cli/shards/members.ts";
 import { createLogger } from "@quorate/common";
 import { parseConfig, startGateway } from "@quorate/gateway";
-import { binDirectory, type Cluster, makeCluster } from "@quorate/lab/servers/cluster.ts";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { binDirectory, type Cluster, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
 import type pg from "pg";
 
 export type RawShards = {
   readonly config: pg.ClientConfig;
+  readonly url: string;
+  /** Those that the gateway knows. Home comes first. */
+  readonly names: readonly string[];
+  /** For what the command line does with leaders. */
+  readonly members: Members;
+  /** Through the gateway. */
+  sql(text: string): Promise<void>;
+  /** Past the gateway, as the superuser. */
+  query<Row = Record<string, unknown>>(name: string, sql: string, database?: string): Promise<Row[]>;
+  /** Another server, as a sidecar would make it. The gateway learns of it. */
+  start(name: string): Promise<void>;
+  /** The gateway forgets it, and it is gone. */
+  drop(name: string): Promise<void>;
   /** How many transactions are prepared. */
   prepared(): Promise<number>;
   stop(): Promise<void>;
@@ -24,7 +39,10 @@ const settings = [
 ];
 const blocksEveryMs = 250;
 
-async function startServer(cluster: Cluster, role: string): Promise<pg.Client> {
+type Raw = { readonly cluster: Cluster; readonly server: Server; admin: pg.Client };
+
+async function startServer(bin: string, role: string): Promise<Raw> {
+  const cluster = await makeCluster({ nodes: 1, settings, bin });
   const server = cluster.node("n1");
   await server.start();
   await cluster.lead("n1", 2, "n1");
@@ -32,12 +50,18 @@ async function startServer(cluster: Cluster, role: string): Promise<pg.Client> {
   await server.sql("create database app owner app", 300_000);
   const admin = await server.connect("", "app");
   await admin.query("create extension quorate");
-  return admin;
+  return { cluster, server, admin };
 }
 
 /** In the place of the sidecars. A sequence may be dropped meanwhile. */
-async function handOutBlocks([home, ...others]: readonly pg.Client[]): Promise<void> {
-  for (const shard of others) {
+async function handOutBlocks([first, ...others]: readonly Raw[]): Promise<void> {
+  const home = first?.admin;
+  for (const other of others) {
+    // The database of a shard that is added is made again.
+    if (other.admin.connection.stream.destroyed) {
+      other.admin = await other.server.connect("", "app");
+    }
+    const shard = other.admin;
     const wanted = "select sequence, sequence::regclass::oid::text as id, count from quorate.wanted_blocks()";
     for (const { sequence, id, count } of (await shard.query({ name: "wanted", text: wanted })).rows) {
       const block = await home?.query("select * from quorate.take_block($1, $2)", [sequence, count]);
@@ -51,51 +75,80 @@ async function handOutBlocks([home, ...others]: readonly pg.Client[]): Promise<v
 }
 
 /** `role`: more attributes of the role `app`. */
-export async function startRawShards(count: number, role = ""): Promise<RawShards> {
+export async function startRawShards(count: number, role = "", workers = 1): Promise<RawShards> {
   const names = Array.from({ length: count }, (_, at) => `s${at + 1}`);
   const bin = await binDirectory();
-  const clusters = await Promise.all(names.map(() => makeCluster({ nodes: 1, settings, bin })));
-  const admins = await Promise.all(clusters.map((cluster) => startServer(cluster, role)));
-  const onEach = (text: string) =>
-    Promise.all(admins.map(async (admin) => (await admin.query(text)).rows[0].value));
-  const identifiers = await onEach("select system_identifier::text as value from pg_control_system()");
+  const all = new Map(
+    await Promise.all(names.map(async (name) => [name, await startServer(bin, role)] as const)),
+  );
+  const onEach = (text: string) => Promise.all([...all.values()].map(({ server }) => server.value(text)));
+  const identifiers = await onEach("select system_identifier from pg_control_system()");
   await Promise.all(
-    admins.map((admin, at) =>
-      admin.query("select quorate.init_shard($1, 's1', $2, $3)", [names[at], names, identifiers]),
+    [...all].map(([name, { admin }]) =>
+      admin.query("select quorate.init_shard($1, 's1', $2, $3)", [name, names, identifiers]),
     ),
   );
-  const [home, ...shards] = clusters.map((cluster, at) => ({
-    name: names[at],
-    server: { host: cluster.node("n1").socketDirectory, port: 5432 },
-  }));
-  const gateway = await startGateway({
-    config: parseConfig({
+  const rawOf = (name: string) => all.get(name) as Raw;
+  const addressOf = (name: string) => ({ host: rawOf(name).server.socketDirectory, port: 5432 });
+  const localOf = (name: string) => ({ socketDirectory: addressOf(name).host, port: 5432 });
+  const readConfig = () =>
+    parseConfig({
       listen: { host: "127.0.0.1", port: 0 },
-      server: home?.server,
-      shards,
-      workers: 1,
+      server: addressOf("s1"),
+      shards: [...all.keys()].slice(1).map((name) => ({ name, server: addressOf(name) })),
+      workers,
       authentication: { method: "trust" },
-    }),
-    log: createLogger({ name: "gateway", level: "warn" }),
-  });
+    });
+  const log = createLogger({ name: "gateway", level: "warn" });
+  const gateway = await startGateway({ config: readConfig(), readConfig, log });
+  const reload = async (): Promise<void> => {
+    gateway.reload();
+    await gateway.metrics(); // all workers have heard of it
+  };
   const stopping = new AbortController();
   const blocks = (async () => {
     while (!stopping.signal.aborted) {
-      await handOutBlocks(admins).catch(() => {});
+      await handOutBlocks([...all.values()]).catch(() => {});
       await sleep(blocksEveryMs);
     }
   })();
+  const config = { host: "127.0.0.1", port: gateway.port, user: "app", database: "app" };
   return {
-    config: { host: "127.0.0.1", port: gateway.port, user: "app", database: "app" },
+    config,
+    url: `postgresql://app@127.0.0.1:${gateway.port}/app`,
+    get names() {
+      return [...all.keys()];
+    },
+    members: {
+      home: localOf("s1"),
+      leaderOf: async (name) => localOf(name),
+      binDir: bin,
+      say: () => undefined,
+    },
+    sql: (text) => withClient(config, async (client) => void (await client.query(text))),
+    async query(name, sql, database = "app") {
+      const results = await withClient({ ...addressOf(name), user: "postgres", database }, (client) =>
+        client.query(sql),
+      );
+      return [results].flat().at(-1)?.rows ?? [];
+    },
+    async start(name) {
+      all.set(name, await startServer(bin, role));
+      await reload();
+    },
+    async drop(name) {
+      const { cluster } = rawOf(name);
+      all.delete(name);
+      await reload();
+      await cluster.dispose();
+    },
     prepared: async () =>
-      (await onEach("select count(*)::int as value from pg_prepared_xacts")).reduce(
-        (sum, each) => sum + each,
-      ),
+      (await onEach("select count(*) from pg_prepared_xacts")).reduce((sum, each) => sum + Number(each), 0),
     async stop() {
       stopping.abort();
       await blocks;
       await gateway.close();
-      await Promise.all(clusters.map((cluster) => cluster.dispose()));
+      await Promise.all([...all.values()].map(({ cluster }) => cluster.dispose()));
     },
   };
 }

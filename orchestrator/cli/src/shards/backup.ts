@@ -7,7 +7,14 @@ import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import pg from "pg";
 import { backupsOf, type JsonOption, makeBackup } from "../backup.ts";
 import { backupConfigOf, withBackupSource } from "../cluster/backup-source.ts";
-import { localBackup, type OpenCluster, paths, shardsOf } from "../cluster/files.ts";
+import {
+  clusterExists,
+  localBackup,
+  type OpenCluster,
+  openCluster,
+  paths,
+  shardsOf,
+} from "../cluster/files.ts";
 import { basePortOf } from "../cluster/plan.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
@@ -21,7 +28,7 @@ import {
 } from "../restore.ts";
 import { restoreFirstNode } from "../restore-node.ts";
 import { takePicture } from "../sightings.ts";
-import { writeShards } from "./files.ts";
+import { dirOf, writeShards } from "./files.ts";
 import { planShards } from "./plan.ts";
 import { makePoint, type Point, pointsFile, pointsOf, shardedDatabases } from "./points.ts";
 
@@ -49,15 +56,24 @@ export async function backUpShards(
   }
 }
 
-/** Those whose backups all shards still have. */
+/** Those whose backups all their shards still have. */
 async function restorablePoints(home: OpenCluster): Promise<Point[]> {
-  const kept = await Promise.all(
-    shardsOf(home).map(
-      async (shard) => [shard.file.cluster, (await backupsOf(shard)).map(({ label }) => label)] as const,
-    ),
+  const points = pointsOf(home);
+  const kept = new Map<string, string[]>();
+  const names = [...new Set(points.flatMap(({ backups }) => Object.keys(backups)))];
+  await Promise.all(
+    [...new Set([home.file.cluster, ...names])]
+      .filter((name) => clusterExists(dirOf(home, name)))
+      .map(async (name) => {
+        const backups = await backupsOf(openCluster(dirOf(home, name)));
+        kept.set(
+          name,
+          backups.map(({ label }) => label),
+        );
+      }),
   );
-  return pointsOf(home).filter(({ backups }) =>
-    kept.every(([shard, labels]) => labels.includes(backups[shard] ?? "")),
+  return points.filter(({ backups }) =>
+    Object.entries(backups).every(([shard, label]) => kept.get(shard)?.includes(label)),
   );
 }
 
@@ -137,12 +153,16 @@ export async function restoreShards(
     );
   }
   const say = speaker(request);
-  const originals = shardsOf(home);
   const model = newPlan(home, request);
   const { binDir, policy, nodes } = model;
   const zones = [...new Set(nodes.map(({ zone }) => zone))];
-  const size = { shards: originals.length, nodes: nodes.length, zones, policy, basePort: basePortOf(model) };
   const chosen = await choosePoint(home, word, request);
+  const originals =
+    chosen === undefined
+      ? shardsOf(home)
+      : Object.keys(chosen.backups).map((name) => openCluster(dirOf(home, name)));
+  const names = originals.map(({ file }) => file.cluster);
+  const size = { names, nodes: nodes.length, zones, policy, basePort: basePortOf(model) };
   const dir = await checkInto(request, planShards(size, binDir));
   const point = chosen ?? (await makePoint(home));
   const { postgres, backup } = backupConfigOf(home);

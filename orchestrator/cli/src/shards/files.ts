@@ -4,7 +4,9 @@ import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { livePid, sendSignal } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
+import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
+import { localServer } from "../backup.ts";
 import {
   homeDirOf,
   type OpenCluster,
@@ -16,12 +18,15 @@ import {
   writeCluster,
   writeJson,
 } from "../cluster/files.ts";
-import type { UpOptions } from "../cluster/plan.ts";
-import { planShards, shardSettings } from "./plan.ts";
+import { planShards, type ShardsOptions, shardSettings } from "./plan.ts";
+
+/** Also of a shard that is not listed: one that has been removed keeps its directory, until an operator deletes it. */
+export const dirOf = (home: OpenCluster, name: string): string =>
+  shardDir(home.dir, [home.file.cluster], name);
 
 /** All shards get the same secrets. Home is written last, because its cluster.json says that all are there. */
 export function writeShards(
-  request: UpOptions & { readonly dir: string; readonly settings?: Settings },
+  request: ShardsOptions & { readonly dir: string; readonly settings?: Settings },
   binDir: string,
   backup?: BackupConfigInput,
 ): OpenCluster {
@@ -30,19 +35,31 @@ export function writeShards(
   let model: string | undefined;
   for (const plan of plans.toReversed()) {
     const dir = shardDir(request.dir, names, plan.cluster);
-    mkdirSync(dir, { recursive: true, mode: 0o755 });
-    mkdirSync(paths.secrets(dir), { mode: 0o700 });
-    if (model !== undefined) {
-      copySecrets(model, dir);
-    }
-    // In a common repository, each shard needs its own stanza. By default that is its name.
-    const own =
-      backup?.stanza === undefined ? backup : { ...backup, stanza: `${backup.stanza}-${plan.cluster}` };
-    model = writeCluster(dir, plan, shardSettings(request.settings ?? {}), own).dir;
-    openDirToPostgres(dir);
+    model = writeShard(dir, plan, model, shardSettings(request.settings ?? {}), backup).dir;
   }
   openDirToPostgres(paths.shards(request.dir));
   return openCluster(request.dir);
+}
+
+/** `model`: the directory whose secrets it gets. */
+export function writeShard(
+  dir: string,
+  plan: ClusterFile,
+  model: string | undefined,
+  settings: Settings,
+  backup: BackupConfigInput | undefined,
+): OpenCluster {
+  mkdirSync(dir, { recursive: true, mode: 0o755 });
+  mkdirSync(paths.secrets(dir), { mode: 0o700 });
+  if (model !== undefined) {
+    copySecrets(model, dir);
+  }
+  // In a common repository, each shard needs its own stanza. By default that is its name.
+  const own =
+    backup?.stanza === undefined ? backup : { ...backup, stanza: `${backup.stanza}-${plan.cluster}` };
+  const shard = writeCluster(dir, plan, settings, own);
+  openDirToPostgres(dir);
+  return shard;
 }
 
 function copySecrets(from: string, to: string): void {
@@ -63,9 +80,14 @@ export function introduce(shards: readonly OpenCluster[]): void {
   for (const { dir, file } of shards) {
     const others = shards
       .filter((other) => other.dir !== dir)
-      .map(({ file: { cluster, nodes } }) => ({
-        name: cluster,
-        sidecars: nodes.map(({ id, host, ports }) => ({ id, host, grpcPort: ports.grpc })),
+      .map((other) => ({
+        name: other.file.cluster,
+        sidecars: other.file.nodes.map(({ id, host, ports }) => ({
+          id,
+          host,
+          grpcPort: ports.grpc,
+          postgres: localServer(other, id),
+        })),
       }));
     for (const { id } of file.nodes) {
       putShards(paths.sidecarConfig(dir, id), others);
@@ -75,7 +97,7 @@ export function introduce(shards: readonly OpenCluster[]): void {
         paths.gatewayConfig(dir, id),
         others.map(({ name, sidecars }) => ({
           name,
-          sidecars: sidecars.map(({ id: _, ...place }) => place),
+          sidecars: sidecars.map(({ host, grpcPort }) => ({ host, grpcPort })),
         })),
       );
     }

@@ -88,6 +88,16 @@ async function archive(client: pg.Client, shard: string, file: string): Promise<
 async function writePoint(sessions: readonly Session[], name: string): Promise<string[]> {
   const onAll = (sql: string) => Promise.all(sessions.map(({ client }) => client.query(sql)));
   await onAll("begin; lock quorate.decisions in share mode");
+  const names = sessions.map(({ shard }) => shard);
+  const added = await onAll(
+    `select name from quorate.shards where name <> all (${pg.escapeLiteral(`{${names}}`)})`,
+  );
+  if (added.some(({ rows }) => rows.length > 0)) {
+    throw cliErrors.error(
+      "refused",
+      "a shard has been added meanwhile, so no restore point was made: try again",
+    );
+  }
   const decided = await decidedAmongPrepared(sessions);
   const [home, ...others] = [...Map.groupBy(sessions, ({ shard }) => shard).values()].map(([first]) => first);
   const write = async (session: Session | undefined) => {
@@ -104,7 +114,7 @@ async function writePoint(sessions: readonly Session[], name: string): Promise<s
   return decided;
 }
 
-async function leaderOf(shard: OpenCluster): Promise<[string, LocalServer]> {
+export async function leaderOf(shard: OpenCluster): Promise<[string, LocalServer]> {
   return [shard.file.cluster, localServer(shard, (await leaderNode(shard)).id)];
 }
 

@@ -2,7 +2,7 @@
 import { sleep } from "@quorate/common";
 import { ShardsClient } from "@quorate/proto/shards.ts";
 import { isLeaderUnknown } from "../advice.ts";
-import { findNode, type OpenCluster, shardsOf } from "../cluster/files.ts";
+import { findNode, type OpenCluster, openCluster, shardsOf } from "../cluster/files.ts";
 import { describeAll, grpcAddress, isDown, takePicture } from "../sightings.ts";
 import { exitNotRunning } from "../status.ts";
 import { warningsOf } from "../versions.ts";
@@ -53,7 +53,7 @@ export async function watchShards(home: OpenCluster, json: boolean, footer = "")
   }
   let shown = "";
   while (!ended.signal.aborted) {
-    const shards = await lookAtAll(home);
+    const shards = await lookAtAll(openCluster(home.dir)); // shards come and go
     const page = json ? shardsJson(shards) : `${formatShards(shards)}\n`;
     if (page !== shown) {
       console.log(process.stdout.isTTY && !json ? `\x1b[H\x1b[2J${page}${footer}` : page);

@@ -1,0 +1,102 @@
+/**
+ * Fills an empty database of a new shard. Its definitions come from a dump such as pg_upgrade makes, which keeps the ids
+ * of types and the numbers of columns. It is no shard before the last step, so no guard objects.
+ */
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { pipeline } from "node:stream/promises";
+import { referenceLockSql } from "@quorate/sharding/map.ts";
+import pg from "pg";
+import { from as copyFrom, to as copyTo } from "pg-copy-streams";
+import { betweenSteps } from "../interrupt.ts";
+import { type Both, program, psql, type Way } from "./copy-accounts.ts";
+import { column } from "./sessions.ts";
+
+/** They stay at home. */
+const largeObjects = /^\d+; \d+ \d+ (BLOB|pg_largeobject|(ACL|COMMENT|SECURITY LABEL) - LARGE OBJECT).*$/gm;
+/** pg_upgrade also takes over the old cluster's transaction ids. */
+const frozenIds = /^(UPDATE pg_catalog\.pg_class\nSET relfrozenxid = )'\d+', relminmxid = '\d+'$/gm;
+
+/** What comes before the rows, and what comes after them. */
+async function dumpDefinitions(way: Way, database: string): Promise<string[]> {
+  const dir = mkdtempSync(path.join(tmpdir(), "quorate-"));
+  const [dump, list] = [path.join(dir, "dump"), path.join(dir, "list")];
+  const atHome = (...words: string[]) => program(way, way.from, words, { database });
+  const section = async (name: string): Promise<string> => {
+    const only = [`--section=${name}`, `--use-list=${list}`, "--transaction-size=100"];
+    return (await atHome("pg_restore", ...only, "--file=-", dump)).replace(frozenIds, "$1relfrozenxid");
+  };
+  try {
+    const what = ["--binary-upgrade", "--schema-only", "--no-subscriptions", "--quote-all-identifiers"];
+    await atHome("pg_dump", ...what, "--format=custom", `--file=${dump}`);
+    writeFileSync(list, (await atHome("pg_restore", "--list", dump)).replace(largeObjects, ""));
+    return [await section("pre-data"), await section("post-data")];
+  } finally {
+    rmSync(dir, { recursive: true, force: true });
+  }
+}
+
+async function copyRows({ home, added }: Both, table: string): Promise<void> {
+  await pipeline(
+    home.query(copyTo(`copy ${table} to stdout`)),
+    added.query(copyFrom(`copy ${table} from stdin`)),
+  );
+}
+
+const referencesSql = `select relation::text as name, pg_get_userbyid(relowner) as owner
+  from quorate.tables join pg_class c on c.oid = relation where kind = 'reference' and relkind = 'r'`;
+
+async function copyReferences(both: Both): Promise<void> {
+  await both.home.query(referenceLockSql);
+  for (const { name, owner } of (await both.home.query(referencesSql)).rows) {
+    // Constraints and domains run the owner's functions.
+    await both.added.query(`begin; set local quorate.act_as = ${pg.escapeLiteral(owner)}`);
+    await copyRows(both, name);
+    await both.added.query("commit");
+  }
+}
+
+/** PostgreSQL numbers the foreign keys that it makes for partitions, and at home some numbers may have been dropped. */
+const derivedKeysSql = `select oid, conrelid, confrelid, conname,
+    row_number() over (partition by conrelid, confrelid order by conkey, confkey, oid) as place
+  from pg_constraint where contype = 'f' and conparentid <> 0`;
+
+async function nameDerivedKeys({ home, added }: Both): Promise<void> {
+  const [keys] = await column(home, `select coalesce(json_agg(k), '[]')::text from (${derivedKeysSql}) k`);
+  await added.query(
+    `update pg_constraint c set conname = c.oid::text from (${derivedKeysSql}) k where k.oid = c.oid`,
+  );
+  await added.query(
+    `update pg_constraint c set conname = h.conname from (${derivedKeysSql}) k
+      join json_to_recordset($1) h (conrelid oid, confrelid oid, place int, conname name) using (conrelid, confrelid, place)
+      where k.oid = c.oid`,
+    [keys],
+  );
+}
+
+async function becomeShard(both: Both, shard: string): Promise<void> {
+  const [state] = await column(both.home, "select to_json(s)::text from quorate.shard s");
+  await both.added.query("begin");
+  await nameDerivedKeys(both);
+  for (const table of ["shards", "tables", "functions", "schemas"]) {
+    await copyRows(both, `quorate.${table}`);
+  }
+  await both.added.query(
+    "select quorate.become_added_shard($1, json_populate_record(null::quorate.shard, $2))",
+    [shard, state],
+  );
+  await both.added.query("commit");
+}
+
+/** Home's transaction has added the shard to its map, and keeps definitions from changing. From here on it keeps reference tables, too. */
+export async function copyDatabase(way: Way, database: string, shard: string, both: Both): Promise<void> {
+  const [before = "", after = ""] = await dumpDefinitions(way, database);
+  const restore = (input: string) =>
+    program(way, way.to, psql, { database, input, options: "-c quorate.keep_ids=on" });
+  await restore(before);
+  betweenSteps();
+  await copyReferences(both);
+  await restore(after);
+  await becomeShard(both, shard);
+}

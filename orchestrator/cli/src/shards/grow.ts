@@ -1,0 +1,118 @@
+/** quorate shard add | remove. Each step looks at what is there, so the same command finishes an interrupted one. */
+import { guardedGet, poll } from "@quorate/common";
+import { bringUp } from "../bring-up.ts";
+import { accessOf, type OpenCluster, openCluster, shardsOf, writeClusterFile } from "../cluster/files.ts";
+import { needSupervisor, tellSupervisor } from "../cluster/membership.ts";
+import { stopCluster, supervisorPid } from "../down.ts";
+import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
+import { startSupervisor } from "../up.ts";
+import { say } from "../voice.ts";
+import { checkName, nextName, writeAdded } from "./add-files.ts";
+import { dirOf, introduce } from "./files.ts";
+import { layoutsAt, namesOf } from "./layout.ts";
+import { dismiss, enlist, type Members, untilUnused } from "./members.ts";
+import { leaderOf } from "./points.ts";
+import { column, Sessions } from "./sessions.ts";
+
+const gatewayTimeoutMs = 60_000;
+const askTimeoutMs = 5_000;
+
+/** One such command at a time: it has a lock at home while `sessions` last. Gives the cluster as it is then. */
+async function takeTurn(cluster: OpenCluster, sessions: Sessions): Promise<[OpenCluster, Members]> {
+  namesOf(cluster);
+  needSupervisor(cluster);
+  const [, home] = await leaderOf(cluster);
+  const lockSql = "select pg_try_advisory_lock(hashtext('quorate shard'))";
+  if (!(await column(await sessions.open(home, "postgres"), lockSql)).includes("true")) {
+    throw cliErrors.error("refused", "another command is adding or removing a shard: wait for it");
+  }
+  const leaderOfShard = async (name: string) => (await leaderOf(openCluster(dirOf(cluster, name))))[1];
+  return [openCluster(cluster.dir), { home, leaderOf: leaderOfShard, binDir: cluster.file.binDir, say }];
+}
+
+/** Home's list counts, so it comes last. */
+function writeNames(home: OpenCluster, shards: readonly string[]): OpenCluster {
+  for (const { dir, file } of shardsOf({
+    ...home,
+    file: { ...home.file, shards: [...shards] },
+  }).toReversed()) {
+    writeClusterFile(dir, { ...file, shards: [...shards] });
+  }
+  return openCluster(home.dir);
+}
+
+/** `hasLeader`: undefined if they are to know nothing of that shard. */
+async function tellGateways(home: OpenCluster, shard: string, hasLeader: "1" | undefined): Promise<void> {
+  tellSupervisor(home.dir);
+  const sample = new RegExp(`^quorate_gateway_shard_has_leader\\{.*shard="${shard}".*\\} (\\d)`, "m");
+  for (const { id, host, ports } of home.file.gateways) {
+    const asked = { host, port: ports.http, path: "/metrics", serverName: id, timeoutMs: askTimeoutMs };
+    const knows = async (): Promise<boolean> => {
+      const answer = await guardedGet({ ...asked, tls: accessOf(home).tls }).catch(() => undefined);
+      return answer?.code === 200 && sample.exec(answer.body)?.[1] === hasLeader;
+    };
+    await poll(knows, {
+      what: `the gateway ${id} to learn of ${shard}: see "quorate logs ${id}"`,
+      timeoutMs: gatewayTimeoutMs,
+      intervalMs: 100,
+    });
+  }
+}
+
+/** Without a name: one that is unfinished, or else the next. Returns the name. */
+export async function addShard(cluster: OpenCluster, wanted: string | undefined): Promise<string> {
+  await using sessions = new Sessions();
+  let [home, members] = await takeTurn(cluster, sessions);
+  const layouts = await layoutsAt(members.home);
+  const unfinished = namesOf(home).filter((each) => layouts.some(({ shards }) => !shards.includes(each)));
+  const name = wanted ?? unfinished[0] ?? nextName(home);
+  if (!namesOf(home).includes(name)) {
+    checkName(home, name);
+    await writeAdded(home, name);
+    betweenSteps();
+    home = writeNames(home, [...namesOf(home), name]);
+    betweenSteps();
+  } else if (layouts.length > 0 && !unfinished.includes(name)) {
+    say(`${name} is a shard already`);
+    return name;
+  }
+  introduce(shardsOf(home));
+  const added = openCluster(dirOf(home, name));
+  if (supervisorPid(added.dir) === undefined) {
+    say(`starting ${added.file.nodes.length} nodes in ${added.dir}`);
+    await startSupervisor(added.dir, false);
+  }
+  await bringUp(added, (line) => say(`${name} ${line}`));
+  betweenSteps();
+  await tellGateways(home, name, "1");
+  await enlist({ ...members, home: (await leaderOf(home))[1] }, name);
+  say(`${name} is a shard now. It has no range yet`);
+  return name;
+}
+
+export async function removeShard(cluster: OpenCluster, name: string): Promise<void> {
+  await using sessions = new Sessions();
+  const [home, members] = await takeTurn(cluster, sessions);
+  const names = namesOf(home);
+  const rest = names.filter((each) => each !== name);
+  const problem =
+    (!names.includes(name) && `there is no shard "${name}": the shards are ${names.join(", ")}`) ||
+    (name === names[0] && `${name} is home, which can't be removed: choose another shard`) ||
+    (rest.length < 2 && "a cluster keeps at least two shards: add another one first");
+  if (problem !== false) {
+    throw cliErrors.error("wrong_shard", problem);
+  }
+  const gone = openCluster(dirOf(home, name));
+  await dismiss(members, name);
+  await untilUnused(members, name);
+  introduce(shardsOf(home).filter(({ dir }) => dir !== gone.dir));
+  await tellGateways(home, name, undefined);
+  betweenSteps();
+  await stopCluster(gone, (line) => say(`${name}: ${line}`));
+  betweenSteps();
+  writeNames(home, rest);
+  say(
+    `${name} has been removed. Delete ${gone.dir} when you no longer need the restore points that include it`,
+  );
+}

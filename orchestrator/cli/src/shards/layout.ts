@@ -1,0 +1,53 @@
+/** Which shards a database has, and their ranges: quorate shard list. */
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import type { KeyRange } from "@quorate/sharding/map.ts";
+import { describeRange } from "@quorate/sharding/ranges.ts";
+import type { OpenCluster } from "../cluster/files.ts";
+import { cliErrors } from "../error-codes.ts";
+import { formatTable } from "../view.ts";
+import { answer, say } from "../voice.ts";
+import { leaderOf } from "./points.ts";
+import { column, databasesOf, Sessions } from "./sessions.ts";
+
+export type Layout = { readonly database: string; readonly shards: string[]; readonly ranges: KeyRange[] };
+
+/** Home's comes first. */
+export function namesOf({ file: { shards } }: OpenCluster): readonly string[] {
+  if (shards === undefined) {
+    throw cliErrors.error("wrong_shard", 'this cluster has no shards: make one with "quorate up --shards 2"');
+  }
+  return shards;
+}
+
+export async function layoutsAt(home: LocalServer): Promise<Layout[]> {
+  await using sessions = new Sessions();
+  const layouts: Layout[] = [];
+  for (const database of (await databasesOf(home)).sort()) {
+    const client = await sessions.open(home, database);
+    const shards = await column(client, "select name from quorate.shards order by length(name), name");
+    const { rows: ranges } = await client.query<KeyRange>(
+      "select low::float8, name as shard from quorate.shards where low is not null order by 1",
+    );
+    layouts.push({ database, shards, ranges });
+  }
+  return layouts;
+}
+
+export async function listShards(home: OpenCluster): Promise<void> {
+  const names = namesOf(home);
+  const layouts = await layoutsAt((await leaderOf(home))[1]);
+  const rows = layouts.flatMap(({ database, shards, ranges }) =>
+    [...new Set([...ranges.map(({ shard }) => shard), ...names])].map((shard) => [
+      database,
+      shard,
+      describeRange(ranges, shard),
+      shard === names[0]
+        ? "home"
+        : shards.includes(shard)
+          ? ""
+          : 'unfinished: repeat "shard add" or "shard remove"',
+    ]),
+  );
+  say(formatTable([["DATABASE", "SHARD", "RANGE", "NOTE"], ...rows]).join("\n"));
+  answer({ shards: names, databases: layouts });
+}

@@ -1,0 +1,172 @@
+/**
+ * A shard joins or leaves the maps of all sharded databases (docs/resharding.md). Home's map is the truth. Until it names
+ * a shard, no gateway uses that shard's copy of the database, so another attempt makes that copy again.
+ */
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { codeOf, poll, sleep } from "@quorate/common";
+import { referenceLockSql } from "@quorate/sharding/map.ts";
+import pg from "pg";
+import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
+import { copyRoles, copySettings, createDatabases, dropDatabases } from "./copy-accounts.ts";
+import { copyDatabase } from "./copy-database.ts";
+import { column, commitTogether, databasesOf, identifierOf, Sessions } from "./sessions.ts";
+
+export type Members = {
+  readonly home: LocalServer;
+  /** Asked when it is needed. */
+  readonly leaderOf: (shard: string) => Promise<LocalServer>;
+  readonly binDir: string;
+  readonly say: (line: string) => void;
+};
+
+/** Home's open transaction in a sharded database. No definition changes there meanwhile. */
+type Held = { readonly database: string; readonly home: pg.Client; readonly shards: readonly string[] };
+
+const mostTries = 10;
+const pauseMs = 500;
+const leaveWaitMs = 60_000;
+
+/** `work` waits for no lock for long, because clients wait behind it. */
+async function withHeld(
+  members: Members,
+  work: (all: Held[], sessions: Sessions) => Promise<void>,
+): Promise<void> {
+  for (let tries = 1; ; tries++) {
+    try {
+      await using sessions = new Sessions();
+      const all: Held[] = [];
+      for (const database of await databasesOf(members.home)) {
+        const home = await sessions.open(members.home, database);
+        await home.query("begin; select from quorate.shard for no key update");
+        all.push({ database, home, shards: await column(home, "select name from quorate.shards") });
+      }
+      return await work(all, sessions);
+    } catch (error) {
+      if (codeOf(error) === "55000" || codeOf(error) === "55006") {
+        const { message, hint = "" } = error as pg.DatabaseError;
+        throw cliErrors.error("refused", `${message}. ${hint}`.trim());
+      }
+      if (codeOf(error) !== "55P03" && codeOf(error) !== "40P01") {
+        throw error;
+      }
+      if (tries === mostTries) {
+        throw cliErrors.error(
+          "refused",
+          "a transaction that changes definitions or reference tables, a VACUUM or a CREATE INDEX takes too long: run the command again when it has ended",
+        );
+      }
+      await sleep(pauseMs);
+    }
+  }
+}
+
+/** Makes home's change on the other shards of its map. Returns their open transactions. */
+async function onOthers(members: Members, sessions: Sessions, { database, home, shards }: Held, sql: string) {
+  const [own] = await column(home, "select name from quorate.shard");
+  const others: pg.Client[] = [];
+  for (const shard of shards.filter((each) => each !== own)) {
+    const client = await sessions.open(await members.leaderOf(shard), database);
+    await client.query(`begin; ${sql}`);
+    others.push(client);
+  }
+  return others;
+}
+
+/** A gateway would refuse every later definition. */
+async function checkSame(home: pg.Client, added: pg.Client, database: string): Promise<void> {
+  const sql = "select quorate.definitions()";
+  const lines = [...new Set(await column(home, sql)), ...new Set(await column(added, sql))];
+  const differing = [...Map.groupBy(lines, String).values()].filter(({ length }) => length === 1).flat();
+  if (differing.length > 0) {
+    throw cliErrors.error(
+      "refused",
+      `a dump of the database ${database} doesn't restore these definitions as they are: ${differing.slice(0, 6).join(" ")}. Make them again, and repeat the command`,
+    );
+  }
+}
+
+/** Indexes that are built CONCURRENTLY and TRUNCATE don't take turns with other definitions. Reads and writes go on. */
+const lockTablesSql = `select format('lock only %s in share update exclusive mode', oid::regclass)
+  from quorate.user_relations where relkind in ('r', 'p')`;
+
+export async function enlist(members: Members, shard: string): Promise<void> {
+  const way = { binDir: members.binDir, from: members.home, to: await members.leaderOf(shard) };
+  await withHeld(members, async (all, sessions) => {
+    const lacking = all.filter(({ shards }) => !shards.includes(shard));
+    if (lacking.length === 0) {
+      return;
+    }
+    const both = {
+      home: await sessions.open(way.from, "postgres"),
+      added: await sessions.open(way.to, "postgres"),
+    };
+    const addSql = `select quorate.add_shard(${pg.escapeLiteral(shard)}, '${await identifierOf(both.added)}')`;
+    for (const { home } of lacking) {
+      await home.query([addSql, ...(await column(home, lockTablesSql))].join(";"));
+    }
+    await both.added.query("set lock_timeout = 0");
+    await dropDatabases(
+      both.added,
+      (name) => lacking.length < all.length && !lacking.some(({ database }) => database === name),
+    );
+    await copyRoles(way, both);
+    await createDatabases(both);
+    await copySettings(both);
+    for (const held of lacking) {
+      const { database, home } = held;
+      const added = await sessions.open(way.to, database);
+      await copyDatabase(way, database, shard, { home, added });
+      await checkSame(home, added, database);
+      betweenSteps();
+      await commitTogether(home, await onOthers(members, sessions, held, addSql));
+      members.say(`${shard} has the definitions and the reference tables of the database ${database}`);
+    }
+  });
+}
+
+/** Changes nothing unless all databases can do without it. */
+export async function dismiss(members: Members, shard: string): Promise<void> {
+  const removeSql = `select quorate.remove_shard(${pg.escapeLiteral(shard)})`;
+  await withHeld(members, async (all, sessions) => {
+    const having = all.filter(({ shards }) => shards.includes(shard));
+    for (const { home } of having) {
+      await home.query(removeSql);
+    }
+    for (const held of having) {
+      await held.home.query(referenceLockSql);
+      await commitTogether(held.home, await onOthers(members, sessions, held, removeSql));
+      members.say(`the database ${held.database} no longer uses ${shard}`);
+    }
+  });
+}
+
+const decidedElsewhereSql = `select gid from pg_prepared_xacts where gid like 'quorate:%' and database = current_database()
+  and split_part(gid, ':', 4) not in (select identifier from quorate.shards)`;
+const openSql = `select pid from pg_stat_activity
+  where backend_type = 'client backend' and xact_start is not null and usename <> 'postgres'`;
+
+/** After `dismiss`: until no transaction needs one of its decisions, and none is open there. It may have stopped. */
+export async function untilUnused(members: Members, shard: string): Promise<void> {
+  await using sessions = new Sessions();
+  const untilNone = (client: pg.Client, sql: string, what: string) =>
+    poll(async () => (await column(client, sql)).length === 0, { what, timeoutMs: leaveWaitMs });
+  for (const database of await databasesOf(members.home)) {
+    for (const other of await column(
+      await sessions.open(members.home, database),
+      "select name from quorate.shards",
+    )) {
+      const client = await sessions.open(await members.leaderOf(other), database);
+      await untilNone(
+        client,
+        decidedElsewhereSql,
+        `${other} to finish what ${shard} has decided: see "quorate status"`,
+      );
+    }
+  }
+  const leader = await members.leaderOf(shard).catch(() => undefined);
+  if (leader !== undefined) {
+    const what = `the open transactions on ${shard} to end: end them, and run the command again`;
+    await untilNone(await sessions.open(leader, "postgres"), openSql, what);
+  }
+}
