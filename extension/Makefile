@@ -49,6 +49,9 @@ OBJS = \
 	src/shard_rows.o \
 	src/shard_pieces.o \
 	src/shard_staged.o \
+	src/shard_gate.o \
+	src/shard_shadows.o \
+	src/shard_exchange.o \
 	src/shard_types.o \
 	src/shard_sequences.o
 

@@ -5,7 +5,7 @@
 
 -- Only superusers can use these tables.  pg_dump leaves their rows out, so a
 -- restored dump is a database without shards.  extension/src/shard.c reads
--- "shard", "tables", "functions", "decisions_kept" and "blocks" by column numbers.
+-- "shard", "tables", "functions", "held", "decisions_kept" and "blocks" by column numbers.
 
 -- One row.  This shard has the keys with low <= hash < high.  Without a range both are 0.
 -- The versions from "alike_from" to "alike_to" differ only in shards that have no rows of their own.
@@ -27,12 +27,30 @@ CREATE TABLE quorate.shards (
 	low bigint UNIQUE);
 
 -- A table without a row is a single table at home.  Each partition has a row.
+-- "moved_by": the switch that has put its rows here.  Such a table no longer follows the place of its schema.
 CREATE TABLE quorate.tables (
 	relation regclass PRIMARY KEY,
 	kind text NOT NULL CHECK (kind IN ('single', 'sharded', 'reference')),
 	place name CHECK ((place IS NOT NULL) = (kind = 'single')),
 	key smallint CHECK ((key IS NOT NULL) = (kind = 'sharded')),
-	key_type text);
+	key_type text,
+	moved_by xid8);
+
+-- The workflows that move rows.  "plan" is a Move of materializer/src/shards/move.ts.  Only home's "side", "since" and "turn" count.
+CREATE TABLE quorate.moves (
+	id text PRIMARY KEY,
+	plan jsonb NOT NULL,
+	side text NOT NULL DEFAULT 'old' CHECK (side IN ('old', 'new')),
+	since bigint NOT NULL DEFAULT 0,
+	turn bigint NOT NULL);
+
+-- Their tables.  "places": the table's Place on each side.  "identity": the replica identity that it gets back.
+CREATE TABLE quorate.held (
+	relation regclass PRIMARY KEY,
+	move text NOT NULL,
+	places jsonb NOT NULL,
+	shadow regclass,
+	identity text);
 
 -- "position" counts the arguments of a call from 0.  A trigger function has none, nor one that does the same on all shards.
 CREATE TABLE quorate.functions (
@@ -155,6 +173,27 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_confirm';
 
 CREATE FUNCTION quorate.read_clock() RETURNS bigint
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_clock';
+
+CREATE FUNCTION quorate.make_shadow("table" regclass, name name) RETURNS regclass
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_make_shadow';
+
+CREATE FUNCTION quorate.copy_index(index regclass, shadow regclass, name name, is_unique boolean) RETURNS regclass
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_copy_index';
+
+CREATE FUNCTION quorate.exchange(regclass, regclass) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_exchange';
+
+CREATE FUNCTION quorate.unguarded(statement text) RETURNS void
+LANGUAGE C STRICT SET event_triggers = off AS 'MODULE_PATHNAME', 'quorate_sql_unguarded';
+
+CREATE FUNCTION quorate.close_gate(admits timestamptz) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_close_gate';
+
+CREATE FUNCTION quorate.open_gate() RETURNS void
+LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_open_gate';
+
+CREATE FUNCTION quorate.entered(OUT pid integer, OUT begun timestamptz) RETURNS SETOF record
+LANGUAGE C ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_entered';
 
 -- Only for gateways.  Their arguments are the parameters of the request.
 CREATE FUNCTION quorate.pieces() RETURNS void
@@ -456,6 +495,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$
 DECLARE
 	placed regnamespace;
+	moved regclass;
 BEGIN
 	PERFORM quorate.raise_alike_version();
 	-- No gateway has the map 0, so the shard itself refuses all.
@@ -473,6 +513,11 @@ BEGIN
 		USING MESSAGE = format('shard "%s" has the schema %s of database "%s"', shard, placed, current_database()),
 			HINT = 'Drop the schema, or empty its tables and give it another place.';
 	END LOOP;
+	FOR moved IN SELECT t.relation FROM quorate.tables t WHERE t.place = shard LOOP
+		RAISE object_not_in_prerequisite_state
+		USING MESSAGE = format('shard "%s" has the table %s of database "%s"', shard, moved, current_database()),
+			HINT = 'Give it another place with "quorate move".';
+	END LOOP;
 	DELETE FROM quorate.shards s WHERE s.name = shard;
 	PERFORM quorate.announce_map();
 END
@@ -489,7 +534,7 @@ AS $$
 BEGIN
 	IF NOT quorate.claim_table(relation) THEN
 		RAISE feature_not_supported USING MESSAGE = format('cannot move the rows of %s to other shards', relation),
-			HINT = 'Give the table its place while it is empty, and then load it.';
+			HINT = 'Use "quorate move". Or give the table its place while it is empty, and then load it.';
 	END IF;
 END
 $$;
@@ -595,6 +640,26 @@ BEGIN
 END
 $$;
 
+-- For COPY.  See extension/src/shard_sequences.c.
+CREATE FUNCTION quorate.update_defaults() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT t.relation, a.attname, quorate.serial_sequence(d) AS sequence
+		FROM quorate.tables t
+		JOIN pg_attrdef d ON d.adrelid = t.relation
+		JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum
+		WHERE t.kind <> 'reference' AND strpos(d.adbin::text, ':funcid ' || 'nextval(regclass)'::regprocedure::oid || ' ') > 0
+	LOOP
+		CONTINUE WHEN r.sequence IS NULL;
+		EXECUTE format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT quorate.next_id(%L::regclass)', r.relation, r.attname, r.sequence);
+	END LOOP;
+END
+$$;
+
 CREATE FUNCTION quorate.update_map(created oid[]) RETURNS void
 LANGUAGE plpgsql
 AS $$
@@ -621,26 +686,23 @@ BEGIN
 	WHERE p.kind <> 'single' AND c.kind = 'single';
 
 	FOR r IN
-		SELECT u.oid, coalesce(s.place, h.home) AS place, h.home
+		SELECT u.oid, coalesce(m.place, s.place, h.home) AS place, h.home, m.moved_by
 		FROM quorate.shard h, quorate.user_relations u LEFT JOIN quorate.schemas s ON s.schema = u.schema
-		WHERE u.kind = 'single' AND u.relkind NOT IN ('S', 'm') AND u.place <> coalesce(s.place, h.home)
+		-- A new child follows a table that was moved.
+		LEFT JOIN LATERAL (
+			SELECT t.place, t.moved_by FROM quorate.tables t
+			WHERE t.moved_by IS NOT NULL
+				AND t.relation = ANY (u.oid || ARRAY(SELECT i.inhparent FROM pg_inherits i WHERE i.inhrelid = u.oid))
+			ORDER BY t.relation <> u.oid LIMIT 1) m ON true
+		WHERE u.kind = 'single' AND u.relkind NOT IN ('S', 'm') AND u.place <> coalesce(m.place, s.place, h.home)
 	LOOP
 		PERFORM quorate.require_empty(r.oid);
 		DELETE FROM quorate.tables t WHERE t.relation = r.oid;
-		INSERT INTO quorate.tables SELECT r.oid, 'single', r.place WHERE r.place <> r.home;
+		INSERT INTO quorate.tables SELECT r.oid, 'single', r.place, NULL, NULL, r.moved_by
+		WHERE r.place <> r.home OR r.moved_by IS NOT NULL;
 	END LOOP;
 
-	-- For COPY.  See extension/src/shard_sequences.c.
-	FOR r IN
-		SELECT t.relation, a.attname, quorate.serial_sequence(d) AS sequence
-		FROM quorate.tables t
-		JOIN pg_attrdef d ON d.adrelid = t.relation
-		JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum
-		WHERE t.kind <> 'reference' AND strpos(d.adbin::text, ':funcid ' || 'nextval(regclass)'::regprocedure::oid || ' ') > 0
-	LOOP
-		CONTINUE WHEN r.sequence IS NULL;
-		EXECUTE format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT quorate.next_id(%L::regclass)', r.relation, r.attname, r.sequence);
-	END LOOP;
+	PERFORM quorate.update_defaults();
 END
 $$;
 
@@ -680,15 +742,6 @@ BEGIN
 		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s would have no valid key', r.relation),
 			HINT = 'A key is a NOT NULL column that is not generated. Its type is an integer, uuid, date, a timestamp '
 				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.';
-	END LOOP;
-
-	FOR r IN
-		SELECT t.relation FROM quorate.tables t
-		WHERE t.kind = 'sharded' AND NOT quorate.has_guard(t.relation, t.key)
-			AND (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = t.relation)
-	LOOP
-		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s needs its constraint quorate_here', r.relation),
-			HINT = 'Leave that constraint as it is. It keeps each row on its shard.';
 	END LOOP;
 
 	FOR r IN
@@ -739,6 +792,23 @@ BEGIN
 	LOOP
 		RAISE invalid_table_definition USING MESSAGE = format('the rows of %s must be placed like those of %s', r.child, r.parent),
 			HINT = 'Declare the parent table. Its partitions follow it.';
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.check_guards() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t
+		WHERE t.kind = 'sharded' AND NOT quorate.has_guard(t.relation, t.key)
+			AND (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = t.relation)
+	LOOP
+		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s needs its constraint quorate_here', r.relation),
+			HINT = 'Leave that constraint as it is. It keeps each row on its shard.';
 	END LOOP;
 END
 $$;
@@ -820,6 +890,7 @@ BEGIN ATOMIC
 	SELECT quorate.update_map(created);
 	SELECT quorate.update_views();
 	SELECT quorate.check_keys();
+	SELECT quorate.check_guards();
 	SELECT quorate.check_hidden_queries();
 END;
 
@@ -855,6 +926,253 @@ RETURN (SELECT encode(sha256(textsend(string_agg(line, ' ' ORDER BY line COLLATE
 CREATE FUNCTION quorate.lease_oids() RETURNS oid
 LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 RETURN coalesce(pg_sequence_last_value('quorate.oid_leases'), 1000000000)::oid;
+
+/*
+ * Moves.  materializer/src/shards/ calls these as a superuser, with a safe
+ * search path.  See docs/decisions/0021-shadow-tables.md.
+ */
+
+-- A Place of materializer/src/shards/move.ts
+CREATE FUNCTION quorate.place_of(target regclass) RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN (
+	SELECT jsonb_strip_nulls(jsonb_build_object('kind', u.kind, 'shard', u.place, 'key', u.key_name, 'type', u.key_type))
+	FROM quorate.user_relations u WHERE u.oid = target);
+
+-- Only the map changes.
+CREATE FUNCTION quorate.set_table_place(target regclass, place jsonb) RETURNS void
+LANGUAGE SQL
+BEGIN ATOMIC
+	DELETE FROM quorate.tables t WHERE t.relation = target;
+	INSERT INTO quorate.tables VALUES (target, place->>'kind', place->>'shard',
+		(SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = target AND a.attname = place->>'key'),
+		place->>'type', pg_current_xact_id());
+END;
+
+CREATE FUNCTION quorate.check_places() RETURNS void
+LANGUAGE SQL SET jit = off
+BEGIN ATOMIC
+	SELECT quorate.check_keys();
+	SELECT quorate.check_foreign_keys();
+	SELECT quorate.check_hidden_queries();
+END;
+
+-- What keeps the rows of a table from being streamed.
+CREATE FUNCTION quorate.check_movable(target regclass) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	c pg_class := (SELECT p FROM pg_class p WHERE p.oid = target);
+	r record;
+BEGIN
+	FOR r IN
+		SELECT 'Another workflow moves it.' AS why, 'Complete or cancel that workflow first.' AS hint
+		FROM quorate.held h WHERE h.relation = target
+		UNION ALL
+		SELECT 'It is not an ordinary or partitioned table.', 'Leave it where it is.' WHERE c.relkind NOT IN ('r', 'p')
+		UNION ALL
+		SELECT 'It is unlogged, so its changes cannot be followed.', 'Use ALTER TABLE ... SET LOGGED.' WHERE c.relpersistence <> 'p'
+		UNION ALL
+		SELECT format('Its index %s is invalid.', i.indexrelid::regclass), 'Drop that index, or wait until it is built.'
+		FROM pg_index i WHERE i.indrelid = target AND NOT i.indisvalid AND c.relkind = 'r'
+		UNION ALL
+		SELECT format('The subscribers of "%s" would not hear that its rows come and go.', p.pubname), 'Take it out of that publication.'
+		FROM pg_publication p, pg_get_publication_tables(p.pubname) t WHERE t.relid = target
+		UNION ALL
+		SELECT 'Its replica identity has a generated column.', 'Use ALTER TABLE ... REPLICA IDENTITY FULL.'
+		FROM pg_index i JOIN pg_attribute a ON a.attrelid = target AND a.attnum = ANY (i.indkey)
+		WHERE i.indexrelid = pg_get_replica_identity_index(target) AND a.attgenerated <> ''
+		UNION ALL
+		SELECT 'It has a virtual column and no primary key, so PostgreSQL cannot publish its changes.', 'Add a primary key.'
+		FROM pg_attribute a
+		WHERE a.attrelid = target AND a.attgenerated = 'v' AND c.relkind = 'r' AND pg_get_replica_identity_index(target) IS NULL
+	LOOP
+		RAISE object_not_in_prerequisite_state USING MESSAGE = format('cannot move %s', target), DETAIL = r.why, HINT = r.hint;
+	END LOOP;
+END
+$$;
+
+-- "tables": MovedTable[].  It gives them their places of that side, checks the map, and takes that back.
+CREATE FUNCTION quorate.try_places(tables jsonb, side text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.set_table_place(format('%I.%I', t->>'schema', t->>'name')::regclass, t->side) FROM jsonb_array_elements(tables) t;
+	PERFORM quorate.check_places();
+	RAISE assert_failure;
+EXCEPTION WHEN assert_failure THEN
+	RETURN;
+END
+$$;
+
+-- "wish": {"key": COLUMN}, {"to": SHARD} or {"reference": true}
+CREATE FUNCTION quorate.wished_place(target regclass, wish jsonb) RETURNS jsonb
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	k pg_attribute := (SELECT a FROM pg_attribute a WHERE a.attrelid = target AND a.attname = wish->>'key' AND a.attnum > 0);
+BEGIN
+	IF wish = '{"reference": true}' THEN
+		RETURN '{"kind": "reference"}';
+	ELSIF wish = jsonb_build_object('to', wish->>'to') THEN
+		IF NOT EXISTS (SELECT FROM quorate.shards s WHERE s.name = wish->>'to') THEN
+			RAISE undefined_object USING MESSAGE = format('there is no shard "%s"', wish->>'to'),
+				HINT = (SELECT format('The shards are %s.', string_agg(s.name, ', ' ORDER BY s.name)) FROM quorate.shards s);
+		END IF;
+		RETURN jsonb_build_object('kind', 'single', 'shard', wish->>'to');
+	ELSIF wish <> jsonb_build_object('key', wish->>'key') THEN
+		RAISE invalid_parameter_value USING MESSAGE = format('%s is no place for %s', wish, target),
+			HINT = 'Give {"key": COLUMN}, {"to": SHARD} or {"reference": true}.';
+	ELSIF k.attnum IS NULL THEN
+		RAISE undefined_column USING MESSAGE = format('%s has no column "%s"', target, wish->>'key');
+	ELSIF NOT k.attnotnull OR EXISTS (
+		SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'n' AND c.conkey[1] = k.attnum AND NOT c.convalidated) THEN
+		RAISE invalid_table_definition USING MESSAGE = format('the key "%s" of %s may be null', k.attname, target),
+			HINT = format('First run ALTER TABLE %s ALTER %I SET NOT NULL.', target, k.attname);
+	END IF;
+	RETURN jsonb_build_object('kind', 'sharded', 'key', k.attname, 'type', quorate.key_type(k.atttypid, k.attcollation));
+END
+$$;
+
+-- "wishes": for each table's name, where it is to go.  Gives MovedTable[], with partitions and children, and changes nothing.
+CREATE FUNCTION quorate.plan_move(wishes jsonb) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	tables jsonb := '[]';
+	r record;
+	target regclass;
+BEGIN
+	FOR r IN SELECT w.key AS name, w.value AS wish FROM jsonb_each(wishes) w LOOP
+		target := to_regclass(CASE cardinality(parse_ident(r.name)) WHEN 1 THEN 'public.' ELSE '' END || r.name);
+		IF quorate.place_of(target) IS NULL THEN
+			RAISE undefined_table USING MESSAGE = format('database "%s" has no table %s', current_database(), r.name),
+				HINT = 'Name its schema, unless that is "public".';
+		END IF;
+		IF quorate.place_of(target) = quorate.wished_place(target, r.wish) THEN
+			RAISE object_not_in_prerequisite_state USING MESSAGE = format('%s has this place already', target), HINT = 'Leave it out.';
+		END IF;
+		WITH RECURSIVE family (member) AS (
+			SELECT target::oid UNION SELECT i.inhrelid FROM pg_inherits i JOIN family f ON i.inhparent = f.member)
+		SELECT tables || jsonb_agg(jsonb_build_object('schema', u.nspname, 'name', u.relname, 'isLeaf', u.relkind = 'r',
+			'old', quorate.place_of(u.oid), 'new', quorate.wished_place(u.oid, r.wish)) ORDER BY u.nspname, u.relname)
+		INTO tables FROM family f JOIN quorate.user_relations u ON u.oid = f.member;
+	END LOOP;
+	IF (SELECT count(*) = 0 OR count(*) > count(DISTINCT (t->'schema', t->'name')) FROM jsonb_array_elements(tables) t) THEN
+		RAISE invalid_parameter_value USING MESSAGE = 'a move needs at least one table, and each only once',
+			HINT = 'Partitions follow their table.';
+	END IF;
+	PERFORM quorate.check_movable(format('%I.%I', t->>'schema', t->>'name')::regclass) FROM jsonb_array_elements(tables) t;
+	PERFORM quorate.try_places(tables, 'new');
+	RETURN tables;
+END
+$$;
+
+-- pg_dump leaves out what belongs to an extension.
+CREATE FUNCTION quorate.hide(relation regclass) RETURNS void
+LANGUAGE SQL
+RETURN quorate.unguarded('ALTER EXTENSION quorate_sharding ADD TABLE ' || relation::text);
+
+CREATE FUNCTION quorate.drop_hidden(relation regclass) RETURNS void
+LANGUAGE SQL
+RETURN quorate.unguarded('ALTER EXTENSION quorate_sharding DROP TABLE ' || relation::text || '; DROP TABLE ' || relation::text);
+
+-- A switch scans no rows.  It relies on this constraint, which each row of a shadow has passed.
+CREATE FUNCTION quorate.guard_shadow(shadow regclass, place jsonb) RETURNS void
+LANGUAGE SQL SET client_min_messages = warning
+RETURN quorate.unguarded(format(
+	'ALTER TABLE %s DROP CONSTRAINT IF EXISTS belongs_here, ADD CONSTRAINT belongs_here CHECK ((%s) IS TRUE) NOT VALID',
+	shadow, place->>'rows'));
+
+-- Gives a shadow the copy of an index, unless it has it.
+CREATE FUNCTION quorate.index_shadow(index regclass, shadow regclass, is_unique boolean) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	name text := (SELECT c.relname || '_' || index::oid FROM pg_class c WHERE c.oid = shadow);
+BEGIN
+	IF to_regclass('quorate.' || name) IS NULL THEN
+		PERFORM quorate.copy_index(index, shadow, name, is_unique);
+	END IF;
+END
+$$;
+
+-- "shadow_name" is null if this shard has the same rows on both sides.  "is_source": a stream reads the table here.
+CREATE FUNCTION quorate.hold_table(id text, target regclass, places jsonb, shadow_name name, is_source boolean) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	shadow regclass;
+	identity text;
+BEGIN
+	-- An index may be being built CONCURRENTLY.
+	EXECUTE format('LOCK ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', target);
+	PERFORM quorate.check_movable(target);
+	IF shadow_name IS NOT NULL THEN
+		shadow := quorate.make_shadow(target, shadow_name);
+		PERFORM quorate.hide(shadow), quorate.guard_shadow(shadow, places->'new');
+		UPDATE pg_attribute s SET attstattarget = a.attstattarget, attoptions = a.attoptions
+		FROM pg_attribute a WHERE a.attrelid = target AND s.attrelid = shadow AND s.attnum = a.attnum AND a.attnum > 0;
+		PERFORM quorate.index_shadow(i.indexrelid, shadow, i.indimmediate) FROM pg_index i
+		WHERE i.indrelid = target AND coalesce(i.indexrelid = pg_get_replica_identity_index(target), i.indisprimary);
+	END IF;
+
+	-- An index that identifies rows is unique, so it has the keys of both sides.
+	SELECT CASE c.relreplident WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END INTO identity
+	FROM pg_class c WHERE c.oid = target AND is_source AND c.relreplident <> 'f' AND pg_get_replica_identity_index(target) IS NULL;
+	IF FOUND THEN
+		PERFORM quorate.unguarded(format('ALTER TABLE %s REPLICA IDENTITY FULL', target));
+	END IF;
+	INSERT INTO quorate.held VALUES (target, id, places, shadow, identity);
+END
+$$;
+
+-- This shard's part of a switch.  The shadows have the rows of that side, and get those of the other.
+CREATE FUNCTION quorate.switch_tables(id text, side text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT h.relation, h.shadow, c.relkind, h.places->side AS place, h.places->CASE side WHEN 'old' THEN 'new' ELSE 'old' END AS other
+		FROM quorate.held h JOIN pg_class c ON c.oid = h.relation WHERE h.move = id
+	LOOP
+		PERFORM quorate.set_table_place(r.relation, r.place);
+		IF r.relkind = 'r' AND r.place->'key' IS DISTINCT FROM r.other->'key' THEN
+			IF r.other ? 'key' THEN
+				PERFORM quorate.unguarded(format('ALTER TABLE %s DROP CONSTRAINT quorate_here', r.relation));
+			END IF;
+			IF r.place ? 'key' THEN
+				PERFORM quorate.unguarded(format('ALTER TABLE %s ADD CONSTRAINT quorate_here CHECK (quorate.here(tableoid, %I)) NOT VALID',
+					r.relation, r.place->>'key'));
+				UPDATE pg_constraint c SET convalidated = true WHERE c.conrelid = r.relation AND c.conname = 'quorate_here';
+			END IF;
+		END IF;
+		IF r.shadow IS NOT NULL THEN
+			PERFORM quorate.exchange(r.relation, r.shadow);
+			PERFORM quorate.guard_shadow(r.shadow, r.other);
+		END IF;
+	END LOOP;
+	UPDATE quorate.shard SET version = version + 1;
+	PERFORM quorate.unguarded('SELECT quorate.update_defaults()');
+	PERFORM quorate.announce_shard();
+END
+$$;
+
+CREATE FUNCTION quorate.release_tables(id text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r quorate.held;
+BEGIN
+	-- What is null is left out.
+	FOR r IN DELETE FROM quorate.held h WHERE h.move = id RETURNING h.* LOOP
+		PERFORM quorate.drop_hidden(r.shadow);
+		PERFORM quorate.unguarded('ALTER TABLE ' || r.relation || ' REPLICA IDENTITY ' || r.identity);
+	END LOOP;
+END
+$$;
 
 /*
  * Decisions about distributed transactions, by the rules of

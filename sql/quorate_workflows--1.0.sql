@@ -186,3 +186,14 @@ AS $$ BEGIN CALL quorate.ask_workflow(name, 'complete', pg_catalog.jsonb_build_o
 CREATE PROCEDURE quorate.cancel_workflow(name text, force boolean DEFAULT false)
 LANGUAGE plpgsql
 AS $$ BEGIN CALL quorate.ask_workflow(name, 'cancel', pg_catalog.jsonb_build_object('force', force)); END $$;
+
+-- "tables": for each name {"key": COLUMN}, {"to": SHARD} or {"reference": true}.  quorate.plan_move() checks them in their database.
+CREATE FUNCTION quorate.move_tables(database text, tables jsonb, name text DEFAULT NULL) RETURNS text
+LANGUAGE SQL SET search_path = pg_catalog, pg_temp
+RETURN (
+	SELECT quorate.start_workflow(
+		coalesce(name, left('move-' || regexp_replace(min(t.key), '[^[:alnum:]_.-]', '', 'g'), 100), 'move'), 'move',
+		format('in %s, %s', database, string_agg(t.key ||
+			coalesce(' by ' || (t.value->>'key'), ' to ' || (t.value->>'to'), ' to all shards'), ', ' ORDER BY t.key)),
+		jsonb_build_object('database', database, 'tables', tables))
+	FROM jsonb_each(tables) t);

@@ -50,6 +50,7 @@ request_shmem(void)
 	RequestAddinShmemSpace(shared_size());
 	RequestAddinShmemSpace(shard_branches_size());
 	RequestAddinShmemSpace(shard_blocks_size());
+	RequestAddinShmemSpace(shard_gates_size());
 	shard_request_stamps();
 	RequestNamedLWLockTranche(QUORATE_TRANCHE, 1);
 }
@@ -80,6 +81,7 @@ start_shmem(void)
 	}
 	shard_attach_branches();
 	shard_attach_blocks();
+	shard_attach_gates();
 	shard_attach_stamps();
 	LWLockRelease(AddinShmemInitLock);
 }

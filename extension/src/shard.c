@@ -38,6 +38,7 @@
 #include "catalog/pg_constraint.h"
 #include "catalog/pg_db_role_setting.h"
 #include "catalog/pg_depend.h"
+#include "catalog/pg_index.h"
 #include "catalog/pg_inherits.h"
 #include "catalog/pg_operator.h"
 #include "catalog/pg_policy.h"
@@ -61,6 +62,7 @@
 #include "utils/syscache.h"
 #include "utils/timestamp.h"
 #include "utils/wait_event.h"
+#include "utils/xid8.h"
 
 #include "shard.h"
 
@@ -80,7 +82,7 @@ enum
 };
 enum
 {
-	TABLES_KIND = 2, TABLES_PLACE, TABLES_KEY
+	TABLES_KIND = 2, TABLES_PLACE, TABLES_KEY, TABLES_MOVED_BY = 6
 };
 enum
 {
@@ -292,6 +294,15 @@ shard_refresh(void)
 	return shard_known;
 }
 
+void
+shard_require_shard(void)
+{
+	if (!is_shard())
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("this database is not a shard")));
+}
+
 static Rows
 read_rows_of(Oid relation)
 {
@@ -311,6 +322,8 @@ read_rows_of(Oid relation)
 	if (row == NULL)
 		return rows;
 
+	if (!heap_attisnull(row, TABLES_MOVED_BY, columns))
+		rows.moved_by = DatumGetFullTransactionId(column(row, columns, TABLES_MOVED_BY));
 	kind = TextDatumGetCString(column(row, columns, TABLES_KIND));
 	if (strcmp(kind, "sharded") == 0)
 	{
@@ -381,6 +394,15 @@ shard_relation_of(Oid catalog, Oid object)
 		default:
 			return InvalidOid;
 	}
+}
+
+/* The table of an index, also of one that is just being created.  Else the relation itself. */
+Oid
+shard_table_of(Oid relation)
+{
+	Oid			table = DatumGetObjectId(newest_value(IndexRelationId, IndexRelidIndexId, relation, Anum_pg_index_indrelid));
+
+	return OidIsValid(table) ? table : relation;
 }
 
 /* Also for a relation that is just being created. */
@@ -477,6 +499,15 @@ shard_has_given_blocks(Oid sequence, RelFileNumber file)
 	HeapTuple	row = read_row("blocks", sequence, &columns);
 
 	return row != NULL && DatumGetObjectId(column(row, columns, BLOCKS_FILE)) == file;
+}
+
+/* Does a move hold this table? */
+bool
+shard_is_held(Oid relation)
+{
+	TupleDesc	columns;
+
+	return read_row("held", relation, &columns) != NULL;
 }
 
 /* Has init_shard() marked this database?  It may be any of the cluster. */
@@ -605,6 +636,7 @@ shard_compare_map(void)
 {
 	if (!has_map_to_compare() || !is_shard())
 		return;
+	shard_enter();
 	if (strcmp(shard_gateway_map, map_version) != 0)
 	{
 		int64		version;
@@ -831,6 +863,7 @@ quorate_sql_claim_table(PG_FUNCTION_ARGS)
 {
 	Oid			relation = PG_GETARG_OID(0);
 
+	shard_check_not_held(relation);
 	LockRelationOid(relation, AccessExclusiveLock);
 	CacheInvalidateRelcacheByRelid(relation);
 	PG_RETURN_BOOL(!has_own_rows(relation));

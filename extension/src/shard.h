@@ -16,6 +16,9 @@
  *	  shard_filled.c		tables and materialized views that a query fills
  *	  shard_types.c			gives new types the same ids on all shards
  *	  shard_sequences.c		values of home's sequences on other shards
+ *	  shard_shadows.c		the hidden tables that moving rows are copied into
+ *	  shard_exchange.c		exchanges the files of a table and its shadow
+ *	  shard_gate.c			lets transactions end before rows change their place
  *
  * The tables, and the rules for definitions, are in quorate_sharding--1.0.sql.
  *
@@ -24,6 +27,7 @@
 #ifndef QUORATE_SHARD_H
 #define QUORATE_SHARD_H
 
+#include "access/transam.h"
 #include "catalog/objectaccess.h"
 #include "executor/execdesc.h"
 #include "parser/parse_node.h"
@@ -72,6 +76,7 @@ typedef struct Rows
 	RowsKind	kind;
 	NameData	place;			/* ROWS_SINGLE */
 	AttrNumber	key;			/* ROWS_SHARDED */
+	FullTransactionId moved_by; /* the last switch, if there was one */
 } Rows;
 
 typedef struct FunctionUse
@@ -104,11 +109,14 @@ extern bool shard_known;		/* what is_shard() said last */
 extern bool shard_possible;		/* false: known to be no shard */
 extern bool shard_in_own_code;
 extern bool shard_refresh(void);
+extern void shard_require_shard(void);
 extern Rows shard_rows_of(Oid relation);
 extern Oid	shard_relation_of(Oid catalog, Oid object);
+extern Oid	shard_table_of(Oid relation);
 extern Oid	shard_schema_of(Oid relation);
 extern FunctionUse shard_use_of(Oid function);
 extern bool shard_has_given_blocks(Oid sequence, RelFileNumber file);
+extern bool shard_is_held(Oid relation);
 extern bool shard_is_marked(Oid database);
 extern bool shard_is_empty(Oid relation);
 extern bool shard_has_changed_definitions(void);
@@ -225,6 +233,20 @@ extern void shard_install_functions(void);
 extern bool shard_push_down;
 extern int	shard_staged_limit_kb;
 extern void shard_install_staging(void);
+
+/* shard_gate.c */
+extern void shard_enter(void);
+extern void shard_enter_block(QueryDesc *query);
+extern Size shard_gates_size(void);
+extern void shard_attach_gates(void);
+
+/* shard_shadows.c */
+extern bool shard_is_shadow(Oid relation);
+extern void shard_check_shadow(Oid relation);
+extern void shard_check_not_held(Oid relation);
+extern void shard_check_moving_object(ObjectAccessType access, Oid catalog, Oid object, void *arg);
+extern void shard_check_not_moved(Snapshot snapshot, Oid relation);
+extern void shard_check_moved_plan(QueryDesc *query);
 
 /* shard_types.c */
 extern Oid	shard_unused_type_id;

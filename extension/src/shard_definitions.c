@@ -339,6 +339,9 @@ run_definition(Utility *u)
 		alter = copyObject((AlterTableStmt *) node);
 		check_detach(alter);
 		own.altered = RangeVarGetRelid(alter->relation, NoLock, true);
+		/* Some of its commands, such as REPLICA IDENTITY, call no hook. */
+		shard_check_shadow(own.altered);
+		shard_check_not_held(own.altered);
 	}
 
 	if (own.fills)
@@ -537,10 +540,7 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 	Datum		values[2] = {ObjectIdGetDatum(object), argument ? argument->value : (Datum) 0};
 	ObjectAddress address = {catalog, object, 0};
 
-	if (!is_shard())
-		ereport(ERROR,
-				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
-				 errmsg("this database is not a shard")));
+	shard_require_shard();
 	shard_require_everywhere("change the map");
 	shard_refuse_in_same_call("change the map");
 	if (definition == NULL && (ActivePortal == NULL || ActivePortal->commandTag != CMDTAG_SELECT))

@@ -48,6 +48,7 @@
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
 #include "utils/rel.h"
+#include "utils/snapmgr.h"
 #include "utils/syscache.h"
 
 #include "shard.h"
@@ -231,7 +232,7 @@ check_nested_read(Oid relation)
 static void
 check_own_table(Oid relation)
 {
-	if (!superuser() && get_rel_namespace(relation) == this_shard.schema)
+	if (!superuser() && get_rel_namespace(relation) == this_shard.schema && !shard_is_shadow(relation))
 		ereport(ERROR,
 				(errcode(ERRCODE_INSUFFICIENT_PRIVILEGE),
 				 errmsg("only a superuser can write \"quorate.%s\"", get_rel_name(relation))));
@@ -246,7 +247,10 @@ check_use(Oid relation, Use use)
 	if (rows.kind == ROWS_LOCAL && use.writes)
 		check_own_table(relation);
 	if (rows.kind == ROWS_LOCAL)
+	{
+		shard_check_shadow(relation);
 		return;
+	}
 	shard_compare_map_for(relation);
 	if (rows.kind == ROWS_SHARDED && quorate_is_pooled() && !has_gateway())
 		ereport(ERROR,
@@ -392,7 +396,7 @@ constraint_of(const char *stored)
  * PostgreSQL parses and plans a table's constraints for each statement that
  * writes it, which takes a tenth of a short one.  If ours is the only one, we
  * give the executor what it would make of it.  Its name proves nothing:
- * quorate.check_keys() comes only after a definition, which can run functions.
+ * quorate.check_guards() comes only after a definition, which can run functions.
  */
 void
 shard_prepare_constraints(EState *estate)
@@ -455,6 +459,8 @@ shard_check_copy(CopyStmt *copy, const char *text)
 	RowsKind	kind = shard_rows_of(relation).kind;
 
 	check_use(relation, use);
+	if (!copy->is_from)
+		shard_check_not_moved(GetActiveSnapshot(), relation);
 	if (copy->is_from && kind != ROWS_LOCAL && (kind != ROWS_SINGLE || !this_shard.is_home))
 		check_copied_identities(copy, table);
 	table_close(table, NoLock);
@@ -659,6 +665,8 @@ shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, vo
 {
 	if (!shard_in_own_code && shard_is_defining_temporary())
 		shard_check_temporary_change(access, catalog, object, arg);
+	if (!shard_in_own_code && access != OAT_FUNCTION_EXECUTE && access != OAT_NAMESPACE_SEARCH)
+		shard_check_moving_object(access, catalog, object, arg);
 
 	if (shard_in_own_code)
 	{

@@ -780,6 +780,7 @@ shard_check_unchanged(Snapshot snapshot, Oid relation)
 
 	if (shard_rows_of(relation).kind == ROWS_LOCAL)
 		return;
+	shard_check_not_moved(snapshot, relation);
 	table = relation_open(relation, NoLock);
 	if (RELKIND_HAS_TABLE_AM(table->rd_rel->relkind))
 	{

@@ -1,9 +1,9 @@
 /** What limits, logs and the console say after a takeover. */
 import { poll } from "@quorate/common";
+import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import t from "tap";
-import { GatewayProcesses } from "./lib/gateway-process.ts";
 
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());

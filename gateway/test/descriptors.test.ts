@@ -1,7 +1,7 @@
 /** The process may have few descriptors, and others want them all. No server is needed. */
 import * as net from "node:net";
+import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import t from "tap";
-import { GatewayProcesses } from "./lib/gateway-process.ts";
 import { RawClient } from "./lib/raw-client.ts";
 
 for (const transport of ["native", "net"]) {

@@ -1,9 +1,9 @@
 /** What operators have ordered outlives a restart: pauses and bans count in the process that takes over, too. */
 import { poll } from "@quorate/common";
+import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import t from "tap";
-import { GatewayProcesses } from "./lib/gateway-process.ts";
 
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());

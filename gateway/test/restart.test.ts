@@ -4,11 +4,11 @@ import { existsSync, readFileSync, symlinkSync } from "node:fs";
 import { createServer } from "node:net";
 import path from "node:path";
 import { freePort, poll } from "@quorate/common";
+import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { cancelRequest } from "@quorate/wire/build.ts";
 import pg from "pg";
 import t from "tap";
-import { GatewayProcesses } from "./lib/gateway-process.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
 
 const postgres = await startPostgres();

@@ -1,9 +1,9 @@
 /** What an operator does with the gateway of a sharded database. `npm run shards` runs it. */
 import { freePort, poll } from "@quorate/common";
+import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import pg from "pg";
 import { test } from "tap";
 import type { SettableLeaderSource } from "../src/route/leader-source.ts";
-import { GatewayProcesses } from "./lib/gateway-process.ts";
 import { startShards } from "./lib/shards.ts";
 
 /** Key 1 is on s1, and key 2 on s2. */

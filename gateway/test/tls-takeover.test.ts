@@ -2,10 +2,10 @@
 import { execFileSync } from "node:child_process";
 import path from "node:path";
 import { poll } from "@quorate/common";
+import { type GatewayProcess, GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import t, { type Test } from "tap";
-import { type GatewayProcess, GatewayProcesses } from "./lib/gateway-process.ts";
 
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());

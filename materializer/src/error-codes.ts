@@ -10,6 +10,10 @@ export const materializerErrors = defineErrors({
     means: "Something on the old server or in this cluster would make the import fail.",
     todo: 'Run "quorate import check". It says how to mend each finding.',
   },
+  move_refused: {
+    means: "These tables can't get that place, or not now. Nothing was moved.",
+    todo: "Do what the message says, and start the workflow again.",
+  },
   old_server_away: {
     means: "An import can't remove its slots and triggers, because the old server doesn't answer.",
     todo: "The workflow tries again. If the server is gone for good, add --force.",

@@ -1,10 +1,12 @@
 /** The kinds of workflows. */
 import { importMover } from "./import/mover.ts";
 import type { Mover, Surroundings } from "./mover.ts";
+import { moveMover } from "./shards/tables.ts";
 
 /** Each checks its wish. */
 const movers: Readonly<Record<string, (wish: unknown, surroundings: Surroundings) => Mover>> = {
   import: importMover,
+  move: moveMover,
 };
 
 export function moverOf(kind: string, wish: unknown, surroundings: Surroundings): Mover {

@@ -12,14 +12,14 @@ export type Reshard =
 export type Chosen = { readonly ranges: readonly KeyRange[] } | { readonly problem: string };
 
 /** The hashes with low <= hash < high. */
-type Span = { readonly low: number; readonly high: number };
+export type Span = { readonly low: number; readonly high: number };
 
 const hashes = 2 ** 32;
 
 const spansOf = (ranges: readonly KeyRange[]): (Span & KeyRange)[] =>
   ranges.map((range, at) => ({ ...range, high: ranges[at + 1]?.low ?? hashes }));
 
-const spanOf = (ranges: readonly KeyRange[], name: ShardName): Span | undefined =>
+export const spanOf = (ranges: readonly KeyRange[], name: ShardName): Span | undefined =>
   spansOf(ranges).find(({ shard }) => shard === name);
 
 const overlap = (one: Span, other: Span): number =>

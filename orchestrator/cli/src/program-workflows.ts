@@ -1,6 +1,6 @@
 /** The verbs for data that moves while it is used. */
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
-import { type Command, InvalidArgumentError } from "commander";
+import { type Command, InvalidArgumentError, Option } from "commander";
 import { findWhole } from "./cluster/target.ts";
 import { group, jsonOption, verb } from "./program-parts.ts";
 
@@ -15,7 +15,31 @@ function milliseconds(text: string): number {
   return ms;
 }
 
+function addMove(program: Command): void {
+  verb(
+    program,
+    "move",
+    "give tables another key or shard, while they are used",
+    "quorate move customers=id orders --key customer_id",
+  )
+    .argument(
+      "<table...>",
+      "tables that refer to each other move together; TABLE=COLUMN gives one its own key",
+    )
+    .addOption(new Option("--key <column>", "shard them by this column").conflicts(["to", "reference"]))
+    .addOption(new Option("--to <shard>", "put all their rows on this shard").conflicts("reference"))
+    .option("--reference", "put all their rows on every shard")
+    .option("--database <name>", "default: the cluster's first one")
+    .option("--name <name>", "of the workflow (default: move-TABLE)")
+    .option("--dry-run", "only check, and show what would move")
+    .addOption(jsonOption())
+    .action(async (tables: string[], options) =>
+      (await import("./workflows/move.ts")).move(await findWhole(options), tables, options),
+    );
+}
+
 export function addWorkflows(program: Command, exit: (code: number) => void): void {
+  addMove(program);
   const workflow = group(
     program,
     "workflow",

@@ -54,18 +54,27 @@ export type Answered = {
 /** A wish may hold a password. Progress must be seen while a switch holds the application. */
 const options = `${ownSession} -c quorate.control=on -c log_min_error_statement=panic -c log_statement=none`;
 
-/** In the database "postgres" of the leader. The server's refusals come with their hints. */
-export async function askLeader<Row>(cluster: OpenCluster, sql: string, ...values: string[]): Promise<Row[]> {
+/** On the leader, of home if there are shards. The server's refusals come with their hints. */
+export async function askHome<Row>(
+  cluster: OpenCluster,
+  database: string,
+  sql: string,
+  ...values: string[]
+): Promise<Row[]> {
   const rows = await withSocketOf(await leaderNode(cluster), (server) =>
-    localQuery(server, sql, { applicationName: "quorate", options, values }),
+    localQuery(server, sql, { applicationName: "quorate", database, options, values }),
   ).catch((error: unknown) => {
-    const isRefusal = error instanceof pg.DatabaseError && /^(0A|22|42|55)/.test(error.code ?? "");
+    const isRefusal = error instanceof pg.DatabaseError && /^(0A|22|3D|42|55)/.test(error.code ?? "");
     throw isRefusal
       ? cliErrors.error("refused", [error.message, error.detail, error.hint].filter(Boolean).join("\n  "))
       : error;
   });
   return rows as Row[];
 }
+
+/** Where the records are. */
+export const askLeader = <Row>(cluster: OpenCluster, sql: string, ...values: string[]): Promise<Row[]> =>
+  askHome(cluster, "postgres", sql, ...values);
 
 /** `call` begins a workflow, and returns its name. */
 export async function beginWorkflow(

@@ -6,7 +6,7 @@ import path from "node:path";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 
-const main = fileURLToPath(new URL("../../src/main.ts", import.meta.url));
+const main = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
 
 export type GatewayProcess = {
   readonly pid: number;

@@ -1,0 +1,67 @@
+/**
+ * Shards s1 (home), s2, … that are raw single servers. Their database "app" is sharded and belongs to the user "app". No
+ * sidecar runs: nobody resolves transactions, or fetches blocks of sequences.
+ */
+import { makeCluster, type Server } from "./cluster.ts";
+
+type Teardown = { readonly teardown: (fn: () => Promise<void>) => void };
+
+export type RawShards = {
+  readonly servers: readonly Server[];
+  /** What names the servers in a gateway's configuration. */
+  readonly addresses: { server: { host: string; port: number }; shards: unknown[] };
+  /** The first value of this query on each shard, asked past the gateway as a superuser. */
+  onEach(text: string): Promise<unknown[]>;
+};
+
+async function startServer(t: Teardown, settings: readonly string[]): Promise<Server> {
+  const cluster = await makeCluster({
+    nodes: 1,
+    settings: ["fsync = off", "max_prepared_transactions = 50", ...settings],
+  });
+  t.teardown(() => cluster.dispose());
+  const server = cluster.node("n1");
+  await server.start();
+  await cluster.lead("n1", 2, "n1");
+  await server.sql("create role app login createrole");
+  await server.sql("create database app owner app");
+  return server;
+}
+
+export async function startRawShards(
+  t: Teardown,
+  shards: number,
+  settings: readonly string[],
+): Promise<RawShards> {
+  const names = Array.from({ length: shards }, (_, at) => `s${at + 1}`);
+  const servers = await Promise.all(names.map(() => startServer(t, settings)));
+  // Their data directories are copies of one, so their identifiers may be equal.
+  const identifiers = await Promise.all(
+    servers.map((each) => each.value("select system_identifier from pg_control_system()")),
+  );
+  await Promise.all(
+    servers.map(async (server, at) => {
+      const admin = await server.connect("", "app");
+      await admin.query("create extension quorate");
+      await admin.query("select quorate.init_shard($1, 's1', $2, $3)", [names[at], names, identifiers]);
+      await admin.end();
+    }),
+  );
+  const addressOf = (server: Server | undefined) => ({ host: server?.socketDirectory ?? "", port: 5432 });
+  const addresses = {
+    server: addressOf(servers[0]),
+    shards: names.map((name, at) => ({ name, server: addressOf(servers[at]) })).slice(1),
+  };
+  return {
+    servers,
+    addresses,
+    onEach: (text) =>
+      Promise.all(
+        servers.map(async (server) => {
+          const admin = await server.connect("", "app");
+          const { rows } = await admin.query({ text, rowMode: "array" }).finally(() => admin.end());
+          return rows[0]?.[0];
+        }),
+      ),
+  };
+}

@@ -1,0 +1,98 @@
+/** What moves inside a sharded database, and what follows from that for each shard (docs/decisions/0021-shadow-tables.md). */
+import { hashSql, type KeyType } from "@quorate/sharding/key-hash.ts";
+import { hashOfText } from "@quorate/sharding/key-values.ts";
+import type { KeyRange, ShardName } from "@quorate/sharding/map.ts";
+import { type Span, spanOf } from "@quorate/sharding/ranges.ts";
+import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
+import pg from "pg";
+import type { RowFilter, TableName, TablePlan } from "../stream/plan.ts";
+
+export type Place =
+  | { readonly kind: "sharded"; readonly key: string; readonly type: KeyType }
+  | { readonly kind: "single"; readonly shard: ShardName }
+  | { readonly kind: "reference" };
+
+/** `isLeaf`: it has rows of its own, unlike a partitioned table. */
+export type MovedTable = TableName & { readonly isLeaf: boolean } & Readonly<Record<Side, Place>>;
+
+export type Move = {
+  readonly tables: readonly MovedTable[];
+  readonly ranges: Readonly<Record<Side, readonly KeyRange[]>>;
+};
+
+/** A move, and the shards that it is made on. The first one is home. */
+export type PlannedMove = Move & { readonly id: string; readonly shards: readonly ShardName[] };
+
+/** The rows of a table that one shard has. */
+type Share = "none" | "all" | (Span & { readonly key: string; readonly type: KeyType });
+
+function shareOf({ ranges }: Move, table: MovedTable, side: Side, shard: ShardName): Share {
+  const place = table[side];
+  if (!table.isLeaf) {
+    return "none";
+  }
+  if (place.kind !== "sharded") {
+    return place.kind === "reference" || place.shard === shard ? "all" : "none";
+  }
+  const span = spanOf(ranges[side], shard);
+  return span === undefined ? "none" : { key: place.key, type: place.type, low: span.low, high: span.high };
+}
+
+function conditionOf(share: Share): string {
+  return typeof share === "string"
+    ? String(share === "all")
+    : `${hashSql(share.type, pg.escapeIdentifier(share.key))} between ${share.low} and ${share.high - 1}`;
+}
+
+/** The condition for the rows that a shard has of a table, in SQL. */
+export const rowsOf = (move: Move, table: MovedTable, side: Side, shard: ShardName): string =>
+  conditionOf(shareOf(move, table, side, shard));
+
+function filterOf(share: Exclude<Share, string>): RowFilter {
+  const has = (value: string): boolean => {
+    const hash = hashOfText(share.type, value);
+    if (hash === undefined) {
+      throw new Error(`"${value}" is no key of the type ${share.type}`);
+    }
+    return share.low <= hash && hash < share.high;
+  };
+  return { column: share.key, sql: conditionOf(share), has };
+}
+
+const mayOverlap = (one: Share, other: Share): boolean =>
+  typeof one === "string" || typeof other === "string"
+    ? one !== "none" && other !== "none"
+    : one.key !== other.key || (one.low < other.high && other.low < one.high);
+
+/** Undefined: the shard has the same rows on both sides. extension/src/shard_shadows.c knows a shadow by its name. */
+export function shadowOf(move: PlannedMove, table: MovedTable, shard: ShardName): TableName | undefined {
+  return rowsOf(move, table, "old", shard) === rowsOf(move, table, "new", shard)
+    ? undefined
+    : { schema: "quorate", name: `shadow_${move.id}_${move.tables.indexOf(table)}` };
+}
+
+export type Lane = { readonly target: ShardName; readonly tables: readonly TablePlan[] };
+
+/** What a shard sends while that side serves. Of a reference table only home's copy is read. */
+export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[] {
+  const read = move.tables.filter((table) => table[from].kind !== "reference" || source === move.shards[0]);
+  const planOf = (table: MovedTable, target: ShardName): TablePlan[] => {
+    const [shadow, share] = [shadowOf(move, table, target), shareOf(move, table, otherSide(from), target)];
+    if (shadow === undefined || !mayOverlap(shareOf(move, table, from, source), share)) {
+      return [];
+    }
+    const names = { source: { schema: table.schema, name: table.name }, target: shadow };
+    return [typeof share === "string" ? names : { ...names, filter: filterOf(share) }];
+  };
+  return move.shards
+    .map((target) => ({ target, tables: read.flatMap((table) => planOf(table, target)) }))
+    .filter(({ tables }) => tables.length > 0);
+}
+
+export const ledgerOf = (id: string): TableName => ({ schema: "quorate", name: `ledger_${id}` });
+
+export const publicationOf = (id: string, from: Side): string => `quorate_${id}_${from}`;
+
+export const changesRanges = ({ ranges }: Move): boolean =>
+  ranges.old.length !== ranges.new.length ||
+  ranges.old.some(({ low, shard }, at) => low !== ranges.new[at]?.low || shard !== ranges.new[at].shard);

@@ -1,0 +1,252 @@
+/** The mover for all that moves inside a sharded database (docs/decisions/0021-shadow-tables.md). */
+import { codeOf, sleep } from "@quorate/common";
+import type { ShardName } from "@quorate/sharding/map.ts";
+import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.ts";
+import pg from "pg";
+import { materializerErrors } from "../error-codes.ts";
+import type { Fence, Mover, Surroundings, SwitchOptions, Turn } from "../mover.ts";
+import { connect, type Server, withSession } from "../server.ts";
+import type { StreamPlan } from "../stream/plan.ts";
+import { isSharded, shardsOf } from "./catalog.ts";
+import { changesRanges, lanesOf, ledgerOf, type Move, type PlannedMove, publicationOf } from "./move.ts";
+import { obstaclesOn } from "./pause.ts";
+import { beginSql, dropShadows, indexShadows, makeShadows } from "./shadows.ts";
+import { decideSwitch, endEarlierSwitches, lockTables, resolveEarlierSwitches, turnOver } from "./switch.ts";
+
+/** Runs at home, in a transaction in which no definition can change. */
+export type Planner = (home: pg.Client) => Promise<Move>;
+
+const mostLockTries = 30;
+const betweenLockTriesMs = 500;
+const mostLooksForObstacles = 10;
+const betweenLooksMs = 200;
+
+/** What the checks of a shard raise: features, names, values and states that don't fit. */
+function asRefusal(error: unknown): unknown {
+  return error instanceof pg.DatabaseError && /^(0A|22|42|55000)/.test(error.code ?? "")
+    ? materializerErrors.error(
+        "move_refused",
+        [`${error.message}.`, error.detail, error.hint].filter(Boolean).join(" "),
+      )
+    : error;
+}
+
+class ShardMover implements Mover {
+  readonly #around: Surroundings;
+  readonly #database: string;
+  readonly #planner: Planner;
+
+  constructor(around: Surroundings, database: string, planner: Planner) {
+    this.#around = around;
+    this.#database = database;
+    this.#planner = planner;
+  }
+
+  #server(shard: ShardName): Server {
+    return this.#around.shard(shard, this.#database);
+  }
+
+  #atHome<T>(turn: Turn, work: (home: pg.Client) => Promise<T>): Promise<T> {
+    return withSession(this.#around.own(this.#database), turn.signal, work);
+  }
+
+  #onEach<T>(
+    shards: readonly ShardName[],
+    turn: Turn,
+    work: (session: pg.Client, shard: ShardName) => Promise<T>,
+  ): Promise<T[]> {
+    return Promise.all(
+      shards.map((shard) => withSession(this.#server(shard), turn.signal, (session) => work(session, shard))),
+    );
+  }
+
+  async #storedMove(home: pg.Client): Promise<PlannedMove | undefined> {
+    return (await home.query("select plan from quorate.moves where id = $1", [this.#around.id])).rows[0]
+      ?.plan;
+  }
+
+  /** Undefined: `prepare` has made nothing, perhaps because the wish names no sharded database. */
+  #moveIfAny(turn: Turn): Promise<PlannedMove | undefined> {
+    return this.#atHome(turn, async (home) =>
+      (await isSharded(home)) ? this.#storedMove(home) : undefined,
+    ).catch((error: unknown) => {
+      if (codeOf((error as Error).cause) !== "3D000") {
+        throw error;
+      }
+      return undefined;
+    });
+  }
+
+  async #move(turn: Turn): Promise<PlannedMove> {
+    const move = await this.#moveIfAny(turn);
+    if (move === undefined) {
+      throw materializerErrors.error(
+        "move_refused",
+        `database "${this.#database}" knows nothing of this move. Cancel it.`,
+      );
+    }
+    return move;
+  }
+
+  /** Each try holds up clients only for a moment. */
+  async #change<T>(session: pg.Client, turn: Turn, work: () => Promise<T>): Promise<T> {
+    for (let tries = 1; ; tries++) {
+      try {
+        await session.query(beginSql);
+        const result = await work();
+        await session.query("commit");
+        return result;
+      } catch (error) {
+        if (!/^(55P03|40P01)$/.test(codeOf(error) ?? "") || tries === mostLockTries) {
+          throw asRefusal(error);
+        }
+        await session.query("rollback");
+        turn.doing("waiting for the locks of its tables");
+        await sleep(betweenLockTriesMs, turn.signal);
+      }
+    }
+  }
+
+  async #plan(home: pg.Client): Promise<PlannedMove> {
+    const move = { ...(await this.#planner(home)), id: this.#around.id, shards: await shardsOf(home) };
+    const others = (await home.query<{ plan: Move }>("select plan from quorate.moves")).rows;
+    if (others.some(({ plan }) => changesRanges(plan) || changesRanges(move))) {
+      throw materializerErrors.error(
+        "move_refused",
+        `ranges can't change while another workflow moves rows of "${this.#database}". Complete or cancel the other one first.`,
+      );
+    }
+    return move;
+  }
+
+  /** Home comes first: from then on it refuses definitions for all shards. */
+  async prepare(turn: Turn): Promise<void> {
+    const move = await this.#atHome(turn, async (home) => {
+      if (!(await isSharded(home))) {
+        throw materializerErrors.error(
+          "move_refused",
+          `database "${this.#database}" has no shards. Name a sharded one.`,
+        );
+      }
+      return this.#change(home, turn, async () => {
+        const planned = (await this.#storedMove(home)) ?? (await this.#plan(home));
+        await makeShadows(home, planned, planned.shards[0] as ShardName, turn.number);
+        return planned;
+      });
+    });
+    await this.#onEach(move.shards.slice(1), turn, (session, shard) =>
+      this.#change(session, turn, () => makeShadows(session, move, shard, turn.number)),
+    );
+  }
+
+  settle(turn: Turn): Promise<Serving> {
+    return this.#atHome(turn, async (home) => {
+      await endEarlierSwitches(home, this.#around.id, turn);
+      const { rows } = await home.query<Serving>(
+        "update quorate.moves set turn = $2 where id = $1 and turn <= $2 returning side, since::float8",
+        [this.#around.id, turn.number],
+      );
+      if (rows[0] === undefined) {
+        throw turnOver(turn);
+      }
+      return rows[0];
+    });
+  }
+
+  /** Only the sessions and the prepared transactions of a switch keep writers out. */
+  async open(_serving: Side, turn: Turn): Promise<void> {
+    const serving = await this.settle(turn);
+    const { id, shards } = await this.#move(turn);
+    await this.#atHome(turn, (home) =>
+      this.#onEach(shards.slice(1), turn, async (session) => {
+        await endEarlierSwitches(session, id, turn);
+        await resolveEarlierSwitches(session, home, id, serving, turn);
+      }),
+    );
+  }
+
+  async streams(from: Side, turn: Turn): Promise<readonly StreamPlan[]> {
+    const move = await this.#move(turn);
+    const ledger = ledgerOf(move.id);
+    return move.shards
+      .map((source) => ({
+        source: this.#server(source),
+        publication: publicationOf(move.id, from),
+        lanes: lanesOf(move, from, source).map(({ target, tables }) => ({
+          target: this.#server(target),
+          ledger,
+          tables,
+        })),
+      }))
+      .filter(({ lanes }) => lanes.length > 0);
+  }
+
+  /** Streams write only shadows. */
+  copiesAgain(): boolean {
+    return true;
+  }
+
+  async finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void> {
+    const { id, shards } = await this.#move(turn);
+    await this.#onEach(shards, turn, (session) =>
+      indexShadows(session, id, (index) => turn.doing(`building a copy of the index ${index}`)),
+    );
+    await catchUp();
+  }
+
+  async ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void> {
+    const { id, shards, tables } = await this.#move(turn);
+    await this.#atHome(turn, (home) =>
+      this.#change(home, turn, () =>
+        home.query("select quorate.try_places($1, $2)", [JSON.stringify(tables), to]),
+      ),
+    );
+    for (let looks = 1; ; looks++) {
+      const found = await this.#onEach(shards, turn, async (session, shard) =>
+        (await obstaclesOn(session, id, options)).map((what) => `on ${shard}, ${what}`),
+      );
+      const obstacles = found.flat().join("; ");
+      if (obstacles === "") {
+        return;
+      }
+      if (looks === mostLooksForObstacles) {
+        throw materializerErrors.error("held_up", `the pause would be long: ${obstacles}`);
+      }
+      turn.doing(`waiting: ${obstacles}`);
+      await sleep(betweenLooksMs, turn.signal);
+    }
+  }
+
+  async fence(from: Side, options: SwitchOptions, turn: Turn): Promise<Fence> {
+    const move = await this.#move(turn);
+    const scope = new AbortController();
+    const signal = AbortSignal.any([turn.signal, scope.signal]);
+    const end = (): void => scope.abort(new Error("this switch has ended"));
+    try {
+      const sessions = await Promise.all(move.shards.map((shard) => connect(this.#server(shard), signal)));
+      await lockTables(sessions, move, options, turn);
+      return { decide: () => decideSwitch(sessions, move, otherSide(from), turn).finally(end) };
+    } catch (error) {
+      end();
+      throw error;
+    }
+  }
+
+  async sources(turn: Turn): Promise<readonly Server[]> {
+    return (await this.#moveIfAny(turn))?.shards.map((shard) => this.#server(shard)) ?? [];
+  }
+
+  /** The tables have the side that is kept. Home comes last, because it has the list of shards. */
+  async cleanUp(_keep: Side, _force: boolean, turn: Turn): Promise<readonly string[]> {
+    const { id = "", shards = [] } = (await this.#moveIfAny(turn)) ?? {};
+    for (const some of [shards.slice(1), shards.slice(0, 1)]) {
+      await this.#onEach(some, turn, (session) =>
+        this.#change(session, turn, () => dropShadows(session, id)),
+      );
+    }
+    return [];
+  }
+}
+
+export const shardMover = (around: Surroundings, database: string, planner: Planner): Mover =>
+  new ShardMover(around, database, planner);

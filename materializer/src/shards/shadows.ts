@@ -1,0 +1,91 @@
+/** One shard's part of a move: the shadows of its tables, a ledger and publications. */
+import type { ShardName } from "@quorate/sharding/map.ts";
+import type { Side } from "@quorate/sharding/workflow.ts";
+import type pg from "pg";
+import { ledgerColumns, sqlName } from "../stream/plan.ts";
+import { lanesOf, ledgerOf, type PlannedMove, publicationOf, rowsOf, shadowOf } from "./move.ts";
+
+const sides: readonly Side[] = ["old", "new"];
+
+/**
+ * Begins a transaction in which no definition can change. Clients queue behind the locks that it asks for, so it gives up
+ * soon. Autovacuum gives way only after `deadlock_timeout`.
+ */
+export const beginSql =
+  "begin; select from quorate.shard for update; set local lock_timeout = '200ms'; set local deadlock_timeout = '10ms'";
+
+const define = (session: pg.Client, sql: string) => session.query("select quorate.unguarded($1)", [sql]);
+
+/** In a transaction of `beginSql`. It does nothing if that has been done. */
+export async function makeShadows(
+  session: pg.Client,
+  move: PlannedMove,
+  shard: ShardName,
+  turn: number,
+): Promise<void> {
+  const { id } = move;
+  const { rowCount } = await session.query(
+    "insert into quorate.moves (id, plan, turn) values ($1, $2, $3) on conflict do nothing",
+    [id, JSON.stringify(move), turn],
+  );
+  if (rowCount === 0) {
+    return;
+  }
+  const sourcesOf = (from: Side) =>
+    new Set(lanesOf(move, from, shard).flatMap(({ tables }) => tables.map(({ source }) => sqlName(source))));
+  const sources = { old: sourcesOf("old"), new: sourcesOf("new") };
+  for (const table of move.tables) {
+    const name = sqlName(table);
+    const places = sides.map((side) => [side, { ...table[side], rows: rowsOf(move, table, side, shard) }]);
+    await session.query("select quorate.hold_table($1, $2, $3, $4, $5)", [
+      id,
+      name,
+      JSON.stringify(Object.fromEntries(places)),
+      shadowOf(move, table, shard)?.name,
+      sides.some((side) => sources[side].has(name)),
+    ]);
+  }
+  const ledger = sqlName(ledgerOf(id));
+  await define(session, `create table ${ledger} (${ledgerColumns})`);
+  await session.query("select quorate.hide($1)", [ledger]);
+  for (const side of sides) {
+    const tables = [...sources[side]].map((name) => `table only ${name}`).join(", ");
+    // Without that option PostgreSQL refuses the application's updates, if such a column is in the replica identity.
+    const definition = `${tables && `for ${tables}`} with (publish_generated_columns = stored)`;
+    await define(session, `create publication ${publicationOf(id, side)} ${definition}`);
+  }
+}
+
+/** Adds the indexes that the copy didn't need, and statistics. */
+export async function indexShadows(
+  session: pg.Client,
+  id: string,
+  building: (index: string) => void,
+): Promise<void> {
+  const indexes = await session.query<{ index: string; shadow: string }>(
+    "select i.indexrelid::regclass as index, h.shadow from quorate.held h join pg_index i on i.indrelid = h.relation " +
+      "where h.move = $1 and h.shadow is not null order by i.indexrelid",
+    [id],
+  );
+  for (const { index, shadow } of indexes.rows) {
+    building(index);
+    await session.query("select quorate.index_shadow($1, $2, false)", [index, shadow]);
+  }
+  const shadows = await session.query<{ shadow: string }>(
+    "select shadow from quorate.held where move = $1 and shadow is not null",
+    [id],
+  );
+  for (const { shadow } of shadows.rows) {
+    await session.query(`analyze ${shadow}`);
+  }
+}
+
+/** In a transaction of `beginSql`. It does nothing if that has been done. */
+export async function dropShadows(session: pg.Client, id: string): Promise<void> {
+  if ((await session.query("delete from quorate.moves where id = $1", [id])).rowCount === 0) {
+    return;
+  }
+  await define(session, `drop publication ${sides.map((side) => publicationOf(id, side)).join(", ")}`);
+  await session.query("select quorate.drop_hidden($1)", [sqlName(ledgerOf(id))]);
+  await session.query("select quorate.release_tables($1)", [id]);
+}

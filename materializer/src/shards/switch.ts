@@ -1,0 +1,145 @@
+/**
+ * The switch of a move: one transaction on all shards, which home decides, by the rules of sharding/src/resolve.ts. Whatever
+ * is cut off, the shards' resolvers or the next turn finish it.
+ */
+import { codeOf } from "@quorate/common";
+import { nameOf, parseName, stampSuffix } from "@quorate/sharding/resolve.ts";
+import type { Serving, Side } from "@quorate/sharding/workflow.ts";
+import type pg from "pg";
+import { materializerErrors } from "../error-codes.ts";
+import type { SwitchOptions, Turn } from "../mover.ts";
+import { sqlName } from "../stream/plan.ts";
+import { changesRanges, type PlannedMove, shadowOf } from "./move.ts";
+import { pauseGateways } from "./pause.ts";
+
+/** A runner that is frozen holds up the application at most so long. */
+const silence = "10s";
+
+const transactionOf = (id: string, turn: number): string => id + turn.toString(16).padStart(20, "0");
+const turnOf = (transaction: string): number => Number.parseInt(transaction.slice(-20), 16);
+const sessionPrefix = (id: string): string => `quorate materializer ${id} switch `;
+
+export const turnOver = (turn: Turn): Error =>
+  materializerErrors.error("turn_over", `turn ${turn.number} of this move is over`);
+
+/** `sessions`: one for each of the move's shards, in their order. They keep the locks until they end. */
+export async function lockTables(
+  sessions: readonly pg.Client[],
+  move: PlannedMove,
+  options: SwitchOptions,
+  turn: Turn,
+): Promise<void> {
+  const lockSql = (tables: readonly string[], mode: string): string =>
+    tables.length === 0 ? "" : `lock ${tables.map((name) => `only ${name}`).join(", ")} in ${mode} mode`;
+  // Autovacuum gives way after `deadlock_timeout`. It leaves the shadows before the pause.
+  await Promise.all(
+    move.shards.map((shard, at) => {
+      const shadows = move.tables.flatMap((table) => shadowOf(move, table, shard) ?? []).map(sqlName);
+      return sessions[at]?.query(`
+        set application_name = '${sessionPrefix(move.id)}${turn.number}'; set deadlock_timeout = '10ms';
+        set idle_session_timeout = '${silence}'; set idle_in_transaction_session_timeout = '${silence}';
+        begin; ${lockSql(shadows, "share update exclusive")}`);
+    }),
+  );
+  await pauseGateways(sessions, options, turn.signal);
+  await sessions[0]?.query("select from quorate.shard for update");
+  const sql = lockSql(move.tables.map(sqlName), "access exclusive");
+  await Promise.all(sessions.map((session) => session.query(sql)));
+}
+
+async function clockOf(session: pg.Client): Promise<bigint> {
+  return BigInt((await session.query("select quorate.read_clock() as clock")).rows[0].clock);
+}
+
+/** The shard's resolver may be faster, or at it. */
+async function finish(session: pg.Client, sql: string): Promise<void> {
+  await session.query(sql).catch((error: unknown) => {
+    if (codeOf(error) !== "42704" && codeOf(error) !== "55000") {
+      throw error;
+    }
+  });
+}
+
+async function switchOn(session: pg.Client, move: PlannedMove, to: Side): Promise<void> {
+  await session.query("select quorate.switch_tables($1, $2)", [move.id, to]);
+  if (changesRanges(move)) {
+    const ranges = move.ranges[to];
+    await session.query("select quorate.set_ranges($1, $2)", [
+      ranges.map(({ shard }) => shard),
+      ranges.map(({ low }) => low),
+    ]);
+  }
+}
+
+/** In the sessions of `lockTables`. The shadows have all rows of that side. */
+export async function decideSwitch(
+  sessions: readonly pg.Client[],
+  move: PlannedMove,
+  to: Side,
+  turn: Turn,
+): Promise<void> {
+  const [home, ...others] = sessions as [pg.Client, ...pg.Client[]];
+  const participants = move.shards.slice(1);
+  const changed = await home.query(
+    "update quorate.moves set side = $2, since = turn where id = $1 and turn = $3 and side <> $2",
+    [move.id, to, turn.number],
+  );
+  if (changed.rowCount !== 1) {
+    throw turnOver(turn);
+  }
+  const { rows } = await home.query<{ identifier: string }>(
+    "select identifier from quorate.shards order by array_position($1, name)",
+    [move.shards],
+  );
+  const [decider = "", ...identifiers] = rows.map(({ identifier }) => identifier);
+  const doubt = { id: transactionOf(move.id, turn.number), begunMs: Date.now(), decider };
+  const names = identifiers.map((participant) => nameOf({ ...doubt, participant }));
+
+  const [, ...bounds] = await Promise.all([
+    switchOn(home, move, to).then(() => home.query("select quorate.check_places()")),
+    ...others.map(async (session, at) => {
+      await switchOn(session, move, to);
+      await session.query(`prepare transaction '${names[at]}'`);
+      return clockOf(session);
+    }),
+  ]);
+  const bound = bounds.reduce((one, other) => (one > other ? one : other), 0n);
+  await home.query("select quorate.decide($1, $2, $3)", [doubt.id, doubt.begunMs, participants]);
+  await home.query(`set local quorate.stamp = 'decide ${bound}'; commit`);
+  const stamp = stampSuffix("by", await clockOf(home));
+  await Promise.all(others.map((session, at) => finish(session, `commit prepared '${names[at]}${stamp}'`)));
+}
+
+/** Ends the sessions in which earlier turns have locked the tables. */
+export async function endEarlierSwitches(session: pg.Client, id: string, turn: Turn): Promise<void> {
+  await session.query(
+    "select pg_terminate_backend(pid) from pg_stat_activity where substring(application_name from $1)::numeric < $2",
+    [`^${sessionPrefix(id)}([0-9]+)$`, turn.number],
+  );
+}
+
+/** Finishes what earlier turns have prepared on a shard. `serving`: as this turn has settled it, so they can't decide any more. */
+export async function resolveEarlierSwitches(
+  session: pg.Client,
+  home: pg.Client,
+  id: string,
+  { since }: Serving,
+  turn: Turn,
+): Promise<void> {
+  const { rows } = await session.query<{ gid: string }>(
+    "select gid from pg_prepared_xacts where database = current_database() and starts_with(gid, $1)",
+    [`quorate:${id}`],
+  );
+  for (const { gid } of rows) {
+    const doubt = parseName(gid);
+    if (doubt === undefined || turnOf(doubt.id) >= turn.number) {
+      continue;
+    }
+    await finish(
+      session,
+      turnOf(doubt.id) === since
+        ? `commit prepared '${gid}${stampSuffix("by", await clockOf(home))}'`
+        : `rollback prepared '${gid}'`,
+    );
+  }
+}

@@ -1,0 +1,140 @@
+/** Clients of a gateway that use it in many ways, repeat nothing, and note each error and each wrong answer. */
+import { messageOf, poll, sleep } from "@quorate/common";
+import { Random } from "@quorate/lab/random.ts";
+import type pg from "pg";
+import { firstValue, type Shards } from "./shards.ts";
+
+const accounts = 200;
+const days = 20;
+
+const schema = `
+  create table accounts (id int primary key, balance int not null default 0, story text);
+  alter table accounts alter story set storage external;
+  create table entries (account int not null references accounts, transfer uuid, amount int not null, primary key (account, transfer));
+  create index on entries (amount);
+  create table visits (account int not null, day date not null, seen int default 0, twice int generated always as (2 * account) stored);
+  create table days (day date primary key, opened int not null default 0)`;
+
+const rows = `
+  insert into accounts select n, 0, repeat(md5(n::text), 100) from generate_series(1, ${accounts}) n;
+  insert into days select date '2026-01-01' + n from generate_series(1, ${days}) n`;
+
+type Use = (client: pg.Client, random: Random) => Promise<void>;
+
+const anyDay = (random: Random): string => `2026-01-${String(1 + random.whole(1, days)).padStart(2, "0")}`;
+
+export class Bank {
+  readonly faults: string[] = [];
+  readonly #shards: Shards;
+  readonly #done = { transfers: 0, visits: 0, openings: 0, all: 0 };
+  #running: Promise<void>[] = [];
+  #isOpen = false;
+
+  private constructor(shards: Shards) {
+    this.#shards = shards;
+  }
+
+  static async open(shards: Shards): Promise<Bank> {
+    const client = await shards.client();
+    await client.query(schema);
+    await client.query(rows);
+    const bank = new Bank(shards);
+    bank.#start();
+    return bank;
+  }
+
+  /** Accounts are locked in their order, so the bank has no deadlocks of its own. */
+  readonly #transfer: Use = async (client, random) => {
+    const [first, id] = [random.whole(1, accounts - 10), crypto.randomUUID()];
+    await client.query(random.chance(0.3) ? "begin; select now()" : "begin");
+    for (const [account, amount] of [
+      [first, -7],
+      [first + random.whole(1, 10), 7],
+    ]) {
+      const text = "update accounts set balance = balance + $2 where id = $1";
+      this.#expect(
+        "rows updated",
+        (await client.query({ name: "book", text, values: [account, amount] })).rowCount,
+        1,
+      );
+      await client.query("insert into entries values ($1, $2, $3)", [account, id, amount]);
+    }
+    await client.query("commit");
+    this.#done.transfers++;
+  };
+
+  readonly #visit: Use = async (client, random) => {
+    const text = "insert into visits (account, day) values ($1, $2)";
+    await client.query({ name: "visit", text, values: [random.whole(1, accounts), anyDay(random)] });
+    this.#done.visits++;
+    await client.query(`update visits set seen = seen + 1 where account = ${random.whole(1, accounts)}`);
+    await client.query(`update days set opened = opened + 1 where day = '${anyDay(random)}'`);
+    this.#done.openings++;
+  };
+
+  readonly #read: Use = async (client, random) => {
+    const least = this.#done.visits;
+    const inSnapshot = random.chance(0.5);
+    await (inSnapshot && client.query("begin isolation level repeatable read read only; select 1"));
+    this.#expect(
+      "the sum",
+      await firstValue(client, `select (sum(balance), count(*))::text from accounts`),
+      `(0,${accounts})`,
+    );
+    this.#expect(
+      "visits are kept",
+      await firstValue(client, `select count(*) >= ${least} from visits`),
+      true,
+    );
+    await (inSnapshot && client.query("commit"));
+  };
+
+  #expect(what: string, found: unknown, wanted: unknown): void {
+    if (found !== wanted) {
+      this.faults.push(`${what}: ${found} instead of ${wanted}`);
+    }
+  }
+
+  #start(): void {
+    this.#isOpen = true;
+    this.#running = [this.#transfer, this.#transfer, this.#visit, this.#read].map(async (use, at) => {
+      const [client, random] = [await this.#shards.client(), new Random(this.#done.all + at)];
+      while (this.#isOpen) {
+        await use(client, random).catch(async (error: unknown) => {
+          this.faults.push(messageOf(error));
+          await client.query("rollback");
+        });
+        this.#done.all++;
+        await sleep(random.below(10));
+      }
+    });
+  }
+
+  async untilMore(uses: number): Promise<void> {
+    const wanted = this.#done.all + uses;
+    await poll(() => this.#done.all >= wanted, { what: "the bank's clients", timeoutMs: 60_000 });
+  }
+
+  async close(): Promise<void> {
+    this.#isOpen = false;
+    await Promise.all(this.#running);
+  }
+
+  /** All faults so far, after a look at the books. */
+  async audit(): Promise<readonly string[]> {
+    await this.close();
+    const client = await this.#shards.client();
+    const wanted = {
+      "select count(*) from entries": 2 * this.#done.transfers,
+      "select count(*) from visits where twice = 2 * account": this.#done.visits,
+      "select sum(opened) from days": this.#done.openings,
+      "select count(*) from accounts where story = repeat(md5(id::text), 100)": accounts,
+      "select count(*) from accounts a where balance <> (select coalesce(sum(amount), 0) from entries where account = a.id)": 0,
+    };
+    for (const [sql, number] of Object.entries(wanted)) {
+      this.#expect(sql, Number(await firstValue(client, sql)), number);
+    }
+    this.#start();
+    return this.faults;
+  }
+}

@@ -1,0 +1,98 @@
+/** Tables move while a bank uses them through a gateway. Its clients get no error, and its books stay right. */
+import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
+import type { Step } from "@quorate/sharding/workflow.ts";
+import tap, { type Test, test } from "tap";
+import { moverOf } from "../src/movers.ts";
+import { Bank } from "./lib/bank.ts";
+import { startShards } from "./lib/shards.ts";
+import { Workbench } from "./lib/workbench.ts";
+
+const shards = await startShards(tap, 3);
+const bank = await Bank.open(shards);
+let beforeStep = (_: Step): void => {};
+const bench = await Workbench.open(tap, shards.servers[0] as RawServer, {
+  moverOf: ({ id, kind, wish }, logger) =>
+    moverOf(kind, wish, {
+      id,
+      own: (database) => shards.shard("s1", database),
+      shard: shards.shard,
+      binDir: "",
+      logger,
+    }),
+  beforeStep: (step) => beforeStep(step),
+});
+
+/** The limit is for a busy machine. The pauses are shown. */
+const patient = { mostPauseMs: 9_000 };
+
+async function start(t: Test, tables: object): Promise<string> {
+  const { rows } = await bench.client.query("select quorate.move_tables('app', $1) as name", [
+    JSON.stringify(tables),
+  ]);
+  bench.restart();
+  t.equal((await bench.untilFollowing(rows[0].name))["compared"], "equal");
+  return rows[0].name;
+}
+
+async function turn(t: Test, name: string, kind: "switch" | "reverse"): Promise<void> {
+  const { pause_ms: pauseMs } = await bench.order(name, kind, patient);
+  await bank.untilMore(50);
+  t.comment(`the pause was ${pauseMs} ms`);
+  t.same(bank.faults, [], `no client notices the ${kind}`);
+}
+
+async function end(t: Test, name: string, kind: "complete" | "cancel", places: string): Promise<void> {
+  await bench.order(name, "compare");
+  await bench.order(name, kind);
+  const sql = `select string_agg(coalesce(key_name, place, kind), ' ' order by relname) from quorate.user_relations`;
+  t.same(await shards.onEach(sql), [places, places, places]);
+  t.same(await shards.onEach("select count(*)::int from pg_replication_slots"), [0, 0, 0]);
+  t.same(await bank.audit(), []);
+}
+
+test("single tables become sharded, go back, and become sharded again", async (t) => {
+  const name = await start(t, {
+    accounts: { key: "id" },
+    entries: { key: "account" },
+    visits: { key: "account" },
+  });
+  for (const kind of ["switch", "reverse", "switch"] as const) {
+    await turn(t, name, kind);
+  }
+  await end(t, name, "complete", "id s1 account account");
+});
+
+test("other keys, and a reference table", async (t) => {
+  const name = await start(t, { visits: { key: "day" }, days: { reference: true } });
+  for (const kind of ["switch", "reverse", "switch"] as const) {
+    await turn(t, name, kind);
+  }
+  await end(t, name, "complete", "id reference account day");
+});
+
+test("the runner dies at each step of a switch", async (t) => {
+  const name = await start(t, { visits: { to: "s2" } });
+  for (const [at, kind] of ["fence", "drain", "decide", "settle", "open", "copy"].entries()) {
+    let isUnderWay = false;
+    const died = new Promise<void>((resolve) => {
+      beforeStep = (step) => {
+        isUnderWay ||= step.kind === "ready";
+        if (isUnderWay && step.kind === kind) {
+          beforeStep = () => {};
+          bench.restart();
+          resolve();
+        }
+      };
+    });
+    await Promise.all([died, turn(t, name, at % 2 === 0 ? "switch" : "reverse")]);
+  }
+  await end(t, name, "cancel", "id reference account day");
+});
+
+test("all go back home", async (t) => {
+  const home = { to: "s1" };
+  const name = await start(t, { accounts: home, days: home, entries: home, visits: home });
+  await turn(t, name, "switch");
+  await end(t, name, "complete", "s1 s1 s1 s1");
+  await bank.close();
+});

@@ -1,0 +1,420 @@
+/** The mover inside a sharded database, called by hand and without streams: what it refuses, hides, switches and leaves. */
+import { randomBytes } from "node:crypto";
+import { Socket } from "node:net";
+import path from "node:path";
+import { codeOf, createLogger, poll, run } from "@quorate/common";
+import { binDirectory } from "@quorate/lab/servers/cluster.ts";
+import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
+import tap, { test } from "tap";
+import type { Turn } from "../src/mover.ts";
+import { type Server, withSession } from "../src/server.ts";
+import { moveMover } from "../src/shards/tables.ts";
+import { sqlName } from "../src/stream/plan.ts";
+import { firstValue, startShards } from "./lib/shards.ts";
+
+const shards = await startShards(tap, 3);
+const app = await shards.client();
+const binDir = await binDirectory();
+const outcome = (work: Promise<unknown>): Promise<string | undefined> => work.then(() => "done", codeOf);
+const countOnEach = (table: string) => shards.onEach(`select count(*)::int from ${table}`);
+
+/** A move, and the runner's part in it. `onWrite` hears of each message to a shard. */
+function byHand(tables: object, database = "app", onWrite = (): void => {}) {
+  const id = randomBytes(6).toString("hex");
+  const stream = (): Socket => {
+    const socket = new Socket();
+    socket.once("connect", () => {
+      const write = socket.write.bind(socket);
+      socket.write = (bytes: Uint8Array): boolean => [write(bytes), onWrite()][0] as boolean;
+    });
+    return socket;
+  };
+  const shard = (name: string, at: string): Server => {
+    const server = shards.shard(name, at);
+    return { ...server, address: async () => ({ ...(await server.address()), stream }) };
+  };
+  const logger = createLogger({ name: "test", level: "silent" });
+  const mover = moveMover({ database, tables }, { id, own: (at) => shard("s1", at), shard, binDir, logger });
+  let [number, life] = [0, new AbortController()];
+  const next = (): Turn => {
+    life = new AbortController();
+    return { number: ++number, signal: life.signal, doing() {} };
+  };
+  const begin = async (): Promise<{ turn: Turn; side: Side }> => {
+    const turn = next();
+    const { side } = await mover.settle(turn);
+    await mover.open(side, turn);
+    return { turn, side };
+  };
+  /** Fills the shadows. Nobody writes meanwhile. */
+  const copy = async (): Promise<void> => {
+    const { turn, side } = await begin();
+    const plans = (await mover.streams(side, turn)).flatMap(({ source, lanes }) =>
+      lanes.flatMap((lane) => lane.tables.map((table) => ({ from: source, to: lane.target, ...table }))),
+    );
+    for (const { to, target } of plans) {
+      await withSession(to, turn.signal, (session) => session.query(`truncate ${sqlName(target)}`));
+    }
+    for (const { from, to, source, target, filter } of plans) {
+      const sql = `select array_agg(r)::text from only ${sqlName(source)} r where ${filter?.sql ?? true}`;
+      const rows = await withSession(from, turn.signal, (session) => firstValue(session, sql));
+      const insert = `insert into ${sqlName(target)} select * from unnest($1::${sqlName(target)}[])`;
+      await withSession(to, turn.signal, (session) => session.query(insert, [rows]));
+    }
+    await mover.finishCopy(turn, async () => {});
+  };
+  const fence = async () => {
+    const { turn, side } = await begin();
+    await mover.ready(otherSide(side), {}, turn);
+    return mover.fence(side, {}, turn);
+  };
+  return {
+    id,
+    mover,
+    next,
+    begin,
+    copy,
+    fence,
+    die: () => life.abort(new Error("the runner has died")),
+    switch: async () => (await fence()).decide(),
+    async start() {
+      await mover.prepare(next());
+      await copy();
+    },
+    end: () => mover.cleanUp("old", false, next()),
+  };
+}
+
+const leftSql = `select (select count(*) from pg_class where relname ~ '^(shadow|ledger)_') + (select count(*) from pg_publication)
+  + (select count(*) from quorate.moves) + (select count(*) from quorate.held) + (select count(*) from pg_prepared_xacts)`;
+const nothing = ["0", "0", "0"];
+const digests = async () => new Set(await shards.onEach("select quorate.definitions_digest()"));
+
+await app.query(`
+  create table customers (id int primary key, name text not null, country text);
+  create table orders (customer int not null references customers, id int not null, primary key (customer, id)) partition by range (id);
+  create table orders_low partition of orders for values from (0) to (2);
+  create table orders_high partition of orders for values from (2) to (9);
+  create table notes (customer int not null, note text);
+  create view buyers as select distinct name from customers c join orders o on o.customer = c.id;
+  create table derived (id int not null, twice int generated always as (2 * id) stored, primary key (id, twice));
+  create unlogged table scratch (id int not null);
+  create table doubles (id int not null, twice int generated always as (2 * id) virtual);`);
+await app.query(`
+  insert into customers select n, 'c' || n from generate_series(1, 60) n;
+  insert into orders select c, n from generate_series(1, 60) c, generate_series(0, 3) n;
+  insert into notes select n % 30, 'note' from generate_series(1, 60) n`);
+const together = { customers: { key: "id" }, orders: { key: "customer" } };
+
+test("what can't move is refused, and nothing is made", async (t) => {
+  const cases: [object, RegExp][] = [
+    [{}, /at least one table/],
+    [{ nobody: { key: "id" } }, /has no table nobody/],
+    [{ notes: { key: "id" } }, /has no column "id"/],
+    [{ notes: { key: "note" } }, /may be null.*SET NOT NULL/],
+    [{ notes: { to: "s9" } }, /no shard "s9".*s1, s2, s3/],
+    [{ notes: { to: "s1" } }, /has this place already/],
+    [{ notes: { key: "customer", to: "s2" } }, /is no place/],
+    [{ buyers: { reference: true } }, /not an ordinary/],
+    [{ scratch: { key: "id" } }, /unlogged/],
+    [{ derived: { key: "id" } }, /identity has a generated column/],
+    [{ doubles: { key: "id" } }, /virtual column/],
+    [{ customers: { key: "name" } }, /customers_pkey .* must contain its key/],
+    [{ customers: { key: "id" } }, /foreign key .* another shard/],
+    [{ orders_low: { key: "customer" } }, /must be placed like/],
+    [{ ...together, orders_low: { key: "customer" } }, /each only once/],
+  ];
+  for (const [tables, message] of cases) {
+    const move = byHand(tables);
+    await t.rejects(move.start(), { code: "move_refused", message });
+    await move.end();
+  }
+  await t.rejects(byHand(together, "postgres").start(), /has no shards/);
+  t.same([await byHand(together, "postgres").end(), await byHand(together, "nowhere").end()], [[], []]);
+  t.same(await shards.onEach(leftSql), nothing);
+  t.match(
+    await app.query("select quorate.shard_table('notes', 'customer')").catch((error) => error.hint),
+    /quorate move/,
+  );
+});
+
+test("while tables are held", async (t) => {
+  const look = () => shards.onEach("select quorate.map()::text || quorate.definitions_digest()");
+  const dump = async () => {
+    const options = [
+      "--schema-only",
+      "--no-publications",
+      "--restrict-key=k",
+      "--exclude-extension=quorate*",
+      "--exclude-schema=quorate",
+    ];
+    return (
+      await run(path.join(binDir, "pg_dump"), [...options, `postgres://app@127.0.0.1:${shards.port}/app`], {
+        timeoutMs: 30_000,
+      })
+    ).stdout;
+  };
+  const [before, dumped] = [await look(), await dump()];
+  const move = byHand(together);
+  await move.start();
+  await move.mover.prepare(move.next());
+  t.same(await look(), before, "the map and the digest are as they were");
+  t.match(dumped, /CREATE TABLE public.customers/);
+  t.equal(await dump(), dumped, "and so is a dump");
+  await t.rejects(byHand({ customers: { reference: true } }).start(), /Another workflow moves it/);
+
+  const changes = [
+    "alter table customers add x int",
+    "alter table customers alter country type varchar",
+    "alter table customers alter country set default 'de'",
+    "alter table customers alter name drop not null",
+    "alter table customers drop country",
+    "alter table customers add check (id > 0)",
+    "alter table customers replica identity nothing",
+    "alter table customers rename to clients",
+    "alter table orders detach partition orders_low",
+    "create table orders_more partition of orders for values from (9) to (20)",
+    "create table invoices (customer int references customers)",
+    "create index on customers (name)",
+    "create index concurrently on customers (name)",
+    "drop table orders cascade",
+    "truncate orders_low",
+    "vacuum full customers",
+    "select quorate.reference_table('orders')",
+  ];
+  for (const sql of changes) {
+    t.equal(await outcome(app.query(sql)), "55006", sql);
+  }
+  t.equal(
+    await outcome((await shards.direct("s1")).query("truncate orders")),
+    "55006",
+    "also past the gateway",
+  );
+  for (const sql of [
+    "create table other (id int); drop table other",
+    "vacuum analyze customers",
+    "grant select on customers to public",
+  ]) {
+    t.equal(await outcome(app.query(sql)), "done", `control: ${sql}`);
+  }
+
+  const shadow = `quorate.shadow_${move.id}_${await firstValue(await shards.direct("s1"), "select right(shadow::text, 1) from quorate.held where relation = 'customers'::regclass")}`;
+  const owner = await shards.direct("s1", "app");
+  for (const sql of [
+    `table ${shadow}`,
+    `delete from ${shadow}`,
+    `copy ${shadow} to stdout`,
+    `truncate ${shadow}`,
+  ]) {
+    t.same([await outcome(owner.query(sql)), await outcome(app.query(sql))], ["42501", "42501"], sql);
+  }
+  for (const sql of [
+    `create index on ${shadow} (name)`,
+    `alter table ${shadow} drop constraint belongs_here`,
+  ]) {
+    t.equal(await outcome(app.query(sql)), "42501", sql);
+  }
+  const streams = await Promise.all(["s1", "s2", "s3"].map((name) => shards.direct(name)));
+  const inserts = streams.map((each) =>
+    outcome(each.query(`set role app; insert into ${shadow} values (99, 'x')`)),
+  );
+  t.same(
+    (await Promise.all(inserts)).sort(),
+    ["23514", "23514", "done"],
+    "a stream can write a row only where it belongs",
+  );
+
+  await move.end();
+  t.same(await shards.onEach(leftSql), nothing);
+  t.equal(await outcome(app.query("alter table customers add x int; alter table customers drop x")), "done");
+});
+
+test("a switch and its reverse", async (t) => {
+  const move = byHand({ ...together, notes: { key: "customer" } });
+  const identity = "select relreplident from pg_class where relname = 'notes'";
+  await move.start();
+  t.same(await shards.onEach(identity), ["f", "f", "f"]);
+  const [old, control] = [await shards.direct("s1", "app"), await shards.direct("s1", "app")];
+  for (const each of [old, control]) {
+    await each.query("begin isolation level repeatable read; select 1");
+  }
+  await move.switch();
+  t.equal(await outcome(old.query("savepoint s; table customers")), "40001", "an older snapshot is refused");
+  t.equal(await outcome(old.query("rollback to s; copy orders_low to stdout")), "40001");
+  t.equal(await outcome(control.query("table scratch; commit")), "done", "control: not for other tables");
+  await old.query("rollback");
+
+  t.same(await shards.onEach("select bool_and(quorate.is_here(id)) and count(*) < 40 from customers"), [
+    true,
+    true,
+    true,
+  ]);
+  t.same(
+    [
+      await firstValue(app, "select count(*) from buyers"),
+      await firstValue(app, "select count(*) from orders"),
+    ],
+    ["60", "240"],
+  );
+  t.equal((await digests()).size, 1);
+  t.equal(await outcome(app.query("insert into orders values (61, 1)")), "23503", "foreign keys hold");
+  const everywhere = await Promise.all(["s1", "s2", "s3"].map((name) => shards.direct(name)));
+  const inserts = await Promise.all(
+    everywhere.map((each) => outcome(each.query("insert into customers values (61, 'new')"))),
+  );
+  t.same(inserts.sort(), ["23514", "23514", "done"], "and so does the key");
+
+  await move.copy();
+  await move.switch();
+  await move.end();
+  t.equal(await firstValue(everywhere[0] ?? app, "select count(*) from customers"), "61");
+  t.same(await shards.onEach("select pg_relation_size('orders_low') > 0"), [true, false, false]);
+  t.same(await shards.onEach(identity), ["d", "d", "d"]);
+  t.same(await shards.onEach(leftSql), nothing);
+  t.equal(await outcome(app.query("create index on customers (name)")), "done");
+});
+
+test("a single table keeps its new place, and a reference table is everywhere", async (t) => {
+  await app.query(
+    "create table logs (day int) partition by list (day); create table logs_1 partition of logs for values in (1)",
+  );
+  await app.query("insert into logs values (1)");
+  const away = byHand({ logs: { to: "s3" } });
+  await away.start();
+  await away.switch();
+  await away.end();
+  await app.query("create table logs_2 partition of logs for values in (2)");
+  await app.query("insert into logs values (2)");
+  t.equal(await firstValue(await shards.direct("s3"), "select count(*) from logs"), "2");
+  await app.query("alter table logs detach partition logs_2");
+  t.equal(await firstValue(app, "select count(*) from logs_2"), "1");
+
+  const copies = byHand({ logs: { reference: true } });
+  await copies.start();
+  await copies.switch();
+  await copies.end();
+  await app.query("insert into logs values (1)");
+  t.same(await countOnEach("logs"), [2, 2, 2]);
+});
+
+test("a filter says of each key what its SQL says", async (t) => {
+  const times = "'infinity', '-infinity', '0044-03-15 12:00:00.25+01:30 BC', '12026-01-01', '1850-01-01'";
+  const someTimes = `select '2026-01-01'::timestamptz + n * interval '37 hours 0.5 s' from generate_series(-50, 50) n union select unnest(array[${times}]::timestamptz[])`;
+  const keys = {
+    int2: "select generate_series(-32768, 32767, 601)",
+    int8: "select generate_series(-9223372036854775808, 9223372036854775807, 184467440737095516)",
+    "varchar(200)":
+      "select repeat(' é😀\\', n % 7) || left(md5(n::text), n % 33) from generate_series(0, 99) n",
+    uuid: "select md5(generate_series(1, 99)::text)::uuid",
+    date: someTimes,
+    timestamp: someTimes,
+    timestamptz: someTimes,
+    positive: "select generate_series(1, 99)",
+  };
+  await app.query("create domain positive as int check (value > 0)");
+  for (const [type, query] of Object.entries(keys)) {
+    await app.query(`create table keys ("The key" ${type} not null)`);
+    await app.query(`insert into keys ${query}`);
+    const move = byHand({ keys: { key: "The key" } });
+    const turn = move.next();
+    await move.mover.prepare(turn);
+    const [stream] = await move.mover.streams("old", turn);
+    const filters = stream?.lanes.flatMap(({ tables }) => tables[0]?.filter ?? []) ?? [];
+    const sql = `select "The key"::text as key, array[${filters.map((each) => each.sql)}] as found, quorate.is_here("The key") as here from public.keys`;
+    const { rows } = await withSession(stream?.source as Server, turn.signal, (session) =>
+      session.query(sql),
+    );
+    const wrong = rows.filter(
+      ({ key, found, here }) => here !== found[0] || filters.some(({ has }, at) => has(key) !== found[at]),
+    );
+    t.same([filters.length, rows.length > 90, wrong], [3, true, []], type);
+    await move.end();
+    await app.query("drop table keys");
+  }
+});
+
+test("open transactions end before a switch, and new ones wait for it", async (t) => {
+  const move = byHand(together);
+  await move.start();
+  const [early, late] = [await shards.client(), await shards.client()];
+  await early.query("begin; select pg_advisory_xact_lock(1)");
+  const { turn } = await move.begin();
+  const home = await shards.direct("s1");
+  await poll(
+    () => firstValue(home, "select bool_or(begun < now() - '1 s'::interval) from quorate.entered()"),
+    { what: "its age", timeoutMs: 10_000 },
+  );
+  await t.rejects(move.mover.ready("new", {}, turn), {
+    code: "held_up",
+    message: /on s1, process \d+ of app/,
+  });
+
+  const fenced = move.mover.fence("old", {}, turn);
+  const probe = await shards.direct("s1");
+  await probe.query(`set quorate.map = '${await firstValue(home, "select quorate.map_version()")}'`);
+  await poll(async () => (await outcome(probe.query("table scratch"))) === "QR010", {
+    what: "the gate",
+    timeoutMs: 10_000,
+  });
+  await late.query("begin");
+  const waiting = late
+    .query("select pg_advisory_xact_lock(2)")
+    .then(() => firstValue(late, "select count(*) from orders"));
+  t.equal(await firstValue(early, "select count(*) from logs join customers on id = day"), "2");
+  await early.query("set local quorate.shard = s2; table logs; commit");
+  await (await fenced).decide();
+  t.equal(await waiting, "240");
+
+  const back = await move.begin();
+  await move.mover.ready("old", { cancelAfterMs: 0 }, back.turn);
+  await (await move.mover.fence("new", { cancelAfterMs: 0 }, back.turn)).decide();
+  t.not(await outcome(late.query("table orders")), "done", "a transaction can be cancelled instead");
+  await move.end();
+});
+
+test("a turn that is over can't switch", async (t) => {
+  const move = byHand(together);
+  await move.start();
+  const first = await move.fence();
+  await move.begin();
+  await t.rejects(first.decide());
+  t.equal(await firstValue(app, "select count(*) from orders"), "240", "the next turn has ended its locks");
+
+  const second = await move.fence();
+  await (await shards.direct("s1")).query("update quorate.moves set turn = turn + 1");
+  await t.rejects(second.decide(), { code: "turn_over" }, "also if its sessions live");
+  await t.rejects(move.mover.settle({ ...move.next(), number: 1 }), { code: "turn_over" });
+  t.equal((await move.begin()).side, "old");
+  await move.end();
+});
+
+test("the runner dies after each message of its decision", async (t) => {
+  let left = Number.POSITIVE_INFINITY;
+  const move = byHand(together, "app", () => void (--left === 0 && move.die()));
+  await move.start();
+  const seen = new Set<string>();
+  for (let [messages, result] = [1, ""]; result !== "done"; messages++) {
+    const { side: before } = await move.begin();
+    const fence = await move.fence();
+    left = messages;
+    result = (await outcome(fence.decide())) ?? "";
+    left = Number.POSITIVE_INFINITY;
+    const busy = "select count(*)::int from pg_stat_activity where application_name like '% switch %'";
+    await poll(async () => (await shards.onEach(busy)).every((count) => count === 0), {
+      what: "its sessions to end",
+      timeoutMs: 10_000,
+    });
+    const inDoubt = (await countOnEach("pg_prepared_xacts")).some((count) => count !== 0);
+    const { side } = await move.begin();
+    seen.add(`${side === before ? "stays" : "switched"}${inDoubt ? " in doubt" : ""}`);
+    const kinds = await shards.onEach("select quorate.place_of('customers')->>'kind'");
+    t.same(
+      [kinds, (await digests()).size, await firstValue(app, "select count(*) from orders")],
+      [Array(3).fill(side === "old" ? "single" : "sharded"), 1, "240"],
+      `after ${messages}`,
+    );
+  }
+  t.same([...seen].sort(), ["stays", "stays in doubt", "switched", "switched in doubt"]);
+  await move.end();
+  t.same(await shards.onEach(leftSql), nothing);
+});
