@@ -112,6 +112,13 @@ async function urlOfMachines(
   return `postgresql://${app.user}:${encodeURIComponent(password)}@${hosts.join(",")}/${app.database}?${query}`;
 }
 
+/** Those of the gateways, as in a URL. */
+export function clientAddresses({ file }: OpenCluster): string | undefined {
+  const ofNodes = file.joined === true ? file.nodes.map(({ host, ports }) => `${host}:${ports.pooler}`) : [];
+  const own = file.gateways.map(({ host, ports }) => `${host}:${ports.any}`);
+  return (own.length > 0 ? own : ofNodes).join(",") || undefined;
+}
+
 async function wantedUrl(cluster: OpenCluster, options: TargetOptions & { all?: boolean }): Promise<string> {
   if (cluster.remote === true) {
     return urlOfMachines(cluster, options);

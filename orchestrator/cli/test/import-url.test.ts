@@ -1,0 +1,73 @@
+import { readFileSync } from "node:fs";
+import path from "node:path";
+import { test } from "tap";
+import { parseSource } from "../src/import/url.ts";
+
+const nowhere = { HOME: "/nonexistent" };
+
+test("the parts of a URL", async (t) => {
+  t.match(
+    parseSource("postgresql://a%40b:p%2F%40ss+,x@[::1]:6432/my%20shop?connect_timeout=5", undefined, nowhere),
+    {
+      source: { host: "::1", port: 6432, user: "a@b", database: "my shop", sslmode: "prefer" },
+      secret: { password: "p/@ss+,x" },
+    },
+  );
+  const environment = { ...nowhere, PGPASSWORD: "variable", PGSSLMODE: "require", PGUSER: "other" };
+  t.match(parseSource("postgres://me@db", undefined, environment), {
+    source: { port: 5432, user: "me", database: "me", sslmode: "require" },
+    secret: { password: "variable" },
+  });
+  t.match(
+    parseSource("postgres://db/shop?password=a+b&sslrootcert=system", undefined, {
+      ...environment,
+      PGSSLMODE: "",
+    }),
+    {
+      source: { user: "other", sslmode: "verify-full" },
+      secret: { password: "a+b" },
+    },
+  );
+});
+
+test("files are read here, also libpq's usual ones", async (t) => {
+  const home = t.testdir({
+    password: "from a file\n",
+    "ca.pem": "named",
+    ".postgresql": { "root.crt": "usual" },
+  });
+  const read = (query: string) =>
+    parseSource(`postgres://me:other@db/shop?${query}`, path.join(home, "password"), { HOME: home });
+  t.match(read("sslmode=verify-ca"), {
+    source: { rootCert: "usual" },
+    secret: { password: /^from a file$/ },
+  });
+  t.equal(
+    read(`sslrootcert=${home}/ca.pem`).source.rootCert,
+    readFileSync(path.join(home, "ca.pem"), "utf8"),
+  );
+  t.equal(read("sslrootcert=system").source.rootCert, undefined);
+});
+
+test("a bad URL is explained, and its password isn't repeated", async (t) => {
+  const refusals = {
+    "host=db password=hush": /can't be read/,
+    "postgres://me:hush@hush@db/shop": /%40/,
+    "postgres://me:hush/hush@db/shop": /can't be read/,
+    "postgres://me:12/hush@db": /can't be read/,
+    "postgres://me:hush%@db/shop": /%25/,
+    "postgres://me:hush@a:1,b:2/shop": /several hosts/,
+    "postgres://me:hush@db:70000/shop": /valid port/,
+    "postgres://db/shop": /needs a user/,
+    "postgres://me:hush@/shop?host=/tmp": /socket/,
+    "postgres://me:hush@db/shop?channel_binding=require": /channel_binding: leave it out/,
+    "postgres://me:hush@db/shop?sslmode=yes": /one of disable/,
+    "postgres://me:hush@db/shop?sslmode=verify-full": /needs sslrootcert/,
+    "postgres://me:hush@db/shop?sslmode=require&sslrootcert=system": /needs sslmode=verify-full/,
+    "postgres://me:hush@db/shop?sslrootcert=/nonexistent": /can't read sslrootcert/,
+  };
+  for (const [url, refusal] of Object.entries(refusals)) {
+    const message = new RegExp(`^(?!.*hush).*${refusal.source}`);
+    t.throws(() => parseSource(url, undefined, nowhere), message, url);
+  }
+});
