@@ -1,16 +1,21 @@
 /** The materializer's process. The sidecar of a leader starts it while workflows are unfinished; it ends with that sidecar. */
 import { setMaxListeners } from "node:events";
+import { json } from "node:stream/consumers";
 import { parseArgs } from "node:util";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { createLogger, giveUpRoot, messageOf, postgresUser } from "@quorate/common";
+import { importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { leaderAmong, leaderServer } from "./leaders.ts";
+import { checkImport } from "./import/check.ts";
 import { moverOf } from "./movers.ts";
 import type { Server } from "./server.ts";
 import { runWorkflows } from "./workflows.ts";
 
-const { values } = parseArgs({ options: { config: { type: "string", default: "" } } });
+const { values } = parseArgs({
+  options: { config: { type: "string", default: "" }, "check-import": { type: "boolean" } },
+});
 const config = loadSidecarConfig(values.config);
 const logger = createLogger({
   name: "materializer",
@@ -36,6 +41,19 @@ const shard = (name: string, database: string): Server =>
   name === config.cluster
     ? own(database)
     : leaderServer(name, database, () => leaderAmong(name, nodesOf(name)));
+
+// For "quorate import check": the wish on the input, the report on the output, and nothing else.
+if (values["check-import"] === true) {
+  try {
+    const wish = importWishSchema.parse(await json(process.stdin));
+    const { report } = await checkImport(wish, own, new AbortController().signal);
+    await new Promise((written) => process.stdout.write(JSON.stringify(report), written));
+    process.exit(0);
+  } catch (error) {
+    console.error(messageOf(error));
+    process.exit(1);
+  }
+}
 
 // Each session listens to its turn's signal.
 setMaxListeners(0);

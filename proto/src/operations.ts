@@ -4,6 +4,7 @@
  */
 import { clusterRecordSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
+import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
 import { z } from "zod";
 
@@ -100,6 +101,8 @@ export const operations = {
     z.object({ lines: texts, offset: z.number() }),
   ],
 
+  /** On the leader. It only reads. */
+  checkImport: [importWishSchema, importReportSchema],
   /** On the leader: a workflow has been started. */
   lookForWorkflows: [nothing, nothing],
 

@@ -1,11 +1,11 @@
 /** What must hold for a switch, besides equal rows. It is checked before the pause, and again behind the closed gate. */
-import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
+import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { sqlName } from "../stream/plan.ts";
 import { copiedTables, listed, namesWhere } from "./catalog.ts";
-import { differences, readDefinitions } from "./definitions.ts";
+import { differences, readDefinitions, readStamp } from "./definitions.ts";
 import { readLineage, readList } from "./facts.ts";
 import { unpublishedTables } from "./publication.ts";
 import { changeRecordSql, readRecord } from "./record.ts";
@@ -13,6 +13,7 @@ import type { Import } from "./sides.ts";
 
 export type Sessions = Readonly<Record<Side, pg.Client>>;
 
+const sides = ["old", "new"] as const;
 const refusal = (text: string): Error => materializerErrors.error("sides_disagree", text);
 
 function refuseIfAny(names: readonly string[], text: (names: string) => string): void {
@@ -33,10 +34,6 @@ async function checkTables(it: Import, sessions: Sessions, from: Side): Promise<
   refuseIfAny(
     await unpublishedTables(sessions[from], it.schema, tables),
     (names) => `the ${from} side has dropped or unpublished ${names}, so changes may be missing: ${again}`,
-  );
-  refuseIfAny(
-    await readList(sessions[from], "subscriptions"),
-    (names) => `subscriptions write on the ${from} side, and would go on with it: disable ${names}`,
   );
   refuseIfAny(
     await readList(sessions[from], "largeObjects"),
@@ -70,14 +67,51 @@ async function checkLineage(it: Import, here: pg.Client, turn: Turn): Promise<vo
   }
 }
 
-export async function checkAgreement(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
+async function checkServers(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
   await checkLineage(it, sessions.new, turn);
+  refuseIfAny(
+    await readList(sessions[from], "subscriptions"),
+    (names) => `subscriptions write on the ${from} side, and would go on with it: disable ${names}`,
+  );
+}
+
+/** Before anything is made for a switch. */
+export async function checkAgreement(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
+  await checkServers(it, sessions, from, turn);
   await checkTables(it, sessions, from);
   await checkDefinitions(it, sessions);
 }
 
+/** Returns a stamp of both catalogs. While it stays `agreed`, they needn't be read again, which keeps the pause short. */
+export async function checkCatalogs(
+  it: Import,
+  sessions: Sessions,
+  from: Side,
+  agreed?: string,
+): Promise<string> {
+  const stamps = await Promise.all(sides.map((side) => readStamp(sessions[side], it[side].gate.view)));
+  const stamp = [from, ...stamps].join(" ");
+  if (stamp !== agreed) {
+    await checkTables(it, sessions, from);
+    await checkDefinitions(it, sessions);
+    for (const side of sides) {
+      refuseIfAny(
+        await it[side].gate.unguardedTables(sessions[side]),
+        (names) =>
+          `the trigger ${it.schema} of ${names} was disabled or dropped on the ${side} side: try again`,
+      );
+    }
+  }
+  return stamp;
+}
+
 /** A transaction that has disabled the gate's trigger passes the gate, and shows only by its lock until it commits. */
-export async function checkBehindGate(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
+export async function checkBehindGate(
+  it: Import,
+  sessions: Sessions,
+  { from, agreed }: { from: Side; agreed: string | undefined },
+  turn: Turn,
+): Promise<void> {
   const isBeingChanged = `relkind in ('r', 'p') and c.oid in (select relation from pg_locks
     where granted and mode in ('ShareRowExclusiveLock', 'AccessExclusiveLock')
       and database = (select oid from pg_database where datname = current_database()))`;
@@ -85,12 +119,6 @@ export async function checkBehindGate(it: Import, sessions: Sessions, from: Side
     await namesWhere(sessions[from], isBeingChanged),
     (names) => `a transaction is changing the definition of ${names}: try again when it has ended`,
   );
-  await checkAgreement(it, sessions, from, turn);
-  for (const side of [from, otherSide(from)]) {
-    refuseIfAny(
-      await it[side].gate.unguardedTables(sessions[side]),
-      (names) =>
-        `the trigger ${it.schema} of ${names} was disabled or dropped on the ${side} side: try again`,
-    );
-  }
+  await checkServers(it, sessions, from, turn);
+  await checkCatalogs(it, sessions, from, agreed);
 }

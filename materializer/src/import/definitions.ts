@@ -1,6 +1,6 @@
 /** Definitions are in no stream, and nothing keeps them from changing. So they are compared before a switch. */
 import type pg from "pg";
-import { isNotOfExtension, isUserSchema, ownPrefix, relations } from "./catalog.ts";
+import { isNotOfExtension, isUserSchema, onlyRow, ownPrefix, relations } from "./catalog.ts";
 
 /** From "column public.orders.total" to a hash of its definition. */
 export type Definitions = Readonly<Record<string, string>>;
@@ -56,6 +56,41 @@ const definitionsSql = `
 export async function readDefinitions(session: pg.Client): Promise<Definitions> {
   const { rows } = await session.query<{ name: string; hash: string }>(definitionsSql);
   return Object.fromEntries(rows.map(({ name, hash }) => [name, hash]));
+}
+
+/** The catalogs that are checked before a switch. Those of relations have the column that names one. */
+const catalogs = {
+  pg_class: "oid",
+  pg_attribute: "attrelid",
+  pg_attrdef: "adrelid",
+  pg_index: "indrelid",
+  pg_inherits: "inhrelid",
+  pg_sequence: "seqrelid",
+  pg_constraint: "conrelid",
+  pg_trigger: "tgrelid",
+  pg_policy: "polrelid",
+  pg_rewrite: "ev_class",
+  pg_type: "0",
+  pg_enum: "0",
+  pg_proc: "0",
+  pg_namespace: "0",
+  pg_extension: "0",
+  pg_publication_rel: "0",
+  pg_largeobject_metadata: "0",
+};
+
+const stampSql = `with left_out as materialized (select oid from pg_class where relpersistence = 't' or oid = $1::regclass)
+  select concat_ws(' ', ${Object.entries(catalogs).map(
+    ([catalog, relation]) => `(select (count(*), sum(hashtext(xmin::text))) from ${catalog}
+      where ${relation} not in (select oid from left_out) ${catalog === "pg_type" ? "and typtype in ('d', 'e')" : ""})`,
+  )}) as stamp`;
+
+/**
+ * It changes whenever a definition does, apart from that of `view`, and is much quicker to read. It is made of the
+ * transactions that have written the catalogs' rows.
+ */
+export async function readStamp(session: pg.Client, view: string): Promise<string> {
+  return (await onlyRow<{ stamp: string }>(session, stampSql, [view])).stamp;
 }
 
 /** What belongs to a relation that only one side has needs no line of its own. */

@@ -17,7 +17,6 @@ type Item = { readonly line: string; readonly object: string; readonly title: st
 
 /** A transaction has room for only so many locks. */
 const mostItemsInStep = 100;
-const readsRows = /^(INDEX (?!ATTACH )|CONSTRAINT |FK CONSTRAINT |MATERIALIZED VIEW DATA )/;
 /** Event triggers would run in our superuser's sessions. Rights on the catalog reach beyond the database. */
 const isLeftOut = /^(EVENT TRIGGER |COMMENT - EVENT TRIGGER |ACL pg_catalog )/;
 
@@ -41,6 +40,14 @@ const keysSql = `
   from ${relations} c join pg_index i on i.indrelid = c.oid
   left join pg_constraint k on k.conindid = i.indexrelid and k.contype in ('p', 'u')
   where ${isCopied} and (i.indisprimary or i.indisreplident)`;
+
+/** What takes time gets a step of its own. All else is done in few steps, because each costs a start of pg_restore. */
+const slowSql = `
+  with c as (select oid, relkind from ${relations} c
+    where relkind in ('p', 'm') or relkind = 'r' and pg_relation_size(oid) > 1e6)
+  select 'pg_class'::regclass::oid || ' ' || indexrelid from c join pg_index on indrelid = c.oid
+  union all select 'pg_constraint'::regclass::oid || ' ' || k.oid from c join pg_constraint k on conrelid = c.oid
+  union all select '0 ' || oid from c where relkind = 'm'`;
 
 function itemsOf(list: string): Item[] {
   return [...list.matchAll(/^\d+; (\d+ \d+) (.*)$/gm)]
@@ -103,6 +110,7 @@ export async function schemaSteps(
       env: await libpqEnvironment(wish, directory),
     });
     const keys = new Set(await column(session, keysSql));
+    const slow = new Set(await column(session, slowSql));
     const early = itemsOf(await restore("--list", "--section=pre-data"));
     const late = itemsOf(await restore("--list", "--section=post-data"));
     const steps: SchemaStep[] = [];
@@ -110,7 +118,7 @@ export async function schemaSteps(
       steps.push(await stepOf(items, true));
     }
     const rest = late.filter(({ object }) => !keys.has(object));
-    for (const items of grouped(rest, ({ title }) => readsRows.test(title))) {
+    for (const items of grouped(rest, ({ object }) => slow.has(object))) {
       steps.push(await stepOf(items, false));
     }
     return steps;

@@ -31,15 +31,15 @@ const lateState = "QR021";
 const closeWaitsMs = [50, 100, 200, 400, ...Array<number>(40).fill(800)];
 
 export class Gate {
+  readonly view: string;
   readonly #schema: string;
-  readonly #view: string;
   readonly #user: string;
   readonly #refusal: string;
 
   /** `user`: the role of our sessions on that side. */
   constructor(schema: string, user: string, refusal: string) {
     this.#schema = schema;
-    this.#view = `${schema}.refusal`;
+    this.view = `${schema}.refusal`;
     this.#user = user;
     this.#refusal = refusal;
   }
@@ -54,7 +54,7 @@ export class Gate {
       create function ${schema}.guard() returns trigger language plpgsql as $$
         declare said pg_catalog.text;
         begin
-          select r.message into said from ${this.#view} r;
+          select r.message into said from ${this.view} r;
           if said is not null then
             raise exception using errcode = '${closedState}', message = said;
           end if;
@@ -71,7 +71,7 @@ export class Gate {
         end $$;
       revoke all on function ${schema}.guard, ${schema}.claim from public;
       grant usage on schema ${schema} to public;
-      grant select on ${this.#view}, ${schema}.gate to public`;
+      grant select on ${this.view}, ${schema}.gate to public`;
   }
 
   #setSql(isOpen: boolean): string {
@@ -80,7 +80,7 @@ export class Gate {
       ? "null"
       : `case when ${isStream} then null else ${pg.escapeLiteral(this.#refusal)} end`;
     return `update ${this.#schema}.gate set is_open = ${isOpen};
-      create or replace view ${this.#view} as select (${message})::text as message`;
+      create or replace view ${this.view} as select (${message})::text as message`;
   }
 
   /**
@@ -112,7 +112,7 @@ export class Gate {
     if (!(await this.isOpen(session))) {
       return;
     }
-    const writersNow = watchHolders(session, this.#view);
+    const writersNow = watchHolders(session, this.view);
     let writers: Holder[] = [];
     for (const waitMs of closeWaitsMs) {
       try {
@@ -134,7 +134,7 @@ export class Gate {
 
   /** Waits for the transactions that have written so far. */
   awaitWriters(session: pg.Client, turn: Turn, options: SwitchOptions): Promise<void> {
-    return outwait(session, watchHolders(session, this.#view), turn, options);
+    return outwait(session, watchHolders(session, this.view), turn, options);
   }
 
   /** A statement fires the triggers of the table that it names, so parents and their partitions each need one. */

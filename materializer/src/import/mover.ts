@@ -8,7 +8,7 @@ import type { Fence, Mover, Surroundings, SwitchOptions, Turn } from "../mover.t
 import { connect, type Server, withSession } from "../server.ts";
 import type { StreamPlan } from "../stream/plan.ts";
 import { hasAccounts } from "./accounts.ts";
-import { checkAgreement, checkBehindGate, type Sessions } from "./agreement.ts";
+import { checkAgreement, checkBehindGate, checkCatalogs, type Sessions } from "./agreement.ts";
 import { hasDatabase } from "./catalog.ts";
 import { cancel, complete } from "./clean-up.ts";
 import { readDefinitions } from "./definitions.ts";
@@ -28,6 +28,8 @@ class ImportMover implements Mover {
   readonly #it: Import;
   /** Of the last switch. */
   #hold: Hold | undefined;
+  /** The stamp of the catalogs when they last agreed. */
+  #agreed: string | undefined;
 
   constructor(it: Import) {
     this.#it = it;
@@ -141,6 +143,7 @@ class ImportMover implements Mover {
         await it[from].gate.guardTables(sessions[from], turn, options);
         await awaitGateways(it, sessions[from], turn, options);
         await it[from].gate.awaitWriters(sessions[from], turn, options);
+        this.#agreed = await checkCatalogs(it, sessions, from);
       }),
     );
   }
@@ -165,7 +168,7 @@ class ImportMover implements Mover {
   async #decide(sessions: Sessions, from: Side, turn: Turn): Promise<void> {
     const it = this.#it;
     const to = otherSide(from);
-    await checkBehindGate(it, sessions, from, turn);
+    await checkBehindGate(it, sessions, { from, agreed: this.#agreed }, turn);
     await it[to].gate.inTurn(sessions[to], turn, await sequenceValuesSql(sessions[from]));
     await it.new.gate.inTurn(
       sessions.new,

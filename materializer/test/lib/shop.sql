@@ -67,7 +67,7 @@ grant select, insert, update, delete on all tables in schema sales to web;
 grant usage on all sequences in schema sales to web;
 
 insert into sales.customers (email, mood, moods, home, balance, story, profile, born, waited, ratio, photo)
-select 'C' || n || '@example.com', 'fine', '{sad,"it''s great"}', ('Main "St"', '(1.5,2)')::sales.place, 1000,
+select 'C' || n || '@example.com', 'fine', '{sad,"it''s great"}', ('Main "St"', '(1.5,2)')::sales.place, 100000,
   case when n % 10 = 0 then repeat(md5(n::text), 400) else E'a\tb\\c\nä😀' end, '{"a": [1, null]}', '2001-04-03',
   '-1 day 2 hours', 0.1 + 0.2::float8, '\x00ff'
 from generate_series(1, 200) n;

@@ -22,6 +22,11 @@ const started =
     ? [path.join(here, "..", "src", "main.ts"), ...process.argv.slice(2)]
     : [path.join(sources, program), ...rest];
 
+// Its URL may have a password, and everybody can see the arguments of a process.
+if (process.argv.includes("import")) {
+  process.title = "quorate import";
+}
+
 function pinnedNode() {
   for (let dir = here; ; dir = path.dirname(dir)) {
     const candidate = path.join(dir, "node_modules", "node", "bin", "node");

@@ -16,6 +16,7 @@ import {
 } from "./cluster/plan.ts";
 import { findCluster, findShardOrHome, isForAllShards, type Target } from "./cluster/target.ts";
 import type { OperatorAction } from "./node-control.ts";
+import { addImport } from "./program-import.ts";
 import { addMachines } from "./program-machines.ts";
 import { addOperations } from "./program-operations.ts";
 import { jsonOption, localVerb, positiveInteger, setting, verb, withAddress } from "./program-parts.ts";
@@ -60,6 +61,7 @@ export function buildProgram(exit: Exit): Command {
   addOperations(program);
   addBackups(program);
   addShards(program);
+  addImport(program, exit);
   addWorkflows(program, exit);
   return program;
 }

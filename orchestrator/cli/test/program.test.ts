@@ -25,7 +25,10 @@ function verbsOf(command: Command, words: readonly string[] = []): { verbs: Verb
   }
   const below = command.commands.map((each) => verbsOf(each, [...words, each.name()]));
   return {
-    verbs: below.flatMap(({ verbs }) => verbs),
+    verbs: [
+      ...(command.registeredArguments.length > 0 ? [here] : []),
+      ...below.flatMap(({ verbs }) => verbs),
+    ],
     groups: [...(words.length === 0 ? [] : [here]), ...below.flatMap(({ groups }) => groups)],
   };
 }

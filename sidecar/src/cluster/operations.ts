@@ -265,6 +265,7 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
       }
       return { shared: sharedOf(ofMachine(config)), node: known, record };
     },
+    checkImport: (wish, signal) => parts.materializer.checkImport(wish, signal),
     lookForWorkflows: async () => {
       parts.materializer.lookIn(0);
       return done();

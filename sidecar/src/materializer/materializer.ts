@@ -6,7 +6,8 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
-import { type Logger, restartPauseMs } from "@quorate/common";
+import { type Logger, restartPauseMs, run } from "@quorate/common";
+import { type ImportReport, type ImportWish, importReportSchema } from "@quorate/config/import-wish.ts";
 import { unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
 import type { NodeStatus } from "@quorate/proto";
 
@@ -55,6 +56,13 @@ export class Materializer {
   end(): void {
     this.#ended = true;
     this.noticed();
+  }
+
+  /** In a process of its own, so that the sidecar never talks to a foreign server. */
+  async checkImport(wish: ImportWish, signal: AbortSignal): Promise<ImportReport> {
+    const args = [main, "--config", this.#options.file, "--check-import"];
+    const { stdout } = await run(process.execPath, args, { input: JSON.stringify(wish), signal });
+    return importReportSchema.parse(JSON.parse(stdout));
   }
 
   lookIn(afterMs: number): void {

@@ -1,0 +1,44 @@
+/** quorate import */
+import type { OpenCluster } from "../cluster/files.ts";
+import { cliErrors } from "../error-codes.ts";
+import { answer, say } from "../voice.ts";
+import { lookAt, startWorkflow } from "../workflows/records.ts";
+import { watchUntilFollowing } from "../workflows/verbs.ts";
+import { examine, isBlocked, type SourceOptions, wishOf } from "./check.ts";
+
+export type ImportOptions = SourceOptions & {
+  readonly name?: string;
+  readonly dryRun?: boolean;
+  readonly wait: boolean;
+};
+
+export async function startImport(cluster: OpenCluster, url: string, options: ImportOptions): Promise<void> {
+  const wish = wishOf(cluster, url, options);
+  const { source, database } = wish;
+  const report = await examine(cluster, wish);
+  if (isBlocked(report)) {
+    throw cliErrors.error("refused", "nothing was changed: mend what blocks the import, and try again");
+  }
+  const { name = `import-${database.replace(/[^\w.-]/g, "_")}` } = options;
+  if (options.dryRun === true) {
+    const steps = [
+      `make the roles, the database ${database} and its schema here`,
+      "make a schema, a publication and a replication slot on the old server",
+      "copy the rows, and follow their changes",
+      "make the indexes and constraints",
+      "compare all rows of both sides",
+      `follow until "quorate workflow switch ${name}"`,
+    ];
+    [`${name} would:`, ...steps.map((step, at) => `  ${at + 1}. ${step}`)].forEach(say);
+    answer({ steps, ...report });
+    return;
+  }
+  const summary = `${source.host}:${source.port}/${source.database} into ${database}${wish.oneWay ? ", one way" : ""}`;
+  await startWorkflow(cluster, { name, kind: "import", summary, wish });
+  if (options.wait) {
+    answer(await watchUntilFollowing(cluster, name));
+    return;
+  }
+  say(`the workflow ${name} runs on the leader: see "quorate workflow show ${name}"`);
+  answer((await lookAt(cluster, name)).workflow);
+}

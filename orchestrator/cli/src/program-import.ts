@@ -1,0 +1,45 @@
+/** The verbs that bring a database from another PostgreSQL. */
+import type { Command } from "commander";
+import { findWhole } from "./cluster/target.ts";
+import { jsonOption, verb } from "./program-parts.ts";
+
+function aboutOldServer(command: Command): Command {
+  return command
+    .argument("<url>", "the old database, like postgresql://USER@HOST:5432/DATABASE?sslmode=require")
+    .option("--password-file <file>", 'its password; "-" is the input (default: in the URL, or $PGPASSWORD)')
+    .option("--database <name>", "its name here (default: the same)")
+    .option("--one-way", "don't keep the old server up to date after the switch")
+    .addOption(jsonOption())
+    .hook("preAction", () => {
+      process.title = "quorate import"; // as in bin/quorate.js, which may be another process
+    });
+}
+
+export function addImport(program: Command, exit: (code: number) => void): void {
+  const url = "postgresql://admin@old.example.com/shop";
+  const start = aboutOldServer(
+    verb(
+      program,
+      "import",
+      "copy a database from any PostgreSQL while it is used, and follow it",
+      `quorate import ${url}`,
+    ),
+  )
+    .option("--name <workflow>", "the name of the workflow (default: import-DATABASE)")
+    .option("--dry-run", "only check, and show the steps")
+    .option("--no-wait", "end when the workflow has started")
+    .action(async (given: string, options) =>
+      (await import("./import/start.ts")).startImport(await findWhole(options), given, options),
+    );
+  aboutOldServer(
+    verb(
+      start,
+      "check",
+      "say what won't work, and change nothing; exits with 1 if anything blocks",
+      `quorate import check ${url}`,
+    ),
+  ).action(async (given: string, options) => {
+    const { check } = await import("./import/check.ts");
+    exit((await check(await findWhole(options), given, options)) ? 0 : 1);
+  });
+}
