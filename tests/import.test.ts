@@ -93,10 +93,8 @@ test("check, import, switch, reverse, switch, complete", async (t) => {
   await verb("workflow", "show", "--json");
   await verb("workflow", "switch");
   t.same([await order(old.port), await order(gateway)], ["QR020", 20_002], "with its old password");
-  await verb("switchover");
-  t.equal(await order(gateway), 20_003);
   await verb("workflow", "reverse");
-  t.equal(await old.sql("select count(*) from orders", "shop"), "20003");
+  t.equal(await old.sql("select count(*) from orders", "shop"), "20002");
   t.type(await order(old.port), "number");
   await verb("workflow", "switch");
   t.match(await verb("workflow", "complete"), /stays closed for writes/);

@@ -56,8 +56,7 @@ async function reachOld(it: Import, force: boolean, signal: AbortSignal): Promis
 }
 
 const leftOnOld = ({ old, schema }: Import): string =>
-  `${old.server.name} wasn't reached. If it comes back, drop the import's replication slots there, or they fill its disk. ` +
-  `To remove the rest and open it: DROP PUBLICATION ${schema}; DROP SCHEMA ${schema} CASCADE`;
+  `${old.server.name} wasn't reached. To open it, run there: DROP PUBLICATION ${schema}; DROP SCHEMA ${schema} CASCADE`;
 
 export function complete(it: Import, force: boolean, turn: Turn): Promise<string[]> {
   return scoped(turn.signal, async (signal) => {
