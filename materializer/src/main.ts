@@ -7,8 +7,8 @@ import { createLogger, giveUpRoot, messageOf, postgresUser } from "@quorate/comm
 import { importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { leaderAmong, leaderServer } from "./leaders.ts";
 import { checkImport } from "./import/check.ts";
+import { leaderAmong, leaderServer } from "./leaders.ts";
 import { moverOf } from "./movers.ts";
 import type { Server } from "./server.ts";
 import { runWorkflows } from "./workflows.ts";

@@ -42,7 +42,7 @@ async function begin(t: Test, database: string, changes: Partial<ImportWish> = {
   const own = (name: string) => serverOf(ours, name);
   const mover = importMover(
     { ...wishFor(old, database), ...changes },
-    { id, own, shard: (_, database) => own(database), binDir: ours.build.bin, logger },
+    { id, own, binDir: ours.build.bin, logger },
   );
   const turn = (number: number, signal = ended.signal): Turn => ({ number, signal, doing: () => undefined });
   const session = async (side: "old" | "new"): Promise<pg.Client> => {

@@ -60,9 +60,6 @@ const listSql = {
   largeObjects: "select oid::text from pg_largeobject_metadata limit 1",
   prepared: "select quote_literal(gid) from pg_prepared_xacts where prepared < now() - interval '1 min'",
   imports: `select nspname from pg_namespace where nspname ~ '^${ownPrefix}'`,
-  ofPostgres: `${tablesWhere("relkind in ('r', 'p') and pg_get_userbyid(relowner) = 'postgres'")}
-    union all select p.oid::regprocedure::text from pg_proc p where pg_get_userbyid(proowner) = 'postgres'
-      and ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}`,
 } as const;
 
 export type ListName = keyof typeof listSql;
@@ -161,9 +158,12 @@ async function maySet(session: pg.Client, name: string, value: string): Promise<
 }
 
 async function readRoles(session: pg.Client): Promise<OldRoles> {
-  const { readable } = await onlyRow<{ readable: boolean }>(
+  const { readable, postgresOwns } = await onlyRow<{ readable: boolean; postgresOwns: boolean }>(
     session,
-    "select has_table_privilege('pg_authid', 'select') as readable",
+    `select has_table_privilege('pg_authid', 'select') as readable, exists (select from pg_roles
+       where rolname = 'postgres' and oid in (select datdba from pg_database where datname = current_database()
+         union all select relowner from ${relations} c union all select proowner from pg_proc p
+           where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")})) as "postgresOwns"`,
   );
   const roles = await session.query<Role>(
     `select rolname as name, rolsuper as "isSuperuser", rolreplication as replicates, rolcanlogin as "logsIn",
@@ -184,7 +184,7 @@ async function readRoles(session: pg.Client): Promise<OldRoles> {
        split_part(each, '=', 1) as name, substr(each, strpos(each, '=') + 1) as value
      from pg_db_role_setting, unnest(setconfig) each where setdatabase in (0, ${here}) order by setdatabase, 1, 3`,
   );
-  return { roles: roles.rows, memberships: memberships.rows, settings: settings.rows };
+  return { postgresOwns, roles: roles.rows, memberships: memberships.rows, settings: settings.rows };
 }
 
 /** What a server is, and which history it has. A failover changes the timeline. */

@@ -307,7 +307,7 @@ function ofRoles(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe
   const setPassword = (name: string): string => `quorate role password ${name} --password-file FILE`;
   const heir = heirOfPostgres(database);
   return [
-    (old.lists.ofPostgres.length > 0 || old.owner === "postgres") &&
+    old.postgresOwns &&
       warns(
         "postgres",
         `postgres is this cluster's own role. The old one is called ${heir} here, and keeps what it owns.`,

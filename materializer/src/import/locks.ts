@@ -95,7 +95,7 @@ export async function outwait(
     if (performance.now() > deadlineMs) {
       throw heldUp("the switch", holders);
     }
-    turn.doing(`waits for ${named(holders)}`);
+    turn.doing(`waiting for ${named(holders)}`);
     await cancelOld(session, holders, options);
     await sleep(100, turn.signal);
     holders = (await holdersNow()).filter(({ transaction }) => first.has(transaction));
@@ -137,7 +137,7 @@ export async function changePolitely(
     if (performance.now() > deadlineMs) {
       throw heldUp(`a change of ${table}`, holders);
     }
-    turn.doing(`waits for a lock on ${table}: ${named(holders)}`);
+    turn.doing(`waiting for a lock on ${table}: ${named(holders)}`);
     await cancelOld(session, holders, options);
     await sleep(4 * lockWaitMs, turn.signal);
   }

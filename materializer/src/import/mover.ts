@@ -4,7 +4,7 @@ import { importWishSchema } from "@quorate/config/import-wish.ts";
 import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
-import type { Fence, Mover, Surroundings, SwitchOptions, Turn } from "../mover.ts";
+import type { Fence, Mover, SwitchOptions, Turn } from "../mover.ts";
 import { connect, type Server, withSession } from "../server.ts";
 import type { StreamPlan } from "../stream/plan.ts";
 import { hasAccounts } from "./accounts.ts";
@@ -19,7 +19,7 @@ import { publish } from "./publication.ts";
 import { changeRecordSql, readRecord, runSteps } from "./record.ts";
 import { routeSql } from "./route.ts";
 import { sequenceValuesSql } from "./sequences.ts";
-import { type Import, importOf } from "./sides.ts";
+import { type Import, type ImportSurroundings, importOf } from "./sides.ts";
 
 /** While indexes are made, the old server keeps WAL for us. */
 const catchUpEveryMs = 5_000;
@@ -117,7 +117,7 @@ class ImportMover implements Mover {
         systemid: record.lineage.systemid,
       };
       await it.new.gate.inTurn(here, turn, changeRecordSql(it, { new_definitions, lineage }));
-      turn.doing("analyzes the tables");
+      turn.doing("analyzing the tables");
       await here.query("analyze");
     });
   }
@@ -133,12 +133,12 @@ class ImportMover implements Mover {
     await this.#on("new", turn, (here) =>
       this.#on("old", turn, async (there) => {
         const sessions = { old: there, new: here };
-        turn.doing("compares the definitions");
+        turn.doing("comparing the definitions");
         await checkAgreement(it, sessions, from, turn);
         if (to === "new" && !it.wish.oneWay) {
           await publish(here, it.schema, (await readRecord(it, here, "tables")).tables, turn);
         }
-        turn.doing("puts triggers on the tables");
+        turn.doing("putting triggers on the tables");
         await it[to].gate.guardTables(sessions[to], turn, options);
         await it[from].gate.guardTables(sessions[from], turn, options);
         await awaitGateways(it, sessions[from], turn, options);
@@ -195,5 +195,5 @@ class ImportMover implements Mover {
   }
 }
 
-export const importMover = (wish: unknown, surroundings: Surroundings): Mover =>
+export const importMover = (wish: unknown, surroundings: ImportSurroundings): Mover =>
   new ImportMover(importOf(importWishSchema.parse(wish), surroundings));

@@ -15,13 +15,13 @@ import { beginRoute } from "./route.ts";
 import { createSideSql, type Import } from "./sides.ts";
 
 async function checkAndMakeAccounts(it: Import, session: pg.Client, turn: Turn): Promise<void> {
-  turn.doing("checks the old server");
+  turn.doing("checking the old server");
   const { report, facts } = await checkImport(it.wish, it.own, turn.signal);
   const blocking = report.findings.filter(({ level }) => level === "blocks");
   if (facts === undefined || blocking.length > 0) {
     throw materializerErrors.error("import_blocked", blocking.map(({ text }) => text).join(" "));
   }
-  turn.doing("makes the roles and the database");
+  turn.doing("making the roles and the database");
   await makeAccounts(it, session, facts.old, facts.ours);
 }
 
@@ -49,7 +49,7 @@ export function prepare(it: Import, turn: Turn): Promise<void> {
     }
     const here = await connect(it.new.server, signal);
     if (!(await hasSchema(here, it.schema))) {
-      turn.doing("reads the schema");
+      turn.doing("reading the schema");
       await here.query(`${createSideSql(it, "new")}; ${await readSchemaSql(it, signal)}`);
     }
     await withSession(it.new.server, signal, (session) =>
@@ -57,7 +57,7 @@ export function prepare(it: Import, turn: Turn): Promise<void> {
     );
     await it.new.gate.guardTables(here, turn);
 
-    turn.doing("publishes the tables");
+    turn.doing("publishing the tables");
     const there = await connect(it.old.server, signal);
     if (!(await hasSchema(there, it.schema))) {
       await there.query(createSideSql(it, "old"));

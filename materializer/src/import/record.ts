@@ -60,7 +60,7 @@ export async function runSteps(
   );
   for (const [done, { number, title, sql }] of rows.entries()) {
     await between?.();
-    turn.doing(`makes ${isBeforeCopy ? "the schema" : title} (${done + 1} of ${rows.length})`);
+    turn.doing(`making ${isBeforeCopy ? "the schema" : title} (${done + 1} of ${rows.length})`);
     await it.new.gate.inTurn(
       session,
       turn,

@@ -28,6 +28,8 @@ export type Setting = {
 };
 
 export type OldRoles = {
+  /** The database, or a table or function in it. Otherwise nobody needs to log in as its heir. */
+  readonly postgresOwns: boolean;
   readonly roles: readonly Role[];
   readonly memberships: readonly Membership[];
   readonly settings: readonly Setting[];
@@ -75,9 +77,11 @@ function isCarried({ name, role }: Setting, { settable }: OurRoles): boolean {
 export function planRoles(old: OldRoles, ours: OurRoles, database: string): RolePlan {
   const here = (name: string): string => nameHere(name, database);
   const hasHeir = old.roles.some(({ name }) => name === heirOfPostgres(database));
+  const logsIn = ({ name, logsIn }: Role): boolean =>
+    logsIn && !isReserved(name) && (name !== "postgres" || old.postgresOwns);
   const roles = old.roles
     .filter(({ name }) => !(hasHeir && name === "postgres"))
-    .map((role) => ({ ...role, name: here(role.name), logsIn: role.logsIn && !isReserved(role.name) }));
+    .map((role) => ({ ...role, name: here(role.name), logsIn: logsIn(role) }));
   const made = roles.filter(({ name }) => !ours.names.includes(name));
   const isMade = (name: string): boolean => made.some((role) => role.name === name);
   const memberships = old.memberships

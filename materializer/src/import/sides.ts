@@ -8,14 +8,17 @@ import { ownPrefix } from "./catalog.ts";
 import { Gate } from "./gate.ts";
 import { oldServer } from "./source.ts";
 
-export type Import = Surroundings &
+/** An import knows no shards. */
+export type ImportSurroundings = Omit<Surroundings, "shard">;
+
+export type Import = ImportSurroundings &
   Readonly<Record<Side, { readonly server: Server; readonly gate: Gate }>> & {
     readonly wish: ImportWish;
     /** Also the name of its publications and triggers. It needs no quotes. */
     readonly schema: string;
   };
 
-export function importOf(wish: ImportWish, surroundings: Surroundings): Import {
+export function importOf(wish: ImportWish, surroundings: ImportSurroundings): Import {
   const schema = `${ownPrefix}${surroundings.id}`;
   const server = oldServer(wish);
   const here = wish.address === undefined ? `, as ${wish.database}` : ` at ${wish.address}/${wish.database}`;
