@@ -93,8 +93,15 @@ test("check, import, switch, reverse, switch, complete", async (t) => {
   await verb("workflow", "show", "--json");
   await verb("workflow", "switch");
   t.same([await order(old.port), await order(gateway)], ["QR020", 20_002], "with its old password");
+  // Followers copy a new slot late, unless they are told.
+  await verb("switchover");
+  t.type(await order(gateway), "number");
   await verb("workflow", "reverse");
-  t.equal(await old.sql("select count(*) from orders", "shop"), "20002");
+  t.equal(
+    await old.sql("select count(*) from orders", "shop"),
+    "20003",
+    "the way back survives a change of the leader",
+  );
   t.type(await order(old.port), "number");
   await verb("workflow", "switch");
   t.match(await verb("workflow", "complete"), /stays closed for writes/);

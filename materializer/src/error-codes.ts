@@ -32,6 +32,10 @@ export const materializerErrors = defineErrors({
     means: "A switch was refused, because the other side would lack something. The serving side goes on.",
     todo: "The message says what differs, and how to mend it.",
   },
+  slot_not_copied: {
+    means: "A switch was refused, because a change of the leader would lose the slot for the way back.",
+    todo: "Read the followers' logs with \"quorate logs\". Stop the node that can't copy slots, and try again.",
+  },
   stream_lost: {
     means:
       "The source no longer has the changes that a stream needs: its slot is gone, invalid, or ahead of the target.",

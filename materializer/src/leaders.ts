@@ -1,6 +1,8 @@
 /** The way to the leaders of our own clusters, as the superuser. All shards are on this machine, so it is a local socket. */
+import { on } from "node:events";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf } from "@quorate/common";
+import type { SlotAnswer, SlotQuestion } from "@quorate/config/workflow-records.ts";
 import type { Server } from "./server.ts";
 
 /**
@@ -14,11 +16,27 @@ const options = [
 ].join(" ");
 const askTimeoutMs = 5_000;
 
+let questions = 0;
+
+/** Our sidecar can reach the followers' sidecars. It always answers, or this process ends. */
+async function followerLacks(cluster: string, slot: string): Promise<boolean> {
+  const id = ++questions;
+  if (process.send?.({ id, cluster, slot } satisfies SlotQuestion) !== undefined) {
+    for await (const [answer] of on(process, "message") as AsyncIterable<[SlotAnswer]>) {
+      if (answer.id === id) {
+        return answer.isLacking;
+      }
+    }
+  }
+  return false;
+}
+
 /** `leader` is asked for each connection. */
 export function leaderServer(cluster: string, database: string, leader: () => Promise<LocalServer>): Server {
   return {
     name: `${cluster}/${database}`,
     isOurs: true,
+    followerLacks: (slot) => followerLacks(cluster, slot),
     async address() {
       const { socketDirectory: host, port } = await leader();
       return { host, port, user: "postgres", database, options };

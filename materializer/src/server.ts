@@ -8,6 +8,8 @@ export type Server = {
   readonly isOurs: boolean;
   /** Asked for each connection, because leaders change. */
   readonly address: () => Promise<pg.ClientConfig>;
+  /** Tells its followers to copy the slot, and says whether one has yet to. */
+  readonly followerLacks?: (slot: string) => Promise<boolean>;
 };
 
 /** Every server must write and read values alike, whatever its roles and databases have set. */

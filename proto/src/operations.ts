@@ -106,6 +106,9 @@ export const operations = {
   /** On the leader: a workflow has been started. */
   lookForWorkflows: [nothing, nothing],
 
+  /** On a follower: it looks for the leader's new slots at once. True while it has yet to get this one. */
+  lacksSlot: [z.object({ name: text }), z.boolean()],
+
   listBackups: [nothing, z.array(backup)],
   backUp: [z.object({ type: z.enum(["full", "diff", "incr"]), other: otherPostgres.nullable() }), outcome],
   verifyBackups: [nothing, outcome],
@@ -126,4 +129,9 @@ export type ReplyOf<Name extends Operation> = z.output<(typeof operations)[Name]
 export type Description = ReplyOf<"describe">;
 
 /** For every part of the cluster. All others need an operator's certificate. */
-export const openOperations: ReadonlySet<Operation> = new Set(["describe", "record", "refreshRecord"]);
+export const openOperations: ReadonlySet<Operation> = new Set([
+  "describe",
+  "record",
+  "refreshRecord",
+  "lacksSlot",
+]);

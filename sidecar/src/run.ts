@@ -176,7 +176,7 @@ async function run(): Promise<void> {
           logger,
         });
   const membership = new Membership({ config, paths, node, keeper, loggerOf });
-  materializer = new Materializer({ file, postgres, status, wrote, logger });
+  materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
   const restart = (): void => end("restart");
   const management = {
     handlers: operationHandlers({
@@ -188,6 +188,7 @@ async function run(): Promise<void> {
       membership,
       pooler,
       materializer,
+      lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
       restart,
     }),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),

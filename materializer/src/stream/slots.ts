@@ -1,9 +1,12 @@
 /** Slots, snapshots and marks in a source's log. */
 import { randomBytes } from "node:crypto";
-import { poll } from "@quorate/common";
+import { poll, sleep } from "@quorate/common";
 import type pg from "pg";
 import { connect, type Server, type Session } from "../server.ts";
-import { type Lsn, parseLsn } from "./lsn.ts";
+import { formatLsn, type Lsn, parseLsn } from "./lsn.ts";
+
+const mostSpreadMs = 20_000;
+const spreadEveryMs = 100;
 
 /** The name of a stream's slot, and of its rows in the ledgers. `since`: the turn that made its source serve. */
 export const streamName = (id: string, since: number, index: number): string =>
@@ -16,6 +19,28 @@ export async function createSlot(source: Session, name: string): Promise<void> {
   );
   const more = rows[0].copies === true ? ", failover => true" : "";
   await source.query(`select pg_create_logical_replication_slot($1, 'pgoutput'${more})`, [name]);
+}
+
+/**
+ * Waits until a change of the leader would keep a new slot. It moves the slot to the end of the log, because a follower
+ * takes only a slot that needs no older rows or log than it has. False: a follower still lacks it.
+ */
+export async function spreadSlot(
+  server: Server,
+  source: Session,
+  name: string,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const deadlineMs = performance.now() + mostSpreadMs;
+  while ((await server.followerLacks?.(name)) === true) {
+    if (performance.now() > deadlineMs) {
+      return false;
+    }
+    await source.query("select pg_log_standby_snapshot()");
+    await source.query("select pg_replication_slot_advance($1, $2)", [name, formatLsn(await mark(source))]);
+    await sleep(spreadEveryMs, signal);
+  }
+  return true;
 }
 
 /** Where the slot would begin at the earliest, or why it can't. */

@@ -1,5 +1,6 @@
 /** All streams of one direction of a workflow, for one turn. */
 import { codeOf } from "@quorate/common";
+import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { scoped } from "../server.ts";
 import { type Comparison, compare, takePairings } from "./compare.ts";
@@ -7,7 +8,7 @@ import { Copier, type CopyLimits } from "./copier.ts";
 import { Follower } from "./follower.ts";
 import type { Lsn } from "./lsn.ts";
 import { type StreamPlan, sqlName } from "./plan.ts";
-import { createSlot, dropSlot, mark, slotStart, streamName } from "./slots.ts";
+import { createSlot, dropSlot, mark, slotStart, spreadSlot, streamName } from "./slots.ts";
 import { endOfLog, openStream, positionOf, type Stream, tablesOf, whyLost } from "./stream.ts";
 
 export type StreamsOptions = {
@@ -107,6 +108,18 @@ export class Streams {
     }
   }
 
+  /** Without this slot there would be no way back. */
+  async #spreadSlot({ source, name, plan }: Stream): Promise<void> {
+    const { signal, doing } = this.#options.turn;
+    doing(`waiting for the followers of ${plan.source.name} to copy a slot`);
+    if (!(await spreadSlot(plan.source, source, name, signal))) {
+      throw materializerErrors.error(
+        "slot_not_copied",
+        `a follower of ${plan.source.name} doesn't copy the slot for the way back: see its log, or stop that node`,
+      );
+    }
+  }
+
   /** They must not be lost. */
   async copy(): Promise<void> {
     const { signal, doing } = this.#options.turn;
@@ -165,6 +178,7 @@ export class Streams {
   async prepareTakeOver(): Promise<void> {
     await this.#each(async (stream) => {
       await this.#createSlot(stream);
+      await this.#spreadSlot(stream);
       for (const { plan, writer, ledger } of stream.lanes) {
         const all = new Map(plan.tables.map(({ source }) => [sqlName(source), { rows: 0 }]));
         await writer.finish((client) => ledger.commitCopied(client, all));

@@ -47,6 +47,7 @@ export type OperationParts = {
   readonly membership: Membership;
   readonly pooler: Pooler | undefined;
   readonly materializer: Materializer;
+  readonly lacksSlot: (name: string) => Promise<boolean>;
   readonly restart: () => void;
 };
 
@@ -270,6 +271,7 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
       parts.materializer.lookIn(0);
       return done();
     },
+    lacksSlot: ({ name }) => parts.lacksSlot(name),
     putAside: () => putAside(parts).then(done),
 
     secret: async (request) => secretOf(config, request),

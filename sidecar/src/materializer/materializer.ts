@@ -8,14 +8,22 @@ import { fileURLToPath } from "node:url";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { type Logger, restartPauseMs, run } from "@quorate/common";
 import { type ImportReport, type ImportWish, importReportSchema } from "@quorate/config/import-wish.ts";
-import { unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
-import type { NodeStatus } from "@quorate/proto";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import {
+  type SlotAnswer,
+  type SlotQuestion,
+  unfinishedWorkflowsSql,
+} from "@quorate/config/workflow-records.ts";
+import { type NodeStatus, useClientAccess } from "@quorate/proto";
+import { manage } from "@quorate/proto/management.ts";
 
 type MaterializerOptions = {
   /** sidecar.json */
   readonly file: string;
   readonly postgres: LocalServer;
   readonly status: () => NodeStatus;
+  /** The addresses of the other sidecars of this cluster. */
+  readonly peers: () => readonly string[];
   /** Gets the lines of its log; without it they go to our standard output. */
   readonly wrote: ((line: string) => void) | undefined;
   readonly logger: Logger;
@@ -27,6 +35,7 @@ const lookMs = 15_000;
 /** A new leader has more urgent work. */
 const settleMs = 300;
 const healthyAfterMs = 5_000;
+const askTimeoutMs = 2_000;
 
 export class Materializer {
   readonly #options: MaterializerOptions;
@@ -91,6 +100,19 @@ export class Materializer {
     }
   }
 
+  /** A node that doesn't answer can't lead next. */
+  async #isLacking({ cluster, slot }: SlotQuestion): Promise<boolean> {
+    const config = loadSidecarConfig(this.#options.file);
+    const shard = config.shards?.find(({ name }) => name === cluster && name !== config.cluster);
+    const ofShard = shard?.sidecars.map(({ host, grpcPort }) => `${host}:${grpcPort}`);
+    if (ofShard !== undefined) {
+      useClientAccess({ ...config, cluster }, ofShard);
+    }
+    const ask = (address: string) =>
+      manage(address, "lacksSlot", { name: slot }, askTimeoutMs).catch(() => false);
+    return (await Promise.all((ofShard ?? this.#options.peers()).map(ask))).includes(true);
+  }
+
   #start(): void {
     const { file, wrote, logger } = this.#options;
     const sinceMs = performance.now();
@@ -104,6 +126,10 @@ export class Materializer {
       createInterface(child.stdout).on("line", wrote);
     }
     logger.info({ childPid: child.pid }, "the materializer runs");
+    child.on("message", async (question: SlotQuestion) => {
+      const isLacking = await this.#isLacking(question).catch(() => false);
+      child.send({ id: question.id, isLacking } satisfies SlotAnswer, () => undefined);
+    });
     child.on("error", (error) => logger.warn({ err: error }, "the materializer can't be started"));
     child.once("close", (code, signal) => {
       logger.info({ how: signal ?? `exit code ${code}` }, "the materializer has ended");

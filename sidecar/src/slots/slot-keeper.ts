@@ -11,6 +11,7 @@ import {
   messageOf,
   type PostgresOwner,
   readTlsFiles,
+  sendSignal,
   writeDurable,
 } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
@@ -19,6 +20,7 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import pg from "pg";
 import { formatConninfo, type Peer, tlsFields } from "../conninfo.ts";
+import { followsLeader } from "../roles.ts";
 import { leaderConfFile } from "../settings.ts";
 import { copierSlot, planSlots, type Slot, slotsToDrop } from "./slot-plan.ts";
 
@@ -47,6 +49,8 @@ const ownSlots = `select slot_name::text as name, slot_type as kind, failover, s
 /** One that has lost its log is no reason to drop another of its name. */
 const leadersSlots =
   "select slot_name::text as name from pg_replication_slots where failover and not temporary and invalidation_reason is null";
+const copiedSlot = "select from pg_replication_slots where slot_name = $1 and synced and not temporary";
+const copier = "select pid from pg_stat_activity where backend_type = 'slotsync worker'";
 
 export class SlotKeeper {
   readonly #options: SlotKeeperOptions;
@@ -70,6 +74,20 @@ export class SlotKeeper {
     }
     this.#situation = situation;
     this.#plan(state === "follower" ? settleMs : 0);
+  }
+
+  /** PostgreSQL's copier sleeps for up to 30 s while no slot changes. The signal only wakes it. */
+  async lacks(name: string): Promise<boolean> {
+    if (!followsLeader(this.#options.status())) {
+      return false;
+    }
+    if ((await this.#query(copiedSlot, [name])).length > 0) {
+      return false;
+    }
+    for (const { pid } of await this.#query(copier)) {
+      sendSignal(Number(pid), "SIGUSR1");
+    }
+    return true;
   }
 
   end(): void {
