@@ -82,6 +82,10 @@ async function becomeShard(both: Both, shard: string): Promise<void> {
   for (const table of ["shards", "tables", "functions", "schemas"]) {
     await copyRows(both, `quorate.${table}`);
   }
+  // Home's transaction IDs mean nothing here.
+  await both.added.query(
+    "update quorate.tables set moved_by = pg_current_xact_id() where moved_by is not null",
+  );
   await both.added.query(
     "select quorate.become_added_shard($1, json_populate_record(null::quorate.shard, $2))",
     [shard, state],
