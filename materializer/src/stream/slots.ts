@@ -5,7 +5,6 @@ import type pg from "pg";
 import { connect, type Server, type Session } from "../server.ts";
 import { formatLsn, type Lsn, parseLsn } from "./lsn.ts";
 
-const mostSpreadMs = 20_000;
 const spreadEveryMs = 100;
 
 /** The name of a stream's slot, and of its rows in the ledgers. `since`: the turn that made its source serve. */
@@ -29,9 +28,9 @@ export async function spreadSlot(
   server: Server,
   source: Session,
   name: string,
-  signal: AbortSignal,
+  { mostMs, signal }: { mostMs: number; signal: AbortSignal },
 ): Promise<boolean> {
-  const deadlineMs = performance.now() + mostSpreadMs;
+  const deadlineMs = performance.now() + mostMs;
   while ((await server.followerLacks?.(name)) === true) {
     if (performance.now() > deadlineMs) {
       return false;

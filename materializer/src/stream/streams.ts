@@ -41,6 +41,9 @@ type Following = {
 
 /** An hour of looks, at one a second. */
 const mostLooks = 3_600;
+/** For followers to copy a slot. A copy begins without them then, and a switch is refused. */
+const firstSpreadMs = 2_000;
+const mostSpreadMs = 20_000;
 
 export class Streams {
   readonly #streams: readonly Stream[];
@@ -105,6 +108,7 @@ export class Streams {
       doing(`making a slot on ${plan.source.name}, which waits for its open transactions`);
       await dropSlot(source, name, signal);
       await createSlot(source, name);
+      await spreadSlot(plan.source, source, name, { mostMs: firstSpreadMs, signal });
     }
   }
 
@@ -112,7 +116,7 @@ export class Streams {
   async #spreadSlot({ source, name, plan }: Stream): Promise<void> {
     const { signal, doing } = this.#options.turn;
     doing(`waiting for the followers of ${plan.source.name} to copy a slot`);
-    if (!(await spreadSlot(plan.source, source, name, signal))) {
+    if (!(await spreadSlot(plan.source, source, name, { mostMs: mostSpreadMs, signal }))) {
       throw materializerErrors.error(
         "slot_not_copied",
         `a follower of ${plan.source.name} doesn't copy the slot for the way back: see its log, or stop that node`,
