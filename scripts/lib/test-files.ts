@@ -35,6 +35,7 @@ export function allTestFiles(): string[] {
  * `npm test -- --all` and CI run both.
  */
 export const longForms: Readonly<Record<string, readonly string[]>> = {
+  "gateway/test/imports.test.ts": ["tests/import-gateway.test.ts"],
   "gateway/test/shards.test.ts": ofShards,
   "tests/as-machines.test.ts": ["tests/machines.test.ts"],
   "tests/backup.test.ts": [
