@@ -143,9 +143,12 @@ class OneTurn {
     const { state, compared } = this.#record;
     const isChanged = record.state !== state || record.compared !== compared;
     const answered = answer && order && { ...answer, number: order.number };
-    const ending = step.kind === "end" ? { problem: null, progress: {} } : {};
+    const outdated = {
+      ...(step.kind === "end" && { problem: null }),
+      ...(record.state !== state && { progress: {} }),
+    };
     if (isChanged || answered !== undefined || Object.keys(found).length > 0) {
-      await this.#stored.write({ ...record, ...found, ...ending }, answered);
+      await this.#stored.write({ ...record, ...found, ...outdated }, answered);
     }
     if (record.state !== state) {
       this.#options.logger.info({ turn: this.#stored.turn }, `the workflow is ${record.state}`);
@@ -199,8 +202,9 @@ class OneTurn {
           : [...looks.slice(-rateOverLooks), { ...counted, atMs: performance.now() }];
       const progress = { doing: this.#doing, ...progressOf(looks) };
       this.#signal.throwIfAborted();
-      if (JSON.stringify(progress) !== told) {
-        told = JSON.stringify(progress);
+      const news = JSON.stringify([this.#record.state, progress]);
+      if (news !== told) {
+        told = news;
         await this.#stored.write({ progress });
       }
       if (progress.bytesPerSecond !== undefined) {

@@ -29,11 +29,11 @@ test("what a source is told", async (t) => {
   await b.query("begin; insert into public.t values (2)");
   await a.query("commit");
   await b.query("commit");
-  const end = await mark(a);
 
   /** Each row, and where its transaction ends. */
   async function read(changes: Changes): Promise<Map<unknown, Lsn>> {
     const ends = new Map<unknown, Lsn>();
+    const end = await mark(a);
     for (let row: unknown; ; ) {
       for (const news of await changes.next()) {
         if (news.kind === "begin" && news.lsn >= end) {

@@ -95,7 +95,7 @@ async function read<Row extends pg.QueryResultRow>(
   if (await isRewritten(reader, part.table)) {
     throw materializerErrors.error(
       "tables_differ",
-      `${part.table.name} was truncated or rewritten while it was compared`,
+      `${part.table.label} was truncated or rewritten while it was compared`,
     );
   }
   const { rows } = await reader.query<Row>(
@@ -138,7 +138,7 @@ export async function compare(
   const differences: Difference[] = [];
   let rows = 0;
   for (const [at, pairing] of pairings.entries()) {
-    const { name } = pairing.table.source;
+    const { label: name } = pairing.table.source;
     doing(`comparing ${name} (${at + 1} of ${pairings.length})`);
     const { sourceRows, targetRows, open } = await balance(pairing, sumsBy("bucket", "true"));
     rows += sourceRows;

@@ -107,18 +107,23 @@ export class Copier {
     doing: (text: string) => void,
   ): Promise<void> {
     const writers = new Map<Lane, Writer>();
+    const tell = (): void =>
+      doing([...new Set([...this.#sending.keys()].map(({ table }) => table.source.label))].join(" and "));
     await reader.query("savepoint unlocked");
     for (let job = waiting.shift(); job !== undefined; ) {
       const { lane, table } = job;
       const writer = writers.get(lane) ?? (await Writer.connect(lane.plan.target, signal));
       writers.set(lane, writer);
-      doing(`copying ${table.source.name}`);
+      this.#sending.set(job, 0);
+      tell();
       await reader.query(actAs(this.#stream.plan.source, table.source.owner));
       // Such a table waits for the next snapshot.
       const copied = (await isRewritten(reader, table.source))
         ? undefined
         : await this.#chunk(reader, writer, job);
       await reader.query("rollback to unlocked");
+      this.#sending.delete(job);
+      tell();
       if (performance.now() > untilMs) {
         return;
       }
@@ -151,11 +156,10 @@ export class Copier {
       { client: writer.client, sql: `copy ${target.name} ${columns && `(${columns})`} from stdin ${format}` },
       (bytes) => this.#sending.set(job, (this.#sending.get(job) ?? 0) + bytes),
     ).catch((cause: unknown) => {
-      throw new Error(`can't copy ${source.name}`, { cause });
+      throw new Error(`can't copy ${source.label}`, { cause });
     });
     const copied = { rows: (before?.rows ?? 0) + rows, ...(upTo !== undefined && { upTo }) };
     await writer.finish((client) => ledger.commitCopied(client, new Map([[source.name, copied]])));
-    this.#sending.delete(job);
     return copied;
   }
 }

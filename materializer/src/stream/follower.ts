@@ -191,7 +191,7 @@ export class Follower {
         ({ name, typeId }, at) => columns[at]?.name === name && columns[at].typeId === typeId,
       );
     if (!isSame && (this.#open?.lsn ?? 0n) >= this.#describedAt) {
-      throw materializerErrors.error("tables_differ", `the columns of ${source.name} have changed`);
+      throw materializerErrors.error("tables_differ", `the columns of ${source.label} have changed`);
     }
   }
 

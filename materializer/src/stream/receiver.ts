@@ -63,7 +63,7 @@ export class Receiver {
   }
 
   #lost(what: string): Error {
-    return materializerErrors.error("stream_lost", `${this.table.source.name} ${what}`);
+    return materializerErrors.error("stream_lost", `${this.table.source.label} ${what}`);
   }
 
   #identifying(name: string): number {

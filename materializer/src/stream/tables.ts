@@ -20,6 +20,8 @@ export type KeyColumn = { readonly name: string; readonly equals: string };
 type Described = {
   /** As SQL writes it. */
   readonly name: string;
+  /** For people. */
+  readonly label: string;
   readonly id: number;
   readonly owner: string;
   readonly bytes: number;
@@ -42,7 +44,7 @@ export type Table = {
 };
 
 const describeSql = `
-  select n.name, c.oid as id, pg_get_userbyid(c.relowner) as owner, pg_table_size(c.oid)::float8 as bytes, c.reltuples as rows,
+  select n.name, c.oid::regclass::text as label, c.oid as id, pg_get_userbyid(c.relowner) as owner, pg_table_size(c.oid)::float8 as bytes, c.reltuples as rows,
     array(
       select json_build_object('name', a.attname, 'type', format_type(a.atttypid, a.atttypmod), 'typeId', a.atttypid::int8,
         'isAlwaysIdentity', a.attidentity = 'a',
@@ -85,7 +87,7 @@ function requireColumns(wanted: Described, table: Described, server: Server): vo
   if (lacking !== undefined) {
     throw materializerErrors.error(
       "tables_differ",
-      `${table.name} on ${server.name} lacks the column "${lacking.name}" (${lacking.type}): make the same change on both sides`,
+      `${table.label} on ${server.name} lacks the column "${lacking.name}" (${lacking.type}): make the same change on both sides`,
     );
   }
 }

@@ -69,7 +69,7 @@ export class Writer {
         await this.#run(table, statements.insert(net.inserted), net.inserted.length);
       }
     } catch (cause) {
-      throw new Error(`can't apply changes to ${table.target.name} on ${this.#server.name}`, { cause });
+      throw new Error(`can't apply changes to ${table.target.label} on ${this.#server.name}`, { cause });
     }
   }
 

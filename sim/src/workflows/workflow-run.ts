@@ -38,6 +38,7 @@ class Run {
   #runner: Work = this.#runTurn();
   readonly #replaced: Work[] = [];
   #switches = 0;
+  #mayLoseStreams = false;
   #kept: Side | undefined;
   #violation: string | undefined;
 
@@ -92,6 +93,7 @@ class Run {
     const random = this.#random;
     const { slots, log } = this.#sides[random.pick(["old", "new"] as const)];
     const kind = random.below(10);
+    this.#mayLoseStreams ||= kind < 6;
     if (kind === 0) {
       slots.clear();
     } else if (kind === 1) {
@@ -202,6 +204,7 @@ class Run {
     switch (step.kind) {
       case "copy":
         if (now.isLost) {
+          this.#violation ??= this.#mayLoseStreams ? undefined : "M1: a death alone has lost a stream";
           yield* now.empty();
           return { kind: "emptied" };
         }
@@ -229,12 +232,10 @@ class Run {
         yield* now.followTo((sides.bug === "the mark comes before the fence" && streams.mark) || now.mark());
         yield* (streams.next as Stream).takeOver();
         return done;
-      case "decide":
+      default:
         sides.decide(to, turn);
         this.#switches++;
         return done;
-      default:
-        return step satisfies never;
     }
   }
 }
