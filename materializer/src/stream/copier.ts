@@ -3,11 +3,12 @@
  * snapshot, and then chunks are copied from that snapshot. So the target always equals the source at one place in its
  * log (M2), a death costs one chunk, and the source keeps neither old rows nor its log for long.
  */
+
+import { pipeRows } from "@quorate/wire/copy-pipe.ts";
 import pg from "pg";
 import { scoped } from "../server.ts";
 import { Follower } from "./follower.ts";
 import type { Copied } from "./ledger.ts";
-import { pipeRows } from "./pipe.ts";
 import { sqlName } from "./plan.ts";
 import { chunkColumn } from "./receiver.ts";
 import { mark, type Snapshot, takeSnapshot } from "./slots.ts";

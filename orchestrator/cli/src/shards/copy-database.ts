@@ -5,10 +5,9 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { pipeline } from "node:stream/promises";
 import { referenceLockSql } from "@quorate/sharding/map.ts";
+import { pipeRows } from "@quorate/wire/copy-pipe.ts";
 import pg from "pg";
-import { from as copyFrom, to as copyTo } from "pg-copy-streams";
 import { betweenSteps } from "../interrupt.ts";
 import { type Both, program, psql, type Way } from "./copy-accounts.ts";
 import { column } from "./sessions.ts";
@@ -38,9 +37,9 @@ async function dumpDefinitions(way: Way, database: string): Promise<string[]> {
 }
 
 async function copyRows({ home, added }: Both, table: string): Promise<void> {
-  await pipeline(
-    home.query(copyTo(`copy ${table} to stdout`)),
-    added.query(copyFrom(`copy ${table} from stdin`)),
+  await pipeRows(
+    { client: home, sql: `copy ${table} to stdout` },
+    { client: added, sql: `copy ${table} from stdin` },
   );
 }
 

@@ -11,7 +11,7 @@ const blockBytes = 128 << 10;
 export async function pipeRows(
   from: { readonly client: pg.Client; readonly sql: string },
   to: { readonly client: pg.Client; readonly sql: string },
-  counted: (bytes: number) => void,
+  counted: (bytes: number) => void = () => undefined,
 ): Promise<number> {
   const [source, target] = [from.client.connection, to.client.connection as CopyConnection];
   const ready = Promise.withResolvers<void>();
