@@ -461,12 +461,20 @@ BEGIN
 END
 $$;
 
+-- Before a shard comes or goes.  A move works on the shards that it has begun with.
 CREATE FUNCTION quorate.raise_alike_version() RETURNS void
-LANGUAGE SQL
-BEGIN ATOMIC
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
 	UPDATE quorate.shard
 	SET version = version + 1, alike_from = CASE alike_to WHEN version THEN alike_from ELSE version END, alike_to = version + 1;
-END;
+	IF EXISTS (SELECT FROM quorate.moves) THEN
+		RAISE object_in_use
+		USING MESSAGE = format('cannot add or remove a shard while a workflow moves rows of database "%s"', current_database()),
+			HINT = 'Complete or cancel the workflow first. "quorate workflow list" shows it.';
+	END IF;
+END
+$$;
 
 -- It has no range.  It must have all definitions, and the rows of the reference tables.
 CREATE FUNCTION quorate.add_shard(shard name, identifier text) RETURNS void
@@ -883,6 +891,24 @@ BEGIN
 END
 $$;
 
+-- The switch of a reshard changes the ranges of all sharded tables, but moves the rows only of those that it has begun with.
+CREATE FUNCTION quorate.check_resharded_tables() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	stranger regclass;
+BEGIN
+	FOR stranger IN
+		SELECT t.relation FROM quorate.moves m, quorate.tables t
+		WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new' AND t.kind = 'sharded'
+			AND NOT EXISTS (SELECT FROM quorate.held h WHERE h.relation = t.relation)
+	LOOP
+		RAISE object_in_use USING MESSAGE = format('cannot shard %s while a workflow changes the ranges of the shards', stranger),
+			HINT = 'Complete or cancel the workflow first. "quorate workflow list" shows it.';
+	END LOOP;
+END
+$$;
+
 -- After each statement that changes definitions.  "created": its new relations.
 CREATE FUNCTION quorate.check_definitions(created oid[]) RETURNS void
 LANGUAGE SQL SET jit = off SET plan_cache_mode = force_generic_plan
@@ -892,6 +918,7 @@ BEGIN ATOMIC
 	SELECT quorate.check_keys();
 	SELECT quorate.check_guards();
 	SELECT quorate.check_hidden_queries();
+	SELECT quorate.check_resharded_tables();
 END;
 
 -- Equal on all shards.  Indexes are left out: each shard builds them CONCURRENTLY by itself.

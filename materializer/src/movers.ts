@@ -1,12 +1,14 @@
 /** The kinds of workflows. */
 import { importMover } from "./import/mover.ts";
 import type { Mover, Surroundings } from "./mover.ts";
+import { reshardMover } from "./shards/reshard.ts";
 import { moveMover } from "./shards/tables.ts";
 
 /** Each checks its wish. */
 const movers: Readonly<Record<string, (wish: unknown, surroundings: Surroundings) => Mover>> = {
   import: importMover,
   move: moveMover,
+  reshard: reshardMover,
 };
 
 export function moverOf(kind: string, wish: unknown, surroundings: Surroundings): Mover {

@@ -138,7 +138,9 @@ export class DataDirectory {
     );
     await this.#singleUser("postgres", this.#rolesAndDatabase(), signal);
     await this.#singleUser("postgres", this.#gatewayRights(), signal);
-    for (const database of new Set(["postgres", this.#config.app.database])) {
+    // A shard's database gets it later. Here its id would be like a built-in one, and the dump for a new shard would lack it.
+    const { app, shards } = this.#config;
+    for (const database of new Set(["postgres", ...(shards === undefined ? [app.database] : [])])) {
       await this.#singleUser(database, "CREATE EXTENSION IF NOT EXISTS quorate;\n", signal);
     }
     await this.#finish({ copied: false });

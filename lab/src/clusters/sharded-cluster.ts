@@ -1,11 +1,12 @@
 /** What `quorate up --shards` starts, in a temporary directory. Each shard is a TestCluster. */
-import { chmodSync, existsSync, mkdtempSync } from "node:fs";
+import { chmodSync, mkdtempSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { gatewayUrl, openCluster, paths, shardDir } from "@quorate/cli/cluster/files.ts";
+import { clusterExists, gatewayUrl, openCluster, paths, shardDir } from "@quorate/cli/cluster/files.ts";
 import { shardStride } from "@quorate/cli/cluster/plan.ts";
 import { livePid } from "@quorate/cli/cluster/processes.ts";
 import { freePortRange, poll } from "@quorate/common";
+import { loadClusterFile } from "@quorate/config/cluster-file.ts";
 import { withClient } from "../checkers/contents.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
 import { quorate, type Run, TestCluster } from "./cluster.ts";
@@ -15,19 +16,27 @@ export type ShardedClusterOptions = {
   /** Of each shard; fewer than ten. */
   readonly nodes?: number;
   readonly backup?: boolean;
+  /** How many shards it gets ports for, if some are added later. */
+  readonly most?: number;
 };
+
+const namesUpTo = (count: number): string[] => Array.from({ length: count }, (_, at) => `s${at + 1}`);
 
 export class ShardedCluster {
   readonly dir: string;
-  readonly names: readonly string[];
   readonly basePort: number;
   readonly #options: Required<ShardedClusterOptions>;
 
   private constructor(dir: string, basePort: number, options: Required<ShardedClusterOptions>) {
     this.dir = dir;
-    this.names = Array.from({ length: options.shards }, (_, at) => `s${at + 1}`);
     this.basePort = basePort;
     this.#options = options;
+  }
+
+  /** As they are now. */
+  get names(): readonly string[] {
+    const listed = clusterExists(this.dir) ? loadClusterFile(paths.clusterFile(this.dir)).shards : undefined;
+    return listed ?? namesUpTo(this.#options.shards);
   }
 
   static async start(test: Teardown, options: ShardedClusterOptions = {}): Promise<ShardedCluster> {
@@ -39,11 +48,11 @@ export class ShardedCluster {
   /** An empty directory and free ports; nothing runs yet. */
   static async prepare(
     test: Teardown,
-    { shards = 2, nodes = 1, backup = false }: ShardedClusterOptions = {},
+    { shards = 2, nodes = 1, backup = false, most = shards }: ShardedClusterOptions = {},
   ): Promise<ShardedCluster> {
     const dir = mkdtempSync(path.join(tmpdir(), "quorate-"));
     chmodSync(dir, 0o755);
-    const cluster = new ShardedCluster(dir, await freePortRange(shards), { shards, nodes, backup });
+    const cluster = new ShardedCluster(dir, await freePortRange(most), { shards, nodes, backup, most });
     test.teardown(async () => {
       await tellIfFailed(test, () => cluster.shard("s1").story());
       await cluster.#clean();
@@ -73,7 +82,7 @@ export class ShardedCluster {
   }
 
   shard(name: string): TestCluster {
-    const basePort = this.basePort + this.names.indexOf(name) * shardStride(this.#options.nodes);
+    const basePort = this.basePort + (Number(name.slice(1)) - 1) * shardStride(this.#options.nodes);
     return TestCluster.at(shardDir(this.dir, this.names, name), basePort);
   }
 
@@ -117,10 +126,10 @@ export class ShardedCluster {
 
   /** Home comes last, because its directory holds the others. */
   async #clean(): Promise<void> {
-    if (existsSync(paths.clusterFile(this.dir))) {
+    if (clusterExists(this.dir)) {
       await this.try("down");
     }
-    for (const name of this.names.toReversed()) {
+    for (const name of namesUpTo(this.#options.most).toReversed()) {
       await this.shard(name).clean();
     }
   }

@@ -100,6 +100,7 @@ export function purge(dir: string): void {
     paths.supervisorLog(dir),
     paths.clusterFile(dir),
     paths.restoring(dir),
+    paths.adding(dir),
   ]) {
     rmSync(file, { force: true });
   }

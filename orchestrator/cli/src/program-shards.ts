@@ -1,10 +1,47 @@
 /** The verbs that change which shards there are, and their ranges. */
+import type { Reshard } from "@quorate/sharding/ranges.ts";
 import type { Command } from "commander";
 import { findWhole, type Target } from "./cluster/target.ts";
 import { group, jsonOption, localVerb } from "./program-parts.ts";
+import type { ReshardOptions } from "./shards/reshard.ts";
 import { addToAnswer, answerDone } from "./voice.ts";
 
+const names = (text: string): string[] => text.split(",").map((name) => name.trim());
+
 export function addShards(program: Command): void {
+  addMembers(program);
+  addResharding(program);
+}
+
+function addResharding(program: Command): void {
+  const reshard = group(
+    program,
+    "reshard",
+    "preview: give the shards other ranges of keys, while they are used",
+    "quorate reshard balance --dry-run",
+  );
+  const change = (name: string, summary: string, example: string): Command =>
+    localVerb(reshard, name, summary, `quorate reshard ${name} ${example}`)
+      .option("--database <name>", "default: the cluster's first one")
+      .option("--dry-run", "only show the new ranges, and change nothing")
+      .addOption(jsonOption());
+  const start = async (wish: Reshard, options: Target & ReshardOptions): Promise<void> =>
+    (await import("./shards/reshard.ts")).reshard(await findWhole(options), wish, options);
+
+  change("split", "divide a shard's range into equal parts", "s2 --into s2,s5")
+    .argument("<shard>", "the shard")
+    .requiredOption("--into <shards>", "one for each part; those that don't exist are added", names)
+    .action((shard: string, options) => start({ action: "split", shard, into: options.into }, options));
+  change("merge", "give the ranges of neighbours to one shard", "s2,s5 --into s2")
+    .argument("<shards>", "separated by commas", names)
+    .requiredOption("--into <shard>", "one of them, or a shard without a range")
+    .action((shards: string[], options) => start({ action: "merge", shards, into: options.into }, options));
+  change("balance", "give all shards equal ranges", "--into s1,s2,s3,s4")
+    .option("--into <shards>", "only these; those that don't exist are added", names)
+    .action((options) => start({ action: "balance", into: options.into }, options));
+}
+
+function addMembers(program: Command): void {
   const shard = group(program, "shard", "preview: list, add or remove shards", "quorate shard list");
   localVerb(shard, "list", "list the shards and their ranges of keys", "quorate shard list --json")
     .addOption(jsonOption())

@@ -75,6 +75,8 @@ export const paths = {
   repositoryKey: (dir: string): string => path.join(dir, "secrets", "repository.key"),
   /** It is there until a restore into the directory has ended. */
   restoring: (dir: string): string => path.join(dir, "restoring"),
+  /** It is there until `quorate shard add` has ended for this shard. */
+  adding: (dir: string): string => path.join(dir, "adding"),
   supervisorPid: (dir: string): string => path.join(dir, "supervisor.pid"),
   supervisorLog: (dir: string): string => path.join(dir, "supervisor.log"),
 };

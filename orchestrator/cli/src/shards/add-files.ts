@@ -1,5 +1,5 @@
 /** The directory of a shard that is added to a running cluster. It is made like home's. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
@@ -77,6 +77,7 @@ export async function writeAdded(home: OpenCluster, name: string): Promise<void>
     writeJson(file, { ...model, ...readConfig(file), postgres: model.postgres });
   }
   await writeRecords(dir, plan, settings);
+  writeFileSync(paths.adding(dir), "");
   if (home.file.tls !== undefined) {
     await giveCertificates(added, path.join(home.dir, "tls"), defaultDays);
   }

@@ -82,7 +82,10 @@ const rightsSql = `select format('revoke all on database %I from public, %s', da
 
 /** But those that `stays` names. PostgreSQL's own always do. */
 export async function dropDatabases(added: pg.Client, stays: (name: string) => boolean): Promise<void> {
-  const all = await column(added, "select datname from pg_database where oid >= 16384");
+  const all = await column(
+    added,
+    "select datname from pg_database where datname not in ('postgres', 'template0', 'template1')",
+  );
   for (const name of all.filter((each) => !stays(each)).map(pg.escapeIdentifier)) {
     await added.query(`alter database ${name} is_template false`).catch(() => undefined); // a half dropped one refuses
     await added.query(`drop database ${name} with (force)`);

@@ -1,7 +1,15 @@
 /** quorate shard add | remove. Each step looks at what is there, so the same command finishes an interrupted one. */
-import { guardedGet, poll } from "@quorate/common";
+import { existsSync, rmSync } from "node:fs";
+import { guardedGet, poll, SecretFile } from "@quorate/common";
 import { bringUp } from "../bring-up.ts";
-import { accessOf, type OpenCluster, openCluster, shardsOf, writeClusterFile } from "../cluster/files.ts";
+import {
+  accessOf,
+  type OpenCluster,
+  openCluster,
+  paths,
+  shardsOf,
+  writeClusterFile,
+} from "../cluster/files.ts";
 import { needSupervisor, tellSupervisor } from "../cluster/membership.ts";
 import { stopCluster, supervisorPid } from "../down.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -10,7 +18,7 @@ import { startSupervisor } from "../up.ts";
 import { say } from "../voice.ts";
 import { checkName, nextName, writeAdded } from "./add-files.ts";
 import { dirOf, introduce } from "./files.ts";
-import { layoutsAt, namesOf } from "./layout.ts";
+import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { dismiss, enlist, type Members, untilUnused } from "./members.ts";
 import { leaderOf } from "./points.ts";
 import { column, Sessions } from "./sessions.ts";
@@ -45,11 +53,13 @@ function writeNames(home: OpenCluster, shards: readonly string[]): OpenCluster {
 /** `hasLeader`: undefined if they are to know nothing of that shard. */
 async function tellGateways(home: OpenCluster, shard: string, hasLeader: "1" | undefined): Promise<void> {
   tellSupervisor(home.dir);
+  const { tls, tokenFile } = accessOf(home);
+  const token = tokenFile === undefined ? undefined : new SecretFile(tokenFile).value;
   const sample = new RegExp(`^quorate_gateway_shard_has_leader\\{.*shard="${shard}".*\\} (\\d)`, "m");
   for (const { id, host, ports } of home.file.gateways) {
     const asked = { host, port: ports.http, path: "/metrics", serverName: id, timeoutMs: askTimeoutMs };
     const knows = async (): Promise<boolean> => {
-      const answer = await guardedGet({ ...asked, tls: accessOf(home).tls }).catch(() => undefined);
+      const answer = await guardedGet({ ...asked, tls, token }).catch(() => undefined);
       return answer?.code === 200 && sample.exec(answer.body)?.[1] === hasLeader;
     };
     await poll(knows, {
@@ -65,15 +75,19 @@ export async function addShard(cluster: OpenCluster, wanted: string | undefined)
   await using sessions = new Sessions();
   let [home, members] = await takeTurn(cluster, sessions);
   const layouts = await layoutsAt(members.home);
-  const unfinished = namesOf(home).filter((each) => layouts.some(({ shards }) => !shards.includes(each)));
+  const unfinished = namesOf(home).filter(
+    (each) =>
+      existsSync(paths.adding(dirOf(home, each))) || layouts.some(({ shards }) => !shards.includes(each)),
+  );
   const name = wanted ?? unfinished[0] ?? nextName(home);
   if (!namesOf(home).includes(name)) {
     checkName(home, name);
+    checkNoneMoves(layouts);
     await writeAdded(home, name);
     betweenSteps();
     home = writeNames(home, [...namesOf(home), name]);
     betweenSteps();
-  } else if (layouts.length > 0 && !unfinished.includes(name)) {
+  } else if (!unfinished.includes(name)) {
     say(`${name} is a shard already`);
     return name;
   }
@@ -87,7 +101,8 @@ export async function addShard(cluster: OpenCluster, wanted: string | undefined)
   betweenSteps();
   await tellGateways(home, name, "1");
   await enlist({ ...members, home: (await leaderOf(home))[1] }, name);
-  say(`${name} is a shard now. It has no range yet`);
+  rmSync(paths.adding(added.dir), { force: true });
+  say(`${name} is a shard now`);
   return name;
 }
 

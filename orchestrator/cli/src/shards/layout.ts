@@ -9,7 +9,13 @@ import { answer, say } from "../voice.ts";
 import { leaderOf } from "./points.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
 
-export type Layout = { readonly database: string; readonly shards: string[]; readonly ranges: KeyRange[] };
+export type Layout = {
+  readonly database: string;
+  readonly shards: string[];
+  readonly ranges: KeyRange[];
+  /** A workflow moves some of its rows. */
+  readonly isMoving: boolean;
+};
 
 /** Home's comes first. */
 export function namesOf({ file: { shards } }: OpenCluster): readonly string[] {
@@ -28,9 +34,21 @@ export async function layoutsAt(home: LocalServer): Promise<Layout[]> {
     const { rows: ranges } = await client.query<KeyRange>(
       "select low::float8, name as shard from quorate.shards where low is not null order by 1",
     );
-    layouts.push({ database, shards, ranges });
+    const isMoving = (await column(client, "select id from quorate.moves")).length > 0;
+    layouts.push({ database, shards, ranges, isMoving });
   }
   return layouts;
+}
+
+/** The shards check it, too. This is for what has work to do before that. */
+export function checkNoneMoves(layouts: readonly Layout[]): void {
+  const moving = layouts.find(({ isMoving }) => isMoving);
+  if (moving !== undefined) {
+    throw cliErrors.error(
+      "refused",
+      `a workflow moves rows of the database ${moving.database}: complete or cancel it first, see "quorate workflow list"`,
+    );
+  }
 }
 
 export async function listShards(home: OpenCluster): Promise<void> {

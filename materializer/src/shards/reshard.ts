@@ -1,0 +1,33 @@
+/** The workflow "reshard": all sharded tables of a database keep their keys, and the shards get other ranges (docs/resharding.md). */
+import { chooseRanges } from "@quorate/sharding/ranges.ts";
+import { z } from "zod";
+import { materializerErrors } from "../error-codes.ts";
+import type { Mover, Surroundings } from "../mover.ts";
+import { rangesOf, shardsOf, tablesOf } from "./catalog.ts";
+import { shardMover } from "./mover.ts";
+
+const names = z.array(z.string());
+
+const wishSchema = z.strictObject({
+  database: z.string(),
+  change: z.discriminatedUnion("action", [
+    z.strictObject({ action: z.literal("split"), shard: z.string(), into: names }),
+    z.strictObject({ action: z.literal("merge"), shards: names, into: z.string() }),
+    z.strictObject({ action: z.literal("balance"), into: names.optional() }),
+  ]),
+});
+
+export function reshardMover(wish: unknown, surroundings: Surroundings): Mover {
+  const { database, change } = wishSchema.parse(wish);
+  return shardMover(surroundings, database, async (home) => {
+    const before = await rangesOf(home);
+    const chosen = chooseRanges(before, await shardsOf(home), change);
+    if ("problem" in chosen) {
+      throw materializerErrors.error("move_refused", `${chosen.problem}. Cancel this workflow first.`);
+    }
+    const tables = (await tablesOf(home))
+      .filter(({ place }) => place.kind === "sharded")
+      .map(({ place, ...table }) => ({ ...table, old: place, new: place }));
+    return { tables, ranges: { old: before, new: chosen.ranges } };
+  });
+}

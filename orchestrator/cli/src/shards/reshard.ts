@@ -1,0 +1,91 @@
+/** quorate reshard split | merge | balance: adds the shards that are missing, and starts the workflow. */
+import {
+  chooseRanges,
+  describeRange,
+  movesBetween,
+  percent,
+  type Reshard,
+} from "@quorate/sharding/ranges.ts";
+import { type OpenCluster, openCluster } from "../cluster/files.ts";
+import { cliErrors } from "../error-codes.ts";
+import { formatTable } from "../view.ts";
+import { answer, say } from "../voice.ts";
+import { allWorkflows, askLeader, beginWorkflow, hasEnded } from "../workflows/records.ts";
+import { watchUntilFollowing } from "../workflows/verbs.ts";
+import { checkName } from "./add-files.ts";
+import { addShard } from "./grow.ts";
+import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
+import { leaderOf } from "./points.ts";
+
+export type ReshardOptions = { readonly database?: string; readonly dryRun?: boolean };
+
+/** As quorate.start_reshard() makes it. */
+const workflowName = (database: string): string => `reshard-${database.replace(/[^\w.-]/gu, "_")}`;
+
+/** The same command again only watches. True if it is under way. */
+async function isUnderWay(home: OpenCluster, name: string, wish: string): Promise<boolean> {
+  if (!(await allWorkflows(home)).some((each) => each.name === name && !hasEnded(each))) {
+    return false;
+  }
+  const sql = "select from quorate.workflow_records where name = $1 and wish = $2";
+  if ((await askLeader(home, sql, name, wish)).length === 0) {
+    throw cliErrors.error("refused", `the workflow ${name} is under way: complete or cancel it first`);
+  }
+  return true;
+}
+
+/** Says what will happen. Refuses before anything has changed. */
+async function plan(home: OpenCluster, database: string, change: Reshard) {
+  const layouts = await layoutsAt((await leaderOf(home))[1]);
+  const layout = layouts.find((each) => each.database === database);
+  if (layout === undefined) {
+    const known = layouts.map((each) => each.database).join(", ");
+    throw cliErrors.error(
+      "refused",
+      `there is no sharded database ${database}: name one of ${known} with --database`,
+    );
+  }
+  const adds = [...new Set([change.into ?? []].flat())].filter((name) => !layout.shards.includes(name));
+  for (const name of adds.filter((each) => !namesOf(home).includes(each))) {
+    checkName(home, name);
+  }
+  checkNoneMoves(adds.length > 0 ? layouts : [layout]);
+  const chosen = chooseRanges(layout.ranges, [...layout.shards, ...adds], change);
+  if ("problem" in chosen) {
+    throw cliErrors.error("wrong_shard", chosen.problem);
+  }
+  const { ranges } = chosen;
+  const rows = [...new Set([...ranges.map(({ shard }) => shard), ...layout.shards])].map((shard) => [
+    shard,
+    adds.includes(shard) ? "a new shard" : describeRange(layout.ranges, shard),
+    describeRange(ranges, shard),
+  ]);
+  const moves = movesBetween(layout.ranges, ranges);
+  formatTable([["SHARD", "NOW", "AFTER THE SWITCH"], ...rows]).forEach(say);
+  for (const { from, to, share } of moves) {
+    say(`${percent(share)} of the keys of ${database} go from ${from} to ${to}`);
+  }
+  return { database, adds, ranges, moves };
+}
+
+export async function reshard(home: OpenCluster, change: Reshard, options: ReshardOptions): Promise<void> {
+  namesOf(home);
+  const { database = home.file.app.database, dryRun = false } = options;
+  const name = workflowName(database);
+  const begun = await isUnderWay(home, name, JSON.stringify({ database, change }));
+  if (begun && dryRun) {
+    throw cliErrors.error("refused", `${name} does that already: see "quorate workflow show ${name}"`);
+  }
+  if (!begun) {
+    const planned = await plan(home, database, change);
+    if (dryRun) {
+      say("Nothing has been changed.");
+      return answer(planned);
+    }
+    for (const shard of planned.adds) {
+      await addShard(openCluster(home.dir), shard);
+    }
+    await beginWorkflow(home, "quorate.start_reshard($1, $2)", database, JSON.stringify(change));
+  }
+  answer(await watchUntilFollowing(home, name));
+}

@@ -1,0 +1,96 @@
+/** quorate shard add and remove on real shards, with certificates and backups, interrupted at each step. */
+import { poll } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import { Random } from "@quorate/lab/random.ts";
+import { test } from "tap";
+import { endedAt } from "../lib/interrupted.ts";
+import { accounts, Bank } from "./lib/bank.ts";
+import { mistakesIn, openBooks, readBooks } from "./lib/books.ts";
+
+test("a shard is added and removed under load", async (t) => {
+  const cluster = await ShardedCluster.start(t, { backup: true, most: 3 });
+  await cluster.run("down");
+  await cluster.run("certs", "init");
+  await cluster.up();
+  await cluster.run("cluster", "set", "--value", "work_mem=7MB");
+  await cluster.run("database", "create", "second", "--owner", "app");
+  await openBooks(cluster, accounts);
+  await cluster.sql("create table ticks (n int); select quorate.reference_table('ticks')");
+  const makePoint = (): Promise<string> =>
+    poll(
+      async () => {
+        const { code, stdout } = await cluster.try("backup", "now", "--json");
+        return code === 0 && JSON.parse(stdout).name;
+      },
+      { what: "a backup of all shards", timeoutMs: 240_000, intervalMs: 1_000 },
+    );
+  const points = [await makePoint()];
+  const bank = new Bank(cluster.url, new Random(20));
+  t.teardown(() => bank.stop());
+  const interrupt = async (steps: readonly number[], ...verb: string[]): Promise<void> => {
+    for (const step of steps) {
+      t.equal(
+        await endedAt(step, [...verb, "--dir", cluster.dir]),
+        "SIGKILL",
+        `${verb.join(" ")}, step ${step}`,
+      );
+      await cluster.sql("insert into ticks values (1)");
+      await bank.progress();
+    }
+    await cluster.run(...verb);
+  };
+
+  t.match(await cluster.try("shard", "add", "east"), { code: 1, stderr: /write s and a number/ });
+  t.match(await cluster.try("shard", "remove", "s2"), { code: 1, stderr: /at least two shards/ });
+  // An attempt doesn't count the steps that earlier ones have finished. The last two are those of the second database.
+  await interrupt([1, 2, 1, 2, 3, 4, 5, 4, 5], "shard", "add");
+  t.same(cluster.names, ["s1", "s2", "s3"]);
+  for (const [database, sql] of [
+    ["app", "select count(*), quorate.definitions_digest(), current_setting('work_mem') from ticks"],
+    ["second", "select quorate.definitions_digest()"],
+  ] as const) {
+    t.same(await cluster.query("s3", sql, database), await cluster.query("s1", sql, database), database);
+  }
+  t.match(await cluster.run("shard", "add", "s3"), /a shard already/);
+  t.match(await cluster.run("shard", "list"), /app +s2 +80000000-ffffffff \(50 %\)\s+app +s3 +none/);
+
+  await cluster.sql(
+    "create schema third; select quorate.place_schema('third', 's3'); create table third.t (id serial)",
+  );
+  const drawn = await withClient(cluster.url, (client) =>
+    client.query("insert into third.t default values returning id"),
+  );
+  t.ok(drawn.rows[0].id > 0, "its sidecar fetches values from home's");
+  points.push(await makePoint());
+  t.match(await cluster.try("shard", "remove", "s3"), { code: 1, stderr: /has the schema third/ });
+  t.match(await cluster.try("shard", "remove", "s2"), { code: 1, stderr: /has a range/ });
+  await cluster.sql("drop schema third cascade");
+
+  await interrupt([1, 2, 2, 1, 2], "shard", "remove", "s3");
+  t.same(cluster.names, ["s1", "s2"]);
+  t.match(await cluster.try("shard", "add", "s3"), { code: 1, stderr: /data of a removed shard/ });
+  await bank.stop();
+  t.same([...bank.errors], [], `no error in ${bank.committed} transfers`);
+  t.same(mistakesIn(await readBooks(cluster), accounts, bank.told), []);
+
+  const listed = JSON.parse(await cluster.run("backup", "list", "--json"));
+  t.same(
+    listed.map(({ name }: { name: string }) => name),
+    points,
+    "a restore point keeps the shards of its moment",
+  );
+  const copy = await ShardedCluster.prepare(t, { shards: 3 });
+  await cluster.run(
+    "restore",
+    "--to-name",
+    points[1] ?? "",
+    "--into",
+    copy.dir,
+    "--base-port",
+    String(copy.basePort),
+  );
+  await cluster.run("down");
+  await copy.run("up", "--detach");
+  t.equal(await copy.run("psql", "--", "-Atc", "select count(*) from third.t"), "1\n");
+});
