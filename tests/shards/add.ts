@@ -38,13 +38,19 @@ test("a shard is added and removed under load", async (t) => {
       await cluster.sql("insert into ticks values (1)");
       await bank.progress();
     }
-    await cluster.run(...verb);
   };
 
   t.match(await cluster.try("shard", "add", "east"), { code: 1, stderr: /write s and a number/ });
   t.match(await cluster.try("shard", "remove", "s2"), { code: 1, stderr: /at least two shards/ });
+  const allow = (allowed: boolean) =>
+    cluster.query("s1", `alter database second allow_connections ${allowed}`, "postgres");
+  await allow(false);
+  t.match(await cluster.try("shard", "add"), { code: 1, stderr: /second takes no connections/ });
+  await allow(true);
   // An attempt doesn't count the steps that earlier ones have finished. The last two are those of the second database.
   await interrupt([1, 2, 1, 2, 3, 4, 5, 4, 5], "shard", "add");
+  t.match(await cluster.try("database", "create", "third"), { code: 1, stderr: /s3 is being added/ });
+  await cluster.run("shard", "add");
   t.same(cluster.names, ["s1", "s2", "s3"]);
   for (const [database, sql] of [
     ["app", "select count(*), quorate.definitions_digest(), current_setting('work_mem') from ticks"],
@@ -54,6 +60,8 @@ test("a shard is added and removed under load", async (t) => {
   }
   t.match(await cluster.run("shard", "add", "s3"), /a shard already/);
   t.match(await cluster.run("shard", "list"), /app +s2 +80000000-ffffffff \(50 %\)\s+app +s3 +none/);
+
+  t.same([...bank.errors], [], `no error in ${bank.committed} transfers while it was added`);
 
   await cluster.sql(
     "create schema third; select quorate.place_schema('third', 's3'); create table third.t (id serial)",
@@ -66,12 +74,16 @@ test("a shard is added and removed under load", async (t) => {
   t.match(await cluster.try("shard", "remove", "s3"), { code: 1, stderr: /has the schema third/ });
   t.match(await cluster.try("shard", "remove", "s2"), { code: 1, stderr: /has a range/ });
   await cluster.sql("drop schema third cascade");
+  // A schema that comes or goes may abort open transactions in any sharded database.
+  await bank.progress();
+  bank.errors.clear();
 
   await interrupt([1, 2, 2, 1, 2], "shard", "remove", "s3");
+  await cluster.run("shard", "remove", "s3");
   t.same(cluster.names, ["s1", "s2"]);
   t.match(await cluster.try("shard", "add", "s3"), { code: 1, stderr: /data of a removed shard/ });
   await bank.stop();
-  t.same([...bank.errors], [], `no error in ${bank.committed} transfers`);
+  t.same([...bank.errors], [], "no error while it was removed");
   t.same(mistakesIn(await readBooks(cluster), accounts, bank.told), []);
 
   const listed = JSON.parse(await cluster.run("backup", "list", "--json"));

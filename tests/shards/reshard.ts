@@ -17,7 +17,7 @@ test("2 shards become 4, and 2 again", async (t) => {
   const order = async (verb: string): Promise<void> => {
     // The limit is for a busy machine.
     const said = await cluster.run("workflow", verb, ...(verb === "complete" ? [] : ["--most-pause", "9s"]));
-    t.comment(said.split("\n")[0]);
+    t.comment(/^reshard-app: .*/m.exec(said)?.[0]);
     await bank.progress();
   };
   const withRows = async (): Promise<string[]> => {

@@ -43,7 +43,11 @@ export type Routed = {
 const referenceLock = query(`${referenceLockSql}; SELECT quorate.map_version()`);
 
 /** Shards have come or gone while a statement waited for that lock. It has done nothing else yet. */
-export class OtherShardsNow extends Failure {}
+export class OtherShardsNow extends Failure {
+  constructor() {
+    super(failure({ code: "QR010", message: "the map of the shards has changed" }).bytes);
+  }
+}
 
 /**
  * Definitions take turns, and a lease counts only if it is read in its turn. In a read-only transaction the definition
@@ -168,9 +172,7 @@ export async function lockReferences(reply: Reply, { scope, guards }: Routed): P
       version = message[0] === be.dataRow ? (readRow(message, 0)[0] ?? "") : version;
     });
     if (shard === scope.map.home && Number.parseInt(version, 10) !== Number.parseInt(scope.map.version, 10)) {
-      throw new OtherShardsNow(
-        failure({ code: "QR010", message: "the map of the shards has changed" }).bytes,
-      );
+      throw new OtherShardsNow();
     }
   }
 }

@@ -2,9 +2,10 @@
  * Databases and roles are the same on all shards. These changes are no transactions: home comes last, so the same
  * command can finish an interrupted one.
  */
+import { existsSync } from "node:fs";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import pg from "pg";
-import { type OpenCluster, shardsOf } from "../cluster/files.ts";
+import { type OpenCluster, paths, shardsOf } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
 import { leaderNode } from "../sightings.ts";
 import { withSocketOf } from "../superuser.ts";
@@ -136,6 +137,13 @@ export async function createDatabase(
   owner: string,
   sql: string,
 ): Promise<void> {
+  const adding = shardsOf(home).find(({ dir }) => existsSync(paths.adding(dir)))?.file.cluster;
+  if (adding !== undefined) {
+    throw cliErrors.error(
+      "refused",
+      `the shard ${adding} is being added: wait for "quorate shard add", or repeat it`,
+    );
+  }
   const leaders = await leadersOf(home);
   const owners = await ownersOf(leaders, name);
   const interrupted = await isUnfinished(leaders, name);

@@ -26,14 +26,27 @@ import { column, Sessions } from "./sessions.ts";
 const gatewayTimeoutMs = 60_000;
 const askTimeoutMs = 5_000;
 
+/** A sharded database that is closed, or one that is still being made. */
+const closedSql = `select datname from pg_database d where case
+  when exists (select from pg_db_role_setting where setdatabase = d.oid and 'quorate.sharded=on' = any (setconfig))
+  then not datallowconn else datallowconn and datconnlimit = 0 end`;
+
 /** One such command at a time: it has a lock at home while `sessions` last. Gives the cluster as it is then. */
 async function takeTurn(cluster: OpenCluster, sessions: Sessions): Promise<[OpenCluster, Members]> {
   namesOf(cluster);
   needSupervisor(cluster);
   const [, home] = await leaderOf(cluster);
   const lockSql = "select pg_try_advisory_lock(hashtext('quorate shard'))";
-  if (!(await column(await sessions.open(home, "postgres"), lockSql)).includes("true")) {
+  const client = await sessions.open(home, "postgres");
+  if (!(await column(client, lockSql)).includes("true")) {
     throw cliErrors.error("refused", "another command is adding or removing a shard: wait for it");
+  }
+  const [closed] = await column(client, closedSql);
+  if (closed !== undefined) {
+    throw cliErrors.error(
+      "refused",
+      `the database ${closed} takes no connections, so its map can't change: open it, or repeat its "quorate database create"`,
+    );
   }
   const leaderOfShard = async (name: string) => (await leaderOf(openCluster(dirOf(cluster, name))))[1];
   return [openCluster(cluster.dir), { home, leaderOf: leaderOfShard, binDir: cluster.file.binDir, say }];

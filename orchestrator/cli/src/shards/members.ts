@@ -10,6 +10,7 @@ import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { copyRoles, copySettings, createDatabases, dropDatabases } from "./copy-accounts.ts";
 import { copyDatabase } from "./copy-database.ts";
+import { layoutsAt } from "./layout.ts";
 import { column, commitTogether, databasesOf, identifierOf, Sessions } from "./sessions.ts";
 
 export type Members = {
@@ -86,12 +87,32 @@ async function checkSame(home: pg.Client, added: pg.Client, database: string): P
   }
 }
 
+async function untilNone(server: LocalServer, database: string, sql: string, what: string): Promise<void> {
+  await using sessions = new Sessions();
+  const client = await sessions.open(server, database);
+  await poll(async () => (await column(client, sql)).length === 0, { what, timeoutMs: leaveWaitMs });
+}
+
+const decidedElsewhereSql = `select gid from pg_prepared_xacts where gid like 'quorate:%' and database = current_database()
+  and split_part(gid, ':', 4) not in (select identifier from quorate.shards)`;
+
+/** A shard that has left may have the decisions of transactions that are still in doubt on others. */
+async function untilResolved(members: Members, shard: string): Promise<void> {
+  for (const { database, shards } of await layoutsAt(members.home)) {
+    for (const other of shards) {
+      const what = `${other} to finish what ${shard} has decided: see "quorate status"`;
+      await untilNone(await members.leaderOf(other), database, decidedElsewhereSql, what);
+    }
+  }
+}
+
 /** Indexes that are built CONCURRENTLY and TRUNCATE don't take turns with other definitions. Reads and writes go on. */
 const lockTablesSql = `select format('lock only %s in share update exclusive mode', oid::regclass)
   from quorate.user_relations where relkind in ('r', 'p')`;
 
 export async function enlist(members: Members, shard: string): Promise<void> {
   const way = { binDir: members.binDir, from: members.home, to: await members.leaderOf(shard) };
+  await untilResolved(members, shard);
   await withHeld(members, async (all, sessions) => {
     const lacking = all.filter(({ shards }) => !shards.includes(shard));
     if (lacking.length === 0) {
@@ -141,32 +162,15 @@ export async function dismiss(members: Members, shard: string): Promise<void> {
   });
 }
 
-const decidedElsewhereSql = `select gid from pg_prepared_xacts where gid like 'quorate:%' and database = current_database()
-  and split_part(gid, ':', 4) not in (select identifier from quorate.shards)`;
 const openSql = `select pid from pg_stat_activity
   where backend_type = 'client backend' and xact_start is not null and usename <> 'postgres'`;
 
 /** After `dismiss`: until no transaction needs one of its decisions, and none is open there. It may have stopped. */
 export async function untilUnused(members: Members, shard: string): Promise<void> {
-  await using sessions = new Sessions();
-  const untilNone = (client: pg.Client, sql: string, what: string) =>
-    poll(async () => (await column(client, sql)).length === 0, { what, timeoutMs: leaveWaitMs });
-  for (const database of await databasesOf(members.home)) {
-    for (const other of await column(
-      await sessions.open(members.home, database),
-      "select name from quorate.shards",
-    )) {
-      const client = await sessions.open(await members.leaderOf(other), database);
-      await untilNone(
-        client,
-        decidedElsewhereSql,
-        `${other} to finish what ${shard} has decided: see "quorate status"`,
-      );
-    }
-  }
+  await untilResolved(members, shard);
   const leader = await members.leaderOf(shard).catch(() => undefined);
   if (leader !== undefined) {
     const what = `the open transactions on ${shard} to end: end them, and run the command again`;
-    await untilNone(await sessions.open(leader, "postgres"), openSql, what);
+    await untilNone(leader, "postgres", openSql, what);
   }
 }
