@@ -10,7 +10,7 @@ import { type OpenCluster, openCluster, paths, shardsOf, writeJson } from "../cl
 import { allPorts, basePortOf, maxShards } from "../cluster/plan.ts";
 import { isPortFree } from "../cluster/processes.ts";
 import { purge } from "../down.ts";
-import { cliErrors } from "../error-codes.ts";
+import { bad } from "../machine/places.ts";
 import { writeRecords } from "../restore.ts";
 import { grpcAddress, leaderNode } from "../sightings.ts";
 import { dirOf, writeShard } from "./files.ts";
@@ -41,7 +41,7 @@ export function checkName(home: OpenCluster, name: string): void {
     (hasData(dirOf(home, name)) &&
       `${dirOf(home, name)} has the data of a removed shard: delete that directory, or choose another name`);
   if (problem !== false) {
-    throw cliErrors.error("wrong_shard", problem);
+    throw bad(problem);
   }
 }
 

@@ -14,6 +14,7 @@ import { needSupervisor, tellSupervisor } from "../cluster/membership.ts";
 import { stopCluster, supervisorPid } from "../down.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { bad } from "../machine/places.ts";
 import { startSupervisor } from "../up.ts";
 import { say } from "../voice.ts";
 import { checkName, nextName, writeAdded } from "./add-files.ts";
@@ -129,7 +130,7 @@ export async function removeShard(cluster: OpenCluster, name: string): Promise<v
     (name === names[0] && `${name} is home, which can't be removed: choose another shard`) ||
     (rest.length < 2 && "a cluster keeps at least two shards: add another one first");
   if (problem !== false) {
-    throw cliErrors.error("wrong_shard", problem);
+    throw bad(problem);
   }
   const gone = openCluster(dirOf(home, name));
   await dismiss(members, name);

@@ -4,6 +4,7 @@ import type { KeyRange } from "@quorate/sharding/map.ts";
 import { describeRange } from "@quorate/sharding/ranges.ts";
 import type { OpenCluster } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
+import { bad } from "../machine/places.ts";
 import { formatTable } from "../view.ts";
 import { answer, say } from "../voice.ts";
 import { leaderOf } from "./points.ts";
@@ -20,7 +21,7 @@ export type Layout = {
 /** Home's comes first. */
 export function namesOf({ file: { shards } }: OpenCluster): readonly string[] {
   if (shards === undefined) {
-    throw cliErrors.error("wrong_shard", 'this cluster has no shards: make one with "quorate up --shards 2"');
+    throw bad('this cluster has no shards: make one with "quorate up --shards 2"');
   }
   return shards;
 }

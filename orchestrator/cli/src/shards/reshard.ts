@@ -8,6 +8,7 @@ import {
 } from "@quorate/sharding/ranges.ts";
 import { type OpenCluster, openCluster } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
+import { bad } from "../machine/places.ts";
 import { formatTable } from "../view.ts";
 import { answer, say } from "../voice.ts";
 import { allWorkflows, askLeader, beginWorkflow, hasEnded } from "../workflows/records.ts";
@@ -52,7 +53,7 @@ async function plan(home: OpenCluster, database: string, change: Reshard) {
   checkNoneMoves(adds.length > 0 ? layouts : [layout]);
   const chosen = chooseRanges(layout.ranges, [...layout.shards, ...adds], change);
   if ("problem" in chosen) {
-    throw cliErrors.error("wrong_shard", chosen.problem);
+    throw bad(chosen.problem);
   }
   const { ranges } = chosen;
   const rows = [...new Set([...ranges.map(({ shard }) => shard), ...layout.shards])].map((shard) => [
