@@ -45,11 +45,13 @@ CREATE TABLE quorate.moves (
 	turn bigint NOT NULL);
 
 -- Their tables.  "places": the table's Place on each side.  "identity": the replica identity that it gets back.
+-- If the sides have different columns, each has a shadow.  "spare" is the empty one, of the side that serves.
 CREATE TABLE quorate.held (
 	relation regclass PRIMARY KEY,
 	move text NOT NULL,
 	places jsonb NOT NULL,
 	shadow regclass,
+	spare regclass,
 	identity text);
 
 -- "position" counts the arguments of a call from 0.  A trigger function has none, nor one that does the same on all shards.
@@ -1061,6 +1063,30 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION quorate.table_named(name text) RETURNS regclass
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	target regclass := to_regclass(CASE cardinality(parse_ident(name)) WHEN 1 THEN 'public.' ELSE '' END || name);
+BEGIN
+	IF quorate.place_of(target) IS NULL THEN
+		RAISE undefined_table USING MESSAGE = format('database "%s" has no table %s', current_database(), name),
+			HINT = 'Name its schema, unless that is "public".';
+	END IF;
+	RETURN target;
+END
+$$;
+
+-- A table with its partitions and children.  "moved": a MovedTable without its places.
+CREATE FUNCTION quorate.family_of(target regclass) RETURNS TABLE (member regclass, moved jsonb)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH RECURSIVE family (id) AS (
+		SELECT target::oid UNION SELECT i.inhrelid FROM pg_inherits i JOIN family f ON i.inhparent = f.id)
+	SELECT u.oid::regclass, jsonb_build_object('schema', u.nspname, 'name', u.relname, 'isLeaf', u.relkind = 'r')
+	FROM family f JOIN quorate.user_relations u ON u.oid = f.id ORDER BY u.nspname, u.relname;
+END;
+
 -- "wishes": for each table's name, where it is to go.  Gives MovedTable[], with partitions and children, and changes nothing.
 CREATE FUNCTION quorate.plan_move(wishes jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
@@ -1071,19 +1097,12 @@ DECLARE
 	target regclass;
 BEGIN
 	FOR r IN SELECT w.key AS name, w.value AS wish FROM jsonb_each(wishes) w LOOP
-		target := to_regclass(CASE cardinality(parse_ident(r.name)) WHEN 1 THEN 'public.' ELSE '' END || r.name);
-		IF quorate.place_of(target) IS NULL THEN
-			RAISE undefined_table USING MESSAGE = format('database "%s" has no table %s', current_database(), r.name),
-				HINT = 'Name its schema, unless that is "public".';
-		END IF;
+		target := quorate.table_named(r.name);
 		IF quorate.place_of(target) = quorate.wished_place(target, r.wish) THEN
 			RAISE object_not_in_prerequisite_state USING MESSAGE = format('%s has this place already', target), HINT = 'Leave it out.';
 		END IF;
-		WITH RECURSIVE family (member) AS (
-			SELECT target::oid UNION SELECT i.inhrelid FROM pg_inherits i JOIN family f ON i.inhparent = f.member)
-		SELECT tables || jsonb_agg(jsonb_build_object('schema', u.nspname, 'name', u.relname, 'isLeaf', u.relkind = 'r',
-			'old', quorate.place_of(u.oid), 'new', quorate.wished_place(u.oid, r.wish)) ORDER BY u.nspname, u.relname)
-		INTO tables FROM family f JOIN quorate.user_relations u ON u.oid = f.member;
+		SELECT tables || jsonb_agg(f.moved || jsonb_build_object('old', quorate.place_of(f.member), 'new', quorate.wished_place(f.member, r.wish)))
+		INTO tables FROM quorate.family_of(target) f;
 	END LOOP;
 	IF (SELECT count(*) = 0 OR count(*) > count(DISTINCT (t->'schema', t->'name')) FROM jsonb_array_elements(tables) t) THEN
 		RAISE invalid_parameter_value USING MESSAGE = 'a move needs at least one table, and each only once',
@@ -1104,12 +1123,12 @@ CREATE FUNCTION quorate.drop_hidden(relation regclass) RETURNS void
 LANGUAGE SQL
 RETURN quorate.unguarded('ALTER EXTENSION quorate_sharding DROP TABLE ' || relation::text || '; DROP TABLE ' || relation::text);
 
--- A switch scans no rows.  It relies on this constraint, which each row of a shadow has passed.
+-- A switch scans no rows.  It relies on this constraint, which each row of a shadow has passed.  A trial has no "rows".
 CREATE FUNCTION quorate.guard_shadow(shadow regclass, place jsonb) RETURNS void
 LANGUAGE SQL SET client_min_messages = warning
 RETURN quorate.unguarded(format(
 	'ALTER TABLE %s DROP CONSTRAINT IF EXISTS belongs_here, ADD CONSTRAINT belongs_here CHECK ((%s) IS TRUE) NOT VALID',
-	shadow, place->>'rows'));
+	shadow, coalesce(place->>'rows', 'false')));
 
 -- Gives a shadow the copy of an index, unless it has it.
 CREATE FUNCTION quorate.index_shadow(index regclass, shadow regclass, is_unique boolean) RETURNS void
@@ -1124,24 +1143,43 @@ BEGIN
 END
 $$;
 
+-- A stream needs one index, to find rows.
+CREATE FUNCTION quorate.add_shadow(target regclass, name name, with_all_indexes boolean) RETURNS regclass
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	shadow regclass := quorate.make_shadow(target, name);
+BEGIN
+	PERFORM quorate.hide(shadow);
+	UPDATE pg_attribute s SET attstattarget = a.attstattarget, attoptions = a.attoptions
+	FROM pg_attribute a WHERE a.attrelid = target AND s.attrelid = shadow AND s.attnum = a.attnum AND a.attnum > 0;
+	PERFORM quorate.index_shadow(i.indexrelid, shadow, finds_rows AND i.indisunique AND i.indimmediate)
+	FROM pg_index i, coalesce(i.indexrelid = pg_get_replica_identity_index(target), i.indisprimary) finds_rows
+	WHERE i.indrelid = target AND (finds_rows OR with_all_indexes);
+	RETURN shadow;
+END
+$$;
+
 -- "shadow_name" is null if this shard has the same rows on both sides.  "is_source": a stream reads the table here.
-CREATE FUNCTION quorate.hold_table(id text, target regclass, places jsonb, shadow_name name, is_source boolean) RETURNS void
+CREATE FUNCTION quorate.hold_table(id text, target regclass, places jsonb, shadow_name name, spare_name name, is_source boolean) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
 	shadow regclass;
+	spare regclass;
 	identity text;
 BEGIN
 	-- An index may be being built CONCURRENTLY.
 	EXECUTE format('LOCK ONLY %s IN SHARE UPDATE EXCLUSIVE MODE', target);
 	PERFORM quorate.check_movable(target);
 	IF shadow_name IS NOT NULL THEN
-		shadow := quorate.make_shadow(target, shadow_name);
-		PERFORM quorate.hide(shadow), quorate.guard_shadow(shadow, places->'new');
-		UPDATE pg_attribute s SET attstattarget = a.attstattarget, attoptions = a.attoptions
-		FROM pg_attribute a WHERE a.attrelid = target AND s.attrelid = shadow AND s.attnum = a.attnum AND a.attnum > 0;
-		PERFORM quorate.index_shadow(i.indexrelid, shadow, i.indimmediate) FROM pg_index i
-		WHERE i.indrelid = target AND coalesce(i.indexrelid = pg_get_replica_identity_index(target), i.indisprimary);
+		shadow := quorate.add_shadow(target, shadow_name, spare_name IS NOT NULL);
+		PERFORM quorate.guard_shadow(shadow, places->'new');
+	END IF;
+	-- Only ALTER TABLE knows what becomes of the indexes, so it must find them all.
+	IF spare_name IS NOT NULL THEN
+		spare := quorate.add_shadow(target, spare_name, true);
+		PERFORM quorate.unguarded(format('ALTER TABLE %s %s', shadow, places->'new'->>'alter'));
 	END IF;
 
 	-- An index that identifies rows is unique, so it has the keys of both sides.
@@ -1150,7 +1188,31 @@ BEGIN
 	IF FOUND THEN
 		PERFORM quorate.unguarded(format('ALTER TABLE %s REPLICA IDENTITY FULL', target));
 	END IF;
-	INSERT INTO quorate.held VALUES (target, id, places, shadow, identity);
+	INSERT INTO quorate.held VALUES (target, id, places, shadow, spare, identity);
+END
+$$;
+
+-- Gives the tables the columns of that side.  That takes no time, because their spares have their rows meanwhile.
+CREATE FUNCTION quorate.alter_tables(id text, side text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	tables oid[] := ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id AND h.places->side ? 'alter');
+	foreign_keys text[];
+BEGIN
+	-- They would be checked against the empty tables.  ALTER TABLE makes them again, so only their names last.
+	WITH suspended AS (
+		UPDATE pg_constraint c SET convalidated = false WHERE c.confrelid = ANY (tables) AND c.convalidated AND c.conparentid = 0 RETURNING c.*)
+	SELECT array_agg((s.conrelid, s.conname)::text) INTO foreign_keys FROM suspended s;
+
+	PERFORM quorate.exchange(h.relation, h.spare) FROM quorate.held h WHERE h.move = id AND h.spare IS NOT NULL;
+	PERFORM quorate.unguarded(format('ALTER TABLE %s %s', h.relation, h.places->side->>'alter')) FROM quorate.held h
+	WHERE h.relation = ANY (tables) AND NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = h.relation AND i.inhparent = ANY (tables));
+
+	WITH RECURSIVE keys (key) AS (
+		SELECT c.oid FROM pg_constraint c WHERE c.confrelid = ANY (tables) AND (c.conrelid, c.conname)::text = ANY (foreign_keys)
+		UNION SELECT c.oid FROM pg_constraint c JOIN keys k ON c.conparentid = k.key)
+	UPDATE pg_constraint c SET convalidated = true FROM keys k WHERE c.oid = k.key;
 END
 $$;
 
@@ -1161,6 +1223,7 @@ AS $$
 DECLARE
 	r record;
 BEGIN
+	PERFORM quorate.alter_tables(id, side);
 	FOR r IN
 		SELECT h.relation, h.shadow, c.relkind, h.places->side AS place, h.places->CASE side WHEN 'old' THEN 'new' ELSE 'old' END AS other
 		FROM quorate.held h JOIN pg_class c ON c.oid = h.relation WHERE h.move = id
@@ -1181,21 +1244,88 @@ BEGIN
 			PERFORM quorate.guard_shadow(r.shadow, r.other);
 		END IF;
 	END LOOP;
+	UPDATE quorate.held h SET shadow = h.spare, spare = h.shadow WHERE h.move = id AND h.spare IS NOT NULL;
 	UPDATE quorate.shard SET version = version + 1;
 	PERFORM quorate.unguarded('SELECT quorate.update_defaults()');
 	PERFORM quorate.announce_shard();
 END
 $$;
 
-CREATE FUNCTION quorate.release_tables(id text) RETURNS void
-LANGUAGE plpgsql
+-- For each side, the commands of ALTER TABLE that lead to it.  A stream casts values as text, in both directions.
+-- That agrees with ALTER TABLE, and loses nothing, only for some types.
+CREATE FUNCTION quorate.widenings(target regclass, changes text[], OUT old text, OUT new text)
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	integers regtype[] := '{smallint, integer, bigint}';
+	change text;
+	words text[];
+	a pg_attribute;
+BEGIN
+	FOREACH change IN ARRAY coalesce(nullif(changes, '{}'), '{""}') LOOP
+		words := regexp_match(change, '^\s*alter\s+(?:column\s+)?("(?:[^"]|"")+"|\w+)\s+(?:set\s+data\s+)?type\s+(\w+)\s*$', 'i');
+		SELECT * INTO a FROM pg_attribute p WHERE p.attrelid = target AND p.attname = (parse_ident(words[1]))[1] AND p.attnum > 0;
+		IF words IS NOT NULL AND NOT FOUND THEN
+			RAISE undefined_column USING MESSAGE = format('%s has no column %s', target, words[1]);
+		END IF;
+		IF (array_position(integers, a.atttypid::regtype) < array_position(integers, to_regtype(words[2]))) IS NOT TRUE THEN
+			RAISE feature_not_supported USING MESSAGE = format('a workflow cannot make the change "%s" to %s', change, target),
+				HINT = 'It can give an integer column a wider type, as in "ALTER COLUMN id TYPE bigint". Use ALTER TABLE for the rest.';
+		END IF;
+		old := concat_ws(', ', old, format('ALTER %I TYPE %s', a.attname, a.atttypid::regtype));
+		new := concat_ws(', ', new, format('ALTER %I TYPE %s', a.attname, to_regtype(words[2])));
+	END LOOP;
+END
+$$;
+
+-- Gives MovedTable[].  It tries both switches with empty shadows, and takes that back.  Clients queue behind its locks.
+CREATE FUNCTION quorate.plan_alter("table" text, changes text[]) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '200ms' SET deadlock_timeout = '10ms'
+AS $$
+DECLARE
+	target regclass := quorate.table_named("table");
+	commands record := quorate.widenings(target, changes);
+	tables jsonb := (
+		SELECT jsonb_agg(f.moved || jsonb_build_object(
+			'old', quorate.place_of(f.member) || jsonb_build_object('alter', commands.old),
+			'new', quorate.place_of(f.member) || jsonb_build_object('alter', commands.new)))
+		FROM quorate.family_of(target) f);
+BEGIN
+	PERFORM quorate.check_movable(f.member) FROM quorate.family_of(target) f;
+	FOR tries IN 1..20 LOOP
+		BEGIN
+			PERFORM FROM quorate.shard FOR UPDATE;
+			PERFORM quorate.hold_table('trial', format('%I.%I', t->>'schema', t->>'name')::regclass, t,
+				'shadow_new_' || leaf, 'shadow_old_' || leaf, false)
+			FROM jsonb_array_elements(tables) WITH ORDINALITY e (t, n), nullif(n * (t->'isLeaf')::boolean::integer, 0) leaf;
+			PERFORM quorate.switch_tables('trial', 'new');
+			PERFORM quorate.switch_tables('trial', 'old');
+			RAISE assert_failure;
+		EXCEPTION
+			WHEN assert_failure THEN RETURN tables;
+			WHEN lock_not_available OR deadlock_detected THEN PERFORM pg_sleep(0.5);
+		END;
+	END LOOP;
+	RAISE lock_not_available USING MESSAGE = format('open transactions keep %s locked', target), HINT = 'Try again when they have ended.';
+END
+$$;
+
+-- Removes all that a move has made on this shard.  Its tables keep the side that serves.
+CREATE FUNCTION quorate.end_move(id text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$
 DECLARE
 	r quorate.held;
 BEGIN
+	DELETE FROM quorate.moves m WHERE m.id = end_move.id;
+	IF NOT FOUND THEN
+		RETURN;
+	END IF;
+	PERFORM quorate.unguarded(format('DROP PUBLICATION quorate_%1$s_old, quorate_%1$s_new', id));
+	PERFORM quorate.drop_hidden(('quorate.ledger_' || id)::regclass);
 	-- What is null is left out.
 	FOR r IN DELETE FROM quorate.held h WHERE h.move = id RETURNING h.* LOOP
-		PERFORM quorate.drop_hidden(r.shadow);
+		PERFORM quorate.drop_hidden(r.shadow), quorate.drop_hidden(r.spare);
 		PERFORM quorate.unguarded('ALTER TABLE ' || r.relation || ' REPLICA IDENTITY ' || r.identity);
 	END LOOP;
 END

@@ -198,6 +198,14 @@ RETURN (
 		jsonb_build_object('database', database, 'tables', tables))
 	FROM jsonb_each(tables) t);
 
+-- "changes": such as 'ALTER COLUMN id TYPE bigint'.  quorate.plan_alter() checks them in the table's database.
+CREATE FUNCTION quorate.alter_table(database text, "table" text, changes text[], name text DEFAULT NULL) RETURNS text
+LANGUAGE SQL SET search_path = pg_catalog, pg_temp
+RETURN quorate.start_workflow(
+	coalesce(name, left('alter-' || regexp_replace("table", '[^[:alnum:]_.-]', '', 'g'), 100)), 'alter',
+	format('in %s, %s: %s', database, "table", array_to_string(changes, ', ')),
+	jsonb_build_object('database', database, 'table', "table", 'changes', changes));
+
 /*
  * Resharding: docs/resharding.md.  The runner chooses the ranges (sharding/src/ranges.ts).
  */

@@ -23,7 +23,6 @@
 #include "access/genam.h"
 #include "access/table.h"
 #include "access/xact.h"
-#include "catalog/dependency.h"
 #include "catalog/heap.h"
 #include "catalog/pg_attrdef.h"
 #include "catalog/pg_inherits.h"
@@ -75,6 +74,7 @@ quorate_sql_make_shadow(PG_FUNCTION_ARGS)
 		TupleDescAttr(columns, i)->attislocal = true;
 		TupleDescAttr(columns, i)->attinhcount = 0;
 		TupleDescAttr(columns, i)->attgenerated = TupleDescAttr(given, i)->attgenerated;
+		populate_compact_attribute(columns, i);
 	}
 	id = heap_create_with_catalog(NameStr(*PG_GETARG_NAME(1)), this_shard.schema, form->reltablespace,
 								  InvalidOid, InvalidOid, InvalidOid, form->relowner, form->relam, columns, NIL,
@@ -166,8 +166,7 @@ shard_check_not_held(Oid relation)
 void
 shard_check_moving_object(ObjectAccessType access, Oid catalog, Oid object, void *arg)
 {
-	Oid			relation = catalog == InheritsRelationId || catalog == AttrDefaultRelationId ? object :
-		shard_table_of(shard_relation_of(catalog, object));
+	Oid			relation = catalog == InheritsRelationId ? object : shard_table_of(shard_relation_of(catalog, object));
 
 	if (access == OAT_POST_ALTER && catalog == InheritsRelationId)
 	{

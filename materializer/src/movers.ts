@@ -2,10 +2,11 @@
 import { importMover } from "./import/mover.ts";
 import type { Mover, Surroundings } from "./mover.ts";
 import { reshardMover } from "./shards/reshard.ts";
-import { moveMover } from "./shards/tables.ts";
+import { alterMover, moveMover } from "./shards/tables.ts";
 
 /** Each checks its wish. */
 const movers: Readonly<Record<string, (wish: unknown, surroundings: Surroundings) => Mover>> = {
+  alter: alterMover,
   import: importMover,
   move: moveMover,
   reshard: reshardMover,

@@ -25,10 +25,10 @@ const bench = await Workbench.open(tap, shards.servers[0] as RawServer, {
 /** The limit is for a busy machine. The pauses are shown. */
 const patient = { mostPauseMs: 9_000 };
 
-async function start(t: Test, tables: object): Promise<string> {
-  const { rows } = await bench.client.query("select quorate.move_tables('app', $1) as name", [
-    JSON.stringify(tables),
-  ]);
+const start = (t: Test, tables: object) => begin(t, "quorate.move_tables('app', $1)", JSON.stringify(tables));
+
+async function begin(t: Test, call: string, ...values: unknown[]): Promise<string> {
+  const { rows } = await bench.client.query(`select ${call} as name`, values);
   bench.restart();
   t.equal((await bench.untilFollowing(rows[0].name))["compared"], "equal");
   return rows[0].name;
@@ -68,6 +68,27 @@ test("other keys, and a reference table", async (t) => {
     await turn(t, name, kind);
   }
   await end(t, name, "complete", "id reference account day");
+});
+
+test("columns get wider types: a key with a foreign key to it, and one of a reference table", async (t) => {
+  const typesSql = `select string_agg(atttypid::regtype::text, ' ' order by attname) || (select ' ' || bool_and(convalidated) from pg_constraint
+    where connamespace = 'public'::regnamespace) from pg_attribute where (attrelid::regclass::text, attname) in (('accounts', 'id'), ('days', 'opened'))`;
+  const types = async () => [...new Set(await shards.onEach(typesSql))];
+  const name = await begin(t, "quorate.alter_table('app', 'accounts', $1)", ["ALTER COLUMN id TYPE bigint"]);
+  for (const [kind, wanted] of [
+    ["switch", "bigint"],
+    ["reverse", "integer"],
+    ["switch", "bigint"],
+  ] as const) {
+    await turn(t, name, kind);
+    t.same(await types(), [`${wanted} integer true`]);
+  }
+  await end(t, name, "complete", "id reference account day");
+  const other = await begin(t, "quorate.alter_table('app', 'days', $1)", ["alter opened type int8"]);
+  await turn(t, other, "switch");
+  await end(t, other, "complete", "id reference account day");
+  t.same(await types(), ["bigint bigint true"]);
+  t.equal(new Set(await shards.onEach("select quorate.definitions_digest()")).size, 1);
 });
 
 test("the runner dies at each step of a switch", async (t) => {

@@ -1,15 +1,10 @@
 /** The mover inside a sharded database, called by hand and without streams: what it refuses, hides, switches and leaves. */
-import { randomBytes } from "node:crypto";
-import { Socket } from "node:net";
 import path from "node:path";
-import { codeOf, createLogger, poll, run } from "@quorate/common";
+import { codeOf, poll, run } from "@quorate/common";
 import { binDirectory } from "@quorate/lab/servers/cluster.ts";
-import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import tap, { test } from "tap";
-import type { Turn } from "../src/mover.ts";
 import { type Server, withSession } from "../src/server.ts";
-import { moveMover } from "../src/shards/tables.ts";
-import { sqlName } from "../src/stream/plan.ts";
+import { workflowByHand } from "./lib/by-hand.ts";
 import { firstValue, startShards } from "./lib/shards.ts";
 
 const shards = await startShards(tap, 3);
@@ -18,72 +13,10 @@ const binDir = await binDirectory();
 const outcome = (work: Promise<unknown>): Promise<string | undefined> => work.then(() => "done", codeOf);
 const countOnEach = (table: string) => shards.onEach(`select count(*)::int from ${table}`);
 
-/** A move, and the runner's part in it. `onWrite` hears of each message to a shard. */
-function byHand(tables: object, database = "app", onWrite = (): void => {}) {
-  const id = randomBytes(6).toString("hex");
-  const stream = (): Socket => {
-    const socket = new Socket();
-    socket.once("connect", () => {
-      const write = socket.write.bind(socket);
-      socket.write = (bytes: Uint8Array): boolean => [write(bytes), onWrite()][0] as boolean;
-    });
-    return socket;
-  };
-  const shard = (name: string, at: string): Server => {
-    const server = shards.shard(name, at);
-    return { ...server, address: async () => ({ ...(await server.address()), stream }) };
-  };
-  const logger = createLogger({ name: "test", level: "silent" });
-  const mover = moveMover({ database, tables }, { id, own: (at) => shard("s1", at), shard, binDir, logger });
-  let [number, life] = [0, new AbortController()];
-  const next = (): Turn => {
-    life = new AbortController();
-    return { number: ++number, signal: life.signal, doing() {} };
-  };
-  const begin = async (): Promise<{ turn: Turn; side: Side }> => {
-    const turn = next();
-    const { side } = await mover.settle(turn);
-    await mover.open(side, turn);
-    return { turn, side };
-  };
-  /** Fills the shadows. Nobody writes meanwhile. */
-  const copy = async (): Promise<void> => {
-    const { turn, side } = await begin();
-    const plans = (await mover.streams(side, turn)).flatMap(({ source, lanes }) =>
-      lanes.flatMap((lane) => lane.tables.map((table) => ({ from: source, to: lane.target, ...table }))),
-    );
-    for (const { to, target } of plans) {
-      await withSession(to, turn.signal, (session) => session.query(`truncate ${sqlName(target)}`));
-    }
-    for (const { from, to, source, target, filter } of plans) {
-      const sql = `select array_agg(r)::text from only ${sqlName(source)} r where ${filter?.sql ?? true}`;
-      const rows = await withSession(from, turn.signal, (session) => firstValue(session, sql));
-      const insert = `insert into ${sqlName(target)} select * from unnest($1::${sqlName(target)}[])`;
-      await withSession(to, turn.signal, (session) => session.query(insert, [rows]));
-    }
-    await mover.finishCopy(turn, async () => {});
-  };
-  const fence = async () => {
-    const { turn, side } = await begin();
-    await mover.ready(otherSide(side), {}, turn);
-    return mover.fence(side, {}, turn);
-  };
-  return {
-    id,
-    mover,
-    next,
-    begin,
-    copy,
-    fence,
-    die: () => life.abort(new Error("the runner has died")),
-    switch: async () => (await fence()).decide(),
-    async start() {
-      await mover.prepare(next());
-      await copy();
-    },
-    end: () => mover.cleanUp("old", false, next()),
-  };
-}
+const byHand = (tables: object, database = "app", onWrite?: () => void) =>
+  workflowByHand(shards, "move", { database, tables }, onWrite);
+const alterByHand = (table: string, ...changes: string[]) =>
+  workflowByHand(shards, "alter", { database: "app", table, changes });
 
 const leftSql = `select (select count(*) from pg_class where relname ~ '^(shadow|ledger)_') + (select count(*) from pg_publication)
   + (select count(*) from quorate.moves) + (select count(*) from quorate.held) + (select count(*) from pg_prepared_xacts)`;
@@ -370,6 +303,97 @@ test("open transactions end before a switch, and new ones wait for it", async (t
   await (await move.mover.fence("new", { cancelAfterMs: 0 }, back.turn)).decide();
   t.not(await outcome(late.query("table orders")), "done", "a transaction can be cancelled instead");
   await move.end();
+});
+
+test("control: if the switch doesn't wait for an open transaction, that fails", async (t) => {
+  const onEach = (sql: string) => shards.onEach(`select quorate.unguarded($$${sql}$$)`);
+  await onEach(`alter function quorate.entered rename to really_entered;
+    create function quorate.entered(out pid int, out begun timestamptz) returns setof record language sql as 'select 1, now() where false'`);
+  const move = byHand(together);
+  await move.start();
+  const early = await shards.client();
+  await early.query("begin; select pg_advisory_xact_lock(3)");
+  await move.switch();
+  t.equal(await outcome(early.query("select count(*) from orders")), "40001");
+  await early.query("rollback");
+  await onEach("drop function quorate.entered; alter function quorate.really_entered rename to entered");
+  await move.switch();
+  await move.end();
+});
+
+test("wider columns", async (t) => {
+  await app.query(`
+    create table tickets (gone text, id int generated always as identity, seat smallint check (seat > 0), kind int, note text, primary key (id, kind))
+      partition by list (kind);
+    create table tickets_1 partition of tickets for values in (1); create table tickets_2 partition of tickets default;
+    create index on tickets ((id + 1)) where seat > 3;
+    create view kinds as select note from tickets;
+    create table scans (id int, kind int, foreign key (id, kind) references tickets) partition by list (kind);
+    create table scans_all partition of scans default;
+    create table claims (id int, kind int);
+    create table counters (a int, b int); create view seen as select a from counters; create index on counters ((b::bigint));
+    create function own(int) returns int immutable return $1; create table hooked (a int, b int); create index on hooked (own(b))`);
+  await app.query(`
+    insert into tickets (gone, seat, kind) select 'x', n, n % 3 from generate_series(1, 30) n;
+    insert into scans select id, kind from tickets; insert into claims values (99, 1)`);
+  await app.query(
+    "alter table claims add foreign key (id, kind) references tickets not valid; alter table tickets drop gone",
+  );
+  const refused: [string, string, RegExp][] = [
+    ["tickets", "add column x int", /cannot make the change/],
+    ["tickets", "alter id type bigint using id + 1", /cannot make the change/],
+    ["tickets", "alter id type smallint", /wider type/],
+    ["tickets", "alter note type bigint", /wider type/],
+    ["tickets", "alter nothing type bigint", /has no column nothing/],
+    ["tickets", "alter kind type bigint", /partition key/],
+    ["tickets_1", "alter id type bigint", /inherited column/],
+    ["hooked", "alter a type bigint", /cannot call function own/],
+    ["counters", "alter a type bigint", /used by a view/],
+    ["counters", "alter b type bigint", /an index like/],
+  ];
+  for (const [table, change, message] of refused) {
+    await t.rejects(alterByHand(table, change).start(), { code: "move_refused", message }, change);
+  }
+
+  const move = alterByHand("tickets", "ALTER COLUMN id SET DATA TYPE bigint", 'alter "seat" type int');
+  const types = () => firstValue(app, "select distinct (pg_typeof(id), pg_typeof(seat))::text from tickets");
+  await move.start();
+  for (const wanted of ["(bigint,integer)", "(integer,smallint)", "(bigint,integer)"]) {
+    await move.switch();
+    t.equal(await types(), wanted);
+    await move.copy();
+  }
+  await move.end();
+  t.same(await shards.onEach(leftSql), nothing);
+  t.equal((await digests()).size, 1);
+  const unchecked =
+    "select string_agg(distinct conrelid::regclass::text, ' ') from pg_constraint where not convalidated";
+  t.same(
+    await shards.onEach(unchecked),
+    ["claims", "claims", "claims"],
+    "constraints are as valid as they were",
+  );
+  await app.query("alter table tickets alter id restart with 5000000000");
+  t.equal(
+    await firstValue(app, "insert into tickets (seat, kind) values (70000, 1) returning id"),
+    "5000000000",
+  );
+  t.equal(
+    await firstValue(
+      app,
+      "set enable_seqscan = off; select count(*) from tickets where id + 1 > 20 and seat > 3",
+    ),
+    "12",
+  );
+  t.equal(await outcome(app.query("delete from tickets where id = 1")), "23503");
+  t.equal(await outcome(app.query("insert into scans values (77, 1)")), "23503");
+});
+
+test("a person can end a move that has no runner", async (t) => {
+  await byHand(together).start();
+  await shards.onEach("select quorate.end_move(id) from quorate.moves");
+  t.same(await shards.onEach(leftSql), nothing);
+  t.equal(await firstValue(app, "select count(*) from orders"), "240");
 });
 
 test("a turn that is over can't switch", async (t) => {

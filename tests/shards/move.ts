@@ -1,10 +1,10 @@
-/** quorate move on real shards, whose sequences, followers and sidecars take part. */
+/** quorate move and alter on real shards, whose sequences, followers and sidecars take part. */
 import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { test } from "tap";
 
-test("tables that have rows become sharded, while orders come in", async (t) => {
+test("tables that have rows become sharded and get a wider column, while orders come in", async (t) => {
   const cluster = await ShardedCluster.start(t, { shards: 2, nodes: 2 });
   const shown = async (...args: string[]): Promise<string> => {
     const { stdout, stderr } = await cluster.try(...args);
@@ -44,6 +44,10 @@ test("tables that have rows become sharded, while orders come in", async (t) => 
   await order("reverse", /the old side serves/);
   await order("switch", /the new side serves/);
   await order("compare", /no differences/);
+  await order("complete", /it is complete/);
+  t.match(await shown("alter", "orders", "ADD COLUMN note text"), /cannot make the change/);
+  t.match(await shown("alter", "orders", "ALTER COLUMN id TYPE bigint"), /id integer +id bigint/);
+  await order("switch", /the new side serves/);
   await order("complete", /it is complete/);
   isOver = true;
   await load;

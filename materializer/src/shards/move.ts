@@ -12,8 +12,11 @@ export type Place =
   | { readonly kind: "single"; readonly shard: ShardName }
   | { readonly kind: "reference" };
 
+/** `alter`: the sides have one place and different columns. These commands of ALTER TABLE lead to this side's. */
+type Layout = Place & { readonly alter?: string };
+
 /** `isLeaf`: it has rows of its own, unlike a partitioned table. */
-export type MovedTable = TableName & { readonly isLeaf: boolean } & Readonly<Record<Side, Place>>;
+export type MovedTable = TableName & { readonly isLeaf: boolean } & Readonly<Record<Side, Layout>>;
 
 export type Move = {
   readonly tables: readonly MovedTable[];
@@ -22,6 +25,8 @@ export type Move = {
 
 /** A move, and the shards that it is made on. The first one is home. */
 export type PlannedMove = Move & { readonly id: string; readonly shards: readonly ShardName[] };
+
+export const sides: readonly Side[] = ["old", "new"];
 
 /** The rows of a table that one shard has. */
 type Share = "none" | "all" | (Span & { readonly key: string; readonly type: KeyType });
@@ -64,31 +69,59 @@ const mayOverlap = (one: Share, other: Share): boolean =>
     ? one !== "none" && other !== "none"
     : one.key !== other.key || (one.low < other.high && other.low < one.high);
 
-/** Undefined: the shard has the same rows on both sides. extension/src/shard_shadows.c knows a shadow by its name. */
-export function shadowOf(move: PlannedMove, table: MovedTable, shard: ShardName): TableName | undefined {
-  return rowsOf(move, table, "old", shard) === rowsOf(move, table, "new", shard)
-    ? undefined
-    : { schema: "quorate", name: `shadow_${move.id}_${move.tables.indexOf(table)}` };
+/**
+ * The table that has that side's rows while the other side serves. Undefined: the shard has the same rows on both sides.
+ * extension/src/shard_shadows.c knows a shadow by its name.
+ */
+export function shadowOf(
+  move: PlannedMove,
+  table: MovedTable,
+  side: Side,
+  shard: ShardName,
+): TableName | undefined {
+  const name = `shadow_${move.id}_${move.tables.indexOf(table)}`;
+  if (table[side].alter !== undefined) {
+    return shareOf(move, table, side, shard) === "none"
+      ? undefined
+      : { schema: "quorate", name: `${name}_${side}` };
+  }
+  const isSame = rowsOf(move, table, "old", shard) === rowsOf(move, table, "new", shard);
+  return isSame ? undefined : { schema: "quorate", name };
 }
 
 export type Lane = { readonly target: ShardName; readonly tables: readonly TablePlan[] };
 
-/** What a shard sends while that side serves. Of a reference table only home's copy is read. */
+/** Of a reference table home's copy is read, unless each copy stays where it is. */
+function feeds(
+  { shards: [home] }: PlannedMove,
+  { kind, alter }: Layout,
+  source: ShardName,
+  target: ShardName,
+): boolean {
+  return kind !== "reference" || source === (alter === undefined ? home : target);
+}
+
+/** What a shard sends while that side serves. */
 export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[] {
-  const read = move.tables.filter((table) => table[from].kind !== "reference" || source === move.shards[0]);
+  const to = otherSide(from);
   const planOf = (table: MovedTable, target: ShardName): TablePlan[] => {
-    const [shadow, share] = [shadowOf(move, table, target), shareOf(move, table, otherSide(from), target)];
-    if (shadow === undefined || !mayOverlap(shareOf(move, table, from, source), share)) {
+    const [shadow, share] = [shadowOf(move, table, to, target), shareOf(move, table, to, target)];
+    if (
+      shadow === undefined ||
+      !feeds(move, table[from], source, target) ||
+      !mayOverlap(shareOf(move, table, from, source), share)
+    ) {
       return [];
     }
     const names = { source: { schema: table.schema, name: table.name }, target: shadow };
     return [typeof share === "string" ? names : { ...names, filter: filterOf(share) }];
   };
   return move.shards
-    .map((target) => ({ target, tables: read.flatMap((table) => planOf(table, target)) }))
+    .map((target) => ({ target, tables: move.tables.flatMap((table) => planOf(table, target)) }))
     .filter(({ tables }) => tables.length > 0);
 }
 
+/** quorate.end_move() knows these names, too. */
 export const ledgerOf = (id: string): TableName => ({ schema: "quorate", name: `ledger_${id}` });
 
 export const publicationOf = (id: string, from: Side): string => `quorate_${id}_${from}`;

@@ -10,7 +10,7 @@ import type { StreamPlan } from "../stream/plan.ts";
 import { isSharded, shardsOf } from "./catalog.ts";
 import { changesRanges, lanesOf, ledgerOf, type Move, type PlannedMove, publicationOf } from "./move.ts";
 import { obstaclesOn } from "./pause.ts";
-import { beginSql, dropShadows, indexShadows, makeShadows } from "./shadows.ts";
+import { beginSql, indexShadows, makeShadows } from "./shadows.ts";
 import { decideSwitch, endEarlierSwitches, lockTables, resolveEarlierSwitches, turnOver } from "./switch.ts";
 
 /** Runs at home, in a transaction in which no definition can change. */
@@ -241,7 +241,7 @@ class ShardMover implements Mover {
     const { id = "", shards = [] } = (await this.#moveIfAny(turn)) ?? {};
     for (const some of [shards.slice(1), shards.slice(0, 1)]) {
       await this.#onEach(some, turn, (session) =>
-        this.#change(session, turn, () => dropShadows(session, id)),
+        this.#change(session, turn, () => session.query("select quorate.end_move($1)", [id])),
       );
     }
     return [];

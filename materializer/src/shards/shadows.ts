@@ -3,9 +3,7 @@ import type { ShardName } from "@quorate/sharding/map.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { ledgerColumns, sqlName } from "../stream/plan.ts";
-import { lanesOf, ledgerOf, type PlannedMove, publicationOf, rowsOf, shadowOf } from "./move.ts";
-
-const sides: readonly Side[] = ["old", "new"];
+import { lanesOf, ledgerOf, type PlannedMove, publicationOf, rowsOf, shadowOf, sides } from "./move.ts";
 
 /**
  * Begins a transaction in which no definition can change. Clients queue behind the locks that it asks for, so it gives up
@@ -37,11 +35,12 @@ export async function makeShadows(
   for (const table of move.tables) {
     const name = sqlName(table);
     const places = sides.map((side) => [side, { ...table[side], rows: rowsOf(move, table, side, shard) }]);
-    await session.query("select quorate.hold_table($1, $2, $3, $4, $5)", [
+    await session.query("select quorate.hold_table($1, $2, $3, $4, $5, $6)", [
       id,
       name,
       JSON.stringify(Object.fromEntries(places)),
-      shadowOf(move, table, shard)?.name,
+      shadowOf(move, table, "new", shard)?.name,
+      table.old.alter && shadowOf(move, table, "old", shard)?.name,
       sides.some((side) => sources[side].has(name)),
     ]);
   }
@@ -64,7 +63,7 @@ export async function indexShadows(
 ): Promise<void> {
   const indexes = await session.query<{ index: string; shadow: string }>(
     "select i.indexrelid::regclass as index, h.shadow from quorate.held h join pg_index i on i.indrelid = h.relation " +
-      "where h.move = $1 and h.shadow is not null order by i.indexrelid",
+      "where h.move = $1 and h.shadow is not null and h.spare is null order by i.indexrelid",
     [id],
   );
   for (const { index, shadow } of indexes.rows) {
@@ -78,14 +77,4 @@ export async function indexShadows(
   for (const { shadow } of shadows.rows) {
     await session.query(`analyze ${shadow}`);
   }
-}
-
-/** In a transaction of `beginSql`. It does nothing if that has been done. */
-export async function dropShadows(session: pg.Client, id: string): Promise<void> {
-  if ((await session.query("delete from quorate.moves where id = $1", [id])).rowCount === 0) {
-    return;
-  }
-  await define(session, `drop publication ${sides.map((side) => publicationOf(id, side)).join(", ")}`);
-  await session.query("select quorate.drop_hidden($1)", [sqlName(ledgerOf(id))]);
-  await session.query("select quorate.release_tables($1)", [id]);
 }

@@ -9,7 +9,7 @@ import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { SwitchOptions, Turn } from "../mover.ts";
 import { sqlName } from "../stream/plan.ts";
-import { changesRanges, type PlannedMove, shadowOf } from "./move.ts";
+import { changesRanges, type PlannedMove, shadowOf, sides } from "./move.ts";
 import { pauseGateways } from "./pause.ts";
 
 /** A runner that is frozen holds up the application at most so long. */
@@ -34,7 +34,9 @@ export async function lockTables(
   // Autovacuum gives way after `deadlock_timeout`. It leaves the shadows before the pause.
   await Promise.all(
     move.shards.map((shard, at) => {
-      const shadows = move.tables.flatMap((table) => shadowOf(move, table, shard) ?? []).map(sqlName);
+      const shadows = move.tables
+        .flatMap((table) => sides.flatMap((side) => shadowOf(move, table, side, shard) ?? []))
+        .map(sqlName);
       return sessions[at]?.query(`
         set application_name = '${sessionPrefix(move.id)}${turn.number}'; set deadlock_timeout = '10ms';
         set idle_session_timeout = '${silence}'; set idle_in_transaction_session_timeout = '${silence}';
@@ -61,6 +63,8 @@ async function finish(session: pg.Client, sql: string): Promise<void> {
 }
 
 async function switchOn(session: pg.Client, move: PlannedMove, to: Side): Promise<void> {
+  // The locks of TOAST tables, and of tables with foreign keys to altered ones, are taken only now.
+  await session.query("set local lock_timeout = '1s'");
   await session.query("select quorate.switch_tables($1, $2)", [move.id, to]);
   if (changesRanges(move)) {
     const ranges = move.ranges[to];

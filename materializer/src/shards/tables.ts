@@ -1,17 +1,27 @@
-/** The workflow "move": tables get another kind, key or place (docs/moving.md). */
+/** The workflows "move" and "alter": tables get another kind, key or place, or wider columns (docs/moving.md). */
 import { z } from "zod";
 import type { Mover, Surroundings } from "../mover.ts";
 import { rangesOf } from "./catalog.ts";
-import { shardMover } from "./mover.ts";
+import { type Planner, shardMover } from "./mover.ts";
 
-/** `tables`: by their names in SQL. quorate.plan_move() checks them. */
-const wishSchema = z.object({ database: z.string(), tables: z.record(z.string(), z.unknown()) });
+const moveSchema = z.object({ database: z.string(), tables: z.record(z.string(), z.unknown()) });
+const alterSchema = z.object({ database: z.string(), table: z.string(), changes: z.array(z.string()) });
 
-export function moveMover(wish: unknown, around: Surroundings): Mover {
-  const { database, tables } = wishSchema.parse(wish);
-  return shardMover(around, database, async (home) => {
-    const { rows } = await home.query("select quorate.plan_move($1) as tables", [JSON.stringify(tables)]);
+/** `call` checks the wish, and gives its tables. The ranges stay. */
+const planBy =
+  (call: string, ...values: unknown[]): Planner =>
+  async (home) => {
+    const { rows } = await home.query(`select ${call} as tables`, values);
     const ranges = await rangesOf(home);
     return { tables: rows[0].tables, ranges: { old: ranges, new: ranges } };
-  });
+  };
+
+export function moveMover(wish: unknown, around: Surroundings): Mover {
+  const { database, tables } = moveSchema.parse(wish);
+  return shardMover(around, database, planBy("quorate.plan_move($1)", JSON.stringify(tables)));
+}
+
+export function alterMover(wish: unknown, around: Surroundings): Mover {
+  const { database, table, changes } = alterSchema.parse(wish);
+  return shardMover(around, database, planBy("quorate.plan_alter($1, $2)", table, changes));
 }

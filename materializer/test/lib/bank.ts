@@ -1,27 +1,52 @@
 /** Clients of a gateway that use it in many ways, repeat nothing, and note each error and each wrong answer. */
 import { messageOf, poll, sleep } from "@quorate/common";
 import { Random } from "@quorate/lab/random.ts";
-import type pg from "pg";
+import pg from "pg";
 import { firstValue, type Shards } from "./shards.ts";
 
 const accounts = 200;
 const days = 20;
 
+/** The owner's function must never run as a superuser. */
 const schema = `
+  create function own(n int) returns int immutable language plpgsql
+    as $$ begin assert current_user = 'app', 'it runs as ' || current_user; return n; end $$;
   create table accounts (id int primary key, balance int not null default 0, story text);
   alter table accounts alter story set storage external;
   create table entries (account int not null references accounts, transfer uuid, amount int not null, primary key (account, transfer));
-  create index on entries (amount);
-  create table visits (account int not null, day date not null, seen int default 0, twice int generated always as (2 * account) stored);
-  create table days (day date primary key, opened int not null default 0)`;
+  create index on entries (own(amount + own(0)));
+  alter table entries add check (own(amount) <> own(0));
+  create table visits (account int not null, day date not null, seen int default 0, twice int generated always as (own(2) * account) stored);
+  create table days (day date primary key, opened int not null default 0);
+  create function total() returns bigint language plpgsql as 'begin return (select sum(balance) from accounts); end'`;
 
 const rows = `
   insert into accounts select n, 0, repeat(md5(n::text), 100) from generate_series(1, ${accounts}) n;
   insert into days select date '2026-01-01' + n from generate_series(1, ${days}) n`;
 
+const beginnings = [
+  "begin",
+  "begin; select now()",
+  "begin; savepoint s",
+  "begin; select set_config('app.user', 'x', true)",
+];
+
 type Use = (client: pg.Client, random: Random) => Promise<void>;
 
 const anyDay = (random: Random): string => `2026-01-${String(1 + random.whole(1, days)).padStart(2, "0")}`;
+
+type CopyConnection = { sendCopyFromChunk(bytes: Buffer): void; endCopyFrom(): void };
+
+function copyIn(client: pg.Client, sql: string, text: string): Promise<void> {
+  return new Promise((resolve, reject) => {
+    const handleCopyInResponse = (connection: CopyConnection): void => {
+      connection.sendCopyFromChunk(Buffer.from(text));
+      connection.endCopyFrom();
+    };
+    const query = new pg.Query(sql, (error) => (error ? reject(error) : resolve()));
+    client.query(Object.assign(query, { handleCopyInResponse }));
+  });
+}
 
 export class Bank {
   readonly faults: string[] = [];
@@ -46,7 +71,7 @@ export class Bank {
   /** Accounts are locked in their order, so the bank has no deadlocks of its own. */
   readonly #transfer: Use = async (client, random) => {
     const [first, id] = [random.whole(1, accounts - 10), crypto.randomUUID()];
-    await client.query(random.chance(0.3) ? "begin; select now()" : "begin");
+    await client.query(random.pick(beginnings));
     for (const [account, amount] of [
       [first, -7],
       [first + random.whole(1, 10), 7],
@@ -72,6 +97,12 @@ export class Bank {
     this.#done.openings++;
   };
 
+  readonly #load: Use = async (client, random) => {
+    const lines = Array.from({ length: 3 }, () => `${random.whole(1, accounts)}\t${anyDay(random)}\n`);
+    await copyIn(client, "copy visits (account, day) from stdin", lines.join(""));
+    this.#done.visits += lines.length;
+  };
+
   readonly #read: Use = async (client, random) => {
     const least = this.#done.visits;
     const inSnapshot = random.chance(0.5);
@@ -86,6 +117,7 @@ export class Bank {
       await firstValue(client, `select count(*) >= ${least} from visits`),
       true,
     );
+    this.#expect("a function's sum", await firstValue(client, "select total()"), "0");
     await (inSnapshot && client.query("commit"));
   };
 
@@ -97,17 +129,19 @@ export class Bank {
 
   #start(): void {
     this.#isOpen = true;
-    this.#running = [this.#transfer, this.#transfer, this.#visit, this.#read].map(async (use, at) => {
-      const [client, random] = [await this.#shards.client(), new Random(this.#done.all + at)];
-      while (this.#isOpen) {
-        await use(client, random).catch(async (error: unknown) => {
-          this.faults.push(messageOf(error));
-          await client.query("rollback");
-        });
-        this.#done.all++;
-        await sleep(random.below(10));
-      }
-    });
+    this.#running = [this.#transfer, this.#transfer, this.#visit, this.#load, this.#read].map(
+      async (use, at) => {
+        const [client, random] = [await this.#shards.client(), new Random(this.#done.all + at)];
+        while (this.#isOpen) {
+          await use(client, random).catch(async (error: unknown) => {
+            this.faults.push(messageOf(error));
+            await client.query("rollback");
+          });
+          this.#done.all++;
+          await sleep(random.below(10));
+        }
+      },
+    );
   }
 
   async untilMore(uses: number): Promise<void> {

@@ -15,12 +15,18 @@ function milliseconds(text: string): number {
   return ms;
 }
 
-function addMove(program: Command): void {
-  verb(
-    program,
+function addMoves(program: Command): void {
+  const moves = () => import("./workflows/move.ts");
+  const starting = (name: string, summary: string, example: string): Command =>
+    verb(program, name, summary, `quorate ${name} ${example}`)
+      .option("--database <name>", "default: the cluster's first one")
+      .option("--name <name>", `of the workflow (default: ${name}-TABLE)`)
+      .option("--dry-run", "only check, and show what would change")
+      .addOption(jsonOption());
+  starting(
     "move",
     "give tables another key or shard, while they are used",
-    "quorate move customers=id orders --key customer_id",
+    "customers=id orders --key customer_id",
   )
     .argument(
       "<table...>",
@@ -29,17 +35,23 @@ function addMove(program: Command): void {
     .addOption(new Option("--key <column>", "shard them by this column").conflicts(["to", "reference"]))
     .addOption(new Option("--to <shard>", "put all their rows on this shard").conflicts("reference"))
     .option("--reference", "put all their rows on every shard")
-    .option("--database <name>", "default: the cluster's first one")
-    .option("--name <name>", "of the workflow (default: move-TABLE)")
-    .option("--dry-run", "only check, and show what would move")
-    .addOption(jsonOption())
     .action(async (tables: string[], options) =>
-      (await import("./workflows/move.ts")).move(await findWhole(options), tables, options),
+      (await moves()).move(await findWhole(options), tables, options),
+    );
+  starting(
+    "alter",
+    "with shards: widen integer columns, while their table is used",
+    "orders 'ALTER COLUMN id TYPE bigint'",
+  )
+    .argument("<table>")
+    .argument("<change...>", "one for each column")
+    .action(async (table: string, changes: string[], options) =>
+      (await moves()).alter(await findWhole(options), table, changes, options),
     );
 }
 
 export function addWorkflows(program: Command, exit: (code: number) => void): void {
-  addMove(program);
+  addMoves(program);
   const workflow = group(
     program,
     "workflow",

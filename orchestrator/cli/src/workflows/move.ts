@@ -1,4 +1,4 @@
-/** quorate move: tables of a sharded database get another key or place, while they are used (docs/moving.md). */
+/** quorate move and alter: tables of a sharded database get another key, place or type, while they are used (docs/moving.md). */
 import type { OpenCluster } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
 import { formatTable } from "../view.ts";
@@ -6,17 +6,16 @@ import { answer, say } from "../voice.ts";
 import { askHome, beginWorkflow } from "./records.ts";
 import { watchUntilFollowing } from "./verbs.ts";
 
-export type MoveOptions = {
+export type StartOptions = { readonly database?: string; readonly name?: string; readonly dryRun?: boolean };
+
+export type MoveOptions = StartOptions & {
   readonly key?: string;
   readonly to?: string;
   readonly reference?: true;
-  readonly database?: string;
-  readonly name?: string;
-  readonly dryRun?: boolean;
 };
 
-/** As quorate.plan_move() gives them. */
-type Place = { readonly key?: string; readonly shard?: string };
+/** As quorate.plan_move() and quorate.plan_alter() give them. */
+type Place = { readonly key?: string; readonly shard?: string; readonly alter?: string };
 type MovedTable = {
   readonly schema: string;
   readonly name: string;
@@ -24,8 +23,12 @@ type MovedTable = {
   readonly new: Place;
 };
 
-const describePlace = ({ key, shard }: Place): string =>
-  key !== undefined ? `sharded by ${key}` : shard !== undefined ? `single, on ${shard}` : "reference";
+function describe({ key, shard, alter }: Place): string {
+  if (alter !== undefined) {
+    return alter.replaceAll(/ALTER |TYPE /g, "");
+  }
+  return key !== undefined ? `sharded by ${key}` : shard !== undefined ? `single, on ${shard}` : "reference";
+}
 
 /** `argument`: TABLE, or TABLE=KEY. */
 function wishOf(argument: string, { key, to, reference }: MoveOptions): [string, object] {
@@ -39,13 +42,12 @@ function wishOf(argument: string, { key, to, reference }: MoveOptions): [string,
   return [table, own === undefined ? { key, to, reference } : { key: own }];
 }
 
-export async function move(
+/** The call `plan` checks the wish in its database. `begin` gets that database, a name and the wish. */
+async function start(
   cluster: OpenCluster,
-  tables: readonly string[],
-  options: MoveOptions,
+  { plan, begin, wish }: { readonly plan: string; readonly begin: string; readonly wish: readonly string[] },
+  { database = cluster.file.app.database, name = "", dryRun }: StartOptions,
 ): Promise<void> {
-  const { database = cluster.file.app.database, name = "" } = options;
-  const wishes = JSON.stringify(Object.fromEntries(tables.map((each) => wishOf(each, options))));
   const isSharded = "select from pg_extension where extname = 'quorate_sharding'";
   if ((await askHome(cluster, database, isSharded)).length === 0) {
     throw cliErrors.error(
@@ -53,26 +55,39 @@ export async function move(
       `database "${database}" has no shards: name a sharded one with --database`,
     );
   }
-  const planSql =
-    "select t.* from jsonb_to_recordset(quorate.plan_move($1)) t (schema text, name text, old jsonb, new jsonb)";
-  const planned = await askHome<MovedTable>(cluster, database, planSql, wishes);
-  const rows = planned.map((each) => [
-    `${each.schema}.${each.name}`,
-    describePlace(each.old),
-    describePlace(each.new),
-  ]);
+  const [{ tables = [] } = {}] = await askHome<{ tables?: MovedTable[] }>(
+    cluster,
+    database,
+    `select ${plan} as tables`,
+    ...wish,
+  );
+  const rows = tables.map((each) => [`${each.schema}.${each.name}`, describe(each.old), describe(each.new)]);
   formatTable([["TABLE", "NOW", "AFTER THE SWITCH"], ...rows]).forEach(say);
-  if (options.dryRun === true) {
+  if (dryRun === true) {
     say("nothing stands in the way, and nothing was changed");
-    answer({ tables: planned });
+    answer({ tables });
     return;
   }
-  const started = await beginWorkflow(
+  answer(await watchUntilFollowing(cluster, await beginWorkflow(cluster, begin, database, name, ...wish)));
+}
+
+export function move(cluster: OpenCluster, tables: readonly string[], options: MoveOptions): Promise<void> {
+  const wish = [JSON.stringify(Object.fromEntries(tables.map((each) => wishOf(each, options))))];
+  return start(
     cluster,
-    "quorate.move_tables($1, $2, nullif($3, ''))",
-    database,
-    wishes,
-    name,
+    { plan: "quorate.plan_move($1)", begin: "quorate.move_tables($1, $3, nullif($2, ''))", wish },
+    options,
   );
-  answer(await watchUntilFollowing(cluster, started));
+}
+
+export function alter(
+  cluster: OpenCluster,
+  table: string,
+  changes: readonly string[],
+  options: StartOptions,
+): Promise<void> {
+  const list = (parameter: string): string => `array(select json_array_elements_text(${parameter}))`;
+  const plan = `quorate.plan_alter($1, ${list("$2")})`;
+  const begin = `quorate.alter_table($1, $3, ${list("$4")}, nullif($2, ''))`;
+  return start(cluster, { plan, begin, wish: [table, JSON.stringify(changes)] }, options);
 }
