@@ -37,6 +37,8 @@ export interface Mover {
   copiesAgain(to: Side): boolean;
   /** Adds what would have slowed the copy: indexes, constraints, statistics. `catchUp` lets the streams run in between. */
   finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void>;
+  /** If rows can change without a stream, it changes whenever they may have. The last comparison then counts no longer. */
+  stamp?(turn: Turn): Promise<string>;
   /** All that can be checked and made before the pause, also publications and ledgers for the streams from `to`. */
   ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void>;
   /** Waits for the open writers of the serving side. The turn's signal ends it if the pause gets too long. */

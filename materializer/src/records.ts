@@ -48,25 +48,29 @@ export async function unfinishedWorkflows(session: Session): Promise<Workflow[]>
 const overtaken = (): Error =>
   materializerErrors.error("turn_over", "a later turn has taken over this workflow");
 
+type Begun = WorkflowRecord & { readonly turn: number; readonly stamp: string | null };
+
 /** A record as one turn has it. */
 export class TurnRecord {
   readonly #session: Session;
   readonly #id: string;
   readonly turn: number;
   readonly atFirst: WorkflowRecord;
+  readonly comparedStamp: string | undefined;
 
-  private constructor(session: Session, id: string, turn: number, atFirst: WorkflowRecord) {
+  private constructor(session: Session, id: string, { turn, stamp, ...atFirst }: Begun) {
     this.#session = session;
     this.#id = id;
     this.turn = turn;
     this.atFirst = atFirst;
+    this.comparedStamp = stamp ?? undefined;
   }
 
   /** Earlier turns can't change it any more. Undefined: it is gone. */
   static async begin(session: Session, id: string): Promise<TurnRecord | undefined> {
-    const sql = `update ${table} set turn = turn + 1 where id = $1 returning turn, state, compared`;
+    const sql = `update ${table} set turn = turn + 1 where id = $1 returning turn, state, compared, comparison->>'stamp' as stamp`;
     const [row] = (await session.query(sql, [id])).rows;
-    return row && new TurnRecord(session, id, row.turn, { state: row.state, compared: row.compared });
+    return row && new TurnRecord(session, id, row);
   }
 
   async order(): Promise<StandingOrder | undefined> {

@@ -99,7 +99,17 @@ class OneTurn {
     const fail = (error: unknown): void => this.#over.abort(error);
     const turn = { number: this.#stored.turn, signal: this.#signal, doing };
     const untilWork = (): Promise<void> => this.#untilWork();
-    const steps = new Steps({ id, mover: this.#options.mover(), turn, limits, fail, untilWork, logger });
+    const { comparedStamp } = this.#stored;
+    const steps = new Steps({
+      id,
+      mover: this.#options.mover(),
+      turn,
+      limits,
+      comparedStamp,
+      fail,
+      untilWork,
+      logger,
+    });
     this.#tellProgress(steps).catch(fail);
     let order = this.#order;
     let next = firstStep(this.#record, this.#asOrder(order));

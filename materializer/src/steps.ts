@@ -14,6 +14,8 @@ export type StepsOptions = {
   readonly mover: Mover;
   readonly turn: Turn;
   readonly limits: CopyLimits;
+  /** Of the last comparison before this turn. */
+  readonly comparedStamp: string | undefined;
   /** Ends the turn. */
   readonly fail: (error: unknown) => void;
   /** Resolves when "follow" is over. */
@@ -42,9 +44,11 @@ export class Steps {
   readonly #options: StepsOptions;
   #streams: Streams | undefined;
   #switch: Switch | undefined;
+  #comparedStamp: string | undefined;
 
   constructor(options: StepsOptions) {
     this.#options = options;
+    this.#comparedStamp = options.comparedStamp;
     options.turn.signal.addEventListener("abort", () => clearTimeout(this.#switch?.pause?.limit));
   }
 
@@ -71,7 +75,8 @@ export class Steps {
         await mover.finishCopy(turn, () => this.#opened().drain());
         return done;
       case "compare": {
-        const comparison = await this.#opened().compare();
+        this.#comparedStamp = await mover.stamp?.(turn);
+        const comparison = { ...(await this.#opened().compare()), stamp: this.#comparedStamp };
         return {
           outcome: { kind: "compared", equal: comparison.differences.length === 0 },
           found: { comparison },
@@ -151,6 +156,12 @@ export class Steps {
     const streams = this.#opened();
     streams.follow();
     await mover.ready(to, options, turn);
+    if (options.uncompared !== true && (await mover.stamp?.(turn)) !== this.#comparedStamp) {
+      throw materializerErrors.error(
+        "tables_differ",
+        "a table was altered or a server has failed over since the last comparison. The sides are compared again now: then try again",
+      );
+    }
     const next = await this.#open({ side: to, since: turn.number });
     await next.prepareTakeOver();
     this.#switch = { next, options };

@@ -1,6 +1,6 @@
 /** Definitions are in no stream, and nothing keeps them from changing. So they are compared before a switch. */
 import type pg from "pg";
-import { isNotOfExtension, isUserSchema, onlyRow, ownPrefix, relations } from "./catalog.ts";
+import { isCopied, isNotOfExtension, isUserSchema, onlyRow, ownPrefix, relations } from "./catalog.ts";
 
 /** From "column public.orders.total" to a hash of its definition. */
 export type Definitions = Readonly<Record<string, string>>;
@@ -91,6 +91,18 @@ const stampSql = `with left_out as materialized (select oid from pg_class where 
  */
 export async function readStamp(session: pg.Client, view: string): Promise<string> {
   return (await onlyRow<{ stamp: string }>(session, stampSql, [view])).stamp;
+}
+
+/**
+ * It changes with each statement that can change rows and publish nothing: one that rewrites, adds or replaces a column,
+ * exchanges the names of tables, or takes a table out of `publication` for a while.
+ */
+export async function readColumnsStamp(session: pg.Client, publication = ""): Promise<string> {
+  const sql = `select concat(sum(hashtextextended(concat_ws(' ', c.name, c.oid, a.attnum, a.xmin, r.oid), 0))) as stamp
+    from ${relations} c join pg_attribute a on a.attrelid = c.oid and a.attnum > 0
+    left join (pg_publication_rel r join pg_publication p on p.oid = r.prpubid and p.pubname = $1) on r.prrelid = c.oid
+    where ${isCopied}`;
+  return (await onlyRow<{ stamp: string }>(session, sql, [publication])).stamp;
 }
 
 /** What belongs to a relation that only one side has needs no line of its own. */

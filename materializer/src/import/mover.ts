@@ -11,7 +11,7 @@ import { hasAccounts } from "./accounts.ts";
 import { checkAgreement, checkBehindGate, checkCatalogs, type Sessions } from "./agreement.ts";
 import { hasDatabase } from "./catalog.ts";
 import { cancel, complete } from "./clean-up.ts";
-import { readDefinitions } from "./definitions.ts";
+import { readColumnsStamp, readDefinitions } from "./definitions.ts";
 import { readLineage } from "./facts.ts";
 import { awaitGateways, Hold } from "./hold.ts";
 import { prepare } from "./prepare.ts";
@@ -89,6 +89,7 @@ class ImportMover implements Mover {
       target: it[otherSide(from)].server,
       ledger: { schema: it.schema, name: "ledger" },
       tables: tables.map((table) => ({ source: table, target: table })),
+      needsSameTypes: true,
     };
     return [{ source: it[from].server, publication: it.schema, lanes: [lane] }];
   }
@@ -120,6 +121,16 @@ class ImportMover implements Mover {
       turn.doing("analyzing the tables");
       await here.query("analyze");
     });
+  }
+
+  /** Our publication is left out, because `ready` makes it. */
+  async stamp(turn: Turn): Promise<string> {
+    const stamps = await Promise.all([
+      readLineage(this.#it.old.server, turn.signal).then(({ timeline }) => timeline),
+      this.#on("old", turn, (there) => readColumnsStamp(there, this.#it.schema)),
+      this.#on("new", turn, (here) => readColumnsStamp(here)),
+    ]);
+    return stamps.join(" ");
   }
 
   async ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void> {

@@ -23,6 +23,8 @@ export type Comparison = {
   readonly tables: number;
   readonly rows: number;
   readonly differences: readonly Difference[];
+  /** The mover's, from before the rows were read. */
+  readonly stamp?: string | undefined;
 };
 
 /** Rows that a session can read. */
@@ -91,6 +93,8 @@ async function read<Row extends pg.QueryResultRow>(
 ): Promise<Row[]> {
   const { reader } = part;
   const { row, key } = textsOf(table, part);
+  const portable = (text: string): string =>
+    table.source.encoding === table.target.encoding ? text : `encode(convert_to(${text}, 'UTF8'), 'hex')`;
   await reader.query(`savepoint unlocked; ${actAs(part.server, part.table.owner)}`);
   if (await isRewritten(reader, part.table)) {
     throw materializerErrors.error(
@@ -99,7 +103,8 @@ async function read<Row extends pg.QueryResultRow>(
     );
   }
   const { rows } = await reader.query<Row>(
-    select(`(select ${key} as key, hashtextextended(${row}, 0) as hash, hashtext(${key}) & ${buckets - 1} as bucket
+    select(`(select ${key} as key, hashtextextended(${portable(row)}, 0) as hash,
+      hashtext(${portable(key)}) & ${buckets - 1} as bucket
       from only ${part.table.name} where ${part.where}) r`),
   );
   await reader.query("rollback to unlocked; release unlocked");

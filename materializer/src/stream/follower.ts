@@ -188,7 +188,8 @@ export class Follower {
     const isSame =
       columns.length === source.columns.length &&
       source.columns.every(
-        ({ name, typeId }, at) => columns[at]?.name === name && columns[at].typeId === typeId,
+        ({ name, typeId, modifier }, at) =>
+          columns[at]?.name === name && columns[at].typeId === typeId && columns[at].modifier === modifier,
       );
     if (!isSame && (this.#open?.lsn ?? 0n) >= this.#describedAt) {
       throw materializerErrors.error("tables_differ", `the columns of ${source.label} have changed`);

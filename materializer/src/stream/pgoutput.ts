@@ -12,6 +12,7 @@ export type Relation = TableName & {
   readonly columns: readonly {
     readonly name: string;
     readonly typeId: number;
+    readonly modifier: number;
     readonly identifies: boolean;
   }[];
 };
@@ -80,8 +81,7 @@ function relationOf(reader: Reader): Relation {
   reader.letter();
   const columns = Array.from({ length: reader.number(2) }, () => {
     const column = { identifies: reader.number(1) === 1, name: reader.name(), typeId: reader.number(4) };
-    reader.number(4);
-    return column;
+    return { ...column, modifier: reader.number(4) | 0 };
   });
   return { kind: "relation", id, schema, name, columns };
 }

@@ -28,6 +28,8 @@ export type LanePlan = {
   /** A table there with `ledgerColumns`, in which positions commit with their rows. */
   readonly ledger: TableName;
   readonly tables: readonly TablePlan[];
+  /** Nothing keeps the columns' types from changing. While they differ the stream waits, or it would cut and round values. */
+  readonly needsSameTypes?: boolean;
 };
 
 /** One slot. The publication has the source tables of all lanes. Several streams may write one table. */

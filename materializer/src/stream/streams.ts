@@ -69,6 +69,12 @@ export class Streams {
   }
 
   async whyLost(): Promise<string | undefined> {
+    const { since, copiesAgain } = this.#options;
+    // Such a target got its position in the switch. A copy would add all rows to those that it has.
+    const unbegun = this.#streams.find((stream) => positionOf(stream) === undefined);
+    if (unbegun !== undefined && since > 0 && !copiesAgain) {
+      return `${unbegun.lanes[0]?.plan.target.name} has lost the commits of the switch`;
+    }
     return (await Promise.all(this.#streams.map(whyLost))).find((why) => why !== undefined);
   }
 

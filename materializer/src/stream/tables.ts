@@ -9,6 +9,8 @@ export type Column = {
   /** As SQL writes it. */
   readonly type: string;
   readonly typeId: number;
+  /** A length, or a precision. */
+  readonly modifier: number;
   readonly isAlwaysIdentity: boolean;
   /** Its binary form means the same on every server. */
   readonly isPortable: boolean;
@@ -24,6 +26,8 @@ type Described = {
   readonly label: string;
   readonly id: number;
   readonly owner: string;
+  /** Of its database. */
+  readonly encoding: string;
   readonly bytes: number;
   /** An estimate; -1 if there is none. */
   readonly rows: number;
@@ -45,9 +49,10 @@ export type Table = {
 
 const describeSql = `
   select n.name, c.oid::regclass::text as label, c.oid as id, pg_get_userbyid(c.relowner) as owner, pg_table_size(c.oid)::float8 as bytes, c.reltuples as rows,
+    getdatabaseencoding() as encoding,
     array(
       select json_build_object('name', a.attname, 'type', format_type(a.atttypid, a.atttypmod), 'typeId', a.atttypid::int8,
-        'isAlwaysIdentity', a.attidentity = 'a',
+        'modifier', a.atttypmod, 'isAlwaysIdentity', a.attidentity = 'a',
         'isPortable', t.oid < 10000 and t.typtype = 'b' and t.typname !~ '^_?(reg|aclitem|gtsvector|pg_|xml|money)')
       from pg_attribute a join pg_type t on t.oid = a.atttypid
       where a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = '' order by a.attnum) as columns,
@@ -92,10 +97,22 @@ function requireColumns(wanted: Described, table: Described, server: Server): vo
   }
 }
 
+function requireTypes(source: Described, target: Described, server: Server): void {
+  for (const { name, type } of source.columns) {
+    const there = target.columns.find((column) => column.name === name)?.type;
+    if (there !== type) {
+      throw materializerErrors.error(
+        "tables_differ",
+        `the column "${name}" of ${source.label} is ${type}, but ${there} on ${server.name}: make the same change on both sides`,
+      );
+    }
+  }
+}
+
 export async function describeTables(
   from: { readonly server: Server; readonly client: Session },
   to: pg.Client,
-  { target: server, tables }: LanePlan,
+  { target: server, tables, needsSameTypes }: LanePlan,
 ): Promise<Table[]> {
   const [sources, targets] = await Promise.all([
     describe(
@@ -113,6 +130,9 @@ export async function describeTables(
     const [source, target] = [sources[at] as Described, targets[at] as Described];
     requireColumns(source, target, server);
     requireColumns(target, source, from.server);
+    if (needsSameTypes === true) {
+      requireTypes(source, target, server);
+    }
     return { source, target, filter };
   });
 }
