@@ -136,7 +136,8 @@ AS 'MODULE_PATHNAME', 'quorate_sql_can_block';
 
 -- Shards.  All else is in the extension quorate_sharding, so that a database
 -- without shards has no tables of ours.
-CREATE FUNCTION quorate.init_shard(name text, home text, shards text[], identifiers text[])
+CREATE FUNCTION quorate.init_shard(name text, home text, shards text[], identifiers text[],
+	with_objects boolean DEFAULT false)
 RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$
@@ -148,7 +149,7 @@ BEGIN
 	IF NOT EXISTS (SELECT FROM pg_extension WHERE extname = 'quorate_sharding') THEN
 		CREATE EXTENSION quorate_sharding;
 	END IF;
-	PERFORM quorate.become_shard(name, home, shards, identifiers);
+	PERFORM quorate.become_shard(name, home, shards, identifiers, with_objects);
 END
 $$;
 
@@ -169,7 +170,7 @@ BEGIN
 END
 $$;
 
-REVOKE ALL ON FUNCTION quorate.init_shard(text, text, text[], text[]) FROM PUBLIC;
+REVOKE ALL ON FUNCTION quorate.init_shard(text, text, text[], text[], boolean) FROM PUBLIC;
 
 -- Clients need the schema for commit_lsn(), is_committed() and wait_for_lsn();
 -- the state of the cluster is for whoever may monitor.

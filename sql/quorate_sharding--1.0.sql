@@ -224,7 +224,7 @@ CREATE FUNCTION quorate.own_identifier() RETURNS text
 LANGUAGE SQL STABLE
 RETURN (SELECT system_identifier::text FROM pg_control_system());
 
-CREATE FUNCTION quorate.become_shard(own text, home text, names text[], identifiers text[]) RETURNS void
+CREATE FUNCTION quorate.become_shard(own text, home text, names text[], identifiers text[], with_objects boolean) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$
 DECLARE
@@ -260,7 +260,8 @@ BEGIN
 		RAISE object_not_in_prerequisite_state USING MESSAGE = 'this database is a shard already, with other arguments';
 	END IF;
 
-	-- Other shards may lack it, and its type has no common id.  "quorate_cluster" is the sidecar's.
+	-- Other shards may lack it, and its type has no common id.  A shard that is added later gets both from a dump.
+	-- "quorate_cluster" is the sidecar's.
 	FOR object IN
 		WITH schemas AS (SELECT s.oid, s.nspname FROM quorate.user_schemas s WHERE s.nspname <> 'quorate_cluster')
 		SELECT pg_describe_object(o.classid, o.objid, 0) FROM (
@@ -269,6 +270,7 @@ BEGIN
 			UNION ALL
 			SELECT 'pg_namespace'::regclass::oid, s.oid FROM schemas s
 			WHERE s.nspname <> 'public') o
+		WHERE (with_objects AND n = 1) IS NOT TRUE
 		ORDER BY o.classid <> 'pg_extension'::regclass
 	LOOP
 		RAISE object_not_in_prerequisite_state
@@ -280,6 +282,9 @@ BEGIN
 	INSERT INTO quorate.shard VALUES (own, home, (place - 1) * 4294967296 / n, place * 4294967296 / n, 1, 1);
 	INSERT INTO quorate.decisions_kept VALUES (0);
 	EXECUTE format('ALTER DATABASE %I SET quorate.sharded = on', current_database());
+	IF with_objects THEN
+		PERFORM quorate.check_definitions('{}');
+	END IF;
 	PERFORM quorate.announce_shard();
 END
 $$;

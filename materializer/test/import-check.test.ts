@@ -132,7 +132,6 @@ test("what only other servers have", async (t) => {
     "max_wal_senders",
     "prepared",
     "subscriptions",
-    "sharded",
     "extensions",
     "locales",
     "collations",

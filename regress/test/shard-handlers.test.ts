@@ -189,5 +189,20 @@ test("functions and blocks on a shard", async (t) => {
       const init = `select quorate.init_shard('s1', 's1', '{s1}', '{${identifier}}')`;
       t.equal(await used.attempt(`${text}; ${init}`), sqlstate, text);
     }
+
+    await server.sql("create database filled");
+    const filled = await connectTo(server, "filled", "postgres");
+    await filled.run("create extension quorate; create table t (a int); create view v as select * from t");
+    const adopt = (shards: string, identifiers: string): string =>
+      `select quorate.init_shard('s1', 's1', '{${shards}}', '{${identifiers}}', with_objects => true)`;
+    const equals = "create operator = (leftarg = varchar, rightarg = varchar, function = same)";
+    const same = "create function same(varchar, varchar) returns boolean return true";
+    t.equal(await filled.attempt(adopt("s1,s2", `${identifier},7`)), "55000", "objects on one of two shards");
+    t.equal(
+      await filled.attempt(`${same}; ${equals}; ${adopt("s1", `${identifier}`)}`),
+      "0A000",
+      "they are checked",
+    );
+    t.equal(await filled.attempt(adopt("s1", `${identifier}`)), "ok");
   });
 });

@@ -141,7 +141,11 @@ export type OurFacts = {
   /** Of those that the old server needs. */
   readonly missingLocales: readonly string[];
   /** Null: there is no such database yet. */
-  readonly target: { readonly objects: readonly string[]; readonly locale: Locale } | null;
+  readonly target: {
+    readonly objects: readonly string[];
+    readonly isShard: boolean;
+    readonly locale: Locale;
+  } | null;
 };
 
 /** It lasts for this one statement. */
@@ -248,6 +252,8 @@ export async function readOurFacts(
     and (context = 'user' or context = 'superuser' and name ~ '^(log_|track_|deadlock_|temp_file_)')`;
   const readTarget = async (inTarget: pg.Client) => ({
     objects: await column(inTarget, objectsSql),
+    isShard:
+      (await column(inTarget, "select from pg_extension where extname = 'quorate_sharding'")).length > 0,
     locale: await onlyRow<Locale>(inTarget, localeSql),
   });
   return {

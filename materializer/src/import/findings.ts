@@ -248,10 +248,17 @@ function ofTarget(old: OldFacts, ours: OurFacts, { database }: ImportWish): Mayb
     needed.filter((name) => !has.includes(name));
   const another = "Choose another name with --database.";
   const isOwn = /^(postgres|template[01])$/.test(database);
-  const isEmpty = !isOwn && target !== null && target.objects.length === 0;
+  const isEmpty = !isOwn && target !== null && target.objects.length === 0 && !target.isShard;
   const needed = target === null ? [old.locale.collate, old.locale.ctype] : [];
   return [
-    ours.isSharded && blocks("sharded", "This cluster has shards, and an import needs one without."),
+    ours.isSharded &&
+      warns(
+        "unsharded",
+        "The database arrives at home, without shards. Spread it when the import is complete.",
+        `quorate database shard ${database}`,
+      ),
+    target?.isShard === true &&
+      blocks("target", `The database ${database} exists here, and is sharded.`, another),
     isOwn && blocks("target", `The database ${database} is this cluster's own.`, another),
     !isOwn &&
       about(blocks, "target", target?.objects ?? [], `The database ${database} exists here, and has`, [

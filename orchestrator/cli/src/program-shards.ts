@@ -57,6 +57,19 @@ function addMembers(program: Command): void {
       addToAnswer({ shard: await addShard(await findWhole(target), name) });
       answerDone();
     });
+  localVerb(
+    group(program, "database", "list and make databases", "quorate database list"),
+    "shard",
+    "preview: make a sharded database of one that only home has; its tables stay single",
+    "quorate database shard shop",
+  )
+    .argument("<name>", "the database")
+    .addOption(jsonOption())
+    .action(async (name: string, target: Target) => {
+      const { shardDatabase } = await import("./shards/spread.ts");
+      await shardDatabase(await findWhole(target), name);
+      answerDone();
+    });
   localVerb(shard, "remove", "stop a shard that has no range and no schema", "quorate shard remove s3")
     .argument("<name>", "the shard")
     .addOption(jsonOption())

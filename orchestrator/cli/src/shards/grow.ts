@@ -33,7 +33,7 @@ const closedSql = `select datname from pg_database d where case
   then not datallowconn else datallowconn and datconnlimit = 0 end`;
 
 /** One such command at a time: it has a lock at home while `sessions` last. Gives the cluster as it is then. */
-async function takeTurn(cluster: OpenCluster, sessions: Sessions): Promise<[OpenCluster, Members]> {
+export async function takeTurn(cluster: OpenCluster, sessions: Sessions): Promise<[OpenCluster, Members]> {
   namesOf(cluster);
   needSupervisor(cluster);
   const [, home] = await leaderOf(cluster);

@@ -4,7 +4,7 @@
  */
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { codeOf, poll, sleep } from "@quorate/common";
-import { referenceLockSql } from "@quorate/sharding/map.ts";
+import { evenRanges, referenceLockSql } from "@quorate/sharding/map.ts";
 import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
@@ -110,7 +110,8 @@ async function untilResolved(members: Members, shard: string): Promise<void> {
 const lockTablesSql = `select format('lock only %s in share update exclusive mode', oid::regclass)
   from quorate.user_relations where relkind in ('r', 'p')`;
 
-export async function enlist(members: Members, shard: string): Promise<void> {
+/** `isInUse`: it has databases that stay. */
+export async function enlist(members: Members, shard: string, isInUse = false): Promise<void> {
   const way = { binDir: members.binDir, from: members.home, to: await members.leaderOf(shard) };
   await untilResolved(members, shard);
   await withHeld(members, async (all, sessions) => {
@@ -129,7 +130,8 @@ export async function enlist(members: Members, shard: string): Promise<void> {
     await both.added.query("set lock_timeout = 0");
     await dropDatabases(
       both.added,
-      (name) => lacking.length < all.length && !lacking.some(({ database }) => database === name),
+      (name) =>
+        (isInUse || lacking.length < all.length) && !lacking.some(({ database }) => database === name),
     );
     await copyRoles(way, both);
     await createDatabases(both);
@@ -142,6 +144,26 @@ export async function enlist(members: Members, shard: string): Promise<void> {
       betweenSteps();
       await commitTogether(home, await onOthers(members, sessions, held, addSql));
       members.say(`${shard} has the definitions and the reference tables of the database ${database}`);
+    }
+  });
+}
+
+const hasOnlyHomeRangeSql = `select where (select count(low) = 1 from quorate.shards)
+  and not exists (select from quorate.tables where kind = 'sharded') and not exists (select from quorate.moves)`;
+
+/** If home has all ranges of that database, and no row would have to move. */
+export async function shareRanges(
+  members: Members,
+  database: string,
+  shards: readonly string[],
+): Promise<void> {
+  const lows = evenRanges(shards).map(({ low }) => low);
+  const sql = `select quorate.set_ranges(array[${shards.map(pg.escapeLiteral)}], '{${lows}}')`;
+  await withHeld(members, async (all, sessions) => {
+    const held = all.find((each) => each.database === database);
+    if (held !== undefined && (await column(held.home, hasOnlyHomeRangeSql)).length > 0) {
+      await held.home.query(sql);
+      await commitTogether(held.home, await onOthers(members, sessions, held, sql));
     }
   });
 }
