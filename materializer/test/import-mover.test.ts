@@ -1,5 +1,7 @@
 /** The mover of an import, called by hand and without streams: what it makes, what its gates refuse, and what it leaves. */
 import { randomBytes } from "node:crypto";
+import { writeFile } from "node:fs/promises";
+import path from "node:path";
 import { codeOf, createLogger, poll } from "@quorate/common";
 import type { ImportWish } from "@quorate/config/import-wish.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
@@ -321,6 +323,21 @@ test("a switch is refused if more than rows has changed", async (t) => {
   t.equal(await outcome(here.query(insert)), "done", "the way out works");
   t.same(await mover.streams("new", turn(number + 1)), []);
   await t.rejects(mover.ready("old", {}, turn(number + 1)), /--one-way/);
+});
+
+test("the first switch after a failover of the old server is refused", async (t) => {
+  const { mover, turn, fill, switchTo } = await begin(t, "failed_over");
+  await fill();
+  await mover.ready("new", {}, turn(1));
+  await old.kill();
+  await writeFile(path.join(old.socket, "data", "standby.signal"), "");
+  await old.start();
+  await old.sql("select pg_promote()");
+  await t.rejects(
+    mover.ready("new", {}, turn(2)),
+    /has had a failover \(timeline 1 to 2\).*workflow compare/,
+  );
+  await switchTo("new", 3);
 });
 
 test("without the old server, our side still opens, and the copy is kept", async (t) => {

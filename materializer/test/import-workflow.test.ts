@@ -98,6 +98,25 @@ test("an import under load", async (t) => {
   await untilMoreWrites();
   await bench.start("shop", "import", wishFor(old, "shop"));
   t.equal((await bench.untilFollowing("shop"))["compared"], "equal");
+  bench.kill();
+  await poll(
+    () =>
+      old.sql("select pg_drop_replication_slot(slot_name) from pg_replication_slots").then(
+        () => true,
+        () => false,
+      ),
+    {
+      what: "the slot to be free",
+      timeoutMs: 30_000,
+    },
+  );
+  await untilMoreWrites();
+  bench.restart();
+  await poll(async () => (await old.sql("select count(*) from pg_replication_slots")) !== "0", {
+    what: "another slot",
+    timeoutMs: 30_000,
+  });
+  t.equal((await bench.untilFollowing("shop"))["compared"], "equal", "after a lost slot it is copied again");
   for (const order of ["switch", "reverse", "switch"] as const) {
     await untilMoreWrites();
     const { pause_ms: pauseMs } = await bench.order("shop", order);

@@ -38,6 +38,7 @@ export const longForms: Readonly<Record<string, readonly string[]>> = {
   "gateway/test/imports.test.ts": ["tests/import-gateway.test.ts"],
   "gateway/test/shards.test.ts": ofShards,
   "materializer/test/shard-mover.test.ts": ["materializer/test/moving.test.ts"],
+  "materializer/test/import-workflow.test.ts": ["tests/import.test.ts"],
   "tests/as-machines.test.ts": ["tests/machines.test.ts"],
   "tests/backup.test.ts": [
     "tests/backup-hosts.test.ts",

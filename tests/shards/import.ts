@@ -1,4 +1,5 @@
 /** From a single server onto shards: import to home, `database shard`, and `move`. */
+import { once } from "node:events";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
@@ -51,9 +52,13 @@ test("an imported database is spread over two shards", async (t) => {
   await onS2("shop", "create table theirs ()");
   t.match(await cluster.try("database", "shard", "shop"), { code: 1, stderr: /with the table theirs/ });
   await onS2("shop", "drop table theirs");
-  t.comment(await cluster.run("database", "shard", "shop"));
+  await withClient(url, async (before) => {
+    const ended = once(before, "error");
+    await cluster.run("database", "shard", "shop");
+    t.same(await rowsOf("select count(*)::int from buyers"), [{ count: 1000 }]);
+    t.match(await ended, [{ code: "57P01" }], "a session from before");
+  });
   await cluster.run("database", "shard", "shop");
-  t.same(await rowsOf("select count(*)::int from buyers"), [{ count: 1000 }]);
 
   await cluster.run("move", "customers=id", "orders=customer_id", "--database", "shop");
   await cluster.run("workflow", "switch");

@@ -22,7 +22,7 @@ import {
   watchHolders,
 } from "./locks.ts";
 
-export const closedState = "QR020";
+const closedState = "QR020";
 const lateState = "QR021";
 /**
  * A writer may wait for a row of somebody who waits at the gate. Giving up lets both go on. Later tries wait longer, for
