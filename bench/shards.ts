@@ -6,11 +6,12 @@ import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { loadavg, tmpdir } from "node:os";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
+import { tpccScripts, tpccSql } from "@quorate/lab/load/tpcc.ts";
 import { formatRatio, median } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";
 import pg from "pg";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { accountsSql, reads, reports, salesSql, scripts, tpccScripts, tpccSql } from "./shards-loads.ts";
+import { accountsSql, reads, reports, salesSql, scripts } from "./shards-loads.ts";
 import { type Cost, pgbench, psql, type Side, Site } from "./shards-site.ts";
 
 const given = new Command("bench:shards")

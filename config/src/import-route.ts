@@ -10,6 +10,8 @@ export const importSettings = {
   serves: "quorate_import.serves",
   /** `OldServer` as JSON. It never changes. */
   oldServer: "quorate_import.old_server",
+  /** The importing cluster's system identifier. A copy from a backup has another one, and must not reach the old server. */
+  cluster: "quorate_import.cluster",
 } as const;
 
 /** Every role can read it, so it holds no secret. */
@@ -36,7 +38,8 @@ export const importSettingSql = (setting: keyof typeof importSettings, database:
   `(SELECT pg_catalog.substr(c, ${importSettings[setting].length + 2}) ` +
   "FROM pg_catalog.pg_db_role_setting s, pg_catalog.pg_database o, pg_catalog.unnest(s.setconfig) c " +
   "WHERE s.setrole OPERATOR(pg_catalog.=) 0::pg_catalog.oid AND s.setdatabase OPERATOR(pg_catalog.=) o.oid " +
-  `AND o.datname OPERATOR(pg_catalog.=) ${database} AND pg_catalog.starts_with(c, '${importSettings[setting]}='))`;
+  `AND o.datname OPERATOR(pg_catalog.=) ${database} AND pg_catalog.starts_with(c, '${importSettings[setting]}=') ` +
+  `AND pg_catalog.concat('${importSettings.cluster}=', (pg_catalog.pg_control_system()).system_identifier) OPERATOR(pg_catalog.=) ANY (s.setconfig))`;
 
 /** Where runner and gateways meet: advisory locks and channels belong to a database. */
 export const meetingDatabase = "postgres";

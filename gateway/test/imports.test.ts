@@ -98,6 +98,12 @@ t.test("at a switch open transactions end, new ones wait, and sessions go on; al
   t.equal(await ask(next), "old");
 });
 
+t.test("a copy of the cluster from a backup doesn't reach its original's old server", async (t) => {
+  const { login, sql, database } = await scene(t);
+  await sql("new", `alter database ${database} set ${importSettings.cluster} = '1'`);
+  t.equal(await ask(await login()), "new");
+});
+
 t.test("a hold ends with the runner's session, also while a transaction is open", async (t) => {
   const { login, hold, isHeld, waits } = await scene(t);
   const [open, next] = [await login(), await login()];

@@ -116,6 +116,10 @@ class OneTurn {
     await this.#write(next, order, {});
     while (next.step.kind !== "end") {
       const { step } = next;
+      logger[this.#failure === undefined || this.isWell ? "info" : "debug"](
+        { turn: turn.number },
+        `step: ${step.kind}`,
+      );
       await beforeStep?.(step);
       this.#signal.throwIfAborted();
       this.#doing = undefined;

@@ -56,9 +56,12 @@ export async function makeImport(
     ...address,
   };
   const set = (name: string, value: string) => `alter database ${names.new} set ${name} = '${value}';`;
+  const identifier = await sql("new", "select system_identifier from pg_control_system()");
   await sql(
     "new",
-    set(importSettings.oldServer, JSON.stringify(oldServer)) + set(importSettings.serves, "old"),
+    set(importSettings.cluster, identifier) +
+      set(importSettings.oldServer, JSON.stringify(oldServer)) +
+      set(importSettings.serves, "old"),
   );
   const serve = async (side: Side): Promise<void> => {
     await sql("old", `update side set is_open = ${side === "old"}`);

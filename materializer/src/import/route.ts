@@ -44,11 +44,12 @@ export async function beginRoute(it: Import, here: pg.Client, there: pg.Client, 
   });
   const tls = (await it.old.server.address()).ssl ? { checks: tlsChecks(it.wish), ca } : undefined;
   const oldServer = JSON.stringify({ host, port, database, tls, types } satisfies OldServer);
-  await it.new.gate.inTurn(
-    here,
-    turn,
-    `${setSql(it, importSettings.oldServer, oldServer)}; ${routeSql(it, "old")}`,
-  );
+  const [identifier] = await column(here, "select system_identifier::text from pg_control_system()");
+  const sets = [
+    setSql(it, importSettings.oldServer, oldServer),
+    setSql(it, importSettings.cluster, String(identifier)),
+  ];
+  await it.new.gate.inTurn(here, turn, [...sets, routeSql(it, "old")].join("; "));
   await here.query(
     `select pg_terminate_backend(pid) from pg_stat_activity where datname = current_database()
        and backend_type = 'client backend' and application_name <> current_setting('application_name')`,
