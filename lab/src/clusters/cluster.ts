@@ -263,6 +263,12 @@ export class TestCluster {
     return pid;
   }
 
+  /** If it is killed, its supervisor starts another one. */
+  gatewayPid(): Promise<number> {
+    const running = () => livePid(paths.gatewayPid(this.dir, "g1"));
+    return poll(running, { what: "the gateway to run", timeoutMs: 60_000 });
+  }
+
   sidecarPid(id: string): number {
     const pid = livePid(paths.sidecarPid(this.dir, id), paths.sidecarConfig(this.dir, id));
     if (pid === undefined) {

@@ -4,8 +4,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { clusterExists, gatewayUrl, openCluster, paths, shardDir } from "@quorate/cli/cluster/files.ts";
 import { shardStride } from "@quorate/cli/cluster/plan.ts";
-import { livePid } from "@quorate/cli/cluster/processes.ts";
-import { freePortRange, poll } from "@quorate/common";
+import { freePortRange } from "@quorate/common";
 import { loadClusterFile } from "@quorate/config/cluster-file.ts";
 import { withClient } from "../checkers/contents.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
@@ -118,10 +117,8 @@ export class ShardedCluster {
     await Promise.all(this.names.map((name) => this.shard(name).waitUntilWhole(timeoutMs)));
   }
 
-  /** If it is killed, its supervisor starts another one. */
   gatewayPid(): Promise<number> {
-    const running = () => livePid(paths.gatewayPid(this.dir, "g1"));
-    return poll(running, { what: "the gateway to run", timeoutMs: 60_000 });
+    return TestCluster.at(this.dir, this.basePort).gatewayPid();
   }
 
   /** Home comes last, because its directory holds the others. */

@@ -1,0 +1,200 @@
+/**
+ * Workflows on real clusters under a load like TPC-C: two shards become four and two again, and a foreign database is
+ * imported. In each workflow but the first ones a process is killed, at one of its steps. QUORATE_WORKFLOWS says how many
+ * there are, QUORATE_NODES how many nodes a cluster has, and QUORATE_SEED in which order victims and steps come.
+ */
+import path from "node:path";
+import { poll, run, sendSignal, sleep } from "@quorate/common";
+import { quorate, type Run, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import { tpccSql } from "@quorate/lab/load/tpcc.ts";
+import { Random } from "@quorate/lab/random.ts";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { type Test, test } from "tap";
+import { type Begun, steps, untilStep } from "./workflows/killer.ts";
+import { Load, receiptsSql } from "./workflows/load.ts";
+
+const workflows = Number(process.env["QUORATE_WORKFLOWS"] ?? 6);
+const nodes = Number(process.env["QUORATE_NODES"] ?? 1);
+const random = new Random(Number(process.env["QUORATE_SEED"] ?? 1));
+/** Then the clusters are made anew, because their tables grow. */
+const mostEach = 48;
+
+type Site = {
+  readonly home: TestCluster;
+  readonly load: Load;
+  /** Besides those of every cluster. */
+  readonly victims: Readonly<Record<string, () => Promise<unknown>>>;
+  /** Starts the next workflow, and returns its name. */
+  begin(): Promise<string>;
+  /** Once it follows. */
+  followed(): Promise<void>;
+  ended(): Promise<void>;
+};
+
+const psql = (bin: string, url: string, input: string) =>
+  run(path.join(bin, "psql"), ["-X", "-q", "-v", "ON_ERROR_STOP=1", url], { input });
+
+/** A command may fail while a process is dead. */
+async function insist(home: TestCluster, isDone: (run: Run) => boolean, ...args: string[]): Promise<Run> {
+  let last: Run | undefined;
+  const attempt = async (): Promise<Run | false> => {
+    last = await quorate(...args, "--dir", home.dir);
+    return isDone(last) && last;
+  };
+  return poll(attempt, { what: args.join(" "), timeoutMs: 240_000, seen: () => JSON.stringify(last) });
+}
+
+async function shardsSite(t: Test): Promise<Site> {
+  const cluster = await ShardedCluster.start(t, { most: 4, nodes });
+  const home = cluster.shard("s1");
+  await psql(
+    home.bin,
+    cluster.url,
+    `${tpccSql(true)} ${receiptsSql} SELECT quorate.shard_table('receipts', 'n')`,
+  );
+  const load = new Load(home.bin, t.testdir());
+  t.teardown(() => load.stop());
+  await load.start(cluster.url);
+  await cluster.run("shard", "add");
+  await cluster.run("shard", "add");
+  let count = 0;
+  return {
+    home,
+    load,
+    victims: {
+      async "another shard's leader"() {
+        const shard = cluster.shard(random.pick(cluster.names.slice(1)));
+        shard.killPostgres(await shard.leader());
+      },
+    },
+    async begin() {
+      const into = count++ % 2 === 0 ? "s1,s3,s2,s4" : "s1,s2";
+      await insist(home, ({ code }) => code === 0, "reshard", "balance", "--into", into, "--no-wait");
+      return "reshard-app";
+    },
+    followed: async () => undefined,
+    ended: () => cluster.waitUntilWhole(),
+  };
+}
+
+async function importSite(t: Test): Promise<Site> {
+  const [old, home] = await Promise.all([startPostgres(), TestCluster.start(t, { nodes, gateway: true })]);
+  t.teardown(() => old.stop());
+  await old.sql(
+    "create role admin superuser login password 'a'; create role shop login password 's'; create database model",
+  );
+  await old.sql(
+    `grant all on schema public to shop; set role shop; ${tpccSql(false)} ${receiptsSql} alter table history replica identity full`,
+    "model",
+  );
+  const gateway = new URL((await quorate("url", "--dir", home.dir)).stdout).port;
+  const urlOf = (login: string, port: number | string): string =>
+    `postgresql://${login}@127.0.0.1:${port}/shop${count}`;
+  let count = 0;
+  const dir = t.testdir();
+  const site = {
+    home,
+    load: new Load(home.bin, dir),
+    victims: {
+      "old server": () => old.kill().then(() => old.start()),
+    },
+    async begin() {
+      await old.sql(`create database shop${++count} template model`);
+      await site.load.start(urlOf("shop:s", old.port));
+      await insist(
+        home,
+        ({ code, stderr }) => code === 0 || /under way/.test(stderr),
+        "import",
+        urlOf("admin:a", old.port),
+        "--no-wait",
+      );
+      return `import-shop${count}`;
+    },
+    followed: () => site.load.start(urlOf("shop:s", gateway)),
+    async ended() {
+      await site.load.stop();
+      site.load = new Load(home.bin, dir);
+      await home.waitUntilWhole();
+    },
+  };
+  t.teardown(() => site.load.stop());
+  return site;
+}
+
+function victimsOf({ home, victims }: Site): Record<string, (begun: Begun) => unknown> {
+  return {
+    materializer: ({ pid }) => sendSignal(pid, "SIGKILL"),
+    sidecar: ({ node }) => home.killSidecar(node),
+    leader: ({ node }) => home.killPostgres(node),
+    gateway: async () => sendSignal(await home.gatewayPid(), "SIGKILL"),
+    ...victims,
+  };
+}
+
+/** Switches, goes back, switches again, and completes. Both sides are compared after each switch. */
+async function drive(
+  t: Test,
+  site: Site,
+): Promise<{ readonly pausesMs: number[]; readonly waitsMs: number[] }> {
+  const { home, load } = site;
+  const name = await site.begin();
+  const ask = async (isDone: (run: Run) => boolean, ...args: string[]) =>
+    JSON.parse((await insist(home, isDone, "workflow", ...args, name, "--json")).stdout || "{}");
+  const untilCompared = () => ask(({ stdout }) => /"compared": "/.test(stdout), "show");
+  t.equal((await untilCompared()).compared, "equal");
+  await site.followed();
+  const measured = { pausesMs: [] as number[], waitsMs: [] as number[] };
+  for (const verb of ["switch", "reverse", "switch"]) {
+    load.longestWaitMs = 0;
+    measured.pausesMs.push((await ask(({ code }) => code === 0, verb)).pause_ms);
+    await load.progress();
+    measured.waitsMs.push(Math.round(load.longestWaitMs));
+    t.match(await ask(({ code, stderr }) => code === 0 || /differ/.test(stderr), "compare"), {
+      compared: "equal",
+    });
+  }
+  await ask(({ code, stderr }) => code === 0 || /it is complete/.test(stderr), "complete");
+  await load.progress();
+  t.same(await load.mistakes(), []);
+  return measured;
+}
+
+async function campaign(t: Test, site: Site, count: number): Promise<void> {
+  const victims = victimsOf(site);
+  const kills = random.shuffle(
+    Object.keys(victims).flatMap((victim) => steps.map((step) => ({ victim, step }))),
+  );
+  for (const kill of [undefined, ...kills].slice(0, count)) {
+    await t.test(kill === undefined ? "nobody is killed" : `${kill.victim} at ${kill.step}`, async (t) => {
+      const over = new AbortController();
+      const { load } = site;
+      const errors = load.errors.length;
+      const killed =
+        kill &&
+        untilStep(site.home, kill.step, over.signal).then(async (begun) => {
+          await sleep(random.below(2) * random.below(40));
+          await (begun && victims[kill.victim]?.(begun));
+          return begun !== undefined;
+        });
+      const measured = await drive(t, site).finally(() => over.abort());
+      t.not(await killed, false, "the step has come");
+      if (kill === undefined) {
+        t.same(load.errors.slice(errors), [], "no client has got an error");
+      }
+      t.comment(
+        JSON.stringify({ ...kill, ...measured, errors: [...new Set(load.errors.slice(errors))].slice(0, 2) }),
+      );
+      await site.ended();
+    });
+    if (!t.passing()) {
+      return;
+    }
+  }
+}
+
+for (let left = workflows; left > 0; left -= 2 * mostEach) {
+  const count = Math.min(mostEach, Math.ceil(left / 2));
+  await test("two shards become four, and two again", async (t) => campaign(t, await shardsSite(t), count));
+  await test("a foreign database is imported", async (t) => campaign(t, await importSite(t), count));
+}
