@@ -4,12 +4,14 @@
  * there are, QUORATE_NODES how many nodes a cluster has, and QUORATE_SEED in which order victims and steps come.
  */
 import path from "node:path";
-import { poll, run, sendSignal, sleep } from "@quorate/common";
-import { quorate, type Run, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { assert, messageOf, poll, run, sendSignal, sleep } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { tpccSql } from "@quorate/lab/load/tpcc.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import type pg from "pg";
 import { type Test, test } from "tap";
 import { type Begun, steps, untilStep } from "./workflows/killer.ts";
 import { Load, receiptsSql } from "./workflows/load.ts";
@@ -35,14 +37,23 @@ type Site = {
 const psql = (bin: string, url: string, input: string) =>
   run(path.join(bin, "psql"), ["-X", "-q", "-v", "ON_ERROR_STOP=1", url], { input });
 
-/** A command may fail while a process is dead. */
-async function insist(home: TestCluster, isDone: (run: Run) => boolean, ...args: string[]): Promise<Run> {
-  let last: Run | undefined;
-  const attempt = async (): Promise<Run | false> => {
-    last = await quorate(...args, "--dir", home.dir);
-    return isDone(last) && last;
+/** Whatever is asked may fail while a process is dead. `done`: a failure that says that an earlier attempt has got through. */
+async function insist(what: string, attempt: () => Promise<unknown>, done?: RegExp): Promise<void> {
+  let last = "";
+  const failed = (error: unknown): boolean => {
+    last = messageOf(error);
+    return done?.test(last) === true;
   };
-  return poll(attempt, { what: args.join(" "), timeoutMs: 240_000, seen: () => JSON.stringify(last) });
+  const limits = { timeoutMs: 240_000, intervalMs: 200 };
+  await poll(() => attempt().then(() => true, failed), { what, ...limits, seen: () => last });
+}
+
+function start(home: TestCluster, ...args: string[]): Promise<void> {
+  const attempt = async (): Promise<void> => {
+    const { code, stderr } = await quorate(...args, "--no-wait", "--dir", home.dir);
+    assert(code === 0, stderr);
+  };
+  return insist(args.join(" "), attempt, /under way/);
 }
 
 async function shardsSite(t: Test): Promise<Site> {
@@ -70,7 +81,7 @@ async function shardsSite(t: Test): Promise<Site> {
     },
     async begin() {
       const into = count++ % 2 === 0 ? "s1,s3,s2,s4" : "s1,s2";
-      await insist(home, ({ code }) => code === 0, "reshard", "balance", "--into", into, "--no-wait");
+      await start(home, "reshard", "balance", "--into", into);
       return "reshard-app";
     },
     followed: async () => undefined,
@@ -102,13 +113,7 @@ async function importSite(t: Test): Promise<Site> {
     async begin() {
       await old.sql(`create database shop${++count} template model`);
       await site.load.start(urlOf("shop:s", old.port));
-      await insist(
-        home,
-        ({ code, stderr }) => code === 0 || /under way/.test(stderr),
-        "import",
-        urlOf("admin:a", old.port),
-        "--no-wait",
-      );
+      await start(home, "import", urlOf("admin:a", old.port));
       return `import-shop${count}`;
     },
     followed: () => site.load.start(urlOf("shop:s", gateway)),
@@ -139,22 +144,33 @@ async function drive(
 ): Promise<{ readonly pausesMs: number[]; readonly waitsMs: number[] }> {
   const { home, load } = site;
   const name = await site.begin();
-  const ask = async (isDone: (run: Run) => boolean, ...args: string[]) =>
-    JSON.parse((await insist(home, isDone, "workflow", ...args, name, "--json")).stdout || "{}");
-  const untilCompared = () => ask(({ stdout }) => /"compared": "/.test(stdout), "show");
-  t.equal((await untilCompared()).compared, "equal");
+  let record: pg.QueryResultRow = {};
+  const ask = (sql: string, done?: RegExp): Promise<void> => {
+    const session = async (client: pg.Client): Promise<void> => {
+      await client.query(sql);
+      [record] = (await client.query("SELECT * FROM quorate.workflows WHERE name = $1", [name])).rows;
+    };
+    const leader = async () => ({ ...home.superuser(await home.leader(), "postgres"), statement_timeout: 60_000 });
+    return insist(sql, async () => withClient(await leader(), session), done);
+  };
+  const order = (verb: string, done?: RegExp) => ask(`CALL quorate.${verb}_workflow('${name}')`, done);
+  await ask(`DO $$ BEGIN
+    WHILE (SELECT compared IS NULL FROM quorate.workflows WHERE name = '${name}') LOOP
+      COMMIT; PERFORM pg_sleep(0.05); END LOOP; END $$`);
+  t.match(record, { compared: "equal" });
   await site.followed();
   const measured = { pausesMs: [] as number[], waitsMs: [] as number[] };
   for (const verb of ["switch", "reverse", "switch"]) {
     load.longestWaitMs = 0;
-    measured.pausesMs.push((await ask(({ code }) => code === 0, verb)).pause_ms);
+    await order(verb);
+    measured.pausesMs.push(record["pause_ms"]);
     await load.progress();
     measured.waitsMs.push(Math.round(load.longestWaitMs));
-    t.match(await ask(({ code, stderr }) => code === 0 || /differ/.test(stderr), "compare"), {
-      compared: "equal",
-    });
+    record = {};
+    await order("compare", /differ/);
+    t.match(record, { compared: "equal" });
   }
-  await ask(({ code, stderr }) => code === 0 || /it is complete/.test(stderr), "complete");
+  await order("complete", /it is complete/);
   await load.progress();
   t.same(await load.mistakes(), []);
   return measured;
