@@ -49,6 +49,7 @@
 #include "utils/syscache.h"
 
 #include "shard.h"
+#include "shard_split.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_shard_table);
 PG_FUNCTION_INFO_V1(quorate_sql_reference_table);
@@ -326,6 +327,7 @@ run_definition(Utility *u)
 	Definition	own = {definition, CurrentMemoryContext, NIL, InvalidOid, shard_is_filling(node)};
 	AlterTableStmt *alter = NULL;
 	bool		was_everywhere = shard_everywhere;
+	bool		was_after_writes = shard_is_after_writes;
 	Oid			unused_before = shard_unused_type_id;
 
 	if (own.outer == NULL)
@@ -348,6 +350,8 @@ run_definition(Utility *u)
 	{
 		u->pstmt = shard_own_part_of_filling(u->pstmt);
 		shard_everywhere = false;	/* for the functions of its query */
+		/* The other shards have yet to run the block that it is in. */
+		shard_is_after_writes |= was_everywhere && !shard_is_clients_text(u->text);
 	}
 
 	definition = &own;
@@ -358,6 +362,7 @@ run_definition(Utility *u)
 	PG_FINALLY();
 	{
 		definition = own.outer;
+		shard_is_after_writes = was_after_writes;
 		if (own.fills)
 			shard_everywhere = was_everywhere;
 	}

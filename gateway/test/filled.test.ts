@@ -79,6 +79,13 @@ test("what a query fills", async (t) => {
     );
   });
 
+  await t.test("a function of the query reads all shards, and the transaction's own rows", (t) =>
+    same(t, [
+      "create table counts as select counted(); table counts",
+      "begin; delete from orders where id < 9; create table fewer as select counted(); table fewer; rollback",
+    ]),
+  );
+
   await t.test("refusals", async (t) => {
     for (const [sql, code] of [
       ["create table x as table q", "0A000"],
@@ -88,7 +95,6 @@ test("what a query fills", async (t) => {
       ["create table x as select defines()", "0A000"],
       ["create table x as with w as (delete from countries returning *) table w", "0A000"],
       ["explain analyze create table x as table orders", "0A000"],
-      ["create table x as select counted()", "QR012"],
       ["do $$begin create table x as table orders; end$$", "QR012"],
     ] as const) {
       t.match(await errorsOf(sql), code, sql);
