@@ -24,6 +24,7 @@ function addResharding(program: Command): void {
     localVerb(reshard, name, summary, `quorate reshard ${name} ${example}`)
       .option("--database <name>", "default: the cluster's first one")
       .option("--dry-run", "only show the new ranges, and change nothing")
+      .option("--no-wait", "end when the workflow has started")
       .addOption(jsonOption());
   const start = async (wish: Reshard, options: Target & ReshardOptions): Promise<void> =>
     (await import("./shards/reshard.ts")).reshard(await findWhole(options), wish, options);

@@ -22,6 +22,7 @@ function addMoves(program: Command): void {
       .option("--database <name>", "default: the cluster's first one")
       .option("--name <name>", `of the workflow (default: ${name}-TABLE)`)
       .option("--dry-run", "only check, and show what would change")
+      .option("--no-wait", "end when the workflow has started")
       .addOption(jsonOption());
   starting(
     "move",

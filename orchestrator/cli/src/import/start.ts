@@ -2,7 +2,7 @@
 import type { OpenCluster } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
 import { answer, say } from "../voice.ts";
-import { lookAt, startWorkflow } from "../workflows/records.ts";
+import { startWorkflow } from "../workflows/records.ts";
 import { watchUntilFollowing } from "../workflows/verbs.ts";
 import { examine, isBlocked, type SourceOptions, wishOf } from "./check.ts";
 
@@ -35,10 +35,5 @@ export async function startImport(cluster: OpenCluster, url: string, options: Im
   }
   const summary = `${source.host}:${source.port}/${source.database} into ${database}${wish.oneWay ? ", one way" : ""}`;
   await startWorkflow(cluster, { name, kind: "import", summary, wish });
-  if (options.wait) {
-    answer(await watchUntilFollowing(cluster, name));
-    return;
-  }
-  say(`the workflow ${name} runs on the leader: see "quorate workflow show ${name}"`);
-  answer((await lookAt(cluster, name)).workflow);
+  answer(await watchUntilFollowing(cluster, name, options));
 }

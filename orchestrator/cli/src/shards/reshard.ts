@@ -18,7 +18,11 @@ import { addShard } from "./grow.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { leaderOf } from "./points.ts";
 
-export type ReshardOptions = { readonly database?: string; readonly dryRun?: boolean };
+export type ReshardOptions = {
+  readonly database?: string;
+  readonly dryRun?: boolean;
+  readonly wait?: boolean;
+};
 
 /** As quorate.start_reshard() makes it. */
 const workflowName = (database: string): string => `reshard-${database.replace(/[^\w.-]/gu, "_")}`;
@@ -88,5 +92,5 @@ export async function reshard(home: OpenCluster, change: Reshard, options: Resha
     }
     await beginWorkflow(home, "quorate.start_reshard($1, $2)", database, JSON.stringify(change));
   }
-  answer(await watchUntilFollowing(home, name));
+  answer(await watchUntilFollowing(home, name, options));
 }

@@ -6,7 +6,12 @@ import { answer, say } from "../voice.ts";
 import { askHome, beginWorkflow } from "./records.ts";
 import { watchUntilFollowing } from "./verbs.ts";
 
-export type StartOptions = { readonly database?: string; readonly name?: string; readonly dryRun?: boolean };
+export type StartOptions = {
+  readonly database?: string;
+  readonly name?: string;
+  readonly dryRun?: boolean;
+  readonly wait?: boolean;
+};
 
 export type MoveOptions = StartOptions & {
   readonly key?: string;
@@ -46,7 +51,7 @@ function wishOf(argument: string, { key, to, reference }: MoveOptions): [string,
 async function start(
   cluster: OpenCluster,
   { plan, begin, wish }: { readonly plan: string; readonly begin: string; readonly wish: readonly string[] },
-  { database = cluster.file.app.database, name = "", dryRun }: StartOptions,
+  { database = cluster.file.app.database, name = "", dryRun, wait = true }: StartOptions,
 ): Promise<void> {
   const isSharded = "select from pg_extension where extname = 'quorate_sharding'";
   if ((await askHome(cluster, database, isSharded)).length === 0) {
@@ -68,7 +73,11 @@ async function start(
     answer({ tables });
     return;
   }
-  answer(await watchUntilFollowing(cluster, await beginWorkflow(cluster, begin, database, name, ...wish)));
+  answer(
+    await watchUntilFollowing(cluster, await beginWorkflow(cluster, begin, database, name, ...wish), {
+      wait,
+    }),
+  );
 }
 
 export function move(cluster: OpenCluster, tables: readonly string[], options: MoveOptions): Promise<void> {

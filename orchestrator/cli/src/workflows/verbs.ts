@@ -76,7 +76,15 @@ async function watch(
 }
 
 /** For the verbs that start a workflow. Ends when it can be switched. */
-export async function watchUntilFollowing(cluster: OpenCluster, name: string): Promise<Workflow> {
+export async function watchUntilFollowing(
+  cluster: OpenCluster,
+  name: string,
+  { wait }: { readonly wait?: boolean },
+): Promise<Workflow> {
+  if (wait === false) {
+    say(`the workflow ${name} runs on the leader: see "quorate workflow show ${name}"`);
+    return (await lookAt(cluster, name)).workflow;
+  }
   say(`the workflow ${name} runs on the leader, also if you end this command`);
   const { workflow } = await watch(
     cluster,
