@@ -19,8 +19,8 @@ import { Load, receiptsSql } from "./workflows/load.ts";
 const workflows = Number(process.env["QUORATE_WORKFLOWS"] ?? 6);
 const nodes = Number(process.env["QUORATE_NODES"] ?? 1);
 const random = new Random(Number(process.env["QUORATE_SEED"] ?? 1));
-/** Then the clusters are made anew, because their tables grow. */
-const mostEach = 48;
+/** One without a kill, and each of five victims at each step. Then the clusters are made anew, because their tables grow. */
+const mostEach = 1 + 5 * steps.length;
 
 type Site = {
   readonly home: TestCluster;
@@ -137,12 +137,15 @@ function victimsOf({ home, victims }: Site): Record<string, (begun: Begun) => un
   };
 }
 
-/** Switches, goes back, switches again, and completes. Both sides are compared after each switch. */
+/** Both sides are compared after each switch. `before` hears of each. */
 async function drive(
   t: Test,
   site: Site,
+  verbs: readonly string[],
+  before: (verb: string) => void,
 ): Promise<{ readonly pausesMs: number[]; readonly waitsMs: number[] }> {
   const { home, load } = site;
+  before("begin");
   const name = await site.begin();
   let record: pg.QueryResultRow = {};
   const ask = (sql: string, done?: RegExp): Promise<void> => {
@@ -150,7 +153,10 @@ async function drive(
       await client.query(sql);
       [record] = (await client.query("SELECT * FROM quorate.workflows WHERE name = $1", [name])).rows;
     };
-    const leader = async () => ({ ...home.superuser(await home.leader(), "postgres"), statement_timeout: 60_000 });
+    const leader = async () => ({
+      ...home.superuser(await home.leader(), "postgres"),
+      statement_timeout: 60_000,
+    });
     return insist(sql, async () => withClient(await leader(), session), done);
   };
   const order = (verb: string, done?: RegExp) => ask(`CALL quorate.${verb}_workflow('${name}')`, done);
@@ -160,7 +166,8 @@ async function drive(
   t.match(record, { compared: "equal" });
   await site.followed();
   const measured = { pausesMs: [] as number[], waitsMs: [] as number[] };
-  for (const verb of ["switch", "reverse", "switch"]) {
+  for (const verb of verbs) {
+    before(verb);
     load.longestWaitMs = 0;
     await order(verb);
     measured.pausesMs.push(record["pause_ms"]);
@@ -176,6 +183,19 @@ async function drive(
   return measured;
 }
 
+/** Says whether the step has come. Half of the kills wait until it is under way. */
+async function killAt(
+  home: TestCluster,
+  step: string,
+  signal: AbortSignal,
+  kill?: (begun: Begun) => unknown,
+): Promise<boolean> {
+  const begun = await untilStep(home, step, signal);
+  await sleep(random.below(2) * random.below(40));
+  await (begun && kill?.(begun));
+  return begun !== undefined;
+}
+
 async function campaign(t: Test, site: Site, count: number): Promise<void> {
   const victims = victimsOf(site);
   const kills = random.shuffle(
@@ -186,20 +206,29 @@ async function campaign(t: Test, site: Site, count: number): Promise<void> {
       const over = new AbortController();
       const { load } = site;
       const errors = load.errors.length;
-      const killed =
-        kill &&
-        untilStep(site.home, kill.step, over.signal).then(async (begun) => {
-          await sleep(random.below(2) * random.below(40));
-          await (begun && victims[kill.victim]?.(begun));
-          return begun !== undefined;
-        });
-      const measured = await drive(t, site).finally(() => over.abort());
-      t.not(await killed, false, "the step has come");
+      const goesBack = kill === undefined || random.below(4) === 0;
+      const from = goesBack && !/prepare|index/.test(kill?.step ?? "") ? "reverse" : "begin";
+      let killed: Promise<boolean> | undefined;
+      const before = (verb: string): void => {
+        killed ??=
+          verb === from && kill !== undefined
+            ? killAt(site.home, kill.step, over.signal, victims[kill.victim])
+            : undefined;
+      };
+      const verbs = goesBack ? ["switch", "reverse", "switch"] : ["switch"];
+      const measured = await drive(t, site, verbs, before).finally(() => over.abort());
       if (kill === undefined) {
         t.same(load.errors.slice(errors), [], "no client has got an error");
+      } else {
+        t.ok(await killed, "the step has come");
       }
       t.comment(
-        JSON.stringify({ ...kill, ...measured, errors: [...new Set(load.errors.slice(errors))].slice(0, 2) }),
+        JSON.stringify({
+          ...kill,
+          from,
+          ...measured,
+          errors: [...new Set(load.errors.slice(errors))].slice(0, 2),
+        }),
       );
       await site.ended();
     });

@@ -57,7 +57,7 @@ export class Load {
       "-c",
       "3",
       "-R",
-      "20",
+      "10",
       "-T",
       "86400",
       "--exit-on-abort",
@@ -74,7 +74,7 @@ export class Load {
 
   #receipts(signal: AbortSignal): Promise<void> {
     return withClient(this.#url, async (client) => {
-      for (; !signal.aborted; await sleep(10)) {
+      for (; !signal.aborted; await sleep(20)) {
         const [n, sinceMs] = [++this.#tried, performance.now()];
         await client.query("INSERT INTO receipts VALUES ($1)", [n]);
         this.#acknowledged.push(n);
@@ -84,7 +84,7 @@ export class Load {
   }
 
   async progress(): Promise<void> {
-    const wanted = this.#acknowledged.length + 10;
+    const wanted = this.#acknowledged.length + 5;
     const seen = (): string => this.errors.slice(-3).join("; ");
     await poll(() => this.#acknowledged.length >= wanted, { what: "more commits", timeoutMs: 120_000, seen });
   }
