@@ -1165,6 +1165,11 @@ BEGIN
 END
 $$;
 
+-- It parses constraints and indexes again, which runs what their owner has put there.
+CREATE FUNCTION quorate.alter_columns(target regclass, commands text) RETURNS void
+LANGUAGE SQL
+RETURN quorate.unguarded(format('SELECT quorate.run_as_owner(%L, %L)', target, format('ALTER TABLE %s %s', target, commands)));
+
 -- "shadow_name" is null if this shard has the same rows on both sides.  "is_source": a stream reads the table here.
 CREATE FUNCTION quorate.hold_table(id text, target regclass, places jsonb, shadow_name name, spare_name name, is_source boolean) RETURNS void
 LANGUAGE plpgsql
@@ -1184,7 +1189,7 @@ BEGIN
 	-- Only ALTER TABLE knows what becomes of the indexes, so it must find them all.
 	IF spare_name IS NOT NULL THEN
 		spare := quorate.add_shadow(target, spare_name, true);
-		PERFORM quorate.unguarded(format('ALTER TABLE %s %s', shadow, places->'new'->>'alter'));
+		PERFORM quorate.alter_columns(shadow, places->'new'->>'alter');
 	END IF;
 
 	-- An index that identifies rows is unique, so it has the keys of both sides.
@@ -1211,7 +1216,7 @@ BEGIN
 	SELECT array_agg((s.conrelid, s.conname)::text) INTO foreign_keys FROM suspended s;
 
 	PERFORM quorate.exchange(h.relation, h.spare) FROM quorate.held h WHERE h.move = id AND h.spare IS NOT NULL;
-	PERFORM quorate.unguarded(format('ALTER TABLE %s %s', h.relation, h.places->side->>'alter')) FROM quorate.held h
+	PERFORM quorate.alter_columns(h.relation, h.places->side->>'alter') FROM quorate.held h
 	WHERE h.relation = ANY (tables) AND NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = h.relation AND i.inhparent = ANY (tables));
 
 	WITH RECURSIVE keys (key) AS (
@@ -1295,8 +1300,17 @@ DECLARE
 			'old', quorate.place_of(f.member) || jsonb_build_object('alter', commands.old),
 			'new', quorate.place_of(f.member) || jsonb_build_object('alter', commands.new)))
 		FROM quorate.family_of(target) f);
+	stranger regclass;
 BEGIN
 	PERFORM quorate.check_movable(f.member) FROM quorate.family_of(target) f;
+	-- Its constraints would run as the parent's owner.
+	FOR stranger IN
+		SELECT f.member FROM quorate.family_of(target) f JOIN pg_class c ON c.oid = f.member JOIN pg_class p ON p.oid = target
+		WHERE c.relowner <> p.relowner
+	LOOP
+		RAISE object_not_in_prerequisite_state USING MESSAGE = format('%s has another owner than %s', stranger, target),
+			HINT = 'Give them the same owner.';
+	END LOOP;
 	FOR tries IN 1..20 LOOP
 		BEGIN
 			PERFORM FROM quorate.shard FOR UPDATE;

@@ -37,7 +37,10 @@ export function allTestFiles(): string[] {
 export const longForms: Readonly<Record<string, readonly string[]>> = {
   "gateway/test/imports.test.ts": ["tests/import-gateway.test.ts"],
   "gateway/test/shards.test.ts": ofShards,
-  "materializer/test/shard-mover.test.ts": ["materializer/test/moving.test.ts"],
+  "materializer/test/shard-mover.test.ts": [
+    "materializer/test/moving.test.ts",
+    "materializer/test/shard-mover-corners.test.ts",
+  ],
   "materializer/test/import-workflow.test.ts": ["tests/import.test.ts"],
   "tests/as-machines.test.ts": ["tests/machines.test.ts"],
   "tests/backup.test.ts": [

@@ -1,0 +1,36 @@
+/** What users can do to a move, and tables of unusual kinds. The mover is called by hand. */
+import { codeOf } from "@quorate/common";
+import tap, { test } from "tap";
+import { workflowByHand } from "./lib/by-hand.ts";
+import { firstValue, startShards } from "./lib/shards.ts";
+
+const shards = await startShards(tap, 2);
+const [app, home] = [await shards.client(), await shards.direct("s1")];
+const outcome = (work: Promise<unknown>): Promise<string | undefined> => work.then(() => "done", codeOf);
+
+const moveOf = (tables: object) => workflowByHand(shards, "move", { database: "app", tables });
+const widening = (table: string) =>
+  workflowByHand(shards, "alter", { database: "app", table, changes: ["alter id type bigint"] });
+const shadowOf = (table: string) =>
+  firstValue(home, `select shadow from quorate.held where relation = '${table}'::regclass`);
+
+test("wider columns run nothing of a table's owner as a superuser", async (t) => {
+  // PostgreSQL checks the elements of such a literal while it parses the constraint or the index again.
+  await app.query(`
+    create domain witness as int check (current_user = 'app');
+    create table bait (id int primary key check (id <> all ('{0}'::witness[])));
+    create index on bait (id) where id <> all ('{1}'::witness[])`);
+  const move = widening("bait");
+  await move.start();
+  await move.switch();
+  await move.end();
+  t.equal(await firstValue(app, "insert into bait values (5000000000) returning id"), "5000000000");
+
+  await app.query(`create role other; grant other to app; grant create on schema public to other;
+    create table mixed (id int, part int) partition by list (part);
+    create table mixed_all partition of mixed default; alter table mixed_all owner to other`);
+  await t.rejects(widening("mixed").start(), {
+    code: "move_refused",
+    message: /mixed_all has another owner/,
+  });
+});
