@@ -164,6 +164,9 @@ LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_kept_since';
 CREATE FUNCTION quorate.branch_of(pid integer) RETURNS text
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_branch_of';
 
+CREATE FUNCTION quorate.superuser_asks() RETURNS boolean
+LANGUAGE C STABLE AS 'MODULE_PATHNAME', 'quorate_sql_superuser_asks';
+
 CREATE FUNCTION quorate.transaction_settings(OUT name text, OUT value text, OUT is_local boolean) RETURNS SETOF record
 LANGUAGE C ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_transaction_settings';
 
@@ -1362,7 +1365,7 @@ LANGUAGE plpgsql
 AS $$
 BEGIN
 	IF (id = left(encode(sha256(convert_to(proof, 'UTF8')), 'hex'), 32) AND id = current_setting('quorate.deciding')) IS NOT TRUE
-		AND NOT (SELECT rolsuper FROM pg_roles WHERE rolname = session_user) THEN
+		AND NOT quorate.superuser_asks() THEN
 		RAISE insufficient_privilege USING MESSAGE = format('only its own gateway can decide transaction %s', id);
 	END IF;
 END

@@ -31,6 +31,7 @@
 #include "shard.h"
 
 PG_FUNCTION_INFO_V1(quorate_sql_branch_of);
+PG_FUNCTION_INFO_V1(quorate_sql_superuser_asks);
 
 typedef struct Branch
 {
@@ -102,6 +103,13 @@ bool
 shard_is_gateways_session(void)
 {
 	return is_trusted() && shard_gateway_map[0] != '\0';
+}
+
+/* Streams, ANALYZE and autovacuum run the functions of a table's owner in a superuser's session. */
+Datum
+quorate_sql_superuser_asks(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(superuser_arg(GetSessionUserId()) && !InSecurityRestrictedOperation());
 }
 
 /*

@@ -34,3 +34,18 @@ test("wider columns run nothing of a table's owner as a superuser", async (t) =>
     message: /mixed_all has another owner/,
   });
 });
+
+test("a function that a superuser's session runs for a table's owner decides no transaction", async (t) => {
+  const decide = "select quorate.decide(md5(random()::text), 1, null)";
+  await app.query(`
+    create function forge() returns void language sql as $$ ${decide} $$;
+    create function harmless(id int) returns int immutable language plpgsql
+      as $$ begin if session_user <> 'app' then perform public.forge(); end if; return id; end $$;
+    create table forger (id int primary key); create index on forger (harmless(id))`);
+  await app.query("insert into forger values (1)");
+  const move = moveOf({ forger: { reference: true } });
+  await t.rejects(move.start(), /only its own gateway/);
+  await move.end();
+  await t.rejects(home.query("analyze forger"), /only its own gateway/);
+  t.equal(await outcome(home.query(`begin; ${decide}; rollback`)), "done", "control: the superuser may");
+});
