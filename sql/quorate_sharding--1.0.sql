@@ -46,13 +46,15 @@ CREATE TABLE quorate.moves (
 
 -- Their tables.  "places": the table's Place on each side.  "identity": the replica identity that it gets back.
 -- If the sides have different columns, each has a shadow.  "spare" is the empty one, of the side that serves.
+-- "premises": see quorate.premises_of().
 CREATE TABLE quorate.held (
 	relation regclass PRIMARY KEY,
 	move text NOT NULL,
 	places jsonb NOT NULL,
 	shadow regclass,
 	spare regclass,
-	identity text);
+	identity text,
+	premises text[] NOT NULL);
 
 -- "position" counts the arguments of a call from 0.  A trigger function has none, nor one that does the same on all shards.
 CREATE TABLE quorate.functions (
@@ -919,6 +921,45 @@ BEGIN
 END
 $$;
 
+-- What a stream relies on, besides the table's definition.  It finds the table by its name.  It carries values as text,
+-- which the target reads later, with the types that it has then.
+CREATE FUNCTION quorate.premises_of(target regclass) RETURNS text[]
+LANGUAGE SQL STABLE
+RETURN ARRAY(
+	WITH RECURSIVE types (id) AS (
+		SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0
+		UNION
+		SELECT part.id FROM types u JOIN pg_type t ON t.oid = u.id, LATERAL (
+			VALUES (t.typelem), (t.typbasetype)
+			UNION ALL SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = t.typrelid AND a.attnum > 0
+			UNION ALL SELECT r.rngsubtype FROM pg_range r WHERE t.oid IN (r.rngtypid, r.rngmultitypid)) part (id))
+	SELECT n.nspname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = target
+	UNION ALL
+	SELECT (e.oid, e.enumlabel)::text FROM types u JOIN pg_enum e ON e.enumtypid = u.id
+	UNION ALL
+	SELECT (t.oid,
+		ARRAY(SELECT (a.atttypid, a.atttypmod)::text FROM pg_attribute a WHERE a.attrelid = t.typrelid AND a.attnum > 0 ORDER BY a.attnum),
+		ARRAY(SELECT c.oid FROM pg_constraint c WHERE c.contypid = t.oid ORDER BY c.oid))::text
+	FROM types u JOIN pg_type t ON t.oid = u.id WHERE t.typtype IN ('c', 'd'));
+
+-- An enum may get more labels.
+CREATE FUNCTION quorate.check_premises() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN SELECT h.relation, h.premises, quorate.premises_of(h.relation) AS now FROM quorate.held h LOOP
+		IF NOT r.premises <@ r.now THEN
+			RAISE object_in_use
+			USING MESSAGE = format('cannot rename the schema of %s, or change the types that it uses, while a workflow moves its rows', r.relation),
+				HINT = 'Complete or cancel the workflow first. "quorate workflow list" shows it.';
+		END IF;
+		UPDATE quorate.held h SET premises = r.now WHERE h.relation = r.relation AND NOT r.now <@ r.premises;
+	END LOOP;
+END
+$$;
+
 -- After each statement that changes definitions.  "created": its new relations.
 CREATE FUNCTION quorate.check_definitions(created oid[]) RETURNS void
 LANGUAGE SQL SET jit = off SET plan_cache_mode = force_generic_plan
@@ -929,6 +970,7 @@ BEGIN ATOMIC
 	SELECT quorate.check_guards();
 	SELECT quorate.check_hidden_queries();
 	SELECT quorate.check_resharded_tables();
+	SELECT quorate.check_premises();
 END;
 
 -- Equal on all shards.  Indexes are left out: each shard builds them CONCURRENTLY by itself.
@@ -1201,7 +1243,7 @@ BEGIN
 	IF FOUND THEN
 		PERFORM quorate.unguarded(format('ALTER TABLE %s REPLICA IDENTITY FULL', target));
 	END IF;
-	INSERT INTO quorate.held VALUES (target, id, places, shadow, spare, identity);
+	INSERT INTO quorate.held VALUES (target, id, places, shadow, spare, identity, quorate.premises_of(target));
 END
 $$;
 

@@ -49,3 +49,33 @@ test("a function that a superuser's session runs for a table's owner decides no 
   await t.rejects(home.query("analyze forger"), /only its own gateway/);
   t.equal(await outcome(home.query(`begin; ${decide}; rollback`)), "done", "control: the superuser may");
 });
+
+test("names and values keep their meaning while a table is held", async (t) => {
+  await app.query(`
+    create type mood as enum ('sad', 'glad'); create type moods as range (subtype = mood); create type unused as enum ('a');
+    create domain amount as int; create type pair as (a int, b moods_multirange); create domain pairs as pair[];
+    create schema live; create table live.diary (id int primary key, entry pairs, cost amount)`);
+  const move = moveOf({ "live.diary": { key: "id" } });
+  await move.start();
+  const refused = [
+    "alter schema live rename to former",
+    "alter type mood rename value 'sad' to 'blue'",
+    "alter domain amount add check (value > 0)",
+    "alter type pair drop attribute a, add attribute c int",
+  ];
+  for (const sql of refused) {
+    t.equal(await outcome(app.query(sql)), "55006", sql);
+  }
+  for (const sql of [
+    "alter type mood add value 'calm' before 'glad'",
+    "alter type unused rename value 'a' to 'b'",
+    "alter type pair rename attribute b to later",
+  ]) {
+    t.equal(await outcome(app.query(sql)), "done", `control: ${sql}`);
+  }
+  t.equal(await outcome(app.query("alter type mood rename value 'calm' to 'cool'")), "55006", "a new label");
+  await move.end();
+  for (const sql of refused) {
+    t.equal(await outcome(app.query(sql)), "done", `afterwards: ${sql}`);
+  }
+});
