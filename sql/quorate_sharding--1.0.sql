@@ -1036,6 +1036,28 @@ BEGIN ATOMIC
 	SELECT quorate.check_hidden_queries();
 END;
 
+-- Logical replication stays with this shard's files.  The message says why, because a switch that fails shows no detail.
+CREATE FUNCTION quorate.check_not_replicated(targets regclass[]) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT t.relid::regclass AS target, format('the publication "%s"', p.pubname) AS what
+		FROM pg_publication p, pg_get_publication_tables(p.pubname) t
+		WHERE t.relid = ANY (targets) AND NOT EXISTS (SELECT FROM quorate.moves m WHERE starts_with(p.pubname, 'quorate_' || m.id))
+		UNION ALL
+		SELECT t.srrelid, format('the subscription "%s"', s.subname)
+		FROM pg_subscription_rel t JOIN pg_subscription s ON s.oid = t.srsubid WHERE t.srrelid = ANY (targets)
+	LOOP
+		RAISE object_not_in_prerequisite_state
+		USING MESSAGE = format('cannot move %s while it is in %s, which would not follow its rows', r.target, r.what),
+			HINT = 'Take it out of there.';
+	END LOOP;
+END
+$$;
+
 -- What keeps the rows of a table from being streamed.
 CREATE FUNCTION quorate.check_movable(target regclass) RETURNS void
 LANGUAGE plpgsql
@@ -1055,9 +1077,6 @@ BEGIN
 		SELECT format('Its index %s is invalid.', i.indexrelid::regclass), 'Drop that index, or wait until it is built.'
 		FROM pg_index i WHERE i.indrelid = target AND NOT i.indisvalid AND c.relkind = 'r'
 		UNION ALL
-		SELECT format('The subscribers of "%s" would not hear that its rows come and go.', p.pubname), 'Take it out of that publication.'
-		FROM pg_publication p, pg_get_publication_tables(p.pubname) t WHERE t.relid = target
-		UNION ALL
 		SELECT 'Its replica identity has a generated column.', 'Use ALTER TABLE ... REPLICA IDENTITY FULL.'
 		FROM pg_index i JOIN pg_attribute a ON a.attrelid = target AND a.attnum = ANY (i.indkey)
 		WHERE i.indexrelid = pg_get_replica_identity_index(target) AND a.attgenerated <> ''
@@ -1068,6 +1087,7 @@ BEGIN
 	LOOP
 		RAISE object_not_in_prerequisite_state USING MESSAGE = format('cannot move %s', target), DETAIL = r.why, HINT = r.hint;
 	END LOOP;
+	PERFORM quorate.check_not_replicated(ARRAY[target]);
 END
 $$;
 
@@ -1278,6 +1298,7 @@ AS $$
 DECLARE
 	r record;
 BEGIN
+	PERFORM quorate.check_not_replicated(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
 	PERFORM quorate.alter_tables(id, side);
 	FOR r IN
 		SELECT h.relation, h.shadow, c.relkind, h.places->side AS place, h.places->CASE side WHEN 'old' THEN 'new' ELSE 'old' END AS other

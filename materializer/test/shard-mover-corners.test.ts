@@ -79,3 +79,26 @@ test("names and values keep their meaning while a table is held", async (t) => {
     t.equal(await outcome(app.query(sql)), "done", `afterwards: ${sql}`);
   }
 });
+
+test("logical replication doesn't follow a table", async (t) => {
+  await app.query("create table fed (id int primary key)");
+  const subscribe = `create subscription feed connection 'dbname=nowhere' publication feed with (connect = false, slot_name = none);
+    insert into pg_subscription_rel select oid, 'fed'::regclass, 'r' from pg_subscription`;
+  const away = { fed: { to: "s2" } };
+  await home.query(subscribe);
+  await t.rejects(moveOf(away).start(), { code: "move_refused", message: /subscription "feed"/ });
+  await home.query("drop subscription feed");
+
+  const move = moveOf(away);
+  await move.start();
+  await home.query(subscribe);
+  await t.rejects(move.switch(), /cannot move public.fed.*"feed"/);
+  await home.query("drop subscription feed");
+  await move.begin();
+  await app.query("create publication news for table fed");
+  await t.rejects(move.switch(), /cannot move public.fed.*"news"/);
+  await move.begin();
+  await app.query("drop publication news");
+  await move.switch();
+  await move.end();
+});
