@@ -1221,6 +1221,9 @@ DECLARE
 	shadow regclass := quorate.make_shadow(target, name);
 BEGIN
 	PERFORM quorate.hide(shadow);
+	-- For pg_stats, which shows values.  A stream acts as the owner, and isn't forced.
+	UPDATE pg_class s SET relrowsecurity = c.relrowsecurity, relforcerowsecurity = c.relforcerowsecurity
+	FROM pg_class c WHERE c.oid = target AND s.oid = shadow;
 	UPDATE pg_attribute s SET attstattarget = a.attstattarget, attoptions = a.attoptions
 	FROM pg_attribute a WHERE a.attrelid = target AND s.attrelid = shadow AND s.attnum = a.attnum AND a.attnum > 0;
 	PERFORM quorate.index_shadow(i.indexrelid, shadow, finds_rows AND i.indisunique AND i.indimmediate)

@@ -102,3 +102,22 @@ test("logical replication doesn't follow a table", async (t) => {
   await move.switch();
   await move.end();
 });
+
+test("row security hides the statistics of a shadow, too", async (t) => {
+  await app.query("create table secrets (id int primary key, word text); create role auditor login");
+  await app.query("insert into secrets select n, 'secret' from generate_series(1, 20) n");
+  await app.query("alter table secrets enable row level security, force row level security");
+  await home.query("grant pg_read_all_data to auditor");
+  const move = moveOf({ secrets: { key: "id" } });
+  await move.start();
+  const words = "select count(*) from pg_stats where attname = 'word' and schemaname = 'quorate'";
+  t.equal(await firstValue(home, words), "1", "control");
+  for (const user of ["auditor", "app"]) {
+    t.equal(await firstValue(await shards.direct("s1", user), words), "0", user);
+  }
+  const shadow = await shadowOf("secrets");
+  await home.query("begin; set local quorate.act_as = app");
+  t.not((await home.query(`delete from ${shadow}`)).rowCount, 0, "a stream still writes it");
+  await home.query("rollback");
+  await move.end();
+});
