@@ -1189,9 +1189,10 @@ CREATE FUNCTION quorate.hide(relation regclass) RETURNS void
 LANGUAGE SQL
 RETURN quorate.unguarded('ALTER EXTENSION quorate_sharding ADD TABLE ' || relation::text);
 
+-- Anybody can make a view on it, or a column of its type.
 CREATE FUNCTION quorate.drop_hidden(relation regclass) RETURNS void
 LANGUAGE SQL
-RETURN quorate.unguarded('ALTER EXTENSION quorate_sharding DROP TABLE ' || relation::text || '; DROP TABLE ' || relation::text);
+RETURN quorate.unguarded('ALTER EXTENSION quorate_sharding DROP TABLE ' || relation::text || '; DROP TABLE ' || relation::text || ' CASCADE');
 
 -- A switch scans no rows.  It relies on this constraint, which each row of a shadow has passed.  A trial has no "rows".
 CREATE FUNCTION quorate.guard_shadow(shadow regclass, place jsonb) RETURNS void

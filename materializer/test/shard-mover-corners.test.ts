@@ -121,3 +121,14 @@ test("row security hides the statistics of a shadow, too", async (t) => {
   await home.query("rollback");
   await move.end();
 });
+
+test("nobody keeps a move from ending with a view on its shadow", async (t) => {
+  await app.query("create table watched (id int primary key)");
+  const move = moveOf({ watched: { key: "id" } });
+  await move.start();
+  const shadow = await shadowOf("watched");
+  await app.query(`create view spy as select from ${shadow}`);
+  await (await shards.direct("s1", "app")).query(`create temp table spy (one ${shadow})`);
+  await move.end();
+  t.equal(await outcome(app.query("drop table watched")), "done");
+});
