@@ -1295,6 +1295,28 @@ BEGIN
 END
 $$;
 
+-- Tables whose key changes get the constraint of that side.  Children inherit it, and LIKE may have copied one to any table.
+CREATE FUNCTION quorate.replace_guards(id text, side text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	tables oid[] := ARRAY(
+		SELECT h.relation FROM quorate.held h WHERE h.move = id AND h.places->'old'->'key' IS DISTINCT FROM h.places->'new'->'key');
+BEGIN
+	LOOP
+		PERFORM quorate.unguarded(format('ALTER TABLE %s DROP CONSTRAINT quorate_here', c.conrelid::regclass))
+		FROM pg_constraint c WHERE c.conrelid = ANY (tables) AND c.conname = 'quorate_here' AND c.coninhcount = 0;
+		EXIT WHEN NOT FOUND;
+	END LOOP;
+	PERFORM quorate.unguarded(format('ALTER TABLE %s ADD CONSTRAINT quorate_here CHECK (quorate.here(tableoid, %I)) NOT VALID',
+		h.relation, h.places->side->>'key'))
+	FROM quorate.held h JOIN pg_class c ON c.oid = h.relation
+	WHERE c.oid = ANY (tables) AND h.places->side ? 'key' AND c.relkind = 'r'
+		AND (c.relispartition OR NOT EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = c.oid));
+	UPDATE pg_constraint c SET convalidated = true WHERE c.conrelid = ANY (tables) AND c.conname = 'quorate_here';
+END
+$$;
+
 -- This shard's part of a switch.  The shadows have the rows of that side, and get those of the other.
 CREATE FUNCTION quorate.switch_tables(id text, side text) RETURNS void
 LANGUAGE plpgsql
@@ -1304,21 +1326,12 @@ DECLARE
 BEGIN
 	PERFORM quorate.check_not_replicated(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
 	PERFORM quorate.alter_tables(id, side);
+	PERFORM quorate.replace_guards(id, side);
 	FOR r IN
-		SELECT h.relation, h.shadow, c.relkind, h.places->side AS place, h.places->CASE side WHEN 'old' THEN 'new' ELSE 'old' END AS other
-		FROM quorate.held h JOIN pg_class c ON c.oid = h.relation WHERE h.move = id
+		SELECT h.relation, h.shadow, h.places->side AS place, h.places->CASE side WHEN 'old' THEN 'new' ELSE 'old' END AS other
+		FROM quorate.held h WHERE h.move = id
 	LOOP
 		PERFORM quorate.set_table_place(r.relation, r.place);
-		IF r.relkind = 'r' AND r.place->'key' IS DISTINCT FROM r.other->'key' THEN
-			IF r.other ? 'key' THEN
-				PERFORM quorate.unguarded(format('ALTER TABLE %s DROP CONSTRAINT quorate_here', r.relation));
-			END IF;
-			IF r.place ? 'key' THEN
-				PERFORM quorate.unguarded(format('ALTER TABLE %s ADD CONSTRAINT quorate_here CHECK (quorate.here(tableoid, %I)) NOT VALID',
-					r.relation, r.place->>'key'));
-				UPDATE pg_constraint c SET convalidated = true WHERE c.conrelid = r.relation AND c.conname = 'quorate_here';
-			END IF;
-		END IF;
 		IF r.shadow IS NOT NULL THEN
 			PERFORM quorate.exchange(r.relation, r.shadow);
 			PERFORM quorate.guard_shadow(r.shadow, r.other);

@@ -132,3 +132,32 @@ test("nobody keeps a move from ending with a view on its shadow", async (t) => {
   await move.end();
   t.equal(await outcome(app.query("drop table watched")), "done");
 });
+
+test("tables that inherit, or that have copied the constraint of a sharded one", async (t) => {
+  await app.query(`
+    create table model (id int not null, other int not null); select quorate.shard_table('model', 'id');
+    create table twin (like model including all);
+    create table parted (like model including all) partition by list (id); create table part partition of parted default;
+    create table mother (id int not null, other int not null);
+    create table child () inherits (mother); create table grandchild () inherits (child, mother)`);
+  for (const table of ["twin", "parted", "mother", "grandchild"]) {
+    await app.query(`insert into ${table} select n, -n from generate_series(1, 10) n`);
+  }
+  for (const key of ["other", "id"]) {
+    const move = moveOf({ twin: { key }, parted: { key }, mother: { key } });
+    await move.start();
+    for (const _ of ["switch", "reverse", "switch"]) {
+      await move.switch();
+      await move.copy();
+      await app.query("create table probe (); drop table probe"); // checks the constraints, and that the shards agree
+    }
+    await move.end();
+    t.equal(
+      await firstValue(
+        app,
+        "select count(*) from (table twin union all table parted union all table mother)",
+      ),
+      "40",
+    );
+  }
+});
