@@ -1081,6 +1081,9 @@ BEGIN
 		FROM pg_index i JOIN pg_attribute a ON a.attrelid = target AND a.attnum = ANY (i.indkey)
 		WHERE i.indexrelid = pg_get_replica_identity_index(target) AND a.attgenerated <> ''
 		UNION ALL
+		SELECT 'Its replica identity is a key WITHOUT OVERLAPS.', 'Use ALTER TABLE ... REPLICA IDENTITY FULL.'
+		FROM pg_index i WHERE i.indexrelid = pg_get_replica_identity_index(target) AND i.indisexclusion
+		UNION ALL
 		SELECT 'It has a virtual column and no primary key, so PostgreSQL cannot publish its changes.', 'Add a primary key.'
 		FROM pg_attribute a
 		WHERE a.attrelid = target AND a.attgenerated = 'v' AND c.relkind = 'r' AND pg_get_replica_identity_index(target) IS NULL
@@ -1227,7 +1230,7 @@ BEGIN
 	FROM pg_class c WHERE c.oid = target AND s.oid = shadow;
 	UPDATE pg_attribute s SET attstattarget = a.attstattarget, attoptions = a.attoptions
 	FROM pg_attribute a WHERE a.attrelid = target AND s.attrelid = shadow AND s.attnum = a.attnum AND a.attnum > 0;
-	PERFORM quorate.index_shadow(i.indexrelid, shadow, finds_rows AND i.indisunique AND i.indimmediate)
+	PERFORM quorate.index_shadow(i.indexrelid, shadow, finds_rows AND i.indisunique AND i.indimmediate AND NOT i.indisexclusion)
 	FROM pg_index i, coalesce(i.indexrelid = pg_get_replica_identity_index(target), i.indisprimary) finds_rows
 	WHERE i.indrelid = target AND (finds_rows OR with_all_indexes);
 	RETURN shadow;

@@ -161,3 +161,18 @@ test("tables that inherit, or that have copied the constraint of a sharded one",
     );
   }
 });
+
+test("a key WITHOUT OVERLAPS needs REPLICA IDENTITY FULL", async (t) => {
+  await app.query(
+    "create table stays (room int4range, days daterange, primary key (room, days without overlaps))",
+  );
+  const insert = "insert into stays values ('[1,2)', '[2026-01-01,2026-02-01)')";
+  await app.query(insert);
+  await t.rejects(moveOf({ stays: { to: "s2" } }).start(), /WITHOUT OVERLAPS.*REPLICA IDENTITY FULL/);
+  await app.query("alter table stays replica identity full");
+  const move = moveOf({ stays: { to: "s2" } });
+  await move.start();
+  await move.switch();
+  await move.end();
+  t.equal(await outcome(app.query(insert)), "23P01");
+});
