@@ -157,7 +157,7 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 	}
 	if (is_shard())
 	{
-		shard_enter_block(queryDesc);
+		shard_enter_block(queryDesc->sourceText, queryDesc);
 		shard_check_plan(queryDesc, eflags);
 		shard_check_moved_plan(queryDesc);
 		shard_check_shared_plan(queryDesc);

@@ -236,7 +236,7 @@ extern void shard_install_staging(void);
 
 /* shard_gate.c */
 extern void shard_enter(void);
-extern void shard_enter_block(QueryDesc *query);
+extern void shard_enter_block(const char *text, QueryDesc *query);
 extern Size shard_gates_size(void);
 extern void shard_attach_gates(void);
 

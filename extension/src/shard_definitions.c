@@ -424,6 +424,8 @@ run_other(Utility *u)
 	bool		truncated_nested = shard_truncates_nested;
 	volatile bool has_snapshot = false;
 
+	if (IsA(node, NotifyStmt) || shard_changes_definitions(node))
+		shard_enter_block(u->text, NULL);
 	if (IsA(node, CopyStmt) && ((CopyStmt *) node)->relation != NULL)
 	{
 		Oid			table = shard_check_copy((CopyStmt *) node, u->text);

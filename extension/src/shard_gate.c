@@ -143,12 +143,15 @@ is_preparation(QueryDesc *query)
 		(function >= FirstNormalObjectId && get_func_namespace(function) == this_shard.schema);
 }
 
-/* A statement without tables needs no map.  But after it the gateway could no longer leave the transaction block. */
+/*
+ * A statement without tables needs no map.  But after it the gateway could no
+ * longer leave the transaction block.  "query" is NULL for a utility statement.
+ */
 void
-shard_enter_block(QueryDesc *query)
+shard_enter_block(const char *text, QueryDesc *query)
 {
 	if (entered == MyProc->vxid.lxid || shard_gateway_map[0] == '\0' || !IsTransactionBlock() ||
-		IsParallelWorker() || !shard_is_clients_text(query->sourceText) || is_preparation(query))
+		IsParallelWorker() || !shard_is_clients_text(text) || (query != NULL && is_preparation(query)))
 		return;
 	shard_enter();
 	AcceptInvalidationMessages();

@@ -176,3 +176,17 @@ test("a key WITHOUT OVERLAPS needs REPLICA IDENTITY FULL", async (t) => {
   await move.end();
   t.equal(await outcome(app.query(insert)), "23P01");
 });
+
+test("a switch waits for a transaction that has only made a temporary table", async (t) => {
+  await app.query("create table wanted (id int primary key)");
+  const move = moveOf({ wanted: { key: "id" } });
+  await move.start();
+  for (const first of ["create temp table scratch (id int) on commit drop", "notify somebody"]) {
+    const client = await shards.client();
+    await client.query("begin");
+    await client.query(first);
+    t.equal(await firstValue(home, "select count(*) from quorate.entered()"), "1", first);
+    await client.query("table wanted; commit");
+  }
+  await move.end();
+});
