@@ -332,7 +332,7 @@ test("wider columns", async (t) => {
     create table scans_all partition of scans default;
     create table claims (id int, kind int);
     create table counters (a int, b int); create view seen as select a from counters; create index on counters ((b::bigint));
-    create function own(int) returns int immutable return $1; create table hooked (a int check (own(a) > 0))`);
+    create function own(bigint) returns bigint immutable return $1; create table hooked (a int check (own(a) > 0))`);
   await app.query(`
     insert into tickets (gone, seat, kind) select 'x', n, n % 3 from generate_series(1, 30) n;
     insert into scans select id, kind from tickets; insert into claims values (99, 1)`);
