@@ -16,6 +16,7 @@ OBJS = \
 	src/ruleset_rmgr.o \
 	src/quiesce.o \
 	src/act_as.o \
+	src/materialized.o \
 	src/report.o \
 	src/reads.o \
 	src/refused.o \
@@ -55,8 +56,9 @@ OBJS = \
 	src/shard_types.o \
 	src/shard_sequences.o
 
-EXTENSION = quorate quorate_sharding quorate_workflows
-DATA = ../sql/quorate--1.0.sql ../sql/quorate_sharding--1.0.sql ../sql/quorate_workflows--1.0.sql
+EXTENSION = quorate quorate_sharding quorate_workflows quorate_materialized
+DATA = ../sql/quorate--1.0.sql ../sql/quorate_sharding--1.0.sql ../sql/quorate_workflows--1.0.sql \
+	../sql/quorate_materialized--1.0.sql
 
 REGRESS = functions settings cohort
 REGRESS_OPTS = --inputdir=../regress --outputdir=$(or $(REGRESS_OUTPUT),../regress/results)

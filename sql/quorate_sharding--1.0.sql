@@ -265,6 +265,8 @@ BEGIN
 		RAISE object_not_in_prerequisite_state USING MESSAGE = 'this database is a shard already, with other arguments';
 	END IF;
 
+	PERFORM quorate.check_not_materialized(NULL);
+
 	-- Other shards may lack it, and its type has no common id.  A shard that is added later gets both from a dump.
 	-- "quorate_cluster" is the sidecar's.
 	FOR object IN
@@ -488,11 +490,31 @@ BEGIN
 END
 $$;
 
+-- The streams of a materialised table are planned once.  Without a relation: is there any?  See quorate_materialized--1.0.sql.
+CREATE FUNCTION quorate.check_not_materialized(relation regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	found_table regclass;
+BEGIN
+	FOR found_table IN
+		SELECT g.tgrelid FROM pg_trigger g JOIN pg_class l ON l.relname = 'ledger_' || substr(g.tgname, length('quorate_') + 1)
+		WHERE g.tgrelid = coalesce(relation, g.tgrelid) AND l.relnamespace = 'quorate'::regnamespace
+			AND g.tgfoid IN (SELECT p.oid FROM pg_proc p WHERE (p.pronamespace, p.proname) = (l.relnamespace, 'guard_materialized'))
+	LOOP
+		RAISE object_in_use USING MESSAGE = format('%s is a materialised table, or the source of one', found_table),
+			DETAIL = 'No workflow can move or alter it, and its database can get no other shard.',
+			HINT = 'Cancel that workflow first, and start it again afterwards. "quorate workflow list" shows it.';
+	END LOOP;
+END
+$$;
+
 -- It has no range.  It must have all definitions, and the rows of the reference tables.
 CREATE FUNCTION quorate.add_shard(shard name, identifier text) RETURNS void
 LANGUAGE SQL
 BEGIN ATOMIC
 	SELECT quorate.raise_alike_version();
+	SELECT quorate.check_not_materialized(NULL);
 	INSERT INTO quorate.shards VALUES (shard, identifier);
 	SELECT quorate.announce_map();
 END;
@@ -552,6 +574,7 @@ CREATE FUNCTION quorate.require_empty(relation regclass) RETURNS void
 LANGUAGE plpgsql
 AS $$
 BEGIN
+	PERFORM quorate.check_not_materialized(relation);
 	IF NOT quorate.claim_table(relation) THEN
 		RAISE feature_not_supported USING MESSAGE = format('cannot move the rows of %s to other shards', relation),
 			HINT = 'Use "quorate move". Or give the table its place while it is empty, and then load it.';
@@ -1066,6 +1089,7 @@ DECLARE
 	c pg_class := (SELECT p FROM pg_class p WHERE p.oid = target);
 	r record;
 BEGIN
+	PERFORM quorate.check_not_materialized(target);
 	FOR r IN
 		SELECT 'Another workflow moves it.' AS why, 'Complete or cancel that workflow first.' AS hint
 		FROM quorate.held h WHERE h.relation = target

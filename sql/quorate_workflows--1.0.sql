@@ -23,7 +23,7 @@ CREATE TABLE quorate.workflow_records (
 	-- For people.
 	summary text NOT NULL,
 	wish jsonb NOT NULL,
-	-- A restored copy of the cluster has another one, and must leave the original's sources alone.
+	-- A restored copy of the cluster has another one, and must leave the original's sources alone.  Those of a materialised table are its own.
 	identifier bigint NOT NULL DEFAULT (pg_control_system()).system_identifier,
 	started_at timestamptz NOT NULL DEFAULT now(),
 
@@ -35,6 +35,8 @@ CREATE TABLE quorate.workflow_records (
 	comparison jsonb,
 	progress jsonb NOT NULL DEFAULT '{}',
 	problem text,
+	-- From the beginning of a turn until its streams have caught up: the targets may lack what has committed since then.
+	behind_since timestamptz,
 	pause_ms integer,
 	notes text[] NOT NULL DEFAULT '{}',
 
@@ -57,9 +59,10 @@ CREATE VIEW quorate.workflows WITH (security_invoker) AS
 		(progress->'bytesPerSecond')::bigint AS bytes_per_second,
 		(progress->'secondsLeft')::integer AS seconds_left,
 		(progress->'changesPerSecond')::integer AS changes_per_second,
-		(progress->'lagSeconds')::integer AS lag_seconds,
+		CASE WHEN state IN ('following', 'switched') AND behind_since IS NOT NULL THEN floor(extract(epoch FROM now() - behind_since))::integer
+			ELSE (progress->'lagSeconds')::integer END AS lag_seconds,
 		compared, comparison, pause_ms,
-		CASE WHEN identifier = (pg_control_system()).system_identifier OR state IN ('complete', 'cancelled') THEN problem
+		CASE WHEN identifier = (pg_control_system()).system_identifier OR kind = 'materialize' OR state IN ('complete', 'cancelled') THEN problem
 			ELSE 'it belongs to the cluster from whose backup this one was made, and does not run here' END AS problem,
 		notes, started_at
 	FROM quorate.workflow_records;
@@ -101,7 +104,10 @@ BEGIN
 	END IF;
 	refusal := CASE
 		WHEN w.state IN ('complete', 'cancelled') THEN 'it is ' || w.state
-		WHEN w.identifier <> (pg_control_system()).system_identifier THEN 'it belongs to the cluster from whose backup this one was made'
+		WHEN w.identifier <> (pg_control_system()).system_identifier AND w.kind <> 'materialize'
+			THEN 'it belongs to the cluster from whose backup this one was made'
+		WHEN w.kind = 'materialize' AND kind IN ('switch', 'reverse', 'complete')
+			THEN 'it keeps a materialised table up to date for ever, and has no sides. Only "cancel" ends it, and drops that table'
 		WHEN w.state = 'completing' THEN CASE WHEN kind <> 'complete' THEN 'it is being completed' END
 		WHEN w.state = 'cancelling' THEN CASE WHEN kind <> 'cancel' THEN 'it is being cancelled' END
 		WHEN kind = 'complete' AND w.serving = 'old' AND w.order_number = w.answer_number
@@ -241,3 +247,12 @@ RETURN quorate.start_reshard(database, jsonb_build_object('action', 'merge', 'sh
 CREATE FUNCTION quorate.balance_shards(database text, into_shards text[] DEFAULT NULL) RETURNS text
 LANGUAGE SQL
 RETURN quorate.start_reshard(database, jsonb_strip_nulls(jsonb_build_object('action', 'balance', 'into', into_shards)));
+
+-- The workflow checks the query in its database, and shows a refusal as its problem.
+CREATE FUNCTION quorate.materialize(database text, "table" text, query text,
+	key text DEFAULT NULL, shard text DEFAULT NULL, name text DEFAULT NULL) RETURNS text
+LANGUAGE SQL SET search_path = pg_catalog, pg_temp
+RETURN quorate.start_workflow(
+	coalesce(name, left('materialize-' || regexp_replace("table", '[^[:alnum:]_.-]', '', 'g'), 100)), 'materialize',
+	format('in %s, %s is %s', database, "table", regexp_replace(trim(query), '\s+', ' ', 'g')),
+	jsonb_strip_nulls(jsonb_build_object('database', database, 'table', "table", 'query', query, 'key', key, 'shard', shard)));

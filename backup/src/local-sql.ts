@@ -60,7 +60,8 @@ export async function localQuery(
   client.on("error", () => undefined);
   await client.connect();
   try {
-    return (await client.query<Record<string, unknown>>(sql, [...values])).rows;
+    // Of several statements the last one answers.
+    return [await client.query<Record<string, unknown>>(sql, [...values])].flat().at(-1)?.rows ?? [];
   } finally {
     await client.end().catch(() => undefined);
   }

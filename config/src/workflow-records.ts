@@ -1,10 +1,10 @@
 /** What the sidecar and the materializer ask of the workflows' records (sql/quorate_workflows--1.0.sql), and of each other. */
 
-/** Not those that a restored cluster has from its original. */
+/** Not those that a restored cluster has from its original, except for materialised tables, which need nothing else. */
 export const unfinishedWorkflowsSql = (
   columns: string,
 ): string => `select ${columns} from quorate.workflow_records
-  where state not in ('complete', 'cancelled') and identifier = (pg_control_system()).system_identifier`;
+  where state not in ('complete', 'cancelled') and (identifier = (pg_control_system()).system_identifier or kind = 'materialize')`;
 
 /** The materializer asks its sidecar whether a follower of that cluster or shard lacks a slot. */
 export type SlotQuestion = { readonly id: number; readonly cluster: string; readonly slot: string };

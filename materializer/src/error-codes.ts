@@ -10,6 +10,10 @@ export const materializerErrors = defineErrors({
     means: "Something on the old server or in this cluster would make the import fail.",
     todo: 'Run "quorate import check". It says how to mend each finding.',
   },
+  materialize_refused: {
+    means: "No workflow can keep a table equal to this query, or not now. Nothing was made.",
+    todo: "Do what the message says. docs/materialize.md lists the queries that work.",
+  },
   move_refused: {
     means: "These tables can't get that place, or not now. Nothing was moved.",
     todo: "Do what the message says, and start the workflow again.",

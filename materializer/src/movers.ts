@@ -1,5 +1,6 @@
 /** The kinds of workflows. */
 import { importMover } from "./import/mover.ts";
+import { materializeMover } from "./materialize/mover.ts";
 import type { Mover, Surroundings } from "./mover.ts";
 import { reshardMover } from "./shards/reshard.ts";
 import { alterMover, moveMover } from "./shards/tables.ts";
@@ -8,6 +9,7 @@ import { alterMover, moveMover } from "./shards/tables.ts";
 const movers: Readonly<Record<string, (wish: unknown, surroundings: Surroundings) => Mover>> = {
   alter: alterMover,
   import: importMover,
+  materialize: materializeMover,
   move: moveMover,
   reshard: reshardMover,
 };

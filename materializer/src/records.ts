@@ -31,6 +31,7 @@ export type RecordChanges = Partial<
     readonly comparison: Comparison;
     readonly progress: object;
     readonly problem: string | null;
+    readonly behind_since: null;
     readonly pause_ms: number;
     readonly notes: readonly string[];
     readonly wish: object;
@@ -68,7 +69,9 @@ export class TurnRecord {
 
   /** Earlier turns can't change it any more. Undefined: it is gone. */
   static async begin(session: Session, id: string): Promise<TurnRecord | undefined> {
-    const sql = `update ${table} set turn = turn + 1 where id = $1 returning turn, state, compared, comparison->>'stamp' as stamp`;
+    const sql = `update ${table} set turn = turn + 1,
+      behind_since = coalesce(behind_since, now() - coalesce((progress->'lagSeconds')::int, 0) * interval '1 s')
+      where id = $1 returning turn, state, compared, comparison->>'stamp' as stamp`;
     const [row] = (await session.query(sql, [id])).rows;
     return row && new TurnRecord(session, id, row);
   }

@@ -188,6 +188,7 @@ class OneTurn {
   }
 
   async #untilWork(): Promise<void> {
+    await this.#stored.write({ behind_since: null });
     await this.#recover();
     if (!hasWork(this.#record, this.#asOrder(this.#order))) {
       await new Promise<void>((resolve) => {

@@ -101,20 +101,32 @@ function feeds(
   return kind !== "reference" || source === (alter === undefined ? home : target);
 }
 
+/** Which of the rows that `source` has on that side belong to `target` on the other. Undefined: none can. */
+export function rowsBetween(
+  move: Move,
+  table: MovedTable,
+  from: Side,
+  source: ShardName,
+  target: ShardName,
+): Pick<TablePlan, "filter"> | undefined {
+  const share = shareOf(move, table, otherSide(from), target);
+  if (!mayOverlap(shareOf(move, table, from, source), share)) {
+    return undefined;
+  }
+  return typeof share === "string" ? {} : { filter: filterOf(share) };
+}
+
 /** What a shard sends while that side serves. */
 export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[] {
   const to = otherSide(from);
   const planOf = (table: MovedTable, target: ShardName): TablePlan[] => {
-    const [shadow, share] = [shadowOf(move, table, to, target), shareOf(move, table, to, target)];
-    if (
-      shadow === undefined ||
-      !feeds(move, table[from], source, target) ||
-      !mayOverlap(shareOf(move, table, from, source), share)
-    ) {
-      return [];
-    }
-    const names = { source: { schema: table.schema, name: table.name }, target: shadow };
-    return [typeof share === "string" ? names : { ...names, filter: filterOf(share) }];
+    const [shadow, rows] = [
+      shadowOf(move, table, to, target),
+      rowsBetween(move, table, from, source, target),
+    ];
+    return shadow === undefined || rows === undefined || !feeds(move, table[from], source, target)
+      ? []
+      : [{ source: { schema: table.schema, name: table.name }, target: shadow, ...rows }];
   };
   return move.shards
     .map((target) => ({ target, tables: move.tables.flatMap((table) => planOf(table, target)) }))

@@ -2,13 +2,13 @@
  * The switch of a move: one transaction on all shards, which home decides, by the rules of sharding/src/resolve.ts. Whatever
  * is cut off, the shards' resolvers or the next turn finish it.
  */
-import { codeOf } from "@quorate/common";
-import { nameOf, parseName, stampSuffix } from "@quorate/sharding/resolve.ts";
+import { parseName, stampSuffix } from "@quorate/sharding/resolve.ts";
 import type { Serving, Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { SwitchOptions, Turn } from "../mover.ts";
 import { sqlName } from "../stream/plan.ts";
+import { clockOf, commitOverShards, finish } from "./commit.ts";
 import { changesRanges, type PlannedMove, shadowOf, sides } from "./move.ts";
 import { pauseGateways } from "./pause.ts";
 
@@ -49,19 +49,6 @@ export async function lockTables(
   await Promise.all(sessions.map((session) => session.query(sql)));
 }
 
-async function clockOf(session: pg.Client): Promise<bigint> {
-  return BigInt((await session.query("select quorate.read_clock() as clock")).rows[0].clock);
-}
-
-/** The shard's resolver may be faster, or at it. */
-async function finish(session: pg.Client, sql: string): Promise<void> {
-  await session.query(sql).catch((error: unknown) => {
-    if (codeOf(error) !== "42704" && codeOf(error) !== "55000") {
-      throw error;
-    }
-  });
-}
-
 async function switchOn(session: pg.Client, move: PlannedMove, to: Side): Promise<void> {
   // The locks of TOAST tables, and of tables with foreign keys to altered ones, are taken only now.
   await session.query("set local lock_timeout = '1s'");
@@ -82,8 +69,7 @@ export async function decideSwitch(
   to: Side,
   turn: Turn,
 ): Promise<void> {
-  const [home, ...others] = sessions as [pg.Client, ...pg.Client[]];
-  const participants = move.shards.slice(1);
+  const home = sessions[0] as pg.Client;
   const changed = await home.query(
     "update quorate.moves set side = $2, since = turn where id = $1 and turn = $3 and side <> $2",
     [move.id, to, turn.number],
@@ -91,27 +77,13 @@ export async function decideSwitch(
   if (changed.rowCount !== 1) {
     throw turnOver(turn);
   }
-  const { rows } = await home.query<{ identifier: string }>(
-    "select identifier from quorate.shards order by array_position($1, name)",
-    [move.shards],
-  );
-  const [decider = "", ...identifiers] = rows.map(({ identifier }) => identifier);
-  const doubt = { id: transactionOf(move.id, turn.number), begunMs: Date.now(), decider };
-  const names = identifiers.map((participant) => nameOf({ ...doubt, participant }));
-
-  const [, ...bounds] = await Promise.all([
-    switchOn(home, move, to).then(() => home.query("select quorate.check_places()")),
-    ...others.map(async (session, at) => {
-      await switchOn(session, move, to);
-      await session.query(`prepare transaction '${names[at]}'`);
-      return clockOf(session);
-    }),
-  ]);
-  const bound = bounds.reduce((one, other) => (one > other ? one : other), 0n);
-  await home.query("select quorate.decide($1, $2, $3)", [doubt.id, doubt.begunMs, participants]);
-  await home.query(`set local quorate.stamp = 'decide ${bound}'; commit`);
-  const stamp = stampSuffix("by", await clockOf(home));
-  await Promise.all(others.map((session, at) => finish(session, `commit prepared '${names[at]}${stamp}'`)));
+  const transaction = { id: transactionOf(move.id, turn.number), shards: move.shards };
+  await commitOverShards(sessions, transaction, async (session) => {
+    await switchOn(session, move, to);
+    if (session === home) {
+      await home.query("select quorate.check_places()");
+    }
+  });
 }
 
 /** Ends the sessions in which earlier turns have locked the tables. */

@@ -85,16 +85,29 @@ function textsOf({ source, target }: Table, part: Part): { readonly row: string;
   return { row: textOf(target.columns), key: textOf(source.key.length > 0 ? source.key : target.columns) };
 }
 
-/** `select` gets the rows as (key, hash, bucket). Its lock ends with it. */
+const portable = ({ source, target }: Table, text: string): string =>
+  source.encoding === target.encoding ? text : `encode(convert_to(${text}, 'UTF8'), 'hex')`;
+
+/** A query for (key, hash, weight). */
+function digestOf(table: Table, part: Part): string {
+  const { derivation, target } = table;
+  const rows = `only ${part.table.name} where ${part.where}`;
+  if (derivation === undefined) {
+    const { row, key } = textsOf(table, part);
+    return `select ${key} as key, hashtextextended(${portable(table, row)}, 0) as hash, 1 as weight from ${rows}`;
+  }
+  return part.table === target
+    ? derivation.digestOfTarget(`(select * from ${rows})`)
+    : derivation.digestOfSource(`(select ${nameList(derivation.reads)} from ${rows})`);
+}
+
+/** `select` gets the rows as (key, hash, weight, bucket). Its lock ends with it. */
 async function read<Row extends pg.QueryResultRow>(
   table: Table,
   part: Part,
   select: (rows: string) => string,
 ): Promise<Row[]> {
   const { reader } = part;
-  const { row, key } = textsOf(table, part);
-  const portable = (text: string): string =>
-    table.source.encoding === table.target.encoding ? text : `encode(convert_to(${text}, 'UTF8'), 'hex')`;
   await reader.query(`savepoint unlocked; ${actAs(part.server, part.table.owner)}`);
   if (await isRewritten(reader, part.table)) {
     throw materializerErrors.error(
@@ -103,9 +116,9 @@ async function read<Row extends pg.QueryResultRow>(
     );
   }
   const { rows } = await reader.query<Row>(
-    select(`(select ${key} as key, hashtextextended(${portable(row)}, 0) as hash,
-      hashtext(${portable(key)}) & ${buckets - 1} as bucket
-      from only ${part.table.name} where ${part.where}) r`),
+    select(
+      `(select *, hashtext(${portable(table, "key")}) & ${buckets - 1} as bucket from (${digestOf(table, part)}) d) r`,
+    ),
   );
   await reader.query("rollback to unlocked; release unlocked");
   return rows;
@@ -113,28 +126,55 @@ async function read<Row extends pg.QueryResultRow>(
 
 type Sum = { readonly name: string; readonly rows: string; readonly sum: string };
 
+/** Parts that share a reader take turns. */
+async function readAll(
+  table: Table,
+  parts: readonly Part[],
+  select: (rows: string) => string,
+): Promise<Sum[]> {
+  const readEach = async (some: readonly Part[]): Promise<Sum[]> => {
+    const sums: Sum[][] = [];
+    for (const part of some) {
+      sums.push(await read<Sum>(table, part, select));
+    }
+    return sums.flat();
+  };
+  return (await Promise.all([...Map.groupBy(parts, ({ reader }) => reader).values()].map(readEach))).flat();
+}
+
 /** By name: what the sources have more than the target. Sums, not XOR, which would miss a row that is there twice. */
 async function balance({ table, target, sources }: Pairing, select: (rows: string) => string) {
-  const [stored = [], ...wanted] = await Promise.all(
-    [target, ...sources].map((part) => read<Sum>(table, part, select)),
+  const [stored, wanted] = await Promise.all([
+    readAll(table, [target], select),
+    readAll(table, sources, select),
+  ]);
+  // A derivation's hashes may have decimals.
+  const decimals = [...stored, ...wanted].reduce(
+    (most, { sum }) => Math.max(most, sum.split(".")[1]?.length ?? 0),
+    0,
   );
   const open = new Map<string, { rows: number; sum: bigint }>();
   const add = (sums: readonly Sum[], sign: number): number => {
     for (const { name, rows, sum } of sums) {
+      const [whole, fraction = ""] = sum.split(".");
       const before = open.get(name) ?? { rows: 0, sum: 0n };
       open.set(name, {
         rows: before.rows + sign * Number(rows),
-        sum: before.sum + BigInt(sign) * BigInt(sum),
+        sum: before.sum + BigInt(sign) * BigInt(whole + fraction.padEnd(decimals, "0")),
       });
     }
     return sums.reduce((all, { rows }) => all + Number(rows), 0);
   };
-  const [sourceRows, targetRows] = [add(wanted.flat(), 1), add(stored, -1)];
+  const [sourceRows, targetRows] = [add(wanted, 1), add(stored, -1)];
   return { sourceRows, targetRows, open: [...open].filter(([, { rows, sum }]) => rows !== 0 || sum !== 0n) };
 }
 
 const sumsBy = (name: string, where: string) => (rows: string) =>
-  `select ${name}::text as name, count(*) as rows, sum(hash) as sum from ${rows} where ${where} group by ${name}`;
+  `select ${name}::text as name, sum(weight) as rows, sum(hash) as sum from ${rows} where ${where} group by ${name}`;
+
+/** A shadow is hidden, and a derived table is what people read. */
+const labelOf = ({ source, target, derivation }: Table): string =>
+  (derivation === undefined ? source : target).label;
 
 export async function compare(
   pairings: readonly Pairing[],
@@ -143,7 +183,7 @@ export async function compare(
   const differences: Difference[] = [];
   let rows = 0;
   for (const [at, pairing] of pairings.entries()) {
-    const { label: name } = pairing.table.source;
+    const name = labelOf(pairing.table);
     doing(`comparing ${name} (${at + 1} of ${pairings.length})`);
     const { sourceRows, targetRows, open } = await balance(pairing, sumsBy("bucket", "true"));
     rows += sourceRows;
@@ -162,5 +202,5 @@ export async function compare(
       differences.push({ table: name, target: pairing.target.server.name, sourceRows, targetRows, examples });
     }
   }
-  return { tables: new Set(pairings.map(({ table }) => table.source.name)).size, rows, differences };
+  return { tables: new Set(pairings.map(({ table }) => labelOf(table))).size, rows, differences };
 }

@@ -54,6 +54,27 @@ export async function followToSnapshot(
 /** For a table that has never been analysed. */
 const rowsOf = ({ source }: Table): number => (source.rows > 0 ? source.rows : source.bytes / 100);
 
+/** The two ends of a chunk's COPY. `rows`: what follows FROM. */
+function copyOf(
+  { source, target, derivation }: Table,
+  rows: string,
+): { readonly from: string; readonly to: string } {
+  if (derivation !== undefined) {
+    const { select, into } = derivation.chunk(`(select ${nameList(derivation.reads)} from ${rows})`);
+    return { from: `copy (${select}) to stdout`, to: `copy ${into} from stdin` };
+  }
+  const isPortable = source.columns.every(
+    ({ name, type, isPortable }) =>
+      isPortable && target.columns.some((each) => each.name === name && each.type === type),
+  );
+  const format = `(format ${isPortable ? "binary" : "text"})`;
+  const columns = nameList(source.columns);
+  return {
+    from: `copy (select ${columns} from ${rows}) to stdout ${format}`,
+    to: `copy ${target.name} ${columns && `(${columns})`} from stdin ${format}`,
+  };
+}
+
 export class Copier {
   readonly #stream: Stream;
   readonly #limits: CopyLimits;
@@ -134,7 +155,7 @@ export class Copier {
 
   async #chunk(reader: pg.Client, writer: Writer, job: Job): Promise<Copied> {
     const { ledger } = job.lane;
-    const { source, target, filter } = job.table;
+    const { source, filter } = job.table;
     const before = ledger.copied.get(source.name);
     const column = chunkColumn(job.table);
     const key = pg.escapeIdentifier(column?.name ?? "");
@@ -144,18 +165,13 @@ export class Copier {
     const isCut = column !== undefined && source.bytes > this.#limits.chunkBytes;
     const upTo: string | undefined = isCut ? (await reader.query(bounds)).rows[0]?.bound : undefined;
     const conditions = [after, upTo && `${key} <= ${pg.escapeLiteral(upTo)}`, filter && `(${filter.sql})`];
-    const isPortable = source.columns.every(
-      ({ name, type, isPortable }) =>
-        isPortable && target.columns.some((each) => each.name === name && each.type === type),
+    const { from, to } = copyOf(
+      job.table,
+      `only ${source.name} where ${conditions.filter(Boolean).join(" and ")}`,
     );
-    const format = `(format ${isPortable ? "binary" : "text"})`;
-    const columns = nameList(source.columns);
-    const select = `select ${columns} from only ${source.name} where ${conditions.filter(Boolean).join(" and ")}`;
-    await writer.actAs(target.owner);
-    const rows = await pipeRows(
-      { client: reader, sql: `copy (${select}) to stdout ${format}` },
-      { client: writer.client, sql: `copy ${target.name} ${columns && `(${columns})`} from stdin ${format}` },
-      (bytes) => this.#sending.set(job, (this.#sending.get(job) ?? 0) + bytes),
+    await writer.enter(job.table);
+    const rows = await pipeRows({ client: reader, sql: from }, { client: writer.client, sql: to }, (bytes) =>
+      this.#sending.set(job, (this.#sending.get(job) ?? 0) + bytes),
     ).catch((cause: unknown) => {
       throw new Error(`can't copy ${source.label}`, { cause });
     });

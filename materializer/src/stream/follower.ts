@@ -3,10 +3,11 @@ import { sleep } from "@quorate/common";
 import { materializerErrors } from "../error-codes.ts";
 import { scoped } from "../server.ts";
 import { Changes, type News } from "./changes.ts";
+import { Deltas } from "./deltas.ts";
 import type { Lsn } from "./lsn.ts";
 import type { Change, Relation } from "./pgoutput.ts";
 import { sqlName } from "./plan.ts";
-import { Receiver } from "./receiver.ts";
+import { lost, Receiver } from "./receiver.ts";
 import { freeSlot } from "./slots.ts";
 import { endOfLog, type Lane, positionOf, type Stream, tablesOf } from "./stream.ts";
 import type { Table } from "./tables.ts";
@@ -24,9 +25,9 @@ type Following = {
   /** By the source's name. */
   readonly tables: ReadonlyMap<string, Table>;
   /** By the source's id. None for a table that the copy has yet to reach. */
-  readonly receivers: Map<number, Receiver>;
+  readonly receivers: Map<number, Receiver | Deltas>;
   /** Those that hold changes. */
-  readonly holding: Set<Receiver>;
+  readonly holding: Set<Receiver | Deltas>;
 };
 
 export class Follower {
@@ -177,7 +178,13 @@ export class Follower {
       }
       if (table !== undefined && copied !== undefined) {
         this.#requireKnown(table, relation);
-        receivers.set(relation.id, new Receiver(table, relation, copied));
+        const { derivation } = table;
+        receivers.set(
+          relation.id,
+          derivation === undefined
+            ? new Receiver(table, relation, copied)
+            : new Deltas(table, derivation, relation, copied),
+        );
       }
     }
   }
@@ -200,6 +207,10 @@ export class Follower {
     await this.#writeAll();
     for (const { lane, receivers } of this.#open?.lanes ?? []) {
       for (const { table } of relations.flatMap((id) => receivers.get(id) ?? [])) {
+        // Nobody knows which part of the target came from it.
+        if (table.derivation !== undefined) {
+          throw lost(table, "was truncated");
+        }
         await lane.writer.empty(table);
       }
     }

@@ -1,13 +1,14 @@
 /** What a stream copies, and where to. A workflow's mover makes the plans. */
 import pg from "pg";
 import type { Server } from "../server.ts";
+import type { Derivation } from "./derivation.ts";
 
 export type TableName = { readonly schema: string; readonly name: string };
 
 export const sqlName = ({ schema, name }: TableName): string =>
   `${pg.escapeIdentifier(schema)}.${pg.escapeIdentifier(name)}`;
 
-/** The same condition twice: for the source, and for changes. Its column is NOT NULL, and in the replica identity. */
+/** The same condition twice: for the source, and for changes. Its column is in the replica identity. NULL never passes. */
 export type RowFilter = {
   readonly column: string;
   readonly sql: string;
@@ -20,6 +21,8 @@ export type TablePlan = {
   /** Before the copy it needs only one index: on the columns of the source's replica identity, or of its primary key. */
   readonly target: TableName;
   readonly filter?: RowFilter;
+  /** Without it, the target has the source's rows as they are. */
+  readonly derivation?: Derivation;
 };
 
 /** The part of a stream that goes to one target. */

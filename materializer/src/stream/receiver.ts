@@ -23,59 +23,62 @@ export function chunkColumn({
     : undefined;
 }
 
+export const lost = ({ source }: Table, what: string): Error =>
+  materializerErrors.error("stream_lost", `${source.label} ${what}`);
+
+/** The place of a column whose old value is needed. */
+export function identifying(table: Table, { columns }: Relation, name: string): number {
+  const at = columns.findIndex((column) => column.name === name && column.identifies);
+  if (at < 0) {
+    throw lost(table, `has changes without the old value of "${name}": give it REPLICA IDENTITY FULL`);
+  }
+  return at;
+}
+
+/** Whether a row belongs to the lane, and the copy has reached it. */
+export function laneTest(table: Table, relation: Relation, { upTo }: Copied): (row: Row) => boolean {
+  const tests: ((row: Row) => boolean)[] = [];
+  const { filter } = table;
+  if (filter !== undefined) {
+    const at = identifying(table, relation, filter.column);
+    tests.push((row) => row[at] !== null && filter.has(readable(row[at] as string)));
+  }
+  if (upTo !== undefined) {
+    const chunked = chunkColumn(table);
+    const at = identifying(table, relation, chunked?.name ?? "");
+    const highest = chunked?.isInteger === true ? BigInt(upTo) : undefined;
+    tests.push((row) =>
+      highest === undefined ? (row[at] as string) <= upTo : BigInt(row[at] as string) <= highest,
+    );
+  }
+  return (row) => tests.every((test) => test(row));
+}
+
 export class Receiver {
   readonly table: Table;
   readonly statements: Statements;
   readonly #relation: Relation;
   readonly #key: readonly number[];
-  readonly #tests: ((row: Row) => boolean)[] = [];
+  readonly #has: (row: Row) => boolean;
   #fold: Fold;
 
   /** `relation`: how the source sends its rows. Its columns may be those before a change of definitions. */
-  constructor(table: Table, relation: Relation, { upTo }: Copied) {
+  constructor(table: Table, relation: Relation, copied: Copied) {
     const names = relation.columns.map(({ name }) => name);
     const { columns, generated, key } = table.source;
     this.table = table;
     this.#relation = relation;
     this.statements = new Statements(table, names);
-    this.#key = key.map(({ name }) => this.#identifying(name));
+    this.#key = key.map(({ name }) => identifying(table, relation, name));
     this.#fold = new Fold(this.#key);
     if (key.length === 0) {
-      names.forEach((name) => void this.#identifying(name));
+      names.forEach((name) => void identifying(table, relation, name));
     }
     const known = columns.filter(({ name }) => names.includes(name)).length;
     if (known < columns.length && known < names.filter((name) => !generated.includes(name)).length) {
-      throw this.#lost("has renamed or replaced a column while older changes were waiting");
+      throw lost(table, "has renamed or replaced a column while older changes were waiting");
     }
-    const { filter } = table;
-    if (filter !== undefined) {
-      const at = this.#identifying(filter.column);
-      this.#tests.push((row) => filter.has(readable(row[at] as string)));
-    }
-    if (upTo !== undefined) {
-      const chunked = chunkColumn(table);
-      const at = this.#identifying(chunked?.name ?? "");
-      const highest = chunked?.isInteger === true ? BigInt(upTo) : undefined;
-      this.#tests.push((row) =>
-        highest === undefined ? (row[at] as string) <= upTo : BigInt(row[at] as string) <= highest,
-      );
-    }
-  }
-
-  #lost(what: string): Error {
-    return materializerErrors.error("stream_lost", `${this.table.source.label} ${what}`);
-  }
-
-  #identifying(name: string): number {
-    const at = this.#relation.columns.findIndex((column) => column.name === name && column.identifies);
-    if (at < 0) {
-      throw this.#lost(`has changes without the old value of "${name}": give it REPLICA IDENTITY FULL`);
-    }
-    return at;
-  }
-
-  #has(row: Row): boolean {
-    return this.#tests.every((test) => test(row));
+    this.#has = laneTest(table, relation, copied);
   }
 
   take(change: Change): void {
@@ -101,7 +104,8 @@ export class Receiver {
     } else if (had) {
       this.#fold.delete(old);
     } else if (has && row.includes(undefined)) {
-      throw this.#lost(
+      throw lost(
+        this.table,
         "changed the key of a row, and didn't send its large values: give it REPLICA IDENTITY FULL",
       );
     } else if (has) {

@@ -19,7 +19,7 @@ function textArray(values: readonly Value[]): Buffer {
 }
 
 /** A statement's parameters, as the columns of the relation "u". */
-class Given<Item> {
+export class Given<Item> {
   readonly #items: readonly Item[];
   readonly #values: Buffer[] = [];
 

@@ -2,6 +2,7 @@
 import pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { Server, Session } from "../server.ts";
+import type { Derivation } from "./derivation.ts";
 import { type LanePlan, type RowFilter, sqlName, type TableName } from "./plan.ts";
 
 export type Column = {
@@ -45,6 +46,7 @@ export type Table = {
   readonly source: Described;
   readonly target: Described;
   readonly filter: RowFilter | undefined;
+  readonly derivation?: Derivation;
 };
 
 const describeSql = `
@@ -126,8 +128,11 @@ export async function describeTables(
       tables.map(({ target }) => target),
     ),
   ]);
-  return tables.map(({ filter }, at) => {
+  return tables.map(({ filter, derivation }, at) => {
     const [source, target] = [sources[at] as Described, targets[at] as Described];
+    if (derivation !== undefined) {
+      return { source, target, filter, derivation };
+    }
     requireColumns(source, target, server);
     requireColumns(target, source, from.server);
     if (needsSameTypes === true) {

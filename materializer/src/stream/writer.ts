@@ -1,21 +1,32 @@
 /** The session that writes into a lane's target. Triggers and foreign keys have done their work at the source. */
-import { codeOf } from "@quorate/common";
+import { codeOf, messageOf } from "@quorate/common";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import { connect, type Server } from "../server.ts";
+import { Deltas } from "./deltas.ts";
+import type { Derivation } from "./derivation.ts";
 import type { NetEffect } from "./fold.ts";
 import { applyingSetting } from "./plan.ts";
-import type { Receiver } from "./receiver.ts";
+import { lost, type Receiver } from "./receiver.ts";
 import type { Statement } from "./statements.ts";
 import { actAs, type Table } from "./tables.ts";
 
 const clashes = new Set(["23505", "23P01"]);
+
+const changedByOthers = (found: string): Error =>
+  materializerErrors.error(
+    "rows_differ",
+    `${found}. Somebody else has changed this copy, so cancel the workflow`,
+  );
 
 export class Writer {
   readonly client: pg.Client;
   readonly #server: Server;
   /** As whom the open transaction acts. Undefined: none is open. */
   #owner: string | undefined;
+  readonly #setUp = new Set<Derivation>();
+  /** Those that the open transaction has written for. */
+  readonly #unsettled = new Map<Derivation, Table>();
 
   private constructor(client: pg.Client, server: Server) {
     this.client = client;
@@ -42,34 +53,72 @@ export class Writer {
     }
   }
 
+  /** Before anything is written for this table. */
+  async enter(table: Table): Promise<void> {
+    const { derivation, target } = table;
+    if (derivation !== undefined) {
+      if (!this.#setUp.has(derivation)) {
+        await this.actAs("");
+        await derivation.setUp(this.client, target.owner);
+        this.#setUp.add(derivation);
+      }
+      this.#unsettled.set(derivation, table);
+    }
+    await this.actAs(target.owner);
+  }
+
   /** `commit` writes the ledger, and commits. */
   async finish(commit: (client: pg.Client) => Promise<void>): Promise<void> {
+    for (const [derivation, table] of this.#unsettled) {
+      await this.actAs(table.target.owner);
+      if (!(await derivation.settle(this.client))) {
+        throw changedByOthers(`${table.target.label} lacks rows that the source has taken back`);
+      }
+    }
+    this.#unsettled.clear();
     await this.actAs("");
     await commit(this.client);
     this.#owner = undefined;
   }
 
-  /** TRUNCATE would demand the tables that refer to it. */
-  async empty({ target }: Table): Promise<void> {
+  /** TRUNCATE would demand the tables that refer to it. A derived table is in use, and on all shards. */
+  async empty({ target, derivation }: Table): Promise<void> {
+    const verb = target.isReferenced || derivation !== undefined ? "delete from" : "truncate";
     await this.actAs(target.owner);
-    await this.client.query(`${target.isReferenced ? "delete from" : "truncate"} only ${target.name}`);
+    await this.client.query(`${verb} only ${target.name}`);
   }
 
-  async write(receiver: Receiver): Promise<void> {
+  async write(held: Receiver | Deltas): Promise<void> {
+    try {
+      await (held instanceof Deltas ? this.#derive(held) : this.#mirror(held));
+    } catch (cause) {
+      // The query fails for a row. That change would come for ever, but a new copy works once the row is mended.
+      if (held instanceof Deltas && codeOf(cause)?.startsWith("22")) {
+        throw lost(held.table, `has a row for which the query fails: ${messageOf(cause)}`);
+      }
+      throw new Error(`can't apply changes to ${held.table.target.label} on ${this.#server.name}`, { cause });
+    }
+  }
+
+  async #derive(deltas: Deltas): Promise<void> {
+    const changes = deltas.net();
+    if (changes !== undefined) {
+      await this.enter(deltas.table);
+      await this.client.query(changes);
+    }
+  }
+
+  async #mirror(receiver: Receiver): Promise<void> {
     const { table, statements } = receiver;
     const net = receiver.net();
-    try {
-      if (net.deleted.length > 0) {
-        await this.#run(table, statements.delete(net.deleted), net.deleted.length);
-      }
-      if (net.updated.length > 0) {
-        await this.#update(receiver, net);
-      }
-      if (net.inserted.length > 0) {
-        await this.#run(table, statements.insert(net.inserted), net.inserted.length);
-      }
-    } catch (cause) {
-      throw new Error(`can't apply changes to ${table.target.label} on ${this.#server.name}`, { cause });
+    if (net.deleted.length > 0) {
+      await this.#run(table, statements.delete(net.deleted), net.deleted.length);
+    }
+    if (net.updated.length > 0) {
+      await this.#update(receiver, net);
+    }
+    if (net.inserted.length > 0) {
+      await this.#run(table, statements.insert(net.inserted), net.inserted.length);
     }
   }
 
@@ -101,10 +150,7 @@ export class Writer {
     await this.actAs(target.owner);
     const { rowCount, command } = await this.client.query(statement);
     if (rowCount !== rows) {
-      throw materializerErrors.error(
-        "rows_differ",
-        `${command} found ${rowCount} of ${rows} rows. Somebody else has changed this copy, so cancel the workflow`,
-      );
+      throw changedByOthers(`${command} found ${rowCount} of ${rows} rows`);
     }
   }
 }

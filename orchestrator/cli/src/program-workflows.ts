@@ -44,10 +44,27 @@ function addMoves(program: Command): void {
     "with shards: widen integer columns, while their table is used",
     "orders 'ALTER COLUMN id TYPE bigint'",
   )
-    .argument("<table>")
+    .argument("<table>", "its partitions follow it")
     .argument("<change...>", "one for each column")
     .action(async (table: string, changes: string[], options) =>
       (await moves()).alter(await findWhole(options), table, changes, options),
+    );
+  starting(
+    "materialize",
+    "keep a table equal to a query: a copy, or counts and sums by group",
+    "sales 'SELECT day, sum(total) FROM orders GROUP BY day'",
+  )
+    .argument("<table>", "the new one")
+    .argument("<query>", "SELECT … FROM one table, with WHERE and GROUP BY")
+    .addOption(new Option("--key <column>", "shard it by this column").conflicts("to"))
+    .option("--to <shard>", "put all its rows on this shard")
+    .action(async (table: string, query: string, options) =>
+      (await import("./workflows/materialize.ts")).materialize(
+        await findWhole(options),
+        table,
+        query,
+        options,
+      ),
     );
 }
 

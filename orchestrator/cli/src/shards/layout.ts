@@ -16,6 +16,7 @@ export type Layout = {
   readonly ranges: KeyRange[];
   /** A workflow moves some of its rows. */
   readonly isMoving: boolean;
+  readonly hasMaterialized: boolean;
 };
 
 /** Home's comes first. */
@@ -36,7 +37,11 @@ export async function layoutsAt(home: LocalServer): Promise<Layout[]> {
       "select low::float8, name as shard from quorate.shards where low is not null order by 1",
     );
     const isMoving = (await column(client, "select id from quorate.moves")).length > 0;
-    layouts.push({ database, shards, ranges, isMoving });
+    const materialized = await column(
+      client,
+      "select from pg_extension where extname = 'quorate_materialized'",
+    );
+    layouts.push({ database, shards, ranges, isMoving, hasMaterialized: materialized.length > 0 });
   }
   return layouts;
 }
@@ -48,6 +53,13 @@ export function checkNoneMoves(layouts: readonly Layout[]): void {
     throw cliErrors.error(
       "refused",
       `a workflow moves rows of the database ${moving.database}: complete or cancel it first, see "quorate workflow list"`,
+    );
+  }
+  const held = layouts.find(({ hasMaterialized }) => hasMaterialized);
+  if (held !== undefined) {
+    throw cliErrors.error(
+      "refused",
+      `the database ${held.database} has materialised tables: cancel their workflows first, and start them again afterwards, see "quorate workflow list"`,
     );
   }
 }

@@ -64,7 +64,7 @@ export async function askHome<Row>(
   const rows = await withSocketOf(await leaderNode(cluster), (server) =>
     localQuery(server, sql, { applicationName: "quorate", database, options, values }),
   ).catch((error: unknown) => {
-    const isRefusal = error instanceof pg.DatabaseError && /^(0A|22|3D|42|55)/.test(error.code ?? "");
+    const isRefusal = error instanceof pg.DatabaseError && /^(0A|22|3D|3F|42|55)/.test(error.code ?? "");
     throw isRefusal
       ? cliErrors.error("refused", [error.message, error.detail, error.hint].filter(Boolean).join("\n  "))
       : error;

@@ -13,7 +13,15 @@ import {
   lookAt,
   type Workflow,
 } from "./records.ts";
-import { adviceOf, comparisonLines, describeWorkflow, listLines, progressLine, stepsOf } from "./view.ts";
+import {
+  adviceOf,
+  comparisonLines,
+  describeWorkflow,
+  isForEver,
+  listLines,
+  progressLine,
+  stepsOf,
+} from "./view.ts";
 
 const lookMs = 250;
 const progressMs = 2_000;
@@ -95,7 +103,7 @@ export async function watchUntilFollowing(
   if (workflow.compared !== "equal") {
     throw cliErrors.error(
       "refused",
-      `${name} can't be switched: ${hasEnded(workflow) ? `it is ${workflow.state}` : "the sides differ"}`,
+      `${name} can't be ${isForEver(workflow) ? "used" : "switched"}: ${hasEnded(workflow) ? `it is ${workflow.state}` : "the sides differ"}`,
     );
   }
   return workflow;

@@ -49,10 +49,17 @@ export function comparisonLines({ comparison, compared }: Workflow): string[] {
   ];
 }
 
-export function adviceOf({ name, state, compared, problem }: Workflow): string[] {
+/** It is never switched or completed. */
+export const isForEver = ({ kind }: Workflow): boolean => kind === "materialize";
+
+export function adviceOf(workflow: Workflow): string[] {
+  const { name, state, compared, problem } = workflow;
   const verb = (kind: OrderKind): string => `"quorate workflow ${kind} ${name}"`;
   if (problem !== null || compared === null) {
     return [];
+  }
+  if (state === "following" && isForEver(workflow)) {
+    return [`it keeps the table up to date, until ${verb("cancel")} drops it`];
   }
   if (state === "following" && compared === "equal") {
     return [`next: ${verb("switch")}, or ${verb("cancel")}`];
@@ -64,7 +71,7 @@ export function describeWorkflow(workflow: Workflow): string[] {
   const { name, summary, state, serving, asked_to: order, pause_ms: pauseMs, problem, notes } = workflow;
   const rows = [
     ["state", state + (order === null ? "" : `, asked to ${order}`)],
-    ["serving", `the ${serving} side`],
+    ["serving", isForEver(workflow) ? "" : `the ${serving} side`],
     ["progress", progressLine(workflow)],
     ["last pause", pauseMs === null ? "" : `${count(pauseMs)} ms`],
     ["PROBLEM", problem ?? ""],
@@ -84,7 +91,9 @@ export function listLines(workflows: readonly Workflow[]): string[] {
     each.kind,
     each.state,
     each.compared ?? "",
-    each.problem === null ? progressLine(each) : `PROBLEM: ${each.problem}`,
+    each.problem === null
+      ? progressLine(each)
+      : `${each.lag_seconds ? `${time(each.lag_seconds)} behind, ` : ""}PROBLEM: ${each.problem}`,
   ]);
   return rows.length === 0
     ? ["no workflows"]
@@ -121,10 +130,12 @@ export function stepsOf(workflow: Workflow, kind: OrderKind): string[] {
         "remove what the workflow has made for them",
       ];
     case "cancel":
-      return [
-        "end the streams to the new side",
-        "remove what the workflow has made; the old side continues to serve",
-      ];
+      return isForEver(workflow)
+        ? ["end the streams", "drop the materialised table, and free its source"]
+        : [
+            "end the streams to the new side",
+            "remove what the workflow has made; the old side continues to serve",
+          ];
     default:
       return kind satisfies never;
   }
