@@ -18,6 +18,7 @@ const given = new Command("bench:materializer")
   .option("--rows <count>", "of the table that is copied; a row has about 250 bytes", "2000000")
   .option("--rounds <count>", "rounds in turn", "3")
   .option("--nodes <count>", "of the cluster", "3")
+  .option("--throttle <size>", "what the import may copy in a second", "off")
   .parse()
   .opts<Record<string, string>>();
 
@@ -139,6 +140,7 @@ async function measure(): Promise<void> {
   const ways: Readonly<Record<string, (way: string) => Promise<void>>> = {
     async import(way) {
       await verb("import", url, "--database", "copy", "--name", "bench", "--no-wait");
+      await admin.query("select quorate.throttle_workflow('bench', nullif($1, 'off'))", [given["throttle"]]);
       await until(admin, "select from quorate.workflows where state = 'copying'");
       await copying(way, () => until(admin, "select from quorate.workflows where state <> 'copying'"));
       const seconds = await secondsOf(() =>

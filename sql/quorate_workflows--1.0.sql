@@ -26,6 +26,7 @@ CREATE TABLE quorate.workflow_records (
 	-- A restored copy of the cluster has another one, and must leave the original's sources alone.  Those of a materialised table are its own.
 	identifier bigint NOT NULL DEFAULT (pg_control_system()).system_identifier,
 	started_at timestamptz NOT NULL DEFAULT now(),
+	most_bytes_per_second bigint,
 
 	-- Written by the highest turn: see sharding/src/workflow.ts.
 	turn integer NOT NULL DEFAULT 0,
@@ -57,6 +58,7 @@ CREATE VIEW quorate.workflows WITH (security_invoker) AS
 		(progress->'copiedBytes')::bigint AS copied_bytes,
 		(progress->'totalBytes')::bigint AS total_bytes,
 		(progress->'bytesPerSecond')::bigint AS bytes_per_second,
+		most_bytes_per_second,
 		(progress->'secondsLeft')::integer AS seconds_left,
 		(progress->'changesPerSecond')::integer AS changes_per_second,
 		CASE WHEN state IN ('following', 'switched') AND behind_since IS NOT NULL THEN floor(extract(epoch FROM now() - behind_since))::integer
@@ -164,6 +166,24 @@ BEGIN
 		RAISE object_not_in_prerequisite_state USING MESSAGE = w.answer;
 	END IF;
 	RAISE NOTICE '%', w.answer;
+END
+$$;
+
+-- Limits what all copies of a workflow read in a second, such as '20MB'.  Null: no limit.
+CREATE FUNCTION quorate.throttle_workflow(name text, most text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	-- A chunk holds its snapshot until it ends.
+	IF pg_size_bytes(most) < 1 << 20 THEN
+		RAISE invalid_parameter_value USING MESSAGE = format('%s in a second is too little', most), HINT = 'Allow at least 1MB.';
+	END IF;
+	UPDATE quorate.workflow_records r SET most_bytes_per_second = pg_size_bytes(most)
+	WHERE r.name = throttle_workflow.name AND r.state NOT IN ('complete', 'cancelled');
+	IF NOT FOUND THEN
+		RAISE undefined_object USING MESSAGE = format('no workflow "%s" is under way', name);
+	END IF;
+	NOTIFY quorate_workflows;
 END
 $$;
 

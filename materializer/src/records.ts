@@ -76,13 +76,16 @@ export class TurnRecord {
     return row && new TurnRecord(session, id, row);
   }
 
-  async order(): Promise<StandingOrder | undefined> {
-    const sql = `select ${orderSql} from ${table} where id = $1 and turn = $2`;
+  async wanted(): Promise<{
+    readonly order: StandingOrder | undefined;
+    readonly mostBytesPerSecond: number | undefined;
+  }> {
+    const sql = `select ${orderSql}, most_bytes_per_second::float8 as most from ${table} where id = $1 and turn = $2`;
     const [row] = (await this.#session.query(sql, [this.#id, this.turn])).rows;
     if (row === undefined) {
       throw overtaken();
     }
-    return row.order ?? undefined;
+    return { order: row.order ?? undefined, mostBytesPerSecond: row.most ?? undefined };
   }
 
   async write(changes: RecordChanges, answer?: Answer & { readonly number: number }): Promise<void> {

@@ -17,6 +17,7 @@ import { type RecordChanges, type StandingOrder, TurnRecord } from "./records.ts
 import type { Session } from "./server.ts";
 import { Steps } from "./steps.ts";
 import { type CopyLimits, defaultCopyLimits } from "./stream/copier.ts";
+import { Throttle } from "./stream/throttle.ts";
 
 export type RunnerOptions = {
   readonly id: string;
@@ -50,6 +51,7 @@ class OneTurn {
   readonly #failure: Failure | undefined;
   readonly #over = new AbortController();
   readonly #signal: AbortSignal;
+  readonly #throttle = new Throttle();
   #record: WorkflowRecord;
   #order: StandingOrder | undefined;
   #answered = 0;
@@ -92,7 +94,7 @@ class OneTurn {
 
   async #steps(): Promise<boolean> {
     const { id, logger, limits = defaultCopyLimits, beforeStep } = this.#options;
-    this.#order = await this.#stored.order();
+    this.#order = await this.#wanted();
     const doing = (text: string): void => {
       this.#doing = text;
     };
@@ -105,6 +107,7 @@ class OneTurn {
       mover: this.#options.mover(),
       turn,
       limits,
+      throttle: this.#throttle,
       comparedStamp,
       fail,
       untilWork,
@@ -175,8 +178,14 @@ class OneTurn {
     this.#record = record;
   }
 
+  async #wanted(): Promise<StandingOrder | undefined> {
+    const { order, mostBytesPerSecond } = await this.#stored.wanted();
+    this.#throttle.limit(mostBytesPerSecond);
+    return order;
+  }
+
   async #readOrder(): Promise<void> {
-    const order = await this.#stored.order();
+    const order = await this.#wanted();
     if (order === undefined || order.number <= this.#answered) {
       return;
     }

@@ -8,12 +8,14 @@ import { withSession } from "./server.ts";
 import type { CopyLimits } from "./stream/copier.ts";
 import { dropSlots } from "./stream/slots.ts";
 import { Streams } from "./stream/streams.ts";
+import type { Throttle } from "./stream/throttle.ts";
 
 export type StepsOptions = {
   readonly id: string;
   readonly mover: Mover;
   readonly turn: Turn;
   readonly limits: CopyLimits;
+  readonly throttle: Throttle;
   /** Of the last comparison before this turn. */
   readonly comparedStamp: string | undefined;
   /** Ends the turn. */
@@ -115,13 +117,14 @@ export class Steps {
   }
 
   async #open({ side, since }: Serving): Promise<Streams> {
-    const { id, mover, turn, limits, fail } = this.#options;
+    const { id, mover, turn, limits, throttle, fail } = this.#options;
     const copiesAgain = mover.copiesAgain(otherSide(side));
     return Streams.open(await mover.streams(side, turn), {
       id,
       since,
       turn,
       limits,
+      throttle,
       copiesAgain,
       failed: fail,
     });

@@ -70,6 +70,35 @@ test("a death during the copy costs one chunk", async (t) => {
   t.same(await contents(target), await contents(source));
 });
 
+test("a chunk doesn't commit before the one before it", async (t) => {
+  const limits = { chunkBytes: 10_000, snapshotMs: 60_000, sessions: 2 };
+  const schema = `${table}; create function slow(k int) returns boolean language sql
+    return k <> 1000 or current_database() like '%old' or pg_advisory_xact_lock_shared(1) is not null;
+    alter table t add check (slow(k)); select pg_advisory_lock(1)`;
+  const { name, source, target, bench } = await moving(t, { limits, schema });
+  await leader.untilValue("select count(*) from pg_locks where locktype = 'advisory' and not granted", "2");
+  const [{ count, last }] = (await target.query("select count(*)::int, max(k) as last from t")).rows;
+  t.ok(count === last && last < 1000, `the rows up to ${last} are there, and no others`);
+  bench.kill();
+  await target.query("select pg_advisory_unlock(1)");
+  bench.restart();
+  t.match(await bench.untilFollowing(name), { compared: "equal" });
+  t.same(await contents(target), await contents(source));
+});
+
+test("a throttle holds the copy back", async (t) => {
+  const gate = Promise.withResolvers<void>();
+  const schema = `${table}; alter table t add pad text default repeat('x', 2000)`;
+  const { name, bench } = await moving(t, { schema, beforeStep: () => gate.promise });
+  const throttle = (most: string) => leader.sql(`select quorate.throttle_workflow('${name}', '${most}')`);
+  await t.rejects(throttle("5kB"), /too little/);
+  await throttle("1MB");
+  const sinceMs = performance.now();
+  gate.resolve();
+  t.match(await bench.untilFollowing(name), { compared: "equal", most_bytes_per_second: "1048576" });
+  t.ok(performance.now() - sinceMs > 3_000, "4 MB can't have come sooner");
+});
+
 test("rows exchange unique values and keys, a transaction is larger than a group, a table is truncated", async (t) => {
   const { name, source, target, bench } = await moving(t);
   await bench.untilFollowing(name);

@@ -7,11 +7,11 @@ type CopyConnection = pg.Connection & { sendCopyFromChunk(bytes: Buffer): void; 
 /** The source sends each row in a message of its own. */
 const blockBytes = 128 << 10;
 
-/** After a failure, neither session can be used. `counted` hears of each block. Returns the number of rows. */
+/** After a failure, neither session can be used. `sent` hears of each block, and says how many milliseconds to rest. Returns the number of rows. */
 export async function pipeRows(
   from: { readonly client: pg.Client; readonly sql: string },
   to: { readonly client: pg.Client; readonly sql: string },
-  counted: (bytes: number) => void = () => undefined,
+  sent: (bytes: number) => number = () => 0,
 ): Promise<number> {
   const [source, target] = [from.client.connection, to.client.connection as CopyConnection];
   const ready = Promise.withResolvers<void>();
@@ -22,12 +22,21 @@ export async function pipeRows(
   })();
   const block = Buffer.allocUnsafe(blockBytes);
   let used = 0;
+  let resting: NodeJS.Timeout | undefined;
+  const adjust = (): void => {
+    const waits = resting !== undefined || target.stream.writableLength > 8 * blockBytes;
+    source.stream[waits ? "pause" : "resume"]();
+  };
+  const wake = (): void => {
+    resting = undefined;
+    adjust();
+  };
   const send = (bytes: Buffer): void => {
     target.sendCopyFromChunk(bytes);
-    counted(bytes.length);
-    if (target.stream.writableLength > 8 * blockBytes) {
-      source.stream.pause();
-    }
+    const restMs = sent(bytes.length);
+    clearTimeout(resting);
+    resting = restMs > 0 ? setTimeout(wake, restMs) : undefined;
+    adjust();
   };
   const take = ({ chunk }: { chunk: Buffer }): void => {
     if (used + chunk.length > blockBytes) {
@@ -41,7 +50,6 @@ export async function pipeRows(
       used += chunk.length;
     }
   };
-  const resume = (): void => void source.stream.resume();
   const read = async (): Promise<number> => {
     await ready.promise;
     const { rowCount } = await from.client.query(from.sql);
@@ -50,12 +58,13 @@ export async function pipeRows(
     return rowCount ?? 0;
   };
   source.on("copyData", take);
-  target.stream.on("drain", resume);
+  target.stream.on("drain", adjust);
   try {
     return (await Promise.all([read(), written]))[0];
   } finally {
     source.off("copyData", take);
-    target.stream.off("drain", resume);
-    resume();
+    target.stream.off("drain", adjust);
+    clearTimeout(resting);
+    source.stream.resume();
   }
 }

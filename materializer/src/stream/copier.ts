@@ -1,32 +1,31 @@
 /**
  * Copies what a stream's targets lack. Copying and following take turns: the stream follows up to the place of a new
  * snapshot, and then chunks are copied from that snapshot. So the target always equals the source at one place in its
- * log (M2), a death costs one chunk, and the source keeps neither old rows nor its log for long.
+ * log (M2), a death costs a chunk or two, and the source keeps neither old rows nor its log for long.
  */
 
 import { pipeRows } from "@quorate/wire/copy-pipe.ts";
-import pg from "pg";
+import type pg from "pg";
 import { scoped } from "../server.ts";
+import { type Chunk, Chunks, type Job, rowsOf } from "./chunks.ts";
 import { Follower } from "./follower.ts";
 import type { Copied } from "./ledger.ts";
 import { sqlName } from "./plan.ts";
-import { chunkColumn } from "./receiver.ts";
 import { mark, type Snapshot, takeSnapshot } from "./slots.ts";
 import { type Lane, type Stream, tablesOf } from "./stream.ts";
-import { actAs, isRewritten, nameList, type Table } from "./tables.ts";
+import { nameList, type Table } from "./tables.ts";
+import type { Throttle } from "./throttle.ts";
 import { Writer } from "./writer.ts";
 
 export type CopyLimits = {
   readonly chunkBytes: number;
   /** No chunk is begun with an older snapshot. */
   readonly snapshotMs: number;
-  /** So many tables are copied at a time. */
+  /** So many chunks are copied at a time. */
   readonly sessions: number;
 };
 
 export const defaultCopyLimits: CopyLimits = { chunkBytes: 64 << 20, snapshotMs: 120_000, sessions: 2 };
-
-type Job = { readonly lane: Lane; readonly table: Table };
 
 const isComplete = (copied: Copied | undefined): boolean => copied !== undefined && copied.upTo === undefined;
 
@@ -50,9 +49,6 @@ export async function followToSnapshot(
   await follower.run(signal);
   return snapshot;
 }
-
-/** For a table that has never been analysed. */
-const rowsOf = ({ source }: Table): number => (source.rows > 0 ? source.rows : source.bytes / 100);
 
 /** The two ends of a chunk's COPY. `rows`: what follows FROM. */
 function copyOf(
@@ -78,11 +74,13 @@ function copyOf(
 export class Copier {
   readonly #stream: Stream;
   readonly #limits: CopyLimits;
+  readonly #throttle: Throttle;
   #jobs: readonly Job[] = [];
   /** What the chunks that are under way have sent. */
-  readonly #sending = new Map<Job, number>();
+  readonly #sending = new Map<Chunk, number>();
 
-  constructor(stream: Stream, limits: CopyLimits) {
+  constructor(stream: Stream, limits: CopyLimits, throttle: Throttle) {
+    this.#throttle = throttle;
     this.#stream = stream;
     this.#limits = limits;
   }
@@ -95,9 +93,11 @@ export class Copier {
       const copied = job.lane.ledger.copied.get(source.name);
       const bytes = source.bytes / (filter === undefined ? 1 : this.#stream.lanes.length);
       const chunks = ((copied?.rows ?? 0) / Math.max(1, rowsOf(job.table))) * source.bytes;
-      sums.done += isComplete(copied)
-        ? bytes
-        : Math.min(0.99 * bytes, chunks + (this.#sending.get(job) ?? 0));
+      const sending = [...this.#sending].reduce(
+        (sum, [{ table }, sent]) => sum + (table === job.table ? sent : 0),
+        0,
+      );
+      sums.done += isComplete(copied) ? bytes : Math.min(0.99 * bytes, chunks + sending);
       sums.total += bytes;
     }
     return sums;
@@ -115,7 +115,8 @@ export class Copier {
         const waiting = this.#jobs.filter(
           ({ lane, table }) => !isComplete(lane.ledger.copied.get(table.source.name)),
         );
-        await Promise.all(readers.map((reader) => this.#work(reader, waiting, untilMs, signal, doing)));
+        const chunks = new Chunks(this.#stream.plan.source, waiting, this.#limits.chunkBytes);
+        await Promise.all(readers.map((reader) => this.#work(reader, chunks, untilMs, signal, doing)));
       });
     }
   }
@@ -123,60 +124,55 @@ export class Copier {
   /** Copies at least one chunk, if one is left. */
   async #work(
     reader: pg.Client,
-    waiting: Job[],
+    chunks: Chunks,
     untilMs: number,
     signal: AbortSignal,
     doing: (text: string) => void,
   ): Promise<void> {
     const writers = new Map<Lane, Writer>();
+    const writerOf = async (lane: Lane): Promise<Writer> => {
+      const writer = writers.get(lane) ?? (await Writer.connect(lane.plan.target, signal));
+      writers.set(lane, writer);
+      return writer;
+    };
     const tell = (): void =>
       doing([...new Set([...this.#sending.keys()].map(({ table }) => table.source.label))].join(" and "));
     await reader.query("savepoint unlocked");
-    for (let job = waiting.shift(); job !== undefined; ) {
-      const { lane, table } = job;
-      const writer = writers.get(lane) ?? (await Writer.connect(lane.plan.target, signal));
-      writers.set(lane, writer);
-      this.#sending.set(job, 0);
-      tell();
-      await reader.query(actAs(this.#stream.plan.source, table.source.owner));
-      // Such a table waits for the next snapshot.
-      const copied = (await isRewritten(reader, table.source))
-        ? undefined
-        : await this.#chunk(reader, writer, job);
-      await reader.query("rollback to unlocked");
-      this.#sending.delete(job);
-      tell();
-      if (performance.now() > untilMs) {
+    do {
+      const chunk = await chunks.next(reader, writerOf);
+      if (chunk === undefined) {
         return;
       }
-      job = copied?.upTo === undefined ? waiting.shift() : job;
-    }
+      this.#sending.set(chunk, 0);
+      tell();
+      await this.#copy(reader, chunk);
+      this.#sending.delete(chunk);
+      tell();
+    } while (performance.now() <= untilMs);
   }
 
-  async #chunk(reader: pg.Client, writer: Writer, job: Job): Promise<Copied> {
-    const { ledger } = job.lane;
-    const { source, filter } = job.table;
-    const before = ledger.copied.get(source.name);
-    const column = chunkColumn(job.table);
-    const key = pg.escapeIdentifier(column?.name ?? "");
-    const after = before?.upTo === undefined ? "true" : `${key} > ${pg.escapeLiteral(before.upTo)}`;
-    const rowsEach = Math.ceil((this.#limits.chunkBytes / Math.max(1, source.bytes)) * rowsOf(job.table));
-    const bounds = `select ${key}::text as bound from only ${source.name} t where ${after} order by t.${key} offset ${rowsEach} limit 1`;
-    const isCut = column !== undefined && source.bytes > this.#limits.chunkBytes;
-    const upTo: string | undefined = isCut ? (await reader.query(bounds)).rows[0]?.bound : undefined;
-    const conditions = [after, upTo && `${key} <= ${pg.escapeLiteral(upTo)}`, filter && `(${filter.sql})`];
-    const { from, to } = copyOf(
-      job.table,
-      `only ${source.name} where ${conditions.filter(Boolean).join(" and ")}`,
-    );
-    await writer.enter(job.table);
-    const rows = await pipeRows({ client: reader, sql: from }, { client: writer.client, sql: to }, (bytes) =>
-      this.#sending.set(job, (this.#sending.get(job) ?? 0) + bytes),
+  async #copy(reader: pg.Client, chunk: Chunk): Promise<void> {
+    const { lane, table, writer, upTo } = chunk;
+    const { name, label } = table.source;
+    const { from, to } = copyOf(table, chunk.rows);
+    const sent = (bytes: number): number => {
+      this.#sending.set(chunk, (this.#sending.get(chunk) ?? 0) + bytes);
+      return this.#throttle.restMs(bytes, performance.now());
+    };
+    const rows = await pipeRows(
+      { client: reader, sql: from },
+      { client: writer.client, sql: to },
+      sent,
     ).catch((cause: unknown) => {
-      throw new Error(`can't copy ${source.label}`, { cause });
+      throw new Error(`can't copy ${label}`, { cause });
     });
-    const copied = { rows: (before?.rows ?? 0) + rows, ...(upTo !== undefined && { upTo }) };
-    await writer.finish((client) => ledger.commitCopied(client, new Map([[source.name, copied]])));
-    return copied;
+    await reader.query("rollback to unlocked");
+    await chunk.afterPrevious();
+    const copied = {
+      rows: (lane.ledger.copied.get(name)?.rows ?? 0) + rows,
+      ...(upTo !== undefined && { upTo }),
+    };
+    await writer.finish((client) => lane.ledger.commitCopied(client, new Map([[name, copied]])));
+    chunk.committed();
   }
 }

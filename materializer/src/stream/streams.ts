@@ -10,12 +10,14 @@ import type { Lsn } from "./lsn.ts";
 import { type StreamPlan, sqlName } from "./plan.ts";
 import { createSlot, dropSlot, mark, slotStart, spreadSlot, streamName } from "./slots.ts";
 import { endOfLog, openStream, positionOf, type Stream, tablesOf, whyLost } from "./stream.ts";
+import type { Throttle } from "./throttle.ts";
 
 export type StreamsOptions = {
   readonly id: string;
   readonly since: number;
   readonly turn: Turn;
   readonly limits: CopyLimits;
+  readonly throttle: Throttle;
   /** The targets may be emptied, if the streams are lost. */
   readonly copiesAgain: boolean;
   /** Hears when following fails, which nobody may be waiting for. It must end the turn. */
@@ -54,7 +56,7 @@ export class Streams {
   private constructor(streams: readonly Stream[], options: StreamsOptions) {
     this.#streams = streams;
     this.#options = options;
-    this.#copiers = streams.map((stream) => new Copier(stream, options.limits));
+    this.#copiers = streams.map((stream) => new Copier(stream, options.limits, options.throttle));
   }
 
   static async open(plans: readonly StreamPlan[], options: StreamsOptions): Promise<Streams> {

@@ -96,6 +96,13 @@ export function addWorkflows(program: Command, exit: (code: number) => void): vo
       exit(problem === null && compared !== "different" ? 0 : 1);
     },
   );
+  verb(workflow, "throttle", "limit how fast rows are copied", "quorate workflow throttle --to 20MB")
+    .argument("[name]", "the workflow (default: the only one under way)")
+    .requiredOption("--to <size>", 'in a second, or "off"')
+    .addOption(jsonOption())
+    .action(async (name: string | undefined, options) =>
+      (await verbs()).throttle(await findWhole(options), name, options.to),
+    );
   order("compare", "compare all rows of both sides, while they are in use");
   for (const command of [
     order("switch", "let the new side serve, after a short pause"),

@@ -28,6 +28,7 @@ export type Workflow = {
   readonly copied_bytes: number | null;
   readonly total_bytes: number | null;
   readonly bytes_per_second: number | null;
+  readonly most_bytes_per_second: number | null;
   readonly seconds_left: number | null;
   readonly changes_per_second: number | null;
   readonly lag_seconds: number | null;

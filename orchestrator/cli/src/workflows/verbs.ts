@@ -41,6 +41,17 @@ export async function show(cluster: OpenCluster, name: string | undefined): Prom
   return workflow;
 }
 
+/** `most`: a size, or "off". */
+export async function throttle(
+  cluster: OpenCluster,
+  wanted: string | undefined,
+  most: string,
+): Promise<void> {
+  const { name } = await findWorkflow(cluster, wanted);
+  await askLeader(cluster, "select quorate.throttle_workflow($1, nullif($2, 'off'))", name, most);
+  await show(cluster, name);
+}
+
 /** Says what happens, until `isOver`. */
 async function watch(
   cluster: OpenCluster,

@@ -73,6 +73,12 @@ export function describeWorkflow(workflow: Workflow): string[] {
     ["state", state + (order === null ? "" : `, asked to ${order}`)],
     ["serving", isForEver(workflow) ? "" : `the ${serving} side`],
     ["progress", progressLine(workflow)],
+    [
+      "throttle",
+      workflow.most_bytes_per_second === null
+        ? ""
+        : `copies at most ${size(workflow.most_bytes_per_second)}/s`,
+    ],
     ["last pause", pauseMs === null ? "" : `${count(pauseMs)} ms`],
     ["PROBLEM", problem ?? ""],
   ].filter(([, value]) => value !== "");
