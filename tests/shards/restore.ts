@@ -31,6 +31,10 @@ test("a backup of all shards", async (t) => {
   const backUp = async () => (await cluster.try("backup", "now")).code === 0;
   await poll(backUp, { what: "a backup of all shards", timeoutMs: 240_000, intervalMs: 1_000 });
 
+  await cluster.sql("create table notes (id int primary key)");
+  await cluster.sql("insert into notes select generate_series(1, 20)");
+  await cluster.run("move", "notes", "--key", "id");
+
   // As long as a session locks their view, the resolver of s2 doesn't see its prepared transactions.
   const blind = await connect(cluster, "s2", "postgres");
   await blind.query(
@@ -88,6 +92,8 @@ test("a backup of all shards", async (t) => {
     await Promise.all(copy.names.map((shard) => copy.query(shard, "select id from orders")))
   ).flat();
   t.equal(new Set(ids.map(({ id }) => id)).size, 4, "the copies commit together, and give no value twice");
+  await t.resolves(copy.sql("alter table notes add note text"), "the original's move holds no table here");
+  t.match(await copy.run("move", "notes", "--key", "id"), "compared 20 rows", "and its name is free");
   await copy.query("s2", (await stepsOf(copy, "s2", "s1", 4)).prepare);
   await t.resolves(untilResolved(copy), "their resolvers know each other");
 });

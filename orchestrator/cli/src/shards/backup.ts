@@ -141,6 +141,16 @@ async function joinCopies(
   }
 }
 
+/** The original's workflows don't run in a copy. Its tables keep the side that served, which is the same on all shards. */
+async function endMoves(client: ReplayClient): Promise<void> {
+  for (const database of await shardedDatabases(client.query)) {
+    await client.query("select quorate.end_move(id) from quorate.moves", database);
+  }
+  if ((await client.query("select from pg_extension where extname = 'quorate_workflows'")).length > 0) {
+    await client.query("delete from quorate.workflow_records where kind in ('move', 'reshard', 'alter')");
+  }
+}
+
 export async function restoreShards(
   home: OpenCluster,
   word: string | undefined,
@@ -191,7 +201,10 @@ export async function restoreShards(
           into: loadSidecarConfig(paths.sidecarConfig(copy.dir, first?.id ?? "")),
           check: request.check === true,
           say: (line) => say(`${cluster}: ${line}`),
-          shard: { born: { nowMs, random: at }, join: (client) => joinCopies(client, point, identifiers) },
+          shard: {
+            born: { nowMs, random: at },
+            join: (client) => joinCopies(client, point, identifiers).then(() => endMoves(client)),
+          },
         });
         await writeRecords(copy.dir, copy.file, settings);
       });
