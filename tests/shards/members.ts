@@ -24,7 +24,7 @@ const schema = [
   "create table ticks (n int primary key check (current_user = 'app'))",
   "select quorate.reference_table('rates'), quorate.reference_table('ticks')",
   "insert into rates values ('eur', 0.1::float8 + 0.2, '{sad,calm}', '2026-04-03', repeat('ü', 900000)), ('old', -1, null, null, null)",
-  "alter table rates add check (rate > 0) not valid",
+  "alter table rates add check (rate > 0) not valid; revoke insert on rates from app",
   `create table events (old int, tenant int, id bigint generated always as identity, code text references rates, tags hstore,
     primary key (tenant, id)) partition by list (tenant); alter table events drop old`,
   "create table events1 partition of events for values in (1); create table events2 partition of events default",
@@ -199,5 +199,31 @@ test("shards that come and go", async (t) => {
     await bank.stop();
     t.same([...bank.errors], [], `in ${bank.committed} transfers`);
     t.same(mistakesIn(await readBooks(shards), accounts, bank.told), []);
+  });
+
+  await t.test("a database that is spread keeps what an earlier transaction defines", async (t) => {
+    await shards.query("s1", "create database shop", "postgres");
+    const { socketDirectory: host } = members.home;
+    await withClient({ host, user: "postgres", database: "shop" }, async (earlier) => {
+      await earlier.query("begin; create table late (id int)");
+      await shards.query(
+        "s1",
+        `create extension quorate; select quorate.init_shard('s1', 's1', '{s1}', array[system_identifier::text], with_objects => true)
+          from pg_control_system()`,
+        "shop",
+      );
+      const joining = enlist(members, "s2", true);
+      const asking = "select from pg_stat_activity where datname = 'shop' and query ~ 'backend_xid'";
+      const waits = async () => (await shards.query("s1", asking)).length > 0;
+      const waiting = new AbortController();
+      await Promise.race([
+        joining,
+        poll(waits, { what: "it to wait", timeoutMs: 60_000, signal: waiting.signal }),
+      ]).finally(() => waiting.abort());
+      await earlier.query("commit");
+      await joining;
+    });
+    const digest = (shard: string) => shards.query(shard, "select quorate.definitions_digest()", "shop");
+    t.same(await digest("s2"), await digest("s1"));
   });
 });

@@ -49,9 +49,17 @@ const referencesSql = `select relation::text as name, pg_get_userbyid(relowner) 
 async function copyReferences(both: Both): Promise<void> {
   await both.home.query(referenceLockSql);
   for (const { name, owner } of (await both.home.query(referencesSql)).rows) {
-    // Constraints and domains run the owner's functions.
-    await both.added.query(`begin; set local quorate.act_as = ${pg.escapeLiteral(owner)}`);
+    // Constraints and domains run the owner's functions. The owner may have revoked its own right to insert.
+    const grantsSql = "select relacl::text as grants from pg_class where oid = $1::regclass";
+    const [{ grants }] = (await both.added.query(grantsSql, [name])).rows;
+    const setGrants = (value: string | null) =>
+      both.added.query("update pg_class set relacl = $2 where oid = $1::regclass", [name, value]);
+    await both.added.query("begin");
+    await setGrants(null);
+    await both.added.query(`set local quorate.act_as = ${pg.escapeLiteral(owner)}`);
     await copyRows(both, name);
+    await both.added.query("reset quorate.act_as");
+    await setGrants(grants);
     await both.added.query("commit");
   }
 }

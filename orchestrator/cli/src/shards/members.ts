@@ -106,6 +106,18 @@ async function untilResolved(members: Members, shard: string): Promise<void> {
   }
 }
 
+const earlierWritersSql = `select pid::text from pg_stat_activity where datname = current_database() and backend_xid is not null
+    and xact_start < (select backend_start from pg_stat_activity where pid = pg_backend_pid())
+  union all select gid from pg_prepared_xacts where database = current_database()`;
+
+/** A database with only home has just become a shard. What began before may change definitions without their lock. */
+async function untilEarlierWritersEnd({ home }: Members): Promise<void> {
+  for (const { database } of (await layoutsAt(home)).filter(({ shards }) => shards.length === 1)) {
+    const what = `the open and prepared transactions in ${database} to end: end them, and run the command again`;
+    await untilNone(home, database, earlierWritersSql, what);
+  }
+}
+
 /** Indexes that are built CONCURRENTLY and TRUNCATE don't take turns with other definitions. Reads and writes go on. */
 const lockTablesSql = `select format('lock only %s in share update exclusive mode', oid::regclass)
   from quorate.user_relations where relkind in ('r', 'p')`;
@@ -114,6 +126,7 @@ const lockTablesSql = `select format('lock only %s in share update exclusive mod
 export async function enlist(members: Members, shard: string, isInUse = false): Promise<void> {
   const way = { binDir: members.binDir, from: members.home, to: await members.leaderOf(shard) };
   await untilResolved(members, shard);
+  await untilEarlierWritersEnd(members);
   await withHeld(members, async (all, sessions) => {
     const lacking = all.filter(({ shards }) => !shards.includes(shard));
     if (lacking.length === 0) {
