@@ -69,6 +69,13 @@ CREATE VIEW quorate.workflows WITH (security_invoker) AS
 		notes, started_at
 	FROM quorate.workflow_records;
 
+-- Advisory locks that only superusers and gateways can take.  The first lasts for the session.
+CREATE FUNCTION quorate.workflow_lock(key1 integer, key2 integer) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_workflow_lock';
+
+CREATE FUNCTION quorate.try_workflow_lock_shared(key1 integer, key2 integer, for_session boolean) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_try_workflow_lock_shared';
+
 -- A name is free again when its workflow has ended.
 CREATE FUNCTION quorate.start_workflow(name text, kind text, summary text, wish jsonb) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp

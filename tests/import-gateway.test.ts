@@ -47,10 +47,10 @@ async function switchWithDeath(): Promise<string> {
   const { hold, use } = importLocks("'shop'");
   const slow = new pg.Client(cluster.superuser(leader, "postgres"));
   await slow.connect();
-  await slow.query(`select pg_advisory_lock_shared(${use})`);
+  await slow.query(`select quorate.try_workflow_lock_shared(${use}, true)`);
   const switching = quorate("workflow", "switch", "--most-pause", "10s", "--dir", cluster.dir);
   const isFree = async () =>
-    (await slow.query(`select pg_try_advisory_xact_lock_shared(${hold}) as is`)).rows[0].is;
+    (await slow.query(`select quorate.try_workflow_lock_shared(${hold}, false) as is`)).rows[0].is;
   await poll(async () => !(await isFree()), { what: "the hold", timeoutMs: 60_000 });
   const runs = cluster
     .log(leader, "sidecar")

@@ -47,7 +47,7 @@ export const meetingDatabase = "postgres";
 /** The runner says there that it has taken the lock `hold`. */
 export const holdChannel = "quorate_import";
 
-/** The arguments of advisory locks. `database` is an expression. */
+/** The keys for quorate.workflow_lock(). `database` is an expression. */
 export const importLocks = (database: string): { readonly hold: string; readonly use: string } => ({
   /** While the runner has it, gateways begin no transaction. */
   hold: `1903521651, pg_catalog.hashtext(${database})`,

@@ -3,8 +3,8 @@
 import { readFile, rm } from "node:fs/promises";
 import path from "node:path";
 import { createLogger, makePostgresTempDirectory, poll, runAsPostgres } from "@quorate/common";
-import { importSettings, type OldServer } from "@quorate/config/import-route.ts";
-import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { importLocks, importSettings, type OldServer } from "@quorate/config/import-route.ts";
+import { startPostgres, startWithWorkflows } from "@quorate/lab/servers/plain.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import t, { type Test } from "tap";
@@ -24,7 +24,7 @@ const request =
 await runAsPostgres("openssl", [...request.split(" "), "-keyout", key, "-out", cert], { timeoutMs: 20_000 });
 const servers = {
   old: await startPostgres({ ssl: "on", ssl_cert_file: `'${cert}'`, ssl_key_file: `'${key}'` }),
-  new: await startPostgres(),
+  new: await startWithWorkflows(),
 };
 t.teardown(async () => {
   await Promise.all([servers.old.stop(), servers.new.stop()]);
@@ -115,6 +115,41 @@ t.test("a hold ends with the runner's session, also while a transaction is open"
   await held.end();
   t.equal(answerOf(await next.until(1)), "old");
   t.equal(told(await open.query("insert into notes values (1); commit")), "C C Z");
+});
+
+t.test("no other role can hold the clients, with locks or with notifications", async (t) => {
+  const { login, database, watches, switchTo } = await scene(t, { pool: { waitMs: 1_500 } });
+  await servers.new.sql("create role trusted login");
+  const stranger = await RawClient.login(servers.new.port, { user: "trusted", database: "postgres" });
+  const { hold, use } = importLocks(`'${database}'`);
+  await stranger.query(`select pg_advisory_lock(${hold}), pg_advisory_lock(${use})`);
+  const client = await login();
+  t.equal(await ask(client), "old");
+  t.equal(await ask(stranger, `select quorate.workflow_lock(${hold})`), "E42501");
+
+  // Each of the watch's questions now meets a notification.
+  const [watch] = watches();
+  const notification = Buffer.from(`A\0\0\0\x0b\0\0\0\0x\0\0`);
+  watch?.down.on("data", () => watch.down.write(notification));
+  const untilMs = performance.now() + 3_000;
+  const answers = new Set<string | undefined>();
+  while (performance.now() < untilMs) {
+    answers.add(await ask(client));
+  }
+  t.same([...answers], ["old"]);
+  watch?.down.destroy();
+  await switchTo("new");
+});
+
+t.test("a connection whose first query is cancelled doesn't reach the copy", async (t) => {
+  const { login, database } = await scene(t);
+  const locker = await RawClient.login(servers.new.port, { user: "postgres", database });
+  await locker.query("begin; lock pg_extension");
+  const answer = login().then((client) => ask(client));
+  const cancel = "select pg_cancel_backend(pid) from pg_locks where not granted";
+  await until("the query to wait", () => servers.new.sql(cancel));
+  await locker.query("commit");
+  t.equal(await answer, "old");
 });
 
 t.test("a gateway that is late repeats a refused write, but no part of a transaction", async (t) => {

@@ -40,7 +40,7 @@ export function runWorkflows({ records, moverOf, logger: parent, ...more }: Work
     client.on("error", over.reject).on("notification", () => look().catch(over.reject));
     // Two runners would take the turn from each other for ever.
     session
-      .query("select pg_advisory_lock(hashtext('quorate_workflows'), 0); listen quorate_workflows")
+      .query("select quorate.workflow_lock(hashtext('quorate_workflows'), 0); listen quorate_workflows")
       .then(look)
       .catch(over.reject);
     await over.promise;

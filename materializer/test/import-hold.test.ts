@@ -1,7 +1,7 @@
 /** What an import's mover tells gateways, and how it holds them. A plain session plays the gateway's watch. */
 import { codeOf, createLogger, poll } from "@quorate/common";
 import { importLocks, importSettingSql, watchName } from "@quorate/config/import-route.ts";
-import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { startWithWorkflows } from "@quorate/lab/servers/plain.ts";
 import tap, { type Test, test } from "tap";
 import { importMover } from "../src/import/mover.ts";
 import type { Turn } from "../src/mover.ts";
@@ -15,7 +15,7 @@ import {
   wishFor,
 } from "./lib/shop.ts";
 
-const [old, ours] = await Promise.all([startOldServer(), startPostgres()]);
+const [old, ours] = await Promise.all([startOldServer(), startWithWorkflows()]);
 tap.teardown(() => Promise.all([old.stop(), ours.stop()]));
 await makeRoles(old);
 await old.sql("grant pg_signal_backend to importer; create role reader login password 'reader'");
@@ -32,7 +32,8 @@ async function begin(t: Test, database: string, id: string) {
     turn: (number: number, signal = ended.signal): Turn => ({ number, signal, doing: () => undefined }),
     locks,
     setting: (name: "serves" | "oldServer") => ours.sql(`select ${importSettingSql(name, `'${database}'`)}`),
-    isHeld: async () => (await ours.sql(`select pg_try_advisory_lock_shared(${locks.hold})`)) === "f",
+    isHeld: async () =>
+      (await ours.sql(`select quorate.try_workflow_lock_shared(${locks.hold}, false)`)) === "f",
   };
 }
 
@@ -62,7 +63,7 @@ test("the route changes with the decision, and the hold lasts until a side is op
   await reader.query("begin");
   const { pid } = (await reader.query("select pg_backend_pid() as pid")).rows[0];
   await watch.query(
-    `set application_name = '${watchName([pid])}'; select pg_advisory_lock_shared(${locks.use})`,
+    `set application_name = '${watchName([pid])}'; select quorate.try_workflow_lock_shared(${locks.use}, true)`,
   );
   await t.rejects(
     mover.fence("old", {}, turn(1, AbortSignal.timeout(1_000))),

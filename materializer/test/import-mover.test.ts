@@ -4,7 +4,7 @@ import { writeFile } from "node:fs/promises";
 import path from "node:path";
 import { codeOf, createLogger, poll } from "@quorate/common";
 import type { ImportWish } from "@quorate/config/import-wish.ts";
-import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { startWithWorkflows } from "@quorate/lab/servers/plain.ts";
 import type pg from "pg";
 import tap, { type Test, test } from "tap";
 import { importMover } from "../src/import/mover.ts";
@@ -20,7 +20,7 @@ import {
   wishFor,
 } from "./lib/shop.ts";
 
-const [old, ours] = await Promise.all([startOldServer(), startPostgres()]);
+const [old, ours] = await Promise.all([startOldServer(), startWithWorkflows()]);
 tap.teardown(() => Promise.all([old.stop(), ours.stop()]));
 await makeRoles(old);
 const isSuperuser = (await old.sql("select rolsuper from pg_roles where rolname = 'importer'")) === "t";
@@ -156,7 +156,7 @@ test("roles, settings and the schema arrive, wherever the work is cut off", asyn
     await ours.sql("select string_agg(rolname, ' ') from pg_roles where rolsuper or rolreplication"),
     "postgres",
   );
-  t.equal(await ours.sql("select count(*) from pg_namespace where nspname ~ 'quorate'"), "0");
+  t.equal(await ours.sql("select count(*) from pg_namespace where nspname ~ 'quorate_'"), "0");
 
   await t.rejects(old.sql(insert, "shop"), /has moved to Quorate at db\.example\.com:5432\/shop/);
   const left = `select string_agg(relname, ' ') from pg_class where relnamespace = '${schema}'::regnamespace`;

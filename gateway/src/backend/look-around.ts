@@ -33,14 +33,30 @@ export function lookAround(server: Connection, facts: Facts, done: (found: Surro
   });
 }
 
-function lookAtDatabase(server: Connection, done: (found: Surroundings) => void): void {
-  server.internal(aboutDatabaseSql, (result) => {
+/** A role's own limits may be too short for it. */
+const patientSql = `SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; ${aboutDatabaseSql}`;
+
+function lookAtDatabase(
+  server: Connection,
+  done: (found: Surroundings) => void,
+  sql = aboutDatabaseSql,
+): void {
+  server.internal(sql, (result) => {
     if (server.phase === "closed") {
+      return;
+    }
+    const isOurs = server.endpoint.foreign === undefined;
+    // Without an answer this may be the copy of an import. A catalog that is closed to the role (class 42) stays so.
+    if (isOurs && result.error !== undefined && !result.error.code.startsWith("42")) {
+      if (sql === patientSql) {
+        server.close(`its first query has failed: ${result.error.message}`);
+      } else {
+        lookAtDatabase(server, done, patientSql);
+      }
       return;
     }
     const [extension, loginTriggers, identity, serves] = result.rows[0] ?? [];
     const hasExtension = extension === "t";
-    const isOurs = server.endpoint.foreign === undefined;
     done({
       hasExtension,
       listsSettings: server.login.reportsSettings && hasExtension,

@@ -57,13 +57,15 @@ type Line = {
   question: "none" | "asked" | "outdated";
   askedAtMs: number;
   goodUntilMs: number;
+  /** A notification came during the question. Anybody can send one, so the answer still counts. */
+  hasNews: boolean;
   knowsServer: boolean;
   hasTimer: boolean;
 };
 
 export class Watch extends OwnWaiter {
   /** Gets only notifications. */
-  override readonly link: Link = { ...deadLink, send: () => this.#askAgain(0) };
+  override readonly link: Link = { ...deadLink, send: () => this.#notified() };
   readonly #watcher: Watcher;
   readonly #pool: () => Pool;
   #line: Line | "wanted" | "none" | "closed" = "none";
@@ -127,6 +129,7 @@ export class Watch extends OwnWaiter {
       question: "asked",
       askedAtMs: this.#pool().host.nowMs(),
       goodUntilMs: 0,
+      hasNews: false,
       knowsServer: false,
       hasTimer: false,
     };
@@ -143,6 +146,15 @@ export class Watch extends OwnWaiter {
     if (this.#line !== "closed") {
       this.#watcher.hold();
       this.#connect();
+    }
+  }
+
+  #notified(): void {
+    const line = this.#line;
+    if (typeof line !== "string" && line.question !== "none") {
+      line.hasNews = true;
+    } else {
+      this.#askAgain(0);
     }
   }
 
@@ -172,15 +184,16 @@ export class Watch extends OwnWaiter {
     if (leaves) {
       line.lock = "none";
     }
-    const share = line.lock === "none" ? `pg_catalog.pg_try_advisory_lock_shared(${use})` : "true";
+    const share = line.lock === "none" ? `quorate.try_workflow_lock_shared(${use}, true)` : "true";
     const oldServer = line.knowsServer ? "NULL" : importSettingSql("oldServer", database);
     line.question = "asked";
+    line.hasNews = false;
     line.askedAtMs = this.#pool().host.nowMs();
     this.#query(
       line,
       `SET application_name = '${watchName(this.#watcher.hindrances(line.askedAtMs))}'; ` +
         (leaves ? "SELECT pg_catalog.pg_advisory_unlock_all(); " : "") +
-        `SELECT CASE WHEN pg_catalog.pg_try_advisory_xact_lock_shared(${hold}) THEN ${share} END; ` +
+        `SELECT CASE WHEN quorate.try_workflow_lock_shared(${hold}, false) THEN ${share} END; ` +
         `SELECT ${importSettingSql("serves", database)}, ${oldServer}`,
       (rows) => this.#answered(line, rows),
     );
@@ -208,6 +221,9 @@ export class Watch extends OwnWaiter {
       line.goodUntilMs = line.askedAtMs + goodForMs;
       this.#lastTrouble = "";
       this.#watcher.serve(side === "new" ? "new" : "old");
+      if (line.hasNews) {
+        this.#askAgain(0);
+      }
       return;
     }
     if (!isFree) {

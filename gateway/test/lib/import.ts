@@ -72,9 +72,9 @@ export async function makeImport(
     const { port } = servers.new;
     const runner = new pg.Client({ host: "127.0.0.1", port, user: "postgres", database: meetingDatabase });
     await runner.connect();
-    await runner.query(`select pg_advisory_lock(${locks.hold}); notify ${holdChannel}`);
+    await runner.query(`select quorate.workflow_lock(${locks.hold}); notify ${holdChannel}`);
     await runner.query("set client_connection_check_interval = 20");
-    const quiet = runner.query(`select pg_advisory_lock(${locks.use})`);
+    const quiet = runner.query(`select quorate.workflow_lock(${locks.use})`);
     quiet.catch(() => undefined);
     return { quiet, end: () => runner.end() };
   };

@@ -98,3 +98,10 @@ export async function startPostgres(
   await postgres.start();
   return postgres;
 }
+
+/** The side of an import that is ours. It has the extension's files, but doesn't load it at its start. */
+export async function startWithWorkflows(): Promise<TestPostgres> {
+  const postgres = await startPostgres({}, (await ensurePostgres()).bin);
+  await postgres.sql("create extension quorate_workflows");
+  return postgres;
+}

@@ -28,7 +28,7 @@ function watchGateways(it: Import, meeting: pg.Client, serving: pg.Client): () =
          concat('a gateway at ', coalesce(host(client_addr), 'the leader'), ' that is silent') as who,
          (extract(epoch from now() - state_change) * 1000)::float8 as "ageMs"
        from pg_locks join pg_stat_activity using (pid)
-       where locktype = 'advisory' and mode = 'ShareLock' and objsubid = 2
+       where locktype = 'advisory' and mode = 'ShareLock' and objsubid = 3
          and (classid::int, objid::int) = (${locksOf(it).use})`,
     );
     return [
@@ -62,7 +62,7 @@ export class Hold {
       const session = await connect(it.own(meetingDatabase), this.#over.signal);
       await session.query(
         `set idle_session_timeout = ${silenceMs}; set client_connection_check_interval = ${lookAgainMs};
-         set lock_timeout = ${patienceMs}; select pg_advisory_lock(${locksOf(it).hold});
+         set lock_timeout = ${patienceMs}; select quorate.workflow_lock(${locksOf(it).hold});
          set lock_timeout = ${lookAgainMs}; notify ${holdChannel}`,
       );
       await this.#awaitQuiet(it, session, serving, options);
@@ -116,7 +116,7 @@ export class Hold {
 
 /** Waits for as long as the session's lock_timeout allows. */
 const tryLock = (session: pg.Client, lock: string): Promise<boolean> =>
-  session.query(`select pg_advisory_lock(${lock})`).then(
+  session.query(`select quorate.workflow_lock(${lock})`).then(
     () => true,
     (error: unknown) => (isLockTimeout(error) ? false : Promise.reject(error)),
   );
