@@ -35,25 +35,11 @@ static ExecutorRun_hook_type next_run;
 static ExecutorFinish_hook_type next_finish;
 static ProcessUtility_hook_type next_utility;
 
-/* What to go back to.  After an error, the abort of the transaction does that. */
-typedef struct Acting
+Acting
+quorate_begin_acting(Oid role)
 {
-	Oid			user;			/* InvalidOid: nothing was changed */
-	int			context;
-	int			guc_level;
-} Acting;
+	Acting		acting;
 
-static inline Acting
-begin_acting(void)
-{
-	Acting		acting = {InvalidOid};
-	Oid			role;
-
-	/* Nested statements and parallel workers have the role already. */
-	if (likely(act_as[0] == '\0') || InSecurityRestrictedOperation() || IsParallelWorker())
-		return acting;
-
-	role = get_role_oid(act_as, false);
 	GetUserIdAndSecContext(&acting.user, &acting.context);
 	SetUserIdAndSecContext(role, acting.context | SECURITY_LOCAL_USERID_CHANGE |
 						   SECURITY_RESTRICTED_OPERATION | SECURITY_NOFORCE_RLS);
@@ -61,13 +47,22 @@ begin_acting(void)
 	return acting;
 }
 
-static inline void
-end_acting(Acting acting)
+void
+quorate_end_acting(Acting acting)
 {
 	if (likely(!OidIsValid(acting.user)))
 		return;
 	AtEOXact_GUC(false, acting.guc_level);
 	SetUserIdAndSecContext(acting.user, acting.context);
+}
+
+static inline Acting
+begin_acting(void)
+{
+	/* Nested statements and parallel workers have the role already. */
+	if (likely(act_as[0] == '\0') || InSecurityRestrictedOperation() || IsParallelWorker())
+		return (Acting) {InvalidOid};
+	return quorate_begin_acting(get_role_oid(act_as, false));
 }
 
 static PlannedStmt *
@@ -76,7 +71,7 @@ plan_acting(Query *query, const char *text, int options, ParamListInfo params)
 	Acting		acting = begin_acting();
 	PlannedStmt *plan = next_planner(query, text, options, params);
 
-	end_acting(acting);
+	quorate_end_acting(acting);
 	return plan;
 }
 
@@ -86,7 +81,7 @@ start_acting(QueryDesc *query, int eflags)
 	Acting		acting = begin_acting();
 
 	next_start(query, eflags);
-	end_acting(acting);
+	quorate_end_acting(acting);
 }
 
 static void
@@ -95,7 +90,7 @@ run_acting(QueryDesc *query, ScanDirection direction, uint64 count)
 	Acting		acting = begin_acting();
 
 	next_run(query, direction, count);
-	end_acting(acting);
+	quorate_end_acting(acting);
 }
 
 static void
@@ -104,7 +99,7 @@ finish_acting(QueryDesc *query)
 	Acting		acting = begin_acting();
 
 	next_finish(query);
-	end_acting(acting);
+	quorate_end_acting(acting);
 }
 
 static void
@@ -121,7 +116,7 @@ utility_acting(PlannedStmt *pstmt, const char *text, bool readOnlyTree,
 	if (OidIsValid(acting.user))
 		RequireTransactionBlock(true, "\"quorate.act_as\"");
 	next_utility(pstmt, text, readOnlyTree, context, params, queryEnv, dest, qc);
-	end_acting(acting);
+	quorate_end_acting(acting);
 }
 
 void

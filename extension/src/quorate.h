@@ -198,6 +198,17 @@ extern bool quorate_request_has_committed(void);
 extern void quorate_note_utility_done(Node *statement);
 
 /* act_as.c */
+
+/* What to go back to.  After an error, the abort of the transaction does that. */
+typedef struct Acting
+{
+	Oid			user;			/* InvalidOid: nothing was changed */
+	int			context;
+	int			guc_level;
+} Acting;
+
+extern Acting quorate_begin_acting(Oid role);
+extern void quorate_end_acting(Acting acting);
 extern void quorate_define_act_as(void);
 extern void quorate_install_act_as(void);
 

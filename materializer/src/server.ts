@@ -33,6 +33,10 @@ export const sessionSettings = Object.entries({
   idle_in_transaction_session_timeout: "0",
   idle_session_timeout: "0",
   client_connection_check_interval: "'1s'",
+  // If our machine dies, its transactions would keep their locks there for two hours.
+  tcp_keepalives_idle: "10",
+  tcp_keepalives_interval: "5",
+  tcp_keepalives_count: "6",
   synchronous_commit: "on",
   row_security: "off",
   jit: "off",

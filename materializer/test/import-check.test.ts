@@ -29,6 +29,7 @@ test("nothing blocks the shop", async (t) => {
   t.equal(report.source?.tables, 10);
   t.same(topics(report.findings, "blocks"), []);
   t.same(topics(report.findings, "warns"), [
+    ...(is14 ? ["superuser"] : []),
     "unlogged",
     "materialized_views",
     "postgres",
@@ -59,8 +60,17 @@ test("what blocks is mended by the commands that come with it", async (t) => {
     );
   }
   t.same(rounds, [
-    ["replication", "create", "owners", "schemas", ...(is14 ? [] : ["way_back"]), "identity", "always"],
-    ["revoked", "row_security"],
+    [
+      "replication",
+      "create",
+      "owners",
+      "schemas",
+      "revoked",
+      ...(is14 ? [] : ["way_back"]),
+      "identity",
+      "always",
+    ],
+    ["row_security"],
     [],
   ]);
 });
@@ -85,6 +95,9 @@ test("what can't be imported, and what arrives differently", async (t) => {
   const asSuperuser = { source: { ...wish.source, user: "postgres", database: "odd" }, database: "odd" };
   const all = await findings(asSuperuser);
   t.same(topics(all, "blocks"), ["other_import", "generated_key", "large_objects", "c_functions"]);
+  t.notOk(topics(all, "warns").includes("superuser"), "control: nobody else owns anything");
+  const asPostgres = await findings({ source: { ...wish.source, user: "postgres" } });
+  t.match(asPostgres.find(({ topic }) => topic === "superuser")?.text, "clerk, shopkeeper, stranger.");
   const texts = Object.fromEntries(all.map(({ topic, text }) => [topic, text]));
   t.match(texts, {
     foreign_tables: "public.remote",

@@ -1,37 +1,13 @@
 /** What changes beside the streams of an import must never end in a switch to other rows. */
-import type pg from "pg";
-import tap, { type Test, test } from "tap";
-import { importMover } from "../src/import/mover.ts";
-import { makeRoles, serverOf, sessionOf, startOldServer, wishFor } from "./lib/shop.ts";
-import { ownServer, startLeader, Workbench } from "./lib/workbench.ts";
+import { codeOf, poll } from "@quorate/common";
+import type { Step } from "@quorate/sharding/workflow.ts";
+import tap, { test } from "tap";
+import { oldServer } from "../src/import/source.ts";
+import { withSession } from "../src/server.ts";
+import { rowsOf, startImports } from "./lib/imports.ts";
+import { wishFor } from "./lib/shop.ts";
 
-const [old, leader] = await Promise.all([startOldServer(), startLeader(tap)]);
-tap.teardown(() => old.stop());
-await makeRoles(old);
-
-const rowsOf = async (client: pg.Client): Promise<string[]> =>
-  (await client.query("select t::text from t order by 1")).rows.map((row) => row.t);
-
-/** It follows, and is compared. */
-async function importing(t: Test, name: string, schema: string, options = "") {
-  await old.sql(`create database ${name} owner shopkeeper ${options}`);
-  const there = await sessionOf(await serverOf(old, name).address());
-  await there.query(`set client_encoding = 'UTF8'; set role shopkeeper; ${schema}; reset role`);
-  const bench = await Workbench.open(t, leader, {
-    moverOf: ({ id, wish }, logger) =>
-      importMover(wish, { id, own: (each) => ownServer(leader, each), binDir: old.build.bin, logger }),
-  });
-  await bench.start(name, "import", wishFor(old, name));
-  const { compared } = await bench.untilFollowing(name);
-  const here = await sessionOf(await ownServer(leader, name).address());
-  t.after(async () => {
-    await Promise.all([there.end(), here.end()]);
-    await bench.order(name, (await bench.show(name))["serving"] === "old" ? "cancel" : "complete");
-  });
-  const ids = await bench.client.query("select id from quorate.workflow_records where name = $1", [name]);
-  const order = (kind: "switch" | "reverse" | "compare") => bench.order(name, kind, { mostPauseMs: 60_000 });
-  return { there, here, bench, compared, order, own: `quorate_import_${ids.rows[0].id}` };
-}
+const { old, leader, importing } = await startImports(tap);
 
 test("values for a column that has become wider wait, and aren't cut", async (t) => {
   const schema = "create table t (k int primary key, v varchar(5), n numeric(6, 2))";
@@ -80,7 +56,7 @@ test("equal text is equal in any encoding; nobody but a superuser adds a step", 
   await leader.sql("create database latin");
   const schema = "create table t (k text primary key); insert into t values ('ä')";
   const latin = "template template0 encoding 'LATIN1' locale 'C'";
-  const { there, here, compared, order, own } = await importing(t, "latin", schema, latin);
+  const { there, here, compared, order, own } = await importing(t, "latin", schema, { creation: latin });
   t.equal(compared, "equal");
   await there.query("insert into t values ('ö')");
   await order("compare");
@@ -90,4 +66,78 @@ test("equal text is equal in any encoding; nobody but a superuser adds a step", 
   await here.query("create role writer in role pg_write_all_data; set session authorization writer");
   const step = `insert into ${own}.steps values (1, false, '', 'alter role writer superuser')`;
   await t.rejects(here.query(step), { code: "23514" });
+});
+
+test("whoever has read the gate's view doesn't keep both sides closed", async (t) => {
+  const { here, order, own, sessionHere } = await importing(
+    t,
+    "curious",
+    "create table t (k int primary key)",
+  );
+  const reader = await sessionHere();
+  await reader.query(`set role web; begin; table ${own}.refusal`);
+  await order("switch");
+  await here.query("insert into t values (1)");
+  await t.rejects(reader.query("commit"));
+});
+
+test("an old server that has lost its triggers with the switch is closed again", async (t) => {
+  const { there, bench, order, own } = await importing(t, "reopened", "create table t (k int primary key)");
+  await order("switch");
+  bench.kill();
+  await there.query(`drop trigger ${own} on t; update ${own}.gate set is_open = true;
+    create or replace view ${own}.refusal as select null::text as message`);
+  bench.restart();
+  const isRefused = () =>
+    there.query("delete from t").then(
+      () => false,
+      (error) => codeOf(error) === "QR020",
+    );
+  await poll(isRefused, { what: "a refusal", timeoutMs: 20_000 });
+});
+
+test("a completion right behind the decision opens our side, also without the old server", async (t) => {
+  const decided = Promise.withResolvers<void>();
+  let last = "";
+  const beforeStep = async ({ kind }: Step): Promise<void> => {
+    const isDecided = last === "decide";
+    last = kind;
+    if (isDecided) {
+      decided.resolve();
+      await new Promise(() => undefined);
+    }
+  };
+  const { here, bench } = await importing(t, "hasty", "create table t (k int primary key)", { beforeStep });
+  await bench.client.query(`select quorate.order_workflow('hasty', 'switch', '{"mostPauseMs": 60000}')`);
+  await decided.promise;
+  await old.sql("alter database hasty allow_connections false");
+  await bench.client.query("select quorate.order_workflow('hasty', 'complete')");
+  await bench.until("hasty", "to miss the old server", ({ problem }) => problem !== null);
+  await t.resolves(here.query("insert into t values (1)"));
+  await old.sql("alter database hasty allow_connections true");
+  await bench.until("hasty", "to end", ({ state }) => state === "complete");
+});
+
+test("an import whose database was dropped opens nothing by itself, and can be cancelled", async (t) => {
+  const { there, bench, order } = await importing(t, "dropped", "create table t (k int primary key)");
+  await order("switch");
+  bench.kill();
+  await poll(() => leader.sql("drop database dropped with (force)").catch(() => false), {
+    what: "its slot to be free",
+    timeoutMs: 20_000,
+  });
+  bench.restart();
+  t.match((await bench.until("dropped", "to fail", ({ problem }) => problem !== null))["problem"], "is gone");
+  await t.rejects(there.query("delete from t"), { code: "QR020" });
+  await bench.order("dropped", "cancel");
+  await there.query("delete from t");
+  t.equal(await old.sql("select count(*) from pg_replication_slots where database = 'dropped'"), "0");
+});
+
+test("the old server notices within a minute that our machine is gone", async (t) => {
+  const sql = `select current_setting('tcp_keepalives_idle')::int +
+    current_setting('tcp_keepalives_interval')::int * current_setting('tcp_keepalives_count')::int as seconds`;
+  const server = oldServer(wishFor(old, "postgres"));
+  const { rows } = await withSession(server, new AbortController().signal, (session) => session.query(sql));
+  t.ok(rows[0].seconds <= 60);
 });

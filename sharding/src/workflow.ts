@@ -97,7 +97,8 @@ function afterSettle(before: WorkflowRecord, serving: Serving, order: Order | un
     return { record, step };
   }
   if (wantedSide[order.kind] === serving.side) {
-    return ending(record, serving.side);
+    // The new side opens first, because a completion may wait long for the old one.
+    return order.kind === "complete" ? { record, step } : ending(record, "old");
   }
   const text =
     order.kind === "cancel"
@@ -163,6 +164,9 @@ export function nextStep(
   const arrived = { done: true, text: `the ${serving.side} side serves` };
   switch (step.kind) {
     case "open":
+      if (order?.kind === "complete" && serving.side === "new") {
+        return ending(record, "new");
+      }
       if (hasArrived) {
         return { ...to("copy"), answer: arrived };
       }

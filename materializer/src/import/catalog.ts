@@ -53,8 +53,11 @@ export async function copiedTables(session: pg.Client): Promise<TableName[]> {
   return rows;
 }
 
-export const hasSchema = async (session: pg.Client, name: string): Promise<boolean> =>
-  (await column(session, "select from pg_namespace where nspname = $1", [name])).length > 0;
+/** Only if it is our own. Anybody else's functions would run with our rights. */
+export async function hasSchema(session: pg.Client, name: string): Promise<boolean> {
+  const sql = "select from pg_namespace where nspname = $1 and pg_get_userbyid(nspowner) = current_user";
+  return (await column(session, sql, [name])).length > 0;
+}
 
 export const hasDatabase = async (session: pg.Client, name: string): Promise<boolean> =>
   (await column(session, "select from pg_database where datname = $1", [name])).length > 0;

@@ -7,7 +7,7 @@ import type { Turn } from "../mover.ts";
 import { connect, scoped, withSession } from "../server.ts";
 import { sqlName } from "../stream/plan.ts";
 import { dropRoles, forgetAccounts, hasAccounts, madeDatabase } from "./accounts.ts";
-import { column, copiedTables, hasDatabase, hasSchema, listed } from "./catalog.ts";
+import { column, copiedTables, hasDatabase, hasSchema, isCopied, listed, namesWhere } from "./catalog.ts";
 import { readRecord } from "./record.ts";
 import { endRouteSql, hasRoute } from "./route.ts";
 import type { Import } from "./sides.ts";
@@ -78,7 +78,15 @@ async function whyCopyStays(it: Import, postgres: pg.Client, here: pg.Client): P
   const tables = (await hasSchema(here, it.schema)) ? (await readRecord(it, here, "tables")).tables : [];
   const imported = new Set(tables.map(sqlName));
   const others = (await copiedTables(here)).map(sqlName).filter((table) => !imported.has(table));
-  return others.length > 0 ? `the import hasn't made ${listed(others)}` : undefined;
+  if (others.length > 0) {
+    return `the import hasn't made ${listed(others)}`;
+  }
+  // Each table gets its trigger before its first row.
+  const filled = await namesWhere(
+    here,
+    `${it.new.gate.isUnguardedSql} and ${isCopied} and pg_relation_size(c.oid) > 0`,
+  );
+  return filled.length > 0 ? `others may have written into ${listed(filled)}` : undefined;
 }
 
 async function removeCopy(it: Import, postgres: pg.Client, hasOld: boolean, turn: Turn): Promise<string[]> {

@@ -13,6 +13,8 @@ const definitionsSql = `
   with c as materialized ${relations},
   t as (select t.*, format_type(t.oid, null) as name from pg_type t
     where typtype in ('d', 'e') and ${isUserSchema("typnamespace")} and ${isNotOfExtension("pg_type", "t.oid")}),
+  p as (select * from pg_proc p where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}),
+  n as (select * from pg_namespace n where ${isUserSchema("n.oid")} and ${isNotOfExtension("pg_namespace", "n.oid")}),
   definitions (name, definition) as (
     select case relkind when 'S' then 'sequence ' when 'v' then 'view ' when 'm' then 'materialized view '
         when 'c' then 'type ' else 'table ' end || name,
@@ -21,7 +23,9 @@ const definitionsSql = `
           from pg_inherits where inhrelid = c.oid),
         (select (seqtypid, seqincrement, seqmin, seqmax, seqcycle) from pg_sequence where seqrelid = c.oid))
     from c where relkind in ('r', 'p', 'f', 'S', 'v', 'm', 'c')
-    union all select 'rights on ' || name, concat_ws(' ', relowner::regrole, relacl)
+    union all select 'rights on ' || name, concat_ws(' ', relowner::regrole, relacl,
+      (select array_agg((attname, attacl) order by attname) from pg_attribute
+        where attrelid = c.oid and attacl is not null and not attisdropped))
     from c where relkind in ('r', 'p', 'f', 'S', 'v', 'm')
     union all select format('column %s.%I', name, attname),
       concat_ws(' ', format_type(atttypid, atttypmod), attcollation::regcollation, attnotnull, attidentity,
@@ -47,9 +51,10 @@ const definitionsSql = `
     from t
     union all select case when prosqlbody is null then '' else 'query of ' end || 'function ' || p.oid::regprocedure,
       concat_ws(' ', prosrc, pg_get_function_sqlbody(p.oid), prorettype::regtype, prosecdef, provolatile, proconfig)
-    from pg_proc p where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}
-    union all select format('schema %I', nspname), '' from pg_namespace n
-    where ${isUserSchema("n.oid")} and ${isNotOfExtension("pg_namespace", "n.oid")}
+    from p
+    union all select 'rights on function ' || oid::regprocedure, concat_ws(' ', proowner::regrole, proacl) from p
+    union all select format('schema %I', nspname), '' from n
+    union all select format('rights on schema %I', nspname), concat_ws(' ', nspowner::regrole, nspacl) from n
     union all select format('extension %I', extname), '' from pg_extension where extname !~ '^quorate')
   select name, left(encode(sha256(convert_to(definition, 'UTF8')), 'hex'), 16) as hash from definitions`;
 
@@ -115,7 +120,9 @@ function withoutParts(names: readonly string[], now: BothDefinitions): string[] 
       (whole) =>
         name.startsWith(`column ${whole}.`) || name.endsWith(` of ${whole}`) || name === `rights on ${whole}`,
     );
-  return names.filter((name) => !isPart(name));
+  const isRightsOfListed = (name: string): boolean =>
+    !(name in now.old && name in now.new) && /^rights on (function|schema) /.test(name);
+  return names.filter((name) => !isPart(name) && !isRightsOfListed(name));
 }
 
 /** Pure. `imported`: the old side when its schema was read, and the new side when that schema was complete. */

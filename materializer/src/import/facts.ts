@@ -14,10 +14,13 @@ import {
   ownPrefix,
   relations,
 } from "./catalog.ts";
-import type { Membership, OldRoles, OurRoles, Role, Setting } from "./role-plan.ts";
+import type { Membership, OldRoles, OurRoles, Owner, Role, Setting } from "./role-plan.ts";
 
 const here = "(select oid from pg_database where datname = current_database())";
 const tablesWhere = (condition: string): string => `select c.name from ${relations} c where ${condition}`;
+/** Whether an owner has given up one of these rights. Also a superuser, who is none here. */
+const lacks = (owner: string, acl: string, rights: string): string =>
+  `(${acl} is not null and not array(select privilege_type from aclexplode(${acl}) where grantee = ${owner}) @> '{${rights}}')`;
 
 /** Each gives names, or the start of a command, as SQL needs them. */
 const listSql = {
@@ -26,10 +29,13 @@ const listSql = {
     where relkind in ('r', 'p', 'S') and not pg_has_role(relowner, 'usage')`,
   closedSchemas: `select distinct relnamespace::regnamespace::text from ${relations} c
     where not has_schema_privilege(relnamespace, 'usage')`,
-  revoked: tablesWhere(`pg_has_role(relowner, 'usage') and case
-    when relkind in ('r', 'p') then (select not bool_and(has_table_privilege(c.oid, each))
-      from unnest('{select,insert,update,delete,truncate,trigger}'::text[]) each)
-    when relkind = 'S' then not (has_sequence_privilege(c.oid, 'select') and has_sequence_privilege(c.oid, 'update')) end`),
+  revoked: `select format('ALL ON %s TO %s', name, relowner::regrole) from ${relations} c
+      where relkind in ('r', 'p') and ${lacks("relowner", "relacl", "SELECT,INSERT,UPDATE,DELETE,TRUNCATE,REFERENCES,TRIGGER")}
+      or relkind = 'S' and ${lacks("relowner", "relacl", "SELECT,UPDATE")}
+    union select format('ALL ON SCHEMA %I TO %s', nspname, nspowner::regrole) from pg_namespace n
+      where ${isUserSchema("n.oid")} and ${lacks("nspowner", "nspacl", "USAGE,CREATE")}
+    union select format('USAGE ON SCHEMA %s TO %s', relnamespace::regnamespace, relowner::regrole) from ${relations} c
+      where ${isCopied} and not has_schema_privilege(relowner, relnamespace, 'usage')`,
   keyless: tablesWhere(`${isCopied} and ${lacksIdentity}`),
   generatedKeys: tablesWhere(`${isCopied} and exists (select from pg_attribute a
     where attrelid = c.oid and attgenerated <> '' and not attisdropped and (attgenerated = 'v' and relreplident = 'f'
@@ -161,18 +167,39 @@ async function maySet(session: pg.Client, name: string, value: string): Promise<
   }
 }
 
-async function readRoles(session: pg.Client): Promise<OldRoles> {
-  const { readable, postgresOwns } = await onlyRow<{ readable: boolean; postgresOwns: boolean }>(
+export async function readOwners(session: pg.Client): Promise<Owner[]> {
+  const { rows } = await session.query<Owner>(
+    `select pg_get_userbyid(owner) as name, bool_or(is_active) as "isActive" from (
+       select datdba, true from pg_database where datname = current_database()
+       union select relowner, true from ${relations} c
+       union select proowner, true from pg_proc p
+         where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}
+       union select typowner, false from pg_type t
+         where typelem = 0 and typrelid = 0 and ${isUserSchema("typnamespace")} and ${isNotOfExtension("pg_type", "t.oid")}
+       union select nspowner, false from pg_namespace n
+         where ${isUserSchema("n.oid")} and ${isNotOfExtension("pg_namespace", "n.oid")}
+       union select srvowner, false from pg_foreign_server) owners (owner, is_active) group by 1 order by 1`,
+  );
+  return rows;
+}
+
+/** `session` is on any of our databases. */
+export const readMightyRoles = (session: pg.Client): Promise<string[]> =>
+  column(
     session,
-    `select has_table_privilege('pg_authid', 'select') as readable, exists (select from pg_roles
-       where rolname = 'postgres' and oid in (select datdba from pg_database where datname = current_database()
-         union all select relowner from ${relations} c union all select proowner from pg_proc p
-           where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")})) as "postgresOwns"`,
+    `select rolname from pg_roles r where rolreplication or rolname ~ '^(pg|quorate)_' or exists (select from pg_roles g
+       where (g.rolsuper or g.rolname ~ '^pg_.*_server_') and pg_has_role(r.oid, g.oid, 'member'))`,
+  );
+
+async function readRoles(session: pg.Client): Promise<OldRoles> {
+  const { readable } = await onlyRow<{ readable: boolean }>(
+    session,
+    "select has_table_privilege('pg_authid', 'select') as readable",
   );
   const roles = await session.query<Role>(
     `select rolname as name, rolsuper as "isSuperuser", rolreplication as replicates, rolcanlogin as "logsIn",
        concat_ws(' ', case when not rolinherit then 'NOINHERIT' end, case when rolcreatedb then 'CREATEDB' end,
-         case when rolcreaterole then 'CREATEROLE' end, case when rolbypassrls then 'BYPASSRLS' end,
+         case when rolcreaterole then 'CREATEROLE' end, case when rolbypassrls or rolsuper then 'BYPASSRLS' end,
          'CONNECTION LIMIT ' || rolconnlimit, 'VALID UNTIL ' || quote_literal(rolvaliduntil)) as attributes
        ${readable ? ", rolpassword as verifier from pg_authid" : "from pg_roles"} where rolname !~ '^pg_' order by 1`,
   );
@@ -188,7 +215,8 @@ async function readRoles(session: pg.Client): Promise<OldRoles> {
        split_part(each, '=', 1) as name, substr(each, strpos(each, '=') + 1) as value
      from pg_db_role_setting, unnest(setconfig) each where setdatabase in (0, ${here}) order by setdatabase, 1, 3`,
   );
-  return { postgresOwns, roles: roles.rows, memberships: memberships.rows, settings: settings.rows };
+  const owners = await readOwners(session);
+  return { owners, roles: roles.rows, memberships: memberships.rows, settings: settings.rows };
 }
 
 /** What a server is, and which history it has. A failover changes the timeline. */
@@ -263,6 +291,7 @@ export async function readOurFacts(
       0,
     roles: {
       names: await column(session, "select rolname from pg_roles"),
+      mighty: await readMightyRoles(session),
       settable: await column(session, settable),
     },
     extensions: await column(session, "select name from pg_available_extensions"),

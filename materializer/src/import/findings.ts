@@ -4,7 +4,15 @@ import type { Finding, ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
 import { listed } from "./catalog.ts";
 import type { Locale, OldFacts, OurFacts, Version } from "./facts.ts";
-import { hasScram, heirOfPostgres, membershipSql, planRoles, settingSql } from "./role-plan.ts";
+import {
+  hasScram,
+  heirOfPostgres,
+  membershipSql,
+  ownersHere,
+  planRoles,
+  postgresOwns,
+  settingSql,
+} from "./role-plan.ts";
 
 type Maybe = Finding | false;
 type Mend = readonly string[] | ((name: string) => string);
@@ -105,6 +113,8 @@ function ofServer(old: OldFacts): Maybe[] {
 function ofRights(old: OldFacts, { source, oneWay }: ImportWish): Maybe[] {
   const { lists } = old;
   const user = quoted(source.user);
+  const isSuperuser = (name: string): boolean =>
+    old.roles.some((role) => role.name === name && role.isSuperuser);
   const isRds = old.roles.some(({ name }) => name === "rds_replication");
   return [
     old.replicationProblem !== null &&
@@ -137,8 +147,8 @@ function ofRights(old: OldFacts, { source, oneWay }: ImportWish): Maybe[] {
       blocks,
       "revoked",
       lists.revoked,
-      "The owners of these have given up rights that the import needs",
-      (name) => `GRANT ALL ON ${name} TO ${user};`,
+      "The import works with the rights of owners, and needs these grants",
+      (grant) => `GRANT ${grant};`,
     ),
     about(
       blocks,
@@ -153,6 +163,14 @@ function ofRights(old: OldFacts, { source, oneWay }: ImportWish): Maybe[] {
         `${source.user} may not set session_replication_role, so the old server can't be kept up to date after the switch.`,
         ...(old.version.major >= 15 ? [`GRANT SET ON PARAMETER session_replication_role TO ${user};`] : []),
         "Or do without the way back: --one-way.",
+      ),
+    isSuperuser(source.user) &&
+      about(
+        warns,
+        "superuser",
+        old.owners.filter(({ name, isActive }) => isActive && !isSuperuser(name)).map(({ name }) => name),
+        `${source.user} is a superuser, and will run the checks and index expressions of tables there. So these owners could become superusers there`,
+        ["If you don't trust them, import as a role that is no superuser."],
       ),
   ];
 }
@@ -307,6 +325,16 @@ function ofTarget(old: OldFacts, ours: OurFacts, { database }: ImportWish): Mayb
   ];
 }
 
+/** Their views and functions would run with those rights. `owners`: by their names here. */
+export const judgeOwners = (owners: readonly string[], mighty: readonly string[]): Maybe =>
+  about(
+    blocks,
+    "mighty_owners",
+    owners.filter((name) => mighty.includes(name)),
+    "These owners exist here, with rights that reach beyond the database",
+    ["Give their objects to other roles on the old server, or rename them on one side."],
+  );
+
 function ofRoles(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe[] {
   const plan = planRoles(old, ours.roles, database);
   const users = plan.made.filter(({ logsIn }) => logsIn);
@@ -314,7 +342,8 @@ function ofRoles(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe
   const setPassword = (name: string): string => `quorate role password ${name} --password-file FILE`;
   const heir = heirOfPostgres(database);
   return [
-    old.postgresOwns &&
+    judgeOwners(ownersHere(old.owners, database), ours.roles.mighty),
+    postgresOwns(old) &&
       warns(
         "postgres",
         `postgres is this cluster's own role. The old one is called ${heir} here, and keeps what it owns.`,

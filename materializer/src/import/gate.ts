@@ -12,6 +12,7 @@ import type { SwitchOptions, Turn } from "../mover.ts";
 import { applyingSetting } from "../stream/plan.ts";
 import { column, namesWhere, onlyRow } from "./catalog.ts";
 import {
+  cancel,
   cancelOld,
   changePolitely,
   type Holder,
@@ -29,6 +30,7 @@ const lateState = "QR021";
  * applications whose transactions are slow.
  */
 const closeWaitsMs = [50, 100, 200, 400, ...Array<number>(40).fill(800)];
+const openWaitMs = 1_000;
 
 export class Gate {
   readonly view: string;
@@ -99,10 +101,24 @@ export class Gate {
     return (await onlyRow<{ is_open: boolean }>(session, `select is_open from ${this.#schema}.gate`)).is_open;
   }
 
+  #set(session: pg.Client, turn: Turn, isOpen: boolean, waitMs: number): Promise<void> {
+    return this.inTurn(session, turn, `set local lock_timeout = ${waitMs}; ${this.#setSql(isOpen)}`);
+  }
+
+  /** No side takes writes meanwhile. A refused writer keeps no lock, so whoever has one is ended. */
   async open(session: pg.Client, turn: Turn): Promise<void> {
     await this.inTurn(session, turn);
-    if (!(await this.isOpen(session))) {
-      await this.inTurn(session, turn, `set local lock_timeout = ${patienceMs}; ${this.#setSql(true)}`);
+    if (await this.isOpen(session)) {
+      return;
+    }
+    try {
+      await this.#set(session, turn, true, openWaitMs);
+    } catch (error) {
+      if (!isLockTimeout(error)) {
+        throw error;
+      }
+      await cancel(session, await watchHolders(session, this.view)());
+      await this.#set(session, turn, true, patienceMs);
     }
   }
 
@@ -116,7 +132,7 @@ export class Gate {
     let writers: Holder[] = [];
     for (const waitMs of closeWaitsMs) {
       try {
-        await this.inTurn(session, turn, `set local lock_timeout = ${waitMs}; ${this.#setSql(false)}`);
+        await this.#set(session, turn, false, waitMs);
         return;
       } catch (error) {
         if (turn.signal.aborted && writers.length > 0) {
@@ -137,13 +153,14 @@ export class Gate {
     return outwait(session, watchHolders(session, this.view), turn, options);
   }
 
-  /** A statement fires the triggers of the table that it names, so parents and their partitions each need one. */
+  /** About `c` of pg_class. A statement fires the triggers of the table that it names, so parents need one, too. */
+  get isUnguardedSql(): string {
+    return `c.relkind in ('r', 'p') and not exists (select from pg_trigger
+      where tgrelid = c.oid and tgname = '${this.#schema}' and tgenabled = 'A')`;
+  }
+
   unguardedTables(session: pg.Client): Promise<string[]> {
-    return namesWhere(
-      session,
-      `c.relkind in ('r', 'p') and not exists (select from pg_trigger
-        where tgrelid = c.oid and tgname = '${this.#schema}' and tgenabled = 'A')`,
-    );
+    return namesWhere(session, this.isUnguardedSql);
   }
 
   async guardTables(session: pg.Client, turn: Turn, options: SwitchOptions = {}): Promise<void> {

@@ -68,18 +68,24 @@ export const heldUp = (what: string, holders: readonly Holder[]): Error =>
   );
 
 /** An idle transaction ends only with its session. */
-export async function cancelOld(
-  session: pg.Client,
-  holders: readonly Holder[],
-  { cancelAfterMs = Number.POSITIVE_INFINITY }: SwitchOptions,
-): Promise<void> {
-  for (const { pid, who } of holders.filter(({ pid, ageMs }) => pid !== null && ageMs > cancelAfterMs)) {
+export async function cancel(session: pg.Client, holders: readonly Holder[]): Promise<void> {
+  for (const { pid, who } of holders.filter(({ pid }) => pid !== null)) {
     await session.query("select pg_terminate_backend($1)", [pid]).catch((cause: unknown) => {
       const text = `can't cancel ${who}: end it yourself, or grant pg_signal_backend to ${session.user}`;
       throw materializerErrors.error("held_up", text, { cause });
     });
   }
 }
+
+export const cancelOld = (
+  session: pg.Client,
+  holders: readonly Holder[],
+  { cancelAfterMs = Number.POSITIVE_INFINITY }: SwitchOptions,
+): Promise<void> =>
+  cancel(
+    session,
+    holders.filter(({ ageMs }) => ageMs > cancelAfterMs),
+  );
 
 /** Waits for those that hold something now, so that no pause begins behind a long one. */
 export async function outwait(

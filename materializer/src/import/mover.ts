@@ -1,5 +1,5 @@
 /** Imports a database from any PostgreSQL while it is used (docs/import.md). Our side's record says which side serves. */
-import { messageOf } from "@quorate/common";
+import { codeOf, messageOf } from "@quorate/common";
 import { importWishSchema } from "@quorate/config/import-wish.ts";
 import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
@@ -9,7 +9,7 @@ import { connect, type Server, withSession } from "../server.ts";
 import type { StreamPlan } from "../stream/plan.ts";
 import { hasAccounts } from "./accounts.ts";
 import { checkAgreement, checkBehindGate, checkCatalogs, type Sessions } from "./agreement.ts";
-import { hasDatabase } from "./catalog.ts";
+import { hasDatabase, hasSchema } from "./catalog.ts";
 import { cancel, complete } from "./clean-up.ts";
 import { readColumnsStamp, readDefinitions } from "./definitions.ts";
 import { readLineage } from "./facts.ts";
@@ -43,16 +43,32 @@ class ImportMover implements Mover {
     return prepare(this.#it, turn);
   }
 
-  settle(turn: Turn): Promise<Serving> {
+  /** Undefined: somebody has dropped or renamed our database, and the record is gone with it. */
+  #serving(turn: Turn): Promise<Serving | undefined> {
     return this.#on("new", turn, async (here) => {
+      if (!(await hasSchema(here, this.#it.schema))) {
+        return undefined;
+      }
       await this.#it.new.gate.inTurn(here, turn);
       return (await readRecord(this.#it, here, "serving")).serving;
-    });
+    }).catch((error: Error) => (codeOf(error.cause) === "3D000" ? undefined : Promise.reject(error)));
+  }
+
+  /** Without the record only the old side is left. It opens only by a cancellation then. */
+  async settle(turn: Turn): Promise<Serving> {
+    return (await this.#serving(turn)) ?? { side: "old", since: 0 };
   }
 
   /** The other side was closed before `serving` was decided, so our side opens without the old server. */
   async open(serving: Side, turn: Turn): Promise<void> {
     const it = this.#it;
+    if (serving === "old" && (await this.#serving(turn)) === undefined) {
+      throw materializerErrors.error(
+        "sides_disagree",
+        `the database ${it.wish.database} here, or its schema ${it.schema}, is gone. If it was renamed, give it its name again. ` +
+          `Otherwise cancel the workflow: ${it.old.server.name} then serves with what it has`,
+      );
+    }
     await this.#on(serving, turn, (session) => it[serving].gate.open(session, turn));
     this.#hold?.end();
     if (serving === "new") {
@@ -60,12 +76,13 @@ class ImportMover implements Mover {
     }
   }
 
-  /** A failover of the old server can lose the commit that has closed it. */
+  /** A failover of the old server can lose the commits that have closed it. */
   async #keepOldClosed(turn: Turn): Promise<void> {
     const { old, logger } = this.#it;
     try {
       await this.#on("old", turn, async (there) => {
         if (await old.gate.isOpen(there)) {
+          await old.gate.guardTables(there, turn);
           await old.gate.close(there, turn);
           logger.error(
             `${old.server.name} took writes after the switch, and is closed again: compare the sides`,

@@ -4,13 +4,16 @@ import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { connect, scoped, withSession } from "../server.ts";
 import { hasAccounts, makeAccounts } from "./accounts.ts";
+import { type BuilderRights, buildSql, readFunctionSettings } from "./builder.ts";
 import { copiedTables, hasSchema } from "./catalog.ts";
 import { checkImport } from "./check.ts";
 import { readDefinitions } from "./definitions.ts";
 import { schemaSteps } from "./dump.ts";
-import { readLineage } from "./facts.ts";
+import { readLineage, readMightyRoles, readOwners } from "./facts.ts";
+import { judgeOwners } from "./findings.ts";
 import { publish } from "./publication.ts";
 import { createRecordSql, readRecord, runSteps } from "./record.ts";
+import { ownersHere } from "./role-plan.ts";
 import { beginRoute } from "./route.ts";
 import { createSideSql, type Import } from "./sides.ts";
 
@@ -25,8 +28,18 @@ async function checkAndMakeAccounts(it: Import, session: pg.Client, turn: Turn):
   await makeAccounts(it, session, facts.old, facts.ours);
 }
 
+/** The owners may have changed since the check. */
+async function readBuilderRights(it: Import, there: pg.Client, here: pg.Client): Promise<BuilderRights> {
+  const owners = ownersHere(await readOwners(there), it.wish.database);
+  const finding = judgeOwners(owners, await readMightyRoles(here));
+  if (finding !== false) {
+    throw materializerErrors.error("import_blocked", finding.text);
+  }
+  return { owners, settings: await readFunctionSettings(there) };
+}
+
 /** The tables, their definitions and the steps that make them are of one snapshot. */
-async function readSchemaSql(it: Import, signal: AbortSignal): Promise<string> {
+async function readSchemaSql(it: Import, here: pg.Client, signal: AbortSignal): Promise<string> {
   const lineage = await readLineage(it.old.server, signal);
   return withSession(it.old.server, signal, async (session) => {
     await session.query("begin isolation level repeatable read, read only");
@@ -37,7 +50,13 @@ async function readSchemaSql(it: Import, signal: AbortSignal): Promise<string> {
       old_definitions: await readDefinitions(session),
       new_definitions: null,
     } as const;
-    return createRecordSql(it, record, await schemaSteps(session, it.wish, it.binDir, signal));
+    const rights = await readBuilderRights(it, session, here);
+    const steps = await schemaSteps(session, it.wish, it.binDir, signal);
+    return createRecordSql(
+      it,
+      record,
+      steps.map((step) => ({ ...step, sql: buildSql(it, rights, step.sql) })),
+    );
   });
 }
 
@@ -50,7 +69,7 @@ export function prepare(it: Import, turn: Turn): Promise<void> {
     const here = await connect(it.new.server, signal);
     if (!(await hasSchema(here, it.schema))) {
       turn.doing("reading the schema");
-      await here.query(`${createSideSql(it, "new")}; ${await readSchemaSql(it, signal)}`);
+      await here.query(`${createSideSql(it, "new")}; ${await readSchemaSql(it, here, signal)}`);
     }
     await withSession(it.new.server, signal, (session) =>
       runSteps(it, session, { isBeforeCopy: true }, turn),

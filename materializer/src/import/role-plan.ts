@@ -27,9 +27,11 @@ export type Setting = {
   readonly value: string;
 };
 
+/** `isActive`: it owns the database, or a relation or function. Otherwise it has only schemas and the like. */
+export type Owner = { readonly name: string; readonly isActive: boolean };
+
 export type OldRoles = {
-  /** The database, or a table or function in it. Otherwise nobody needs to log in as its heir. */
-  readonly postgresOwns: boolean;
+  readonly owners: readonly Owner[];
   readonly roles: readonly Role[];
   readonly memberships: readonly Membership[];
   readonly settings: readonly Setting[];
@@ -37,6 +39,8 @@ export type OldRoles = {
 
 export type OurRoles = {
   readonly names: readonly string[];
+  /** Their rights reach the cluster's files, or its passwords. */
+  readonly mighty: readonly string[];
   /** In lower case: what a role may be given. */
   readonly settable: readonly string[];
 };
@@ -74,17 +78,48 @@ function isCarried({ name, role }: Setting, { settable }: OurRoles): boolean {
   return isCustom || settable.includes(name.toLowerCase()) || (name === "role" && role !== null);
 }
 
+/** Otherwise nobody needs to log in as the heir of postgres. */
+export const postgresOwns = ({ owners }: OldRoles): boolean =>
+  owners.some(({ name, isActive }) => name === "postgres" && isActive);
+
+/** By their names here. The database's owner stands for pg_database_owner. */
+export const ownersHere = (owners: readonly Owner[], database: string): string[] => [
+  ...new Set(owners.flatMap(({ name }) => (name === "pg_database_owner" ? [] : nameHere(name, database)))),
+];
+
+/** A superuser's views, functions and foreign keys use what others own. Here that takes a membership. */
+function withOwnersOfSuperusers({ owners, roles, memberships }: OldRoles): Membership[] {
+  const all = [...memberships];
+  const isIn = (role: string, wanted: string): boolean => {
+    const groups = new Set([role]);
+    for (const each of groups) {
+      all.filter(({ member }) => member === each).forEach(({ group }) => void groups.add(group));
+    }
+    return groups.has(wanted);
+  };
+  const ordinary = owners.filter(({ name }) => !name.startsWith("pg_") && !isReserved(name));
+  const isSuperuser = (name: string): boolean => roles.some((role) => role.name === name && role.isSuperuser);
+  for (const { name: member } of ordinary.filter(({ name, isActive }) => isActive && isSuperuser(name))) {
+    for (const { name: group } of ordinary) {
+      if (!isIn(member, group) && !isIn(group, member)) {
+        all.push({ member, group, options: "ADMIN false, INHERIT true, SET true" });
+      }
+    }
+  }
+  return all;
+}
+
 export function planRoles(old: OldRoles, ours: OurRoles, database: string): RolePlan {
   const here = (name: string): string => nameHere(name, database);
   const hasHeir = old.roles.some(({ name }) => name === heirOfPostgres(database));
   const logsIn = ({ name, logsIn }: Role): boolean =>
-    logsIn && !isReserved(name) && (name !== "postgres" || old.postgresOwns);
+    logsIn && !isReserved(name) && (name !== "postgres" || postgresOwns(old));
   const roles = old.roles
     .filter(({ name }) => !(hasHeir && name === "postgres"))
     .map((role) => ({ ...role, name: here(role.name), logsIn: logsIn(role) }));
   const made = roles.filter(({ name }) => !ours.names.includes(name));
   const isMade = (name: string): boolean => made.some((role) => role.name === name);
-  const memberships = old.memberships
+  const memberships = withOwnersOfSuperusers(old)
     .map((each) => ({ ...each, member: here(each.member), group: here(each.group) }))
     .filter(({ member, group }) => member !== group && (isMade(member) || isMade(group)));
   const isGranted = ({ member, group }: Membership): boolean =>

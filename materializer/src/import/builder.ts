@@ -1,0 +1,34 @@
+/**
+ * Making a definition can call its owner's code (extension/src/run_script.c). So a role does it that has the rights of
+ * the database's owners, and no others. It exists only inside the transaction of a step.
+ */
+import pg from "pg";
+import { column } from "./catalog.ts";
+import type { Import } from "./sides.ts";
+
+const { escapeIdentifier: quoted, escapeLiteral: literal } = pg;
+
+/** `owners`: by their names here. `settings`: those that functions set. */
+export type BuilderRights = { readonly owners: readonly string[]; readonly settings: readonly string[] };
+
+/** Of the functions that the builder makes. */
+export const readFunctionSettings = (session: pg.Client): Promise<string[]> =>
+  column(
+    session,
+    `select distinct split_part(each, '=', 1) from pg_proc, unnest(proconfig) each
+     where (proargdefaults is not null or prosqlbody is not null) and each !~* '^quorate'`,
+  );
+
+export function buildSql({ schema }: Import, { owners, settings }: BuilderRights, script: string): string {
+  const builder = `${schema}_builder`;
+  return [
+    `create role ${builder}`,
+    ...owners.map((owner) => `grant ${quoted(owner)} to ${builder} with inherit true, set false`),
+    ...settings.map((name) => `grant set on parameter ${quoted(name)} to ${builder}`),
+    "create function pg_temp.run_script(text, text) returns void language c strict as '$libdir/quorate', 'quorate_run_script'",
+    `select pg_temp.run_script(${literal(script)}, '${builder}')`,
+    "drop function pg_temp.run_script",
+    ...settings.map((name) => `revoke set on parameter ${quoted(name)} from ${builder}`),
+    `drop role ${builder}`,
+  ].join(";\n");
+}
