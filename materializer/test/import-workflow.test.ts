@@ -55,6 +55,9 @@ test("an import under load", async (t) => {
 
   let acknowledged = 0;
   let isWriting = true;
+  t.teardown(() => {
+    isWriting = false;
+  });
   const failures: string[] = [];
   const load = Array.from({ length: loadClients }, async (_, at) => {
     const random = new Random(at + 1);
@@ -87,7 +90,12 @@ test("an import under load", async (t) => {
   const diedAt = new Set<string>();
   const bench: Workbench = await Workbench.open(t, leader, {
     moverOf: ({ id, wish }, logger) =>
-      importMover(wish, { id, own: (name) => ownServer(leader, name), binDir: old.build.bin, logger }),
+      importMover(wish, {
+        id,
+        own: (name) => bench.mortal(ownServer(leader, name)),
+        binDir: old.build.bin,
+        logger,
+      }),
     beforeStep({ kind }) {
       if (!diedAt.has(kind)) {
         diedAt.add(kind);

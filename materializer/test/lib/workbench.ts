@@ -1,5 +1,6 @@
 /** Runs workflows in this process, with their records on a raw server. No sidecar is needed. */
 import { setMaxListeners } from "node:events";
+import { Socket } from "node:net";
 import { createLogger, poll } from "@quorate/common";
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";
@@ -79,6 +80,15 @@ export class Workbench {
   /** As the death of its process: all its sessions end at once. */
   kill(): void {
     this.#life.abort(new Error("killed"));
+  }
+
+  /** Sessions on it end with the present runner, also those that outlast their turn. */
+  mortal(server: Server): Server {
+    const { signal } = this.#life;
+    return {
+      ...server,
+      address: async () => ({ ...(await server.address()), stream: () => new Socket({ signal }) }),
+    };
   }
 
   /** Kills the runner, and starts another one. */
