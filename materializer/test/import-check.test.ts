@@ -87,14 +87,20 @@ test("what can't be imported, and what arrives differently", async (t) => {
      create extension postgres_fdw; create server far foreign data wrapper postgres_fdw;
      create foreign table remote (a int) server far;
      create publication everything for all tables;
-     create schema quorate_import_0123456789ab;
+     create schema quorate_import_0123456789ab; create schema quorate; create table quorate.mine (a int);
      set password_encryption = md5; create role dated login password 'x' in role pg_read_server_files, taken;
      alter role dated set session_preload_libraries = auto_explain`,
     "odd",
   );
   const asSuperuser = { source: { ...wish.source, user: "postgres", database: "odd" }, database: "odd" };
   const all = await findings(asSuperuser);
-  t.same(topics(all, "blocks"), ["other_import", "generated_key", "large_objects", "c_functions"]);
+  t.same(topics(all, "blocks"), [
+    "other_import",
+    "generated_key",
+    "large_objects",
+    "our_schema",
+    "c_functions",
+  ]);
   t.notOk(topics(all, "warns").includes("superuser"), "control: nobody else owns anything");
   const asPostgres = await findings({ source: { ...wish.source, user: "postgres" } });
   t.match(asPostgres.find(({ topic }) => topic === "superuser")?.text, "clerk, shopkeeper, stranger.");

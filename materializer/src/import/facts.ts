@@ -51,6 +51,8 @@ const listSql = {
     join pg_trigger on tgrelid = c.oid where tgenabled in ('A', 'R') and tgname !~ '^${ownPrefix}'
     union all select format('%s ENABLE RULE %I', name, rulename) from ${relations} c
     join pg_rewrite on ev_class = c.oid where ev_enabled in ('A', 'R')`,
+  inOurSchema: `select c.oid::regclass::text from pg_class c
+    where relnamespace = to_regnamespace('quorate') and relkind in ('r', 'p', 'S') and ${isNotOfExtension("pg_class", "c.oid")}`,
   cFunctions: `select p.oid::regprocedure::text from pg_proc p join pg_language l on l.oid = prolang
     where lanname = 'c' and ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}`,
   extensions: "select extname from pg_extension where extname !~ '^quorate'",

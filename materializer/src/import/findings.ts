@@ -207,6 +207,13 @@ function ofContents({ lists }: OldFacts): Maybe[] {
         "It has large objects, whose changes PostgreSQL doesn't publish.",
         "Move them into bytea columns with lo_get(), and remove them with lo_unlink().",
       ),
+    about(
+      blocks,
+      "our_schema",
+      lists.inOurSchema,
+      "The schema quorate is this cluster's own, so these would arrive empty",
+      ["Move them into another schema."],
+    ),
     about(blocks, "c_functions", lists.cFunctions, "These functions in C belong to no extension", [
       "Drop them, or make an extension of them and install it on every node.",
     ]),
