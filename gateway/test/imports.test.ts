@@ -142,13 +142,14 @@ t.test("no other role can hold the clients, with locks or with notifications", a
 });
 
 t.test("a connection whose first query is cancelled doesn't reach the copy", async (t) => {
-  const { login, database } = await scene(t);
+  const { login, database } = await scene(t, { pool: { size: 1 } });
   const locker = await RawClient.login(servers.new.port, { user: "postgres", database });
-  await locker.query("begin; lock pg_extension");
+  // LOCK would also lock the view's tables, which logins need.
+  await locker.query("set allow_system_table_mods = on; begin; alter view pg_roles rename to locked");
   const answer = login().then((client) => ask(client));
   const cancel = "select pg_cancel_backend(pid) from pg_locks where not granted";
-  await until("the query to wait", () => servers.new.sql(cancel));
-  await locker.query("commit");
+  await until("the query to wait", async () => (await servers.new.sql(cancel)) !== "");
+  await locker.query("rollback");
   t.equal(await answer, "old");
 });
 
