@@ -950,7 +950,7 @@ CREATE FUNCTION quorate.premises_of(target regclass) RETURNS text[]
 LANGUAGE SQL STABLE
 RETURN ARRAY(
 	WITH RECURSIVE types (id) AS (
-		SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0
+		SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0 AND a.atttypid >= 16384
 		UNION
 		SELECT part.id FROM types u JOIN pg_type t ON t.oid = u.id, LATERAL (
 			VALUES (t.typelem), (t.typbasetype)

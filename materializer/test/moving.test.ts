@@ -117,3 +117,22 @@ test("all go back home", async (t) => {
   await end(t, name, "complete", "s1 s1 s1 s1");
   await bank.close();
 });
+
+test("a generated value that comes out differently today is a difference", async (t) => {
+  const app = await shards.client();
+  const tax = (percent: number) =>
+    app.query(`create or replace function tax(int) returns int immutable return $1 * ${percent} / 100`);
+  await tax(16);
+  await app.query(
+    "create table invoices (net int primary key, tax int generated always as (tax(net)) stored)",
+  );
+  await app.query("insert into invoices values (0), (100)");
+  await tax(19);
+  await bench.client.query(`select quorate.move_tables('app', '{"invoices": {"to": "s2"}}')`);
+  bench.restart();
+  t.match(await bench.untilFollowing("move-invoices"), {
+    compared: "different",
+    comparison: { differences: [{ examples: [{ key: "(100)", is: "different" }] }] },
+  });
+  await bench.order("move-invoices", "cancel");
+});

@@ -176,6 +176,7 @@ class ShardMover implements Mover {
           target: this.#server(target),
           ledger,
           tables,
+          comparesGenerated: move.tables.every(({ old }) => old.alter === undefined),
         })),
       }))
       .filter(({ lanes }) => lanes.length > 0);

@@ -33,6 +33,8 @@ type Part = {
   readonly reader: pg.Client;
   readonly table: Table["source"];
   readonly where: string;
+  /** The generated columns that count. */
+  readonly generated: readonly { readonly name: string }[];
 };
 
 /** A table of a target, and what it should be made of. */
@@ -56,13 +58,16 @@ export async function takePairings(streams: readonly Stream[], signal: AbortSign
       }
       for (const table of tables) {
         const name = `${server.name} ${table.target.name}`;
-        const target = { server, reader, table: table.target, where: "true" };
+        const generated =
+          plan.comparesGenerated === true ? table.target.stored.map((name) => ({ name })) : [];
+        const target = { server, reader, table: table.target, where: "true", generated };
         const pairing = pairings.get(name) ?? { table, target, sources: [] };
         pairing.sources.push({
           server: stream.plan.source,
           reader: snapshots[at]?.readers[0] as pg.Client,
           table: table.source,
           where: table.filter?.sql ?? "true",
+          generated,
         });
         pairings.set(name, pairing);
       }
@@ -82,7 +87,10 @@ function textsOf({ source, target }: Table, part: Part): { readonly row: string;
     });
     return `row(${values})::text collate "C"`;
   };
-  return { row: textOf(target.columns), key: textOf(source.key.length > 0 ? source.key : target.columns) };
+  return {
+    row: textOf([...target.columns, ...part.generated]),
+    key: textOf(source.key.length > 0 ? source.key : target.columns),
+  };
 }
 
 const portable = ({ source, target }: Table, text: string): string =>

@@ -33,6 +33,8 @@ export type LanePlan = {
   readonly tables: readonly TablePlan[];
   /** Nothing keeps the columns' types from changing. While they differ the stream waits, or it would cut and round values. */
   readonly needsSameTypes?: boolean;
+  /** The target computes stored generated columns again. They are to come out as the source has them. */
+  readonly comparesGenerated?: boolean;
 };
 
 /** One slot. The publication has the source tables of all lanes. Several streams may write one table. */

@@ -35,6 +35,8 @@ type Described = {
   /** Without generated ones. */
   readonly columns: readonly Column[];
   readonly generated: readonly string[];
+  /** Those of them that aren't virtual. */
+  readonly stored: readonly string[];
   /** The replica identity, or with FULL the primary key. Empty: rows are found by all their values. */
   readonly key: readonly KeyColumn[];
   /** The columns of indexes in which two rows can clash. */
@@ -59,6 +61,7 @@ const describeSql = `
       from pg_attribute a join pg_type t on t.oid = a.atttypid
       where a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = '' order by a.attnum) as columns,
     array(select attname::text from pg_attribute where attrelid = c.oid and attgenerated <> '') as generated,
+    array(select attname::text from pg_attribute where attrelid = c.oid and attgenerated = 's' order by 1) as stored,
     array(
       select json_build_object('name', a.attname, 'equals', format('operator(%s.%s)', o.oprnamespace::regnamespace, o.oprname))
       from pg_index i cross join generate_series(0, i.indnkeyatts - 1) k
