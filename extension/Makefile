@@ -17,6 +17,7 @@ OBJS = \
 	src/quiesce.o \
 	src/act_as.o \
 	src/materialized.o \
+	src/materialized_guards.o \
 	src/run_script.o \
 	src/workflow_locks.o \
 	src/report.o \

@@ -20,14 +20,21 @@ $$;
 -- "definition": a Definition of materializer/src/materialize/definition.ts.  It makes a superuser act, so row security
 -- keeps pg_write_all_data out, and the check also a writer with BYPASSRLS.
 -- "query": a view that nobody reads.  PostgreSQL notes what it depends on.
+-- "is_whole": it may be read, as the workflow's "turn" has said.  extension/src/materialized_guards.c knows the columns' places.
 CREATE TABLE quorate.materialized (
 	id text PRIMARY KEY CHECK (current_setting('is_superuser') = 'on'),
 	definition jsonb NOT NULL,
 	source regclass NOT NULL,
 	target regclass NOT NULL,
 	query regclass NOT NULL,
-	facts text[] NOT NULL DEFAULT '{}');
+	facts text[] NOT NULL DEFAULT '{}',
+	is_whole boolean NOT NULL DEFAULT false,
+	turn bigint NOT NULL DEFAULT 0);
 ALTER TABLE quorate.materialized ENABLE ROW LEVEL SECURITY;
+
+-- One row, which each new materialised table updates: see quorate.check_facts().
+CREATE TABLE quorate.materialized_count AS SELECT 0 AS made;
+ALTER TABLE quorate.materialized_count ENABLE ROW LEVEL SECURITY;
 
 CREATE FUNCTION quorate.with_children(parent regclass) RETURNS SETOF regclass
 LANGUAGE SQL STABLE ROWS 3
@@ -65,6 +72,8 @@ BEGIN ATOMIC
 		UNION ALL SELECT 'it has row security, which would not hold for the new table', 'Use a view.' WHERE c.relrowsecurity
 		UNION ALL SELECT 'it has another owner than its parent', 'Give them one owner.'
 		FROM pg_class p WHERE p.oid = source AND p.relowner <> c.relowner
+		UNION ALL SELECT 'it is half detached', 'Use ALTER TABLE ... DETACH PARTITION ... FINALIZE.'
+		FROM pg_inherits i WHERE i.inhrelid = t AND i.inhdetachpending
 		UNION ALL SELECT 'it is materialised itself', 'Use its source.' FROM quorate.materialized m WHERE m.target = t
 		UNION ALL SELECT 'it has a virtual column, so PostgreSQL cannot publish its old rows', 'Make that column STORED.'
 		FROM pg_attribute a WHERE a.attrelid = t AND a.attgenerated = 'v' AND NOT a.attisdropped
@@ -85,6 +94,8 @@ BEGIN ATOMIC
 		WHERE starts_with(p.name, 'quorate_') OR p.name IN (SELECT a.attname FROM pg_attribute a WHERE a.attrelid = p.source AND a.attnum < 0)
 		UNION ALL SELECT format('"%s" would be a sum of %s, which cannot be kept exact', p.name, p.type), 'Sum integers or numeric, as in sum(x::numeric).'
 		WHERE p.role = 'sum' AND p.type <> ALL ('{smallint, integer, bigint, numeric}'::regtype[])
+		UNION ALL SELECT format('"%s" has the type %s, whose values are written differently after a renaming', p.name, p.type), 'Leave it out.'
+		FROM pg_type y WHERE y.oid = p.type AND y.typnamespace = 'pg_catalog'::regnamespace AND y.typname ~ '^_?(reg|aclitem)'
 		UNION ALL SELECT format('"%s" cannot be a group, because equal values of it may be written differently', p.name),
 			'Group by integers, booleans, dates, times, uuid, bytea, inet, enums, numeric(p, s), or texts with a deterministic collation.'
 		WHERE p.role = 'group' AND (EXISTS (SELECT FROM pg_collation l WHERE l.oid = p."collation" AND NOT l.collisdeterministic) OR NOT (
@@ -176,6 +187,7 @@ $$;
  */
 
 -- All that a materialised table relies on, in words.  It takes no lock on a user's table.
+-- A statement that computes a column anew, of which no stream hears, also gives its expression or key a new id.
 CREATE FUNCTION quorate.facts_of(m quorate.materialized) RETURNS SETOF text
 LANGUAGE SQL STABLE SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET jit = off
 BEGIN ATOMIC
@@ -196,13 +208,13 @@ BEGIN ATOMIC
 		UNION ALL SELECT format('has %s partitions or children', count(*)) FROM pg_inherits i WHERE i.inhparent = c.oid
 		UNION ALL SELECT 'has no virtual column'
 			WHERE NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attgenerated = 'v' AND NOT a.attisdropped)
-		UNION ALL SELECT format('generates "%s" by its present expression (%s)', a.attname, hashtextextended(d.adbin::text COLLATE "C", 0))
+		UNION ALL SELECT format('generates "%s" by its present expression (%s)', a.attname, d.oid)
 			FROM pg_attribute a JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum)
 			WHERE a.attrelid = c.oid AND a.attgenerated <> ''
 				AND (t.name = (m).target OR (m).definition->'reads' @> jsonb_build_array(jsonb_build_object('name', a.attname)))
 		UNION ALL SELECT format('has no nulls in "%s"', a.attname)
 			FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attname = (m).definition->>'keyInSource' AND a.attnotnull
-		UNION ALL SELECT format('has a primary key on the columns %s', k.conkey)
+		UNION ALL SELECT format('has its present primary key (%s)', k.oid)
 			FROM pg_constraint k WHERE k.conrelid = c.oid AND k.contype = 'p' AND NOT k.condeferrable
 		UNION ALL SELECT format('has the trigger %s as it was made (%s, %s, %s)', g.tgname, g.tgfoid::regproc, g.tgtype, g.tgenabled)
 			FROM pg_trigger g WHERE g.tgrelid = c.oid AND g.tgname = 'quorate_' || (m).id AND g.tgqual IS NULL
@@ -219,6 +231,22 @@ BEGIN ATOMIC
 		UNION ALL SELECT 'rules', count(*) FROM pg_rewrite w WHERE w.ev_class = (m).target) f (things, number);
 END;
 
+-- The facts take milliseconds to find, and applications make and drop temporary tables all the time.
+CREATE FUNCTION quorate.is_harmless(event text, tag text) RETURNS boolean
+LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+	IF event = 'sql_drop' THEN
+		RETURN NOT EXISTS (SELECT FROM pg_event_trigger_dropped_objects() o WHERE NOT o.is_temporary AND (o.original OR o.normal));
+	ELSIF tag IN ('CREATE TABLE', 'CREATE TABLE AS', 'SELECT INTO', 'CREATE INDEX') THEN
+		RETURN NOT EXISTS (SELECT FROM pg_event_trigger_ddl_commands() c
+			WHERE c.schema_name IS DISTINCT FROM 'pg_temp' OR EXISTS (SELECT FROM pg_inherits i WHERE i.inhrelid = c.objid));
+	END IF;
+	-- The other event has seen it.
+	RETURN tag = 'DROP TABLE';
+END
+$$;
+
 -- It looks at the catalogs, so it doesn't matter by which statement a fact would end.
 CREATE FUNCTION quorate.check_facts() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -226,9 +254,12 @@ AS $$
 DECLARE
 	r record;
 BEGIN
-	-- An old snapshot may lack a materialised table.  Each new one updates all rows, so that this lock fails then.
+	IF quorate.is_harmless(TG_EVENT, TG_TAG) THEN
+		RETURN;
+	END IF;
+	-- An old snapshot may lack a materialised table.  Then this lock fails.
 	IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
-		PERFORM FROM quorate.materialized FOR SHARE;
+		PERFORM FROM quorate.materialized_count FOR SHARE;
 		IF NOT FOUND THEN
 			RAISE serialization_failure USING MESSAGE = 'a materialised table was made after the snapshot was taken',
 				HINT = 'Repeat the transaction.';
@@ -248,6 +279,8 @@ $$;
 
 CREATE EVENT TRIGGER quorate_check_facts ON ddl_command_end EXECUTE FUNCTION quorate.check_facts();
 ALTER EVENT TRIGGER quorate_check_facts ENABLE ALWAYS;
+CREATE EVENT TRIGGER quorate_check_drop ON sql_drop WHEN TAG IN ('DROP TABLE') EXECUTE FUNCTION quorate.check_facts();
+ALTER EVENT TRIGGER quorate_check_drop ENABLE ALWAYS;
 
 -- The arguments: the workflow's ledger, the refusal and a hint.  A restored dump has the triggers, but no ledger.
 -- A stream takes the role of the table's owner, so the session's user counts.
@@ -263,7 +296,19 @@ BEGIN
 END
 $$;
 
-REVOKE ALL ON FUNCTION quorate.with_children, quorate.query_parts, quorate.refuse_materialized, quorate.check_source,
-	quorate.check_columns, quorate.check_place, quorate.own_identity, quorate.plan_materialized,
-	quorate.facts_of, quorate.check_facts, quorate.guard_materialized
-FROM PUBLIC;
+-- Nobody gets a right, not even by default privileges.  A trigger on these tables would run as a superuser.
+DO $$
+DECLARE
+	grantee text;
+BEGIN
+	FOR grantee IN
+		SELECT 'PUBLIC' UNION SELECT a.grantee::regrole::text FROM pg_default_acl d, aclexplode(d.defaclacl) a
+		WHERE pg_get_userbyid(d.defaclrole) = current_user AND a.grantee NOT IN (0, d.defaclrole)
+	LOOP
+		EXECUTE 'REVOKE ALL ON quorate.materialized, quorate.materialized_count FROM ' || grantee;
+		EXECUTE 'REVOKE ALL ON FUNCTION quorate.with_children, quorate.query_parts, quorate.refuse_materialized, quorate.check_source,
+			quorate.check_columns, quorate.check_place, quorate.own_identity, quorate.plan_materialized,
+			quorate.facts_of, quorate.is_harmless, quorate.check_facts, quorate.guard_materialized FROM ' || grantee;
+	END LOOP;
+END
+$$;

@@ -51,6 +51,20 @@ CREATE TABLE quorate.workflow_records (
 	answer text);
 ALTER TABLE quorate.workflow_records ENABLE ROW LEVEL SECURITY;
 
+-- Default privileges must not let anybody truncate it, or add a trigger, which would run as a superuser.
+DO $$
+DECLARE
+	grantee text;
+BEGIN
+	FOR grantee IN
+		SELECT CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END FROM pg_class c, aclexplode(c.relacl) a
+		WHERE c.oid = 'quorate.workflow_records'::regclass AND a.grantee <> c.relowner GROUP BY a.grantee
+	LOOP
+		EXECUTE 'REVOKE ALL ON quorate.workflow_records FROM ' || grantee;
+	END LOOP;
+END
+$$;
+
 CREATE VIEW quorate.workflows WITH (security_invoker) AS
 	SELECT name, kind, summary, state, serving,
 		CASE WHEN order_number > answer_number THEN order_kind END AS asked_to,

@@ -151,6 +151,7 @@ _PG_init(void)
 	quorate_install_read_hooks();
 	quorate_install_refused();
 	quorate_install_outcome();
+	quorate_install_materialized_guards();
 	shard_install_stamps();
 	shard_install_guards();
 	shard_install_refusals();

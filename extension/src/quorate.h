@@ -212,6 +212,9 @@ extern void quorate_end_acting(Acting acting);
 extern void quorate_define_act_as(void);
 extern void quorate_install_act_as(void);
 
+/* materialized_guards.c */
+extern void quorate_install_materialized_guards(void);
+
 /* reads.c */
 extern int	quorate_lease_ms;
 extern void quorate_install_reads(void);

@@ -35,6 +35,8 @@ export interface Mover {
   streams(from: Side, turn: Turn): Promise<readonly StreamPlan[]>;
   /** May that side be emptied and filled again, if a stream to it is lost? */
   copiesAgain(to: Side): boolean;
+  /** For a target that the application reads: false before it is emptied, and true after each copy. No lower turn can change it. */
+  setWhole?(isWhole: boolean, turn: Turn): Promise<void>;
   /** Adds what would have slowed the copy: indexes, constraints, statistics. `catchUp` lets the streams run in between. */
   finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void>;
   /** If rows can change without a stream, it changes whenever they may have. The last comparison then counts no longer. */

@@ -143,6 +143,7 @@ export class Steps {
     const why = await this.#streams.whyLost();
     if (why === undefined) {
       await this.#streams.copy();
+      await mover.setWhole?.(true, turn);
       return done;
     }
     if (!mover.copiesAgain(otherSide(serving.side))) {
@@ -150,6 +151,7 @@ export class Steps {
       throw materializerErrors.error("stream_lost", `${why}. ${advice} the workflow`);
     }
     logger.warn({ why }, "a stream is lost, so everything is copied again");
+    await mover.setWhole?.(false, turn);
     await this.#streams.empty();
     return { outcome: { kind: "emptied" } };
   }

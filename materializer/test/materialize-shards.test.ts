@@ -82,6 +82,8 @@ test("they stay exact under load, with a death at each step", async (t) => {
   for (const wish of wishes) {
     await untilEqual(client, wish);
   }
+  const joined = "select count(*) > 0 from by_note b join days d on true join orders o on o.id = b.count";
+  await t.resolves(client.query(joined), "also shards without its rows know that it is whole");
   const counts = "select array[count(*) > 0, (select count(*) > 0 from by_customer)] from copy";
   t.same((await shards.onEach(counts)).flat(), [true, true, true, true], "both shards have rows");
   t.equal(new Set(await shards.onEach("select quorate.definitions_digest()")).size, 1);
@@ -117,6 +119,31 @@ test("what would break them is refused, and other definitions work", async (t) =
   for (const wish of wishes) {
     await untilEqual(client, wish);
   }
+});
+
+test("after a row for which the query fails, readers get an error until all streams have copied again", async (t) => {
+  const wish = {
+    table: "shares",
+    query: "select customer, 1000 / (id + 1) as share from orders",
+    key: "customer",
+  };
+  await begin(bench, wish);
+  await bench.untilFollowing(nameOf(wish));
+  await client.query("insert into orders values (-1, 1)");
+  await bench.until(nameOf(wish), "to fail in the copy", ({ problem }) => /can't copy/.test(problem));
+  for (const sql of [
+    "table shares",
+    "select count(*) from shares",
+    "select * from shares where customer = 1",
+    "select * from shares where customer = 2",
+    "select * from shares s join orders o on o.id = s.share",
+    "copy shares to stdout",
+  ]) {
+    await t.rejects(client.query(sql), { code: "55000", message: /is incomplete/ }, sql);
+  }
+  await client.query("delete from orders where id = -1");
+  await untilEqual(client, wish);
+  await bench.order(nameOf(wish), "cancel");
 });
 
 test("cancel leaves nothing", async (t) => {

@@ -1,24 +1,15 @@
 /** Materialised tables in a database without shards: what is refused, who may do what, and what happens after faults. */
 import tap, { test } from "tap";
-import { connect } from "../src/server.ts";
-import { begin, nameOf, openBench, untilEqual, type Wish } from "./lib/materialized.ts";
+import { begin, nameOf, openBench, sessionAs, untilEqual, type Wish } from "./lib/materialized.ts";
 import { firstValue } from "./lib/shards.ts";
 import { ownServer, startLeader } from "./lib/workbench.ts";
 
 const leader = await startLeader(tap);
 const bench = await openBench(tap, leader, (_, database) => ownServer(leader, database));
-const over = new AbortController();
-tap.teardown(() => over.abort());
 await bench.client.query("create role keeper login; create role stranger login");
 await bench.client.query("drop database if exists app");
 await bench.client.query("create database app owner keeper");
-async function sessionOf(user: string) {
-  const server = ownServer(leader, "app");
-  const address = async () => ({ ...(await server.address()), user, options: "" });
-  const session = await connect({ ...server, address }, over.signal);
-  await session.query("set search_path = public");
-  return session;
-}
+const sessionOf = (user: string) => sessionAs(tap, leader, user);
 const [admin, keeper, stranger] = [
   await sessionOf("postgres"),
   await sessionOf("keeper"),
@@ -79,6 +70,7 @@ test("what can't be kept exact is refused", async (t) => {
     ["select x from facts group by x", /cannot be a group/],
     ["select m, count(*), count(n) from facts group by m", /several columns "count"/],
     ["select id as quorate_hash from facts", /reserved/],
+    ["select id::regclass as r from facts", /after a renaming/],
     ["select id from secret", /row security/],
     ["select rolname from pg_catalog.pg_authid", /no ordinary or partitioned table/],
     ["select id from facts", /exists already/, "parts"],

@@ -41,7 +41,10 @@ export const longForms: Readonly<Record<string, readonly string[]>> = {
     "materializer/test/moving.test.ts",
     "materializer/test/shard-mover-corners.test.ts",
   ],
-  "materializer/test/materialize.test.ts": ["materializer/test/materialize-shards.test.ts"],
+  "materializer/test/materialize.test.ts": [
+    "materializer/test/materialize-shards.test.ts",
+    "materializer/test/materialize-wrong.test.ts",
+  ],
   "materializer/test/import-workflow.test.ts": ["tests/import.test.ts"],
   "tests/as-machines.test.ts": ["tests/machines.test.ts"],
   "tests/backup.test.ts": [

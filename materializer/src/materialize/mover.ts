@@ -13,7 +13,7 @@ import { type LanePlan, type StreamPlan, sqlName, type TableName, type TablePlan
 import { define, type OnEach } from "./define.ts";
 import { type Definition, ownName } from "./definition.ts";
 import { derivationOf } from "./derivations.ts";
-import { addExtension, dropObjects, holdSource, makeObjects, storedDefinition } from "./objects.ts";
+import { addExtension, dropObjects, holdSource, makeObjects, setWhole, storedDefinition } from "./objects.ts";
 
 const wishSchema = z.object({
   database: z.string(),
@@ -141,6 +141,15 @@ class MaterializeMover implements Mover {
     return true;
   }
 
+  /** Also on shards without its rows, where a statement over several shards may name it. */
+  async setWhole(isWhole: boolean, turn: Turn): Promise<void> {
+    for (const server of await this.sources(turn)) {
+      await withSession(server, turn.signal, (session) =>
+        setWhole(session, this.#around.id, isWhole, turn.number),
+      );
+    }
+  }
+
   async finishCopy(turn: Turn): Promise<void> {
     const { definition, routes } = await this.#layout(turn);
     for (const server of new Map(routes.map(({ to }) => [to.name, to])).values()) {
@@ -169,6 +178,8 @@ class MaterializeMover implements Mover {
   async cleanUp(_keep: unknown, _force: boolean, turn: Turn): Promise<readonly string[]> {
     const { id } = this.#around;
     if ((await this.sources(turn)).length > 0) {
+      // Its slots are gone, and a view may keep it for long.
+      await this.setWhole(false, turn);
       await this.#define(turn, async (home, onEach) => {
         const definition = await storedDefinition(home, id);
         if (definition !== undefined) {

@@ -67,12 +67,10 @@ export async function makeObjects(session: pg.Client, id: string, definition: De
   ];
   const published = leaves.map((leaf) => `table only ${sqlName(leaf)}`).join(", ");
   await makeTarget(session, id, definition);
-  // pg_dump leaves out what belongs to an extension. The view must not, or DROP … CASCADE would take the extension with it.
   await session.query(`
     create table ${ledger} (${ledgerColumns});
     create view ${viewOf(id)} with (security_invoker) as
       select ${columns.map(({ sql }, at) => `${sql} as c${at + 1}`)} from ${source} where ${where} and exists (select t.* from ${target} t);
-    alter extension ${extension} add table ${ledger};
     create publication ${ownName(id)} ${published && `for ${published}`} with (publish_generated_columns = stored);
     ${guardSql(
       id,
@@ -82,6 +80,9 @@ export async function makeObjects(session: pg.Client, id: string, definition: De
       `Write "${definition.source.name}". A workflow follows it.`,
     )}`);
   await revokeGrants(session, [target, ledger, viewOf(id)]);
+  // pg_dump leaves out what belongs to an extension, except later changes of its rights. The view must not belong to it,
+  // or DROP … CASCADE would take the extension with it.
+  await session.query(`alter extension ${extension} add table ${ledger}`);
 }
 
 /** The rest. The source's users wait from now on. */
@@ -102,8 +103,22 @@ export async function holdSource(session: pg.Client, id: string, definition: Def
     sqlName(target),
     viewOf(id),
   ]);
-  // All rows: see quorate.check_facts().
-  await session.query("update quorate.materialized m set facts = array(select quorate.facts_of(m))");
+  await session.query("update quorate.materialized_count set made = made + 1");
+  const sql = "update quorate.materialized m set facts = array(select quorate.facts_of(m)) where id = $1";
+  await session.query(sql, [id]);
+}
+
+/** No lower turn can change it. */
+export async function setWhole(
+  session: pg.Client,
+  id: string,
+  isWhole: boolean,
+  turn: number,
+): Promise<void> {
+  if ((await storedDefinition(session, id)) !== undefined) {
+    const sql = "update quorate.materialized set is_whole = $2, turn = $3 where id = $1 and turn <= $3";
+    await session.query(sql, [id, isWhole, turn]);
+  }
 }
 
 /** Undefined: another materialised table needs it as it is. An index that identified its rows may be gone. */

@@ -81,6 +81,7 @@ export class Chunks {
     const conditions = [after, upTo && `${key} <= ${pg.escapeLiteral(upTo)}`, filter && `(${filter.sql})`];
     const committed = Promise.withResolvers<void>();
     await writer.enter(table);
+    await writer.lock(table);
     if (upTo === undefined) {
       this.#endJob();
     } else {

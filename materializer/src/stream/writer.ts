@@ -12,6 +12,8 @@ import type { Statement } from "./statements.ts";
 import { actAs, type Table } from "./tables.ts";
 
 const clashes = new Set(["23505", "23P01"]);
+/** A bad value, one that isn't supported, or one that exceeds a limit. Functions of PostgreSQL say "XX000" for that, too. */
+const failsForRow = /^(22|0A|54|XX000)/;
 
 const changedByOthers = (found: string): Error =>
   materializerErrors.error(
@@ -67,6 +69,20 @@ export class Writer {
     await this.actAs(target.owner);
   }
 
+  /**
+   * While a reader holds the source's table. Whoever keeps us out may wait for that one, and no server would see this
+   * deadlock. So it gives up soon.
+   */
+  async lock({ target }: Table): Promise<void> {
+    await this.client
+      .query(
+        `set local lock_timeout = '2s'; lock only ${target.name} in row exclusive mode; set local lock_timeout = 0`,
+      )
+      .catch((cause: unknown) => {
+        throw new Error(`can't lock ${target.label} on ${this.#server.name}`, { cause });
+      });
+  }
+
   /** `commit` writes the ledger, and commits. */
   async finish(commit: (client: pg.Client) => Promise<void>): Promise<void> {
     for (const [derivation, table] of this.#unsettled) {
@@ -93,7 +109,7 @@ export class Writer {
       await (held instanceof Deltas ? this.#derive(held) : this.#mirror(held));
     } catch (cause) {
       // The query fails for a row. That change would come for ever, but a new copy works once the row is mended.
-      if (held instanceof Deltas && codeOf(cause)?.startsWith("22")) {
+      if (held instanceof Deltas && failsForRow.test(codeOf(cause) ?? "")) {
         throw lost(held.table, `has a row for which the query fails: ${messageOf(cause)}`);
       }
       throw new Error(`can't apply changes to ${held.table.target.label} on ${this.#server.name}`, { cause });

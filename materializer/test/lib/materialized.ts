@@ -1,11 +1,12 @@
 /** Materialised tables on the workbench, and whether they equal their queries. */
-import { poll } from "@quorate/common";
+import { codeOf, poll } from "@quorate/common";
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import type pg from "pg";
 import type { Test } from "tap";
 import type { Surroundings } from "../../src/mover.ts";
 import { moverOf } from "../../src/movers.ts";
-import { Workbench, type WorkbenchOptions } from "./workbench.ts";
+import { connect } from "../../src/server.ts";
+import { ownServer, Workbench, type WorkbenchOptions } from "./workbench.ts";
 
 export type Wish = {
   readonly table: string;
@@ -29,6 +30,22 @@ export function openBench(
   });
 }
 
+/** A session as an application has it. */
+export async function sessionAs(
+  t: Test,
+  leader: RawServer,
+  user: string,
+  database = "app",
+): Promise<pg.Client> {
+  const over = new AbortController();
+  t.teardown(() => over.abort());
+  const server = ownServer(leader, database);
+  const address = async () => ({ ...(await server.address()), user, options: "" });
+  const session = await connect({ ...server, address }, over.signal);
+  await session.query("set search_path = public");
+  return session;
+}
+
 export async function begin(bench: Workbench, ...wishes: readonly Wish[]): Promise<void> {
   for (const { table, query, key, shard } of wishes) {
     await bench.client.query("select quorate.materialize('app', $1, $2, $3, $4)", [table, query, key, shard]);
@@ -43,10 +60,11 @@ export async function untilEqual(client: pg.Client, { table, query }: Wish): Pro
   const wanted = lines(rows);
   let stored: string[] = [];
   const probe = async (): Promise<boolean> => {
-    stored = lines(
-      (await client.query(`select ${fields.map(({ name }) => `"${name}"`)} from ${table}`)).rows,
-    );
-    return stored.join("\n") === wanted.join("\n");
+    const read = await client
+      .query(`select ${fields.map(({ name }) => `"${name}"`)} from ${table}`)
+      .catch((error: unknown) => (codeOf(error) === "55000" ? undefined : Promise.reject(error)));
+    stored = lines(read?.rows ?? []);
+    return read !== undefined && stored.join("\n") === wanted.join("\n");
   };
   const only = (some: string[], others: string[]): string =>
     some
