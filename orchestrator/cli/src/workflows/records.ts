@@ -116,10 +116,13 @@ export async function allWorkflows(cluster: OpenCluster): Promise<Workflow[]> {
 
 export const hasEnded = ({ state }: Workflow): boolean => state === "complete" || state === "cancelled";
 
+export const findWorkflow = async (cluster: OpenCluster, name: string | undefined): Promise<Workflow> =>
+  chooseWorkflow(await allWorkflows(cluster), name);
+
 /** Without a name: the only one that is under way. */
-export async function findWorkflow(cluster: OpenCluster, name: string | undefined): Promise<Workflow> {
-  const all = await allWorkflows(cluster);
-  const [found, another] = all.filter((each) => (name === undefined ? !hasEnded(each) : each.name === name));
+export function chooseWorkflow(all: readonly Workflow[], name: string | undefined): Workflow {
+  const meant = all.filter((each) => (name === undefined ? !hasEnded(each) : each.name === name));
+  const [found, another] = meant;
   if (found !== undefined && another === undefined) {
     return found;
   }
@@ -129,8 +132,8 @@ export async function findWorkflow(cluster: OpenCluster, name: string | undefine
       : found === undefined
         ? "no workflow is under way"
         : "several workflows are under way";
-  const names = all.length === 0 ? "" : `: name one of ${all.map((each) => each.name).join(", ")}`;
-  throw cliErrors.error("no_workflow", problem + names);
+  const names = (found === undefined ? all : meant).map((each) => each.name).join(", ");
+  throw cliErrors.error("no_workflow", names === "" ? problem : `${problem}: name one of ${names}`);
 }
 
 export async function lookAt(cluster: OpenCluster, name: string): Promise<Answered> {

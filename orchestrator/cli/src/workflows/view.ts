@@ -54,7 +54,12 @@ export const isForEver = ({ kind }: Workflow): boolean => kind === "materialize"
 
 export function adviceOf(workflow: Workflow): string[] {
   const { name, state, compared, problem } = workflow;
-  const verb = (kind: OrderKind): string => `"quorate workflow ${kind} ${name}"`;
+  const verb = (kind: OrderKind, options = ""): string => `"quorate workflow ${kind} ${name}${options}"`;
+  if (problem !== null && workflow.kind === "import" && (state === "completing" || state === "cancelling")) {
+    return [
+      `if the old server is gone for good: ${verb(state === "completing" ? "complete" : "cancel", " --force")}`,
+    ];
+  }
   if (problem !== null || compared === null) {
     return [];
   }

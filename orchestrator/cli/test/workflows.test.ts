@@ -1,0 +1,27 @@
+import { test } from "tap";
+import { chooseWorkflow, type Workflow } from "../src/workflows/records.ts";
+import { adviceOf } from "../src/workflows/view.ts";
+
+const workflow = (name: string, state: Workflow["state"], more: Partial<Workflow> = {}): Workflow =>
+  ({ name, kind: "import", state, compared: "equal", problem: null, ...more }) as Workflow;
+
+test("which workflow a command without a name means", async (t) => {
+  const ended = [workflow("a", "complete"), workflow("b", "cancelled")];
+  const one = [...ended, workflow("c", "following")];
+  t.equal(chooseWorkflow(one, undefined).name, "c");
+  t.equal(chooseWorkflow(one, "a").name, "a");
+  t.throws(() => chooseWorkflow([...one, workflow("d", "copying")], undefined), {
+    message: /^several workflows are under way: name one of c, d$/,
+  });
+  t.throws(() => chooseWorkflow(ended, undefined), { message: "no workflow is under way: name one of a, b" });
+  t.throws(() => chooseWorkflow(one, "x"), { message: 'there is no workflow "x": name one of a, b, c' });
+});
+
+test("an import that can't end names --force", async (t) => {
+  const problem = "can't connect to old:5432/shop";
+  t.match(adviceOf(workflow("a", "completing", { problem })), [/"quorate workflow complete a --force"/]);
+  t.match(adviceOf(workflow("a", "cancelling", { problem })), [/"quorate workflow cancel a --force"/]);
+  t.same(adviceOf(workflow("a", "completing")), []);
+  t.same(adviceOf(workflow("a", "switched", { problem })), []);
+  t.same(adviceOf(workflow("a", "completing", { problem, kind: "move" })), []);
+});
