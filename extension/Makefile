@@ -56,6 +56,7 @@ OBJS = \
 	src/shard_gate.o \
 	src/shard_shadows.o \
 	src/shard_exchange.o \
+	src/shard_changes.o \
 	src/shard_types.o \
 	src/shard_sequences.o
 

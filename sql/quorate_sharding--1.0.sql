@@ -190,6 +190,11 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_copy_index';
 CREATE FUNCTION quorate.exchange(regclass, regclass) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_exchange';
 
+-- A row without a type is a new default.
+CREATE FUNCTION quorate.read_changes("table" regclass, changes text[], earlier text[])
+RETURNS TABLE (name text, type oid, modifier integer, "collation" oid, value text, is_cast boolean)
+LANGUAGE C STRICT ROWS 2 AS 'MODULE_PATHNAME', 'quorate_sql_read_changes';
+
 CREATE FUNCTION quorate.unguarded(statement text) RETURNS void
 LANGUAGE C STRICT SET event_triggers = off AS 'MODULE_PATHNAME', 'quorate_sql_unguarded';
 
@@ -946,11 +951,11 @@ $$;
 
 -- What a stream relies on, besides the table's definition.  It finds the table by its name.  It carries values as text,
 -- which the target reads later, with the types that it has then.
-CREATE FUNCTION quorate.premises_of(target regclass) RETURNS text[]
+CREATE FUNCTION quorate.premises_of(target regclass, shadow regclass, spare regclass) RETURNS text[]
 LANGUAGE SQL STABLE
 RETURN ARRAY(
 	WITH RECURSIVE types (id) AS (
-		SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0 AND a.atttypid >= 16384
+		SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid IN (target, shadow, spare) AND a.attnum > 0 AND a.atttypid >= 16384
 		UNION
 		SELECT part.id FROM types u JOIN pg_type t ON t.oid = u.id, LATERAL (
 			VALUES (t.typelem), (t.typbasetype)
@@ -972,7 +977,7 @@ AS $$
 DECLARE
 	r record;
 BEGIN
-	FOR r IN SELECT h.relation, h.premises, quorate.premises_of(h.relation) AS now FROM quorate.held h LOOP
+	FOR r IN SELECT h.relation, h.premises, quorate.premises_of(h.relation, h.shadow, h.spare) AS now FROM quorate.held h LOOP
 		IF NOT r.premises <@ r.now THEN
 			RAISE object_in_use
 			USING MESSAGE = format('cannot rename the schema of %s, or change the types that it uses, while a workflow moves its rows', r.relation),
@@ -1241,7 +1246,7 @@ BEGIN
 END
 $$;
 
--- A stream needs one index, to find rows.
+-- A stream needs one index, to find rows.  Converted values need all: two of them may have become equal.
 CREATE FUNCTION quorate.add_shadow(target regclass, name name, with_all_indexes boolean) RETURNS regclass
 LANGUAGE plpgsql
 AS $$
@@ -1254,7 +1259,7 @@ BEGIN
 	FROM pg_class c WHERE c.oid = target AND s.oid = shadow;
 	UPDATE pg_attribute s SET attstattarget = a.attstattarget, attoptions = a.attoptions
 	FROM pg_attribute a WHERE a.attrelid = target AND s.attrelid = shadow AND s.attnum = a.attnum AND a.attnum > 0;
-	PERFORM quorate.index_shadow(i.indexrelid, shadow, finds_rows AND i.indisunique AND i.indimmediate AND NOT i.indisexclusion)
+	PERFORM quorate.index_shadow(i.indexrelid, shadow, i.indisunique AND i.indimmediate AND NOT i.indisexclusion)
 	FROM pg_index i, coalesce(i.indexrelid = pg_get_replica_identity_index(target), i.indisprimary) finds_rows
 	WHERE i.indrelid = target AND (finds_rows OR with_all_indexes);
 	RETURN shadow;
@@ -1285,6 +1290,12 @@ BEGIN
 	-- Only ALTER TABLE knows what becomes of the indexes, so it must find them all.
 	IF spare_name IS NOT NULL THEN
 		spare := quorate.add_shadow(target, spare_name, true);
+		-- ALTER TABLE would check the converted values, and the switch does not.
+		PERFORM quorate.alter_columns(copy, format('ADD CONSTRAINT %I %s', c.conname, pg_get_constraintdef(c.oid)))
+		FROM pg_constraint c, unnest(ARRAY[shadow, spare]) copy
+		WHERE c.conrelid = target AND c.contype IN ('c', 'n') AND c.convalidated AND c.conname <> 'quorate_here'
+			AND c.conkey && (0::smallint || ARRAY(
+				SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = target AND places->'new'->'conversions' ? a.attname));
 		PERFORM quorate.alter_columns(shadow, places->'new'->>'alter');
 	END IF;
 
@@ -1294,7 +1305,7 @@ BEGIN
 	IF FOUND THEN
 		PERFORM quorate.unguarded(format('ALTER TABLE %s REPLICA IDENTITY FULL', target));
 	END IF;
-	INSERT INTO quorate.held VALUES (target, id, places, shadow, spare, identity, quorate.premises_of(target));
+	INSERT INTO quorate.held VALUES (target, id, places, shadow, spare, identity, quorate.premises_of(target, shadow, spare));
 END
 $$;
 
@@ -1371,46 +1382,151 @@ BEGIN
 END
 $$;
 
--- For each side, the commands of ALTER TABLE that lead to it.  A stream casts values as text, in both directions.
--- That agrees with ALTER TABLE, and loses nothing, only for some types.
-CREATE FUNCTION quorate.widenings(target regclass, changes text[], OUT old text, OUT new text)
-LANGUAGE plpgsql STABLE
+-- As a definition or a cast writes it.
+CREATE FUNCTION quorate.declared(type oid, modifier integer, "collation" oid) RETURNS text
+LANGUAGE SQL STABLE
+RETURN (
+	SELECT format_type(t.oid, modifier) || coalesce(' COLLATE ' || nullif("collation", t.typcollation)::regcollation::text, '')
+	FROM pg_type t WHERE t.oid = type);
+
+-- What a shadow cannot check for converted values, and what a stream cannot do with them.
+CREATE FUNCTION quorate.check_convertible(target regclass, name text, new_type oid, stays_integer boolean) RETURNS void
+LANGUAGE plpgsql
 AS $$
 DECLARE
-	integers regtype[] := '{smallint, integer, bigint}';
-	change text;
-	words text[];
-	a pg_attribute;
+	a pg_attribute := (SELECT p FROM pg_attribute p WHERE p.attrelid = target AND p.attname = name);
+	only_integers text := 'Such a column can only go from one integer type to another, without USING.';
+	r record;
 BEGIN
-	FOREACH change IN ARRAY coalesce(nullif(changes, '{}'), '{""}') LOOP
-		words := regexp_match(change, '^\s*alter\s+(?:column\s+)?("(?:[^"]|"")+"|\w+)\s+(?:set\s+data\s+)?type\s+(\w+)\s*$', 'i');
-		SELECT * INTO a FROM pg_attribute p WHERE p.attrelid = target AND p.attname = (parse_ident(words[1]))[1] AND p.attnum > 0;
-		IF words IS NOT NULL AND NOT FOUND THEN
-			RAISE undefined_column USING MESSAGE = format('%s has no column %s', target, words[1]);
-		END IF;
-		IF (array_position(integers, a.atttypid::regtype) < array_position(integers, to_regtype(words[2]))) IS NOT TRUE THEN
-			RAISE feature_not_supported USING MESSAGE = format('a workflow cannot make the change "%s" to %s', change, target),
-				HINT = 'It can give an integer column a wider type, as in "ALTER COLUMN id TYPE bigint". Use ALTER TABLE for the rest.';
-		END IF;
-		old := concat_ws(', ', old, format('ALTER %I TYPE %s', a.attname, a.atttypid::regtype));
-		new := concat_ws(', ', new, format('ALTER %I TYPE %s', a.attname, to_regtype(words[2])));
+	FOR r IN
+		SELECT 'It is generated.' AS why, 'Use ALTER TABLE.' AS hint WHERE a.attgenerated <> ''
+		UNION ALL
+		SELECT 'It is the key by which the table is sharded.', only_integers
+		WHERE quorate.place_of(target)->>'key' = name AND NOT stays_integer
+		UNION ALL
+		SELECT format('The constraint "%s" would not be checked for its new values.', c.conname), only_integers || ' Or drop the constraint first.'
+		FROM pg_depend d JOIN pg_constraint c
+			ON d.classid = 'pg_constraint'::regclass AND d.objid = c.oid OR d.classid = 'pg_class'::regclass AND d.objid = c.conindid AND c.contype <> 'f'
+		WHERE (d.refclassid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, target, a.attnum) AND NOT stays_integer
+			AND (c.contype IN ('f', 'x') OR c.conperiod OR c.condeferrable AND c.contype <> 't')
+		UNION ALL
+		SELECT format('It identifies rows, and a stream cannot look for a value of the type %s.', t.oid::regtype),
+			'Such a column can have PostgreSQL''s own types, and enums.'
+		FROM pg_index i, pg_type t
+		WHERE i.indrelid = target AND (i.indisprimary OR i.indisreplident) AND a.attnum = ANY (i.indkey)
+			AND t.oid IN (a.atttypid, new_type) AND t.typnamespace <> 'pg_catalog'::regnamespace AND t.typtype <> 'e'
+	LOOP
+		RAISE feature_not_supported USING MESSAGE = format('a workflow cannot convert the column "%s" of %s', name, target),
+			DETAIL = r.why, HINT = r.hint;
 	END LOOP;
 END
 $$;
 
--- Gives MovedTable[].  It tries both switches with empty shadows, and takes that back.  Clients queue behind its locks.
-CREATE FUNCTION quorate.plan_alter("table" text, changes text[]) RETURNS jsonb
+-- Streams call it for a value that the way back would change.  It is stable, so that they can use indexes.
+CREATE FUNCTION quorate.refuse_inexact(name text, value text, returned text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	RAISE data_exception USING MESSAGE = format(
+		'the value %L of "%s" would come back as %L. Change that row, or do without an exact way back: '
+		'complete the workflow if it is switched, or else start it again with --back or --one-way', left(value, 80), name, left(returned, 80));
+END
+$$;
+
+-- A Conversion of materializer/src/stream/conversion.ts.  With "back" it fails unless that gives the value again.
+CREATE FUNCTION quorate.conversion(name text, from_type text, to_type text, value text, back text) RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN jsonb_build_object('from', from_type, 'to', to_type, 'value', CASE WHEN back IS NULL THEN value ELSE format(
+	'(SELECT %2$s WHERE %1$I::text COLLATE "C" IS NOT DISTINCT FROM %3$s COLLATE "C" OR quorate.refuse_inexact(%1$L, %1$I::text, %3$s))',
+	name, value, format('(SELECT (%s::%s)::text FROM (SELECT %s::%s AS %I) there)', back, from_type, value, to_type, name)) END);
+
+-- The tables are empty when it runs, so it converts nothing.
+CREATE FUNCTION quorate.retyping(name text, type text, sets_default boolean, "default" text) RETURNS text
+LANGUAGE SQL STABLE
+RETURN concat_ws(', ',
+	CASE WHEN sets_default THEN format('ALTER %I DROP DEFAULT', name) END,
+	format('ALTER %I TYPE %s USING NULL', name, type),
+	CASE WHEN sets_default THEN format('ALTER %I SET DEFAULT ', name) || "default" END);
+
+-- How a column gets its old type again, unless the user says it.
+CREATE FUNCTION quorate.cast_back(target regclass, name text, type text, changes text[]) RETURNS text
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	why text;
+BEGIN
+	RETURN (SELECT b.value FROM quorate.read_changes(target, ARRAY[format('ALTER %1$I TYPE %2$s USING %1$I::%2$s', name, type)], changes) b);
+EXCEPTION WHEN feature_not_supported OR cannot_coerce THEN
+	GET STACKED DIAGNOSTICS why = PG_EXCEPTION_DETAIL;
+	RAISE feature_not_supported USING MESSAGE = format('there is no way back for the column "%s"', name), DETAIL = coalesce(nullif(why, ''), SQLERRM || '.'),
+		HINT = format('Add --back ''ALTER COLUMN %I TYPE %s USING ...'', or --one-way.', name, type);
+END
+$$;
+
+-- For each side, what a Layout of materializer/src/shards/move.ts has besides its place.
+CREATE FUNCTION quorate.column_sides(target regclass, changes text[], back text[], one_way boolean, OUT old jsonb, OUT new jsonb)
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	integers regtype[] := '{smallint, integer, bigint}';
+	names text[] := ARRAY(SELECT c.name FROM quorate.read_changes(target, changes, '{}') c WHERE c.type IS NOT NULL);
+	r record;
+	way_back text;
+	is_checked boolean;
+BEGIN
+	IF names = '{}' OR EXISTS (
+		SELECT FROM quorate.read_changes(target, changes, '{}') c GROUP BY c.name HAVING count(c.type) <> 1 OR count(c.value) > 2) THEN
+		RAISE invalid_parameter_value USING MESSAGE = 'each column that a workflow changes needs one new type, and at most one new default',
+			HINT = 'Write for instance "ALTER COLUMN id TYPE bigint". ALTER TABLE changes a default alone at once.';
+	END IF;
+	IF EXISTS (
+		SELECT FROM quorate.read_changes(target, back, changes) b JOIN pg_attribute a ON a.attrelid = target AND a.attname = b.name
+		GROUP BY b.name
+		HAVING one_way OR b.name <> ALL (names) OR count(*) > 1
+			OR bool_or((b.type, b.modifier, b.collation) IS DISTINCT FROM (a.atttypid, a.atttypmod, a.attcollation))) THEN
+		RAISE invalid_parameter_value USING MESSAGE = 'the way back does not fit the change',
+			HINT = 'It can name each changed column once, with the type and the collation that it has now. With --one-way there is none.';
+	END IF;
+	old := jsonb_build_object('conversions', '{}'::jsonb, 'filling', CASE WHEN one_way THEN 'never' WHEN back <> '{}' THEN 'anew' END);
+	new := jsonb_build_object('conversions', '{}'::jsonb, 'filling', CASE WHEN back <> '{}' THEN 'anew' END);
+	FOR r IN
+		SELECT c.name, c.type, c.value, b.value AS given_back,
+			quorate.declared(a.atttypid, a.atttypmod, a.attcollation) AS old_type, quorate.declared(c.type, c.modifier, c.collation) AS new_type,
+			c.is_cast AND b.is_cast IS NOT false AND ARRAY[a.atttypid, c.type]::regtype[] <@ integers AS stays_integer,
+			d.sets_default, d.value AS new_default, (SELECT pg_get_expr(e.adbin, target) FROM pg_attrdef e WHERE (e.adrelid, e.adnum) = (target, a.attnum)) AS old_default
+		FROM quorate.read_changes(target, changes, '{}') c
+		JOIN pg_attribute a ON a.attrelid = target AND a.attname = c.name
+		LEFT JOIN quorate.read_changes(target, back, changes) b ON b.name = c.name,
+		LATERAL (SELECT count(*) > 0 AS sets_default, max(e.value) AS value
+			FROM quorate.read_changes(target, changes, '{}') e WHERE e.name = c.name AND e.type IS NULL) d
+		WHERE c.type IS NOT NULL ORDER BY a.attnum
+	LOOP
+		PERFORM quorate.check_convertible(f.member, r.name, r.type, r.stays_integer) FROM quorate.family_of(target) f;
+		way_back := CASE WHEN NOT one_way THEN coalesce(r.given_back, quorate.cast_back(target, r.name, r.old_type, changes)) END;
+		is_checked := NOT one_way AND r.given_back IS NULL AND NOT r.stays_integer;
+		old := jsonb_set(old, ARRAY['conversions', r.name], quorate.conversion(r.name, r.new_type, r.old_type, way_back, CASE WHEN is_checked THEN r.value END))
+			|| jsonb_build_object('alter', concat_ws(', ', old->>'alter', quorate.retyping(r.name, r.old_type, r.sets_default, r.old_default)));
+		new := jsonb_set(new, ARRAY['conversions', r.name], quorate.conversion(r.name, r.old_type, r.new_type, r.value, CASE WHEN is_checked THEN way_back END))
+			|| jsonb_build_object('alter', concat_ws(', ', new->>'alter', quorate.retyping(r.name, r.new_type, r.sets_default, r.new_default)));
+	END LOOP;
+END
+$$;
+
+-- Gives MovedTable[].  It tries the switches with empty shadows, and takes that back.  Clients queue behind its locks.
+-- Constants are read and written with the settings of materializer/src/server.ts.
+CREATE FUNCTION quorate.plan_alter("table" text, changes text[], back text[], one_way boolean) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '200ms' SET deadlock_timeout = '10ms'
+SET TimeZone = 'UTC' SET DateStyle = 'ISO, YMD' SET IntervalStyle = postgres
 AS $$
 DECLARE
 	target regclass := quorate.table_named("table");
-	commands record := quorate.widenings(target, changes);
+	sides record := quorate.column_sides(target, changes, back, one_way);
 	tables jsonb := (
-		SELECT jsonb_agg(f.moved || jsonb_build_object(
-			'old', quorate.place_of(f.member) || jsonb_build_object('alter', commands.old),
-			'new', quorate.place_of(f.member) || jsonb_build_object('alter', commands.new)))
+		SELECT jsonb_strip_nulls(jsonb_agg(f.moved || jsonb_build_object(
+			'old', quorate.place_of(f.member) || sides.old, 'new', quorate.place_of(f.member) || sides.new)))
 		FROM quorate.family_of(target) f);
 	stranger regclass;
+	why text;
 BEGIN
 	PERFORM quorate.check_movable(f.member) FROM quorate.family_of(target) f;
 	-- Its constraints would run as the parent's owner.
@@ -1428,7 +1544,13 @@ BEGIN
 				'shadow_new_' || leaf, 'shadow_old_' || leaf, false)
 			FROM jsonb_array_elements(tables) WITH ORDINALITY e (t, n), nullif(n * (t->'isLeaf')::boolean::integer, 0) leaf;
 			PERFORM quorate.switch_tables('trial', 'new');
-			PERFORM quorate.switch_tables('trial', 'old');
+			BEGIN
+				PERFORM quorate.switch_tables('trial', 'old') WHERE NOT one_way;
+			EXCEPTION WHEN object_not_in_prerequisite_state OR syntax_error_or_access_rule_violation THEN
+				GET STACKED DIAGNOSTICS why = PG_EXCEPTION_DETAIL;
+				RAISE feature_not_supported USING MESSAGE = format('ALTER TABLE would not give %s its old definition back', target),
+					DETAIL = coalesce(nullif(why, ''), SQLERRM || '.'), HINT = 'Drop what is in the way, or add --one-way.';
+			END;
 			RAISE assert_failure;
 		EXCEPTION
 			WHEN assert_failure THEN RETURN tables;
@@ -1616,7 +1738,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.shard_table, quorate.reference_table, quorate.shard_function, quorate.place_schema,
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
-	quorate.is_here, quorate.pieces, quorate.stage, quorate.deliver,
+	quorate.is_here, quorate.refuse_inexact, quorate.pieces, quorate.stage, quorate.deliver,
 	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,
 	quorate.confirm, quorate.read_clock, quorate.decide, quorate.decision, quorate.settle, quorate.waits
 TO PUBLIC;

@@ -80,7 +80,7 @@ CREATE VIEW quorate.workflows WITH (security_invoker) AS
 		compared, comparison, pause_ms,
 		CASE WHEN identifier = (pg_control_system()).system_identifier OR kind = 'materialize' OR state IN ('complete', 'cancelled') THEN problem
 			ELSE 'it belongs to the cluster from whose backup this one was made, and does not run here' END AS problem,
-		notes, started_at
+		notes, started_at, wish @> '{"isOneWay": true}' AS one_way
 	FROM quorate.workflow_records;
 
 -- Advisory locks that only superusers and gateways can take.  The first lasts for the session.
@@ -138,6 +138,8 @@ BEGIN
 		WHEN kind = 'cancel' AND w.serving = 'new' AND w.order_number = w.answer_number
 			THEN 'it is switched, so the new side has the application''s writes: reverse it first, or complete it'
 		WHEN kind IN ('complete', 'cancel') THEN NULL
+		WHEN kind <> 'switch' AND w.serving = 'new' AND w.wish @> '{"isOneWay": true}'
+			THEN 'it goes one way, so the old side gets no changes: complete it'
 		WHEN w.state NOT IN ('following', 'switched') THEN format('it is still %s: wait until it follows', w.state)
 		WHEN w.order_number > w.answer_number AND (w.order_kind, w.order_until < now()) NOT IN (('switch', true), ('reverse', true))
 			THEN format('it has been asked to %s, and has not finished that', w.order_kind)
@@ -245,13 +247,14 @@ RETURN (
 		jsonb_build_object('database', database, 'tables', tables))
 	FROM jsonb_each(tables) t);
 
--- "changes": such as 'ALTER COLUMN id TYPE bigint'.  quorate.plan_alter() checks them in the table's database.
-CREATE FUNCTION quorate.alter_table(database text, "table" text, changes text[], name text DEFAULT NULL) RETURNS text
+-- "changes" and "back": such as 'ALTER COLUMN id TYPE bigint'.  quorate.plan_alter() checks them in the table's database.
+CREATE FUNCTION quorate.alter_table(database text, "table" text, changes text[], name text DEFAULT NULL,
+	back text[] DEFAULT '{}', one_way boolean DEFAULT false) RETURNS text
 LANGUAGE SQL SET search_path = pg_catalog, pg_temp
 RETURN quorate.start_workflow(
 	coalesce(name, left('alter-' || regexp_replace("table", '[^[:alnum:]_.-]', '', 'g'), 100)), 'alter',
 	format('in %s, %s: %s', database, "table", array_to_string(changes, ', ')),
-	jsonb_build_object('database', database, 'table', "table", 'changes', changes));
+	jsonb_build_object('database', database, 'table', "table", 'changes', changes, 'back', back, 'isOneWay', one_way));
 
 /*
  * Resharding: docs/resharding.md.  The runner chooses the ranges (sharding/src/ranges.ts).

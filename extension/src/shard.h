@@ -18,6 +18,7 @@
  *	  shard_sequences.c		values of home's sequences on other shards
  *	  shard_shadows.c		the hidden tables that moving rows are copied into
  *	  shard_exchange.c		exchanges the files of a table and its shadow
+ *	  shard_changes.c		reads the changes of columns that a workflow is to make
  *	  shard_gate.c			lets transactions end before rows change their place
  *
  * The tables, and the rules for definitions, are in quorate_sharding--1.0.sql.

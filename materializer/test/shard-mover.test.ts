@@ -341,9 +341,8 @@ test("wider columns", async (t) => {
   );
   const refused: [string, string, RegExp][] = [
     ["tickets", "add column x int", /cannot make the change/],
-    ["tickets", "alter id type bigint using id + 1", /cannot make the change/],
-    ["tickets", "alter id type smallint", /wider type/],
-    ["tickets", "alter note type bigint", /wider type/],
+    ["tickets", "alter id type bigint using id + 1", /would not be checked for its new values/],
+    ["tickets", "alter note type bigint", /USING note::bigint/],
     ["tickets", "alter nothing type bigint", /has no column nothing/],
     ["tickets", "alter kind type bigint", /partition key/],
     ["tickets_1", "alter id type bigint", /inherited column/],

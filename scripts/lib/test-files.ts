@@ -38,6 +38,7 @@ export const longForms: Readonly<Record<string, readonly string[]>> = {
   "gateway/test/imports.test.ts": ["tests/import-gateway.test.ts"],
   "gateway/test/shards.test.ts": ofShards,
   "materializer/test/shard-mover.test.ts": [
+    "materializer/test/alter.test.ts",
     "materializer/test/moving.test.ts",
     "materializer/test/shard-mover-corners.test.ts",
   ],

@@ -49,6 +49,12 @@ test("tables that have rows become sharded and get a wider column, while orders 
   t.match(await shown("alter", "orders", "ALTER COLUMN id TYPE bigint"), /id integer +id bigint/);
   await order("switch", /the new side serves/);
   await order("complete", /it is complete/);
+  const rename = ["alter", "customers", "ALTER name TYPE text USING upper(name)"];
+  t.match(await shown(...rename, "--back", "ALTER name TYPE text", "--dry-run"), /nothing stands in the way/);
+  t.match(await shown(...rename, "--one-way"), /can't be reversed/);
+  await order("switch", /the new side serves/);
+  await order("reverse", /it goes one way/);
+  await order("complete", /it is complete/);
   isOver = true;
   await load;
 

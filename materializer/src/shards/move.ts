@@ -5,6 +5,7 @@ import type { KeyRange, ShardName } from "@quorate/sharding/map.ts";
 import { type Span, spanOf } from "@quorate/sharding/ranges.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
+import type { Conversion } from "../stream/conversion.ts";
 import type { RowFilter, TableName, TablePlan } from "../stream/plan.ts";
 
 export type Place =
@@ -12,8 +13,15 @@ export type Place =
   | { readonly kind: "single"; readonly shard: ShardName }
   | { readonly kind: "reference" };
 
-/** `alter`: the sides have one place and different columns. These commands of ALTER TABLE lead to this side's. */
-type Layout = Place & { readonly alter?: string };
+/** The rest is there if the sides have one place and different columns. */
+type Layout = Place & {
+  /** These commands of ALTER TABLE lead to this side's. */
+  readonly alter?: string;
+  /** For values of the other side. */
+  readonly conversions?: Readonly<Record<string, Conversion>>;
+  /** Once this side has served. Without it, the side keeps its rows and gets the changes. */
+  readonly filling?: "anew" | "never";
+};
 
 /** `isLeaf`: it has rows of its own, unlike a partitioned table. */
 export type MovedTable = TableName & { readonly isLeaf: boolean } & Readonly<Record<Side, Layout>>;
@@ -124,9 +132,14 @@ export function lanesOf(move: PlannedMove, from: Side, source: ShardName): Lane[
       shadowOf(move, table, to, target),
       rowsBetween(move, table, from, source, target),
     ];
-    return shadow === undefined || rows === undefined || !feeds(move, table[from], source, target)
+    if (shadow === undefined || rows === undefined || !feeds(move, table[from], source, target)) {
+      return [];
+    }
+    const { conversions, filling } = table[to];
+    const plan = { source: { schema: table.schema, name: table.name }, target: shadow, ...rows };
+    return filling === "never"
       ? []
-      : [{ source: { schema: table.schema, name: table.name }, target: shadow, ...rows }];
+      : [{ ...plan, ...(conversions && { conversions: new Map(Object.entries(conversions)) }) }];
   };
   return move.shards
     .map((target) => ({ target, tables: move.tables.flatMap((table) => planOf(table, target)) }))

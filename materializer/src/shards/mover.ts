@@ -23,7 +23,7 @@ const betweenLooksMs = 200;
 
 /** What the checks of a shard raise: features, names, values and states that don't fit. */
 function asRefusal(error: unknown): unknown {
-  return error instanceof pg.DatabaseError && /^(0A|22|42|55000)/.test(error.code ?? "")
+  return error instanceof pg.DatabaseError && /^(0A|22|3F|42|55000)/.test(error.code ?? "")
     ? materializerErrors.error(
         "move_refused",
         [`${error.message}.`, error.detail, error.hint].filter(Boolean).join(" "),
@@ -172,11 +172,12 @@ class ShardMover implements Mover {
       .map((source) => ({
         source: this.#server(source),
         publication: publicationOf(move.id, from),
+        fillsAnew: move.tables.some((table) => table[otherSide(from)].filling === "anew"),
         lanes: lanesOf(move, from, source).map(({ target, tables }) => ({
           target: this.#server(target),
           ledger,
           tables,
-          comparesGenerated: move.tables.every(({ old }) => old.alter === undefined),
+          comparesGenerated: true,
         })),
       }))
       .filter(({ lanes }) => lanes.length > 0);
@@ -197,6 +198,9 @@ class ShardMover implements Mover {
 
   async ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void> {
     const { id, shards, tables } = await this.#move(turn);
+    if (tables.some((table) => table[to].filling === "never")) {
+      throw materializerErrors.error("move_refused", "this workflow goes one way. Complete it.");
+    }
     await this.#atHome(turn, (home) =>
       this.#change(home, turn, () =>
         home.query("select quorate.try_places($1, $2)", [JSON.stringify(tables), to]),

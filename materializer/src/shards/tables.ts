@@ -1,11 +1,17 @@
-/** The workflows "move" and "alter": tables get another kind, key or place, or wider columns (docs/moving.md). */
+/** The workflows "move" and "alter": tables get another kind, key or place, or columns of other types (docs/moving.md, docs/alter.md). */
 import { z } from "zod";
 import type { Mover, Surroundings } from "../mover.ts";
 import { rangesOf } from "./catalog.ts";
 import { type Planner, shardMover } from "./mover.ts";
 
 const moveSchema = z.object({ database: z.string(), tables: z.record(z.string(), z.unknown()) });
-const alterSchema = z.object({ database: z.string(), table: z.string(), changes: z.array(z.string()) });
+const alterSchema = z.object({
+  database: z.string(),
+  table: z.string(),
+  changes: z.array(z.string()),
+  back: z.array(z.string()).default([]),
+  isOneWay: z.boolean().default(false),
+});
 
 /** `call` checks the wish, and gives its tables. The ranges stay. */
 const planBy =
@@ -22,6 +28,10 @@ export function moveMover(wish: unknown, around: Surroundings): Mover {
 }
 
 export function alterMover(wish: unknown, around: Surroundings): Mover {
-  const { database, table, changes } = alterSchema.parse(wish);
-  return shardMover(around, database, planBy("quorate.plan_alter($1, $2)", table, changes));
+  const { database, table, changes, back, isOneWay } = alterSchema.parse(wish);
+  return shardMover(
+    around,
+    database,
+    planBy("quorate.plan_alter($1, $2, $3, $4)", table, changes, back, isOneWay),
+  );
 }

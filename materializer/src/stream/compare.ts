@@ -6,6 +6,7 @@
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import { connect, type Server } from "../server.ts";
+import { asStored } from "./conversion.ts";
 import { followToSnapshot } from "./copier.ts";
 import { type Stream, tablesOf } from "./stream.ts";
 import { actAs, isRewritten, nameList, type Table } from "./tables.ts";
@@ -77,9 +78,16 @@ export async function takePairings(streams: readonly Stream[], signal: AbortSign
 }
 
 /** Expressions for a row and its key. Both sides write them with the target's types. */
-function textsOf({ source, target }: Table, part: Part): { readonly row: string; readonly key: string } {
+function textsOf(
+  { source, target, conversions }: Table,
+  part: Part,
+): { readonly row: string; readonly key: string } {
   const textOf = (names: readonly { readonly name: string }[]): string => {
     const values = names.map((column) => {
+      const conversion = part.table === target ? undefined : conversions?.get(column.name);
+      if (conversion !== undefined) {
+        return asStored(conversion, conversion.value);
+      }
       const [own, wanted] = [part.table, target].map(({ columns }) =>
         columns.find(({ name }) => name === column.name),
       );

@@ -52,7 +52,7 @@ export async function followToSnapshot(
 
 /** The two ends of a chunk's COPY. `rows`: what follows FROM. */
 function copyOf(
-  { source, target, derivation }: Table,
+  { source, target, derivation, conversions }: Table,
   rows: string,
 ): { readonly from: string; readonly to: string } {
   if (derivation !== undefined) {
@@ -61,12 +61,15 @@ function copyOf(
   }
   const isPortable = source.columns.every(
     ({ name, type, isPortable }) =>
-      isPortable && target.columns.some((each) => each.name === name && each.type === type),
+      isPortable &&
+      !conversions?.has(name) &&
+      target.columns.some((each) => each.name === name && each.type === type),
   );
   const format = `(format ${isPortable ? "binary" : "text"})`;
   const columns = nameList(source.columns);
+  const values = source.columns.map((column) => conversions?.get(column.name)?.value ?? nameList([column]));
   return {
-    from: `copy (select ${columns} from ${rows}) to stdout ${format}`,
+    from: `copy (select ${values} from ${rows}) to stdout ${format}`,
     to: `copy ${target.name} ${columns && `(${columns})`} from stdin ${format}`,
   };
 }

@@ -1,6 +1,7 @@
 /** What a stream copies, and where to. A workflow's mover makes the plans. */
 import pg from "pg";
 import type { Server } from "../server.ts";
+import type { Conversions } from "./conversion.ts";
 import type { Derivation } from "./derivation.ts";
 
 export type TableName = { readonly schema: string; readonly name: string };
@@ -23,6 +24,7 @@ export type TablePlan = {
   readonly filter?: RowFilter;
   /** Without it, the target has the source's rows as they are. */
   readonly derivation?: Derivation;
+  readonly conversions?: Conversions;
 };
 
 /** The part of a stream that goes to one target. */
@@ -42,6 +44,8 @@ export type StreamPlan = {
   readonly source: Server;
   readonly publication: string;
   readonly lanes: readonly LanePlan[];
+  /** After a switch its targets don't have what it would have written. So they are emptied and filled again. */
+  readonly fillsAnew?: boolean;
 };
 
 export const ledgerColumns =

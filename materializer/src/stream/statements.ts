@@ -1,5 +1,6 @@
 /** The statements that write the net effect of changes into a table: one for each kind, over arrays of text. Pure. */
 import pg from "pg";
+import { asStored, converted } from "./conversion.ts";
 import type { Row, Value } from "./pgoutput.ts";
 import { type Column, nameList, type Table } from "./tables.ts";
 
@@ -60,6 +61,20 @@ export class Statements {
     return this.#table.source.key.some((column) => column.name === name);
   }
 
+  /** To be stored in that column. */
+  #value<Item>(given: Given<Item>, { name, type }: Column, read: (item: Item) => Value): string {
+    const conversion = this.#table.conversions?.get(name);
+    return conversion === undefined
+      ? given.column(read, type)
+      : converted(name, conversion, given.column(read));
+  }
+
+  /** To be found in that column. */
+  #oldValue<Item>(given: Given<Item>, column: Column, read: (item: Item) => Value): string {
+    const [conversion, value] = [this.#table.conversions?.get(column.name), this.#value(given, column, read)];
+    return conversion === undefined ? value : asStored(conversion, value);
+  }
+
   #sameKey<Item>(given: Given<Item>, oldOf: (item: Item) => Row): string {
     const { key } = this.#table.source;
     return key
@@ -67,8 +82,8 @@ export class Statements {
         this.#sent
           .filter((column) => column.name === name)
           .map(
-            ({ at, type }) =>
-              `${stored({ name })} ${equals} ${given.column((item) => oldOf(item)[at], type)}`,
+            (column) =>
+              `${stored(column)} ${equals} ${this.#oldValue(given, column, (item) => oldOf(item)[column.at])}`,
           ),
       )
       .join(" and ");
@@ -79,7 +94,7 @@ export class Statements {
     if (updates.every(({ row }) => row[at] === undefined)) {
       return stored(column);
     }
-    const value = given.column(({ row }) => row[at], column.type);
+    const value = this.#value(given, column, ({ row }) => row[at]);
     return updates.some(({ row }) => row[at] === undefined)
       ? `case when ${given.column(({ row }) => (row[at] === undefined ? "" : null))} is null then ${value} else ${stored(column)} end`
       : value;
@@ -87,7 +102,7 @@ export class Statements {
 
   insert(rows: readonly Row[]): Statement {
     const given = new Given(rows);
-    const values = this.#sent.map(({ at, type }) => given.column((row) => row[at], type));
+    const values = this.#sent.map((column) => this.#value(given, column, (row) => row[column.at]));
     return given.statement(
       (u) =>
         `insert into ${this.#table.target.name} ${listOf(this.#sent)} overriding system value select ${values} from ${u}`,
@@ -102,7 +117,7 @@ export class Statements {
       return given.statement((u) => `delete from only ${target.name} t using ${u} where ${same}`);
     }
     // As text, because not every type has an equality. Of equal rows, as many go as were named.
-    const values = this.#sent.map(({ at, type }) => given.column((row) => row[at], type));
+    const values = this.#sent.map((column) => this.#oldValue(given, column, (row) => row[column.at]));
     return given.statement(
       (u) => `delete from only ${target.name} where ctid = any (array(
         select place from (

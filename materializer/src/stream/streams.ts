@@ -80,14 +80,14 @@ export class Streams {
     return (await Promise.all(this.#streams.map(whyLost))).find((why) => why !== undefined);
   }
 
-  /** From then on they are lost. */
-  async #dropSlots(): Promise<void> {
-    await this.#each(({ source, name }) => dropSlot(source, name, this.#options.turn.signal));
+  /** From then on the streams are lost. */
+  #dropSlot({ source, name }: Stream): Promise<void> {
+    return dropSlot(source, name, this.#options.turn.signal);
   }
 
   /** All of them, because they may share tables. The slots go first, so that an interrupted call is noticed. */
   async empty(): Promise<void> {
-    await this.#dropSlots();
+    await this.#each((stream) => this.#dropSlot(stream));
     for (const stream of this.#streams) {
       for (const [{ writer, ledger }, tables] of await tablesOf(stream)) {
         for (const table of tables) {
@@ -98,13 +98,13 @@ export class Streams {
     }
   }
 
-  /** A change that can't be applied would come again and again. */
-  async #giveUpIfLost<T>(work: Promise<T>): Promise<T> {
+  /** A change that can't be applied would come again and again. To drop another stream's slot would end the turn too early. */
+  async #giveUpIfLost<T>(stream: Stream, work: Promise<T>): Promise<T> {
     try {
       return await work;
     } catch (error) {
       if (codeOf(error) === "stream_lost" && this.#options.copiesAgain) {
-        await this.#dropSlots();
+        await this.#dropSlot(stream);
       }
       throw error;
     }
@@ -136,7 +136,11 @@ export class Streams {
   async copy(): Promise<void> {
     const { signal, doing } = this.#options.turn;
     await this.#each(async (stream) => positionOf(stream) === undefined && this.#createSlot(stream));
-    await Promise.all(this.#copiers.map((copier) => this.#giveUpIfLost(copier.run(signal, doing))));
+    await Promise.all(
+      this.#copiers.map((copier, at) =>
+        this.#giveUpIfLost(this.#streams[at] as Stream, copier.run(signal, doing)),
+      ),
+    );
   }
 
   /** Returns at once. */
@@ -146,7 +150,7 @@ export class Streams {
     }
     this.#following = this.#streams.map((stream) => {
       const follower = new Follower(stream);
-      const ended = this.#giveUpIfLost(follower.run(this.#options.turn.signal));
+      const ended = this.#giveUpIfLost(stream, follower.run(this.#options.turn.signal));
       ended.catch(this.#options.failed);
       return { stream, follower, ended, behind: [] };
     });
@@ -189,8 +193,11 @@ export class Streams {
   /** For the streams of the side that is about to serve. Their targets will be equal to their sources. */
   async prepareTakeOver(): Promise<void> {
     await this.#each(async (stream) => {
-      await this.#createSlot(stream);
-      await this.#spreadSlot(stream);
+      // Without a slot it is lost from the start, so that not even a new runner follows with it.
+      if (stream.plan.fillsAnew !== true) {
+        await this.#createSlot(stream);
+        await this.#spreadSlot(stream);
+      }
       for (const { plan, writer, ledger } of stream.lanes) {
         const all = new Map(plan.tables.map(({ source }) => [sqlName(source), { rows: 0 }]));
         await writer.finish((client) => ledger.commitCopied(client, all));

@@ -2,6 +2,7 @@
 import pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { Server, Session } from "../server.ts";
+import type { Conversions } from "./conversion.ts";
 import type { Derivation } from "./derivation.ts";
 import { type LanePlan, type RowFilter, sqlName, type TableName } from "./plan.ts";
 
@@ -49,6 +50,7 @@ export type Table = {
   readonly target: Described;
   readonly filter: RowFilter | undefined;
   readonly derivation?: Derivation;
+  readonly conversions?: Conversions | undefined;
 };
 
 const describeSql = `
@@ -131,7 +133,7 @@ export async function describeTables(
       tables.map(({ target }) => target),
     ),
   ]);
-  return tables.map(({ filter, derivation }, at) => {
+  return tables.map(({ filter, derivation, conversions }, at) => {
     const [source, target] = [sources[at] as Described, targets[at] as Described];
     if (derivation !== undefined) {
       return { source, target, filter, derivation };
@@ -141,7 +143,7 @@ export async function describeTables(
     if (needsSameTypes === true) {
       requireTypes(source, target, server);
     }
-    return { source, target, filter };
+    return { source, target, filter, conversions };
   });
 }
 

@@ -108,9 +108,13 @@ export class Writer {
     try {
       await (held instanceof Deltas ? this.#derive(held) : this.#mirror(held));
     } catch (cause) {
-      // The query fails for a row. That change would come for ever, but a new copy works once the row is mended.
-      if (held instanceof Deltas && failsForRow.test(codeOf(cause) ?? "")) {
+      const code = codeOf(cause) ?? "";
+      // A query or a conversion fails for a row. That change would come for ever, but a new copy works once the row is mended.
+      if (held instanceof Deltas && failsForRow.test(code)) {
         throw lost(held.table, `has a row for which the query fails: ${messageOf(cause)}`);
+      }
+      if (held.table.conversions !== undefined && (failsForRow.test(code) || code.startsWith("23"))) {
+        throw lost(held.table, `has a value that can't be converted: ${messageOf(cause)}`);
       }
       throw new Error(`can't apply changes to ${held.table.target.label} on ${this.#server.name}`, { cause });
     }

@@ -41,11 +41,16 @@ function addMoves(program: Command): void {
     );
   starting(
     "alter",
-    "with shards: widen integer columns, while their table is used",
+    "with shards: change types of columns, while their table is used",
     "orders 'ALTER COLUMN id TYPE bigint'",
   )
     .argument("<table>", "its partitions follow it")
-    .argument("<change...>", "one for each column")
+    .argument("<change...>", "as ALTER TABLE takes it: a new type, maybe with USING and a new default")
+    .option(
+      "--back <change...>",
+      "how a column gets its old type again, if a cast doesn't give the same values",
+    )
+    .addOption(new Option("--one-way", "there is no way back after the switch").conflicts("back"))
     .action(async (table: string, changes: string[], options) =>
       (await moves()).alter(await findWhole(options), table, changes, options),
     );

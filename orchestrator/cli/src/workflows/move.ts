@@ -19,8 +19,14 @@ export type MoveOptions = StartOptions & {
   readonly reference?: true;
 };
 
+export type AlterOptions = StartOptions & { readonly back?: readonly string[]; readonly oneWay?: true };
+
 /** As quorate.plan_move() and quorate.plan_alter() give them. */
-type Place = { readonly key?: string; readonly shard?: string; readonly alter?: string };
+type Place = {
+  readonly key?: string;
+  readonly shard?: string;
+  readonly conversions?: Readonly<Record<string, { readonly to: string }>>;
+};
 type MovedTable = {
   readonly schema: string;
   readonly name: string;
@@ -28,9 +34,11 @@ type MovedTable = {
   readonly new: Place;
 };
 
-function describe({ key, shard, alter }: Place): string {
-  if (alter !== undefined) {
-    return alter.replaceAll(/ALTER |TYPE /g, "");
+function describe({ key, shard, conversions }: Place): string {
+  if (conversions !== undefined) {
+    return Object.entries(conversions)
+      .map(([name, { to }]) => `${name} ${to}`)
+      .join(", ");
   }
   return key !== undefined ? `sharded by ${key}` : shard !== undefined ? `single, on ${shard}` : "reference";
 }
@@ -93,10 +101,11 @@ export function alter(
   cluster: OpenCluster,
   table: string,
   changes: readonly string[],
-  options: StartOptions,
+  { back = [], oneWay, ...options }: AlterOptions,
 ): Promise<void> {
   const list = (parameter: string): string => `array(select json_array_elements_text(${parameter}))`;
-  const plan = `quorate.plan_alter($1, ${list("$2")})`;
-  const begin = `quorate.alter_table($1, $3, ${list("$4")}, nullif($2, ''))`;
-  return start(cluster, { plan, begin, wish: [table, JSON.stringify(changes)] }, options);
+  const plan = `quorate.plan_alter($1, ${list("$2")}, ${list("$3")}, $4)`;
+  const begin = `quorate.alter_table($1, $3, ${list("$4")}, nullif($2, ''), ${list("$5")}, $6)`;
+  const wish = [table, JSON.stringify(changes), JSON.stringify(back), String(oneWay === true)];
+  return start(cluster, { plan, begin, wish }, options);
 }

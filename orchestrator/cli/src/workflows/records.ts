@@ -42,6 +42,7 @@ export type Workflow = {
   readonly problem: string | null;
   readonly notes: readonly string[];
   readonly started_at: string;
+  readonly one_way: boolean;
 };
 
 export type Answered = {

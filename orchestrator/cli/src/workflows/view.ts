@@ -66,10 +66,14 @@ export function adviceOf(workflow: Workflow): string[] {
   if (state === "following" && isForEver(workflow)) {
     return [`it keeps the table up to date, until ${verb("cancel")} drops it`];
   }
+  if (state === "following" && compared === "equal" && workflow.one_way) {
+    return [`next: ${verb("switch")}, which can't be reversed, or ${verb("cancel")}`];
+  }
   if (state === "following" && compared === "equal") {
     return [`next: ${verb("switch")}, or ${verb("cancel")}`];
   }
-  return state === "switched" ? [`next: ${verb("complete")}, or the way back: ${verb("reverse")}`] : [];
+  const wayBack = workflow.one_way ? "" : `, or the way back: ${verb("reverse")}`;
+  return state === "switched" ? [`next: ${verb("complete")}${wayBack}`] : [];
 }
 
 export function describeWorkflow(workflow: Workflow): string[] {
@@ -111,16 +115,16 @@ export function listLines(workflows: readonly Workflow[]): string[] {
     : formatTable([["NAME", "KIND", "STATE", "COMPARED", "PROGRESS"], ...rows]);
 }
 
-function switchSteps({ compared }: Workflow, from: string, to: string): string[] {
+function switchSteps({ compared, one_way: isOneWay }: Workflow, from: string, to: string): string[] {
   return [
     ...(compared === "equal"
       ? []
       : ["demand a comparison without differences, unless --uncompared is given"]),
-    `check the ${to} side, and prepare the streams back from it`,
+    `check the ${to} side${isOneWay ? "" : ", and prepare the streams back from it"}`,
     `pause: wait for open transactions, and stop writes on the ${from} side`,
     "apply the last changes",
     `let the ${to} side serve, which ends the pause`,
-    `keep the ${from} side up to date`,
+    isOneWay ? `leave the ${from} side behind: there is no way back` : `keep the ${from} side up to date`,
   ];
 }
 
