@@ -210,6 +210,22 @@ BEGIN
 END
 $$;
 
+-- For the old server of an import.  Sessions that exist go on.
+CREATE FUNCTION quorate.set_import_password(name text, password text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+BEGIN
+	UPDATE quorate.workflow_records r
+	SET wish = r.wish || jsonb_build_object('secret',
+		jsonb_strip_nulls(coalesce(r.wish->'secret', '{}') || jsonb_build_object('password', password)))
+	WHERE r.name = set_import_password.name AND r.kind = 'import' AND r.state NOT IN ('complete', 'cancelled');
+	IF NOT FOUND THEN
+		RAISE undefined_object USING MESSAGE = format('no import "%s" is under way', name);
+	END IF;
+	NOTIFY quorate_workflows;
+END
+$$;
+
 CREATE PROCEDURE quorate.compare_workflow(name text)
 LANGUAGE plpgsql AS $$ BEGIN CALL quorate.ask_workflow(name, 'compare', '{}'); END $$;
 

@@ -41,6 +41,10 @@ export interface Mover {
   finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void>;
   /** If rows can change without a stream, it changes whenever they may have. The last comparison then counts no longer. */
   stamp?(turn: Turn): Promise<string>;
+  /** Why a switch would be refused now, although all rows are equal. Each comparison asks. */
+  obstacle?(from: Side, turn: Turn): Promise<string | undefined>;
+  /** Somebody has put a new password into the wish. */
+  renew?(wish: unknown): void;
   /** All that can be checked and made before the pause, also publications and ledgers for the streams from `to`. */
   ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void>;
   /** Waits for the open writers of the serving side. The turn's signal ends it if the pause gets too long. */

@@ -78,7 +78,11 @@ export class Steps {
         return done;
       case "compare": {
         this.#comparedStamp = await mover.stamp?.(turn);
-        const comparison = { ...(await this.#opened().compare()), stamp: this.#comparedStamp };
+        const comparison = {
+          ...(await this.#opened().compare()),
+          stamp: this.#comparedStamp,
+          obstacle: await mover.obstacle?.(step.serving.side, turn),
+        };
         return {
           outcome: { kind: "compared", equal: comparison.differences.length === 0 },
           found: { comparison },

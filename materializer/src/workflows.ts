@@ -1,4 +1,5 @@
 /** Runs all unfinished workflows of a cluster, as long as there are any. */
+import { isDeepStrictEqual } from "node:util";
 import type { Logger } from "@quorate/common";
 import type { Mover } from "./mover.ts";
 import { unfinishedWorkflows, type Workflow } from "./records.ts";
@@ -12,21 +13,31 @@ export type WorkflowsOptions = Pick<RunnerOptions, "signal" | "limits" | "before
   readonly logger: Logger;
 };
 
+type Run = { workflow: Workflow; made?: Mover };
+
 /** Fails if the records can't be reached: this node may no longer lead. */
 export function runWorkflows({ records, moverOf, logger: parent, ...more }: WorkflowsOptions): Promise<void> {
   return scoped(more.signal, async (signal) => {
     const client = (await connect(records, signal)).setMaxListeners(0);
     const session = shared(client);
     const over = Promise.withResolvers<void>();
-    const running = new Set<string>();
+    const running = new Map<string, Run>();
     const look = async (): Promise<void> => {
-      for (const workflow of (await unfinishedWorkflows(session)).filter(({ id }) => !running.has(id))) {
+      for (const workflow of await unfinishedWorkflows(session)) {
+        const known = running.get(workflow.id);
+        if (known !== undefined) {
+          if (!isDeepStrictEqual(known.workflow.wish, workflow.wish)) {
+            known.workflow = workflow;
+            known.made?.renew?.(workflow.wish);
+          }
+          continue;
+        }
         const logger = parent.child({ workflow: workflow.name });
-        running.add(workflow.id);
-        let made: Mover | undefined;
+        const run: Run = { workflow };
+        running.set(workflow.id, run);
         const mover = (): Mover => {
-          made ??= moverOf(workflow, logger);
-          return made;
+          run.made ??= moverOf(run.workflow, logger);
+          return run.made;
         };
         runWorkflow({ ...more, id: workflow.id, mover, session, news: client, signal, logger })
           .then(() => running.delete(workflow.id))

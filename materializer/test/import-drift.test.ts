@@ -5,7 +5,7 @@ import tap, { test } from "tap";
 import { oldServer } from "../src/import/source.ts";
 import { withSession } from "../src/server.ts";
 import { rowsOf, startImports } from "./lib/imports.ts";
-import { wishFor } from "./lib/shop.ts";
+import { serverOf, sessionOf, wishFor } from "./lib/shop.ts";
 
 const { old, leader, importing } = await startImports(tap);
 
@@ -140,4 +140,40 @@ test("the old server notices within a minute that our machine is gone", async (t
   const server = oldServer(wishFor(old, "postgres"));
   const { rows } = await withSession(server, new AbortController().signal, (session) => session.query(sql));
   t.ok(rows[0].seconds <= 60);
+});
+
+test("a comparison tells what would stop the switch: a new table, a role without a password", async (t) => {
+  await old.sql("create role hidden login password 'h'");
+  const { there, order } = await importing(t, "warned", "create table t (k int primary key)");
+  const obstacle = async () => (await order("compare"))["comparison"].obstacle;
+  t.equal(await obstacle(), undefined, "control");
+  await there.query("create table later (k int primary key)");
+  t.match(await obstacle(), /no stream follows: "public"\."later"/);
+  await there.query("drop table later");
+  const client = await sessionOf({
+    ...(await serverOf(old, "warned").address()),
+    user: "hidden",
+    password: "h",
+  });
+  t.after(() => client.end());
+  t.match(await obstacle(), /no password here: hidden/);
+  await t.rejects(order("switch"), /no password here: hidden/);
+  await leader.sql("alter role hidden password 'h'");
+  t.match(await order("switch"), { serving: "new" });
+});
+
+test("the old server's password changes during an import", async (t) => {
+  const { there, here, bench, order } = await importing(t, "rotated", "create table t (k int primary key)");
+  const change = (password = "") => old.sql(`alter role importer password $$${password}$$`);
+  const give = (password = "") =>
+    leader.sql(`select quorate.set_import_password('rotated', $$${password}$$)`);
+  await change("another");
+  await t.rejects(order("compare"), /password authentication failed/);
+  await there.query("insert into t values (1)");
+  await give("another");
+  await bench.until("rotated", "to go on", ({ problem }) => problem === null);
+  await order("switch");
+  t.same(await rowsOf(here), ["(1)"]);
+  const { password } = wishFor(old, "rotated").secret;
+  await Promise.all([change(password), give(password)]);
 });

@@ -4,7 +4,7 @@ import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { sqlName } from "../stream/plan.ts";
-import { copiedTables, listed, namesWhere } from "./catalog.ts";
+import { column, copiedTables, listed, namesWhere } from "./catalog.ts";
 import { differences, readDefinitions, readStamp } from "./definitions.ts";
 import { readLineage, readList } from "./facts.ts";
 import { unpublishedTables } from "./publication.ts";
@@ -75,11 +75,33 @@ async function checkServers(it: Import, sessions: Sessions, from: Side, turn: Tu
   );
 }
 
+/** A role that is in use and has no password here could write on neither side. */
+async function checkLogins(sessions: Sessions): Promise<void> {
+  const users = await column(
+    sessions.old,
+    `select distinct usename from pg_stat_activity
+     where datname = current_database() and application_name <> current_setting('application_name')`,
+  );
+  const lacking =
+    "select rolname from pg_authid where rolname = any ($1) and rolcanlogin and not rolsuper and rolpassword is null order by 1";
+  refuseIfAny(
+    await column(sessions.new, lacking, [users]),
+    (names) =>
+      `these roles are connected to the old server, and have no password here: ${names}. Run "quorate role password ROLE --password-file FILE", or end their sessions`,
+  );
+}
+
+/** It changes nothing. */
+export async function checkReadiness(it: Import, sessions: Sessions, from: Side): Promise<void> {
+  await checkTables(it, sessions, from);
+  await checkDefinitions(it, sessions);
+  await (from === "old" && checkLogins(sessions));
+}
+
 /** Before anything is made for a switch. */
 export async function checkAgreement(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
   await checkServers(it, sessions, from, turn);
-  await checkTables(it, sessions, from);
-  await checkDefinitions(it, sessions);
+  await checkReadiness(it, sessions, from);
 }
 
 /** Returns a stamp of both catalogs. While it stays `agreed`, they needn't be read again, which keeps the pause short. */

@@ -8,7 +8,13 @@ import type { Fence, Mover, SwitchOptions, Turn } from "../mover.ts";
 import { connect, type Server, withSession } from "../server.ts";
 import type { StreamPlan } from "../stream/plan.ts";
 import { hasAccounts } from "./accounts.ts";
-import { checkAgreement, checkBehindGate, checkCatalogs, type Sessions } from "./agreement.ts";
+import {
+  checkAgreement,
+  checkBehindGate,
+  checkCatalogs,
+  checkReadiness,
+  type Sessions,
+} from "./agreement.ts";
 import { hasDatabase, hasSchema } from "./catalog.ts";
 import { cancel, complete } from "./clean-up.ts";
 import { readColumnsStamp, readDefinitions } from "./definitions.ts";
@@ -25,7 +31,7 @@ import { type Import, type ImportSurroundings, importOf } from "./sides.ts";
 const catchUpEveryMs = 5_000;
 
 class ImportMover implements Mover {
-  readonly #it: Import;
+  #it: Import;
   /** Of the last switch. */
   #hold: Hold | undefined;
   /** The stamp of the catalogs when they last agreed. */
@@ -148,6 +154,19 @@ class ImportMover implements Mover {
       this.#on("new", turn, (here) => readColumnsStamp(here)),
     ]);
     return stamps.join(" ");
+  }
+
+  obstacle(from: Side, turn: Turn): Promise<string | undefined> {
+    return this.#on("new", turn, (here) =>
+      this.#on("old", turn, (there) => checkReadiness(this.#it, { old: there, new: here }, from)),
+    ).then(
+      () => undefined,
+      (error: unknown) => (codeOf(error) === "sides_disagree" ? messageOf(error) : Promise.reject(error)),
+    );
+  }
+
+  renew(wish: unknown): void {
+    this.#it = importOf(importWishSchema.parse(wish), this.#it);
   }
 
   async ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void> {

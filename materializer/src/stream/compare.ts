@@ -24,8 +24,9 @@ export type Comparison = {
   readonly tables: number;
   readonly rows: number;
   readonly differences: readonly Difference[];
-  /** The mover's, from before the rows were read. */
+  /** These are the mover's. The stamp is from before the rows were read. */
   readonly stamp?: string | undefined;
+  readonly obstacle?: string | undefined;
 };
 
 /** Rows that a session can read. */

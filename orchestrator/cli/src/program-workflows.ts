@@ -108,6 +108,22 @@ export function addWorkflows(program: Command, exit: (code: number) => void): vo
     .action(async (name: string | undefined, options) =>
       (await verbs()).throttle(await findWhole(options), name, options.to),
     );
+  verb(
+    workflow,
+    "password",
+    "give an import the old server's new password",
+    "quorate workflow password --password-file FILE",
+  )
+    .argument("[name]", "the workflow (default: the only one under way)")
+    .requiredOption("--password-file <file>", '"-" is the input')
+    .addOption(jsonOption())
+    .action(async (name: string | undefined, options) =>
+      (await import("./import/password.ts")).setPassword(
+        await findWhole(options),
+        name,
+        options.passwordFile,
+      ),
+    );
   order("compare", "compare all rows of both sides, while they are in use");
   for (const command of [
     order("switch", "let the new side serve, after a short pause"),

@@ -1,6 +1,6 @@
 import { test } from "tap";
 import { chooseWorkflow, type Workflow } from "../src/workflows/records.ts";
-import { adviceOf } from "../src/workflows/view.ts";
+import { adviceOf, obstacleOf } from "../src/workflows/view.ts";
 
 const workflow = (name: string, state: Workflow["state"], more: Partial<Workflow> = {}): Workflow =>
   ({ name, kind: "import", state, compared: "equal", problem: null, ...more }) as Workflow;
@@ -24,4 +24,14 @@ test("an import that can't end names --force", async (t) => {
   t.same(adviceOf(workflow("a", "completing")), []);
   t.same(adviceOf(workflow("a", "switched", { problem })), []);
   t.same(adviceOf(workflow("a", "completing", { problem, kind: "move" })), []);
+});
+
+test("what a dry run of a switch objects to", async (t) => {
+  const found = (more: Partial<Workflow>, uncompared = false) =>
+    obstacleOf(workflow("a", "following", more), uncompared);
+  t.equal(found({}), undefined);
+  t.equal(found({ problem: "the slot is gone" }), "the slot is gone");
+  t.match(found({ compared: "different" }), /differences/);
+  t.equal(found({ compared: "different" }, true), undefined);
+  t.match(found({ comparison: { tables: 1, rows: 1, differences: [], obstacle: "t is new" } }), /t is new/);
 });

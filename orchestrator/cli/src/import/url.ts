@@ -95,13 +95,14 @@ export function parseSource(
   if (sslmode.startsWith("verify") && !usesSystem && rootCert === undefined) {
     throw bad(`sslmode=${sslmode} needs sslrootcert=FILE, or sslrootcert=system`);
   }
-  const password =
-    passwordFile === undefined
-      ? get("password")
-      : readText(passwordFile, "the password").replace(/\r?\n$/, "");
+  const password = passwordFile === undefined ? get("password") : readPassword(passwordFile);
   const [cert, key] = [fileOf("sslcert", "postgresql.crt"), fileOf("sslkey", "postgresql.key")];
   return {
     source: { host, port, user, database: get("dbname") ?? user, sslmode, rootCert, cert },
     secret: { password, key },
   };
+}
+
+export function readPassword(file: string): string {
+  return readText(file, "the password").replace(/\r?\n$/, "");
 }

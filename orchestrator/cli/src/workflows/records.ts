@@ -37,6 +37,7 @@ export type Workflow = {
     readonly tables: number;
     readonly rows: number;
     readonly differences: readonly Difference[];
+    readonly obstacle?: string;
   } | null;
   readonly pause_ms: number | null;
   readonly problem: string | null;

@@ -19,6 +19,7 @@ import {
   describeWorkflow,
   isForEver,
   listLines,
+  obstacleOf,
   progressLine,
   stepsOf,
 } from "./view.ts";
@@ -139,6 +140,11 @@ export async function order(
   const options = JSON.stringify({ mostPauseMs: mostPause, cancelAfterMs: cancelAfter, uncompared, force });
   if (dryRun === true) {
     await askLeader(cluster, "select quorate.check_order($1, $2)", name, kind);
+    const obstacle =
+      kind === "switch" || kind === "reverse" ? obstacleOf(before, uncompared === true) : undefined;
+    if (obstacle !== undefined) {
+      throw cliErrors.error("refused", `${kind} ${name} would be refused: ${obstacle}`);
+    }
     const steps = stepsOf(before, kind);
     [`${kind} ${name} would:`, ...steps.map((step, at) => `  ${at + 1}. ${step}`)].forEach(say);
     answer({ steps });

@@ -38,7 +38,7 @@ export function comparisonLines({ comparison, compared }: Workflow): string[] {
   if (comparison === null || compared === null) {
     return [];
   }
-  const { tables, rows, differences } = comparison;
+  const { tables, rows, differences, obstacle } = comparison;
   const result = differences.length === 0 ? "no differences" : "THE SIDES DIFFER";
   return [
     `compared ${count(rows)} row${rows === 1 ? "" : "s"} in ${count(tables)} table${tables === 1 ? "" : "s"}: ${result}`,
@@ -46,11 +46,23 @@ export function comparisonLines({ comparison, compared }: Workflow): string[] {
       `  ${table} on ${target} has ${count(targetRows)} rows; its source has ${count(sourceRows)}`,
       ...examples.map(({ key, is }) => `    ${is}: ${key}`),
     ]),
+    ...(obstacle === undefined ? [] : [`BUT A SWITCH WOULD HAVE BEEN REFUSED THEN: ${obstacle}`]),
   ];
 }
 
 /** It is never switched or completed. */
 export const isForEver = ({ kind }: Workflow): boolean => kind === "materialize";
+
+/** As far as its record tells. */
+export function obstacleOf(
+  { problem, compared, comparison }: Workflow,
+  uncompared: boolean,
+): string | undefined {
+  const differs =
+    compared === "different" && !uncompared ? "the last comparison found differences" : undefined;
+  const found = comparison?.obstacle && `the last comparison found that ${comparison.obstacle}`;
+  return problem ?? differs ?? found;
+}
 
 export function adviceOf(workflow: Workflow): string[] {
   const { name, state, compared, problem } = workflow;
