@@ -168,7 +168,10 @@ test("the old server's password changes during an import", async (t) => {
   const give = (password = "") =>
     leader.sql(`select quorate.set_import_password('rotated', $$${password}$$)`);
   await change("another");
-  await t.rejects(order("compare"), /password authentication failed/);
+  bench.restart();
+  await bench.until("rotated", "to be refused", ({ problem }) =>
+    /password authentication failed/.test(problem),
+  );
   await there.query("insert into t values (1)");
   await give("another");
   await bench.until("rotated", "to go on", ({ problem }) => problem === null);

@@ -109,3 +109,18 @@ test("a switch is refused if rights on columns, functions or schemas have change
   await order("compare");
   await order("switch");
 });
+
+test("the importer's default privileges don't reach the gate", async (t) => {
+  const schema = `create table t (k int primary key); reset role;
+    alter default privileges for role importer grant all on tables to shopkeeper`;
+  const { there, own } = await importing(t, "generous", schema);
+  const { rows } = await there.query(
+    `select relname, has_table_privilege('shopkeeper', oid, 'update, trigger') as changes
+     from pg_class where relnamespace = $1::regnamespace and relkind <> 'i' order by 1`,
+    [own],
+  );
+  t.same(
+    rows,
+    ["gate", "ledger", "refusal"].map((relname) => ({ relname, changes: false })),
+  );
+});

@@ -190,3 +190,17 @@ test("a switch waits for a transaction that has only made a temporary table", as
   }
   await move.end();
 });
+
+test("a superuser's default privileges don't reach the ledger", async (t) => {
+  await app.query("create table counted (id int primary key)");
+  const defaults = (change: string) =>
+    home.query(`select quorate.unguarded('alter default privileges ${change} app')`);
+  await defaults("grant all on tables to");
+  const move = moveOf({ counted: { key: "id" } });
+  await move.start();
+  await defaults("revoke all on tables from");
+  const open =
+    "select bool_or(has_table_privilege('app', oid, 'trigger')) from pg_class where relname ^@ 'ledger_' and relkind = 'r'";
+  t.equal(await firstValue(home, open), false);
+  await move.end();
+});

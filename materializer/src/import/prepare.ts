@@ -1,11 +1,12 @@
 /** Everything before the copy. The old server is touched last, so most failures leave nothing there. */
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
+import { changing, revocationsSql } from "../grants.ts";
 import type { Turn } from "../mover.ts";
 import { connect, scoped, withSession } from "../server.ts";
 import { hasAccounts, makeAccounts } from "./accounts.ts";
 import { type BuilderRights, buildSql, readFunctionSettings } from "./builder.ts";
-import { copiedTables, hasSchema } from "./catalog.ts";
+import { column, copiedTables, hasSchema } from "./catalog.ts";
 import { checkImport } from "./check.ts";
 import { readDefinitions } from "./definitions.ts";
 import { schemaSteps } from "./dump.ts";
@@ -60,6 +61,14 @@ async function readSchemaSql(it: Import, here: pg.Client, signal: AbortSignal): 
   });
 }
 
+async function makeSchema({ schema }: Import, session: pg.Client, sql: string): Promise<void> {
+  await session.query(`begin; ${sql}`);
+  const made = await column(session, "select oid from pg_class where relnamespace = $1::regnamespace", [
+    schema,
+  ]);
+  await session.query(`${await revocationsSql(session, changing, made)}; commit`);
+}
+
 export function prepare(it: Import, turn: Turn): Promise<void> {
   return scoped(turn.signal, async (signal) => {
     const postgres = await connect(it.own("postgres"), signal);
@@ -69,7 +78,7 @@ export function prepare(it: Import, turn: Turn): Promise<void> {
     const here = await connect(it.new.server, signal);
     if (!(await hasSchema(here, it.schema))) {
       turn.doing("reading the schema");
-      await here.query(`${createSideSql(it, "new")}; ${await readSchemaSql(it, here, signal)}`);
+      await makeSchema(it, here, `${createSideSql(it, "new")}; ${await readSchemaSql(it, here, signal)}`);
     }
     await withSession(it.new.server, signal, (session) =>
       runSteps(it, session, { isBeforeCopy: true }, turn),
@@ -79,7 +88,7 @@ export function prepare(it: Import, turn: Turn): Promise<void> {
     turn.doing("publishing the tables");
     const there = await connect(it.old.server, signal);
     if (!(await hasSchema(there, it.schema))) {
-      await there.query(createSideSql(it, "old"));
+      await makeSchema(it, there, createSideSql(it, "old"));
     }
     await publish(there, it.schema, (await readRecord(it, here, "tables")).tables, turn);
     await beginRoute(it, here, there, turn);

@@ -1,5 +1,6 @@
 /** Makes and removes a materialised table with all that belongs to it, on one server, in an open transaction. */
 import pg from "pg";
+import { revocationsSql } from "../grants.ts";
 import { ledgerOf } from "../shards/move.ts";
 import { ledgerColumns, sqlName } from "../stream/plan.ts";
 import { nameList } from "../stream/tables.ts";
@@ -39,17 +40,6 @@ async function makeTarget(session: pg.Client, id: string, definition: Definition
   }
 }
 
-/** Default privileges must not let anybody read what the source keeps from him. */
-async function revokeGrants(session: pg.Client, tables: readonly string[]): Promise<void> {
-  const { rows } = await session.query<{ statement: string }>(
-    `select distinct format('revoke all on %s from %s', c.oid::regclass,
-       case a.grantee when 0 then 'public' else a.grantee::regrole::text end) as statement
-     from pg_class c, aclexplode(c.relacl) a where c.oid = any ($1::regclass[]) and a.grantee <> c.relowner`,
-    [tables],
-  );
-  await session.query(rows.map(({ statement }) => statement).join(";"));
-}
-
 function guardSql(id: string, table: string, events: string, refusal: string, hint: string): string {
   const given = [sqlName(ledgerOf(id)), refusal, hint].map(pg.escapeLiteral);
   return `
@@ -79,7 +69,8 @@ export async function makeObjects(session: pg.Client, id: string, definition: De
       `cannot write the materialised table "${definition.target.name}"`,
       `Write "${definition.source.name}". A workflow follows it.`,
     )}`);
-  await revokeGrants(session, [target, ledger, viewOf(id)]);
+  // Nobody must read what the source keeps from him.
+  await session.query(await revocationsSql(session, "all", [target, ledger, viewOf(id)]));
   // pg_dump leaves out what belongs to an extension, except later changes of its rights. The view must not belong to it,
   // or DROP … CASCADE would take the extension with it.
   await session.query(`alter extension ${extension} add table ${ledger}`);

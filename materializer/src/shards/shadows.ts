@@ -2,6 +2,7 @@
 import type { ShardName } from "@quorate/sharding/map.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
+import { revocationsSql } from "../grants.ts";
 import { ledgerColumns, sqlName } from "../stream/plan.ts";
 import { lanesOf, ledgerOf, type PlannedMove, publicationOf, rowsOf, shadowOf, sides } from "./move.ts";
 
@@ -46,6 +47,7 @@ export async function makeShadows(
   }
   const ledger = sqlName(ledgerOf(id));
   await define(session, `create table ${ledger} (${ledgerColumns})`);
+  await define(session, await revocationsSql(session, "all", [ledger]));
   await session.query("select quorate.hide($1)", [ledger]);
   for (const side of sides) {
     const tables = [...sources[side]].map((name) => `table only ${name}`).join(", ");
