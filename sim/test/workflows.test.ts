@@ -24,6 +24,10 @@ t.test("the serving side has each write exactly once, and every workflow ends", 
   test.ok(Math.min(...Object.values(seen)) > seeds / 10, JSON.stringify(seen));
 });
 
+t.test("a runner that a replaced one has overtaken begins a new turn", async (test) => {
+  test.equal(runWorkflow(4285).violation, undefined);
+});
+
 t.test("each seeded bug is found", async (test) => {
   for (const bug of workflowBugs) {
     const { found } = firstViolation(bug, 5_000);

@@ -37,6 +37,8 @@ class Run {
   readonly #acknowledged: number[][] = keys.map(() => []);
   #runner: Work = this.#runTurn();
   readonly #replaced: Work[] = [];
+  /** Of the runner that works now. Only the present one notices at once that a later turn has begun. */
+  #isPresent = true;
   #switches = 0;
   #mayLoseStreams = false;
   #kept: Side | undefined;
@@ -79,6 +81,7 @@ class Run {
   }
 
   #advance(work: Work): boolean {
+    this.#isPresent = work === this.#runner;
     try {
       return work.next().done !== true;
     } catch (error) {
@@ -158,7 +161,7 @@ class Run {
       if (turn === this.#turn) {
         this.#record = next.record;
         this.#order = next.answer !== undefined && this.#order === order ? undefined : this.#order;
-      } else if (next.answer !== undefined || next.step.kind === "cleanUp") {
+      } else if (this.#isPresent || next.answer !== undefined || next.step.kind === "cleanUp") {
         return;
       }
       if (next.step.kind === "end" || (next.step.kind === "settle" && !isFirst)) {
