@@ -1,22 +1,14 @@
 /** Columns get other types by a workflow. A twin of each table gets them by ALTER TABLE, and both must stay equal. */
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import tap, { type Test, test } from "tap";
-import { moverOf } from "../src/movers.ts";
 import { firstValue, startShards } from "./lib/shards.ts";
-import { Workbench } from "./lib/workbench.ts";
+import { moversOn, Workbench } from "./lib/workbench.ts";
 
 const shards = await startShards(tap, 2);
 const app = await shards.client();
 const home = await shards.direct("s1");
 const bench = await Workbench.open(tap, shards.servers[0] as RawServer, {
-  moverOf: ({ id, kind, wish }, logger) =>
-    moverOf(kind, wish, {
-      id,
-      own: (database) => shards.shard("s1", database),
-      shard: shards.shard,
-      binDir: "",
-      logger,
-    }),
+  moverOf: moversOn(shards.shard),
 });
 await app.query(`create type mood as enum ('sad', 'glad'); create domain code as varchar(3) check (value <> 'bad');
   create type pair as (one code, other int); create schema twin`);

@@ -2,23 +2,15 @@
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import type { Step } from "@quorate/sharding/workflow.ts";
 import tap, { type Test, test } from "tap";
-import { moverOf } from "../src/movers.ts";
 import { Bank } from "./lib/bank.ts";
 import { startShards } from "./lib/shards.ts";
-import { Workbench } from "./lib/workbench.ts";
+import { moversOn, Workbench } from "./lib/workbench.ts";
 
 const shards = await startShards(tap, 3);
 const bank = await Bank.open(shards);
 let beforeStep = (_: Step): void => {};
 const bench = await Workbench.open(tap, shards.servers[0] as RawServer, {
-  moverOf: ({ id, kind, wish }, logger) =>
-    moverOf(kind, wish, {
-      id,
-      own: (database) => shards.shard("s1", database),
-      shard: shards.shard,
-      binDir: "",
-      logger,
-    }),
+  moverOf: moversOn(shards.shard),
   beforeStep: (step) => beforeStep(step),
 });
 

@@ -2,20 +2,16 @@
 import { codeOf } from "@quorate/common";
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import tap, { type Test, test } from "tap";
-import { moverOf } from "../src/movers.ts";
 import { Bank } from "./lib/bank.ts";
 import { startShards } from "./lib/shards.ts";
-import { Workbench } from "./lib/workbench.ts";
+import { moversOn, Workbench } from "./lib/workbench.ts";
 
 const name = "reshard-app";
 const shards = await startShards(tap, 3);
 const client = await shards.client();
 const bank = await Bank.open(shards);
 const bench = await Workbench.open(tap, shards.servers[0] as RawServer, {
-  moverOf: ({ id, kind, wish }, logger) => {
-    const own = (database: string) => shards.shard("s1", database);
-    return moverOf(kind, wish, { id, own, shard: shards.shard, binDir: "", logger });
-  },
+  moverOf: moversOn(shards.shard),
 });
 
 async function start(call: string, workflow = name): Promise<void> {

@@ -4,9 +4,8 @@ import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import type pg from "pg";
 import type { Test } from "tap";
 import type { Surroundings } from "../../src/mover.ts";
-import { moverOf } from "../../src/movers.ts";
 import { connect } from "../../src/server.ts";
-import { ownServer, Workbench, type WorkbenchOptions } from "./workbench.ts";
+import { moversOn, ownServer, Workbench, type WorkbenchOptions } from "./workbench.ts";
 
 export type Wish = {
   readonly table: string;
@@ -23,10 +22,9 @@ export function openBench(
   shard: Surroundings["shard"],
   more: Omit<WorkbenchOptions, "moverOf"> = {},
 ): Promise<Workbench> {
-  const own = (database: string) => shard("s1", database);
   return Workbench.open(t, home, {
     ...more,
-    moverOf: ({ id, kind, wish }, logger) => moverOf(kind, wish, { id, own, shard, binDir: "", logger }),
+    moverOf: moversOn(shard),
   });
 }
 

@@ -7,6 +7,8 @@ import { makeCluster } from "@quorate/lab/servers/cluster.ts";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import type { Test } from "tap";
+import type { Surroundings } from "../../src/mover.ts";
+import { moverOf } from "../../src/movers.ts";
 import { connect, type Server } from "../../src/server.ts";
 import { runWorkflows, type WorkflowsOptions } from "../../src/workflows.ts";
 
@@ -138,3 +140,9 @@ export class Workbench {
     return isDone === true ? seen : Promise.reject(new Error(answer));
   }
 }
+
+/** The real movers. "s1" is home. */
+export const moversOn =
+  (shard: Surroundings["shard"]): WorkbenchOptions["moverOf"] =>
+  ({ id, kind, wish }, logger) =>
+    moverOf(kind, wish, { id, own: (database) => shard("s1", database), shard, binDir: "", logger });
