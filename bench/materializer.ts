@@ -4,7 +4,7 @@
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { loadavg } from "node:os";
+import { cpus, loadavg } from "node:os";
 import path from "node:path";
 import { poll, run, sleep } from "@quorate/common";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
@@ -15,14 +15,20 @@ import pg from "pg";
 
 const given = new Command("bench:materializer")
   .description("how fast an import copies and applies, and what it costs its source")
-  .option("--rows <count>", "of the table that is copied; a row has about 250 bytes", "2000000")
+  .option("--rows <count>", "of the table that is copied", "2000000")
+  .option("--text <bytes>", "in each of its rows, which have about 60 bytes more", "192")
   .option("--rounds <count>", "rounds in turn", "3")
   .option("--nodes <count>", "of the cluster", "3")
   .option("--throttle <size>", "what the import may copy in a second", "off")
+  .option(
+    "--apart",
+    "the source has the first core and the disk to itself, and the cluster's files are in memory",
+  )
   .parse()
   .opts<Record<string, string>>();
 
 const rows = Number(given["rows"]);
+const cpuCount = cpus().length;
 const changes = Math.ceil(rows / 10);
 const transfers = Math.ceil(changes / 30);
 const patiently = { timeoutMs: 3_600_000, intervalMs: 50 };
@@ -32,7 +38,7 @@ const schema = `
   create table accounts (id int primary key, balance int not null);
   create table beats (n serial primary key); create table ends (n serial primary key)`;
 const eventsSql = (first: number, last: number): string => `insert into events
-  select n, n % 10000, now(), n / 100.0, repeat(md5(n::text), 6) from generate_series(${first}, ${last}) n`;
+  select n, n % 10000, now(), n / 100.0, repeat(md5(n::text), ${Math.ceil(Number(given["text"]) / 32)}) from generate_series(${first}, ${last}) n`;
 
 /** What piles up at the source while the target is locked: its rows, and how they are written. */
 const backlogs: Readonly<Record<string, readonly [number, (source: pg.Client) => Promise<unknown>]>> = {
@@ -83,14 +89,27 @@ async function commitP99Ms(source: pg.Client, work: Promise<unknown>): Promise<n
   );
 }
 
+/** What this process starts inherits its cores. */
+async function runOn(cores: string): Promise<void> {
+  if (given["apart"] !== undefined) {
+    await run("taskset", ["--all-tasks", "--pid", "--cpu-list", cores, String(process.pid)]);
+  }
+}
+
 async function measure(): Promise<void> {
+  await runOn("0");
   const old = await startPostgres({ fsync: "on", shared_buffers: "256MB", max_wal_size: "4GB" });
   endings.push(() => old.stop());
+  await runOn(`1-${cpuCount - 1}`);
+  if (given["apart"] !== undefined) {
+    process.env["TMPDIR"] = "/dev/shm";
+  }
   const settings = { shared_buffers: "256MB", max_wal_size: "4GB" };
   const cluster = await TestCluster.start(
     { teardown: (end) => void endings.push(end), passing: () => true, comment: () => undefined },
     { nodes: Number(given["nodes"]), settings },
   );
+  await runOn("0");
   await old.sql("create role admin superuser login password 'admin'; create database shop");
   const url = `postgresql://admin:admin@127.0.0.1:${old.port}/shop`;
   const source = await open({ connectionString: url });

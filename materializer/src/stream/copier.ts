@@ -160,6 +160,7 @@ export class Copier {
     const { from, to } = copyOf(table, chunk.rows);
     const sent = (bytes: number): number => {
       this.#sending.set(chunk, (this.#sending.get(chunk) ?? 0) + bytes);
+      lane.pump.sent(bytes);
       return this.#throttle.restMs(bytes, performance.now());
     };
     const rows = await pipeRows(

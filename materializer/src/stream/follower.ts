@@ -109,6 +109,9 @@ export class Follower {
           changes.confirm(positionOf(this.#stream) as Lsn);
         } else if (this.#heldBytes > mostHeldBytes) {
           await this.#writeAll();
+          for (const { pump, writer } of this.#stream.lanes) {
+            pump.sent(writer.isOpen ? mostHeldBytes : 0);
+          }
         }
       }
       if (this.#stopAt === undefined && this.#waiters.length === 0 && this.#open === undefined) {

@@ -32,9 +32,14 @@ export class Given<Item> {
     return `u.c${this.#values.push(textArray(this.#items.map(read)))}::${type}`;
   }
 
+  /** For a join with a key. The planner takes them for few, or it would read the whole table for each statement. */
+  lookUp(write: (given: string) => string): Statement {
+    return this.statement(write, (array) => `(select ${array})`);
+  }
+
   /** `write` gets the relation. Its columns must have been named before. */
-  statement(write: (given: string) => string): Statement {
-    const columns = this.#values.map((_, at) => `unnest($${at + 1}::text[]) as c${at + 1}`);
+  statement(write: (given: string) => string, show = (array: string) => array): Statement {
+    const columns = this.#values.map((_, at) => `unnest(${show(`$${at + 1}::text[]`)}) as c${at + 1}`);
     const rows = columns.length > 0 ? columns.join(", ") : `from generate_series(1, ${this.#items.length})`;
     return { text: write(`(select ${rows}) u`), values: this.#values };
   }
@@ -114,7 +119,7 @@ export class Statements {
     const given = new Given(rows);
     if (source.key.length > 0) {
       const same = this.#sameKey(given, (row) => row);
-      return given.statement((u) => `delete from only ${target.name} t using ${u} where ${same}`);
+      return given.lookUp((u) => `delete from only ${target.name} t using ${u} where ${same}`);
     }
     // As text, because not every type has an equality. Of equal rows, as many go as were named.
     const values = this.#sent.map((column) => this.#oldValue(given, column, (row) => row[column.at]));
@@ -140,7 +145,7 @@ export class Statements {
       (column) => `${pg.escapeIdentifier(column.name)} = ${this.#newValue(given, updates, column)}`,
     );
     const same = this.#sameKey(given, ({ old }) => old);
-    return given.statement(
+    return given.lookUp(
       (u) => `update only ${this.#table.target.name} t set ${sets} from ${u} where ${same}`,
     );
   }
@@ -151,7 +156,7 @@ export class Statements {
     const given = new Given(updates);
     const values = columns.map((column) => this.#newValue(given, updates, column));
     const same = this.#sameKey(given, ({ old }) => old);
-    return given.statement(
+    return given.lookUp(
       (
         u,
       ) => `with gone ${listOf(columns)} as (delete from only ${name} t using ${u} where ${same} returning ${values})

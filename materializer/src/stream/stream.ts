@@ -1,13 +1,19 @@
 /** A stream as one turn has it: its sessions, and its claims in the ledgers. */
 import { connect, type Session, shared } from "../server.ts";
 import { Ledger } from "./ledger.ts";
+import { LogPump } from "./log-pump.ts";
 import { type Lsn, parseLsn } from "./lsn.ts";
 import type { LanePlan, StreamPlan } from "./plan.ts";
 import { slotStart } from "./slots.ts";
 import { describeTables, type Table } from "./tables.ts";
 import { Writer } from "./writer.ts";
 
-export type Lane = { readonly plan: LanePlan; readonly writer: Writer; readonly ledger: Ledger };
+export type Lane = {
+  readonly plan: LanePlan;
+  readonly writer: Writer;
+  readonly ledger: Ledger;
+  readonly pump: LogPump;
+};
 
 export type Stream = {
   readonly name: string;
@@ -24,7 +30,8 @@ export async function openStream(
 ): Promise<Stream> {
   const openLane = async (lane: LanePlan): Promise<Lane> => {
     const writer = await Writer.connect(lane.target, signal);
-    return { plan: lane, writer, ledger: await Ledger.claim(writer.client, lane.ledger, claim) };
+    const ledger = await Ledger.claim(writer.client, lane.ledger, claim);
+    return { plan: lane, writer, ledger, pump: new LogPump(lane.target, signal) };
   };
   const [source, lanes] = await Promise.all([
     connect(plan.source, signal),
