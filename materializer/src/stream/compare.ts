@@ -44,6 +44,8 @@ export type Pairing = { readonly table: Table; readonly target: Part; readonly s
 
 const buckets = 4096;
 const mostExamples = 10;
+/** The planner expects a bucket for each row. It would sort the whole table in files, and hash it in one process. */
+const sumWhileReading = "set local enable_sort = off; set local parallel_tuple_cost = 0;";
 
 /** The streams must not be following. They may again as soon as this returns. */
 export async function takePairings(streams: readonly Stream[], signal: AbortSignal): Promise<Pairing[]> {
@@ -125,7 +127,7 @@ async function read<Row extends pg.QueryResultRow>(
   select: (rows: string) => string,
 ): Promise<Row[]> {
   const { reader } = part;
-  await reader.query(`savepoint unlocked; ${actAs(part.server, part.table.owner)}`);
+  await reader.query(`savepoint unlocked; ${sumWhileReading} ${actAs(part.server, part.table.owner)}`);
   if (await isRewritten(reader, part.table)) {
     throw materializerErrors.error(
       "tables_differ",

@@ -1,7 +1,7 @@
 /** A stream as one turn has it: its sessions, and its claims in the ledgers. */
-import { connect, type Session, shared } from "../server.ts";
+import { connect, type Server, type Session, shared } from "../server.ts";
 import { Ledger } from "./ledger.ts";
-import { LogPump } from "./log-pump.ts";
+import type { LogPump } from "./log-pump.ts";
 import { type Lsn, parseLsn } from "./lsn.ts";
 import type { LanePlan, StreamPlan } from "./plan.ts";
 import { slotStart } from "./slots.ts";
@@ -26,12 +26,13 @@ export type Stream = {
 export async function openStream(
   plan: StreamPlan,
   claim: { readonly id: string; readonly stream: string; readonly turn: number },
+  pumpOf: (target: Server) => LogPump,
   signal: AbortSignal,
 ): Promise<Stream> {
   const openLane = async (lane: LanePlan): Promise<Lane> => {
     const writer = await Writer.connect(lane.target, signal);
     const ledger = await Ledger.claim(writer.client, lane.ledger, claim);
-    return { plan: lane, writer, ledger, pump: new LogPump(lane.target, signal) };
+    return { plan: lane, writer, ledger, pump: pumpOf(lane.target) };
   };
   const [source, lanes] = await Promise.all([
     connect(plan.source, signal),

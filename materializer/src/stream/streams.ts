@@ -6,6 +6,7 @@ import { scoped } from "../server.ts";
 import { type Comparison, compare, takePairings } from "./compare.ts";
 import { Copier, type CopyLimits } from "./copier.ts";
 import { Follower } from "./follower.ts";
+import { logPumps } from "./log-pump.ts";
 import type { Lsn } from "./lsn.ts";
 import { type StreamPlan, sqlName } from "./plan.ts";
 import { createSlot, dropSlot, mark, slotStart, spreadSlot, streamName } from "./slots.ts";
@@ -61,8 +62,9 @@ export class Streams {
 
   static async open(plans: readonly StreamPlan[], options: StreamsOptions): Promise<Streams> {
     const { id, since, turn } = options;
+    const pumpOf = logPumps(turn.signal);
     const open = (plan: StreamPlan, at: number): Promise<Stream> =>
-      openStream(plan, { id, stream: streamName(id, since, at), turn: turn.number }, turn.signal);
+      openStream(plan, { id, stream: streamName(id, since, at), turn: turn.number }, pumpOf, turn.signal);
     return new Streams(await Promise.all(plans.map(open)), options);
   }
 
