@@ -4,7 +4,7 @@
  */
 import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
-import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { LogicalReplicationService, type Pgoutput, PgoutputPlugin } from "pg-logical-replication";
 import t from "tap";
 
@@ -153,4 +153,34 @@ t.test("a logical slot with failover outlives a kill and a switchover", async (t
     client.query("select restart_lsn from pg_replication_slots where slot_type = 'physical'"),
   );
   t.same(rows, [{ restart_lsn: null }], "the copier's slot holds no log back");
+});
+
+t.test("a follower without a copy of the slot is passed over", async (t) => {
+  const cluster = await TestCluster.start(t, { nodes: 3 });
+  const leader = await cluster.leader();
+  const sql = (id: string, text: string) =>
+    withClient(cluster.superuser(id), async (client) => (await client.query(text)).rows);
+  const switchover = (...args: string[]) => done(t, cluster, "switchover", ...args);
+  const until = (what: string, probe: () => Promise<boolean>) => poll(probe, { what, timeoutMs: 60_000 });
+  // Of equal followers the first would lead.
+  const [lacking = "", holder = ""] = cluster.ids.filter((id) => id !== leader);
+  const warning = `warning: ${lacking} has no copy of the logical slot ${slot}.`;
+
+  await sql(lacking, "alter system set sync_replication_slots = off");
+  await sql(lacking, "select pg_reload_conf()");
+  const copier = "select from pg_stat_activity where backend_type = 'slotsync worker'";
+  await until("the copier to end", async () => (await sql(lacking, copier)).length === 0);
+  await sql(leader, `select pg_create_logical_replication_slot('${slot}', 'pgoutput', failover => true)`);
+  await until("a warning", async () => (await switchover("--to", lacking, "--dry-run")).includes(warning));
+  await until(`a switchover to choose ${holder}`, async () => {
+    await sql(leader, "select pg_log_standby_snapshot()");
+    await sql(leader, `select pg_replication_slot_advance('${slot}', pg_current_wal_lsn())`);
+    const plan = await switchover("--dry-run");
+    return plan.includes(`${holder} begins`) && !plan.includes("warning");
+  });
+
+  cluster.killPostgres(leader);
+  const next = await cluster.waitForLeader((id) => id !== leader);
+  t.equal(next, holder, "a failover chooses it, too");
+  t.same(await sql(next, copied), [{ good: true }], "the slot continues");
 });

@@ -21,9 +21,17 @@ import {
 import { backoffMs, describe } from "./coordinator-words.ts";
 import { Work } from "./coordinator-work.ts";
 import { leaseWaitMs } from "./lease.ts";
-import { explainShortage, furtherNodes, judge, type Shortage, type Verdict } from "./recruitment.ts";
+import {
+  candidateFor,
+  explainShortage,
+  furtherNodes,
+  judge,
+  type Shortage,
+  type Verdict,
+} from "./recruitment.ts";
 import { formatRule, type Rule } from "./rule.ts";
 import { allNodes, formatRuleset, memberOf, type Ruleset, ruleFor } from "./ruleset.ts";
+import { preferredFetchTimeoutMs } from "./slot-preference.ts";
 import {
   assert,
   assertNever,
@@ -241,7 +249,9 @@ function proceed(work: Work): void {
     failForShortages(work, verdict.shortages);
     return;
   }
-  const { newest, candidate, rulesets } = verdict;
+  const { newest, rulesets } = verdict;
+  const candidate = candidateFor(attempt.term, verdict);
+  const forSlots = candidate !== verdict.candidate;
   const ruleset = rulesets.at(-1);
   assert(ruleset !== undefined, "a valid verdict names a ruleset");
   const { newRuleset } = attempt.request;
@@ -259,18 +269,18 @@ function proceed(work: Work): void {
     needsFetch: comparePositions(candidate.position, newest.position) < 0,
   };
   work.note(
-    `term ${attempt.term}: recruited ${[...attempt.reports.keys()].join(", ")}; newest log on ${newest.node}; candidate ${candidate.node}`,
+    `term ${attempt.term}: recruited ${[...attempt.reports.keys()].join(", ")}; newest log on ${newest.node}; candidate ${candidate.node}${forSlots ? `, which has more logical slots than ${verdict.candidate.node}` : ""}`,
   );
   const waitMs = leaseWaitMs(plan, attempt);
   if (waitMs > 0) {
     work.note(`term ${attempt.term}: an older leader may still answer reads for ${waitMs} ms`);
     work.timer("lease", waitMs);
   }
-  propagate(work, plan);
+  propagate(work, plan, forSlots ? work.allowed(preferredFetchTimeoutMs) : work.state.options.fetchTimeoutMs);
 }
 
 /** The candidate fetches what it lacks while an older leader's lease runs out. */
-function propagate(work: Work, plan: Plan): void {
+function propagate(work: Work, plan: Plan, timeoutMs: number): void {
   if (!plan.needsFetch) {
     electAfterLease(work, plan);
     return;
@@ -282,7 +292,7 @@ function propagate(work: Work, plan: Plan): void {
     from: plan.newest,
     target: plan.target,
   });
-  work.call("fetch", plan.candidate, make, work.state.options.fetchTimeoutMs);
+  work.call("fetch", plan.candidate, make, timeoutMs);
 }
 
 function onFetchReply(work: Work, result: CallResult): void {

@@ -10,10 +10,11 @@ import type {
 } from "./node-status.ts";
 import { canBlock, canFulfil, type NodeSet, type Rule } from "./rule.ts";
 import { cohortIds, countsUnder, distinctRulesets, memberOf, type Ruleset } from "./ruleset.ts";
+import { type SlotHolder, withMostSlots } from "./slot-preference.ts";
 import { compareIds, type Lsn, type NodeId, noTerm, type Term, term } from "./types.ts";
 
 /** The parts of NodeStatus (proto/quorate.proto) that decisions depend on. */
-export type NodeView = {
+export type NodeView = SlotHolder & {
   readonly postgres: PostgresState;
   readonly state: ExtensionState;
   readonly term: Term;
@@ -279,7 +280,10 @@ export function seenBefore(observation: Observation): {
   return { rulesets, highestTerm: highestTerm(observation), ...(leader === null ? {} : { leader }) };
 }
 
-/** The nodes that may lead under every ruleset in force and can be recruited, the most advanced first. */
+/**
+ * The nodes that may lead under every ruleset in force and can be recruited, the most advanced first. One that has more
+ * failover slots comes before it, unless only the other one streams.
+ */
 export function successors(
   { nodes, rulesets }: Observation,
   leader: NodeId | undefined,
@@ -288,7 +292,7 @@ export function successors(
   const may = (id: NodeId): boolean => rulesets.every((ruleset) => ruleset.leaders.has(id));
   const streams = ({ view }: Observed): number =>
     view?.leader === leader && view?.receiver?.state === "streaming" ? 1 : 0;
-  return [...nodes.values()]
+  const ranked = [...nodes.values()]
     .filter((observed) => observed.id !== leader && may(observed.id) && canBeRecruited(observed))
     .sort(
       (a, b) =>
@@ -296,7 +300,14 @@ export function successors(
         Number((flushed.get(b.id) ?? 0n) - (flushed.get(a.id) ?? 0n)) ||
         compareIds(a.id, b.id),
     )
-    .map(({ id }) => id);
+    .map((observed) => ({ ...observed.view, id: observed.id, streams: streams(observed) }));
+  const [best] = ranked;
+  if (best === undefined) {
+    return [];
+  }
+  const others = ranked.filter((each) => each.streams === best.streams);
+  const first = withMostSlots(best, others, flushed.get(best.id) ?? 0n);
+  return [first, ...ranked.filter((each) => each !== first)].map(({ id }) => id);
 }
 
 /**

@@ -13,6 +13,7 @@ import {
   eligibleLeaders,
   type Ruleset,
 } from "./ruleset.ts";
+import { prefersSlots, type SlotHolder, withMostSlots } from "./slot-preference.ts";
 import {
   assert,
   compareIds,
@@ -21,10 +22,11 @@ import {
   type Lsn,
   type NodeId,
   type Position,
+  type Term,
 } from "./types.ts";
 
 /** What a recruited node holds; it can't change under any older term, since the promise came first. */
-export type Report = {
+export type Report = SlotHolder & {
   readonly node: NodeId;
   readonly position: Position;
   readonly commitLsn: Lsn;
@@ -81,6 +83,8 @@ export type Verdict =
       readonly rulesets: readonly Ruleset[];
       readonly newest: Report;
       readonly candidate: Report;
+      /** Valid candidates that need no restart and are steady, best first. */
+      readonly fit: readonly Report[];
     }
   | {
       readonly ok: false;
@@ -204,7 +208,16 @@ function judgeSet({ reports, newRuleset, wish = {} }: JudgeInput, order: RankOrd
   if (shortages.length > 0 || candidate === undefined) {
     return { ok: false, rulesets, newest, shortages };
   }
-  return { ok: true, rulesets, newest, candidate };
+  const steadies = steadyOnes(reports);
+  const fit = candidates.filter((report) => report.inRecovery !== false && steadies.has(report));
+  return { ok: true, rulesets, newest, candidate, fit };
+}
+
+/** The candidate of this attempt: the verdict's, or another valid one of the same set that has more failover slots. */
+export function candidateFor(attempt: Term, { newest, candidate, fit }: Verdict & { ok: true }): Report {
+  const { term, lsn } = newest.position;
+  const others = fit.filter(({ position }) => position.term === term);
+  return prefersSlots(attempt, term) ? withMostSlots(candidate, others, lsn) : candidate;
 }
 
 /** The recruited nodes that count under the ruleset: not a node that has lost its disk since, or that replaces one. */

@@ -69,6 +69,8 @@ export function viewOf(status: NodeStatus, ruleset: Ruleset | null, pending: Rul
     wasLeader: status.wasLeader,
     operatorStopped: status.operatorStopped,
     flushedLsn: status.flushedLsn,
+    appliedLsn: status.appliedLsn,
+    slots: status.slots,
     oldestLsn: status.oldestLsn,
     diskStuckMs: status.diskStuckMs,
     delays: status.delays,

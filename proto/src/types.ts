@@ -240,6 +240,8 @@ export type NodeStatus = {
   readonly diskStuckMs: number;
   /** Absent from sidecars of older releases. */
   readonly delays?: Delays;
+  /** The failover slots that it could serve as the leader; absent: not known. */
+  readonly slots?: readonly string[];
   /** In a watch: unless something changes, the next status comes only after this time. */
   readonly restsMs?: number;
   /** The directory of this node whose disk is full; null: none. */

@@ -129,6 +129,7 @@ const nodeStatusFields = z.object({
   diskStuckMs: uint32,
   delays: z.object({ processorMs: uint32, diskMs: uint32 }).nullish(),
   restsMs: uint32.default(0),
+  slots: z.object({ names: z.array(text) }).nullish(),
   diskFull: optionalText,
   incarnation: optionalText,
   damage: optionalText,
@@ -138,12 +139,13 @@ const nodeStatusFields = z.object({
 });
 
 const nodeStatus = nodeStatusFields.transform(
-  ({ controlAgeMsPlusOne, backup, delays, restsMs, ...fields }): t.NodeStatus => ({
+  ({ controlAgeMsPlusOne, backup, delays, restsMs, slots, ...fields }): t.NodeStatus => ({
     ...fields,
     controlAgeMs: controlAgeMsPlusOne === 0 ? null : controlAgeMsPlusOne - 1,
     ...(backup === "" ? {} : { backup }),
     ...(delays ? { delays } : {}),
     ...(restsMs === 0 ? {} : { restsMs }),
+    ...(slots ? { slots: slots.names } : {}),
   }),
 );
 
@@ -159,11 +161,12 @@ const putRefusal = (r: t.Refusal): Wire => ({
 });
 
 function putStatus(status: t.NodeStatus): Wire {
-  const { controlAgeMs, backup, ...s } = status;
+  const { controlAgeMs, backup, slots, ...s } = status;
   return {
     ...s,
     controlAgeMsPlusOne: controlAgeMs === null ? 0 : controlAgeMs + 1,
     backup: backup ?? "",
+    slots: slots === undefined ? null : { names: slots },
     state: s.state ?? "",
     promisedTo: s.promisedTo ?? "",
     pid: s.pid ?? 0,

@@ -75,6 +75,7 @@ const status: NodeStatus = {
   controlAgeMs: 0,
   diskStuckMs: 12,
   diskFull: "/n1/data",
+  slots: [],
   damage: null,
   refused: [],
   aside: [],

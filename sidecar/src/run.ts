@@ -30,6 +30,7 @@ import { sidecarHandlers } from "./service.ts";
 import { copiesSlots } from "./settings.ts";
 import type { ShardService } from "./shards/shard-service.ts";
 import { SidecarNode } from "./sidecar-node.ts";
+import { HeldSlots } from "./slots/held-slots.ts";
 import { SlotKeeper } from "./slots/slot-keeper.ts";
 
 const usage = "usage: quorate sidecar --config FILE [--check]   (docs/data-root.md describes the file)";
@@ -116,6 +117,7 @@ async function run(): Promise<void> {
   const shutdown = new AbortController();
   let metrics: SidecarMetrics | undefined;
   let slots: SlotKeeper | undefined;
+  let held: HeldSlots | undefined;
   let shards: ShardService | undefined;
   let materializer: Materializer | undefined;
   const { backup: backupConfig } = config;
@@ -133,6 +135,7 @@ async function run(): Promise<void> {
     reload: () => loadSidecarConfig(file),
     logger,
     ...(backup === undefined ? {} : { backup }),
+    slots: () => held?.names,
     onEvent: (event) => {
       if (event.kind === "dataFound") {
         logger.warn(
@@ -236,6 +239,7 @@ async function run(): Promise<void> {
     }),
   );
   if (copiesSlots(config)) {
+    held = new HeldSlots({ config, paths, status, logger });
     slots = new SlotKeeper({
       config,
       paths,

@@ -21,6 +21,8 @@ export type SidecarNodeOptions = {
   readonly logger: Logger;
   /** Backups of this node; absent: there are none. */
   readonly backup?: BackupService;
+  /** See NodeStatus. */
+  readonly slots?: () => readonly string[] | undefined;
   /** For metrics: what happened. */
   readonly onEvent: (event: SidecarEvent) => void;
 };

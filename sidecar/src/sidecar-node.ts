@@ -243,6 +243,7 @@ export class SidecarNode {
       damage: this.dataWatch.damage,
       aside: this.dataWatch.aside,
       backup: this.#options.backup?.report(),
+      slots: this.#options.slots?.(),
     });
   }
 

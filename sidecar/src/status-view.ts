@@ -28,6 +28,7 @@ export type StatusParts = {
   readonly damage: string | null;
   readonly aside: readonly Aside[];
   readonly backup?: BackupReport | undefined;
+  readonly slots?: readonly string[] | undefined;
 };
 
 /** Postgres may be starting or running without having said anything yet. */
@@ -96,6 +97,7 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
     diskStuckMs: parts.diskStuckMs,
     delays: parts.delays,
     diskFull: parts.diskFull,
+    ...(parts.slots === undefined ? {} : { slots: parts.slots }),
     ...(parts.backup === undefined ? {} : { backup: JSON.stringify(parts.backup) }),
   };
 }

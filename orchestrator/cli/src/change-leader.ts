@@ -10,6 +10,7 @@ import type { NodeStatus } from "@quorate/proto";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
 import { findNode, type OpenCluster } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
+import { waitForSlots, warnOfSlots } from "./lacking-slots.ts";
 import { type LeaderPlanInput, leaderPlan } from "./leader-plan.ts";
 import { grpcAddress, notRunning } from "./sightings.ts";
 import { chooseSuccessor } from "./successor.ts";
@@ -105,6 +106,7 @@ function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: Situat
   for (const [index, { what }] of steps.entries()) {
     say(`${index + 1}. ${what}`);
   }
+  warnOfSlots(session, leader, to);
   say("Then it is done. Nothing has been changed.");
   answer({ steps });
 }
@@ -116,6 +118,7 @@ export async function failover(cluster: OpenCluster, options: LeaderOptions): Pr
       return showPlan("failover", situation);
     }
     say(`failing over ${leader === undefined ? "" : `from ${leader.node} `}to ${to}`);
+    warnOfSlots(session, leader, to);
     const outcome = await session.changeLeader(
       { reason: "failover requested by an operator", candidate: to },
       changeTimeoutMs,
@@ -158,11 +161,12 @@ export async function switchover(cluster: OpenCluster, options: LeaderOptions): 
 }
 
 /** A planned change. Undefined if it worked, otherwise the reason (then the old leader continues). */
-export function handOver(
+export async function handOver(
   session: CohortSession,
   leader: NodeStatus,
   to: NodeId,
 ): Promise<string | undefined> {
+  await waitForSlots(session, leader, to);
   const reason = `an operator hands the leadership over from ${leader.node}`;
   const request = {
     leader: leader.node,

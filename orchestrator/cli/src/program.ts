@@ -250,7 +250,7 @@ function addLeaderVerbs(parent: Command, words: string): void {
     "hand the leadership to another node; the gateways hold requests meanwhile",
     `${words} switchover --to n2`,
   )
-    .option("--to <id>", "the new leader (default: the most advanced follower)")
+    .option("--to <id>", "the new leader (default: the most advanced follower that has the logical slots)")
     .option("--dry-run", "only show the steps")
     .addOption(jsonOption())
     .action(async (options) => {
@@ -263,7 +263,7 @@ function addLeaderVerbs(parent: Command, words: string): void {
     "make another node the leader now, without asking the present one",
     `${words} failover --to n3`,
   )
-    .option("--to <id>", "the new leader (default: the most advanced node)")
+    .option("--to <id>", "the new leader (default: the most advanced node that has the logical slots)")
     .option("--dry-run", "only show the steps")
     .addOption(jsonOption())
     .action(async (options) => {

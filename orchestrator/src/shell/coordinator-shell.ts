@@ -266,5 +266,7 @@ export function readRuleset({ version, text, recordedAt }: RulesetText): Recorde
 
 export function reportOf(node: NodeId, { commitLsn, incarnation, ...reply }: Recruited): Report {
   const fence = { ...reply, commitLsn: commitLsn ?? noLsn };
-  return reportFrom(node, incarnation === null ? fence : { ...fence, incarnation }, readRuleset);
+  const report = reportFrom(node, incarnation === null ? fence : { ...fence, incarnation }, readRuleset);
+  const { slots, appliedLsn } = reply.status;
+  return { ...report, slots, appliedLsn };
 }

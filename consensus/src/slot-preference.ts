@@ -1,0 +1,32 @@
+/**
+ * A failover slot is lost if the next leader has no copy of it. So among nodes that could all lead, one with more slots
+ * is preferred, as long as that costs little time. Safety never depends on it.
+ */
+
+import type { Lsn, Term } from "./types.ts";
+
+export type SlotHolder = {
+  /** The failover slots that it could serve as the leader. Absent: not known, as with a sidecar of an older release. */
+  readonly slots?: readonly string[] | undefined;
+  readonly appliedLsn?: Lsn | null | undefined;
+};
+
+/** What a preferred node may have left to fetch and replay. All writers wait for that. */
+export const mostBehindBytes = 64n * 1024n * 1024n;
+/** The next attempt can do without this fetch, so it gets less time than others. */
+export const preferredFetchTimeoutMs = 2_000;
+const preferringTerms = 2;
+
+/** Each attempt takes a term. So all coordinators stop preferring a node that keeps failing, and need no memory. */
+export function prefersSlots(attempt: Term, ofNewestLog: Term): boolean {
+  return attempt - ofNewestLog <= preferringTerms;
+}
+
+/** The first of `others` with the most slots, if it has more than `best` and is near the `end` of the log. */
+export function withMostSlots<T extends SlotHolder>(best: T, others: readonly T[], end: bigint): T {
+  const isNear = ({ appliedLsn = null }: T): boolean =>
+    appliedLsn !== null && end - appliedLsn <= mostBehindBytes;
+  const hasMore = (a: T, b: T): boolean =>
+    a.slots !== undefined && b.slots !== undefined && a.slots.length > b.slots.length;
+  return others.filter(isNear).reduce((chosen, other) => (hasMore(other, chosen) ? other : chosen), best);
+}
