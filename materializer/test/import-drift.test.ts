@@ -52,7 +52,7 @@ test("an old server that has lost the commits of the switch is no way back, and 
   t.same(await rowsOf(there), ["(1)"]);
 });
 
-test("equal text is equal in any encoding; nobody but a superuser adds a step", async (t) => {
+test("equal text is equal in any encoding; nobody else writes what the import remembers", async (t) => {
   await leader.sql("create database latin");
   const schema = "create table t (k text primary key); insert into t values ('ä')";
   const latin = "template template0 encoding 'LATIN1' locale 'C'";
@@ -65,7 +65,13 @@ test("equal text is equal in any encoding; nobody but a superuser adds a step", 
 
   await here.query("create role writer in role pg_write_all_data; set session authorization writer");
   const step = `insert into ${own}.steps values (1, false, '', 'alter role writer superuser')`;
-  await t.rejects(here.query(step), { code: "23514" });
+  await t.rejects(here.query(step), { code: "42501" });
+  await t.rejects(here.query(`update ${own}.import set serving = '{"side": "new"}'`), { code: "42501" });
+  await there.query("create role writer in role pg_write_all_data; set session authorization writer");
+  for (const side of [here, there]) {
+    await t.rejects(side.query(`update ${own}.gate set is_open = not is_open`), { code: "42501" });
+    await t.rejects(side.query(`delete from ${own}.ledger`), { code: "42501" });
+  }
 });
 
 test("whoever has read the gate's view doesn't keep both sides closed", async (t) => {

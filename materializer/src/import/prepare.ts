@@ -61,12 +61,29 @@ async function readSchemaSql(it: Import, here: pg.Client, signal: AbortSignal): 
   });
 }
 
+/** Members of pg_write_all_data need no grant. They could change which side serves, or add a step for our superuser. */
+const ownersOnlySql = (schema: string, tables: readonly string[]): string =>
+  `create function ${schema}.owner_only() returns trigger language plpgsql set search_path = pg_catalog, pg_temp as $$
+     begin
+       if not (select pg_has_role(relowner, 'usage') from pg_class where oid = tg_relid) then
+         raise insufficient_privilege using message = 'only the import writes this table';
+       end if;
+       return null;
+     end $$;
+   ${tables
+     .map(
+       (table) => `create trigger owner_only before insert or update or delete on ${table}
+           execute function ${schema}.owner_only();
+         alter table ${table} enable always trigger owner_only;`,
+     )
+     .join("")}`;
+
 async function makeSchema({ schema }: Import, session: pg.Client, sql: string): Promise<void> {
   await session.query(`begin; ${sql}`);
-  const made = await column(session, "select oid from pg_class where relnamespace = $1::regnamespace", [
-    schema,
-  ]);
-  await session.query(`${await revocationsSql(session, changing, made)}; commit`);
+  const made = "select oid::regclass::text from pg_class where relnamespace = $1::regnamespace";
+  await session.query(await revocationsSql(session, changing, await column(session, made, [schema])));
+  const tables = await column(session, `${made} and relkind = 'r'`, [schema]);
+  await session.query(`${ownersOnlySql(schema, tables)} commit`);
 }
 
 export function prepare(it: Import, turn: Turn): Promise<void> {
