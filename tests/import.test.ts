@@ -74,9 +74,10 @@ test("check, import, switch, reverse, switch, complete", async (t) => {
   );
   t.match(JSON.parse(report), { ok: true, source: { tables: 2 } });
   t.match(await verb("import", url, "--dry-run"), /import-shop would:/);
+  t.match(await quorate("import", url, "--throttle", "500kB"), { stderr: /at least 1MB/ });
   t.match(await verb("workflow", "list"), /no workflows/);
 
-  const importing = verb("import", url);
+  const importing = verb("import", url, "--throttle", "20MB");
   await poll(async () => (await old.sql("select count(*) from pg_publication", "shop")) === "1", {
     what: "the import to begin",
     timeoutMs: 60_000,
@@ -90,7 +91,7 @@ test("check, import, switch, reverse, switch, complete", async (t) => {
 
   const gateway = cluster.open.file.gateways[0]?.ports.any ?? 0;
   t.equal(await order(old.port), 20_001);
-  await verb("workflow", "show", "--json");
+  t.match(JSON.parse(await verb("workflow", "show", "--json")), { most_bytes_per_second: 20 << 20 });
   await verb("workflow", "switch");
   t.same([await order(old.port), await order(gateway)], ["QR020", 20_002], "with its old password");
   // Followers copy a new slot late, unless they are told.

@@ -39,7 +39,8 @@ test("tables that have rows become sharded and get a wider column, while orders 
     const before = ordered;
     await poll(() => ordered > before + 20, { what: "more orders", timeoutMs: 60_000 });
   };
-  t.match(await shown(...move), /no differences/);
+  t.match(await shown(...move, "--throttle", "1GB"), /no differences/);
+  t.match(await cluster.run("workflow", "show", "--json"), /"most_bytes_per_second": 1073741824/);
   await order("switch", /the new side serves/);
   await order("reverse", /the old side serves/);
   await order("switch", /the new side serves/);

@@ -35,7 +35,12 @@ test("2 shards become 4, and 2 again", async (t) => {
   });
   t.same(cluster.names, ["s1", "s2"], "neither has added a shard");
   await cluster.run(...split);
-  t.match(await cluster.run(...split), /workflow switch/, "the same command again only watches");
+  t.match(
+    await cluster.run(...split, "--throttle", "1GB"),
+    /workflow switch/,
+    "the same command again only watches",
+  );
+  t.match(await cluster.run("workflow", "show", "--json"), /"most_bytes_per_second": 1073741824/);
   t.match(await cluster.try("reshard", "balance"), { code: 1, stderr: /is under way/ });
   t.match(await cluster.try("shard", "add"), { code: 1, stderr: /a workflow moves rows/ });
   await cluster.run("switchover", "--to", "s2n2", "--shard", "s2");

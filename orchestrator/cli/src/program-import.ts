@@ -1,7 +1,7 @@
 /** The verbs that bring a database from another PostgreSQL. */
 import type { Command } from "commander";
 import { findWhole } from "./cluster/target.ts";
-import { jsonOption, verb } from "./program-parts.ts";
+import { jsonOption, throttleOption, verb } from "./program-parts.ts";
 
 function aboutOldServer(command: Command): Command {
   return command
@@ -27,6 +27,7 @@ export function addImport(program: Command, exit: (code: number) => void): void 
   )
     .option("--name <workflow>", "the name of the workflow (default: import-DATABASE)")
     .option("--dry-run", "only check, and show the steps")
+    .addOption(throttleOption())
     .option("--no-wait", "end when the workflow has started")
     .action(async (given: string, options) =>
       (await import("./import/start.ts")).startImport(await findWhole(options), given, options),

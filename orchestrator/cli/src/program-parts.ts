@@ -29,6 +29,17 @@ export function setting(text: string, previous: Record<string, string> = {}): Re
 /** What it says to people goes to the error output then. */
 export const jsonOption = (): Option => new Option("--json", "for programs: one JSON object when it is done");
 
+/** The server checks it, too, but a dry run doesn't ask, and a reshard has added its shards by then. */
+function rate(text: string): string {
+  if (!/^[1-9]\d{0,5}(\.\d+)? ?[MG]B$/i.test(text)) {
+    throw new InvalidArgumentError("Write a size like 20MB, of at least 1MB.");
+  }
+  return text;
+}
+
+export const throttleOption = (): Option =>
+  new Option("--throttle <size>", "copy at most this much in a second").argParser(rate);
+
 /** About files and processes of this machine. */
 export function localVerb(
   program: Command,

@@ -2,9 +2,9 @@
 import type { Reshard } from "@quorate/sharding/ranges.ts";
 import type { Command } from "commander";
 import { findWhole, type Target } from "./cluster/target.ts";
-import { group, jsonOption, localVerb } from "./program-parts.ts";
-import type { ReshardOptions } from "./shards/reshard.ts";
+import { group, jsonOption, localVerb, throttleOption } from "./program-parts.ts";
 import { addToAnswer, answerDone } from "./voice.ts";
+import type { StartOptions } from "./workflows/records.ts";
 
 const names = (text: string): string[] => text.split(",").map((name) => name.trim());
 
@@ -24,9 +24,10 @@ function addResharding(program: Command): void {
     localVerb(reshard, name, summary, `quorate reshard ${name} ${example}`)
       .option("--database <name>", "default: the cluster's first one")
       .option("--dry-run", "only show the new ranges, and change nothing")
+      .addOption(throttleOption())
       .option("--no-wait", "end when the workflow has started")
       .addOption(jsonOption());
-  const start = async (wish: Reshard, options: Target & ReshardOptions): Promise<void> =>
+  const start = async (wish: Reshard, options: Target & StartOptions): Promise<void> =>
     (await import("./shards/reshard.ts")).reshard(await findWhole(options), wish, options);
 
   change("split", "divide a shard's range into equal parts", "s2 --into s2,s5")

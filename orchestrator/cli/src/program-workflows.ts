@@ -2,7 +2,7 @@
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { findWhole } from "./cluster/target.ts";
-import { group, jsonOption, verb } from "./program-parts.ts";
+import { group, jsonOption, throttleOption, verb } from "./program-parts.ts";
 
 const verbs = () => import("./workflows/verbs.ts");
 
@@ -22,6 +22,7 @@ function addMoves(program: Command): void {
       .option("--database <name>", "default: the cluster's first one")
       .option("--name <name>", `of the workflow (default: ${name}-TABLE)`)
       .option("--dry-run", "only check, and show what would change")
+      .addOption(throttleOption())
       .option("--no-wait", "end when the workflow has started")
       .addOption(jsonOption());
   starting(

@@ -1,6 +1,6 @@
 import { test } from "tap";
 import { chooseWorkflow, type Workflow } from "../src/workflows/records.ts";
-import { adviceOf, obstacleOf } from "../src/workflows/view.ts";
+import { adviceOf, describeWorkflow, obstacleOf } from "../src/workflows/view.ts";
 
 const workflow = (name: string, state: Workflow["state"], more: Partial<Workflow> = {}): Workflow =>
   ({ name, kind: "import", state, compared: "equal", problem: null, ...more }) as Workflow;
@@ -24,6 +24,16 @@ test("an import that can't end names --force", async (t) => {
   t.same(adviceOf(workflow("a", "completing")), []);
   t.same(adviceOf(workflow("a", "switched", { problem })), []);
   t.same(adviceOf(workflow("a", "completing", { problem, kind: "move" })), []);
+});
+
+const shown = (state: Workflow["state"], more: Partial<Workflow>): string =>
+  describeWorkflow(workflow("a", state, { comparison: null, pause_ms: null, notes: [], ...more })).join("\n");
+
+test("a throttle is shown only while there is something to copy", async (t) => {
+  const throttled = { most_bytes_per_second: 20e6 };
+  t.match(shown("preparing", throttled), /throttle +copies at most 20 MB/);
+  t.match(shown("copying", throttled), /throttle/);
+  t.notMatch(shown("switched", throttled), /throttle/);
 });
 
 test("what a dry run of a switch objects to", async (t) => {

@@ -2,15 +2,11 @@
 import type { OpenCluster } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
 import { answer, say } from "../voice.ts";
-import { startWorkflow } from "../workflows/records.ts";
+import { beginWorkflow, type StartOptions } from "../workflows/records.ts";
 import { watchUntilFollowing } from "../workflows/verbs.ts";
 import { examine, isBlocked, type SourceOptions, wishOf } from "./check.ts";
 
-export type ImportOptions = SourceOptions & {
-  readonly name?: string;
-  readonly dryRun?: boolean;
-  readonly wait: boolean;
-};
+export type ImportOptions = SourceOptions & StartOptions & { readonly name?: string };
 
 export async function startImport(cluster: OpenCluster, url: string, options: ImportOptions): Promise<void> {
   const wish = wishOf(cluster, url, options);
@@ -34,6 +30,7 @@ export async function startImport(cluster: OpenCluster, url: string, options: Im
     return;
   }
   const summary = `${source.host}:${source.port}/${source.database} into ${database}${wish.oneWay ? ", one way" : ""}`;
-  await startWorkflow(cluster, { name, kind: "import", summary, wish });
+  const call = "quorate.start_workflow($1, 'import', $2, $3)";
+  await beginWorkflow(cluster, options, call, name, summary, JSON.stringify(wish));
   answer(await watchUntilFollowing(cluster, name, options));
 }

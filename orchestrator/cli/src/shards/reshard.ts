@@ -11,18 +11,19 @@ import { cliErrors } from "../error-codes.ts";
 import { bad } from "../machine/places.ts";
 import { formatTable } from "../view.ts";
 import { answer, say } from "../voice.ts";
-import { allWorkflows, askLeader, beginWorkflow, hasEnded } from "../workflows/records.ts";
+import {
+  allWorkflows,
+  askLeader,
+  beginWorkflow,
+  hasEnded,
+  type StartOptions,
+  setThrottle,
+} from "../workflows/records.ts";
 import { watchUntilFollowing } from "../workflows/verbs.ts";
 import { checkName } from "./add-files.ts";
 import { addShard } from "./grow.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { leaderOf } from "./points.ts";
-
-export type ReshardOptions = {
-  readonly database?: string;
-  readonly dryRun?: boolean;
-  readonly wait?: boolean;
-};
 
 /** As quorate.start_reshard() makes it. */
 const workflowName = (database: string): string => `reshard-${database.replace(/[^\w.-]/gu, "_")}`;
@@ -73,7 +74,7 @@ async function plan(home: OpenCluster, database: string, change: Reshard) {
   return { database, adds, ranges, moves };
 }
 
-export async function reshard(home: OpenCluster, change: Reshard, options: ReshardOptions): Promise<void> {
+export async function reshard(home: OpenCluster, change: Reshard, options: StartOptions): Promise<void> {
   namesOf(home);
   const { database = home.file.app.database, dryRun = false } = options;
   const name = workflowName(database);
@@ -90,7 +91,9 @@ export async function reshard(home: OpenCluster, change: Reshard, options: Resha
     for (const shard of planned.adds) {
       await addShard(openCluster(home.dir), shard);
     }
-    await beginWorkflow(home, "quorate.start_reshard($1, $2)", database, JSON.stringify(change));
+    await beginWorkflow(home, options, "quorate.start_reshard($1, $2)", database, JSON.stringify(change));
+  } else if (options.throttle !== undefined) {
+    await setThrottle(home, name, options.throttle);
   }
   answer(await watchUntilFollowing(home, name, options));
 }

@@ -3,11 +3,11 @@ import pg from "pg";
 import type { OpenCluster } from "../cluster/files.ts";
 import { formatTable } from "../view.ts";
 import { answer, say } from "../voice.ts";
-import type { StartOptions } from "./move.ts";
+import type { TableOptions } from "./move.ts";
 import { askHome, beginWorkflow } from "./records.ts";
 import { watchUntilFollowing } from "./verbs.ts";
 
-export type MaterializeOptions = StartOptions & { readonly key?: string; readonly to?: string };
+export type MaterializeOptions = TableOptions & { readonly key?: string; readonly to?: string };
 
 /** Of what quorate.plan_materialized() gives. */
 type Definition = {
@@ -26,15 +26,9 @@ export async function materialize(
   cluster: OpenCluster,
   table: string,
   query: string,
-  {
-    database = cluster.file.app.database,
-    name = "",
-    dryRun,
-    wait = true,
-    key = "",
-    to = "",
-  }: MaterializeOptions,
+  options: MaterializeOptions,
 ): Promise<void> {
+  const { database = cluster.file.app.database, name = "", dryRun, key = "", to = "" } = options;
   const wish = [table, query, key, to];
   // The transaction never commits, so it may change definitions on home alone.
   const [{ definition } = {}] = await askHome<{ definition?: Definition }>(
@@ -54,7 +48,6 @@ export async function materialize(
     return;
   }
   const call = "quorate.materialize($1, $2, $3, nullif($4, ''), nullif($5, ''), nullif($6, ''))";
-  answer(
-    await watchUntilFollowing(cluster, await beginWorkflow(cluster, call, database, ...wish, name), { wait }),
-  );
+  const begun = await beginWorkflow(cluster, options, call, database, ...wish, name);
+  answer(await watchUntilFollowing(cluster, begun, options));
 }

@@ -3,23 +3,18 @@ import type { OpenCluster } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
 import { formatTable } from "../view.ts";
 import { answer, say } from "../voice.ts";
-import { askHome, beginWorkflow } from "./records.ts";
+import { askHome, beginWorkflow, type StartOptions } from "./records.ts";
 import { watchUntilFollowing } from "./verbs.ts";
 
-export type StartOptions = {
-  readonly database?: string;
-  readonly name?: string;
-  readonly dryRun?: boolean;
-  readonly wait?: boolean;
-};
+export type TableOptions = StartOptions & { readonly name?: string };
 
-export type MoveOptions = StartOptions & {
+export type MoveOptions = TableOptions & {
   readonly key?: string;
   readonly to?: string;
   readonly reference?: true;
 };
 
-export type AlterOptions = StartOptions & { readonly back?: readonly string[]; readonly oneWay?: true };
+export type AlterOptions = TableOptions & { readonly back?: readonly string[]; readonly oneWay?: true };
 
 /** As quorate.plan_move() and quorate.plan_alter() give them. */
 type Place = {
@@ -59,8 +54,9 @@ function wishOf(argument: string, { key, to, reference }: MoveOptions): [string,
 async function start(
   cluster: OpenCluster,
   { plan, begin, wish }: { readonly plan: string; readonly begin: string; readonly wish: readonly string[] },
-  { database = cluster.file.app.database, name = "", dryRun, wait = true }: StartOptions,
+  options: TableOptions,
 ): Promise<void> {
+  const { database = cluster.file.app.database, name = "", dryRun } = options;
   const isSharded = "select from pg_extension where extname = 'quorate_sharding'";
   if ((await askHome(cluster, database, isSharded)).length === 0) {
     throw cliErrors.error(
@@ -81,11 +77,8 @@ async function start(
     answer({ tables });
     return;
   }
-  answer(
-    await watchUntilFollowing(cluster, await beginWorkflow(cluster, begin, database, name, ...wish), {
-      wait,
-    }),
-  );
+  const begun = await beginWorkflow(cluster, options, begin, database, name, ...wish);
+  answer(await watchUntilFollowing(cluster, begun, options));
 }
 
 export function move(cluster: OpenCluster, tables: readonly string[], options: MoveOptions): Promise<void> {

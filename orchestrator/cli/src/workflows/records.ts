@@ -79,31 +79,32 @@ export async function askHome<Row>(
 export const askLeader = <Row>(cluster: OpenCluster, sql: string, ...values: string[]): Promise<Row[]> =>
   askHome(cluster, "postgres", sql, ...values);
 
-/** `call` begins a workflow, and returns its name. */
+/** What all verbs that start a workflow take. */
+export type StartOptions = {
+  readonly database?: string;
+  readonly dryRun?: boolean;
+  readonly throttle?: string;
+  readonly wait?: boolean;
+};
+
+/** `call` begins a workflow, and returns its name. The throttle commits with it, so no byte is copied without. */
 export async function beginWorkflow(
   cluster: OpenCluster,
+  { throttle = "off" }: StartOptions,
   call: string,
   ...values: string[]
 ): Promise<string> {
   await askLeader(cluster, "create extension if not exists quorate_workflows");
-  const [row] = await askLeader<{ name: string }>(cluster, `select ${call} as name`, ...values);
+  const sql = `select name from ${call} name, quorate.throttle_workflow(name, nullif($${values.length + 1}, 'off'))`;
+  const [row] = await askLeader<{ name: string }>(cluster, sql, ...values, throttle);
   // Its sidecar would notice by itself, but later.
   await manage(grpcAddress(await leaderNode(cluster)), "lookForWorkflows", {});
   return row?.name ?? "";
 }
 
-export function startWorkflow(
-  cluster: OpenCluster,
-  { name, kind, summary, wish }: Pick<Workflow, "name" | "kind" | "summary"> & { readonly wish: object },
-): Promise<string> {
-  return beginWorkflow(
-    cluster,
-    "quorate.start_workflow($1, $2, $3, $4)",
-    name,
-    kind,
-    summary,
-    JSON.stringify(wish),
-  );
+/** `most`: a size, or "off". */
+export async function setThrottle(cluster: OpenCluster, name: string, most: string): Promise<void> {
+  await askLeader(cluster, "select quorate.throttle_workflow($1, nullif($2, 'off'))", name, most);
 }
 
 export async function allWorkflows(cluster: OpenCluster): Promise<Workflow[]> {

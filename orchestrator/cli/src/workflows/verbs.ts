@@ -11,12 +11,15 @@ import {
   findWorkflow,
   hasEnded,
   lookAt,
+  type StartOptions,
+  setThrottle,
   type Workflow,
 } from "./records.ts";
 import {
   adviceOf,
   comparisonLines,
   describeWorkflow,
+  hasCopyAhead,
   isForEver,
   listLines,
   obstacleOf,
@@ -49,8 +52,10 @@ export async function throttle(
   most: string,
 ): Promise<void> {
   const { name } = await findWorkflow(cluster, wanted);
-  await askLeader(cluster, "select quorate.throttle_workflow($1, nullif($2, 'off'))", name, most);
-  await show(cluster, name);
+  await setThrottle(cluster, name, most);
+  if (!hasCopyAhead(await show(cluster, name))) {
+    say("nothing is being copied, so the throttle matters only if a copy begins again");
+  }
 }
 
 /** Says what happens, until `isOver`. */
@@ -99,7 +104,7 @@ async function watch(
 export async function watchUntilFollowing(
   cluster: OpenCluster,
   name: string,
-  { wait }: { readonly wait?: boolean },
+  { wait }: StartOptions,
 ): Promise<Workflow> {
   if (wait === false) {
     say(`the workflow ${name} runs on the leader: see "quorate workflow show ${name}"`);

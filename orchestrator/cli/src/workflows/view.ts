@@ -53,6 +53,8 @@ export function comparisonLines({ comparison, compared }: Workflow): string[] {
 /** It is never switched or completed. */
 export const isForEver = ({ kind }: Workflow): boolean => kind === "materialize";
 
+export const hasCopyAhead = ({ state }: Workflow): boolean => state === "preparing" || state === "copying";
+
 /** As far as its record tells. */
 export function obstacleOf(
   { problem, compared, comparison }: Workflow,
@@ -90,16 +92,12 @@ export function adviceOf(workflow: Workflow): string[] {
 
 export function describeWorkflow(workflow: Workflow): string[] {
   const { name, summary, state, serving, asked_to: order, pause_ms: pauseMs, problem, notes } = workflow;
+  const { most_bytes_per_second: most } = workflow;
   const rows = [
     ["state", state + (order === null ? "" : `, asked to ${order}`)],
     ["serving", isForEver(workflow) ? "" : `the ${serving} side`],
     ["progress", progressLine(workflow)],
-    [
-      "throttle",
-      workflow.most_bytes_per_second === null
-        ? ""
-        : `copies at most ${size(workflow.most_bytes_per_second)}/s`,
-    ],
+    ["throttle", most !== null && hasCopyAhead(workflow) ? `copies at most ${size(most)}/s` : ""],
     ["last pause", pauseMs === null ? "" : `${count(pauseMs)} ms`],
     ["PROBLEM", problem ?? ""],
   ].filter(([, value]) => value !== "");
