@@ -204,6 +204,11 @@ test("we connect exactly when libpq does", async (t) => {
   ];
   t.same(await byMode(), [true, true, true, false], "a server without TLS");
   t.equal(await agreed({}, { password: "wrong" }), false);
+  for (const sslmode of ["disable", "prefer"] as const) {
+    const wrong = { source: { ...wish.source, sslmode }, secret: { password: "wrong" } };
+    t.match(await findings(wrong), [{ topic: "connection", mend: [/the password of the role importer/] }]);
+  }
+  t.match(await findings({ source: { ...wish.source, port: 1 } }), [{ mend: [/able to reach/] }]);
   t.match(await findings({ secret: {} }), [{ topic: "connection", text: /asks for a password/ }]);
 
   await writeFile(

@@ -1,6 +1,6 @@
 /** Says beforehand what won't work. It changes nothing, on either side. */
-import { messageOf } from "@quorate/common";
-import type { ImportReport, ImportWish } from "@quorate/config/import-wish.ts";
+import { codeOf, messageOf } from "@quorate/common";
+import type { Finding, ImportReport, ImportWish } from "@quorate/config/import-wish.ts";
 import type { Surroundings } from "../mover.ts";
 import { connect, scoped } from "../server.ts";
 import { type OldFacts, type OurFacts, readOldFacts, readOurFacts, readVersion } from "./facts.ts";
@@ -12,6 +12,14 @@ export type Checked = {
   readonly facts?: { readonly old: OldFacts; readonly ours: OurFacts };
 };
 
+function notConnected({ source }: ImportWish, error: Error): Finding {
+  const mend =
+    codeOf(error.cause) === "28P01"
+      ? `Check the name and the password of the role ${source.user}. The password comes from --password-file, or else from the URL, or else from PGPASSWORD.`
+      : "Check the URL. Every node must be able to reach the old server, because any of them may lead.";
+  return blocks("connection", `The leader ${messageOf(error)}`, mend);
+}
+
 export function checkImport(
   wish: ImportWish,
   own: Surroundings["own"],
@@ -20,11 +28,9 @@ export function checkImport(
   return scoped(outer, async (signal) => {
     const server = oldServer(wish);
     const here = await connect(own("postgres"), signal);
-    const there = await connect(server, signal).catch(messageOf);
-    if (typeof there === "string") {
-      const mend =
-        "Check the URL. Every node must be able to reach the old server, because any of them may lead.";
-      return { report: { source: null, findings: [blocks("connection", `The leader ${there}`, mend)] } };
+    const there = await connect(server, signal).catch((error: Error) => notConnected(wish, error));
+    if ("topic" in there) {
+      return { report: { source: null, findings: [there] } };
     }
     const wrongVersion = judgeVersion(await readVersion(there), await readVersion(here));
     if (wrongVersion !== undefined) {
