@@ -214,6 +214,19 @@ t.test("while no node leads, clients wait; transactions on the old server go on"
   t.equal(told(await open.query("insert into notes values (1); commit")), "C C Z");
 });
 
+t.test("the error says whether the old server is away, or the pool is in use", async (t) => {
+  const proxy = await startProxy(servers.old.port);
+  t.teardown(() => proxy.close());
+  const { login } = await scene(t, { pool: { size: 1, waitMs: 500 } }, { port: proxy.port });
+  const [open, next] = [await login(), await login()];
+  const error = async () => (await next.query(where))[0]?.body.toString();
+  await open.query("begin; select");
+  t.match(await error(), /57P03.*no server connection was free/s);
+  proxy.close();
+  await open.until(1);
+  t.match(await error(), /57P03.*can't connect to 127\.0\.0\.1:\d+\/before.*ECONNREFUSED/s);
+});
+
 t.test("on the port for reads, followers answer only while the new side serves", async (t) => {
   const { login, switchTo, gateway, database } = await scene(t, { listen: { port: 0, readPort: 0 } });
   const client = await login({}, gateway.readPort);

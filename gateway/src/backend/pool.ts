@@ -483,9 +483,7 @@ export class Pool implements ConnectionOwner {
     const { serverIdleMs, serverLifetimeMs, waitMs } = this.#limits;
     const idleMs = lonely ? Math.min(lonelyMs, serverIdleMs) : serverIdleMs;
     const mostWaitMs = this.node === undefined ? waitMs : this.host.readWaitMs;
-    this.#queues.refuseSince(now - mostWaitMs, () =>
-      waitedTooLong(waitMs, this.gate, this.endpoint !== undefined, this.#target.lastError),
-    );
+    this.#queues.refuseSince(now - mostWaitMs, () => waitedTooLong(waitMs, this.gate, this.#target));
     this.#endAll(this.#stock.idleSince(now - idleMs, now - serverLifetimeMs), "idle");
     if (this.gate.paused) {
       this.pause();

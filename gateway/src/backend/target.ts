@@ -40,6 +40,7 @@ export class Target {
   }
 
   reached(): void {
+    this.#lastError = undefined;
     this.#retryAtMs = 0;
   }
 }

@@ -1,13 +1,12 @@
 /** The error for a client whose request has waited too long. */
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Gate } from "./gate.ts";
+import type { Target } from "./target.ts";
 
-/** `led`: some node leads; `lastError`: why the last attempt to connect to it failed. */
 export function waitedTooLong(
   waitMs: number,
   { paused, awaitsImport }: Gate,
-  led: boolean,
-  lastError: WireError | undefined,
+  { endpoint, lastError }: Target,
 ): WireError {
   const seconds = Math.round(waitMs / 1000);
   if (paused) {
@@ -26,7 +25,7 @@ export function waitedTooLong(
       { hint: "The gateway must ask the cluster's leader: see quorate status, and the gateway's log." },
     );
   }
-  if (!led) {
+  if (endpoint === undefined) {
     return wireError(
       "ERROR",
       "57P03",
@@ -34,12 +33,24 @@ export function waitedTooLong(
       { hint: "Nothing was executed. It is safe to try again." },
     );
   }
+  const why = lastError && { detail: `The last attempt to connect: ${lastError.message}` };
+  if (endpoint.foreign !== undefined && why !== undefined) {
+    return wireError(
+      "ERROR",
+      "57P03",
+      `the gateway can't connect to ${endpoint.node}: the request waited for ${seconds} s and was not executed`,
+      {
+        ...why,
+        hint: "That server serves this database until its import is switched. Check that it runs, and that gateways can reach it.",
+      },
+    );
+  }
   return wireError(
     "ERROR",
     "57P03",
     `no server connection was free for ${seconds} s; the request was not executed`,
     {
-      ...(lastError !== undefined && { detail: `The last attempt to connect: ${lastError.message}` }),
+      ...why,
       hint: "Nothing was executed. Long transactions or pinned sessions hold the connections: see SHOW CLIENTS on the console.",
     },
   );
