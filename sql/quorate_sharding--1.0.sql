@@ -872,11 +872,13 @@ BEGIN
 		FROM pg_constraint c JOIN quorate.user_relations f ON f.oid = c.conrelid JOIN quorate.user_relations t ON t.oid = c.confrelid
 		WHERE c.contype = 'f' AND t.kind <> 'reference'
 			AND (f.place = t.place OR (f.key_type = t.key_type AND array_position(c.conkey, f.key) = array_position(c.confkey, t.key))) IS NOT TRUE
+		ORDER BY c.conparentid
 	LOOP
 		RAISE invalid_table_definition
 		USING MESSAGE = format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
 			DETAIL = format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
-			HINT = 'Shard both tables first, and then add a foreign key that has their keys. Or refer to a reference table.';
+			HINT = format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
+				'Otherwise shard both tables together, by columns that this foreign key joins.', r.target);
 	END LOOP;
 END
 $$;

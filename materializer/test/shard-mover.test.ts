@@ -54,6 +54,7 @@ test("what can't move is refused, and nothing is made", async (t) => {
     [{ doubles: { key: "id" } }, /virtual column/],
     [{ customers: { key: "name" } }, /customers_pkey .* must contain its key/],
     [{ customers: { key: "id" } }, /foreign key .* another shard/],
+    [{ orders: { key: "customer" } }, /"quorate move public.customers --reference"/],
     [{ orders_low: { key: "customer" } }, /must be placed like/],
     [{ ...together, orders_low: { key: "customer" } }, /each only once/],
   ];
