@@ -263,6 +263,22 @@ test("lower turns change nothing", async (t) => {
   t.equal(await old.sql("select nextval('sales.tickets')", "turns"), "902", "sequences go back, too");
 });
 
+test("a completion gives the old server our sequences, or says that it can't", async (t) => {
+  const completed = async (database: string, sql: string): Promise<readonly string[]> => {
+    const { mover, turn, fill, switchTo } = await begin(t, database);
+    await fill();
+    await switchTo("new", 1);
+    await ours.sql(sql, database);
+    return mover.cleanUp("new", false, turn(3));
+  };
+  await completed("counted", "create sequence sales.only_here; select setval('sales.tickets', 900)");
+  t.equal(await old.sql("select nextval('sales.tickets')", "counted"), "901");
+  t.match(await completed("beyond", "alter sequence sales.tickets minvalue -9 restart -9"), [
+    /sequences .* may be behind its rows: .*out of bounds/,
+    /stays closed/,
+  ]);
+});
+
 test("a switch is refused if more than rows has changed", async (t) => {
   const { mover, turn, session, fill, switchTo, schema } = await begin(t, "changed", { oneWay: true });
   await fill();

@@ -1,5 +1,5 @@
 /** The end of an import. Each function returns what a person should know. */
-import { messageOf } from "@quorate/common";
+import { codeOf, messageOf } from "@quorate/common";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
@@ -7,9 +7,11 @@ import type { Turn } from "../mover.ts";
 import { connect, scoped, withSession } from "../server.ts";
 import { sqlName } from "../stream/plan.ts";
 import { dropRoles, forgetAccounts, hasAccounts, madeDatabase } from "./accounts.ts";
+import type { Sessions } from "./agreement.ts";
 import { column, copiedTables, hasDatabase, hasSchema, isCopied, listed, namesWhere } from "./catalog.ts";
 import { readRecord } from "./record.ts";
 import { endRouteSql, hasRoute } from "./route.ts";
+import { sequencesOf, sequenceValuesSql } from "./sequences.ts";
 import type { Import } from "./sides.ts";
 
 /** The database is then as if it had never been part of an import. */
@@ -21,19 +23,39 @@ async function release(it: Import, side: Side, session: pg.Client, turn: Turn): 
   await session.query(`drop publication if exists ${it.schema}; drop schema if exists ${it.schema} cascade`);
 }
 
-async function leaveClosed(it: Import, there: pg.Client, turn: Turn): Promise<string[]> {
+/** The old server has got our rows, so whoever opens it needs our sequences. A refusal doesn't stop the completion. */
+async function returnSequences(it: Import, sessions: Sessions, turn: Turn): Promise<string[]> {
+  const sql = await sequenceValuesSql(sessions.new, new Set(await sequencesOf(sessions.old)));
+  try {
+    await it.old.gate.inTurn(sessions.old, turn, sql);
+    return [];
+  } catch (error) {
+    if (!/^(22|42)/.test(codeOf(error) ?? "")) {
+      throw error;
+    }
+    return [
+      `The sequences of ${it.old.server.name} may be behind its rows: ${messageOf(error)}. Raise them with setval() before you open it.`,
+    ];
+  }
+}
+
+async function leaveClosed(it: Import, sessions: Sessions, turn: Turn): Promise<string[]> {
   const { gate, server } = it.old;
+  const there = sessions.old;
+  const notes: string[] = [];
   if (
     (await column(there, "select from pg_class where oid = to_regclass($1)", [`${it.schema}.gate`])).length >
     0
   ) {
     await gate.close(there, turn);
+    notes.push(...(it.wish.oneWay ? [] : await returnSequences(it, sessions, turn)));
   }
   await there.query(
     `drop publication if exists ${it.schema}; drop table if exists ${it.schema}.ledger; ${gate.freezeSql()}`,
   );
   const unguarded = await gate.unguardedTables(there);
   return [
+    ...notes,
     ...(unguarded.length > 0
       ? [`${server.name} still takes writes to ${listed(unguarded)}. They don't arrive here.`]
       : []),
@@ -64,7 +86,8 @@ export function complete(it: Import, force: boolean, turn: Turn): Promise<string
     await release(it, "new", here, turn);
     await here.query(endRouteSql(it));
     const there = await reachOld(it, force, signal);
-    const notes = there === undefined ? [leftOnOld(it)] : await leaveClosed(it, there, turn);
+    const notes =
+      there === undefined ? [leftOnOld(it)] : await leaveClosed(it, { old: there, new: here }, turn);
     await forgetAccounts(it, await connect(it.own("postgres"), signal));
     return notes;
   });
