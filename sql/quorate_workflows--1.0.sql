@@ -38,6 +38,10 @@ CREATE TABLE quorate.workflow_records (
 	problem text,
 	-- From the beginning of a turn until its streams have caught up: the targets may lack what has committed since then.
 	behind_since timestamptz,
+	-- Why a stream has given up its slot, until its targets are emptied.
+	lost text,
+	-- The last time that they were: {"at": ..., "why": ...}.
+	copied_again jsonb,
 	pause_ms integer,
 	notes text[] NOT NULL DEFAULT '{}',
 
@@ -80,7 +84,7 @@ CREATE VIEW quorate.workflows WITH (security_invoker) AS
 		compared, comparison, pause_ms,
 		CASE WHEN identifier = (pg_control_system()).system_identifier OR kind = 'materialize' OR state IN ('complete', 'cancelled') THEN problem
 			ELSE 'it belongs to the cluster from whose backup this one was made, and does not run here' END AS problem,
-		notes, started_at, wish @> '{"isOneWay": true}' AS one_way
+		notes, started_at, wish @> '{"isOneWay": true}' AS one_way, copied_again
 	FROM quorate.workflow_records;
 
 -- Advisory locks that only superusers and gateways can take.  The first lasts for the session.

@@ -32,6 +32,8 @@ export type RecordChanges = Partial<
     readonly progress: object;
     readonly problem: string | null;
     readonly behind_since: null;
+    readonly lost: string | null;
+    readonly copied_again: { readonly at: Date; readonly why: string };
     readonly pause_ms: number;
     readonly notes: readonly string[];
     readonly wish: object;
@@ -49,7 +51,11 @@ export async function unfinishedWorkflows(session: Session): Promise<Workflow[]>
 const overtaken = (): Error =>
   materializerErrors.error("turn_over", "a later turn has taken over this workflow");
 
-type Begun = WorkflowRecord & { readonly turn: number; readonly stamp: string | null };
+type Begun = WorkflowRecord & {
+  readonly turn: number;
+  readonly stamp: string | null;
+  readonly lost: string | null;
+};
 
 /** A record as one turn has it. */
 export class TurnRecord {
@@ -58,20 +64,22 @@ export class TurnRecord {
   readonly turn: number;
   readonly atFirst: WorkflowRecord;
   readonly comparedStamp: string | undefined;
+  readonly lost: string | undefined;
 
-  private constructor(session: Session, id: string, { turn, stamp, ...atFirst }: Begun) {
+  private constructor(session: Session, id: string, { turn, stamp, lost, ...atFirst }: Begun) {
     this.#session = session;
     this.#id = id;
     this.turn = turn;
     this.atFirst = atFirst;
     this.comparedStamp = stamp ?? undefined;
+    this.lost = lost ?? undefined;
   }
 
   /** Earlier turns can't change it any more. Undefined: it is gone. */
   static async begin(session: Session, id: string): Promise<TurnRecord | undefined> {
     const sql = `update ${table} set turn = turn + 1,
       behind_since = coalesce(behind_since, now() - coalesce((progress->'lagSeconds')::int, 0) * interval '1 s')
-      where id = $1 returning turn, state, compared, comparison->>'stamp' as stamp`;
+      where id = $1 returning turn, state, compared, lost, comparison->>'stamp' as stamp`;
     const [row] = (await session.query(sql, [id])).rows;
     return row && new TurnRecord(session, id, row);
   }

@@ -101,7 +101,7 @@ class OneTurn {
     const fail = (error: unknown): void => this.#over.abort(error);
     const turn = { number: this.#stored.turn, signal: this.#signal, doing };
     const untilWork = (): Promise<void> => this.#untilWork();
-    const { comparedStamp } = this.#stored;
+    const { comparedStamp, lost } = this.#stored;
     const steps = new Steps({
       id,
       mover: this.#options.mover(),
@@ -109,6 +109,7 @@ class OneTurn {
       limits,
       throttle: this.#throttle,
       comparedStamp,
+      lost,
       fail,
       untilWork,
       logger,
@@ -270,8 +271,12 @@ export async function runWorkflow(options: RunnerOptions): Promise<void> {
       }
       failure = { order: turn.orderNumber, text };
       failures = turn.isWell ? 0 : failures + 1;
-      // After a change of definitions the sides may differ, though the streams continue.
-      await stored.write({ problem: text, ...(codeOf(error) === "tables_differ" && { compared: null }) });
+      await stored.write({
+        problem: text,
+        // After a change of definitions the sides may differ, though the streams continue.
+        ...(codeOf(error) === "tables_differ" && { compared: null }),
+        ...(codeOf(error) === "stream_lost" && { lost: text }),
+      });
       // The first try comes at once: the application may be waiting behind a fence.
       await pause(failures <= 1 ? 0 : Math.min(mostPauseBetweenTurnsMs, 50 * 2 ** failures), options);
     }

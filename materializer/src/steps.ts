@@ -18,6 +18,8 @@ export type StepsOptions = {
   readonly throttle: Throttle;
   /** Of the last comparison before this turn. */
   readonly comparedStamp: string | undefined;
+  /** Why a stream of an earlier turn has given up its slot. This turn only sees that it is gone. */
+  readonly lost: string | undefined;
   /** Ends the turn. */
   readonly fail: (error: unknown) => void;
   /** Resolves when "follow" is over. */
@@ -135,7 +137,7 @@ export class Steps {
   }
 
   async #copy(serving: Serving): Promise<Performed> {
-    const { id, mover, turn, logger } = this.#options;
+    const { id, mover, turn, lost, logger } = this.#options;
     if (this.#streams === undefined) {
       this.#streams = await this.#open(serving);
       // A higher number may be a later turn's.
@@ -157,7 +159,10 @@ export class Steps {
     logger.warn({ why }, "a stream is lost, so everything is copied again");
     await mover.setWhole?.(false, turn);
     await this.#streams.empty();
-    return { outcome: { kind: "emptied" } };
+    return {
+      outcome: { kind: "emptied" },
+      found: { lost: null, copied_again: { at: new Date(), why: lost ?? why } },
+    };
   }
 
   async #ready(to: Side, options: Switch["options"]): Promise<void> {

@@ -133,11 +133,11 @@ test("a comparison names the rows that differ, and a switch is refused", async (
 
 test("a slot that is gone or ahead costs a new copy; on the way back, it ends that", async (t) => {
   const { name, source, target, bench, untilProblem, slots } = await moving(t);
-  await bench.untilFollowing(name);
-  for (const call of [
-    "pg_drop_replication_slot(slot_name)",
-    "pg_replication_slot_advance(slot_name, pg_current_wal_lsn())",
-  ]) {
+  t.equal((await bench.untilFollowing(name))["copied_again"], null);
+  for (const [call, why] of [
+    ["pg_drop_replication_slot(slot_name)", /is gone/],
+    ["pg_replication_slot_advance(slot_name, pg_current_wal_lsn())", /is ahead/],
+  ] as const) {
     await source.query("update t set v = 'heard' where k = 7");
     await bench.order(name, "compare");
     await slots(call);
@@ -146,7 +146,7 @@ test("a slot that is gone or ahead costs a new copy; on the way back, it ends th
       what: "a new copy",
       timeoutMs: 120_000,
     });
-    t.match(await bench.untilFollowing(name), { compared: "equal" });
+    t.match(await bench.untilFollowing(name), { compared: "equal", copied_again: { why } });
     t.same(await contents(target), await contents(source), call);
   }
   await bench.order(name, "switch");
@@ -167,6 +167,19 @@ test("a stream waits until both sides have a new column", async (t) => {
   await target.query("alter table t add n int default 3");
   t.match(await bench.untilFollowing(name), { compared: "equal", problem: null });
   t.same(await contents(target), await contents(source));
+});
+
+test("a new copy names its cause, and not the slot that was given up for it", async (t) => {
+  const { name, source, target, bench } = await moving(t);
+  await bench.untilFollowing(name);
+  bench.kill();
+  await source.query("update t set v = 'older' where k = 1");
+  for (const side of [source, target]) {
+    await side.query("alter table t rename v to w");
+  }
+  bench.restart();
+  const seen = await bench.until(name, "to copy again", ({ copied_again }) => copied_again !== null);
+  t.match(seen["copied_again"].why, /renamed or replaced a column/);
 });
 
 test("a pause that gets too long is undone", async (t) => {

@@ -79,7 +79,10 @@ export class Streams {
     if (unbegun !== undefined && since > 0 && !copiesAgain) {
       return `${unbegun.lanes[0]?.plan.target.name} has lost the commits of the switch`;
     }
-    return (await Promise.all(this.#streams.map(whyLost))).find((why) => why !== undefined);
+    const why = (await Promise.all(this.#streams.map(whyLost))).find((each) => each !== undefined);
+    return why !== undefined && since > 0 && this.#streams.some(({ plan }) => plan.fillsAnew)
+      ? "with --back, all rows are converted again after each switch, and if a slot is lost"
+      : why;
   }
 
   /** From then on the streams are lost. */

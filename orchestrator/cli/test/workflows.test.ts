@@ -36,6 +36,12 @@ test("a throttle is shown only while there is something to copy", async (t) => {
   t.notMatch(shown("switched", throttled), /throttle/);
 });
 
+test("a copy that began again says when and why", async (t) => {
+  const copied_again = { at: "2026-12-26T19:34:37.123Z", why: "the slot is gone" };
+  t.match(shown("copying", { copied_again }), /copy +began again at 2026-12-26 19:34 UTC: the slot is gone/);
+  t.notMatch(shown("copying", { copied_again: null }), /again/);
+});
+
 test("what a dry run of a switch objects to", async (t) => {
   const found = (more: Partial<Workflow>, uncompared = false) =>
     obstacleOf(workflow("a", "following", more), uncompared);

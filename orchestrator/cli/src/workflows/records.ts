@@ -44,6 +44,7 @@ export type Workflow = {
   readonly notes: readonly string[];
   readonly started_at: string;
   readonly one_way: boolean;
+  readonly copied_again: { readonly at: string; readonly why: string } | null;
 };
 
 export type Answered = {

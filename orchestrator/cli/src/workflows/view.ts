@@ -92,11 +92,12 @@ export function adviceOf(workflow: Workflow): string[] {
 
 export function describeWorkflow(workflow: Workflow): string[] {
   const { name, summary, state, serving, asked_to: order, pause_ms: pauseMs, problem, notes } = workflow;
-  const { most_bytes_per_second: most } = workflow;
+  const { most_bytes_per_second: most, copied_again: again } = workflow;
   const rows = [
     ["state", state + (order === null ? "" : `, asked to ${order}`)],
     ["serving", isForEver(workflow) ? "" : `the ${serving} side`],
     ["progress", progressLine(workflow)],
+    ["copy", again ? `began again at ${again.at.slice(0, 16).replace("T", " ")} UTC: ${again.why}` : ""],
     ["throttle", most !== null && hasCopyAhead(workflow) ? `copies at most ${size(most)}/s` : ""],
     ["last pause", pauseMs === null ? "" : `${count(pauseMs)} ms`],
     ["PROBLEM", problem ?? ""],
