@@ -46,6 +46,9 @@ test("an imported database is spread over two shards", async (t) => {
   });
   await cluster.run("workflow", "complete");
 
+  const alter = ["alter", "customers", "ALTER name TYPE varchar(200)", "--database", "shop", "--one-way"];
+  t.match(await cluster.try(...alter), { code: 1, stderr: /run "quorate database shard shop"/ });
+
   const onS2 = (database: string, sql: string) =>
     cluster.run("psql", "--superuser", "--shard", "s2", "--", "-d", database, "-Atc", sql);
   await onS2("postgres", "create database shop");

@@ -50,18 +50,34 @@ function wishOf(argument: string, { key, to, reference }: MoveOptions): [string,
   return [table, own === undefined ? { key, to, reference } : { key: own }];
 }
 
-/** The call `plan` checks the wish in its database. `begin` gets that database, a name and the wish. */
+function wayToShards({ file }: OpenCluster, database: string): string {
+  return file.shards === undefined
+    ? 'This cluster cannot get shards. To have them, make one with "quorate up --shards 2", "quorate import" the database there, and run "quorate database shard".'
+    : `To give it shards, run "quorate database shard ${database}", which can't be undone. Or name another one with --database.`;
+}
+
+type Start = {
+  /** A call that checks the wish in its database. */
+  readonly plan: string;
+  /** A call that gets that database, a name and the wish. */
+  readonly begin: string;
+  readonly wish: readonly string[];
+  /** What a database without shards can do instead. */
+  readonly without?: readonly string[];
+};
+
 async function start(
   cluster: OpenCluster,
-  { plan, begin, wish }: { readonly plan: string; readonly begin: string; readonly wish: readonly string[] },
+  { plan, begin, wish, without = [] }: Start,
   options: TableOptions,
 ): Promise<void> {
   const { database = cluster.file.app.database, name = "", dryRun } = options;
   const isSharded = "select from pg_extension where extname = 'quorate_sharding'";
   if ((await askHome(cluster, database, isSharded)).length === 0) {
+    const ways = [...without, wayToShards(cluster, database)];
     throw cliErrors.error(
       "refused",
-      `database "${database}" has no shards: name a sharded one with --database`,
+      [`database "${database}" has no shards, and this command needs them.`, ...ways].join("\n  "),
     );
   }
   const [{ tables = [] } = {}] = await askHome<{ tables?: MovedTable[] }>(
@@ -100,5 +116,6 @@ export function alter(
   const plan = `quorate.plan_alter($1, ${list("$2")}, ${list("$3")}, $4)`;
   const begin = `quorate.alter_table($1, $3, ${list("$4")}, nullif($2, ''), ${list("$5")}, $6)`;
   const wish = [table, JSON.stringify(changes), JSON.stringify(back), String(oneWay === true)];
-  return start(cluster, { plan, begin, wish }, options);
+  const without = ["Without shards, use ALTER TABLE. It locks the table while it writes all rows again."];
+  return start(cluster, { plan, begin, wish, without }, options);
 }
