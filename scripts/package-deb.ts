@@ -126,7 +126,7 @@ async function makePackage(work: string, options: Options): Promise<string> {
   const facts = { version, architecture, postgresVersion: postgres.version, libraries, sizeKiB };
   await writeFile(path.join(tree, "DEBIAN/control"), controlFile(facts));
 
-  progress("compressing");
+  progress(options.fast === true ? "compressing" : "compressing, which takes minutes without --fast");
   await call(tree, "chmod", "-R", "u=rwX,go=rX", ".");
   await mkdir(options.out, { recursive: true });
   const compression = options.fast === true ? ["-Zzstd", "-z1"] : ["-Zxz"];

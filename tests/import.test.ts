@@ -106,6 +106,7 @@ test("check, import, switch, reverse, switch, complete", async (t) => {
   t.type(await order(old.port), "number");
   await verb("workflow", "switch");
   t.match(await verb("workflow", "complete"), /stays closed for writes/);
+  t.match(await verb("workflow", "complete", "import-shop"), /complete already\n.*stays closed/);
   t.equal(await order(old.port), "QR020");
   t.type(await order(gateway), "number");
   t.equal(await old.sql("select count(*) from pg_replication_slots"), "0");

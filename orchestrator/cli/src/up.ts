@@ -35,7 +35,7 @@ import { initLocally, joinLocally } from "./machine/local.ts";
 import { changePolicy } from "./machine/members.ts";
 import { describeAll } from "./sightings.ts";
 import { watchUntilSignal } from "./status.ts";
-import { answer, say } from "./voice.ts";
+import { answer, counted, say } from "./voice.ts";
 
 export type UpRequest = UpOptions & {
   readonly dir: string;
@@ -215,7 +215,7 @@ export async function up(request: UpRequest): Promise<void> {
   const ranAlready = stopped.length < shards.length;
   const foreground = !request.detach && !ranAlready;
   for (const { dir, file } of stopped) {
-    progress(`starting ${file.nodes.length} nodes in ${dir}`);
+    progress(`starting ${counted(file.nodes.length, "node")} in ${dir}`);
     await startSupervisor(dir, foreground);
   }
   const interrupted = foreground ? signalled() : new Promise<never>(() => undefined);

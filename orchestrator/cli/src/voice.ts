@@ -23,6 +23,9 @@ export function say(line: string): void {
   }
 }
 
+export const counted = (count: number, noun: string): string =>
+  `${count.toLocaleString("en-US")} ${noun}${count === 1 ? "" : "s"}`;
+
 /** For programs only: people have read it in the lines. */
 export function answer(result: object): void {
   if (forPrograms) {

@@ -6,7 +6,7 @@ import type { OpenCluster } from "../cluster/files.ts";
 import { clientAddresses } from "../connect.ts";
 import { bad } from "../machine/places.ts";
 import { grpcAddress, leaderNode } from "../sightings.ts";
-import { answer, say } from "../voice.ts";
+import { answer, counted, say } from "../voice.ts";
 import { parseSource } from "./url.ts";
 
 export type SourceOptions = {
@@ -42,9 +42,7 @@ export async function examine(cluster: OpenCluster, wish: ImportWish): Promise<I
   const { host, port, database } = wish.source;
   if (report.source !== null) {
     const { version, tables, size } = report.source;
-    say(
-      `${host}:${port}/${database}: PostgreSQL ${version}, ${tables} ${tables === 1 ? "table" : "tables"}, ${size}`,
-    );
+    say(`${host}:${port}/${database}: PostgreSQL ${version}, ${counted(tables, "table")}, ${size}`);
   }
   for (const { level, text, mend } of report.findings) {
     say(`${level.padEnd(7)} ${text}`);

@@ -16,7 +16,7 @@ import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { bad } from "../machine/places.ts";
 import { startSupervisor } from "../up.ts";
-import { say } from "../voice.ts";
+import { counted, say } from "../voice.ts";
 import { checkName, nextName, writeAdded } from "./add-files.ts";
 import { dirOf, introduce } from "./files.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
@@ -108,7 +108,7 @@ export async function addShard(cluster: OpenCluster, wanted: string | undefined)
   introduce(shardsOf(home));
   const added = openCluster(dirOf(home, name));
   if (supervisorPid(added.dir) === undefined) {
-    say(`starting ${added.file.nodes.length} nodes in ${added.dir}`);
+    say(`starting ${counted(added.file.nodes.length, "node")} in ${added.dir}`);
     await startSupervisor(added.dir, false);
   }
   await bringUp(added, (line) => say(`${name} ${line}`));

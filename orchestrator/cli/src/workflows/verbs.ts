@@ -142,6 +142,12 @@ export async function order(
 ): Promise<void> {
   const before = await findWorkflow(cluster, wanted);
   const { name } = before;
+  // As with a switch, whoever repeats an interrupted command gets its answer.
+  if (hasEnded(before) && kind === (before.state === "complete" ? "complete" : "cancel")) {
+    [`${name}: it is ${before.state} already`, ...before.notes].forEach(say);
+    answer(before);
+    return;
+  }
   const options = JSON.stringify({ mostPauseMs: mostPause, cancelAfterMs: cancelAfter, uncompared, force });
   if (dryRun === true) {
     await askLeader(cluster, "select quorate.check_order($1, $2)", name, kind);

@@ -1,6 +1,7 @@
 /** Workflows in words. Pure. */
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import { formatTable } from "../view.ts";
+import { counted } from "../voice.ts";
 import type { Workflow } from "./records.ts";
 
 const count = (number: number): string => number.toLocaleString("en-US");
@@ -41,7 +42,7 @@ export function comparisonLines({ comparison, compared }: Workflow): string[] {
   const { tables, rows, differences, obstacle } = comparison;
   const result = differences.length === 0 ? "no differences" : "THE SIDES DIFFER";
   return [
-    `compared ${count(rows)} row${rows === 1 ? "" : "s"} in ${count(tables)} table${tables === 1 ? "" : "s"}: ${result}`,
+    `compared ${counted(rows, "row")} in ${counted(tables, "table")}: ${result}`,
     ...differences.flatMap(({ table, target, sourceRows, targetRows, examples }) => [
       `  ${table} on ${target} has ${count(targetRows)} rows; its source has ${count(sourceRows)}`,
       ...examples.map(({ key, is }) => `    ${is}: ${key}`),
