@@ -223,7 +223,6 @@ t.test("the error says whether the old server is away, or the pool is in use", a
   await open.query("begin; select");
   t.match(await error(), /57P03.*no server connection was free/s);
   proxy.close();
-  await open.until(1);
   t.match(await error(), /57P03.*can't connect to 127\.0\.0\.1:\d+\/before.*ECONNREFUSED/s);
 });
 

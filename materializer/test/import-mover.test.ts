@@ -261,22 +261,11 @@ test("lower turns change nothing", async (t) => {
   t.same(await mover.settle(turn(5)), { side: "new", since: 3 });
   await switchTo("old", 5);
   t.equal(await old.sql("select nextval('sales.tickets')", "turns"), "902", "sequences go back, too");
-});
 
-test("a completion gives the old server our sequences, or says that it can't", async (t) => {
-  const completed = async (database: string, sql: string): Promise<readonly string[]> => {
-    const { mover, turn, fill, switchTo } = await begin(t, database);
-    await fill();
-    await switchTo("new", 1);
-    await ours.sql(sql, database);
-    return mover.cleanUp("new", false, turn(3));
-  };
-  await completed("counted", "create sequence sales.only_here; select setval('sales.tickets', 900)");
-  t.equal(await old.sql("select nextval('sales.tickets')", "counted"), "901");
-  t.match(await completed("beyond", "alter sequence sales.tickets minvalue -9 restart -9"), [
-    /sequences .* may be behind its rows: .*out of bounds/,
-    /stays closed/,
-  ]);
+  await switchTo("new", 7);
+  await here.query("create sequence sales.only_here; select setval('sales.tickets', 950)");
+  t.match(await mover.cleanUp("new", false, turn(9)), [/stays closed/]);
+  t.equal(await old.sql("select nextval('sales.tickets')", "turns"), "951", "and at a completion");
 });
 
 test("a switch is refused if more than rows has changed", async (t) => {
@@ -354,6 +343,13 @@ test("the first switch after a failover of the old server is refused", async (t)
     /has had a failover \(timeline 1 to 2\).*workflow compare/,
   );
   await switchTo("new", 3);
+
+  await ours.sql("alter sequence sales.tickets minvalue -9 restart -9", "failed_over");
+  t.match(
+    await mover.cleanUp("new", false, turn(5)),
+    [/sequences .* may be behind its rows: .*out of bounds/, /stays closed/],
+    "a value that the old server refuses doesn't stop the completion",
+  );
 });
 
 test("without the old server, our side still opens, and the copy is kept", async (t) => {
