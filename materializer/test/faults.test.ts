@@ -114,6 +114,23 @@ test("rows exchange unique values and keys, a transaction is larger than a group
   }
 });
 
+test("an index includes the key, and casts from text don't read what their types write", async (t) => {
+  const schema = `create type level as enum ('low');
+    create function no_level(text) returns level return null::level; create cast (text as level) with function no_level;
+    create table t (k int primary key, v text, u int, l level, r regclass, unique (u) include (k))`;
+  const { name, source, target, bench } = await moving(t, { schema });
+  await bench.untilFollowing(name);
+  for (const sql of [
+    "update t set l = 'low', v = 'padded  ' where k = 1",
+    "update t set u = 0 where k = 1; update t set u = 1 where k = 2; update t set u = 2 where k = 1",
+    "update t set r = 0 where k = 1",
+  ]) {
+    await source.query(sql);
+    t.match(await bench.order(name, "compare"), { problem: null });
+    t.same(await contents(target), await contents(source), sql);
+  }
+});
+
 test("a comparison names the rows that differ, and a switch is refused", async (t) => {
   const { name, source, target, bench, untilProblem } = await moving(t);
   await bench.untilFollowing(name);

@@ -5,7 +5,7 @@ import type { Copied } from "./ledger.ts";
 import type { Change, Relation, Row } from "./pgoutput.ts";
 import { identifying, laneTest } from "./receiver.ts";
 import { Given, type Statement } from "./statements.ts";
-import type { Table } from "./tables.ts";
+import { carrierOf, type Table } from "./tables.ts";
 
 export class Deltas {
   readonly table: Table;
@@ -54,7 +54,7 @@ export class Deltas {
     const columns = [
       ...this.#derivation.reads.map(
         ({ name, type }, at) =>
-          `${given.column(({ values }) => values[at], type)} as ${pg.escapeIdentifier(name)}`,
+          `${given.column(({ values }) => values[at], `${carrierOf(this.table.source, name)}::${type}`)} as ${pg.escapeIdentifier(name)}`,
       ),
       `${given.column(({ times }) => String(times), "int8")} as ${timesColumn}`,
     ];

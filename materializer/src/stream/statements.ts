@@ -2,7 +2,7 @@
 import pg from "pg";
 import { asStored, converted } from "./conversion.ts";
 import type { Row, Value } from "./pgoutput.ts";
-import { type Column, nameList, type Table } from "./tables.ts";
+import { type Column, carrierOf, nameList, type Table } from "./tables.ts";
 
 export type Statement = { readonly text: string; readonly values: Buffer[] };
 
@@ -68,10 +68,11 @@ export class Statements {
 
   /** To be stored in that column. */
   #value<Item>(given: Given<Item>, { name, type }: Column, read: (item: Item) => Value): string {
-    const conversion = this.#table.conversions?.get(name);
+    const { source, target, conversions } = this.#table;
+    const conversion = conversions?.get(name);
     return conversion === undefined
-      ? given.column(read, type)
-      : converted(name, conversion, given.column(read));
+      ? given.column(read, `${carrierOf(target, name)}::${type}`)
+      : converted(name, conversion, given.column(read, carrierOf(source, name)));
   }
 
   /** To be found in that column. */

@@ -38,6 +38,8 @@ type Described = {
   readonly generated: readonly string[];
   /** Those of them that aren't virtual. */
   readonly stored: readonly string[];
+  /** The columns of string types, also generated ones. */
+  readonly strings: readonly string[];
   /** The replica identity, or with FULL the primary key. Empty: rows are found by all their values. */
   readonly key: readonly KeyColumn[];
   /** The columns of indexes in which two rows can clash. */
@@ -64,6 +66,7 @@ const describeSql = `
       where a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = '' order by a.attnum) as columns,
     array(select attname::text from pg_attribute where attrelid = c.oid and attgenerated <> '') as generated,
     array(select attname::text from pg_attribute where attrelid = c.oid and attgenerated = 's' order by 1) as stored,
+    array(select attname::text from pg_attribute a join pg_type t on t.oid = a.atttypid where attrelid = c.oid and typcategory = 'S') as strings,
     array(
       select json_build_object('name', a.attname, 'equals', format('operator(%s.%s)', o.oprnamespace::regnamespace, o.oprname))
       from pg_index i cross join generate_series(0, i.indnkeyatts - 1) k
@@ -76,7 +79,7 @@ const describeSql = `
         and not exists (select from pg_attribute g where g.attrelid = c.oid and g.attnum = any (i.indkey) and g.attgenerated <> '')
       order by k) as key,
     array(
-      select to_json(array(select a.attname from unnest(i.indkey) k left join pg_attribute a on (a.attrelid, a.attnum) = (c.oid, k)))
+      select to_json(array(select a.attname from unnest(i.indkey[:i.indnkeyatts - 1]) k left join pg_attribute a on (a.attrelid, a.attnum) = (c.oid, k)))
       from pg_index i where i.indrelid = c.oid and (i.indisunique or i.indisexclusion)) as uniques,
     exists (select from pg_constraint f where f.confrelid = c.oid) as "isReferenced"
   from unnest($1::text[]) with ordinality n (name, place) left join pg_class c on c.oid = to_regclass(n.name) and c.relkind = 'r'
@@ -149,6 +152,13 @@ export async function describeTables(
 
 export const nameList = (columns: readonly { readonly name: string }[]): string =>
   columns.map(({ name }) => pg.escapeIdentifier(name)).join(", ");
+
+/**
+ * The type from which a cast reads that column's text. A cast from text may be a function that does something else, as
+ * for regclass or a user's enum. A cast from bpchar would drop a string's last spaces.
+ */
+export const carrierOf = ({ strings }: Described, column: string): string =>
+  strings.includes(column) ? "text" : "bpchar";
 
 /** A table brings its owner's functions with it, in constraints and indexes. They must not run as our superuser. */
 export const actAs = (server: Server, owner = ""): string =>

@@ -12,8 +12,11 @@ import type { Statement } from "./statements.ts";
 import { actAs, type Table } from "./tables.ts";
 
 const clashes = new Set(["23505", "23P01"]);
-/** A bad value, one that isn't supported, or one that exceeds a limit. Functions of PostgreSQL say "XX000" for that, too. */
-const failsForRow = /^(22|0A|54|XX000)/;
+/**
+ * A bad value, one that isn't supported, or one that exceeds a limit. Functions of PostgreSQL say "XX000" or "syntax error"
+ * for that, too. The rest is what PL/pgSQL raises.
+ */
+const failsForRow = /^(22|0A|54|XX000|42601|20|2F|P0)/;
 
 const changedByOthers = (found: string): Error =>
   materializerErrors.error(
