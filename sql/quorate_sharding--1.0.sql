@@ -951,13 +951,15 @@ BEGIN
 END
 $$;
 
--- What a stream relies on, besides the table's definition.  It finds the table by its name.  It carries values as text,
--- which the target reads later, with the types that it has then.
-CREATE FUNCTION quorate.premises_of(target regclass, shadow regclass, spare regclass) RETURNS text[]
+-- What a stream relies on, besides the table's definition.  It finds the table and its types by their names.  It carries
+-- values as text, which the target reads later, with the types and casts that it has then.  A switch changes none of this.
+CREATE FUNCTION quorate.premises_of(target regclass, places jsonb) RETURNS text[]
 LANGUAGE SQL STABLE
 RETURN ARRAY(
 	WITH RECURSIVE types (id) AS (
-		SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid IN (target, shadow, spare) AND a.attnum > 0 AND a.atttypid >= 16384
+		SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0 AND a.atttypid >= 16384
+		UNION
+		SELECT (id #>> '{}')::oid FROM jsonb_path_query(places, '$.*.types[*]') id
 		UNION
 		SELECT part.id FROM types u JOIN pg_type t ON t.oid = u.id, LATERAL (
 			VALUES (t.typelem), (t.typbasetype)
@@ -967,10 +969,11 @@ RETURN ARRAY(
 	UNION ALL
 	SELECT (e.oid, e.enumlabel)::text FROM types u JOIN pg_enum e ON e.enumtypid = u.id
 	UNION ALL
-	SELECT (t.oid,
+	SELECT (t.oid, n.nspname, t.typname,
+		ARRAY(SELECT c.oid FROM pg_cast c WHERE t.oid IN (c.castsource, c.casttarget) ORDER BY c.oid),
 		ARRAY(SELECT (a.atttypid, a.atttypmod)::text FROM pg_attribute a WHERE a.attrelid = t.typrelid AND a.attnum > 0 ORDER BY a.attnum),
 		ARRAY(SELECT c.oid FROM pg_constraint c WHERE c.contypid = t.oid ORDER BY c.oid))::text
-	FROM types u JOIN pg_type t ON t.oid = u.id WHERE t.typtype IN ('c', 'd'));
+	FROM types u JOIN pg_type t ON t.oid = u.id JOIN pg_namespace n ON n.oid = t.typnamespace WHERE t.oid >= 16384);
 
 -- An enum may get more labels.
 CREATE FUNCTION quorate.check_premises() RETURNS void
@@ -979,7 +982,7 @@ AS $$
 DECLARE
 	r record;
 BEGIN
-	FOR r IN SELECT h.relation, h.premises, quorate.premises_of(h.relation, h.shadow, h.spare) AS now FROM quorate.held h LOOP
+	FOR r IN SELECT h.relation, h.premises, quorate.premises_of(h.relation, h.places) AS now FROM quorate.held h LOOP
 		IF NOT r.premises <@ r.now THEN
 			RAISE object_in_use
 			USING MESSAGE = format('cannot rename the schema of %s, or change the types that it uses, while a workflow moves its rows', r.relation),
@@ -1307,7 +1310,7 @@ BEGIN
 	IF FOUND THEN
 		PERFORM quorate.unguarded(format('ALTER TABLE %s REPLICA IDENTITY FULL', target));
 	END IF;
-	INSERT INTO quorate.held VALUES (target, id, places, shadow, spare, identity, quorate.premises_of(target, shadow, spare));
+	INSERT INTO quorate.held VALUES (target, id, places, shadow, spare, identity, quorate.premises_of(target, places));
 END
 $$;
 
@@ -1430,17 +1433,19 @@ LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp
 AS $$
 BEGIN
 	RAISE data_exception USING MESSAGE = format(
-		'the value %L of "%s" would come back as %L. Change that row, or do without an exact way back: '
+		'the value %s of "%s" would come back as %s. Change that row, or do without an exact way back: '
 		'complete the workflow if it is switched, or else start it again with --back or --one-way', left(value, 80), name, left(returned, 80));
 END
 $$;
 
 -- A Conversion of materializer/src/stream/conversion.ts.  With "back" it fails unless that gives the value again.
+-- It compares literals, because a cast to text may drop spaces, or be a user's function.
 CREATE FUNCTION quorate.conversion(name text, from_type text, to_type text, value text, back text) RETURNS jsonb
 LANGUAGE SQL STABLE
 RETURN jsonb_build_object('from', from_type, 'to', to_type, 'value', CASE WHEN back IS NULL THEN value ELSE format(
-	'(SELECT %2$s WHERE %1$I::text COLLATE "C" IS NOT DISTINCT FROM %3$s COLLATE "C" OR quorate.refuse_inexact(%1$L, %1$I::text, %3$s))',
-	name, value, format('(SELECT (%s::%s)::text FROM (SELECT %s::%s AS %I) there)', back, from_type, value, to_type, name)) END);
+	'(SELECT %2$s WHERE %3$s COLLATE "C" = %4$s COLLATE "C" OR quorate.refuse_inexact(%1$L, %3$s, %4$s))',
+	name, value, format('format(''%%L'', %I)', name),
+	format('(SELECT format(''%%L'', %s::%s) FROM (SELECT %s::%s AS %I) there)', back, from_type, value, to_type, name)) END);
 
 -- The tables are empty when it runs, so it converts nothing.
 CREATE FUNCTION quorate.retyping(name text, type text, sets_default boolean, "default" text) RETURNS text
@@ -1489,10 +1494,10 @@ BEGIN
 		RAISE invalid_parameter_value USING MESSAGE = 'the way back does not fit the change',
 			HINT = 'It can name each changed column once, with the type and the collation that it has now. With --one-way there is none.';
 	END IF;
-	old := jsonb_build_object('conversions', '{}'::jsonb, 'filling', CASE WHEN one_way THEN 'never' WHEN back <> '{}' THEN 'anew' END);
-	new := jsonb_build_object('conversions', '{}'::jsonb, 'filling', CASE WHEN back <> '{}' THEN 'anew' END);
+	old := jsonb_build_object('conversions', '{}'::jsonb, 'types', '[]'::jsonb, 'filling', CASE WHEN one_way THEN 'never' WHEN back <> '{}' THEN 'anew' END);
+	new := jsonb_build_object('conversions', '{}'::jsonb, 'types', '[]'::jsonb, 'filling', CASE WHEN back <> '{}' THEN 'anew' END);
 	FOR r IN
-		SELECT c.name, c.type, c.value, b.value AS given_back,
+		SELECT c.name, c.type, c.value, b.value AS given_back, a.atttypid AS old_id,
 			quorate.declared(a.atttypid, a.atttypmod, a.attcollation) AS old_type, quorate.declared(c.type, c.modifier, c.collation) AS new_type,
 			c.is_cast AND b.is_cast IS NOT false AND ARRAY[a.atttypid, c.type]::regtype[] <@ integers AS stays_integer,
 			d.sets_default, d.value AS new_default, (SELECT pg_get_expr(e.adbin, target) FROM pg_attrdef e WHERE (e.adrelid, e.adnum) = (target, a.attnum)) AS old_default
@@ -1507,9 +1512,11 @@ BEGIN
 		way_back := CASE WHEN NOT one_way THEN coalesce(r.given_back, quorate.cast_back(target, r.name, r.old_type, changes)) END;
 		is_checked := NOT one_way AND r.given_back IS NULL AND NOT r.stays_integer;
 		old := jsonb_set(old, ARRAY['conversions', r.name], quorate.conversion(r.name, r.new_type, r.old_type, way_back, CASE WHEN is_checked THEN r.value END))
-			|| jsonb_build_object('alter', concat_ws(', ', old->>'alter', quorate.retyping(r.name, r.old_type, r.sets_default, r.old_default)));
+			|| jsonb_build_object('types', old->'types' || to_jsonb(r.old_id),
+				'alter', concat_ws(', ', old->>'alter', quorate.retyping(r.name, r.old_type, r.sets_default, r.old_default)));
 		new := jsonb_set(new, ARRAY['conversions', r.name], quorate.conversion(r.name, r.old_type, r.new_type, r.value, CASE WHEN is_checked THEN way_back END))
-			|| jsonb_build_object('alter', concat_ws(', ', new->>'alter', quorate.retyping(r.name, r.new_type, r.sets_default, r.new_default)));
+			|| jsonb_build_object('types', new->'types' || to_jsonb(r.type),
+				'alter', concat_ws(', ', new->>'alter', quorate.retyping(r.name, r.new_type, r.sets_default, r.new_default)));
 	END LOOP;
 END
 $$;

@@ -47,6 +47,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_read_changes);
 typedef struct Change
 {
 	char	   *name;
+	Oid			type_before;
 	Var		   *after;			/* the column with its new type.  NULL: its default changes */
 	Node	   *value;			/* what USING or SET DEFAULT says */
 	bool		is_cast;		/* USING says nothing else than the type does */
@@ -62,12 +63,19 @@ refuse(const char *name, const char *why, const char *hint)
 			 errhint("%s", hint)));
 }
 
+static Oid
+element_of(Oid type)
+{
+	Oid			base = getBaseType(type);
+
+	return type_is_array(base) ? get_element_type(base) : base;
+}
+
 /* Others have domains inside.  A stream's casts would cut their values, and reading them runs their checks. */
 static void
 check_type(const char *name, Oid type)
 {
-	Oid			base = getBaseType(type);
-	Oid			element = type_is_array(base) ? get_element_type(base) : base;
+	Oid			element = element_of(type);
 	char		kind = get_typtype(element);
 
 	if (element >= FirstNormalObjectId && kind != TYPTYPE_BASE && kind != TYPTYPE_ENUM)
@@ -84,15 +92,28 @@ check_function(Oid function, void *name)
 	return false;
 }
 
+/* A stream reads constants as a superuser.  Only the column's types are held, so a domain could take another one's name. */
+static void
+check_constant(Const *constant, Change *change)
+{
+	Oid			element = element_of(constant->consttype);
+
+	check_type(change->name, constant->consttype);
+	if (!constant->constisnull && element >= FirstNormalObjectId &&
+		element != element_of(change->type_before) && element != element_of(change->after->vartype))
+		refuse(change->name, psprintf("USING has a constant of the type %s.", format_type_be(constant->consttype)),
+			   "Constants can have PostgreSQL's own types, and those of the column.");
+}
+
 static bool
-check_node(Node *node, void *name)
+check_node(Node *node, Change *change)
 {
 	if (node == NULL)
 		return false;
 	if (IsA(node, Const))
-		check_type(name, exprType(node));
-	check_functions_in_node(node, check_function, name);
-	return expression_tree_walker(node, check_node, name);
+		check_constant((Const *) node, change);
+	check_functions_in_node(node, check_function, change->name);
+	return expression_tree_walker(node, check_node, change);
 }
 
 /* Casts between a text and an enum count as stable only because labels can be added and renamed. */
@@ -151,6 +172,7 @@ read_type(ColumnDef *definition, Change *before)
 	state->p_pre_columnref_hook = own_column;
 	state->p_ref_hook_state = before;
 	change->name = name;
+	change->type_before = before->after->vartype;
 	change->after = after;
 	change->value = definition->raw_default == NULL ? (Node *) before->after :
 		transformExpr(state, definition->raw_default, EXPR_KIND_ALTER_COL_TRANSFORM);
@@ -158,8 +180,11 @@ read_type(ColumnDef *definition, Change *before)
 	if (cast == NULL)
 		refuse(name, psprintf("%s does not become %s by itself.", format_type_be(exprType(change->value)), format_type_be(after->vartype)),
 			   psprintf("Write a cast, as in USING %s::%s.", quote_identifier(name), format_type_be(after->vartype)));
+	/* The column's type says how a bare literal is read: '1' is an hour for "interval hour". */
+	if (exprType(change->value) == UNKNOWNOID)
+		change->value = cast;
 	change->is_cast = equal(cast, assigned((Node *) before->after, after));
-	check_node(cast, name);
+	check_node(cast, change);
 	if (contain_mutable_functions(without_enum_casts((Node *) expression_planner((Expr *) cast), NULL)))
 		refuse(name, psprintf("Its conversion from %s to %s depends on settings, on the time or on chance.",
 							  format_type_be(before->after->vartype), format_type_be(after->vartype)),
@@ -257,6 +282,9 @@ put_change(ReturnSetInfo *result, Relation table, Change *change)
 		values[2] = Int32GetDatum(after->vartypmod);
 		values[3] = ObjectIdGetDatum(after->varcollid);
 		value = psprintf("(%s)::%s", value, format_type_with_typemod(getBaseType(after->vartype), -1));
+		/* With the old collation a stream couldn't use the new index. */
+		if (OidIsValid(after->varcollid))
+			value = psprintf("(%s COLLATE %s)", value, generate_collation_name(after->varcollid));
 	}
 	if (value != NULL)
 		values[4] = CStringGetTextDatum(value);

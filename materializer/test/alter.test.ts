@@ -1,6 +1,8 @@
 /** Columns get other types by a workflow. A twin of each table gets them by ALTER TABLE, and both must stay equal. */
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import tap, { type Test, test } from "tap";
+import { asStored, type Conversion, converted } from "../src/stream/conversion.ts";
+import { workflowByHand } from "./lib/by-hand.ts";
 import { firstValue, startShards } from "./lib/shards.ts";
 import { moversOn, Workbench } from "./lib/workbench.ts";
 
@@ -80,6 +82,7 @@ test("what is refused beforehand", async (t) => {
     ["parents", "alter note type text using (select 'x')", /cannot use subquery/],
     ["parents", "alter note type text using own(note)", /own\(\) does not belong to a superuser/],
     ["parents", "alter note type text using ('{x}'::code[])[1]", /values of the type code\[\]/],
+    ["parents", "alter note type bool using note::mood = any ('{sad}')", /constant of the type mood\[\]/],
     ["parents", "alter note type pair using row(note, 1)", /values of the type pair/],
     ["parents", "alter twice type bigint", /It is generated/],
     ["parents", "alter name type text using lower(name)", /"children_name_fkey" would not be checked/],
@@ -114,6 +117,18 @@ test("what is refused beforehand", async (t) => {
   }
   t.equal(await plan("parents", "alter amount type numeric", { isOneWay: true }), "it is planned");
   t.equal(await plan("spread", "alter key type bigint using key::bigint"), "it is planned");
+});
+
+test("a stream finds a key by its index, also with another collation", async (t) => {
+  await app.query(
+    'create table sorted (id text collate "C" primary key); create table unsorted (id text primary key)',
+  );
+  const sql =
+    "select quorate.plan_alter('sorted', '{alter id type text}', '{}', false) #> '{0, new, conversions, id}'";
+  const conversion = (await firstValue(home, sql)) as Conversion;
+  const key = asStored(conversion, converted("id", conversion, "'a'"));
+  const plan = await firstValue(home, `explain (format json) select from unsorted where id = ${key}`);
+  t.match(JSON.stringify(plan), /Index Cond/);
 });
 
 test("an exact way back", async (t) => {
@@ -271,4 +286,56 @@ test("an expression runs only as the table's owner", async (t) => {
   await both("insert into @ values ('on the way back')");
   await order("compare");
   await order("complete");
+});
+
+test("the types of both sides keep their names and casts, and other definitions can change", async (t) => {
+  const { both, start, untilEqual, turn, order } = twins("typed");
+  await app.query(`create type level as enum ('low'); create type tag as enum ('a');
+    create function no_level(text) returns level return null::level; create cast (text as level) with function no_level;
+    create schema far; create table far.bait (tags text[])`);
+  await app.query("select quorate.place_schema('far', 's2')");
+  await both("create table @ (id int primary key, l level, short code)");
+  const there = ["alter l type level[] using array[l]", "alter short type interval hour using '1'"];
+  await start(there, { isOneWay: true });
+  await untilEqual();
+  await both("insert into @ values (1, 'low', 'abc')");
+  await turn(t, "switch", there);
+  await order("complete");
+
+  // A stream reads this constant as the superuser. With a domain of that name it ran the domain's check.
+  const changes = ["alter tags type tag[] using coalesce(tags::tag[], '{a}')"];
+  const bait = workflowByHand(shards, "alter", {
+    database: "app",
+    table: "far.bait",
+    changes,
+    isOneWay: true,
+  });
+  await bait.mover.prepare(bait.next());
+  const refused = ["create cast (text as tag) with inout", "alter type tag rename to former"];
+  const atHome = await shards.direct("s1", "app");
+  for (const sql of refused) {
+    await t.rejects(atHome.query(`begin; set local quorate.everywhere = on; ${sql}`), { code: "55006" }, sql);
+    await atHome.query("rollback");
+  }
+  await bait.end();
+  await t.resolves(app.query(refused.join(";")), "control: afterwards");
+});
+
+test("an exact way back keeps spaces, and any error of a conversion ends with its row", async (t) => {
+  const { both, start, untilEqual, untilProblem, order } = twins("padded");
+  await both("create table @ (id int primary key, name bpchar, query text)");
+  await start(["alter name type text", "alter query type tsquery using query::tsquery"], {
+    back: ["alter query type text"],
+  });
+  for (const [values, problem] of [
+    ["'a  ', 'a'", /the value 'a {2}' of "name" would come back as 'a'/],
+    ["'a', 'a b'", /can't be converted: syntax error in tsquery/],
+  ] as const) {
+    await untilEqual();
+    await both(`insert into @ values (1, ${values})`);
+    await untilProblem(t, problem);
+    await both("delete from @");
+  }
+  await untilEqual();
+  await order("cancel");
 });
