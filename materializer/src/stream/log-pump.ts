@@ -2,7 +2,6 @@
  * Flushes a target's log during large transactions. Otherwise the writing session does that itself, page by page,
  * whenever the log's buffers are full: PostgreSQL's WAL writer sleeps until somebody commits.
  */
-import { sleep } from "@quorate/common";
 import { type Server, withSession } from "../server.ts";
 import { mark } from "./slots.ts";
 
@@ -10,13 +9,13 @@ import { mark } from "./slots.ts";
 const flushBytes = 2 << 20;
 /** Then it gives its connection back. */
 const mostIdleMs = 1_000;
-const lookMs = 5;
 
 export class LogPump {
   readonly #server: Server;
   readonly #signal: AbortSignal;
   #unflushed = 0;
   #isRunning = false;
+  #wake: (() => void) | undefined;
 
   constructor(server: Server, signal: AbortSignal) {
     this.#server = server;
@@ -26,7 +25,12 @@ export class LogPump {
   /** It returns at once. After a failure it does nothing more, which only slows the streams. */
   sent(bytes: number): void {
     this.#unflushed += bytes;
-    if (this.#unflushed >= flushBytes && !this.#isRunning) {
+    if (this.#unflushed < flushBytes) {
+      return;
+    }
+    if (this.#isRunning) {
+      this.#wake?.();
+    } else {
       this.#run().catch(() => undefined);
     }
   }
@@ -34,17 +38,22 @@ export class LogPump {
   async #run(): Promise<void> {
     this.#isRunning = true;
     await withSession(this.#server, this.#signal, async (session) => {
-      for (let flushedMs = performance.now(); performance.now() - flushedMs < mostIdleMs; ) {
-        if (this.#unflushed < flushBytes) {
-          await sleep(lookMs, this.#signal);
-        } else {
-          this.#unflushed = 0;
-          await mark(session);
-          flushedMs = performance.now();
-        }
+      while (this.#unflushed >= flushBytes || (await this.#fillsSoon())) {
+        this.#unflushed = 0;
+        await mark(session);
       }
     });
     this.#isRunning = false;
+  }
+
+  #fillsSoon(): Promise<boolean> {
+    return new Promise((resolve) => {
+      const idle = setTimeout(resolve, mostIdleMs, false).unref();
+      this.#wake = () => {
+        clearTimeout(idle);
+        resolve(true);
+      };
+    });
   }
 }
 
