@@ -1,5 +1,6 @@
 /** The materializer's process. The sidecar of a leader starts it while workflows are unfinished; it ends with that sidecar. */
 import { setMaxListeners } from "node:events";
+import { flushCompileCache } from "node:module";
 import { json } from "node:stream/consumers";
 import { parseArgs } from "node:util";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
@@ -22,6 +23,8 @@ const logger = createLogger({
   level: config.logLevel,
   fields: { node: config.node.id, cluster: config.cluster },
 });
+// Later it may no longer write there. Clients wait for the next start, if this process dies in a switch.
+flushCompileCache();
 const owner = postgresUser(config.postgres.osUser);
 if (owner !== undefined) {
   giveUpRoot(owner);

@@ -30,7 +30,7 @@ export async function untilStep(
   const files = home.ids.map((id) => paths.sidecarLog(home.dir, id));
   const logs = files.map((file) => ({ file, offset: statSync(file).size }));
   for (; !signal.aborted; await sleep(5)) {
-    for (const log of logs) {
+    for (const log of logs.filter(({ file, offset }) => statSync(file).size !== offset)) {
       const { lines, offset } = await readLog(log.file, log.offset);
       const line = lines.find((each) => each.includes(`"step: ${step}"`));
       if (line !== undefined) {
