@@ -1,11 +1,44 @@
-/** Passes the rows of one COPY to another, as they are. */
+/** Passes the rows of one COPY to another, as they are. CopyData has the same form in both directions. */
+import type { Duplex } from "node:stream";
 import { promisify } from "node:util";
 import pg from "pg";
 
-type CopyConnection = pg.Connection & { sendCopyFromChunk(bytes: Buffer): void; endCopyFrom(): void };
+type CopyConnection = pg.Connection & { endCopyFrom(): void };
+type Sink = (bytes: Buffer) => void;
 
-/** The source sends each row in a message of its own. */
 const blockBytes = 128 << 10;
+const headerBytes = 5;
+const copyData = "d".charCodeAt(0);
+
+/** Sorts what a server sends into runs of CopyData, and all other messages. A piece may end anywhere. */
+export function rowSieve(rows: Sink, others: Sink): Sink {
+  let header: Buffer = Buffer.alloc(0);
+  let sink = others;
+  /** Of the message in which the last piece ended. */
+  let missingBytes = 0;
+  return (piece) => {
+    const bytes = header.length === 0 ? piece : Buffer.concat([header, piece]);
+    let [from, at] = [0, missingBytes];
+    for (; at + headerBytes <= bytes.length; at += 1 + bytes.readUInt32BE(at + 1)) {
+      const its = bytes[at] === copyData ? rows : others;
+      if (its !== sink) {
+        sink(bytes.subarray(from, at));
+        [from, sink] = [at, its];
+      }
+    }
+    header = bytes.subarray(at);
+    missingBytes = Math.max(0, at - bytes.length);
+    sink(bytes.subarray(from, at));
+  };
+}
+
+/** pg would make objects and an event for each row. Its session must be idle now, and when the result is called. */
+function divertRows(socket: Duplex, rows: Sink): () => void {
+  const [parse] = socket.listeners("data") as [Sink];
+  const sieve = rowSieve(rows, parse);
+  socket.on("data", sieve).off("data", parse);
+  return () => void socket.on("data", parse).off("data", sieve);
+}
 
 /** After a failure, neither session can be used. `sent` hears of each block, and says how many milliseconds to rest. Returns the number of rows. */
 export async function pipeRows(
@@ -20,7 +53,7 @@ export async function pipeRows(
       Object.assign(new pg.Query(to.sql, done), { handleCopyInResponse: () => ready.resolve() }),
     );
   })();
-  const block = Buffer.allocUnsafe(blockBytes);
+  const block: Buffer[] = [];
   let used = 0;
   let resting: NodeJS.Timeout | undefined;
   const adjust = (): void => {
@@ -31,40 +64,46 @@ export async function pipeRows(
     resting = undefined;
     adjust();
   };
-  const send = (bytes: Buffer): void => {
-    target.sendCopyFromChunk(bytes);
-    const restMs = sent(bytes.length);
+  const send = (): void => {
+    target.stream.cork();
+    for (const bytes of block.splice(0)) {
+      target.stream.write(bytes);
+    }
+    target.stream.uncork();
+    const restMs = sent(used);
+    used = 0;
     clearTimeout(resting);
     resting = restMs > 0 ? setTimeout(wake, restMs) : undefined;
     adjust();
   };
-  const take = ({ chunk }: { chunk: Buffer }): void => {
-    if (used + chunk.length > blockBytes) {
-      send(block.subarray(0, used));
-      used = 0;
+  const restore = divertRows(source.stream, (bytes) => {
+    block.push(bytes);
+    used += bytes.length;
+    if (used >= blockBytes) {
+      send();
     }
-    if (chunk.length > blockBytes) {
-      send(chunk);
-    } else {
-      block.set(chunk, used);
-      used += chunk.length;
-    }
-  };
+  });
   const read = async (): Promise<number> => {
     await ready.promise;
     const { rowCount } = await from.client.query(from.sql);
-    send(block.subarray(0, used));
+    // No byte of the source may follow one of ours: after half a row, the target would take it for a command.
+    restore();
+    send();
     target.endCopyFrom();
     return rowCount ?? 0;
   };
-  source.on("copyData", take);
   target.stream.on("drain", adjust);
   try {
-    return (await Promise.all([read(), written]))[0];
+    const [rows] = await Promise.all([read(), written]);
+    source.stream.resume();
+    return rows;
+  } catch (error) {
+    // Either may be in the middle of a message.
+    source.stream.destroy();
+    target.stream.destroy();
+    throw error;
   } finally {
-    source.off("copyData", take);
     target.stream.off("drain", adjust);
     clearTimeout(resting);
-    source.stream.resume();
   }
 }
