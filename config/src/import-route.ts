@@ -12,6 +12,8 @@ export const importSettings = {
   oldServer: "quorate_import.old_server",
   /** The importing cluster's system identifier. A copy from a backup has another one, and must not reach the old server. */
   cluster: "quorate_import.cluster",
+  /** Both sides may be closed since then, in seconds of the leader's clock. Unlike a lock it outlives runner and leader. */
+  closedAt: "quorate_import.closed_at",
 } as const;
 
 /** Every role can read it, so it holds no secret. */
@@ -40,6 +42,16 @@ export const importSettingSql = (setting: keyof typeof importSettings, database:
   "WHERE s.setrole OPERATOR(pg_catalog.=) 0::pg_catalog.oid AND s.setdatabase OPERATOR(pg_catalog.=) o.oid " +
   `AND o.datname OPERATOR(pg_catalog.=) ${database} AND pg_catalog.starts_with(c, '${importSettings[setting]}=') ` +
   `AND pg_catalog.concat('${importSettings.cluster}=', (pg_catalog.pg_control_system()).system_identifier) OPERATOR(pg_catalog.=) ANY (s.setconfig))`;
+
+export const clockSecondsSql = "pg_catalog.date_part('epoch', pg_catalog.clock_timestamp())";
+
+/** If no runner opens a side in this time, clients are better off with reads and errors. */
+const mostClosedSeconds = 10;
+
+/** An expression: true if clients are to wait for a side to open. Another leader's clock may be behind. */
+export const isClosedSql = (database: string): string =>
+  `pg_catalog.abs(${importSettingSql("closedAt", database)}::pg_catalog.float8 OPERATOR(pg_catalog.-) ${clockSecondsSql}) ` +
+  `OPERATOR(pg_catalog.<) ${mostClosedSeconds}`;
 
 /** Where runner and gateways meet: advisory locks and channels belong to a database. */
 export const meetingDatabase = "postgres";

@@ -117,6 +117,21 @@ t.test("a hold ends with the runner's session, also while a transaction is open"
   t.equal(told(await open.query("insert into notes values (1); commit")), "C C Z");
 });
 
+t.test("clients wait while both sides are closed, also without a runner, but not for ever", async (t) => {
+  const { login, database, sql, isHeld, waits } = await scene(t);
+  const closedAt = (seconds: number | "default") =>
+    sql("new", `alter database ${database} set ${importSettings.closedAt} = ${seconds}`);
+  const client = await login();
+  for (const end of ["default", Date.now() / 1000 - 10, Date.now() / 1000 + 3_600] as const) {
+    await closedAt(Date.now() / 1000);
+    await isHeld();
+    client.send(wire.query(where));
+    await waits();
+    await closedAt(end);
+    t.equal(answerOf(await client.until(1)), "old");
+  }
+});
+
 t.test("no other role can hold the clients, with locks or with notifications", async (t) => {
   const { login, database, watches, switchTo } = await scene(t, { pool: { waitMs: 1_500 } });
   await servers.new.sql("create role trusted login");

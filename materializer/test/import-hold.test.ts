@@ -1,6 +1,6 @@
 /** What an import's mover tells gateways, and how it holds them. A plain session plays the gateway's watch. */
 import { codeOf, createLogger, poll } from "@quorate/common";
-import { importLocks, importSettingSql, watchName } from "@quorate/config/import-route.ts";
+import { importLocks, importSettingSql, isClosedSql, watchName } from "@quorate/config/import-route.ts";
 import { startWithWorkflows } from "@quorate/lab/servers/plain.ts";
 import tap, { type Test, test } from "tap";
 import { importMover } from "../src/import/mover.ts";
@@ -84,7 +84,10 @@ test("the route changes with the decision, and the hold lasts until a side is op
   await (await fence).decide();
   over.abort();
   t.same([await setting("serves"), await isHeld()], ["new", true]);
+  const isClosed = () => ours.sql(`select ${isClosedSql("'shop'")}`);
+  t.equal(await isClosed(), "t", "gateways would wait without the lock, too");
   await mover.open((await mover.settle(turn(3))).side, turn(3));
+  t.equal(await isClosed(), "");
   await until("the hold to end", async () => !(await isHeld()));
 
   t.equal(await mover.fence("old", {}, turn(2)).catch(codeOf), "turn_over");

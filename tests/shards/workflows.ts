@@ -4,7 +4,8 @@
  * there are, QUORATE_NODES how many nodes a cluster has, and QUORATE_SEED in which order victims and steps come.
  */
 import path from "node:path";
-import { assert, messageOf, poll, run, sendSignal, sleep } from "@quorate/common";
+import { beginWorkflow } from "@quorate/cli/workflows/records.ts";
+import { messageOf, poll, run, sendSignal, sleep } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
@@ -48,13 +49,9 @@ async function insist(what: string, attempt: () => Promise<unknown>, done?: RegE
   await poll(() => attempt().then(() => true, failed), { what, ...limits, seen: () => last });
 }
 
-function start(home: TestCluster, ...args: string[]): Promise<void> {
-  const attempt = async (): Promise<void> => {
-    const { code, stderr } = await quorate(...args, "--no-wait", "--dir", home.dir);
-    assert(code === 0, stderr);
-  };
-  return insist(args.join(" "), attempt, /under way/);
-}
+/** In SQL, because a start of the command line would be a fifth of a workflow's cost. */
+const start = (home: TestCluster, call: string, ...values: string[]): Promise<void> =>
+  insist(call, () => beginWorkflow(home.open, {}, call, ...values), /under way/);
 
 async function shardsSite(t: Test): Promise<Site> {
   const cluster = await ShardedCluster.start(t, { most: 4, nodes });
@@ -80,8 +77,8 @@ async function shardsSite(t: Test): Promise<Site> {
       },
     },
     async begin() {
-      const into = count++ % 2 === 0 ? "s1,s3,s2,s4" : "s1,s2";
-      await start(home, "reshard", "balance", "--into", into);
+      const into = count++ % 2 === 0 ? ["s1", "s3", "s2", "s4"] : ["s1", "s2"];
+      await start(home, "quorate.start_reshard('app', $1)", JSON.stringify({ action: "balance", into }));
       return "reshard-app";
     },
     followed: async () => undefined,
@@ -100,8 +97,7 @@ async function importSite(t: Test): Promise<Site> {
     "model",
   );
   const gateway = new URL((await quorate("url", "--dir", home.dir)).stdout).port;
-  const urlOf = (login: string, port: number | string): string =>
-    `postgresql://${login}@127.0.0.1:${port}/shop${count}`;
+  const urlOf = (port: number | string): string => `postgresql://shop:s@127.0.0.1:${port}/shop${count}`;
   let count = 0;
   const dir = t.testdir();
   const site = {
@@ -112,11 +108,14 @@ async function importSite(t: Test): Promise<Site> {
     },
     async begin() {
       await old.sql(`create database shop${++count} template model`);
-      await site.load.start(urlOf("shop:s", old.port));
-      await start(home, "import", urlOf("admin:a", old.port));
-      return `import-shop${count}`;
+      await site.load.start(urlOf(old.port));
+      const database = `shop${count}`;
+      const source = { host: "127.0.0.1", port: old.port, user: "admin", database };
+      const wish = JSON.stringify({ source, secret: { password: "a" }, database });
+      await start(home, "quorate.start_workflow($1, 'import', $1, $2)", database, wish);
+      return database;
     },
-    followed: () => site.load.start(urlOf("shop:s", gateway)),
+    followed: () => site.load.start(urlOf(gateway)),
     async ended() {
       await site.load.stop();
       site.load = new Load(home.bin, dir);
@@ -217,9 +216,10 @@ async function campaign(t: Test, site: Site, count: number): Promise<void> {
       };
       const verbs = goesBack ? ["switch", "reverse", "switch"] : ["switch"];
       const measured = await drive(t, site, verbs, before).finally(() => over.abort());
-      if (kill === undefined) {
+      if (kill === undefined || kill.victim === "materializer") {
         t.same(load.errors.slice(errors), [], "no client has got an error");
-      } else {
+      }
+      if (kill !== undefined) {
         t.ok(await killed, "the step has come");
       }
       t.comment(

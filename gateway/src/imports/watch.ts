@@ -7,6 +7,7 @@ import {
   holdChannel,
   importLocks,
   importSettingSql,
+  isClosedSql,
   type OldServer,
   oldServerSchema,
   watchName,
@@ -194,14 +195,15 @@ export class Watch extends OwnWaiter {
       `SET application_name = '${watchName(this.#watcher.hindrances(line.askedAtMs))}'; ` +
         (leaves ? "SELECT pg_catalog.pg_advisory_unlock_all(); " : "") +
         `SELECT CASE WHEN quorate.try_workflow_lock_shared(${hold}, false) THEN ${share} END; ` +
-        `SELECT ${importSettingSql("serves", database)}, ${oldServer}`,
+        `SELECT ${importSettingSql("serves", database)}, ${oldServer}, ${isClosedSql(database)}`,
       (rows) => this.#answered(line, rows),
     );
   }
 
   #answered(line: Line, rows: InternalResult["rows"]): void {
     const isFree = rows.at(-2)?.[0] === "t";
-    const [side, oldServer] = rows.at(-1) ?? [];
+    const [side, oldServer, isClosed] = rows.at(-1) ?? [];
+    const isOpen = isFree && isClosed !== "t";
     if (side == null) {
       this.close();
       this.#watcher.ended();
@@ -217,7 +219,7 @@ export class Watch extends OwnWaiter {
     }
     const counts = line.question === "asked" && this.#pool().host.nowMs() < line.askedAtMs + goodForMs;
     line.question = "none";
-    if (isFree && counts) {
+    if (isOpen && counts) {
       line.goodUntilMs = line.askedAtMs + goodForMs;
       this.#lastTrouble = "";
       this.#watcher.serve(side === "new" ? "new" : "old");
@@ -226,7 +228,7 @@ export class Watch extends OwnWaiter {
       }
       return;
     }
-    if (!isFree) {
+    if (!isOpen) {
       this.#watcher.hold();
     }
     this.#askAgain(line.lock === "held" && this.#watcher.isQuiet ? 0 : soonMs);

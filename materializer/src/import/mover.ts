@@ -23,7 +23,7 @@ import { awaitGateways, Hold } from "./hold.ts";
 import { prepare } from "./prepare.ts";
 import { publish } from "./publication.ts";
 import { changeRecordSql, readRecord, runSteps } from "./record.ts";
-import { routeSql } from "./route.ts";
+import { closingSql, openedSql, routeSql } from "./route.ts";
 import { sequenceValuesSql } from "./sequences.ts";
 import { type Import, type ImportSurroundings, importOf } from "./sides.ts";
 
@@ -75,7 +75,11 @@ class ImportMover implements Mover {
           `Otherwise cancel the workflow: ${it.old.server.name} then serves with what it has`,
       );
     }
-    await this.#on(serving, turn, (session) => it[serving].gate.open(session, turn));
+    await this.#on("new", turn, async (here) => {
+      const open = (session: pg.Client): Promise<void> => it[serving].gate.open(session, turn);
+      await (serving === "new" ? open(here) : this.#on("old", turn, open));
+      await it.new.gate.inTurn(here, turn, openedSql(it));
+    });
     this.#hold?.end();
     if (serving === "new") {
       void this.#keepOldClosed(turn);
@@ -207,6 +211,7 @@ class ImportMover implements Mover {
     this.#hold?.end();
     this.#hold = new Hold();
     await this.#hold.begin(it, sessions[from], turn, options);
+    await it.new.gate.inTurn(here, turn, closingSql);
     await it[from].gate.close(sessions[from], turn, options);
     return { decide: () => this.#decide(sessions, from, turn) };
   }

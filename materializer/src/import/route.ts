@@ -1,5 +1,10 @@
 /** What tells gateways to send the database's clients to the side that serves (gateway/README.md#imports). */
-import { importSettingSql, importSettings, type OldServer } from "@quorate/config/import-route.ts";
+import {
+  clockSecondsSql,
+  importSettingSql,
+  importSettings,
+  type OldServer,
+} from "@quorate/config/import-route.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
 import type { Turn } from "../mover.ts";
@@ -12,13 +17,23 @@ const { escapeIdentifier: quoted, escapeLiteral: literal } = pg;
 const setSql = ({ wish }: Import, name: string, value: string): string =>
   `alter database ${quoted(wish.database)} set ${name} = ${literal(value)}`;
 
+const resetSql = ({ wish }: Import, name: string): string =>
+  `alter database ${quoted(wish.database)} reset ${name}`;
+
+/** Before the serving side is closed. It runs in our database. */
+export const closingSql = `do $$ begin
+  execute format('alter database %I set ${importSettings.closedAt} = %L', current_database(), ${clockSecondsSql}); end $$`;
+
+/** After a side has opened. */
+export const openedSql = (it: Import): string => resetSql(it, importSettings.closedAt);
+
 /** For the transaction that makes this side serve. */
 export const routeSql = (it: Import, side: Side): string => setSql(it, importSettings.serves, side);
 
 /** From then on gateways treat the database like any other. */
-export const endRouteSql = ({ wish }: Import): string =>
+export const endRouteSql = (it: Import): string =>
   Object.values(importSettings)
-    .map((name) => `alter database ${quoted(wish.database)} reset ${name}`)
+    .map((name) => resetSql(it, name))
     .join("; ");
 
 /** `session` is on our side, in any database. */
