@@ -19,7 +19,7 @@ const given = new Command("bench:materializer")
   .option("--text <bytes>", "in each of its rows, which have about 60 bytes more", "192")
   .option("--rounds <count>", "rounds in turn", "3")
   .option("--nodes <count>", "of the cluster", "3")
-  .option("--throttle <size>", "what the import may copy in a second", "off")
+  .option("--throttle <size>", 'what the import may copy in a second, or "auto"')
   .option(
     "--apart",
     "the source has the first core and the disk to itself, and the cluster's files are in memory",
@@ -28,6 +28,7 @@ const given = new Command("bench:materializer")
   .opts<Record<string, string>>();
 
 const rows = Number(given["rows"]);
+const throttle = given["throttle"] === undefined ? [] : ["--throttle", given["throttle"]];
 const cpuCount = cpus().length;
 const changes = Math.ceil(rows / 10);
 const transfers = Math.ceil(changes / 30);
@@ -158,8 +159,7 @@ async function measure(): Promise<void> {
 
   const ways: Readonly<Record<string, (way: string) => Promise<void>>> = {
     async import(way) {
-      await verb("import", url, "--database", "copy", "--name", "bench", "--no-wait");
-      await admin.query("select quorate.throttle_workflow('bench', nullif($1, 'off'))", [given["throttle"]]);
+      await verb("import", url, "--database", "copy", "--name", "bench", "--no-wait", ...throttle);
       await until(admin, "select from quorate.workflows where state = 'copying'");
       await copying(way, () => until(admin, "select from quorate.workflows where state <> 'copying'"));
       const seconds = await secondsOf(() =>

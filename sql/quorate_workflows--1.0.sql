@@ -27,6 +27,7 @@ CREATE TABLE quorate.workflow_records (
 	identifier bigint NOT NULL DEFAULT (pg_control_system()).system_identifier,
 	started_at timestamptz NOT NULL DEFAULT now(),
 	most_bytes_per_second bigint,
+	spares_sources boolean NOT NULL DEFAULT false,
 
 	-- Written by the highest turn: see sharding/src/workflow.ts.
 	turn integer NOT NULL DEFAULT 0,
@@ -77,6 +78,7 @@ CREATE VIEW quorate.workflows WITH (security_invoker) AS
 		(progress->'totalBytes')::bigint AS total_bytes,
 		(progress->'bytesPerSecond')::bigint AS bytes_per_second,
 		most_bytes_per_second,
+		spares_sources,
 		(progress->'secondsLeft')::integer AS seconds_left,
 		(progress->'changesPerSecond')::integer AS changes_per_second,
 		CASE WHEN state IN ('following', 'switched') AND behind_since IS NOT NULL THEN floor(extract(epoch FROM now() - behind_since))::integer
@@ -197,15 +199,18 @@ END
 $$;
 
 -- Limits what all copies of a workflow read in a second, such as '20MB'.  Null: no limit.
+-- 'auto': a copy slows down while the commits of its source are late.
 CREATE FUNCTION quorate.throttle_workflow(name text, most text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$
+DECLARE
+	bytes bigint := pg_size_bytes(nullif(most, 'auto'));
 BEGIN
 	-- A chunk holds its snapshot until it ends.
-	IF pg_size_bytes(most) < 1 << 20 THEN
+	IF bytes < 1 << 20 THEN
 		RAISE invalid_parameter_value USING MESSAGE = format('%s in a second is too little', most), HINT = 'Allow at least 1MB.';
 	END IF;
-	UPDATE quorate.workflow_records r SET most_bytes_per_second = pg_size_bytes(most)
+	UPDATE quorate.workflow_records r SET most_bytes_per_second = bytes, spares_sources = (most = 'auto') IS TRUE
 	WHERE r.name = throttle_workflow.name AND r.state NOT IN ('complete', 'cancelled');
 	IF NOT FOUND THEN
 		RAISE undefined_object USING MESSAGE = format('no workflow "%s" is under way', name);

@@ -87,13 +87,18 @@ export class TurnRecord {
   async wanted(): Promise<{
     readonly order: StandingOrder | undefined;
     readonly mostBytesPerSecond: number | undefined;
+    readonly sparesSources: boolean;
   }> {
-    const sql = `select ${orderSql}, most_bytes_per_second::float8 as most from ${table} where id = $1 and turn = $2`;
+    const sql = `select ${orderSql}, most_bytes_per_second::float8 as most, spares_sources from ${table} where id = $1 and turn = $2`;
     const [row] = (await this.#session.query(sql, [this.#id, this.turn])).rows;
     if (row === undefined) {
       throw overtaken();
     }
-    return { order: row.order ?? undefined, mostBytesPerSecond: row.most ?? undefined };
+    return {
+      order: row.order ?? undefined,
+      mostBytesPerSecond: row.most ?? undefined,
+      sparesSources: row.spares_sources,
+    };
   }
 
   async write(changes: RecordChanges, answer?: Answer & { readonly number: number }): Promise<void> {

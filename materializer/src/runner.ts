@@ -180,8 +180,9 @@ class OneTurn {
   }
 
   async #wanted(): Promise<StandingOrder | undefined> {
-    const { order, mostBytesPerSecond } = await this.#stored.wanted();
+    const { order, mostBytesPerSecond, sparesSources } = await this.#stored.wanted();
     this.#throttle.limit(mostBytesPerSecond);
+    this.#throttle.sparesSources = sparesSources;
     return order;
   }
 

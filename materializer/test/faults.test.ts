@@ -99,6 +99,20 @@ test("a throttle holds the copy back", async (t) => {
   t.ok(performance.now() - sinceMs > 3_000, "4 MB can't have come sooner");
 });
 
+test("an automatic throttle times commits at the source", async (t) => {
+  const gate = Promise.withResolvers<void>();
+  const schema = `${table}; alter table t add pad text default repeat('x', 2000)`;
+  const { name, bench, source } = await moving(t, { schema, beforeStep: () => gate.promise });
+  await leader.sql(`select quorate.throttle_workflow('${name}', 'auto')`);
+  gate.resolve();
+  const timing = "select from pg_stat_activity where query ~ '^begin; .*clock_timestamp'";
+  await poll(async () => (await source.query(timing)).rowCount === 1, {
+    what: "a commit",
+    timeoutMs: 60_000,
+  });
+  t.match(await bench.untilFollowing(name), { compared: "equal", spares_sources: true });
+});
+
 test("rows exchange unique values and keys, a transaction is larger than a group, a table is truncated", async (t) => {
   const { name, source, target, bench } = await moving(t);
   await bench.untilFollowing(name);

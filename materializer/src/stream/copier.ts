@@ -4,14 +4,16 @@
  * log (M2), a death costs a chunk or two, and the source keeps neither old rows nor its log for long.
  */
 
+import { sleep } from "@quorate/common";
 import { pipeRows } from "@quorate/wire/copy-pipe.ts";
 import type pg from "pg";
 import { scoped } from "../server.ts";
+import { Brake } from "./brake.ts";
 import { type Chunk, Chunks, type Job, rowsOf } from "./chunks.ts";
 import { Follower } from "./follower.ts";
 import type { Copied } from "./ledger.ts";
 import { sqlName } from "./plan.ts";
-import { mark, type Snapshot, takeSnapshot } from "./slots.ts";
+import { commitTimeMs, mark, type Snapshot, takeSnapshot } from "./slots.ts";
 import { type Lane, type Stream, tablesOf } from "./stream.ts";
 import { nameList, type Table } from "./tables.ts";
 import type { Throttle } from "./throttle.ts";
@@ -26,6 +28,10 @@ export type CopyLimits = {
 };
 
 export const defaultCopyLimits: CopyLimits = { chunkBytes: 64 << 20, snapshotMs: 120_000, sessions: 2 };
+
+const commitEveryMs = 10;
+/** A throttle can change during the copy. */
+const lookAgainMs = 500;
 
 const isComplete = (copied: Copied | undefined): boolean => copied !== undefined && copied.upTo === undefined;
 
@@ -78,6 +84,7 @@ export class Copier {
   readonly #stream: Stream;
   readonly #limits: CopyLimits;
   readonly #throttle: Throttle;
+  #brake: Brake | undefined;
   #jobs: readonly Job[] = [];
   /** What the chunks that are under way have sent. */
   readonly #sending = new Map<Chunk, number>();
@@ -119,8 +126,20 @@ export class Copier {
           ({ lane, table }) => !isComplete(lane.ledger.copied.get(table.source.name)),
         );
         const chunks = new Chunks(this.#stream.plan.source, waiting, this.#limits.chunkBytes);
-        await Promise.all(readers.map((reader) => this.#work(reader, chunks, untilMs, signal, doing)));
+        await Promise.race([
+          this.#feedBrake(signal),
+          Promise.all(readers.map((reader) => this.#work(reader, chunks, untilMs, signal, doing))),
+        ]);
       });
+    }
+  }
+
+  /** Until the signal. */
+  async #feedBrake(signal: AbortSignal): Promise<never> {
+    for (;;) {
+      this.#brake = this.#throttle.sparesSources ? (this.#brake ?? new Brake(performance.now())) : undefined;
+      this.#brake?.committed(await commitTimeMs(this.#stream.source), performance.now());
+      await sleep(this.#brake === undefined ? lookAgainMs : commitEveryMs, signal);
     }
   }
 
@@ -161,7 +180,8 @@ export class Copier {
     const sent = (bytes: number): number => {
       this.#sending.set(chunk, (this.#sending.get(chunk) ?? 0) + bytes);
       lane.pump.sent(bytes);
-      return this.#throttle.restMs(bytes, performance.now());
+      const nowMs = performance.now();
+      return Math.max(this.#throttle.restMs(bytes, nowMs), this.#brake?.restMs(bytes, nowMs) ?? 0);
     };
     const rows = await pipeRows(
       { client: reader, sql: from },

@@ -6,6 +6,7 @@ import { connect, type Server, type Session } from "../server.ts";
 import { formatLsn, type Lsn, parseLsn } from "./lsn.ts";
 
 const spreadEveryMs = 100;
+const markSql = "select pg_logical_emit_message(true, 'quorate', '') as lsn";
 
 /** The name of a stream's slot, and of its rows in the ledgers. `since`: the turn that made its source serve. */
 export const streamName = (id: string, since: number, index: number): string =>
@@ -99,8 +100,16 @@ export async function dropSlots(
  * of its own follows it.
  */
 export async function mark(source: Session): Promise<Lsn> {
-  const { rows } = await source.query("select pg_logical_emit_message(true, 'quorate', '') as lsn");
+  const { rows } = await source.query(markSql);
   return parseLsn(rows[0].lsn);
+}
+
+/** How long the commit of a mark takes. The source measures it, because this process and the network may be busy. */
+export async function commitTimeMs(source: Session): Promise<number> {
+  const results = await source.query(
+    `begin; ${markSql}; commit; select 1000 * date_part('epoch', clock_timestamp() - statement_timestamp()) as ms`,
+  );
+  return [results].flat().at(-1)?.rows[0].ms;
 }
 
 /** It sees exactly the transactions that commit before `lsn`. */

@@ -7,6 +7,8 @@ export class Throttle {
   #bytesPerSecond: number | undefined;
   /** When all that was sent is paid for. */
   #paidMs = 0;
+  /** Each copy also has a brake. */
+  sparesSources = false;
 
   /** Undefined: no limit. */
   limit(bytesPerSecond: number | undefined): void {

@@ -31,14 +31,17 @@ export const jsonOption = (): Option => new Option("--json", "for programs: one 
 
 /** The server checks it, too, but a dry run doesn't ask, and a reshard has added its shards by then. */
 function rate(text: string): string {
-  if (!/^[1-9]\d{0,5}(\.\d+)? ?[MG]B$/i.test(text)) {
-    throw new InvalidArgumentError("Write a size like 20MB, of at least 1MB.");
+  if (text !== "auto" && !/^[1-9]\d{0,5}(\.\d+)? ?[MG]B$/i.test(text)) {
+    throw new InvalidArgumentError('Write a size like 20MB, of at least 1MB, or "auto".');
   }
   return text;
 }
 
 export const throttleOption = (): Option =>
-  new Option("--throttle <size>", "copy at most this much in a second").argParser(rate);
+  new Option(
+    "--throttle <size>",
+    'copy at most this much in a second; "auto": as the source bears',
+  ).argParser(rate);
 
 /** About files and processes of this machine. */
 export function localVerb(

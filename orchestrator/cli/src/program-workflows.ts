@@ -104,7 +104,7 @@ export function addWorkflows(program: Command, exit: (code: number) => void): vo
   );
   verb(workflow, "throttle", "limit how fast rows are copied", "quorate workflow throttle --to 20MB")
     .argument("[name]", "the workflow (default: the only one under way)")
-    .requiredOption("--to <size>", 'in a second, or "off"')
+    .requiredOption("--to <size>", 'in a second; "auto": as the source bears; or "off"')
     .addOption(jsonOption())
     .action(async (name: string | undefined, options) =>
       (await verbs()).throttle(await findWhole(options), name, options.to),

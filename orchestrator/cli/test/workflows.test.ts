@@ -33,6 +33,7 @@ test("a throttle is shown only while there is something to copy", async (t) => {
   const throttled = { most_bytes_per_second: 20e6 };
   t.match(shown("preparing", throttled), /throttle +copies at most 20 MB/);
   t.match(shown("copying", throttled), /throttle/);
+  t.match(shown("copying", { spares_sources: true }), /throttle +auto/);
   t.notMatch(shown("switched", throttled), /throttle/);
 });
 

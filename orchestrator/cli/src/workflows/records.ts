@@ -29,6 +29,7 @@ export type Workflow = {
   readonly total_bytes: number | null;
   readonly bytes_per_second: number | null;
   readonly most_bytes_per_second: number | null;
+  readonly spares_sources: boolean;
   readonly seconds_left: number | null;
   readonly changes_per_second: number | null;
   readonly lag_seconds: number | null;
@@ -103,7 +104,7 @@ export async function beginWorkflow(
   return row?.name ?? "";
 }
 
-/** `most`: a size, or "off". */
+/** `most`: a size, "auto" or "off". */
 export async function setThrottle(cluster: OpenCluster, name: string, most: string): Promise<void> {
   await askLeader(cluster, "select quorate.throttle_workflow($1, nullif($2, 'off'))", name, most);
 }

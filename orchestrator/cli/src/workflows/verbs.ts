@@ -45,7 +45,7 @@ export async function show(cluster: OpenCluster, name: string | undefined): Prom
   return workflow;
 }
 
-/** `most`: a size, or "off". */
+/** `most`: a size, "auto" or "off". */
 export async function throttle(
   cluster: OpenCluster,
   wanted: string | undefined,

@@ -94,12 +94,14 @@ export function adviceOf(workflow: Workflow): string[] {
 export function describeWorkflow(workflow: Workflow): string[] {
   const { name, summary, state, serving, asked_to: order, pause_ms: pauseMs, problem, notes } = workflow;
   const { most_bytes_per_second: most, copied_again: again } = workflow;
+  const limit = most === null ? "" : `copies at most ${size(most)}/s`;
+  const throttle = workflow.spares_sources ? "auto: slows down while the source's commits are late" : limit;
   const rows = [
     ["state", state + (order === null ? "" : `, asked to ${order}`)],
     ["serving", isForEver(workflow) ? "" : `the ${serving} side`],
     ["progress", progressLine(workflow)],
     ["copy", again ? `began again at ${again.at.slice(0, 16).replace("T", " ")} UTC: ${again.why}` : ""],
-    ["throttle", most !== null && hasCopyAhead(workflow) ? `copies at most ${size(most)}/s` : ""],
+    ["throttle", hasCopyAhead(workflow) ? throttle : ""],
     ["last pause", pauseMs === null ? "" : `${count(pauseMs)} ms`],
     ["PROBLEM", problem ?? ""],
   ].filter(([, value]) => value !== "");
