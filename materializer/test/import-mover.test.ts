@@ -64,8 +64,8 @@ async function begin(t: Test, database: string, changes: Partial<ImportWish> = {
   return { mover, turn, session, fill, switchTo, schema: `quorate_import_${id}` };
 }
 
-const untilWaiting = (count: number): Promise<unknown> =>
-  poll(async () => Number(await old.sql("select count(*) from pg_locks where not granted")) >= count, {
+const untilWaiting = (count: number, server = old): Promise<unknown> =>
+  poll(async () => Number(await server.sql("select count(*) from pg_locks where not granted")) >= count, {
     what: `${count} to wait for a lock`,
     timeoutMs: 10_000,
     intervalMs: 1,
@@ -266,6 +266,22 @@ test("lower turns change nothing", async (t) => {
   await here.query("create sequence sales.only_here; select setval('sales.tickets', 950)");
   t.match(await mover.cleanUp("new", false, turn(9)), [/stays closed/]);
   t.equal(await old.sql("select nextval('sales.tickets')", "turns"), "951", "and at a completion");
+});
+
+test("a view that takes a sequence's name isn't read by our superuser", async (t) => {
+  const { mover, turn, session, fill, switchTo } = await begin(t, "swapped");
+  await fill();
+  await switchTo("new", 1);
+  const owner = await session("new");
+  await owner.query(`set session authorization shopkeeper;
+    create function sales.rise() returns bigint language sql as 'create role risen superuser; select 900'`);
+  await owner.query(`begin; alter sequence sales.tickets rename to former;
+    create view sales.tickets as select sales.rise() as last_value, true as is_called`);
+  const completion = mover.cleanUp("new", false, turn(3));
+  await untilWaiting(1, ours);
+  await owner.query("commit");
+  await completion;
+  t.equal(await ours.sql("select count(*) from pg_roles where rolname = 'risen'"), "0");
 });
 
 test("a switch is refused if more than rows has changed", async (t) => {
