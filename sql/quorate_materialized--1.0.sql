@@ -19,10 +19,11 @@ $$;
 
 -- "definition": a Definition of materializer/src/materialize/definition.ts.  It makes a superuser act, so row security
 -- keeps pg_write_all_data out, and the check also a writer with BYPASSRLS.
+-- 10 is the first superuser.  "is_superuser" would stay on while ANALYZE runs a function as a table's owner.
 -- "query": a view that nobody reads.  PostgreSQL notes what it depends on.
 -- "is_whole": it may be read, as the workflow's "turn" has said.  extension/src/materialized_guards.c knows the columns' places.
 CREATE TABLE quorate.materialized (
-	id text PRIMARY KEY CHECK (current_setting('is_superuser') = 'on'),
+	id text PRIMARY KEY CHECK (pg_has_role(10::oid, 'USAGE')),
 	definition jsonb NOT NULL,
 	source regclass NOT NULL,
 	target regclass NOT NULL,

@@ -16,8 +16,9 @@ $$;
 
 -- A wish may hold a password, and makes a superuser act.  Row security keeps pg_read_all_data and pg_write_all_data
 -- out, and the check also a writer with BYPASSRLS.
+-- 10 is the first superuser.  "is_superuser" would stay on while ANALYZE runs a function as a table's owner.
 CREATE TABLE quorate.workflow_records (
-	name text PRIMARY KEY CHECK (current_setting('is_superuser') = 'on'),
+	name text PRIMARY KEY CHECK (pg_has_role(10::oid, 'USAGE')),
 	id text NOT NULL UNIQUE DEFAULT right(gen_random_uuid()::text, 12),
 	kind text NOT NULL,
 	-- For people.

@@ -17,3 +17,23 @@ export async function revocationsSql(
   );
   return rows.map(({ statement }) => statement).join(";");
 }
+
+/**
+ * Members of pg_write_all_data need no grant. They could change which side of an import serves, or what our superuser runs
+ * and drops. The triggers are for rows, because a subscription fires no others.
+ */
+export const ownersOnlySql = (schema: string, tables: readonly string[]): string =>
+  `create function ${schema}.owner_only() returns trigger language plpgsql set search_path = pg_catalog, pg_temp as $$
+     begin
+       if not (select pg_has_role(relowner, 'usage') from pg_class where oid = tg_relid) then
+         raise insufficient_privilege using message = 'only the import writes this table';
+       end if;
+       return coalesce(new, old);
+     end $$;
+   ${tables
+     .map(
+       (table) => `create trigger owner_only before insert or update or delete on ${table}
+           for each row execute function ${schema}.owner_only();
+         alter table ${table} enable always trigger owner_only;`,
+     )
+     .join("")}`;

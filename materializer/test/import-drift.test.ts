@@ -5,7 +5,7 @@ import tap, { test } from "tap";
 import { oldServer } from "../src/import/source.ts";
 import { withSession } from "../src/server.ts";
 import { rowsOf, startImports } from "./lib/imports.ts";
-import { serverOf, sessionOf, wishFor } from "./lib/shop.ts";
+import { importerPassword, serverOf, sessionOf, wishFor } from "./lib/shop.ts";
 
 const { old, leader, importing } = await startImports(tap);
 
@@ -70,8 +70,40 @@ test("equal text is equal in any encoding; nobody else writes what the import re
   await there.query("create role writer in role pg_write_all_data; set session authorization writer");
   for (const side of [here, there]) {
     await t.rejects(side.query(`update ${own}.gate set is_open = not is_open`), { code: "42501" });
-    await t.rejects(side.query(`delete from ${own}.ledger`), { code: "42501" });
+    await t.rejects(side.query(`insert into ${own}.ledger default values`), { code: "42501" });
   }
+  await t.rejects(here.query(`delete from ${own}.ledger`), { code: "42501" });
+  const postgres = await leader.connect("", "postgres");
+  await postgres.query("create role victim; set session authorization writer");
+  const forCancellation = `insert into ${own}_made.list values ('role', 'victim', 'victim'::regrole)`;
+  await t.rejects(postgres.query(forCancellation), { code: "42501" });
+
+  await postgres.query(`reset session authorization; alter role writer bypassrls;
+    create function wish() returns int language sql
+      as $$ update quorate.workflow_records set summary = 'forged' returning 1 $$;
+    create function planted(int) returns int immutable language plpgsql
+      as $$ begin return case when current_setting('bait.armed', true) = 'on' then public.wish() end; end $$;
+    create table bait as select 1 as n; create index on bait (planted(n)); alter table bait owner to writer`);
+  await t.rejects(postgres.query("set bait.armed = on; analyze bait"), { code: "23514" }, "nor in an index");
+});
+
+test("a subscription, which fires no statement triggers, adds no step for our superuser", async (t) => {
+  const { here, own } = await importing(t, "subscribed", "create table t (k int primary key)");
+  await old.sql(
+    `create schema ${own} create table steps (sql text); create publication forged for table ${own}.steps`,
+  );
+  await old.sql("select pg_create_logical_replication_slot('forged', 'pgoutput')");
+  await old.sql(`insert into ${own}.steps values ('alter role subscriber superuser')`);
+  const publisher = `postgres://importer:${encodeURIComponent(importerPassword)}@127.0.0.1:${old.port}/postgres`;
+  await here.query(`create role subscriber login in role pg_write_all_data, pg_create_subscription, shopkeeper;
+    set session authorization subscriber;
+    create subscription forged connection $$${publisher}$$ publication forged
+      with (create_slot = false, copy_data = false, run_as_owner, disable_on_error);
+    reset session authorization`);
+  const ended = `select from ${own}.steps union all select from pg_stat_subscription_stats where apply_error_count > 0`;
+  await poll(async () => (await here.query(ended)).rowCount !== 0, { what: "its change", timeoutMs: 60_000 });
+  t.same(await rowsOf(here, `${own}.steps`), []);
+  await here.query("drop subscription forged");
 });
 
 test("whoever has read the gate's view doesn't keep both sides closed", async (t) => {

@@ -4,6 +4,7 @@
  */
 import { codeOf } from "@quorate/common";
 import pg from "pg";
+import { changing, ownersOnlySql, revocationsSql } from "../grants.ts";
 import { column, hasDatabase, hasSchema, listed, ownPrefix } from "./catalog.ts";
 import type { Locale, OldFacts, OurFacts } from "./facts.ts";
 import { membershipSql, nameHere, planRoles, roleSql, settingSql } from "./role-plan.ts";
@@ -77,8 +78,10 @@ export async function makeAccounts(
     ...plan.settings.map((each) => settingSql(each, database)),
     `create schema ${listOf(it)} create table list (kind text, name text, object oid)`,
     ...made.map((row) => `insert into ${listOf(it)}.list values ${row}`),
+    ownersOnlySql(listOf(it), [`${listOf(it)}.list`]),
   ];
-  await session.query(statements.join(";\n"));
+  await session.query(`begin; ${statements.join(";\n")}`);
+  await session.query(`${await revocationsSql(session, changing, [`${listOf(it)}.list`])}; commit`);
 }
 
 /** What has been dropped and made again since is somebody else's. */

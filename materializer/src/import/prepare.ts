@@ -1,7 +1,7 @@
 /** Everything before the copy. The old server is touched last, so most failures leave nothing there. */
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
-import { changing, revocationsSql } from "../grants.ts";
+import { changing, ownersOnlySql, revocationsSql } from "../grants.ts";
 import type { Turn } from "../mover.ts";
 import { connect, scoped, withSession } from "../server.ts";
 import { hasAccounts, makeAccounts } from "./accounts.ts";
@@ -60,23 +60,6 @@ async function readSchemaSql(it: Import, here: pg.Client, signal: AbortSignal): 
     );
   });
 }
-
-/** Members of pg_write_all_data need no grant. They could change which side serves, or add a step for our superuser. */
-const ownersOnlySql = (schema: string, tables: readonly string[]): string =>
-  `create function ${schema}.owner_only() returns trigger language plpgsql set search_path = pg_catalog, pg_temp as $$
-     begin
-       if not (select pg_has_role(relowner, 'usage') from pg_class where oid = tg_relid) then
-         raise insufficient_privilege using message = 'only the import writes this table';
-       end if;
-       return null;
-     end $$;
-   ${tables
-     .map(
-       (table) => `create trigger owner_only before insert or update or delete on ${table}
-           execute function ${schema}.owner_only();
-         alter table ${table} enable always trigger owner_only;`,
-     )
-     .join("")}`;
 
 async function makeSchema({ schema }: Import, session: pg.Client, sql: string): Promise<void> {
   await session.query(`begin; ${sql}`);
