@@ -9,6 +9,7 @@ export type SlotHolder = {
   /** The failover slots that it could serve as the leader. Absent: not known, as with a sidecar of an older release. */
   readonly slots?: readonly string[] | undefined;
   readonly appliedLsn?: Lsn | null | undefined;
+  readonly diskFull?: boolean | undefined;
 };
 
 /** What a preferred node may have left to fetch and replay. All writers wait for that. */
@@ -22,11 +23,19 @@ export function prefersSlots(attempt: Term, ofNewestLog: Term): boolean {
   return attempt - ofNewestLog <= preferringTerms;
 }
 
-/** The first of `others` with the most slots, if it has more than `best` and is near the `end` of the log. */
+/** Counting isn't enough: a node that was cut off has copies of slots that were dropped, and lacks the new ones. */
+function hasMore({ slots: own }: SlotHolder, { slots: others }: SlotHolder): boolean {
+  return (
+    own !== undefined &&
+    others !== undefined &&
+    own.length > others.length &&
+    others.every((name) => own.includes(name))
+  );
+}
+
+/** `best`, or one of `others` that has all its slots and more, has room, and is near the `end` of the log. */
 export function withMostSlots<T extends SlotHolder>(best: T, others: readonly T[], end: bigint): T {
-  const isNear = ({ appliedLsn = null }: T): boolean =>
-    appliedLsn !== null && end - appliedLsn <= mostBehindBytes;
-  const hasMore = (a: T, b: T): boolean =>
-    a.slots !== undefined && b.slots !== undefined && a.slots.length > b.slots.length;
-  return others.filter(isNear).reduce((chosen, other) => (hasMore(other, chosen) ? other : chosen), best);
+  const isReady = ({ appliedLsn = null, diskFull = false }: T): boolean =>
+    !diskFull && appliedLsn !== null && end - appliedLsn <= mostBehindBytes;
+  return others.filter(isReady).reduce((chosen, other) => (hasMore(other, chosen) ? other : chosen), best);
 }

@@ -53,6 +53,11 @@ t.test("a failover chooses the node with the most slots", async (t) => {
   t.equal(next({ n1: lacks, n2: has, n3: has }, { preferZone: "n3" }), "elect n3", "then the usual order");
 });
 
+t.test("copies of dropped slots don't outweigh a slot that is in use", async (t) => {
+  const cutOff = { slots: ["dropped", "dropped_too"], ...at(200n) };
+  t.equal(next({ n2: has, n3: cutOff }), "elect n2");
+});
+
 t.test("it fetches what it lacks, from the node that would have led", async (t) => {
   const n3 = { ...has, ...at(200n) };
   const fetches = "n3 fetches from n2 within 2000 ms";
@@ -70,6 +75,7 @@ t.test("slots don't count where they would delay the change", async (t) => {
     "much to replay": { appliedLsn: lsn(end - mostBehindBytes - 1n) },
     "in an older term": at(100n, 4),
     "just started": { upMs: 300 },
+    "would refuse writes": { diskFull: true },
     "has to restart": { inRecovery: false },
   };
   for (const [why, n3] of Object.entries(unfit)) {
@@ -100,5 +106,6 @@ t.test("a planned change without a name prefers it, too", async (t) => {
   t.equal(order(has), "n3,n2");
   t.equal(order(lacks), "n2,n3");
   t.equal(order({ ...has, ...broken }), "n2,n3", "unless it doesn't stream");
+  t.equal(order({ ...has, diskFull: true }), "n2,n3", "or has no room");
   t.equal(order({ ...has, appliedLsn: lsn(end - mostBehindBytes - 1n) }), "n2,n3", "or is far behind");
 });
