@@ -131,6 +131,35 @@ test("an index includes the key, and casts from text don't read what their types
   }
 });
 
+test("no cast from any string type reads a value", async (t) => {
+  const casts = ["text", "varchar", "bpchar"].flatMap((from) =>
+    ["level", "level[]", "pair"].map(
+      (to, at) => `create function none${at}(${from}) returns ${to} return null::${to};
+        create cast (${from} as ${to}) with function none${at}(${from})`,
+    ),
+  );
+  const schema = `create type level as enum ('low'); create type pair as (a text, b json); create domain grade as level; ${casts.join(";")};
+    create table t (k int, v text, u int, l level default 'low', g grade, ls level[], p pair, j json[], primary key (k, l))`;
+  const { name, source, target, bench } = await moving(t, { schema });
+  await bench.untilFollowing(name);
+  await source.query(
+    `update t set g = 'low', ls = '[2:3]={low,null}', p = row('ä "\\ ', '"x"'), j = '{1,"{}"}' where k = 1; insert into t values (0)`,
+  );
+  t.match(await bench.order(name, "compare"), { problem: null });
+  t.same(await contents(target), await contents(source));
+});
+
+test("rows exchange values under an exclusion constraint that names their key", async (t) => {
+  const schema = `create extension btree_gist;
+    create table t (k int primary key, v text, u int, exclude using gist (u with =, k with <>))`;
+  const { name, source, bench } = await moving(t, { schema });
+  await bench.untilFollowing(name);
+  await source.query(
+    "update t set u = 0 where k = 1; update t set u = 1 where k = 2; update t set u = 2 where k = 1",
+  );
+  t.match(await bench.order(name, "compare"), { problem: null });
+});
+
 test("a comparison names the rows that differ, and a switch is refused", async (t) => {
   const { name, source, target, bench, untilProblem } = await moving(t);
   await bench.untilFollowing(name);

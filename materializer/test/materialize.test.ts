@@ -19,6 +19,7 @@ await admin.query("alter default privileges grant all on tables to stranger");
 await keeper.query(`
   create type mood as enum ('sad', 'glad');
   create function no_mood(text) returns mood return null::mood; create cast (text as mood) with function no_mood;
+  create function nor_mood(bpchar) returns mood return null::mood; create cast (bpchar as mood) with function nor_mood;
   create domain small as int check (value < 1000);
   create function own(int) returns int immutable return $1;
   create table facts (id int primary key, m mood, n small, x numeric, f float8, at timestamptz, j json, spare int,

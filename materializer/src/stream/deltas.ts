@@ -5,7 +5,7 @@ import type { Copied } from "./ledger.ts";
 import type { Change, Relation, Row } from "./pgoutput.ts";
 import { identifying, laneTest } from "./receiver.ts";
 import { Given, type Statement } from "./statements.ts";
-import { carrierOf, type Table } from "./tables.ts";
+import { carried, type Table } from "./tables.ts";
 
 export class Deltas {
   readonly table: Table;
@@ -52,10 +52,10 @@ export class Deltas {
     }
     const given = new Given(rows);
     const columns = [
-      ...this.#derivation.reads.map(
-        ({ name, type }, at) =>
-          `${given.column(({ values }) => values[at], `${carrierOf(this.table.source, name)}::${type}`)} as ${pg.escapeIdentifier(name)}`,
-      ),
+      ...this.#derivation.reads.map(({ name, type }, at) => {
+        const text = given.column(({ values }) => values[at]);
+        return `${carried(this.table.source, name, text)}::${type} as ${pg.escapeIdentifier(name)}`;
+      }),
       `${given.column(({ times }) => String(times), "int8")} as ${timesColumn}`,
     ];
     return given.statement((u) => this.#derivation.gather(`(select ${columns} from ${u})`));

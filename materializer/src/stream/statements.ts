@@ -2,7 +2,7 @@
 import pg from "pg";
 import { asStored, converted } from "./conversion.ts";
 import type { Row, Value } from "./pgoutput.ts";
-import { type Column, carrierOf, nameList, type Table } from "./tables.ts";
+import { type Column, carried, nameList, type Table } from "./tables.ts";
 
 export type Statement = { readonly text: string; readonly values: Buffer[] };
 
@@ -71,8 +71,8 @@ export class Statements {
     const { source, target, conversions } = this.#table;
     const conversion = conversions?.get(name);
     return conversion === undefined
-      ? given.column(read, `${carrierOf(target, name)}::${type}`)
-      : converted(name, conversion, given.column(read, carrierOf(source, name)));
+      ? `${carried(target, name, given.column(read))}::${type}`
+      : converted(name, conversion, carried(source, name, given.column(read)));
   }
 
   /** To be found in that column. */

@@ -40,9 +40,11 @@ type Described = {
   readonly stored: readonly string[];
   /** The columns of string types, also generated ones. */
   readonly strings: readonly string[];
+  /** The types of those columns for which a user's function may be the cast from a string. */
+  readonly withCasts: readonly Pick<Column, "name" | "type">[];
   /** The replica identity, or with FULL the primary key. Empty: rows are found by all their values. */
   readonly key: readonly KeyColumn[];
-  /** The columns of indexes in which two rows can clash. */
+  /** The columns of indexes in which two rows can clash. None for an exclusion constraint, where unequal values clash, too. */
   readonly uniques: readonly (readonly string[])[];
   readonly isReferenced: boolean;
 };
@@ -68,6 +70,13 @@ const describeSql = `
     array(select attname::text from pg_attribute where attrelid = c.oid and attgenerated = 's' order by 1) as stored,
     array(select attname::text from pg_attribute a join pg_type t on t.oid = a.atttypid where attrelid = c.oid and typcategory = 'S') as strings,
     array(
+      select json_build_object('name', a.attname, 'type', format_type(a.atttypid, a.atttypmod))
+      from pg_attribute a join pg_type t on t.oid = a.atttypid
+      -- A domain has the casts and the output function of its base type. A JSON string would stay a string in JSON.
+      where a.attrelid = c.oid and t.typoutput not in ('json_out'::regproc, 'jsonb_out'::regproc) and t.typoutput in (
+        select b.typoutput from pg_cast k join pg_type b on b.oid = k.casttarget
+        where k.oid >= 16384 and k.castmethod = 'f' and k.castsource = case b.typcategory when 'S' then 'text'::regtype else 'bpchar' end)) as "withCasts",
+    array(
       select json_build_object('name', a.attname, 'equals', format('operator(%s.%s)', o.oprnamespace::regnamespace, o.oprname))
       from pg_index i cross join generate_series(0, i.indnkeyatts - 1) k
       join pg_attribute a on a.attrelid = i.indrelid and a.attnum = i.indkey[k]
@@ -79,7 +88,8 @@ const describeSql = `
         and not exists (select from pg_attribute g where g.attrelid = c.oid and g.attnum = any (i.indkey) and g.attgenerated <> '')
       order by k) as key,
     array(
-      select to_json(array(select a.attname from unnest(i.indkey[:i.indnkeyatts - 1]) k left join pg_attribute a on (a.attrelid, a.attnum) = (c.oid, k)))
+      select to_json(array(select a.attname from unnest(i.indkey[:i.indnkeyatts - 1]) k left join pg_attribute a on (a.attrelid, a.attnum) = (c.oid, k)
+        where not i.indisexclusion))
       from pg_index i where i.indrelid = c.oid and (i.indisunique or i.indisexclusion)) as uniques,
     exists (select from pg_constraint f where f.confrelid = c.oid) as "isReferenced"
   from unnest($1::text[]) with ordinality n (name, place) left join pg_class c on c.oid = to_regclass(n.name) and c.relkind = 'r'
@@ -154,11 +164,17 @@ export const nameList = (columns: readonly { readonly name: string }[]): string 
   columns.map(({ name }) => pg.escapeIdentifier(name)).join(", ");
 
 /**
- * The type from which a cast reads that column's text. A cast from text may be a function that does something else, as
- * for regclass or a user's enum. A cast from bpchar would drop a string's last spaces.
+ * Prepares `text` for a cast to that column's type, so that only the type's input function reads it. A cast from text may
+ * be a function that does something else, as for regclass. A cast from bpchar would drop a string's last spaces. The way
+ * through JSON uses no cast, but is slower.
  */
-export const carrierOf = ({ strings }: Described, column: string): string =>
-  strings.includes(column) ? "text" : "bpchar";
+export function carried({ strings, withCasts }: Described, column: string, text: string): string {
+  const type = withCasts.find(({ name }) => name === column)?.type;
+  if (type !== undefined) {
+    return `(select v from jsonb_to_record(jsonb_build_object('v', ${text})) as (v ${type}))`;
+  }
+  return strings.includes(column) ? text : `${text}::bpchar`;
+}
 
 /** A table brings its owner's functions with it, in constraints and indexes. They must not run as our superuser. */
 export const actAs = (server: Server, owner = ""): string =>
