@@ -192,7 +192,7 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_exchange';
 
 -- A row without a type is a new default.
 CREATE FUNCTION quorate.read_changes("table" regclass, changes text[], earlier text[])
-RETURNS TABLE (name text, type oid, modifier integer, "collation" oid, value text, is_cast boolean)
+RETURNS TABLE (name text, type oid, modifier integer, "collation" oid, value text, is_cast boolean, types oid[], names text[])
 LANGUAGE C STRICT ROWS 2 AS 'MODULE_PATHNAME', 'quorate_sql_read_changes';
 
 CREATE FUNCTION quorate.unguarded(statement text) RETURNS void
@@ -967,6 +967,14 @@ RETURN ARRAY(
 			UNION ALL SELECT r.rngsubtype FROM pg_range r WHERE t.oid IN (r.rngtypid, r.rngmultitypid)) part (id))
 	SELECT n.nspname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = target
 	UNION ALL
+	-- A new function with the same name could fit better.
+	SELECT (q.name, ARRAY(
+		SELECT (p.oid, p.proowner, p.proisstrict, p.proconfig, hashtextextended(concat(p.prosrc, p.prosqlbody, p.proargdefaults), 0))::text
+		FROM pg_proc p WHERE (p.pronamespace, p.proname) = (n.oid, parts[2]::name)
+		UNION ALL SELECT o.oid::text FROM pg_operator o WHERE (o.oprnamespace, o.oprname) = (n.oid, parts[2]::name)
+		UNION ALL SELECT l.oid::text FROM pg_collation l WHERE (l.collnamespace, l.collname) = (n.oid, parts[2]::name) ORDER BY 1))::text
+	FROM jsonb_path_query(places, '$.*.names[*]') q (name), parse_ident(q.name #>> '{}') parts JOIN pg_namespace n ON n.nspname = parts[1]
+	UNION ALL
 	SELECT (e.oid, e.enumlabel)::text FROM types u JOIN pg_enum e ON e.enumtypid = u.id
 	UNION ALL
 	SELECT (t.oid, n.nspname, t.typname,
@@ -986,6 +994,7 @@ BEGIN
 		IF NOT r.premises <@ r.now THEN
 			RAISE object_in_use
 			USING MESSAGE = format('cannot rename the schema of %s, or change the types that it uses, while a workflow moves its rows', r.relation),
+				DETAIL = 'A workflow that converts columns also holds the functions, operators and collations that it needs.',
 				HINT = 'Complete or cancel the workflow first. "quorate workflow list" shows it.';
 		END IF;
 		UPDATE quorate.held h SET premises = r.now WHERE h.relation = r.relation AND NOT r.now <@ r.premises;
@@ -1476,12 +1485,12 @@ LANGUAGE plpgsql
 AS $$
 DECLARE
 	integers regtype[] := '{smallint, integer, bigint}';
-	names text[] := ARRAY(SELECT c.name FROM quorate.read_changes(target, changes, '{}') c WHERE c.type IS NOT NULL);
+	changed text[] := ARRAY(SELECT c.name FROM quorate.read_changes(target, changes, '{}') c WHERE c.type IS NOT NULL);
 	r record;
 	way_back text;
 	is_checked boolean;
 BEGIN
-	IF names = '{}' OR EXISTS (
+	IF changed = '{}' OR EXISTS (
 		SELECT FROM quorate.read_changes(target, changes, '{}') c GROUP BY c.name HAVING count(c.type) <> 1 OR count(c.value) > 2) THEN
 		RAISE invalid_parameter_value USING MESSAGE = 'each column that a workflow changes needs one new type, and at most one new default',
 			HINT = 'Write for instance "ALTER COLUMN id TYPE bigint". ALTER TABLE changes a default alone at once.';
@@ -1489,15 +1498,15 @@ BEGIN
 	IF EXISTS (
 		SELECT FROM quorate.read_changes(target, back, changes) b JOIN pg_attribute a ON a.attrelid = target AND a.attname = b.name
 		GROUP BY b.name
-		HAVING one_way OR b.name <> ALL (names) OR count(*) > 1
+		HAVING one_way OR b.name <> ALL (changed) OR count(*) > 1
 			OR bool_or((b.type, b.modifier, b.collation) IS DISTINCT FROM (a.atttypid, a.atttypmod, a.attcollation))) THEN
 		RAISE invalid_parameter_value USING MESSAGE = 'the way back does not fit the change',
 			HINT = 'It can name each changed column once, with the type and the collation that it has now. With --one-way there is none.';
 	END IF;
-	old := jsonb_build_object('conversions', '{}'::jsonb, 'types', '[]'::jsonb, 'filling', CASE WHEN one_way THEN 'never' WHEN back <> '{}' THEN 'anew' END);
-	new := jsonb_build_object('conversions', '{}'::jsonb, 'types', '[]'::jsonb, 'filling', CASE WHEN back <> '{}' THEN 'anew' END);
+	old := jsonb_build_object('conversions', '{}'::jsonb, 'types', '[]'::jsonb, 'names', '[]'::jsonb, 'filling', CASE WHEN one_way THEN 'never' WHEN back <> '{}' THEN 'anew' END);
+	new := jsonb_build_object('conversions', '{}'::jsonb, 'types', '[]'::jsonb, 'names', '[]'::jsonb, 'filling', CASE WHEN back <> '{}' THEN 'anew' END);
 	FOR r IN
-		SELECT c.name, c.type, c.value, b.value AS given_back, a.atttypid AS old_id,
+		SELECT c.name, c.type, c.value, b.value AS given_back, c.types, c.names, coalesce(b.types, '{}') AS back_types, coalesce(b.names, '{}') AS back_names,
 			quorate.declared(a.atttypid, a.atttypmod, a.attcollation) AS old_type, quorate.declared(c.type, c.modifier, c.collation) AS new_type,
 			c.is_cast AND b.is_cast IS NOT false AND ARRAY[a.atttypid, c.type]::regtype[] <@ integers AS stays_integer,
 			d.sets_default, d.value AS new_default, (SELECT pg_get_expr(e.adbin, target) FROM pg_attrdef e WHERE (e.adrelid, e.adnum) = (target, a.attnum)) AS old_default
@@ -1512,10 +1521,10 @@ BEGIN
 		way_back := CASE WHEN NOT one_way THEN coalesce(r.given_back, quorate.cast_back(target, r.name, r.old_type, changes)) END;
 		is_checked := NOT one_way AND r.given_back IS NULL AND NOT r.stays_integer;
 		old := jsonb_set(old, ARRAY['conversions', r.name], quorate.conversion(r.name, r.new_type, r.old_type, way_back, CASE WHEN is_checked THEN r.value END))
-			|| jsonb_build_object('types', old->'types' || to_jsonb(r.old_id),
+			|| jsonb_build_object('types', old->'types' || to_jsonb(r.back_types), 'names', old->'names' || to_jsonb(r.back_names),
 				'alter', concat_ws(', ', old->>'alter', quorate.retyping(r.name, r.old_type, r.sets_default, r.old_default)));
 		new := jsonb_set(new, ARRAY['conversions', r.name], quorate.conversion(r.name, r.old_type, r.new_type, r.value, CASE WHEN is_checked THEN way_back END))
-			|| jsonb_build_object('types', new->'types' || to_jsonb(r.type),
+			|| jsonb_build_object('types', new->'types' || to_jsonb(r.types), 'names', new->'names' || to_jsonb(r.names),
 				'alter', concat_ws(', ', new->>'alter', quorate.retyping(r.name, r.new_type, r.sets_default, r.new_default)));
 	END LOOP;
 END

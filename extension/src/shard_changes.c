@@ -18,6 +18,10 @@
 
 #include "access/table.h"
 #include "catalog/namespace.h"
+#include "catalog/objectaddress.h"
+#include "catalog/pg_collation.h"
+#include "catalog/pg_namespace.h"
+#include "catalog/pg_operator.h"
 #include "catalog/pg_proc.h"
 #include "catalog/pg_type.h"
 #include "funcapi.h"
@@ -32,6 +36,7 @@
 #include "parser/parse_type.h"
 #include "parser/parser.h"
 #include "utils/acl.h"
+#include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
@@ -51,6 +56,8 @@ typedef struct Change
 	Var		   *after;			/* the column with its new type.  NULL: its default changes */
 	Node	   *value;			/* what USING or SET DEFAULT says */
 	bool		is_cast;		/* USING says nothing else than the type does */
+	ArrayBuildState *types;		/* the ids of all that the conversion passes */
+	ArrayBuildState *names;		/* of its functions, operators and collations, whose ids differ between shards */
 } Change;
 
 static void
@@ -83,16 +90,75 @@ check_type(const char *name, Oid type)
 			   "Use ALTER TABLE for composite types, arrays of domains, and range types of your own.");
 }
 
-static bool
-check_function(Oid function, void *name)
+/* A stream finds the object by its name, so quorate.premises_of() holds it. */
+static void
+note_object(Change *change, Oid catalog, Oid object)
 {
+	ObjectAddress address = {catalog, object, 0};
+	List	   *name;
+	List	   *arguments;
+
+	if (object < FirstNormalObjectId)
+		return;
+	if (catalog == TypeRelationId)
+	{
+		accumArrayResult(change->types, ObjectIdGetDatum(object), false, OIDOID, CurrentMemoryContext);
+		return;
+	}
+	(void) getObjectIdentityParts(&address, &name, &arguments, false);
+	accumArrayResult(change->names, CStringGetTextDatum(quote_qualified_identifier(linitial(name), lsecond(name))),
+					 false, TEXTOID, CurrentMemoryContext);
+}
+
+/* These forms can't name a schema.  A stream would take PostgreSQL's own operator, and compare citext as text. */
+static void
+check_bare_operator(Change *change, const char *form, Oid operator)
+{
+	Oid			schema = GetSysCacheOid1(OPEROID, Anum_pg_operator_oprnamespace, ObjectIdGetDatum(operator));
+
+	if (schema != PG_CATALOG_NAMESPACE)
+		refuse(change->name,
+			   psprintf("USING has %s with the operator %s of the schema %s.", form, get_opname(operator), get_namespace_name(schema)),
+			   "Write the comparison out, as in CASE WHEN a = b THEN ... END.");
+}
+
+static void
+check_operators(Node *node, Change *change)
+{
+	if (IsA(node, OpExpr))
+		note_object(change, OperatorRelationId, ((OpExpr *) node)->opno);
+	else if (IsA(node, ScalarArrayOpExpr))
+		note_object(change, OperatorRelationId, ((ScalarArrayOpExpr *) node)->opno);
+	else if (IsA(node, NullIfExpr) || IsA(node, DistinctExpr))
+		check_bare_operator(change, IsA(node, NullIfExpr) ? "NULLIF" : "IS DISTINCT FROM", ((OpExpr *) node)->opno);
+	else if (IsA(node, RowCompareExpr))
+	{
+		foreach_oid(operator, ((RowCompareExpr *) node)->opnos)
+			check_bare_operator(change, "a comparison of rows", operator);
+	}
+	else if (IsA(node, CaseExpr) && ((CaseExpr *) node)->arg != NULL)
+	{
+		foreach_node(CaseWhen, when, ((CaseExpr *) node)->args)
+		{
+			if (IsA(when->expr, OpExpr))
+				check_bare_operator(change, "CASE", ((OpExpr *) when->expr)->opno);
+		}
+	}
+}
+
+static bool
+check_function(Oid function, void *change)
+{
+	char	   *name = ((Change *) change)->name;
+
+	note_object(change, ProcedureRelationId, function);
 	if (!superuser_arg(GetSysCacheOid1(PROCOID, Anum_pg_proc_proowner, ObjectIdGetDatum(function))))
 		refuse(name, psprintf("The function %s() does not belong to a superuser, so it could be replaced meanwhile.", get_func_name(function)),
 			   "Write its expression into USING.");
 	return false;
 }
 
-/* A stream reads constants as a superuser.  Only the column's types are held, so a domain could take another one's name. */
+/* A stream reads constants as a superuser.  So they get no more types than the column needs. */
 static void
 check_constant(Const *constant, Change *change)
 {
@@ -112,7 +178,13 @@ check_node(Node *node, Change *change)
 		return false;
 	if (IsA(node, Const))
 		check_constant((Const *) node, change);
-	check_functions_in_node(node, check_function, change->name);
+	if (!IsA(node, List))
+	{
+		note_object(change, TypeRelationId, exprType(node));
+		note_object(change, CollationRelationId, exprCollation(node));
+	}
+	check_operators(node, change);
+	check_functions_in_node(node, check_function, change);
 	return expression_tree_walker(node, check_node, change);
 }
 
@@ -184,7 +256,9 @@ read_type(ColumnDef *definition, Change *before)
 	if (exprType(change->value) == UNKNOWNOID)
 		change->value = cast;
 	change->is_cast = equal(cast, assigned((Node *) before->after, after));
-	check_node(cast, change);
+	change->types = initArrayResult(OIDOID, CurrentMemoryContext, false);
+	change->names = initArrayResult(TEXTOID, CurrentMemoryContext, false);
+	check_node((Node *) list_make3(before->after, cast, after), change);
 	if (contain_mutable_functions(without_enum_casts((Node *) expression_planner((Expr *) cast), NULL)))
 		refuse(name, psprintf("Its conversion from %s to %s depends on settings, on the time or on chance.",
 							  format_type_be(before->after->vartype), format_type_be(after->vartype)),
@@ -273,14 +347,16 @@ put_change(ReturnSetInfo *result, Relation table, Change *change)
 	Var		   *after = change->after;
 	List	   *names = deparse_context_for(RelationGetRelationName(table), RelationGetRelid(table));
 	char	   *value = change->value == NULL ? NULL : deparse_expression(change->value, names, false, false);
-	Datum		values[6] = {CStringGetTextDatum(change->name)};
-	bool		nulls[6] = {false, after == NULL, after == NULL, after == NULL, value == NULL, false};
+	Datum		values[8] = {CStringGetTextDatum(change->name)};
+	bool		nulls[8] = {false, after == NULL, after == NULL, after == NULL, value == NULL, false, after == NULL, after == NULL};
 
 	if (after != NULL)
 	{
 		values[1] = ObjectIdGetDatum(after->vartype);
 		values[2] = Int32GetDatum(after->vartypmod);
 		values[3] = ObjectIdGetDatum(after->varcollid);
+		values[6] = makeArrayResult(change->types, CurrentMemoryContext);
+		values[7] = makeArrayResult(change->names, CurrentMemoryContext);
 		value = psprintf("(%s)::%s", value, format_type_with_typemod(getBaseType(after->vartype), -1));
 		/* With the old collation a stream couldn't use the new index. */
 		if (OidIsValid(after->varcollid))

@@ -292,6 +292,7 @@ test("the types of both sides keep their names and casts, and other definitions 
   const { both, start, untilEqual, turn, order } = twins("typed");
   await app.query(`create type level as enum ('low'); create type tag as enum ('a');
     create function no_level(text) returns level return null::level; create cast (text as level) with function no_level;
+    create function nor_level(bpchar) returns level return null::level; create cast (bpchar as level) with function nor_level;
     create schema far; create table far.bait (tags text[])`);
   await app.query("select quorate.place_schema('far', 's2')");
   await both("create table @ (id int primary key, l level, short code)");
@@ -318,6 +319,72 @@ test("the types of both sides keep their names and casts, and other definitions 
     await atHome.query("rollback");
   }
   await bait.end();
+  await t.resolves(app.query(refused.join(";")), "control: afterwards");
+});
+
+test("a comparison that names no operator must mean one of PostgreSQL's own", async (t) => {
+  await app.query("create extension citext");
+  await app.query("create table folded (c citext)");
+  const plan = (value: string) =>
+    firstValue(
+      home,
+      `select quorate.plan_alter('folded', array[$$alter c type text using ${value}$$], '{}', true) #> '{0, new, conversions, c}'`,
+    );
+  const streamed = async (value: string) => {
+    const sql = converted("c", (await plan(value)) as Conversion, "'NONE'");
+    await home.query("set search_path = pg_catalog");
+    return firstValue(home, `select ${sql}`).finally(() => home.query("reset search_path"));
+  };
+  for (const value of [
+    "nullif(c, 'none')",
+    "c is distinct from 'none'",
+    "case c when 'none' then 'found' end",
+    "(1, c) < (1, 'a')",
+  ]) {
+    t.match(
+      await streamed(value).catch(({ detail }) => detail),
+      /with the operator .* of the schema public/,
+      value,
+    );
+  }
+  t.equal(await streamed("case when c = 'none' then 'found' end"), "found");
+});
+
+test("all that a conversion names is held", async (t) => {
+  await app.query(`create schema tools; create table named (a text, b text, c text, d text, e text);
+    create collation inside from "C"; create collation after from "C"; create collation behind from "C";
+    create domain passed as text; create operator ## (function = textcat, leftarg = text, rightarg = text)`);
+  for (const shard of ["s1", "s2"]) {
+    await (await shards.direct(shard)).query(`set quorate.everywhere = on;
+      create function tools.same(anyelement) returns anyelement immutable language sql as 'select $1'`);
+  }
+  const changes = [
+    "alter a type text using upper(a collate inside)",
+    "alter b type text collate after",
+    "alter c type text using c::passed",
+    "alter d type text using d ## ''",
+    "alter e type text using tools.same(e)",
+  ];
+  const back = ["alter a type text using lower(a collate behind)"];
+  const named = workflowByHand(shards, "alter", { database: "app", table: "named", changes, back });
+  await named.mover.prepare(named.next());
+  const refused = [
+    "drop collation inside",
+    "alter collation after rename to later",
+    "drop collation behind",
+    "drop domain passed",
+    "drop operator ## (text, text)",
+    "create function tools.same(text) returns text return 'other'",
+    "drop function tools.same(anyelement)",
+    "alter schema tools rename to others",
+  ];
+  const atHome = await shards.direct("s1", "app");
+  for (const sql of refused) {
+    await t.rejects(atHome.query(`begin; set local quorate.everywhere = on; ${sql}`), { code: "55006" }, sql);
+    await atHome.query("rollback");
+  }
+  await t.resolves(app.query("create function tools.other() returns int return 1"));
+  await named.end();
   await t.resolves(app.query(refused.join(";")), "control: afterwards");
 });
 

@@ -17,8 +17,10 @@ export type Place =
 type Layout = Place & {
   /** These commands of ALTER TABLE lead to this side's. */
   readonly alter?: string;
-  /** The ids of the changed columns' types, which quorate.premises_of() holds. */
+  /** The ids of the conversions' types, which quorate.premises_of() holds. */
   readonly types?: readonly string[];
+  /** It also holds the functions, operators and collations with these names. */
+  readonly names?: readonly string[];
   /** For values of the other side. */
   readonly conversions?: Readonly<Record<string, Conversion>>;
   /** Once this side has served. Without it, the side keeps its rows and gets the changes. */
