@@ -31,7 +31,7 @@ Tasks:
 
 Environment:
   QUORATE_SOURCE_DIR   a folder with PostgreSQL's source tarball, for use without a network
-  QUORATE_POSTGRES_VERSION   a minor of PostgreSQL that the distribution has, or "newest" (default: the pinned one)
+  QUORATE_POSTGRES_VERSION   a major (17) or a minor (18.6) of PostgreSQL, or "newest" (default: the pinned one)
   QUORATE_CACHE_DIR    directory of built programs (default: /var/cache/quorate for root, otherwise ~/.cache/quorate)
 `;
 

@@ -7,7 +7,7 @@ import { cacheRoot, makeCacheDirectory, withLock } from "./lib/cache.ts";
 import { buildExtension, buildPostgres, isComplete, prefixFor, pruneBuilds } from "./lib/postgres/build.ts";
 import { chooseRelease } from "./lib/postgres/minors.ts";
 import { noChanges, planBuild, readChanges, type Variant } from "./lib/postgres/plan.ts";
-import { defaultRelease } from "./lib/postgres/release.ts";
+import { chosenMajor, pinnedRelease, pinnedReleases } from "./lib/postgres/release.ts";
 import { type Progress, terminalProgress } from "./lib/progress.ts";
 import { repoRoot } from "./lib/repo.ts";
 
@@ -20,11 +20,14 @@ export type PostgresBuild = {
   /** The patched, built source tree. */
   readonly sourceTree: string;
   readonly version: string;
+  readonly major: number;
 };
 
 export type Flavour = "quorate" | "patched" | "stock";
 
 export type EnsureOptions = {
+  /** Default: the one that QUORATE_POSTGRES_VERSION names, else the default release's. */
+  readonly major?: number;
   readonly variant?: Variant;
   /**
    * "quorate" (default): patched, with the extension; "patched": without the extension; "stock": as upstream made it,
@@ -41,12 +44,13 @@ export type EnsureOptions = {
 export async function ensurePostgres(options: EnsureOptions = {}): Promise<PostgresBuild> {
   const root = options.root ?? repoRoot;
   const flavour = options.flavour ?? "quorate";
-  const changes = flavour === "stock" ? noChanges : readChanges(root, defaultRelease.major);
+  const pin = pinnedRelease(options.major ?? chosenMajor());
+  const changes = flavour === "stock" ? noChanges : readChanges(root, pin.major);
   const variant = options.variant ?? "release";
-  const pinned = planBuild(changes, defaultRelease, variant);
+  const pinned = planBuild(changes, pin, variant);
   const isPinnedBuilt = isComplete(path.join(cacheRoot(), "postgres", pinned.key));
-  const release = await chooseRelease(isPinnedBuilt, options.progress ?? terminalProgress("PostgreSQL"));
-  const plan = release === defaultRelease ? pinned : planBuild(changes, release, variant);
+  const release = await chooseRelease(pin, isPinnedBuilt, options.progress ?? terminalProgress("PostgreSQL"));
+  const plan = release === pin ? pinned : planBuild(changes, release, variant);
   const directory = path.join(cacheRoot(), "postgres", plan.key);
   const plainPrefix = path.join(directory, "install");
   const prefix = flavour === "quorate" ? prefixFor(root, directory) : plainPrefix;
@@ -56,6 +60,7 @@ export async function ensurePostgres(options: EnsureOptions = {}): Promise<Postg
     plainPrefix,
     sourceTree: path.join(directory, "src"),
     version: plan.release.version,
+    major: pin.major,
   };
   const isReady = () => isComplete(directory) && existsSync(build.bin);
   if (isReady()) {
@@ -81,8 +86,10 @@ export async function ensurePostgres(options: EnsureOptions = {}): Promise<Postg
 
 async function main(): Promise<void> {
   const variant = new Option("--variant <name>", "release, or assert: with assertions and injection points");
+  const majors = pinnedReleases.map(({ major }) => String(major));
   const command = new Command("build-postgres")
     .description("build patched PostgreSQL and the extension into the cache, and print the directory")
+    .addOption(new Option("--major <number>", "of PostgreSQL").choices(majors))
     .addOption(variant.choices(["release", "assert"]).default("release"))
     .addOption(
       new Option("--flavour <name>", "what").choices(["quorate", "patched", "stock"]).default("quorate"),
@@ -90,8 +97,15 @@ async function main(): Promise<void> {
     .option("--prune", "then remove the other builds from the cache, except those in use")
     .option("--json", "print all paths as JSON")
     .parse();
-  const options = command.opts<{ variant: Variant; flavour: Flavour; json?: boolean; prune?: boolean }>();
-  const build = await ensurePostgres({ variant: options.variant, flavour: options.flavour });
+  const options = command.opts<{
+    major?: string;
+    variant: Variant;
+    flavour: Flavour;
+    json?: boolean;
+    prune?: boolean;
+  }>();
+  const major = options.major === undefined ? chosenMajor() : Number(options.major);
+  const build = await ensurePostgres({ major, variant: options.variant, flavour: options.flavour });
   if (options.prune === true) {
     const locks = path.join(cacheRoot(), "locks");
     const removed = await pruneBuilds(path.dirname(build.sourceTree), locks);

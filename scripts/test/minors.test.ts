@@ -45,23 +45,33 @@ test("releases are sorted by number; betas and weak checksums don't count", asyn
 test("a newer minor stands in only when the pinned one is gone", async (t) => {
   await withEmptyCache(t, "");
   const newer = offering("18.99");
-  t.equal(await chooseRelease(true, silent, newer), defaultRelease);
-  t.equal(await chooseRelease(false, silent, { ...newer, ensureSource: async () => "" }), defaultRelease);
-  await t.rejects(chooseRelease(false, silent, offering("18.0")), /not in reach/, "never an older one");
-  t.same(await chooseRelease(false, silent, newer), release("18.99"));
-  t.same(await chooseRelease(false, silent, offline), release("18.99"), "it is remembered");
+  t.equal(await chooseRelease(defaultRelease, true, silent, newer), defaultRelease);
+  t.equal(
+    await chooseRelease(defaultRelease, false, silent, { ...newer, ensureSource: async () => "" }),
+    defaultRelease,
+  );
+  await t.rejects(
+    chooseRelease(defaultRelease, false, silent, offering("18.0")),
+    /not in reach/,
+    "never an older one",
+  );
+  t.same(await chooseRelease(defaultRelease, false, silent, newer), release("18.99"));
+  t.same(await chooseRelease(defaultRelease, false, silent, offline), release("18.99"), "it is remembered");
 });
 
 test("the newest minor can be asked for", async (t) => {
   await withEmptyCache(t, "newest");
-  t.same(await chooseRelease(true, silent, offering("18.99", "18.98")), release("18.99"));
-  t.same(await chooseRelease(true, silent, offline), release("18.99"));
+  t.same(await chooseRelease(defaultRelease, true, silent, offering("18.99", "18.98")), release("18.99"));
+  t.same(await chooseRelease(defaultRelease, true, silent, offline), release("18.99"));
 });
 
 test("nothing stands in for a minor that was named", async (t) => {
   await withEmptyCache(t, "18.98");
-  await t.rejects(chooseRelease(true, silent, offering("18.99")), /the distribution has 18\.99/);
-  t.same(await chooseRelease(true, silent, offering("18.99", "18.98")), release("18.98"));
+  await t.rejects(
+    chooseRelease(defaultRelease, true, silent, offering("18.99")),
+    /the distribution has 18\.99/,
+  );
+  t.same(await chooseRelease(defaultRelease, true, silent, offering("18.99", "18.98")), release("18.98"));
 });
 
 test("the patches apply to the distribution's newest minor", { timeout: 900_000 }, async (t) => {

@@ -10,10 +10,10 @@ import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { withPrivateApt } from "../../scripts/lib/apt.ts";
 import { makeCacheDirectory, withLock } from "../../scripts/lib/cache.ts";
 import { packagesFor, wrapperScript } from "../../scripts/lib/pgbackrest.ts";
-import { defaultRelease } from "../../scripts/lib/postgres/release.ts";
+import { chosenMajor } from "../../scripts/lib/postgres/release.ts";
 import { unpack } from "../../scripts/lib/private-root.ts";
 
-const { major } = defaultRelease;
+const major = chosenMajor();
 /** Only postgis_raster and postgis_sfcgal need these, and they bring many more. */
 const largeLibraries = /^.*Depends: lib(gdal|sfcgal).*$/gm;
 

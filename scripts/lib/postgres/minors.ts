@@ -8,10 +8,11 @@ import { commonErrors, messageOf } from "@quorate/common";
 import { withPrivateApt } from "../apt.ts";
 import { makeCacheDirectory } from "../cache.ts";
 import type { Progress } from "../progress.ts";
-import { defaultRelease, type PostgresRelease, tarballName } from "./release.ts";
+import { type PostgresRelease, tarballName, versionVariable } from "./release.ts";
 import { debianSuites, ensureSource } from "./source.ts";
 
-const variable = "QUORATE_POSTGRES_VERSION";
+/** Holds what "newest" has turned out to be, so later calls and child processes don't ask again. */
+const newestVariable = (major: number): string => `QUORATE_NEWEST_POSTGRES_${major}`;
 const minorOf = (release: PostgresRelease): number => Number(release.version.split(".")[1]);
 
 /** The releases in the output of `apt-cache showsrc`, newest first. Betas are left out. */
@@ -46,55 +47,62 @@ function remember(name: string, release: PostgresRelease): PostgresRelease {
 const network = { distributionReleases, ensureSource };
 type Network = typeof network;
 
-async function askedFor(wanted: string, from: Network): Promise<PostgresRelease> {
+async function askedFor(pinned: PostgresRelease, wanted: string, from: Network): Promise<PostgresRelease> {
   const refuse = (why: string) =>
     commonErrors.error(
       "no_postgres_source",
-      `${variable}=${wanted}: ${why}. Unset it for the pinned release.`,
+      `${versionVariable}=${wanted}: ${why}. Unset it for the pinned release.`,
     );
-  const offered = await from.distributionReleases(defaultRelease.major).catch((error: unknown) => {
+  const offered = await from.distributionReleases(pinned.major).catch((error: unknown) => {
     throw refuse(messageOf(error));
   });
   const found = offered.find(({ version }) => wanted === "newest" || version === wanted);
   if (found === undefined) {
     throw refuse(`the distribution has ${offered.map(({ version }) => version).join(", ") || "no release"}`);
   }
-  // Later calls and child processes get the same release, without asking again.
-  process.env[variable] = found.version;
-  return found.version === defaultRelease.version ? defaultRelease : remember(found.version, found);
+  if (wanted === "newest") {
+    process.env[newestVariable(pinned.major)] = found.version;
+  }
+  return found.version === pinned.version ? pinned : remember(found.version, found);
 }
 
-async function pinnedOrNewer(progress: Progress, from: Network): Promise<PostgresRelease> {
-  const note = `instead-of-${defaultRelease.version}`;
+async function pinnedOrNewer(
+  pinned: PostgresRelease,
+  progress: Progress,
+  from: Network,
+): Promise<PostgresRelease> {
+  const note = `instead-of-${pinned.version}`;
   const isAtHand = [makeCacheDirectory("sources"), process.env["QUORATE_SOURCE_DIR"] ?? ""].some(
-    (folder) => folder !== "" && existsSync(path.join(folder, tarballName(defaultRelease))),
+    (folder) => folder !== "" && existsSync(path.join(folder, tarballName(pinned))),
   );
-  const known = isAtHand ? defaultRelease : recall(note);
+  const known = isAtHand ? pinned : recall(note);
   if (known !== undefined) {
     return known;
   }
   try {
-    await from.ensureSource(defaultRelease, progress);
-    return defaultRelease;
+    await from.ensureSource(pinned, progress);
+    return pinned;
   } catch (error) {
-    const [newest] = await from.distributionReleases(defaultRelease.major).catch(() => []);
-    if (newest === undefined || minorOf(newest) <= minorOf(defaultRelease)) {
+    const [newest] = await from.distributionReleases(pinned.major).catch(() => []);
+    if (newest === undefined || minorOf(newest) <= minorOf(pinned)) {
       throw error;
     }
-    progress(`${defaultRelease.version} was not found: taking the distribution's ${newest.version}`);
+    progress(`${pinned.version} was not found: taking the distribution's ${newest.version}`);
     return remember(note, newest);
   }
 }
 
-/** The release that QUORATE_POSTGRES_VERSION names; else the pinned one; else, if that is gone, a newer one. */
+/** The minor that QUORATE_POSTGRES_VERSION names; else the pinned one; else, if that is gone, a newer one. */
 export async function chooseRelease(
+  pinned: PostgresRelease,
   isPinnedBuilt: boolean,
   progress: Progress,
   from: Network = network,
 ): Promise<PostgresRelease> {
-  const wanted = process.env[variable] ?? "";
-  if (wanted === "") {
-    return isPinnedBuilt ? defaultRelease : pinnedOrNewer(progress, from);
+  const named = process.env[versionVariable] ?? "";
+  const wanted = named === "newest" ? (process.env[newestVariable(pinned.major)] ?? named) : named;
+  if (wanted !== "newest" && !wanted.startsWith(`${pinned.major}.`)) {
+    return isPinnedBuilt ? pinned : pinnedOrNewer(pinned, progress, from);
   }
-  return wanted === defaultRelease.version ? defaultRelease : (recall(wanted) ?? askedFor(wanted, from));
+  return wanted === pinned.version ? pinned : (recall(wanted) ?? askedFor(pinned, wanted, from));
 }

@@ -1,4 +1,5 @@
 /** The PostgreSQL releases that our patch series are made for. */
+import { commonErrors } from "@quorate/common";
 
 export type PostgresRelease = {
   readonly major: number;
@@ -12,6 +13,42 @@ export const defaultRelease: PostgresRelease = {
   version: "18.6",
   sha256: "555610c24d53e4316da5b7d3fc25c279d96856d5e0e23ee308c328c5fa881d9f",
 };
+
+/** One for each major version that Quorate runs on, oldest first. */
+export const pinnedReleases: readonly PostgresRelease[] = [
+  { major: 17, version: "17.11", sha256: "dd27f2b3c59e73ed14aa3324901242bf69a032a6347805f274e6260322d42979" },
+  defaultRelease,
+];
+
+export const versionVariable = "QUORATE_POSTGRES_VERSION";
+
+/** The major version of everything that doesn't name one. */
+export function chosenMajor(): number {
+  const wanted = process.env[versionVariable] ?? "";
+  if (wanted === "" || wanted === "newest") {
+    return defaultRelease.major;
+  }
+  if (!/^\d+(\.\d+)?$/.test(wanted)) {
+    const { major, version } = defaultRelease;
+    throw commonErrors.error(
+      "no_postgres_source",
+      `${versionVariable}=${wanted} is no version. Write it like ${major} or ${version}, or write "newest".`,
+    );
+  }
+  return Number.parseInt(wanted, 10);
+}
+
+export function pinnedRelease(major: number): PostgresRelease {
+  const found = pinnedReleases.find((release) => release.major === major);
+  if (found === undefined) {
+    const majors = pinnedReleases.map((release) => release.major).join(" or ");
+    throw commonErrors.error(
+      "no_postgres_source",
+      `Quorate has no patches for PostgreSQL ${major}. Choose ${majors}.`,
+    );
+  }
+  return found;
+}
 
 export function tarballName(release: PostgresRelease): string {
   return `postgresql-${release.version}.tar.bz2`;
