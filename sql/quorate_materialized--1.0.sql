@@ -92,6 +92,9 @@ BEGIN ATOMIC
 		SELECT format('the query has several columns "%s"', p.name), 'Name them with AS.' WHERE p.namesakes > 1
 		UNION ALL SELECT format('the name "%s" is reserved', p.name), 'Give that column another name.'
 		WHERE starts_with(p.name, 'quorate_') OR p.name IN (SELECT a.attname FROM pg_attribute a WHERE a.attrelid = p.source AND a.attnum < 0)
+		UNION ALL SELECT format('"%s" is generated, and PostgreSQL 17 does not publish such columns', p.name), 'Write its expression in the query.'
+		FROM pg_attribute a WHERE p.role = 'read' AND a.attrelid IN (SELECT quorate.with_children(p.source)) AND a.attname = p.name
+			AND a.attgenerated <> '' AND current_setting('server_version_num')::int < 180000
 		UNION ALL SELECT format('"%s" would be a sum of %s, which cannot be kept exact', p.name, p.type), 'Sum integers or numeric, as in sum(x::numeric).'
 		WHERE p.role = 'sum' AND p.type <> ALL ('{smallint, integer, bigint, numeric}'::regtype[])
 		UNION ALL SELECT format('"%s" has the type %s, whose values are written differently after a renaming', p.name, p.type), 'Leave it out.'

@@ -587,11 +587,11 @@ BEGIN
 END
 $$;
 
--- By the stored expression, because pg_get_constraintdef() would lock the table.
+-- By the stored expression, because pg_get_constraintdef() would lock the table.  What is NOT ENFORCED is never validated.
 CREATE FUNCTION quorate.has_guard(relation regclass, key smallint) RETURNS boolean
 LANGUAGE SQL STABLE
 RETURN coalesce((
-	SELECT c.convalidated AND c.conenforced AND c.conbin::text ~
+	SELECT c.convalidated AND c.conbin::text ~
 		format('^[{]FUNCEXPR :funcid %s [^{]*[{]VAR :varno 1 :varattno -6 [^{]*[{]VAR :varno 1 :varattno %s [^{]*$',
 			'quorate.here(oid, anyelement)'::regprocedure::oid, key)
 	FROM pg_constraint c WHERE c.conrelid = relation AND c.contypid = 0 AND c.conname = 'quorate_here'), false);
@@ -1413,7 +1413,7 @@ BEGIN
 		FROM pg_depend d JOIN pg_constraint c
 			ON d.classid = 'pg_constraint'::regclass AND d.objid = c.oid OR d.classid = 'pg_class'::regclass AND d.objid = c.conindid AND c.contype <> 'f'
 		WHERE (d.refclassid, d.refobjid, d.refobjsubid) = ('pg_class'::regclass, target, a.attnum) AND NOT stays_integer
-			AND (c.contype IN ('f', 'x') OR c.conperiod OR c.condeferrable AND c.contype <> 't')
+			AND (c.contype IN ('f', 'x') OR to_jsonb(c) @> '{"conperiod": true}' OR c.condeferrable AND c.contype <> 't')
 		UNION ALL
 		SELECT format('It identifies rows, and a stream cannot look for a value of the type %s.', t.oid::regtype),
 			'Such a column can have PostgreSQL''s own types, and enums.'

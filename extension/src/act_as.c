@@ -85,11 +85,11 @@ start_acting(QueryDesc *query, int eflags)
 }
 
 static void
-run_acting(QueryDesc *query, ScanDirection direction, uint64 count)
+run_acting(RUN_PARAMETERS)
 {
 	Acting		acting = begin_acting();
 
-	next_run(query, direction, count);
+	next_run(RUN_ARGUMENTS);
 	quorate_end_acting(acting);
 }
 

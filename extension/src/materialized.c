@@ -228,9 +228,7 @@ quorate_sql_query_parts(PG_FUNCTION_ARGS)
 	refuse_if(query->hasAggs && query->groupClause == NIL, "an aggregate without GROUP BY",
 			  "Group by some column, and add up the groups when you read.");
 
-	columns = (Node *) query->targetList;
-	if (query->hasGroupRTE)
-		columns = flatten_group_exprs(NULL, query, columns);
+	columns = without_group_vars(query, (Node *) query->targetList);
 	condition = query->jointree->quals != NULL ? query->jointree->quals : makeBoolConst(true, false);
 	put_columns(&parts, query, (List *) columns);
 	put_part(&parts, "where", "", condition);

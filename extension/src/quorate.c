@@ -125,6 +125,7 @@ _PG_init(void)
 	if (!process_shared_preload_libraries_in_progress)
 		return;
 
+	report_search_path();
 	quorate_install_report();
 	shard_define_settings();
 	quorate_define_act_as();

@@ -29,6 +29,7 @@
 #include "storage/latch.h"
 #include "storage/lwlock.h"
 
+#include "compat.h"
 #include "rule.h"
 
 /* SQLSTATEs of class QR, see docs/errors.md */

@@ -220,7 +220,7 @@ exchange_files(Oid one, Oid other)
 {
 	static const AttrNumber of_files[] = {
 		Anum_pg_class_relfilenode, Anum_pg_class_reltablespace, Anum_pg_class_reltoastrelid,
-		Anum_pg_class_relpages, Anum_pg_class_reltuples, Anum_pg_class_relallvisible, Anum_pg_class_relallfrozen,
+		Anum_pg_class_relpages, Anum_pg_class_reltuples, VISIBILITY_COLUMNS,
 		Anum_pg_class_relfrozenxid, Anum_pg_class_relminmxid
 	};
 

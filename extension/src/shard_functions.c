@@ -174,7 +174,7 @@ may_rename_columns(RangeTblEntry *entry)
 		}
 		return false;
 	}
-	return entry->rtekind != RTE_RELATION && entry->rtekind != RTE_GROUP &&
+	return entry->rtekind != RTE_RELATION && !is_group_entry(entry) &&
 		list_length(list_union(NIL, names)) < list_length(names);
 }
 

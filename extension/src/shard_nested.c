@@ -163,7 +163,7 @@ shard_with_common_salt(PlannedStmt *pstmt)
 	if (pg_saslprep(strVal(option->arg), &password) != SASLPREP_SUCCESS)
 		password = strVal(option->arg);
 	option->arg = (Node *) makeString(scram_build_secret(PG_SHA256, SCRAM_SHA_256_KEY_LEN,
-														 (uint8 *) VARDATA_ANY(salt), SCRAM_DEFAULT_SALT_LEN,
+														 (void *) VARDATA_ANY(salt), SCRAM_DEFAULT_SALT_LEN,
 														 scram_sha_256_iterations, password, &error));
 	add_text(strVal(option->arg));
 	return pstmt;

@@ -22,6 +22,7 @@
 #include "nodes/makefuncs.h"
 #include "nodes/nodeFuncs.h"
 #include "optimizer/optimizer.h"
+#include "optimizer/tlist.h"
 #include "parser/parse_clause.h"
 #include "rewrite/rewriteManip.h"
 #include "utils/fmgroids.h"
@@ -282,6 +283,32 @@ replace_aggregates(Node *node, Partial *partial)
 	return (Node *) aggregate;
 }
 
+/* So far, the piece delivers only what it groups by.  As in the planner, a constant matches nothing. */
+static Node *
+replace_grouped(Node *node, Partial *partial)
+{
+	if (node == NULL || IsA(node, Query) || IsA(node, Aggref) || IsA(node, Const))
+		return node;
+	if (tlist_member((Expr *) node, partial->piece->query->targetList) != NULL)
+		return (Node *) shard_piece_column(partial->piece, partial->relation, (Expr *) node);
+	return expression_tree_mutator(node, replace_grouped, partial);
+}
+
+/*
+ * Without an entry for the groups, a query repeats their expressions wherever it
+ * uses them.  Its subqueries may use only plain columns, which the caller replaces.
+ */
+static void
+use_grouped_columns(Partial *partial, List *columns)
+{
+	Query	   *query = partial->level->query;
+
+	query->targetList = (List *) replace_grouped((Node *) query->targetList, partial);
+	query->havingQual = replace_grouped(query->havingQual, partial);
+	foreach_node(SortGroupClause, clause, query->groupClause)
+		get_sortgroupclause_tle(clause, query->targetList)->expr = list_nth(columns, foreach_current_index(clause));
+}
+
 /* Grouping sets may sort by some columns and hash others.  One GROUP BY can't. */
 static bool
 can_be_grouped(List *clauses)
@@ -308,14 +335,14 @@ shard_split_aggregates(Level *level, Place place, Piece *piece, int relation)
 	Query	   *query = level->query;
 	Partial		partial = {level, place, piece, relation, NIL};
 	Node	   *results = (Node *) list_make2(query->targetList, query->havingQual);
-	List	   *grouped = NIL;
+	List	   *grouped = HAS_GROUP_ENTRIES ? NIL : get_sortgrouplist_exprs(query->groupClause, query->targetList);
 	ListCell   *clause;
 	ListCell   *expression;
 
 	foreach_node(RangeTblEntry, entry, query->rtable)
 	{
-		if (entry->rtekind == RTE_GROUP)
-			grouped = entry->groupexprs;
+		if (is_group_entry(entry))
+			grouped = group_expressions(entry);
 	}
 	if (list_length(grouped) != list_length(query->groupClause))
 		return false;
@@ -331,6 +358,8 @@ shard_split_aggregates(Level *level, Place place, Piece *piece, int relation)
 
 	forboth(clause, query->groupClause, expression, grouped)
 		lfirst(expression) = grouped_column(&partial, lfirst(clause), lfirst(expression));
+	if (!HAS_GROUP_ENTRIES)
+		use_grouped_columns(&partial, grouped);
 	query->targetList = (List *) replace_aggregates((Node *) query->targetList, &partial);
 	query->havingQual = replace_aggregates(query->havingQual, &partial);
 	return true;

@@ -135,8 +135,8 @@ shard_key_in(Level *level, List *keys, Node *expression)
 	if (!IsA(var, Var) || var->varlevelsup != 0)
 		return NULL;
 	entry = rt_fetch(var->varno, level->query->rtable);
-	key = entry->rtekind == RTE_GROUP ?
-		shard_key_in(level, keys, list_nth(entry->groupexprs, var->varattno - 1)) :
+	key = is_group_entry(entry) ?
+		shard_key_in(level, keys, list_nth(group_expressions(entry), var->varattno - 1)) :
 		find_key(keys, var->varno, var->varattno);
 	return key == NULL || var->varnullingrels == NULL ? key : make_key(key->relation, key->column, true);
 }
@@ -248,7 +248,7 @@ is_out_of_reach(Level *level, Var *var)
 	Level	   *own = level_above(level, var->varlevelsup);
 
 	return own == NULL || !(bms_is_member(var->varno, own->relations) ||
-							rt_fetch(var->varno, own->query->rtable)->rtekind == RTE_GROUP);
+							is_group_entry(rt_fetch(var->varno, own->query->rtable)));
 }
 
 static bool
@@ -701,7 +701,7 @@ can_compute_clauses(Level *level)
 	foreach_node(WindowClause, window, query->windowClause)
 		all = lappend(lappend(all, window->startOffset), window->endOffset);
 	foreach_node(RangeTblEntry, entry, query->rtable)
-		all = lappend(all, entry->groupexprs);
+		all = lappend(all, group_expressions(entry));
 	return shard_can_compute(level, (Node *) all);
 }
 

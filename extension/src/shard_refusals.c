@@ -136,17 +136,17 @@ end_query(QueryDesc *query)
 }
 
 static void
-run_query(QueryDesc *query, ScanDirection direction, uint64 count)
+run_query(RUN_PARAMETERS)
 {
 	ExecutorRun_hook_type next = next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun;
 
 	if (likely(!shard_known) || !query->plannedstmt->parallelModeNeeded)
-		next(query, direction, count);
+		next(RUN_ARGUMENTS);
 	else
 	{
 		PG_TRY();
 		{
-			next(query, direction, count);
+			next(RUN_ARGUMENTS);
 		}
 		PG_CATCH();
 		{

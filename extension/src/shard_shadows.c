@@ -114,7 +114,8 @@ quorate_sql_copy_index(PG_FUNCTION_ARGS)
 	copy = generateClonedIndexStmt(NULL, index, same, NULL);
 	copy->idxname = NameStr(*PG_GETARG_NAME(2));
 	copy->unique = PG_GETARG_BOOL(3);
-	copy->primary = copy->isconstraint = copy->iswithoutoverlaps = copy->deferrable = copy->initdeferred = false;
+	copy->primary = copy->isconstraint = copy->deferrable = copy->initdeferred = false;
+	allow_overlaps(copy);
 	copy->excludeOpNames = NIL;
 	index_close(index, NoLock);
 	table_close(shadow, NoLock);

@@ -22,8 +22,6 @@
 #include "access/htup_details.h"
 #include "access/xact.h"
 #include "commands/explain.h"
-#include "commands/explain_format.h"
-#include "commands/explain_state.h"
 #include "executor/executor.h"
 #include "libpq/pqformat.h"
 #include "miscadmin.h"
@@ -479,7 +477,7 @@ follows_writes(QueryDesc *query)
 
 /* Stable functions and parallel workers take the active snapshot. */
 static void
-run_rest(QueryDesc *query, ScanDirection direction, uint64 count)
+run_rest(RUN_PARAMETERS)
 {
 	ExecutorRun_hook_type next = next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun;
 	bool		pushes = unlikely(stagings != NIL) && query->snapshot != GetActiveSnapshot();
@@ -487,13 +485,13 @@ run_rest(QueryDesc *query, ScanDirection direction, uint64 count)
 	if (pushes)
 		PushActiveSnapshot(query->snapshot);
 	if (likely(!follows_writes(query)) || shard_is_after_writes)
-		next(query, direction, count);
+		next(RUN_ARGUMENTS);
 	else
 	{
 		shard_is_after_writes = true;
 		PG_TRY();
 		{
-			next(query, direction, count);
+			next(RUN_ARGUMENTS);
 		}
 		PG_FINALLY();
 		{

@@ -122,3 +122,14 @@ export async function withSession<T>(
     void client.end().catch(() => undefined);
   }
 }
+
+/**
+ * The end of a CREATE PUBLICATION. Without it PostgreSQL 18 refuses the application's updates, if a generated column is
+ * in the replica identity. Older versions never publish such a column.
+ */
+export async function publicationOptions(session: Session): Promise<string> {
+  const { rowCount } = await session.query(
+    "select where current_setting('server_version_num')::int >= 180000",
+  );
+  return rowCount === 0 ? "" : "with (publish_generated_columns = stored)";
+}

@@ -18,14 +18,23 @@ const hashFunctions = {
   integer: "hashint8extended",
   text: "hashtextextended",
   uuid: "uuid_hash_extended",
-  date: "hashdateextended",
+  date: "hashint8extended",
   timestamp: "timestamp_hash_extended",
-  timestamptz: "timestamptz_hash_extended",
+  timestamptz: "timestamp_hash_extended",
 };
+
+/** PostgreSQL 17 has no hash functions that take a date or a timestamptz. */
+function storedSql(type: KeyType, key: string): string {
+  if (type === "date") {
+    const ends = `WHEN 'infinity' THEN ${2 ** 31 - 1} WHEN '-infinity' THEN ${-(2 ** 31)}`;
+    return `CASE ${key} ${ends} ELSE ${key} - '2000-01-01'::pg_catalog.date END`;
+  }
+  return type === "timestamptz" ? `pg_catalog.timezone('0'::pg_catalog.interval, ${key})` : key;
+}
 
 /** The same hash in SQL. It needs no extension. */
 export function hashSql(type: KeyType, key: string): string {
-  return `((pg_catalog.${hashFunctions[type]}(${key}, ${seed}) >> 32) & 4294967295)`;
+  return `((pg_catalog.${hashFunctions[type]}(${storedSql(type, key)}, ${seed}) >> 32) & 4294967295)`;
 }
 
 const rotate = (word: number, bits: number): number => (word << bits) | (word >>> (32 - bits));

@@ -2,8 +2,9 @@
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
+import { publicationOptions } from "../server.ts";
 import { sqlName, type TableName } from "../stream/plan.ts";
-import { column, isCopied, lacksIdentity, listed, namesWhere, onlyRow } from "./catalog.ts";
+import { column, isCopied, lacksIdentity, listed, namesWhere } from "./catalog.ts";
 import { changePolitely } from "./locks.ts";
 
 export async function unpublishedTables(
@@ -32,14 +33,7 @@ export async function publish(
     );
   }
   if ((await column(session, "select from pg_publication where pubname = $1", [name])).length === 0) {
-    const { is18 } = await onlyRow<{ is18: boolean }>(
-      session,
-      "select current_setting('server_version_num')::int >= 180000 as is18",
-    );
-    // Otherwise PostgreSQL 18 refuses UPDATEs of tables with REPLICA IDENTITY FULL and a generated column.
-    await session.query(
-      `create publication ${name} ${is18 ? "with (publish_generated_columns = stored)" : ""}`,
-    );
+    await session.query(`create publication ${name} ${await publicationOptions(session)}`);
   }
   for (const table of await unpublishedTables(session, name, tables)) {
     const sql = `alter publication ${name} add table only ${table}`;

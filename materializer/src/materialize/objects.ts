@@ -1,6 +1,7 @@
 /** Makes and removes a materialised table with all that belongs to it, on one server, in an open transaction. */
 import pg from "pg";
 import { revocationsSql } from "../grants.ts";
+import { publicationOptions } from "../server.ts";
 import { ledgerOf } from "../shards/move.ts";
 import { ledgerColumns, sqlName } from "../stream/plan.ts";
 import { nameList } from "../stream/tables.ts";
@@ -61,7 +62,7 @@ export async function makeObjects(session: pg.Client, id: string, definition: De
     create table ${ledger} (${ledgerColumns});
     create view ${viewOf(id)} with (security_invoker) as
       select ${columns.map(({ sql }, at) => `${sql} as c${at + 1}`)} from ${source} where ${where} and exists (select t.* from ${target} t);
-    create publication ${ownName(id)} ${published && `for ${published}`} with (publish_generated_columns = stored);
+    create publication ${ownName(id)} ${published && `for ${published}`} ${await publicationOptions(session)};
     ${guardSql(
       id,
       target,

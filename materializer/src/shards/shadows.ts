@@ -3,6 +3,7 @@ import type { ShardName } from "@quorate/sharding/map.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { revocationsSql } from "../grants.ts";
+import { publicationOptions } from "../server.ts";
 import { ledgerColumns, sqlName } from "../stream/plan.ts";
 import { lanesOf, ledgerOf, type PlannedMove, publicationOf, rowsOf, shadowOf, sides } from "./move.ts";
 
@@ -51,8 +52,7 @@ export async function makeShadows(
   await session.query("select quorate.hide($1)", [ledger]);
   for (const side of sides) {
     const tables = [...sources[side]].map((name) => `table only ${name}`).join(", ");
-    // Without that option PostgreSQL refuses the application's updates, if such a column is in the replica identity.
-    const definition = `${tables && `for ${tables}`} with (publish_generated_columns = stored)`;
+    const definition = `${tables && `for ${tables}`} ${await publicationOptions(session)}`;
     await define(session, `create publication ${publicationOf(id, side)} ${definition}`);
   }
 }

@@ -1,7 +1,7 @@
 /** The least that a mover can be: tables that exist on both sides, each side spread over databases by the column "k". */
 import type { Serving, Side } from "@quorate/sharding/workflow.ts";
 import type { Mover } from "../../src/mover.ts";
-import { type Server, withSession } from "../../src/server.ts";
+import { publicationOptions, type Server, withSession } from "../../src/server.ts";
 import { ledgerColumns, type RowFilter, type StreamPlan } from "../../src/stream/plan.ts";
 
 export type TablesMoverOptions = {
@@ -24,7 +24,7 @@ export function tablesMover({ sides, tables, hold, open }: TablesMoverOptions): 
   const all = [...sides.old, ...sides.new];
   const names = tables.map((name) => ({ schema: "public", name }));
   const setUp = `create table if not exists public.ledger (${ledgerColumns}); drop publication if exists moving;
-    create publication moving for table ${tables.map((name) => `public."${name}"`)} with (publish_generated_columns = stored)`;
+    create publication moving for table ${tables.map((name) => `public."${name}"`)}`;
   let serving: Serving = { side: "old", since: 0 };
   let highestTurn = 0;
   const streams = (from: Side, to: readonly Server[]): StreamPlan[] =>
@@ -43,7 +43,13 @@ export function tablesMover({ sides, tables, hold, open }: TablesMoverOptions): 
     }));
   return {
     async prepare({ signal }) {
-      await Promise.all(all.map((server) => withSession(server, signal, (client) => client.query(setUp))));
+      await Promise.all(
+        all.map((server) =>
+          withSession(server, signal, async (client) =>
+            client.query(`${setUp} ${await publicationOptions(client)}`),
+          ),
+        ),
+      );
     },
     async settle({ number }) {
       highestTurn = Math.max(highestTurn, number);

@@ -74,7 +74,9 @@ export async function applyChanges(
   for (const { name, file, directory: place } of changes.core) {
     await stage(`adding ${name}`, "install", ["-m", "644", file, path.join(tree, place, name)]);
   }
-  for (const { name, file } of changes.patches) {
+  for (const { name, content } of changes.patches) {
+    const file = path.join(tree, "quorate.patch");
+    await writeFile(file, content);
     const args = ["--strip=1", "--forward", "--fuzz=0", "--no-backup-if-mismatch", "--input", file];
     await stage(`applying ${name}`, "patch", args);
   }

@@ -25,7 +25,7 @@ async function ensureTemplate(bin: string): Promise<string> {
   if (!existsSync(template)) {
     const own = `${template}.${process.pid}`;
     const options = ["-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "--no-sync"];
-    await runAsPostgres(path.join(bin, "initdb"), ["-D", own, ...options]);
+    await runAsPostgres(path.join(bin, "initdb"), ["-D", own, "--data-checksums", ...options]);
     await rename(own, template).catch((error: unknown) => {
       // Another process may have been quicker.
       if (!existsSync(template)) {

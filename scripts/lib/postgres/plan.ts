@@ -4,14 +4,15 @@ import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { arch } from "node:os";
 import path from "node:path";
 import { commonErrors } from "@quorate/common";
-import type { PostgresRelease } from "./release.ts";
+import { type PatchText, replaceHunks } from "./hunks.ts";
+import { defaultRelease, type PostgresRelease } from "./release.ts";
 
 export type Variant = "release" | "assert";
 
-export type Patch = { readonly name: string; readonly file: string; readonly content: Uint8Array };
+export type Patch = { readonly name: string; readonly content: Uint8Array };
 
 /** A new file of PostgreSQL's source tree, and the directory where it belongs there. */
-export type CoreFile = Patch & { readonly directory: string };
+export type CoreFile = Patch & { readonly file: string; readonly directory: string };
 
 /** What makes a PostgreSQL ours: new files of its core, and edits of existing ones. */
 export type Changes = { readonly core: readonly CoreFile[]; readonly patches: readonly Patch[] };
@@ -58,17 +59,23 @@ export function readChanges(root: string, major: number): Changes {
   return { core, patches };
 }
 
-/** The numbered series for a major version, in order; a series that isn't there is an empty one. */
+function patchesIn(directory: string): PatchText[] {
+  const names = existsSync(directory) ? readdirSync(directory).filter((name) => name.endsWith(".patch")) : [];
+  return names.sort().map((name) => ({ name, text: readFileSync(path.join(directory, name), "utf8") }));
+}
+
+/** In order: what a major version takes from the default release's series, then its own patches. */
 function readPatches(root: string, major: number): Patch[] {
-  const directory = path.join(root, "extension/patches", String(major));
-  if (!existsSync(directory)) {
-    return [];
-  }
-  const names = readdirSync(directory).filter((name) => name.endsWith(".patch"));
-  return names.sort().map((name) => {
-    const file = path.join(directory, name);
-    return { name, file, content: readFileSync(file) };
-  });
+  const seriesOf = (version: number) => patchesIn(path.join(root, "extension/patches", String(version)));
+  const name = `extension/patches/${major}/replaced.diff`;
+  const file = path.join(root, name);
+  const shared = existsSync(file)
+    ? replaceHunks(seriesOf(defaultRelease.major), { name, text: readFileSync(file, "utf8") })
+    : [];
+  return [...shared, ...seriesOf(major)].map((patch) => ({
+    name: patch.name,
+    content: Buffer.from(patch.text),
+  }));
 }
 
 /** Header or file whose presence means that the option can be used. */
