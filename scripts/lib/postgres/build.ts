@@ -61,6 +61,8 @@ export function unpackSource(tarball: string, tree: string, log: string): Promis
   return execute({ what: "unpacking the source", log }, tree, "tar", args);
 }
 
+export const patchOptions = ["--strip=1", "--forward", "--fuzz=0", "--no-backup-if-mismatch"];
+
 export async function applyChanges(
   changes: Changes,
   tree: string,
@@ -77,8 +79,7 @@ export async function applyChanges(
   for (const { name, content } of changes.patches) {
     const file = path.join(tree, "quorate.patch");
     await writeFile(file, content);
-    const args = ["--strip=1", "--forward", "--fuzz=0", "--no-backup-if-mismatch", "--input", file];
-    await stage(`applying ${name}`, "patch", args);
+    await stage(`applying ${name}`, "patch", [...patchOptions, "--input", file]);
   }
 }
 

@@ -1,34 +1,15 @@
-/**
- * Chooses the minor release of PostgreSQL. The checksum of any but the pinned one comes from the distribution's list
- * of sources, whose signature apt has verified. A choice is kept in the cache, so later builds need no network.
- */
+/** Chooses the minor release of PostgreSQL. A choice is kept in the cache, so later builds need no network. */
 import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { commonErrors, messageOf } from "@quorate/common";
-import { withPrivateApt } from "../apt.ts";
+import { commonErrors } from "@quorate/common";
+import { findOffers, isFinal, rankOf } from "./offers.ts";
 import { makeCacheDirectory } from "../cache.ts";
 import type { Progress } from "../progress.ts";
 import { type PostgresRelease, tarballName, versionVariable } from "./release.ts";
-import { debianSuites, ensureSource } from "./source.ts";
+import { ensureSource } from "./source.ts";
 
 /** Holds what "newest" has turned out to be, so later calls and child processes don't ask again. */
 const newestVariable = (major: number): string => `QUORATE_NEWEST_POSTGRES_${major}`;
-const minorOf = (release: PostgresRelease): number => Number(release.version.split(".")[1]);
-
-/** The releases in the output of `apt-cache showsrc`, newest first. Betas are left out. */
-export function parseReleases(showsrc: string, major: number): PostgresRelease[] {
-  const line = /^ ([0-9a-f]{64}) \d+ postgresql-\d+_(\d+\.\d+)\.orig\.tar\.bz2$/gm;
-  return [...showsrc.matchAll(line)]
-    .map(([, sha256 = "", version = ""]) => ({ major, version, sha256 }))
-    .filter(({ version }) => version.startsWith(`${major}.`))
-    .sort((a, b) => minorOf(b) - minorOf(a));
-}
-
-export function distributionReleases(major: number): Promise<PostgresRelease[]> {
-  return withPrivateApt("deb-src", debianSuites, async (apt) =>
-    parseReleases(await apt.aptCache(["showsrc", "--only-source", `postgresql-${major}`]), major),
-  );
-}
 
 const noteFile = (name: string): string => path.join(makeCacheDirectory("sources"), `${name}.json`);
 
@@ -44,7 +25,7 @@ function remember(name: string, release: PostgresRelease): PostgresRelease {
 }
 
 /** What needs a network. */
-const network = { distributionReleases, ensureSource };
+const network = { findOffers, ensureSource };
 type Network = typeof network;
 
 async function askedFor(pinned: PostgresRelease, wanted: string, from: Network): Promise<PostgresRelease> {
@@ -53,12 +34,12 @@ async function askedFor(pinned: PostgresRelease, wanted: string, from: Network):
       "no_postgres_source",
       `${versionVariable}=${wanted}: ${why}. Unset it for the pinned release.`,
     );
-  const offered = await from.distributionReleases(pinned.major).catch((error: unknown) => {
-    throw refuse(messageOf(error));
-  });
+  const { releases, failures } = await from.findOffers([pinned.major]);
+  const offered = releases.filter(isFinal);
   const found = offered.find(({ version }) => wanted === "newest" || version === wanted);
   if (found === undefined) {
-    throw refuse(`the distribution has ${offered.map(({ version }) => version).join(", ") || "no release"}`);
+    const versions = offered.map(({ version }) => version).join(", ") || "no release";
+    throw refuse([`found ${versions}`, ...failures].join("; "));
   }
   if (wanted === "newest") {
     process.env[newestVariable(pinned.major)] = found.version;
@@ -83,11 +64,11 @@ async function pinnedOrNewer(
     await from.ensureSource(pinned, progress);
     return pinned;
   } catch (error) {
-    const [newest] = await from.distributionReleases(pinned.major).catch(() => []);
-    if (newest === undefined || minorOf(newest) <= minorOf(pinned)) {
+    const [newest] = (await from.findOffers([pinned.major])).releases;
+    if (newest === undefined || rankOf(newest.version) <= rankOf(pinned.version)) {
       throw error;
     }
-    progress(`${pinned.version} was not found: taking the distribution's ${newest.version}`);
+    progress(`${pinned.version} was not found: taking ${newest.version}`);
     return remember(note, newest);
   }
 }

@@ -16,7 +16,7 @@ export const defaultRelease: PostgresRelease = {
 
 /** One for each major version that Quorate runs on, oldest first. */
 export const pinnedReleases: readonly PostgresRelease[] = [
-  { major: 17, version: "17.11", sha256: "dd27f2b3c59e73ed14aa3324901242bf69a032a6347805f274e6260322d42979" },
+  { major: 17, version: "17.12", sha256: "9cf136a703d8ee2f83465c43be4e9e8e7930c82b0bfba13be7e2537be769ac55" },
   defaultRelease,
 ];
 
@@ -50,6 +50,6 @@ export function pinnedRelease(major: number): PostgresRelease {
   return found;
 }
 
-export function tarballName(release: PostgresRelease): string {
+export function tarballName(release: { readonly version: string }): string {
   return `postgresql-${release.version}.tar.bz2`;
 }

@@ -12,7 +12,9 @@ import type { Progress } from "../progress.ts";
 import { type PostgresRelease, tarballName } from "./release.ts";
 
 /** Suites that may carry the release, besides the installed one. */
-export const debianSuites = ["trixie", "sid"];
+export const debianSuites = ["trixie", "sid", "experimental"];
+
+export const upstreamUrl = "https://ftp.postgresql.org/pub/source";
 
 export async function sha256Of(file: string): Promise<string> {
   const hash = createHash("sha256");
@@ -43,7 +45,7 @@ type Origin = {
 /** The versions of `apt-cache showsrc` whose upstream part is the wanted one. */
 export function matchingVersions(showsrc: string, release: PostgresRelease): string[] {
   const versions = [...showsrc.matchAll(/^Version: (.+)$/gm)].map((match) => match[1] ?? "");
-  return versions.filter((version) => version.replace(/^\d+:/, "").startsWith(`${release.version}-`));
+  return versions.filter((version) => version.replace(/^\d+:|~(?=beta|rc)/g, "").startsWith(`${release.version}-`));
 }
 
 function fromFolder(folder: string | undefined, release: PostgresRelease): Origin {
@@ -86,7 +88,7 @@ function fromDistribution(release: PostgresRelease): Origin {
 }
 
 function fromUpstream(release: PostgresRelease): Origin {
-  const url = `https://ftp.postgresql.org/pub/source/v${release.version}/${tarballName(release)}`;
+  const url = `${upstreamUrl}/v${release.version}/${tarballName(release)}`;
   return {
     name: url,
     fetch: async (directory) => {
