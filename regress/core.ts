@@ -2,11 +2,13 @@
  * `node regress/core.ts [--nodes N] [--keep]`: PostgreSQL's own core regression suite on the leader of a cohort whose
  * majority must confirm every commit; then the dumps of all nodes must be equal.
  */
+
 import { readFile } from "node:fs/promises";
 import path from "node:path";
 import { messageOf, runAsPostgres } from "@quorate/common";
 import { untilAllApplied } from "@quorate/lab/checkers/rows.ts";
 import { type Cluster, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
+import { since18 } from "@quorate/lab/version.ts";
 import { Command } from "commander";
 import { ensurePostgres } from "../scripts/build-postgres.ts";
 
@@ -21,7 +23,7 @@ async function dump(cluster: Cluster, server: Server): Promise<string> {
   const { stdout } = await runAsPostgres(
     path.join(cluster.bin, "pg_dumpall"),
     [
-      ...["--no-sync", "--no-statistics", "--no-unlogged-table-data", "--restrict-key=test"],
+      ...["--no-sync", ...since18("--no-statistics"), "--no-unlogged-table-data", "--restrict-key=test"],
       ...["-h", server.socketDirectory, "-p", "5432", "-U", "postgres"],
     ],
     { timeoutMs: 300_000, maxOutputBytes: 256 << 20 },

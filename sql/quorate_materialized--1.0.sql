@@ -227,6 +227,7 @@ BEGIN ATOMIC
 			FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid WHERE r.prrelid = c.oid AND p.pubname = 'quorate_' || (m).id) f (fact)
 	UNION ALL SELECT format('%s has %s %s', (m).target, f.number, f.things) FROM (
 		SELECT 'columns', count(*) FROM pg_attribute a WHERE a.attrelid = (m).target AND a.attnum > 0
+		UNION ALL SELECT 'NOT NULL columns', count(*) FROM pg_attribute a WHERE a.attrelid = (m).target AND a.attnum > 0 AND a.attnotnull
 		UNION ALL SELECT 'parents', count(*) FROM pg_inherits i WHERE i.inhrelid = (m).target
 		UNION ALL SELECT 'constraints', count(*) FROM pg_constraint k WHERE k.conrelid = (m).target
 		UNION ALL SELECT 'unique indexes', count(*) FROM pg_index i WHERE i.indrelid = (m).target AND i.indisunique AND i.indisvalid

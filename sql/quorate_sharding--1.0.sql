@@ -1301,6 +1301,11 @@ BEGIN
 		WHERE c.conrelid = target AND c.contype IN ('c', 'n') AND c.convalidated AND c.conname <> 'quorate_here'
 			AND c.conkey && (0::smallint || ARRAY(
 				SELECT a.attnum FROM pg_attribute a WHERE a.attrelid = target AND places->'new'->'conversions' ? a.attname));
+		-- PostgreSQL 17 has no constraint for NOT NULL.
+		PERFORM quorate.alter_columns(copy, format('ALTER %I SET NOT NULL', a.attname))
+		FROM pg_attribute a, unnest(ARRAY[shadow, spare]) copy
+		WHERE a.attrelid = target AND a.attnotnull AND places->'new'->'conversions' ? a.attname
+			AND NOT EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'n' AND c.conkey[1] = a.attnum);
 		PERFORM quorate.alter_columns(shadow, places->'new'->>'alter');
 	END IF;
 

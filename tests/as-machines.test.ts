@@ -1,4 +1,5 @@
 /** What `npm start` makes, with one node: it survives what only a cluster's other nodes could repair, and it grows. */
+
 import { spawn } from "node:child_process";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
@@ -8,6 +9,7 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { major } from "@quorate/lab/version.ts";
 import t from "tap";
 
 t.test("a single node", async (test) => {
@@ -24,7 +26,7 @@ t.test("a single node", async (test) => {
   await query("create table kept as select current_setting('work_mem') as value");
   test.match(
     await run("status"),
-    /versions: sidecar \d.*gateway \d.*orchestrator \d.*postgres 18.*\nONE COPY/,
+    new RegExp(String.raw`versions: sidecar \d.*gateway \d.*orchestrator \d.*postgres ${major}.*\nONE COPY`),
   );
 
   const bad = await quorate("cluster", "set", "shared_preload_libraries=nosuch", "--dir", dir);

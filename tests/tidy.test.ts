@@ -245,5 +245,5 @@ test("each patch has its page", async (t) => {
     t.notMatch(read(patch), /^new file mode/m, `${patch}: new files belong to extension/core/`);
   }
   const numbers = patches.map((patch) => path.basename(patch).slice(0, 4));
-  t.same(numbers, [...numbers].sort());
+  t.same(numbers, [...new Set(numbers)], "no number is used twice");
 });

@@ -4,6 +4,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { messageOf, poll, run } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { needs18 } from "@quorate/lab/version.ts";
 import { startup } from "@quorate/wire/build.ts";
 import type pg from "pg";
 import t from "tap";
@@ -242,8 +243,11 @@ t.test("TLS: asked for, direct, with channel binding", async (t) => {
   t.equal(big.length, 3_000_000);
 });
 
-t.test("protocol 3.2 and startup parameters", async (t) => {
+t.test("protocol 3.2", needs18, async (t) => {
   t.equal(await psql("user=alice dbname=other max_protocol_version=latest", "select 1", "mirror"), "1");
+});
+
+t.test("startup parameters", async (t) => {
   const options = "options='-c work_mem=7MB --statement_timeout=12s' application_name=here";
   t.equal(await psql(`user=alice dbname=other ${options}`, "show work_mem", "mirror"), "7MB");
   t.equal(await psql(`user=alice dbname=other ${options}`, "show statement_timeout", "mirror"), "12s");

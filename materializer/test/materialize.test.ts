@@ -1,4 +1,5 @@
 /** Materialised tables in a database without shards: what is refused, who may do what, and what happens after faults. */
+import { major, since18 } from "@quorate/lab/version.ts";
 import tap, { test } from "tap";
 import { begin, nameOf, openBench, sessionAs, untilEqual, type Wish } from "./lib/materialized.ts";
 import { firstValue } from "./lib/shards.ts";
@@ -33,7 +34,7 @@ await keeper.query(`
 
 const sums: Wish = {
   table: "sums",
-  query: "select m, count(*) as rows, count(j), sum(twice) as n, sum(x) as x from facts group by m",
+  query: `select m, count(*) as rows, count(j), sum(${major >= 18 ? "twice" : "2 * n"}) as n, sum(x) as x from facts group by m`,
 };
 const copy: Wish = {
   table: "copy",
@@ -72,6 +73,7 @@ test("what can't be kept exact is refused", async (t) => {
     ["select m, count(*), count(n) from facts group by m", /several columns "count"/],
     ["select id as quorate_hash from facts", /reserved/],
     ["select id::regclass as r from facts", /after a renaming/],
+    ...(major >= 18 ? [] : [["select twice from facts", /does not publish such columns/] as const]),
     ["select id from secret", /row security/],
     ["select rolname from pg_catalog.pg_authid", /no ordinary or partitioned table/],
     ["select id from facts", /exists already/, "parts"],
@@ -161,12 +163,15 @@ test("a change of definitions works, or is refused", async (t) => {
     "alter table facts replica identity default",
     "alter table facts enable row level security",
     "alter table facts disable trigger user",
-    "alter table facts alter twice set expression as (3 * n)",
-    "alter table facts add virtual int generated always as (1)",
+    ...since18(
+      "alter table facts alter twice set expression as (3 * n)",
+      "alter table facts add virtual int generated always as (1)",
+    ),
     "alter type mood rename value 'sad' to 'blue'",
     "alter table parts detach partition part1",
     "create table part3 partition of parts default",
     "alter table sums disable trigger user",
+    "alter table sums alter rows set not null",
     "alter table sums add check (rows < 100)",
     "alter table sums alter n set expression as (0)",
     "create table child () inherits (copy)",

@@ -1,5 +1,7 @@
 /** What users can do to a move, and tables of unusual kinds. The mover is called by hand. */
+
 import { codeOf } from "@quorate/common";
+import { needs18 } from "@quorate/lab/version.ts";
 import tap, { test } from "tap";
 import { workflowByHand } from "./lib/by-hand.ts";
 import { firstValue, startShards } from "./lib/shards.ts";
@@ -162,7 +164,7 @@ test("tables that inherit, or that have copied the constraint of a sharded one",
   }
 });
 
-test("a key WITHOUT OVERLAPS needs REPLICA IDENTITY FULL", async (t) => {
+test("a key WITHOUT OVERLAPS needs REPLICA IDENTITY FULL", needs18, async (t) => {
   await app.query(
     "create table stays (room int4range, days daterange, primary key (room, days without overlaps))",
   );

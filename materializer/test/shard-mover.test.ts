@@ -1,7 +1,9 @@
 /** The mover inside a sharded database, called by hand and without streams: what it refuses, hides, switches and leaves. */
+
 import path from "node:path";
 import { codeOf, poll, run } from "@quorate/common";
 import { binDirectory } from "@quorate/lab/servers/cluster.ts";
+import { since18, virtual } from "@quorate/lab/version.ts";
 import tap, { test } from "tap";
 import { type Server, withSession } from "../src/server.ts";
 import { workflowByHand } from "./lib/by-hand.ts";
@@ -32,7 +34,7 @@ await app.query(`
   create view buyers as select distinct name from customers c join orders o on o.customer = c.id;
   create table derived (id int not null, twice int generated always as (2 * id) stored, primary key (id, twice));
   create unlogged table scratch (id int not null);
-  create table doubles (id int not null, twice int generated always as (2 * id) virtual);`);
+  create table doubles (id int not null, twice int generated always as (2 * id) ${virtual});`);
 await app.query(`
   insert into customers select n, 'c' || n from generate_series(1, 60) n;
   insert into orders select c, n from generate_series(1, 60) c, generate_series(0, 3) n;
@@ -51,7 +53,7 @@ test("what can't move is refused, and nothing is made", async (t) => {
     [{ buyers: { reference: true } }, /not an ordinary/],
     [{ scratch: { key: "id" } }, /unlogged/],
     [{ derived: { key: "id" } }, /identity has a generated column/],
-    [{ doubles: { key: "id" } }, /virtual column/],
+    ...since18<(typeof cases)[number]>([{ doubles: { key: "id" } }, /virtual column/]),
     [{ customers: { key: "name" } }, /customers_pkey .* must contain its key/],
     [{ customers: { key: "id" } }, /foreign key .* another shard/],
     [{ orders: { key: "customer" } }, /"quorate move public.customers --reference"/],

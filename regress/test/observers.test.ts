@@ -66,6 +66,11 @@ test("a physical observer has no byte that isn't committed, is told what is, and
   await n3.untilValue(`select (pg_last_wal_receive_lsn() = '${commitLsn}')::text`, "true");
   t.equal(await n3.value("select count(*) from t"), "0");
   t.match(await n1.status(), { waiting: 1 }, "it doesn't count");
+  // A walsender that looked only at the flushed position would never sleep.
+  await n1.untilValue(
+    "select wait_event from pg_stat_activity where application_name = 'n3'",
+    "WalSenderMain",
+  );
   thaw();
   await insert;
   await n3.untilValue("select count(*) from t", "1");

@@ -1,5 +1,7 @@
 /** A table and its shadow exchange their files: with all kinds of indexes, on followers, across a crash, and while WAL is decoded. */
+
 import { majority, threeNodes } from "@quorate/lab/servers/three-nodes.ts";
+import { virtual } from "@quorate/lab/version.ts";
 import type pg from "pg";
 import { test } from "tap";
 import { connectTo, forAll } from "../lib/shards.ts";
@@ -8,7 +10,7 @@ const schema = `
   create extension amcheck; create extension btree_gist; create extension pg_trgm;
   create table goods (
     gone point, id int primary key, name varchar(20) unique deferrable, large text, tags int[], during int4range,
-    twice int generated always as (id * 2) stored, thrice int generated always as (id * 3) virtual,
+    twice int generated always as (id * 2) stored, thrice int generated always as (id * 3) ${virtual},
     exclude using gist (id with =, during with &&)) with (fillfactor = 70, toast.autovacuum_enabled = off);
   alter table goods alter large set storage external;
   create index on goods (lower(name) desc) include (id) where name in ('good 1', 'good 1001');

@@ -10,9 +10,18 @@ import { messageOf } from "@quorate/common";
 import { Command } from "commander";
 import { ensurePostgres } from "../build-postgres.ts";
 import { shareTemplates } from "./postgres/new-data.ts";
+import { chosenMajor, pinnedReleases, versionVariable } from "./postgres/release.ts";
 import { runSuite } from "./postgres/suites.ts";
 import { repoRoot } from "./repo.ts";
-import { allTestFiles, digestOf, longTestFiles, runTestFiles, shortTestFiles } from "./test-files.ts";
+import {
+  allTestFiles,
+  digestOf,
+  type FileResult,
+  filesForOtherMajors,
+  longTestFiles,
+  runTestFiles,
+  shortTestFiles,
+} from "./test-files.ts";
 import { add, judged, nothing, type Outcome, plainTotals, type Totals } from "./totals.ts";
 
 type Stage = {
@@ -56,18 +65,33 @@ async function buildTapWithoutTypeScript(): Promise<number> {
   return outcome.code;
 }
 
-async function tap(files: readonly string[]): Promise<Totals> {
+async function tap(files: readonly string[], otherMajor?: number): Promise<Totals> {
   if ((await buildTapWithoutTypeScript()) !== 0) {
     return { passed: 0, failed: 1 };
   }
-  const log = path.join(repoRoot, "build/test-results.tap");
+  const log = path.join(
+    repoRoot,
+    `build/test-results${otherMajor === undefined ? "" : `-${otherMajor}`}.tap`,
+  );
   mkdirSync(path.dirname(log), { recursive: true });
   writeFileSync(log, "");
   await shareTemplates();
-  return runTestFiles(files, (result) => {
+  const ended = (result: FileResult) => {
     console.log(digestOf(result));
     appendFileSync(log, `# ${result.file}\n${result.output}`);
+  };
+  return runTestFiles(files, ended, {
+    env: otherMajor === undefined ? {} : { [versionVariable]: String(otherMajor) },
   });
+}
+
+async function otherMajors(): Promise<Totals> {
+  let totals = nothing;
+  for (const { major } of pinnedReleases.filter((release) => release.major !== chosenMajor())) {
+    console.log(`PostgreSQL ${(await ensurePostgres({ major })).version}`);
+    totals = add(totals, await tap(filesForOtherMajors, major));
+  }
+  return totals;
 }
 
 async function unitTestsInC(): Promise<Totals> {
@@ -100,6 +124,7 @@ function stages(files: readonly string[]): Stage[] {
   list.push(
     { name: "postgres", what: "PostgreSQL's own core regression tests", run: coreSuite },
     { name: "tap", what: "unit, scenario and cluster tests", run: () => tap(files) },
+    { name: "majors", what: "a few of them on the other major versions", run: otherMajors },
   );
   return list;
 }
@@ -109,7 +134,7 @@ export async function runTests(argv: readonly string[]): Promise<number> {
     .description("run the tests, or only some stages, or only some test files")
     .option("--all", "also the longest scenarios of whole clusters, as CI does")
     .option("--long", "only those")
-    .option("--only <stages>", "comma-separated: types, lint, c, postgres, tap")
+    .option("--only <stages>", "comma-separated: types, lint, c, postgres, tap, majors")
     .argument("[files...]", "test files for the stage tap")
     .exitOverride()
     .parse(argv, { from: "user" });

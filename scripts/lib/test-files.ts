@@ -64,11 +64,14 @@ export function shortTestFiles(): string[] {
   return allTestFiles().filter((file) => !long.includes(file));
 }
 
-function runFile(file: string, timeoutMs: number): Promise<FileResult> {
+/** What `npm test` repeats on the other major versions of PostgreSQL: a whole cluster, and where the versions differ. */
+export const filesForOtherMajors: readonly string[] = ["regress/test/failover.test.ts"];
+
+function runFile(file: string, timeoutMs: number, env: NodeJS.ProcessEnv): Promise<FileResult> {
   const startMs = performance.now();
   const child = spawn(process.execPath, [file], {
     cwd: repoRoot,
-    env: { ...process.env, TAP_TIMEOUT: String(timeoutMs / 1000) },
+    env: { ...process.env, ...env, TAP_TIMEOUT: String(timeoutMs / 1000) },
     stdio: ["ignore", "pipe", "pipe"],
     timeout: timeoutMs,
     killSignal: "SIGALRM",
@@ -104,13 +107,14 @@ function runFile(file: string, timeoutMs: number): Promise<FileResult> {
 export async function runTestFiles(
   files: readonly string[],
   ended: (result: FileResult) => void,
-  { jobs, timeoutMs }: Limits = defaultLimits,
+  options: Partial<Limits> & { readonly env?: NodeJS.ProcessEnv } = {},
 ): Promise<Totals> {
+  const { jobs, timeoutMs, env = {} } = { ...defaultLimits, ...options };
   const waiting = files.values();
   let totals = nothing;
   const work = async (): Promise<void> => {
     for (const file of waiting) {
-      const result = await runFile(file, timeoutMs);
+      const result = await runFile(file, timeoutMs, env);
       totals = add(totals, result.totals);
       ended(result);
     }

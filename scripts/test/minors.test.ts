@@ -1,23 +1,21 @@
-import { chmod, mkdtemp, rm } from "node:fs/promises";
+import { chmod, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { messageOf } from "@quorate/common";
 import { type Test, test } from "tap";
-import { applyChanges, unpackSource } from "../lib/postgres/build.ts";
-import { chooseRelease, distributionReleases, parseReleases } from "../lib/postgres/minors.ts";
-import { readChanges } from "../lib/postgres/plan.ts";
-import { defaultRelease } from "../lib/postgres/release.ts";
-import { ensureSource } from "../lib/postgres/source.ts";
+import { chooseRelease } from "../lib/postgres/minors.ts";
+import { findOffers, isFinal, ofFolder, ofUpstream, parseReleases, rankOf } from "../lib/postgres/offers.ts";
+import { chosenMajor, defaultRelease, pinnedRelease } from "../lib/postgres/release.ts";
+import { majorsToTry, nextMajor, trialText, tryNewest } from "../lib/postgres/trial.ts";
 import { silent } from "../lib/progress.ts";
 import { repoRoot } from "../lib/repo.ts";
 
 const sha256 = "a".repeat(64);
 const release = (version: string) => ({ major: 18, version, sha256 });
 const fail = () => Promise.reject(new Error("not in reach"));
-const offline = { distributionReleases: fail, ensureSource: fail };
+const offline = { findOffers: fail, ensureSource: fail };
 const offering = (...versions: string[]) => ({
   ...offline,
-  distributionReleases: async () => versions.map(release),
+  findOffers: async () => ({ releases: versions.map(release), failures: [] }),
 });
 
 async function temporary(t: Test): Promise<string> {
@@ -32,14 +30,42 @@ async function withEmptyCache(t: Test, wanted: string): Promise<void> {
     QUORATE_CACHE_DIR: await temporary(t),
     QUORATE_SOURCE_DIR: "",
     QUORATE_POSTGRES_VERSION: wanted,
+    QUORATE_NEWEST_POSTGRES_18: undefined,
   };
   t.intercept(process, "env", { value: { ...process.env, ...own } });
 }
 
-test("releases are sorted by number; betas and weak checksums don't count", async (t) => {
+test("the offers of all places are sorted, and have the most trusted checksum", async (t) => {
+  await withEmptyCache(t, "");
+  const folder = await temporary(t);
+  process.env["QUORATE_SOURCE_DIR"] = folder;
+  for (const version of ["18.90", "18beta2", "17.1", defaultRelease.version]) {
+    await writeFile(path.join(folder, `postgresql-${version}.tar.bz2`), "");
+  }
   const line = (version: string, sum = sha256) => ` ${sum} 1 postgresql-18_${version}.orig.tar.bz2\n`;
-  const text = line("18.9") + line("18.10") + line("18~rc1") + line("18.11", "b".repeat(32));
-  t.same(parseReleases(text, 18), [release("18.10"), release("18.9")]);
+  const index = ["18.101", "18.99", "19.0"].map((version) => `<a href="v${version}/">`).join("\n");
+  const read = async (url: string) =>
+    url.endsWith("/v18.101/postgresql-18.101.tar.bz2.sha256") ? `${sha256}  x` : index;
+  const { releases, failures } = await findOffers([18], {
+    distribution: async () => parseReleases(line("18.90") + line("18~rc1") + line("18.111", "b".repeat(32))),
+    upstream: (majors) => ofUpstream(majors, read),
+    folder: ofFolder,
+    far: fail,
+  });
+  t.same(releases.slice(0, -1), [release("18.101"), release("18.90"), defaultRelease, release("18rc1")]);
+  t.match(releases.at(-1), { version: "18beta2", sha256: /^e3b0c442/ });
+  t.same(failures, ["far: not in reach"]);
+});
+
+test("the variable chooses the major, and its minor holds for no other", async (t) => {
+  await withEmptyCache(t, "17");
+  t.equal(await chooseRelease(pinnedRelease(chosenMajor()), true, silent, offline), pinnedRelease(17));
+  process.env["QUORATE_POSTGRES_VERSION"] = "17.99";
+  t.equal(chosenMajor(), 17);
+  t.equal(await chooseRelease(defaultRelease, true, silent, offline), defaultRelease);
+  process.env["QUORATE_POSTGRES_VERSION"] = "17x";
+  t.throws(chosenMajor, /17x is no version/);
+  t.throws(() => pinnedRelease(16), /no patches for PostgreSQL 16\. Choose 17 or 18/);
 });
 
 test("a newer minor stands in only when the pinned one is gone", async (t) => {
@@ -67,26 +93,28 @@ test("the newest minor can be asked for", async (t) => {
 
 test("nothing stands in for a minor that was named", async (t) => {
   await withEmptyCache(t, "18.98");
-  await t.rejects(
-    chooseRelease(defaultRelease, true, silent, offering("18.99")),
-    /the distribution has 18\.99/,
-  );
+  await t.rejects(chooseRelease(defaultRelease, true, silent, offering("18.99")), /found 18\.99/);
   t.same(await chooseRelease(defaultRelease, true, silent, offering("18.99", "18.98")), release("18.98"));
 });
 
-test("the patches apply to the distribution's newest minor", { timeout: 900_000 }, async (t) => {
-  const newest = await distributionReleases(defaultRelease.major).then(
-    ([first]) => first ?? "it lists no release",
-    messageOf,
-  );
-  if (typeof newest === "string") {
-    t.pass("not tried", { skip: newest !== "" && `no source from the distribution: ${newest}` });
-    return;
+test("the patches apply to minors after the pinned ones, and the next major is tried", {
+  timeout: 900_000,
+}, async (t) => {
+  const { releases, failures } = await findOffers(majorsToTry);
+  t.comment(failures.join("\n"));
+  const newer = releases
+    .filter(isFinal)
+    .filter(
+      ({ major, version }) => major === nextMajor || rankOf(version) > rankOf(pinnedRelease(major).version),
+    );
+  for (const major of majorsToTry) {
+    const trial = await tryNewest(repoRoot, major, { releases: newer, failures }, await temporary(t));
+    if (trial.version === undefined) {
+      t.comment(`PostgreSQL ${major}: no newer release is in reach`);
+    } else if (major === nextMajor) {
+      t.comment(trialText(trial));
+    } else {
+      t.same(trial.misfits, [], `PostgreSQL ${trial.version}`);
+    }
   }
-  const tree = await temporary(t);
-  const log = path.join(tree, "patch.log");
-  const changes = readChanges(repoRoot, newest.major);
-  await unpackSource(await ensureSource(newest, silent), tree, log);
-  await t.resolves(applyChanges(changes, tree, log, silent), `PostgreSQL ${newest.version}`);
-  await t.rejects(applyChanges(changes, tree, log, silent), /applying .* failed/, "control: not twice");
 });

@@ -1,5 +1,7 @@
 /** COPY, split and joined, compared with a real server that has all rows. QUORATE_STATEMENTS chooses how many times. */
+
 import { Random } from "@quorate/lab/random.ts";
+import { major } from "@quorate/lab/version.ts";
 import t from "tap";
 import { longestRowBytes } from "../src/copy/splitter.ts";
 import {
@@ -33,10 +35,16 @@ for (const schema of ["whole", ...shards]) {
 function splitterOf(text: string, encoding = "UTF8"): ReturnType<typeof copySplitter> {
   const statement = statementOf(text);
   const plan = planStatement(statement.node, { map, searchPath: ["public"] });
-  return copySplitter(statement, plan as typeof plan & { kind: "lines" }, encoding);
+  return copySplitter(statement, plan as typeof plan & { kind: "lines" }, reported(encoding));
 }
 
 /** Each format with the options that only COPY FROM takes. */
+const reported = (encoding: string) =>
+  new Map([
+    ["client_encoding", encoding],
+    ["server_version", `${major}.0`],
+  ]);
+
 const formats = [
   [""],
   ["", "ON_ERROR ignore"],
@@ -106,7 +114,10 @@ async function copiedToShards(random: Random, text: string, table: string, data:
   }
   const last = splitter.end();
   if (last.error !== undefined) {
-    return last.error.code === "0A000" ? "in doubt" : "error";
+    // PostgreSQL 17 also takes a marker at the end of a row.
+    const isStricter =
+      major < 18 && /not alone/.test(last.error.message) && /[^\n]\\\.[\r\n]|\\\n\\\./.test(data.toString());
+    return last.error.code === "0A000" || isStricter ? "in doubt" : "error";
   }
   const all = [...splits, last];
   const outcomes = await Promise.all(
@@ -149,6 +160,13 @@ t.test("COPY FROM loads the rows that one server loads, or both fail", async (te
   );
 });
 
+t.test("an end marker in CSV ends the data for all shards, or for none", async (test) => {
+  const [text, data] = ["COPY by_text (k) FROM STDIN (FORMAT csv)", Buffer.from("a\n\\.\nb\nc\nd\ne\nf\n")];
+  const found = await copiedToShards(Random.stream(1, "copy"), text, "by_text", data);
+  test.same(found, await copied("whole", text, "by_text", [data]));
+  test.equal(found.length, major < 18 ? 1 : 7);
+});
+
 t.test("what is in doubt is refused", async (test) => {
   const errorFor = (text: string, data: string, encoding?: string): string | undefined =>
     (splitterOf(text, encoding) as CopySplitter).push(Buffer.from(data, "latin1")).error?.code;
@@ -183,7 +201,7 @@ t.test("a drawn value isn't read as NULL", async (test) => {
     const filler = copyFiller(
       statement,
       [{ name: "id", type: "integer", sequence: "s" }],
-      "UTF8",
+      reported("UTF8"),
     ) as CopyFiller;
     const rows = filler.rowsOf([Buffer.from("a\nb\n")], true) as Uint8Array[];
     await ask("whole", filler.text, { data: [filler.dataOf(rows, [{ bytes: 4, values: ["7", "-7"] }])] });

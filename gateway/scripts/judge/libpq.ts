@@ -1,8 +1,10 @@
 /** libpq's own pipeline tests (src/test/modules/libpq_pipeline), unchanged. */
+
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
+import { since18 } from "@quorate/lab/version.ts";
 import type { PostgresBuild } from "../../../scripts/build-postgres.ts";
 import { type Suite, withTarget } from "./context.ts";
 import type { TestResult } from "./verdict.ts";
@@ -33,7 +35,7 @@ export const libpq: Suite = {
         for (const name of tests.length > 0 ? tests : all) {
           // `cancel` looks for the process id of the protocol in pg_stat_activity.
           const own = name === "cancel" ? " options='-c quorate.pool=session'" : "";
-          const conninfo = `host=127.0.0.1 port=${port} user=postgres dbname=postgres max_protocol_version=latest${own}`;
+          const conninfo = `host=127.0.0.1 port=${port} user=postgres dbname=postgres ${since18("max_protocol_version=latest")}${own}`;
           const outcome = await run(program, [name, conninfo], { timeoutMs: 60_000 }).then(
             (): TestResult => ({ outcome: "ok" }),
             (error: unknown): TestResult => ({ outcome: "failed", detail: messageOf(error).slice(-500) }),

@@ -42,8 +42,7 @@ export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): 
   if (way.kind === "all lines") {
     return copyOut(reply, shards, guards);
   }
-  const encoding = reply.context.legs.last.session.settings.told.get("client_encoding") ?? "";
-  const splitter = copySplitter(reply.work.statement, way, encoding);
+  const splitter = copySplitter(reply.work.statement, way, reply.context.legs.last.session.settings.told);
   if (splitter.kind === "refused") {
     throw failure(errorOf(splitter.refusal));
   }

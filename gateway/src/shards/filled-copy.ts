@@ -79,13 +79,9 @@ async function gather({ context }: Reply): Promise<{ parts: Buffer[]; last: bool
 }
 
 /** What each shard gets of the data. */
-function split(
-  reply: Reply,
-  { key }: Filled,
-  data: Uint8Array,
-  encoding: string,
-): (shard: ShardName) => Uint8Array[] {
-  const splitter = key && copySplitter(reply.work.statement, key, encoding);
+function split(reply: Reply, { key }: Filled, data: Uint8Array): (shard: ShardName) => Uint8Array[] {
+  const splitter =
+    key && copySplitter(reply.work.statement, key, reply.context.legs.last.session.settings.told);
   if (splitter === undefined) {
     return () => [data];
   }
@@ -103,8 +99,7 @@ function split(
 export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Promise<End> {
   const { transactions, client, legs } = reply.context;
   const { statement } = reply.work;
-  const encoding = legs.last.session.settings.told.get("client_encoding") ?? "";
-  const filler = copyFiller(statement, way.columns, encoding);
+  const filler = copyFiller(statement, way.columns, legs.last.session.settings.told);
   if (filler.kind === "refused") {
     throw failure(errorOf(filler.refusal));
   }
@@ -138,7 +133,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
       }
       fillings.push({ bytes, values: drawn.map(([each]) => each ?? "") });
     }
-    const partsFor = split(reply, way, filler.dataOf(rows, fillings), encoding);
+    const partsFor = split(reply, way, filler.dataOf(rows, fillings));
     for (const shard of inOrder(routed.scope.map)) {
       const counts = !toAll || shard === legs.home;
       const leg = await transactions.enter(shard, { ...routed.guards, ...(toAll && everywhere) });

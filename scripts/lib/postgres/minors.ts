@@ -2,9 +2,9 @@
 import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { commonErrors } from "@quorate/common";
-import { findOffers, isFinal, rankOf } from "./offers.ts";
 import { makeCacheDirectory } from "../cache.ts";
 import type { Progress } from "../progress.ts";
+import { findOffers, isFinal, rankOf } from "./offers.ts";
 import { type PostgresRelease, tarballName, versionVariable } from "./release.ts";
 import { ensureSource } from "./source.ts";
 

@@ -18,7 +18,11 @@ export function rankOf(version: string): number {
 }
 
 const majorOf = (version: string): number => Number.parseInt(version, 10);
-const releaseOf = (version: string, sha256: string): PostgresRelease => ({ major: majorOf(version), version, sha256 });
+const releaseOf = (version: string, sha256: string): PostgresRelease => ({
+  major: majorOf(version),
+  version,
+  sha256,
+});
 
 /** The versions of these majors that the pattern's group finds, newest first. */
 function versionsIn(text: string, pattern: string, majors: readonly number[]): string[] {
@@ -30,15 +34,22 @@ function versionsIn(text: string, pattern: string, majors: readonly number[]): s
 
 /** The releases in the output of `apt-cache showsrc`. */
 export function parseReleases(showsrc: string): PostgresRelease[] {
-  const line = new RegExp(String.raw`^ ([0-9a-f]{64}) \d+ postgresql-\d+_(${versionPattern})\.orig\.tar\.bz2$`, "gm");
-  return [...showsrc.replaceAll("~", "").matchAll(line)].map(([, sha256 = "", version = ""]) => releaseOf(version, sha256));
+  const line = new RegExp(
+    String.raw`^ ([0-9a-f]{64}) \d+ postgresql-\d+_(${versionPattern})\.orig\.tar\.bz2$`,
+    "gm",
+  );
+  return [...showsrc.replaceAll("~", "").matchAll(line)].map(([, sha256 = "", version = ""]) =>
+    releaseOf(version, sha256),
+  );
 }
 
 export type Lister = (majors: readonly number[]) => Promise<PostgresRelease[]>;
 
 const ofDistribution: Lister = (majors) =>
   withPrivateApt("deb-src", debianSuites, async (apt) =>
-    parseReleases(await apt.aptCache(["showsrc", "--only-source", ...majors.map((major) => `postgresql-${major}`)])),
+    parseReleases(
+      await apt.aptCache(["showsrc", "--only-source", ...majors.map((major) => `postgresql-${major}`)]),
+    ),
   );
 
 async function textAt(url: string): Promise<string> {
@@ -52,7 +63,9 @@ async function textAt(url: string): Promise<string> {
 /** Only the newest of each major. */
 export async function ofUpstream(majors: readonly number[], read = textAt): Promise<PostgresRelease[]> {
   const index = await read(`${upstreamUrl}/`);
-  const newest = majors.flatMap((major) => versionsIn(index, `href="v(${versionPattern})/"`, [major]).slice(0, 1));
+  const newest = majors.flatMap((major) =>
+    versionsIn(index, `href="v(${versionPattern})/"`, [major]).slice(0, 1),
+  );
   return Promise.all(
     newest.map(async (version) => {
       const sum = await read(`${upstreamUrl}/v${version}/${tarballName({ version })}.sha256`);
@@ -64,9 +77,15 @@ export async function ofUpstream(majors: readonly number[], read = textAt): Prom
 export const ofFolder: Lister = async (majors) => {
   const folder = process.env["QUORATE_SOURCE_DIR"] ?? "";
   const names = folder === "" ? [] : await readdir(folder);
-  const versions = versionsIn(names.join("\n"), String.raw`^postgresql-(${versionPattern})\.tar\.bz2$`, majors);
+  const versions = versionsIn(
+    names.join("\n"),
+    String.raw`^postgresql-(${versionPattern})\.tar\.bz2$`,
+    majors,
+  );
   return Promise.all(
-    versions.map(async (version) => releaseOf(version, await sha256Of(path.join(folder, tarballName({ version }))))),
+    versions.map(async (version) =>
+      releaseOf(version, await sha256Of(path.join(folder, tarballName({ version })))),
+    ),
   );
 };
 

@@ -45,7 +45,9 @@ type Origin = {
 /** The versions of `apt-cache showsrc` whose upstream part is the wanted one. */
 export function matchingVersions(showsrc: string, release: PostgresRelease): string[] {
   const versions = [...showsrc.matchAll(/^Version: (.+)$/gm)].map((match) => match[1] ?? "");
-  return versions.filter((version) => version.replace(/^\d+:|~(?=beta|rc)/g, "").startsWith(`${release.version}-`));
+  return versions.filter((version) =>
+    version.replace(/^\d+:|~(?=beta|rc)/g, "").startsWith(`${release.version}-`),
+  );
 }
 
 function fromFolder(folder: string | undefined, release: PostgresRelease): Origin {

@@ -64,8 +64,15 @@ export function trialText({ major, version, unserved, misfits }: Trial): string 
   const byPatch = Map.groupBy(misfits, ({ patch }) => patch);
   const verdict = byPatch.size === 0 ? "all patches apply" : `patches that don't apply: ${byPatch.size}`;
   return [
-    version === undefined ? `PostgreSQL ${major}: not tried, no source was found` : `PostgreSQL ${version}: ${verdict}`,
-    ...(unserved.length > 0 ? [`  listed, but could not be fetched and verified: ${unserved.join(", ")}`] : []),
-    ...[...byPatch].flatMap(([patch, own]) => [`  ${patch}`, ...own.map(({ file, hunk }) => `    ${hunk} ${file}`)]),
+    version === undefined
+      ? `PostgreSQL ${major}: not tried, no source was found`
+      : `PostgreSQL ${version}: ${verdict}`,
+    ...(unserved.length > 0
+      ? [`  listed, but could not be fetched and verified: ${unserved.join(", ")}`]
+      : []),
+    ...[...byPatch].flatMap(([patch, own]) => [
+      `  ${patch}`,
+      ...own.map(({ file, hunk }) => `    ${hunk} ${file}`),
+    ]),
   ].join("\n");
 }

@@ -5,7 +5,7 @@ import { type ClientError, type RefusedPlan, refused } from "../refusals.ts";
 import { defaultSql } from "../texts/insert.ts";
 import type { Statement } from "../texts/statements.ts";
 import { quotedName, tokensOf } from "../texts/tokens.ts";
-import { BadCopyData, type CopyFormat, formatOf, type UnitReader } from "./format.ts";
+import { BadCopyData, type CopyFormat, formatOf, type Reported, type UnitReader } from "./format.ts";
 import { LineReader } from "./lines.ts";
 import { joined, longestRowBytes, tooLong, whyUnreadable } from "./splitter.ts";
 import { TupleReader } from "./tuples.ts";
@@ -34,13 +34,13 @@ export class CopyFiller {
   #header: Uint8Array | undefined;
   #rest: Uint8Array = new Uint8Array(0);
 
-  constructor({ text, node }: Statement, columns: readonly TableColumn[]) {
+  constructor({ text, node }: Statement, columns: readonly TableColumn[], reported: Reported) {
     const { end } = tokensOf(text).find(({ value }) => value === "(") ?? {};
     const names = columns.map(({ name }) => `${quotedName(name)}, `).join("");
     this.text = text.slice(0, end) + names + text.slice(end);
     this.columns = columns;
     this.#format = formatOf(node);
-    this.#reader = this.isBinary ? new TupleReader(0) : new LineReader(this.#format, 0);
+    this.#reader = this.isBinary ? new TupleReader(0) : new LineReader(this.#format, 0, reported);
   }
 
   get isBinary(): boolean {
@@ -104,7 +104,7 @@ export class CopyFiller {
 export function copyFiller(
   statement: Statement,
   columns: readonly TableColumn[],
-  clientEncoding: string,
+  reported: Reported,
 ): CopyFiller | RefusedPlan {
   const format = formatOf(statement.node);
   if (columns.some((column) => defaultSql(column) === undefined)) {
@@ -113,5 +113,8 @@ export function copyFiller(
   if (/[\w-]/.test(String.fromCharCode(format.delimiter, format.quote))) {
     return refused("unsupported", "COPY with this delimiter or quote");
   }
-  return whyUnreadable(format, clientEncoding) ?? new CopyFiller(statement, columns);
+  return (
+    whyUnreadable(format, reported.get("client_encoding") ?? "") ??
+    new CopyFiller(statement, columns, reported)
+  );
 }

@@ -14,6 +14,9 @@ export type CopyFormat = {
   readonly hasRejectLimit: boolean;
 };
 
+/** The settings that a server has reported to its client. */
+export type Reported = { readonly get: (name: "client_encoding" | "server_version") => string | undefined };
+
 /** As PostgreSQL's defGetString. */
 function textOf(value: Node | undefined): string {
   if (as(value, "List") !== undefined) {

@@ -2,7 +2,7 @@
  * The lines of COPY in text and CSV, read as PostgreSQL 18 reads them (copyfromparse.c). The options about NULL don't
  * matter here: a key is NOT NULL, so any shard refuses such a row.
  */
-import { BadCopyData, type CopyFormat, type Unit, type UnitReader } from "./format.ts";
+import { BadCopyData, type CopyFormat, type Reported, type Unit, type UnitReader } from "./format.ts";
 
 const [newline, carriageReturn, backslash, dot] = [0x0a, 0x0d, 0x5c, 0x2e];
 
@@ -67,6 +67,8 @@ type LineEnd = "\n" | "\r" | "\r\n";
 export class LineReader implements UnitReader {
   readonly #format: CopyFormat;
   readonly #field: number;
+  /** PostgreSQL 17 ends CSV at `\.`, too. The one shard that got this line would drop the rest of its rows. */
+  readonly #csvHasMarker: boolean;
   #next: "header" | "row" | "nothing";
   /** The first line decides. Each shard would go by its own first line, so the others are checked here. */
   #lineEnd: LineEnd | undefined;
@@ -74,7 +76,8 @@ export class LineReader implements UnitReader {
   #scanned = 0;
   #quoting: "outside" | "inside" | "escaped" = "outside";
 
-  constructor(format: CopyFormat, field: number) {
+  constructor(format: CopyFormat, field: number, reported: Reported) {
+    this.#csvHasMarker = Number.parseInt(reported.get("server_version") ?? "", 10) < 18;
     this.#format = format;
     this.#field = field;
     this.#next = format.header ? "header" : "row";
@@ -96,7 +99,10 @@ export class LineReader implements UnitReader {
     const end = at === bytes.length ? at : at + this.#lineEndAt(bytes, at).length;
     const line = bytes.subarray(start, at);
     const kind = this.#next;
-    if (this.#format.kind === "text" && line[0] === backslash && line[1] === dot) {
+    const mayBeMarker =
+      this.#format.kind === "text" ||
+      (this.#csvHasMarker && (bytes[start + 2] === newline || bytes[start + 2] === carriageReturn));
+    if (mayBeMarker && line[0] === backslash && line[1] === dot) {
       if (line.length > 2 || end === at) {
         throw new BadCopyData("end-of-copy marker is not alone on its line");
       }

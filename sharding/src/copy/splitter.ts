@@ -6,7 +6,7 @@ import { type Group, type ShardName, shardOf, shardsOf } from "../map.ts";
 import { as } from "../planner/tree.ts";
 import { type ClientError, errorOf, type RefusedPlan, refused } from "../refusals.ts";
 import type { Statement } from "../texts/statements.ts";
-import { BadCopyData, type CopyFormat, formatOf, type UnitReader } from "./format.ts";
+import { BadCopyData, type CopyFormat, formatOf, type Reported, type UnitReader } from "./format.ts";
 import { LineReader } from "./lines.ts";
 import { TupleReader } from "./tuples.ts";
 
@@ -165,8 +165,9 @@ export function whyUnreadable(format: CopyFormat, clientEncoding: string): Refus
 export function copySplitter(
   { node }: Statement,
   { group, field }: { readonly group: Group; readonly field: number },
-  clientEncoding: string,
+  reported: Reported,
 ): CopySplitter | RefusedPlan {
+  const clientEncoding = reported.get("client_encoding") ?? "";
   const format = formatOf(node);
   const binary = format.kind === "binary";
   const encoding = plainName(encodingOf(format, clientEncoding));
@@ -177,7 +178,7 @@ export function copySplitter(
   return new CopySplitter(
     as(node, "CopyStmt")?.relation?.relname ?? "",
     shardsOf(group),
-    binary ? new TupleReader(field) : new LineReader(format, field),
+    binary ? new TupleReader(field) : new LineReader(format, field, reported),
     placerOf(group, binary, /^(utf8|unicode|sqlascii)$/.test(encoding)),
   );
 }

@@ -1,4 +1,5 @@
 /** Random tables and their rows. There are few values of each type, so that joins find rows and groups have several. */
+import { virtual } from "@quorate/lab/version.ts";
 import type { Choices } from "./choices.ts";
 
 /** What can be compared with each other. `opaque` is only shown: records, JSON, and numbers of any scale. */
@@ -114,7 +115,7 @@ function randomTable(choose: Choices, name: string, place: Table["place"], k: De
     ...declared.map(
       ([column, , type]) => `${column} ${type}${column === key && place === "sharded" ? " NOT NULL" : ""}`,
     ),
-    ...(hasGenerated ? [`g int GENERATED ALWAYS AS (id % 3) ${choose.pick(["STORED", "VIRTUAL"])}`] : []),
+    ...(hasGenerated ? [`g int GENERATED ALWAYS AS (id % 3) ${choose.pick(["STORED", virtual])}`] : []),
     ...(hasPrimaryKey ? [`PRIMARY KEY (${key}, id)`] : []),
   ];
   const definition = [
