@@ -123,13 +123,14 @@ export async function withSession<T>(
   }
 }
 
+export async function majorOf(session: Session): Promise<number> {
+  return (await session.query("select current_setting('server_version_num')::int / 10000 as n")).rows[0].n;
+}
+
 /**
  * The end of a CREATE PUBLICATION. Without it PostgreSQL 18 refuses the application's updates, if a generated column is
  * in the replica identity. Older versions never publish such a column.
  */
 export async function publicationOptions(session: Session): Promise<string> {
-  const { rowCount } = await session.query(
-    "select where current_setting('server_version_num')::int >= 180000",
-  );
-  return rowCount === 0 ? "" : "with (publish_generated_columns = stored)";
+  return (await majorOf(session)) < 18 ? "" : "with (publish_generated_columns = stored)";
 }

@@ -25,7 +25,7 @@ async function release(it: Import, side: Side, session: pg.Client, turn: Turn): 
 
 /** The old server has got our rows, so whoever opens it needs our sequences. A refusal doesn't stop the completion. */
 async function returnSequences(it: Import, sessions: Sessions, turn: Turn): Promise<string[]> {
-  const sql = await sequenceValuesSql(sessions, "new", new Set(await sequencesOf(sessions.old)));
+  const sql = await sequenceValuesSql(it.new.server, sessions.new, new Set(await sequencesOf(sessions.old)));
   try {
     await it.old.gate.inTurn(sessions.old, turn, sql);
     return [];

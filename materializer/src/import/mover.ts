@@ -221,7 +221,7 @@ class ImportMover implements Mover {
     const it = this.#it;
     const to = otherSide(from);
     await checkBehindGate(it, sessions, { from, agreed: this.#agreed }, turn);
-    await it[to].gate.inTurn(sessions[to], turn, await sequenceValuesSql(sessions, from));
+    await it[to].gate.inTurn(sessions[to], turn, await sequenceValuesSql(it[from].server, sessions[from]));
     await it.new.gate.inTurn(
       sessions.new,
       turn,

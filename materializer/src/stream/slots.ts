@@ -2,7 +2,7 @@
 import { randomBytes } from "node:crypto";
 import { poll, sleep } from "@quorate/common";
 import type pg from "pg";
-import { connect, type Server, type Session } from "../server.ts";
+import { connect, majorOf, type Server, type Session } from "../server.ts";
 import { formatLsn, type Lsn, parseLsn } from "./lsn.ts";
 
 const spreadEveryMs = 100;
@@ -14,10 +14,7 @@ export const streamName = (id: string, since: number, index: number): string =>
 
 /** Waits for the transactions that are open. From PostgreSQL 17 on, followers copy the slot. */
 export async function createSlot(source: Session, name: string): Promise<void> {
-  const { rows } = await source.query(
-    "select current_setting('server_version_num')::int >= 170000 as copies",
-  );
-  const more = rows[0].copies === true ? ", failover => true" : "";
+  const more = (await majorOf(source)) >= 17 ? ", failover => true" : "";
   await source.query(`select pg_create_logical_replication_slot($1, 'pgoutput'${more})`, [name]);
 }
 
