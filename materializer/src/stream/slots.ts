@@ -112,6 +112,14 @@ export async function commitTimeMs(source: Session): Promise<number> {
 /** It sees exactly the transactions that commit before `lsn`. */
 export type Snapshot = { readonly lsn: Lsn; readonly readers: readonly pg.Client[] };
 
+/**
+ * Transactions that the session's snapshot sees, and that still run: it has them from their commit records. A reader
+ * would mark their rows as aborted for good, if pg_xact lacks them yet. PostgreSQL 17.12 waits for them, and 18.6 doesn't.
+ */
+const committingSql = `select from pg_locks, pg_current_snapshot() s
+  where locktype = 'transactionid' and mode = 'ExclusiveLock' and age(transactionid) > age(xid(pg_snapshot_xmax(s)))
+    and transactionid not in (select xid(pg_snapshot_xip(s)))`;
+
 /** Waits for the transactions that are open. The readers end with the signal. */
 export async function takeSnapshot(source: Server, readers: number, signal: AbortSignal): Promise<Snapshot> {
   const exporter = await connect(source, signal, "replication");
@@ -124,6 +132,11 @@ export async function takeSnapshot(source: Server, readers: number, signal: Abor
     await reader.query(
       `begin isolation level repeatable read read only; set transaction snapshot ${reader.escapeLiteral(name)}`,
     );
+    await poll(async () => (await reader.query(committingSql)).rowCount === 0, {
+      what: `commits on ${source.name} to end`,
+      timeoutMs: 60_000,
+      signal,
+    });
     return reader;
   };
   const snapshot = { lsn: parseLsn(lsn), readers: await Promise.all(Array.from({ length: readers }, read)) };
