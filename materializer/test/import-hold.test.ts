@@ -88,6 +88,9 @@ test("the route changes with the decision, and the hold lasts until a side is op
   t.equal(await isClosed(), "t", "gateways would wait without the lock, too");
   await mover.open((await mover.settle(turn(3))).side, turn(3));
   t.equal(await isClosed(), "");
+  await watch.query("begin; alter database shop set work_mem = '5MB'");
+  await t.resolves(mover.open("new", turn(3)), "locked settings stop no turn");
+  await watch.query("rollback");
   await until("the hold to end", async () => !(await isHeld()));
 
   t.equal(await mover.fence("old", {}, turn(2)).catch(codeOf), "turn_over");

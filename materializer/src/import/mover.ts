@@ -78,7 +78,7 @@ class ImportMover implements Mover {
     await this.#on("new", turn, async (here) => {
       const open = (session: pg.Client): Promise<void> => it[serving].gate.open(session, turn);
       await (serving === "new" ? open(here) : this.#on("old", turn, open));
-      await it.new.gate.inTurn(here, turn, openedSql(it));
+      await it.new.gate.inTurn(here, turn, openedSql);
     });
     this.#hold?.end();
     if (serving === "new") {

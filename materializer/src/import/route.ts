@@ -17,23 +17,22 @@ const { escapeIdentifier: quoted, escapeLiteral: literal } = pg;
 const setSql = ({ wish }: Import, name: string, value: string): string =>
   `alter database ${quoted(wish.database)} set ${name} = ${literal(value)}`;
 
-const resetSql = ({ wish }: Import, name: string): string =>
-  `alter database ${quoted(wish.database)} reset ${name}`;
-
 /** Before the serving side is closed. It runs in our database. */
 export const closingSql = `do $$ begin
   execute format('alter database %I set ${importSettings.closedAt} = %L', current_database(), ${clockSecondsSql}); end $$`;
 
-/** After a side has opened. */
-export const openedSql = (it: Import): string => resetSql(it, importSettings.closedAt);
+/** After a side has opened. The database's owner may have locked its settings: then this one expires by itself. */
+export const openedSql = `set local lock_timeout = 100; do $$ begin
+  execute format('alter database %I reset ${importSettings.closedAt}', current_database());
+  exception when lock_not_available then null; end $$`;
 
 /** For the transaction that makes this side serve. */
 export const routeSql = (it: Import, side: Side): string => setSql(it, importSettings.serves, side);
 
 /** From then on gateways treat the database like any other. */
-export const endRouteSql = (it: Import): string =>
+export const endRouteSql = ({ wish }: Import): string =>
   Object.values(importSettings)
-    .map((name) => resetSql(it, name))
+    .map((name) => `alter database ${quoted(wish.database)} reset ${name}`)
     .join("; ");
 
 /** `session` is on our side, in any database. */
