@@ -81,7 +81,13 @@ test("a newer minor stands in only when the pinned one is gone", async (t) => {
     /not in reach/,
     "never an older one",
   );
-  t.same(await chooseRelease(defaultRelease, false, silent, newer), release("18.99"));
+  await t.rejects(
+    chooseRelease(defaultRelease, false, silent, offering("18.98")),
+    /not in reach/,
+    "nor one that is only listed",
+  );
+  const ensureSource = async ({ version }: { version: string }) => (version === "18.99" ? "" : fail());
+  t.same(await chooseRelease(defaultRelease, false, silent, { ...newer, ensureSource }), release("18.99"));
   t.same(await chooseRelease(defaultRelease, false, silent, offline), release("18.99"), "it is remembered");
 });
 

@@ -69,6 +69,7 @@ async function pinnedOrNewer(
       throw error;
     }
     progress(`${pinned.version} was not found: taking ${newest.version}`);
+    await from.ensureSource(newest, progress);
     return remember(note, newest);
   }
 }
