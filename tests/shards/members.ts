@@ -71,6 +71,11 @@ test("shards that come and go", async (t) => {
   const shards = await startRawShards(2, "createrole createdb", 2);
   t.teardown(() => shards.stop());
   const { members } = shards;
+  // Home's log is then ahead of a new shard's, and so are the versions of its columns.
+  await shards.query(
+    "s1",
+    "select pg_logical_emit_message(false, '', ''), pg_switch_wal() from generate_series(1, 4)",
+  );
   await openBooks(shards, accounts);
   for (const sql of schema) {
     await shards.sql(sql);
@@ -118,6 +123,7 @@ test("shards that come and go", async (t) => {
       [await client.query({ text, rowMode: "array" })].flat().at(-1)?.rows[0]?.[0];
     await client.query("create schema third; select quorate.place_schema('third', 's3')");
     await client.query("create table third.cards (id serial, account int, mood mood)");
+    await client.query("alter table marks add later int");
     await client.query("create index concurrently on marks (event)");
     await client.query("insert into third.cards (account, mood) select id, 'calm' from accounts");
     await client.query("insert into events (tenant, code) select account, 'eur' from third.cards");

@@ -16,6 +16,8 @@ import { column } from "./sessions.ts";
 const largeObjects = /^\d+; \d+ \d+ (BLOB|pg_largeobject|(ACL|COMMENT|SECURITY LABEL) - LARGE OBJECT).*$/gm;
 /** pg_upgrade also takes over the old cluster's transaction ids. */
 const frozenIds = /^(UPDATE pg_catalog\.pg_class\nSET relfrozenxid = )'\d+', relminmxid = '\d+'$/gm;
+/** And the place in its log. Since PostgreSQL 17.12 a column has one as its version, and a later column needs a higher one. */
+const columnVersions = /^SELECT pg_catalog\.binary_upgrade_set_next_attribute_versions\('.*$/gm;
 
 /** What comes before the rows, and what comes after them. */
 async function dumpDefinitions(way: Way, database: string): Promise<string[]> {
@@ -24,7 +26,9 @@ async function dumpDefinitions(way: Way, database: string): Promise<string[]> {
   const atHome = (...words: string[]) => program(way, way.from, words, { database });
   const section = async (name: string): Promise<string> => {
     const only = [`--section=${name}`, `--use-list=${list}`, "--transaction-size=100"];
-    return (await atHome("pg_restore", ...only, "--file=-", dump)).replace(frozenIds, "$1relfrozenxid");
+    return (await atHome("pg_restore", ...only, "--file=-", dump))
+      .replace(frozenIds, "$1relfrozenxid")
+      .replace(columnVersions, (line) => line.replace(/\w+\/\w+/g, "0/0"));
   };
   try {
     const what = ["--binary-upgrade", "--schema-only", "--no-subscriptions", "--quote-all-identifiers"];
