@@ -85,6 +85,7 @@ const reads: Record<string, readonly Step[]> = {
     "select c.name, sum(o.total) + limit_of() from customers c join orders o on o.customer = c.id group by c.id order by 2 desc limit 3",
     "select percentile_disc(0.5) within group (order by id), stddev(total), array_agg(id order by id desc) from orders",
     "select (select max(o.id) from countries limit 1) from orders o",
+    "select id % 3 + 1, 3, sum(id % 3), grouping(id % 3), (select part) from orders group by id % 3, 2, part having id % 3 < count(*)",
     "select unnest(tags), count(*) from orders group by 1 order by 1",
     "select id, sum(total) over (order by id rows 2 preceding) from orders order by id limit 4",
   ],

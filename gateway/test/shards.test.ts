@@ -1,4 +1,5 @@
 /** A sharded database answers, message by message, as one PostgreSQL with all rows does. */
+import { since18 } from "@quorate/lab/version.ts";
 import { test } from "tap";
 import { RawClient, type Received, readable, wire } from "./lib/raw-client.ts";
 import { startShards } from "./lib/shards.ts";
@@ -119,7 +120,8 @@ const scenes: Record<string, readonly Step[]> = {
     ],
   ],
   "what only a block of the gateway's own would hide": [
-    [1, ...run("set local app.x = 1"), ...run("set constraints all deferred"), sync()],
+    // A sharded session treats a pipeline as 18 does, also on 17 (docs/porting.md).
+    ...since18<Step>([1, ...run("set local app.x = 1"), ...run("set constraints all deferred"), sync()]),
     "select 1; commit; declare c cursor for select from accounts where id = 2",
     ...["begin; savepoint a; set transaction read only; rollback and chain", add(2), "rollback"],
     ...[`begin isolation level repeatable read; ${add(2)}; close all; ${add(2)}`, "rollback"],
@@ -223,7 +225,7 @@ const scenes: Record<string, readonly Step[]> = {
     ],
   ],
   "temporary tables and cursors": [
-    [1, ...run("vacuum accounts"), ...run(cursor(2)), sync()],
+    ...since18<Step>([1, ...run("vacuum accounts"), ...run(cursor(2)), sync()]),
     ...[`begin; savepoint a; ${cursor(2)}; rollback to a; ${cursor(1)}; ${cursor(2)}`, "rollback"],
     ...[
       "create temp table accounts (id int)",

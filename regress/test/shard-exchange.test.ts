@@ -1,7 +1,7 @@
 /** A table and its shadow exchange their files: with all kinds of indexes, on followers, across a crash, and while WAL is decoded. */
 
 import { majority, threeNodes } from "@quorate/lab/servers/three-nodes.ts";
-import { virtual } from "@quorate/lab/version.ts";
+import { since18, virtual } from "@quorate/lab/version.ts";
 import type pg from "pg";
 import { test } from "tap";
 import { connectTo, forAll } from "../lib/shards.ts";
@@ -33,7 +33,7 @@ const [oldRows, newRows] = [[["1", "300", "before", "t"]], [["1001", "200", "aft
 
 const faults = `
   select count(*) filter (where c.relam = 403 and bt_index_check(c.oid, true, true)::text <> '')
-    + count(*) filter (where c.relam = 2742 and gin_index_check(c.oid)::text <> '')
+    ${since18("+ count(*) filter (where c.relam = 2742 and gin_index_check(c.oid)::text <> '')")}
     + (select count(*) from verify_heapam('goods', check_toast => true))
     + (select count(*) from verify_heapam('${shadow}', check_toast => true))
   from pg_index i join pg_class c on c.oid = i.indexrelid where i.indrelid in ('goods'::regclass, '${shadow}'::regclass)`;

@@ -64,8 +64,15 @@ export function shortTestFiles(): string[] {
   return allTestFiles().filter((file) => !long.includes(file));
 }
 
-/** What `npm test` repeats on the other major versions of PostgreSQL: a whole cluster, and where the versions differ. */
-export const filesForOtherMajors: readonly string[] = ["regress/test/failover.test.ts"];
+/** What `npm test` repeats on the other major versions of PostgreSQL: a failover, and where the versions differ. */
+export const filesForOtherMajors: readonly string[] = [
+  "gateway/test/gathering.test.ts",
+  "materializer/test/materialize.test.ts",
+  "regress/test/failover.test.ts",
+  "regress/test/sql.test.ts",
+  "sharding/test/copy.test.ts",
+  "sharding/test/keys.test.ts",
+];
 
 function runFile(file: string, timeoutMs: number, env: NodeJS.ProcessEnv): Promise<FileResult> {
   const startMs = performance.now();
