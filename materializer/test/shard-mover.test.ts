@@ -3,7 +3,7 @@
 import path from "node:path";
 import { codeOf, poll, run } from "@quorate/common";
 import { binDirectory } from "@quorate/lab/servers/cluster.ts";
-import { since18, virtual } from "@quorate/lab/version.ts";
+import { major, since18, virtual } from "@quorate/lab/version.ts";
 import tap, { test } from "tap";
 import { type Server, withSession } from "../src/server.ts";
 import { workflowByHand } from "./lib/by-hand.ts";
@@ -355,6 +355,16 @@ test("wider columns", async (t) => {
   ];
   for (const [table, change, message] of refused) {
     await t.rejects(alterByHand(table, change).start(), { code: "move_refused", message }, change);
+  }
+
+  if (major < 18) {
+    const message = /foreign key on partitioned table "scans"/;
+    await t.rejects(alterByHand("tickets", "alter id type bigint").start(), {
+      code: "move_refused",
+      message,
+    });
+    await app.query("alter table scans drop constraint scans_id_kind_fkey");
+    await app.query("alter table scans_all add foreign key (id, kind) references tickets");
   }
 
   const move = alterByHand("tickets", "ALTER COLUMN id SET DATA TYPE bigint", 'alter "seat" type int');
