@@ -118,6 +118,7 @@ async function makePackage(work: string, options: Options): Promise<string> {
   await addPgbackrest(tree);
   const binaries = await addPostgres(postgres.prefix, path.join(root, "postgres"));
   await copy(path.join(postgres.sourceTree, "COPYRIGHT"), path.join(root, "postgres/COPYRIGHT"));
+  await symlink("postgres", path.join(root, "postgres-18"));
   const addon = await addNativeTransport(root);
 
   progress("finding the libraries that they need");

@@ -1,4 +1,5 @@
 /** The files of a node that `node init` or `node join` has made, and what all such nodes of a cluster share. */
+
 import { X509Certificate } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
@@ -6,6 +7,7 @@ import { type Authority, certify, newKey, operatorCredential, writeDurable } fro
 import { z } from "zod";
 import type { BackupConfig } from "./backup-config.ts";
 import { labelSchema, readSecret, sqlNameSchema } from "./config-file.ts";
+import { majorOfNode } from "./majors.ts";
 import type { SidecarConfig } from "./sidecar-config.ts";
 
 /** Below the node's directory. */
@@ -38,6 +40,8 @@ const section = z.record(z.string(), z.unknown());
 /** Also the form of `quorate secret backup`, which has only the repository's secrets. */
 export const sharedSchema = z.object({
   cluster: labelSchema,
+  /** Of PostgreSQL. */
+  major: z.int().optional(),
   app: z.object({ user: sqlNameSchema, database: sqlNameSchema }),
   secrets: z.record(z.string(), z.string()).transform((secrets): Secrets => secrets),
   /** Sections of sidecar.json. */
@@ -95,6 +99,7 @@ export function sharedOf(config: SidecarConfig): Shared {
   }
   return {
     cluster,
+    major: majorOfNode(config.dir),
     app: { user: app.user, database: app.database },
     ...backup,
     secrets,

@@ -117,6 +117,11 @@ export const operations = {
     z.object({ backup: text, segments: z.number(), archivedUntilMs: z.number() }),
   ],
 
+  /** Without `binDir`, the installed one. `extensions` has their default versions. */
+  findPostgres: [
+    z.object({ major: z.int(), binDir: text.optional() }),
+    z.object({ binDir: text, version: text, libraries: texts, extensions: z.record(text, text) }),
+  ],
   /** The PostgreSQL for the next start; without `binDir`, the configured one. Returns its version. */
   usePostgres: [z.object({ binDir: text.optional(), dryRun: z.boolean() }), text],
   /** From the installed files. Postgres continues, and the gateway's clients move to the next gateway. */

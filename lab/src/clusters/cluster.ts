@@ -61,6 +61,7 @@ export async function quorate(...args: string[]): Promise<Run> {
 
 export type TestClusterOptions = {
   readonly nodes?: number;
+  readonly major?: number;
   readonly zones?: string;
   readonly policy?: string;
   readonly settings?: Readonly<Record<string, string>>;
@@ -121,6 +122,7 @@ export class TestCluster {
       settings = {},
       backup = false,
       gateway = false,
+      major,
     } = this.#options;
     const sets = Object.entries(settings).flatMap(([name, value]) => ["--set", `${name}=${value}`]);
     const size = ["--nodes", String(nodes), "--zones", zones, "--policy", policy];
@@ -133,6 +135,7 @@ export class TestCluster {
       String(this.basePort),
       "--detach",
       ...sets,
+      ...(major === undefined ? [] : ["--major", String(major)]),
       ...(backup ? [] : ["--no-backup"]),
       ...(gateway ? [] : ["--no-gateway"]),
     ];

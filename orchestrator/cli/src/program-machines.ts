@@ -1,4 +1,5 @@
 /** The verbs that put nodes on machines, and that give people and applications access. */
+import { defaultMajor } from "@quorate/config/majors.ts";
 import { secretNames } from "@quorate/proto/management.ts";
 import { Argument, type Command, Option } from "commander";
 import { findCluster, findShardOrHome, findWhole, useContext } from "./cluster/target.ts";
@@ -52,6 +53,7 @@ export function addMachines(node: Command): void {
   )
     .option("--single", "one node for now: make no tokens for other machines")
     .option("--cluster <name>", "the cluster's name (default: main)")
+    .option("--major <version>", `the major version of PostgreSQL (default: ${defaultMajor})`)
     .option("--backup <place>", "s3://bucket/path, a directory that all machines share, or a .json file")
     .addOption(
       new Option("--set <name=value>", "a Postgres setting for every node, repeatable").argParser(setting),

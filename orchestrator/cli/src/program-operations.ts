@@ -5,7 +5,16 @@ import { Argument, type Command, Option } from "commander";
 import { resolveDir } from "./cluster/files.ts";
 import { findCluster, findShardOrHome, findWhole, type Target } from "./cluster/target.ts";
 import { addAccess } from "./program-machines.ts";
-import { group, hostNames, jsonOption, localVerb, positiveInteger, setting, verb } from "./program-parts.ts";
+import {
+  group,
+  hostNames,
+  jsonOption,
+  localVerb,
+  parseMajor,
+  positiveInteger,
+  setting,
+  verb,
+} from "./program-parts.ts";
 import { answerDone } from "./voice.ts";
 
 function planned(command: Command): Command {
@@ -223,6 +232,7 @@ function addClusterOperations(cluster: Command): void {
         "change only PostgreSQL, to the one in this directory on every machine",
       ),
     )
+    .option("--major <version>", "change to this major version of PostgreSQL", parseMajor)
     .action(async ({ binDir, ...options }) => {
       const { upgrade } = await import("./upgrade.ts");
       await perform(upgrade(await findCluster(options), binDir, options), options);

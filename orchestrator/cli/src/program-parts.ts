@@ -1,5 +1,7 @@
 /** What the verbs have in common. */
+
 import { isIP } from "node:net";
+import { majors } from "@quorate/config/majors.ts";
 import { type Command, InvalidArgumentError, Option } from "commander";
 
 export function positiveInteger(text: string): number {
@@ -8,6 +10,13 @@ export function positiveInteger(text: string): number {
     throw new InvalidArgumentError("Use a whole number of at least 1.");
   }
   return value;
+}
+
+export function parseMajor(text: string): number {
+  if (!majors.includes(Number(text))) {
+    throw new InvalidArgumentError(`The major version of PostgreSQL must be ${majors.join(" or ")}.`);
+  }
+  return Number(text);
 }
 
 export function hostNames(text: string): string[] {

@@ -1,6 +1,7 @@
 /** The verbs of `quorate`, their options and their help; what they do is in the files beside this one. */
 
 import { runningRelease } from "@quorate/common";
+import { defaultMajor } from "@quorate/config/majors.ts";
 import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
 import { Argument, Command, Option } from "commander";
 import { resolveDir } from "./cluster/files.ts";
@@ -19,7 +20,15 @@ import type { OperatorAction } from "./node-control.ts";
 import { addImport } from "./program-import.ts";
 import { addMachines } from "./program-machines.ts";
 import { addOperations } from "./program-operations.ts";
-import { jsonOption, localVerb, positiveInteger, setting, verb, withAddress } from "./program-parts.ts";
+import {
+  jsonOption,
+  localVerb,
+  parseMajor,
+  positiveInteger,
+  setting,
+  verb,
+  withAddress,
+} from "./program-parts.ts";
 import { addShards } from "./program-shards.ts";
 import { addWorkflows } from "./program-workflows.ts";
 import { speakTo } from "./voice.ts";
@@ -106,6 +115,11 @@ function addRunning(program: Command): void {
     .option(
       "--backup <file>",
       "backup settings from a JSON file: another repository, schedule … (new cluster)",
+    )
+    .option(
+      "--major <version>",
+      `the major version of PostgreSQL (new cluster; default: ${defaultMajor})`,
+      parseMajor,
     )
     .option("--no-backup", "without backups and WAL archive (new cluster)")
     .option("--no-gateway", "without a gateway (new cluster)")

@@ -5,6 +5,7 @@ import { existsSync, openSync, readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { guardedGet, isAlive, poll, sendSignal } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
+import { majorOfNode } from "@quorate/config/majors.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { type BroughtUp, bringUp, cohortNodes } from "./bring-up.ts";
 import { backupSection, hasOwnKey, isUsual } from "./cluster/backup-section.ts";
@@ -40,6 +41,7 @@ import { answer, counted, say } from "./voice.ts";
 export type UpRequest = UpOptions & {
   readonly dir: string;
   readonly detach: boolean;
+  readonly major?: number;
   /** False: without backups; a file: with this section instead of the usual one. */
   readonly backup?: boolean | string;
   readonly settings?: Readonly<Record<string, string>>;
@@ -54,6 +56,12 @@ const healthTimeoutMs = 2_000;
 const progress = say;
 const withShards = () => import("./shards/up.ts");
 
+/** Undefined: no node has data. */
+function majorIn(dir: string): number | undefined {
+  const nodes = clusterExists(dir) ? openCluster(dir).file.nodes : [];
+  return nodes.map(({ id }) => majorOfNode(paths.node(dir, id))).find((major) => major !== undefined);
+}
+
 /** All that can be refused is refused here, before anything is built or written. */
 async function checkRequest(request: UpRequest): Promise<void> {
   const { dir } = request;
@@ -66,7 +74,11 @@ async function checkRequest(request: UpRequest): Promise<void> {
   }
   if (clusterExists(dir)) {
     const { file } = openWhole(dir);
-    const difference = contradiction(file, request);
+    const has = majorIn(dir) ?? request.major;
+    const difference =
+      has === (request.major ?? has)
+        ? contradiction(file, request)
+        : `it has PostgreSQL ${has}, but --major says ${request.major} (see "quorate cluster upgrade")`;
     if (difference === undefined) {
       return;
     }
@@ -121,7 +133,7 @@ function backupFile({ backup }: UpRequest): string | undefined {
 }
 
 async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
-  const binDir = await postgresPrograms();
+  const binDir = await postgresPrograms(majorIn(request.dir) ?? request.major);
   const { dir, settings = {} } = request;
   if (clusterExists(dir)) {
     for (const shard of shardsOf(openCluster(dir))) {

@@ -1,4 +1,5 @@
 /** What a node does for each row of proto/src/operations.ts. */
+
 import { randomUUID } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";
 import path from "node:path";
@@ -20,6 +21,7 @@ import {
 import { readSecret } from "@quorate/config/config-file.ts";
 import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
 import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quorate/config/machine-files.ts";
+import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
@@ -34,6 +36,7 @@ import {
   type SettingsOnTrial,
   showSettings,
 } from "./cluster-settings.ts";
+import { findPostgres } from "./find-postgres.ts";
 import type { Membership } from "./membership.ts";
 import { type RecordKeeper, refuse } from "./record-keeper.ts";
 
@@ -146,7 +149,12 @@ function backupWork(config: SidecarConfig, signal: AbortSignal): BackupWork {
 function secretOf(config: SidecarConfig, { name }: RequestOf<"secret">): string {
   const { cluster, app, backup, tls, monitor, tokenFile } = config;
   if (name === "backup" && backup !== undefined) {
-    const shared = { cluster, app: { user: app.user, database: app.database }, ...portableBackup(backup) };
+    const shared = {
+      cluster,
+      major: majorOfNode(config.dir),
+      app: { user: app.user, database: app.database },
+      ...portableBackup(backup),
+    };
     return JSON.stringify(shared, undefined, 2);
   }
   const files = {
@@ -296,6 +304,7 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
       return { backup: plan.backup.label, segments: plan.segments, archivedUntilMs: plan.archivedUntilMs };
     },
 
+    findPostgres: (request) => findPostgres(config, request),
     usePostgres: (request) => usePostgres(file, request),
     async restartSidecar({ dryRun }) {
       if (process.env["QUORATE_SUPERVISED"] === undefined) {

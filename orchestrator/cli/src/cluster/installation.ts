@@ -1,7 +1,9 @@
 /** PostgreSQL and pgBackRest: a package has them beside the sources, and a clone builds or fetches them. */
+
 import { existsSync } from "node:fs";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
+import { defaultMajor, installedPrograms, programsVariable } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { cliErrors } from "../error-codes.ts";
 
@@ -10,20 +12,25 @@ export function packaged(name: string): string | undefined {
   return existsSync(file) ? file : undefined;
 }
 
-/** $QUORATE_BIN_DIR if it is set, else the package's, else a build in the cache. */
-export async function postgresPrograms(): Promise<string> {
-  const given = process.env["QUORATE_BIN_DIR"] || packaged("postgres/bin");
-  if (given === undefined) {
+/** The installed ones, or else a build in the cache. */
+export async function postgresPrograms(major = defaultMajor): Promise<string> {
+  const binDir = installedPrograms(major);
+  if (binDir === undefined) {
+    if (packaged("postgres") !== undefined) {
+      throw orchestratorErrors.error(
+        "bad_option",
+        `this package of Quorate lacks PostgreSQL ${major}: install one that has it (docs/install.md)`,
+      );
+    }
     const { ensurePostgres } = await import("../../../../scripts/build-postgres.ts");
-    return (await ensurePostgres()).bin;
+    return (await ensurePostgres({ major })).bin;
   }
-  const binDir = path.resolve(given);
   if (existsSync(path.join(binDir, "postgres"))) {
     return binDir;
   }
   throw orchestratorErrors.error(
     "bad_option",
-    `QUORATE_BIN_DIR=${given} has no postgres: use the bin directory of patched PostgreSQL, or unset the variable`,
+    `${programsVariable(major)}=${binDir} has no postgres: use the bin directory of patched PostgreSQL, or unset the variable`,
   );
 }
 

@@ -62,6 +62,9 @@ const newSecret = (): string => randomBytes(24).toString("base64url");
 const originOf = ({ fromBackup }: InitRequest): Shared | undefined =>
   fromBackup === undefined ? undefined : parseConfigFile(fromBackup, sharedSchema);
 
+const majorOf = (request: InitRequest): number | undefined =>
+  request.shared.major ?? originOf(request)?.major;
+
 /** Changes nothing. */
 export async function planFirstNode(request: InitRequest): Promise<Welcome> {
   const { machine, wish, shared, settings } = request;
@@ -82,21 +85,29 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
     authorityKey,
   };
   return {
-    shared: { ...shared, cluster, app: origin?.app ?? { user: "app", database: "app" }, secrets },
+    shared: {
+      ...shared,
+      cluster,
+      major: majorOf(request),
+      app: origin?.app ?? { user: "app", database: "app" },
+      secrets,
+    },
     node,
     record: { ...emptyRecord, version: 1, settings, nodes: [node] },
   };
 }
 
-async function checkSetting(name: string, value: Setting): Promise<void> {
+async function checkSetting(name: string, value: Setting, major: number | undefined): Promise<void> {
   if (!settingsSchema.safeParse({ [name]: value }).success) {
     throw bad(`--set ${name}: this is not the name of a setting`);
   }
   const args = ["-C", name, "-D", "/", "-c", "config_file=/dev/null", "-c", `${name}=${value}`];
   const show = async (): Promise<string> => {
-    const shown = await run(path.join(await postgresPrograms(), "postgres"), args).catch((error: unknown) => {
-      throw bad(`--set ${name}: ${/FATAL: +(.+)/.exec(messageOf(error))?.[1] ?? messageOf(error)}`);
-    });
+    const shown = await run(path.join(await postgresPrograms(major), "postgres"), args).catch(
+      (error: unknown) => {
+        throw bad(`--set ${name}: ${/FATAL: +(.+)/.exec(messageOf(error))?.[1] ?? messageOf(error)}`);
+      },
+    );
     return shown.stdout.trim();
   };
   const why = await whyNotForAll(name, show);
@@ -120,7 +131,7 @@ async function checkRequest(request: InitRequest): Promise<void> {
     throw bad("QUORATE_APP_PASSWORD must be printable ASCII");
   }
   for (const [name, value] of Object.entries(settings)) {
-    await checkSetting(name, value);
+    await checkSetting(name, value, majorOf(request));
   }
   for (const { host, ports } of peers === undefined ? [] : parseAddresses(peers)) {
     const socket = connect(ports.grpc, host);

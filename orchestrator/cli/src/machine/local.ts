@@ -32,7 +32,7 @@ function placeOf(dir: string, { id, zone, region, observer, host, ports }: Clust
 
 /** The first node, and what the command line needs. */
 export async function initLocally(
-  { dir, backup, settings = {} }: UpRequest,
+  { dir, backup, major, settings = {} }: UpRequest,
   plan: ClusterFile,
 ): Promise<OpenCluster> {
   const repository = paths.repository(dir);
@@ -42,6 +42,7 @@ export async function initLocally(
     shared: {
       ...(backup !== false &&
         backupOption(typeof backup === "string" ? backup : repository, process.env, repository)),
+      major,
       orchestrator: { policies: [plan.policy] },
     },
     settings,

@@ -130,7 +130,7 @@ export async function configText(machine: Machine, { shared, node }: Welcome): P
     ports: node.ports,
     tls,
     tokenFile: secretFiles.monitoring,
-    postgres: { binDir: await postgresPrograms(), settings: {} },
+    postgres: { binDir: await postgresPrograms(shared.major), settings: {} },
     app: { ...shared.app, passwordFile: secretFiles.app },
     replication: { passwordFile: secretFiles.replication },
     monitor: { passwordFile: secretFiles.monitor },

@@ -10,7 +10,7 @@ import { findNode, isRoot } from "../cluster/files.ts";
 import { packaged } from "../cluster/installation.ts";
 import { findCluster, leaveContext, type Target } from "../cluster/target.ts";
 import { cliErrors } from "../error-codes.ts";
-import { hostNames } from "../program-parts.ts";
+import { hostNames, parseMajor } from "../program-parts.ts";
 import { anyNode, grpcAddress } from "../sightings.ts";
 import { answer, say } from "../voice.ts";
 import { backupOption } from "./backup-option.ts";
@@ -41,6 +41,7 @@ const variables = [
   "zone",
   "region",
   "cluster",
+  "major",
   "backup",
   "token",
   "tokens",
@@ -124,7 +125,11 @@ export async function init(given: MachineOptions): Promise<void> {
     ...options,
     machine: { ...rest, address },
     wish: wishOf(options),
-    shared: { ...part, secrets: { ...part?.secrets, ...(appPassword && { app: appPassword }) } },
+    shared: {
+      ...part,
+      major: options.major === undefined ? undefined : parseMajor(options.major),
+      secrets: { ...part?.secrets, ...(appPassword && { app: appPassword }) },
+    },
     settings: options.set ?? {},
     awaitsOthers: options.tokens !== undefined,
     tokens: options.tokens?.split(",") ?? printed,
