@@ -99,6 +99,14 @@ export class Supervised {
     }
   }
 
+  /** Starts another one, which takes over. The present one ends by itself. */
+  succeed(): void {
+    if (this.#child !== undefined && !this.#stopping) {
+      this.#child.removeAllListeners("exit").removeAllListeners("message");
+      this.start();
+    }
+  }
+
   /** Through the channel; false if the child isn't connected. */
   say(message: object): boolean {
     const child = this.#child;

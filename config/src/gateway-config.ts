@@ -75,6 +75,8 @@ export const gatewayConfigSchema = z.strictObject({
   server,
   /** … or the sidecars of a cluster, which tell who leads. */
   sidecars,
+  /** During a major upgrade: the new cluster. Its sidecars are at those ports or, plus the offset, beside them. */
+  upgrade: z.strictObject({ portOffset: z.int(), systemIdentifier: z.string() }).optional(),
   /** The other shards of sharded databases. `server` or `sidecars` above name their home. */
   shards: z
     .array(shard)

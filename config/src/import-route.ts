@@ -19,6 +19,8 @@ export const oldServerSchema = z.object({
   host: z.string(),
   port: z.int(),
   database: z.string(),
+  /** In a major upgrade: they say which node is the old server, instead of `host` and `port`. */
+  sidecars: z.array(z.object({ host: z.string(), grpcPort: z.int() })).optional(),
   tls: z
     .object({
       /** What is checked of its certificate. "name" includes the authority. */

@@ -28,6 +28,8 @@ export const importWishSchema = z.object({
   address: z.string().optional(),
   /** The old server isn't kept up to date after the switch. */
   oneWay: z.boolean().default(false),
+  /** For a major upgrade: the old server is the leader of these nodes. The roles and the empty database are here already. */
+  upgradeOf: z.array(z.object({ host: z.string(), port: z.int(), grpcPort: z.int() })).optional(),
 });
 
 export type ImportWish = z.output<typeof importWishSchema>;

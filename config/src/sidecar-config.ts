@@ -47,6 +47,8 @@ export const sidecarConfigSchema = z.strictObject({
       policies: z.array(z.string().min(1)).optional(),
     })
     .optional(),
+  /** Another node runs it during a major upgrade, and lends it its certificates (twin.ts). */
+  isTwin: z.literal(true).optional(),
   ports: portsSchema,
   /** Both ends of every gRPC connection must show a certificate of this authority. */
   tls: tlsSchema.optional(),

@@ -7,5 +7,11 @@ export const unfinishedWorkflowsSql = (
   where state not in ('complete', 'cancelled') and (identifier = (pg_control_system()).system_identifier or kind = 'materialize')`;
 
 /** The materializer asks its sidecar whether a follower of that cluster or shard lacks a slot. */
-export type SlotQuestion = { readonly id: number; readonly cluster: string; readonly slot: string };
+export type SlotQuestion = {
+  readonly id: number;
+  readonly cluster: string;
+  readonly slot: string;
+  /** Their addresses, if the cluster is neither ours nor a shard. */
+  readonly sidecars?: readonly string[] | undefined;
+};
 export type SlotAnswer = { readonly id: number; readonly isLacking: boolean };

@@ -61,13 +61,13 @@ export function budgetOf(config: Config, leaders: LeaderSource, log: Logger, cha
 /** `cluster`: home, or another shard. */
 export function leadersOf(
   config: Config,
-  cluster: Pick<Config, "server" | "sidecars"> = config,
+  cluster: Pick<Config, "server" | "sidecars" | "upgrade"> = config,
 ): LeaderSource {
   if (cluster.server !== undefined) {
     return fixedServer(cluster.server.host, cluster.server.port);
   }
   useClientAccess({ tls: config.sidecarTls, tokenFile: config.sidecarTokenFile });
-  return new SidecarWatch(cluster.sidecars, `gateway-${process.pid}`);
+  return new SidecarWatch(cluster.sidecars, `gateway-${process.pid}`, cluster.upgrade);
 }
 
 export type OtherShard = Budget & { readonly name: string; readonly leaders: LeaderSource };

@@ -51,6 +51,7 @@ export function parseConfig(value: unknown, base = "."): Config {
 const untilRestart = [
   "listen",
   "server",
+  "upgrade",
   "metrics",
   "workers",
   "transport",

@@ -1,9 +1,11 @@
-/** The way to the leaders of our own clusters, as the superuser. All shards are on this machine, so it is a local socket. */
+/** The way to the leaders of our own clusters, as the superuser. Shards are on this machine, behind a local socket. */
+
 import { on } from "node:events";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf } from "@quorate/common";
 import type { SlotAnswer, SlotQuestion } from "@quorate/config/workflow-records.ts";
-import type { Server } from "./server.ts";
+import type pg from "pg";
+import { type Server, withSession } from "./server.ts";
 
 /**
  * The sessions continue while the leader hands over, or a switch holds the application. A leader that is replaced can
@@ -19,9 +21,9 @@ const askTimeoutMs = 5_000;
 let questions = 0;
 
 /** Our sidecar can reach the followers' sidecars. It always answers, or this process ends. */
-async function followerLacks(cluster: string, slot: string): Promise<boolean> {
+async function followerLacks(cluster: string, slot: string, sidecars?: readonly string[]): Promise<boolean> {
   const id = ++questions;
-  if (process.send?.({ id, cluster, slot } satisfies SlotQuestion) !== undefined) {
+  if (process.send?.({ id, cluster, slot, sidecars } satisfies SlotQuestion) !== undefined) {
     for await (const [answer] of on(process, "message") as AsyncIterable<[SlotAnswer]>) {
       if (answer.id === id) {
         return answer.isLacking;
@@ -57,4 +59,36 @@ export function leaderAmong(shard: string, nodes: readonly LocalServer[]): Promi
     const why = [...new Set(errors.map(messageOf))].join("; ");
     throw new Error(`the shard ${shard} has no leader at the moment (${why}): see "quorate status"`);
   });
+}
+
+/** The old cluster of a major upgrade, over the network. `nodes`: the superuser's way to each, and its sidecar's address. */
+export function formerLeader(
+  name: string,
+  nodes: readonly { config: pg.ClientConfig; sidecar: string }[],
+): Server {
+  const leads = async (config: pg.ClientConfig): Promise<pg.ClientConfig> => {
+    const proving = {
+      ...config,
+      database: "postgres",
+      options: `${options} -c quorate.read_proof=heartbeat`,
+    };
+    const { rowCount } = await withSession(
+      { name: `${config.host}:${config.port}`, isOurs: true, address: async () => proving },
+      AbortSignal.timeout(askTimeoutMs),
+      (session) => session.query("select from quorate.status() where state = 'leader'"),
+    );
+    return rowCount === 1 ? { ...config, options } : Promise.reject(new Error("it doesn't lead"));
+  };
+  const sidecars = nodes.map(({ sidecar }) => sidecar);
+  return {
+    name,
+    isOurs: true,
+    isFormer: true,
+    followerLacks: (slot) => followerLacks("", slot, sidecars),
+    address: () =>
+      Promise.any(nodes.map(({ config }) => leads(config))).catch(({ errors }: AggregateError) => {
+        const why = [...new Set(errors.map((error: Error) => messageOf(error.cause ?? error)))].join("; ");
+        throw new Error(`the old cluster has no leader at the moment (${why}): see "quorate status"`);
+      }),
+  };
 }

@@ -46,7 +46,9 @@ const shard = (name: string, database: string): Server =>
 if (values["check-import"] === true) {
   try {
     const wish = importWishSchema.parse(await json(process.stdin));
-    const { report } = await checkImport(wish, own, new AbortController().signal);
+    // Before an upgrade there is no new cluster, so the old one checks itself.
+    const old = wish.upgradeOf && own(wish.database);
+    const { report } = await checkImport(wish, own, new AbortController().signal, old);
     await new Promise((written) => process.stdout.write(JSON.stringify(report), written));
     process.exit(0);
   } catch (error) {

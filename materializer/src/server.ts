@@ -6,6 +6,8 @@ export type Server = {
   readonly name: string;
   /** A Quorate leader, on which we are the superuser. */
   readonly isOurs: boolean;
+  /** The old cluster of an upgrade. Like a foreign server, it may be given up. */
+  readonly isFormer?: true;
   /** Asked for each connection, because leaders change. */
   readonly address: () => Promise<pg.ClientConfig>;
   /** Tells its followers to copy the slot, and says whether one has yet to. */

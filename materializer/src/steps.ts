@@ -241,7 +241,7 @@ export class Steps {
       try {
         await withSession(server, turn.signal, (source) => dropSlots(source, id, () => true, turn.signal));
       } catch (error) {
-        if (!force || server.isOurs || turn.signal.aborted) {
+        if (!force || (server.isOurs && !server.isFormer) || turn.signal.aborted) {
           throw error;
         }
         notes.push(

@@ -2,10 +2,12 @@
  * What operators can ask of a node besides the protocol of terms: one row for each operation, with the forms of its
  * request and its reply. A later release may add rows and optional fields.
  */
+
 import { clusterRecordSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
+import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
 
 const nothing = z.object({});
@@ -122,6 +124,18 @@ export const operations = {
     z.object({ major: z.int(), binDir: text.optional() }),
     z.object({ binDir: text, version: text, libraries: texts, extensions: z.record(text, text) }),
   ],
+  /** Of a major upgrade. `gateways`: those that lease connections of this node. */
+  twin: [nothing, z.object({ state: twinStateSchema.nullable(), gateways: texts })],
+  /** `bytes`: what it needs on the disk. */
+  beginTwin: [
+    z.object({ plan: twinPlanSchema, binDir: text, bytes: z.number(), dryRun: z.boolean() }),
+    nothing,
+  ],
+  stageTwin: [twinStageSchema, nothing],
+  endTwin: [z.object({ keep: z.boolean() }), nothing],
+  /** On the leader of the new cluster, whose nodes change their ports. */
+  putNodes: [clusterRecordSchema.pick({ nodes: true }).strip(), nothing],
+
   /** The PostgreSQL for the next start; without `binDir`, the configured one. Returns its version. */
   usePostgres: [z.object({ binDir: text.optional(), dryRun: z.boolean() }), text],
   /** From the installed files. Postgres continues, and the gateway's clients move to the next gateway. */

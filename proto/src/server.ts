@@ -61,6 +61,8 @@ export type SidecarServerOptions = {
   readonly token?: (() => string) | undefined;
   /** Our own cluster: callers that name another one are refused. */
   readonly cluster?: string;
+  /** Why the node takes no part in its cluster. Only the other services answer then. */
+  readonly whyAway?: () => string | undefined;
   /** Adds another service behind the same checks. */
   readonly more?: (server: Server) => void;
   readonly unknownCallers?: UnknownLimits;
@@ -150,11 +152,11 @@ type Refusal = { readonly code: status; readonly details: string };
 
 /** Who is refused is refused for the headers of the call: its message, which may be large, is never read. */
 function doorkeeper(options: SidecarServerOptions, admitted: (peer: string) => void): ServerInterceptor {
-  return (_method, call) =>
+  return (method, call) =>
     new ServerInterceptingCall(call, {
       start: (next) => {
         const listener = new ServerListenerBuilder().withOnReceiveMetadata((metadata, pass) => {
-          const refusal = refusalOf(metadata, options);
+          const refusal = refusalOf(metadata, options) ?? absence(method.path, options);
           if (refusal === undefined) {
             admitted(call.getPeer());
             pass(metadata);
@@ -165,6 +167,13 @@ function doorkeeper(options: SidecarServerOptions, admitted: (peer: string) => v
         next(listener.build());
       },
     });
+}
+
+function absence(method: string, { whyAway }: SidecarServerOptions): Refusal | undefined {
+  const details = whyAway?.();
+  return details !== undefined && Object.values(SidecarService.service).some(({ path }) => path === method)
+    ? { code: status.UNAVAILABLE, details }
+    : undefined;
 }
 
 function refusalOf(metadata: Metadata, { token, cluster }: SidecarServerOptions): Refusal | undefined {

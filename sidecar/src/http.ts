@@ -16,12 +16,21 @@ export type HttpOptions = GuardedHttpOptions & {
   readonly status: () => NodeStatus;
   /** Its gateway takes clients, or it has none. */
   readonly serves: () => boolean;
+  /** Its twin has taken its place. */
+  readonly hasRetired?: () => boolean;
   readonly registry: Registry;
   /** What others show below our own metrics. */
   readonly more?: () => Promise<string>;
 };
 
-export function startHttp({ status, serves, registry, more, ...options }: HttpOptions): Promise<GuardedHttp> {
+export function startHttp({
+  status,
+  serves,
+  hasRetired,
+  registry,
+  more,
+  ...options
+}: HttpOptions): Promise<GuardedHttp> {
   const check = (holds: (status: NodeStatus) => boolean): HttpRoute => ({
     open: true,
     answer: () => {
@@ -44,7 +53,9 @@ export function startHttp({ status, serves, registry, more, ...options }: HttpOp
       },
       "/leader": check(leadsWithQuorum),
       "/follower": check(followsLeader),
-      "/ready": check((now) => serves() && (leadsWithQuorum(now) || followsLeader(now))),
+      "/ready": check(
+        (now) => serves() && (leadsWithQuorum(now) || followsLeader(now) || hasRetired?.() === true),
+      ),
       "/gateway": check(serves),
       ...options.routes,
       "/status": { answer: () => jsonAnswer(statusJson(status())) },

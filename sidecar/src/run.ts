@@ -32,6 +32,8 @@ import type { ShardService } from "./shards/shard-service.ts";
 import { SidecarNode } from "./sidecar-node.ts";
 import { HeldSlots } from "./slots/held-slots.ts";
 import { SlotKeeper } from "./slots/slot-keeper.ts";
+import { Twin } from "./twin/twin.ts";
+import { finishMove, readState } from "./twin/twin-files.ts";
 
 const usage = "usage: quorate sidecar --config FILE [--check]   (docs/data-root.md describes the file)";
 
@@ -88,13 +90,16 @@ function lock({ root, pidFile }: NodePaths): () => void {
 
 async function run(): Promise<void> {
   const { file, check } = readArguments();
-  const config = loadSidecarConfig(file);
+  const { dir } = loadSidecarConfig(file);
   if (check) {
     process.exit(0);
   }
-  const paths = nodePaths(config.dir);
+  const paths = nodePaths(dir);
   const unlock = lock(paths);
-  if (config.machine !== undefined) {
+  await finishMove(file, dir);
+  const config = loadSidecarConfig(file);
+  const isMachine = config.machine !== undefined && config.isTwin !== true;
+  if (isMachine) {
     // The machine may have been off for a year. A failure is reported when the next attempt fails, too.
     await renewCertificates(config, Date.now()).catch(() => undefined);
   }
@@ -175,12 +180,30 @@ async function run(): Promise<void> {
           owner,
           status,
           recorded: () => keeper.record.nodes,
+          twin: () => twin.state,
           wrote,
           logger,
         });
   const membership = new Membership({ config, paths, node, keeper, loggerOf });
   materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
   const restart = (): void => end("restart");
+  const endDuties = async (): Promise<void> => {
+    membership.end();
+    slots?.end();
+    materializer.end();
+    await backup?.end();
+  };
+  const retire = async (): Promise<void> => {
+    node.watchers.end();
+    await endDuties();
+    await stopAsPlanned(node, keeper.peers, false, async () => shutdown.abort());
+  };
+  const twin: Twin = new Twin(await readState(dir), {
+    config: () => loadSidecarConfig(file),
+    retire,
+    restart,
+    logger,
+  });
   const management = {
     handlers: operationHandlers({
       file,
@@ -192,12 +215,17 @@ async function run(): Promise<void> {
       pooler,
       materializer,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
+      twin,
+      gateways: () => connections.holders,
       restart,
     }),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
     hasCertificates: config.tls !== undefined,
     asked: (operator: string, what: string) =>
-      logger[what === "log" ? "debug" : "info"]({ operator }, `an operator asks for: ${what}`),
+      logger[what === "log" || what === "twin" ? "debug" : "info"](
+        { operator },
+        `an operator asks for: ${what}`,
+      ),
   };
   const listen = config.listen ?? config.host;
   // The ports are a second lock: nothing of Postgres is touched before they are ours.
@@ -209,6 +237,10 @@ async function run(): Promise<void> {
           addManagement(server, management);
           shards?.addTo(server);
         },
+        whyAway: () =>
+          twin.hasRetired
+            ? 'it waits for "quorate cluster upgrade --complete"; add --twin to reach the new cluster'
+            : undefined,
         port: config.ports.grpc,
         credentials: serverCredentials(config.tls),
         // With certificates, other callers don't get this far.
@@ -229,11 +261,11 @@ async function run(): Promise<void> {
       token,
       status,
       serves: () => pooler === undefined || pooler.release !== undefined,
+      hasRetired: () => twin.hasRetired,
       registry,
-      routes:
-        config.machine === undefined
-          ? {}
-          : joinRoutes({ config, keeper, status, isFounding: () => membership.isFounding, logger }),
+      routes: isMachine
+        ? joinRoutes({ config, keeper, status, isFounding: () => membership.isFounding, logger })
+        : {},
       more: async () => ((await pooler?.metrics()) ?? "") + (await membership.metrics()),
       onError: (error) => logger.warn({ err: error }, "a request over HTTP failed"),
     }),
@@ -255,11 +287,10 @@ async function run(): Promise<void> {
   const stop = async (why: string): Promise<void> => {
     const restarts = why === "restart";
     logger.info({ why }, "stopping");
-    membership.end();
-    slots?.end();
-    materializer.end();
-    const others = Promise.all([backup?.end(), restarts ? pooler?.leave() : pooler?.stop()]);
-    if (restarts || config.onTerminate === "leave") {
+    const others = Promise.all([endDuties(), restarts ? pooler?.leave() : pooler?.stop()]);
+    const leaves = restarts || config.onTerminate === "leave";
+    const twinStopped = leaves || twin.stop(why === "SIGUSR2" ? why : "SIGTERM");
+    if (leaves || twin.hasRetired) {
       shutdown.abort();
       await others;
       await node.end("leave");
@@ -269,6 +300,7 @@ async function run(): Promise<void> {
         shutdown.abort();
       });
     }
+    await twinStopped;
     shards?.end();
     // Watchers see Postgres stop before their streams end.
     node.watchers.end();
@@ -295,6 +327,11 @@ async function run(): Promise<void> {
     logger.fatal({ err: error }, "the sidecar ends; Postgres continues");
     process.exit(1);
   });
+  await twin.start().catch((error: unknown) => logger.error({ err: error }, "the twin can't be started"));
+  if (twin.hasRetired) {
+    membership.end();
+    return pooler?.start();
+  }
   await node.begin();
   if (stopping !== undefined) {
     return;

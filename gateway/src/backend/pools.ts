@@ -1,4 +1,5 @@
 /** All pools of a worker, and what they need of it. */
+
 import { gatewayKey } from "@quorate/config/gateway-key.ts";
 import { meetingDatabase } from "@quorate/config/import-route.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
@@ -8,6 +9,7 @@ import { Room } from "../budget/room.ts";
 import type { Config } from "../config.ts";
 import type { Facts } from "../facts/facts.ts";
 import { Imports } from "../imports/imports.ts";
+import { OldCluster } from "../imports/old-cluster.ts";
 import { limitsFor } from "../limits-for.ts";
 import { chooseFollower } from "../route/choose-follower.ts";
 import type { View } from "../route/leader-source.ts";
@@ -60,6 +62,7 @@ export class Pools implements PoolHost {
         [...this.#all].flatMap(([name, pool]) =>
           !isOwn(name) && pool.account.database === database ? [pool] : [],
         ),
+      oldCluster: (sidecars, changed) => new OldCluster(shared, sidecars, changed),
       sessions: () => clients().values(),
       watchPool: (database) => this.#own(`\0${database}`, meetingDatabase, undefined),
     });

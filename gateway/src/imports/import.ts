@@ -1,4 +1,5 @@
 /** A database that is being imported: where the pools of its clients lead, and whether they wait. */
+
 import { createSecureContext } from "node:tls";
 import type { OldServer } from "@quorate/config/import-route.ts";
 import type { Connection } from "../backend/connection.ts";
@@ -9,6 +10,7 @@ import { Branch } from "../session/branch.ts";
 import type { Request } from "../session/request.ts";
 import type { Session } from "../session/session.ts";
 import { cross } from "./crossing.ts";
+import type { OldCluster } from "./old-cluster.ts";
 import { Watch, type Watcher } from "./watch.ts";
 
 /** What an import needs of its worker. */
@@ -17,6 +19,7 @@ export type ImportHost = {
   /** Those of clients. */
   pools(database: string): readonly Pool[];
   sessions(): Iterable<Session>;
+  oldCluster(sidecars: NonNullable<OldServer["sidecars"]>, changed: () => void): OldCluster;
   /** Where the watch of this database gets its connection. */
   watchPool(database: string): Pool;
 };
@@ -36,6 +39,7 @@ export class Import implements Watcher {
   /** Undefined: the import has ended. */
   #watch: Watch | undefined;
   #old: Endpoint | undefined;
+  #oldCluster: OldCluster | undefined;
   #side: "old" | "new" | "unknown" = "unknown";
   #isHeld = false;
 
@@ -59,6 +63,7 @@ export class Import implements Watcher {
 
   close(): void {
     this.#watch?.close();
+    this.#oldCluster?.close();
   }
 
   /** Our followers may be given reads. */
@@ -84,7 +89,10 @@ export class Import implements Watcher {
     if (this.#side === "new") {
       return this.#host.view();
     }
-    return this.#side === "old" ? { ...nowhere, leader: this.#old } : nowhere;
+    if (this.#side === "unknown" || this.#old === undefined) {
+      return nowhere;
+    }
+    return this.#oldCluster?.viewAs(this.#old) ?? { ...nowhere, leader: this.#old };
   }
 
   #leadAll(): void {
@@ -121,7 +129,8 @@ export class Import implements Watcher {
     return this.#host.pools(this.database).flatMap(({ servers }) => [...servers]);
   }
 
-  learn({ host, port, database, tls, types }: OldServer): void {
+  learn({ host, port, database, tls, types, sidecars }: OldServer): void {
+    this.#oldCluster ??= sidecars && this.#host.oldCluster(sidecars, () => this.#leadAll());
     const context = tls && createSecureContext({ ...(tls.ca && { ca: tls.ca }), minVersion: "TLSv1.2" });
     const foreign = {
       database,
@@ -152,6 +161,8 @@ export class Import implements Watcher {
 
   ended(): void {
     this.#watch = undefined;
+    this.#oldCluster?.close();
+    this.#oldCluster = undefined;
     this.serve("new");
   }
 

@@ -1,5 +1,7 @@
 /** The leader as the sidecars' status streams tell it; streams that end are opened again, with a pause in between. */
+
 import { connectSidecar, type SidecarClient } from "@quorate/proto";
+import type { Config } from "../config.ts";
 import type { LeaderSource, View } from "./leader-source.ts";
 import { emptyTable, nodeForgotten, sameView, statusSeen, streamLost, viewOf } from "./leader-table.ts";
 
@@ -20,9 +22,11 @@ export class SidecarWatch implements LeaderSource {
   readonly #listeners = new Set<(view: View) => void>();
   readonly #watched = new Map<string, Watched>();
   readonly #watcher: string;
+  readonly #upgrade: Config["upgrade"];
   #toldAtMs = 0;
 
-  constructor(addresses: readonly SidecarAddress[], watcher: string) {
+  constructor(addresses: readonly SidecarAddress[], watcher: string, upgrade?: Config["upgrade"]) {
+    this.#upgrade = upgrade;
     this.#watcher = watcher;
     this.follow(addresses);
   }
@@ -33,7 +37,10 @@ export class SidecarWatch implements LeaderSource {
 
   /** Nodes have been added or removed. */
   follow(addresses: readonly SidecarAddress[]): void {
-    const wanted = new Set(addresses.map(({ host, grpcPort }) => `${host}:${grpcPort}`));
+    const offsets = [0, this.#upgrade?.portOffset ?? 0];
+    const wanted = new Set(
+      addresses.flatMap(({ host, grpcPort }) => offsets.map((by) => `${host}:${grpcPort + by}`)),
+    );
     for (const [address, watched] of this.#watched) {
       if (wanted.has(address)) {
         continue;
@@ -64,7 +71,10 @@ export class SidecarWatch implements LeaderSource {
       { watcher: this.#watcher, intervalMs, idleMs, silenceMs, signal },
       {
         status: (status) => {
-          watched.node = status.node;
+          if (this.#upgrade !== undefined && status.systemIdentifier !== this.#upgrade.systemIdentifier) {
+            return;
+          }
+          this.#speaksFor(watched, status.node);
           this.#change(statusSeen(this.#table, status, performance.now()));
         },
         end: () => {
@@ -78,6 +88,16 @@ export class SidecarWatch implements LeaderSource {
         },
       },
     );
+  }
+
+  /** If the node has had another address, the silence there says nothing about it. */
+  #speaksFor(watched: Watched, node: string): void {
+    for (const each of this.#watched.values()) {
+      if (each !== watched && each.node === node) {
+        delete each.node;
+      }
+    }
+    watched.node = node;
   }
 
   #change(table: typeof emptyTable): void {

@@ -17,7 +17,7 @@ import type { Branch } from "./branch.ts";
 import { CancelKeys } from "./cancel-keys.ts";
 import type { Departures, Parcel } from "./departures.ts";
 import type { Proof } from "./login.ts";
-import { type MovedClient, packUp, unpack } from "./moving.ts";
+import { arrivingIn, type MovedClient, packUp, unpack } from "./moving.ts";
 import { readyIdle } from "./outcome.ts";
 import { Session } from "./session.ts";
 import type { SessionHost } from "./session-host.ts";
@@ -147,7 +147,10 @@ export class Clients implements SessionHost {
 
   /** Clients of another process go on here: those for which this gives true. */
   unload({ fds, clients }: Parcel, shards?: Pick<Shards, "adopt">): boolean[] {
-    const moved = deserialize(clients) as (MovedClient | MovedWhole)[];
+    const cluster = this.shared.config.upgrade?.systemIdentifier;
+    const moved = (deserialize(clients) as (MovedClient | MovedWhole)[]).map((each) =>
+      "prepared" in each ? each : arrivingIn(cluster, each),
+    );
     return fds.map((fd, at) => this.#adopt(fd, moved[at] as MovedClient | MovedWhole, shards));
   }
 

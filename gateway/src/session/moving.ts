@@ -30,6 +30,8 @@ export type MovedClient = {
   readonly peer: string;
   readonly keys: Secret | undefined;
   readonly identity: string | undefined;
+  /** The new cluster of a major upgrade, if its gateway belonged to that. */
+  readonly cluster?: string | undefined;
   readonly readOnly: boolean;
   /** As it was told both. */
   readonly processId: number;
@@ -87,6 +89,15 @@ export function packUp(session: Session, cancelKey: string, peer: string): Moved
     idleMs: session.host.nowMs() - activity.idleSinceMs,
     kept: session.input.kept,
   };
+}
+
+/** Ids of roles, databases and types, and positions in the log, mean nothing in another cluster. */
+export function arrivingIn(cluster: string | undefined, moved: MovedClient): MovedClient {
+  if (moved.cluster === cluster) {
+    return moved;
+  }
+  const statements = moved.statements.map((each) => ({ ...each, rows: undefined }));
+  return { ...moved, identity: undefined, seenLsn: 0n, statements };
 }
 
 /** What it weighs, more or less. */

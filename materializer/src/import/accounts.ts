@@ -51,7 +51,12 @@ export async function makeAccounts(
   old: OldFacts,
   ours: OurFacts,
 ): Promise<void> {
-  const { database } = it.wish;
+  const { database, upgradeOf } = it.wish;
+  const listSql = `create schema ${listOf(it)} create table list (kind text, name text, object oid)`;
+  if (upgradeOf !== undefined) {
+    await session.query(listSql);
+    return;
+  }
   const plan = planRoles(old, ours.roles, database);
   const isNew = ours.target === null;
   if (isNew && !(await hasDatabase(session, it.schema))) {
@@ -75,7 +80,7 @@ export async function makeAccounts(
     ...plan.memberships.map(membershipSql),
     ...databaseSql(old, database),
     ...plan.settings.map((each) => settingSql(each, database)),
-    `create schema ${listOf(it)} create table list (kind text, name text, object oid)`,
+    listSql,
     ...made.map((row) => `insert into ${listOf(it)}.list values ${row}`),
   ];
   await session.query(statements.join(";\n"));

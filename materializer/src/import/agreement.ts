@@ -68,7 +68,8 @@ async function checkLineage(it: Import, here: pg.Client, turn: Turn): Promise<vo
 }
 
 async function checkServers(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
-  await checkLineage(it, sessions.new, turn);
+  // A leader change of our own loses no commit.
+  await (it.old.server.isOurs || checkLineage(it, sessions.new, turn));
   refuseIfAny(
     await readList(sessions[from], "subscriptions"),
     (names) => `subscriptions write on the ${from} side, and would go on with it: disable ${names}`,

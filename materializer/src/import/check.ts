@@ -24,9 +24,9 @@ export function checkImport(
   wish: ImportWish,
   own: Surroundings["own"],
   outer: AbortSignal,
+  server = oldServer(wish),
 ): Promise<Checked> {
   return scoped(outer, async (signal) => {
-    const server = oldServer(wish);
     const here = await connect(own("postgres"), signal);
     const there = await connect(server, signal).catch((error: Error) => notConnected(wish, error));
     if ("topic" in there) {

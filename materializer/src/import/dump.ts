@@ -8,7 +8,7 @@ import type { ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
 import { column, isCopied, ownPrefix, relations } from "./catalog.ts";
 import { heirOfPostgres } from "./role-plan.ts";
-import { libpqEnvironment } from "./source.ts";
+import { libpqEnvironment, wishAt } from "./source.ts";
 
 export type SchemaStep = { readonly isBeforeCopy: boolean; readonly title: string; readonly sql: string };
 
@@ -90,7 +90,11 @@ export async function schemaSteps(
       "--file=-",
     );
     const sql = script.replace(`\\restrict ${key}`, "").replace(`\\unrestrict ${key}`, "");
-    return { isBeforeCopy, title: items[0]?.title ?? "", sql: withHeir(sql, heirOfPostgres(wish.database)) };
+    return {
+      isBeforeCopy,
+      title: items[0]?.title ?? "",
+      sql: wish.upgradeOf ? sql : withHeir(sql, heirOfPostgres(wish.database)),
+    };
   };
   try {
     const [snapshot] = await column(session, "select pg_export_snapshot()");
@@ -107,7 +111,7 @@ export async function schemaSteps(
     ];
     await run(path.join(binDir, "pg_dump"), args, {
       ...options,
-      env: await libpqEnvironment(wish, directory),
+      env: await libpqEnvironment(wishAt(wish, session), directory),
     });
     const keys = new Set(await column(session, keysSql));
     const slow = new Set(await column(session, slowSql));

@@ -1,4 +1,5 @@
 /** What blocks an import, what one should know about it, and how each is mended. Pure. */
+
 import { isDeepStrictEqual } from "node:util";
 import type { Finding, ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
@@ -13,6 +14,7 @@ import {
   postgresOwns,
   settingSql,
 } from "./role-plan.ts";
+import { forUpgrade } from "./upgrade-findings.ts";
 
 type Maybe = Finding | false;
 type Mend = readonly string[] | ((name: string) => string);
@@ -400,14 +402,10 @@ function ofRoles(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe
 
 /** What blocks comes first. */
 export function judge(old: OldFacts, ours: OurFacts, wish: ImportWish): Finding[] {
-  return [
-    ofServer(old),
-    ofRights(old, wish),
-    ofContents(old),
-    ofTarget(old, ours, wish),
-    ofRoles(old, ours, wish),
-  ]
-    .flat()
+  const ofOld = [...ofServer(old), ...ofRights(old, wish), ...ofContents(old)];
+  const isUpgrade = wish.upgradeOf !== undefined;
+  return (isUpgrade ? ofOld : [...ofOld, ...ofTarget(old, ours, wish), ...ofRoles(old, ours, wish)])
     .filter((each) => each !== false)
+    .flatMap((each) => (isUpgrade ? forUpgrade(each) : each))
     .sort((a, b) => a.level.localeCompare(b.level));
 }

@@ -149,7 +149,8 @@ class ImportMover implements Mover {
   /** Our publication is left out, because `ready` makes it. */
   async stamp(turn: Turn): Promise<string> {
     const stamps = await Promise.all([
-      readLineage(this.#it.old.server, turn.signal).then(({ timeline }) => timeline),
+      this.#it.old.server.isOurs ||
+        readLineage(this.#it.old.server, turn.signal).then(({ timeline }) => timeline),
       this.#on("old", turn, (there) => readColumnsStamp(there, this.#it.schema)),
       this.#on("new", turn, (here) => readColumnsStamp(here)),
     ]);

@@ -31,6 +31,13 @@ async function checkAndMakeAccounts(it: Import, session: pg.Client, turn: Turn):
 
 /** The owners may have changed since the check. */
 async function readBuilderRights(it: Import, there: pg.Client, here: pg.Client): Promise<BuilderRights> {
+  if (it.wish.upgradeOf !== undefined) {
+    // Every role stays what it was.
+    const owners = (await readOwners(there))
+      .map(({ name }) => name)
+      .filter((name) => name !== "pg_database_owner");
+    return { owners, settings: await readFunctionSettings(there) };
+  }
   const owners = ownersHere(await readOwners(there), it.wish.database);
   const finding = judgeOwners(owners, await readMightyRoles(here));
   if (finding !== false) {

@@ -43,7 +43,14 @@ export async function beginRoute(it: Import, here: pg.Client, there: pg.Client, 
     return our === undefined ? [] : [[id, our]];
   });
   const tls = (await it.old.server.address()).ssl ? { checks: tlsChecks(it.wish), ca } : undefined;
-  const oldServer = JSON.stringify({ host, port, database, tls, types } satisfies OldServer);
+  const oldServer = JSON.stringify({
+    host,
+    port,
+    database,
+    tls,
+    types,
+    sidecars: it.wish.upgradeOf,
+  } satisfies OldServer);
   const [identifier] = await column(here, "select system_identifier::text from pg_control_system()");
   const sets = [
     setSql(it, importSettings.oldServer, oldServer),

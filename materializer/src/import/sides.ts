@@ -22,7 +22,9 @@ export function importOf(wish: ImportWish, surroundings: ImportSurroundings): Im
   const schema = `${ownPrefix}${surroundings.id}`;
   const server = oldServer(wish);
   const here = wish.address === undefined ? `, as ${wish.database}` : ` at ${wish.address}/${wish.database}`;
-  const moved = `this database has moved to Quorate${here}, and takes no writes here`;
+  const moved = wish.upgradeOf
+    ? "this database has been upgraded, and takes no writes here: connect to a gateway"
+    : `this database has moved to Quorate${here}, and takes no writes here`;
   const isCopy = `this is a copy that takes no writes before "quorate workflow switch": the database is at ${server.name}`;
   return {
     ...surroundings,

@@ -1,10 +1,12 @@
 /** The old server, for our own sessions and for pg_dump. Both treat sslmode as libpq does. */
+
 import { writeFile } from "node:fs/promises";
 import path from "node:path";
 import { type ConnectionOptions, rootCertificates } from "node:tls";
 import { codeOf, messageOf } from "@quorate/common";
 import type { ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
+import { formerLeader } from "../leaders.ts";
 import { clientConfig, type Server } from "../server.ts";
 
 export function tlsChecks({ source: { sslmode, rootCert } }: ImportWish): "nothing" | "authority" | "name" {
@@ -52,10 +54,22 @@ async function admits(name: string, config: pg.ClientConfig): Promise<boolean> {
   }
 }
 
+/** With the old server at this address. */
+export function wishAt(wish: ImportWish, { host, port }: { host: string; port: number }): ImportWish {
+  return { ...wish, source: { ...wish.source, host, port } };
+}
+
 export function oldServer(wish: ImportWish): Server {
   const { host, port, database, sslmode } = wish.source;
   const name = `${host}:${port}/${database}`;
   const triesTls = sslmode !== "disable" && sslmode !== "allow";
+  if (wish.upgradeOf !== undefined) {
+    const nodes = wish.upgradeOf.map((node) => ({
+      config: configOf(wishAt(wish, node), triesTls),
+      sidecar: `${node.host}:${node.grpcPort}`,
+    }));
+    return formerLeader(`the old cluster's ${database}`, nodes);
+  }
   let usesTls = sslmode === "prefer" || sslmode === "allow" ? undefined : triesTls;
   return {
     name,

@@ -1,7 +1,9 @@
 /** quorate down [--purge] */
+
 import { existsSync, readdirSync, rmdirSync, rmSync } from "node:fs";
 import path from "node:path";
 import { isAlive, poll, sendSignal } from "@quorate/common";
+import { twinDir } from "@quorate/config/twin.ts";
 import { type OpenCluster, openWhole, paths, shardsOf } from "./cluster/files.ts";
 import { livePid } from "./cluster/processes.ts";
 import { answer, say } from "./voice.ts";
@@ -28,7 +30,7 @@ function leftovers({ dir, file }: OpenCluster): { name: string; pid: number; sig
       pid: livePid(paths.gatewayPid(dir, id), paths.gatewayConfig(dir, id)),
       signal: "SIGTERM" as const,
     })),
-    ...file.nodes.map(({ id }) => ({
+    ...withTwins(file).map((id) => ({
       name: `sidecar ${id}`,
       pid: livePid(paths.sidecarPid(dir, id), paths.sidecarConfig(dir, id)),
       signal: "SIGTERM" as const,
@@ -37,10 +39,13 @@ function leftovers({ dir, file }: OpenCluster): { name: string; pid: number; sig
   return found.flatMap(({ name, pid, signal }) => (pid === undefined ? [] : [{ name, pid, signal }]));
 }
 
+/** Directories below nodes/. */
+const withTwins = ({ nodes }: OpenCluster["file"]): string[] => nodes.flatMap(({ id }) => [id, twinDir(id)]);
+
 /** Postgres whose sidecar is gone: fast shutdown, then immediate. */
 async function stopPostmasters({ dir, file }: OpenCluster, progress: Progress): Promise<void> {
   await Promise.all(
-    file.nodes.map(async ({ id }) => {
+    withTwins(file).map(async (id) => {
       const pid = livePid(paths.postmasterPid(dir, id));
       if (pid === undefined) {
         return;
@@ -76,7 +81,7 @@ export async function stopCluster(cluster: OpenCluster, progress: Progress): Pro
   for (const { name, pid } of rest) {
     await poll(() => !isAlive(pid), { what: `${name} to stop`, timeoutMs: stopTimeoutMs });
   }
-  const orphans = file.nodes.some(({ id }) => livePid(paths.postmasterPid(dir, id)) !== undefined);
+  const orphans = withTwins(file).some((id) => livePid(paths.postmasterPid(dir, id)) !== undefined);
   if (orphans) {
     await stopPostmasters(cluster, progress);
   }

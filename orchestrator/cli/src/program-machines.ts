@@ -2,7 +2,7 @@
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { secretNames } from "@quorate/proto/management.ts";
 import { Argument, type Command, Option } from "commander";
-import { findCluster, findShardOrHome, findWhole, useContext } from "./cluster/target.ts";
+import { findCluster, findInFront, findShardOrHome, useContext } from "./cluster/target.ts";
 import { systemNodeDir } from "./machine/places.ts";
 import {
   group,
@@ -163,7 +163,7 @@ export function addAccess(program: Command, certs: Command): void {
     .option("--owner <role>", "its owner (default: app)")
     .addOption(jsonOption())
     .action(async (name: string, options) =>
-      (await accounts()).createDatabase(await findWhole(options), name, options.owner),
+      (await accounts()).createDatabase(await findInFront(options), name, options.owner),
     );
   for (const [word, how, summary] of [
     ["create", "create", "make a role that logs in with a password"],
@@ -174,7 +174,7 @@ export function addAccess(program: Command, certs: Command): void {
       .option("--password-file <file>", "- is standard input (default: make a password, and print it)")
       .addOption(jsonOption())
       .action(async (name: string, options) =>
-        (await accounts()).setRole(await findWhole(options), how, name, options),
+        (await accounts()).setRole(await findInFront(options), how, name, options),
       );
   }
 }

@@ -72,10 +72,9 @@ export function withAddress(command: Command): Command {
 
 /** About a cluster anywhere. */
 export function verb(program: Command, name: string, summary: string, example: string): Command {
-  return withAddress(localVerb(program, name, summary, example)).option(
-    "--shard <name>",
-    "which shard, if the cluster has several",
-  );
+  return withAddress(localVerb(program, name, summary, example))
+    .option("--shard <name>", "which shard, if the cluster has several")
+    .option("--twin", "during a major upgrade: the new cluster");
 }
 
 export function group(program: Command, name: string, summary: string, example: string): Command {

@@ -6,7 +6,7 @@ import { group, jsonOption, throttleOption, verb } from "./program-parts.ts";
 
 const verbs = () => import("./workflows/verbs.ts");
 
-function milliseconds(text: string): number {
+export function milliseconds(text: string): number {
   const [, number, unit] = /^(\d+(?:\.\d+)?) ?(ms|s)$/.exec(text) ?? [];
   const ms = Math.round(Number(number) * (unit === "s" ? 1000 : 1));
   if (!(ms <= 3_600_000)) {

@@ -3,7 +3,7 @@
  * stops them all on SIGTERM, or when its lifeline (standard input) ends. If it is killed, its children continue, and
  * the next supervisor takes over. (A sidecar's death doesn't touch Postgres.)
  */
-import { existsSync, mkdirSync, statSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync, statSync } from "node:fs";
 import { connect } from "node:net";
 import { parseArgs } from "node:util";
 import {
@@ -68,6 +68,8 @@ class Supervisor {
   readonly #sidecars = new Map<string, Supervised>();
   readonly #orchestrators = new Map<string, Supervised>();
   readonly #gateways = new Map<string, Supervised>();
+  /** By gateway: the `upgrade` with which it was started. */
+  readonly #upgrades = new Map<string, string | undefined>();
   #reloading: Promise<unknown> = Promise.resolve();
   #stopped: Promise<void> | undefined;
 
@@ -129,13 +131,29 @@ class Supervisor {
       await child.stop(orchestratorStopTimeoutMs);
       await this.#startOrchestrator(id);
     }
-    for (const child of this.#gateways.values()) {
+    for (const [id, child] of this.#gateways) {
+      if (this.#noteUpgrade(id)) {
+        child.succeed();
+        continue;
+      }
       child.hangUp();
       const successor = this.#successorOf(child);
       if (successor !== undefined) {
         sendSignal(successor, "SIGHUP");
       }
     }
+  }
+
+  /** True if it has changed. Another cluster needs another process. */
+  #noteUpgrade(id: string): boolean {
+    const before = this.#upgrades.get(id);
+    try {
+      const { upgrade } = JSON.parse(readFileSync(paths.gatewayConfig(this.#cluster.dir, id), "utf8"));
+      this.#upgrades.set(id, JSON.stringify(upgrade));
+    } catch {
+      // The gateway says what is wrong with its file.
+    }
+    return before !== this.#upgrades.get(id);
   }
 
   /** A gateway that somebody else has started. It serves as long as our own one relays clients with TLS to it. */
@@ -176,6 +194,7 @@ class Supervisor {
     if (!(await handsOver(paths.gatewaySocket(dir, id)))) {
       await this.#removeLeftover(paths.gatewayPid(dir, id), config);
     }
+    this.#noteUpgrade(id);
     const args = [gatewayMain, "--config", config, "--take-over"];
     this.#start(this.#gateways, { name: id, args, logFile: paths.gatewayLog(dir, id) });
   }

@@ -56,10 +56,10 @@ const healthTimeoutMs = 2_000;
 const progress = say;
 const withShards = () => import("./shards/up.ts");
 
-/** Undefined: no node has data. */
+/** Undefined: no node has data. Near the end of an upgrade the nodes differ, and the earlier version never runs again. */
 function majorIn(dir: string): number | undefined {
   const nodes = clusterExists(dir) ? openCluster(dir).file.nodes : [];
-  return nodes.map(({ id }) => majorOfNode(paths.node(dir, id))).find((major) => major !== undefined);
+  return Math.max(0, ...nodes.map(({ id }) => majorOfNode(paths.node(dir, id)) ?? 0)) || undefined;
 }
 
 /** All that can be refused is refused here, before anything is built or written. */

@@ -72,6 +72,13 @@ export class ConnectionBudget {
     );
   }
 
+  /** The gateways that have a lease. */
+  get holders(): string[] {
+    return [...this.#table.holders].flatMap(([name, { expiresAtMs }]) =>
+      expiresAtMs > this.#nowMs() ? [name] : [],
+    );
+  }
+
   async lease(renewal: Renewal): Promise<Leased> {
     await this.#loaded;
     this.#askSometimes();

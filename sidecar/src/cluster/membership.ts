@@ -182,6 +182,8 @@ export class Membership {
     if (config.machine !== undefined) {
       await this.#duty("run its orchestrator", [ruleset?.version], async () => this.orchestrate());
       await this.#duty("admit nodes", [version, state, ruleset?.version], () => this.#enrol(status));
+    }
+    if (config.machine !== undefined && config.isTwin !== true) {
       // By the wall clock, so that it also happens at once when that clock is corrected.
       await this.#duty("renew its certificates", [Math.floor(Date.now() / renewMs)], () =>
         renewCertificates(config, Date.now()),

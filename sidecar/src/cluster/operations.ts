@@ -24,10 +24,12 @@ import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quora
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { TwinState } from "@quorate/config/twin.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import type { Twin } from "../twin/twin.ts";
 import { checkWish, markNode } from "./admission.ts";
 import {
   askPostgres,
@@ -51,6 +53,8 @@ export type OperationParts = {
   readonly pooler: Pooler | undefined;
   readonly materializer: Materializer;
   readonly lacksSlot: (name: string) => Promise<boolean>;
+  readonly twin: Twin;
+  readonly gateways: () => string[];
   readonly restart: () => void;
 };
 
@@ -72,6 +76,7 @@ function describer({
   settings,
   membership,
   pooler,
+  twin,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
   return async () => {
@@ -102,6 +107,7 @@ function describer({
       policies: membership.policies.map(({ name }) => name),
       warnings: [
         ...membership.warnings,
+        ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
         ...(keeper.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
         ...(failure === undefined ? [] : [`Postgres can't start with the new settings: ${failure}`]),
         ...(pending === null
@@ -234,8 +240,35 @@ async function putAside({ config, node }: OperationParts): Promise<void> {
   node.dataWatch.lookAside();
 }
 
+const underWay = ({ plan: { major } }: TwinState): string =>
+  `an upgrade is under way. "quorate cluster upgrade --major ${major}" says which side serves, and --twin lets a command go to the new cluster`;
+
+/** They would make the two clusters of an upgrade differ. */
+const notWithTwin = [
+  "checkSettings",
+  "putSettings",
+  "invite",
+  "markNode",
+  "usePostgres",
+  "restartSidecar",
+] as const;
+
 export function operationHandlers(parts: OperationParts): OperationHandlers {
-  const { file, config, node, keeper, settings } = parts;
+  const handlers = allHandlers(parts);
+  const guarded = notWithTwin.map((name) => [
+    name,
+    (request: never, signal: AbortSignal) =>
+      parts.twin.state !== undefined || parts.config.isTwin === true
+        ? Promise.reject(
+            refuse("a major upgrade is under way: complete or cancel it first (docs/upgrade.md)"),
+          )
+        : handlers[name](request, signal),
+  ]);
+  return { ...handlers, ...Object.fromEntries(guarded) };
+}
+
+function allHandlers(parts: OperationParts): OperationHandlers {
+  const { file, config, node, keeper, settings, twin } = parts;
   const paths = nodePaths(config.dir);
   const done = () => ({});
   return {
@@ -303,6 +336,13 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
       const { plan } = await lookForRestore(backupWork(config, signal).pgbackrest, target, set);
       return { backup: plan.backup.label, segments: plan.segments, archivedUntilMs: plan.archivedUntilMs };
     },
+
+    twin: async () => ({ state: twin.state ?? null, gateways: parts.gateways() }),
+    beginTwin: (request) => twin.begin(request).then(done),
+    stageTwin: (stage) => twin.goTo(stage).then(done),
+    endTwin: ({ keep }) => twin.end(keep).then(done),
+    putNodes: ({ nodes }) =>
+      keeper.change((stored) => ({ ...stored, record: { ...stored.record, nodes } })).then(done),
 
     findPostgres: (request) => findPostgres(config, request),
     usePostgres: (request) => usePostgres(file, request),

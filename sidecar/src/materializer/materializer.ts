@@ -101,7 +101,7 @@ export class Materializer {
   }
 
   /** A node that doesn't answer can't lead next. */
-  async #isLacking({ cluster, slot }: SlotQuestion): Promise<boolean> {
+  async #isLacking({ cluster, slot, sidecars }: SlotQuestion): Promise<boolean> {
     const config = loadSidecarConfig(this.#options.file);
     const shard = config.shards?.find(({ name }) => name === cluster && name !== config.cluster);
     const ofShard = shard?.sidecars.map(({ host, grpcPort }) => `${host}:${grpcPort}`);
@@ -110,7 +110,7 @@ export class Materializer {
     }
     const ask = (address: string) =>
       manage(address, "lacksSlot", { name: slot }, askTimeoutMs).catch(() => false);
-    return (await Promise.all((ofShard ?? this.#options.peers()).map(ask))).includes(true);
+    return (await Promise.all((sidecars ?? ofShard ?? this.#options.peers()).map(ask))).includes(true);
   }
 
   #start(): void {

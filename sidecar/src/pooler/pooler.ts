@@ -13,9 +13,10 @@ import { fileURLToPath } from "node:url";
 import { killLeftover, type Logger, type PostgresOwner, Supervised, watchTlsFiles } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { TwinState } from "@quorate/config/twin.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { type FromGateway, fromGatewaySchema, type ToGateway } from "@quorate/proto/gateway-parent.ts";
-import { poolerConfig, type SidecarAddress, sidecarsOf } from "./pooler-config.ts";
+import { type GatewayConfigInput, poolerConfig, type SidecarAddress, sidecarsOf } from "./pooler-config.ts";
 import { PoolerFiles, poolerFiles } from "./pooler-files.ts";
 
 export const gatewayMain: string = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
@@ -31,6 +32,7 @@ export type PoolerOptions = {
   readonly owner: PostgresOwner;
   readonly status: () => NodeStatus;
   readonly recorded: () => readonly RecordedNode[];
+  readonly twin: () => TwinState | undefined;
   /** Gets the lines of its log; without it they go to our standard output. */
   readonly wrote: ((line: string) => void) | undefined;
   readonly logger: Logger;
@@ -44,6 +46,7 @@ export class Pooler {
   readonly #ends: (() => void)[] = [];
   #complained = "";
   #sidecars: readonly SidecarAddress[];
+  #upgrade: GatewayConfigInput["upgrade"];
   #nextId = 0;
   #listening: { readonly pid: number | undefined; readonly release: string | undefined } | undefined;
 
@@ -76,7 +79,11 @@ export class Pooler {
     this.#look();
     this.#child.start();
     const looker = setInterval(() => {
-      if (this.#look()) {
+      const before = this.#upgrade?.systemIdentifier;
+      const hasChanged = this.#look();
+      if (before !== this.#upgrade?.systemIdentifier) {
+        this.#succeed();
+      } else if (hasChanged) {
         this.#child.hangUp();
       }
     }, lookIntervalMs).unref();
@@ -93,15 +100,32 @@ export class Pooler {
     }
   }
 
+  /** Another cluster needs another process. The ports stay open meanwhile. */
+  #succeed(): void {
+    const { release } = this;
+    this.#child.say({ kind: "stay" } satisfies ToGateway);
+    this.#child.succeed();
+    this.#listening = { pid: this.pid, release };
+  }
+
   /** Writes what has changed: nodes come and go. While no rules are known, the last ones count. */
   #look(): boolean {
     const { config, owner, status } = this.#options;
     const ruleset = status().ruleset?.text;
-    const recorded = this.#options.recorded();
+    const { plan, stage } = this.#options.twin() ?? {};
+    if (stage?.name === "moving") {
+      return false; // the next sidecar starts the next gateway
+    }
+    const isInFront = plan !== undefined && stage !== undefined && "systemIdentifier" in stage;
+    this.#upgrade = isInFront
+      ? { portOffset: plan.portOffset, systemIdentifier: stage.systemIdentifier }
+      : undefined;
+    const recorded = isInFront ? plan.record.nodes : this.#options.recorded();
     if (ruleset !== undefined || recorded.length > 0) {
       this.#sidecars = sidecarsOf(config, ruleset, recorded);
     }
-    const text = `${JSON.stringify(poolerConfig(config, this.#sidecars, owner?.name), undefined, 2)}\n`;
+    const wanted = { ...poolerConfig(config, this.#sidecars, owner?.name), upgrade: this.#upgrade };
+    const text = `${JSON.stringify(wanted, undefined, 2)}\n`;
     const copied = this.#copySecrets();
     return this.#files.write(poolerFiles.config, text) || copied;
   }

@@ -13,7 +13,7 @@ import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
 import { nodeDir, parseAddresses, systemNodeDir } from "../machine/places.ts";
-import { grpcAddress } from "../sightings.ts";
+import { askLeader, grpcAddress } from "../sightings.ts";
 import { answer, say } from "../voice.ts";
 import {
   clusterExists,
@@ -30,6 +30,7 @@ export type Target = {
   readonly cert?: string;
   readonly dir?: string;
   readonly shard?: string;
+  readonly twin?: boolean;
 };
 
 const contextSchema = z.union([
@@ -188,12 +189,28 @@ export async function findWhole(target: Target): Promise<OpenCluster> {
   return cluster;
 }
 
+/** For a command that changes roles or databases. Gateways ask the cluster that they belong to. */
+export async function findInFront(target: Target): Promise<OpenCluster> {
+  const cluster = await findWhole(target);
+  const upgrade = await askLeader(cluster, "twin", {}).catch(() => undefined);
+  if (upgrade?.state?.stage.name === "in front") {
+    throw cliErrors.error(
+      "refused",
+      "this is the old cluster of a major upgrade. While the new one serves, add --twin. Otherwise switch or cancel first",
+    );
+  }
+  return cluster;
+}
+
 export const isForAllShards = ({ file }: OpenCluster, { shard }: Target): boolean =>
   file.shards !== undefined && shard === undefined;
 
 /** For a command that works with and without --shard. */
 export async function findShardOrHome(target: Target): Promise<OpenCluster> {
   const cluster = await findNamed(target);
+  if (target.twin === true) {
+    return (await import("../major/clusters.ts")).twinCluster(cluster);
+  }
   const { shards } = cluster.file;
   const { shard = shards?.[0] } = target;
   const found = shard === undefined ? cluster : shards && shardsOf(cluster)[shards.indexOf(shard)];

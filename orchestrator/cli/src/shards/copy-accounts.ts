@@ -101,20 +101,25 @@ export async function createDatabases({ home, added }: Both): Promise<void> {
   }
 }
 
+const settingsSql = (condition: string): string =>
+  `select coalesce(json_agg(json_build_object('database', datname, 'role', rolname, 'line', line)), '[]')::text
+    from pg_db_role_setting left join pg_database d on d.oid = setdatabase left join pg_roles r on r.oid = setrole,
+      unnest(setconfig) line where ${condition}`;
+/** The route of an import belongs to its own cluster. */
+const isRoute = "line ^@ 'quorate_import.'";
+
 /** ALTER DATABASE … SET and ALTER ROLE … SET, as they are stored. No statement could set each value again. */
 export async function copySettings({ home, added }: Both): Promise<void> {
-  const [settings] = await column(
-    home,
-    `select coalesce(json_agg(json_build_object('database', datname, 'role', rolname, 'config', setconfig)), '[]')::text
-      from pg_db_role_setting left join pg_database d on d.oid = setdatabase left join pg_roles r on r.oid = setrole`,
-  );
-  await added.query("begin; delete from pg_db_role_setting");
+  const [settings] = await column(home, settingsSql(`not ${isRoute}`));
+  await added.query("begin; lock pg_db_role_setting in share row exclusive mode");
+  const [routes] = await column(added, settingsSql(isRoute));
+  await added.query("delete from pg_db_role_setting");
   await added.query(
-    `insert into pg_db_role_setting select coalesce(d.oid, 0), coalesce(r.oid, 0), s.config
-      from json_to_recordset($1) s (database name, role name, config text[])
+    `insert into pg_db_role_setting select coalesce(d.oid, 0), coalesce(r.oid, 0), array_agg(line order by ordinality)
+      from rows from (jsonb_to_recordset($1::jsonb || $2::jsonb) as (database name, role name, line text)) with ordinality s
       left join pg_database d on datname = s.database left join pg_roles r on rolname = s.role
-      where (d.oid is null, r.oid is null) = (s.database is null, s.role is null)`,
-    [settings],
+      where (d.oid is null, r.oid is null) = (s.database is null, s.role is null) group by 1, 2`,
+    [settings, routes],
   );
   await added.query("commit");
 }

@@ -59,7 +59,7 @@ export async function throttle(
 }
 
 /** Says what happens, until `isOver`. */
-async function watch(
+export async function watch(
   cluster: OpenCluster,
   name: string,
   isOver: (seen: Answered) => boolean,
@@ -131,15 +131,46 @@ export type OrderOptions = {
   readonly mostPause?: number;
   readonly cancelAfter?: number;
   readonly uncompared?: boolean;
+  readonly twin?: boolean;
   readonly force?: boolean;
 };
+
+/** Gives the order, and waits for its answer. */
+export async function carryOut(
+  cluster: OpenCluster,
+  name: string,
+  kind: OrderKind,
+  { mostPause, cancelAfter, uncompared, force }: OrderOptions,
+): Promise<Answered> {
+  const options = JSON.stringify({ mostPauseMs: mostPause, cancelAfterMs: cancelAfter, uncompared, force });
+  const sql = "select quorate.order_workflow($1, $2, $3) as number";
+  const [{ number = 0 } = {}] = await askLeader<{ number?: number }>(cluster, sql, name, kind, options);
+  const seen = await watch(
+    cluster,
+    name,
+    (seen) => seen.answer_number >= number || seen.order_number > number,
+  );
+  if (seen.answer_number !== number) {
+    throw cliErrors.error(
+      "refused",
+      `${name} got another order meanwhile: see "quorate workflow show ${name}"`,
+    );
+  }
+  return seen;
+}
 
 export async function order(
   cluster: OpenCluster,
   wanted: string | undefined,
   kind: OrderKind,
-  { dryRun, mostPause, cancelAfter, uncompared, force }: OrderOptions,
+  options: OrderOptions,
 ): Promise<void> {
+  if (options.twin === true && kind !== "compare") {
+    throw cliErrors.error(
+      "refused",
+      `an upgrade has more steps: use "quorate cluster upgrade --major N --${kind}"`,
+    );
+  }
   const before = await findWorkflow(cluster, wanted);
   const { name } = before;
   // As with a switch, whoever repeats an interrupted command gets its answer.
@@ -148,7 +179,7 @@ export async function order(
     answer(before);
     return;
   }
-  const options = JSON.stringify({ mostPauseMs: mostPause, cancelAfterMs: cancelAfter, uncompared, force });
+  const { dryRun, uncompared } = options;
   if (dryRun === true) {
     await askLeader(cluster, "select quorate.check_order($1, $2)", name, kind);
     const obstacle =
@@ -161,20 +192,8 @@ export async function order(
     answer({ steps });
     return;
   }
-  const sql = "select quorate.order_workflow($1, $2, $3) as number";
-  const [{ number = 0 } = {}] = await askLeader<{ number?: number }>(cluster, sql, name, kind, options);
-  const seen = await watch(
-    cluster,
-    name,
-    (seen) => seen.answer_number >= number || seen.order_number > number,
-  );
+  const seen = await carryOut(cluster, name, kind, options);
   const { workflow } = seen;
-  if (seen.answer_number !== number) {
-    throw cliErrors.error(
-      "refused",
-      `${name} got another order meanwhile: see "quorate workflow show ${name}"`,
-    );
-  }
   if (kind === "compare") {
     comparisonLines(workflow).forEach(say);
   }

@@ -1,0 +1,102 @@
+/** What a copy through the Materializer would lose, or can't do. It only reads the old cluster. */
+import type { Finding } from "@quorate/config/import-wish.ts";
+import type { OpenCluster } from "../cluster/files.ts";
+import { allWorkflows, askHome, askLeader, hasEnded } from "../workflows/records.ts";
+
+/** `sql` gives names. */
+type Question = { readonly sql: string; readonly text: string; readonly mend: string };
+
+/** The new cluster has its own. */
+export const isOwnDatabase = (name: string): boolean => /^(postgres|template[01])$/.test(name);
+
+const ofCluster: readonly Question[] = [
+  {
+    sql: "select datname from pg_database where not datallowconn and datname <> 'template0'",
+    text: "These databases take no connections",
+    mend: "Drop them, or run ALTER DATABASE … ALLOW_CONNECTIONS true.",
+  },
+  {
+    sql: "select slot_name from pg_replication_slots where slot_type = 'logical' and slot_name !~ '^quorate_'",
+    text: "Logical slots aren't copied",
+    mend: "Stop their readers, and drop them with pg_drop_replication_slot().",
+  },
+  {
+    sql: "select name from pg_file_settings where sourcefile like '%.auto.conf' and name !~ '^primary_'",
+    text: "Settings of ALTER SYSTEM aren't copied",
+    mend: 'Run ALTER SYSTEM RESET, and use "quorate cluster set".',
+  },
+];
+
+const ofEveryDatabase: readonly Question[] = [
+  {
+    sql: `select c::regclass::text from pg_extension, unnest(extconfig, extcondition) e (c, condition), pg_class r
+      where r.oid = c and case when extname !~ '^quorate' and relkind = 'r'
+        then query_to_xml(format('select 1 from %s %s limit 1', c::regclass, condition), false, true, '')::text <> '' end`,
+    text: "Rows in tables of extensions aren't copied",
+    mend: "Save and delete them, and add them again after the upgrade. Or upgrade with --in-place.",
+  },
+  {
+    sql: "select provider from pg_seclabel union select provider from pg_shseclabel",
+    text: "Security labels aren't copied. There are some of",
+    mend: "Upgrade with --in-place.",
+  },
+];
+
+const ofOwnDatabase: Question = {
+  sql: `select o.identity from pg_depend d, pg_identify_object(classid, objid, 0) o
+    where refclassid = 'pg_namespace'::regclass and objid >= 16384 and o.schema !~ '^(pg_|quorate)'
+      and not exists (select from pg_depend e where (e.classid, e.objid, e.deptype) = (d.classid, d.objid, 'e'))`,
+  text: "This database isn't copied, but it has",
+  mend: "Move them into another database, or upgrade with --in-place.",
+};
+
+const blocks = (names: readonly string[], text: string, mend: string): Finding[] =>
+  names.length === 0
+    ? []
+    : [{ level: "blocks", topic: "upgrade", text: `${text}: ${names.join(", ")}.`, mend: [mend] }];
+
+/** Asked again before a switch. */
+export async function findLosses(cluster: OpenCluster, databases: readonly string[]): Promise<Finding[]> {
+  const ask = async (
+    database: string,
+    questions: readonly Question[],
+    prefix: string,
+  ): Promise<Finding[]> => {
+    const sql = questions.map(({ sql }, at) => `array(${sql} limit 8)::text[] as "${at}"`).join();
+    const [row] = await askHome<Record<number, string[]>>(cluster, database, `select ${sql}`);
+    return questions.flatMap(({ text, mend }, at) => blocks(row?.[at] ?? [], prefix + text, mend));
+  };
+  const running = (await allWorkflows(cluster)).filter((each) => !hasEnded(each)).map(({ name }) => name);
+  const findings = [
+    ...blocks(running, "Workflows are under way", "Complete or cancel them."),
+    ...(await ask("postgres", ofCluster, "")),
+  ];
+  for (const database of databases) {
+    findings.push(
+      ...(await ask(
+        database,
+        [...ofEveryDatabase, ...(isOwnDatabase(database) ? [ofOwnDatabase] : [])],
+        `${database}: `,
+      )),
+    );
+  }
+  return findings;
+}
+
+/** Each database has a stream. Copies and comparisons need a little more. */
+export async function findShortages(cluster: OpenCluster, databaseCount: number): Promise<Finding[]> {
+  const short = await askLeader<{ name: string; needed: string }>(
+    cluster,
+    `select name, used + $1 as needed from (select 'max_replication_slots', count(*) from pg_replication_slots
+       union select 'max_wal_senders', count(*) from pg_stat_replication) u (name, used)
+     where used + $1 > current_setting(name)::int`,
+    String(databaseCount + 3),
+  );
+  return short.flatMap(({ name, needed }) =>
+    blocks(
+      [name],
+      "A setting is too low for so many databases",
+      `quorate cluster set --value ${name}=${needed}`,
+    ),
+  );
+}

@@ -1,0 +1,97 @@
+/** The files of a node's twin: how they are made, and how they become the node's own. Each step can be repeated. */
+import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
+import { rename, rm } from "node:fs/promises";
+import path from "node:path";
+import {
+  makeDirectoryDurable,
+  readCheckedJson,
+  syncDirectory,
+  writeCheckedJson,
+  writeDurable,
+} from "@quorate/common";
+import { ConfigError } from "@quorate/config/config-file.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import type { SidecarConfig, SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
+import {
+  stanzaOf,
+  type TwinPlan,
+  type TwinState,
+  twinDir,
+  twinOf,
+  twinStateSchema,
+} from "@quorate/config/twin.ts";
+
+export const stateFile = (dir: string): string => path.join(dir, "twin.json");
+
+/** What belongs to one cluster's data. The rest of a node's directory stays. */
+export const movingNames = (dir: string): string[] =>
+  readdirSync(dir).filter((name) =>
+    /^(data(\.(new|lost|outdated).*)?|tablespaces(\.\d+)?|state|backup)$/.test(name),
+  );
+
+export async function readState(dir: string): Promise<TwinState | undefined> {
+  const read = await readCheckedJson(stateFile(dir));
+  if (read.kind !== "ok" && read.kind !== "absent") {
+    throw new ConfigError(
+      `${stateFile(dir)} is damaged, so it is unknown which data counts: replace this node`,
+    );
+  }
+  return read.kind === "ok" ? twinStateSchema.parse(read.value) : undefined;
+}
+
+/** Its record is newer than any of the old cluster, so none of those ever replaces it. */
+export async function makeTwinFiles({ dir, node }: SidecarConfig, plan: TwinPlan): Promise<void> {
+  const paths = nodePaths(twinDir(dir));
+  const { record } = plan;
+  await makeDirectoryDurable(paths.root, 0o755);
+  await makeDirectoryDurable(paths.log, 0o755);
+  await makeDirectoryDurable(paths.state);
+  const nodes = record.nodes.map((each) => twinOf(each, plan));
+  await writeCheckedJson(paths.record, { ...record, version: record.version + 1, missed: [], nodes });
+  if (plan.founder === node.id) {
+    await writeCheckedJson(paths.founding, []);
+  }
+}
+
+async function moveAll(from: string, to: string): Promise<void> {
+  for (const name of movingNames(from)) {
+    // A sidecar that starts after a crash in here makes state/ again, for its compiled code.
+    const isRemade = name === "state" && existsSync(path.join(to, name));
+    const remade =
+      isRemade && [from, to].find((dir) => String(readdirSync(path.join(dir, name))) === "compile-cache");
+    if (remade) {
+      await rm(path.join(remade, name), { recursive: true });
+    }
+    if (remade !== from) {
+      await rename(path.join(from, name), path.join(to, name));
+    }
+  }
+  await syncDirectory(to);
+  await syncDirectory(from);
+}
+
+/** Before the sidecar reads anything of its node. No Postgres runs in the stage "moving". `file`: sidecar.json. */
+export async function finishMove(file: string, dir: string): Promise<void> {
+  const state = await readState(dir);
+  if (state?.stage.name !== "moving") {
+    return;
+  }
+  const { plan, binDir } = state;
+  const former = path.join(dir, `before-${plan.id}`);
+  if (!existsSync(former)) {
+    await makeDirectoryDurable(`${former}.new`, 0o755);
+    await moveAll(dir, `${former}.new`);
+    await rename(`${former}.new`, former);
+    await syncDirectory(dir);
+  }
+  await moveAll(twinDir(dir), dir);
+  const written = JSON.parse(readFileSync(file, "utf8")) as SidecarConfigInput;
+  const backup = written.backup && { ...written.backup, stanza: stanzaOf(written.cluster, plan) };
+  const text = JSON.stringify(
+    { ...written, backup, postgres: { ...written.postgres, binDir } },
+    undefined,
+    2,
+  );
+  await writeDurable(file, `${text}\n`, { mode: statSync(file).mode & 0o777 });
+  await writeCheckedJson(stateFile(dir), { ...state, stage: { name: "moved" } } satisfies TwinState);
+}
