@@ -18,20 +18,32 @@ export type Backup = {
   /** pgBackRest found damaged pages. */
   readonly damaged: boolean;
   readonly systemIdentifier: string | null;
+  /** Of PostgreSQL. */
+  readonly major?: number | undefined;
+};
+
+/** What the repository has of one system identifier. Each upgrade in place begins another generation. */
+export type Generation = {
+  /** Oldest first. */
+  readonly backups: readonly Backup[];
+  /** Its part of the archive: "18-1". */
+  readonly archiveId: string | null;
+  readonly systemIdentifier?: string | null;
 };
 
 export type RepositoryInfo =
   | { readonly kind: "absent" }
   | { readonly kind: "unusable"; readonly message: string }
-  | {
+  | (Generation & {
       readonly kind: "ok";
-      /** Oldest first. */
-      readonly backups: readonly Backup[];
       /** A backup runs on this machine. */
       readonly locked: boolean;
-      /** The part of the archive that belongs to the present data: "18-1". */
-      readonly archiveId: string | null;
-    };
+      /** Those before the present one, oldest first. */
+      readonly former?: readonly Generation[];
+    });
+
+export const allBackups = (info: RepositoryInfo): Backup[] =>
+  info.kind === "ok" ? [...(info.former ?? []), info].flatMap(({ backups }) => backups) : [];
 
 const statusSchema = z.object({ code: z.number(), message: z.string() });
 const infoSchema = z.array(
@@ -42,7 +54,15 @@ const infoSchema = z.array(
     }),
     repo: z.array(z.object({ status: statusSchema })).default([]),
     archive: z.array(z.object({ id: z.string(), database: z.object({ id: z.number() }) })).default([]),
-    db: z.array(z.object({ id: z.number(), "system-id": z.union([z.number(), z.string()]) })).default([]),
+    db: z
+      .array(
+        z.object({
+          id: z.number(),
+          version: z.coerce.number().optional(),
+          "system-id": z.union([z.number(), z.string()]),
+        }),
+      )
+      .default([]),
     backup: z
       .array(
         z.object({
@@ -89,29 +109,36 @@ export function parseInfo(text: string, stanza: string): RepositoryInfo {
     const detail = found.repo.find(({ status }) => status.code === 99)?.status.message ?? bad.message;
     return { kind: "unusable", message: detail };
   }
-  const current = found.db.at(-1);
-  const systemOf = (id: number): string | null => {
+  const systemOf = (id: number | undefined): string | null => {
     const db = found.db.find((each) => each.id === id);
     return db === undefined ? null : String(db["system-id"]);
   };
+  const generation = (db: (typeof found.db)[number] | undefined): Generation => ({
+    systemIdentifier: systemOf(db?.id),
+    archiveId: found.archive.find(({ database }) => database.id === db?.id)?.id ?? null,
+    backups: found.backup
+      .filter(({ database }) => database.id === db?.id)
+      .map((each) => ({
+        label: each.label,
+        type: each.type,
+        startedAtMs: each.timestamp.start * 1000,
+        stoppedAtMs: each.timestamp.stop * 1000,
+        walStart: each.archive.start ?? "",
+        walStop: each.archive.stop ?? "",
+        lsnStart: each.lsn?.start ?? "0/0",
+        lsnStop: each.lsn?.stop ?? "0/0",
+        databaseBytes: each.info.size,
+        repositoryBytes: each.info.repository.delta ?? each.info.repository.size ?? 0,
+        damaged: each.error === true,
+        systemIdentifier: systemOf(each.database.id),
+        major: db?.version,
+      })),
+  });
   return {
     kind: "ok",
     locked: found.status.lock?.backup.held === true,
-    archiveId: found.archive.find(({ database }) => database.id === current?.id)?.id ?? null,
-    backups: found.backup.map((each) => ({
-      label: each.label,
-      type: each.type,
-      startedAtMs: each.timestamp.start * 1000,
-      stoppedAtMs: each.timestamp.stop * 1000,
-      walStart: each.archive.start ?? "",
-      walStop: each.archive.stop ?? "",
-      lsnStart: each.lsn?.start ?? "0/0",
-      lsnStop: each.lsn?.stop ?? "0/0",
-      databaseBytes: each.info.size,
-      repositoryBytes: each.info.repository.delta ?? each.info.repository.size ?? 0,
-      damaged: each.error === true,
-      systemIdentifier: systemOf(each.database.id),
-    })),
+    ...generation(found.db.at(-1)),
+    former: found.db.slice(0, -1).map(generation),
   };
 }
 

@@ -9,7 +9,7 @@ import { backupErrors } from "./error-codes.ts";
 import type { Pgbackrest } from "./pgbackrest.ts";
 import { getScript } from "./pgbackrest-conf.ts";
 import { type ArchiveListing, emptyListing, type RepositoryInfo } from "./repository-info.ts";
-import { planRestore, type RestorePlan, type RunningCluster } from "./restore-plan.ts";
+import { generationFor, planRestore, type RestorePlan, type RunningCluster } from "./restore-plan.ts";
 import {
   defaultSegmentBytes,
   historyFileName,
@@ -22,6 +22,8 @@ import {
 export type RestoreSource = {
   readonly plan: RestorePlan;
   readonly listing: ArchiveListing;
+  /** The backup is from before an upgrade in place. */
+  readonly isFormer?: boolean;
 };
 
 /** What is archived, and the history of its newest timeline. */
@@ -47,24 +49,30 @@ export async function lookForRestore(
   label?: string,
   running?: RunningCluster,
 ): Promise<RestoreSource> {
-  const info = await pgbackrest.info();
+  const all = await pgbackrest.info();
+  const former = all.kind === "ok" ? (all.former ?? []) : [];
+  const info = all.kind === "ok" ? { ...all, ...generationFor(all, former, target, label) } : all;
+  const lastBefore = former.at(-1)?.backups.at(-1);
   if (info.kind !== "ok" || info.backups.length === 0) {
     throw backupErrors.error(
       "nothing_to_restore",
-      'the repository has no backup of this cluster: "quorate status" shows the reason; or use another repository',
+      lastBefore !== undefined
+        ? `there is no backup since the major upgrade yet: --backup-set ${lastBefore.label} restores the data from before it`
+        : 'the repository has no backup of this cluster: "quorate status" shows the reason; or use another repository',
     );
   }
   const { listing, history } = await lookIntoArchive(pgbackrest, info);
+  const isFormer = former.some(({ backups }) => backups === info.backups);
   const plan = planRestore({
     backups: info.backups,
     listing,
     history,
     target,
     segmentBytes: defaultSegmentBytes,
-    running,
+    running: isFormer ? undefined : running,
     ...(label === undefined ? {} : { label }),
   });
-  return { plan, listing };
+  return { plan, listing, isFormer };
 }
 
 export type RestoreDataOptions = {

@@ -1,7 +1,7 @@
 /** Which backup and which WAL a restore uses. Pure. */
 import type { ReplayTarget } from "./archive-replay.ts";
 import { backupErrors } from "./error-codes.ts";
-import type { ArchiveListing, Backup } from "./repository-info.ts";
+import type { ArchiveListing, Backup, Generation } from "./repository-info.ts";
 import {
   type ArchiveRange,
   checkRange,
@@ -68,6 +68,19 @@ function reaches(backup: Backup, target: ReplayTarget): boolean {
     case "lsn":
       return lsnOf(backup.lsnStop) <= lsnOf(target.lsn);
   }
+}
+
+/** No WAL leads across an upgrade in place. An earlier generation is used only if the label or the target lies in it. */
+export function generationFor(
+  present: Generation,
+  former: readonly Generation[],
+  target: ReplayTarget,
+  label: string | undefined,
+): Generation {
+  const isDated = target.kind === "time" || target.kind === "lsn";
+  const fits = (backup: Backup): boolean =>
+    label === undefined ? isDated && reaches(backup, target) : backup.label === label;
+  return [...former, present].findLast(({ backups }) => backups.some(fits)) ?? present;
 }
 
 /** A backup that was made on a timeline outside of the history can't be used for it. */

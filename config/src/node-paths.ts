@@ -38,6 +38,10 @@ export type NodePaths = {
 
 /** In the data directory: which life of the node it is. */
 export const lifeFile = "quorate.life";
+/** In the data directory, after an upgrade in place: the system identifier from before. */
+export const upgradedFromFile = "quorate.upgraded-from";
+/** In the data directory that such an upgrade has replaced. */
+export const retiredControlFile = "global/pg_control.old";
 
 export function nodePaths(root: string): NodePaths {
   const state = join(root, "state");

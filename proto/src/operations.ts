@@ -7,6 +7,7 @@ import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
 import { z } from "zod";
+import { inPlaceOperations } from "./in-place.ts";
 
 const nothing = z.object({});
 const text = z.string();
@@ -56,6 +57,7 @@ const backup = z.looseObject({
   repositoryBytes: z.number(),
   lsnStop: text,
   damaged: z.boolean(),
+  major: z.int().optional(),
 });
 
 const restoreTarget = z.union([
@@ -109,6 +111,8 @@ export const operations = {
   /** On a follower: it looks for the leader's new slots at once. True while it has yet to get this one. */
   lacksSlot: [z.object({ name: text }), z.boolean()],
 
+  ...inPlaceOperations,
+
   listBackups: [nothing, z.array(backup)],
   backUp: [z.object({ type: z.enum(["full", "diff", "incr"]), other: otherPostgres.nullable() }), outcome],
   verifyBackups: [nothing, outcome],
@@ -139,4 +143,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "record",
   "refreshRecord",
   "lacksSlot",
+  // These need the secret id that an operator has given to the nodes.
+  "inPlacePhase",
+  "inPlaceRead",
 ]);

@@ -61,7 +61,7 @@ export async function listAside(directories: readonly string[], lives: LifeStore
 }
 
 /** The size of files on disk. Files that vanish or can't be read in the meantime count as empty. */
-async function sizeOf(directory: string): Promise<number> {
+export async function sizeOf(directory: string): Promise<number> {
   let bytes = 0;
   try {
     for await (const entry of await opendir(directory)) {

@@ -1,5 +1,8 @@
 /** What is asked of a node outside of terms: its making, and the control of its Postgres and of its data. */
+import { existsSync } from "node:fs";
+import { join } from "node:path";
 import { assertNever, messageOf } from "@quorate/common";
+import { retiredControlFile } from "@quorate/config/node-paths.ts";
 import { controlProblem, formatLsn, isIncarnation } from "@quorate/consensus";
 import type { ControlRequest } from "@quorate/proto";
 import type { SidecarNode } from "./sidecar-node.ts";
@@ -143,8 +146,15 @@ async function accept(node: SidecarNode, request: ControlRequest): Promise<Contr
 }
 
 async function putBack(node: SidecarNode, request: ControlRequest): Promise<ControlProblem | null> {
-  if (node.data.aside().length === 0) {
+  const [aside] = node.data.aside();
+  if (aside === undefined) {
     return { code: "wrong_state", message: "nothing was put aside on this node" };
+  }
+  if (existsSync(join(aside, retiredControlFile))) {
+    return {
+      code: "wrong_state",
+      message: `${aside} is from before a major upgrade, and can't be put back: move it out of the node's directory`,
+    };
   }
   const why = "an operator puts back the data that was put aside";
   node.cancelCopy(why);

@@ -21,6 +21,8 @@ import { operationHandlers } from "./cluster/operations.ts";
 import { RecordKeeper } from "./cluster/record-keeper.ts";
 import { prepareEnvironment } from "./environment.ts";
 import { startHttp } from "./http.ts";
+import { settleUpgrade } from "./in-place/files.ts";
+import { Participant } from "./in-place/participant.ts";
 import { Materializer } from "./materializer/materializer.ts";
 import { SidecarMetrics } from "./metrics.ts";
 import { openNodeLog } from "./node-log.ts";
@@ -88,12 +90,14 @@ function lock({ root, pidFile }: NodePaths): () => void {
 
 async function run(): Promise<void> {
   const { file, check } = readArguments();
-  const config = loadSidecarConfig(file);
+  const found = loadSidecarConfig(file);
   if (check) {
     process.exit(0);
   }
-  const paths = nodePaths(config.dir);
+  const paths = nodePaths(found.dir);
   const unlock = lock(paths);
+  const upgrade = await settleUpgrade(file, found);
+  const config = upgrade === undefined ? found : loadSidecarConfig(file);
   if (config.machine !== undefined) {
     // The machine may have been off for a year. A failure is reported when the next attempt fails, too.
     await renewCertificates(config, Date.now()).catch(() => undefined);
@@ -136,6 +140,7 @@ async function run(): Promise<void> {
     logger,
     ...(backup === undefined ? {} : { backup }),
     slots: () => held?.names,
+    hold: () => inPlace.hold,
     onEvent: (event) => {
       if (event.kind === "dataFound") {
         logger.warn(
@@ -149,6 +154,8 @@ async function run(): Promise<void> {
       materializer?.noticed();
     },
   });
+  const restart = (): void => end("restart");
+  const inPlace: Participant = new Participant({ config, owner, node, restart }, upgrade);
   metrics = new SidecarMetrics(
     () => node.status(),
     () => node.watchers.count,
@@ -180,7 +187,6 @@ async function run(): Promise<void> {
         });
   const membership = new Membership({ config, paths, node, keeper, loggerOf });
   materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
-  const restart = (): void => end("restart");
   const management = {
     handlers: operationHandlers({
       file,
@@ -191,6 +197,7 @@ async function run(): Promise<void> {
       membership,
       pooler,
       materializer,
+      inPlace,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
       restart,
     }),
@@ -299,6 +306,7 @@ async function run(): Promise<void> {
   if (stopping !== undefined) {
     return;
   }
+  inPlace.start();
   membership.start();
   slots?.noticed();
   shards?.noticed();

@@ -40,6 +40,9 @@ export function sidecarHandlers(
     options: SubmitOptions,
     result: (answer: Exclude<NodeAnswer, { kind: "refused" }>) => T | null,
   ): Promise<Reply<T>> {
+    if (node.hold !== undefined) {
+      return refuse("wrong_state", node.hold);
+    }
     const answer = await node.submit(request, options);
     if (answer.kind === "refused") {
       return { ok: false, refusal: refusalToTell(answer.refusal) };
@@ -129,6 +132,9 @@ export function sidecarHandlers(
     },
 
     async control(request, context: CallContext) {
+      if (node.hold !== undefined) {
+        return refuse("wrong_state", node.hold);
+      }
       const { action } = request;
       const { phase } = node.supervisor;
       const needsData = action !== "start" && action !== "put_back" && action !== "clear";

@@ -62,7 +62,7 @@ function archiveSettings({ backup, host }: SidecarConfig, paths: NodePaths): Set
 }
 
 /** shared_preload_libraries with our library in it, first, whatever else the operator wants there. */
-function preloadLibraries(wanted: Setting | undefined): string {
+export function preloadLibraries(wanted: Setting | undefined): string {
   const others = String(wanted ?? "")
     .split(",")
     .map((name) => name.trim())
@@ -119,7 +119,7 @@ function settingText(value: Setting): string {
   return String(value);
 }
 
-function quoteSetting(value: Setting): string {
+export function quoteSetting(value: Setting): string {
   return `'${settingText(value).replace(/['\\]/g, "$&$&").replaceAll("\n", "\\n")}'`;
 }
 

@@ -23,6 +23,8 @@ export type SidecarNodeOptions = {
   readonly backup?: BackupService;
   /** See NodeStatus. */
   readonly slots?: () => readonly string[] | undefined;
+  /** During an upgrade in place: why the node starts no Postgres, and refuses coordinators. */
+  readonly hold?: () => string | undefined;
   /** For metrics: what happened. */
   readonly onEvent: (event: SidecarEvent) => void;
 };

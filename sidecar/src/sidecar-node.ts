@@ -107,6 +107,7 @@ export class SidecarNode {
       },
       configure: () => this.#configure(),
       hasData,
+      isHeld: () => this.hold !== undefined,
       hasSuccessor: () => this.#control !== null && hasSuccessor(this.#control),
       stopTimeoutMs: config.stopTimeoutMs,
       watchIntervalMs,
@@ -238,13 +239,23 @@ export class SidecarNode {
         diskMs: roughly(disk.note(diskStuckMs)),
       },
       diskFull: this.#disk.full,
-      systemIdentifier: this.#systemIdentifier,
+      // A watcher that remembered the old one would take the first upgraded nodes for another cluster.
+      systemIdentifier: this.hold === undefined ? this.#systemIdentifier : null,
       clone: this.#copy.progress,
       damage: this.dataWatch.damage,
       aside: this.dataWatch.aside,
       backup: this.#options.backup?.report(),
       slots: this.#options.slots?.(),
     });
+  }
+
+  get hold(): string | undefined {
+    return this.#options.hold?.();
+  }
+
+  /** With the programs and settings for the next start of Postgres. */
+  get config(): SidecarConfig {
+    return freshConfig(this.#options);
   }
 
   /** As it is obeyed. */

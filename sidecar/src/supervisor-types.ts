@@ -19,6 +19,8 @@ export type SupervisorOptions = {
   /** Writes the configuration before each start. */
   readonly configure: () => Promise<void>;
   readonly hasData: () => boolean;
+  /** No Postgres may start now. */
+  readonly isHeld?: () => boolean;
   /** It led, and its followers can go on without it. */
   readonly hasSuccessor?: () => boolean;
   readonly stopTimeoutMs: number;

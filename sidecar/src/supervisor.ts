@@ -213,7 +213,7 @@ export class Supervisor {
   }
 
   async #startNow(): Promise<void> {
-    if (this.#process !== null || this.#wanted === "down" || this.#startsNoMore) {
+    if (this.#process !== null || this.#wanted === "down" || this.#startsNoMore || this.#options.isHeld?.()) {
       return;
     }
     const { startOptions, configure, hasData, logger } = this.#options;

@@ -6,6 +6,7 @@ import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-wo
 import { type LocalServer, nameTimeline } from "@quorate/backup/local-sql.ts";
 import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
+import { allBackups } from "@quorate/backup/repository-info.ts";
 import { QuorateError } from "@quorate/common";
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
@@ -32,7 +33,7 @@ export async function backupsOf(cluster: OpenCluster): Promise<Readonly<ReplyOf<
     return manage(grpcAddress(await anyNode(cluster)), "listBackups", {});
   }
   const info = await withBackupSource(cluster, ({ pgbackrest }) => pgbackrest.info());
-  return info.kind === "ok" ? info.backups : [];
+  return allBackups(info);
 }
 
 export async function backupList(cluster: OpenCluster, { json }: JsonOption): Promise<void> {
@@ -44,10 +45,21 @@ export async function backupList(cluster: OpenCluster, { json }: JsonOption): Pr
   if (backups.length === 0) {
     console.log("no backup yet");
   }
-  for (const { label, type, stoppedAtMs, databaseBytes, repositoryBytes, lsnStop, damaged } of backups) {
+  const areMixed = new Set(backups.map(({ major }) => major)).size > 1;
+  for (const {
+    label,
+    major,
+    type,
+    stoppedAtMs,
+    databaseBytes,
+    repositoryBytes,
+    lsnStop,
+    damaged,
+  } of backups) {
     console.log(
       `${label.padEnd(34)} ${type.padEnd(4)} ${new Date(stoppedAtMs).toISOString().slice(0, 19)}Z ` +
         `${formatBytes(databaseBytes).padStart(8)} ${formatBytes(repositoryBytes).padStart(8)} ${lsnStop}` +
+        (areMixed ? ` PostgreSQL ${major}` : "") +
         (damaged ? " DAMAGED PAGES" : ""),
     );
   }

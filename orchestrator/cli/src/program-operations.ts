@@ -233,7 +233,13 @@ function addClusterOperations(cluster: Command): void {
       ),
     )
     .option("--major <version>", "change to this major version of PostgreSQL", parseMajor)
+    .option("--in-place", "with --major: stop the cluster, and use pg_upgrade; for small databases")
+    .option("--without-backup", "with --in-place: make no backup before")
     .action(async ({ binDir, ...options }) => {
+      if (options.inPlace === true || options.withoutBackup === true) {
+        const { upgradeInPlace } = await import("./major/in-place.ts");
+        return perform(upgradeInPlace(await findShardOrHome(options), { ...options, binDir }), options);
+      }
       const { upgrade } = await import("./upgrade.ts");
       await perform(upgrade(await findCluster(options), binDir, options), options);
     });

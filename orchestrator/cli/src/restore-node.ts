@@ -39,12 +39,17 @@ export async function restoreFirstNode({ source, found, into, check, say, shard 
   let settings: Settings = {};
   let shown = 0;
   let lastCommit = "unknown";
+  if (found.isFormer === true) {
+    console.error(
+      `This backup is from before a major upgrade. The new cluster has PostgreSQL ${found.plan.backup.major}, and no commit from after the upgrade.`,
+    );
+  }
   const endedAt = await restoreData({
     pgbackrest: source.pgbackrest,
     config: config.backup,
     stanza: source.stanza,
     conf: source.paths.conf,
-    binDir: config.postgres.binDir,
+    binDir: into.postgres.binDir,
     osUser: config.postgres.osUser,
     owner,
     source: found,
@@ -66,7 +71,7 @@ export async function restoreFirstNode({ source, found, into, check, say, shard 
       await leavePublishers(client);
       settings = withoutJobs(await becomeOther(client, into), into);
       if (check) {
-        await checkContents(config.postgres.binDir, client, owner, new AbortController().signal);
+        await checkContents(into.postgres.binDir, client, owner, new AbortController().signal);
         say("amcheck finds nothing");
       }
     },
@@ -80,7 +85,7 @@ export async function restoreFirstNode({ source, found, into, check, say, shard 
   }
   const identity = await giveNewIdentity({
     data: unfinished,
-    binDir: config.postgres.binDir,
+    binDir: into.postgres.binDir,
     owner,
     nowMs: Date.now(),
     random: randomInt(4096),
@@ -90,7 +95,7 @@ export async function restoreFirstNode({ source, found, into, check, say, shard 
   mkdirSync(state, { recursive: true, mode: 0o700 });
   await writeFirstPromise(state, identity.timeline);
   const sync = ["--sync-only", "--sync-method=syncfs", `--pgdata=${unfinished}`];
-  await run(path.join(config.postgres.binDir, "initdb"), sync, {
+  await run(path.join(into.postgres.binDir, "initdb"), sync, {
     cwd: "/",
     ...(owner === undefined ? {} : { user: owner }),
   });

@@ -32,6 +32,7 @@ import {
   repairArchive,
 } from "./archive-watch.ts";
 import { notWoken, wakeStep } from "./archiver-wake.ts";
+import { lacksUpgrade } from "./repository-view.ts";
 import { Restorable } from "./restorable.ts";
 
 export type ArchiveKeeperOptions = {
@@ -219,11 +220,12 @@ export class ArchiveKeeper {
 
   /** On the leader, and on the node that has the repository: a place for this cluster, without which nothing is pushed. */
   async prepareRepository(info: RepositoryInfo): Promise<void> {
-    const { paths, holdsRepository } = this.#options;
+    const { paths, holdsRepository, postgres } = this.#options;
     const ready = (await readFile(paths.readyFile, "utf8").catch(() => null)) !== null;
-    if (info.kind === "absent") {
+    const isUpgraded = lacksUpgrade(info, postgres.dataDirectory);
+    if (info.kind === "absent" || isUpgraded) {
       if (holdsRepository) {
-        await this.makeStanza();
+        await this.makeStanza(isUpgraded ? "stanza-upgrade" : "stanza-create");
       } else if (ready) {
         await rm(paths.readyFile, { force: true });
       }
@@ -232,10 +234,10 @@ export class ArchiveKeeper {
     }
   }
 
-  async makeStanza(): Promise<void> {
+  async makeStanza(command: "stanza-create" | "stanza-upgrade" = "stanza-create"): Promise<void> {
     const { paths, pgbackrest, signal, logger, stanza } = this.#options;
     await rm(paths.readyFile, { force: true });
-    await pgbackrest.command("preparing the repository", ["--no-online", "stanza-create"], {
+    await pgbackrest.command("preparing the repository", ["--no-online", command], {
       timeoutMs: stanzaTimeoutMs,
       signal,
     });

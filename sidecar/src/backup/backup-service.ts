@@ -36,7 +36,7 @@ import { type Due, dueBackup, isMadeGood, isTaskDue, isTooOld, nextRunMs } from 
 import { backupTurn, FirstSeen, type Turn } from "./backup-turn.ts";
 import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
-import { RepositoryView } from "./repository-view.ts";
+import { lacksUpgrade, RepositoryView } from "./repository-view.ts";
 import { Rest } from "./rest.ts";
 import { gapOfLeader, newestRun, seenNodes, streamsFrom } from "./seen-nodes.ts";
 import { TlsServer } from "./tls-server.ts";
@@ -268,6 +268,9 @@ export class BackupService {
       return;
     } finally {
       this.#host?.changed();
+    }
+    if (lacksUpgrade(this.#repository.info, this.#options.paths.data)) {
+      return this.#repository.outdate();
     }
     this.#judge(nowMs);
     if (this.#working === null && nowMs >= this.#notBeforeMs) {

@@ -1,10 +1,13 @@
 /** What this node last saw in the repository of backups, and whether that is the cluster's repository. */
+import { existsSync, readFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
+import { join } from "node:path";
 import { type BackupReport, shownBackup } from "@quorate/backup/backup-report.ts";
 import { BackupError, type Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { Backup, RepositoryInfo } from "@quorate/backup/repository-info.ts";
 import { writeDurable } from "@quorate/common";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
+import { upgradedFromFile } from "@quorate/config/node-paths.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { newestSeenMs, whoSeesBackups } from "./seen-nodes.ts";
 
@@ -18,6 +21,12 @@ type Options = {
   readonly seenFile: string;
   readonly clock: () => number;
 };
+
+/** The data was upgraded in place, and the repository still expects the data from before. */
+export function lacksUpgrade(info: RepositoryInfo, data: string): boolean {
+  const file = join(data, upgradedFromFile);
+  return info.kind === "ok" && existsSync(file) && readFileSync(file, "utf8") === info.systemIdentifier;
+}
 
 export class RepositoryView {
   readonly #options: Options;

@@ -7,6 +7,7 @@ import { isDeepStrictEqual } from "node:util";
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
 import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
+import { allBackups } from "@quorate/backup/repository-info.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
   installedRelease,
@@ -25,6 +26,7 @@ import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
+import type { Participant } from "../in-place/participant.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
@@ -50,6 +52,7 @@ export type OperationParts = {
   readonly membership: Membership;
   readonly pooler: Pooler | undefined;
   readonly materializer: Materializer;
+  readonly inPlace: Participant;
   readonly lacksSlot: (name: string) => Promise<boolean>;
   readonly restart: () => void;
 };
@@ -102,6 +105,7 @@ function describer({
       policies: membership.policies.map(({ name }) => name),
       warnings: [
         ...membership.warnings,
+        ...(node.hold === undefined ? [] : [node.hold]),
         ...(keeper.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
         ...(failure === undefined ? [] : [`Postgres can't start with the new settings: ${failure}`]),
         ...(pending === null
@@ -288,9 +292,11 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
       renewCertificates(ofMachine(loadSidecarConfig(file)), Number.POSITIVE_INFINITY).then(done),
     log: ({ of, offset }) => readLog(of === "postgres" ? paths.postgresLog : paths.sidecarLog, offset),
 
+    ...parts.inPlace.handlers,
+
     async listBackups(_, signal) {
       const info = await backupWork(config, signal).pgbackrest.info();
-      return info.kind === "ok" ? [...info.backups] : [];
+      return allBackups(info);
     },
     backUp: async ({ type, other }, signal) =>
       runBackup(

@@ -35,6 +35,7 @@ import {
   inNewDirectory,
   listenOf,
   type Machine,
+  type WithMajor,
   writeNode,
   writeSecrets,
 } from "./node-files.ts";
@@ -195,7 +196,12 @@ async function checkRepository({ backup, ...config }: SidecarConfig): Promise<vo
 }
 
 /** Returns the settings that the cluster had at that moment. */
-async function restoreFrom(origin: Shared, config: SidecarConfig, request: InitRequest): Promise<Settings> {
+async function restoreFrom(
+  origin: Shared,
+  config: SidecarConfig,
+  request: InitRequest,
+  withMajor: WithMajor,
+): Promise<Settings> {
   const target = targetOf(
     (request.toTime ?? request.toLsn ?? request.toName) === undefined ? "latest" : undefined,
     request,
@@ -213,7 +219,9 @@ async function restoreFrom(origin: Shared, config: SidecarConfig, request: InitR
       say(
         `restoring backup ${used.label} and up to ${segments} segments of WAL; the archive reaches ${new Date(archivedUntilMs).toISOString()}`,
       );
-      return (await restoreFirstNode({ source, found, into: config, check: false, say })).settings;
+      // After an upgrade in place, the repository has backups of two versions.
+      const into = await withMajor(used.major);
+      return (await restoreFirstNode({ source, found, into, check: false, say })).settings;
     });
   } finally {
     rmSync(scratch, { recursive: true, force: true });
@@ -230,9 +238,9 @@ export async function initNode(request: InitRequest): Promise<Welcome> {
   }
   const origin = originOf(request);
   await inNewDirectory(machine.dir, () =>
-    writeNode(machine, welcome, async (config) => {
+    writeNode(machine, welcome, async (config, withMajor) => {
       await checkRepository(config);
-      const restored = origin && (await restoreFrom(origin, config, request));
+      const restored = origin && (await restoreFrom(origin, config, request, withMajor));
       await writeCheckedJson(nodePaths(machine.dir).founding, tokens.map(keyOf));
       return { ...welcome.record, settings: { ...restored, ...request.settings } };
     }),

@@ -184,19 +184,26 @@ export async function inNewDirectory<T>(dir: string, work: () => Promise<T>): Pr
   }
 }
 
+/** Gives the new node the programs of this major version. */
+export type WithMajor = (major?: number) => Promise<SidecarConfig>;
+
 /** sidecar.json appears last: without it, the directory has no node. `prepare` returns the node's first record. */
 export async function writeNode(
   machine: Machine,
   welcome: Welcome,
-  prepare: (config: SidecarConfig) => Promise<ClusterRecord>,
+  prepare: (config: SidecarConfig, withMajor: WithMajor) => Promise<ClusterRecord>,
 ): Promise<void> {
   const { dir } = machine;
   const draft = path.join(dir, draftName);
   await writeSecrets(dir, welcome.shared.secrets);
-  await writeDurable(draft, await configText(machine, welcome), { mode: 0o644 });
-  const config = loadSidecarConfig(draft);
+  const withMajor: WithMajor = async (major = welcome.shared.major) => {
+    const text = await configText(machine, { ...welcome, shared: { ...welcome.shared, major } });
+    await writeDurable(draft, text, { mode: 0o644 });
+    return loadSidecarConfig(draft);
+  };
+  const config = await withMajor();
   await renewCertificates(config, Number.POSITIVE_INFINITY);
-  await writeCheckedJson(nodePaths(dir).record, await prepare(config));
+  await writeCheckedJson(nodePaths(dir).record, await prepare(config, withMajor));
   await rename(draft, path.join(dir, machineFiles.config));
   await syncDirectory(dir);
 }

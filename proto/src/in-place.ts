@@ -1,0 +1,37 @@
+/** The operations of a major upgrade in place (docs/decisions/0023). */
+import { z } from "zod";
+
+const text = z.string();
+const target = z.object({ major: z.int(), binDir: text });
+
+/** What one node is told when the upgrade begins. */
+export const inPlacePlanSchema = target.extend({
+  /** A secret: who knows it may read the upgraded data. */
+  id: text.min(16),
+  /** The leader, which runs pg_upgrade and decides. */
+  source: z.object({ id: text, address: text }),
+  /** The addresses of all other sidecars. */
+  peers: z.array(text),
+  term: z.int(),
+  rulesetVersion: z.int(),
+});
+export type InPlacePlan = z.infer<typeof inPlacePlanSchema>;
+
+export const inPlacePhaseSchema = z.enum(["held", "ready", "decided", "done", "givenUp"]);
+export type InPlacePhase = z.infer<typeof inPlacePhaseSchema>;
+
+const stepSchema = z.enum(["attend", "stop", "makeData", "ready", "decide", "switch", "giveUp"]);
+export type InPlaceStep = z.infer<typeof stepSchema>;
+
+export const inPlaceOperations = {
+  /** `major`: of the node's data. */
+  inPlaceState: [z.object({}), z.object({ isUnderWay: z.boolean(), major: z.int().optional() })],
+  /** Returns what blocks it. The leader also runs pg_upgrade --check. */
+  inPlaceCheck: [target, z.array(text)],
+  inPlaceHold: [inPlacePlanSchema, z.object({})],
+  inPlaceStep: [z.object({ id: text, step: stepSchema }), z.object({})],
+  /** Null: the node doesn't know this upgrade. */
+  inPlacePhase: [z.object({ id: text }), inPlacePhaseSchema.nullable()],
+  /** The next piece of a tar archive of the upgraded data, in base64. It is empty at the end. */
+  inPlaceRead: [z.object({ id: text, reader: text }), text],
+} as const;

@@ -1,0 +1,78 @@
+/** SQL before pg_upgrade: what it would lose without a word, and what it needs to see our extension. */
+import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+import { unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
+
+const ofClusterSql = `
+  select format('The tablespace %I is outside the data directory. Move its contents to pg_default, and drop it.', spcname) as text
+  from pg_tablespace where spcname not in ('pg_default', 'pg_global')
+  union all
+  select format('The logical slot %s would be lost. Let its consumer catch up, and drop it.', slot_name)
+  from pg_replication_slots where slot_type = 'logical' and not temporary
+  union all
+  select format('The transaction %L is prepared. Commit it, or roll it back.', gid) from pg_prepared_xacts`;
+
+const workflowsSql = unfinishedWorkflowsSql(
+  "format('The workflow %s is not finished. Complete it, or cancel it.', name) as text",
+);
+
+const ofDatabaseSql = `
+  select distinct format('In the database %I, %s needs the view quorate.followers. Let it use quorate.get_followers().',
+    current_database(), pg_describe_object(classid, objid, 0)) as text
+  from pg_class v join pg_type t on t.oid = v.reltype join pg_depend d
+    on (refclassid, refobjid) in ((v.tableoid, v.oid), (t.tableoid, t.oid), (t.tableoid, t.typarray))
+  where v.oid = to_regclass('quorate.followers') and v.oid < 16384 and d.objid >= 16384`;
+
+/**
+ * A new cluster gets the extension in single-user mode, with ids like those of built-in objects. pg_dump leaves out such
+ * an extension, and the next major version may use the ids of its view. Both get ordinary ids.
+ */
+const renumberSql = `do $$
+declare
+  was oid := (select oid from pg_extension where extname = 'quorate' and oid < 16384);
+  fresh oid := pg_nextoid('pg_extension', 'oid', 'pg_extension_oid_index');
+  granted record;
+begin
+  if was is null then return; end if;
+  alter view quorate.followers rename to former_followers;
+  execute 'create view quorate.followers as ' || pg_get_viewdef('quorate.former_followers');
+  for granted in select a.* from pg_class, aclexplode(relacl) a where oid = 'quorate.former_followers'::regclass loop
+    execute format('grant %s on quorate.followers to %s %s', granted.privilege_type,
+      coalesce(nullif(granted.grantee, 0)::regrole::text, 'public'), case when granted.is_grantable then 'with grant option' end);
+  end loop;
+  alter extension quorate add view quorate.followers;
+  alter extension quorate drop view quorate.former_followers;
+  drop view quorate.former_followers;
+  update pg_extension set oid = fresh where oid = was;
+  update pg_depend set objid = fresh where (classid, objid) = ('pg_extension'::regclass, was);
+  update pg_depend set refobjid = fresh where (refclassid, refobjid) = ('pg_extension'::regclass, was);
+  update pg_description set objoid = fresh where (classoid, objoid) = ('pg_extension'::regclass, was);
+end $$`;
+
+async function ask(server: LocalServer, sql: string, database = "postgres"): Promise<string[]> {
+  const options = `${ownSession} -c event_triggers=off`;
+  const rows = await localQuery(server, sql, { database, options, applicationName: "quorate upgrade" });
+  return rows.map(({ text }) => String(text));
+}
+
+async function askEach(server: LocalServer, sql: string): Promise<string[]> {
+  const open = "select datname as text from pg_database where datallowconn and datconnlimit <> -2";
+  const texts: string[] = [];
+  for (const database of await ask(server, open)) {
+    texts.push(...(await ask(server, sql, database)));
+  }
+  return texts;
+}
+
+export async function obstaclesIn(server: LocalServer): Promise<string[]> {
+  const workflows = await ask(server, "select from pg_extension where extname = 'quorate_workflows'");
+  return [
+    ...(workflows.length > 0 ? await ask(server, workflowsSql) : []),
+    ...(await ask(server, ofClusterSql)),
+    ...(await askEach(server, ofDatabaseSql)),
+  ];
+}
+
+/** Only ever in a copy. */
+export async function renumberExtension(copy: LocalServer): Promise<void> {
+  await askEach(copy, renumberSql);
+}

@@ -1,0 +1,238 @@
+/**
+ * Makes a node's data for the next major version, in a directory beside the old data. The old data is only read:
+ * pg_upgrade starts servers that write WAL without a quorum, so it gets a copy.
+ */
+import { existsSync, globSync, lstatSync, readdirSync, readFileSync, statSync } from "node:fs";
+import { rm, statfs } from "node:fs/promises";
+import { basename, join } from "node:path";
+import { modestMemory } from "@quorate/backup/archive-replay.ts";
+import { formatBytes } from "@quorate/backup/backup-report.ts";
+import { limitsIn } from "@quorate/backup/control-file.ts";
+import { ownSession } from "@quorate/backup/local-sql.ts";
+import { messageOf, type PostgresOwner, type RunOptions, run, writeDurable } from "@quorate/common";
+import { lifeFile, type NodePaths, nodePaths, upgradedFromFile } from "@quorate/config/node-paths.ts";
+import { defaultSettings } from "@quorate/config/postgres-settings.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { sizeOf } from "../aside.ts";
+import { refuse } from "../cluster/record-keeper.ts";
+import { preloadLibraries, quoteSetting } from "../settings.ts";
+import { obstaclesIn, renumberExtension } from "./catalog.ts";
+import { makeWork, upgradePaths } from "./files.ts";
+
+/** It only names a socket, whose path must be short. */
+const port = 1;
+const longTimeoutMs = 24 * 3_600_000;
+/** For the new catalogs and their WAL. */
+const spareBytes = 256 * 2 ** 20;
+
+/** These servers belong to no quorum, can't be reached, and do nothing by themselves. */
+const apart = {
+  ...modestMemory,
+  port,
+  listen_addresses: "",
+  "quorate.restoring": true,
+  wal_level: "logical",
+  wal_keep_size: 0,
+  archive_mode: false,
+  summarize_wal: false,
+  autovacuum: false,
+  max_worker_processes: 0,
+  max_logical_replication_workers: 0,
+  logging_collector: false,
+  fsync: false,
+};
+
+const field = (report: string, name: string): string =>
+  new RegExp(`^${name}: +(.+)`, "m").exec(report)?.[1] ?? "";
+
+export class Workshop {
+  readonly #config: SidecarConfig;
+  readonly #binDir: string;
+  readonly #owner: PostgresOwner;
+  readonly #signal: AbortSignal;
+  readonly #paths: NodePaths & ReturnType<typeof upgradePaths>;
+
+  /** `config` has the old programs and all settings. `binDir` has the new programs. */
+  constructor(config: SidecarConfig, binDir: string, owner: PostgresOwner, signal: AbortSignal) {
+    this.#config = config;
+    this.#binDir = binDir;
+    this.#owner = owner;
+    this.#signal = signal;
+    this.#paths = { ...nodePaths(config.dir), ...upgradePaths(config.dir) };
+  }
+
+  /** While Postgres runs. Returns what blocks the upgrade. */
+  async check(leads: boolean): Promise<string[]> {
+    const { data, root, run: socketDirectory } = this.#paths;
+    const { id } = this.#config.node;
+    await makeWork(root, this.#owner);
+    const found = [data, join(data, "pg_wal")]
+      .filter((each) => lstatSync(each).isSymbolicLink() || statSync(each).dev !== statSync(root).dev)
+      .map((each) => `${each} on ${id} is a link or a volume of its own, so it can't be exchanged.`);
+    const { bavail, bsize } = await statfs(root);
+    const neededBytes = (await sizeOf(data)) - (await sizeOf(join(data, "pg_wal"))) + spareBytes;
+    if (bavail * bsize < neededBytes) {
+      found.push(
+        `${id} needs ${formatBytes(neededBytes)} of free space in ${root}, but has ${formatBytes(bavail * bsize)}.`,
+      );
+    }
+    const note = (error: unknown) => found.push(messageOf(error));
+    await this.#readSettings(data, "port").catch(note);
+    const running = { socketDirectory, port: this.#config.ports.postgres };
+    found.push(...(leads ? await obstaclesIn(running) : []));
+    if (leads && found.length === 0) {
+      await this.#initdb(await this.#controlData());
+      await this.#pgUpgrade(data, ["--check", `--old-port=${running.port}`]).catch(note);
+    }
+    return found;
+  }
+
+  /** On the source, after its Postgres has stopped. */
+  async upgrade(): Promise<void> {
+    const { data, oldCopy, upgraded, work } = this.#paths;
+    const control = await this.#controlData();
+    // I2: only a leader ends like this, and only after the quorum has confirmed its last checkpoint.
+    if (field(control, "Database cluster state") !== "shut down") {
+      throw refuse(`Postgres of ${this.#config.node.id} didn't shut down in good order as the leader`);
+    }
+    // The copy would share its files with the old data.
+    if (readdirSync(join(data, "pg_tblspc")).length > 0) {
+      throw refuse("a tablespace has been created meanwhile");
+    }
+    await this.#copyOld(control);
+    const pgCtl = (...args: string[]) =>
+      this.#run(join(this.#config.postgres.binDir, "pg_ctl"), ["-D", oldCopy, "-t", "600", ...args]);
+    await pgCtl("-l", "old.log", "start").catch(() => {
+      throw refuse(`the copy of the data doesn't start:\n${readFileSync(join(work, "old.log"), "utf8")}`);
+    });
+    const copy = { socketDirectory: work, port };
+    const obstacles = await obstaclesIn(copy);
+    if (obstacles.length > 0) {
+      throw refuse(obstacles.join("\n"));
+    }
+    await renumberExtension(copy);
+    await pgCtl("stop");
+    await this.#initdb(control);
+    await this.#pgUpgrade(oldCopy, ["--link", "--no-sync", `--old-port=${port}`]);
+    await rm(oldCopy, { recursive: true });
+    await this.#run("cp", ["-a", join(data, "quorate"), upgraded]);
+    await this.#write(join(upgraded, upgradedFromFile), field(control, "Database system identifier"));
+  }
+
+  /** On every node: the upgraded data gets this node's life and settings, is checked, and becomes durable. */
+  async finish(): Promise<void> {
+    const { data, upgraded } = this.#paths;
+    const own = [lifeFile, "standby.signal", ...globSync("*.conf", { cwd: data })];
+    await this.#run("cp", ["-a", ...own.map((name) => join(data, name)), upgraded]);
+    // For this setting Postgres also loads its libraries, and reads the control file.
+    await this.#readSettings(upgraded, "shared_memory_size");
+    await this.#run(join(this.#binDir, "pg_checksums"), ["--check", "-D", upgraded]);
+    await this.#run(join(this.#binDir, "initdb"), ["--sync-only", "--sync-method=syncfs", "-D", upgraded]);
+  }
+
+  async #readSettings(directory: string, shown: string): Promise<void> {
+    const { code, stderr } = await this.#run(join(this.#binDir, "postgres"), ["-C", shown, "-D", directory], {
+      okCodes: [0, 1],
+    });
+    if (code !== 0) {
+      throw refuse(`The new PostgreSQL refuses the settings of ${this.#config.node.id}:\n${stderr.trim()}`);
+    }
+  }
+
+  async #copyOld(control: string): Promise<void> {
+    const { data, oldCopy } = this.#paths;
+    const names = readdirSync(data).filter(
+      (name) => !["pg_wal", "standby.signal", "postgresql.auto.conf"].includes(name),
+    );
+    await this.#run("cp", ["-a", "--reflink=auto", ...names.map((name) => join(data, name)), oldCopy]);
+    // Only the last checkpoint is read. Its record may reach into the next segment.
+    const last = field(control, "Latest checkpoint's REDO WAL file");
+    const segments = readdirSync(join(data, "pg_wal")).filter(
+      (name) => /^[\dA-F]{24}$/.test(name) && name >= last,
+    );
+    const needed = [...segments.sort().slice(0, 2), `${last.slice(0, 8)}.history`];
+    await this.#run("cp", [
+      "-a",
+      ...needed.map((name) => join(data, "pg_wal", name)).filter(existsSync),
+      join(oldCopy, "pg_wal"),
+    ]);
+    await this.#configure(oldCopy, control);
+  }
+
+  /** pg_upgrade takes encodings and locales from the old data. */
+  async #initdb(control: string): Promise<void> {
+    const { upgraded } = this.#paths;
+    const args = [
+      "--username=postgres",
+      "--auth=trust",
+      "--encoding=UTF8",
+      "--locale=C",
+      "--data-checksums",
+      "--no-sync",
+    ];
+    await this.#run(join(this.#binDir, "initdb"), ["-D", upgraded, ...args]);
+    await this.#configure(upgraded, control);
+  }
+
+  /** With the old leader's limits: no node could start with lower ones than the last server had. */
+  #configure(directory: string, control: string): Promise<void> {
+    const { settings } = this.#config.postgres;
+    const all = {
+      ...defaultSettings,
+      ...settings,
+      ...limitsIn(control),
+      ...apart,
+      unix_socket_directories: this.#paths.work,
+      shared_preload_libraries: preloadLibraries(settings["shared_preload_libraries"]),
+    };
+    const lines = Object.entries(all).map(([name, value]) => `${name} = ${quoteSetting(value)}\n`);
+    return this.#write(join(directory, "postgresql.conf"), lines.join(""));
+  }
+
+  async #pgUpgrade(old: string, more: readonly string[]): Promise<void> {
+    const { upgraded, work } = this.#paths;
+    const places = ["-b", this.#config.postgres.binDir, "-d", old, "-D", upgraded, "-s", work];
+    const args = [...places, "--username=postgres", `--new-port=${port}`, ...more];
+    const { code, stdout, stderr } = await this.#run(join(this.#binDir, "pg_upgrade"), args, {
+      okCodes: [0, 1],
+    });
+    if (code === 0) {
+      return;
+    }
+    // The files that it points to are about to be removed.
+    const details = globSync("pg_upgrade_output.d/**/*.{txt,log}", { cwd: upgraded })
+      .filter((file) => stdout.includes(file))
+      .flatMap((file) => [
+        `${basename(file)}:`,
+        ...readFileSync(join(upgraded, file), "utf8").trim().split("\n").slice(-30),
+      ]);
+    const said = `${stdout}${stderr}`.split("\n");
+    const lines = [...said.slice(said.findLastIndex((line) => line.endsWith(" ok")) + 1), ...details];
+    throw refuse(["pg_upgrade says:", ...lines.filter((line) => line.trim() !== "")].join("\n"));
+  }
+
+  async #controlData(): Promise<string> {
+    const program = join(this.#config.postgres.binDir, "pg_controldata");
+    return (await this.#run(program, ["-D", this.#paths.data])).stdout;
+  }
+
+  #write(file: string, text: string): Promise<void> {
+    return writeDurable(file, text, this.#owner === undefined ? {} : { owner: this.#owner });
+  }
+
+  #run(program: string, args: readonly string[], options: RunOptions = {}): ReturnType<typeof run> {
+    const foreign = Object.keys(process.env).filter((name) => name.startsWith("PG"));
+    return run(program, args, {
+      ...options,
+      cwd: this.#paths.work,
+      env: {
+        ...Object.fromEntries(foreign.map((name) => [name, undefined])),
+        LC_ALL: "C",
+        PGOPTIONS: ownSession,
+      },
+      timeoutMs: longTimeoutMs,
+      signal: this.#signal,
+      ...(this.#owner === undefined ? {} : { user: this.#owner }),
+    });
+  }
+}

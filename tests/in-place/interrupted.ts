@@ -1,0 +1,172 @@
+/** An upgrade in place in which processes die at each step, while a client writes. Nobody helps the cluster afterwards. */
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { existsSync } from "node:fs";
+import { paths } from "@quorate/cli/cluster/files.ts";
+import { grpcAddress } from "@quorate/cli/sightings.ts";
+import { killTree, poll, sendSignal } from "@quorate/common";
+import { majorOfNode } from "@quorate/config/majors.ts";
+import { done, quorate, quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { manage } from "@quorate/proto/management.ts";
+import t, { type Test } from "tap";
+import { inPlace, judge, startWriter } from "../lib/in-place.ts";
+import { nextAck } from "../lib/scenario.ts";
+
+const command = [...inPlace, "--without-backup"];
+const steps = [
+  "the leader's stop",
+  "the followers' stop",
+  "pg_upgrade",
+  "the fetch",
+  "the agreement",
+  "the decision",
+  "the switch",
+  "the statistics",
+] as const;
+type Step = (typeof steps)[number];
+
+type Roles = { readonly cluster: TestCluster; readonly leader: string; readonly follower: string };
+
+/** Resolves when it has ended. */
+async function runCommand(
+  { dir }: TestCluster,
+  diesBefore: Step | undefined,
+  heard = (_text: string): unknown => undefined,
+) {
+  const env = {
+    ...process.env,
+    QUORATE_TEST_END_AT_STEP: diesBefore && String(steps.indexOf(diesBefore) + 1),
+  };
+  const child = spawn(process.execPath, [quorateBin, ...command, "--dir", dir], { env });
+  let said = "";
+  for (const stream of [child.stdout, child.stderr]) {
+    stream.on("data", (text) => {
+      said += text;
+      heard(String(text));
+    });
+  }
+  const [, signal] = await once(child, "close");
+  if (diesBefore !== undefined && signal !== "SIGKILL") {
+    throw new Error(`the command didn't get to ${diesBefore}:\n${said}`);
+  }
+  return said;
+}
+
+/** A sidecar with all that it has started. */
+const killNodes = (cluster: TestCluster, ids = cluster.ids) =>
+  ids.map((id) => killTree(cluster.sidecarPid(id)));
+
+async function begin(test: Test) {
+  const cluster = await TestCluster.start(test, { major: 17 });
+  const append = await startWriter(test, cluster);
+  const isSettled = async (): Promise<boolean> => {
+    const asked = cluster.open.file.nodes.map((node) => manage(grpcAddress(node), "inPlaceState", {}));
+    return Promise.all(asked).then(
+      (states) => states.every(({ isUnderWay }) => !isUnderWay),
+      () => false,
+    );
+  };
+  /** `major`: what the cluster must come back with. */
+  const round = (title: string, major: number, happen: (roles: Roles) => Promise<unknown>) =>
+    test.test(title, async (each) => {
+      const leader = await cluster.leader();
+      await happen({ cluster, leader, follower: cluster.ids.find((id) => id !== leader) ?? "" });
+      await poll(isSettled, { what: "the nodes to end the upgrade", timeoutMs: 120_000, intervalMs: 500 });
+      await judge(each, cluster, append, major);
+      append.start();
+    });
+  const finish = () => round("the same command finishes", 18, () => done(test, cluster, ...command));
+  return { cluster, append, round, finish };
+}
+
+t.test("before the decision, the command dies, alone or with all nodes", async (test) => {
+  const { cluster, round, finish } = await begin(test);
+  for (const step of steps.slice(0, steps.indexOf("the switch"))) {
+    await round(`alone, before ${step}`, 17, () => runCommand(cluster, step));
+    await round(`with all nodes, before ${step}`, 17, () =>
+      runCommand(cluster, step).then(() => killNodes(cluster)),
+    );
+  }
+  await finish();
+});
+
+t.test("in the middle of a step, a process of a node dies", async (test) => {
+  const { cluster, round, finish } = await begin(test);
+  const at = (line: RegExp, kill: () => unknown) =>
+    runCommand(cluster, undefined, (text) => line.test(text) && kill()).then((said) =>
+      test.match(said, /given up/, said),
+    );
+  const appears = (id: string, file: string) =>
+    poll(() => existsSync(`${paths.node(cluster.dir, id)}/upgrade/${file}`), {
+      what: file,
+      timeoutMs: 60_000,
+      intervalMs: 5,
+    });
+  await round("the leader's Postgres, at its stop", 17, ({ leader }) =>
+    at(/stopping the leader/, () => cluster.killPostgres(leader)),
+  );
+  await round("all followers' Postgres, at the leader's stop", 17, ({ leader }) =>
+    at(/stopping the leader/, () =>
+      cluster.ids.filter((id) => id !== leader).map((id) => killTree(cluster.postmasterPid(id))),
+    ),
+  );
+  for (const role of ["leader", "follower"] as const) {
+    await round(`the ${role}'s sidecar, at the stop`, 17, (roles) =>
+      at(/stopping the leader/, () => cluster.killSidecar(roles[role])),
+    );
+    await round(`the ${role}'s sidecar, in pg_upgrade`, 17, (roles) =>
+      at(/running pg_upgrade/, () =>
+        appears(roles.leader, "new/postmaster.opts").then(() => cluster.killSidecar(roles[role])),
+      ),
+    );
+    await round(`the ${role}'s sidecar, in the fetch`, 17, (roles) =>
+      at(/fetching/, () => appears(roles.follower, "new/base").then(() => cluster.killSidecar(roles[role]))),
+    );
+  }
+  await round(
+    "a node that has agreed waits for the silent leader, also after a restart",
+    17,
+    async ({ leader, follower }) => {
+      await runCommand(cluster, "the decision");
+      const pid = cluster.sidecarPid(leader);
+      sendSignal(pid, "SIGSTOP");
+      cluster.killSidecar(follower);
+      const isRefused = async () =>
+        /waits for the decision/.test(
+          (await quorate("node", "start", follower, "--dir", cluster.dir)).stderr,
+        );
+      await poll(isRefused, { what: "a refused start", timeoutMs: 60_000 }).finally(() =>
+        sendSignal(pid, "SIGKILL"),
+      );
+      test.throws(() => cluster.postmasterPid(follower));
+    },
+  );
+  await finish();
+});
+
+const afterDecision: Record<string, (cluster: TestCluster) => Promise<unknown>> = {
+  "the command dies": (cluster) => runCommand(cluster, "the switch"),
+  "the command and all nodes die": (cluster) =>
+    runCommand(cluster, "the switch").then(() => killNodes(cluster)),
+  "the command dies before the statistics": (cluster) => runCommand(cluster, "the statistics"),
+};
+for (const [title, happen] of Object.entries(afterDecision)) {
+  t.test(`after the decision, ${title}`, async (test) => {
+    const { cluster, round, finish } = await begin(test);
+    await round("the cluster finishes", 18, () => happen(cluster));
+    await finish();
+  });
+}
+
+t.test("after the decision, a node is away", async (test) => {
+  const { cluster, append, round } = await begin(test);
+  await round("the others commit without it, and it follows later", 18, async ({ follower }) => {
+    await runCommand(cluster, "the switch");
+    const pid = cluster.sidecarPid(follower);
+    sendSignal(pid, "SIGSTOP");
+    await nextAck(append, 120_000).finally(() => {
+      test.equal(majorOfNode(paths.node(cluster.dir, follower)), 17);
+      sendSignal(pid, "SIGKILL");
+    });
+  });
+});
