@@ -1,4 +1,5 @@
 /** Makes the Debian package of a node, for this machine's release and architecture (docs/install.md). */
+
 import { existsSync, globSync } from "node:fs";
 import { cp, mkdir, mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -7,6 +8,7 @@ import { messageOf, run } from "@quorate/common";
 import { Command } from "commander";
 import { ensurePostgres } from "./build-postgres.ts";
 import { contentsOf, controlFile, debianVersion, isNeededToRun } from "./lib/deb.ts";
+import { pinnedReleases } from "./lib/postgres/release.ts";
 import { makeWrapper } from "./lib/private-root.ts";
 import { terminalProgress } from "./lib/progress.ts";
 import { repoRoot } from "./lib/repo.ts";
@@ -77,6 +79,21 @@ async function addPostgres(prefix: string, target: string): Promise<string[]> {
   return binaries;
 }
 
+/** All of them, or a node that runs one would lose its programs with the next package. */
+async function addMajors(root: string): Promise<{ binaries: string[]; postgresVersion: string }> {
+  const [binaries, versions]: [string[], string[]] = [[], []];
+  for (const { major } of pinnedReleases) {
+    const { prefix, sourceTree, version } = await ensurePostgres({ major });
+    // Nodes of earlier releases name "postgres", and have their extensions there.
+    const target = path.join(root, major === 18 ? "postgres" : `postgres-${major}`);
+    binaries.push(...(await addPostgres(prefix, target)));
+    await copy(path.join(sourceTree, "COPYRIGHT"), path.join(target, "COPYRIGHT"));
+    versions.push(version);
+  }
+  await symlink("postgres", path.join(root, "postgres-18"));
+  return { binaries, postgresVersion: versions.join(" and ") };
+}
+
 async function addPgbackrest(tree: string): Promise<void> {
   const { command } = await ensurePgbackrest({ privateOnly: true });
   const root = path.join(tree, home, "pgbackrest/root");
@@ -103,7 +120,6 @@ async function makePackage(work: string, options: Options): Promise<string> {
   const version: string = options.stamp ?? (await readJson("package.json")).version;
   const architecture = await call(work, "dpkg", "--print-architecture");
   const file = path.resolve(options.out, `quorate_${debianVersion(version)}_${architecture}.deb`);
-  const postgres = await ensurePostgres();
   const progress = terminalProgress(path.basename(file));
   const tree = path.join(work, "debian/quorate");
   const root = path.join(tree, home);
@@ -116,15 +132,13 @@ async function makePackage(work: string, options: Options): Promise<string> {
   // Messages name its pages.
   await copy(path.join(repoRoot, "docs"), path.join(root, "docs"));
   await addPgbackrest(tree);
-  const binaries = await addPostgres(postgres.prefix, path.join(root, "postgres"));
-  await copy(path.join(postgres.sourceTree, "COPYRIGHT"), path.join(root, "postgres/COPYRIGHT"));
-  await symlink("postgres", path.join(root, "postgres-18"));
+  const { binaries, postgresVersion } = await addMajors(root);
   const addon = await addNativeTransport(root);
 
   progress("finding the libraries that they need");
   const libraries = await librariesOf(work, [...binaries, addon, path.join(root, pinnedNode)]);
   const sizeKiB = Number.parseInt(await call(tree, "du", "-sk", "."), 10);
-  const facts = { version, architecture, postgresVersion: postgres.version, libraries, sizeKiB };
+  const facts = { version, architecture, postgresVersion, libraries, sizeKiB };
   await writeFile(path.join(tree, "DEBIAN/control"), controlFile(facts));
 
   progress(options.fast === true ? "compressing" : "compressing, which takes minutes without --fast");

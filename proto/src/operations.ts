@@ -9,6 +9,7 @@ import { importReportSchema, importWishSchema } from "@quorate/config/import-wis
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
+import { inPlaceOperations } from "./in-place.ts";
 
 const nothing = z.object({});
 const text = z.string();
@@ -58,6 +59,7 @@ const backup = z.looseObject({
   repositoryBytes: z.number(),
   lsnStop: text,
   damaged: z.boolean(),
+  major: z.int().optional(),
 });
 
 const restoreTarget = z.union([
@@ -111,6 +113,8 @@ export const operations = {
   /** On a follower: it looks for the leader's new slots at once. True while it has yet to get this one. */
   lacksSlot: [z.object({ name: text }), z.boolean()],
 
+  ...inPlaceOperations,
+
   listBackups: [nothing, z.array(backup)],
   backUp: [z.object({ type: z.enum(["full", "diff", "incr"]), other: otherPostgres.nullable() }), outcome],
   verifyBackups: [nothing, outcome],
@@ -153,4 +157,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "record",
   "refreshRecord",
   "lacksSlot",
+  // These need the secret id that an operator has given to the nodes.
+  "inPlacePhase",
+  "inPlaceRead",
 ]);

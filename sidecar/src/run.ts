@@ -21,6 +21,8 @@ import { operationHandlers } from "./cluster/operations.ts";
 import { RecordKeeper } from "./cluster/record-keeper.ts";
 import { prepareEnvironment } from "./environment.ts";
 import { startHttp } from "./http.ts";
+import { settleUpgrade } from "./in-place/files.ts";
+import { Participant } from "./in-place/participant.ts";
 import { Materializer } from "./materializer/materializer.ts";
 import { SidecarMetrics } from "./metrics.ts";
 import { openNodeLog } from "./node-log.ts";
@@ -97,6 +99,7 @@ async function run(): Promise<void> {
   const paths = nodePaths(dir);
   const unlock = lock(paths);
   await finishMove(file, dir);
+  const upgrade = await settleUpgrade(file, loadSidecarConfig(file));
   const config = loadSidecarConfig(file);
   const isMachine = config.machine !== undefined && config.isTwin !== true;
   if (isMachine) {
@@ -141,6 +144,7 @@ async function run(): Promise<void> {
     logger,
     ...(backup === undefined ? {} : { backup }),
     slots: () => held?.names,
+    hold: () => inPlace.hold,
     onEvent: (event) => {
       if (event.kind === "dataFound") {
         logger.warn(
@@ -154,6 +158,8 @@ async function run(): Promise<void> {
       materializer?.noticed();
     },
   });
+  const restart = (): void => end("restart");
+  const inPlace: Participant = new Participant({ config, owner, node, restart }, upgrade);
   metrics = new SidecarMetrics(
     () => node.status(),
     () => node.watchers.count,
@@ -186,7 +192,6 @@ async function run(): Promise<void> {
         });
   const membership = new Membership({ config, paths, node, keeper, loggerOf });
   materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
-  const restart = (): void => end("restart");
   const endDuties = async (): Promise<void> => {
     membership.end();
     slots?.end();
@@ -214,6 +219,7 @@ async function run(): Promise<void> {
       membership,
       pooler,
       materializer,
+      inPlace,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
       twin,
       gateways: () => connections.holders,
@@ -336,6 +342,7 @@ async function run(): Promise<void> {
   if (stopping !== undefined) {
     return;
   }
+  inPlace.start();
   membership.start();
   slots?.noticed();
   shards?.noticed();

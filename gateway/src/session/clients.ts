@@ -199,7 +199,8 @@ export class Clients implements SessionHost {
 
   /** What goes with a client to another process. */
   packUp(session: Session, peer: string): MovedClient {
-    return packUp(session, this.#cancelKeys.of(session.id), peer);
+    const cluster = this.shared.config.upgrade?.systemIdentifier;
+    return { ...packUp(session, this.#cancelKeys.of(session.id), peer), cluster };
   }
 
   cancelKeyOf({ id }: Session): string {

@@ -7,6 +7,7 @@ import { isDeepStrictEqual } from "node:util";
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
 import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
+import { allBackups } from "@quorate/backup/repository-info.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
   installedRelease,
@@ -26,6 +27,7 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
+import type { Participant } from "../in-place/participant.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
@@ -52,6 +54,7 @@ export type OperationParts = {
   readonly membership: Membership;
   readonly pooler: Pooler | undefined;
   readonly materializer: Materializer;
+  readonly inPlace: Participant;
   readonly lacksSlot: (name: string) => Promise<boolean>;
   readonly twin: Twin;
   readonly gateways: () => string[];
@@ -108,6 +111,7 @@ function describer({
       warnings: [
         ...membership.warnings,
         ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
+        ...(node.hold === undefined ? [] : [node.hold]),
         ...(keeper.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
         ...(failure === undefined ? [] : [`Postgres can't start with the new settings: ${failure}`]),
         ...(pending === null
@@ -321,9 +325,11 @@ function allHandlers(parts: OperationParts): OperationHandlers {
       renewCertificates(ofMachine(loadSidecarConfig(file)), Number.POSITIVE_INFINITY).then(done),
     log: ({ of, offset }) => readLog(of === "postgres" ? paths.postgresLog : paths.sidecarLog, offset),
 
+    ...parts.inPlace.handlers,
+
     async listBackups(_, signal) {
       const info = await backupWork(config, signal).pgbackrest.info();
-      return info.kind === "ok" ? [...info.backups] : [];
+      return allBackups(info);
     },
     backUp: async ({ type, other }, signal) =>
       runBackup(
