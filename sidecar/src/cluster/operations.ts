@@ -255,6 +255,8 @@ const notWithTwin = [
   "markNode",
   "usePostgres",
   "restartSidecar",
+  "inPlaceCheck",
+  "inPlaceHold",
 ] as const;
 
 export function operationHandlers(parts: OperationParts): OperationHandlers {

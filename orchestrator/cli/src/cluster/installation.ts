@@ -13,7 +13,8 @@ export function packaged(name: string): string | undefined {
 }
 
 /** The installed ones, or else a build in the cache. */
-export async function postgresPrograms(major = defaultMajor): Promise<string> {
+export async function postgresPrograms(wanted?: number): Promise<string> {
+  const major = wanted ?? defaultMajor;
   const binDir = installedPrograms(major);
   if (binDir === undefined) {
     if (packaged("postgres") !== undefined) {
@@ -23,7 +24,7 @@ export async function postgresPrograms(major = defaultMajor): Promise<string> {
       );
     }
     const { ensurePostgres } = await import("../../../../scripts/build-postgres.ts");
-    return (await ensurePostgres({ major })).bin;
+    return (await ensurePostgres(wanted === undefined ? {} : { major })).bin;
   }
   if (existsSync(path.join(binDir, "postgres"))) {
     return binDir;
