@@ -79,16 +79,25 @@ export function formerLeader(
     );
     return rowCount === 1 ? { ...config, options } : Promise.reject(new Error("it doesn't lead"));
   };
+  const find = (): Promise<pg.ClientConfig> =>
+    Promise.any(nodes.map(({ config }) => leads(config))).catch(({ errors }: AggregateError) => {
+      const why = [...new Set(errors.map((error: Error) => messageOf(error.cause ?? error)))].join("; ");
+      throw new Error(`the old cluster has no leader at the moment (${why}): see "quorate status"`);
+    });
   const sidecars = nodes.map(({ sidecar }) => sidecar);
+  // A search takes a login on every node, which must not lengthen a pause.
+  let leader: pg.ClientConfig | undefined;
   return {
     name,
     isOurs: true,
     isFormer: true,
     followerLacks: (slot) => followerLacks("", slot, sidecars),
-    address: () =>
-      Promise.any(nodes.map(({ config }) => leads(config))).catch(({ errors }: AggregateError) => {
-        const why = [...new Set(errors.map((error: Error) => messageOf(error.cause ?? error)))].join("; ");
-        throw new Error(`the old cluster has no leader at the moment (${why}): see "quorate status"`);
-      }),
+    async address() {
+      leader ??= await find();
+      return leader;
+    },
+    unreached() {
+      leader = undefined;
+    },
   };
 }

@@ -10,6 +10,8 @@ export type Server = {
   readonly isFormer?: true;
   /** Asked for each connection, because leaders change. */
   readonly address: () => Promise<pg.ClientConfig>;
+  /** A connection to that address has failed. */
+  readonly unreached?: () => void;
   /** Tells its followers to copy the slot, and says whether one has yet to. */
   readonly followerLacks?: (slot: string) => Promise<boolean>;
 };
@@ -84,6 +86,9 @@ export async function connect(
     return client;
   } catch (error) {
     end();
+    if (!signal.aborted) {
+      server.unreached?.();
+    }
     throw new Error(`can't connect to ${server.name}`, { cause: error });
   }
 }

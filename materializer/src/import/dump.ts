@@ -107,6 +107,7 @@ export async function schemaSteps(
         "--no-password",
         "--encoding=UTF8",
       ],
+      ...(wish.upgradeOf ? ["--exclude-schema=quorate"] : []),
       ...["--format=custom", `--file=${dump}`],
     ];
     await run(path.join(binDir, "pg_dump"), args, {
