@@ -71,7 +71,7 @@ export class Shop {
   async #run(url: string): Promise<void> {
     const client = new pg.Client(url).on("error", (error) => this.#errors.push(messageOf(error)));
     await client.connect();
-    for (; !this.#isOver && this.#errors.length < 100; await sleep(20)) {
+    for (; !this.#isOver && this.#errors.length < 100; await sleep(100)) {
       const sinceMs = performance.now();
       await this.#order(client).catch(async (error: pg.DatabaseError) => {
         this.#errors.push(`${error.code} ${error.message}`);

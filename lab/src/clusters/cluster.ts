@@ -43,7 +43,8 @@ export type Run = {
 };
 
 const runFile = promisify(execFile);
-const cliTimeoutMs = 240_000;
+/** Long forms raise it for commands with many steps. */
+const cliTimeoutMs = Number(process.env["QUORATE_CLI_TIMEOUT_MS"] ?? 240_000);
 
 /** Runs the CLI as a user does; never rejects for its exit code. */
 export async function quorate(...args: string[]): Promise<Run> {

@@ -34,6 +34,13 @@ const withHeir = (script: string, heir: string): string =>
     script,
   );
 
+/** 17.12 keeps a version of each column among its options. The pg_dump of 18.6 takes it for one that can be set. */
+export const withoutColumnVersions = (script: string): string =>
+  script.replace(/^(ALTER .* ALTER COLUMN .* SET )\((.*\bpg_attver=\d+.*)\);$/gm, (_, start, all: string) => {
+    const rest = all.split(", ").filter((option) => !option.startsWith("pg_attver="));
+    return rest.length === 0 ? "" : `${start}(${rest.join(", ")});`;
+  });
+
 /** Streams find rows by these indexes, so they come before the copy. */
 const keysSql = `
   select coalesce('pg_constraint'::regclass::oid || ' ' || k.oid, 'pg_class'::regclass::oid || ' ' || i.indexrelid)
@@ -89,7 +96,9 @@ export async function schemaSteps(
       "--no-tablespaces",
       "--file=-",
     );
-    const sql = script.replace(`\\restrict ${key}`, "").replace(`\\unrestrict ${key}`, "");
+    const sql = withoutColumnVersions(script)
+      .replace(`\\restrict ${key}`, "")
+      .replace(`\\unrestrict ${key}`, "");
     return {
       isBeforeCopy,
       title: items[0]?.title ?? "",

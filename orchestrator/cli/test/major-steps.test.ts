@@ -1,4 +1,6 @@
 import t from "tap";
+import { planCluster } from "../src/cluster/plan.ts";
+import { upgradeBeside } from "../src/major/beside.ts";
 import { judgeNeeds } from "../src/major/check.ts";
 import { type Standing, type Step, stepLines, whyNot } from "../src/major/steps.ts";
 
@@ -37,4 +39,9 @@ t.test("every node needs the extensions and libraries", async (t) => {
   t.match(judged("vector", "2", { extensions: {} }), /^blocks .* missing in PostgreSQL 18 on n2/);
   t.match(judged("vector", "2", { extensions: { vector: "3" } }), /^blocks .* differs/);
   t.match(judged("mine", null, { libraries: [] }), /^blocks The library mine/);
+});
+
+t.test("shards are refused before any node is asked", async (t) => {
+  const file = { ...planCluster({ cluster: "s1", binDir: "/" }), shards: ["s1", "s2"] };
+  await t.rejects(upgradeBeside({ dir: "/", file }, "copy", { major: 18 }), /with shards/);
 });
