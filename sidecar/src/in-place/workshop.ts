@@ -131,7 +131,7 @@ export class Workshop {
   }
 
   async #readSettings(directory: string, shown: string): Promise<void> {
-    const { code, stderr } = await this.#run(join(this.#binDir, "postgres"), ["-C", shown, "-D", directory], {
+    const { code, stderr } = await this.#run(join(this.#binDir, "postgres"), ["-C", shown, "-D", directory, "-c", "quorate.restoring=on"], {
       okCodes: [0, 1],
     });
     if (code !== 0) {

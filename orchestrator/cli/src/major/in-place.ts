@@ -164,11 +164,7 @@ async function finish(cluster: OpenCluster, leader: NodeStatus, major: number): 
   if (leader.backup !== undefined) {
     await awaitBackup(cluster, major);
   }
-  const old =
-    leader.aside.length > 0
-      ? ' The old data takes space until you run "quorate node clear" for each node.'
-      : "";
-  say(`The cluster runs PostgreSQL ${major}.${old}`);
+  say(`The cluster runs PostgreSQL ${major}. "quorate node clear ID" removes the old data of a node.`);
 }
 
 export async function upgradeInPlace(cluster: OpenCluster, options: InPlaceOptions): Promise<void> {
