@@ -5,16 +5,8 @@ import { Argument, type Command, Option } from "commander";
 import { resolveDir } from "./cluster/files.ts";
 import { findCluster, findShardOrHome, findWhole, type Target } from "./cluster/target.ts";
 import { addAccess } from "./program-machines.ts";
-import {
-  group,
-  hostNames,
-  jsonOption,
-  localVerb,
-  parseMajor,
-  positiveInteger,
-  setting,
-  verb,
-} from "./program-parts.ts";
+import { group, hostNames, jsonOption, localVerb, positiveInteger, setting, verb } from "./program-parts.ts";
+import { addUpgrade } from "./program-upgrade.ts";
 import { answerDone } from "./voice.ts";
 
 function planned(command: Command): Command {
@@ -218,31 +210,7 @@ function addClusterOperations(cluster: Command): void {
   )
     .addOption(jsonOption())
     .action(async (options) => (await import("./settings.ts")).listSettings(await findShardOrHome(options)));
-  planned(
-    verb(
-      cluster,
-      "upgrade",
-      "start the installed release of Quorate and PostgreSQL, node by node",
-      "quorate cluster upgrade --dry-run",
-    ),
-  )
-    .addOption(
-      new Option(
-        "--bin-dir <directory>",
-        "change only PostgreSQL, to the one in this directory on every machine",
-      ),
-    )
-    .option("--major <version>", "change to this major version of PostgreSQL", parseMajor)
-    .option("--in-place", "with --major: stop the cluster, and use pg_upgrade; for small databases")
-    .option("--without-backup", "with --in-place: make no backup before")
-    .action(async ({ binDir, ...options }) => {
-      if (options.inPlace === true || options.withoutBackup === true) {
-        const { upgradeInPlace } = await import("./major/in-place.ts");
-        return perform(upgradeInPlace(await findShardOrHome(options), { ...options, binDir }), options);
-      }
-      const { upgrade } = await import("./upgrade.ts");
-      await perform(upgrade(await findCluster(options), binDir, options), options);
-    });
+  addUpgrade(cluster);
   planned(
     verb(
       cluster,

@@ -1,0 +1,54 @@
+/** From PostgreSQL 17 to 18 and back under load, with one node. `npm run upgrade:major` has three, and faults. */
+import { existsSync } from "node:fs";
+import { freePortRange } from "@quorate/common";
+import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import t from "tap";
+import { factsSql, makeShop, Shop, shopUrl, sql } from "./major/shop.ts";
+
+t.test("there, back, and there for good", async (t) => {
+  const cluster = await TestCluster.start(t, {
+    nodes: 1,
+    major: 17,
+    gateway: true,
+    settings: { random_page_cost: "1.5" },
+  });
+  await makeShop(cluster);
+  const before = await sql(shopUrl(cluster), factsSql);
+  const words = ["cluster", "upgrade", "--major", "18"];
+  const ports = `--port-offset=${(await freePortRange()) - cluster.basePort}`;
+
+  await sql(cluster.superuser("n1"), "create table keyless (n int); create publication all_of_it");
+  await sql(cluster.superuser("n1", "postgres"), "create table misplaced ()");
+  const refused = await quorate(...words, ports, "--dir", cluster.dir);
+  for (const name of ["keyless", "all_of_it", "misplaced"]) {
+    t.match(refused.stdout + refused.stderr, new RegExp(`blocks .*${name}`));
+  }
+  t.same([refused.code, existsSync(`${cluster.dir}/nodes/n1/twin`)], [1, false], "nothing has begun");
+  await sql(cluster.superuser("n1"), "drop table keyless; drop publication all_of_it");
+  await sql(cluster.superuser("n1", "postgres"), "drop table misplaced");
+
+  const shop = new Shop(t, cluster);
+  const step = (major: number, ...more: string[]) =>
+    shop.step(more.join(" "), major, () => done(t, cluster, ...words, ...more));
+  // Other tests run at the same time.
+  const patient = "--most-pause=20s";
+  await step(17, ports);
+  await step(18, "--switch", patient);
+  await t.rejects(
+    sql(cluster.superuser("n1", "shop"), "delete from orders"),
+    { code: "QR020" },
+    "control: without a gateway",
+  );
+  await step(17, "--reverse", patient);
+  await step(18, "--switch", patient);
+  await step(18, "--compare");
+  // A single node has nobody to hand over to, so its restart ends open transactions.
+  await shop.end();
+  await done(t, cluster, ...words, "--complete");
+  t.same(
+    await sql(shopUrl(cluster), factsSql),
+    before,
+    "roles, settings and owners are the same, and nothing is left",
+  );
+  t.match(await sql(cluster.url("n1"), "show server_version"), [[/^18/]], "at the node's own port");
+});

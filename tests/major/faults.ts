@@ -1,0 +1,156 @@
+/** npm run upgrade:major: three nodes go from PostgreSQL 17 to 18 under load, with leader changes and killed commands. */
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { readdirSync } from "node:fs";
+import path from "node:path";
+import { gatewayUrl } from "@quorate/cli/cluster/files.ts";
+import { freePortRange, livePid, poll, run, sendSignal } from "@quorate/common";
+import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import t, { type Test } from "tap";
+import { ensurePostgres } from "../../scripts/build-postgres.ts";
+import { factsSql, makeShop, Shop, shopUrl, sql } from "./shop.ts";
+
+const words = ["cluster", "upgrade", "--major", "18"];
+/** A busy host needs more, like QUORATE_MOST_PAUSE=20s. */
+const patience = [`--most-pause=${process.env["QUORATE_MOST_PAUSE"] ?? "1s"}`];
+/** Sidecars find them as they would in a package. */
+process.env["QUORATE_BIN_DIR"] = (await ensurePostgres({ major: 18 })).bin;
+
+async function start(t: Test, isRemote: boolean) {
+  const policy = isRemote ? "majority" : "two-zones";
+  const cluster = await TestCluster.prepare(t, {
+    major: 17,
+    gateway: true,
+    backup: isRemote,
+    policy,
+    settings: { random_page_cost: "1.5" },
+  });
+  t.match(await quorate(...cluster.upArguments(), ...(isRemote ? ["--as-machines"] : [])), { code: 0 });
+  await cluster.waitUntilWhole();
+  await makeShop(cluster);
+  const target = isRemote
+    ? ["--at", `127.0.0.1:${cluster.basePort}`, "--cert", `${cluster.dir}/tls/operator.pem`]
+    : ["--dir", cluster.dir];
+  const attempt = async (...args: string[]) => {
+    const { code, stdout, stderr } = await quorate(
+      ...args,
+      ...(args.some((each) => /^--(switch|reverse)$/.test(each)) ? patience : []),
+      ...target,
+    );
+    t.comment(`$ quorate ${args.join(" ")}\n${stdout}${stderr}`.trimEnd());
+    return { code, said: stdout + stderr };
+  };
+  const must = async (...args: string[]): Promise<string> => {
+    const { code, said } = await attempt(...args);
+    return code === 0 ? said : Promise.reject(new Error(said));
+  };
+  const ports = `--port-offset=${(await freePortRange()) - cluster.basePort}`;
+  return { cluster, attempt, must, ports, target, before: await sql(shopUrl(cluster), factsSql) };
+}
+
+t.test("machines, with certificates and backups: planned leader changes", async (t) => {
+  const { cluster, attempt, must, ports, before } = await start(t, true);
+  const [pgbench, url] = [path.join(cluster.bin, "pgbench"), gatewayUrl(cluster.open) ?? ""];
+  await run(pgbench, ["-i", "-q", "-s", "1", url], { timeoutMs: 300_000 });
+  t.match(await attempt(...words, ports, "--dry-run"), { code: 1, said: /blocks .*pgbench_history/ });
+  await sql(url, "alter table pgbench_history add id bigserial primary key");
+  await must(...words, ports, "--dry-run");
+
+  const bench = spawn(pgbench, ["-n", "-M", "prepared", "-c", "3", "-R", "30", "-T", "3600", url]);
+  t.teardown(() => bench.kill("SIGKILL"));
+  const benchSaid = Promise.all([bench.stdout.toArray(), bench.stderr.toArray(), once(bench, "close")]);
+  const shop = new Shop(t, cluster);
+  const step = (major: number, ...args: string[]) => shop.step(args.join(" "), major, () => must(...args));
+  await step(17, ...words, ports);
+  t.match(await attempt("cluster", "set", "--value", "work_mem=9MB"), { code: 1, said: /under way/ });
+  t.match(await attempt(...words, "--in-place"), { code: 1, said: /under way/ });
+  await must("role", "create", "before_switch");
+  await step(18, ...words, "--switch");
+  t.match(await attempt(...words, "--cancel"), { code: 1, said: /--reverse first/ });
+  t.match(await attempt("role", "create", "after_switch"), { code: 1, said: /--twin/ });
+  await must("role", "create", "after_switch", "--twin");
+  await step(18, "switchover", "--twin");
+  await step(18, "switchover");
+  await step(18, ...words, "--compare");
+  await step(17, ...words, "--reverse");
+  t.match(await must("role", "list"), /after_switch.*before_switch/s);
+  await step(17, "switchover");
+  await step(17, "switchover", "--twin");
+  await step(18, ...words, "--switch");
+  await step(18, ...words, "--compare");
+  await attempt("status");
+  await step(18, ...words, "--complete");
+  await step(18, "switchover");
+  await shop.end();
+
+  bench.kill("SIGALRM");
+  const said = (await benchSaid).join("\n");
+  t.equal(bench.exitCode, 0, said);
+  t.match(said, /number of failed transactions: 0 /);
+  const sums =
+    "select count(*), sum(delta) = (select sum(abalance) from pgbench_accounts) from pgbench_history";
+  t.same(await sql(url, sums), [[/actually processed: (\d+)/.exec(said)?.[1], true]]);
+  t.same(await sql(shopUrl(cluster), factsSql), before);
+  await must("backup", "now");
+  await must("backup", "verify");
+  await must("status");
+});
+
+t.test("a local cluster: killed commands and leaders", async (t) => {
+  const { cluster, attempt, must, ports, target, before } = await start(t, false);
+  /** Each run is killed after the first step that it takes. */
+  const stumble = async (...more: string[]): Promise<void> => {
+    process.env["QUORATE_TEST_END_AT_STEP"] = "1";
+    const hasEnded = async (): Promise<boolean> => {
+      const { code, said } = await attempt(...words, ...more);
+      return code > 0 ? Promise.reject(new Error(said)) : code === 0;
+    };
+    await poll(hasEnded, { what: more.join(" "), timeoutMs: 600_000 }).finally(
+      () => delete process.env["QUORATE_TEST_END_AT_STEP"],
+    );
+  };
+  const kill = async (side: "old" | "new"): Promise<void> => {
+    const status = async () =>
+      JSON.parse(
+        (await quorate("status", "--json", ...target, ...(side === "new" ? ["--twin"] : []))).stdout,
+      );
+    const { leader, term } = await status();
+    const file = path.join(cluster.dir, "nodes", leader, side === "new" ? "twin" : "", "data/postmaster.pid");
+    sendSignal(livePid(file) ?? Number.NaN, "SIGKILL");
+    const isBack = async (): Promise<boolean> => {
+      const now = await status();
+      return (
+        now.term > term && now.nodes.filter(({ streaming }: { streaming: boolean }) => streaming).length === 2
+      );
+    };
+    await poll(isBack, { what: `the ${side} cluster to be whole`, timeoutMs: 120_000, intervalMs: 1_000 });
+  };
+  const cut = /^(40001|08007|40003) /;
+  const shop = new Shop(t, cluster);
+  await shop.step("copy", 17, () => stumble(ports));
+  await shop.step("the old leader is killed", 17, () => kill("old"), cut);
+  await shop.step("switch", 18, () => stumble("--switch"));
+  await shop.step("the new leader is killed", 18, () => kill("new"), cut);
+  await shop.step("the old leader is killed", 18, () => kill("old"));
+  await shop.step("reverse", 17, () => stumble("--reverse"));
+  await shop.step("the old leader is killed", 17, () => kill("old"), cut);
+  await shop.step("the new leader is killed", 17, () => kill("new"));
+  await shop.step("compare", 17, () => must(...words, "--compare"));
+  await shop.step("cancel", 17, () => stumble("--cancel"));
+  t.same(await sql(shopUrl(cluster), factsSql), before, "nothing is left in the database");
+  t.notMatch(readdirSync(`${cluster.dir}/nodes/n1`).join(), /twin/);
+
+  await shop.step("copy again", 17, () => must(...words, ports));
+  await shop.step("switch", 18, () => must(...words, "--switch"));
+  await shop.end();
+  await cluster.down();
+  await cluster.up();
+  await must(...words, "--compare");
+  const again = new Shop(t, cluster);
+  await again.step("complete", 18, () => stumble("--complete"));
+  await again.end();
+  await cluster.down();
+  await must("up", "--detach");
+  t.same(await sql(shopUrl(cluster), factsSql), before);
+  t.match(await must("status"), /two-zones/);
+});
