@@ -1,60 +1,16 @@
 /** An upgrade in place in which processes die at each step, while a client writes. Nobody helps the cluster afterwards. */
-import { spawn } from "node:child_process";
-import { once } from "node:events";
 import { existsSync } from "node:fs";
 import { paths } from "@quorate/cli/cluster/files.ts";
 import { grpcAddress } from "@quorate/cli/sightings.ts";
 import { killTree, poll, sendSignal } from "@quorate/common";
 import { majorOfNode } from "@quorate/config/majors.ts";
-import { done, quorate, quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { manage } from "@quorate/proto/management.ts";
 import t, { type Test } from "tap";
-import { inPlace, judge, startWriter } from "../lib/in-place.ts";
+import { command, judge, killNodes, runCommand, startWriter, steps } from "../lib/in-place.ts";
 import { nextAck } from "../lib/scenario.ts";
 
-const command = [...inPlace, "--without-backup"];
-const steps = [
-  "the leader's stop",
-  "the followers' stop",
-  "pg_upgrade",
-  "the fetch",
-  "the agreement",
-  "the decision",
-  "the switch",
-  "the statistics",
-] as const;
-type Step = (typeof steps)[number];
-
 type Roles = { readonly cluster: TestCluster; readonly leader: string; readonly follower: string };
-
-/** Resolves when it has ended. */
-async function runCommand(
-  { dir }: TestCluster,
-  diesBefore: Step | undefined,
-  heard = (_text: string): unknown => undefined,
-) {
-  const env = {
-    ...process.env,
-    QUORATE_TEST_END_AT_STEP: diesBefore && String(steps.indexOf(diesBefore) + 1),
-  };
-  const child = spawn(process.execPath, [quorateBin, ...command, "--dir", dir], { env });
-  let said = "";
-  for (const stream of [child.stdout, child.stderr]) {
-    stream.on("data", (text) => {
-      said += text;
-      heard(String(text));
-    });
-  }
-  const [, signal] = await once(child, "close");
-  if (diesBefore !== undefined && signal !== "SIGKILL") {
-    throw new Error(`the command didn't get to ${diesBefore}:\n${said}`);
-  }
-  return said;
-}
-
-/** A sidecar with all that it has started. */
-const killNodes = (cluster: TestCluster, ids = cluster.ids) =>
-  ids.map((id) => killTree(cluster.sidecarPid(id)));
 
 async function begin(test: Test) {
   const cluster = await TestCluster.start(test, { major: 17 });

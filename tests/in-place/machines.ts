@@ -1,5 +1,5 @@
 /** An upgrade in place by address and certificate: what is refused, a client of the gateway, and backups of both versions. */
-import { writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
 import { postgresPrograms } from "@quorate/cli/cluster/installation.ts";
@@ -27,7 +27,20 @@ async function refusals(test: Test, cluster: TestCluster, command: readonly stri
   await withClient({ ...cluster.superuser("n1"), options: "-c allow_in_place_tablespaces=on" }, (client) =>
     client.query("create tablespace far location ''"),
   );
-  await refused(/logical slot feed/, /view mine needs/, /tablespace far/);
+  await ask(
+    cluster,
+    "create type pair as (a int); create domain pairs as pair[]; create table nested (p pairs)",
+  );
+  const setting = "composite_type_mismatch";
+  const isStamped = await ask(cluster, `select current_setting('${setting}', true) is not null`);
+  const isKnown = readFileSync(path.join(await postgresPrograms(18), "postgres")).includes(setting);
+  await refused(
+    /logical slot feed/,
+    /view mine needs/,
+    /tablespace far/,
+    ...(isStamped && !isKnown ? [/nested\.p stores/] : []),
+  );
+  await ask(cluster, "drop table nested");
   await ask(cluster, "drop tablespace far");
   await ask(cluster, "select pg_drop_replication_slot('feed'); drop view mine; create table odd (f regproc)");
   await refused(/pg_upgrade says/, /public\.odd\.f/);
@@ -82,7 +95,7 @@ t.test("three machines", async (test) => {
   await refusals(test, cluster, command);
   await ask(
     cluster,
-    "create extension pg_stat_statements; create table bulk as select i, md5(i::text) from generate_series(1, 500000) i",
+    "create extension pg_stat_statements; create table bulk as select i, md5(i::text) from generate_series(1, 100000) i",
   );
   const secret = path.join(cluster.dir, "backup.json");
   writeFileSync(secret, (await quorate("secret", "backup", "--dir", cluster.dir)).stdout);

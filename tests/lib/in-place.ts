@@ -1,10 +1,13 @@
 /** For upgrades in place: a cluster of PostgreSQL 17 with a writer, and what must be true afterwards. */
+import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { existsSync } from "node:fs";
 import { paths } from "@quorate/cli/cluster/files.ts";
+import { killTree } from "@quorate/common";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { createAppendLog, forEach, judgeCluster } from "@quorate/lab/checkers/cluster.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
-import type { TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { quorateBin, type TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
 import type { Test } from "tap";
 import { nextAck } from "./scenario.ts";
@@ -57,3 +60,45 @@ export async function judge(
     "no copy is left",
   );
 }
+
+export const command = [...inPlace, "--without-backup"];
+export const steps = [
+  "the leader's stop",
+  "the followers' stop",
+  "pg_upgrade",
+  "the fetch",
+  "the agreement",
+  "the decision",
+  "the switch",
+  "the statistics",
+] as const;
+type Step = (typeof steps)[number];
+
+/** Resolves when it has ended. */
+export async function runCommand(
+  { dir }: TestCluster,
+  diesBefore: Step | undefined,
+  heard = (_text: string): unknown => undefined,
+) {
+  const env = {
+    ...process.env,
+    QUORATE_TEST_END_AT_STEP: diesBefore && String(steps.indexOf(diesBefore) + 1),
+  };
+  const child = spawn(process.execPath, [quorateBin, ...command, "--dir", dir], { env });
+  let said = "";
+  for (const stream of [child.stdout, child.stderr]) {
+    stream.on("data", (text) => {
+      said += text;
+      heard(String(text));
+    });
+  }
+  const [, signal] = await once(child, "close");
+  if (diesBefore !== undefined && signal !== "SIGKILL") {
+    throw new Error(`the command didn't get to ${diesBefore}:\n${said}`);
+  }
+  return said;
+}
+
+/** A sidecar with all that it has started. */
+export const killNodes = (cluster: TestCluster, ids = cluster.ids) =>
+  ids.map((id) => killTree(cluster.sidecarPid(id)));

@@ -48,6 +48,28 @@ begin
   update pg_description set objoid = fresh where (classoid, objoid) = ('pg_extension'::regclass, was);
 end $$`;
 
+/**
+ * 17.12 gives each column a version, and stamps values of composite types with it. 18.6 is older, and its pg_upgrade fails
+ * at every such column. The versions can be dropped only if no stored value has a stamp.
+ */
+export const columnVersionsSetting = "composite_type_mismatch";
+
+const stampedSql = `
+  with recursive composite as (
+    select oid from pg_type where typtype = 'c'
+    union select whole from composite c join (
+      select oid, unnest(array[typelem, typbasetype]) from pg_type
+      union all select unnest(array[rngtypid, rngmultitypid]), rngsubtype from pg_range) t (whole, part) on part = c.oid)
+  select format('In the database %I, %s.%I stores a composite type in a form that the new PostgreSQL does not know. Use its newest minor version.',
+    current_database(), attrelid::regclass, attname) as text
+  from pg_attribute join pg_class c on c.oid = attrelid
+  where current_setting('${columnVersionsSetting}', true) is not null and relkind in ('r', 'm', 'i') and c.oid >= 16384
+    and atttypid in (select oid from composite)`;
+
+const dropVersionsSql = `
+  update pg_attribute set attoptions = (select array_agg(o) from unnest(attoptions) o where o !~ '^pg_attver=')
+  where attoptions::text ~ 'pg_attver='`;
+
 async function ask(server: LocalServer, sql: string, database = "postgres"): Promise<string[]> {
   const options = `${ownSession} -c event_triggers=off`;
   const rows = await localQuery(server, sql, { database, options, applicationName: "quorate upgrade" });
@@ -63,16 +85,17 @@ async function askEach(server: LocalServer, sql: string): Promise<string[]> {
   return texts;
 }
 
-export async function obstaclesIn(server: LocalServer): Promise<string[]> {
+export async function obstaclesIn(server: LocalServer, keepsVersions: boolean): Promise<string[]> {
   const workflows = await ask(server, "select from pg_extension where extname = 'quorate_workflows'");
   return [
     ...(workflows.length > 0 ? await ask(server, workflowsSql) : []),
     ...(await ask(server, ofClusterSql)),
     ...(await askEach(server, ofDatabaseSql)),
+    ...(keepsVersions ? [] : await askEach(server, stampedSql)),
   ];
 }
 
 /** Only ever in a copy. */
-export async function renumberExtension(copy: LocalServer): Promise<void> {
-  await askEach(copy, renumberSql);
+export async function prepareCatalogs(copy: LocalServer, keepsVersions: boolean): Promise<void> {
+  await askEach(copy, keepsVersions ? renumberSql : `${renumberSql}; ${dropVersionsSql}`);
 }

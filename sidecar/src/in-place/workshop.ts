@@ -16,7 +16,7 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { sizeOf } from "../aside.ts";
 import { refuse } from "../cluster/record-keeper.ts";
 import { preloadLibraries, quoteSetting } from "../settings.ts";
-import { obstaclesIn, renumberExtension } from "./catalog.ts";
+import { columnVersionsSetting, obstaclesIn, prepareCatalogs } from "./catalog.ts";
 import { makeWork, upgradePaths } from "./files.ts";
 
 /** It only names a socket, whose path must be short. */
@@ -79,7 +79,7 @@ export class Workshop {
     const note = (error: unknown) => found.push(messageOf(error));
     await this.#readSettings(data, "port").catch(note);
     const running = { socketDirectory, port: this.#config.ports.postgres };
-    found.push(...(leads ? await obstaclesIn(running) : []));
+    found.push(...(leads ? await obstaclesIn(running, await this.#keepsColumnVersions()) : []));
     if (leads && found.length === 0) {
       await this.#initdb(await this.#controlData());
       await this.#pgUpgrade(data, ["--check", `--old-port=${running.port}`]).catch(note);
@@ -106,11 +106,12 @@ export class Workshop {
       throw refuse(`the copy of the data doesn't start:\n${readFileSync(join(work, "old.log"), "utf8")}`);
     });
     const copy = { socketDirectory: work, port };
-    const obstacles = await obstaclesIn(copy);
+    const keepsVersions = await this.#keepsColumnVersions();
+    const obstacles = await obstaclesIn(copy, keepsVersions);
     if (obstacles.length > 0) {
       throw refuse(obstacles.join("\n"));
     }
-    await renumberExtension(copy);
+    await prepareCatalogs(copy, keepsVersions);
     await pgCtl("stop");
     await this.#initdb(control);
     await this.#pgUpgrade(oldCopy, ["--link", "--no-sync", `--old-port=${port}`]);
@@ -130,10 +131,19 @@ export class Workshop {
     await this.#run(join(this.#binDir, "initdb"), ["--sync-only", "--sync-method=syncfs", "-D", upgraded]);
   }
 
+  async #keepsColumnVersions(): Promise<boolean> {
+    const args = ["-C", columnVersionsSetting, "-D", "/", "-c", "config_file=/dev/null"];
+    return (await this.#run(join(this.#binDir, "postgres"), args, { okCodes: [0, 1] })).code === 0;
+  }
+
   async #readSettings(directory: string, shown: string): Promise<void> {
-    const { code, stderr } = await this.#run(join(this.#binDir, "postgres"), ["-C", shown, "-D", directory, "-c", "quorate.restoring=on"], {
-      okCodes: [0, 1],
-    });
+    const { code, stderr } = await this.#run(
+      join(this.#binDir, "postgres"),
+      ["-C", shown, "-D", directory, "-c", "quorate.restoring=on"],
+      {
+        okCodes: [0, 1],
+      },
+    );
     if (code !== 0) {
       throw refuse(`The new PostgreSQL refuses the settings of ${this.#config.node.id}:\n${stderr.trim()}`);
     }
