@@ -24,6 +24,8 @@ export type OpenCluster = {
   readonly dir: string;
   /** It was found at an address. `file` is what a node has told, and there is no directory. */
   readonly remote?: true;
+  /** The new cluster of a major upgrade. */
+  readonly isTwin?: true;
   readonly file: ClusterFile;
 };
 

@@ -53,7 +53,12 @@ export async function upgradeOf(cluster: OpenCluster, plan: TwinPlan): Promise<U
   return {
     plan,
     old,
-    next: { dir, remote: true, file: { ...file, joined: true, orchestrators: [], gateways: [] } },
+    next: {
+      dir,
+      remote: true,
+      isTwin: true,
+      file: { ...file, joined: true, orchestrators: [], gateways: [] },
+    },
     states,
     isEnding,
   };

@@ -90,7 +90,7 @@ export async function watch(
     } else if (nowMs - wellMs > patienceMs) {
       throw cliErrors.error(
         "workflow_stuck",
-        `${name} doesn't get on: ${problem}\nIt keeps trying: see "quorate workflow show ${name}"`,
+        `${name} doesn't get on: ${problem}\nIt keeps trying: see "quorate workflow show ${name}${cluster.isTwin ? " --twin" : ""}"`,
       );
     }
     if (problem !== null && problem !== told.problem) {
@@ -131,7 +131,6 @@ export type OrderOptions = {
   readonly mostPause?: number;
   readonly cancelAfter?: number;
   readonly uncompared?: boolean;
-  readonly twin?: boolean;
   readonly force?: boolean;
 };
 
@@ -165,7 +164,7 @@ export async function order(
   kind: OrderKind,
   options: OrderOptions,
 ): Promise<void> {
-  if (options.twin === true && kind !== "compare") {
+  if (cluster.isTwin === true && kind !== "compare") {
     throw cliErrors.error(
       "refused",
       `an upgrade has more steps: use "quorate cluster upgrade --major N --${kind}"`,
