@@ -2,11 +2,14 @@
  * What operators can ask of a node besides the protocol of terms: one row for each operation, with the forms of its
  * request and its reply. A later release may add rows and optional fields.
  */
+
 import { clusterRecordSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
+import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
+import { inPlaceOperations } from "./in-place.ts";
 
 const nothing = z.object({});
 const text = z.string();
@@ -56,6 +59,7 @@ const backup = z.looseObject({
   repositoryBytes: z.number(),
   lsnStop: text,
   damaged: z.boolean(),
+  major: z.int().optional(),
 });
 
 const restoreTarget = z.union([
@@ -109,6 +113,8 @@ export const operations = {
   /** On a follower: it looks for the leader's new slots at once. True while it has yet to get this one. */
   lacksSlot: [z.object({ name: text }), z.boolean()],
 
+  ...inPlaceOperations,
+
   listBackups: [nothing, z.array(backup)],
   backUp: [z.object({ type: z.enum(["full", "diff", "incr"]), other: otherPostgres.nullable() }), outcome],
   verifyBackups: [nothing, outcome],
@@ -116,6 +122,23 @@ export const operations = {
     z.object({ target: restoreTarget, set: text.optional() }),
     z.object({ backup: text, segments: z.number(), archivedUntilMs: z.number() }),
   ],
+
+  /** Without `binDir`, the installed one. `extensions` has their default versions. */
+  findPostgres: [
+    z.object({ major: z.int(), binDir: text.optional() }),
+    z.object({ binDir: text, version: text, libraries: texts, extensions: z.record(text, text) }),
+  ],
+  /** Of a major upgrade. `gateways`: those that lease connections of this node. */
+  twin: [nothing, z.object({ state: twinStateSchema.nullable(), gateways: texts })],
+  /** `bytes`: what it needs on the disk. */
+  beginTwin: [
+    z.object({ plan: twinPlanSchema, binDir: text, bytes: z.number(), dryRun: z.boolean() }),
+    nothing,
+  ],
+  stageTwin: [twinStageSchema, nothing],
+  endTwin: [z.object({ keep: z.boolean() }), nothing],
+  /** On the leader of the new cluster, whose nodes change their ports. */
+  putNodes: [clusterRecordSchema.pick({ nodes: true }).strip(), nothing],
 
   /** The PostgreSQL for the next start; without `binDir`, the configured one. Returns its version. */
   usePostgres: [z.object({ binDir: text.optional(), dryRun: z.boolean() }), text],
@@ -134,4 +157,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "record",
   "refreshRecord",
   "lacksSlot",
+  // These need the secret id that an operator has given to the nodes.
+  "inPlacePhase",
+  "inPlaceRead",
 ]);

@@ -43,7 +43,8 @@ export type Run = {
 };
 
 const runFile = promisify(execFile);
-const cliTimeoutMs = 240_000;
+/** Long forms raise it for commands with many steps. */
+const cliTimeoutMs = Number(process.env["QUORATE_CLI_TIMEOUT_MS"] ?? 240_000);
 
 /** Runs the CLI as a user does; never rejects for its exit code. */
 export async function quorate(...args: string[]): Promise<Run> {
@@ -61,6 +62,7 @@ export async function quorate(...args: string[]): Promise<Run> {
 
 export type TestClusterOptions = {
   readonly nodes?: number;
+  readonly major?: number;
   readonly zones?: string;
   readonly policy?: string;
   readonly settings?: Readonly<Record<string, string>>;
@@ -121,6 +123,7 @@ export class TestCluster {
       settings = {},
       backup = false,
       gateway = false,
+      major,
     } = this.#options;
     const sets = Object.entries(settings).flatMap(([name, value]) => ["--set", `${name}=${value}`]);
     const size = ["--nodes", String(nodes), "--zones", zones, "--policy", policy];
@@ -133,6 +136,7 @@ export class TestCluster {
       String(this.basePort),
       "--detach",
       ...sets,
+      ...(major === undefined ? [] : ["--major", String(major)]),
       ...(backup ? [] : ["--no-backup"]),
       ...(gateway ? [] : ["--no-gateway"]),
     ];

@@ -8,7 +8,7 @@ import type { ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
 import { column, isCopied, ownPrefix, relations } from "./catalog.ts";
 import { heirOfPostgres } from "./role-plan.ts";
-import { libpqEnvironment } from "./source.ts";
+import { libpqEnvironment, wishAt } from "./source.ts";
 
 export type SchemaStep = { readonly isBeforeCopy: boolean; readonly title: string; readonly sql: string };
 
@@ -33,6 +33,13 @@ const withHeir = (script: string, heir: string): string =>
     (sql, pattern) => sql.replace(pattern, (_, start) => start + pg.escapeIdentifier(heir)),
     script,
   );
+
+/** 17.12 keeps a version of each column among its options. The pg_dump of 18.6 takes it for one that can be set. */
+export const withoutColumnVersions = (script: string): string =>
+  script.replace(/^(ALTER .* ALTER COLUMN .* SET )\((.*\bpg_attver=\d+.*)\);$/gm, (_, start, all: string) => {
+    const rest = all.split(", ").filter((option) => !option.startsWith("pg_attver="));
+    return rest.length === 0 ? "" : `${start}(${rest.join(", ")});`;
+  });
 
 /** Streams find rows by these indexes, so they come before the copy. */
 const keysSql = `
@@ -89,8 +96,14 @@ export async function schemaSteps(
       "--no-tablespaces",
       "--file=-",
     );
-    const sql = script.replace(`\\restrict ${key}`, "").replace(`\\unrestrict ${key}`, "");
-    return { isBeforeCopy, title: items[0]?.title ?? "", sql: withHeir(sql, heirOfPostgres(wish.database)) };
+    const sql = withoutColumnVersions(script)
+      .replace(`\\restrict ${key}`, "")
+      .replace(`\\unrestrict ${key}`, "");
+    return {
+      isBeforeCopy,
+      title: items[0]?.title ?? "",
+      sql: wish.upgradeOf ? sql : withHeir(sql, heirOfPostgres(wish.database)),
+    };
   };
   try {
     const [snapshot] = await column(session, "select pg_export_snapshot()");
@@ -103,11 +116,12 @@ export async function schemaSteps(
         "--no-password",
         "--encoding=UTF8",
       ],
+      ...(wish.upgradeOf ? ["--exclude-schema=quorate"] : []),
       ...["--format=custom", `--file=${dump}`],
     ];
     await run(path.join(binDir, "pg_dump"), args, {
       ...options,
-      env: await libpqEnvironment(wish, directory),
+      env: await libpqEnvironment(wishAt(wish, session), directory),
     });
     const keys = new Set(await column(session, keysSql));
     const slow = new Set(await column(session, slowSql));

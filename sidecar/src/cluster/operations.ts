@@ -1,4 +1,5 @@
 /** What a node does for each row of proto/src/operations.ts. */
+
 import { randomUUID } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";
 import path from "node:path";
@@ -6,6 +7,7 @@ import { isDeepStrictEqual } from "node:util";
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
 import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
+import { allBackups } from "@quorate/backup/repository-info.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
   installedRelease,
@@ -20,12 +22,16 @@ import {
 import { readSecret } from "@quorate/config/config-file.ts";
 import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
 import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quorate/config/machine-files.ts";
+import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { TwinState } from "@quorate/config/twin.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
+import type { Participant } from "../in-place/participant.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import type { Twin } from "../twin/twin.ts";
 import { checkWish, markNode } from "./admission.ts";
 import {
   askPostgres,
@@ -34,6 +40,7 @@ import {
   type SettingsOnTrial,
   showSettings,
 } from "./cluster-settings.ts";
+import { findPostgres } from "./find-postgres.ts";
 import type { Membership } from "./membership.ts";
 import { type RecordKeeper, refuse } from "./record-keeper.ts";
 
@@ -47,7 +54,10 @@ export type OperationParts = {
   readonly membership: Membership;
   readonly pooler: Pooler | undefined;
   readonly materializer: Materializer;
+  readonly inPlace: Participant;
   readonly lacksSlot: (name: string) => Promise<boolean>;
+  readonly twin: Twin;
+  readonly gateways: () => string[];
   readonly restart: () => void;
 };
 
@@ -69,6 +79,7 @@ function describer({
   settings,
   membership,
   pooler,
+  twin,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
   return async () => {
@@ -99,6 +110,8 @@ function describer({
       policies: membership.policies.map(({ name }) => name),
       warnings: [
         ...membership.warnings,
+        ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
+        ...(node.hold === undefined ? [] : [node.hold]),
         ...(keeper.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
         ...(failure === undefined ? [] : [`Postgres can't start with the new settings: ${failure}`]),
         ...(pending === null
@@ -146,7 +159,12 @@ function backupWork(config: SidecarConfig, signal: AbortSignal): BackupWork {
 function secretOf(config: SidecarConfig, { name }: RequestOf<"secret">): string {
   const { cluster, app, backup, tls, monitor, tokenFile } = config;
   if (name === "backup" && backup !== undefined) {
-    const shared = { cluster, app: { user: app.user, database: app.database }, ...portableBackup(backup) };
+    const shared = {
+      cluster,
+      major: majorOfNode(config.dir),
+      app: { user: app.user, database: app.database },
+      ...portableBackup(backup),
+    };
     return JSON.stringify(shared, undefined, 2);
   }
   const files = {
@@ -226,8 +244,37 @@ async function putAside({ config, node }: OperationParts): Promise<void> {
   node.dataWatch.lookAside();
 }
 
+const underWay = ({ plan: { major } }: TwinState): string =>
+  `an upgrade is under way. "quorate cluster upgrade --major ${major}" says which side serves, and --twin lets a command go to the new cluster`;
+
+/** They would make the two clusters of an upgrade differ. */
+const notWithTwin = [
+  "checkSettings",
+  "putSettings",
+  "invite",
+  "markNode",
+  "usePostgres",
+  "restartSidecar",
+  "inPlaceCheck",
+  "inPlaceHold",
+] as const;
+
 export function operationHandlers(parts: OperationParts): OperationHandlers {
-  const { file, config, node, keeper, settings } = parts;
+  const handlers = allHandlers(parts);
+  const guarded = notWithTwin.map((name) => [
+    name,
+    (request: never, signal: AbortSignal) =>
+      parts.twin.state !== undefined || parts.config.isTwin === true
+        ? Promise.reject(
+            refuse("a major upgrade is under way: complete or cancel it first (docs/upgrade.md)"),
+          )
+        : handlers[name](request, signal),
+  ]);
+  return { ...handlers, ...Object.fromEntries(guarded) };
+}
+
+function allHandlers(parts: OperationParts): OperationHandlers {
+  const { file, config, node, keeper, settings, twin } = parts;
   const paths = nodePaths(config.dir);
   const done = () => ({});
   return {
@@ -280,9 +327,11 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
       renewCertificates(ofMachine(loadSidecarConfig(file)), Number.POSITIVE_INFINITY).then(done),
     log: ({ of, offset }) => readLog(of === "postgres" ? paths.postgresLog : paths.sidecarLog, offset),
 
+    ...parts.inPlace.handlers,
+
     async listBackups(_, signal) {
       const info = await backupWork(config, signal).pgbackrest.info();
-      return info.kind === "ok" ? [...info.backups] : [];
+      return allBackups(info);
     },
     backUp: async ({ type, other }, signal) =>
       runBackup(
@@ -296,6 +345,14 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
       return { backup: plan.backup.label, segments: plan.segments, archivedUntilMs: plan.archivedUntilMs };
     },
 
+    twin: async () => ({ state: twin.state ?? null, gateways: parts.gateways() }),
+    beginTwin: (request) => twin.begin(request).then(done),
+    stageTwin: (stage) => twin.goTo(stage).then(done),
+    endTwin: ({ keep }) => twin.end(keep).then(done),
+    putNodes: ({ nodes }) =>
+      keeper.change((stored) => ({ ...stored, record: { ...stored.record, nodes } })).then(done),
+
+    findPostgres: (request) => findPostgres(config, request),
     usePostgres: (request) => usePostgres(file, request),
     async restartSidecar({ dryRun }) {
       if (process.env["QUORATE_SUPERVISED"] === undefined) {

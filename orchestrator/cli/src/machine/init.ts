@@ -35,6 +35,7 @@ import {
   inNewDirectory,
   listenOf,
   type Machine,
+  type WithMajor,
   writeNode,
   writeSecrets,
 } from "./node-files.ts";
@@ -62,6 +63,9 @@ const newSecret = (): string => randomBytes(24).toString("base64url");
 const originOf = ({ fromBackup }: InitRequest): Shared | undefined =>
   fromBackup === undefined ? undefined : parseConfigFile(fromBackup, sharedSchema);
 
+const majorOf = (request: InitRequest): number | undefined =>
+  request.shared.major ?? originOf(request)?.major;
+
 /** Changes nothing. */
 export async function planFirstNode(request: InitRequest): Promise<Welcome> {
   const { machine, wish, shared, settings } = request;
@@ -82,21 +86,29 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
     authorityKey,
   };
   return {
-    shared: { ...shared, cluster, app: origin?.app ?? { user: "app", database: "app" }, secrets },
+    shared: {
+      ...shared,
+      cluster,
+      major: majorOf(request),
+      app: origin?.app ?? { user: "app", database: "app" },
+      secrets,
+    },
     node,
     record: { ...emptyRecord, version: 1, settings, nodes: [node] },
   };
 }
 
-async function checkSetting(name: string, value: Setting): Promise<void> {
+async function checkSetting(name: string, value: Setting, major: number | undefined): Promise<void> {
   if (!settingsSchema.safeParse({ [name]: value }).success) {
     throw bad(`--set ${name}: this is not the name of a setting`);
   }
   const args = ["-C", name, "-D", "/", "-c", "config_file=/dev/null", "-c", `${name}=${value}`];
   const show = async (): Promise<string> => {
-    const shown = await run(path.join(await postgresPrograms(), "postgres"), args).catch((error: unknown) => {
-      throw bad(`--set ${name}: ${/FATAL: +(.+)/.exec(messageOf(error))?.[1] ?? messageOf(error)}`);
-    });
+    const shown = await run(path.join(await postgresPrograms(major), "postgres"), args).catch(
+      (error: unknown) => {
+        throw bad(`--set ${name}: ${/FATAL: +(.+)/.exec(messageOf(error))?.[1] ?? messageOf(error)}`);
+      },
+    );
     return shown.stdout.trim();
   };
   const why = await whyNotForAll(name, show);
@@ -120,7 +132,7 @@ async function checkRequest(request: InitRequest): Promise<void> {
     throw bad("QUORATE_APP_PASSWORD must be printable ASCII");
   }
   for (const [name, value] of Object.entries(settings)) {
-    await checkSetting(name, value);
+    await checkSetting(name, value, majorOf(request));
   }
   for (const { host, ports } of peers === undefined ? [] : parseAddresses(peers)) {
     const socket = connect(ports.grpc, host);
@@ -184,7 +196,12 @@ async function checkRepository({ backup, ...config }: SidecarConfig): Promise<vo
 }
 
 /** Returns the settings that the cluster had at that moment. */
-async function restoreFrom(origin: Shared, config: SidecarConfig, request: InitRequest): Promise<Settings> {
+async function restoreFrom(
+  origin: Shared,
+  config: SidecarConfig,
+  request: InitRequest,
+  withMajor: WithMajor,
+): Promise<Settings> {
   const target = targetOf(
     (request.toTime ?? request.toLsn ?? request.toName) === undefined ? "latest" : undefined,
     request,
@@ -202,7 +219,9 @@ async function restoreFrom(origin: Shared, config: SidecarConfig, request: InitR
       say(
         `restoring backup ${used.label} and up to ${segments} segments of WAL; the archive reaches ${new Date(archivedUntilMs).toISOString()}`,
       );
-      return (await restoreFirstNode({ source, found, into: config, check: false, say })).settings;
+      // After an upgrade in place, the repository has backups of two versions.
+      const into = await withMajor(used.major);
+      return (await restoreFirstNode({ source, found, into, check: false, say })).settings;
     });
   } finally {
     rmSync(scratch, { recursive: true, force: true });
@@ -219,9 +238,9 @@ export async function initNode(request: InitRequest): Promise<Welcome> {
   }
   const origin = originOf(request);
   await inNewDirectory(machine.dir, () =>
-    writeNode(machine, welcome, async (config) => {
+    writeNode(machine, welcome, async (config, withMajor) => {
       await checkRepository(config);
-      const restored = origin && (await restoreFrom(origin, config, request));
+      const restored = origin && (await restoreFrom(origin, config, request, withMajor));
       await writeCheckedJson(nodePaths(machine.dir).founding, tokens.map(keyOf));
       return { ...welcome.record, settings: { ...restored, ...request.settings } };
     }),
