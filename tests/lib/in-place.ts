@@ -3,7 +3,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync } from "node:fs";
 import { paths } from "@quorate/cli/cluster/files.ts";
-import { killTree } from "@quorate/common";
+import { killTree, livePid } from "@quorate/common";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { createAppendLog, forEach, judgeCluster } from "@quorate/lab/checkers/cluster.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
@@ -99,6 +99,6 @@ export async function runCommand(
   return said;
 }
 
-/** A sidecar with all that it has started. */
+/** A sidecar with all that it has started. After the decision, one may be restarting already. */
 export const killNodes = (cluster: TestCluster, ids = cluster.ids) =>
-  ids.map((id) => killTree(cluster.sidecarPid(id)));
+  ids.flatMap((id) => livePid(paths.sidecarPid(cluster.dir, id)) ?? []).map((pid) => killTree(pid));
