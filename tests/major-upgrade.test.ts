@@ -13,19 +13,22 @@ t.test("there, back, and there for good", async (t) => {
     settings: { random_page_cost: "1.5" },
   });
   await makeShop(cluster);
+  await sql(cluster.superuser("n1", "postgres"), "grant create on schema public to web");
   const before = await sql(shopUrl(cluster), factsSql);
   const words = ["cluster", "upgrade", "--major", "18"];
   const ports = `--port-offset=${(await freePortRange()) - cluster.basePort}`;
 
   await sql(cluster.superuser("n1"), "create table keyless (n int); create publication all_of_it");
   await sql(cluster.superuser("n1", "postgres"), "create table misplaced ()");
+  await sql(shopUrl(cluster), "create domain grabbing as int");
   const refused = await quorate(...words, ports, "--dir", cluster.dir);
-  for (const name of ["keyless", "all_of_it", "misplaced"]) {
+  for (const name of ["keyless", "all_of_it", "misplaced", "domains of web"]) {
     t.match(refused.stdout + refused.stderr, new RegExp(`blocks .*${name}`));
   }
   t.same([refused.code, existsSync(`${cluster.dir}/nodes/n1/twin`)], [1, false], "nothing has begun");
   await sql(cluster.superuser("n1"), "drop table keyless; drop publication all_of_it");
   await sql(cluster.superuser("n1", "postgres"), "drop table misplaced");
+  await sql(shopUrl(cluster), "drop domain grabbing");
 
   const shop = new Shop(t, cluster);
   const step = (major: number, ...more: string[]) =>
@@ -39,7 +42,15 @@ t.test("there, back, and there for good", async (t) => {
     { code: "QR020" },
     "control: without a gateway",
   );
+  const refusesToLose = async (end: string, place: Parameters<typeof sql>[0]): Promise<void> => {
+    await sql(place, "create table stray as select 1");
+    const { code, stdout, stderr } = await quorate(...words, end, "--dir", cluster.dir);
+    t.match(`${code} ${stdout}${stderr}`, /^1 .*blocks .*stray/s, `${end} would lose a table`);
+    await sql(place, "drop table stray");
+  };
+  await refusesToLose("--complete", cluster.superuser("n1", "shop"));
   await step(17, "--reverse", patient);
+  await refusesToLose("--cancel", shopUrl(cluster).replace("/shop", "/postgres"));
   await step(18, "--switch", patient);
   await step(18, "--compare");
   // A single node has nobody to hand over to, so its restart ends open transactions.

@@ -38,6 +38,22 @@ test("nothing blocks the shop", async (t) => {
   ]);
 });
 
+test("in an upgrade, nobody's code gets the rights of a superuser who owns something", async (t) => {
+  await old.sql("create database mixed owner shopkeeper");
+  const upgrade = { ...wishFor(old, "mixed"), upgradeOf: [] };
+  const own = (name: string) => serverOf(old, name);
+  const blocksAfter = async (sql: string): Promise<string[]> => {
+    await old.sql(sql, "mixed");
+    const { report } = await checkImport(upgrade, own, new AbortController().signal, own("mixed"));
+    return topics(report.findings, "blocks");
+  };
+  t.same(await blocksAfter("create domain theirs as int"), []);
+  t.same(await blocksAfter("set role shopkeeper; create function f() returns int return 1"), [
+    "mighty_owners",
+  ]);
+  t.same(await blocksAfter("alter domain theirs owner to shopkeeper"), []);
+});
+
 test("what blocks is mended by the commands that come with it", async (t) => {
   await old.sql(
     `create role weak login password 'weak'; create role stranger;

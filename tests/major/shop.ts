@@ -26,6 +26,7 @@ export async function makeShop(cluster: TestCluster): Promise<void> {
   await sql(
     cluster.superuser(leader, "shop"),
     `create extension citext; create table notes (text citext primary key); insert into notes values ('Ours');
+     revoke execute on function pg_sleep_for from public;
      alter database shop set search_path = public, "odd one";
      set role web; create type state as enum ('open', 'paid');
      create table orders (id bigserial primary key, state state not null)`,
@@ -44,6 +45,7 @@ export function shopUrl(cluster: TestCluster, port?: number): string {
 
 /** All that must be the same afterwards, besides the orders. */
 export const factsSql = `select current_setting('work_mem'), current_setting('search_path'), current_setting('random_page_cost'),
+  has_function_privilege('pg_sleep_for(interval)', 'execute'),
   pg_has_role('staff', 'member'), (select rolsuper from pg_roles where rolname = 'boss'),
   (select tableowner from pg_tables where tablename = 'notes'), (select text from notes where text = 'OURS'),
   array(select concat_ws(' ', datname, datdba::regrole, datconnlimit) from pg_database order by 1),

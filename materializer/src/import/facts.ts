@@ -55,6 +55,10 @@ const listSql = {
     where relnamespace = to_regnamespace('quorate') and relkind in ('r', 'p', 'S') and ${isNotOfExtension("pg_class", "c.oid")}`,
   cFunctions: `select p.oid::regprocedure::text from pg_proc p join pg_language l on l.oid = prolang
     where lanname = 'c' and ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}`,
+  codeOwners: `select pg_get_userbyid(proowner) from pg_proc p
+      where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}
+    union select pg_get_userbyid(typowner) from pg_type t
+      where typtype = 'd' and ${isUserSchema("typnamespace")} and ${isNotOfExtension("pg_type", "t.oid")}`,
   extensions: "select extname from pg_extension where extname !~ '^quorate'",
   extensionTables: "select unnest(extconfig)::regclass::text from pg_extension where extname !~ '^quorate'",
   collations: `select distinct collname from pg_depend join pg_collation o on o.oid = refobjid

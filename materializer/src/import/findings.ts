@@ -9,6 +9,7 @@ import {
   hasScram,
   heirOfPostgres,
   membershipSql,
+  type Owner,
   ownersHere,
   planRoles,
   postgresOwns,
@@ -344,6 +345,26 @@ export const judgeOwners = (owners: readonly string[], mighty: readonly string[]
     ["Give their objects to other roles on the old server, or rename them on one side."],
   );
 
+/** In an upgrade mighty roles keep their objects. The builder has their rights, and calls the code of `codeOwners`. */
+export function judgeMixedOwners(
+  owners: readonly Owner[],
+  codeOwners: readonly string[],
+  mighty: readonly string[],
+): Maybe {
+  const isMighty = (name: string): boolean => name !== "pg_database_owner" && mighty.includes(name);
+  const gaining = codeOwners.filter((name) => !isMighty(name));
+  return (
+    gaining.length > 0 &&
+    about(
+      blocks,
+      "mighty_owners",
+      owners.map(({ name }) => name).filter(isMighty),
+      `Functions or domains of ${listed(gaining)} could run with the rights of these owners, which reach beyond the database`,
+      ["Give the database and its objects to ordinary roles until the upgrade ends: ALTER … OWNER TO."],
+    )
+  );
+}
+
 function ofRoles(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe[] {
   const plan = planRoles(old, ours.roles, database);
   const users = plan.made.filter(({ logsIn }) => logsIn);
@@ -404,7 +425,10 @@ function ofRoles(old: OldFacts, ours: OurFacts, { database }: ImportWish): Maybe
 export function judge(old: OldFacts, ours: OurFacts, wish: ImportWish): Finding[] {
   const ofOld = [...ofServer(old), ...ofRights(old, wish), ...ofContents(old)];
   const isUpgrade = wish.upgradeOf !== undefined;
-  return (isUpgrade ? ofOld : [...ofOld, ...ofTarget(old, ours, wish), ...ofRoles(old, ours, wish)])
+  const ofBoth = isUpgrade
+    ? [judgeMixedOwners(old.owners, old.lists.codeOwners, ours.roles.mighty)]
+    : [...ofTarget(old, ours, wish), ...ofRoles(old, ours, wish)];
+  return [...ofOld, ...ofBoth]
     .filter((each) => each !== false)
     .flatMap((each) => (isUpgrade ? forUpgrade(each) : each))
     .sort((a, b) => a.level.localeCompare(b.level));

@@ -10,8 +10,8 @@ import { column, copiedTables, hasSchema } from "./catalog.ts";
 import { checkImport } from "./check.ts";
 import { readDefinitions } from "./definitions.ts";
 import { schemaSteps } from "./dump.ts";
-import { readLineage, readMightyRoles, readOwners } from "./facts.ts";
-import { judgeOwners } from "./findings.ts";
+import { readLineage, readList, readMightyRoles, readOwners } from "./facts.ts";
+import { judgeMixedOwners, judgeOwners } from "./findings.ts";
 import { publish } from "./publication.ts";
 import { createRecordSql, readRecord, runSteps } from "./record.ts";
 import { ownersHere } from "./role-plan.ts";
@@ -31,15 +31,14 @@ async function checkAndMakeAccounts(it: Import, session: pg.Client, turn: Turn):
 
 /** The owners may have changed since the check. */
 async function readBuilderRights(it: Import, there: pg.Client, here: pg.Client): Promise<BuilderRights> {
-  if (it.wish.upgradeOf !== undefined) {
-    // Every role stays what it was.
-    const owners = (await readOwners(there))
-      .map(({ name }) => name)
-      .filter((name) => name !== "pg_database_owner");
-    return { owners, settings: await readFunctionSettings(there) };
-  }
-  const owners = ownersHere(await readOwners(there), it.wish.database);
-  const finding = judgeOwners(owners, await readMightyRoles(here));
+  const [all, mighty] = [await readOwners(there), await readMightyRoles(here)];
+  // In an upgrade every role stays what it was.
+  const owners = it.wish.upgradeOf
+    ? all.map(({ name }) => name).filter((name) => name !== "pg_database_owner")
+    : ownersHere(all, it.wish.database);
+  const finding = it.wish.upgradeOf
+    ? judgeMixedOwners(all, await readList(there, "codeOwners"), mighty)
+    : judgeOwners(owners, mighty);
   if (finding !== false) {
     throw materializerErrors.error("import_blocked", finding.text);
   }

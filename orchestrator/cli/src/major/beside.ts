@@ -22,8 +22,8 @@ import {
 import { copyAccounts, databasesOf, fill, importsOf, lackingImports } from "./contents.ts";
 import { awaitWorking, endTwins, sweepOld, takePlaces } from "./ending.ts";
 import { moveGateways } from "./gateways.ts";
-import { findLosses } from "./obstacles.ts";
-import { type Step, stepLines, whyNot } from "./steps.ts";
+import { findLosses, findStrays, isOwnDatabase } from "./obstacles.ts";
+import { begunEnd, type Step, stepLines, whyNot } from "./steps.ts";
 
 export type BesideOptions = BeginOptions & StartOptions & OrderOptions;
 
@@ -87,6 +87,12 @@ const work: Readonly<Record<Step, Work>> = {
     }
     if (imports.every(({ serving }) => serving === "old")) {
       await fill(upgrade, options);
+      if (isInFront(upgrade)) {
+        // Gateways check logins there.
+        await persist("the roles to be copied", () =>
+          copyAccounts(upgrade.plan, [upgrade.old, upgrade.next]),
+        );
+      }
     }
     const now = await importsOf(upgrade);
     for (const each of now) {
@@ -145,9 +151,11 @@ const work: Readonly<Record<Step, Work>> = {
     // They take their triggers off one table at a time, and refuse if a switch has come in between.
     await orderAll(upgrade, isInFront(upgrade) && force ? [] : imports, "cancel", options);
     await sweepOld(upgrade);
-    await endTwins(presentNodes(upgrade, force), force);
+    // A new cluster that can't be asked may have served: an interrupted --force leaves no sign of that.
+    const keep = force || imports.length === 0;
+    await endTwins(presentNodes(upgrade, force), keep);
     say(
-      `The upgrade is cancelled.${force ? ` The new data stays in twin-${upgrade.plan.id} in each node's directory.` : ""}`,
+      `The upgrade is cancelled.${keep ? ` The new data stays in twin-${upgrade.plan.id} in each node's directory.` : ""}`,
     );
   },
 };
@@ -190,6 +198,14 @@ async function checkStep(
       : [];
   if (onlyNew.length > 0) {
     throw refusal(`only the new cluster has the database ${onlyNew.join(", ")}: save and drop it first`);
+  }
+  const isEnd = step === "complete" || step === "cancel";
+  if (isEnd && force !== true && isInFront(upgrade) && begunEnd(imports, isEnding) === undefined) {
+    const [spare, side] = step === "complete" ? [upgrade.old, "old"] : [upgrade.next, "new"];
+    const isWhole = (name: string): boolean =>
+      imports.some(({ summary, state }) => summary === name && /^(following|switched)$/.test(state));
+    const databases = (await databasesOf(spare)).filter((name) => isOwnDatabase(name) || isWhole(name));
+    heed(await findStrays(spare, side, databases));
   }
 }
 

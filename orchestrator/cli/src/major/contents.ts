@@ -2,7 +2,7 @@
 import { createHash } from "node:crypto";
 import { type ImportWish, importWishSchema } from "@quorate/config/import-wish.ts";
 import type { TwinPlan } from "@quorate/config/twin.ts";
-import pg from "pg";
+import { scramVerifier } from "@quorate/wire/scram.ts";
 import type { OpenCluster } from "../cluster/files.ts";
 import { postgresPrograms } from "../cluster/installation.ts";
 import { betweenSteps } from "../interrupt.ts";
@@ -13,13 +13,12 @@ import {
   createDatabases,
   dropDatabases,
 } from "../shards/copy-accounts.ts";
-import { Sessions } from "../shards/sessions.ts";
+import { column, Sessions } from "../shards/sessions.ts";
 import { askLeader as askSidecar, leaderNode } from "../sightings.ts";
 import { withSocketOf } from "../superuser.ts";
 import { say } from "../voice.ts";
 import {
   allWorkflows,
-  askHome,
   askLeader,
   beginWorkflow,
   hasEnded,
@@ -27,6 +26,7 @@ import {
   type Workflow,
 } from "../workflows/records.ts";
 import { watch } from "../workflows/verbs.ts";
+import { copyDatabaseRights, copySystemRights } from "./carry.ts";
 import { persist, type Upgrade } from "./clusters.ts";
 import { isOwnDatabase } from "./obstacles.ts";
 
@@ -44,9 +44,10 @@ export const importsOf = ({ next }: Upgrade, timeoutMs?: number): Promise<Workfl
     timeoutMs,
   );
 
+const databasesSql = "select datname from pg_database where datallowconn and datconnlimit <> -2 order by 1";
+
 export async function databasesOf(cluster: OpenCluster): Promise<string[]> {
-  const sql = "select datname from pg_database where datallowconn and datconnlimit <> -2 order by 1";
-  return (await persist("a leader", () => askLeader<{ datname: string }>(cluster, sql))).map(
+  return (await persist("a leader", () => askLeader<{ datname: string }>(cluster, databasesSql))).map(
     ({ datname }) => datname,
   );
 }
@@ -76,7 +77,7 @@ export async function wishFor(
   return importWishSchema.parse({ source, secret: { password }, database, upgradeOf });
 }
 
-/** Roles with their passwords, and the settings of roles and databases. `between` may make databases. */
+/** Roles with their passwords, settings, and the rights that no import brings. `between` makes databases. */
 export async function copyAccounts(
   { major }: TwinPlan,
   [source, target]: readonly [OpenCluster, OpenCluster],
@@ -93,21 +94,31 @@ export async function copyAccounts(
       await copyRoles({ binDir, from, to }, both);
       await between?.(both);
       await copySettings(both);
+      await copyDatabaseRights(both);
+      for (const database of await column(both.added, databasesSql)) {
+        if ((await column(both.home, databasesSql)).includes(database)) {
+          await using inside = new Sessions();
+          const pair = { home: await inside.open(from, database), added: await inside.open(to, database) };
+          await (between && copyExtensions(pair, database));
+          for (const sql of await copySystemRights(pair, isOwnDatabase(database))) {
+            say(`warns   ${database}: the other cluster lacks the object of: ${sql}`);
+          }
+        }
+      }
     }),
   );
 }
 
 /** Those that no import brings. */
-async function copyExtensions({ old, next }: Upgrade, database: string): Promise<void> {
-  const rows = await askHome<{ sql: string }>(
-    old,
-    database,
+async function copyExtensions({ home, added }: Both, database: string): Promise<void> {
+  const statements = await column(
+    home,
     `select concat(case when extname !~ '^quorate' and schema <> 'pg_catalog' then format('create schema if not exists %s;', schema) end,
        format('create extension if not exists %I', extname), case when extname !~ '^quorate' then ' schema ' || schema end) as sql
      from pg_extension, cast(extnamespace::regnamespace as text) schema where extname = 'quorate' or $1 order by oid`,
-    String(isOwnDatabase(database)),
+    [isOwnDatabase(database)],
   );
-  await askHome(next, database, rows.map(({ sql }) => sql).join(";"));
+  await added.query(statements.join(";"));
 }
 
 async function prepare(
@@ -121,10 +132,8 @@ async function prepare(
   ) {
     await askLeader(old, `create role ${upgradeRole} superuser login`);
   }
-  await askLeader(
-    old,
-    `set password_encryption = 'scram-sha-256'; alter role ${upgradeRole} password ${pg.escapeLiteral(plan.password)}`,
-  );
+  // Monitors can read statements, so it holds no password.
+  await askLeader(old, `alter role ${upgradeRole} password '${scramVerifier(plan.password)}'`);
   const lacking = lackingImports(databases, imports);
   // Before the first import that is the first database of every new cluster, whose owner may have to go.
   await withSocketOf(await leaderNode(next), async (server) => {
@@ -135,9 +144,6 @@ async function prepare(
     );
   });
   await copyAccounts(plan, [old, next], createDatabases);
-  for (const database of [...databases.filter(isOwnDatabase), ...lacking]) {
-    await copyExtensions(upgrade, database);
-  }
 }
 
 /** One database after the other, until all follow. Only while the old cluster serves all of them. */

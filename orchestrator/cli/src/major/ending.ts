@@ -8,9 +8,12 @@ import { livePid } from "../cluster/processes.ts";
 import { withSession } from "../cohort.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { leave } from "../rolling.ts";
+import { column, Sessions } from "../shards/sessions.ts";
 import { askLeader as askSidecar, grpcAddress, leaderNode, takePicture } from "../sightings.ts";
+import { withSocketOf } from "../superuser.ts";
 import { say } from "../voice.ts";
 import { askHome, askLeader } from "../workflows/records.ts";
+import { raiseSequences } from "./carry.ts";
 import { hasMoved, persist, presentNodes, type Upgrade, withNodes } from "./clusters.ts";
 import { databasesOf, upgradeRole } from "./contents.ts";
 import { identifierOf, tellOwnGateways } from "./gateways.ts";
@@ -98,6 +101,24 @@ const sweepSql = `do $$ begin
   drop owned by ${upgradeRole} cascade;
 end $$`;
 
+/** Behind a closed gate the database has got the new cluster's rows, but not its sequences. */
+async function mendSequences(old: OpenCluster, database: string): Promise<void> {
+  await withSocketOf(await leaderNode(old), async (server) => {
+    await using sessions = new Sessions();
+    const session = await sessions.open(server, database);
+    const gateSql =
+      "select oid::regclass::text from pg_class where relname = 'gate' and relowner = $1::regrole";
+    const [gate] = await column(session, gateSql, [upgradeRole]);
+    if (gate !== undefined && (await column(session, `select from ${gate} where not is_open`)).length > 0) {
+      const failed = await raiseSequences(session);
+      say(
+        `warns   ${database}: the new cluster's last transactions may be missing. Sequences now continue behind their integer columns. ` +
+          `Raise all others with setval()${failed.map((each) => `, and ${each}`).join("")}.`,
+      );
+    }
+  });
+}
+
 /** Removes all that the upgrade has made in the old cluster. It doesn't need the new one. */
 export function sweepOld({ old }: Upgrade): Promise<void> {
   return persist("the old cluster to be cleaned", async () => {
@@ -109,6 +130,7 @@ export function sweepOld({ old }: Upgrade): Promise<void> {
         upgradeRole,
       );
       for (const database of await databasesOf(old)) {
+        await mendSequences(old, database);
         await askHome(old, database, sweepSql);
       }
       await askLeader(old, `drop role ${upgradeRole}`);

@@ -27,7 +27,30 @@ const ofCluster: readonly Question[] = [
   },
 ];
 
-const ofEveryDatabase: readonly Question[] = [
+const again = "Drop them, and make them again after the upgrade. Or upgrade with --in-place.";
+
+export const ofEveryDatabase: readonly Question[] = [
+  {
+    sql: `select evtname from pg_event_trigger t
+      where not exists (select from pg_depend where (classid, objid, deptype) = (t.tableoid, t.oid, 'e'))`,
+    text: "Event triggers aren't copied",
+    mend: again,
+  },
+  {
+    sql: "select pubname from pg_publication where pubname !~ '^quorate_'",
+    text: "Publications aren't copied",
+    mend: again,
+  },
+  {
+    sql: "select subname from pg_subscription join pg_database d on d.oid = subdbid where datname = current_database()",
+    text: "Subscriptions aren't copied",
+    mend: again,
+  },
+  {
+    sql: "select oid from pg_largeobject_metadata",
+    text: "Large objects aren't copied",
+    mend: "Move them into bytea columns, or upgrade with --in-place.",
+  },
   {
     sql: `select c::regclass::text from pg_extension, unnest(extconfig, extcondition) e (c, condition), pg_class r
       where r.oid = c and case when extname !~ '^quorate' and relkind = 'r'
@@ -50,30 +73,59 @@ const ofOwnDatabase: Question = {
   mend: "Move them into another database, or upgrade with --in-place.",
 };
 
+/** Each table that a stream follows has the import's trigger. No gate stops CREATE TABLE. */
+export const ofSpareDatabase: Question = {
+  sql: `select c.oid::regclass::text from pg_class c
+    where relkind = 'r' and relpersistence = 'p' and c.oid >= 16384 and relnamespace::regnamespace::text !~ '^quorate(_import_|$)'
+      and not exists (select from pg_trigger where tgrelid = c.oid and tgname ^@ 'quorate_import_')
+      and not exists (select from pg_depend where (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))`,
+  text: "No stream has followed these tables",
+  mend: "Save what you need of them, and drop them in that cluster.",
+};
+
 const blocks = (names: readonly string[], text: string, mend: string): Finding[] =>
   names.length === 0
     ? []
     : [{ level: "blocks", topic: "upgrade", text: `${text}: ${names.join(", ")}.`, mend: [mend] }];
 
+async function ask(
+  cluster: OpenCluster,
+  database: string,
+  questions: readonly Question[],
+  prefix: string,
+): Promise<Finding[]> {
+  const sql = questions.map(({ sql }, at) => `array(${sql} limit 8)::text[] as "${at}"`).join();
+  const [row] = await askHome<Record<number, string[]>>(cluster, database, `select ${sql}`);
+  return questions.flatMap(({ text, mend }, at) => blocks(row?.[at] ?? [], prefix + text, mend));
+}
+
+/** What only the cluster has that an end gives up. Its gates are closed. */
+export async function findStrays(
+  cluster: OpenCluster,
+  side: string,
+  databases: readonly string[],
+): Promise<Finding[]> {
+  const findings: Finding[] = [];
+  for (const database of databases) {
+    const question = isOwnDatabase(database)
+      ? { ...ofOwnDatabase, mend: ofSpareDatabase.mend }
+      : ofSpareDatabase;
+    findings.push(...(await ask(cluster, database, [question], `${database} of the ${side} cluster: `)));
+  }
+  return findings;
+}
+
 /** Asked again before a switch. */
 export async function findLosses(cluster: OpenCluster, databases: readonly string[]): Promise<Finding[]> {
-  const ask = async (
-    database: string,
-    questions: readonly Question[],
-    prefix: string,
-  ): Promise<Finding[]> => {
-    const sql = questions.map(({ sql }, at) => `array(${sql} limit 8)::text[] as "${at}"`).join();
-    const [row] = await askHome<Record<number, string[]>>(cluster, database, `select ${sql}`);
-    return questions.flatMap(({ text, mend }, at) => blocks(row?.[at] ?? [], prefix + text, mend));
-  };
   const running = (await allWorkflows(cluster)).filter((each) => !hasEnded(each)).map(({ name }) => name);
   const findings = [
     ...blocks(running, "Workflows are under way", "Complete or cancel them."),
-    ...(await ask("postgres", ofCluster, "")),
+    ...(await ask(cluster, "postgres", ofCluster, "")),
   ];
   for (const database of databases) {
     findings.push(
       ...(await ask(
+        cluster,
         database,
         [...ofEveryDatabase, ...(isOwnDatabase(database) ? [ofOwnDatabase] : [])],
         `${database}: `,

@@ -74,7 +74,7 @@ const createSql = `select format('create database %I template template0 owner %s
       else format('locale_provider icu icu_locale %L', datlocale) || coalesce(' icu_rules ' || quote_literal(daticurules), '') end ||
     format(' is_template %s allow_connections %s connection limit %s', datistemplate::text, datallowconn::text, datconnlimit)
   from pg_database where datname = $1`;
-const rightsSql = `select format('revoke all on database %I from public, %s', datname, datdba::regrole) from pg_database
+export const rightsSql = `select format('revoke all on database %I from public, %s', datname, datdba::regrole) from pg_database
     where datname = $1 and datacl is not null
   union all select format('set role %s; grant %s on database %I to %s %s; set role none', grantor::regrole, privilege_type, datname,
     case grantee when 0 then 'public' else grantee::regrole::text end, case when is_grantable then 'with grant option' end)

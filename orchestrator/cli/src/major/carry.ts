@@ -1,0 +1,85 @@
+/** What no import carries from one cluster of an upgrade to the other: rights outside of its dump, and lost sequences. */
+import { codeOf, messageOf } from "@quorate/common";
+import pg from "pg";
+import { type Both, rightsSql } from "../shards/copy-accounts.ts";
+import { column } from "../shards/sessions.ts";
+
+/** How they differ from those after initdb or CREATE EXTENSION. `$1`: also in the schemas that a dump would bring. */
+const changedRightsSql = `
+  with objects (catalog, id, part, schema, target, acl, usual) as (
+    select tableoid, oid, 0, pronamespace, 'on routine ' || oid::regprocedure, proacl, acldefault('f', proowner) from pg_proc
+    union all select tableoid, oid, 0, oid, format('on schema %I', nspname), nspacl, acldefault('n', nspowner) from pg_namespace
+    union all select tableoid, oid, 0, relnamespace, 'on table ' || oid::regclass, relacl,
+      acldefault(case relkind when 'S' then 's' else 'r' end::"char", relowner) from pg_class
+    union all select c.tableoid, c.oid, attnum, relnamespace, format('(%I) on table %s', attname, c.oid::regclass), attacl, null
+      from pg_class c join pg_attribute on attrelid = c.oid where not attisdropped)
+  select format(command, privilege_type, target, coalesce(nullif(grantee, 0)::regrole::text, 'public'),
+    case when is_grantable then 'with grant option' end)
+  from objects join pg_namespace n on n.oid = schema
+  left join pg_init_privs on (classoid, objoid, objsubid) = (catalog, id, part),
+  lateral (values ('revoke %s %s from %s', coalesce(initprivs, usual), acl),
+    ('grant %s %s to %s %s', acl, coalesce(initprivs, usual))) ways (command, these, but),
+  lateral (select grantee, privilege_type, is_grantable from unnest(these) item, aclexplode(array[item])
+    except select grantee, privilege_type, is_grantable from unnest(but) item, aclexplode(array[item])) changes
+  where acl is not null and (nspname in ('pg_catalog', 'quorate') or $1 and nspname !~ '^(pg_|information_schema$)')
+  order by command desc`;
+
+/** On the objects of PostgreSQL and Quorate. Returns the statements whose object the new cluster lacks. */
+export async function copySystemRights({ home, added }: Both, isOwnDatabase: boolean): Promise<string[]> {
+  const left: string[] = [];
+  for (const sql of await column(home, changedRightsSql, [isOwnDatabase])) {
+    await added
+      .query(sql)
+      .catch((error: unknown) =>
+        /^(3F000|42(883|P01|703|704))$/.test(codeOf(error) ?? "") ? left.push(sql) : Promise.reject(error),
+      );
+  }
+  return left;
+}
+
+const accessSql = `select format('alter database %1$I owner to %2$s; alter database %1$I connection limit %3$s; comment on database %1$I is %4$L',
+    datname, datdba::regrole, datconnlimit, shobj_description(oid, 'pg_database'))
+  from pg_database where datname = $1`;
+
+/** The owner, the limit and the rights of each database that both have. */
+export async function copyDatabaseRights({ home, added }: Both): Promise<void> {
+  const namesSql = "select datname from pg_database where datconnlimit <> -2";
+  const revokesSql = `select distinct format('revoke all on database %I from %s cascade', datname,
+      coalesce(nullif(grantee, 0)::regrole::text, 'public'))
+    from pg_database, aclexplode(datacl) where datname = $1`;
+  const present = await column(added, namesSql);
+  for (const name of (await column(home, namesSql)).filter((each) => present.includes(each))) {
+    const rights = await column(home, rightsSql, [name]);
+    const revokes = rights.length === 0 ? [] : await column(added, revokesSql, [name]);
+    await added.query([...revokes, ...(await column(home, accessSql, [name])), ...rights].join(";"));
+  }
+}
+
+const drawingSql = `
+  select seqrelid::regclass::text as sequence, sign(seqincrement)::int as direction, pg_get_userbyid(relowner) as owner,
+    format('select %s(%I)::text as last from %s where %2$I between %4$s and %5$s',
+      case when seqincrement > 0 then 'max' else 'min' end, attname, c.oid::regclass, seqmin, seqmax) as sql
+  from (select objid, refobjid, refobjsubid from pg_depend where classid = 'pg_class'::regclass and refclassid = classid
+    union select refobjid, adrelid, adnum from pg_depend join pg_attrdef d on (d.tableoid, d.oid) = (classid, objid)
+      where refclassid = 'pg_class'::regclass) uses (seqrelid, attrelid, attnum)
+  join pg_sequence using (seqrelid) join pg_attribute using (attrelid, attnum) join pg_class c on c.oid = attrelid
+  where atttypid = any ('{int2,int4,int8}'::regtype[]) and relkind in ('r', 'p') and relpersistence = 'p'`;
+
+/** Puts sequences behind the integer columns that draw from them. Returns those for which that has failed. */
+export async function raiseSequences(session: pg.Client): Promise<string[]> {
+  type Drawing = { sequence: string; direction: number; owner: string; sql: string };
+  const failed: string[] = [];
+  for (const { sequence, direction, owner, sql } of (await session.query<Drawing>(drawingSql)).rows) {
+    try {
+      // Planning may call the owner's functions.
+      const results = await session.query(`set local quorate.act_as = ${pg.escapeLiteral(owner)}; ${sql}`);
+      await session.query(
+        `select setval($1, $2::bigint) from ${sequence} where $2::bigint ${direction > 0 ? ">=" : "<="} last_value`,
+        [sequence, [results].flat().at(-1)?.rows[0].last],
+      );
+    } catch (error) {
+      failed.push(`${sequence} (${messageOf(error)})`);
+    }
+  }
+  return failed;
+}
