@@ -47,7 +47,7 @@ async function nodeIn(t: Test, phase: InPlacePhase) {
     "sidecar.json": '{"postgres": {"binDir": "/17"}}',
     state: {},
     data: data("17"),
-    upgrade: { new: data("18") },
+    "data.up": { new: data("18") },
   });
   await store(dir, { ...plan, phase });
   const at = (name: string): string => join(dir, name);
@@ -55,10 +55,16 @@ async function nodeIn(t: Test, phase: InPlacePhase) {
     (await settleUpgrade(at("sidecar.json"), { dir, host: "" }))?.phase,
     majorOfNode(dir),
     JSON.parse(readFileSync(at("sidecar.json"), "utf8")).postgres.binDir,
-    existsSync(at("upgrade")),
+    existsSync(at("data.up")),
   ];
   return { at, settle };
 }
+
+test("a start leaves an operator's directory alone", async (t) => {
+  const dir = t.testdir({ upgrade: { "dump.sql": "" } });
+  await settleUpgrade(join(dir, "sidecar.json"), { dir, host: "" });
+  t.ok(existsSync(join(dir, "upgrade/dump.sql")));
+});
 
 test("before the decision, a restart keeps the old data", async (t) => {
   t.same(await (await nodeIn(t, "held")).settle(), ["givenUp", 17, "/17", false]);
@@ -70,8 +76,8 @@ test("after the decision, the exchange continues wherever it was interrupted", a
     ["data/global/pg_control", "data/global/pg_control.old"],
     ["data/quorate.life", "gone"],
     ["data", "data.lost"],
-    ["upgrade/new", "data"],
-    ["upgrade", "removed"],
+    ["data.up/new", "data"],
+    ["data.up", "removed"],
   ] as const;
   for (let count = 0; count <= changes.length; count++) {
     const { at, settle } = await nodeIn(t, "decided");
@@ -90,7 +96,7 @@ test("after the decision, the exchange continues wherever it was interrupted", a
 
 test("a node doesn't start with old data if it lacks the new data, or the outcome", async (t) => {
   const { at, settle } = await nodeIn(t, "decided");
-  rmSync(at("upgrade"), { recursive: true });
+  rmSync(at("data.up"), { recursive: true });
   await t.rejects(settle(), /is missing/);
   writeFileSync(at("state/upgrade.json"), "{");
   await t.rejects(settle(), /is damaged/);

@@ -53,7 +53,7 @@ t.test("in the middle of a step, a process of a node dies", async (test) => {
       test.match(said, /given up/, said),
     );
   const appears = (id: string, file: string) =>
-    poll(() => existsSync(`${paths.node(cluster.dir, id)}/upgrade/${file}`), {
+    poll(() => existsSync(`${paths.node(cluster.dir, id)}/data.up/${file}`), {
       what: file,
       timeoutMs: 60_000,
       intervalMs: 5,

@@ -55,7 +55,7 @@ export async function judge(
   const dirs = cluster.ids.map((id) => paths.node(cluster.dir, id));
   test.same([...new Set(dirs.map(majorOfNode))], [major], `all have PostgreSQL ${major}`);
   test.same(
-    dirs.filter((dir) => existsSync(`${dir}/upgrade`)),
+    dirs.filter((dir) => existsSync(`${dir}/data.up`)),
     [],
     "no copy is left",
   );

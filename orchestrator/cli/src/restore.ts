@@ -26,7 +26,7 @@ import {
   paths,
   writeCluster,
 } from "./cluster/files.ts";
-import { postgresPrograms } from "./cluster/installation.ts";
+import { programsForBackup } from "./cluster/installation.ts";
 import { allPorts, basePortOf, planCluster, shardStride } from "./cluster/plan.ts";
 import { isPortFree } from "./cluster/processes.ts";
 import { cliErrors } from "./error-codes.ts";
@@ -334,8 +334,7 @@ async function restoreInto(
 ): Promise<RestoredCluster> {
   const dir = path.resolve(request.into ?? "");
   const { config } = source;
-  const binDir =
-    found.isFormer === true ? await postgresPrograms(found.plan.backup.major) : config.postgres.binDir;
+  const binDir = await programsForBackup(config.postgres.binDir, found.plan.backup.major);
   const plan = { ...newPlan(original, request), binDir };
   const identity = await fillDirectory(dir, async () => {
     writeCluster(dir, plan, config.postgres.settings, localBackup(config.backup.pgbackrest));

@@ -1,6 +1,8 @@
-/** SQL before pg_upgrade: what it would lose without a word, and what it needs to see our extension. */
+/** SQL around pg_upgrade: what it would lose without a word, and what it needs to see our extension. */
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
+
+export const longTimeoutMs = 24 * 3_600_000;
 
 const ofClusterSql = `
   select format('The tablespace %I is outside the data directory. Move its contents to pg_default, and drop it.', spcname) as text
@@ -50,7 +52,8 @@ end $$`;
 
 /**
  * 17.12 gives each column a version, and stamps values of composite types with it. 18.6 is older, and its pg_upgrade fails
- * at every such column. The versions can be dropped only if no stored value has a stamp.
+ * at every such column. The versions can be dropped only if no stored value has a stamp. An earlier leader may have
+ * had 17.12, though this one hasn't.
  */
 export const columnVersionsSetting = "composite_type_mismatch";
 
@@ -63,16 +66,36 @@ const stampedSql = `
   select format('In the database %I, %s.%I stores a composite type in a form that the new PostgreSQL does not know. Use its newest minor version.',
     current_database(), attrelid::regclass, attname) as text
   from pg_attribute join pg_class c on c.oid = attrelid
-  where current_setting('${columnVersionsSetting}', true) is not null and relkind in ('r', 'm', 'i') and c.oid >= 16384
-    and atttypid in (select oid from composite)`;
+  where relkind in ('r', 'm', 'i') and c.oid >= 16384 and atttypid in (select oid from composite)
+    and (current_setting('${columnVersionsSetting}', true) is not null
+      or exists (select from pg_attribute where attoptions::text ~ 'pg_attver='))`;
 
 const dropVersionsSql = `
   update pg_attribute set attoptions = (select array_agg(o) from unnest(attoptions) o where o !~ '^pg_attver=')
   where attoptions::text ~ 'pg_attver='`;
 
+/**
+ * Text search and pg_trgm of 18 lower letters by the database's provider, and those of 17 by its LC_CTYPE, which is C here.
+ * Each major version also has another Unicode. Any function may depend on these, and its index would then miss rows.
+ */
+const computedIndexesSql = `
+  select indexrelid::regclass as text from pg_index join pg_class c on c.oid = indexrelid
+  where relkind = 'i' and indisvalid and (indexprs is not null or indpred is not null
+    or exists (select from pg_opclass o where o.oid = any (indclass) and o.oid >= 16384))`;
+
+const rebuildSql = `do $$
+declare
+  stale regclass;
+begin
+  for stale in ${computedIndexesSql} loop
+    execute format('reindex index %s', stale);
+  end loop;
+end $$`;
+
 async function ask(server: LocalServer, sql: string, database = "postgres"): Promise<string[]> {
   const options = `${ownSession} -c event_triggers=off`;
-  const rows = await localQuery(server, sql, { database, options, applicationName: "quorate upgrade" });
+  const session = { database, options, applicationName: "quorate upgrade" };
+  const rows = await localQuery(server, sql, { ...session, statementTimeoutMs: longTimeoutMs });
   return rows.map(({ text }) => String(text));
 }
 
@@ -93,6 +116,14 @@ export async function obstaclesIn(server: LocalServer, keepsVersions: boolean): 
     ...(await askEach(server, ofDatabaseSql)),
     ...(keepsVersions ? [] : await askEach(server, stampedSql)),
   ];
+}
+
+export async function hasComputedIndexes(server: LocalServer): Promise<boolean> {
+  return (await askEach(server, computedIndexesSql)).length > 0;
+}
+
+export async function rebuildComputedIndexes(upgraded: LocalServer): Promise<void> {
+  await askEach(upgraded, rebuildSql);
 }
 
 /** Only ever in a copy. */

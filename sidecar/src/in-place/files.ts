@@ -27,7 +27,8 @@ const storedSchema = inPlacePlanSchema.extend({ phase: inPlacePhaseSchema });
 export type Stored = z.infer<typeof storedSchema>;
 
 export function upgradePaths(dir: string) {
-  const work = join(dir, "upgrade");
+  // Each start removes it, so no operator may think of this name. It is short, because sockets lie in it.
+  const work = join(dir, "data.up");
   const stored = join(nodePaths(dir).state, "upgrade.json");
   return { stored, work, oldCopy: join(work, "old"), upgraded: join(work, "new") };
 }

@@ -2,13 +2,14 @@
  * Makes a node's data for the next major version, in a directory beside the old data. The old data is only read:
  * pg_upgrade starts servers that write WAL without a quorum, so it gets a copy.
  */
+import { once } from "node:events";
 import { existsSync, globSync, lstatSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { rm, statfs } from "node:fs/promises";
 import { basename, join } from "node:path";
 import { modestMemory } from "@quorate/backup/archive-replay.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { limitsIn } from "@quorate/backup/control-file.ts";
-import { ownSession } from "@quorate/backup/local-sql.ts";
+import { type LocalServer, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf, type PostgresOwner, type RunOptions, run, writeDurable } from "@quorate/common";
 import { lifeFile, type NodePaths, nodePaths, upgradedFromFile } from "@quorate/config/node-paths.ts";
 import { defaultSettings } from "@quorate/config/postgres-settings.ts";
@@ -16,12 +17,18 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { sizeOf } from "../aside.ts";
 import { refuse } from "../cluster/record-keeper.ts";
 import { preloadLibraries, quoteSetting } from "../settings.ts";
-import { columnVersionsSetting, obstaclesIn, prepareCatalogs } from "./catalog.ts";
+import {
+  columnVersionsSetting,
+  hasComputedIndexes,
+  longTimeoutMs,
+  obstaclesIn,
+  prepareCatalogs,
+  rebuildComputedIndexes,
+} from "./catalog.ts";
 import { makeWork, upgradePaths } from "./files.ts";
 
 /** It only names a socket, whose path must be short. */
 const port = 1;
-const longTimeoutMs = 24 * 3_600_000;
 /** For the new catalogs and their WAL. */
 const spareBytes = 256 * 2 ** 20;
 
@@ -33,6 +40,7 @@ const apart = {
   "quorate.restoring": true,
   wal_level: "logical",
   wal_keep_size: 0,
+  wal_recycle: false,
   archive_mode: false,
   summarize_wal: false,
   autovacuum: false,
@@ -89,7 +97,7 @@ export class Workshop {
 
   /** On the source, after its Postgres has stopped. */
   async upgrade(): Promise<void> {
-    const { data, oldCopy, upgraded, work } = this.#paths;
+    const { data, oldCopy, upgraded } = this.#paths;
     const control = await this.#controlData();
     // I2: only a leader ends like this, and only after the quorum has confirmed its last checkpoint.
     if (field(control, "Database cluster state") !== "shut down") {
@@ -100,22 +108,21 @@ export class Workshop {
       throw refuse("a tablespace has been created meanwhile");
     }
     await this.#copyOld(control);
-    const pgCtl = (...args: string[]) =>
-      this.#run(join(this.#config.postgres.binDir, "pg_ctl"), ["-D", oldCopy, "-t", "600", ...args]);
-    await pgCtl("-l", "old.log", "start").catch(() => {
-      throw refuse(`the copy of the data doesn't start:\n${readFileSync(join(work, "old.log"), "utf8")}`);
-    });
-    const copy = { socketDirectory: work, port };
     const keepsVersions = await this.#keepsColumnVersions();
-    const obstacles = await obstaclesIn(copy, keepsVersions);
-    if (obstacles.length > 0) {
-      throw refuse(obstacles.join("\n"));
-    }
-    await prepareCatalogs(copy, keepsVersions);
-    await pgCtl("stop");
+    const mustRebuild = await this.#withServer(this.#config.postgres.binDir, oldCopy, async (copy) => {
+      const obstacles = await obstaclesIn(copy, keepsVersions);
+      if (obstacles.length > 0) {
+        throw refuse(obstacles.join("\n"));
+      }
+      await prepareCatalogs(copy, keepsVersions);
+      return hasComputedIndexes(copy);
+    });
     await this.#initdb(control);
     await this.#pgUpgrade(oldCopy, ["--link", "--no-sync", `--old-port=${port}`]);
     await rm(oldCopy, { recursive: true });
+    if (mustRebuild) {
+      await this.#withServer(this.#binDir, upgraded, rebuildComputedIndexes);
+    }
     await this.#run("cp", ["-a", join(data, "quorate"), upgraded]);
     await this.#write(join(upgraded, upgradedFromFile), field(control, "Database system identifier"));
   }
@@ -129,6 +136,22 @@ export class Workshop {
     await this.#readSettings(upgraded, "shared_memory_size");
     await this.#run(join(this.#binDir, "pg_checksums"), ["--check", "-D", upgraded]);
     await this.#run(join(this.#binDir, "initdb"), ["--sync-only", "--sync-method=syncfs", "-D", upgraded]);
+  }
+
+  /** After a failure, removeWork() ends the server. A long statement must not delay the old cluster's return. */
+  async #withServer<T>(binDir: string, data: string, use: (server: LocalServer) => Promise<T>): Promise<T> {
+    const pgCtl = (...args: string[]) =>
+      this.#run(join(binDir, "pg_ctl"), ["-D", data, "-t", "600", ...args]);
+    await pgCtl("-l", `${data}.log`, "start").catch(() => {
+      throw refuse(`the copy of the data doesn't start:\n${readFileSync(`${data}.log`, "utf8")}`);
+    });
+    this.#signal.throwIfAborted();
+    const result = await Promise.race([
+      use({ socketDirectory: this.#paths.work, port }),
+      once(this.#signal, "abort").then(() => Promise.reject(this.#signal.reason)),
+    ]);
+    await pgCtl("stop");
+    return result;
   }
 
   async #keepsColumnVersions(): Promise<boolean> {

@@ -2,7 +2,7 @@
 
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { messageOf } from "@quorate/common";
+import { messageOf, run } from "@quorate/common";
 import { defaultMajor, installedPrograms, programsVariable } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -33,6 +33,12 @@ export async function postgresPrograms(wanted?: number): Promise<string> {
     "bad_option",
     `${programsVariable(major)}=${binDir} has no postgres: use the bin directory of patched PostgreSQL, or unset the variable`,
   );
+}
+
+/** The cluster's own, if they fit. If an upgraded cluster has never led, its repository doesn't know of the upgrade. */
+export async function programsForBackup(binDir: string, major: number | undefined): Promise<string> {
+  const { stdout } = await run(path.join(binDir, "postgres"), ["--version"]);
+  return major === undefined || stdout.includes(`(PostgreSQL) ${major}`) ? binDir : postgresPrograms(major);
 }
 
 export async function pgbackrestProgram(): Promise<string> {
