@@ -3,7 +3,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "tap";
 import { programsForBackup } from "../src/cluster/installation.ts";
-import { judgeVersions } from "../src/major/in-place.ts";
+import { judgeVersions } from "../src/major/check.ts";
 
 test("all nodes need the same new version, and stored text search gets a warning", async (t) => {
   t.match(judgeVersions("17.12", ["18.7", "18.6"]), [{ level: "blocks" }]);

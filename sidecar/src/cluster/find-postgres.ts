@@ -37,7 +37,8 @@ export async function findPostgres(
   const controls = path.join(shareDir, "extension");
   const extensions = namesIn(controls, ".control").map((name) => {
     const text = readFileSync(path.join(controls, `${name}.control`), "utf8");
-    return [name, /^[ \t]{0,40}default_version[ \t=']{1,40}([^'\s=]{1,64})/m.exec(text)?.[1] ?? ""];
+    const settings = text.split("\n").map((line) => line.split(/[\s=']/).filter(Boolean));
+    return [name, settings.findLast(([key]) => key === "default_version")?.[1] ?? ""];
   });
   return { binDir, version, libraries, extensions: Object.fromEntries(extensions) };
 }

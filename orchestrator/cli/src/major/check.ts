@@ -55,6 +55,17 @@ export function judgeNeeds(needs: readonly Need[], programs: Programs, major: nu
   });
 }
 
+/** Pure. `to`: of each node. Minor versions differ in whether they know column versions, and only the leader's is asked. */
+export function judgeVersions(from: string, to: readonly string[]): Finding[] {
+  if (new Set(to).size > 1) {
+    const text = `The new PostgreSQL differs between the nodes: ${to.join(", ")}.`;
+    return [{ level: "blocks", topic: "versions", text, mend: ["Install the same version on every node."] }];
+  }
+  const text = "Text search of PostgreSQL 18 also lowers letters outside ASCII.";
+  const mend = ["If you store tsvector values, compute them again afterwards (docs/upgrade-in-place.md)."];
+  return from.startsWith("17.") ? [{ level: "warns", topic: "text search", text, mend }] : [];
+}
+
 /** Says them, and throws if one blocks. */
 export function heed(findings: readonly Finding[]): void {
   for (const { level, text, mend } of findings) {
@@ -88,5 +99,7 @@ export async function checkMajor(cluster: OpenCluster, options: MajorOptions) {
   for (const database of databases) {
     needs.push(...(await askHome<Need>(cluster, database, databaseNeedsSql)));
   }
-  return { from, databases, programs, findings: judgeNeeds(needs, programs, options.major) };
+  const versions = [...programs.values()].map(({ version }) => version);
+  const findings = [...judgeNeeds(needs, programs, options.major), ...judgeVersions(from, versions)];
+  return { from, databases, programs, findings };
 }

@@ -82,20 +82,6 @@ function blocking(obstacle: string): Finding {
   return { level: "blocks", topic: "in place", text, mend };
 }
 
-/** Pure. `to`: of each node. Only the leader's programs are asked whether they know column versions. */
-export function judgeVersions(from: string, to: readonly string[]): Finding[] {
-  if (new Set(to).size > 1) {
-    return [
-      blocking(
-        `The new PostgreSQL differs between the nodes: ${to.join(", ")}.\nInstall the same version on every node.`,
-      ),
-    ];
-  }
-  const text = "Text search of PostgreSQL 18 also lowers letters outside ASCII.";
-  const mend = ["If you store tsvector values, compute them again afterwards (docs/upgrade-in-place.md)."];
-  return from.startsWith("17.") ? [{ level: "warns", topic: "text search", text, mend }] : [];
-}
-
 /** All that can be refused is refused here. */
 async function check(cluster: OpenCluster, options: InPlaceOptions) {
   const { leader, obstacles } = await survey(cluster);
@@ -108,12 +94,6 @@ async function check(cluster: OpenCluster, options: InPlaceOptions) {
   const { from, programs, findings } = await checkMajor(cluster, options);
   say(
     `${[...programs.keys()].join(", ")}: PostgreSQL ${from} to ${programs.get(leader.node)?.version}, in place`,
-  );
-  findings.push(
-    ...judgeVersions(
-      from,
-      [...programs.values()].map(({ version }) => version),
-    ),
   );
   heed(findings);
   const asked = [...programs].map(async ([id, { binDir }]) => {
