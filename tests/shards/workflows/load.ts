@@ -56,6 +56,8 @@ export class Load {
       "prepared",
       "-c",
       "3",
+      // It waits for each Parse. While a switch holds that client, the others of its thread couldn't commit.
+      "--jobs=3",
       "-R",
       "10",
       "-T",
