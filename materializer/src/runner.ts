@@ -262,6 +262,7 @@ export async function runWorkflow(options: RunnerOptions): Promise<void> {
       if (await turn.run()) {
         return;
       }
+      failure = turn.isWell ? undefined : failure;
     } catch (error) {
       if (signal.aborted || error === newOrder) {
         continue;

@@ -1,5 +1,5 @@
 /** What a workflow does when slots, rows or definitions aren't what its streams expect. */
-import { poll } from "@quorate/common";
+import { createLoggerTo, poll } from "@quorate/common";
 import type pg from "pg";
 import tap, { type Test, test } from "tap";
 import { connect } from "../src/server.ts";
@@ -84,6 +84,18 @@ test("a chunk doesn't commit before the one before it", async (t) => {
   bench.restart();
   t.match(await bench.untilFollowing(name), { compared: "equal" });
   t.same(await contents(target), await contents(source));
+});
+
+test("steps are logged again when a failure is over", async (t) => {
+  const lines: string[] = [];
+  const logger = createLoggerTo({ write: (line) => void lines.push(line) }, { name: "test" });
+  let holds = 0;
+  const hold = () => (++holds === 1 ? Promise.reject(new Error("held up")) : Promise.resolve());
+  const { name, bench } = await moving(t, { logger, hold });
+  await bench.untilFollowing(name);
+  await t.rejects(bench.order(name, "switch"), /held up/);
+  await bench.order(name, "switch");
+  t.match(lines.join(""), /step: decide.*step: open/s);
 });
 
 test("a throttle holds the copy back", async (t) => {

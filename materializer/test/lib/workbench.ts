@@ -45,7 +45,8 @@ export const ownServer = ({ socketDirectory }: RawServer, database: string, name
   }),
 });
 
-export type WorkbenchOptions = Pick<WorkflowsOptions, "moverOf" | "limits" | "beforeStep">;
+export type WorkbenchOptions = Pick<WorkflowsOptions, "moverOf" | "limits" | "beforeStep"> &
+  Partial<Pick<WorkflowsOptions, "logger">>;
 
 /** A row of the view quorate.workflows. */
 type Seen = pg.QueryResultRow;
@@ -71,7 +72,7 @@ export class Workbench {
       name: "materializer",
       level: process.env["QUORATE_DEBUG"] ? "debug" : "silent",
     });
-    const bench = new Workbench(client, { ...options, records, logger });
+    const bench = new Workbench(client, { logger, ...options, records });
     t.teardown(() => {
       bench.kill();
       over.abort();
