@@ -54,8 +54,10 @@ test(`streams under random writes and deaths, seed ${seed}`, async (t) => {
   };
   const over = new AbortController();
   t.teardown(() => over.abort());
+  // On a slow machine the tables would grow as fast as their tiny chunks are copied.
+  let isCopied = false;
   const load = (async () => {
-    for (; !over.signal.aborted; await sleep(2)) {
+    for (; !over.signal.aborted; await sleep(isCopied ? 2 : 2 + written / 10)) {
       if (serving !== undefined) {
         writing = write(serving);
         await writing;
@@ -109,6 +111,7 @@ test(`streams under random writes and deaths, seed ${seed}`, async (t) => {
     compared: "equal",
     state: "following",
   });
+  isCopied = true;
   for (let round = 0; round < switches; round++) {
     const wanted = written + 200;
     await Promise.race([load, poll(() => written > wanted, { what: "writes", timeoutMs: 120_000 })]);
