@@ -5,6 +5,8 @@ root=/opt/quorate
 # The same programs as in orchestrator/cli/bin/quorate.js.
 case "${1:-}" in
   gateway) main=gateway/src/main.ts; shift ;;
+  operator) main=operator/src/main.ts; shift ;;
+  pod) main=operator/src/pod-main.ts; shift ;;
   orchestrator) main=orchestrator/src/orchestrator-main.ts; shift ;;
   sidecar) main=sidecar/src/main.ts; shift ;;
   *) main=orchestrator/cli/src/main.ts ;;

@@ -24,3 +24,9 @@ export async function fullDirectory(directories: readonly string[]): Promise<str
   }
   return null;
 }
+
+/** Of the file system, for an ordinary user. */
+export async function diskRoom(directory: string): Promise<{ totalBytes: number; freeBytes: number }> {
+  const { blocks, bavail, bsize } = await statfs(directory);
+  return { totalBytes: blocks * bsize, freeBytes: bavail * bsize };
+}

@@ -111,11 +111,9 @@ export function sharedOf(config: SidecarConfig): Shared {
 const certificateDays = 365;
 const renewBeforeMs = 120 * 86_400_000;
 
-function isGood(file: string, hosts: readonly string[], nowMs: number): boolean {
-  if (!existsSync(file)) {
-    return false;
-  }
-  const { validFromDate, validToDate, subjectAltName = "" } = new X509Certificate(readFileSync(file));
+/** It has these names, and needn't be renewed yet. */
+export function isCertificateGood(pem: string | Buffer, hosts: readonly string[], nowMs: number): boolean {
+  const { validFromDate, validToDate, subjectAltName = "" } = new X509Certificate(pem);
   const named = subjectAltName.split(", ").map((each) => each.slice(each.indexOf(":") + 1));
   // One that isn't valid yet was made while the clock was ahead.
   const isValid = validFromDate.getTime() <= nowMs && validToDate.getTime() - nowMs > renewBeforeMs;
@@ -140,7 +138,10 @@ export async function renewCertificates(config: SidecarConfig, nowMs: number): P
     { file: tls.cert, hosts, make: () => issue(id) },
     { file: backupCert, hosts, make: () => issue(backupClient) },
     { file: operator, hosts: [], make: () => operatorCredential(authority, id, certificateDays) },
-  ].filter((each) => !isGood(at(each.file), each.hosts, nowMs));
+  ].filter(
+    (each) =>
+      !(existsSync(at(each.file)) && isCertificateGood(readFileSync(at(each.file)), each.hosts, nowMs)),
+  );
   for (const { file, make } of due) {
     await writeDurable(at(file), await make());
   }

@@ -1,5 +1,5 @@
 /** `quorate-gateway --config gateway.json`, or `--server host:port` for a try. */
-import { readFileSync } from "node:fs";
+import { readFileSync, watchFile } from "node:fs";
 import { flushCompileCache } from "node:module";
 import path from "node:path";
 import { createLogger, keepHeapSmall, messageOf } from "@quorate/common";
@@ -21,6 +21,7 @@ const program = new Command("quorate-gateway")
   .option("--authentication <method>", "scram or trust")
   .option("--pool-size <count>", "server connections per database and user")
   .option("--take-over", "replace the running gateway: take over its ports and clients")
+  .option("--watch", "read the configuration and the certificate again when their files change")
   .option("--check", "check the configuration and exit")
   .parse();
 
@@ -31,6 +32,7 @@ const given = program.opts<{
   authentication?: string;
   poolSize?: string;
   takeOver?: boolean;
+  watch?: boolean;
   check?: boolean;
 }>();
 
@@ -111,7 +113,9 @@ const shutdown = (): void => {
 };
 
 const pidFile =
-  given.config === undefined ? undefined : new PidFile(path.join(directory, "gateway.pid"), log);
+  given.config === undefined || given.watch === true
+    ? undefined
+    : new PidFile(path.join(directory, "gateway.pid"), log);
 
 /** Beside the configuration, and opened before root is given up, for the same reason. */
 const door =
@@ -149,6 +153,15 @@ const starting = startGateway({
 // Also while it starts: without a handler, a signal to read the configuration again would end it.
 process.on("SIGHUP", () => void starting.then((started) => started.reload()));
 const gateway = await starting;
+if (given.watch === true) {
+  for (const file of [given.config, config.tls?.certFile, config.tls?.keyFile].flatMap(
+    (each) => each ?? [],
+  )) {
+    // By polling: Kubernetes swaps a link to the directory, of which inotify says nothing.
+    watchFile(file, { interval: 500, persistent: false }, () => void gateway.reload());
+  }
+  void gateway.reload(); // they may have changed during the start
+}
 pidFile?.write();
 answerParent(gateway, door !== undefined, () => process.exit(0));
 process.on("SIGTERM", shutdown);

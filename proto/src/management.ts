@@ -10,7 +10,7 @@ import {
 } from "@grpc/grpc-js";
 import { messageOf, QuorateError } from "@quorate/common";
 import { ZodError, z } from "zod";
-import { dial, toRpcError } from "./client.ts";
+import { type ConnectOptions, dial, toRpcError } from "./client.ts";
 import { protoErrors } from "./error-codes.ts";
 import { type Operation, openOperations, operations, type ReplyOf, type RequestOf } from "./operations.ts";
 import { ManagementService } from "./wire.ts";
@@ -110,8 +110,9 @@ export async function manage<Name extends Operation>(
   operation: Name,
   request: RequestOf<Name>,
   timeoutMs = 60_000,
+  options: ConnectOptions = {},
 ): Promise<ReplyOf<Name>> {
-  const { stub, metadata } = dial(ManagementService, address);
+  const { stub, metadata } = dial(ManagementService, address, options);
   const asked: Asked = { operation, json: JSON.stringify(request) };
   const { json, code, problem } = await new Promise<Required<Answered>>((resolve, reject) => {
     const answered = (error: ServiceError | null, reply: Required<Answered>): void =>

@@ -34,6 +34,8 @@ const description = z.object({
   }),
   /** Of the sidecar's own orchestrator. */
   decisions: z.array(z.object({ kind: text, row: text, reason: text })).nullable(),
+  /** Of the node's directory. */
+  disk: z.object({ totalBytes: z.number(), freeBytes: z.number() }).optional(),
   policies: texts,
   warnings: texts,
   record: clusterRecordSchema,

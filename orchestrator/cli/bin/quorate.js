@@ -12,6 +12,8 @@ const sources = path.join(here, "..", "..", "..");
 /** Programs of their own, which a service manager runs. All other words are commands of the command line. */
 const programs = new Map([
   ["gateway", "gateway/src/main.ts"],
+  ["operator", "operator/src/main.ts"],
+  ["pod", "operator/src/pod-main.ts"],
   ["orchestrator", "orchestrator/src/orchestrator-main.ts"],
   ["sidecar", "sidecar/src/main.ts"],
 ]);

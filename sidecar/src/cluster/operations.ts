@@ -10,6 +10,7 @@ import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
 import { allBackups } from "@quorate/backup/repository-info.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
+  diskRoom,
   installedRelease,
   operatorCredential,
   poll,
@@ -62,7 +63,7 @@ export type OperationParts = {
 };
 
 const thisRun = randomUUID();
-/** A description must not wait for a Postgres that hangs. */
+/** A description must not wait for a Postgres or a disk that hangs. */
 const describeMs = 1_000;
 const factsSql = `select current_setting('server_version') as version,
   (select string_agg(name, ', ') from pg_settings where pending_restart) as pending`;
@@ -82,14 +83,26 @@ function describer({
   twin,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
+  let measuring: Promise<Description["disk"][]> | undefined;
   return async () => {
+    measuring ??= diskRoom(config.dir)
+      .then(
+        (room) => [room],
+        () => [],
+      )
+      .finally(() => {
+        measuring = undefined;
+      });
     asking ??= askPostgres(config, factsSql)
       .catch(() => [])
       .finally(() => {
         asking = undefined;
       });
     const late = new Promise<[]>((resolve) => setTimeout(resolve, describeMs, []).unref());
-    const [{ version = null, pending = null } = {}] = await Promise.race([asking, late]);
+    const [[{ version = null, pending = null } = {}], [disk]] = await Promise.all([
+      Promise.race([asking, late]),
+      Promise.race([measuring, late]),
+    ]);
     const { running } = membership;
     const { failure } = settings;
     return {
@@ -107,6 +120,7 @@ function describer({
       },
       decisions:
         running?.orchestrator.decisions.map(({ kind, row, reason }) => ({ kind, row, reason })) ?? null,
+      disk,
       policies: membership.policies.map(({ name }) => name),
       warnings: [
         ...membership.warnings,

@@ -21,7 +21,7 @@ import {
   tokenLifeMs,
   type Welcome,
 } from "@quorate/config/joining.ts";
-import { type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
+import { type Secrets, type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { type Setting, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -66,6 +66,12 @@ const originOf = ({ fromBackup }: InitRequest): Shared | undefined =>
 const majorOf = (request: InitRequest): number | undefined =>
   request.shared.major ?? originOf(request)?.major;
 
+export async function newSecrets(cluster: string): Promise<Secrets> {
+  const { cert: authority, key: authorityKey } = await newAuthority(cluster);
+  const names = ["app", "replication", "monitor", "gateway", "monitoring", "cipherKey"];
+  return { ...Object.fromEntries(names.map((name) => [name, newSecret()])), authority, authorityKey };
+}
+
 /** Changes nothing. */
 export async function planFirstNode(request: InitRequest): Promise<Welcome> {
   const { machine, wish, shared, settings } = request;
@@ -77,14 +83,7 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
   const { id = "n1", zone = id, region = "local" } = wish;
   const place = { host: machine.address, ports: portsFrom(machine.port), machine: machineOf(newSecret()) };
   const node = recordedNodeSchema.parse({ id, zone, region, ...place });
-  const { cert: authority, key: authorityKey } = await newAuthority(cluster);
-  const names = ["app", "replication", "monitor", "gateway", "monitoring", "cipherKey"];
-  const secrets = {
-    ...Object.fromEntries(names.map((name) => [name, newSecret()])),
-    ...shared.secrets,
-    authority,
-    authorityKey,
-  };
+  const secrets = { ...(await newSecrets(cluster)), ...shared.secrets };
   return {
     shared: {
       ...shared,
@@ -228,11 +227,9 @@ async function restoreFrom(
   }
 }
 
-export async function initNode(request: InitRequest): Promise<Welcome> {
+export async function writeFirstNode(request: InitRequest, welcome: Welcome): Promise<void> {
   const { machine, tokens } = request;
-  await checkMachine(machine);
   await checkRequest(request);
-  const welcome = await planFirstNode(request);
   if (request.awaitsOthers === true) {
     await awaitOthers(request, welcome);
   }
@@ -245,5 +242,11 @@ export async function initNode(request: InitRequest): Promise<Welcome> {
       return { ...welcome.record, settings: { ...restored, ...request.settings } };
     }),
   );
+}
+
+export async function initNode(request: InitRequest): Promise<Welcome> {
+  await checkMachine(request.machine);
+  const welcome = await planFirstNode(request);
+  await writeFirstNode(request, welcome);
   return welcome;
 }

@@ -1,0 +1,78 @@
+/** What the API server can't check of a spec. A cluster goes on with the last spec that was accepted. */
+import { isDeepStrictEqual } from "node:util";
+import { shardSettings } from "@quorate/cli/shards/plan.ts";
+import { messageOf } from "@quorate/common";
+import { backupConfigSchema } from "@quorate/config/backup-config.ts";
+import { settingsSchema } from "@quorate/config/cluster-record.ts";
+import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
+import { protectedSettings } from "@quorate/config/postgres-settings.ts";
+import type { CohortNode } from "@quorate/consensus";
+import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
+import { z } from "zod";
+import { type Roster, recorded } from "../roster.ts";
+import type { ClusterSpec } from "../spec.ts";
+
+const { schedule, retention, archive, restoreTest, verify, processes } = backupConfigSchema.shape;
+const sections = z.object({
+  postgres: z.object({ settings: settingsSchema }),
+  gateways: z.object({ settings: poolerSettingsSchema.optional() }),
+  backup: z
+    .object({
+      settings: z.strictObject({ schedule, retention, archive, restoreTest, verify, processes }).optional(),
+    })
+    .optional(),
+});
+
+export function settingsOf({ postgres, shards }: ClusterSpec): Record<string, string> {
+  const given = settingsSchema.parse(postgres.settings);
+  const all = shards === undefined ? given : shardSettings(given);
+  return Object.fromEntries(Object.entries(all).map(([name, value]) => [name, String(value)]));
+}
+
+export function whyNotPolicy(policy: string, nodes: readonly CohortNode[]): string | undefined {
+  try {
+    rulesetFor(policy, nodes, 1);
+    return undefined;
+  } catch (error) {
+    return messageOf(error);
+  }
+}
+
+function whyNotAfter(spec: ClusterSpec, before: Roster): string | undefined {
+  if ((spec.shards === undefined) !== (before.spec.shards === undefined)) {
+    return "shards: the volumes of this name are of another kind of cluster. Choose another name";
+  }
+  if (before.shards.every(({ stage }) => stage === "founding")) {
+    return undefined;
+  }
+  if (spec.restore !== undefined && !isDeepStrictEqual(spec.restore, before.spec.restore)) {
+    return "restore: this cluster has data already. Restore under another name";
+  }
+  const { major = before.major } = spec.postgres;
+  if (major < before.major) {
+    return `postgres.major: the data is of PostgreSQL ${before.major}`;
+  }
+  return major > before.major && (spec.backup === undefined || spec.shards !== undefined)
+    ? "postgres.major: an upgrade needs backups, and works only without shards"
+    : undefined;
+}
+
+export function whyRefused(
+  spec: ClusterSpec,
+  zones: readonly string[],
+  before: Roster | undefined,
+): string | undefined {
+  const [issue] = sections.safeParse(spec).error?.issues ?? [];
+  if (issue !== undefined) {
+    return `${issue.path.join(".")}: ${issue.message}`;
+  }
+  const unsafe = Object.keys(spec.postgres.settings).find((name) => protectedSettings.has(name));
+  if (unsafe !== undefined) {
+    return `postgres.settings.${unsafe}: the cluster's safety depends on it. Remove it`;
+  }
+  const nodes = Array.from({ length: spec.nodes }, (_, at) =>
+    recorded({ id: `n${at + 1}`, zone: zones[at % zones.length] }),
+  );
+  const cohort = nodes.map(({ id, zone, region }) => ({ id, zone, region }));
+  return whyNotPolicy(spec.policy, cohort) ?? (before && whyNotAfter(spec, before));
+}

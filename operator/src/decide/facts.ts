@@ -1,0 +1,87 @@
+/** What the operator knows at one look, and what it can decide to do. */
+import type { Settings } from "@quorate/config/postgres-settings.ts";
+import type { Ruleset } from "@quorate/consensus";
+import type { Roster, RosterNode, Shard } from "../roster.ts";
+
+export type PodFacts = {
+  /** waiting: its container doesn't run. ending: it is being deleted. */
+  readonly state: "waiting" | "running" | "ready" | "ending" | "succeeded" | "failed";
+  readonly isOutdated: boolean;
+  readonly isCordoned: boolean;
+  /** For how long its machine hasn't reported, or it has had no machine with its volume. Otherwise 0. */
+  readonly awayMs: number;
+  readonly problem?: string | undefined;
+};
+
+export type ClaimFacts = {
+  readonly bytes: number;
+  /** Why the volume must be given up. */
+  readonly doom?: string | undefined;
+};
+
+export type NodeFacts = {
+  readonly pod?: PodFacts | undefined;
+  readonly claim?: ClaimFacts | undefined;
+  /** By its sidecar. working: it leads, or follows closely. busy: it starts, copies or catches up. */
+  readonly state: "silent" | "broken" | "busy" | "working";
+  readonly disk?: { readonly totalBytes: number; readonly freeBytes: number } | undefined;
+};
+
+/** From a leader that has its quorum. */
+export type LeaderFacts = {
+  readonly id: string;
+  readonly major: number;
+  readonly ruleset: Ruleset;
+  /** Of the cluster's record. */
+  readonly recordedIds: readonly string[];
+  readonly formerIds: readonly string[];
+  readonly settings: Settings;
+  readonly isSettingUnfinished: boolean;
+};
+
+export type Facts = {
+  readonly name: string;
+  readonly roster: Roster;
+  readonly nodes: ReadonlyMap<string, NodeFacts>;
+  /** By shard. */
+  readonly leaders: ReadonlyMap<string, LeaderFacts>;
+  /** By role: a print of the password that it should have. */
+  readonly passwords: ReadonlyMap<string, string>;
+};
+
+export type Action =
+  | { readonly kind: "command"; readonly words: readonly string[]; readonly shard?: string }
+  | { readonly kind: "record"; readonly shard: string; readonly node: RosterNode }
+  /** An eviction respects the budget, so it can't meet a drain. */
+  | { readonly kind: "evict" | "delete"; readonly node: string }
+  | { readonly kind: "role"; readonly name: string }
+  | { readonly kind: "database"; readonly name: string; readonly owner: string }
+  | { readonly kind: "saveBackupAccess" };
+
+/** First the action, then the note in the roster. With neither, it only says what the operator waits for. */
+export type Step = {
+  /** One word, for the event. */
+  readonly reason: string;
+  readonly text: string;
+  readonly action?: Action;
+  readonly note?: (roster: Roster) => Roster;
+};
+
+export type Steps = Generator<Step, void>;
+
+export const wait = (text: string): Step => ({ reason: "Waiting", text });
+export const isWait = ({ action, note }: Step): boolean => action === undefined && note === undefined;
+
+export const factsOf = ({ nodes }: Facts, id: string): NodeFacts => nodes.get(id) ?? { state: "silent" };
+
+export const cohortOf = ({ leaders }: Facts, { name }: Shard): readonly string[] =>
+  leaders.get(name)?.ruleset.cohort.map(({ id }) => id) ?? [];
+
+/** Both Kubernetes and the cluster say so. */
+export function isWell(facts: Facts, shard: Shard, id: string): boolean {
+  const { state, pod } = factsOf(facts, id);
+  return state === "working" && pod?.state === "ready" && cohortOf(facts, shard).includes(id);
+}
+
+export const isWhole = (facts: Facts, shard: Shard): boolean =>
+  facts.leaders.has(shard.name) && cohortOf(facts, shard).every((id) => isWell(facts, shard, id));

@@ -1,0 +1,83 @@
+/** When a pod may be stopped. */
+import { changeProblem, type NodeId, type Ruleset } from "@quorate/consensus";
+import { hasPod, runs, type Shard } from "../roster.ts";
+import { cohortOf, type Facts, factsOf, isWell, isWhole, type Steps } from "./facts.ts";
+
+/** So many nodes may be away at once, whichever they are: the others can elect a leader, and commit. */
+export function spareNodes(ruleset: Ruleset): number {
+  const ids = ruleset.cohort.map(({ id }) => id);
+  const bears = (left: readonly NodeId[], more: number, from: number): boolean =>
+    more === 0
+      ? changeProblem([ruleset], new Set(left)) === null
+      : left.every((_, at) => at < from || bears(left.toSpliced(at, 1), more - 1, at));
+  let spare = 0;
+  while (spare + 1 < ids.length && bears(ids, spare + 1, 0)) {
+    spare++;
+  }
+  return spare;
+}
+
+/** These serve nobody, so they wait for nobody. That is how a wrong image is taken back. */
+export function* deadPods(facts: Facts, shard: Shard): Steps {
+  for (const { id } of shard.nodes.filter(hasPod)) {
+    const { pod, state } = factsOf(facts, id);
+    // Without a leader in sight, silence may be the operator's own network.
+    const isBroken = state === "broken" || (state === "silent" && facts.leaders.has(shard.name));
+    const isUseless = pod?.state === "waiting" ? state === "silent" : pod?.state === "running" && isBroken;
+    const action = { kind: "delete", node: id } as const;
+    if (pod?.state === "failed" || pod?.state === "succeeded") {
+      yield { reason: "Restarting", text: `Restarting ${id}: its pod has ended`, action };
+    } else if (pod?.isOutdated === true && isUseless) {
+      yield { reason: "Restarting", text: `Restarting ${id}, which doesn't work, with the new spec`, action };
+    }
+  }
+}
+
+function* handOver(facts: Facts, shard: Shard, from: string, why: string): Steps {
+  const able = [...(facts.leaders.get(shard.name)?.ruleset.leaders.keys() ?? [])].filter((id) => id !== from);
+  const good = able.filter((id) => isWell(facts, shard, id) && factsOf(facts, id).pod?.isCordoned === false);
+  if (good.length > 0) {
+    // If it may, the command chooses: it knows who has the logical slots.
+    const words = ["switchover", ...(good.length === able.length ? [] : [`--to=${good[0]}`])];
+    yield {
+      reason: "HandingOver",
+      text: `${from} hands over: ${why}`,
+      action: { kind: "command", words, shard: shard.name },
+    };
+  }
+}
+
+export function* beforeDrain(facts: Facts, shard: Shard, leader: string): Steps {
+  if (factsOf(facts, leader).pod?.isCordoned === true && isWell(facts, shard, leader)) {
+    yield* handOver(facts, shard, leader, "its machine is cordoned");
+  }
+}
+
+/** One pod in the whole cluster at a time, so that a wrong image costs one node. Leaders come last. */
+export function* rolling(facts: Facts): Steps {
+  const shards = facts.roster.shards.filter(runs);
+  if (!shards.every((shard) => isWhole(facts, shard))) {
+    return;
+  }
+  for (const shard of shards) {
+    const leader = facts.leaders.get(shard.name);
+    const due = cohortOf(facts, shard).filter((id) => factsOf(facts, id).pod?.isOutdated === true);
+    const node = due.find((id) => id !== leader?.id) ?? due[0];
+    if (leader === undefined || node === undefined) {
+      continue;
+    }
+    if (factsOf(facts, node).pod?.isCordoned === true) {
+      return yield { reason: "Waiting", text: `${node} restarts when its machine is drained or uncordoned` };
+    }
+    if (node === leader.id) {
+      // If this fails, the node tries again when it is asked to stop.
+      yield* handOver(facts, shard, node, "it must restart");
+    }
+    const kind = spareNodes(leader.ruleset) > 0 ? "evict" : "delete";
+    return yield {
+      reason: "Restarting",
+      text: `Restarting ${node} with the new spec`,
+      action: { kind, node },
+    };
+  }
+}

@@ -1,0 +1,158 @@
+/** What `kubectl get clusters` shows. */
+import type { V1Deployment } from "@kubernetes/client-node";
+import { alarmsOn } from "@quorate/cli/advice.ts";
+import type { ClusterPicture } from "@quorate/cli/view.ts";
+import { type Facts, factsOf, isWell } from "./facts.ts";
+import { bytesOf, isFilling } from "./volumes.ts";
+
+type Condition = {
+  readonly type: string;
+  readonly status: string;
+  readonly reason: string;
+  readonly message: string;
+  readonly lastTransitionTime: string;
+  readonly observedGeneration: number;
+};
+
+export type ClusterStatus = {
+  readonly observedGeneration: number;
+  readonly writes: "yes" | "no" | "some shards" | "unknown";
+  readonly leader: string;
+  readonly nodes: string;
+  readonly gateways: string;
+  readonly lastBackup?: string;
+  readonly message: string;
+  readonly warnings: readonly string[];
+  readonly conditions: readonly Condition[];
+};
+
+/** Of a Backup or a Restore. */
+export type JobStatus = {
+  readonly phase: "Waiting" | "Running" | "Done" | "Failed";
+  readonly message: string;
+};
+
+export type Seen = {
+  readonly facts: Facts;
+  readonly pictures: readonly ClusterPicture[];
+  /** Shards whose leader has its quorum. */
+  readonly writing: readonly string[];
+  readonly gateways: V1Deployment | undefined;
+  readonly gatewayProblem: string | undefined;
+};
+
+export type Report = {
+  /** Missing if the operator hasn't got so far. */
+  readonly seen?: Seen;
+  readonly problems: readonly string[];
+  /** What is being done, or waited for. */
+  readonly work: readonly string[];
+};
+
+function writesOf({ facts, pictures, writing, gateways }: Seen): ClusterStatus["writes"] {
+  const joined = facts.roster.shards.filter(({ stage }) => stage === "joined");
+  const able = joined.filter(({ name }) => writing.includes(name));
+  if (!gateways?.status?.readyReplicas) {
+    return "no";
+  }
+  if (able.length === joined.length) {
+    return "yes";
+  }
+  const isCutOff =
+    pictures.every(({ nodes }) => nodes.every(({ problem }) => problem !== null)) &&
+    [...facts.nodes.values()].some(({ pod }) => pod?.state === "ready");
+  return (isCutOff && "unknown") || (able.length > 0 ? "some shards" : "no");
+}
+
+function warningsOf({ facts, pictures }: Seen): string[] {
+  const { spec, isOpen, shards } = facts.roster;
+  const { size, maxSize = size } = spec.storage;
+  const ids = [...facts.nodes.keys()];
+  const atBound = ids.filter(
+    (id) => isFilling(factsOf(facts, id)) && (factsOf(facts, id).claim?.bytes ?? 0) >= bytesOf(maxSize),
+  );
+  const joined = pictures.filter(({ cluster }) =>
+    shards.some(({ name, stage }) => name === cluster && stage === "joined"),
+  );
+  const alarms = joined.flatMap((picture) =>
+    picture.nodes.every(({ postgres }) => postgres === "absent")
+      ? [
+          `All volumes of ${picture.cluster} are empty. Restore a backup, or delete the cluster with all that it keeps (docs/kubernetes.md).`,
+        ]
+      : [
+          alarmsOn(picture).join(" "),
+          ...(picture.backup?.alarms.map(({ message }) => `Backups: ${message}`) ?? []),
+        ],
+  );
+  return [
+    atBound.length > 0
+      ? `The volumes of ${atBound.join(", ")} are over 80 % full: raise storage.maxSize.`
+      : "",
+    ...(isOpen ? alarms : []),
+  ].filter((text) => text !== "");
+}
+
+function gatewayWork({ gateways, gatewayProblem }: Seen): string[] {
+  const { spec, status, metadata } = gateways ?? {};
+  const counts = [status?.replicas, status?.updatedReplicas, status?.readyReplicas];
+  const isDone =
+    gateways !== undefined &&
+    status?.observedGeneration === metadata?.generation &&
+    counts.every((each) => each === spec?.replicas);
+  return isDone
+    ? []
+    : [`Waiting for the gateways${gatewayProblem === undefined ? "" : `: ${gatewayProblem}`}`];
+}
+
+function columnsOf(
+  seen: Seen,
+): Pick<ClusterStatus, "writes" | "leader" | "nodes" | "gateways" | "lastBackup"> {
+  const { facts, pictures, gateways } = seen;
+  const { spec, shards } = facts.roster;
+  const well = shards.flatMap((shard) => shard.nodes.filter(({ id }) => isWell(facts, shard, id)));
+  const [lastBackup] = pictures.map(({ backup }) => backup?.last?.stoppedAt ?? "").sort();
+  return {
+    writes: writesOf(seen),
+    leader: pictures.map(({ leader }) => leader ?? "none").join(),
+    nodes: `${well.length}/${spec.nodes * (spec.shards ?? 1)}`,
+    gateways: `${gateways?.status?.readyReplicas ?? 0}/${gateways?.spec?.replicas ?? spec.gateways.replicas}`,
+    ...(lastBackup && { lastBackup }),
+  };
+}
+
+export function statusOf(
+  { seen, problems, work }: Report,
+  observedGeneration: number,
+  before: ClusterStatus | undefined,
+  now: string,
+): ClusterStatus {
+  const columns =
+    seen === undefined
+      ? ({ writes: "unknown", leader: "", nodes: "", gateways: "" } as const)
+      : columnsOf(seen);
+  const warnings = [...problems, ...(seen === undefined ? [] : warningsOf(seen))];
+  const open = [...problems, ...work, ...(seen === undefined ? [] : gatewayWork(seen))];
+  const message =
+    warnings[0] ??
+    open[0] ??
+    (seen?.facts.roster.spec.backup ? "All is well" : "All is well, but there are no backups");
+  const condition = (type: string, holds: boolean | undefined): Condition => {
+    const status = holds === undefined ? "Unknown" : (holds && "True") || "False";
+    const { lastTransitionTime = now } =
+      before?.conditions.find((each) => each.type === type && each.status === status) ?? {};
+    return {
+      type,
+      status,
+      reason: holds ? type : `Not${type}`,
+      message,
+      lastTransitionTime,
+      observedGeneration,
+    };
+  };
+  const writes = columns.writes === "unknown" ? undefined : columns.writes === "yes";
+  const conditions = [
+    condition("Writable", writes),
+    condition("Ready", writes === true && open.length === 0),
+  ];
+  return { observedGeneration, ...columns, message, warnings, conditions };
+}

@@ -1,0 +1,147 @@
+/** Which nodes a shard has. A new node counts before the old one leaves, and a volume is deleted last. */
+import { type RosterNode, type Shard, withNode, withShard } from "../roster.ts";
+import {
+  cohortOf,
+  type Facts,
+  factsOf,
+  isWell,
+  isWhole,
+  type LeaderFacts,
+  type Step,
+  type Steps,
+} from "./facts.ts";
+
+const seated = ({ nodes }: Shard): RosterNode[] =>
+  nodes.filter(({ stage }) => stage === "new" || stage === "member");
+
+/** The newest node of each seat that is wanted. */
+function holders({ roster }: Facts, shard: Shard): RosterNode[] {
+  const newest = new Map(seated(shard).map((node) => [node.seat, node]));
+  return [...newest.values()].filter(({ seat }) => seat <= roster.spec.nodes);
+}
+
+function whyUnfit(facts: Facts, shard: Shard, node: RosterNode): string | undefined {
+  const { spec, zones } = facts.roster;
+  const { pod, claim, state } = factsOf(facts, node.id);
+  if (state === "silent" && (pod?.awayMs ?? 0) >= spec.replaceAfterSeconds * 1_000) {
+    return "its machine or volume has been away for too long";
+  }
+  if (node.className !== spec.storage.className) {
+    return "the storage class has changed";
+  }
+  const before = holders(facts, shard).filter(({ zone, seat }) => zone === node.zone && seat < node.seat);
+  if (zones.length > 0 && (!zones.includes(node.zone ?? "") || before.length >= spec.nodes / zones.length)) {
+    return "it is needed in another zone";
+  }
+  return claim?.doom;
+}
+
+/** The emptiest one. Each shard begins with another zone, so that the first leaders are spread. */
+function zoneFor(facts: Facts, shard: Shard, seat: number): string | undefined {
+  const { zones, shards } = facts.roster;
+  const others = holders(facts, shard).filter((node) => node.seat !== seat);
+  const count = (zone: string): number => others.filter((node) => node.zone === zone).length;
+  const first = shards.indexOf(shard) % zones.length;
+  return [...zones.slice(first), ...zones.slice(0, first)].sort((a, b) => count(a) - count(b))[0];
+}
+
+function add(facts: Facts, shard: Shard, seat: number, why = ""): Step {
+  const { shards, storage } = facts.roster.spec;
+  const lastNumber = shard.lastNumber + 1;
+  const id = `${shards === undefined ? "" : shard.name}n${lastNumber}`;
+  const zone = zoneFor(facts, shard, seat);
+  const node: RosterNode = { id, seat, zone, className: storage.className, stage: "new" };
+  return {
+    reason: "AddingNode",
+    text: `Adding ${id}${zone === undefined ? "" : ` in zone ${zone}`}${why}`,
+    note: (roster) => withShard(roster, shard, { lastNumber, nodes: [...shard.nodes, node] }),
+  };
+}
+
+const retire = ({ id }: RosterNode, why: string, stage: "leaving" | "gone" = "leaving"): Step => ({
+  reason: "RetiringNode",
+  text: `Giving up ${id}: ${why}`,
+  note: (roster) => withNode(roster, id, { stage }),
+});
+
+/** The first volume is prepared by a pod of its own. So no node's pod can ever make a second, empty database. */
+export function* founding(facts: Facts, shard: Shard): Steps {
+  const [first] = seated(shard);
+  if (first === undefined) {
+    return yield add(facts, shard, 1);
+  }
+  const { id } = first;
+  const { pod } = factsOf(facts, id);
+  const why = whyUnfit(facts, shard, first);
+  if (why !== undefined) {
+    yield retire(first, why, "gone");
+  } else if (pod?.state === "succeeded") {
+    yield {
+      reason: "Founded",
+      text: `Starting ${id} as the first node`,
+      note: (roster) => withNode(withShard(roster, shard, { stage: "founded" }), id, { stage: "member" }),
+    };
+  } else if (pod?.state === "failed" || (pod?.state === "waiting" && pod.isOutdated)) {
+    yield { reason: "Restarting", text: `Preparing ${id} again`, action: { kind: "delete", node: id } };
+  }
+}
+
+/** The cluster's record follows the roster. The leader brings recorded nodes into the cohort by itself. */
+function* recording(facts: Facts, shard: Shard, { recordedIds, formerIds }: LeaderFacts): Steps {
+  for (const node of shard.nodes.filter(({ stage }) => stage !== "gone")) {
+    const { id, stage, host } = node;
+    const isKnown = recordedIds.includes(id) || cohortOf(facts, shard).includes(id);
+    if (!isKnown && (stage === "leaving" || formerIds.includes(id))) {
+      yield {
+        reason: "NodeRemoved",
+        text: `Deleting the pod and the volume of ${id}`,
+        note: (roster) => withNode(roster, id, { stage: "gone" }),
+      };
+    } else if (stage === "leaving") {
+      const action = { kind: "command", words: ["node", "remove", id], shard: shard.name } as const;
+      yield { reason: "RemovingNode", text: `Taking ${id} out of the cluster`, action };
+    } else if (stage === "new" && host !== undefined) {
+      yield {
+        reason: "StartingNode",
+        text: `Starting ${id}, which copies the data`,
+        action: { kind: "record", shard: shard.name, node },
+        note: (roster) => withNode(roster, id, { stage: "member" }),
+      };
+    }
+  }
+}
+
+function* ofSeat(facts: Facts, shard: Shard, seat: number): Steps {
+  const all = seated(shard).filter((node) => node.seat === seat);
+  const well = ({ id }: RosterNode): boolean => isWell(facts, shard, id);
+  const isWanted = seat <= facts.roster.spec.nodes;
+  const staying = isWanted ? all.find((node) => whyUnfit(facts, shard, node) === undefined) : undefined;
+  const isQuiet = isWhole(facts, shard) && shard.nodes.every(({ stage }) => stage !== "leaving");
+  const needed = isWanted ? [staying] : holders(facts, shard);
+  for (const node of all.filter((each) => each !== staying)) {
+    const why = isWanted ? whyUnfit(facts, shard, node) : "fewer nodes are wanted";
+    const counts = cohortOf(facts, shard).includes(node.id);
+    const isSpare = needed.every((each) => each !== undefined && well(each)) && (!well(node) || isQuiet);
+    if (isSpare || (!counts && why !== undefined)) {
+      yield retire(node, why ?? `${staying?.id} can stay`);
+    }
+  }
+  // Nodes that work are replaced one at a time, and only while all others work, too.
+  const isUrgent = !all.some(well);
+  const old = all.at(-1);
+  if (
+    isWanted &&
+    staying === undefined &&
+    (isUrgent || (isQuiet && seated(shard).length <= facts.roster.spec.nodes))
+  ) {
+    yield add(facts, shard, seat, old && `, to replace ${old.id}: ${whyUnfit(facts, shard, old)}`);
+  }
+}
+
+export function* seating(facts: Facts, shard: Shard, leader: LeaderFacts): Steps {
+  yield* recording(facts, shard, leader);
+  const last = Math.max(facts.roster.spec.nodes, ...shard.nodes.map(({ seat }) => seat));
+  for (let seat = 1; seat <= last; seat++) {
+    yield* ofSeat(facts, shard, seat);
+  }
+}

@@ -1,0 +1,212 @@
+/**
+ * All that could be done next, the most urgent first. The operator takes one step, and looks again. It passes over a
+ * step that has just failed, so a wrong setting never holds up a repair. So each step must be safe by itself.
+ */
+import { isDeepStrictEqual } from "node:util";
+import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
+import { printOf } from "../names.ts";
+import { runs, type Shard, withDone, withShard } from "../roster.ts";
+import { settingsOf, whyNotPolicy } from "./accept.ts";
+import {
+  cohortOf,
+  type Facts,
+  factsOf,
+  isWell,
+  isWhole,
+  type LeaderFacts,
+  type Steps,
+  wait,
+} from "./facts.ts";
+import { beforeDrain, deadPods, rolling } from "./pods.ts";
+import { founding, seating } from "./seats.ts";
+
+function policyState({ roster }: Facts, { ruleset }: LeaderFacts): "in force" | "possible" | "impossible" {
+  const { policy } = roster.spec;
+  if (whyNotPolicy(policy, ruleset.cohort) !== undefined) {
+    return "impossible";
+  }
+  const { name, options = {} } = rulesetFor(policy, ruleset.cohort, ruleset.version);
+  return name === ruleset.name && isDeepStrictEqual({ ...options }, { ...ruleset.options })
+    ? "in force"
+    : "possible";
+}
+
+/** It has its nodes and its policy. */
+function isComplete(facts: Facts, shard: Shard): boolean {
+  const leader = facts.leaders.get(shard.name);
+  return (
+    leader !== undefined &&
+    cohortOf(facts, shard).length >= facts.roster.spec.nodes &&
+    policyState(facts, leader) === "in force"
+  );
+}
+
+function* ofShard(facts: Facts, shard: Shard): Steps {
+  if (shard.stage === "founding") {
+    return yield* founding(facts, shard);
+  }
+  yield* deadPods(facts, shard);
+  const leader = facts.leaders.get(shard.name);
+  if (leader === undefined) {
+    return;
+  }
+  const { major } = leader;
+  if (major !== facts.roster.major && shard === facts.roster.shards[0]) {
+    return yield {
+      reason: "Version",
+      text: `The data is of PostgreSQL ${major}`,
+      note: (roster) => ({ ...roster, major }),
+    };
+  }
+  yield* beforeDrain(facts, shard, leader.id);
+  const { policy, nodes } = facts.roster.spec;
+  if (policyState(facts, leader) === "possible" && cohortOf(facts, shard).length >= nodes) {
+    const action = { kind: "command", words: ["policy", "set", policy], shard: shard.name } as const;
+    yield { reason: "ChangingPolicy", text: `Changing the policy of ${shard.name} to ${policy}`, action };
+  }
+  yield* seating(facts, shard, leader);
+}
+
+function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
+  const { spec, lastShard } = facts.roster;
+  const last = shards.at(-1);
+  const fresh = shards.filter(({ stage }) => stage !== "joined");
+  if (last === undefined || shards.length < (spec.shards ?? 1)) {
+    const name = spec.shards === undefined ? facts.name : `s${lastShard + 1}`;
+    const shard: Shard = { name, stage: "founding", lastNumber: 0, nodes: [] };
+    yield {
+      reason: "Founding",
+      text: `Making ${name}`,
+      note: (roster) => ({ ...roster, lastShard: lastShard + 1, shards: [...roster.shards, shard] }),
+    };
+  } else if (shards.length > (spec.shards ?? 1)) {
+    const gone = { stage: "gone" } as const;
+    yield {
+      reason: "RemovingShard",
+      text: `Removing the shard ${last.name}`,
+      // The command refuses while the shard has rows.
+      ...(runs(last) && { action: { kind: "command", words: ["shard", "remove", last.name] } }),
+      note: (roster) =>
+        withShard(roster, last, { ...gone, nodes: last.nodes.map((node) => ({ ...node, ...gone })) }),
+    };
+  } else if (fresh.length > 0 && fresh.every((shard) => isComplete(facts, shard))) {
+    const names = fresh.map(({ name }) => name);
+    yield {
+      reason: "Complete",
+      text: `Putting ${names.join(", ")} to work`,
+      ...(spec.shards !== undefined && { action: { kind: "command", words: ["shard", "join", ...names] } }),
+      note: (roster) => fresh.reduce((each, shard) => withShard(each, shard, { stage: "joined" }), roster),
+    };
+  }
+}
+
+function* accounts({ roster: { spec, done }, passwords }: Facts): Steps {
+  for (const [name, print] of passwords) {
+    if (done[`role ${name}`] !== print) {
+      yield {
+        reason: "Role",
+        text: `Giving the role ${name} its password`,
+        action: { kind: "role", name },
+        note: (roster) => withDone(roster, `role ${name}`, print),
+      };
+    }
+  }
+  for (const { name, owner } of spec.databases.filter(
+    (each) => done[`database ${each.name}`] === undefined,
+  )) {
+    yield {
+      reason: "Database",
+      text: `Making the database ${name}`,
+      action: { kind: "database", name, owner },
+      note: (roster) => withDone(roster, `database ${name}`, owner),
+    };
+  }
+}
+
+function* settings(facts: Facts): Steps {
+  const wanted = settingsOf(facts.roster.spec);
+  const settingNames = Object.keys(wanted).sort();
+  const leaders = [...facts.leaders.values()];
+  const differs = (name: string): boolean =>
+    leaders.some((each) => each.isSettingUnfinished || each.settings[name]?.toString() !== wanted[name]);
+  const changes = [...new Set([...settingNames, ...facts.roster.settingNames])].filter(differs);
+  if (changes.length > 0 || !isDeepStrictEqual(settingNames, facts.roster.settingNames)) {
+    const words = changes.map((name) =>
+      name in wanted ? `--value=${name}=${wanted[name]}` : `--unset=${name}`,
+    );
+    const told = changes.map((name) => `${name} to ${wanted[name] ?? "its default"}`);
+    yield {
+      reason: "Settings",
+      text: changes.length > 0 ? `Setting ${told.join(", ")}` : "The settings are in force",
+      ...(changes.length > 0 && { action: { kind: "command", words: ["cluster", "set", ...words] } }),
+      note: (roster) => ({ ...roster, settingNames }),
+    };
+  }
+}
+
+/** What needs every node with the present spec. */
+function* afterRolling(
+  { roster: { spec, done, major, bucketPrint } }: Facts,
+  shards: readonly Shard[],
+): Steps {
+  const print = printOf([spec.backup, bucketPrint, major, shards.map(({ name }) => name)]);
+  if (spec.backup !== undefined && done["backup"] !== print) {
+    yield {
+      reason: "BackupAccess",
+      text: "Writing the secret that a restore needs. Keep a copy of it outside Kubernetes",
+      action: { kind: "saveBackupAccess" },
+      note: (roster) => withDone(roster, "backup", print),
+    };
+  }
+  const { major: wanted = major } = spec.postgres;
+  if (wanted > major) {
+    const words = ["cluster", "upgrade", `--major=${wanted}`, "--in-place"];
+    yield {
+      reason: "Upgrading",
+      text: `Upgrading to PostgreSQL ${wanted}`,
+      action: { kind: "command", words },
+    };
+  }
+}
+
+function* waits(facts: Facts, shard: Shard): Steps {
+  for (const { id } of shard.nodes.filter(
+    (node) => node.stage !== "gone" && !isWell(facts, shard, node.id),
+  )) {
+    const { pod, state } = factsOf(facts, id);
+    const usual = {
+      silent: shard.stage === "founding" ? "its volume is being prepared" : "it doesn't answer",
+      broken: "its Postgres doesn't run",
+      busy: "it doesn't follow a leader closely yet",
+      working: "it is about to count",
+    };
+    yield wait(`Waiting for ${id}: ${pod?.problem ?? usual[state]}`);
+  }
+}
+
+export function* nextSteps(facts: Facts): Steps {
+  const { roster, leaders, nodes } = facts;
+  const shards = roster.shards.filter(({ stage }) => stage !== "gone");
+  for (const shard of shards) {
+    yield* ofShard(facts, shard);
+  }
+  yield* shardCount(facts, shards);
+  const areLed =
+    shards.length > 0 && shards.every(({ name, stage }) => stage === "joined" && leaders.has(name));
+  if (areLed && !roster.isOpen) {
+    yield { reason: "Open", text: "Starting the gateways", note: (each) => ({ ...each, isOpen: true }) };
+  }
+  if (areLed) {
+    yield* accounts(facts);
+  }
+  // Pods first: a setting may need their new memory, or a library of their new image.
+  yield* rolling(facts);
+  const areCurrent = [...nodes.values()].every(({ pod }) => pod?.isOutdated !== true);
+  if (areLed && areCurrent && shards.every((shard) => isWhole(facts, shard))) {
+    yield* settings(facts);
+    yield* afterRolling(facts, shards);
+  }
+  for (const shard of shards) {
+    yield* waits(facts, shard);
+  }
+}

@@ -1,0 +1,169 @@
+/** The gateways of a cluster, and the files from which gateways and nodes learn the addresses of nodes. */
+import type {
+  V1ConfigMap,
+  V1Deployment,
+  V1PodDisruptionBudget,
+  V1Service,
+  V2HorizontalPodAutoscaler,
+} from "@kubernetes/client-node";
+import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.ts";
+import { hasPod, type Roster, runs } from "../roster.ts";
+import type { ClusterSpec } from "../spec.ts";
+import { nameOf, type Owner, owned, podSpec, secretVolume, selecting } from "./common.ts";
+
+const part = { [labels.part]: "gateway" };
+const drainSeconds = 30;
+
+export const serviceHost = ({ name, namespace }: Owner): string => `${name}.${namespace}.svc`;
+
+/** By which clients reach the gateways. */
+export function clientNames(owner: Owner, { tls }: ClusterSpec): string[] {
+  const host = serviceHost(owner);
+  return [
+    host,
+    `${host}.cluster.local`,
+    `${owner.name}.${owner.namespace}`,
+    owner.name,
+    ...(tls.names ?? []),
+  ];
+}
+
+/** The secret with the certificate for clients, unless the operator makes it. */
+export const ownTlsSecret = (owner: Owner, { tls }: ClusterSpec): string | undefined =>
+  tls.secret ?? (tls.issuerRef && nameOf(owner, suffixes.tls));
+
+export function addressFiles(owner: Owner, { shards, spec }: Roster): V1ConfigMap {
+  const listed = shards.filter(runs).map(({ name, nodes }) => ({
+    name,
+    sidecars: nodes.filter(hasPod).map(({ id, host }) => ({ id, host, grpcPort: ports.grpc })),
+  }));
+  const [home, ...others] = listed.map(({ name, sidecars }) => ({
+    name,
+    sidecars: sidecars.map(({ host, grpcPort }) => ({ host, grpcPort })),
+  }));
+  const gateway = {
+    admin: { users: [], viewers: ["app"] },
+    ...spec.gateways.settings,
+    listen: { host: "0.0.0.0", port: ports.clients, readPort: ports.reads },
+    metrics: { host: "0.0.0.0", port: ports.http },
+    authentication: { user: "quorate_gateway", passwordFile: `${mounts.keys}/password` },
+    tls: { certFile: `${mounts.tls}/tls.crt`, keyFile: `${mounts.tls}/tls.key`, required: spec.tls.required },
+    sidecarTls: {
+      ca: `${mounts.keys}/ca.crt`,
+      cert: `${mounts.keys}/tls.crt`,
+      key: `${mounts.keys}/tls.key`,
+    },
+    sidecarTokenFile: `${mounts.keys}/monitoring`,
+    sidecars: home?.sidecars,
+    ...(spec.shards !== undefined && { shards: others }),
+  };
+  return {
+    metadata: owned(owner, suffixes.addresses),
+    data: { "shards.json": JSON.stringify(listed), "gateway.json": JSON.stringify(gateway, undefined, 2) },
+  };
+}
+
+/** `present`: how many it has now. An autoscaler's choice stays. */
+export function gatewayDeployment(owner: Owner, { spec, major }: Roster, present = 0): V1Deployment {
+  const { replicas, maxReplicas, lingerSeconds, settings = {}, pods = {} } = spec.gateways;
+  const selector = { matchLabels: selecting(owner, part) };
+  const keys = nameOf(owner, suffixes.gateway);
+  const made = podSpec(owner, spec, pods, {
+    name: "quorate",
+    args: ["gateway", "--config", `${mounts.addresses}/gateway.json`, "--watch"],
+    ports: (["clients", "reads", "http"] as const).map((name) => ({ name, containerPort: ports[name] })),
+    resources: { requests: { cpu: "250m", memory: "128Mi" } },
+    // Later it stays ready without a leader, because it holds its clients for the next one.
+    startupProbe: {
+      httpGet: { path: "/health", port: ports.http, scheme: "HTTPS" },
+      periodSeconds: 2,
+      timeoutSeconds: 5,
+      failureThreshold: 1_800,
+    },
+    lifecycle: { preStop: { exec: { command: ["sleep", String(lingerSeconds)] } } },
+    volumes: {
+      [mounts.addresses]: { configMap: { name: nameOf(owner, suffixes.addresses) } },
+      [mounts.keys]: secretVolume(keys),
+      [mounts.tls]: secretVolume(ownTlsSecret(owner, spec) ?? keys),
+    },
+  });
+  // All else is read again while the gateway runs.
+  const print = printOf([major, settings["workers"], settings["transport"]]);
+  return {
+    metadata: owned(owner, suffixes.gateway, part),
+    spec: {
+      replicas: Math.min(Math.max(present, replicas), maxReplicas ?? replicas),
+      selector,
+      strategy: { rollingUpdate: { maxUnavailable: 0 } },
+      template: {
+        metadata: {
+          labels: { ...pods.labels, ...selector.matchLabels },
+          annotations: { ...pods.annotations, [annotations.print]: print },
+        },
+        spec: {
+          ...made,
+          terminationGracePeriodSeconds:
+            lingerSeconds + Math.ceil(Number(settings["drainMs"] ?? 0) / 1_000) + drainSeconds,
+          affinity: {
+            podAntiAffinity: {
+              preferredDuringSchedulingIgnoredDuringExecution: [labels.zone, labels.machine].map(
+                (topologyKey) => ({
+                  weight: 100,
+                  podAffinityTerm: { topologyKey, labelSelector: selector },
+                }),
+              ),
+            },
+          },
+        },
+      },
+    },
+  };
+}
+
+export function gatewayService(owner: Owner, { gateways }: ClusterSpec): V1Service {
+  return {
+    metadata: { ...owned(owner, "", part), annotations: gateways.serviceAnnotations ?? {} },
+    spec: {
+      type: gateways.serviceType,
+      selector: selecting(owner, part),
+      ports: (["clients", "reads"] as const).map((name) => ({ name, port: ports[name] })),
+    },
+  };
+}
+
+export const gatewayBudget = (owner: Owner): V1PodDisruptionBudget => ({
+  metadata: owned(owner, suffixes.gateway),
+  spec: {
+    maxUnavailable: 1,
+    unhealthyPodEvictionPolicy: "AlwaysAllow",
+    selector: { matchLabels: selecting(owner, part) },
+  },
+});
+
+export function gatewayAutoscaler(owner: Owner, { gateways }: ClusterSpec): V2HorizontalPodAutoscaler {
+  const { replicas, maxReplicas = replicas, cpuPercent } = gateways;
+  return {
+    metadata: owned(owner, suffixes.gateway),
+    spec: {
+      scaleTargetRef: { apiVersion: "apps/v1", kind: "Deployment", name: nameOf(owner, suffixes.gateway) },
+      minReplicas: replicas,
+      maxReplicas,
+      metrics: [
+        {
+          type: "Resource",
+          resource: { name: "cpu", target: { type: "Utilization", averageUtilization: cpuPercent } },
+        },
+      ],
+    },
+  };
+}
+
+/** For cert-manager. With `tls.names` it has only those, because no public issuer signs the names of Services. */
+export const gatewayCertificate = (owner: Owner, spec: ClusterSpec) => ({
+  metadata: owned(owner, suffixes.tls),
+  spec: {
+    secretName: nameOf(owner, suffixes.tls),
+    issuerRef: spec.tls.issuerRef,
+    dnsNames: spec.tls.names ?? clientNames(owner, spec),
+  },
+});

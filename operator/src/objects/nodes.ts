@@ -1,0 +1,175 @@
+/** The objects of a node: a Service for its address, a claim for its data, and a pod. */
+import { isIPv4 } from "node:net";
+import type {
+  V1Affinity,
+  V1PersistentVolumeClaim,
+  V1Pod,
+  V1PodDisruptionBudget,
+  V1Service,
+} from "@kubernetes/client-node";
+import type { Ruleset } from "@quorate/consensus";
+import { settingsOf } from "../decide/accept.ts";
+import { spareNodes } from "../decide/pods.ts";
+import { quantityOf } from "../decide/volumes.ts";
+import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.ts";
+import type { Roster, RosterNode, Shard } from "../roster.ts";
+import type { ClusterSpec } from "../spec.ts";
+import { kept, nameOf, type Owner, owned, podSpec, secretVolume, selecting, type Volumes } from "./common.ts";
+
+/** What a pod is told in QUORATE_POD. Its image may be one release older or newer than the operator. */
+export type PodPlan = {
+  readonly cluster: string;
+  readonly shard: string | undefined;
+  readonly node: Pick<RosterNode, "id" | "zone" | "host">;
+  readonly major: number;
+  readonly backup: ClusterSpec["backup"];
+  readonly founding?: { readonly settings: Record<string, string>; readonly restore: ClusterSpec["restore"] };
+};
+
+const nodePortList = (["postgres", "grpc", "http", "backup"] as const).map((name) => ({
+  name,
+  port: ports[name],
+}));
+
+/** Its address outlives pods, and needs no DNS. A Service that was deleted gets the same address again. */
+export function nodeService(owner: Owner, { id, host = "" }: RosterNode): V1Service {
+  return {
+    metadata: kept(owner, id, { [labels.node]: id }),
+    spec: {
+      ...(isIPv4(host) && { clusterIP: host }),
+      selector: selecting(owner, { [labels.node]: id, [labels.part]: "node" }),
+      publishNotReadyAddresses: true,
+      ports: nodePortList,
+    },
+  };
+}
+
+/** Nodes know IPv6 only by name. */
+export function hostOf({ metadata, spec }: V1Service): string {
+  const address = spec?.clusterIP ?? "";
+  return isIPv4(address) ? address : `${metadata?.name}.${metadata?.namespace}.svc`;
+}
+
+export function nodeClaim(
+  owner: Owner,
+  { id, className }: RosterNode,
+  bytes: number,
+): V1PersistentVolumeClaim {
+  return {
+    metadata: kept(owner, id, { [labels.node]: id }),
+    spec: {
+      accessModes: ["ReadWriteOnce"],
+      ...(className && { storageClassName: className }),
+      resources: { requests: { storage: quantityOf(bytes) } },
+    },
+  };
+}
+
+/** Only a node and its replacement may share a machine. So three machines are enough to replace a volume. */
+function affinityOf(owner: Owner, spec: ClusterSpec, shard: Shard, { zone, seat }: RosterNode): V1Affinity {
+  const others = {
+    topologyKey: labels.machine,
+    labelSelector: {
+      matchLabels: selecting(owner, { [labels.shard]: shard.name }),
+      matchExpressions: [{ key: labels.seat, operator: "NotIn", values: [String(seat)] }],
+    },
+  };
+  const nodeSelectorTerms = [
+    { matchExpressions: [{ key: labels.zone, operator: "In", values: [zone ?? ""] }] },
+  ];
+  return {
+    ...(zone && { nodeAffinity: { requiredDuringSchedulingIgnoredDuringExecution: { nodeSelectorTerms } } }),
+    podAntiAffinity: spec.shareMachines
+      ? { preferredDuringSchedulingIgnoredDuringExecution: [{ weight: 100, podAffinityTerm: others }] }
+      : { requiredDuringSchedulingIgnoredDuringExecution: [others] },
+  };
+}
+
+/** A node that has its files starts without its secrets. */
+function volumesOf(owner: Owner, { node, backup, founding }: PodPlan): Volumes {
+  const claims = [backup?.claim, founding?.restore?.claim].filter((name) => name !== undefined);
+  return {
+    [mounts.data]: { persistentVolumeClaim: { claimName: nameOf(owner, node.id) } },
+    "/dev/shm": { emptyDir: { medium: "Memory" } },
+    [mounts.keys]: secretVolume(nameOf(owner, suffixes.keys), true),
+    [mounts.addresses]: { configMap: { name: nameOf(owner, suffixes.addresses) } },
+    ...(backup?.secret && { [mounts.bucket]: secretVolume(backup.secret, true) }),
+    ...(founding?.restore && { [mounts.restore]: secretVolume(founding.restore.secret) }),
+    ...Object.fromEntries(
+      claims.map((claimName) => [mounts.claim(claimName), { persistentVolumeClaim: { claimName } }]),
+    ),
+  };
+}
+
+/** While its shard is being founded: the pod that prepares the volume, and ends. */
+export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: RosterNode): V1Pod {
+  const { spec, major, isOpen, bucketPrint } = roster;
+  const { id, zone, host, seat } = node;
+  const founds = shard.stage === "founding";
+  const plan: PodPlan = {
+    cluster: owner.name,
+    shard: spec.shards === undefined ? undefined : shard.name,
+    node: { id, zone, host },
+    major,
+    backup: spec.backup,
+    // A shard that is added later begins empty.
+    ...(founds && { founding: { settings: settingsOf(spec), restore: isOpen ? undefined : spec.restore } }),
+  };
+  const { pods = {} } = spec;
+  // No liveness probe: the sidecar restarts Postgres, and a long recovery must not be cut short.
+  const readinessProbe = {
+    httpGet: { path: "/ready", port: ports.http, scheme: "HTTPS" },
+    periodSeconds: 2,
+    timeoutSeconds: 5,
+    failureThreshold: 2,
+  };
+  const made = {
+    ...podSpec(owner, spec, pods, {
+      name: "quorate",
+      args: ["pod"],
+      env: [
+        { name: "QUORATE_POD", value: JSON.stringify(plan) },
+        { name: "NODE_COMPILE_CACHE", value: `${mounts.data}/compiled` },
+      ],
+      ports: nodePortList.map(({ name, port }) => ({ name, containerPort: port })),
+      resources: { requests: { cpu: "100m", memory: "512Mi" } },
+      ...(!founds && { readinessProbe }),
+      volumes: volumesOf(owner, plan),
+    }),
+    affinity: affinityOf(owner, spec, shard, node),
+    restartPolicy: founds ? "OnFailure" : "Always",
+    terminationGracePeriodSeconds: 120,
+  };
+  const metadata = owned(owner, founds ? suffixes.founder(id) : id, {
+    ...pods.labels,
+    [labels.part]: founds ? "founder" : "node",
+    [labels.shard]: shard.name,
+    [labels.node]: id,
+    [labels.seat]: String(seat),
+  });
+  const print = printOf([made, pods, bucketPrint]);
+  return {
+    metadata: { ...metadata, annotations: { ...pods.annotations, [annotations.print]: print } },
+    spec: made,
+  };
+}
+
+/** A pod is ready while its node leads or streams. So the budget holds without the operator, too. */
+export function nodeBudget(owner: Owner, shard: Shard, ruleset: Ruleset): V1PodDisruptionBudget {
+  const values = ruleset.cohort.map(({ id }) => id);
+  return {
+    metadata: owned(owner, budgetSuffix(owner, shard)),
+    spec: {
+      minAvailable: values.length - spareNodes(ruleset),
+      selector: {
+        matchLabels: selecting(owner, { [labels.part]: "node" }),
+        matchExpressions: [
+          { key: labels.node, operator: "In", values },
+          { key: labels.role, operator: "NotIn", values: ["joining"] },
+        ],
+      },
+    },
+  };
+}
+
+export const budgetSuffix = (owner: Owner, { name }: Shard): string => (name === owner.name ? "nodes" : name);

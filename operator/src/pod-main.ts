@@ -1,0 +1,161 @@
+/** `quorate pod`: writes a node's files from what the operator has given its pod, and becomes the node. */
+import { chmodSync, existsSync, readdirSync, readFileSync } from "node:fs";
+import path from "node:path";
+import { backupOption } from "@quorate/cli/machine/backup-option.ts";
+import { writeFirstNode } from "@quorate/cli/machine/init.ts";
+import {
+  checkEmpty,
+  configText,
+  inNewDirectory,
+  type Machine,
+  writeNode,
+} from "@quorate/cli/machine/node-files.ts";
+import { runInForeground } from "@quorate/cli/machine/service.ts";
+import { diskRoom, messageOf, removeDurable, writeDurable } from "@quorate/common";
+import { emptyRecord } from "@quorate/config/cluster-record.ts";
+import type { Welcome } from "@quorate/config/joining.ts";
+import { machineFiles, type Shared, secretFiles } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { fullWords } from "./decide/sights.ts";
+import { backupKey, mounts, ports } from "./names.ts";
+import type { PodPlan } from "./objects/nodes.ts";
+import { recorded } from "./roster.ts";
+
+const dir = path.join(mounts.data, "node");
+const configFile = path.join(dir, machineFiles.config);
+const shardsFile = path.join(mounts.addresses, "shards.json");
+
+/** For the files that a sidecar writes at its start. */
+const leastBytes = 2 ** 20;
+
+const textOf = (file: string): string | undefined =>
+  existsSync(file) ? readFileSync(file, "utf8") : undefined;
+const own = (name: keyof typeof secretFiles): string => path.join(dir, secretFiles[name]);
+
+function backupOf({ backup, cluster, shard }: PodPlan): Pick<Shared, "backup" | "secrets"> {
+  if (backup === undefined) {
+    return { secrets: {} };
+  }
+  // If the secret has gone, the node goes on with its copy.
+  const isMounted =
+    backup.secret === undefined || readdirSync(mounts.bucket).some((name) => !name.startsWith("."));
+  const file = (key: string, copy: keyof typeof secretFiles) =>
+    isMounted ? path.join(mounts.bucket, key) : own(copy);
+  const part = backupOption(backup.url ?? path.join(mounts.claim(backup.claim ?? ""), cluster), {
+    AWS_ACCESS_KEY_ID: textOf(file("AWS_ACCESS_KEY_ID", "s3Key"))?.trim(),
+    AWS_SECRET_ACCESS_KEY: textOf(file("AWS_SECRET_ACCESS_KEY", "s3KeySecret"))?.trim(),
+    AWS_CA_BUNDLE: [file("ca.crt", "s3Authority")].find(existsSync),
+    AWS_ENDPOINT_URL: backup.endpoint,
+    AWS_REGION: backup.region,
+  });
+  const stanza = shard === undefined ? cluster : `${cluster}-${shard}`;
+  return { ...part, backup: { ...backup.settings, ...part.backup, stanza } };
+}
+
+function welcomeOf(plan: PodPlan): Welcome {
+  const cluster = plan.shard ?? plan.cluster;
+  const keys = Object.keys(secretFiles).map((name) => [name, textOf(path.join(mounts.keys, name))]);
+  const { backup, secrets } = backupOf(plan);
+  const shards = JSON.parse(readFileSync(shardsFile, "utf8")) as {
+    name: string;
+    sidecars: PodPlan["node"][];
+  }[];
+  return {
+    shared: {
+      cluster,
+      major: plan.major,
+      app: { user: "app", database: "app" },
+      backup,
+      secrets: { ...Object.fromEntries(keys), ...secrets },
+    },
+    node: recorded(plan.node),
+    // Version 0: only addresses, at which the node asks for the real record.
+    record: {
+      ...emptyRecord,
+      nodes: shards.find(({ name }) => name === cluster)?.sidecars.map(recorded) ?? [],
+    },
+  };
+}
+
+async function makeNode(
+  machine: Machine,
+  welcome: Welcome,
+  { founding, shard, cluster }: PodPlan,
+): Promise<void> {
+  if (welcome.shared.secrets.authorityKey === undefined) {
+    throw new Error(`the secret ${cluster}-keys is missing, and this volume has no copy of it`);
+  }
+  if (founding === undefined) {
+    return inNewDirectory(dir, () => writeNode(machine, welcome, async () => welcome.record));
+  }
+  // Only what an earlier attempt has left may be removed.
+  const attempt = path.join(mounts.data, "founding");
+  if (existsSync(attempt)) {
+    await removeDurable(dir);
+  }
+  checkEmpty(dir);
+  await writeDurable(attempt, "");
+  const { settings, restore } = founding;
+  const source = restore && { ...restore, fromBackup: path.join(mounts.restore, backupKey(shard)) };
+  await writeFirstNode(
+    { ...(source as object), machine, wish: {}, shared: welcome.shared, settings, tokens: [] },
+    { ...welcome, record: { ...emptyRecord, version: 1, settings, nodes: [welcome.node] } },
+  );
+  await removeDurable(attempt);
+}
+
+async function refresh(machine: Machine, welcome: Welcome, { shard }: PodPlan): Promise<void> {
+  const { secrets } = welcome.shared;
+  const before = JSON.parse(readFileSync(configFile, "utf8"));
+  const authority = textOf(own("authority"));
+  if (before.node.id !== welcome.node.id || (secrets.authority ?? authority) !== authority) {
+    throw new Error(
+      `this volume has the data of another node, ${before.node.id} of ${before.cluster}: give this pod an empty one`,
+    );
+  }
+  // An upgrade, or a person in an emergency, may have changed the section "postgres".
+  const config = {
+    ...JSON.parse(await configText(machine, welcome)),
+    postgres: before.postgres,
+    ...(shard && { shardsFile }),
+  };
+  const files = [
+    ...(["s3Key", "s3KeySecret", "s3Authority"] as const).map((name) => [own(name), secrets[name]] as const),
+    [configFile, `${JSON.stringify(config, undefined, 2)}\n`] as const,
+  ];
+  for (const [file, text] of files) {
+    if (text !== undefined && text !== textOf(file)) {
+      await writeDurable(file, text);
+    }
+  }
+  // A kubelet may have opened them to the group, which Postgres and pgBackRest refuse.
+  chmodSync(path.join(dir, machineFiles.tls.key), 0o600);
+  if (existsSync(nodePaths(dir).data)) {
+    chmodSync(nodePaths(dir).data, 0o700);
+  }
+}
+
+try {
+  const text = process.env["QUORATE_POD"];
+  if (text === undefined) {
+    throw new Error("this program is for pods that the operator makes: see docs/kubernetes.md");
+  }
+  const plan = JSON.parse(text) as PodPlan;
+  const { totalBytes, freeBytes } = await diskRoom(mounts.data);
+  if (freeBytes < leastBytes) {
+    throw new Error(fullWords(totalBytes));
+  }
+  const welcome = welcomeOf(plan);
+  const machine = { dir, address: welcome.node.host, port: ports.clients };
+  if (!existsSync(configFile)) {
+    await makeNode(machine, welcome, plan);
+  }
+  await refresh(machine, welcome, plan);
+  if (plan.founding === undefined) {
+    await runInForeground(dir);
+  }
+} catch (error) {
+  // One line: the last one becomes the cluster's status.
+  console.error(messageOf(error).replaceAll(/\s*\n\s*/g, " "));
+  process.exit(1);
+}

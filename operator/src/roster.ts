@@ -1,0 +1,81 @@
+/**
+ * The roster: all that the operator remembers of a cluster. It is a ConfigMap that outlives the Cluster, like the
+ * volumes. Each decision is written there before any object follows it (docs/decisions/0024).
+ */
+import type { RecordedNode } from "@quorate/config/cluster-record.ts";
+import { nodeId } from "@quorate/consensus/types.ts";
+import { z } from "zod";
+import { nodePorts } from "./names.ts";
+import { clusterSpecSchema } from "./spec.ts";
+
+const nodeSchema = z.object({
+  id: z.string().regex(/^(s\d+)?n\d+$/),
+  /** From 1 to `nodes`. A node shares it only with its replacement. */
+  seat: z.int(),
+  zone: z.string().optional(),
+  className: z.string().optional(),
+  /** The address of its Service. */
+  host: z.string().optional(),
+  /** new: the cluster doesn't know it yet. gone: the cluster has let it go, so its volume is deleted. */
+  stage: z.enum(["new", "member", "leaving", "gone"]),
+});
+
+/** A cluster without shards has one, with the cluster's name. */
+const shardSchema = z.object({
+  name: z.string().regex(/^[a-z][a-z\d-]*$/),
+  /** Only in the first stage can an empty volume become a new database. No stage comes twice. */
+  stage: z.enum(["founding", "founded", "joined", "gone"]),
+  /** Names are never used again. */
+  lastNumber: z.int(),
+  nodes: z.array(nodeSchema),
+});
+
+export const rosterSchema = z.object({
+  /** The last one that was accepted. */
+  spec: clusterSpecSchema,
+  /** Of the bucket's keys. Nodes restart when it changes. */
+  bucketPrint: z.string().optional(),
+  zones: z.array(z.string()),
+  major: z.int(),
+  lastShard: z.int(),
+  shards: z.array(shardSchema),
+  /** Gateways run only from when a commit gets all the copies that were asked for. */
+  isOpen: z.boolean(),
+  /** Settings that came from a spec. Others are left alone. */
+  settingNames: z.array(z.string()),
+  /** For each role and database, and for the backups' secret: a print of what was last put in place. */
+  done: z.record(z.string(), z.string()),
+});
+
+export type Roster = z.infer<typeof rosterSchema>;
+export type Shard = z.infer<typeof shardSchema>;
+export type RosterNode = z.infer<typeof nodeSchema>;
+
+export const hasPod = ({ stage }: RosterNode): boolean => stage === "member" || stage === "leaving";
+export const runs = ({ stage }: Shard): boolean => stage === "founded" || stage === "joined";
+
+export function withShard(roster: Roster, { name }: Shard, change: Partial<Shard>): Roster {
+  return {
+    ...roster,
+    shards: roster.shards.map((each) => (each.name === name ? { ...each, ...change } : each)),
+  };
+}
+
+export function withNode(roster: Roster, id: string, change: Partial<RosterNode>): Roster {
+  const changed = (node: RosterNode): RosterNode => (node.id === id ? { ...node, ...change } : node);
+  return { ...roster, shards: roster.shards.map((shard) => ({ ...shard, nodes: shard.nodes.map(changed) })) };
+}
+
+export const withDone = (roster: Roster, what: string, print: string): Roster => ({
+  ...roster,
+  done: { ...roster.done, [what]: print },
+});
+
+/** As the cluster's record has it. */
+export function recorded({
+  id,
+  zone = id,
+  host = "",
+}: Pick<RosterNode, "id" | "zone" | "host">): RecordedNode {
+  return { id: nodeId(id), zone, region: "local", host, ports: nodePorts, machine: `pod-${id}` };
+}

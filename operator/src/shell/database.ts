@@ -1,0 +1,231 @@
+/** The operator's line to one cluster. It listens to the sidecars, and changes things as a person would: by commands. */
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { fileURLToPath } from "node:url";
+import { type ClusterPicture, pictureOf } from "@quorate/cli/view.ts";
+import { type Authority, operatorCredential, run, writeDurable } from "@quorate/common";
+import { parseRuleset } from "@quorate/consensus";
+import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
+import { type ConnectOptions, clientCredentials, connectSidecar, type NodeStatus } from "@quorate/proto";
+import {
+  type Description,
+  manage,
+  type Operation,
+  type ReplyOf,
+  type RequestOf,
+} from "@quorate/proto/management.ts";
+import { leadsWithQuorum } from "@quorate/sidecar/roles.ts";
+import type { LeaderFacts } from "../decide/facts.ts";
+import { ports } from "../names.ts";
+import { hasPod, type Roster, recorded, runs, type Shard } from "../roster.ts";
+
+export type ShardSight = {
+  readonly picture: ClusterPicture;
+  readonly statuses: ReadonlyMap<string, NodeStatus>;
+  readonly descriptions: ReadonlyMap<string, Description>;
+  /** The leader, if it has its quorum. */
+  readonly writer: NodeStatus | undefined;
+  readonly leader: LeaderFacts | undefined;
+  /** Each node has answered or failed at least once. */
+  readonly isHeard: boolean;
+};
+
+export type CommandOptions = {
+  readonly shard?: string | undefined;
+  readonly input?: string;
+  readonly timeoutMs?: number;
+};
+
+const commandLine = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
+const dayMs = 86_400_000;
+const describeMs = 5_000;
+
+const gist = (status: NodeStatus | undefined): string =>
+  status === undefined
+    ? ""
+    : [
+        status.postgres,
+        status.state,
+        status.term,
+        status.ruleset?.version,
+        status.receiver?.state,
+        status.diskFull,
+        leadsWithQuorum(status),
+      ].join();
+
+function leaderFacts(
+  writer: NodeStatus | undefined,
+  descriptions: ReadonlyMap<string, Description>,
+): LeaderFacts | undefined {
+  const parsed = parseRuleset(writer?.ruleset?.text ?? "");
+  const own = descriptions.get(writer?.node ?? "");
+  // The first node runs no orchestrator until it has founded the cluster.
+  const isFounding = own?.record.nodes.length === 1 && own.decisions === null;
+  if (!parsed.ok || !own?.versions.postgres || isFounding) {
+    return undefined;
+  }
+  const { nodes, formerIds, settings, previousSettings } = own.record;
+  return {
+    id: own.node,
+    major: Number.parseInt(own.versions.postgres, 10),
+    ruleset: parsed.ruleset,
+    recordedIds: nodes.map(({ id }) => id),
+    formerIds,
+    settings,
+    isSettingUnfinished: previousSettings !== null,
+  };
+}
+
+export class Database {
+  readonly #dir = mkdtempSync(path.join(tmpdir(), "quorate-operator-"));
+  readonly #cert = path.join(this.#dir, "operator.pem");
+  /** Not by address: a user who edits a roster must not get another cluster's certificate. */
+  readonly #access: ConnectOptions = {
+    credentials: clientCredentials({ ca: this.#cert, cert: this.#cert, key: this.#cert }),
+  };
+  /** By host. */
+  readonly #watchers = new Map<string, CohortWatcher>();
+  readonly #ended = new AbortController();
+  readonly #changed: () => void;
+  #certifiedOnDay = 0;
+  #roster: Roster | undefined;
+
+  constructor(changed: () => void) {
+    this.#changed = changed;
+  }
+
+  close(): void {
+    this.#ended.abort();
+    this.#watch([]);
+    rmSync(this.#dir, { recursive: true, force: true });
+  }
+
+  #watch(hosts: readonly string[]): void {
+    for (const [host, watcher] of this.#watchers) {
+      if (!hosts.includes(host)) {
+        watcher.close();
+        this.#watchers.delete(host);
+      }
+    }
+    for (const host of hosts.filter((each) => !this.#watchers.has(each))) {
+      let last: string | undefined;
+      const watcher = new CohortWatcher({
+        watcher: "operator",
+        nowMs: () => performance.now(),
+        intervalMs: 2_000,
+        silenceMs: 8_000,
+        connect: (address) => connectSidecar(address, this.#access),
+        onEvent: ({ view }) => {
+          const now = gist(view.reachable ? view.status : undefined);
+          if (now !== last) {
+            this.#changed();
+          }
+          last = now;
+        },
+      });
+      watcher.add(`${host}:${ports.grpc}`);
+      this.#watchers.set(host, watcher);
+    }
+  }
+
+  #hosts(shard?: string): string[] {
+    const shards =
+      this.#roster?.shards.filter((each) => runs(each) && (shard ?? each.name) === each.name) ?? [];
+    return shards.flatMap(({ nodes }) => nodes.filter(hasPod).flatMap(({ host }) => host ?? []));
+  }
+
+  #status(host: string): NodeStatus | undefined {
+    const [view] = this.#watchers.get(host)?.views() ?? [];
+    return view?.reachable ? view.status : undefined;
+  }
+
+  /** By shard. */
+  async look(roster: Roster, authority: Authority): Promise<Map<string, ShardSight>> {
+    const day = Math.floor(Date.now() / dayMs);
+    if (this.#certifiedOnDay !== day) {
+      await writeDurable(this.#cert, await operatorCredential(authority, "kubernetes", 30));
+      this.#certifiedOnDay = day;
+    }
+    this.#roster = roster;
+    this.#watch(this.#hosts());
+    const sights = roster.shards
+      .filter(runs)
+      .map(async (shard) => [shard.name, await this.#sight(shard)] as const);
+    return new Map(await Promise.all(sights));
+  }
+
+  async #sight(shard: Shard): Promise<ShardSight> {
+    const nodes = shard.nodes.filter(hasPod).map(recorded);
+    const asked = nodes
+      .filter(({ host }) => this.#status(host) !== undefined)
+      .map(({ host }) =>
+        manage(`${host}:${ports.grpc}`, "describe", {}, describeMs, this.#access).catch(() => []),
+      );
+    const descriptions = new Map((await Promise.all(asked)).flat().map((each) => [each.node, each]));
+    const sightings = nodes.map(({ id, zone, host }) => ({
+      id,
+      zone,
+      host,
+      port: ports.postgres,
+      status: this.#status(host),
+    }));
+    const statuses = new Map<string, NodeStatus>(
+      sightings.flatMap(({ id, status }) => (status ? [[id, status]] : [])),
+    );
+    const picture = pictureOf(shard.name, sightings);
+    const writer = [...statuses.values()].find(
+      (each) => each.node === picture.leader && leadsWithQuorum(each),
+    );
+    const views = nodes.flatMap(({ host }) => this.#watchers.get(host)?.views() ?? []);
+    const isHeard = views.every(({ reachable, lastEnd }) => reachable || lastEnd !== undefined);
+    return { picture, statuses, descriptions, writer, leader: leaderFacts(writer, descriptions), isHeard };
+  }
+
+  #leaderOf(shard: string | undefined = this.#roster?.shards[0]?.name): string {
+    const host = this.#hosts(shard).find((each) => {
+      const status = this.#status(each);
+      return status !== undefined && leadsWithQuorum(status);
+    });
+    if (host === undefined) {
+      throw new Error(`no node leads ${shard ?? "the cluster"}`);
+    }
+    return host;
+  }
+
+  askLeader<Name extends Operation>(
+    shard: string,
+    name: Name,
+    request: RequestOf<Name>,
+  ): Promise<ReplyOf<Name>> {
+    return manage(`${this.#leaderOf(shard)}:${ports.grpc}`, name, request, undefined, this.#access);
+  }
+
+  /** Runs `quorate … --json`. Each of them can be interrupted, and run again. */
+  async command<T>(
+    words: readonly string[],
+    { shard, input = "", timeoutMs = dayMs }: CommandOptions = {},
+  ): Promise<T> {
+    const which = shard === undefined || this.#roster?.spec.shards === undefined ? [] : [`--shard=${shard}`];
+    const args = [
+      commandLine,
+      ...words,
+      ...which,
+      `--at=${this.#leaderOf(shard)}`,
+      `--cert=${this.#cert}`,
+      "--json",
+    ];
+    const { code, stdout, stderr } = await run(process.execPath, args, {
+      input,
+      timeoutMs,
+      signal: this.#ended.signal,
+      okCodes: [0, 1],
+    });
+    if (code !== 0) {
+      const said = stderr.split(/^quorate: /m).at(-1) ?? "";
+      const blocks = stderr.match(/^blocks .*/gm) ?? [];
+      throw new Error([said, ...blocks].join(" ").replaceAll(/\s+/g, " ").trim().slice(0, 800));
+    }
+    return JSON.parse(stdout);
+  }
+}

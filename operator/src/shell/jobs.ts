@@ -1,0 +1,167 @@
+/** Backups and Restores. Each is worked on until it is done or has failed. A new operator takes up the open ones. */
+import { isDeepStrictEqual } from "node:util";
+import { type Logger, messageOf } from "@quorate/common";
+import type { JobStatus } from "../decide/report.ts";
+import { claimFacts } from "../decide/sights.ts";
+import { bytesOf, quantityOf } from "../decide/volumes.ts";
+import { annotations, suffixes } from "../names.ts";
+import { nameOf } from "../objects/common.ts";
+import { backupSpecSchema, restoreSpecSchema } from "../spec.ts";
+import type { Api, Objects } from "./api.ts";
+import type { Database } from "./database.ts";
+import { rosterIn } from "./papers.ts";
+
+type Job = Objects["Backup"];
+type Context = {
+  readonly api: Api;
+  readonly namespace: string;
+  /** If the cluster takes writes. */
+  readonly database: (cluster: string) => Database | undefined;
+  readonly report: (status: JobStatus) => Promise<void>;
+};
+
+const failed = (error: unknown): JobStatus => ({ phase: "Failed", message: messageOf(error) });
+
+async function backUp(job: Job, { api, namespace, database, report }: Context): Promise<JobStatus> {
+  const { cluster, type } = backupSpecSchema.parse(job.spec);
+  const { spec, status } = api.cached("Cluster", namespace, cluster) ?? {};
+  if (spec !== undefined && !Object.hasOwn(spec as object, "backup")) {
+    return failed(`The cluster ${cluster} has no spec.backup`);
+  }
+  const line = database(cluster);
+  if (line === undefined || status?.lastBackup === undefined) {
+    const message =
+      spec === undefined
+        ? `There is no cluster ${cluster}`
+        : `Waiting until ${cluster} takes writes, and has made its first backup`;
+    return { phase: "Waiting", message };
+  }
+  await report({ phase: "Running", message: `Making a backup of ${cluster}` });
+  return line
+    .command<{ message?: string }>(["backup", "now", `--type=${type}`], { timeoutMs: 7 * 86_400_000 })
+    .then(({ message = "All shards have a new backup" }) => ({ phase: "Done", message }), failed);
+}
+
+/** The new cluster is like the old one, except for what would take its clients. */
+async function makeCopy(job: Job, { api, namespace, database }: Context): Promise<JobStatus> {
+  const { cluster, into, nodes, ...moment } = restoreSpecSchema.parse(job.spec);
+  const rosterOf = (name: string) => api.get("ConfigMap", namespace, nameOf({ name }, suffixes.roster));
+  const stored = await rosterOf(cluster);
+  const { spec } = stored === undefined ? {} : rosterIn(stored);
+  if (spec?.backup === undefined) {
+    return failed(
+      `No backups of ${cluster} are known here. With a copy of its secret, use spec.restore of a new Cluster`,
+    );
+  }
+  if ((await rosterOf(into)) !== undefined) {
+    return failed(`A cluster ${into} has left its data here: choose another name`);
+  }
+  const { toTime, toName } = moment;
+  const target = [toTime && `--to-time=${toTime}`, toName && `--to-name=${toName}`].flatMap(
+    (each) => each ?? [],
+  );
+  try {
+    // It archives the newest commits, and checks that the moment can be reached.
+    await database(cluster)?.command(["restore", ...(target.length === 0 ? ["latest"] : target)], {
+      timeoutMs: 600_000,
+    });
+  } catch (error) {
+    return failed(error);
+  }
+  const claims = await api.list("PersistentVolumeClaim", namespace, cluster);
+  const bytes = Math.max(bytesOf(spec.storage.size), ...claims.map((claim) => claimFacts(claim).bytes));
+  await api.create("Cluster", {
+    metadata: { namespace, name: into, annotations: { [annotations.restore]: job.metadata?.uid ?? "" } },
+    spec: {
+      ...spec,
+      ...(nodes !== undefined && nodes !== spec.nodes && { nodes, policy: "majority" }),
+      storage: {
+        ...spec.storage,
+        size: quantityOf(bytes),
+        maxSize: quantityOf(Math.max(bytes, bytesOf(spec.storage.maxSize ?? "0"))),
+      },
+      postgres: { settings: spec.postgres.settings },
+      gateways: { ...spec.gateways, serviceType: "ClusterIP", serviceAnnotations: undefined },
+      tls: { required: spec.tls.required },
+      paused: false,
+      restore: { secret: nameOf({ name: cluster }, suffixes.backup), claim: spec.backup.claim, ...moment },
+    },
+  });
+  return { phase: "Running", message: `Making the cluster ${into}` };
+}
+
+async function restore(job: Job, context: Context): Promise<JobStatus> {
+  const { into } = restoreSpecSchema.parse(job.spec);
+  const made = await context.api.get("Cluster", context.namespace, into);
+  if (made === undefined) {
+    return job.status?.phase === "Running"
+      ? failed(`The cluster ${into} was deleted`)
+      : makeCopy(job, context);
+  }
+  if (made.metadata?.annotations?.[annotations.restore] !== job.metadata?.uid) {
+    return failed(
+      `There is a cluster ${into} already, and a restore overwrites nothing: choose another name`,
+    );
+  }
+  return made.status?.conditions.every(({ status }) => status === "True")
+    ? { phase: "Done", message: `The cluster ${into} takes writes` }
+    : { phase: "Running", message: made.status?.message ?? `Making the cluster ${into}` };
+}
+
+const isOpen = ({ status }: Job): boolean => status?.phase !== "Done" && status?.phase !== "Failed";
+
+export class Jobs {
+  readonly #api: Api;
+  readonly #databaseOf: (uid: string) => Database | undefined;
+  readonly #log: Logger;
+  readonly #busy = new Set<string>();
+
+  constructor(api: Api, databaseOf: (uid: string) => Database | undefined, log: Logger) {
+    this.#api = api;
+    this.#databaseOf = databaseOf;
+    this.#log = log;
+  }
+
+  look(): void {
+    for (const kind of ["Backup", "Restore"] as const) {
+      for (const { metadata, spec } of this.#api.allCached(kind).filter(isOpen)) {
+        const { namespace = "", name = "" } = metadata ?? {};
+        // A cluster makes one backup at a time.
+        const key = `${kind} ${namespace} ${kind === "Backup" ? (spec as { cluster: string }).cluster : name}`;
+        if (!this.#busy.has(key)) {
+          this.#busy.add(key);
+          this.#advance(kind, namespace, name)
+            .catch((error: unknown) => this.#log.warn({ kind, namespace, name }, messageOf(error)))
+            .finally(() => this.#busy.delete(key));
+        }
+      }
+    }
+  }
+
+  async #advance(kind: "Backup" | "Restore", namespace: string, name: string): Promise<void> {
+    const api = this.#api;
+    const job = await api.get(kind, namespace, name);
+    if (job === undefined || !isOpen(job)) {
+      return;
+    }
+    const report = async (status: JobStatus): Promise<void> => {
+      if (!isDeepStrictEqual(status, job.status)) {
+        await api.putStatus(kind, job, status);
+      }
+      if (status.phase !== job.status?.phase) {
+        api.tell(
+          kind,
+          job.metadata ?? {},
+          status.phase === "Failed" ? "Warning" : "Normal",
+          status.phase,
+          status.message,
+        );
+      }
+    };
+    const database = (cluster: string): Database | undefined => {
+      const found = api.cached("Cluster", namespace, cluster);
+      return found?.status?.writes === "yes" ? this.#databaseOf(found.metadata?.uid ?? "") : undefined;
+    };
+    await report(await (kind === "Backup" ? backUp : restore)(job, { api, namespace, database, report }));
+  }
+}

@@ -1,0 +1,211 @@
+/** Looks after one Cluster: looks, keeps its objects, takes at most one step, and reports. */
+import { isDeepStrictEqual } from "node:util";
+import { type Logger, messageOf, sleep } from "@quorate/common";
+import { isWait, type Step } from "../decide/facts.ts";
+import { type ClusterStatus, type Report, statusOf } from "../decide/report.ts";
+import { problemOf } from "../decide/sights.ts";
+import { nextSteps } from "../decide/steps.ts";
+import { labels, suffixes } from "../names.ts";
+import type { Roster } from "../roster.ts";
+import { perform } from "./actions.ts";
+import { ApiError, type Objects } from "./api.ts";
+import { Database } from "./database.ts";
+import type { Estate } from "./estate.ts";
+import { type Look, takeLook } from "./look.ts";
+import { Papers } from "./papers.ts";
+import { Upkeep } from "./upkeep.ts";
+
+/** Changes wake the keeper. The timer is for disks that fill, and for users' secrets. */
+const restMs = { least: 500, busy: 3_000, idle: 10_000 };
+const longestRetryMs = 300_000;
+
+type Failure = { readonly count: number; readonly retryAtMs: number; readonly text: string };
+
+export class Keeper {
+  readonly estate: Estate;
+  readonly database = new Database(() => this.wake());
+  readonly #papers: Papers;
+  readonly #log: Logger;
+  /** By the step's text. */
+  readonly #failures = new Map<string, Failure>();
+  /** It stays until the next look begins, because a look that is under way has seen the time before its end. */
+  #current: { readonly step: Step; state: "running" | "done" | "failed" } | undefined;
+  #woken = Promise.withResolvers<void>();
+  #ended = false;
+
+  constructor(estate: Estate, log: Logger) {
+    this.estate = estate;
+    this.#papers = new Papers(estate);
+    this.#log = log;
+    void this.#run();
+  }
+
+  wake(): void {
+    this.#woken.resolve();
+  }
+
+  end(): void {
+    this.#ended = true;
+    this.wake();
+  }
+
+  async #run(): Promise<void> {
+    let complained = "";
+    while (!this.#ended) {
+      this.#woken = Promise.withResolvers();
+      let isReady = false;
+      try {
+        isReady = await this.#turn();
+        complained = "";
+      } catch (error) {
+        if (complained !== messageOf(error)) {
+          this.#log.warn(`can't look after the cluster: ${messageOf(error)}`);
+        }
+        complained = messageOf(error);
+      }
+      const timer = setTimeout(() => this.wake(), isReady ? restMs.idle : restMs.busy);
+      await Promise.all([sleep(restMs.least), this.#woken.promise]);
+      clearTimeout(timer);
+    }
+    this.database.close();
+  }
+
+  async #turn(): Promise<boolean> {
+    const { api, owner } = this.estate;
+    const cluster = await api.get("Cluster", owner.namespace, owner.name);
+    if (cluster?.metadata?.uid !== owner.uid || cluster.metadata.deletionTimestamp !== undefined) {
+      return true;
+    }
+    const report = await this.#work(cluster).catch((error: unknown) => ({
+      problems: [messageOf(error)],
+      work: [],
+    }));
+    if (report === undefined) {
+      return false;
+    }
+    const now = new Date().toISOString().replace(/\.\d+/, "");
+    const status = statusOf(report, cluster.metadata.generation ?? 0, cluster.status, now);
+    if (!isDeepStrictEqual(status, cluster.status)) {
+      await api.putStatus("Cluster", cluster, status);
+      this.#tellNews(cluster.status, status);
+    }
+    return status.conditions.every((each) => each.status === "True");
+  }
+
+  #tellNews(before: ClusterStatus | undefined, { leader, writes, warnings }: ClusterStatus): void {
+    for (const id of leader
+      .split(",")
+      .filter((each) => /\d$/.test(each) && !before?.leader.split(",").includes(each))) {
+      this.estate.tell("Normal", "NewLeader", `${id} leads now`);
+    }
+    if (writes !== before?.writes && writes === "yes") {
+      this.estate.tell("Normal", "Writable", "The cluster takes writes");
+    } else if (before?.writes === "yes" && (writes === "no" || writes === "some shards")) {
+      this.estate.tell(
+        "Warning",
+        "NotWritable",
+        "Writes wait for a leader with its quorum, or for a gateway",
+      );
+    }
+    const gist = (text: string): string => text.replaceAll(/\b\d+/g, "");
+    for (const text of warnings.filter((each) => !before?.warnings.map(gist).includes(gist(each)))) {
+      this.estate.tell("Warning", "Problem", text);
+    }
+  }
+
+  /** With the note of a step that has just ended. */
+  async #roster(): Promise<Roster | undefined> {
+    const read = await this.#papers.read();
+    const { state, step } = this.#current ?? {};
+    const roster = read && state === "done" && step?.note ? await this.#papers.write(step.note(read)) : read;
+    if (state !== "running") {
+      this.#current = undefined;
+    }
+    return roster;
+  }
+
+  /** Undefined: there is nothing to say yet. */
+  async #work(cluster: Objects["Cluster"]): Promise<Report | undefined> {
+    const upkeep = new Upkeep(this.estate);
+    const { problems } = upkeep;
+    const before = await this.#roster();
+    const accepted = await this.#papers.accept(cluster.spec, before).catch((error: unknown) => {
+      problems.push(`The spec isn't used: ${messageOf(error)}`);
+      return before;
+    });
+    if (accepted === undefined) {
+      return { problems, work: [] };
+    }
+    const { paused } = cluster.spec as { paused: boolean };
+    const keys = await this.#papers.keys(accepted);
+    const roster = paused ? accepted : await this.#papers.write(await upkeep.addresses(accepted));
+    const passwords = paused ? new Map() : await upkeep.secrets(roster, keys);
+    const look = await takeLook(this.estate, this.database, { roster, keys, passwords });
+    if (!paused) {
+      await upkeep.objects(look);
+    }
+    const sights = [...look.sights.values()];
+    if (sights.some(({ isHeard, writer }) => !isHeard && writer === undefined)) {
+      return undefined;
+    }
+    const steps = paused ? [] : [...nextSteps(look.facts)];
+    await this.#step(steps, look);
+    const gatewayPods = look.pods.filter(({ metadata }) => metadata?.labels?.[labels.part] === "gateway");
+    return {
+      seen: {
+        facts: look.facts,
+        pictures: sights.map(({ picture }) => picture),
+        writing: sights.flatMap(({ picture, writer }) => (writer ? picture.cluster : [])),
+        gateways: upkeep.gateways ?? this.estate.cached("Deployment", suffixes.gateway),
+        gatewayProblem: gatewayPods.map(problemOf).find(Boolean),
+      },
+      problems: [...problems, ...steps.flatMap(({ text }) => this.#failures.get(text)?.text || [])],
+      work: paused ? ["Paused"] : [this.#current?.step ?? [], steps].flat().map(({ text }) => text),
+    };
+  }
+
+  async #step(steps: readonly Step[], look: Look): Promise<void> {
+    if (this.#current !== undefined) {
+      return;
+    }
+    if (steps.length === 0) {
+      this.#failures.clear();
+    }
+    const step = steps.find(
+      (each) => !isWait(each) && (this.#failures.get(each.text)?.retryAtMs ?? 0) <= performance.now(),
+    );
+    if (step === undefined) {
+      return;
+    }
+    const { action, note, text, reason } = step;
+    const { count = 0 } = this.#failures.get(text) ?? {};
+    if (action === undefined) {
+      await this.#papers.write(note?.(look.facts.roster) ?? look.facts.roster);
+      this.wake();
+    } else {
+      this.#current = { step, state: "running" };
+      const current = this.#current;
+      const done = (): void => {
+        current.state = "done";
+        this.#failures.delete(text);
+      };
+      const failed = (error: unknown): void => {
+        current.state = "failed";
+        // The budget may not have counted the last pod yet.
+        const isEarly = error instanceof ApiError && error.status === 429 && count < 3;
+        const retryAtMs = performance.now() + Math.min(longestRetryMs, 2_000 * 2 ** count);
+        this.#failures.set(text, {
+          count: count + 1,
+          retryAtMs,
+          text: isEarly ? "" : `${text} has failed: ${messageOf(error)}`,
+        });
+      };
+      void perform(action, look, this.estate, this.database)
+        .then(done, failed)
+        .finally(() => this.wake());
+    }
+    if (count === 0) {
+      this.estate.tell("Normal", reason, text);
+    }
+  }
+}

@@ -1,0 +1,67 @@
+/** One look at a cluster: its objects and its sidecars, as facts for the decisions. */
+import type { V1Pod } from "@kubernetes/client-node";
+import type { Facts, NodeFacts } from "../decide/facts.ts";
+import { claimFacts, fullDisk, nodeState, podFacts } from "../decide/sights.ts";
+import { printOf } from "../names.ts";
+import { nodePod } from "../objects/nodes.ts";
+import type { Roster } from "../roster.ts";
+import type { Database, ShardSight } from "./database.ts";
+import type { Estate, Texts } from "./estate.ts";
+import { authorityIn } from "./secrets.ts";
+
+export type Look = {
+  readonly facts: Facts;
+  readonly sights: ReadonlyMap<string, ShardSight>;
+  readonly pods: readonly V1Pod[];
+  /** By node. */
+  readonly nodePods: ReadonlyMap<string, V1Pod>;
+  readonly passwords: ReadonlyMap<string, string>;
+};
+
+export type Known = { readonly roster: Roster; readonly keys: Texts; readonly passwords: Look["passwords"] };
+
+export async function takeLook(
+  estate: Estate,
+  database: Database,
+  { roster, keys, passwords }: Known,
+): Promise<Look> {
+  const { api, owner } = estate;
+  const sights = await database.look(roster, authorityIn(keys));
+  // Not from the cache: it may not show yet that the last step has stopped a pod.
+  const pods = await api.list("Pod", owner.namespace, owner.name);
+  const nodes = new Map<string, NodeFacts>();
+  const nodePods = new Map<string, V1Pod>();
+  for (const shard of roster.shards) {
+    const sight = sights.get(shard.name);
+    for (const node of shard.nodes.filter(({ stage }) => stage !== "gone")) {
+      const { id } = node;
+      const wanted = nodePod(owner, roster, shard, node);
+      const found = pods.find(({ metadata }) => metadata?.name === wanted.metadata?.name);
+      const claim = estate.cached("PersistentVolumeClaim", id);
+      const machine = api.cached("Node", undefined, found?.spec?.nodeName ?? "");
+      const pod = found && podFacts({ pod: found, wanted, machine, claim, nowMs: Date.now() });
+      const picture = sight?.picture.nodes.find((each) => each.id === id);
+      nodes.set(id, {
+        pod,
+        claim: claim && claimFacts(claim),
+        state: picture === undefined ? "silent" : nodeState(picture, sight?.statuses.get(id), sight?.writer),
+        disk: sight?.descriptions.get(id)?.disk ?? fullDisk(pod),
+      });
+      if (found !== undefined) {
+        nodePods.set(id, found);
+      }
+    }
+  }
+  const leaders = new Map([...sights].flatMap(([name, { leader }]) => (leader ? [[name, leader]] : [])));
+  // With a secret in it, because more people can read the roster than the password.
+  const prints = new Map(
+    [...passwords].map(([role, password]) => [role, printOf([keys["authorityKey"], role, password])]),
+  );
+  return {
+    facts: { name: owner.name, roster, nodes, leaders, passwords: prints },
+    sights,
+    pods,
+    nodePods,
+    passwords,
+  };
+}

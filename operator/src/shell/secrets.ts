@@ -1,0 +1,88 @@
+/** The secrets that gateways and applications use. */
+import { randomBytes, X509Certificate } from "node:crypto";
+import { type Authority, certify, newKey } from "@quorate/common";
+import { isCertificateGood } from "@quorate/config/machine-files.ts";
+import { ports, suffixes } from "../names.ts";
+import { kept, owned } from "../objects/common.ts";
+import { clientNames, serviceHost } from "../objects/gateways.ts";
+import type { ClusterSpec } from "../spec.ts";
+import { type Estate, secretOf, type Texts, textsOf } from "./estate.ts";
+
+export const authorityIn = (keys: Texts): Authority => ({
+  cert: keys["authority"] ?? "",
+  key: keys["authorityKey"] ?? "",
+});
+
+/** Gateways face the clients, so they don't get the authority's key. */
+export async function keepGatewaySecret(estate: Estate, spec: ClusterSpec, keys: Texts): Promise<Texts> {
+  const metadata = owned(estate.owner, suffixes.gateway);
+  const authority = authorityIn(keys);
+  const { "tls.key": key = newKey(), "tls.crt": before } =
+    textsOf(await estate.find("Secret", metadata)) ?? {};
+  const hosts = [...clientNames(estate.owner, spec), "localhost"];
+  const isGood =
+    before !== undefined &&
+    isCertificateGood(before, hosts, Date.now()) &&
+    new X509Certificate(before).verify(new X509Certificate(authority.cert).publicKey);
+  const texts = {
+    "ca.crt": authority.cert,
+    "tls.crt": isGood
+      ? before
+      : await certify({ name: "gateway", unit: "node", hosts, days: 365 }, key, authority),
+    "tls.key": key,
+    password: keys["gateway"] ?? "",
+    monitoring: keys["monitoring"] ?? "",
+  };
+  await estate.keep("Secret", secretOf(metadata, texts));
+  return texts;
+}
+
+export async function passwordOf(
+  estate: Estate,
+  { name, passwordSecret }: ClusterSpec["roles"][number],
+): Promise<string> {
+  if (passwordSecret === undefined) {
+    const found = textsOf(await estate.find("Secret", kept(estate.owner, suffixes.account(name))));
+    return found?.["password"] ?? randomBytes(24).toString("base64url");
+  }
+  const { password } = await estate.given(passwordSecret);
+  if (password === undefined) {
+    throw new Error(`the secret ${passwordSecret} has no key password`);
+  }
+  return password.replace(/\r?\n$/, "");
+}
+
+export type Account = {
+  readonly username: string;
+  readonly password: string;
+  readonly authority: string | undefined;
+};
+
+/** All that an application needs to connect. */
+export async function keepAccount(
+  estate: Estate,
+  spec: ClusterSpec,
+  { username, password, authority }: Account,
+): Promise<void> {
+  const dbname =
+    (username !== "app" && spec.databases.find(({ owner }) => owner === username)?.name) || "app";
+  const host = serviceHost(estate.owner);
+  const uriAt = (port: number): string =>
+    `postgresql://${username}:${encodeURIComponent(password)}@${host}:${port}/${dbname}${spec.tls.required ? "?sslmode=require" : ""}`;
+  const texts = {
+    username,
+    password,
+    host,
+    port: String(ports.clients),
+    dbname,
+    uri: uriAt(ports.clients),
+    "read-uri": uriAt(ports.reads),
+  };
+  await estate.keep(
+    "Secret",
+    secretOf(kept(estate.owner, suffixes.account(username)), {
+      ...texts,
+      ...(authority && { "ca.crt": authority }),
+    }),
+  );
+}

@@ -1,0 +1,188 @@
+/** Makes a cluster's objects match its roster. This goes on while a step is under way. One failure stops nothing else. */
+import { messageOf } from "@quorate/common";
+import { cohortOf, factsOf } from "../decide/facts.ts";
+import { bytesOf, quantityOf, volumeBytes } from "../decide/volumes.ts";
+import { annotations, labels, printOf, suffixes } from "../names.ts";
+import * as gateways from "../objects/gateways.ts";
+import { budgetSuffix, hostOf, nodeBudget, nodeClaim, nodePod, nodeService } from "../objects/nodes.ts";
+import { hasPod, type Roster, type RosterNode, type Shard, withNode } from "../roster.ts";
+import { type Objects, unless } from "./api.ts";
+import type { Estate, Texts } from "./estate.ts";
+import type { Look } from "./look.ts";
+import { keepAccount, keepGatewaySecret, passwordOf } from "./secrets.ts";
+
+/** For one look. */
+export class Upkeep {
+  readonly problems: string[] = [];
+  /** Newer than the cache's. */
+  gateways: Objects["Deployment"] | undefined;
+  readonly #estate: Estate;
+  /** What pods have mounted. */
+  readonly #files: unknown[] = [];
+
+  constructor(estate: Estate) {
+    this.#estate = estate;
+  }
+
+  async #try<T>(what: string, work: () => Promise<T>): Promise<T | undefined> {
+    try {
+      return await work();
+    } catch (error) {
+      this.problems.push(`Can't ${what}: ${messageOf(error)}`);
+      return undefined;
+    }
+  }
+
+  /** Returns the roster with the addresses of new nodes, and without the nodes of which nothing is left. */
+  async addresses(before: Roster): Promise<Roster> {
+    const estate = this.#estate;
+    let roster = before;
+    for (const node of before.shards.flatMap(({ nodes }) => nodes).filter(({ stage }) => stage !== "gone")) {
+      await this.#try(`give ${node.id} its address`, async () => {
+        const service = await estate.keep("Service", nodeService(estate.owner, node));
+        roster = withNode(roster, node.id, { host: node.host ?? hostOf(service) });
+      });
+    }
+    const isLeft = ({ id, stage }: RosterNode): boolean =>
+      stage !== "gone" ||
+      (["Pod", "PersistentVolumeClaim", "Service"] as const).some((kind) => estate.cached(kind, id));
+    const shards = roster.shards.map((shard) => ({ ...shard, nodes: shard.nodes.filter(isLeft) }));
+    return { ...roster, shards: shards.filter(({ stage, nodes }) => stage !== "gone" || nodes.length > 0) };
+  }
+
+  /** Returns the passwords that the roles should have. */
+  async secrets({ spec }: Roster, keys: Texts): Promise<Map<string, string>> {
+    const estate = this.#estate;
+    const ownTls = gateways.ownTlsSecret(estate.owner, spec);
+    if (spec.tls.issuerRef !== undefined) {
+      await this.#try("ask cert-manager for a certificate", () =>
+        estate.keep("Certificate", gateways.gatewayCertificate(estate.owner, spec)),
+      );
+    }
+    const made = await this.#try("make the gateways' certificate", () =>
+      keepGatewaySecret(estate, spec, keys),
+    );
+    const shown =
+      ownTls === undefined ? made : await this.#try("use the certificate", () => estate.given(ownTls));
+    this.#files.push(made?.["tls.crt"], shown?.["tls.crt"]);
+    const passwords = new Map<string, string>();
+    for (const role of [{ name: "app" }, ...spec.roles]) {
+      await this.#try(`write the secret of the role ${role.name}`, async () => {
+        const password = role.name === "app" ? (keys["app"] ?? "") : await passwordOf(estate, role);
+        if (shown !== undefined) {
+          await keepAccount(estate, spec, { username: role.name, password, authority: shown["ca.crt"] });
+          passwords.set(role.name, password);
+        }
+      });
+    }
+    passwords.delete("app"); // the first node has made that role
+    return passwords;
+  }
+
+  async objects(look: Look): Promise<void> {
+    const estate = this.#estate;
+    const { roster, leaders } = look.facts;
+    const files = gateways.addressFiles(estate.owner, roster);
+    await this.#try("publish the nodes' addresses", () => estate.keep("ConfigMap", files));
+    // Kubelets learn of it by a watch, as our cache does.
+    this.#files.push(estate.cached("ConfigMap", suffixes.addresses)?.data);
+    for (const shard of roster.shards) {
+      const { ruleset } = leaders.get(shard.name) ?? {};
+      await this.#try("keep the disruption budget", async () =>
+        shard.stage === "gone"
+          ? estate.drop("PodDisruptionBudget", budgetSuffix(estate.owner, shard))
+          : ruleset && estate.keep("PodDisruptionBudget", nodeBudget(estate.owner, shard, ruleset)),
+      );
+      for (const node of shard.nodes) {
+        await this.#try(`keep the pod and the volume of ${node.id}`, () =>
+          node.stage === "gone" ? this.#clearAway(node) : this.#node(look, shard, node),
+        );
+      }
+    }
+    await this.#try("keep the gateways", () => this.#gateways(roster));
+    await this.#try("label the pods", () => this.#mark(look));
+  }
+
+  async #clearAway({ id }: RosterNode): Promise<void> {
+    const estate = this.#estate;
+    for (const pod of [id, suffixes.founder(id)].flatMap((suffix) => estate.cached("Pod", suffix) ?? [])) {
+      // Its machine may never confirm it. The node counts no more, and its name isn't used again.
+      await estate.api.delete("Pod", pod, { gracePeriodSeconds: 0 });
+    }
+    await estate.drop("PersistentVolumeClaim", id);
+    await estate.drop("Service", id);
+  }
+
+  async #node({ facts, nodePods }: Look, shard: Shard, node: RosterNode): Promise<void> {
+    const estate = this.#estate;
+    const { id } = node;
+    if (shard.stage !== "founding") {
+      await estate.drop("Pod", suffixes.founder(id));
+    }
+    const isNeedless = node.stage === "leaving" && factsOf(facts, id).claim === undefined;
+    if (node.host === undefined || isNeedless || !(hasPod(node) || shard.stage === "founding")) {
+      return;
+    }
+    const bytes = volumeBytes(facts, shard);
+    // For a claim that has gone, too: the orchestrators copy the data onto an empty volume.
+    const claim = await estate.make("PersistentVolumeClaim", nodeClaim(estate.owner, node, bytes));
+    if (claim === undefined || claim.metadata?.deletionTimestamp !== undefined) {
+      return;
+    }
+    if (!nodePods.has(id)) {
+      await estate.make("Pod", nodePod(estate.owner, facts.roster, shard, node));
+    }
+    const size = claim.spec?.resources?.requests?.["storage"] ?? "0";
+    if (claim.status?.phase === "Bound" && bytesOf(size) < bytes) {
+      const storage = quantityOf(bytes);
+      await this.#try(`grow the volume of ${id} to ${storage}`, async () => {
+        await estate.api.patch("PersistentVolumeClaim", claim, {
+          spec: { resources: { requests: { storage } } },
+        });
+        estate.tell("Normal", "GrowingVolume", `The volume of ${id} grows from ${size} to ${storage}`);
+      });
+    }
+  }
+
+  async #gateways(roster: Roster): Promise<void> {
+    const estate = this.#estate;
+    const { owner } = estate;
+    const { spec, isOpen } = roster;
+    await estate.keep("Service", gateways.gatewayService(owner, spec));
+    if (!isOpen) {
+      return;
+    }
+    this.gateways = await estate.keep(
+      "Deployment",
+      gateways.gatewayDeployment(
+        owner,
+        roster,
+        estate.cached("Deployment", suffixes.gateway)?.spec?.replicas,
+      ),
+    );
+    await estate.keep("PodDisruptionBudget", gateways.gatewayBudget(owner));
+    await (spec.gateways.maxReplicas === undefined
+      ? estate.drop("HorizontalPodAutoscaler", suffixes.gateway)
+      : estate.keep("HorizontalPodAutoscaler", gateways.gatewayAutoscaler(owner, spec)));
+  }
+
+  async #mark({ facts, sights, pods }: Look): Promise<void> {
+    const files = printOf(this.#files);
+    const roles = new Map<string | undefined, string>();
+    for (const shard of facts.roster.shards.filter(({ name }) => facts.leaders.has(name))) {
+      for (const { id, counts, ignored } of sights.get(shard.name)?.picture.nodes ?? []) {
+        const other =
+          counts && ignored === null && cohortOf(facts, shard).includes(id) ? "follower" : "joining";
+        roles.set(id, id === facts.leaders.get(shard.name)?.id ? "leader" : other);
+      }
+    }
+    for (const pod of pods.filter(({ metadata }) => metadata?.labels?.[labels.part] !== undefined)) {
+      const { labels: has = {}, annotations: notes = {} } = pod.metadata ?? {};
+      const role = roles.get(has[labels.node]) ?? has[labels.role];
+      if (role !== has[labels.role] || files !== notes[annotations.files]) {
+        const metadata = { labels: { [labels.role]: role }, annotations: { [annotations.files]: files } };
+        await this.#estate.api.patch("Pod", pod, { metadata }).catch(unless(404));
+      }
+    }
+  }
+}

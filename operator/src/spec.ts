@@ -1,0 +1,211 @@
+/** What users write: Cluster, Backup and Restore. The definitions for the API server are made from these schemas. */
+import { majors } from "@quorate/config/majors.ts";
+import { z } from "zod";
+
+/** Checked by the API server, so that `kubectl apply` refuses. */
+const rules = (...all: [rule: string, message: string][]) => ({
+  "x-kubernetes-validations": all.map(([rule, message]) => ({ rule, message })),
+});
+const fixed = rules(["self == oldSelf", "can't be changed: make a new one"]);
+
+const objectName = z
+  .string()
+  .regex(/^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$/)
+  .max(253);
+export const clusterName = z
+  .string()
+  .regex(/^[a-z]([a-z0-9-]*[a-z0-9])?$/)
+  .max(40);
+const sqlName = z
+  .string()
+  .regex(/^[a-z]([a-z0-9_]*[a-z0-9])?$/)
+  .max(63);
+const size = z
+  .string()
+  .regex(/^[1-9][0-9]*[MGT]i$/)
+  .max(12);
+const texts = z.record(z.string(), z.string());
+const anything = z.record(z.string(), z.unknown());
+
+const pods = z.object({
+  resources: anything.optional(),
+  nodeSelector: texts.optional(),
+  tolerations: z.array(anything).optional(),
+  priorityClassName: objectName.optional(),
+  annotations: texts.optional(),
+  labels: texts.optional(),
+});
+
+const storage = z
+  .object({
+    size: size.describe("Of each node's volume, like 10Gi. Volumes never shrink."),
+    maxSize: size.optional().describe("Volumes that are 80 % full grow by half, up to this size."),
+    className: objectName.optional().describe("If it changes, each node is replaced by a new copy."),
+  })
+  .meta(
+    rules([
+      "!has(self.maxSize) || !quantity(self.maxSize).isLessThan(quantity(self.size))",
+      "maxSize must be at least size",
+    ]),
+  );
+
+const backup = z
+  .object({
+    url: z
+      .string()
+      .regex(/^s3:\/\/[a-z0-9][a-z0-9.-]*(\/\S*)?$/)
+      .optional()
+      .describe("s3://bucket/path"),
+    secret: objectName
+      .optional()
+      .describe("With AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and for a private authority ca.crt."),
+    endpoint: z
+      .string()
+      .regex(/^https:\/\/[a-zA-Z0-9.-]+(:[0-9]+)?\/?$/)
+      .optional()
+      .describe("If it isn't AWS."),
+    region: objectName.optional(),
+    claim: objectName.optional().describe("Instead of a bucket: a ReadWriteMany volume."),
+    settings: anything.optional().describe("schedule, retention, archive …, as in docs/backup.md."),
+  })
+  .meta(rules(["has(self.url) != has(self.claim)", "name either url or claim"]));
+
+const gateways = z
+  .object({
+    replicas: z.int().min(1).max(1_000).default(2),
+    maxReplicas: z.int().min(1).max(1_000).optional().describe("Scale up to this, by the use of processors."),
+    cpuPercent: z.int().min(1).max(1_000).default(200).describe("The autoscaler's aim, of the request."),
+    lingerSeconds: z
+      .int()
+      .min(0)
+      .max(86_400)
+      .default(30)
+      .describe("A gateway that must stop gets no new clients, and serves its present ones for so long."),
+    serviceType: z.enum(["ClusterIP", "NodePort", "LoadBalancer"]).default("ClusterIP"),
+    serviceAnnotations: texts.optional(),
+    settings: anything.optional().describe("pool, limits, access …, as in docs/gateway-config.md."),
+    pods: pods.optional(),
+  })
+  .meta(
+    rules([
+      "!has(self.maxReplicas) || self.maxReplicas >= self.replicas",
+      "maxReplicas must be at least replicas",
+    ]),
+  );
+
+const tls = z
+  .object({
+    required: z.boolean().default(true).describe("Gateways refuse clients without TLS."),
+    names: z.array(objectName).max(50).optional().describe("More names for the gateways' certificate."),
+    secret: objectName.optional().describe("Your own certificate for clients: tls.crt and tls.key."),
+    issuerRef: z
+      .object({ name: objectName, kind: z.string().optional(), group: z.string().optional() })
+      .optional()
+      .describe("Get the certificate for clients from this issuer of cert-manager."),
+  })
+  .meta(rules(["!(has(self.secret) && has(self.issuerRef))", "name either secret or issuerRef"]));
+
+const moment = {
+  toTime: z.string().max(64).optional().describe("Like 2026-11-21T13:05:31Z. Default: all of the archive."),
+  toName: z.string().max(64).optional().describe("A restore point."),
+};
+
+const named = <T extends z.ZodType>(each: T) =>
+  z
+    .array(each)
+    .max(200)
+    .meta({ "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"] });
+
+const role = z.object({
+  name: sqlName.meta(
+    rules(["!self.matches('^(app$|postgres$|quorate_|pg_)')", "the cluster uses this name itself"]),
+  ),
+  passwordSecret: objectName.optional().describe("With the key password. Default: a random password."),
+});
+
+const database = z
+  .object({ name: sqlName, owner: sqlName.default("app") })
+  .meta(rules(["self.owner == oldSelf.owner", "the owner is only set at first: use ALTER DATABASE"]));
+
+export const clusterSpecSchema = z
+  .object({
+    nodes: z.int().min(1).max(9).default(3).describe("Copies of the data; with shards, of each shard."),
+    shards: z.int().min(2).max(64).optional(),
+    zones: z
+      .array(
+        z
+          .string()
+          .regex(/^[A-Za-z0-9][A-Za-z0-9_.-]*$/)
+          .max(63),
+      )
+      .min(1)
+      .max(9)
+      .meta({ "x-kubernetes-list-type": "set" })
+      .optional()
+      .describe("Values of topology.kubernetes.io/zone. Default: those of the machines at the start."),
+    // No path: the operator must not load a user's module.
+    policy: z
+      .string()
+      .regex(/^[a-z-]+(:[a-zA-Z0-9=,-]+)?$/)
+      .default("majority")
+      .describe("The durability policy: majority, two-zones, cross-zone, any-n:n=2."),
+    storage,
+    backup: backup.optional(),
+    postgres: z
+      .object({
+        major: z
+          .int()
+          .min(Math.min(...majors))
+          .max(Math.max(...majors))
+          .meta(rules(["self >= oldSelf", "can't be lowered: restore a backup"]))
+          .optional()
+          .describe("A higher one STOPS the cluster for pg_upgrade."),
+        settings: anything.default({}),
+      })
+      .prefault({}),
+    roles: named(role).default([]),
+    databases: named(database).default([]),
+    gateways: gateways.prefault({}),
+    tls: tls.prefault({}),
+    image: z.string().min(1).optional().describe("Default: the operator's."),
+    imagePullSecrets: z.array(z.object({ name: objectName })).optional(),
+    pods: pods.optional().describe("Of the nodes."),
+    shareMachines: z.boolean().default(false).describe("For trials: nodes may run on the same machine."),
+    replaceAfterSeconds: z
+      .int()
+      .min(10)
+      .max(31_536_000)
+      .default(600)
+      .describe("A node whose machine or volume is away for so long is replaced by a new copy."),
+    restore: z
+      .object({
+        secret: objectName.describe("The other cluster's secret NAME-backup."),
+        claim: objectName.optional().describe("Its backup.claim, if it had one."),
+        ...moment,
+      })
+      .optional()
+      .describe("Begin with another cluster's data."),
+    paused: z.boolean().default(false).describe("The operator changes nothing, and starts no pod."),
+  })
+  .meta(
+    rules([
+      "has(self.shards) == has(oldSelf.shards)",
+      "shards can't be switched on or off: import into a new cluster",
+    ]),
+  );
+
+export const backupSpecSchema = z
+  .object({ cluster: clusterName, type: z.enum(["full", "diff", "incr"]).default("full") })
+  .meta(fixed);
+
+export const restoreSpecSchema = z
+  .object({
+    cluster: clusterName.describe("Whose backups are read. It isn't changed."),
+    into: clusterName.describe("The name of the new cluster."),
+    nodes: z.int().min(1).max(9).optional().describe("Default: as many as the old one has."),
+    ...moment,
+  })
+  .meta(fixed);
+
+export type ClusterSpec = z.infer<typeof clusterSpecSchema>;
+export type PodOptions = z.infer<typeof pods>;
