@@ -1,13 +1,14 @@
 /** Makes the Debian package of a node, for this machine's release and architecture (docs/install.md). */
 
-import { existsSync, globSync } from "node:fs";
-import { cp, mkdir, mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
+import { globSync } from "node:fs";
+import { mkdir, mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
 import { Command } from "commander";
 import { ensurePostgres } from "./build-postgres.ts";
-import { contentsOf, controlFile, debianVersion, isNeededToRun } from "./lib/deb.ts";
+import { controlFile, debianVersion } from "./lib/deb.ts";
+import { addDependencies, addSources, copy, readJson, staticFiles } from "./lib/deb-files.ts";
 import { pinnedReleases } from "./lib/postgres/release.ts";
 import { makeWrapper } from "./lib/private-root.ts";
 import { terminalProgress } from "./lib/progress.ts";
@@ -17,45 +18,8 @@ import { ensurePgbackrest } from "./pgbackrest.ts";
 const home = "opt/quorate";
 const pinnedNode = "node_modules/node/bin/node";
 
-/** From the clone, to the package, mode. */
-const staticFiles = [
-  ["deploy/quorate.sh", "usr/bin/quorate", "755"],
-  ["deploy/quorate.service", "usr/lib/systemd/system/quorate.service", "644"],
-  ["deploy/debian/postinst", "DEBIAN/postinst", "755"],
-  ["deploy/debian/prerm", "DEBIAN/prerm", "755"],
-  ["deploy/debian/postrm", "DEBIAN/postrm", "755"],
-  ["LICENSE", "usr/share/doc/quorate/copyright", "644"],
-] as const;
-
 async function call(cwd: string, command: string, ...args: string[]): Promise<string> {
   return (await run(command, args, { cwd, timeoutMs: 1_800_000 })).stdout.trim();
-}
-
-const readJson = async (file: string) => JSON.parse(await readFile(path.join(repoRoot, file), "utf8"));
-
-function copy(from: string, to: string, wanted: (file: string) => boolean = () => true): Promise<void> {
-  const filter = (file: string) => wanted(path.relative(from, file));
-  return cp(from, to, { recursive: true, verbatimSymlinks: true, filter });
-}
-
-async function addSources(root: string, version: string): Promise<void> {
-  const { workspaces, dependencies } = contentsOf(await readJson("package-lock.json"));
-  for (const { directory, link } of workspaces) {
-    await copy(path.join(repoRoot, directory), path.join(root, directory), isNeededToRun);
-    await mkdir(path.join(root, path.dirname(link)), { recursive: true });
-    await symlink(path.relative(path.dirname(link), directory), path.join(root, link));
-  }
-  // Optional ones may be missing. Nested ones have their own entries.
-  for (const directory of dependencies.filter((each) => existsSync(path.join(repoRoot, each)))) {
-    const wanted = (file: string) => !/^(node_modules|test)$|\.(map|d\.[cm]?ts)$/.test(file);
-    await copy(path.join(repoRoot, directory), path.join(root, directory), wanted);
-  }
-  for (const file of globSync("node_modules/node/node_modules/*/LICENSE", { cwd: repoRoot })) {
-    await copy(path.join(repoRoot, file), path.join(root, "node_modules/node/LICENSE"));
-  }
-  const { name, description, license, type } = await readJson("package.json");
-  const manifest = { name, version, description, license, type };
-  await writeFile(path.join(root, "package.json"), `${JSON.stringify(manifest, null, 2)}\n`);
 }
 
 /** The packaged gateway builds it, so it is where the gateway will look. Returns the file. */
@@ -129,6 +93,7 @@ async function makePackage(work: string, options: Options): Promise<string> {
     await call(repoRoot, "install", "-D", `--mode=${mode}`, from, path.join(tree, to));
   }
   await addSources(root, version);
+  await addDependencies(root);
   // Messages name its pages.
   await copy(path.join(repoRoot, "docs"), path.join(root, "docs"));
   await addPgbackrest(tree);

@@ -1,0 +1,51 @@
+/** Copies the files that the Debian package takes from the clone. */
+import { existsSync, globSync } from "node:fs";
+import { cp, mkdir, readFile, symlink, writeFile } from "node:fs/promises";
+import path from "node:path";
+import { contentsOf, isNeededToRun } from "./deb.ts";
+import { repoRoot } from "./repo.ts";
+
+/** From the clone, to the package, mode. */
+export const staticFiles = [
+  ["deploy/quorate.sh", "usr/bin/quorate", "755"],
+  ["deploy/quorate.service", "usr/lib/systemd/system/quorate.service", "644"],
+  ["deploy/debian/postinst", "DEBIAN/postinst", "755"],
+  ["deploy/debian/prerm", "DEBIAN/prerm", "755"],
+  ["deploy/debian/postrm", "DEBIAN/postrm", "755"],
+  ["LICENSE", "usr/share/doc/quorate/copyright", "644"],
+] as const;
+
+export const readJson = async (file: string) => JSON.parse(await readFile(path.join(repoRoot, file), "utf8"));
+
+export function copy(
+  from: string,
+  to: string,
+  wanted: (file: string) => boolean = () => true,
+): Promise<void> {
+  const filter = (file: string) => wanted(path.relative(from, file));
+  return cp(from, to, { recursive: true, verbatimSymlinks: true, filter });
+}
+
+export async function addSources(root: string, version: string): Promise<void> {
+  const { workspaces } = contentsOf(await readJson("package-lock.json"));
+  for (const { directory, link } of workspaces) {
+    await copy(path.join(repoRoot, directory), path.join(root, directory), isNeededToRun);
+    await mkdir(path.join(root, path.dirname(link)), { recursive: true });
+    await symlink(path.relative(path.dirname(link), directory), path.join(root, link));
+  }
+  const { name, description, license, type } = await readJson("package.json");
+  const manifest = { name, version, description, license, type };
+  await writeFile(path.join(root, "package.json"), `${JSON.stringify(manifest, null, 2)}\n`);
+}
+
+export async function addDependencies(root: string): Promise<void> {
+  const { dependencies } = contentsOf(await readJson("package-lock.json"));
+  // Optional ones may be missing. Nested ones have their own entries.
+  for (const directory of dependencies.filter((each) => existsSync(path.join(repoRoot, each)))) {
+    const wanted = (file: string) => !/^(node_modules|test)$|\.(map|d\.[cm]?ts)$/.test(file);
+    await copy(path.join(repoRoot, directory), path.join(root, directory), wanted);
+  }
+  for (const file of globSync("node_modules/node/node_modules/*/LICENSE", { cwd: repoRoot })) {
+    await copy(path.join(repoRoot, file), path.join(root, "node_modules/node/LICENSE"));
+  }
+}
