@@ -105,6 +105,11 @@ test("four machines", { skip: await whyNoKubernetes() }, async (t) => {
   t.ok(await sql("db", "CREATE TABLE kept AS SELECT 42 AS n"), "a Service is reached from another machine");
   t.equal(await sql("db.pods", "TABLE kept"), "42", "a pod has a name");
   t.ok(await kubectl("logs db"), "and a log");
+  t.equal(
+    await type("db", 'psql postgres://app:secret@db/app -Atc "TABLE kept"'),
+    "42",
+    "it reaches itself by its Service",
+  );
   const [program = "", ...words] = lab.enter;
   await t.resolves(
     run(program, [...words, "bash", "-c", ": </dev/tcp/db.check/5432"]),

@@ -51,7 +51,7 @@ writeFileSync(
 );
 // A copy of other tests' mounts would keep their disks in use.
 await shell(
-  `findmnt -rno TARGET | grep -E "^($(dirname "$1")|/run/netns)/" | xargs -r umount --lazy || true
+  `findmnt -rno TARGET | grep -E "^($(dirname "$1")/|/run/netns)" | sort -r | xargs -r umount --lazy || true
   cd "$1"
   mkdir memory; mount -t tmpfs -o mode=755 memory memory; mount --make-shared memory
   mount --bind resolv.conf /etc/resolv.conf
