@@ -32,21 +32,19 @@ const textOf = (file: string): string | undefined =>
   existsSync(file) ? readFileSync(file, "utf8") : undefined;
 const own = (name: keyof typeof secretFiles): string => path.join(dir, secretFiles[name]);
 
+const bucketVariables = (existsSync(mounts.bucket) ? readdirSync(mounts.bucket) : []).filter((name) =>
+  name.startsWith("AWS_"),
+);
+const lacksBucket = existsSync(mounts.bucket) && bucketVariables.length === 0;
+
 function backupOf({ backup, cluster, shard }: PodPlan): Pick<Shared, "backup" | "secrets"> {
   if (backup === undefined) {
     return { secrets: {} };
   }
-  // If the secret has gone, the node goes on with its copy.
-  const isMounted =
-    backup.secret === undefined || readdirSync(mounts.bucket).some((name) => !name.startsWith("."));
-  const file = (key: string, copy: keyof typeof secretFiles) =>
-    isMounted ? path.join(mounts.bucket, key) : own(copy);
+  const variables = bucketVariables.map((name) => [name, textOf(path.join(mounts.bucket, name))?.trim()]);
   const part = backupOption(backup.url ?? path.join(mounts.claim(backup.claim ?? ""), cluster), {
-    AWS_ACCESS_KEY_ID: textOf(file("AWS_ACCESS_KEY_ID", "s3Key"))?.trim(),
-    AWS_SECRET_ACCESS_KEY: textOf(file("AWS_SECRET_ACCESS_KEY", "s3KeySecret"))?.trim(),
-    AWS_CA_BUNDLE: [file("ca.crt", "s3Authority")].find(existsSync),
-    AWS_ENDPOINT_URL: backup.endpoint,
-    AWS_REGION: backup.region,
+    ...Object.fromEntries(variables),
+    AWS_CA_BUNDLE: [path.join(mounts.bucket, "ca.crt")].find(existsSync),
   });
   const stanza = shard === undefined ? cluster : `${cluster}-${shard}`;
   return { ...part, backup: { ...backup.settings, ...part.backup, stanza } };
@@ -82,8 +80,10 @@ async function makeNode(
   welcome: Welcome,
   { founding, shard, cluster }: PodPlan,
 ): Promise<void> {
-  if (welcome.shared.secrets.authorityKey === undefined) {
-    throw new Error(`the secret ${cluster}-keys is missing, and this volume has no copy of it`);
+  if (welcome.shared.secrets.authorityKey === undefined || lacksBucket) {
+    throw new Error(
+      `the secret ${lacksBucket ? "of the bucket" : `${cluster}-keys`} is missing, and this volume has no copy of it`,
+    );
   }
   if (founding === undefined) {
     return inNewDirectory(dir, () => writeNode(machine, welcome, async () => welcome.record));
@@ -117,6 +117,7 @@ async function refresh(machine: Machine, welcome: Welcome, { shard }: PodPlan): 
   const config = {
     ...JSON.parse(await configText(machine, welcome)),
     postgres: before.postgres,
+    ...(lacksBucket && { backup: before.backup }),
     ...(shard && { shardsFile }),
   };
   const files = [

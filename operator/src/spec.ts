@@ -58,13 +58,9 @@ const backup = z
       .describe("s3://bucket/path"),
     secret: objectName
       .optional()
-      .describe("With AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and for a private authority ca.crt."),
-    endpoint: z
-      .string()
-      .regex(/^https:\/\/[a-zA-Z0-9.-]+(:[0-9]+)?\/?$/)
-      .optional()
-      .describe("If it isn't AWS."),
-    region: objectName.optional(),
+      .describe(
+        "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt.",
+      ),
     claim: objectName.optional().describe("Instead of a bucket: a ReadWriteMany volume."),
     settings: anything.optional().describe("schedule, retention, archive …, as in docs/backup.md."),
   })

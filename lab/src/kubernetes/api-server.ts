@@ -161,6 +161,8 @@ export async function startApiServer(): Promise<ApiServer> {
   const remove = () => rmSync(directory, { recursive: true, force: true });
   const { stopApi, startApi, stop } = await launchApiServer(directory, await freePorts(3), {
     "bind-address": "127.0.0.1",
+    // An operator calls the addresses of Services.
+    "service-cluster-ip-range": "127.77.0.0/16",
     // They wait for controllers: for a namespace's default account, and for the removal of a claim's finalizer.
     "disable-admission-plugins": "ServiceAccount,StorageObjectInUseProtection",
   }).catch((error: unknown) => {

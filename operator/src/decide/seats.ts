@@ -115,7 +115,9 @@ function* ofSeat(facts: Facts, shard: Shard, seat: number): Steps {
   const all = seated(shard).filter((node) => node.seat === seat);
   const well = ({ id }: RosterNode): boolean => isWell(facts, shard, id);
   const isWanted = seat <= facts.roster.spec.nodes;
-  const staying = isWanted ? all.find((node) => whyUnfit(facts, shard, node) === undefined) : undefined;
+  const fit = all.find((node) => whyUnfit(facts, shard, node) === undefined);
+  // Of two unfit nodes one goes first: three on one machine could be a majority.
+  const staying = isWanted ? (fit ?? all.find(well)) : undefined;
   const isQuiet = isWhole(facts, shard) && shard.nodes.every(({ stage }) => stage !== "leaving");
   const needed = isWanted ? [staying] : holders(facts, shard);
   for (const node of all.filter((each) => each !== staying)) {
@@ -131,7 +133,7 @@ function* ofSeat(facts: Facts, shard: Shard, seat: number): Steps {
   const old = all.at(-1);
   if (
     isWanted &&
-    staying === undefined &&
+    fit === undefined &&
     (isUrgent || (isQuiet && seated(shard).length <= facts.roster.spec.nodes))
   ) {
     yield add(facts, shard, seat, old && `, to replace ${old.id}: ${whyUnfit(facts, shard, old)}`);

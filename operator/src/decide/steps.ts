@@ -34,9 +34,10 @@ function policyState({ roster }: Facts, { ruleset }: LeaderFacts): "in force" | 
 /** It has its nodes and its policy. */
 function isComplete(facts: Facts, shard: Shard): boolean {
   const leader = facts.leaders.get(shard.name);
+  const counting = shard.nodes.filter(({ id }) => cohortOf(facts, shard).includes(id));
   return (
     leader !== undefined &&
-    cohortOf(facts, shard).length >= facts.roster.spec.nodes &&
+    new Set(counting.map(({ seat }) => seat)).size >= facts.roster.spec.nodes &&
     policyState(facts, leader) === "in force"
   );
 }
@@ -170,15 +171,16 @@ function* afterRolling(
 }
 
 function* waits(facts: Facts, shard: Shard): Steps {
-  for (const { id } of shard.nodes.filter(
-    (node) => node.stage !== "gone" && !isWell(facts, shard, node.id),
-  )) {
+  const unwell = shard.nodes.filter(({ stage, id }) => stage !== "gone" && !isWell(facts, shard, id));
+  // The others may only wait for these.
+  const causes = unwell.filter(({ id }) => ["silent", "broken"].includes(factsOf(facts, id).state));
+  for (const { id } of causes.length > 0 && !facts.leaders.has(shard.name) ? causes : unwell.toReversed()) {
     const { pod, state } = factsOf(facts, id);
     const usual = {
       silent: shard.stage === "founding" ? "its volume is being prepared" : "it doesn't answer",
       broken: "its Postgres doesn't run",
       busy: "it doesn't follow a leader closely yet",
-      working: "it is about to count",
+      working: "it works, but isn't ready yet",
     };
     yield wait(`Waiting for ${id}: ${pod?.problem ?? usual[state]}`);
   }

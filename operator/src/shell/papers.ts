@@ -1,5 +1,6 @@
 /** What can't be made again: a cluster's roster and its keys. If somebody deletes them, they come back from memory. */
 import { isDeepStrictEqual } from "node:util";
+import { backupOption } from "@quorate/cli/machine/backup-option.ts";
 import { newSecrets } from "@quorate/cli/machine/init.ts";
 import { messageOf } from "@quorate/common";
 import { defaultMajor } from "@quorate/config/majors.ts";
@@ -127,8 +128,11 @@ export class Papers {
       spec.zones ?? (isFresh ? zonesOf(this.#estate.api.allCached("Node"), spec.pods) : base.zones);
     const bucket =
       spec.backup?.secret === undefined ? undefined : await this.#estate.given(spec.backup.secret);
-    if (bucket !== undefined && !(bucket["AWS_ACCESS_KEY_ID"] && bucket["AWS_SECRET_ACCESS_KEY"])) {
+    if (bucket !== undefined && !(bucket["AWS_ACCESS_KEY_ID"] || bucket["AWS_REGION"])) {
       throw new Error("backup.secret: it needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+    }
+    if (spec.backup?.url !== undefined) {
+      backupOption(spec.backup.url, { ...bucket, AWS_CA_BUNDLE: undefined }); // throws what a pod would
     }
     const major = isFresh ? (spec.postgres.major ?? defaultMajor) : base.major;
     const roster = { ...base, spec, zones, major, bucketPrint: bucket && printOf(bucket) };

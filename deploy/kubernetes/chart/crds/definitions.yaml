@@ -1,0 +1,532 @@
+# Made by "npm run manifests". docs/kubernetes.md says how to install it.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: clusters.quorate.dev
+spec:
+  group: quorate.dev
+  scope: Namespaced
+  names:
+    kind: Cluster
+    singular: cluster
+    plural: clusters
+    shortNames:
+      - qcluster
+    categories:
+      - quorate
+  versions:
+    - name: v1alpha1
+      served: true
+      storage: true
+      subresources:
+        status: {}
+      additionalPrinterColumns:
+        - name: Writes
+          jsonPath: .status.writes
+          type: string
+        - name: Leader
+          jsonPath: .status.leader
+          type: string
+        - name: Nodes
+          jsonPath: .status.nodes
+          type: string
+        - name: Gateways
+          jsonPath: .status.gateways
+          type: string
+        - name: Backup
+          jsonPath: .status.lastBackup
+          type: date
+        - name: Age
+          jsonPath: .metadata.creationTimestamp
+          type: date
+        - name: Status
+          jsonPath: .status.message
+          type: string
+      schema:
+        openAPIV3Schema:
+          type: object
+          required:
+            - spec
+          properties:
+            spec:
+              type: object
+              properties:
+                nodes:
+                  default: 3
+                  description: Copies of the data; with shards, of each shard.
+                  type: integer
+                  minimum: 1
+                  maximum: 9
+                shards:
+                  type: integer
+                  minimum: 2
+                  maximum: 64
+                zones:
+                  description: "Values of topology.kubernetes.io/zone. Default: those of the machines at the start."
+                  minItems: 1
+                  maxItems: 9
+                  type: array
+                  items:
+                    type: string
+                    maxLength: 63
+                    pattern: ^[A-Za-z0-9][A-Za-z0-9_.-]*$
+                  x-kubernetes-list-type: set
+                policy:
+                  default: majority
+                  description: "The durability policy: majority, two-zones, cross-zone, any-n:n=2."
+                  type: string
+                  pattern: ^[a-z-]+(:[a-zA-Z0-9=,-]+)?$
+                storage:
+                  type: object
+                  properties:
+                    size:
+                      type: string
+                      maxLength: 12
+                      pattern: ^[1-9][0-9]*[MGT]i$
+                      description: Of each node's volume, like 10Gi. Volumes never shrink.
+                    maxSize:
+                      description: Volumes that are 80 % full grow by half, up to this size.
+                      type: string
+                      maxLength: 12
+                      pattern: ^[1-9][0-9]*[MGT]i$
+                    className:
+                      description: If it changes, each node is replaced by a new copy.
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                  required:
+                    - size
+                  x-kubernetes-validations:
+                    - rule: "!has(self.maxSize) || !quantity(self.maxSize).isLessThan(quantity(self.size))"
+                      message: maxSize must be at least size
+                backup:
+                  type: object
+                  properties:
+                    url:
+                      description: s3://bucket/path
+                      type: string
+                      pattern: ^s3:\/\/[a-z0-9][a-z0-9.-]*(\/\S*)?$
+                    secret:
+                      description: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt.
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    claim:
+                      description: "Instead of a bucket: a ReadWriteMany volume."
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    settings:
+                      description: schedule, retention, archive …, as in docs/backup.md.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                  x-kubernetes-validations:
+                    - rule: has(self.url) != has(self.claim)
+                      message: name either url or claim
+                postgres:
+                  default: {}
+                  type: object
+                  properties:
+                    major:
+                      description: A higher one STOPS the cluster for pg_upgrade.
+                      type: integer
+                      minimum: 17
+                      maximum: 18
+                      x-kubernetes-validations:
+                        - rule: self >= oldSelf
+                          message: "can't be lowered: restore a backup"
+                    settings:
+                      default: {}
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                roles:
+                  default: []
+                  maxItems: 200
+                  type: array
+                  items:
+                    type: object
+                    properties:
+                      name:
+                        type: string
+                        maxLength: 63
+                        pattern: ^[a-z]([a-z0-9_]*[a-z0-9])?$
+                        x-kubernetes-validations:
+                          - rule: "!self.matches('^(app$|postgres$|quorate_|pg_)')"
+                            message: the cluster uses this name itself
+                      passwordSecret:
+                        description: "With the key password. Default: a random password."
+                        type: string
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    required:
+                      - name
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys:
+                    - name
+                databases:
+                  default: []
+                  maxItems: 200
+                  type: array
+                  items:
+                    type: object
+                    properties:
+                      name:
+                        type: string
+                        maxLength: 63
+                        pattern: ^[a-z]([a-z0-9_]*[a-z0-9])?$
+                      owner:
+                        default: app
+                        type: string
+                        maxLength: 63
+                        pattern: ^[a-z]([a-z0-9_]*[a-z0-9])?$
+                    required:
+                      - name
+                    x-kubernetes-validations:
+                      - rule: self.owner == oldSelf.owner
+                        message: "the owner is only set at first: use ALTER DATABASE"
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys:
+                    - name
+                gateways:
+                  default: {}
+                  type: object
+                  properties:
+                    replicas:
+                      default: 2
+                      type: integer
+                      minimum: 1
+                      maximum: 1000
+                    maxReplicas:
+                      description: Scale up to this, by the use of processors.
+                      type: integer
+                      minimum: 1
+                      maximum: 1000
+                    cpuPercent:
+                      default: 200
+                      description: The autoscaler's aim, of the request.
+                      type: integer
+                      minimum: 1
+                      maximum: 1000
+                    lingerSeconds:
+                      default: 30
+                      description: A gateway that must stop gets no new clients, and serves its present ones for so long.
+                      type: integer
+                      minimum: 0
+                      maximum: 86400
+                    serviceType:
+                      default: ClusterIP
+                      type: string
+                      enum:
+                        - ClusterIP
+                        - NodePort
+                        - LoadBalancer
+                    serviceAnnotations:
+                      type: object
+                      additionalProperties:
+                        type: string
+                    settings:
+                      description: pool, limits, access …, as in docs/gateway-config.md.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    pods:
+                      type: object
+                      properties:
+                        resources:
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        nodeSelector:
+                          type: object
+                          additionalProperties:
+                            type: string
+                        tolerations:
+                          type: array
+                          items:
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                        priorityClassName:
+                          type: string
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                        annotations:
+                          type: object
+                          additionalProperties:
+                            type: string
+                        labels:
+                          type: object
+                          additionalProperties:
+                            type: string
+                  x-kubernetes-validations:
+                    - rule: "!has(self.maxReplicas) || self.maxReplicas >= self.replicas"
+                      message: maxReplicas must be at least replicas
+                tls:
+                  default: {}
+                  type: object
+                  properties:
+                    required:
+                      default: true
+                      description: Gateways refuse clients without TLS.
+                      type: boolean
+                    names:
+                      description: More names for the gateways' certificate.
+                      maxItems: 50
+                      type: array
+                      items:
+                        type: string
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    secret:
+                      description: "Your own certificate for clients: tls.crt and tls.key."
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    issuerRef:
+                      description: Get the certificate for clients from this issuer of cert-manager.
+                      type: object
+                      properties:
+                        name:
+                          type: string
+                          maxLength: 253
+                          pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                        kind:
+                          type: string
+                        group:
+                          type: string
+                      required:
+                        - name
+                  x-kubernetes-validations:
+                    - rule: "!(has(self.secret) && has(self.issuerRef))"
+                      message: name either secret or issuerRef
+                image:
+                  description: "Default: the operator's."
+                  type: string
+                  minLength: 1
+                imagePullSecrets:
+                  type: array
+                  items:
+                    type: object
+                    properties:
+                      name:
+                        type: string
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    required:
+                      - name
+                pods:
+                  description: Of the nodes.
+                  type: object
+                  properties:
+                    resources:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    nodeSelector:
+                      type: object
+                      additionalProperties:
+                        type: string
+                    tolerations:
+                      type: array
+                      items:
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                    priorityClassName:
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    annotations:
+                      type: object
+                      additionalProperties:
+                        type: string
+                    labels:
+                      type: object
+                      additionalProperties:
+                        type: string
+                shareMachines:
+                  default: false
+                  description: "For trials: nodes may run on the same machine."
+                  type: boolean
+                replaceAfterSeconds:
+                  default: 600
+                  description: A node whose machine or volume is away for so long is replaced by a new copy.
+                  type: integer
+                  minimum: 10
+                  maximum: 31536000
+                restore:
+                  description: Begin with another cluster's data.
+                  type: object
+                  properties:
+                    secret:
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                      description: The other cluster's secret NAME-backup.
+                    claim:
+                      description: Its backup.claim, if it had one.
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    toTime:
+                      description: "Like 2026-11-21T13:05:31Z. Default: all of the archive."
+                      type: string
+                      maxLength: 64
+                    toName:
+                      description: A restore point.
+                      type: string
+                      maxLength: 64
+                  required:
+                    - secret
+                paused:
+                  default: false
+                  description: The operator changes nothing, and starts no pod.
+                  type: boolean
+              required:
+                - storage
+              x-kubernetes-validations:
+                - rule: has(self.shards) == has(oldSelf.shards)
+                  message: "shards can't be switched on or off: import into a new cluster"
+            status:
+              type: object
+              x-kubernetes-preserve-unknown-fields: true
+          x-kubernetes-validations:
+            - rule: self.metadata.name.matches('^[a-z][a-z0-9-]{0,39}$') && !self.metadata.name.matches('-(s[0-9]+)?n[0-9]+$')
+              message: the name must begin with a letter, have at most 40 characters and no dot, and not end like a node's (-n1)
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: backups.quorate.dev
+spec:
+  group: quorate.dev
+  scope: Namespaced
+  names:
+    kind: Backup
+    singular: backup
+    plural: backups
+    shortNames:
+      - qbackup
+    categories:
+      - quorate
+  versions:
+    - name: v1alpha1
+      served: true
+      storage: true
+      subresources:
+        status: {}
+      additionalPrinterColumns:
+        - name: Cluster
+          jsonPath: .spec.cluster
+          type: string
+        - name: Phase
+          jsonPath: .status.phase
+          type: string
+        - name: Age
+          jsonPath: .metadata.creationTimestamp
+          type: date
+        - name: Status
+          jsonPath: .status.message
+          type: string
+      schema:
+        openAPIV3Schema:
+          type: object
+          required:
+            - spec
+          properties:
+            spec:
+              type: object
+              properties:
+                cluster:
+                  type: string
+                  maxLength: 40
+                  pattern: ^[a-z]([a-z0-9-]*[a-z0-9])?$
+                type:
+                  default: full
+                  type: string
+                  enum:
+                    - full
+                    - diff
+                    - incr
+              required:
+                - cluster
+              x-kubernetes-validations:
+                - rule: self == oldSelf
+                  message: "can't be changed: make a new one"
+            status:
+              type: object
+              x-kubernetes-preserve-unknown-fields: true
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: restores.quorate.dev
+spec:
+  group: quorate.dev
+  scope: Namespaced
+  names:
+    kind: Restore
+    singular: restore
+    plural: restores
+    shortNames:
+      - qrestore
+    categories:
+      - quorate
+  versions:
+    - name: v1alpha1
+      served: true
+      storage: true
+      subresources:
+        status: {}
+      additionalPrinterColumns:
+        - name: Cluster
+          jsonPath: .spec.cluster
+          type: string
+        - name: Into
+          jsonPath: .spec.into
+          type: string
+        - name: Phase
+          jsonPath: .status.phase
+          type: string
+        - name: Age
+          jsonPath: .metadata.creationTimestamp
+          type: date
+        - name: Status
+          jsonPath: .status.message
+          type: string
+      schema:
+        openAPIV3Schema:
+          type: object
+          required:
+            - spec
+          properties:
+            spec:
+              type: object
+              properties:
+                cluster:
+                  type: string
+                  maxLength: 40
+                  pattern: ^[a-z]([a-z0-9-]*[a-z0-9])?$
+                  description: Whose backups are read. It isn't changed.
+                into:
+                  type: string
+                  maxLength: 40
+                  pattern: ^[a-z]([a-z0-9-]*[a-z0-9])?$
+                  description: The name of the new cluster.
+                nodes:
+                  description: "Default: as many as the old one has."
+                  type: integer
+                  minimum: 1
+                  maximum: 9
+                toTime:
+                  description: "Like 2026-11-21T13:05:31Z. Default: all of the archive."
+                  type: string
+                  maxLength: 64
+                toName:
+                  description: A restore point.
+                  type: string
+                  maxLength: 64
+              required:
+                - cluster
+                - into
+              x-kubernetes-validations:
+                - rule: self == oldSelf
+                  message: "can't be changed: make a new one"
+            status:
+              type: object
+              x-kubernetes-preserve-unknown-fields: true

@@ -1,0 +1,117 @@
+/** The operator with the rights of its manifests, against a real API server. No pod runs: the test plays the kubelet. */
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { readFileSync, writeFileSync } from "node:fs";
+import { poll } from "@quorate/common";
+import { startApiServer } from "@quorate/lab/kubernetes/api-server.ts";
+import { whyNoApiServer } from "@quorate/lab/kubernetes/programs.ts";
+import t from "tap";
+import { definitionsFile, definitionsText, plainFile, plainText } from "./manifests.ts";
+
+t.equal(
+  readFileSync(definitionsFile, "utf8"),
+  definitionsText(),
+  'the definitions are those of "npm run manifests"',
+);
+
+t.test("with an API server", { skip: await whyNoApiServer() }, async (t) => {
+  t.equal(readFileSync(plainFile, "utf8"), await plainText(), "the plain manifests are the chart");
+  const server = await startApiServer();
+  t.teardown(() => server.stop());
+  const kubectl = (line: string) => server.kubectl(...line.split(" "));
+  const field = (object: string, path: string) =>
+    kubectl(`get ${object} --ignore-not-found --output=jsonpath={${path}}`);
+  const apply = (kind: string, name: string, spec: object) =>
+    server.kubectl("apply", "-f-", {
+      input: JSON.stringify({ apiVersion: "quorate.dev/v1alpha1", kind, metadata: { name }, spec }),
+    });
+  const storage = { size: "1Gi" };
+  const cluster = (name: string, more = {}) => apply("Cluster", name, { storage, ...more });
+  let log = "";
+  const when = (object: string, path: string, pattern = /./) =>
+    poll(async () => pattern.exec(await field(object, path))?.input, {
+      what: `${object} ${pattern}`,
+      timeoutMs: 120_000,
+      intervalMs: 500,
+      seen: () => log,
+    });
+  const says = (name: string, words: RegExp) => when(`cluster ${name}`, ".status.message", words);
+
+  await kubectl(`apply -f ${definitionsFile} -f ${plainFile}`);
+  await kubectl("wait crd --all --for=condition=Established");
+  await kubectl("label namespace default pod-security.kubernetes.io/enforce=restricted");
+  const users = [
+    { name: "admin", user: { token: await kubectl("create token -n quorate quorate-operator") } },
+  ];
+  const env = { ...process.env, KUBECONFIG: `${server.kubeconfig}-operator` };
+  writeFileSync(
+    env.KUBECONFIG,
+    JSON.stringify({ ...JSON.parse(readFileSync(server.kubeconfig, "utf8")), users }),
+  );
+  const main = `${import.meta.dirname}/../src/main.ts`;
+  const operator = spawn("setpriv", ["--pdeathsig=TERM", process.execPath, main, "--image=quorate:test"], {
+    env,
+  });
+  for (const stream of [operator.stdout, operator.stderr]) {
+    stream.on("data", (text) => {
+      log += text;
+    });
+  }
+  t.teardown(() => operator.kill() && once(operator, "exit"));
+
+  await t.test("kubectl refuses mistakes", async (t) => {
+    await t.rejects(cluster("bad", { node: 3 }), /unknown field "spec.node"/);
+    await t.rejects(cluster("bad", { storage: { size: "2Gi", maxSize: "1500Mi" } }), /at least size/);
+    await t.rejects(cluster("bad", { policy: "/tmp/mine.ts" }), /spec.policy/);
+    await t.rejects(cluster("bad", { roles: [{ name: "postgres" }] }), /uses this name itself/);
+    await t.rejects(cluster("shop-n1"), /like a node's/);
+  });
+
+  await t.test("a refused spec makes nothing, and nothing foreign is overwritten", async (t) => {
+    await cluster("bad", { pods: { resources: { limit: {} } } });
+    await says("bad", /spec isn't used.*resources.limit/);
+    t.equal(await field("configmaps,secrets,pods,pvc -l quorate.dev/cluster=bad", ".items"), "");
+    await kubectl("create secret generic bad-app --from-literal=mine=1");
+    await cluster("bad");
+    await says("bad", /bad-app isn't this cluster's/);
+    t.equal(await field("secret bad-app", ".data"), '{"mine":"MQ=="}');
+    await kubectl("delete cluster bad");
+  });
+
+  await t.test("a database is founded once", async (t) => {
+    await cluster("shop", { zones: ["a", "b", "c"] });
+    const plan = ".spec.containers[0].env[0].value";
+    t.match(await when("pod shop-n1-found", plan), /founding/);
+    t.equal(await field("deployments", ".items"), "", "no gateway runs yet");
+    await kubectl('patch pod shop-n1-found --subresource=status -p {"status":{"phase":"Succeeded"}}');
+    t.notMatch(await when("pod shop-n1", plan), /founding/);
+    const [address, keys] = [
+      await field("service shop-n1", ".spec.clusterIP"),
+      await field("secret shop-keys", ".data"),
+    ];
+    await server.stopApi();
+    await server.startApi();
+    await kubectl("delete pod/shop-n1 pvc/shop-n1 service/shop-n1 secret/shop-keys configmap/shop-roster");
+    t.notMatch(await when("pod shop-n1", plan), /founding/, "not even when all that it had is deleted");
+    t.equal(await when("service shop-n1", ".spec.clusterIP"), address);
+    t.equal(await when("secret shop-keys", ".data"), keys);
+    await when("pvc shop-n1", ".metadata.name");
+    const lasting = "pvc/shop-n1 service/shop-n1 secret/shop-keys configmap/shop-roster";
+    t.equal(await field(lasting, ".items[*].metadata.ownerReferences"), "", "these outlive the Cluster");
+    t.match(await kubectl("get clusters"), /WRITES.*\nshop +no /);
+    t.match(await kubectl("events --for=cluster/shop"), /Adding n1 in zone a/);
+  });
+
+  await t.test("a Restore overwrites nothing, and volumes without a roster aren't used", async (t) => {
+    await apply("Restore", "over", { cluster: "other", into: "shop" });
+    t.match(await when("restore over", ".status", /Failed/), /overwrites nothing/);
+    await kubectl("delete cluster shop");
+    await poll(async () => (await kubectl("delete configmap shop-roster --ignore-not-found")) === "", {
+      what: "no roster",
+      timeoutMs: 60_000,
+    });
+    await cluster("shop");
+    await says("shop", /there are volumes of this cluster, but no ConfigMap/);
+  });
+  t.notMatch(log, /forbidden: User .* cannot (create|patch|delete)/, "its rights suffice");
+});

@@ -1,0 +1,233 @@
+/** A cluster and its Kubernetes as a model. It does what the steps ask for, and throws if one of them does harm. */
+import assert from "node:assert";
+import { changeProblem, nodeId, type Ruleset } from "@quorate/consensus";
+import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
+import { settingsOf, whyRefused } from "../src/decide/accept.ts";
+import {
+  type Action,
+  type Facts,
+  isWait,
+  type LeaderFacts,
+  type NodeFacts,
+  type Step,
+} from "../src/decide/facts.ts";
+import { nextSteps } from "../src/decide/steps.ts";
+import { hasPod, type Roster, type RosterNode, runs, type Shard, withNode } from "../src/roster.ts";
+import { clusterSpecSchema } from "../src/spec.ts";
+
+const pod = { state: "ready", isOutdated: false, isCordoned: false, awayMs: 0 } as const;
+
+export const conditions = {
+  well: { state: "working", pod },
+  behind: { state: "busy", pod },
+  cordoned: { state: "working", pod: { ...pod, isCordoned: true } },
+  doomed: { state: "working", pod, claim: { bytes: 1, doom: "somebody has asked for that" } },
+  away: { state: "silent", pod: { ...pod, state: "ending", awayMs: 599_000 } },
+  lost: { state: "silent", pod: { ...pod, state: "ending", awayMs: 600_000 } },
+  /** Its kubelet has died, but not the node. */
+  unreported: { state: "working", pod: { ...pod, state: "running", awayMs: 600_000 } },
+  /** Only the operator doesn't reach it. */
+  unheard: { state: "silent", pod },
+  unplaced: { state: "silent", pod: { ...pod, state: "waiting", problem: "no machine takes its pod" } },
+} satisfies Record<string, NodeFacts>;
+
+type Cohort = {
+  leader: string;
+  ruleset: Ruleset;
+  policy: string;
+  recordedIds: string[];
+  settings: Record<string, string>;
+};
+
+const rules = (policy: string, nodes: readonly Pick<RosterNode, "id" | "zone">[]): Ruleset =>
+  rulesetFor(
+    policy,
+    nodes.map(({ id, zone = id }) => ({ id: nodeId(id), zone, region: "local" })),
+    1,
+  );
+
+export class World {
+  roster: Roster = {
+    spec: clusterSpecSchema.parse({ storage: { size: "1Gi" } }),
+    ...{
+      zones: ["a", "b", "c"],
+      major: 18,
+      lastShard: 0,
+      shards: [],
+      isOpen: false,
+      settingNames: [],
+      done: {},
+    },
+  };
+  readonly conditions = new Map<string, keyof typeof conditions>();
+  /** Commands that begin with these words fail. */
+  failing = "nothing";
+  readonly cohorts = new Map<string, Cohort>();
+  /** Of each pod. The image "broken" doesn't start. */
+  readonly #images = new Map<string, string | undefined>();
+
+  /** Returns why it is refused. */
+  change(part: object): string | undefined {
+    const spec = clusterSpecSchema.parse({ ...this.roster.spec, ...part });
+    const { zones = this.roster.zones } = spec;
+    const why = whyRefused(spec, zones, this.roster.shards.length > 0 ? this.roster : undefined);
+    this.roster = why === undefined ? { ...this.roster, spec, zones } : this.roster;
+    return why;
+  }
+
+  #node(id: string): NodeFacts {
+    const image = this.#images.get(id);
+    const broken = {
+      state: "silent",
+      pod: { ...pod, state: "waiting", problem: "its image can't be pulled" },
+    } as const;
+    const now = image === "broken" ? broken : conditions[this.conditions.get(id) ?? "well"];
+    return this.#images.has(id)
+      ? { ...now, pod: { ...now.pod, isOutdated: image !== this.roster.spec.image } }
+      : { state: "silent" };
+  }
+
+  #working(ruleset: Ruleset, without?: string) {
+    return ruleset.cohort
+      .map(({ id }) => id)
+      .filter((id) => id !== without && this.#node(id).state === "working");
+  }
+
+  #works = (ruleset: Ruleset, without?: string): boolean =>
+    changeProblem([ruleset], new Set(this.#working(ruleset, without))) === null;
+
+  /** What the cluster does by itself: it elects, and admits recorded nodes. */
+  #leader({ name, nodes }: Shard): LeaderFacts | undefined {
+    const first = nodes.filter(hasPod).slice(0, 1);
+    const cohort = this.cohorts.get(name) ?? {
+      ...{ leader: "", policy: "majority", ruleset: rules("majority", first) },
+      ...{ recordedIds: first.map(({ id }) => id), settings: settingsOf(this.roster.spec) },
+    };
+    this.cohorts.set(name, cohort);
+    const counts = (id: string): boolean => cohort.ruleset.cohort.some((each) => each.id === id);
+    assert(
+      cohort.ruleset.cohort.every(({ id }) => nodes.some((each) => each.id === id && hasPod(each))),
+      "a volume that counts was deleted",
+    );
+    if (!this.#works(cohort.ruleset)) {
+      return undefined;
+    }
+    const members = nodes.filter(
+      ({ id }) => counts(id) || (cohort.recordedIds.includes(id) && this.#node(id).state === "working"),
+    );
+    cohort.ruleset = rules(cohort.policy, members);
+    const working = this.#working(cohort.ruleset);
+    cohort.leader = working.find((id) => id === cohort.leader) ?? working[0] ?? "";
+    return { ...cohort, id: cohort.leader, major: 18, formerIds: [], isSettingUnfinished: false };
+  }
+
+  facts(): Facts {
+    const nodes = new Map<string, NodeFacts>();
+    for (const shard of this.roster.shards) {
+      for (const node of shard.nodes.filter(({ stage }) => stage !== "gone")) {
+        this.roster = withNode(this.roster, node.id, { host: node.id });
+        const founds = shard.stage === "founding";
+        if ((founds || hasPod(node)) && !this.#images.has(node.id)) {
+          this.#images.set(node.id, this.roster.spec.image);
+        }
+        const now = this.#node(node.id);
+        nodes.set(
+          node.id,
+          founds && now.state === "working" ? { state: "silent", pod: { ...pod, state: "succeeded" } } : now,
+        );
+      }
+    }
+    const led = this.roster.shards.filter(runs).map((shard) => [shard.name, this.#leader(shard)] as const);
+    const leaders = new Map(led.flatMap(([name, leader]) => (leader ? [[name, leader]] : [])));
+    const passwords = new Map(
+      this.roster.spec.roles.map(({ name, passwordSecret = "" }) => [name, passwordSecret]),
+    );
+    return { name: "shop", roster: this.roster, nodes, leaders, passwords };
+  }
+
+  #command([verb, ...words]: readonly string[], cohort: Cohort): void {
+    const [second, third = ""] = words;
+    if (verb === "switchover") {
+      cohort.leader = second?.slice("--to=".length) ?? this.#working(cohort.ruleset, cohort.leader)[0] ?? "";
+    } else if (verb === "policy") {
+      cohort.policy = third;
+    } else if (verb === "node") {
+      const next = rules(
+        cohort.policy,
+        cohort.ruleset.cohort.filter(({ id }) => id !== third),
+      );
+      if (!this.#works(next)) {
+        throw new RangeError("the others can't commit");
+      }
+      cohort.ruleset = next;
+      cohort.recordedIds = cohort.recordedIds.filter((id) => id !== third);
+    } else if (verb === "cluster") {
+      for (const [, name = "", value] of words.slice(1).map((word) => word.split("="))) {
+        cohort.settings = JSON.parse(JSON.stringify({ ...cohort.settings, [name]: value }));
+      }
+    }
+  }
+
+  #act(action: Action | undefined): void {
+    if (action?.kind === "record") {
+      this.cohorts.get(action.shard)?.recordedIds.push(action.node.id);
+    } else if (action?.kind === "evict" || action?.kind === "delete") {
+      for (const { ruleset } of this.cohorts.values()) {
+        const isHarmless =
+          ruleset.cohort.length < 3 || !this.#works(ruleset) || this.#works(ruleset, action.node);
+        assert(isHarmless, `the restart of ${action.node} stops the writes`);
+      }
+      this.#images.delete(action.node);
+    } else if (action?.kind === "command") {
+      if (action.words.join(" ").startsWith(this.failing)) {
+        throw new RangeError("it is refused");
+      }
+      for (const [, cohort] of [...this.cohorts].filter(([name]) => name === (action.shard ?? name))) {
+        this.#command(action.words, cohort);
+      }
+    }
+  }
+
+  #take({ action, note, text }: Step): string {
+    try {
+      this.#act(action);
+    } catch (error) {
+      assert(error instanceof RangeError, error as Error);
+      return `${text}: FAILED`;
+    }
+    this.roster = note?.(this.roster) ?? this.roster;
+    return text;
+  }
+
+  /** The steps until nothing is left to do, and then what is waited for. */
+  play(most = 300): string[] {
+    const told: string[] = [];
+    while (told.length < most) {
+      const steps = [...nextSteps(this.facts())];
+      const step = steps.find((each) => !isWait(each) && !told.includes(`${each.text}: FAILED`));
+      if (step === undefined) {
+        return [...told, ...steps.filter(isWait).map(({ text }) => text)];
+      }
+      told.push(this.#take(step));
+    }
+    return told;
+  }
+
+  /** A line of a scenario file (operator/README.md). */
+  happen(line: string): string[] {
+    const [, quietly, events = ""] = /^(given )?(.*)$/.exec(line) ?? [];
+    const refusals = events.split("; ").flatMap((event) => {
+      const [first = "", second, ...rest] = event.split(" ");
+      if (first === "failing") {
+        this.failing = [second, ...rest].join(" ");
+      } else if (second === "is" && rest.join() in conditions) {
+        this.conditions.set(first, rest.join() as keyof typeof conditions);
+      } else {
+        return this.change(JSON.parse(event)) ?? [];
+      }
+      return [];
+    });
+    const told = this.play();
+    return [...refusals.map((why) => `REFUSED ${why}`), ...(quietly ? [] : told)];
+  }
+}
