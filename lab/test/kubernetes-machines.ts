@@ -47,7 +47,7 @@ const pod = (name: string, machine: string, claims: Record<string, string>, more
     ],
   },
 });
-const env = Object.entries({ INIT: "single", ADDRESS: "localhost", APP_PASSWORD: "secret" }).map(
+const env = Object.entries({ INIT: "single", ADDRESS: "db", APP_PASSWORD: "secret" }).map(
   ([name, value]) => ({ name: `QUORATE_${name}`, value }),
 );
 const objects = [

@@ -55,7 +55,7 @@ const kubeletConfig = (home: string) => ({
   failSwapOn: false,
   oomScoreAdj: 0,
   nodeLeaseDurationSeconds: 20,
-  // The disk is the host's, and an image that was removed can't be pulled again.
+  // An image that was removed can't be pulled again.
   evictionHard: { "memory.available": "100Mi" },
   imageGCHighThresholdPercent: 100,
   localStorageCapacityIsolation: false,
@@ -83,7 +83,8 @@ function bootScript(directory: string, { name, zone, address }: MachinePlan): st
   return `cd ${directory}/${name}
     hostname ${name}
     mount -t tmpfs run /run
-    mount --bind lib /var/lib
+    mkdir -p ../memory/${name}
+    mount --bind ../memory/${name} /var/lib
     mount --bind log /var/log
     umount --lazy /sys
     mount -t sysfs -o ro sysfs /sys
@@ -121,7 +122,7 @@ export async function bootMachine(
     `${path.basename(directory)}/${name}`,
     randomUUID(),
   ];
-  for (const folder of ["lib", "log", "cni"]) {
+  for (const folder of ["log", "cni"]) {
     mkdirSync(`${home}/${folder}`, { recursive: true });
   }
   const files = {
