@@ -1,8 +1,8 @@
 /** What the generated files of deploy/kubernetes/ must hold. */
 import path from "node:path";
-import { stringify } from "yaml";
 import { run } from "@quorate/common";
 import { searchPath } from "@quorate/lab/kubernetes/programs.ts";
+import { stringify } from "yaml";
 import { definitions } from "../src/definitions.ts";
 
 export const chart = path.resolve(import.meta.dirname, "../../deploy/kubernetes/chart");

@@ -15,6 +15,7 @@ import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.
 import type { Roster, RosterNode, Shard } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
 import { kept, nameOf, type Owner, owned, podSpec, secretVolume, selecting, type Volumes } from "./common.ts";
+import { serviceHost } from "./gateways.ts";
 
 /** What a pod is told in QUORATE_POD. Its image may be one release older or newer than the operator. */
 export type PodPlan = {
@@ -129,6 +130,7 @@ export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: Roster
       args: ["pod"],
       env: [
         { name: "QUORATE_POD", value: JSON.stringify(plan) },
+        { name: "QUORATE_GATEWAY", value: `${serviceHost(owner)}:${ports.clients}` },
         { name: "NODE_COMPILE_CACHE", value: `${mounts.data}/compiled` },
       ],
       ports: nodePortList.map(({ name, port }) => ({ name, containerPort: port })),
