@@ -20,7 +20,10 @@ export function attach(directory: string) {
   if (keeperOf(directory) === undefined) {
     throw new Error(`no laboratory runs in ${directory}: start one with "npm run lab:kubernetes -- up"`);
   }
-  const order = async <Name extends keyof Orders>(name: Name, ...args: Parameters<Orders[Name]>) => {
+  const order = async <Name extends keyof Orders>(
+    name: Name,
+    ...args: Parameters<Orders[Name]>
+  ): Promise<Awaited<ReturnType<Orders[Name]>>> => {
     const options = { socketPath: `${directory}/orders.sock`, method: "POST", agent: false };
     const response = await new Promise<IncomingMessage>((resolve, reject) => {
       request(options, resolve)
