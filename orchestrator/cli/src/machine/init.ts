@@ -81,9 +81,9 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
   const names = ["app", "replication", "monitor", "gateway", "monitoring", "cipherKey"];
   const secrets = {
     ...Object.fromEntries(names.map((name) => [name, newSecret()])),
-    ...shared.secrets,
     authority,
     authorityKey,
+    ...shared.secrets,
   };
   return {
     shared: {
