@@ -23,6 +23,10 @@ export const recordedNodeSchema = z.looseObject({
   leaving: z.literal(true).optional(),
 });
 
+/** Home comes first. `adding`: those among them that "quorate shard join" has not finished. */
+export const joinedShardsSchema = z.object({ names: z.array(labelSchema), adding: z.array(labelSchema) });
+export type JoinedShards = z.infer<typeof joinedShardsSchema>;
+
 export const clusterRecordSchema = z.looseObject({
   version: z.int().min(0),
   settings: settingsSchema,
@@ -34,6 +38,8 @@ export const clusterRecordSchema = z.looseObject({
   nodes: z.array(recordedNodeSchema),
   /** Names of removed nodes. Their machines may come back, so no new node gets one of them. */
   formerIds: z.array(z.string()),
+  /** Only at the home of shards on machines. */
+  shards: joinedShardsSchema.optional(),
 });
 
 export type RecordedNode = z.infer<typeof recordedNodeSchema>;
@@ -50,3 +56,5 @@ export const emptyRecord: ClusterRecord = {
 
 /** In the database "postgres". */
 export const recordTable = "quorate_cluster.record";
+/** Beside it in a restored shard, until "quorate shard join" has joined the copies. */
+export const restoredTable = "quorate_cluster.restored";

@@ -109,6 +109,8 @@ export const sidecarConfigSchema = z.strictObject({
     )
     .min(1)
     .optional(),
+  /** In the place of `shards`, on machines: a file that lists all shards, home first (shard-list.ts). */
+  shardsFile: pathSchema.optional(),
   /** What SIGTERM or SIGINT to the sidecar does to its Postgres. */
   onTerminate: z.enum(["stop", "leave"]).default("stop"),
   /** How long a fast stop may take before it becomes an immediate one. */
@@ -130,6 +132,7 @@ export function loadSidecarConfig(file: string): SidecarConfig {
   const absolute: SidecarConfig = {
     ...config,
     ...(config.tokenFile === undefined ? {} : { tokenFile: at(config.tokenFile) }),
+    ...(config.shardsFile === undefined ? {} : { shardsFile: at(config.shardsFile) }),
     dir: at(config.dir),
     postgres: { ...config.postgres, binDir: at(config.postgres.binDir) },
     replication: { ...config.replication, passwordFile: at(config.replication.passwordFile) },
@@ -158,6 +161,9 @@ function checkSidecarConfig(file: string, config: SidecarConfig): void {
         ? `${file}: any program could control this sidecar: configure the cluster's token (tokenFile) or certificates (tls, see "quorate certs init"), or set "insecure": true`
         : `${file}: on ${host} the token would be sent unencrypted: configure certificates (tls, see "quorate certs init"), or set "insecure": true`,
     );
+  }
+  if (config.shards !== undefined && config.shardsFile !== undefined) {
+    throw new ConfigError(`${file}: shardsFile takes the place of shards: remove one of them`);
   }
   const { pooler, poolerRead } = config.ports;
   const { postgres } = config.ports;

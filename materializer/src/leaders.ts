@@ -1,4 +1,4 @@
-/** The way to the leaders of our own clusters, as the superuser. Shards are on this machine, behind a local socket. */
+/** The way to the leaders of our own clusters, as the superuser. Each node is behind a local socket (shard-nodes.ts). */
 
 import { on } from "node:events";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";

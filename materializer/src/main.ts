@@ -3,7 +3,6 @@ import { setMaxListeners } from "node:events";
 import { flushCompileCache } from "node:module";
 import { json } from "node:stream/consumers";
 import { parseArgs } from "node:util";
-import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { createLogger, giveUpRoot, messageOf, postgresUser } from "@quorate/common";
 import { importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
@@ -12,6 +11,7 @@ import { checkImport } from "./import/check.ts";
 import { leaderAmong, leaderServer } from "./leaders.ts";
 import { moverOf } from "./movers.ts";
 import type { Server } from "./server.ts";
+import { shardNodes } from "./shard-nodes.ts";
 import { runWorkflows } from "./workflows.ts";
 
 const { values } = parseArgs({
@@ -23,6 +23,10 @@ const logger = createLogger({
   level: config.logLevel,
   fields: { node: config.node.id, cluster: config.cluster },
 });
+const nodesOf = await shardNodes(values.config, config, logger, () => {
+  logger.info("the materializer ends to read its renewed certificate");
+  process.exit(1);
+});
 // Later it may no longer write there. Clients wait for the next start, if this process dies in a switch.
 flushCompileCache();
 const owner = postgresUser(config.postgres.osUser);
@@ -33,17 +37,10 @@ if (owner !== undefined) {
 const here = { socketDirectory: nodePaths(config.dir).run, port: config.ports.postgres };
 const own = (database: string): Server => leaderServer(config.cluster, database, async () => here);
 
-/** Shards and their nodes come and go. */
-function nodesOf(shard: string): LocalServer[] {
-  const sidecars =
-    loadSidecarConfig(values.config).shards?.find(({ name }) => name === shard)?.sidecars ?? [];
-  return sidecars.flatMap(({ postgres }) => postgres ?? []);
-}
-
 const shard = (name: string, database: string): Server =>
   name === config.cluster
     ? own(database)
-    : leaderServer(name, database, () => leaderAmong(name, nodesOf(name)));
+    : leaderServer(name, database, async () => leaderAmong(name, await nodesOf(name)));
 
 // For "quorate import check": the wish on the input, the report on the output, and nothing else.
 if (values["check-import"] === true) {

@@ -50,7 +50,10 @@ export class Callers {
   }
 
   #listen(host: string, port: number): Promise<number> {
-    const server = createServer({ noDelay: true }, (socket) => this.#comes(socket));
+    // The tunnel of a machine that has died would keep its session's locks.
+    const server = createServer({ noDelay: true, keepAlive: true, keepAliveInitialDelay: 10_000 }, (socket) =>
+      this.#comes(socket),
+    );
     return new Promise((resolve, reject) => {
       server.once("error", reject);
       server.listen(port, host, () => {

@@ -3,6 +3,7 @@
 import {
   type CallOptions,
   type ChannelCredentials,
+  type ChannelOptions,
   Metadata,
   type ServiceClientConstructor,
   type ServiceError,
@@ -142,7 +143,12 @@ type StreamMethod = (
 };
 
 /** A client of the loader, and what it shows with each call. */
-export function dial(Service: ServiceClientConstructor, address: string, options: ConnectOptions = {}) {
+export function dial(
+  Service: ServiceClientConstructor,
+  address: string,
+  options: ConnectOptions = {},
+  more: ChannelOptions = {},
+) {
   const { credentials, token, cluster } =
     options.credentials === undefined
       ? accessTo(address)
@@ -150,6 +156,7 @@ export function dial(Service: ServiceClientConstructor, address: string, options
   const host = address.slice(0, address.lastIndexOf(":")).replace(/^\[|\]$/g, "");
   const stub = new Service(address, credentials, {
     ...channelOptions,
+    ...more,
     "grpc.ssl_target_name_override": serverNameFor(host),
   });
   const metadata = (): Metadata => {

@@ -1,6 +1,7 @@
 /** Both ends of the service Management: the operations of operations.ts, and a tunnel to the node's local socket. */
 import type { Duplex } from "node:stream";
 import {
+  type ChannelOptions,
   type Server,
   type ServerDuplexStream,
   type ServerUnaryCall,
@@ -10,7 +11,7 @@ import {
 } from "@grpc/grpc-js";
 import { messageOf, QuorateError } from "@quorate/common";
 import { ZodError, z } from "zod";
-import { dial, toRpcError } from "./client.ts";
+import { type ConnectOptions, dial, toRpcError } from "./client.ts";
 import { protoErrors } from "./error-codes.ts";
 import { type Operation, openOperations, operations, type ReplyOf, type RequestOf } from "./operations.ts";
 import { ManagementService } from "./wire.ts";
@@ -68,12 +69,12 @@ async function perform(call: ServerUnaryCall<Asked, Answered>, options: Manageme
 
 /** Passes bytes both ways, no faster than the receiver takes them. */
 function splice(call: Duplex, socket: Duplex): void {
-  call.on("data", ({ data }: Bytes) => socket.write(data) || call.pause());
+  call.on("data", ({ data }: Bytes) => !socket.writable || socket.write(data) || call.pause());
   socket.on("drain", () => call.resume());
   socket.on("data", (data: Buffer) => call.write({ data }) || socket.pause());
   call.on("drain", () => socket.resume());
   call.on("end", () => socket.end());
-  socket.on("close", () => call.end());
+  socket.on("close", () => call.resume().end()); // else the other end could wait to write forever
 }
 
 export function addManagement(server: Server, options: ManagementOptions): void {
@@ -124,9 +125,17 @@ export async function manage<Name extends Operation>(
   return operations[operation][1].parse(JSON.parse(json)) as ReplyOf<Name>;
 }
 
+/** A machine that dies closes no connection. */
+const pings = { "grpc.keepalive_time_ms": 10_000, "grpc.keepalive_timeout_ms": 20_000 };
+
 /** Connects `socket` to the local socket of that node's Postgres. If that fails, `socket` ends with the error. */
-export function tunnel(address: string, socket: Duplex): void {
-  const { stub, metadata } = dial(ManagementService, address);
+export function tunnel(
+  address: string,
+  socket: Duplex,
+  options?: ConnectOptions,
+  more?: ChannelOptions,
+): void {
+  const { stub, metadata } = dial(ManagementService, address, options, { ...pings, ...more });
   const call: Duplex = stub["tunnel"]?.(metadata());
   call.on("error", (error: ServiceError) => socket.destroy(toRpcError(error, address, "tunnel")));
   call.on("status", () => stub.close());

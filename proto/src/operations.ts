@@ -3,10 +3,11 @@
  * request and its reply. A later release may add rows and optional fields.
  */
 
-import { clusterRecordSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
+import { clusterRecordSchema, joinedShardsSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
+import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
 import { inPlaceOperations } from "./in-place.ts";
@@ -37,6 +38,8 @@ const description = z.object({
   policies: texts,
   warnings: texts,
   record: clusterRecordSchema,
+  /** What its `shardsFile` lists. */
+  shards: shardListSchema.optional(),
 });
 
 const otherPostgres = z.object({
@@ -96,6 +99,9 @@ export const operations = {
   welcome: [z.object({ id: text }), welcomeSchema],
   /** The data of a node that an operator has stopped. */
   putAside: [nothing, nothing],
+
+  /** On home's leader, if the members are still `from`. */
+  putShards: [z.object({ from: joinedShardsSchema.optional(), to: joinedShardsSchema }), nothing],
 
   secret: [z.object({ name: z.enum(secretNames) }), text],
   issueOperator: [z.object({ name: labelSchema, days: z.int().min(1).max(3_650) }), text],

@@ -7,7 +7,7 @@
 import { isIP } from "node:net";
 import { checkServerIdentity, type PeerCertificate } from "node:tls";
 import { type ChannelCredentials, credentials, experimental, ServerCredentials } from "@grpc/grpc-js";
-import { SecretFile, type TlsFiles } from "@quorate/common";
+import { SecretFile, type TlsFiles, type TlsTexts } from "@quorate/common";
 import { Certificates } from "./certificates.ts";
 
 export type { TlsFiles };
@@ -41,6 +41,13 @@ export function clientCredentials(files: TlsFiles | undefined): ChannelCredentia
   }
   const watched = new Certificates(files);
   return experimental.createCertificateProviderChannelCredentials(watched, watched, {
+    checkServerIdentity: checkServer,
+  });
+}
+
+/** For a process that can't read the files later. */
+export function fixedCredentials({ ca, key, cert }: TlsTexts): ChannelCredentials {
+  return credentials.createSsl(Buffer.from(ca), Buffer.from(key), Buffer.from(cert), {
     checkServerIdentity: checkServer,
   });
 }

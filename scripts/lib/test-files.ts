@@ -22,8 +22,10 @@ const graceMs = 30_000;
 
 const filesLike = (pattern: string): string[] => globSync(pattern, { cwd: repoRoot }).sort();
 
-/** What `npm run shards` runs. */
-const ofShards = ["tests/shards/*.ts", "gateway/test/shard-*.ts"].flatMap(filesLike);
+/** What `npm run shards` runs, without the one that takes too long for CI. */
+const ofShards = ["tests/shards/*.ts", "gateway/test/shard-*.ts"]
+  .flatMap(filesLike)
+  .filter((file) => file !== "tests/shards/machines.ts");
 
 /** Whole clusters come first: they take longest, so no processor is idle in the end. */
 export function allTestFiles(): string[] {

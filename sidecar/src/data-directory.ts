@@ -17,6 +17,7 @@ import {
 } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
+import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import { z } from "zod";
@@ -139,17 +140,17 @@ export class DataDirectory {
     await this.#singleUser("postgres", this.#rolesAndDatabase(), signal);
     await this.#singleUser("postgres", this.#gatewayRights(), signal);
     // A shard's database gets it later. Here its id would be like a built-in one, and the dump for a new shard would lack it.
-    const { app, shards } = this.#config;
-    for (const database of new Set(["postgres", ...(shards === undefined ? [app.database] : [])])) {
+    const { app } = this.#config;
+    for (const database of new Set(["postgres", ...(isShard(this.#config) ? [] : [app.database])])) {
       await this.#singleUser(database, "CREATE EXTENSION IF NOT EXISTS quorate;\n", signal);
     }
     await this.#finish({ copied: false });
   }
 
   #rolesAndDatabase(): string {
-    const { app, replication, monitor, shards } = this.#config;
-    // `quorate up` opens it when it is a shard.
-    const limit = shards === undefined ? "" : " CONNECTION LIMIT 0";
+    const { app, replication, monitor } = this.#config;
+    // `quorate up` or `quorate shard join` opens it when it is a shard.
+    const limit = isShard(this.#config) ? " CONNECTION LIMIT 0" : "";
     const verifier = (file: string, what: string): string => scramVerifier(readSecret(file, what));
     const statements = [
       `CREATE ROLE ${replication.user} LOGIN REPLICATION PASSWORD '${verifier(replication.passwordFile, "replication.passwordFile")}'`,

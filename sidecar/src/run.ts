@@ -7,6 +7,7 @@ import { codeOf, messageOf, runningRelease, SecretFile, takePidFile } from "@quo
 import { ConfigError } from "@quorate/config/config-file.ts";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
 import { type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
+import { isShard } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { type NodeStatus, serverCredentials, startSidecarServer, useClientAccess } from "@quorate/proto";
 import { addManagement } from "@quorate/proto/management.ts";
@@ -172,7 +173,7 @@ async function run(): Promise<void> {
   }
   const connections = nodeBudget(node, config, paths);
   registerBudgetMetrics(registry, connections);
-  if (config.shards !== undefined) {
+  if (isShard(config)) {
     const { ShardService } = await import("./shards/shard-service.ts");
     const backups = () => backup?.report();
     shards = new ShardService({ file, config, paths, status, backups, registry, logger });

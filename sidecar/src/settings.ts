@@ -5,6 +5,7 @@ import { readSecret } from "@quorate/config/config-file.ts";
 import { gatewayKeyHash } from "@quorate/config/gateway-key.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { defaultSettings, type Setting, type Settings } from "@quorate/config/postgres-settings.ts";
+import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { copierSlot } from "./slots/slot-plan.ts";
 
@@ -77,8 +78,9 @@ export function copiesSlots({ postgres }: SidecarConfig): boolean {
 }
 
 /** Not among the arguments, which every user of the machine can read. */
-function shardSettings({ shards, gateway }: SidecarConfig): Settings {
-  return shards === undefined || gateway === undefined
+function shardSettings(config: SidecarConfig): Settings {
+  const { gateway } = config;
+  return !isShard(config) || gateway === undefined
     ? {}
     : {
         "quorate.gateway_key_hash": gatewayKeyHash(readSecret(gateway.passwordFile, "gateway.passwordFile")),

@@ -27,7 +27,7 @@ function fakeShards(names: string[], answer: (request: never, shards: readonly s
 function fakeSql(rows: (sql: string) => object[]): { sql: Sql; changes: string[] } {
   const changes: string[] = [];
   const sql: Sql = async (database, text, values = []) => {
-    if (!/pg_prepared_xacts|pg_database|pg_extension/.test(text)) {
+    if (!/pg_prepared_xacts|pg_database|pg_extension|^select from quorate.shards/.test(text)) {
       changes.push([database, text, ...values].join(" "));
     }
     return rows(text) as never;
@@ -217,6 +217,12 @@ test("decisions stay while a shard or one of its backups may ask for them", asyn
     nowMs,
   );
   t.match(changes, [new RegExp(`forget_decisions.* ${2 * marginMs} `)]);
+
+  const unjoined = fakeSql((text) =>
+    text.startsWith("select from quorate.shards") ? [] : [{ name: "app" }],
+  );
+  await forgetOldDecisions(unjoined.sql, needing(silent), nowMs);
+  t.match(unjoined.changes, [/forget_decisions/], "a silent shard that no map names holds up nothing");
 });
 
 test("a database that can't be entered doesn't hide the sharded ones", async (t) => {

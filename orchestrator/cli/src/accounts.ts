@@ -6,6 +6,7 @@ import { manage, type RequestOf } from "@quorate/proto/management.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import type { OpenCluster } from "./cluster/files.ts";
+import { listedShards } from "./cluster/shard-set.ts";
 import { bad, formatAddress } from "./machine/places.ts";
 import { anyNode, grpcAddress, leaderNode } from "./sightings.ts";
 import { withSocketOf } from "./superuser.ts";
@@ -124,7 +125,7 @@ export async function issueOperator(
 }
 
 export async function renewOnNodes(
-  { file }: OpenCluster,
+  cluster: OpenCluster,
   options: { days?: number; gatewayNames?: unknown },
 ): Promise<void> {
   if ((options.days ?? options.gatewayNames) !== undefined) {
@@ -132,9 +133,10 @@ export async function renewOnNodes(
       "these nodes make their own certificates, for a year: put more names into machine.names of each sidecar.json",
     );
   }
-  for (const node of file.nodes) {
+  const nodes = (await listedShards(cluster)).flatMap(({ file }) => file.nodes);
+  for (const node of nodes) {
     await manage(grpcAddress(node), "renewCertificates", {});
     say(`${node.id} has new certificates`);
   }
-  answer({ nodes: file.nodes.map(({ id }) => id) });
+  answer({ nodes: nodes.map(({ id }) => id) });
 }

@@ -31,7 +31,7 @@ export type TargetOptions = {
 
 /** Only the gateway reaches all shards. What can't go through it must name its shard. */
 function isForAllShards(
-  { file }: OpenCluster,
+  { file, remote }: OpenCluster,
   options: TargetOptions & { all?: boolean; superuser?: boolean },
 ): boolean {
   if (file.shards === undefined || options.shard !== undefined) {
@@ -42,6 +42,12 @@ function isForAllShards(
     throw cliErrors.error(
       "wrong_shard",
       `--${direct} connects to one shard, which has only its own rows: add --shard with one of ${file.shards.join(", ")}`,
+    );
+  }
+  if (remote === true) {
+    throw cliErrors.error(
+      "wrong_shard",
+      `only a gateway reaches all shards, and the nodes don't know its address. Connect there as ${file.app.user}, with the password from "quorate secret app". Or add --shard with one of ${file.shards.join(", ")}`,
     );
   }
   return true;
@@ -103,7 +109,7 @@ async function urlOfMachines(
   options: TargetOptions & { all?: boolean },
 ): Promise<string> {
   const { nodes, app } = cluster.file;
-  const direct = (options.role ?? options.node) !== undefined;
+  const direct = (options.role ?? options.node ?? options.shard) !== undefined;
   const hosts = (direct ? [await chooseNode(cluster, options)] : nodes).map(
     ({ host, ports }) => `${host}:${direct ? ports.postgres : ports.pooler}`,
   );
@@ -120,10 +126,11 @@ export function clientAddresses({ file }: OpenCluster): string | undefined {
 }
 
 async function wantedUrl(cluster: OpenCluster, options: TargetOptions & { all?: boolean }): Promise<string> {
+  const isForAll = isForAllShards(cluster, options);
   if (cluster.remote === true) {
     return urlOfMachines(cluster, options);
   }
-  if (!isForAllShards(cluster, options) && options.all === true) {
+  if (!isForAll && options.all === true) {
     return urlOfAll(cluster);
   }
   if ((options.role ?? options.node ?? options.shard) === undefined) {

@@ -1,7 +1,8 @@
 /** quorate logs [ID]: without an ID the story of the whole cluster, merged by time. */
 import { messageOf, readLog, sleep } from "@quorate/common";
 import { manage } from "@quorate/proto/management.ts";
-import { findNode, type OpenCluster, paths, shardsOf } from "./cluster/files.ts";
+import { findNode, type OpenCluster, paths } from "./cluster/files.ts";
+import { listedShards } from "./cluster/shard-set.ts";
 import { cliErrors } from "./error-codes.ts";
 import { grpcAddress } from "./sightings.ts";
 import {
@@ -109,7 +110,7 @@ class Tail {
 }
 
 export async function logs(cluster: OpenCluster, id: string | undefined, options: LogOptions): Promise<void> {
-  const shards = options.shard === undefined ? shardsOf(cluster) : [cluster];
+  const shards = options.shard === undefined ? await listedShards(cluster) : [cluster];
   const tails = shards.flatMap((each) => sourcesOf(each, id, options)).map((source) => new Tail(source));
   if (tails.length === 0) {
     const parts = shards.flatMap(({ file }) => [...file.nodes, ...file.orchestrators, ...file.gateways]);

@@ -123,7 +123,7 @@ export function addAccess(program: Command, certs: Command): void {
     .addOption(new Option("--days <count>", "how long it is valid (default: 365)").argParser(positiveInteger))
     .addOption(jsonOption())
     .action(async (name: string, options) =>
-      (await accounts()).issueOperator(await findCluster(options), name, options),
+      (await accounts()).issueOperator(await findShardOrHome(options), name, options),
     );
   verb(
     program,

@@ -2,11 +2,14 @@
 import type { Reshard } from "@quorate/sharding/ranges.ts";
 import type { Command } from "commander";
 import { findWhole, type Target } from "./cluster/target.ts";
-import { group, jsonOption, localVerb, throttleOption } from "./program-parts.ts";
+import { group, jsonOption, localVerb, throttleOption, withAddress } from "./program-parts.ts";
 import { addToAnswer, answerDone } from "./voice.ts";
 import type { StartOptions } from "./workflows/records.ts";
 
 const names = (text: string): string[] => text.split(",").map((name) => name.trim());
+
+/** About all shards, so it has no --shard. */
+const wholeVerb: typeof localVerb = (...what) => withAddress(localVerb(...what));
 
 export function addShards(program: Command): void {
   addMembers(program);
@@ -21,7 +24,7 @@ function addResharding(program: Command): void {
     "quorate reshard balance --dry-run",
   );
   const change = (name: string, summary: string, example: string): Command =>
-    localVerb(reshard, name, summary, `quorate reshard ${name} ${example}`)
+    wholeVerb(reshard, name, summary, `quorate reshard ${name} ${example}`)
       .option("--database <name>", "default: the cluster's first one")
       .option("--dry-run", "only show the new ranges, and change nothing")
       .addOption(throttleOption())
@@ -45,13 +48,13 @@ function addResharding(program: Command): void {
 
 function addMembers(program: Command): void {
   const shard = group(program, "shard", "preview: list, add or remove shards", "quorate shard list");
-  localVerb(shard, "list", "list the shards and their ranges of keys", "quorate shard list --json")
+  wholeVerb(shard, "list", "list the shards and their ranges of keys", "quorate shard list --json")
     .addOption(jsonOption())
     .action(async (target: Target) => {
       const { listShards } = await import("./shards/layout.ts");
       await listShards(await findWhole(target));
     });
-  localVerb(shard, "add", 'start another shard; "quorate reshard" gives it rows', "quorate shard add")
+  wholeVerb(shard, "add", 'start another shard; "quorate reshard" gives it rows', "quorate shard add")
     .argument("[name]", "s and a number (default: an unfinished shard, or the next free name)")
     .addOption(jsonOption())
     .action(async (name: string | undefined, target: Target) => {
@@ -59,7 +62,15 @@ function addMembers(program: Command): void {
       addToAnswer({ shard: await addShard(await findWhole(target), name) });
       answerDone();
     });
-  localVerb(
+  wholeVerb(shard, "join", "on machines: make running shards members", "quorate shard join s3")
+    .argument("[names...]", "default: all that the nodes' shardsFile lists")
+    .addOption(jsonOption())
+    .action(async (wanted: string[], target: Target) => {
+      const { joinListed } = await import("./shards/join.ts");
+      addToAnswer({ shards: await joinListed(await findWhole(target), wanted) });
+      answerDone();
+    });
+  wholeVerb(
     group(program, "database", "list and make databases", "quorate database list"),
     "shard",
     "preview: make a sharded database of one that only home has; its tables stay single",
@@ -72,7 +83,7 @@ function addMembers(program: Command): void {
       await shardDatabase(await findWhole(target), name);
       answerDone();
     });
-  localVerb(shard, "remove", "stop a shard that has no range and no schema", "quorate shard remove s3")
+  wholeVerb(shard, "remove", "remove a shard that has no range and no schema", "quorate shard remove s3")
     .argument("<name>", "the shard")
     .addOption(jsonOption())
     .action(async (name: string, target: Target) => {

@@ -68,6 +68,13 @@ export async function restoreFirstNode({ source, found, into, check, say, shard 
       const [row] = await client.query("select pg_last_xact_replay_timestamp() as at");
       lastCommit = row?.["at"] instanceof Date ? row["at"].toISOString() : lastCommit;
       await shard?.join(client);
+      if (into.machine !== undefined && into.cluster === config.cluster) {
+        const { closeRestored } = await import("./shards/copies.ts");
+        await closeRestored(
+          client.query,
+          found.plan.target.kind === "name" ? found.plan.target.name : undefined,
+        );
+      }
       await leavePublishers(client);
       settings = withoutJobs(await becomeOther(client, into), into);
       if (check) {

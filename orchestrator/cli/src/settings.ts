@@ -10,8 +10,9 @@ import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.t
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
-import { type OpenCluster, shardsOf } from "./cluster/files.ts";
+import type { OpenCluster } from "./cluster/files.ts";
 import { unsetInFiles } from "./cluster/membership.ts";
+import { joinedShards, listedShards, openShards } from "./cluster/shard-set.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
@@ -153,7 +154,8 @@ export async function changeSettings(
     throw bad("say what to change: --value name=value, or --unset name");
   }
   const lower = { value, unset: unset.map((name) => name.toLowerCase()) };
-  const shards = shardsOf(cluster);
+  const joined = await joinedShards(cluster);
+  const shards = await (joined === undefined ? listedShards(cluster) : openShards(cluster, joined.names));
   const many = shards.length > 1;
   // Nothing is changed unless all shards can take part.
   await Promise.all(many ? shards.map(leaderNode) : []);

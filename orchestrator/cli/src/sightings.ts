@@ -104,9 +104,10 @@ export async function leaderNode(cluster: OpenCluster): Promise<ClusterNode> {
   return findNode(cluster, picture.leader);
 }
 
-export function notRunning({ dir, remote }: OpenCluster): Error {
+export function notRunning({ dir, remote, file }: OpenCluster): Error {
+  const none = file.shards === undefined ? "no node" : `no node of ${file.cluster}`;
   return remote === true
-    ? cliErrors.error("node_unreachable", 'no node answers at its own address: see "quorate status"')
+    ? cliErrors.error("node_unreachable", `${none} answers at its own address: see "quorate status"`)
     : cliErrors.error("not_running", `the cluster in ${dir} is not running: start it with "quorate up"`);
 }
 

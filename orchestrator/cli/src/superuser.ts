@@ -6,6 +6,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { tunnel } from "@quorate/proto/management.ts";
+import { Tunnels } from "@quorate/proto/tunnels.ts";
 import type { ClusterNode } from "./cluster/files.ts";
 import { grpcAddress } from "./sightings.ts";
 
@@ -27,4 +28,16 @@ export async function withSocketOf<T>(
     server.close();
     rmSync(socketDirectory, { recursive: true, force: true });
   }
+}
+
+let tunnels: Tunnels | undefined;
+
+/** The same until this process ends, for commands that work on many nodes at once. */
+export function lastingSocketOf(cluster: string, node: ClusterNode): Promise<LocalServer> {
+  if (tunnels === undefined) {
+    const directory = mkdtempSync(path.join(tmpdir(), "quorate-"));
+    process.once("exit", () => rmSync(directory, { recursive: true, force: true }));
+    tunnels = new Tunnels(directory, (error) => console.error(`quorate: ${error.message}`));
+  }
+  return tunnels.to(cluster, grpcAddress(node));
 }

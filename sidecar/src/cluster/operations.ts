@@ -24,6 +24,7 @@ import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
 import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quorate/config/machine-files.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { ShardList } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
@@ -73,6 +74,7 @@ const foundsAgain =
   "it would make a second cluster if its volume were ever empty. Start it without QUORATE_INIT";
 
 function describer({
+  file,
   config,
   node,
   keeper,
@@ -82,6 +84,7 @@ function describer({
   twin,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
+  const list = config.shardsFile === undefined ? undefined : new ShardList(file, config);
   return async () => {
     asking ??= askPostgres(config, factsSql)
       .catch(() => [])
@@ -92,6 +95,7 @@ function describer({
     const [{ version = null, pending = null } = {}] = await Promise.race([asking, late]);
     const { running } = membership;
     const { failure } = settings;
+    const shards = list?.read();
     return {
       cluster: config.cluster,
       node: config.node.id,
@@ -110,6 +114,7 @@ function describer({
       policies: membership.policies.map(({ name }) => name),
       warnings: [
         ...membership.warnings,
+        ...(shards?.problem === undefined ? [] : [shards.problem]),
         ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
         ...(node.hold === undefined ? [] : [node.hold]),
         ...(keeper.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
@@ -119,6 +124,7 @@ function describer({
           : [`${pending} takes effect after "quorate cluster restart ${node.status().node}"`]),
       ],
       record: keeper.record,
+      shards: shards && [...shards.places],
     };
   };
 }
@@ -313,6 +319,15 @@ function allHandlers(parts: OperationParts): OperationHandlers {
       }
       return { shared: sharedOf(ofMachine(config)), node: known, record };
     },
+    putShards: ({ from, to }) =>
+      keeper
+        .change(({ record, invitations }) => {
+          if (!isDeepStrictEqual(record.shards, from)) {
+            throw refuse("somebody else has added or removed a shard meanwhile: try again");
+          }
+          return { invitations, record: { ...record, shards: to } };
+        })
+        .then(done),
     checkImport: (wish, signal) => parts.materializer.checkImport(wish, signal),
     lookForWorkflows: async () => {
       parts.materializer.lookIn(0);

@@ -37,7 +37,7 @@ const askTimeoutMs = 2_000;
  * check also a writer with BYPASSRLS.
  */
 const createSql = `do $$ begin if to_regclass('${recordTable}') is null then
-  create schema quorate_cluster;
+  create schema if not exists quorate_cluster;
   create table ${recordTable} (one boolean primary key check (one and current_user = 'postgres'), record jsonb, invitations jsonb);
   alter table ${recordTable} enable row level security;
 end if; end $$`;

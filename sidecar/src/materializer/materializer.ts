@@ -7,7 +7,9 @@ import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { type Logger, restartPauseMs, run } from "@quorate/common";
+import { restoredTable } from "@quorate/config/cluster-record.ts";
 import { type ImportReport, type ImportWish, importReportSchema } from "@quorate/config/import-wish.ts";
+import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
   type SlotAnswer,
@@ -36,6 +38,8 @@ const lookMs = 15_000;
 const settleMs = 300;
 const healthyAfterMs = 5_000;
 const askTimeoutMs = 2_000;
+/** A restored shard still has the original's moves. */
+const mayRunSql = `select from pg_extension where extname = 'quorate_workflows' and to_regclass('${restoredTable}') is null`;
 
 export class Materializer {
   readonly #options: MaterializerOptions;
@@ -92,9 +96,7 @@ export class Materializer {
         applicationName: "quorate sidecar",
         options: ownSession,
       }).catch(() => []);
-    const isInstalled =
-      (await ask("select from pg_extension where extname = 'quorate_workflows'")).length > 0;
-    const isNeeded = isInstalled && (await ask(unfinishedWorkflowsSql("1"))).length > 0;
+    const isNeeded = (await ask(mayRunSql)).length > 0 && (await ask(unfinishedWorkflowsSql("1"))).length > 0;
     if (isNeeded && leadership === this.#leadership && this.#child === undefined) {
       this.#start();
     }
@@ -103,8 +105,8 @@ export class Materializer {
   /** A node that doesn't answer can't lead next. */
   async #isLacking({ cluster, slot, sidecars }: SlotQuestion): Promise<boolean> {
     const config = loadSidecarConfig(this.#options.file);
-    const shard = config.shards?.find(({ name }) => name === cluster && name !== config.cluster);
-    const ofShard = shard?.sidecars.map(({ host, grpcPort }) => `${host}:${grpcPort}`);
+    const shard = new ShardList(this.#options.file, config).others().find(({ name }) => name === cluster);
+    const ofShard = shard?.sidecars.map(sidecarAddress);
     if (ofShard !== undefined) {
       useClientAccess({ ...config, cluster }, ofShard);
     }

@@ -1,7 +1,8 @@
 /** What a leader answers to the other shards. It checks who asks, because a restored copy has the original's transactions. */
+
+import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import { type Asker, ShardRefusal, type ShardReply, type ShardRequest } from "@quorate/proto/shards.ts";
 import { parseName } from "@quorate/sharding/resolve.ts";
-import type { ShardPlace } from "./other-shards.ts";
 import type { Sql } from "./sessions.ts";
 
 export type Answering = {

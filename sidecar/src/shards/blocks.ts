@@ -51,7 +51,9 @@ export class Blocks {
     const away = [...this.#homes].filter(([, home]) => home.name !== this.#self.shard);
     for (const [database, home] of away) {
       const wanted = await this.#sql<Wanted>(database, wantedSql).catch(note);
-      await Promise.all(wanted.map((each) => this.#fetch(database, home, each).catch(note)));
+      // Restored shards get their identifiers while they run.
+      const [now = home] = wanted.length > 0 ? await this.#sql<Home>(database, homeSql).catch(note) : [];
+      await Promise.all(wanted.map((each) => this.#fetch(database, now, each).catch(note)));
     }
     if (failures.length > 0) {
       throw failures[0];

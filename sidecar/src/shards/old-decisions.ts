@@ -8,7 +8,9 @@ export const marginMs = 24 * 3_600_000;
 
 /** The limit is a row. An idle shard shouldn't write it, and archive a segment of WAL, every minute. */
 const stepMs = 3_600_000;
-const forgetSql = "select quorate.forget_decisions($1, $2)::int as removed";
+/** A restored copy keeps all, until "quorate shard join" has finished the original's transactions by them. */
+const forgetSql = `select quorate.forget_decisions($1, $2)::int as removed
+  from quorate.shards join quorate.shard using (name) where identifier = quorate.own_identifier()`;
 /** When a backup expires, the decisions of many days go at once. Each batch is a short transaction. */
 const batchRows = 10_000;
 const mostBatches = 1_000;
@@ -26,9 +28,24 @@ export function neededSinceMs(
   return Math.min(nowMs, oldestBegunMs, oldest ? Date.parse(oldest.stoppedAt) : Infinity);
 }
 
-/** Throws and removes nothing if a shard has no leader: that shard may have a transaction in doubt. */
+async function isMember(sql: Sql, shard: string): Promise<boolean> {
+  for (const database of await shardedDatabases(sql)) {
+    if ((await sql(database, "select from quorate.shards where name = $1", [shard])).length > 0) {
+      return true;
+    }
+  }
+  return false;
+}
+
+/** Throws and removes nothing if a member has no leader: that shard may have a transaction in doubt. */
 export async function forgetOldDecisions(sql: Sql, shards: Shards, nowMs: number): Promise<void> {
-  const replies = await Promise.all(shards.all().map(({ name }) => shards.ask([name], "doubts", {})));
+  const ask = (name: string) =>
+    shards
+      .ask([name], "doubts", {})
+      .catch(async (error: unknown) =>
+        (await isMember(sql, name)) ? Promise.reject(error) : { neededSinceMs: nowMs },
+      );
+  const replies = await Promise.all(shards.all().map(({ name }) => ask(name)));
   const neededMs = Math.min(nowMs, ...replies.map((reply) => reply.neededSinceMs)) - marginMs;
   const beforeMs = Math.floor(neededMs / stepMs) * stepMs;
   for (const database of beforeMs > 0 ? await shardedDatabases(sql) : []) {

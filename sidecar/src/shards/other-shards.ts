@@ -1,6 +1,6 @@
 /** The way to the leaders of the other shards. All nodes of a shard are asked at once, and only its leader answers. */
-import { statSync } from "node:fs";
-import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { ShardList, type ShardPlace } from "@quorate/config/shard-list.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { useClientAccess } from "@quorate/proto";
 import {
   type ShardCall,
@@ -9,8 +9,6 @@ import {
   type ShardRequest,
   ShardsClient,
 } from "@quorate/proto/shards.ts";
-
-export type ShardPlace = NonNullable<SidecarConfig["shards"]>[number];
 
 export interface Shards {
   all(): readonly ShardPlace[];
@@ -26,29 +24,24 @@ export interface Shards {
 const askTimeoutMs = 2_000;
 
 export class OtherShards implements Shards {
-  readonly #file: string;
-  #config: SidecarConfig;
-  #readMs = 0;
+  readonly #list: ShardList;
+  readonly #config: SidecarConfig;
+  #places: readonly ShardPlace[] = [];
   readonly #clients = new Map<string, ShardsClient>();
 
   constructor(file: string, config: SidecarConfig) {
-    this.#file = file;
+    this.#list = new ShardList(file, config);
     this.#config = config;
   }
 
   /** Their nodes may have changed since this process started. */
   all(): readonly ShardPlace[] {
-    try {
-      const { mtimeMs } = statSync(this.#file);
-      if (mtimeMs !== this.#readMs) {
-        this.#readMs = mtimeMs;
-        this.#config = { ...this.#config, shards: loadSidecarConfig(this.#file).shards ?? [] };
-        this.close();
-      }
-    } catch {
-      // The addresses that were read last are the best there are.
+    const { places } = this.#list.read();
+    if (places !== this.#places) {
+      this.#places = places;
+      this.close();
     }
-    return this.#config.shards ?? [];
+    return places.filter(({ name }) => name !== this.#config.cluster);
   }
 
   async ask<Call extends ShardCall>(shards: readonly string[], call: Call, request: ShardRequest<Call>) {

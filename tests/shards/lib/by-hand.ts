@@ -28,7 +28,7 @@ export const mark = (id: number): string =>
   `set local quorate.everywhere = on; insert into marks values (${id})`;
 
 export async function stepsOf(
-  cluster: ShardedCluster,
+  cluster: Pick<ShardedCluster, "query">,
   participant: string,
   decider: string,
   id: number,

@@ -15,6 +15,7 @@ import path from "node:path";
 import { findOsUser, type OsUser } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
+import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";
 import { type ClientAccess, useClientAccess } from "@quorate/proto";
 import { cliErrors } from "../error-codes.ts";
@@ -24,6 +25,8 @@ export type OpenCluster = {
   readonly dir: string;
   /** It was found at an address. `file` is what a node has told, and there is no directory. */
   readonly remote?: true;
+  /** If that node is of a shard: all shards that it lists. */
+  readonly places?: readonly ShardPlace[];
   /** The new cluster of a major upgrade. */
   readonly isTwin?: true;
   readonly file: ClusterFile;
@@ -115,7 +118,7 @@ export function shardDir(homeDir: string, shards: readonly string[], name: strin
   return name === shards[0] ? homeDir : path.join(paths.shards(homeDir), name);
 }
 
-/** All shards, home first. A cluster without shards is the only one. */
+/** All shards of a local cluster, home first; shard-set.ts is for any cluster. One without shards is the only one. */
 export function shardsOf(cluster: OpenCluster): OpenCluster[] {
   const { shards } = cluster.file;
   return shards?.map((name) => openCluster(shardDir(homeDirOf(cluster), shards, name))) ?? [cluster];

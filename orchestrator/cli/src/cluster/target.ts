@@ -7,6 +7,7 @@ import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { sidecarAddress } from "@quorate/config/shard-list.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { useClientAccess } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
@@ -15,15 +16,8 @@ import { cliErrors } from "../error-codes.ts";
 import { nodeDir, parseAddresses, systemNodeDir } from "../machine/places.ts";
 import { askLeader, grpcAddress } from "../sightings.ts";
 import { answer, say } from "../voice.ts";
-import {
-  clusterExists,
-  type OpenCluster,
-  openCluster,
-  paths,
-  resolveDir,
-  shardsOf,
-  writeJson,
-} from "./files.ts";
+import { clusterExists, type OpenCluster, openCluster, paths, resolveDir, writeJson } from "./files.ts";
+import { describedCluster, describeTimeoutMs, openShard } from "./shard-set.ts";
 
 export type Target = {
   readonly at?: string;
@@ -38,8 +32,6 @@ const contextSchema = z.union([
   z.object({ dir: z.string() }),
 ]);
 type Context = z.infer<typeof contextSchema>;
-
-const askTimeoutMs = 10_000;
 
 export const configHome = (): string =>
   path.join(process.env["XDG_CONFIG_HOME"] || path.join(homedir(), ".config"), "quorate");
@@ -92,22 +84,22 @@ function credentialAt(file: string): TlsFiles {
 async function discover(sidecars: readonly string[], cert: string): Promise<OpenCluster> {
   const tls = credentialAt(cert);
   useClientAccess({ tls });
-  const asked = sidecars.map((address) => manage(address, "describe", {}, askTimeoutMs));
-  const { cluster, app, record } = await Promise.any(asked).catch(({ errors }: AggregateError) => {
+  const asked = sidecars.map((address) => manage(address, "describe", {}, describeTimeoutMs));
+  const described = await Promise.any(asked).catch(({ errors }: AggregateError) => {
     throw cliErrors.error(
       "node_unreachable",
       "no node answers, so nothing is known about the cluster. Check the address, the network, " +
         `and whether ${cert} is of this cluster:\n  ${errors.map(messageOf).join("\n  ")}`,
     );
   });
-  const nodes = record.nodes.map(({ machine: _, ...node }) => node);
-  const local = { host: "", binDir: "", policy: "", orchestrators: [], gateways: [] };
-  return {
-    dir: "/",
-    remote: true,
-    file: { version: 1, cluster, joined: true, tls, nodes, app: { ...app, passwordFile: "" }, ...local },
-  };
+  return describedCluster(described, tls);
 }
+
+/** Of all shards, because any of them may be down. */
+const addressesOf = ({ file, places = [] }: OpenCluster): string[] =>
+  places.length > 0
+    ? places.flatMap(({ sidecars }) => sidecars.map(sidecarAddress))
+    : file.nodes.map(grpcAddress);
 
 async function sidecarsKnownIn(dir: string): Promise<string[]> {
   const { record, state } = nodePaths(dir);
@@ -213,12 +205,20 @@ export async function findShardOrHome(target: Target): Promise<OpenCluster> {
   }
   const { shards } = cluster.file;
   const { shard = shards?.[0] } = target;
-  const found = shard === undefined ? cluster : shards && shardsOf(cluster)[shards.indexOf(shard)];
-  if (found === undefined) {
+  if (shards === undefined ? shard === undefined : shard === cluster.file.cluster) {
+    return cluster;
+  }
+  if (shard === undefined || shards?.length === 0) {
+    throw cliErrors.error(
+      "wrong_shard",
+      `this node's shardsFile lists no shards: see "quorate status --shard ${cluster.file.cluster}"`,
+    );
+  }
+  if (!shards?.includes(shard)) {
     const known = shards === undefined ? "this cluster has none" : `the shards are ${shards.join(", ")}`;
     throw cliErrors.error("wrong_shard", `there is no shard "${shard}": ${known}`);
   }
-  return found;
+  return openShard(cluster, shard);
 }
 
 async function findNamed(target: Target): Promise<OpenCluster> {
@@ -237,7 +237,7 @@ async function findNamed(target: Target): Promise<OpenCluster> {
       : openCluster(dir);
   }
   const cluster = await discover(context.sidecars, context.cert);
-  const sidecars = cluster.file.nodes.map(grpcAddress);
+  const sidecars = addressesOf(cluster);
   if (
     JSON.stringify(context) === JSON.stringify(savedContext()) &&
     String(sidecars) !== String(context.sidecars)
@@ -250,10 +250,11 @@ async function findNamed(target: Target): Promise<OpenCluster> {
 /** quorate context */
 export async function useContext(target: Target): Promise<void> {
   const context = contextOf(target);
-  const { file } = await findShardOrHome(target);
+  const cluster = await findShardOrHome(target);
+  const { file } = cluster;
   const saves = (target.at ?? target.dir) !== undefined;
   if (saves) {
-    saveContext("dir" in context ? context : { ...context, sidecars: file.nodes.map(grpcAddress) });
+    saveContext("dir" in context ? context : { ...context, sidecars: addressesOf(cluster) });
   }
   const nodes = file.nodes.map(({ id, host }) => `${id} ${host}`).join(", ");
   say(`Commands ${saves ? "now " : ""}go to the cluster ${file.cluster}: ${nodes}`);

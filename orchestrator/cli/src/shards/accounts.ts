@@ -2,14 +2,18 @@
  * Databases and roles are the same on all shards. These changes are no transactions: home comes last, so the same
  * command can finish an interrupted one.
  */
-import { existsSync } from "node:fs";
+
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import pg from "pg";
-import { type OpenCluster, paths, shardsOf } from "../cluster/files.ts";
+import type { OpenCluster } from "../cluster/files.ts";
+import { memberShards, needJoined } from "../cluster/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { leaderNode } from "../sightings.ts";
 import { withSocketOf } from "../superuser.ts";
+import { addVerb } from "./layout.ts";
 import { shardedDatabases } from "./points.ts";
+import { Sessions } from "./sessions.ts";
+import { lockMembers } from "./turn.ts";
 
 type Leader = {
   readonly shard: string;
@@ -20,9 +24,9 @@ type Leader = {
 const options = `${ownSession} -c log_min_error_statement=panic -c log_statement=none`;
 
 /** Home's comes first. Fails before any change if a shard has none. */
-function leadersOf(cluster: OpenCluster): Promise<Leader[]> {
+async function leadersOf(cluster: OpenCluster): Promise<Leader[]> {
   return Promise.all(
-    shardsOf(cluster).map(async (shard): Promise<Leader> => {
+    (await memberShards(cluster)).map(async (shard): Promise<Leader> => {
       const node = await leaderNode(shard);
       return {
         shard: shard.file.cluster,
@@ -137,11 +141,13 @@ export async function createDatabase(
   owner: string,
   sql: string,
 ): Promise<void> {
-  const adding = shardsOf(home).find(({ dir }) => existsSync(paths.adding(dir)))?.file.cluster;
+  await using sessions = new Sessions();
+  await lockMembers(home, sessions, "keep");
+  const [adding] = (await needJoined(home)).adding;
   if (adding !== undefined) {
     throw cliErrors.error(
       "refused",
-      `the shard ${adding} is being added: wait for "quorate shard add", or repeat it`,
+      `the shard ${adding} is being added: wait for "quorate shard ${addVerb(home)}", or repeat it`,
     );
   }
   const leaders = await leadersOf(home);

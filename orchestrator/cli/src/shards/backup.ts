@@ -1,10 +1,9 @@
 /** quorate backup now | list, and quorate restore, for all shards together. */
-import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
+
 import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
-import pg from "pg";
 import { backupsOf, type JsonOption, makeBackup } from "../backup.ts";
 import { backupConfigOf, withBackupSource } from "../cluster/backup-source.ts";
 import {
@@ -16,8 +15,10 @@ import {
   shardsOf,
 } from "../cluster/files.ts";
 import { basePortOf } from "../cluster/plan.ts";
+import { memberShards } from "../cluster/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
+import { bad } from "../machine/places.ts";
 import {
   checkInto,
   fillDirectory,
@@ -28,19 +29,32 @@ import {
 } from "../restore.ts";
 import { restoreFirstNode } from "../restore-node.ts";
 import { takePicture } from "../sightings.ts";
+import { finishPrepared, leaveOriginal } from "./copies.ts";
 import { dirOf, writeShards } from "./files.ts";
 import { planShards } from "./plan.ts";
-import { makePoint, type Point, pointsFile, pointsOf, shardedDatabases } from "./points.ts";
+import { type Point, pointsFile, pointsOf } from "./point-list.ts";
+import { makePoint } from "./points.ts";
 
 const speaker = ({ json }: JsonOption) => (json === true ? console.error : console.log);
 const shown = ({ name, at, backups }: Point) => ({ name, at, backups });
+
+function howToRestore({ name, at, backups }: Point): string {
+  return [
+    `To restore all shards to ${at}, give each a new machine, and the output of "quorate secret backup --shard NAME":`,
+    ...Object.entries(backups).map(
+      ([shard, label]) =>
+        `  quorate node init --cluster ${shard} --id ${shard}n1 --from-backup ${shard}.json --to-name ${name} --backup-set ${label} --no-start`,
+    ),
+    'Then start them with a shardsFile, and run "quorate shard join" (docs/scale-out.md).',
+  ].join("\n");
+}
 
 export async function backUpShards(
   home: OpenCluster,
   options: JsonOption & { readonly type?: BackupType },
 ): Promise<void> {
   const say = speaker(options);
-  for (const shard of shardsOf(home)) {
+  for (const shard of await memberShards(home)) {
     const { cluster } = shard.file;
     const made = await makeBackup(shard, options.type).catch((error: unknown) => {
       console.error(`${cluster} has no new backup, so no restore point was made`);
@@ -49,31 +63,36 @@ export async function backUpShards(
     say(`${cluster}: ${made.message}`);
   }
   const point = await makePoint(home);
-  say(`All shards can be restored to one moment with: quorate restore --to-name ${point.name} --into DIR`);
-  say(`Keep a copy of ${pointsFile(home)}: a restore needs it, and the backups don't hold it.`);
+  if (home.remote === true) {
+    say("Keep these lines: if home is lost, so is its list of restore points.");
+    say(howToRestore(point));
+  } else {
+    say(`All shards can be restored to one moment with: quorate restore --to-name ${point.name} --into DIR`);
+    say(`Keep a copy of ${pointsFile(home)}: a restore needs it, and the backups don't hold it.`);
+  }
   if (options.json === true) {
     console.log(JSON.stringify(shown(point), undefined, 2));
   }
 }
 
-/** Those whose backups all their shards still have. */
+/** Those whose backups all their shards still have. On machines, a removed shard can't be asked, so its points stay. */
 async function restorablePoints(home: OpenCluster): Promise<Point[]> {
-  const points = pointsOf(home);
-  const kept = new Map<string, string[]>();
-  const names = [...new Set(points.flatMap(({ backups }) => Object.keys(backups)))];
-  await Promise.all(
-    [...new Set([home.file.cluster, ...names])]
-      .filter((name) => clusterExists(dirOf(home, name)))
-      .map(async (name) => {
-        const backups = await backupsOf(openCluster(dirOf(home, name)));
-        kept.set(
-          name,
-          backups.map(({ label }) => label),
-        );
-      }),
+  const points = await pointsOf(home);
+  const names = new Set([home.file.cluster, ...points.flatMap(({ backups }) => Object.keys(backups))]);
+  const shards =
+    home.remote === true
+      ? await memberShards(home)
+      : [...names]
+          .map((name) => dirOf(home, name))
+          .filter(clusterExists)
+          .map(openCluster);
+  const kept = new Map(
+    await Promise.all(shards.map(async (shard) => [shard.file.cluster, await backupsOf(shard)] as const)),
   );
   return points.filter(({ backups }) =>
-    Object.entries(backups).every(([shard, label]) => kept.get(shard)?.includes(label)),
+    Object.entries(backups).every(
+      ([shard, label]) => kept.get(shard)?.some((each) => each.label === label) ?? home.remote,
+    ),
   );
 }
 
@@ -120,35 +139,32 @@ async function choosePoint(
   );
 }
 
-/** The restored shard finishes its prepared transactions, and learns who the other copies are. */
-async function joinCopies(
-  client: ReplayClient,
-  { decided }: Point,
-  identifiers: ReadonlyMap<string, string>,
+/** The data goes from the repository to the new machines. From here: the point, and the commands. */
+async function prepareForMachines(
+  home: OpenCluster,
+  word: string | undefined,
+  request: RestoreRequest,
 ): Promise<void> {
-  for (const { gid, database } of await client.query(
-    "select gid, database from pg_prepared_xacts where gid like 'quorate:%'",
-  )) {
-    const end = decided.includes(String(gid)) ? "commit" : "rollback";
-    await client.query(`${end} prepared ${pg.escapeLiteral(String(gid))}`, String(database));
+  const { into, nodes, basePort, check, toLsn, toTime, toName } = request;
+  if ((into ?? nodes ?? basePort ?? check ?? toLsn) !== undefined) {
+    throw bad(
+      "--into, --nodes, --base-port, --check and --to-lsn are not for all shards on machines: leave them out",
+    );
   }
-  const updates = [...identifiers].map(
-    ([name, identifier]) =>
-      `update quorate.shards set identifier = '${identifier}' where name = ${pg.escapeLiteral(name)}`,
-  );
-  for (const database of await shardedDatabases(client.query)) {
-    await client.query(updates.join(";"), database);
+  const target = targetOf(word ?? ((toTime ?? toName) === undefined ? "latest" : undefined), request);
+  const fits = ({ name, at }: Point): boolean =>
+    target.kind === "time"
+      ? Date.parse(at) <= Date.parse(`${target.time.replace(" ", "T")}:00`)
+      : name === toName;
+  const point =
+    target.kind === "latest" ? await makePoint(home) : (await restorablePoints(home)).findLast(fits);
+  if (point === undefined) {
+    throw cliErrors.error(
+      "no_backups",
+      `no restore point of all shards is ${toName === undefined ? `as old as ${toTime}` : `named ${toName}`}: see "quorate backup list"`,
+    );
   }
-}
-
-/** The original's workflows don't run in a copy. Its tables keep the side that served, which is the same on all shards. */
-async function endMoves(client: ReplayClient): Promise<void> {
-  for (const database of await shardedDatabases(client.query)) {
-    await client.query("select quorate.end_move(id) from quorate.moves", database);
-  }
-  if ((await client.query("select from pg_extension where extname = 'quorate_workflows'")).length > 0) {
-    await client.query("delete from quorate.workflow_records where kind in ('move', 'reshard', 'alter')");
-  }
+  console.log(request.json === true ? JSON.stringify(shown(point), undefined, 2) : howToRestore(point));
 }
 
 export async function restoreShards(
@@ -161,6 +177,9 @@ export async function restoreShards(
       "wrong_shard",
       "--name, --backup-set and --dry-run are for one shard: add --shard, or leave them out",
     );
+  }
+  if (home.remote === true) {
+    return prepareForMachines(home, word, request);
   }
   const say = speaker(request);
   const model = newPlan(home, request);
@@ -203,7 +222,10 @@ export async function restoreShards(
           say: (line) => say(`${cluster}: ${line}`),
           shard: {
             born: { nowMs, random: at },
-            join: (client) => joinCopies(client, point, identifiers).then(() => endMoves(client)),
+            join: ({ query }) =>
+              finishPrepared(query, (gid) => point.decided.includes(gid)).then(() =>
+                leaveOriginal(query, identifiers),
+              ),
           },
         });
         await writeRecords(copy.dir, copy.file, settings);

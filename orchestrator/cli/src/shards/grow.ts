@@ -10,48 +10,24 @@ import {
   shardsOf,
   writeClusterFile,
 } from "../cluster/files.ts";
-import { needSupervisor, tellSupervisor } from "../cluster/membership.ts";
+import { tellSupervisor } from "../cluster/membership.ts";
+import { needJoined } from "../cluster/shard-set.ts";
 import { stopCluster, supervisorPid } from "../down.ts";
-import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { bad } from "../machine/places.ts";
+import { askLeader } from "../sightings.ts";
 import { startSupervisor } from "../up.ts";
 import { counted, say } from "../voice.ts";
 import { checkName, nextName, writeAdded } from "./add-files.ts";
 import { dirOf, introduce } from "./files.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
-import { dismiss, enlist, type Members, untilUnused } from "./members.ts";
+import { dismiss, enlist, untilUnused } from "./members.ts";
 import { leaderOf } from "./points.ts";
-import { column, Sessions } from "./sessions.ts";
+import { Sessions } from "./sessions.ts";
+import { takeTurn } from "./turn.ts";
 
 const gatewayTimeoutMs = 60_000;
 const askTimeoutMs = 5_000;
-
-/** A sharded database that is closed, or one that is still being made. */
-const closedSql = `select datname from pg_database d where case
-  when exists (select from pg_db_role_setting where setdatabase = d.oid and 'quorate.sharded=on' = any (setconfig))
-  then not datallowconn else datallowconn and datconnlimit = 0 end`;
-
-/** One such command at a time: it has a lock at home while `sessions` last. Gives the cluster as it is then. */
-export async function takeTurn(cluster: OpenCluster, sessions: Sessions): Promise<[OpenCluster, Members]> {
-  namesOf(cluster);
-  needSupervisor(cluster);
-  const [, home] = await leaderOf(cluster);
-  const lockSql = "select pg_try_advisory_lock(hashtext('quorate shard'))";
-  const client = await sessions.open(home, "postgres");
-  if (!(await column(client, lockSql)).includes("true")) {
-    throw cliErrors.error("refused", "another command is adding or removing a shard: wait for it");
-  }
-  const [closed] = await column(client, closedSql);
-  if (closed !== undefined) {
-    throw cliErrors.error(
-      "refused",
-      `the database ${closed} takes no connections, so its map can't change: open it, or repeat its "quorate database create"`,
-    );
-  }
-  const leaderOfShard = async (name: string) => (await leaderOf(openCluster(dirOf(cluster, name))))[1];
-  return [openCluster(cluster.dir), { home, leaderOf: leaderOfShard, binDir: cluster.file.binDir, say }];
-}
 
 /** Home's list counts, so it comes last. */
 function writeNames(home: OpenCluster, shards: readonly string[]): OpenCluster {
@@ -86,6 +62,11 @@ async function tellGateways(home: OpenCluster, shard: string, hasLeader: "1" | u
 
 /** Without a name: one that is unfinished, or else the next. Returns the name. */
 export async function addShard(cluster: OpenCluster, wanted: string | undefined): Promise<string> {
+  if (cluster.places !== undefined) {
+    throw bad(
+      'this command can\'t start machines: start the new shard, add it to the shardsFile of each node, and run "quorate shard join"',
+    );
+  }
   await using sessions = new Sessions();
   let [home, members] = await takeTurn(cluster, sessions);
   const layouts = await layoutsAt(members.home);
@@ -123,7 +104,11 @@ export async function addShard(cluster: OpenCluster, wanted: string | undefined)
 export async function removeShard(cluster: OpenCluster, name: string): Promise<void> {
   await using sessions = new Sessions();
   const [home, members] = await takeTurn(cluster, sessions);
-  const names = namesOf(home);
+  const joined = await needJoined(home);
+  const { names } = joined;
+  if (home.remote === true && !names.includes(name)) {
+    return say(`${name} is not a member`);
+  }
   const rest = names.filter((each) => each !== name);
   const problem =
     (!names.includes(name) && `there is no shard "${name}": the shards are ${names.join(", ")}`) ||
@@ -132,9 +117,16 @@ export async function removeShard(cluster: OpenCluster, name: string): Promise<v
   if (problem !== false) {
     throw bad(problem);
   }
-  const gone = openCluster(dirOf(home, name));
   await dismiss(members, name);
   await untilUnused(members, name);
+  if (home.remote === true) {
+    const to = { names: rest, adding: joined.adding.filter((each) => each !== name) };
+    await askLeader(home, "putShards", { from: joined, to });
+    return say(
+      `${name} has been removed. Take it out of the gateways and the shardsFile, and stop its nodes`,
+    );
+  }
+  const gone = openCluster(dirOf(home, name));
   introduce(shardsOf(home).filter(({ dir }) => dir !== gone.dir));
   await tellGateways(home, name, undefined);
   betweenSteps();

@@ -3,6 +3,7 @@ import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
 import { describeRange } from "@quorate/sharding/ranges.ts";
 import type { OpenCluster } from "../cluster/files.ts";
+import { joinedShards } from "../cluster/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { bad } from "../machine/places.ts";
 import { formatTable } from "../view.ts";
@@ -26,6 +27,8 @@ export function namesOf({ file: { shards } }: OpenCluster): readonly string[] {
   }
   return shards;
 }
+
+export const addVerb = ({ remote }: OpenCluster): string => (remote === true ? "join" : "add");
 
 export async function layoutsAt(home: LocalServer): Promise<Layout[]> {
   await using sessions = new Sessions();
@@ -65,7 +68,9 @@ export function checkNoneMoves(layouts: readonly Layout[]): void {
 }
 
 export async function listShards(home: OpenCluster): Promise<void> {
-  const names = namesOf(home);
+  const listed = namesOf(home);
+  const { names = [], adding = [] } = (await joinedShards(home)) ?? {};
+  const unjoined = listed.filter((name) => !names.includes(name) || adding.includes(name));
   const layouts = await layoutsAt((await leaderOf(home))[1]);
   const rows = layouts.flatMap(({ database, shards, ranges }) =>
     [...new Set([...ranges.map(({ shard }) => shard), ...names])].map((shard) => [
@@ -76,9 +81,12 @@ export async function listShards(home: OpenCluster): Promise<void> {
         ? "home"
         : shards.includes(shard)
           ? ""
-          : 'unfinished: repeat "shard add" or "shard remove"',
+          : `unfinished: repeat "shard ${addVerb(home)}" or "shard remove"`,
     ]),
   );
   say(formatTable([["DATABASE", "SHARD", "RANGE", "NOTE"], ...rows]).join("\n"));
-  answer({ shards: names, databases: layouts });
+  if (unjoined.length > 0) {
+    say(`not joined: ${unjoined.join(", ")}`);
+  }
+  answer({ shards: names, unjoined, databases: layouts });
 }

@@ -93,15 +93,23 @@ async function untilNone(server: LocalServer, database: string, sql: string, wha
   await poll(async () => (await column(client, sql)).length === 0, { what, timeoutMs: leaveWaitMs });
 }
 
-const decidedElsewhereSql = `select gid from pg_prepared_xacts where gid like 'quorate:%' and database = current_database()
-  and split_part(gid, ':', 4) not in (select identifier from quorate.shards)`;
+const decidedElsewhereSql = (
+  identifiers: readonly string[],
+): string => `select gid from pg_prepared_xacts where gid like 'quorate:%' and database = current_database()
+  and split_part(gid, ':', 4) not in (${identifiers.map(pg.escapeLiteral)})`;
 
 /** A shard that has left may have the decisions of transactions that are still in doubt on others. */
 async function untilResolved(members: Members, shard: string): Promise<void> {
   for (const { database, shards } of await layoutsAt(members.home)) {
+    // Home's map: on another shard, the removal itself may still be in doubt.
+    await using sessions = new Sessions();
+    const staying = await column(
+      await sessions.open(members.home, database),
+      "select identifier from quorate.shards",
+    );
     for (const other of shards) {
       const what = `${other} to finish what ${shard} has decided: see "quorate status"`;
-      await untilNone(await members.leaderOf(other), database, decidedElsewhereSql, what);
+      await untilNone(await members.leaderOf(other), database, decidedElsewhereSql(staying), what);
     }
   }
 }
@@ -207,5 +215,6 @@ export async function untilUnused(members: Members, shard: string): Promise<void
   if (leader !== undefined) {
     const what = `the open transactions on ${shard} to end: end them, and run the command again`;
     await untilNone(leader, "postgres", openSql, what);
+    await untilResolved(members, shard); // one of those may have decided
   }
 }

@@ -3,47 +3,30 @@
  * before it has been prepared everywhere before it, and nothing else has been committed anywhere (S3).
  */
 import { randomBytes } from "node:crypto";
-import { existsSync, readFileSync } from "node:fs";
-import path from "node:path";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { codeOf, poll, sleep } from "@quorate/common";
 import pg from "pg";
 import { backupsOf, localServer } from "../backup.ts";
-import { type OpenCluster, paths, shardsOf, writeJson } from "../cluster/files.ts";
+import type { OpenCluster } from "../cluster/files.ts";
+import { memberShards } from "../cluster/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { leaderNode } from "../sightings.ts";
-
-export type Point = {
-  readonly name: string;
-  readonly at: string;
-  /** By shard: the label of a backup that ends before it. */
-  readonly backups: Readonly<Record<string, string>>;
-  /** Prepared transactions that were decided before it. A restore commits these, and rolls back all others. */
-  readonly decided: readonly string[];
-};
+import { lastingSocketOf } from "../superuser.ts";
+import { keepPoint, type Point } from "./point-list.ts";
 
 type Session = { readonly shard: string; readonly database: string; readonly client: pg.Client };
-type Ask = (sql: string, database?: string) => Promise<Record<string, unknown>[]>;
+export type Ask = (sql: string, database?: string) => Promise<Record<string, unknown>[]>;
 
 /** Commits on several shards wait meanwhile, and are aborted after 2 s. Autovacuum gives way only after deadlock_timeout. */
 const options = `${ownSession} -c lock_timeout=500ms -c deadlock_timeout=50ms -c idle_in_transaction_session_timeout=5s -c statement_timeout=30s`;
 const mostTries = 10;
 const pauseMs = 500;
 const archiveWaitMs = 60_000;
-const mostPoints = 1_000;
 
 const preparedSql = `select gid, split_part(gid, ':', 4) as decider from pg_prepared_xacts
   where gid like 'quorate:%' and database = current_database()`;
 const decisionsSql = `select gid, quorate.decision(split_part(gid, ':', 2), split_part(gid, ':', 3)::bigint, '') as outcome
   from unnest($1::text[]) as gid where split_part(gid, ':', 4) = (select system_identifier::text from pg_control_system())`;
-
-export const pointsFile = ({ dir }: OpenCluster): string =>
-  path.join(paths.shards(dir), "restore-points.json");
-
-/** The newest comes last. */
-export function pointsOf(home: OpenCluster): Point[] {
-  return existsSync(pointsFile(home)) ? JSON.parse(readFileSync(pointsFile(home), "utf8")) : [];
-}
 
 /** A shard has UTF8. With another encoding a database may even refuse our connection. */
 export async function shardedDatabases(ask: Ask): Promise<string[]> {
@@ -115,7 +98,11 @@ async function writePoint(sessions: readonly Session[], name: string): Promise<s
 }
 
 export async function leaderOf(shard: OpenCluster): Promise<[string, LocalServer]> {
-  return [shard.file.cluster, localServer(shard, (await leaderNode(shard)).id)];
+  const [{ cluster }, node] = [shard.file, await leaderNode(shard)];
+  return [
+    cluster,
+    shard.remote === true ? await lastingSocketOf(cluster, node) : localServer(shard, node.id),
+  ];
 }
 
 /** One attempt. `leaders`: by shard, home's first. Returns the prepared transactions that were decided. */
@@ -160,7 +147,7 @@ async function newestBackup(shard: OpenCluster): Promise<[string, string]> {
 
 /** Only a point that is listed is common to all shards: an attempt that has failed may leave its name on some. */
 export async function makePoint(home: OpenCluster): Promise<Point> {
-  const shards = shardsOf(home);
+  const shards = await memberShards(home);
   const backups = Object.fromEntries(await Promise.all(shards.map(newestBackup)));
   for (let tries = 1; ; tries++) {
     const at = new Date().toISOString();
@@ -172,7 +159,7 @@ export async function makePoint(home: OpenCluster): Promise<Point> {
         backups,
         decided: await tryPoint(await Promise.all(shards.map(leaderOf)), name),
       };
-      writeJson(pointsFile(home), [...pointsOf(home), point].slice(-mostPoints));
+      await keepPoint(home, point);
       return point;
     } catch (error) {
       if (codeOf(error) !== "55P03") {

@@ -52,6 +52,11 @@ async function plan(home: OpenCluster, database: string, change: Reshard) {
     );
   }
   const adds = [...new Set([change.into ?? []].flat())].filter((name) => !layout.shards.includes(name));
+  if (home.remote === true && adds.length > 0) {
+    throw bad(
+      `${adds[0]} is not a shard of ${database}: start it, and run "quorate shard join ${adds[0]}" first`,
+    );
+  }
   for (const name of adds.filter((each) => !namesOf(home).includes(each))) {
     checkName(home, name);
   }

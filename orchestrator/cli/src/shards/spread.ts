@@ -5,13 +5,13 @@
 import { codeOf, messageOf } from "@quorate/common";
 import pg from "pg";
 import type { OpenCluster } from "../cluster/files.ts";
+import { needJoined } from "../cluster/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { say } from "../voice.ts";
-import { takeTurn } from "./grow.ts";
-import { namesOf } from "./layout.ts";
 import { enlist, type Members, shareRanges } from "./members.ts";
 import { column, databasesOf, identifierOf, Sessions } from "./sessions.ts";
+import { takeTurn, withPrograms } from "./turn.ts";
 
 const refused = (text: string): Error => cliErrors.error("refused", text);
 
@@ -60,8 +60,9 @@ async function becomeOnlyShard(client: pg.Client, database: string, home: string
 
 export async function shardDatabase(cluster: OpenCluster, database: string): Promise<void> {
   await using sessions = new Sessions();
-  const [current, members] = await takeTurn(cluster, sessions);
-  const [home = "", ...others] = namesOf(current);
+  const [current, turn] = await takeTurn(cluster, sessions);
+  const members = await withPrograms(turn);
+  const [home = "", ...others] = (await needJoined(current)).names;
   if (!(await exists(await sessions.open(members.home, "postgres"), database))) {
     throw refused(`${home} has no database ${database} that could be sharded: see "quorate database list"`);
   }

@@ -2,7 +2,8 @@
 import { sleep } from "@quorate/common";
 import { ShardsClient } from "@quorate/proto/shards.ts";
 import { isLeaderUnknown } from "../advice.ts";
-import { findNode, type OpenCluster, openCluster, shardsOf } from "../cluster/files.ts";
+import { findNode, type OpenCluster } from "../cluster/files.ts";
+import { listedShards, openShard } from "../cluster/shard-set.ts";
 import { describeAll, grpcAddress, isDown, takePicture } from "../sightings.ts";
 import { exitNotRunning } from "../status.ts";
 import { warningsOf } from "../versions.ts";
@@ -25,12 +26,13 @@ async function lookAt(shard: OpenCluster): Promise<ShardPicture> {
   return { picture, inDoubt: reply?.doubts ?? null, warnings };
 }
 
-const lookAtAll = (home: OpenCluster): Promise<ShardPicture[]> => Promise.all(shardsOf(home).map(lookAt));
+const lookAtAll = async (home: OpenCluster): Promise<ShardPicture[]> =>
+  Promise.all((await listedShards(home)).map(lookAt));
 
 /** Returns the exit code. */
 export async function showShards(home: OpenCluster, json: boolean): Promise<number> {
   const shards = await lookAtAll(home);
-  const down = shards.every(({ picture }) => isDown(picture));
+  const down = home.remote !== true && shards.every(({ picture }) => isDown(picture));
   if (json) {
     console.log(shardsJson(shards, 2));
   } else {
@@ -53,7 +55,7 @@ export async function watchShards(home: OpenCluster, json: boolean, footer = "")
   }
   let shown = "";
   while (!ended.signal.aborted) {
-    const shards = await lookAtAll(openCluster(home.dir)); // shards come and go
+    const shards = await lookAtAll(await openShard(home, home.file.cluster)); // shards come and go
     const page = json ? shardsJson(shards) : `${formatShards(shards)}\n`;
     if (page !== shown) {
       console.log(process.stdout.isTTY && !json ? `\x1b[H\x1b[2J${page}${footer}` : page);

@@ -1,0 +1,42 @@
+/** The sockets of the other shards' nodes: their own on this machine, and else tunnels through their sidecars. */
+import { X509Certificate } from "node:crypto";
+import path from "node:path";
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { type Logger, readTlsFiles } from "@quorate/common";
+import { machineFiles } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+
+/** Call it before the process gives up root, who alone can read the certificate. `expired`: that must be read again. */
+export async function shardNodes(
+  file: string,
+  config: SidecarConfig,
+  logger: Logger,
+  expired: () => void,
+): Promise<(shard: string) => Promise<LocalServer[]>> {
+  const list = new ShardList(file, config);
+  const sidecarsOf = (shard: string) => {
+    const { places, problem = `the list of shards lacks ${shard}` } = list.read();
+    const place = places.find(({ name }) => name === shard);
+    if (place === undefined) {
+      throw new Error(problem);
+    }
+    return place.sidecars;
+  };
+  if (config.shardsFile === undefined) {
+    return async (shard) => sidecarsOf(shard).flatMap(({ postgres }) => postgres ?? []);
+  }
+  const { Tunnels } = await import("@quorate/proto/tunnels.ts");
+  const pem = path.join(config.dir, machineFiles.operator);
+  const operator = readTlsFiles({ ca: pem, cert: pem, key: pem });
+  const untilMs = new X509Certificate(operator.cert).validToDate.getTime();
+  const failed = ({ message }: Error) => logger.debug({ problem: message }, "a tunnel has failed");
+  const tunnels = new Tunnels(nodePaths(config.dir).run, failed, operator);
+  return async (shard) => {
+    if (Date.now() > untilMs) {
+      expired();
+    }
+    return await Promise.all(sidecarsOf(shard).map((each) => tunnels.to(shard, sidecarAddress(each))));
+  };
+}
