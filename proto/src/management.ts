@@ -111,8 +111,9 @@ export async function manage<Name extends Operation>(
   operation: Name,
   request: RequestOf<Name>,
   timeoutMs = 60_000,
+  options: ConnectOptions = {},
 ): Promise<ReplyOf<Name>> {
-  const { stub, metadata } = dial(ManagementService, address);
+  const { stub, metadata } = dial(ManagementService, address, options);
   const asked: Asked = { operation, json: JSON.stringify(request) };
   const { json, code, problem } = await new Promise<Required<Answered>>((resolve, reject) => {
     const answered = (error: ServiceError | null, reply: Required<Answered>): void =>
