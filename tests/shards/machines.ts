@@ -1,6 +1,7 @@
 /** Shards on machines, managed from afar: they join, grow, shrink, and are restored. `npm run shards:machines` runs it. */
 import { writeFileSync } from "node:fs";
 import path from "node:path";
+import { postgresPrograms } from "@quorate/cli/cluster/installation.ts";
 import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
@@ -13,11 +14,14 @@ const totalSql = "select count(distinct n)::int, sum(credit)::int from accounts"
 const refusal = (stderr: RegExp) => ({ code: 1, stderr });
 
 test("shards on machines", async (t) => {
+  process.env["QUORATE_BIN_DIR"] = await postgresPrograms();
   const site = await ShardMachines.prepare(t);
   site.list("s1", "s2");
   await site.found("s1");
   await site.found("s2");
   t.match(await site.try("shard", "join", "s3"), refusal(/doesn't list the shard s3/));
+  t.match(await site.try("psql"), refusal(/set QUORATE_GATEWAY/));
+  await site.json("shard", "remove", "s3");
   t.match(await site.json("shard", "join"), { done: true, shards: ["s1", "s2"] });
 
   site.list("s1", "s2", "s3");
@@ -36,7 +40,7 @@ test("shards on machines", async (t) => {
     await site.json("cluster", "set", "work_mem=7MB");
     t.same(await site.query("s2", "show work_mem"), [{ work_mem: "7MB" }]);
     t.match((await quorate("shard", "list", "--dir", path.join(site.dir, "s2"))).stdout, "not joined: s3");
-    t.match(await site.try("psql"), refusal(/only a gateway reaches all shards/));
+    t.match(await site.try("psql", "--", "-Atc", totalSql), { code: 0, stdout: "100|100" });
   });
 
   await t.test("a third one joins, gets rows, and leaves", async (t) => {
@@ -94,6 +98,7 @@ test("shards on machines", async (t) => {
     const inCopy = await copy.gateway("s2");
     await t.rejects(inCopy("select 1"), { code: "53300" });
     t.equal((await copy.query("s2", "select from pg_prepared_xacts")).length, 2);
+    t.match(await copy.try("shard", "remove", "s2"), { code: 1 });
     const rename = (name: string) =>
       copy.query("s2", `update quorate_cluster.restored set point = '${name}'`, "postgres");
     await rename("another");

@@ -31,7 +31,7 @@ export type TargetOptions = {
 
 /** Only the gateway reaches all shards. What can't go through it must name its shard. */
 function isForAllShards(
-  { file, remote }: OpenCluster,
+  { file }: OpenCluster,
   options: TargetOptions & { all?: boolean; superuser?: boolean },
 ): boolean {
   if (file.shards === undefined || options.shard !== undefined) {
@@ -42,12 +42,6 @@ function isForAllShards(
     throw cliErrors.error(
       "wrong_shard",
       `--${direct} connects to one shard, which has only its own rows: add --shard with one of ${file.shards.join(", ")}`,
-    );
-  }
-  if (remote === true) {
-    throw cliErrors.error(
-      "wrong_shard",
-      `only a gateway reaches all shards, and the nodes don't know its address. Connect there as ${file.app.user}, with the password from "quorate secret app". Or add --shard with one of ${file.shards.join(", ")}`,
     );
   }
   return true;
@@ -103,24 +97,37 @@ async function loginOf(cluster: OpenCluster): Promise<{ password: string; ca: st
   return { password: await manage(address, "secret", { name: "app" }), ca };
 }
 
+/** Of machines that have none of their own. */
+function namedGateway({ file }: OpenCluster): string {
+  const address = process.env["QUORATE_GATEWAY"] ?? "";
+  if (!/^[\w.-]+:\d+$/.test(address)) {
+    const direct = file.shards === undefined ? "--role leader" : `--shard with one of ${file.shards.join(", ")}`;
+    throw orchestratorErrors.error(
+      "bad_option",
+      `the nodes don't know the address of your gateway: set QUORATE_GATEWAY=host:port, or add ${direct}`,
+    );
+  }
+  return address;
+}
+
 /** Each gateway leads to the leader, and a client takes the first one that answers. */
 async function urlOfMachines(
   cluster: OpenCluster,
   options: TargetOptions & { all?: boolean },
 ): Promise<string> {
-  const { nodes, app } = cluster.file;
+  const { shards, app } = cluster.file;
   const direct = (options.role ?? options.node ?? options.shard) !== undefined;
-  const hosts = (direct ? [await chooseNode(cluster, options)] : nodes).map(
-    ({ host, ports }) => `${host}:${direct ? ports.postgres : ports.pooler}`,
-  );
+  const own = shards === undefined ? clientAddresses(cluster) : undefined;
+  const node = direct ? await chooseNode(cluster, options) : undefined;
+  const hosts = node === undefined ? (own ?? namedGateway(cluster)) : `${node.host}:${node.ports.postgres}`;
   const { password, ca = "" } = await loginOf(cluster);
   const query = `sslmode=verify-full&sslrootcert=${encodeURI(ca)}&connect_timeout=5`;
-  return `postgresql://${app.user}:${encodeURIComponent(password)}@${hosts.join(",")}/${app.database}?${query}`;
+  return `postgresql://${app.user}:${encodeURIComponent(password)}@${hosts}/${app.database}?${query}`;
 }
 
 /** Those of the gateways, as in a URL. */
 export function clientAddresses({ file }: OpenCluster): string | undefined {
-  const ofNodes = file.joined === true ? file.nodes.map(({ host, ports }) => `${host}:${ports.pooler}`) : [];
+  const ofNodes = file.joined === true ? file.nodes.flatMap(({ host, ports }) => ports.pooler === undefined ? [] : `${host}:${ports.pooler}`) : [];
   const own = file.gateways.map(({ host, ports }) => `${host}:${ports.any}`);
   return (own.length > 0 ? own : ofNodes).join(",") || undefined;
 }
@@ -173,7 +180,7 @@ export async function psql(
   args: readonly string[],
 ): Promise<number> {
   if (isForAllShards(cluster, options)) {
-    const { hostname, port, searchParams } = new URL(gatewayUrl(cluster) ?? "");
+    const { hostname, port, searchParams } = new URL(await wantedUrl(cluster, {}));
     return psqlAsApp(cluster, args, { PGHOST: hostname, PGPORT: port }, searchParams.has("sslmode"));
   }
   const node = await chooseNode(cluster, options);

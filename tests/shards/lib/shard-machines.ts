@@ -94,7 +94,7 @@ export class ShardMachines {
     await Promise.all(nodes.map((node) => node.kill() && once(node, "exit")));
   }
 
-  /** Returns what runs a statement there. */
+  /** Later commands know it. Returns what runs a statement there. */
   async gateway(...others: string[]): Promise<(sql: string) => Promise<unknown[]>> {
     const at = (file: string): string => path.join(this.dir, "s1", file);
     const sidecarsOf = (name: string) => [{ host: hostOf(name), grpcPort: this.#port + 3 }];
@@ -102,11 +102,13 @@ export class ShardMachines {
     this.#gateways.configure({
       listen: { port: this.#port + 10 },
       authentication: { user: "quorate_gateway", passwordFile: at(secretFiles.gateway) },
+      tls: { certFile: at(cert), keyFile: at(key) },
       sidecarTls: { ca: at(ca), cert: at(cert), key: at(key) },
       sidecars: sidecarsOf("s1"),
       shards: others.map((name) => ({ name, sidecars: sidecarsOf(name) })),
     });
     const { port } = await this.#gateways.start();
+    Object.assign(process.env, { QUORATE_GATEWAY: `127.0.0.1:${port}`, XDG_CONFIG_HOME: this.dir });
     const url = `postgresql://app:${this.#secrets.app}@127.0.0.1:${port}/app`;
     return async (sql) => (await withClient(url, (client) => client.query(sql))).rows;
   }

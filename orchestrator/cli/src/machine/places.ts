@@ -52,7 +52,8 @@ export function formatAddress({
   ports,
 }: {
   host: string;
-  ports: { pooler?: number | undefined };
+  ports: { grpc: number; pooler?: number | undefined };
 }): string {
-  return ports.pooler === defaultPort ? host : `${host}:${ports.pooler}`;
+  const first = ports.pooler ?? ports.grpc - portsFrom(0).grpc;
+  return first === defaultPort ? host : `${host}:${first}`;
 }

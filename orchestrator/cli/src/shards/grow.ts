@@ -11,7 +11,7 @@ import {
   writeClusterFile,
 } from "../cluster/files.ts";
 import { tellSupervisor } from "../cluster/membership.ts";
-import { needJoined } from "../cluster/shard-set.ts";
+import { joinedShards, needJoined } from "../cluster/shard-set.ts";
 import { stopCluster, supervisorPid } from "../down.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { bad } from "../machine/places.ts";
@@ -23,7 +23,7 @@ import { dirOf, introduce } from "./files.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { dismiss, enlist, untilUnused } from "./members.ts";
 import { leaderOf } from "./points.ts";
-import { Sessions } from "./sessions.ts";
+import { databasesOf, Sessions } from "./sessions.ts";
 import { takeTurn } from "./turn.ts";
 
 const gatewayTimeoutMs = 60_000;
@@ -101,7 +101,14 @@ export async function addShard(cluster: OpenCluster, wanted: string | undefined)
   return name;
 }
 
+/** Restored shards have rows before they join. */
+const isBeforeFirstJoin = async (home: OpenCluster): Promise<boolean> =>
+  (await joinedShards(home)) === undefined && (await databasesOf((await leaderOf(home))[1])).length === 0;
+
 export async function removeShard(cluster: OpenCluster, name: string): Promise<void> {
+  if (name !== namesOf(cluster)[0] && (await isBeforeFirstJoin(cluster))) {
+    return say(`${name} is not a member`);
+  }
   await using sessions = new Sessions();
   const [home, members] = await takeTurn(cluster, sessions);
   const joined = await needJoined(home);
