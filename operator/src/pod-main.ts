@@ -96,7 +96,11 @@ async function makeNode(
   checkEmpty(dir);
   await writeDurable(attempt, "");
   const { settings, restore } = founding;
-  const source = restore && { ...restore, fromBackup: path.join(mounts.restore, backupKey(shard)) };
+  const source = restore && {
+    ...restore,
+    backupSet: shard && restore.backupSets?.[shard],
+    fromBackup: path.join(mounts.restore, backupKey(shard)),
+  };
   await writeFirstNode(
     { ...(source as object), machine, wish: {}, shared: welcome.shared, settings, tokens: [] },
     { ...welcome, record: { ...emptyRecord, version: 1, settings, nodes: [welcome.node] } },

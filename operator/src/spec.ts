@@ -178,6 +178,10 @@ export const clusterSpecSchema = z
         secret: objectName.describe("The other cluster's secret NAME-backup."),
         claim: objectName.optional().describe("Its backup.claim, if it had one."),
         ...moment,
+        backupSets: z
+          .record(z.string(), z.string().max(64))
+          .optional()
+          .describe("With shards: the backup of each shard of the point toName. A Backup's status has both."),
       })
       .optional()
       .describe("Begin with another cluster's data."),

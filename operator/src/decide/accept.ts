@@ -38,6 +38,23 @@ export function whyNotPolicy(policy: string, nodes: readonly CohortNode[]): stri
   }
 }
 
+/** In rising order. Those of removed shards are missing. */
+export const restoredNumbers = ({ restore }: ClusterSpec): number[] =>
+  Object.keys(restore?.backupSets ?? {})
+    .map((name) => Number(/^s([1-9]\d*)$/.exec(name)?.[1]))
+    .sort((a, b) => a - b);
+
+function whyNotRestore(spec: ClusterSpec): string | undefined {
+  const { restore, shards } = spec;
+  const numbers = restoredNumbers(spec);
+  const isPoint = restore?.toName !== undefined && restore.toTime === undefined;
+  return restore === undefined ||
+    shards === undefined ||
+    (isPoint && numbers.length === shards && numbers.every(Number.isInteger))
+    ? undefined
+    : `restore: ${shards} shards need toName, and backupSets with a label for each. Take both from a Backup's status`;
+}
+
 function whyNotAfter(spec: ClusterSpec, before: Roster): string | undefined {
   if ((spec.shards === undefined) !== (before.spec.shards === undefined)) {
     return "shards: the volumes of this name are of another kind of cluster. Choose another name";
@@ -74,5 +91,9 @@ export function whyRefused(
     recorded({ id: `n${at + 1}`, zone: zones[at % zones.length] }),
   );
   const cohort = nodes.map(({ id, zone, region }) => ({ id, zone, region }));
-  return whyNotPolicy(spec.policy, cohort) ?? (before && whyNotAfter(spec, before));
+  return (
+    whyNotPolicy(spec.policy, cohort) ??
+    (before && whyNotAfter(spec, before)) ??
+    (before?.isOpen ? undefined : whyNotRestore(spec))
+  );
 }

@@ -6,7 +6,7 @@ import { isDeepStrictEqual } from "node:util";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { printOf } from "../names.ts";
 import { runs, type Shard, withDone, withShard } from "../roster.ts";
-import { settingsOf, whyNotPolicy } from "./accept.ts";
+import { restoredNumbers, settingsOf, whyNotPolicy } from "./accept.ts";
 import {
   cohortOf,
   type Facts,
@@ -73,12 +73,13 @@ function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
   const last = shards.at(-1);
   const fresh = shards.filter(({ stage }) => stage !== "joined");
   if (last === undefined || shards.length < (spec.shards ?? 1)) {
-    const name = spec.shards === undefined ? facts.name : `s${lastShard + 1}`;
+    const number = restoredNumbers(spec).find((each) => each > lastShard) ?? lastShard + 1;
+    const name = spec.shards === undefined ? facts.name : `s${number}`;
     const shard: Shard = { name, stage: "founding", lastNumber: 0, nodes: [] };
     yield {
       reason: "Founding",
       text: `Making ${name}`,
-      note: (roster) => ({ ...roster, lastShard: lastShard + 1, shards: [...roster.shards, shard] }),
+      note: (roster) => ({ ...roster, lastShard: number, shards: [...roster.shards, shard] }),
     };
   } else if (shards.length > (spec.shards ?? 1)) {
     const gone = { stage: "gone" } as const;

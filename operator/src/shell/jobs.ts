@@ -20,6 +20,11 @@ type Context = {
   readonly report: (status: JobStatus) => Promise<void>;
 };
 
+/** Of all shards, as the command line prints it. */
+type Point = { readonly name: string; readonly backups: Record<string, string> };
+
+const asRestore = ({ name, backups }: Point) => ({ toName: name, backupSets: backups });
+
 const failed = (error: unknown): JobStatus => ({ phase: "Failed", message: messageOf(error) });
 
 async function backUp(job: Job, { api, namespace, database, report }: Context): Promise<JobStatus> {
@@ -38,8 +43,17 @@ async function backUp(job: Job, { api, namespace, database, report }: Context): 
   }
   await report({ phase: "Running", message: `Making a backup of ${cluster}` });
   return line
-    .command<{ message?: string }>(["backup", "now", `--type=${type}`], { timeoutMs: 7 * 86_400_000 })
-    .then(({ message = "All shards have a new backup" }) => ({ phase: "Done", message }), failed);
+    .command<{ message: string } | Point>(["backup", "now", `--type=${type}`], { timeoutMs: 7 * 86_400_000 })
+    .then(
+      (made) => ({
+        phase: "Done",
+        message:
+          "message" in made
+            ? made.message
+            : `All shards have a new backup. For spec.restore: ${JSON.stringify(asRestore(made))}`,
+      }),
+      failed,
+    );
 }
 
 /** The new cluster is like the old one, except for what would take its clients. */
@@ -60,13 +74,23 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
   const target = [toTime && `--to-time=${toTime}`, toName && `--to-name=${toName}`].flatMap(
     (each) => each ?? [],
   );
+  let point: Point | undefined;
   try {
     // It archives the newest commits, and checks that the moment can be reached.
-    await database(cluster)?.command(["restore", ...(target.length === 0 ? ["latest"] : target)], {
-      timeoutMs: 600_000,
-    });
+    const answer = await database(cluster)?.command<Point>(
+      ["restore", ...(target.length === 0 ? ["latest"] : target)],
+      {
+        timeoutMs: 600_000,
+      },
+    );
+    point = spec.shards === undefined ? undefined : answer;
   } catch (error) {
     return failed(error);
+  }
+  if (spec.shards !== undefined && point === undefined) {
+    return failed(
+      `${cluster} takes no writes, so its restore points can't be read. Use spec.restore of a new Cluster, with what a Backup's status says`,
+    );
   }
   const claims = await api.list("PersistentVolumeClaim", namespace, cluster);
   const bytes = Math.max(bytesOf(spec.storage.size), ...claims.map((claim) => claimFacts(claim).bytes));
@@ -74,6 +98,7 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
     metadata: { namespace, name: into, annotations: { [annotations.restore]: job.metadata?.uid ?? "" } },
     spec: {
       ...spec,
+      ...(point && { shards: Object.keys(point.backups).length }),
       ...(nodes !== undefined && nodes !== spec.nodes && { nodes, policy: "majority" }),
       storage: {
         ...spec.storage,
@@ -84,7 +109,11 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
       gateways: { ...spec.gateways, serviceType: "ClusterIP", serviceAnnotations: undefined },
       tls: { required: spec.tls.required },
       paused: false,
-      restore: { secret: nameOf({ name: cluster }, suffixes.backup), claim: spec.backup.claim, ...moment },
+      restore: {
+        secret: nameOf({ name: cluster }, suffixes.backup),
+        claim: spec.backup.claim,
+        ...(point === undefined ? moment : asRestore(point)),
+      },
     },
   });
   return { phase: "Running", message: `Making the cluster ${into}` };

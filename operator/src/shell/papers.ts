@@ -110,10 +110,10 @@ export class Papers {
     }
     if (restore !== undefined && !roster.isOpen) {
       const has = Object.keys(await this.#estate.given(restore.secret)).sort();
-      const needs = Array.from({ length: shards ?? 1 }, (_, at) =>
-        backupKey(shards === undefined ? undefined : `s${at + 1}`),
+      const needs = (shards === undefined ? [undefined] : Object.keys(restore.backupSets ?? {})).map(
+        backupKey,
       );
-      if (!isDeepStrictEqual(has, needs.sort())) {
+      if (!needs.every((key) => has.includes(key))) {
         throw new Error(`restore.secret: it must have ${needs.join(", ")}, but has ${has.join(", ")}`);
       }
     }

@@ -101,7 +101,8 @@ async function loginOf(cluster: OpenCluster): Promise<{ password: string; ca: st
 function namedGateway({ file }: OpenCluster): string {
   const address = process.env["QUORATE_GATEWAY"] ?? "";
   if (!/^[\w.-]+:\d+$/.test(address)) {
-    const direct = file.shards === undefined ? "--role leader" : `--shard with one of ${file.shards.join(", ")}`;
+    const direct =
+      file.shards === undefined ? "--role leader" : `--shard with one of ${file.shards.join(", ")}`;
     throw orchestratorErrors.error(
       "bad_option",
       `the nodes don't know the address of your gateway: set QUORATE_GATEWAY=host:port, or add ${direct}`,
@@ -127,7 +128,10 @@ async function urlOfMachines(
 
 /** Those of the gateways, as in a URL. */
 export function clientAddresses({ file }: OpenCluster): string | undefined {
-  const ofNodes = file.joined === true ? file.nodes.flatMap(({ host, ports }) => ports.pooler === undefined ? [] : `${host}:${ports.pooler}`) : [];
+  const ofNodes =
+    file.joined === true
+      ? file.nodes.flatMap(({ host, ports }) => (ports.pooler === undefined ? [] : `${host}:${ports.pooler}`))
+      : [];
   const own = file.gateways.map(({ host, ports }) => `${host}:${ports.any}`);
   return (own.length > 0 ? own : ofNodes).join(",") || undefined;
 }

@@ -371,6 +371,12 @@ spec:
                       description: A restore point.
                       type: string
                       maxLength: 64
+                    backupSets:
+                      description: "With shards: the backup of each shard of the point toName. A Backup's status has both."
+                      type: object
+                      additionalProperties:
+                        type: string
+                        maxLength: 64
                   required:
                     - secret
                 paused:
