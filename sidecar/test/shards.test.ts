@@ -254,3 +254,30 @@ test("a database that can't be entered doesn't hide the sharded ones", async (t)
   );
   t.same(await list(), ["app"], "its encoding has no conversion");
 });
+
+test("a restored copy keeps its decisions until its map has its identifier", async (t) => {
+  const cluster = await makeCluster({ nodes: 1 });
+  const server = cluster.node("n1");
+  const sessions = new Sessions({ socketDirectory: server.socketDirectory, port: 5432 }, "test");
+  t.teardown(() => {
+    sessions.end();
+    return cluster.dispose();
+  });
+  await server.start();
+  await cluster.lead("n1", 2, "n1");
+  await server.sql("create database app");
+  const app = await server.connect("", "app");
+  await app.query(`create extension quorate;
+    select quorate.init_shard('s1', 's1', '{s1}', array[system_identifier::text]) from pg_control_system()`);
+  await app.query("insert into quorate.decisions values (1, 1, 'committed')");
+  const unjoined = fakeShards(["s2"], () => {
+    throw new Error("no leader");
+  });
+  const keptWith = async (identifier: string) => {
+    await app.query(`update quorate.shards set identifier = ${identifier}`);
+    await forgetOldDecisions(sessions.sql, unjoined, Date.now());
+    return (await app.query("select from quorate.decisions")).rowCount;
+  };
+  t.equal(await keptWith("'1'"), 1);
+  t.equal(await keptWith("quorate.own_identifier()"), 0, "control");
+});
