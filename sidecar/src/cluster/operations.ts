@@ -25,6 +25,7 @@ import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
 import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quorate/config/machine-files.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { ShardList } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
@@ -74,6 +75,7 @@ const foundsAgain =
   "it would make a second cluster if its volume were ever empty. Start it without QUORATE_INIT";
 
 function describer({
+  file,
   config,
   node,
   keeper,
@@ -83,6 +85,7 @@ function describer({
   twin,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
+  const list = config.shardsFile === undefined ? undefined : new ShardList(file, config);
   let measuring: Promise<Description["disk"][]> | undefined;
   return async () => {
     measuring ??= diskRoom(config.dir)
@@ -105,6 +108,7 @@ function describer({
     ]);
     const { running } = membership;
     const { failure } = settings;
+    const shards = list?.read();
     return {
       cluster: config.cluster,
       node: config.node.id,
@@ -124,6 +128,7 @@ function describer({
       policies: membership.policies.map(({ name }) => name),
       warnings: [
         ...membership.warnings,
+        ...(shards?.problem === undefined ? [] : [shards.problem]),
         ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
         ...(node.hold === undefined ? [] : [node.hold]),
         ...(keeper.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
@@ -133,6 +138,7 @@ function describer({
           : [`${pending} takes effect after "quorate cluster restart ${node.status().node}"`]),
       ],
       record: keeper.record,
+      shards: shards && [...shards.places],
     };
   };
 }
@@ -327,6 +333,15 @@ function allHandlers(parts: OperationParts): OperationHandlers {
       }
       return { shared: sharedOf(ofMachine(config)), node: known, record };
     },
+    putShards: ({ from, to }) =>
+      keeper
+        .change(({ record, invitations }) => {
+          if (!isDeepStrictEqual(record.shards, from)) {
+            throw refuse("somebody else has added or removed a shard meanwhile: try again");
+          }
+          return { invitations, record: { ...record, shards: to } };
+        })
+        .then(done),
     checkImport: (wish, signal) => parts.materializer.checkImport(wish, signal),
     lookForWorkflows: async () => {
       parts.materializer.lookIn(0);
