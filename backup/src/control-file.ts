@@ -41,6 +41,12 @@ export function systemIdentifierOf(control: Buffer): bigint {
   return control.readBigUInt64LE(0);
 }
 
+/** The last checkpoint of a leader is written: DB_SHUTDOWNED, behind the identifier and two versions. */
+export function isShutDown(control: Buffer): boolean {
+  checksumOffset(control);
+  return control.readUInt32LE(16) === 1;
+}
+
 /** A copy with another identifier and the right checksum. */
 export function withSystemIdentifier(control: Buffer, identifier: bigint): Buffer {
   const at = checksumOffset(control);

@@ -14,6 +14,8 @@ export const inPlacePlanSchema = target.extend({
   peers: z.array(text),
   term: z.int(),
   rulesetVersion: z.int(),
+  /** The old version's backups are the way back, so all its WAL must be archived. */
+  needsArchive: z.boolean().optional(),
 });
 export type InPlacePlan = z.infer<typeof inPlacePlanSchema>;
 

@@ -3,14 +3,14 @@ import { readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
 import { postgresPrograms } from "@quorate/cli/cluster/installation.ts";
-import { freePortRange } from "@quorate/common";
+import { freePortRange, sendSignal } from "@quorate/common";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t, { type Test } from "tap";
-import { ask, inPlace, judge, startWriter } from "../lib/in-place.ts";
+import { ask, inPlace, judge, runCommand, startWriter } from "../lib/in-place.ts";
 import { nextAck } from "../lib/scenario.ts";
 
 async function refusals(test: Test, cluster: TestCluster, command: readonly string[]): Promise<void> {
@@ -36,7 +36,7 @@ async function refusals(test: Test, cluster: TestCluster, command: readonly stri
   const isKnown = readFileSync(path.join(await postgresPrograms(18), "postgres")).includes(setting);
   await refused(
     /logical slot feed/,
-    /view mine needs/,
+    /view public\.mine needs/,
     /tablespace far/,
     ...(isStamped && !isKnown ? [/nested\.p stores/] : []),
   );
@@ -160,4 +160,24 @@ t.test("a single node, after an attempt in which pg_upgrade fails", async (test)
   await judge(test, cluster, append, 18);
   const back = await quorate("cluster", "upgrade", "--major", "17", "--in-place", "--dir", cluster.dir);
   test.match(back.stderr, /can't go back/);
+});
+
+t.test("the archiver hangs at the stop", async (test) => {
+  const cluster = await TestCluster.start(test, { major: 17, nodes: 1, zones: "a", backup: true });
+  const append = await startWriter(test, cluster);
+  const attempt = async (line: RegExp, ...more: string[]): Promise<string> => {
+    const pid = Number(
+      await ask(cluster, "select pid from pg_stat_activity where backend_type = 'archiver'"),
+    );
+    const hang = (text: string) => line.test(text) && sendSignal(pid, "SIGSTOP");
+    return runCommand(cluster, undefined, hang, [...inPlace, ...more]);
+  };
+  const said = await attempt(/The backup from before/);
+  test.match(said, /couldn't archive its WAL[\s\S]*given up/, said);
+  await judge(test, cluster, append, 17);
+  const { gapMs } = append.longestGapSince(0);
+  test.ok(gapMs < 30_000, `no write for ${Math.round(gapMs)} ms`);
+  append.start();
+  test.match(await attempt(/--check has passed/, "--without-backup"), /runs PostgreSQL 18/, "control");
+  await judge(test, cluster, append, 18);
 });

@@ -79,12 +79,13 @@ export async function runCommand(
   { dir }: TestCluster,
   diesBefore: Step | undefined,
   heard = (_text: string): unknown => undefined,
+  words = command,
 ) {
   const env = {
     ...process.env,
     QUORATE_TEST_END_AT_STEP: diesBefore && String(steps.indexOf(diesBefore) + 1),
   };
-  const child = spawn(process.execPath, [quorateBin, ...command, "--dir", dir], { env });
+  const child = spawn(process.execPath, [quorateBin, ...words, "--dir", dir], { env });
   let said = "";
   for (const stream of [child.stdout, child.stderr]) {
     stream.on("data", (text) => {

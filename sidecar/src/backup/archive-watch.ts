@@ -79,17 +79,27 @@ function commitsOf({ proven_at: at, lsn, snapshot, term }: Record<string, unknow
     : { atMs, lsn: lsnOf(lsn), snapshot: String(snapshot), term: Number(term) };
 }
 
+const statusDirectory = "pg_wal/archive_status";
+
+/** The oldest comes first. */
+export async function waitingSegmentsIn(dataDirectory: string): Promise<string[]> {
+  return (await readdir(path.join(dataDirectory, statusDirectory)))
+    .filter((name) => name.endsWith(".ready"))
+    .map((name) => path.basename(name, ".ready"))
+    .filter((name) => segmentPattern.test(name))
+    .sort();
+}
+
 export async function readArchiveState(
   postgres: LocalPostgres,
   paths: BackupPaths,
   freeBytes: () => Promise<number | null>,
 ): Promise<ArchiveState> {
-  const statusDirectory = path.join(postgres.dataDirectory, "pg_wal/archive_status");
-  const ready = (await readdir(statusDirectory))
-    .filter((name) => name.endsWith(".ready") && segmentPattern.test(name.slice(0, -6)))
-    .sort();
+  const ready = await waitingSegmentsIn(postgres.dataDirectory);
   const oldest =
-    ready[0] === undefined ? null : await unlessMissing(stat(path.join(statusDirectory, ready[0])));
+    ready[0] === undefined
+      ? null
+      : await unlessMissing(stat(path.join(postgres.dataDirectory, statusDirectory, `${ready[0]}.ready`)));
   const [row] = await localQuery(postgres, archiverSql(commitColumns)).catch((error: unknown) => {
     if (!noSuchSchemaOrFunction.has(codeOf(error))) {
       throw error;

@@ -1,6 +1,7 @@
 /** One node's part in a major upgrade in place: a two-phase commit of new data directories (docs/decisions/0023). */
 import { messageOf, type PostgresOwner } from "@quorate/common";
 import { majorOfNode } from "@quorate/config/majors.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { term } from "@quorate/consensus";
 import type { InPlacePhase, InPlacePlan, InPlaceStep, inPlaceOperations } from "@quorate/proto/in-place.ts";
@@ -8,6 +9,7 @@ import { manage, type OperationHandlers } from "@quorate/proto/management.ts";
 import { refuse } from "../cluster/record-keeper.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { makeWork, removeWork, type Stored, store, upgradePaths } from "./files.ts";
+import { limitLingering, mustBeArchived } from "./last-wal.ts";
 import { holds, ownStep, whatHasChanged } from "./rules.ts";
 import { pack, unpack } from "./transfer.ts";
 import { Workshop } from "./workshop.ts";
@@ -103,7 +105,8 @@ class Attempt {
   }
 
   async #stop(): Promise<void> {
-    const { node } = this.#parts;
+    const { node, config } = this.#parts;
+    const { data } = nodePaths(config.dir);
     if (this.#isSource) {
       const request = {
         kind: "quiesce",
@@ -119,8 +122,12 @@ class Attempt {
     this.#abort.signal.addEventListener("abort", hurry);
     await node.supervisor
       .stop("fast", stopTimeoutMs)
+      .finally(limitLingering(data, hurry))
       .finally(() => this.#abort.signal.removeEventListener("abort", hurry));
     mustBeUnchanged(this.#stored, node);
+    if (this.#isSource && this.#stored.needsArchive === true) {
+      await mustBeArchived(data, config.node.id);
+    }
     this.#progress = "stopped";
   }
 

@@ -19,7 +19,7 @@ const answerTimeoutMs = 20_000;
 export async function reachDecision(
   cluster: OpenCluster,
   leader: NodeStatus,
-  major: number,
+  { major, needsArchive }: { readonly major: number; readonly needsArchive: boolean },
   programs: Programs,
 ): Promise<void> {
   const id = randomBytes(24).toString("base64url");
@@ -47,6 +47,7 @@ export async function reachDecision(
       await manage(grpcAddress(node), "inPlaceHold", {
         id,
         major,
+        needsArchive,
         binDir: programs.get(node.id)?.binDir ?? "",
         source: { id: source.id, address: grpcAddress(source) },
         peers: cluster.file.nodes.filter((each) => each.id !== node.id).map(grpcAddress),

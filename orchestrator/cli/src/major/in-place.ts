@@ -202,7 +202,12 @@ export async function upgradeInPlace(cluster: OpenCluster, options: InPlaceOptio
   const before = await survey(cluster);
   heed(before.obstacles.map(blocking));
   const startedMs = performance.now();
-  await reachDecision(cluster, before.leader, major, programs);
+  await reachDecision(
+    cluster,
+    before.leader,
+    { major, needsArchive: options.withoutBackup !== true },
+    programs,
+  );
   await settledMajor(cluster, true);
   const { leader } = await survey(cluster);
   const durationMs = Math.round(performance.now() - startedMs);

@@ -1,0 +1,37 @@
+/** The leader archives its last WAL while it stops. Clients wait meanwhile, and the new version can't do it later. */
+import { readFile } from "node:fs/promises";
+import { join } from "node:path";
+import { isShutDown } from "@quorate/backup/control-file.ts";
+import { waitingSegmentsIn } from "../backup/archive-watch.ts";
+import { refuse } from "../cluster/record-keeper.ts";
+
+const lookMs = 500;
+/** Well below the time for which gateways hold requests. */
+const patienceMs = 10_000;
+
+/** Calls `hurry` if Postgres lingers after its last checkpoint. Returns a function that stops this. */
+export function limitLingering(data: string, hurry: () => void): () => void {
+  let lingersMs = 0;
+  const timer = setInterval(() => {
+    if (lingersMs >= patienceMs) {
+      hurry();
+    }
+    readFile(join(data, "global/pg_control"))
+      .then((control) => {
+        lingersMs += isShutDown(control) ? lookMs : 0;
+      })
+      .catch(() => undefined); // it is being written
+  }, lookMs);
+  return () => clearInterval(timer);
+}
+
+/** After the stop. */
+export async function mustBeArchived(data: string, node: string): Promise<void> {
+  const [first] = await waitingSegmentsIn(data);
+  if (first !== undefined) {
+    throw refuse(
+      `${node} couldn't archive its WAL from ${first} on, so a restore of the old version would lack commits. ` +
+        'Mend the repository ("quorate status"), or use --without-backup',
+    );
+  }
+}
