@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { freePortRange } from "@quorate/common";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";
-import { factsSql, makeShop, Shop, shopUrl, sql } from "./major/shop.ts";
+import { checkLogins, factsSql, makeShop, Shop, shopUrl, sql } from "./major/shop.ts";
 
 t.test("there, back, and there for good", async (t) => {
   const cluster = await TestCluster.start(t, {
@@ -50,6 +50,7 @@ t.test("there, back, and there for good", async (t) => {
   };
   await refusesToLose("--complete", cluster.superuser("n1", "shop"));
   await step(17, "--reverse", patient);
+  await checkLogins(t, cluster);
   await refusesToLose("--cancel", shopUrl(cluster).replace("/shop", "/postgres"));
   await step(18, "--switch", patient);
   await step(18, "--compare");

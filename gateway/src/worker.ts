@@ -5,6 +5,7 @@
 import type { Orders } from "./admin/orders.ts";
 import { Pools } from "./backend/pools.ts";
 import type { Config } from "./config.ts";
+import { reachOld } from "./imports/reach-old.ts";
 import { Clients } from "./session/clients.ts";
 import { Departures, type Pass } from "./session/departures.ts";
 import { Reception } from "./session/reception.ts";
@@ -102,6 +103,13 @@ export class Worker {
     chosen = this.config.listen.port,
   ): Promise<{ readonly port: number; readonly readPort: number | undefined }> {
     const { readPort } = this.config.listen;
+    this.#sweeper ??= setInterval(
+      () => this.options.transport.turn(() => this.#sweep()),
+      sweepEveryMs,
+    ).unref();
+    if (this.config.upgrade !== undefined && before.length > 0) {
+      await reachOld(this);
+    }
     return {
       port: await this.#open(before, chosen, false),
       readPort: readPort === undefined ? undefined : await this.#open(before, readPort, true),
@@ -127,10 +135,6 @@ export class Worker {
     this.#listeners.push(server);
     const named = (readOnly ? listen.readPort : listen.port) ?? port;
     this.#ports.push({ host, port: named, readOnly, fd: server.fd });
-    this.#sweeper ??= setInterval(
-      () => this.options.transport.turn(() => this.#sweep()),
-      sweepEveryMs,
-    ).unref();
     return server.port;
   }
 

@@ -20,7 +20,7 @@ export async function makeShop(cluster: TestCluster): Promise<void> {
   await sql(
     cluster.superuser(leader),
     `create role staff; create role web login password 'secret' in role staff, pg_read_all_data;
-     create role boss superuser; alter role web set work_mem = '7MB'`,
+     create role boss superuser; create role clerk login password 'first'; alter role web set work_mem = '7MB'`,
   );
   await sql(cluster.superuser(leader), "create database shop owner web connection limit 90");
   await sql(
@@ -53,6 +53,25 @@ export const factsSql = `select current_setting('work_mem'), current_setting('se
   array(select nspname::text from pg_namespace where nspname !~ '^pg_' order by 1),
   (select count(*) from pg_trigger), (select count(*) from pg_replication_slots where slot_type = 'logical')`;
 
+/** While the old cluster serves behind the new one's gateways. A pooled connection would let anybody in. */
+export async function checkLogins(test: Test, cluster: TestCluster): Promise<void> {
+  const old = cluster.superuser(await cluster.leader());
+  const login = (password: string, database = "shop") =>
+    sql(
+      shopUrl(cluster).replace("web:secret", `clerk:${password}`).replace("/shop", `/${database}`),
+      "select 1",
+    );
+  await login("first");
+  await sql(old, "alter role clerk password 'second'");
+  await test.rejects(login("first"), { code: "28P01" }, "the former password is refused");
+  await test.rejects(login("first", "postgres"), { code: "28P01" }, "also where no import leads");
+  await test.resolves(login("second"), "the present one works");
+  await sql(old, "alter role clerk nologin");
+  await test.rejects(login("second"), { code: "28000" }, "a locked role is refused");
+  await sql(old, "drop role clerk");
+  await test.rejects(login("first"), { code: "28P01" }, "a dropped role is refused");
+}
+
 export class Shop {
   readonly #test: Test;
   readonly #url: string;
@@ -62,11 +81,14 @@ export class Shop {
   #longestMs = 0;
   #isOver = false;
 
-  constructor(test: Test, cluster: TestCluster) {
+  constructor(
+    test: Test,
+    cluster: TestCluster,
+    ports = cluster.open.file.nodes.map((node) => node.ports.pooler),
+  ) {
     this.#test = test;
     this.#url = shopUrl(cluster);
-    const ofNodes = cluster.open.file.nodes.map(({ ports }) => shopUrl(cluster, ports.pooler));
-    this.#clients = [this.#url, ...ofNodes].map((url) => this.#run(url));
+    this.#clients = [this.#url, ...ports.map((port) => shopUrl(cluster, port))].map((url) => this.#run(url));
     test.teardown(() => this.#stop());
   }
 
@@ -91,6 +113,11 @@ export class Shop {
     await client.query("commit");
     await client.query({ name: "pay", text: "update orders set state = 'paid' where id = $1", values: [id] });
     this.#paid.push(id);
+  }
+
+  /** Of an order in the last step. */
+  get longestMs(): number {
+    return Math.round(this.#longestMs);
   }
 
   #more(): Promise<unknown> {
@@ -122,7 +149,7 @@ export class Shop {
       `${major} serves`,
     );
     this.#test.comment(
-      `${title}: ${seconds} s, ${errors.length} errors, the longest order took ${Math.round(this.#longestMs)} ms`,
+      `${title}: ${seconds} s, ${errors.length} errors, the longest order took ${this.longestMs} ms`,
     );
   }
 

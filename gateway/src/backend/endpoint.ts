@@ -8,8 +8,8 @@ export type Endpoint = {
   readonly port: number;
   /** Only for the old server of an import, which is no node of the cluster. */
   readonly foreign?: {
-    /** What the database is called there. */
-    readonly database: string;
+    /** What the database is called there. Undefined: all databases have our names. */
+    readonly database: string | undefined;
     readonly tls: ConnectOptions["tls"];
     /** By the ids that types have there. */
     readonly ourTypeIds: ReadonlyMap<number, number>;

@@ -319,7 +319,7 @@ export class Pool implements ConnectionOwner {
   startup(): Buffer {
     const { user } = this.account;
     const foreign = this.endpoint?.foreign;
-    const { database } = foreign ?? this.account;
+    const database = foreign?.database ?? this.account.database;
     const key = foreign === undefined ? this.host.gatewayKey() : undefined;
     const options = `-c quorate.report_settings=on${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
     return ServerLogin.startup(new Map(Object.entries({ user, database, options })));

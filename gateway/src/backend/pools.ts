@@ -27,6 +27,16 @@ import { Turns } from "./turns.ts";
 /** Names of the gateway's own pools begin with this. No client's does: a user has a name. */
 const ownPrefix = "\0\0";
 const isOwn = (name: string): boolean => name.startsWith(ownPrefix);
+/** An own pool that leads to the serving side of an import. The import's database follows. */
+const servingPrefix = `${ownPrefix}\0\0`;
+
+/** The database whose import, if there is one, says where the pool leads. */
+function guideOf(name: string, { account }: Pool): string | undefined {
+  if (name.startsWith(servingPrefix)) {
+    return name.slice(servingPrefix.length);
+  }
+  return isOwn(name) ? undefined : account.database;
+}
 
 export class Pools implements PoolHost {
   readonly facts: Facts;
@@ -59,12 +69,10 @@ export class Pools implements PoolHost {
     this.imports = new Imports({
       view: () => options.leaders.view,
       pools: (database) =>
-        [...this.#all].flatMap(([name, pool]) =>
-          !isOwn(name) && pool.account.database === database ? [pool] : [],
-        ),
+        [...this.#all].flatMap(([name, pool]) => (guideOf(name, pool) === database ? [pool] : [])),
       oldCluster: (sidecars, changed) => new OldCluster(shared, sidecars, changed),
       sessions: () => clients().values(),
-      watchPool: (database) => this.#own(`\0${database}`, meetingDatabase, undefined),
+      watchPool: (database) => this.#own(`${ownPrefix}\0${database}`, meetingDatabase, undefined),
     });
     this.#nextServer = (options.workerId << numberBits) + 1;
   }
@@ -110,12 +118,18 @@ export class Pools implements PoolHost {
 
   /** The one that logins are looked up through. It is nobody else's, and isn't paused: RESUME needs a login. */
   ofGateway(node?: string): Pool {
-    return this.#own(node ?? "", this.#shared.config.authentication.database, node);
+    return this.#own(ownPrefix + (node ?? ""), this.#shared.config.authentication.database, node);
+  }
+
+  /** The same in a major upgrade, in the cluster that serves this database. */
+  ofGatewayBeside(database: string): Pool {
+    this.imports.expect(database, this.nowMs());
+    return this.#own(servingPrefix + database, this.#shared.config.authentication.database, undefined);
   }
 
   #own(name: string, database: string, node: string | undefined): Pool {
     const { user } = this.#shared.config.authentication;
-    const pool = this.#named(ownPrefix + name, { database, user, keys: undefined, node });
+    const pool = this.#named(name, { database, user, keys: undefined, node });
     const password = this.#shared.options.ownPassword();
     if (
       password !== undefined &&
@@ -169,7 +183,8 @@ export class Pools implements PoolHost {
   }
 
   #lead(name: string, pool: Pool, view: View): void {
-    const imported = isOwn(name) ? undefined : this.imports.get(pool.account.database);
+    const guide = guideOf(name, pool);
+    const imported = guide === undefined ? undefined : this.imports.get(guide);
     if (imported === undefined) {
       pool.follow(view);
     } else {

@@ -16,7 +16,7 @@ import { Watch, type Watcher } from "./watch.ts";
 /** What an import needs of its worker. */
 export type ImportHost = {
   view(): View;
-  /** Those of clients. */
+  /** Those of clients, and the one that looks up their logins in a major upgrade. */
   pools(database: string): readonly Pool[];
   sessions(): Iterable<Session>;
   oldCluster(sidecars: NonNullable<OldServer["sidecars"]>, changed: () => void): OldCluster;
@@ -133,7 +133,7 @@ export class Import implements Watcher {
     this.#oldCluster ??= sidecars && this.#host.oldCluster(sidecars, () => this.#leadAll());
     const context = tls && createSecureContext({ ...(tls.ca && { ca: tls.ca }), minVersion: "TLSv1.2" });
     const foreign = {
-      database,
+      database: sidecars === undefined ? database : undefined,
       tls: tls && context && { context, checks: tls.checks },
       ourTypeIds: new Map(types),
     };

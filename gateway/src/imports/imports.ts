@@ -20,9 +20,14 @@ export class Imports {
     if (!this.#host.pools(database).includes(pool)) {
       return; // the gateway's own pools stay with the cluster
     }
+    this.expect(database, pool.host.nowMs());
+  }
+
+  /** The leader has said that the database is an import. */
+  expect(database: string, nowMs: number): void {
     const known = this.#all.get(database) ?? new Import(database, this.#host);
     this.#all.set(database, known);
-    known.found(pool.host.nowMs());
+    known.found(nowMs);
   }
 
   sweep(nowMs: number): void {

@@ -7,6 +7,7 @@ import { hostOf, isIn, type Network, readAddress, readNetwork } from "../entry/a
 import { HostNames } from "../entry/host-names.ts";
 import type { Visitor } from "../entry/lines.ts";
 import { ServerRules } from "../entry/server-rules.ts";
+import { UpgradeLogins } from "../imports/upgrade-logins.ts";
 import { limitsFor } from "../limits-for.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import type { Worker } from "../worker.ts";
@@ -32,6 +33,7 @@ export class Reception implements LoginHost {
   readonly readOnlyStartups = new Startups(true);
   readonly #worker: Worker;
   readonly #directory: Directory;
+  readonly #upgradeLogins: UpgradeLogins;
   readonly #logins = new Set<Login>();
   readonly #consoles = new Set<AdminSession>();
   readonly #ownNetworks: ReturnType<typeof ownNetworks>;
@@ -48,6 +50,7 @@ export class Reception implements LoginHost {
     this.#hostNames = new HostNames(worker.options.transport);
     const { keepMs } = worker.config.authentication;
     this.#directory = new Directory(() => worker.pools.ofGateway(), keepMs);
+    this.#upgradeLogins = new UpgradeLogins(() => worker.pools, keepMs);
     this.reconfigure();
   }
 
@@ -178,7 +181,14 @@ export class Reception implements LoginHost {
   }
 
   #findUser({ directory, serverRules }: Checks, request: Startup, from: From, done: Told<UserEntry>): void {
-    const find = () => directory.find(request.user, request.database, done);
+    const { user, database } = request;
+    const { upgrade, admin } = this.#worker.config;
+    // The console must open without the old cluster, too.
+    const found: Told<UserEntry> = (entry, error) =>
+      upgrade === undefined || error !== undefined || database === admin.database
+        ? done(entry, error)
+        : this.#upgradeLogins.correct(entry, user, database, done);
+    const find = () => directory.find(user, database, found);
     if (!this.#worker.config.authentication.pgHba) {
       find();
       return;

@@ -10,17 +10,22 @@ import { say } from "../voice.ts";
 import { askLeader } from "../workflows/records.ts";
 import { persist, presentNodes, refusal, type Upgrade } from "./clusters.ts";
 
-/** Those of a local cluster that belong to no node. */
-export function tellOwnGateways({ dir, file }: OpenCluster, upgrade: object | undefined): void {
+const turnMs = 10_000;
+
+/** Those of a local cluster that belong to no node. Returns how many will restart. */
+export function tellOwnGateways({ dir, file }: OpenCluster, upgrade: object | undefined): number {
+  let changed = 0;
   for (const { id } of file.gateways) {
     const before = JSON.parse(readFileSync(paths.gatewayConfig(dir, id), "utf8")) as { upgrade?: object };
     if (!isDeepStrictEqual(before.upgrade, upgrade)) {
       writeJson(paths.gatewayConfig(dir, id), { ...before, upgrade });
+      changed++;
     }
   }
   if (file.gateways.length > 0) {
     tellSupervisor(dir);
   }
+  return changed;
 }
 
 /** A gateway keeps its leases until its last client has moved. */
@@ -32,6 +37,12 @@ async function gatewaysOf({ file }: OpenCluster): Promise<string[]> {
     ),
   );
   return [...new Set((await Promise.all(asked)).flat())];
+}
+
+/** Gateways take turns, because their clients wait while the new processes connect. A slow one holds nobody up. */
+async function awaitFewer(left: OpenCluster, most: number): Promise<void> {
+  const areFewer = async () => (await gatewaysOf(left)).length <= Math.max(most, 0);
+  await persist("a gateway", areFewer, turnMs).catch(() => undefined);
 }
 
 export async function identifierOf(cluster: OpenCluster): Promise<string> {
@@ -54,10 +65,13 @@ export async function moveGateways(upgrade: Upgrade, to: "old" | "new", force = 
     return;
   }
   say(`the gateways restart for the ${to} cluster; their clients stay connected`);
-  tellOwnGateways(old, setting);
+  const all = (await gatewaysOf(left)).length;
+  await awaitFewer(left, all - tellOwnGateways(old, setting));
   for (const node of nodes) {
+    const before = (await gatewaysOf(left)).length;
     await manage(grpcAddress(node), "stageTwin", stage);
     betweenSteps();
+    await awaitFewer(left, before - Number(node.ports.pooler !== undefined));
   }
   await persist("the gateways", async () => (await gatewaysOf(left)).length === 0).catch(async () => {
     const change = setting ? `add "upgrade": ${JSON.stringify(setting)} to` : 'remove "upgrade" from';

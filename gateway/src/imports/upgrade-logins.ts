@@ -1,0 +1,54 @@
+/** In a major upgrade roles are changed in the cluster that serves. While that is the old one, it decides on logins. */
+import { importSettingSql } from "@quorate/config/import-route.ts";
+import { type Answer, Lookups, quoted } from "../backend/lookups.ts";
+import type { Pools } from "../backend/pools.ts";
+import type { UserEntry } from "../session/access.ts";
+import { Directory } from "../session/directory.ts";
+
+/** A database that is no import, such as postgres, goes with the first one that is. */
+const servingSql = (database: string): string =>
+  `SELECT datname, side FROM (SELECT d.datname, ${importSettingSql("serves", "d.datname")} AS side ` +
+  "FROM pg_catalog.pg_database d) sides WHERE side IS NOT NULL " +
+  `ORDER BY datname OPERATOR(pg_catalog.<>) ${quoted(database)}, datname LIMIT 1`;
+
+/** Pools belong to the ids of the new cluster, whichever one serves. */
+const withIdsOf = (ours: UserEntry, old: UserEntry): UserEntry => ({
+  ...old,
+  oid: ours.oid,
+  database: ours.database && old.database && { ...old.database, oid: ours.database.oid },
+});
+
+export class UpgradeLogins {
+  readonly #pools: () => Pools;
+  readonly #keepMs: number;
+  /** Finds the import that leads to the old cluster. */
+  readonly #imports: Lookups<string>;
+  readonly #directories = new Map<string, Directory>();
+
+  constructor(pools: () => Pools, keepMs: number) {
+    this.#pools = pools;
+    this.#keepMs = keepMs;
+    this.#imports = new Lookups({
+      pool: () => pools().ofGateway(),
+      keepMs,
+      read: ([row]) => (row?.[1] === "old" ? (row[0] ?? undefined) : undefined),
+      isStrange: () => false,
+    });
+  }
+
+  /** `ours`: what the new cluster knows. */
+  correct(ours: UserEntry | undefined, user: string, database: string, done: Answer<UserEntry>): void {
+    const known = ours?.database === undefined ? "" : database;
+    this.#imports.find(known, servingSql(known), (imported, error) => {
+      if (imported === undefined) {
+        done(error === undefined ? ours : undefined, error);
+        return;
+      }
+      const directory =
+        this.#directories.get(imported) ??
+        new Directory(() => this.#pools().ofGatewayBeside(imported), this.#keepMs);
+      this.#directories.set(imported, directory);
+      directory.find(user, database, (old, failure) => done(ours && old && withIdsOf(ours, old), failure));
+    });
+  }
+}
