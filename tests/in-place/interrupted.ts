@@ -6,6 +6,7 @@ import { killTree, poll, sendSignal } from "@quorate/common";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { manage } from "@quorate/proto/management.ts";
+import pg from "pg";
 import t, { type Test } from "tap";
 import { command, judge, killNodes, runCommand, startWriter, steps } from "../lib/in-place.ts";
 import { nextAck } from "../lib/scenario.ts";
@@ -52,6 +53,13 @@ t.test("in the middle of a step, a process of a node dies", async (test) => {
     runCommand(cluster, undefined, (text) => line.test(text) && kill()).then((said) =>
       test.match(said, /given up/, said),
     );
+  /** An open transaction delays the stop. Otherwise it could be over before the kill. */
+  const atStop = async (kill: () => unknown) => {
+    const client = new pg.Client(cluster.url(await cluster.leader())).on("error", () => undefined);
+    await client.connect();
+    await client.query("begin; select pg_current_xact_id()");
+    await at(/stopping the leader/, kill).finally(() => client.end());
+  };
   const appears = (id: string, file: string) =>
     poll(() => existsSync(`${paths.node(cluster.dir, id)}/data.up/${file}`), {
       what: file,
@@ -59,16 +67,14 @@ t.test("in the middle of a step, a process of a node dies", async (test) => {
       intervalMs: 5,
     });
   await round("the leader's Postgres, at its stop", 17, ({ leader }) =>
-    at(/stopping the leader/, () => cluster.killPostgres(leader)),
+    atStop(() => cluster.killPostgres(leader)),
   );
   await round("all followers' Postgres, at the leader's stop", 17, ({ leader }) =>
-    at(/stopping the leader/, () =>
-      cluster.ids.filter((id) => id !== leader).map((id) => killTree(cluster.postmasterPid(id))),
-    ),
+    atStop(() => cluster.ids.filter((id) => id !== leader).map((id) => killTree(cluster.postmasterPid(id)))),
   );
   for (const role of ["leader", "follower"] as const) {
     await round(`the ${role}'s sidecar, at the stop`, 17, (roles) =>
-      at(/stopping the leader/, () => cluster.killSidecar(roles[role])),
+      atStop(() => cluster.killSidecar(roles[role])),
     );
     await round(`the ${role}'s sidecar, in pg_upgrade`, 17, (roles) =>
       at(/running pg_upgrade/, () =>
