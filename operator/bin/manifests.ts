@@ -1,7 +1,10 @@
 /** npm run manifests: writes the chart's definitions, and the plain manifests that Helm makes of the chart. */
 import { writeFileSync } from "node:fs";
 import { whyNoApiServer } from "@quorate/lab/kubernetes/programs.ts";
+import { Command } from "commander";
 import { definitionsFile, definitionsText, plainFile, plainText } from "../test/manifests.ts";
+
+new Command("npm run manifests").description("writes the generated files of deploy/kubernetes/").parse();
 
 const missing = await whyNoApiServer();
 if (missing !== false) {

@@ -11,7 +11,7 @@ export const labels = {
   shard: `${group}/shard`,
   node: `${group}/node`,
   seat: `${group}/seat`,
-  /** leader, follower or joining. The first two count for commits. */
+  /** leader, follower, joining or repairing. The first two count for commits. */
   role: `${group}/role`,
   zone: "topology.kubernetes.io/zone",
   machine: "kubernetes.io/hostname",

@@ -19,7 +19,7 @@ for (const name of readdirSync(directory)) {
   t.test(name, async (t) => {
     const scenarios = readFileSync(path.join(directory, name), "utf8").trim().split("\n\n");
     for (const scenario of scenarios) {
-      t.equal(played(scenario), scenario, scenario.split("\n")[0]?.slice(2));
+      t.equal(played(scenario), scenario, scenario.split("\n")[0]?.slice(2) ?? "");
     }
     if (process.env["QUORATE_REWRITE"]) {
       writeFileSync(path.join(directory, name), `${scenarios.map(played).join("\n\n")}\n`);

@@ -22,6 +22,15 @@ export const conditions = {
   behind: { state: "busy", pod },
   cordoned: { state: "working", pod: { ...pod, isCordoned: true } },
   doomed: { state: "working", pod, claim: { bytes: 1, doom: "somebody has asked for that" } },
+  deleted: {
+    state: "working",
+    pod,
+    claim: { bytes: 1, isDeleted: true, doom: "somebody has deleted its claim" },
+  },
+  failing: {
+    state: "silent",
+    pod: { ...pod, state: "waiting", problem: "EIO: i/o error, statfs '/var/lib/quorate'" },
+  },
   away: { state: "silent", pod: { ...pod, state: "ending", awayMs: 599_000 } },
   lost: { state: "silent", pod: { ...pod, state: "ending", awayMs: 600_000 } },
   /** Its kubelet has died, but not the node. */
@@ -172,6 +181,7 @@ export class World {
     if (action?.kind === "record") {
       this.cohorts.get(action.shard)?.recordedIds.push(action.node.id);
     } else if (action?.kind === "evict" || action?.kind === "delete") {
+      assert(!this.cohorts.size || !this.#node(action.node).claim?.isDeleted, "the volume goes with the pod");
       for (const { ruleset } of this.cohorts.values()) {
         const isHarmless =
           ruleset.cohort.length < 3 || !this.#works(ruleset) || this.#works(ruleset, action.node);

@@ -14,7 +14,7 @@ type Status = {
   leader: string;
   message: string;
   lastBackup?: string;
-  conditions: { status: string }[];
+  conditions: { type: string; status: string }[];
 };
 
 export const until = <T>(
@@ -63,7 +63,9 @@ export class Shop {
   }
 
   ready = (): Promise<Status> =>
-    this.when("to be ready", ({ conditions }) => conditions.every(({ status }) => status === "True"));
+    this.when("to be ready", ({ conditions }) =>
+      conditions.some(({ type, status }) => type === "Ready" && status === "True"),
+    );
   says = (words: RegExp): Promise<Status> =>
     this.when(`to say ${words}`, ({ message }) => words.test(message));
 

@@ -15,6 +15,8 @@ export type PodFacts = {
 
 export type ClaimFacts = {
   readonly bytes: number;
+  /** Its volume goes when its pod stops. */
+  readonly isDeleted?: boolean;
   /** Why the volume must be given up. */
   readonly doom?: string | undefined;
 };

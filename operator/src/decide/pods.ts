@@ -1,14 +1,16 @@
 /** When a pod may be stopped. */
 import { changeProblem, type NodeId, type Ruleset } from "@quorate/consensus";
 import { hasPod, runs, type Shard } from "../roster.ts";
-import { cohortOf, type Facts, factsOf, isWell, isWhole, type Steps } from "./facts.ts";
+import { cohortOf, type Facts, factsOf, isWell, isWhole, type Steps, wait } from "./facts.ts";
 
 /** So many nodes may be away at once, whichever they are: the others can elect a leader, and commit. */
 export function spareNodes(ruleset: Ruleset): number {
   const ids = ruleset.cohort.map(({ id }) => id);
+  // Enough for nine nodes. With more, the answer may be too low.
+  let tries = 400;
   const bears = (left: readonly NodeId[], more: number, from: number): boolean =>
     more === 0
-      ? changeProblem([ruleset], new Set(left)) === null
+      ? tries-- > 0 && changeProblem([ruleset], new Set(left)) === null
       : left.every((_, at) => at < from || bears(left.toSpliced(at, 1), more - 1, at));
   let spare = 0;
   while (spare + 1 < ids.length && bears(ids, spare + 1, 0)) {
@@ -17,9 +19,12 @@ export function spareNodes(ruleset: Ruleset): number {
   return spare;
 }
 
+/** A deleted claim lasts only as long as its pod, and may have the last copy. Its node is replaced instead. */
+const mayStop = (facts: Facts, id: string): boolean => factsOf(facts, id).claim?.isDeleted !== true;
+
 /** These serve nobody, so they wait for nobody. That is how a wrong image is taken back. */
 export function* deadPods(facts: Facts, shard: Shard): Steps {
-  for (const { id } of shard.nodes.filter(hasPod)) {
+  for (const { id } of shard.nodes.filter((node) => hasPod(node) && mayStop(facts, node.id))) {
     const { pod, state } = factsOf(facts, id);
     // Without a leader in sight, silence may be the operator's own network.
     const isBroken = state === "broken" || (state === "silent" && facts.leaders.has(shard.name));
@@ -61,13 +66,16 @@ export function* rolling(facts: Facts): Steps {
   }
   for (const shard of shards) {
     const leader = facts.leaders.get(shard.name);
-    const due = cohortOf(facts, shard).filter((id) => factsOf(facts, id).pod?.isOutdated === true);
+    const outdated = cohortOf(facts, shard).filter(
+      (id) => factsOf(facts, id).pod?.isOutdated && mayStop(facts, id),
+    );
+    // Its pod couldn't come back there.
+    const cordoned = outdated.filter((id) => factsOf(facts, id).pod?.isCordoned);
+    yield* cordoned.map((id) => wait(`${id} restarts when its machine is drained or uncordoned`));
+    const due = outdated.filter((id) => !cordoned.includes(id));
     const node = due.find((id) => id !== leader?.id) ?? due[0];
     if (leader === undefined || node === undefined) {
       continue;
-    }
-    if (factsOf(facts, node).pod?.isCordoned === true) {
-      return yield { reason: "Waiting", text: `${node} restarts when its machine is drained or uncordoned` };
     }
     if (node === leader.id) {
       // If this fails, the node tries again when it is asked to stop.

@@ -3,6 +3,7 @@ import type { V1Deployment } from "@kubernetes/client-node";
 import { alarmsOn } from "@quorate/cli/advice.ts";
 import type { ClusterPicture } from "@quorate/cli/view.ts";
 import { type Facts, factsOf, isWell } from "./facts.ts";
+import { spareNodes } from "./pods.ts";
 import { bytesOf, isFilling } from "./volumes.ts";
 
 type Condition = {
@@ -92,6 +93,20 @@ function warningsOf({ facts, pictures }: Seen): string[] {
   ].filter((text) => text !== "");
 }
 
+/** They may be intended. */
+function weaknessesOf({ roster: { spec, zones }, leaders }: Facts): string[] {
+  const hasNoSpare = [...leaders.values()].some(({ ruleset }) => spareNodes(ruleset) === 0);
+  return [
+    hasNoSpare && "the loss of one node can stop the writes",
+    !hasNoSpare && spec.shareMachines && "nodes may share a machine",
+    !hasNoSpare && zones.length > 0 && zones.length < 3 && "the loss of one zone can stop the writes",
+    spec.backup === undefined && "there are no backups",
+  ].filter((text) => text !== false);
+}
+
+export const isReady = (status: ClusterStatus | undefined): boolean =>
+  status?.conditions.some((each) => each.type === "Ready" && each.status === "True") === true;
+
 function gatewayWork({ gateways, gatewayProblem }: Seen): string[] {
   const { spec, status, metadata } = gateways ?? {};
   const counts = [status?.replicas, status?.updatedReplicas, status?.readyReplicas];
@@ -132,10 +147,8 @@ export function statusOf(
       : columnsOf(seen);
   const warnings = [...problems, ...(seen === undefined ? [] : warningsOf(seen))];
   const open = [...problems, ...work, ...(seen === undefined ? [] : gatewayWork(seen))];
-  const message =
-    warnings[0] ??
-    open[0] ??
-    (seen?.facts.roster.spec.backup ? "All is well" : "All is well, but there are no backups");
+  const weak = seen === undefined ? "" : weaknessesOf(seen.facts).join(", and ");
+  const message = warnings[0] ?? open[0] ?? `All is well${weak && `, but ${weak}`}`;
   const condition = (type: string, holds: boolean | undefined): Condition => {
     const status = holds === undefined ? "Unknown" : (holds && "True") || "False";
     const { lastTransitionTime = now } =
@@ -153,6 +166,7 @@ export function statusOf(
   const conditions = [
     condition("Writable", writes),
     condition("Ready", writes === true && open.length === 0),
+    condition("Healthy", writes === true && warnings.length === 0),
   ];
   return { observedGeneration, ...columns, message, warnings, conditions };
 }

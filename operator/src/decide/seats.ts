@@ -1,4 +1,5 @@
 /** Which nodes a shard has. A new node counts before the old one leaves, and a volume is deleted last. */
+import { mounts } from "../names.ts";
 import { type RosterNode, type Shard, withNode, withShard } from "../roster.ts";
 import {
   cohortOf,
@@ -25,6 +26,9 @@ function whyUnfit(facts: Facts, shard: Shard, node: RosterNode): string | undefi
   const { pod, claim, state } = factsOf(facts, node.id);
   if (state === "silent" && (pod?.awayMs ?? 0) >= spec.replaceAfterSeconds * 1_000) {
     return "its machine or volume has been away for too long";
+  }
+  if (state === "silent" && new RegExp(`\\b(EIO|EROFS): .*${mounts.data}`).test(pod?.problem ?? "")) {
+    return "its disk fails";
   }
   if (node.className !== spec.storage.className) {
     return "the storage class has changed";

@@ -70,7 +70,11 @@ export function claimFacts({ metadata, spec, status }: V1PersistentVolumeClaim):
     (status?.phase === "Lost" && "its volume is lost") ||
     (metadata?.deletionTimestamp !== undefined && "somebody has deleted its claim") ||
     (metadata?.annotations?.[annotations.replace] === "true" && "somebody has asked for that");
-  return { bytes: bytesOf(spec?.resources?.requests?.["storage"] ?? "0"), doom: doom || undefined };
+  return {
+    bytes: bytesOf(spec?.resources?.requests?.["storage"] ?? "0"),
+    isDeleted: metadata?.deletionTimestamp !== undefined,
+    doom: doom || undefined,
+  };
 }
 
 /** The last words of a pod whose node can't even start. No sidecar reports its disk. */

@@ -125,10 +125,10 @@ function* accounts({ roster: { spec, done }, passwords }: Facts): Steps {
   }
 }
 
-function* settings(facts: Facts): Steps {
+function* settings(facts: Facts, shards: readonly Shard[]): Steps {
   const wanted = settingsOf(facts.roster.spec);
   const settingNames = Object.keys(wanted).sort();
-  const leaders = [...facts.leaders.values()];
+  const leaders = shards.flatMap(({ name }) => facts.leaders.get(name) ?? []);
   const differs = (name: string): boolean =>
     leaders.some((each) => each.isSettingUnfinished || each.settings[name]?.toString() !== wanted[name]);
   const changes = [...new Set([...settingNames, ...facts.roster.settingNames])].filter(differs);
@@ -194,8 +194,8 @@ export function* nextSteps(facts: Facts): Steps {
     yield* ofShard(facts, shard);
   }
   yield* shardCount(facts, shards);
-  const areLed =
-    shards.length > 0 && shards.every(({ name, stage }) => stage === "joined" && leaders.has(name));
+  const joined = shards.filter(({ stage }) => stage === "joined");
+  const areLed = joined.length > 0 && joined.every(({ name }) => leaders.has(name));
   if (areLed && !roster.isOpen) {
     yield { reason: "Open", text: "Starting the gateways", note: (each) => ({ ...each, isOpen: true }) };
   }
@@ -205,9 +205,9 @@ export function* nextSteps(facts: Facts): Steps {
   // Pods first: a setting may need their new memory, or a library of their new image.
   yield* rolling(facts);
   const areCurrent = [...nodes.values()].every(({ pod }) => pod?.isOutdated !== true);
-  if (areLed && areCurrent && shards.every((shard) => isWhole(facts, shard))) {
-    yield* settings(facts);
-    yield* afterRolling(facts, shards);
+  if (areLed && areCurrent && joined.every((shard) => isWhole(facts, shard))) {
+    yield* settings(facts, joined);
+    yield* afterRolling(facts, joined);
   }
   for (const shard of shards) {
     yield* waits(facts, shard);

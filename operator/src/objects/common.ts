@@ -86,3 +86,10 @@ export function podSpec(
     volumes: all.map(([, volume], at) => ({ name: `v${at}`, ...volume })),
   };
 }
+
+/** Without it, an autoscaler never removes the pod's machine. */
+export const scratch = ({ volumes = [] }: V1PodSpec): Labels => ({
+  "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes": volumes
+    .flatMap(({ name, emptyDir }) => (emptyDir ? name : []))
+    .join(),
+});

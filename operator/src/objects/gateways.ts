@@ -9,7 +9,7 @@ import type {
 import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.ts";
 import { hasPod, type Roster, runs } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
-import { nameOf, type Owner, owned, podSpec, secretVolume, selecting } from "./common.ts";
+import { nameOf, type Owner, owned, podSpec, scratch, secretVolume, selecting } from "./common.ts";
 
 const part = { [labels.part]: "gateway" };
 const drainSeconds = 30;
@@ -98,7 +98,7 @@ export function gatewayDeployment(owner: Owner, { spec, major }: Roster, present
       template: {
         metadata: {
           labels: { ...pods.labels, ...selector.matchLabels },
-          annotations: { ...pods.annotations, [annotations.print]: print },
+          annotations: { ...scratch(made), ...pods.annotations, [annotations.print]: print },
         },
         spec: {
           ...made,

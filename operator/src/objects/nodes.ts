@@ -14,7 +14,17 @@ import { quantityOf } from "../decide/volumes.ts";
 import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.ts";
 import type { Roster, RosterNode, Shard } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
-import { kept, nameOf, type Owner, owned, podSpec, secretVolume, selecting, type Volumes } from "./common.ts";
+import {
+  kept,
+  nameOf,
+  type Owner,
+  owned,
+  podSpec,
+  scratch,
+  secretVolume,
+  selecting,
+  type Volumes,
+} from "./common.ts";
 import { serviceHost } from "./gateways.ts";
 
 /** What a pod is told in QUORATE_POD. Its image may be one release older or newer than the operator. */
@@ -68,21 +78,19 @@ export function nodeClaim(
 
 /** Only a node and its replacement may share a machine. So three machines are enough to replace a volume. */
 function affinityOf(owner: Owner, spec: ClusterSpec, shard: Shard, { zone, seat }: RosterNode): V1Affinity {
-  const others = {
-    topologyKey: labels.machine,
-    labelSelector: {
-      matchLabels: selecting(owner, { [labels.shard]: shard.name }),
-      matchExpressions: [{ key: labels.seat, operator: "NotIn", values: [String(seat)] }],
-    },
-  };
+  const matchLabels = selecting(owner, { [labels.shard]: shard.name });
+  const all = { topologyKey: labels.machine, labelSelector: { matchLabels } };
+  const matchExpressions = [{ key: labels.seat, operator: "NotIn", values: [String(seat)] }];
+  const others = { ...all, labelSelector: { matchLabels, matchExpressions } };
   const nodeSelectorTerms = [
     { matchExpressions: [{ key: labels.zone, operator: "In", values: [zone ?? ""] }] },
   ];
   return {
     ...(zone && { nodeAffinity: { requiredDuringSchedulingIgnoredDuringExecution: { nodeSelectorTerms } } }),
-    podAntiAffinity: spec.shareMachines
-      ? { preferredDuringSchedulingIgnoredDuringExecution: [{ weight: 100, podAffinityTerm: others }] }
-      : { requiredDuringSchedulingIgnoredDuringExecution: [others] },
+    podAntiAffinity: {
+      preferredDuringSchedulingIgnoredDuringExecution: [{ weight: 100, podAffinityTerm: all }],
+      requiredDuringSchedulingIgnoredDuringExecution: spec.shareMachines ? [] : [others],
+    },
   };
 }
 
@@ -117,7 +125,13 @@ export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: Roster
     ...(founds && { founding: { settings: settingsOf(spec), restore: isOpen ? undefined : spec.restore } }),
   };
   const { pods = {} } = spec;
-  // No liveness probe: the sidecar restarts Postgres, and a long recovery must not be cut short.
+  // Only a new start makes the files of a wiped volume again. The sidecar itself restarts Postgres.
+  const livenessProbe = {
+    exec: { command: ["test", "-e", `${mounts.data}/node/sidecar.json`] },
+    initialDelaySeconds: 60,
+    timeoutSeconds: 60,
+    terminationGracePeriodSeconds: 15,
+  };
   const readinessProbe = {
     httpGet: { path: "/ready", port: ports.http, scheme: "HTTPS" },
     periodSeconds: 2,
@@ -135,7 +149,7 @@ export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: Roster
       ],
       ports: nodePortList.map(({ name, port }) => ({ name, containerPort: port })),
       resources: { requests: { cpu: "100m", memory: "512Mi" } },
-      ...(!founds && { readinessProbe }),
+      ...(!founds && { readinessProbe, livenessProbe }),
       volumes: volumesOf(owner, plan),
     }),
     affinity: affinityOf(owner, spec, shard, node),
@@ -151,14 +165,25 @@ export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: Roster
   });
   const print = printOf([made, pods, bucketPrint]);
   return {
-    metadata: { ...metadata, annotations: { ...pods.annotations, [annotations.print]: print } },
+    metadata: {
+      ...metadata,
+      annotations: { ...scratch(made), ...pods.annotations, [annotations.print]: print },
+    },
     spec: made,
   };
 }
 
-/** A pod is ready while its node leads or streams. So the budget holds without the operator, too. */
-export function nodeBudget(owner: Owner, shard: Shard, ruleset: Ruleset): V1PodDisruptionBudget {
-  const values = ruleset.cohort.map(({ id }) => id);
+/**
+ * A pod is ready while its node leads or streams. So the budget holds without the operator, too.
+ * `coming`: the leader may admit them at any moment.
+ */
+export function nodeBudget(
+  owner: Owner,
+  shard: Shard,
+  ruleset: Ruleset,
+  coming: readonly string[],
+): V1PodDisruptionBudget {
+  const values = [...new Set([...ruleset.cohort.map(({ id }) => id), ...coming])];
   return {
     metadata: owned(owner, budgetSuffix(owner, shard)),
     spec: {
@@ -167,7 +192,7 @@ export function nodeBudget(owner: Owner, shard: Shard, ruleset: Ruleset): V1PodD
         matchLabels: selecting(owner, { [labels.part]: "node" }),
         matchExpressions: [
           { key: labels.node, operator: "In", values },
-          { key: labels.role, operator: "NotIn", values: ["joining"] },
+          { key: labels.role, operator: "NotIn", values: ["repairing"] },
         ],
       },
     },

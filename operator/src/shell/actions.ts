@@ -2,13 +2,22 @@
 import type { Action } from "../decide/facts.ts";
 import { backupKey, suffixes } from "../names.ts";
 import { kept } from "../objects/common.ts";
-import { recorded, runs } from "../roster.ts";
-import type { Database } from "./database.ts";
-import { type Estate, secretOf, type Texts } from "./estate.ts";
+import { recorded } from "../roster.ts";
+import { answerOf, type Database } from "./database.ts";
+import { type Estate, secretOf, textsOf } from "./estate.ts";
 import type { Look } from "./look.ts";
 
-/** No repair waits longer behind a command. Only those that restart the nodes may take hours. */
+/** No repair waits longer behind a command. Only those that restart nodes or join shards may take longer. */
 const timeoutMs = 300_000;
+
+/** It runs psql with what the cluster's servers say. Their owner must not get at the operator's token that way. */
+async function inPod(words: readonly string[], { facts, nodePods }: Look, { api }: Estate): Promise<unknown> {
+  const pod = nodePods.get(facts.leaders.get(facts.roster.shards[0]?.name ?? "")?.id ?? "");
+  if (pod === undefined) {
+    throw new Error("no node leads the first shard");
+  }
+  return answerOf(await api.exec(pod, ["quorate", ...words, "--json"], 12 * timeoutMs));
+}
 
 export async function perform(
   action: Action,
@@ -22,6 +31,9 @@ export async function perform(
     );
   switch (action.kind) {
     case "command":
+      if (action.words[0] === "shard") {
+        return inPod(action.words, look, estate);
+      }
       return database.command(action.words, { shard: action.shard, ...(action.shard && { timeoutMs }) });
     case "record": {
       const { nodes } = await database.askLeader(action.shard, "record", {});
@@ -47,15 +59,17 @@ export async function perform(
       );
     case "saveBackupAccess": {
       const { shards, spec } = look.facts.roster;
-      const texts: Texts = {};
-      for (const { name } of shards.filter(runs)) {
+      const metadata = kept(estate.owner, suffixes.backup);
+      // Older restore points need the shards that were removed since.
+      const texts = textsOf(await estate.find("Secret", metadata)) ?? {};
+      for (const { name } of shards.filter(({ stage }) => stage === "joined")) {
         texts[backupKey(spec.shards === undefined ? undefined : name)] = await database.askLeader(
           name,
           "secret",
           { name: "backup" },
         );
       }
-      return estate.keep("Secret", secretOf(kept(estate.owner, suffixes.backup), texts));
+      return estate.keep("Secret", secretOf(metadata, texts));
     }
     default:
       return action satisfies never;

@@ -2,10 +2,11 @@
 import { once } from "node:events";
 import type { IncomingMessage } from "node:http";
 import { Agent, type RequestOptions, request } from "node:https";
+import { Writable } from "node:stream";
 import { text } from "node:stream/consumers";
 import type * as k8s from "@kubernetes/client-node";
-import { makeInformer } from "@kubernetes/client-node";
-import { type Logger, messageOf } from "@quorate/common";
+import { Exec, makeInformer } from "@kubernetes/client-node";
+import { type Logger, messageOf, type RunResult } from "@quorate/common";
 import type { ClusterStatus, JobStatus } from "../decide/report.ts";
 import { group, labels, version } from "../names.ts";
 
@@ -49,6 +50,7 @@ const kinds: Record<Kind, { readonly apiVersion: string; readonly cache?: "all" 
 };
 
 const timeoutMs = 20_000;
+const mostOutput = 2 ** 20;
 const rewatchMs = 2_000;
 const manager = "fieldManager=quorate";
 
@@ -221,6 +223,26 @@ export class Api {
       deleteOptions: { preconditions: { uid } },
     };
     await this.#send("POST", `${placeOf("Pod", pod)}/eviction`, eviction).catch(unless(404, 409));
+  }
+
+  async exec({ metadata }: k8s.V1Pod, command: string[], limitMs: number): Promise<RunResult> {
+    const result = { code: 1, stdout: "", stderr: "" };
+    const into = (stream: "stdout" | "stderr") =>
+      new Writable({
+        write(chunk, _, done) {
+          result[stream] = (result[stream] + chunk).slice(-mostOutput);
+          done();
+        },
+      });
+    const ended = ({ status }: k8s.V1Status): void => {
+      result.code = status === "Success" ? 0 : 1;
+    };
+    const { namespace = "", name = "" } = metadata ?? {};
+    const socket = await new Exec(this.#config)
+      .exec(namespace, name, "quorate", command, into("stdout"), into("stderr"), null, false, ended)
+      .catch(({ message }) => Promise.reject(new Error(`can't run a command in ${name}: ${message}`)));
+    await once(socket, "close", { signal: AbortSignal.timeout(limitMs) }).finally(() => socket.terminate());
+    return result;
   }
 
   /** An event, and a line of the log. */

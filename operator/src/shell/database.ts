@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { type ClusterPicture, pictureOf } from "@quorate/cli/view.ts";
-import { type Authority, operatorCredential, run, writeDurable } from "@quorate/common";
+import { type Authority, operatorCredential, type RunResult, run, writeDurable } from "@quorate/common";
 import { parseRuleset } from "@quorate/consensus";
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import { type ConnectOptions, clientCredentials, connectSidecar, type NodeStatus } from "@quorate/proto";
@@ -39,6 +39,8 @@ export type CommandOptions = {
 
 const commandLine = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
 const dayMs = 86_400_000;
+/** Nine, each with a replacement. */
+const mostNodes = 18;
 const describeMs = 5_000;
 
 const gist = (status: NodeStatus | undefined): string =>
@@ -62,7 +64,7 @@ function leaderFacts(
   const own = descriptions.get(writer?.node ?? "");
   // The first node runs no orchestrator until it has founded the cluster.
   const isFounding = own?.record.nodes.length === 1 && own.decisions === null;
-  if (!parsed.ok || !own?.versions.postgres || isFounding) {
+  if (!parsed.ok || parsed.ruleset.cohort.length > mostNodes || !own?.versions.postgres || isFounding) {
     return undefined;
   }
   const { nodes, formerIds, settings, previousSettings } = own.record;
@@ -75,6 +77,16 @@ function leaderFacts(
     settings,
     isSettingUnfinished: previousSettings !== null,
   };
+}
+
+/** Of a command with --json. */
+export function answerOf<T>({ code, stdout, stderr }: RunResult): T {
+  if (code !== 0) {
+    const said = stderr.split(/^quorate: /m).at(-1) ?? "";
+    const blocks = stderr.match(/^blocks .*/gm) ?? [];
+    throw new Error([said, ...blocks].join(" ").replaceAll(/\s+/g, " ").trim().slice(0, 800));
+  }
+  return JSON.parse(stdout);
 }
 
 export class Database {
@@ -215,17 +227,10 @@ export class Database {
       `--cert=${this.#cert}`,
       "--json",
     ];
-    const { code, stdout, stderr } = await run(process.execPath, args, {
-      input,
-      timeoutMs,
-      signal: this.#ended.signal,
-      okCodes: [0, 1],
-    });
-    if (code !== 0) {
-      const said = stderr.split(/^quorate: /m).at(-1) ?? "";
-      const blocks = stderr.match(/^blocks .*/gm) ?? [];
-      throw new Error([said, ...blocks].join(" ").replaceAll(/\s+/g, " ").trim().slice(0, 800));
-    }
-    return JSON.parse(stdout);
+    // The servers that it talks to are a user's. So it may start no program.
+    const confined = ["--permission", "--allow-fs-read=*", `--allow-fs-write=${this.#dir}`];
+    const env = { TMPDIR: this.#dir, NODE_COMPILE_CACHE: path.join(this.#dir, "compiled") };
+    const options = { env, input, timeoutMs, signal: this.#ended.signal, okCodes: [0, 1] };
+    return answerOf(await run(process.execPath, [...confined, ...args], options));
   }
 }

@@ -1,7 +1,7 @@
 /** Backups and Restores. Each is worked on until it is done or has failed. A new operator takes up the open ones. */
 import { isDeepStrictEqual } from "node:util";
 import { type Logger, messageOf } from "@quorate/common";
-import type { JobStatus } from "../decide/report.ts";
+import { isReady, type JobStatus } from "../decide/report.ts";
 import { claimFacts } from "../decide/sights.ts";
 import { bytesOf, quantityOf } from "../decide/volumes.ts";
 import { annotations, suffixes } from "../names.ts";
@@ -15,7 +15,7 @@ type Job = Objects["Backup"];
 type Context = {
   readonly api: Api;
   readonly namespace: string;
-  /** If the cluster takes writes. */
+  /** If the cluster has a leader. */
   readonly database: (cluster: string) => Database | undefined;
   readonly report: (status: JobStatus) => Promise<void>;
 };
@@ -92,6 +92,15 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
       `${cluster} takes no writes, so its restore points can't be read. Use spec.restore of a new Cluster, with what a Backup's status says`,
     );
   }
+  if (database(cluster) === undefined) {
+    api.tell(
+      "Restore",
+      job.metadata ?? {},
+      "Warning",
+      "ArchiveOnly",
+      `${cluster} has no leader, so commits that it hasn't archived will be missing`,
+    );
+  }
   const claims = await api.list("PersistentVolumeClaim", namespace, cluster);
   const bytes = Math.max(bytesOf(spec.storage.size), ...claims.map((claim) => claimFacts(claim).bytes));
   await api.create("Cluster", {
@@ -132,7 +141,7 @@ async function restore(job: Job, context: Context): Promise<JobStatus> {
       `There is a cluster ${into} already, and a restore overwrites nothing: choose another name`,
     );
   }
-  return made.status?.conditions.every(({ status }) => status === "True")
+  return isReady(made.status)
     ? { phase: "Done", message: `The cluster ${into} takes writes` }
     : { phase: "Running", message: made.status?.message ?? `Making the cluster ${into}` };
 }
@@ -153,10 +162,10 @@ export class Jobs {
 
   look(): void {
     for (const kind of ["Backup", "Restore"] as const) {
-      for (const { metadata, spec } of this.#api.allCached(kind).filter(isOpen)) {
+      for (const { metadata, spec, status } of this.#api.allCached(kind).filter(isOpen)) {
         const { namespace = "", name = "" } = metadata ?? {};
-        // A cluster makes one backup at a time.
-        const key = `${kind} ${namespace} ${kind === "Backup" ? (spec as { cluster: string }).cluster : name}`;
+        // One command of each kind for a cluster. A Restore that runs needs none.
+        const key = `${kind} ${namespace} ${kind === "Restore" && status?.phase === "Running" ? metadata?.uid : (spec as { cluster: string }).cluster}`;
         if (!this.#busy.has(key)) {
           this.#busy.add(key);
           this.#advance(kind, namespace, name)
@@ -189,7 +198,9 @@ export class Jobs {
     };
     const database = (cluster: string): Database | undefined => {
       const found = api.cached("Cluster", namespace, cluster);
-      return found?.status?.writes === "yes" ? this.#databaseOf(found.metadata?.uid ?? "") : undefined;
+      return found?.status?.leader && !found.status.leader.includes("none")
+        ? this.#databaseOf(found.metadata?.uid ?? "")
+        : undefined;
     };
     await report(await (kind === "Backup" ? backUp : restore)(job, { api, namespace, database, report }));
   }

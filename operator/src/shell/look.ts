@@ -2,12 +2,11 @@
 import type { V1Pod } from "@kubernetes/client-node";
 import type { Facts, NodeFacts } from "../decide/facts.ts";
 import { claimFacts, fullDisk, nodeState, podFacts } from "../decide/sights.ts";
-import { printOf } from "../names.ts";
 import { nodePod } from "../objects/nodes.ts";
 import type { Roster } from "../roster.ts";
 import type { Database, ShardSight } from "./database.ts";
 import type { Estate, Texts } from "./estate.ts";
-import { authorityIn } from "./secrets.ts";
+import { authorityIn, passwordPrint } from "./secrets.ts";
 
 export type Look = {
   readonly facts: Facts;
@@ -53,9 +52,8 @@ export async function takeLook(
     }
   }
   const leaders = new Map([...sights].flatMap(([name, { leader }]) => (leader ? [[name, leader]] : [])));
-  // With a secret in it, because more people can read the roster than the password.
   const prints = new Map(
-    [...passwords].map(([role, password]) => [role, printOf([keys["authorityKey"], role, password])]),
+    [...passwords].map(([role, password]) => [role, passwordPrint(keys, role, password)]),
   );
   return {
     facts: { name: owner.name, roster, nodes, leaders, passwords: prints },

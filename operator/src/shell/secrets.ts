@@ -2,7 +2,7 @@
 import { randomBytes, X509Certificate } from "node:crypto";
 import { type Authority, certify, newKey } from "@quorate/common";
 import { isCertificateGood } from "@quorate/config/machine-files.ts";
-import { ports, suffixes } from "../names.ts";
+import { ports, printOf, suffixes } from "../names.ts";
 import { kept, owned } from "../objects/common.ts";
 import { clientNames, serviceHost } from "../objects/gateways.ts";
 import type { ClusterSpec } from "../spec.ts";
@@ -51,6 +51,10 @@ export async function passwordOf(
   }
   return password.replace(/\r?\n$/, "");
 }
+
+/** With a secret in it, because more people can read the roster than the password. */
+export const passwordPrint = (keys: Texts, role: string, password: string): string =>
+  printOf([keys["authorityKey"], role, password]);
 
 export type Account = {
   readonly username: string;

@@ -7,9 +7,9 @@ import * as gateways from "../objects/gateways.ts";
 import { budgetSuffix, hostOf, nodeBudget, nodeClaim, nodePod, nodeService } from "../objects/nodes.ts";
 import { hasPod, type Roster, type RosterNode, type Shard, withNode } from "../roster.ts";
 import { type Objects, unless } from "./api.ts";
-import type { Estate, Texts } from "./estate.ts";
+import { type Estate, type Texts, textsOf } from "./estate.ts";
 import type { Look } from "./look.ts";
-import { keepAccount, keepGatewaySecret, passwordOf } from "./secrets.ts";
+import { keepAccount, keepGatewaySecret, passwordOf, passwordPrint } from "./secrets.ts";
 
 /** For one look. */
 export class Upkeep {
@@ -51,7 +51,7 @@ export class Upkeep {
   }
 
   /** Returns the passwords that the roles should have. */
-  async secrets({ spec }: Roster, keys: Texts): Promise<Map<string, string>> {
+  async secrets({ spec, done }: Roster, keys: Texts): Promise<Map<string, string>> {
     const estate = this.#estate;
     const ownTls = gateways.ownTlsSecret(estate.owner, spec);
     if (spec.tls.issuerRef !== undefined) {
@@ -65,14 +65,19 @@ export class Upkeep {
     const shown =
       ownTls === undefined ? made : await this.#try("use the certificate", () => estate.given(ownTls));
     this.#files.push(made?.["tls.crt"], shown?.["tls.crt"]);
+    const authority = (shown ?? textsOf(estate.cached("Secret", suffixes.account("app"))))?.["ca.crt"];
     const passwords = new Map<string, string>();
     for (const role of [{ name: "app" }, ...spec.roles]) {
       await this.#try(`write the secret of the role ${role.name}`, async () => {
         const password = role.name === "app" ? (keys["app"] ?? "") : await passwordOf(estate, role);
-        if (shown !== undefined) {
-          await keepAccount(estate, spec, { username: role.name, password, authority: shown["ca.crt"] });
-          passwords.set(role.name, password);
+        // Applications learn of a user's password only when it works. A random one has no other place.
+        const isDue =
+          !("passwordSecret" in role) ||
+          done[`role ${role.name}`] === passwordPrint(keys, role.name, password);
+        if (isDue) {
+          await keepAccount(estate, spec, { username: role.name, password, authority });
         }
+        passwords.set(role.name, password);
       });
     }
     passwords.delete("app"); // the first node has made that role
@@ -87,11 +92,14 @@ export class Upkeep {
     // Kubelets learn of it by a watch, as our cache does.
     this.#files.push(estate.cached("ConfigMap", suffixes.addresses)?.data);
     for (const shard of roster.shards) {
+      const coming = shard.nodes.flatMap(({ id, stage }) =>
+        stage === "member" && factsOf(look.facts, id).state !== "silent" ? id : [],
+      );
       const { ruleset } = leaders.get(shard.name) ?? {};
       await this.#try("keep the disruption budget", async () =>
         shard.stage === "gone"
           ? estate.drop("PodDisruptionBudget", budgetSuffix(estate.owner, shard))
-          : ruleset && estate.keep("PodDisruptionBudget", nodeBudget(estate.owner, shard, ruleset)),
+          : ruleset && estate.keep("PodDisruptionBudget", nodeBudget(estate.owner, shard, ruleset, coming)),
       );
       for (const node of shard.nodes) {
         await this.#try(`keep the pod and the volume of ${node.id}`, () =>
@@ -171,8 +179,8 @@ export class Upkeep {
     const roles = new Map<string | undefined, string>();
     for (const shard of facts.roster.shards.filter(({ name }) => facts.leaders.has(name))) {
       for (const { id, counts, ignored } of sights.get(shard.name)?.picture.nodes ?? []) {
-        const other =
-          counts && ignored === null && cohortOf(facts, shard).includes(id) ? "follower" : "joining";
+        const member = counts && ignored === null ? "follower" : "repairing";
+        const other = cohortOf(facts, shard).includes(id) ? member : "joining";
         roles.set(id, id === facts.leaders.get(shard.name)?.id ? "leader" : other);
       }
     }

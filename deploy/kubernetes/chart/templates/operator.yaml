@@ -49,6 +49,5 @@ spec:
           volumeMounts:
             - { name: tmp, mountPath: /tmp }
       volumes:
-        # In memory, because it holds certificates.
         - name: tmp
-          emptyDir: { medium: Memory }
+          emptyDir: {}

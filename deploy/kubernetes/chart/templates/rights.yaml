@@ -14,6 +14,7 @@ rules:
   - { apiGroups: [quorate.dev], resources: [clusters/status, backups/status, restores/status], verbs: [patch] }
   - { apiGroups: [""], resources: [nodes], verbs: [list, watch] }
   - { apiGroups: [""], resources: [events, pods/eviction], verbs: [create] }
+  - { apiGroups: [""], resources: [pods/exec], verbs: [get, create] }
   - { apiGroups: [""], resources: [configmaps, secrets], verbs: [get, list, watch, create, patch] }
   - { apiGroups: [""], resources: [pods, persistentvolumeclaims, services], verbs: [get, list, watch, create, patch, delete] }
   - { apiGroups: [apps], resources: [deployments], verbs: [get, list, watch, create, patch] }
