@@ -12,6 +12,7 @@ import {
 import { QuorateError } from "@quorate/common";
 import { ZodError } from "zod";
 import type { errorTable } from "./error-codes.ts";
+import { Line, type Use } from "./line.ts";
 import { accessTo, clusterHeader, serverNameFor } from "./tls.ts";
 import type * as t from "./types.ts";
 import { type Codec, codecs, SidecarService, statusCodec } from "./wire.ts";
@@ -178,8 +179,7 @@ export function dial(
 
 /** Connects lazily: the first call opens the connection, and a dead one is reopened by the next call. */
 export function connectSidecar(address: string, options: ConnectOptions = {}): SidecarClient {
-  const { stub, metadata } = dial(SidecarService, address, options);
-  const methods = stub as unknown as Record<string, UnaryMethod>;
+  const line = new Line(() => dial(SidecarService, address, options));
 
   function call<Request, Result>(
     name: string,
@@ -195,17 +195,20 @@ export function connectSidecar(address: string, options: ConnectOptions = {}): S
         return;
       }
       const deadline = Date.now() + (limits.deadlineMs ?? fallbackDeadlineMs);
-      const method = methods[name];
+      const encoded = codec.request.encode(request);
+      const { link, heard, end } = line.use();
+      const method = (link.stub as unknown as Record<string, UnaryMethod>)[name];
       if (method === undefined) {
         throw new TypeError(`no such method: ${name}`);
       }
-      const encoded = codec.request.encode(request);
-      const pending = method.call(stub, encoded, metadata(), { deadline }, (error, wire) => {
+      const pending = method.call(link.stub, encoded, link.metadata(), { deadline }, (error, wire) => {
+        end(error !== null && error.code !== status.CANCELLED);
         signal?.removeEventListener("abort", abort);
         if (error !== null) {
           reject(toRpcError(error, address, name));
           return;
         }
+        heard();
         try {
           resolve(codec.reply.decode(wire));
         } catch (problem) {
@@ -241,21 +244,20 @@ export function connectSidecar(address: string, options: ConnectOptions = {}): S
         limits,
         defaultDeadlineMs.getStatus,
       ),
-    watch: (watchOptions, handlers) =>
-      watchStatus(stub as unknown as { watch: StreamMethod }, metadata, address, watchOptions, handlers),
-    close: () => stub.close(),
+    watch: (watchOptions, handlers) => watchStatus(line.use(), address, watchOptions, handlers),
+    close: () => line.close(),
   };
 }
 
 function watchStatus(
-  stub: { watch: StreamMethod },
-  metadata: () => Metadata,
+  { link, heard, end }: Use<ReturnType<typeof dial>>,
   address: string,
   options: WatchOptions,
   handlers: WatchHandlers,
 ): () => void {
   const { watcher, intervalMs, idleMs = 0, silenceMs, signal } = options;
-  const stream = stub.watch(codecs.watch.request.encode({ watcher, intervalMs, idleMs }), metadata());
+  const stub = link.stub as unknown as { watch: StreamMethod };
+  const stream = stub.watch(codecs.watch.request.encode({ watcher, intervalMs, idleMs }), link.metadata());
   let over = false;
   let messages = 0;
 
@@ -267,6 +269,7 @@ function watchStatus(
     clearTimeout(silence);
     signal?.removeEventListener("abort", cancel);
     stream.cancel();
+    end(reason !== "cancelled");
     handlers.end({ reason, message });
   };
   const cancel = (): void => finish("cancelled", "cancelled by the watcher");
@@ -287,6 +290,7 @@ function watchStatus(
       return;
     }
     messages++;
+    heard();
     let decoded: t.NodeStatus;
     try {
       decoded = codecs.watch.reply.decode(wire);
