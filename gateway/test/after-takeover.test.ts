@@ -1,4 +1,4 @@
-/** What limits, logs and the console say after a takeover. */
+/** What limits, logs and the console say after a takeover, or after the configuration has changed. */
 import { poll } from "@quorate/common";
 import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
@@ -55,3 +55,23 @@ for (const workers of [1, 2]) {
     );
   });
 }
+
+t.test("--watch takes a changed file without a signal", async (t) => {
+  const processes = new GatewayProcesses();
+  t.teardown(() => processes.end());
+  const config = {
+    listen: { port: 0 },
+    server: { host: "127.0.0.1", port: postgres.port },
+    authentication: { method: "trust" },
+  };
+  processes.configure(config);
+  const { port } = await processes.start("--watch");
+  const refusal = () =>
+    connect(port, "postgres").then(
+      (client) => client.end(),
+      ({ code }) => code,
+    );
+  t.notOk(await refusal());
+  processes.configure({ ...config, access: [{ action: "reject" }] });
+  t.equal(await poll(refusal, { what: "the new rule", timeoutMs: 60_000 }), "28000");
+});

@@ -1,5 +1,6 @@
 /** `quorate pod`: writes a node's files from what the operator has given its pod, and becomes the node. */
 import { chmodSync, existsSync, readdirSync, readFileSync } from "node:fs";
+import { flushCompileCache } from "node:module";
 import path from "node:path";
 import { backupOption } from "@quorate/cli/machine/backup-option.ts";
 import { writeFirstNode } from "@quorate/cli/machine/init.ts";
@@ -157,6 +158,7 @@ try {
   }
   await refresh(machine, welcome, plan);
   if (plan.founding === undefined) {
+    flushCompileCache();
     await runInForeground(dir);
   }
 } catch (error) {

@@ -148,7 +148,7 @@ export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: Roster
         { name: "NODE_COMPILE_CACHE", value: `${mounts.data}/compiled` },
       ],
       ports: nodePortList.map(({ name, port }) => ({ name, containerPort: port })),
-      resources: { requests: { cpu: "100m", memory: "512Mi" } },
+      resources: { requests: { cpu: "250m", memory: "512Mi" } },
       ...(!founds && { readinessProbe, livenessProbe }),
       volumes: volumesOf(owner, plan),
     }),

@@ -2,7 +2,7 @@
 import { writeFileSync } from "node:fs";
 import { whyNoApiServer } from "@quorate/lab/kubernetes/programs.ts";
 import { Command } from "commander";
-import { definitionsFile, definitionsText, plainFile, plainText } from "../test/manifests.ts";
+import { definitionsFile, definitionsText, plainFile, plainText } from "./manifests.ts";
 
 new Command("npm run manifests").description("writes the generated files of deploy/kubernetes/").parse();
 
