@@ -37,7 +37,8 @@ function whyUnfit(facts: Facts, shard: Shard, node: RosterNode): string | undefi
   if (zones.length > 0 && (!zones.includes(node.zone ?? "") || before.length >= spec.nodes / zones.length)) {
     return "it is needed in another zone";
   }
-  return claim?.doom;
+  // If its pod goes, too, it gets an empty volume.
+  return claim?.isDeleted && (pod?.state ?? "ending") === "ending" && !pod?.awayMs ? undefined : claim?.doom;
 }
 
 /** The emptiest one. Each shard begins with another zone, so that the first leaders are spread. */
