@@ -35,19 +35,20 @@ t.test("there, back, and there for good", async (t) => {
     shop.step(more.join(" "), major, () => done(t, cluster, ...words, ...more));
   // Other tests run at the same time.
   const patient = "--most-pause=20s";
-  await step(17, ports);
-  await step(18, "--switch", patient);
-  await t.rejects(
-    sql(cluster.superuser("n1", "shop"), "delete from orders"),
-    { code: "QR020" },
-    "control: without a gateway",
-  );
   const refusesToLose = async (end: string, place: Parameters<typeof sql>[0]): Promise<void> => {
     await sql(place, "create table stray as select 1");
     const { code, stdout, stderr } = await quorate(...words, end, "--dir", cluster.dir);
     t.match(`${code} ${stdout}${stderr}`, /^1 .*blocks .*stray/s, `${end} would lose a table`);
     await sql(place, "drop table stray");
   };
+  await step(17, ports);
+  await refusesToLose("--switch", shopUrl(cluster));
+  await step(18, "--switch", patient);
+  await t.rejects(
+    sql(cluster.superuser("n1", "shop"), "delete from orders"),
+    { code: "QR020" },
+    "control: without a gateway",
+  );
   await refusesToLose("--complete", cluster.superuser("n1", "shop"));
   await step(17, "--reverse", patient);
   await checkLogins(t, cluster);
@@ -56,7 +57,7 @@ t.test("there, back, and there for good", async (t) => {
   await step(18, "--compare");
   // A single node has nobody to hand over to, so its restart ends open transactions.
   await shop.end();
-  await done(t, cluster, ...words, "--complete");
+  t.match(await done(t, cluster, ...words, "--complete"), /save "quorate secret backup" again/);
   t.same(
     await sql(shopUrl(cluster), factsSql),
     before,

@@ -22,7 +22,7 @@ import {
 import { copyAccounts, databasesOf, fill, importsOf, lackingImports } from "./contents.ts";
 import { awaitWorking, endTwins, sweepOld, takePlaces } from "./ending.ts";
 import { moveGateways } from "./gateways.ts";
-import { findLosses, findStrays, isOwnDatabase } from "./obstacles.ts";
+import { findLateTables, findLosses, findStrays, isOwnDatabase } from "./obstacles.ts";
 import { begunEnd, type Step, stepLines, whyNot } from "./steps.ts";
 
 export type BesideOptions = BeginOptions & StartOptions & OrderOptions;
@@ -77,7 +77,8 @@ async function checkNothingStays({ old, plan }: Upgrade, imports: readonly Workf
       `the new cluster lacks ${lacking.join(", ")}: run ${commandOf(plan)} while the old cluster serves`,
     );
   }
-  heed(await findLosses(old, databases));
+  const waiting = imports.filter(({ state }) => state === "following").map(({ summary }) => summary);
+  heed([...(await findLosses(old, databases)), ...(await findLateTables(old, waiting))]);
 }
 
 const work: Readonly<Record<Step, Work>> = {
@@ -143,6 +144,9 @@ const work: Readonly<Record<Step, Work>> = {
     await takePlaces(upgrade, options.force === true);
     say(
       `The upgrade is complete. The old data is in before-${plan.id} in each node's directory: remove it when you like.`,
+    );
+    say(
+      'If you make backups, save "quorate secret backup" again: its old output restores only the old cluster.',
     );
   },
   async cancel(upgrade, imports, options) {

@@ -73,12 +73,22 @@ const ofOwnDatabase: Question = {
   mend: "Move them into another database, or upgrade with --in-place.",
 };
 
+const tablesWithout = (sign: string): string => `select c.oid::regclass::text from pg_class c
+  where relkind = 'r' and relpersistence = 'p' and c.oid >= 16384 and relnamespace::regnamespace::text !~ '^quorate(_import_|$)'
+    and not exists (${sign})
+    and not exists (select from pg_depend where (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))`;
+
+/** The triggers come only with the first switch. */
+const ofServingDatabase: Question = {
+  sql: tablesWithout(`select from pg_publication_rel join pg_publication p on p.oid = prpubid
+    where prrelid = c.oid and pubname ^@ 'quorate_import_'`),
+  text: "No stream follows these tables, which are newer than the copy",
+  mend: "Drop them, or run --cancel and begin again.",
+};
+
 /** Each table that a stream follows has the import's trigger. No gate stops CREATE TABLE. */
 export const ofSpareDatabase: Question = {
-  sql: `select c.oid::regclass::text from pg_class c
-    where relkind = 'r' and relpersistence = 'p' and c.oid >= 16384 and relnamespace::regnamespace::text !~ '^quorate(_import_|$)'
-      and not exists (select from pg_trigger where tgrelid = c.oid and tgname ^@ 'quorate_import_')
-      and not exists (select from pg_depend where (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))`,
+  sql: tablesWithout("select from pg_trigger where tgrelid = c.oid and tgname ^@ 'quorate_import_'"),
   text: "No stream has followed these tables",
   mend: "Save what you need of them, and drop them in that cluster.",
 };
@@ -111,6 +121,15 @@ export async function findStrays(
       ? { ...ofOwnDatabase, mend: ofSpareDatabase.mend }
       : ofSpareDatabase;
     findings.push(...(await ask(cluster, database, [question], `${database} of the ${side} cluster: `)));
+  }
+  return findings;
+}
+
+/** An import refuses these too, but only when the databases before it have switched. */
+export async function findLateTables(old: OpenCluster, databases: readonly string[]): Promise<Finding[]> {
+  const findings: Finding[] = [];
+  for (const database of databases) {
+    findings.push(...(await ask(old, database, [ofServingDatabase], `${database}: `)));
   }
   return findings;
 }
