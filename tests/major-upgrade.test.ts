@@ -2,6 +2,7 @@
 import { existsSync } from "node:fs";
 import { freePortRange } from "@quorate/common";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import pg from "pg";
 import t from "tap";
 import { checkLogins, factsSql, makeShop, Shop, shopUrl, sql } from "./major/shop.ts";
 
@@ -16,7 +17,12 @@ t.test("there, back, and there for good", async (t) => {
   await sql(cluster.superuser("n1", "postgres"), "grant create on schema public to web");
   const before = await sql(shopUrl(cluster), factsSql);
   const words = ["cluster", "upgrade", "--major", "18"];
-  const ports = `--port-offset=${(await freePortRange()) - cluster.basePort}`;
+  const offset = (await freePortRange()) - cluster.basePort;
+  const ports = `--port-offset=${offset}`;
+  const twin = shopUrl(cluster, Number(new URL(cluster.url("n1")).port) + offset).replace(
+    "/shop",
+    "/postgres",
+  );
 
   await sql(cluster.superuser("n1"), "create table keyless (n int); create publication all_of_it");
   await sql(cluster.superuser("n1", "postgres"), "create table misplaced ()");
@@ -35,7 +41,9 @@ t.test("there, back, and there for good", async (t) => {
     shop.step(more.join(" "), major, () => done(t, cluster, ...words, ...more));
   // Other tests run at the same time.
   const patient = "--most-pause=20s";
+  await sql(cluster.superuser("n1"), "grant set on parameter log_statement to web; alter role web createdb");
   await step(17, ports);
+  await sql(cluster.superuser("n1"), "revoke set on parameter log_statement from web");
   await step(18, "--switch", patient);
   await t.rejects(
     sql(cluster.superuser("n1", "shop"), "delete from orders"),
@@ -49,10 +57,26 @@ t.test("there, back, and there for good", async (t) => {
     await sql(place, "drop table stray");
   };
   await refusesToLose("--complete", cluster.superuser("n1", "shop"));
+  const admin = new pg.Client(shopUrl(cluster).replace("/shop", "/postgres")).on("error", () => undefined);
+  await admin.connect();
+  t.teardown(() => admin.end());
+  const versionOfAdmin = async () => (await admin.query("show server_version")).rows[0].server_version;
+  await admin.query("create database later");
+  t.match(await quorate(...words, "--reverse", "--dir", cluster.dir), {
+    code: 1,
+    stderr: /has the database later/,
+  });
+  await admin.query("drop database later");
   await step(17, "--reverse", patient);
+  t.match(await versionOfAdmin(), /^17/, "a session in postgres goes back with the others");
   await checkLogins(t, cluster);
-  await refusesToLose("--cancel", shopUrl(cluster).replace("/shop", "/postgres"));
-  await step(18, "--switch", patient);
+  await refusesToLose("--cancel", twin);
+  const idler = sql(shopUrl(cluster).replace("/shop", "/postgres"), "select pg_sleep(600)");
+  await Promise.all([
+    t.rejects(idler, "--cancel-after reaches a transaction in postgres"),
+    step(18, "--switch", patient, "--cancel-after=5s"),
+  ]);
+  t.match(await versionOfAdmin(), /^18/, "and forth");
   await step(18, "--compare");
   // A single node has nobody to hand over to, so its restart ends open transactions.
   await shop.end();

@@ -349,6 +349,17 @@ t.test("TLS to the old server checks what the import says", async (t) => {
   }
 });
 
+t.test("the old server of an ordinary import has no say in the logins of a major upgrade", async (t) => {
+  const { gateway, sql } = await scene(t, {
+    authentication: { method: "scram" },
+    upgrade: { portOffset: 100, systemIdentifier: "1" },
+  });
+  await sql("new", "create role keeper login password 'ours'");
+  await sql("old", "create role keeper login password 'theirs'");
+  await t.resolves(gateway.client({ user: "keeper", password: "ours" }));
+  await t.rejects(gateway.client({ user: "keeper", password: "theirs" }), { code: "28P01" });
+});
+
 t.test("when the import has ended, the gateway asks no more", async (t) => {
   const { login, switchTo, sql, database, watches } = await scene(t);
   const other = await login({ database: "postgres" });

@@ -45,7 +45,7 @@ export function shopUrl(cluster: TestCluster, port?: number): string {
 
 /** All that must be the same afterwards, besides the orders. */
 export const factsSql = `select current_setting('work_mem'), current_setting('search_path'), current_setting('random_page_cost'),
-  has_function_privilege('pg_sleep_for(interval)', 'execute'),
+  has_function_privilege('pg_sleep_for(interval)', 'execute'), has_parameter_privilege('log_statement', 'set'),
   pg_has_role('staff', 'member'), (select rolsuper from pg_roles where rolname = 'boss'),
   (select tableowner from pg_tables where tablename = 'notes'), (select text from notes where text = 'OURS'),
   array(select concat_ws(' ', datname, datdba::regrole, datconnlimit) from pg_database order by 1),
@@ -56,18 +56,17 @@ export const factsSql = `select current_setting('work_mem'), current_setting('se
 /** While the old cluster serves behind the new one's gateways. A pooled connection would let anybody in. */
 export async function checkLogins(test: Test, cluster: TestCluster): Promise<void> {
   const old = cluster.superuser(await cluster.leader());
-  const login = (password: string, database = "shop") =>
-    sql(
-      shopUrl(cluster).replace("web:secret", `clerk:${password}`).replace("/shop", `/${database}`),
-      "select 1",
-    );
+  const login = (password: string, database = "shop", text = "select 1") =>
+    sql(shopUrl(cluster).replace("web:secret", `clerk:${password}`).replace("/shop", `/${database}`), text);
   await login("first");
   await sql(old, "alter role clerk password 'second'");
   await test.rejects(login("first"), { code: "28P01" }, "the former password is refused");
   await test.rejects(login("first", "postgres"), { code: "28P01" }, "also where no import leads");
   await test.resolves(login("second"), "the present one works");
+  await test.resolves(login("second", "postgres", "alter role clerk password 'third'"), "also in postgres");
+  await test.rejects(login("second"), { code: "28P01" }, "a change that is made there counts");
   await sql(old, "alter role clerk nologin");
-  await test.rejects(login("second"), { code: "28000" }, "a locked role is refused");
+  await test.rejects(login("third"), { code: "28000" }, "a locked role is refused");
   await sql(old, "drop role clerk");
   await test.rejects(login("first"), { code: "28P01" }, "a dropped role is refused");
 }

@@ -1,5 +1,6 @@
 /** Queries on a new connection, before any client gets it. */
 import type { Facts } from "../facts/facts.ts";
+import { guideSql } from "../imports/guides.ts";
 import type { Connection } from "./connection.ts";
 import { aboutDatabaseSql, functionNamesSql } from "./probe.ts";
 
@@ -14,12 +15,20 @@ export type Surroundings = {
   readonly identity: string | undefined;
   /** The database is being imported: another server may serve it. */
   readonly isImport: boolean;
+  /** In a major upgrade: the imported database that this one goes with. */
+  readonly guide?: string | undefined;
 };
 
 /** `done` isn't called if the connection is lost over it. */
-export function lookAround(server: Connection, facts: Facts, done: (found: Surroundings) => void): void {
+export function lookAround(
+  server: Connection,
+  facts: Facts,
+  lacksGuide: boolean,
+  done: (found: Surroundings) => void,
+): void {
+  const sql = lacksGuide ? `${aboutDatabaseSql}; ${guideSql}` : aboutDatabaseSql;
   if (facts.knowsFunctions) {
-    lookAtDatabase(server, done);
+    lookAtDatabase(server, done, sql);
     return;
   }
   server.internal(functionNamesSql, (result) => {
@@ -29,18 +38,14 @@ export function lookAround(server: Connection, facts: Facts, done: (found: Surro
     if (result.error === undefined) {
       facts.addSafeFunctions(result.rows.map((row) => row[0] ?? ""));
     }
-    lookAtDatabase(server, done);
+    lookAtDatabase(server, done, sql);
   });
 }
 
 /** A role's own limits may be too short for it. */
-const patientSql = `SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; ${aboutDatabaseSql}`;
+const patientSql = "SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; ";
 
-function lookAtDatabase(
-  server: Connection,
-  done: (found: Surroundings) => void,
-  sql = aboutDatabaseSql,
-): void {
+function lookAtDatabase(server: Connection, done: (found: Surroundings) => void, sql: string): void {
   server.internal(sql, (result) => {
     if (server.phase === "closed") {
       return;
@@ -48,10 +53,10 @@ function lookAtDatabase(
     const isOurs = server.endpoint.foreign === undefined;
     // Without an answer this may be the copy of an import. A catalog that is closed to the role (class 42) stays so.
     if (isOurs && result.error !== undefined && !result.error.code.startsWith("42")) {
-      if (sql === patientSql) {
+      if (sql.startsWith(patientSql)) {
         server.close(`its first query has failed: ${result.error.message}`);
       } else {
-        lookAtDatabase(server, done, patientSql);
+        lookAtDatabase(server, done, patientSql + sql);
       }
       return;
     }
@@ -63,6 +68,7 @@ function lookAtDatabase(
       loginTriggers: loginTriggers === "true",
       identity: isOurs ? (identity ?? undefined) : undefined,
       isImport: isOurs && serves != null,
+      guide: result.rows[1]?.[0] ?? undefined,
     });
   });
 }

@@ -335,14 +335,14 @@ export class Pool implements ConnectionOwner {
     }
     this.#stock.connected();
     this.#target.reached();
-    lookAround(server, this.host.facts, (found) => {
+    lookAround(server, this.host.facts, this.host.imports.lacksGuide(this.account.database), (found) => {
       this.known.found(found);
       if (!this.belongsTo(found.identity)) {
         this.end();
       }
       this.account.learn(found.identity);
-      if (found.isImport) {
-        this.host.imports.found(this);
+      if (found.isImport || found.guide !== undefined) {
+        this.host.imports.found(this, found.guide);
       }
       this.release(server);
     });

@@ -31,11 +31,11 @@ const isOwn = (name: string): boolean => name.startsWith(ownPrefix);
 const servingPrefix = `${ownPrefix}\0\0`;
 
 /** The database whose import, if there is one, says where the pool leads. */
-function guideOf(name: string, { account }: Pool): string | undefined {
+function guideOf(name: string, { account }: Pool, imports: Imports): string | undefined {
   if (name.startsWith(servingPrefix)) {
     return name.slice(servingPrefix.length);
   }
-  return isOwn(name) ? undefined : account.database;
+  return isOwn(name) ? undefined : imports.guideOf(account.database);
 }
 
 export class Pools implements PoolHost {
@@ -67,9 +67,12 @@ export class Pools implements PoolHost {
       () => this.nowMs(),
     );
     this.imports = new Imports({
+      isUpgrade: shared.config.upgrade !== undefined,
       view: () => options.leaders.view,
       pools: (database) =>
-        [...this.#all].flatMap(([name, pool]) => (guideOf(name, pool) === database ? [pool] : [])),
+        [...this.#all].flatMap(([name, pool]) =>
+          guideOf(name, pool, this.imports) === database ? [pool] : [],
+        ),
       oldCluster: (sidecars, changed) => new OldCluster(shared, sidecars, changed),
       sessions: () => clients().values(),
       watchPool: (database) => this.#own(`${ownPrefix}\0${database}`, meetingDatabase, undefined),
@@ -183,7 +186,7 @@ export class Pools implements PoolHost {
   }
 
   #lead(name: string, pool: Pool, view: View): void {
-    const guide = guideOf(name, pool);
+    const guide = guideOf(name, pool, this.imports);
     const imported = guide === undefined ? undefined : this.imports.get(guide);
     if (imported === undefined) {
       pool.follow(view);

@@ -15,6 +15,7 @@ import { Watch, type Watcher } from "./watch.ts";
 
 /** What an import needs of its worker. */
 export type ImportHost = {
+  readonly isUpgrade: boolean;
   view(): View;
   /** Those of clients, and the one that looks up their logins in a major upgrade. */
   pools(database: string): readonly Pool[];
@@ -177,6 +178,8 @@ export class Import implements Watcher {
       for (const session of this.#host.sessions()) {
         if (session.branch.pool.account.database === this.database) {
           cross(session, typeIds);
+        } else if (pools.includes(session.branch.pool)) {
+          cross(session, new Map()); // it only has this database as its guide
         }
       }
     }

@@ -1,26 +1,52 @@
 /** The imported databases that a worker has pools for. As a rule there are none. */
 import type { Pool } from "../backend/pool.ts";
+import { needsGuide } from "./guides.ts";
 import { Import, type ImportHost } from "./import.ts";
 
 export class Imports {
   readonly #host: ImportHost;
   readonly #all = new Map<string, Import>();
+  readonly #guides = new Map<string, string>();
 
   constructor(host: ImportHost) {
     this.#host = host;
   }
 
   get(database: string): Import | undefined {
-    return this.#all.get(database);
+    return this.#all.get(this.guideOf(database));
   }
 
-  /** A new connection of this pool has found that its database is an import. */
-  found(pool: Pool): void {
+  /** The database whose import says where the clients of this one go. As a rule that is the same. */
+  guideOf(database: string): string {
+    return this.#guides.get(database) ?? database;
+  }
+
+  lacksGuide(database: string): boolean {
+    return this.#host.isUpgrade && needsGuide(database) && this.get(database) === undefined;
+  }
+
+  /** Does nothing unless the database lacks one. */
+  guide(database: string, guide: string, nowMs: number): void {
+    if (this.lacksGuide(database)) {
+      this.#guides.set(database, guide);
+      this.expect(guide, nowMs);
+      for (const pool of this.#host.pools(guide)) {
+        this.get(guide)?.lead(pool);
+      }
+    }
+  }
+
+  /** A new connection of this pool has found that its database is an import, or has a guide. */
+  found(pool: Pool, guide: string | undefined): void {
     const { database } = pool.account;
-    if (!this.#host.pools(database).includes(pool)) {
+    if (!this.#host.pools(this.guideOf(database)).includes(pool)) {
       return; // the gateway's own pools stay with the cluster
     }
-    this.expect(database, pool.host.nowMs());
+    if (guide === undefined) {
+      this.expect(database, pool.host.nowMs());
+    } else {
+      this.guide(database, guide, pool.host.nowMs());
+    }
   }
 
   /** The leader has said that the database is an import. */

@@ -1,18 +1,18 @@
 /** In a major upgrade a worker finds the old cluster before it takes clients over. Otherwise they would wait for that. */
 import { setTimeout as sleep } from "node:timers/promises";
-import { importSettingSql } from "@quorate/config/import-route.ts";
 import type { InternalResult } from "../backend/holder.ts";
 import { Job } from "../backend/job.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Worker } from "../worker.ts";
+import { upgradedSql } from "./guides.ts";
 
 const patienceMs = 3_000;
 /** Each one costs a connection in both clusters, also if no client comes. */
 const mostDatabases = 4;
 
 const busiestSql =
-  `SELECT d.datname FROM pg_catalog.pg_database d WHERE ${importSettingSql("serves", "d.datname")} OPERATOR(pg_catalog.=) 'old' ` +
-  `ORDER BY pg_catalog.pg_stat_get_db_xact_commit(d.oid) DESC LIMIT ${mostDatabases}`;
+  `SELECT datname FROM ${upgradedSql} WHERE side OPERATOR(pg_catalog.=) 'old' ` +
+  `ORDER BY pg_catalog.pg_stat_get_db_xact_commit(oid) DESC LIMIT ${mostDatabases}`;
 
 /** It never fails: the first client finds whatever is missing. */
 export async function reachOld({ pools, options }: Worker): Promise<void> {

@@ -1,14 +1,13 @@
 /** In a major upgrade roles are changed in the cluster that serves. While that is the old one, it decides on logins. */
-import { importSettingSql } from "@quorate/config/import-route.ts";
 import { type Answer, Lookups, quoted } from "../backend/lookups.ts";
 import type { Pools } from "../backend/pools.ts";
 import type { UserEntry } from "../session/access.ts";
 import { Directory } from "../session/directory.ts";
+import { upgradedSql } from "./guides.ts";
 
 /** A database that is no import, such as postgres, goes with the first one that is. */
 const servingSql = (database: string): string =>
-  `SELECT datname, side FROM (SELECT d.datname, ${importSettingSql("serves", "d.datname")} AS side ` +
-  "FROM pg_catalog.pg_database d) sides WHERE side IS NOT NULL " +
+  `SELECT datname, side FROM ${upgradedSql} ` +
   `ORDER BY datname OPERATOR(pg_catalog.<>) ${quoted(database)}, datname LIMIT 1`;
 
 /** Pools belong to the ids of the new cluster, whichever one serves. */
@@ -44,6 +43,8 @@ export class UpgradeLogins {
         done(error === undefined ? ours : undefined, error);
         return;
       }
+      // The new cluster may refuse the present password, so no connection could find this out.
+      this.#pools().imports.guide(database, imported, this.#pools().nowMs());
       const directory =
         this.#directories.get(imported) ??
         new Directory(() => this.#pools().ofGatewayBeside(imported), this.#keepMs);

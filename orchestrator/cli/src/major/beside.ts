@@ -193,7 +193,7 @@ async function checkStep(
     await checkNothingStays(upgrade, imports);
   }
   const onlyNew =
-    step === "cancel" && force !== true && isInFront(upgrade)
+    (step === "reverse" || (step === "cancel" && force !== true)) && isInFront(upgrade)
       ? lackingImports(await databasesOf(upgrade.next), imports)
       : [];
   if (onlyNew.length > 0) {

@@ -4,30 +4,44 @@ import pg from "pg";
 import { type Both, rightsSql } from "../shards/copy-accounts.ts";
 import { column } from "../shards/sessions.ts";
 
-/** How they differ from those after initdb or CREATE EXTENSION. `$1`: also in the schemas that a dump would bring. */
-const changedRightsSql = `
+const objectsSql = `
   with objects (catalog, id, part, schema, target, acl, usual) as (
     select tableoid, oid, 0, pronamespace, 'on routine ' || oid::regprocedure, proacl, acldefault('f', proowner) from pg_proc
     union all select tableoid, oid, 0, oid, format('on schema %I', nspname), nspacl, acldefault('n', nspowner) from pg_namespace
     union all select tableoid, oid, 0, relnamespace, 'on table ' || oid::regclass, relacl,
       acldefault(case relkind when 'S' then 's' else 'r' end::"char", relowner) from pg_class
     union all select c.tableoid, c.oid, attnum, relnamespace, format('(%I) on table %s', attname, c.oid::regclass), attacl, null
-      from pg_class c join pg_attribute on attrelid = c.oid where not attisdropped)
-  select format(command, privilege_type, target, coalesce(nullif(grantee, 0)::regrole::text, 'public'),
-    case when is_grantable then 'with grant option' end)
+      from pg_class c join pg_attribute on attrelid = c.oid where not attisdropped)`;
+
+type Change = { readonly target: string; readonly sql: string; readonly undoSql: string };
+
+/** How they differ from those after initdb or CREATE EXTENSION. `$1`: also in the schemas that a dump would bring. */
+const changedRightsSql = `${objectsSql}
+  select target, format(command, variadic words) as sql, format(undo, variadic words) as "undoSql"
   from objects join pg_namespace n on n.oid = schema
   left join pg_init_privs on (classoid, objoid, objsubid) = (catalog, id, part),
-  lateral (values ('revoke %s %s from %s', coalesce(initprivs, usual), acl),
-    ('grant %s %s to %s %s', acl, coalesce(initprivs, usual))) ways (command, these, but),
+  lateral (values ('revoke %s %s from %s', 'grant %s %s to %s %s', coalesce(initprivs, usual), acl),
+    ('grant %s %s to %s %s', 'revoke %s %s from %s cascade', acl, coalesce(initprivs, usual))) ways (command, undo, these, but),
   lateral (select grantee, privilege_type, is_grantable from unnest(these) item, aclexplode(array[item])
-    except select grantee, privilege_type, is_grantable from unnest(but) item, aclexplode(array[item])) changes
+    except select grantee, privilege_type, is_grantable from unnest(but) item, aclexplode(array[item])) changes,
+  lateral (select array[privilege_type, target, coalesce(nullif(grantee, 0)::regrole::text, 'public'),
+    case when is_grantable then 'with grant option' end]) spelled (words)
   where acl is not null and (nspname in ('pg_catalog', 'quorate') or $1 and nspname !~ '^(pg_|information_schema$)')
   order by command desc`;
 
 /** On the objects of PostgreSQL and Quorate. Returns the statements whose object the new cluster lacks. */
 export async function copySystemRights({ home, added }: Both, isOwnDatabase: boolean): Promise<string[]> {
+  const changesOf = async (session: pg.Client) =>
+    (await session.query<Change>(changedRightsSql, [isOwnDatabase])).rows;
+  const wanted = (await changesOf(home)).map(({ sql }) => sql);
+  const outdated = (await changesOf(added)).filter(({ sql }) => !wanted.includes(sql)).reverse();
+  // The source says nothing about an object that only the other version has.
+  const knownSql = `${objectsSql} select target from objects where target = any($1)`;
+  const known =
+    outdated.length === 0 ? [] : await column(home, knownSql, [outdated.map(({ target }) => target)]);
+  const undoing = outdated.filter(({ target }) => known.includes(target)).map(({ undoSql }) => undoSql);
   const left: string[] = [];
-  for (const sql of await column(home, changedRightsSql, [isOwnDatabase])) {
+  for (const sql of [...undoing, ...wanted]) {
     await added
       .query(sql)
       .catch((error: unknown) =>

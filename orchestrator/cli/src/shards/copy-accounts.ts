@@ -47,7 +47,9 @@ export const psql = [
 
 const rolesSql = "select rolname from pg_roles where rolname !~ '^pg_'";
 const revokesSql = `select format('revoke %s from %s granted by %s cascade;', roleid::regrole, member::regrole, grantor::regrole)
-  from pg_auth_members where member::regrole::text !~ '^pg_'`;
+  from pg_auth_members where member::regrole::text !~ '^pg_'
+  union all select format('revoke all on parameter %I from %s cascade;', parname, coalesce(nullif(grantee, 0)::regrole::text, 'public'))
+  from pg_parameter_acl, aclexplode(paracl) where grantee <> grantor`;
 
 /** In one transaction, which also takes back what an earlier attempt has copied. */
 export async function copyRoles(way: Way, { home, added }: Both): Promise<void> {
