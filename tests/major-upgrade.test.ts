@@ -57,9 +57,13 @@ t.test("there, back, and there for good", async (t) => {
     await sql(place, "drop table stray");
   };
   await refusesToLose("--complete", cluster.superuser("n1", "shop"));
-  const admin = new pg.Client(shopUrl(cluster).replace("/shop", "/postgres")).on("error", () => undefined);
-  await admin.connect();
-  t.teardown(() => admin.end());
+  const enterPostgres = async (): Promise<pg.Client> => {
+    const client = new pg.Client(shopUrl(cluster).replace("/shop", "/postgres")).on("error", () => undefined);
+    await client.connect();
+    t.teardown(() => client.end());
+    return client;
+  };
+  const admin = await enterPostgres();
   const versionOfAdmin = async () => (await admin.query("show server_version")).rows[0].server_version;
   await admin.query("create database later");
   t.match(await quorate(...words, "--reverse", "--dir", cluster.dir), {
@@ -71,11 +75,10 @@ t.test("there, back, and there for good", async (t) => {
   t.match(await versionOfAdmin(), /^17/, "a session in postgres goes back with the others");
   await checkLogins(t, cluster);
   await refusesToLose("--cancel", twin);
-  const idler = sql(shopUrl(cluster).replace("/shop", "/postgres"), "select pg_sleep(600)");
-  await Promise.all([
-    t.rejects(idler, "--cancel-after reaches a transaction in postgres"),
-    step(18, "--switch", patient, "--cancel-after=5s"),
-  ]);
+  const idler = await enterPostgres();
+  await idler.query("begin; select pg_current_xact_id()");
+  await step(18, "--switch", patient, "--cancel-after=5s");
+  await t.rejects(idler.query("commit"), "--cancel-after reaches a transaction in postgres");
   t.match(await versionOfAdmin(), /^18/, "and forth");
   await step(18, "--compare");
   // A single node has nobody to hand over to, so its restart ends open transactions.
