@@ -156,6 +156,7 @@ await t.test("a failover without the operator and the API server", (t) =>
       const { pod } = await shop.leader();
       const server = () => shop.value("select pg_postmaster_start_time()::text").catch(() => undefined);
       const before = await server();
+      t.teardown(() => kubectl("scale -n quorate deployment quorate-operator --replicas=1"));
       await kubectl("scale -n quorate deployment quorate-operator --replicas=0");
       await kubectl("wait -n quorate pods --all --for=delete --timeout=5m");
       // It waits in the pod until the API server is away.
