@@ -27,7 +27,9 @@ function whyUnfit(facts: Facts, shard: Shard, node: RosterNode): string | undefi
   if (state === "silent" && (pod?.awayMs ?? 0) >= spec.replaceAfterSeconds * 1_000) {
     return "its machine or volume has been away for too long";
   }
-  if (state === "silent" && new RegExp(`\\b(EIO|EROFS): .*${mounts.data}`).test(pod?.problem ?? "")) {
+  const hasDiskError = new RegExp(`\\b(EIO|EROFS): .*${mounts.data}`).test(pod?.problem ?? "");
+  // Only for a node that has worked. Broken storage would otherwise get new volumes without end.
+  if (state === "silent" && hasDiskError && cohortOf(facts, shard).includes(node.id)) {
     return "its disk fails";
   }
   if (node.className !== spec.storage.className) {

@@ -38,7 +38,7 @@ async function backUp(job: Job, { api, namespace, database, report }: Context): 
     const message =
       spec === undefined
         ? `There is no cluster ${cluster}`
-        : `Waiting until ${cluster} takes writes, and has made its first backup`;
+        : `Waiting until ${cluster} has a leader, and has made its first backup`;
     return { phase: "Waiting", message };
   }
   await report({ phase: "Running", message: `Making a backup of ${cluster}` });
@@ -89,7 +89,7 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
   }
   if (spec.shards !== undefined && point === undefined) {
     return failed(
-      `${cluster} takes no writes, so its restore points can't be read. Use spec.restore of a new Cluster, with what a Backup's status says`,
+      `${cluster} lacks a leader, so its restore points can't be read. Use spec.restore of a new Cluster, with what a Backup's status says`,
     );
   }
   if (database(cluster) === undefined) {
