@@ -136,6 +136,8 @@ export type Outcome =
       readonly shortages: readonly Shortage[];
       readonly retryAfterMs: number;
       readonly highestTerm: Term;
+      /** The newest log grew after its report: a fenced leader still flushes what it had inserted. No node is at fault. */
+      readonly logGrew?: true;
     };
 
 export type Phase =

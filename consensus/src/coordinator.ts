@@ -307,11 +307,13 @@ function onFetchReply(work: Work, result: CallResult): void {
     return;
   }
   // I5: the same position means the same log.
-  if (comparePositions(result.position, phase.plan.target) !== 0) {
+  const order = comparePositions(result.position, phase.plan.target);
+  if (order !== 0) {
     fail(
       work,
       `${phase.plan.candidate} fetched up to another position than the end of the log of ${phase.plan.newest}`,
       [],
+      order > 0 ? { logGrew: true } : {},
     );
     return;
   }
@@ -482,7 +484,7 @@ function failForShortages(work: Work, shortages: readonly Shortage[]): void {
   fail(work, reasons.join(". "), shortages);
 }
 
-function fail(work: Work, reason: string, shortages: readonly Shortage[]): void {
+function fail(work: Work, reason: string, shortages: readonly Shortage[], more?: { logGrew?: true }): void {
   const { attempt } = work;
   const failedAttempts = work.state.failedAttempts + 1;
   const retryAfterMs = backoffMs(failedAttempts, attempt.request.jitter, work.state.options);
@@ -491,6 +493,6 @@ function fail(work: Work, reason: string, shortages: readonly Shortage[]): void 
   const { highestTerm } = work.state;
   work.effects.push({
     kind: "finished",
-    outcome: { kind: "failed", term: attempt.term, reason, shortages, retryAfterMs, highestTerm },
+    outcome: { kind: "failed", term: attempt.term, reason, shortages, retryAfterMs, highestTerm, ...more },
   });
 }

@@ -17,6 +17,8 @@ export const defaultPlannedChangeOptions: PlannedChangeOptions = {
   catchUpTimeoutMs: 5_000,
 };
 
+const mostAttempts = 3;
+
 export type PlannedChangeRequest = {
   readonly leader: NodeId;
   readonly term: Term;
@@ -28,7 +30,7 @@ export type PlannedChangeRequest = {
 export type PlannedChangeState =
   | { readonly kind: "quiescing"; readonly request: PlannedChangeRequest }
   | { readonly kind: "catchingUp"; readonly request: PlannedChangeRequest; readonly target: Lsn }
-  | { readonly kind: "changing"; readonly request: PlannedChangeRequest }
+  | { readonly kind: "changing"; readonly request: PlannedChangeRequest; readonly attempt: number }
   | {
       readonly kind: "finished";
       readonly request: PlannedChangeRequest;
@@ -101,7 +103,7 @@ export function stepPlannedChange(state: PlannedChangeState, event: PlannedChang
     case "catchingUp":
       return onCatchUp(state, event);
     case "changing":
-      return event.kind === "changed" ? onChanged(state.request, event.outcome) : keep(state);
+      return event.kind === "changed" ? onChanged(state.request, state.attempt, event.outcome) : keep(state);
     case "finished":
       return keep(state);
     default:
@@ -123,14 +125,18 @@ function onCatchUp(
     event.leader === request.leader &&
     event.term === request.term &&
     event.flushedLsn >= target;
-  if (!caughtUp) {
-    return keep(state);
-  }
-  const { to: candidate, reason } = request;
-  return { state: { kind: "changing", request }, effects: [{ kind: "changeLeader", candidate, reason }] };
+  return caughtUp ? change(request, 1) : keep(state);
 }
 
-function onChanged(request: PlannedChangeRequest, outcome: Outcome): PlannedChangeStep {
+function change(request: PlannedChangeRequest, attempt: number): PlannedChangeStep {
+  const { to: candidate, reason } = request;
+  return {
+    state: { kind: "changing", request, attempt },
+    effects: [{ kind: "changeLeader", candidate, reason }],
+  };
+}
+
+function onChanged(request: PlannedChangeRequest, attempt: number, outcome: Outcome): PlannedChangeStep {
   switch (outcome.kind) {
     case "established":
       return finish(
@@ -140,6 +146,9 @@ function onChanged(request: PlannedChangeRequest, outcome: Outcome): PlannedChan
         [],
       );
     case "failed":
+      if (outcome.logGrew && attempt < mostAttempts) {
+        return change(request, attempt + 1);
+      }
       // If the leader was recruited, it is fenced and refuses this. Otherwise it continues.
       return giveUp(request, outcome.reason);
     default:

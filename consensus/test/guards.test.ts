@@ -24,6 +24,7 @@ import {
   term,
 } from "../src/index.ts";
 import type { FenceReport } from "../src/node-types.ts";
+import { defaultPlannedChangeOptions, stepPlannedChange } from "../src/planned-change.ts";
 
 const ids = ["n1", "n2"].map(nodeId);
 const [n1, n2] = ids as [(typeof ids)[0], (typeof ids)[0]];
@@ -154,6 +155,30 @@ t.test("a candidate leads only with exactly the log that it was to fetch", async
   t.match(fetched(5, 99), /^failed: n2 fetched up to another position/);
   t.match(fetched(4, 100), /^failed: n2 fetched up to another position/);
   t.match(fetched(5, 101), /^failed: n2 fetched up to another position/);
+});
+
+t.test("a switchover tries again when the old leader's log grew after its report", async (t) => {
+  const request = {
+    leader: nodeId("n1"),
+    term: term(5),
+    to: nodeId("n2"),
+    reason: "",
+    options: defaultPlannedChangeOptions,
+  };
+  const next = (at: number, attempt: number) => {
+    const result = { kind: "fetched", position: { term: term(5), lsn: lsn(at) } } as const;
+    return coordinatorWith()
+      .feed({ kind: "reply", callId: "6/fetch/n2", result })
+      .filter((effect) => effect.kind === "finished")
+      .flatMap(
+        ({ outcome }) =>
+          stepPlannedChange({ kind: "changing", request, attempt }, { kind: "changed", outcome }).effects,
+      )
+      .at(-1)?.kind;
+  };
+  t.equal(next(101, 1), "changeLeader");
+  t.equal(next(101, 3), "finished", "not for ever");
+  t.equal(next(99, 1), "finished", "control: another failure");
 });
 
 t.test("a leader change brings in a ruleset only if it is newer than all in the log", async (t) => {
