@@ -24,6 +24,7 @@ t.test(
     const made: Connection[] = [];
     const host = {
       facts: { knowsFunctions: true },
+      imports: { lacksGuide: () => false },
       processes: new Map(),
       nowMs: () => nowMs,
       connect(server: Connection) {
@@ -128,6 +129,7 @@ t.test("a connection whose client read too slowly is read again for the next one
   const made: Connection[] = [];
   const host = {
     facts: { knowsFunctions: true },
+    imports: { lacksGuide: () => false },
     processes: new Map(),
     nowMs: () => 0,
     connect: (server: Connection) => made.push(server) && link,

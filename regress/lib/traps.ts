@@ -5,8 +5,8 @@
  */
 import { lstat } from "node:fs/promises";
 import path from "node:path";
-import { sleep } from "@quorate/common";
-import { type Known, nextSpace, take } from "@quorate/lab/load/known.ts";
+import { runAsPostgres, sleep } from "@quorate/common";
+import { type Known, take } from "@quorate/lab/load/known.ts";
 import type { Server } from "@quorate/lab/servers/cluster.ts";
 import type pg from "pg";
 
@@ -181,12 +181,17 @@ const fileNumbers: Trap = {
 
 const tablespace: Trap = {
   name: "a tablespace whose removal is undone",
-  set: ({ old, known, servers, mark }) => {
+  set: ({ old, servers, mark }) => {
     const [space, table] = [`trap_space_${mark}`, `trap_in_space_${mark}`];
     let oid = "";
     return {
       before: async () => {
-        await old.sql(`create tablespace ${space} location '${nextSpace(known)}'`);
+        // A place of its own: a long run uses up those of the load.
+        const make = 'mkdir "$1" && sync -f "$1"';
+        for (const { data } of servers) {
+          await runAsPostgres("sh", ["-c", make, "sh", path.join(data, "spaces", space)]);
+        }
+        await old.sql(`create tablespace ${space} location '/proc/self/cwd/spaces/${space}'`);
         oid = (await old.value(`select oid from pg_tablespace where spcname = '${space}'`)) ?? "";
         await old.sql("checkpoint");
       },
