@@ -153,21 +153,28 @@ await t.test("a failover without the operator and the API server", (t) =>
   shop.underLoad(
     t,
     async () => {
-      const { pod } = await shop.leader();
-      const server = () => shop.value("select pg_postmaster_start_time()::text").catch(() => undefined);
+      const { id, pod, machine } = await shop.leader();
+      const pool = await shop.pool(); // now, because it reads a secret
+      t.teardown(() => pool.end());
+      const server = () =>
+        pool.query("select pg_postmaster_start_time()::text as at").then(
+          ({ rows }) => rows[0].at,
+          () => undefined,
+        );
       const before = await server();
       t.teardown(() => kubectl("scale -n quorate deployment quorate-operator --replicas=1"));
       await kubectl("scale -n quorate deployment quorate-operator --replicas=0");
       await kubectl("wait -n quorate pods --all --for=delete --timeout=5m");
-      // It waits in the pod until the API server is away.
-      const crash = `while (: </dev/tcp/$KUBERNETES_SERVICE_HOST/443); do sleep 1; done; kill -KILL $(head -1 node/data/postmaster.pid)`;
-      await lab.kubectl("exec", pod, "--", "bash", "-c", `(${crash}) &>/dev/null &`);
+      const container = await field(`pod ${pod}`, ".status.containerStatuses[0].containerID");
       await lab.stopApi();
-      await until("another leader", async () => ![before, undefined].includes(await server())).finally(
-        lab.startApi,
-      );
+      try {
+        await lab.killContainer(machine, container);
+        await until("another leader", async () => ![before, undefined].includes(await server()));
+      } finally {
+        await lab.startApi();
+      }
       await kubectl("scale -n quorate deployment quorate-operator --replicas=1");
-      await shop.change({ replaceAfterSeconds: 601 });
+      t.not((await shop.change({ replaceAfterSeconds: 601 })).leader, id);
     },
     inFlight,
   ),

@@ -10,7 +10,7 @@ import { toolsOf } from "./api-server.ts";
 import type { Orders } from "./hub-main.ts";
 import { productImage } from "./images.ts";
 import { forward, machines } from "./network.ts";
-import { whyNoKubernetes } from "./programs.ts";
+import { shell, whyNoKubernetes } from "./programs.ts";
 
 export type Kubernetes = ReturnType<typeof attach>;
 
@@ -61,6 +61,13 @@ export function attach(directory: string) {
     async loadImage(tag = "quorate:lab", { version }: { readonly version?: string } = {}): Promise<void> {
       await order("load", await productImage(mkdtempSync(`${directory}/image-`), tag, version));
     },
+    /** By the ID in its pod's status. It needs no API server. */
+    killContainer: (machine: string, id: string) =>
+      shell(
+        'ctr --address "$1" --namespace k8s.io tasks kill --all --signal KILL "$2"',
+        `${directory}/${machine}/containerd.sock`,
+        path.basename(id),
+      ),
     killMachine: (name: string) => order("killMachine", name),
     /** Returns when Kubernetes calls it ready. */
     startMachine: (name: string) => order("startMachine", name),
