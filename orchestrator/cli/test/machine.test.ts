@@ -13,6 +13,7 @@ import { addNode } from "../src/cohort.ts";
 import { backupOption } from "../src/machine/backup-option.ts";
 import { checkShared, joinNode } from "../src/machine/join.ts";
 import { parseAddresses, portsFrom } from "../src/machine/places.ts";
+import { init } from "../src/machine/verbs.ts";
 import { workTogether } from "../src/upgrade.ts";
 
 const dir = mkdtempSync(path.join(tmpdir(), "quorate-machine-"));
@@ -83,4 +84,12 @@ t.test("addresses, buckets, releases", async (test) => {
     ].map(workTogether),
     [true, false, false],
   );
+});
+
+t.test("init names the option that is invalid", async (test) => {
+  const options = { dir: path.join(dir, "invalid"), address: "127.0.0.1" };
+  const code = "bad_option";
+  await test.rejects(init({ ...options, major: "16" }), { code, message: /^--major "16" .*17 or 18/ });
+  await test.rejects(init({ ...options, names: "a b" }), { code, message: /^--names "a b" .*Write names/ });
+  test.notOk(existsSync(options.dir));
 });

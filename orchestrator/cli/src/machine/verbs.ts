@@ -2,6 +2,7 @@
 
 import { existsSync } from "node:fs";
 import path from "node:path";
+import { messageOf } from "@quorate/common";
 import { type NodeWish, newToken, nodeWishSchema, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -73,6 +74,15 @@ export function wishOf(options: object): NodeWish {
   return parsed.data;
 }
 
+/** The value may come from a variable, so the command line's parser hasn't checked it. */
+function parseOption<T>(option: string, text: string, parse: (text: string) => T): T {
+  try {
+    return parse(text);
+  } catch (error) {
+    throw bad(`${option} "${text}" is invalid. ${messageOf(error)}`);
+  }
+}
+
 async function machineFor({ dir, address, listen, port, names, systemd }: MachineOptions) {
   if (systemd === true) {
     await checkSystemd(nodeDir(dir));
@@ -82,7 +92,7 @@ async function machineFor({ dir, address, listen, port, names, systemd }: Machin
     address: address === undefined ? undefined : parseHost(address),
     listen,
     port: port === undefined ? defaultPort : parsePort(port),
-    names: names === undefined ? [] : hostNames(names),
+    names: names === undefined ? [] : parseOption("--names", names, hostNames),
   };
 }
 
@@ -127,7 +137,7 @@ export async function init(given: MachineOptions): Promise<void> {
     wish: wishOf(options),
     shared: {
       ...part,
-      major: options.major === undefined ? undefined : parseMajor(options.major),
+      major: options.major === undefined ? undefined : parseOption("--major", options.major, parseMajor),
       secrets: { ...part?.secrets, ...(appPassword && { app: appPassword }) },
     },
     settings: options.set ?? {},
