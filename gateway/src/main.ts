@@ -2,7 +2,7 @@
 import { readFileSync, watchFile } from "node:fs";
 import { flushCompileCache } from "node:module";
 import path from "node:path";
-import { createLogger, keepHeapSmall, messageOf } from "@quorate/common";
+import { createLogger, keepHeapSmall, type Logger, messageOf } from "@quorate/common";
 import { Command } from "commander";
 import { type Config, ConfigError, parseConfig } from "./config.ts";
 import { readFiles } from "./config-files.ts";
@@ -66,10 +66,12 @@ function readConfig(): Config {
 }
 
 /** Exit code 2: only a human can change it, a restart can't. */
-function orExit<T>(what: () => T): T {
+function orExit<T>(what: () => T, log?: Logger): T {
   try {
     return what();
   } catch (error) {
+    // Under a supervisor, standard error may not reach the log.
+    log?.error({ error }, "could not start");
     process.stderr.write(`quorate-gateway: ${messageOf(error)}\n`);
     process.exit(error instanceof ConfigError ? 2 : 1);
   }
@@ -86,6 +88,9 @@ const log = createLogger({
   level: config.log.level,
   ...(config.log.file ? { file: config.log.file } : {}),
 });
+process.on("uncaughtExceptionMonitor", (error) =>
+  log.error({ error }, "an unexpected error ends the gateway"),
+);
 
 let asked = 0;
 /** The first time clients may finish their transactions, the second time they have to go. */
@@ -124,7 +129,7 @@ const door =
     : orExit(() => {
         const file = `${path.join(directory, path.parse(given.config as string).name)}.sock`;
         return Door.open({ file, takeOver: given.takeOver === true, log });
-      });
+      }, log);
 
 // Now, not at the exit: by then it may have no right to write there.
 flushCompileCache();
@@ -134,7 +139,7 @@ if (runAs !== undefined) {
   if (transport !== "net") {
     buildNative(); // its directory may be root's
   }
-  orExit(() => becomeUser(runAs, log));
+  orExit(() => becomeUser(runAs, log), log);
 }
 
 keepHeapSmall();
@@ -148,7 +153,7 @@ const starting = startGateway({
 }).catch((error: unknown) =>
   orExit(() => {
     throw error;
-  }),
+  }, log),
 );
 // Also while it starts: without a handler, a signal to read the configuration again would end it.
 process.on("SIGHUP", () => void starting.then((started) => started.reload()));

@@ -322,8 +322,10 @@ t.test("what a successor can't serve stays with the process that can", async (t)
     await (await connect(port)).end();
   };
 
-  processes.configure({ ...config, metrics: { port: metricsPort } });
+  const file = path.join(processes.directory, "successor.log");
+  processes.configure({ ...config, metrics: { port: metricsPort }, log: { file } });
   await t.rejects(processes.start("--take-over"), /EADDRINUSE/);
+  t.match(readFileSync(file, "utf8"), /EADDRINUSE.*could not start/, "its log has the reason");
   await stillServes("the port for metrics is somebody else's");
 
   processes.configure({ ...config, server: { host: "127.0.0.1", port: await freePort() } });
