@@ -47,7 +47,14 @@ t.test("there, back, and there for good", async (t) => {
     t.match(`${code} ${stdout}${stderr}`, /^1 .*blocks .*stray/s, `${end} would lose a table`);
     await sql(place, "drop table stray");
   };
-  await sql(cluster.superuser("n1"), "grant set on parameter log_statement to web; alter role web createdb");
+  await sql(
+    cluster.superuser("n1"),
+    "grant set on parameter log_statement to web; alter role web createdb createrole",
+  );
+  await sql(
+    cluster.superuser("n1", "shop"),
+    "create role intern; grant intern to web with admin option; grant select on orders to intern",
+  );
   await step(17, ports);
   await sql(cluster.superuser("n1"), "revoke set on parameter log_statement from web");
   await refusesToLose("--switch", shopUrl(cluster));
@@ -72,7 +79,15 @@ t.test("there, back, and there for good", async (t) => {
     stderr: /has the database later/,
   });
   await admin.query("drop database later");
+  await sql(shopUrl(cluster), "revoke all on orders from intern; drop role intern");
+  t.match(await quorate(...words, "--reverse", patient, "--dir", cluster.dir), {
+    code: 1,
+    stdout: /blocks .*role intern .* in: shop.*DROP OWNED BY intern/s,
+  });
+  t.match(await versionOfAdmin(), /^18/, "not even the first database has gone back");
+  await sql(cluster.superuser("n1", "shop"), "reassign owned by intern to web; drop owned by intern");
   await step(17, "--reverse", patient);
+  t.same(await sql(shopUrl(cluster), "select to_regrole('intern')"), [[null]], "the role stays dropped");
   t.match(await versionOfAdmin(), /^17/, "a session in postgres goes back with the others");
   await checkLogins(t, cluster);
   await refusesToLose("--cancel", twin);

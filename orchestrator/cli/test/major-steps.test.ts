@@ -2,7 +2,7 @@ import t from "tap";
 import { planCluster } from "../src/cluster/plan.ts";
 import { upgradeBeside } from "../src/major/beside.ts";
 import { judgeNeeds } from "../src/major/check.ts";
-import { type Standing, type Step, stepLines, whyNot } from "../src/major/steps.ts";
+import { type Standing, type Step, stepLines, switchedLine, whyNot } from "../src/major/steps.ts";
 
 const following: Standing = { summary: "shop", state: "following", serving: "old", compared: "equal" };
 const switched: Standing = { ...following, state: "switched", serving: "new" };
@@ -44,4 +44,9 @@ t.test("every node needs the extensions and libraries", async (t) => {
 t.test("shards are refused before any node is asked", async (t) => {
   const file = { ...planCluster({ cluster: "s1", binDir: "/" }), shards: ["s1", "s2"] };
   await t.rejects(upgradeBeside({ dir: "/", file }, "copy", { major: 18 }), /with shards/);
+});
+
+t.test("a pause is named only if it was recorded", async (t) => {
+  t.equal(switchedLine({ ...switched, pause_ms: 0 }), "shop: the new cluster serves; the pause was 0 ms");
+  t.equal(switchedLine({ ...switched, pause_ms: null }), "shop: the new cluster serves");
 });

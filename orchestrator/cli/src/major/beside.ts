@@ -22,8 +22,8 @@ import {
 import { copyAccounts, databasesOf, fill, importsOf, lackingImports } from "./contents.ts";
 import { awaitWorking, endTwins, sweepOld, takePlaces } from "./ending.ts";
 import { moveGateways } from "./gateways.ts";
-import { findLateTables, findLosses, findStrays, isOwnDatabase } from "./obstacles.ts";
-import { begunEnd, type Step, stepLines, whyNot } from "./steps.ts";
+import { findDroppedRoles, findLateTables, findLosses, findStrays, isOwnDatabase } from "./obstacles.ts";
+import { begunEnd, type Step, stepLines, switchedLine, whyNot } from "./steps.ts";
 
 export type BesideOptions = BeginOptions & StartOptions & OrderOptions;
 
@@ -52,7 +52,7 @@ async function orderAll(
       throw refusal(`${summary}: ${answer}\n${commandOf(plan)} shows which cluster serves each database`);
     }
     if (kind === "switch" || kind === "reverse") {
-      say(`${summary}: the ${workflow.serving} cluster serves; the pause was ${workflow.pause_ms} ms`);
+      say(switchedLine(workflow));
     }
     betweenSteps();
   }
@@ -79,6 +79,18 @@ async function checkNothingStays({ old, plan }: Upgrade, imports: readonly Workf
   }
   const waiting = imports.filter(({ state }) => state === "following").map(({ summary }) => summary);
   heed([...(await findLosses(old, databases)), ...(await findLateTables(old, waiting))]);
+}
+
+/** Roles are copied before the first database switches. */
+async function checkRoles(
+  { old, next }: Upgrade,
+  imports: readonly Workflow[],
+  to: "old" | "new",
+): Promise<void> {
+  if (imports.every(({ serving }) => serving !== to)) {
+    const [serving, spare] = to === "new" ? [old, next] : [next, old];
+    heed(await persist("the leaders of both clusters", () => findDroppedRoles(serving, spare, to)));
+  }
 }
 
 const work: Readonly<Record<Step, Work>> = {
@@ -240,6 +252,9 @@ export async function upgradeBeside(cluster: OpenCluster, step: Step, options: B
   }
   const imports = await importsFor(upgrade, step, options);
   await checkStep(upgrade, step, imports, options);
+  if (step === "switch" || step === "reverse") {
+    await checkRoles(upgrade, imports, step === "switch" ? "new" : "old");
+  }
   if (options.dryRun === true) {
     const steps = stepLines[step];
     ["It would:", ...steps.map((line, at) => `  ${at + 1}. ${line}`), "Nothing has been changed."].forEach(

@@ -134,6 +134,31 @@ export async function findLateTables(old: OpenCluster, databases: readonly strin
   return findings;
 }
 
+/** The copy of the roles runs DROP OWNED in postgres. That reaches no other database, and no owner of a database. */
+const droppedRolesSql = `select quote_ident(rolname) as role, array_agg(distinct coalesce(datname, 'postgres')::text) as databases
+  from pg_shdepend join pg_roles r on (refclassid, refobjid) = ('pg_authid'::regclass, r.oid) left join pg_database d on d.oid = dbid
+  where coalesce(datname <> 'postgres', deptype = 'o') and rolname !~ '^(pg_|quorate_import_)' and not $1::jsonb ? rolname
+  group by 1 order by 1`;
+
+/** Roles that only `spare` has, and that can't be dropped there. Only a person knows who gets their objects. */
+export async function findDroppedRoles(
+  serving: OpenCluster,
+  spare: OpenCluster,
+  side: "old" | "new",
+): Promise<Finding[]> {
+  const present = await askLeader<{ rolname: string }>(serving, "select rolname from pg_roles");
+  const names = JSON.stringify(present.map(({ rolname }) => rolname));
+  const dropped = await askLeader<{ role: string; databases: string[] }>(spare, droppedRolesSql, names);
+  return dropped.flatMap(({ role, databases }) =>
+    blocks(
+      databases,
+      `The role ${role} is gone, but in the ${side} cluster it still has rights or objects in`,
+      `Repeat your change in these databases, on the ${side} leader and without a gateway: ` +
+        `REASSIGN OWNED BY ${role} TO …, and then DROP OWNED BY ${role}. If you renamed the role, only rename it there.`,
+    ),
+  );
+}
+
 /** Asked again before a switch. */
 export async function findLosses(cluster: OpenCluster, databases: readonly string[]): Promise<Finding[]> {
   const running = (await allWorkflows(cluster)).filter((each) => !hasEnded(each)).map(({ name }) => name);

@@ -35,6 +35,15 @@ export const stepLines: Readonly<Record<Step, readonly string[]>> = {
   ],
 };
 
+/** A leader that dies within the pause doesn't record its length. */
+export function switchedLine({
+  summary,
+  serving,
+  pause_ms,
+}: Pick<Workflow, "summary" | "serving" | "pause_ms">): string {
+  return `${summary}: the ${serving} cluster serves${pause_ms === null ? "" : `; the pause was ${pause_ms} ms`}`;
+}
+
 /** The end that has begun. No other step may follow it. */
 export function begunEnd(imports: readonly Standing[], isEnding: boolean): "complete" | "cancel" | undefined {
   if (isEnding || imports.some(({ state }) => state.startsWith("complet"))) {
