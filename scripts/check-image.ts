@@ -1,9 +1,10 @@
-/** Builds the image with Docker, and runs a single node in it (docs/decisions/0017). */
+/** Builds the image with Docker, and runs a single node of each major version in it (docs/decisions/0017). */
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { messageOf, run, sleep } from "@quorate/common";
 import { Command } from "commander";
+import { pinnedReleases } from "./lib/postgres/release.ts";
 import { terminalProgress } from "./lib/progress.ts";
 import { repoRoot } from "./lib/repo.ts";
 
@@ -43,6 +44,9 @@ const contentsCheck = `
   psql --version
   pgbackrest version
   quorate --version
+  quorate operator --help >/dev/null
+  quorate pod 2>&1 | grep -q "for pods that the operator makes" || { quorate pod; exit 1; }
+  echo the programs for Kubernetes load
   node_modules/node/bin/node --input-type=commonjs --eval \
     'require(require("./gateway/src/transport/native-build.ts").buildNative().file)'
   echo the native transport loads
@@ -66,15 +70,17 @@ async function start(name: string): Promise<void> {
   progress("the node is healthy");
 }
 
-async function checkNode(tag: string): Promise<void> {
+async function checkNode(tag: string, major: number): Promise<void> {
   const password = randomUUID();
-  const env = ["INIT=single", "ADDRESS=localhost", `APP_PASSWORD=${password}`];
+  const env = ["INIT=single", "ADDRESS=localhost", `MAJOR=${major}`, `APP_PASSWORD=${password}`];
   const name = await docker("create", ...env.map((each) => `--env=QUORATE_${each}`), tag);
   const sql = (text: string) =>
-    docker("exec", name, "psql", `postgres://app:${password}@127.0.0.1/app`, "-Atc", text);
+    docker("exec", name, "psql", `postgres://app:${password}@localhost/app`, "-Atc", text);
   try {
     await start(name);
     await docker("exec", name, "quorate", "status");
+    assert.equal(Number.parseInt(await sql("SHOW server_version"), 10), major);
+    progress(`it runs PostgreSQL ${major}`);
     await sql("CREATE TABLE kept AS SELECT 42");
     progress("stopping the node");
     await docker("stop", name);
@@ -105,7 +111,9 @@ async function main(): Promise<void> {
     await build(options, command.args);
   }
   await checkContents(options.tag);
-  await checkNode(options.tag);
+  for (const { major } of pinnedReleases) {
+    await checkNode(options.tag, major);
+  }
 }
 
 await main().catch((error: unknown) => {

@@ -42,7 +42,8 @@ export async function addDependencies(root: string): Promise<void> {
   const { dependencies } = contentsOf(await readJson("package-lock.json"));
   // Optional ones may be missing. Nested ones have their own entries.
   for (const directory of dependencies.filter((each) => existsSync(path.join(repoRoot, each)))) {
-    const wanted = (file: string) => !/^(node_modules|test)$|\.(map|d\.[cm]?ts)$/.test(file);
+    // *.bare: addons for another runtime than Node.
+    const wanted = (file: string) => !/^(node_modules|test)$|\.(map|bare|d\.[cm]?ts)$/.test(file);
     await copy(path.join(repoRoot, directory), path.join(root, directory), wanted);
   }
   for (const file of globSync("node_modules/node/node_modules/*/LICENSE", { cwd: repoRoot })) {
