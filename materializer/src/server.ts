@@ -10,7 +10,7 @@ export type Server = {
   readonly isFormer?: true;
   /** Asked for each connection, because leaders change. */
   readonly address: () => Promise<pg.ClientConfig>;
-  /** A connection to that address has failed. */
+  /** For a server that remembers its address: a connection to it has failed. */
   readonly unreached?: () => void;
   /** Tells its followers to copy the slot, and says whether one has yet to. */
   readonly followerLacks?: (slot: string) => Promise<boolean>;
@@ -74,6 +74,24 @@ export async function connect(
   kind: "sql" | "replication" = "sql",
 ): Promise<pg.Client> {
   const config = await clientConfig(server);
+  try {
+    return await connectAt(server, config, signal, kind);
+  } catch (error) {
+    if (server.unreached === undefined || signal.aborted) {
+      throw error;
+    }
+    // Another node may lead by now.
+    server.unreached();
+    return connectAt(server, await clientConfig(server), signal, kind);
+  }
+}
+
+async function connectAt(
+  server: Server,
+  config: pg.ClientConfig,
+  signal: AbortSignal,
+  kind: "sql" | "replication",
+): Promise<pg.Client> {
   signal.throwIfAborted();
   const client = new pg.Client({ ...config, ...(kind === "replication" && { replication: "database" }) });
   const end = (): void => hangUp(client);
@@ -86,9 +104,6 @@ export async function connect(
     return client;
   } catch (error) {
     end();
-    if (!signal.aborted) {
-      server.unreached?.();
-    }
     throw new Error(`can't connect to ${server.name}`, { cause: error });
   }
 }

@@ -1,6 +1,6 @@
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";
 import { test } from "tap";
-import { leaderAmong, leaderServer } from "../src/leaders.ts";
+import { formerLeader, leaderAmong, leaderServer } from "../src/leaders.ts";
 import { withSession } from "../src/server.ts";
 
 test("the way to another shard's leader", async (t) => {
@@ -23,4 +23,26 @@ test("the way to another shard's leader", async (t) => {
   await t.rejects(nodeAt(follower), /can't connect to s2/, "a node that has become a follower since");
   await n2.stop();
   await t.rejects(found(), /s2 has no leader/, "one that believes that it leads, but may have been replaced");
+});
+
+test("the old cluster of an upgrade is reached at the first attempt after its leader has changed", async (t) => {
+  const cluster = await makeCluster({ nodes: 2 });
+  t.teardown(() => cluster.dispose());
+  const nodes = [cluster.node("n1"), cluster.node("n2")];
+  await Promise.all(nodes.map((node) => node.start()));
+  await cluster.lead("n1", 2, "2(n1,n2)", ["n2"]);
+  await cluster.node("n1").sql("create extension quorate");
+  const server = formerLeader(
+    "the old cluster",
+    nodes.map(({ socketDirectory: host }) => ({ config: { host, user: "postgres" }, sidecar: "" })),
+  );
+  const reached = () =>
+    withSession(server, AbortSignal.timeout(60_000), async (client) => {
+      return (await client.query("select node_id from quorate.status()")).rows[0].node_id;
+    });
+
+  t.equal(await reached(), "n1");
+  await cluster.node("n1").stop();
+  await cluster.lead("n2", 3, "1(n2)");
+  t.equal(await reached(), "n2");
 });
