@@ -19,7 +19,10 @@ export async function unpack(debs: readonly string[], directory: string): Promis
 export function newerDebs(name: string, suites: readonly string[], directory: string): Promise<string[]> {
   return withPrivateApt("deb", suites, async (apt) => {
     const options = ["--recurse", "--important", "--no-pre-depends"];
-    const packages = packagesFor(name, await apt.aptCache(["depends", ...options, name]));
+    const needs = await apt.aptCache(["depends", ...options, name]).catch((cause: unknown) => {
+      throw new Error(`no package ${name} in ${apt.archive}`, { cause });
+    });
+    const packages = packagesFor(name, needs);
     await apt.aptGet(["download", ...packages], directory);
     return (await readdir(directory)).map((file) => path.join(directory, file));
   });
