@@ -2,7 +2,7 @@
  * Small HTTP servers for monitoring. They require a client certificate of the cluster's own authority, or the
  * cluster's token as `Authorization: Bearer …`. Each route says whether it is open to everybody.
  */
-import type { IncomingMessage, ServerResponse } from "node:http";
+import type { IncomingMessage, RequestListener, ServerResponse } from "node:http";
 import * as https from "node:https";
 import type { AddressInfo, Socket } from "node:net";
 import { TLSSocket } from "node:tls";
@@ -36,6 +36,8 @@ export type GuardedHttpOptions = {
   readonly tls?: TlsFiles | undefined;
   /** Read at each request. With neither this nor TLS, everybody gets an answer. */
   readonly token?: (() => string) | undefined;
+  /** Gets the requests for the web page and its API, which have their own logins. */
+  readonly page?: RequestListener | undefined;
   readonly onError?: (error: unknown) => void;
 };
 
@@ -62,8 +64,12 @@ export const jsonAnswer = (body: string, code = 200): HttpAnswer => ({
 });
 
 export async function startGuardedHttp(options: GuardedHttpOptions): Promise<GuardedHttp> {
-  const { host, port, tls, onError = () => undefined } = options;
+  const { host, port, tls, page, onError = () => undefined } = options;
   const handle = (request: IncomingMessage, response: ServerResponse): void => {
+    if (page !== undefined && isForPage(request)) {
+      page(request, response);
+      return;
+    }
     answer(options, request).then(
       (result) => send(response, result),
       (error: unknown) => {
@@ -80,6 +86,7 @@ export async function startGuardedHttp(options: GuardedHttpOptions): Promise<Gua
           handle,
         );
   const server = secure ?? createServer(limits, handle);
+  const clear = secure && page && alsoInTheClear(secure, page);
   const unwatch =
     tls === undefined || secure === undefined
       ? () => undefined
@@ -103,6 +110,7 @@ export async function startGuardedHttp(options: GuardedHttpOptions): Promise<Gua
     });
   }).catch((error: unknown) => {
     unwatch();
+    clear?.close();
     throw error;
   });
   return {
@@ -111,8 +119,44 @@ export async function startGuardedHttp(options: GuardedHttpOptions): Promise<Gua
       unwatch();
       server.close();
       server.closeAllConnections();
+      clear?.close().closeAllConnections();
     },
   };
+}
+
+const isForPage = ({ url = "" }: IncomingMessage): boolean => /^\/(?:$|\?|web\/|api\/)/.test(url);
+
+export const isFromThisMachine = ({ remoteAddress = "" }: Socket): boolean =>
+  /^(?:::1$|(?:::ffff:)?127\.)/.test(remoteAddress);
+
+const tlsHandshake = 22;
+
+/** Browsers don't know the cluster's authority. So over loopback the page, and only the page, needs no TLS. */
+function alsoInTheClear(secure: https.Server, page: RequestListener) {
+  const clear = createServer(limits, (request, response) =>
+    isForPage(request) ? page(request, response) : request.socket.destroy(),
+  );
+  clear.emit("listening"); // starts its timeouts
+  const [handshake] = secure.listeners("connection");
+  secure.removeAllListeners("connection").on("connection", (socket: Socket) => {
+    if (!isFromThisMachine(socket)) {
+      handshake?.call(secure, socket);
+      return;
+    }
+    const silent = setTimeout(() => socket.destroy(), requestTimeoutMs).unref();
+    socket.on("error", () => undefined);
+    socket.once("data", (first: Buffer) => {
+      clearTimeout(silent);
+      socket.pause().unshift(first);
+      if (first[0] === tlsHandshake) {
+        handshake?.call(secure, socket);
+      } else {
+        clear.emit("connection", socket);
+        socket.resume();
+      }
+    });
+  });
+  return clear;
 }
 
 /** A client without a certificate may connect, and then needs the token. */

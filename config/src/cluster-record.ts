@@ -27,6 +27,13 @@ export const recordedNodeSchema = z.looseObject({
 export const joinedShardsSchema = z.object({ names: z.array(labelSchema), adding: z.array(labelSchema) });
 export type JoinedShards = z.infer<typeof joinedShardsSchema>;
 
+/** Logins of this name are valid only from this generation on (docs/web.md). */
+export const revocationSchema = z.object({ name: z.string(), generation: z.int().min(1) });
+export type Revocation = z.infer<typeof revocationSchema>;
+
+export const generationOf = (name: string, revoked: readonly Revocation[]): number =>
+  revoked.reduce((most, each) => (each.name === name ? Math.max(most, each.generation) : most), 0);
+
 export const clusterRecordSchema = z.looseObject({
   version: z.int().min(0),
   settings: settingsSchema,
@@ -40,6 +47,7 @@ export const clusterRecordSchema = z.looseObject({
   formerIds: z.array(z.string()),
   /** Only at the home of shards on machines. */
   shards: joinedShardsSchema.optional(),
+  revokedLogins: z.array(revocationSchema).optional(),
 });
 
 export type RecordedNode = z.infer<typeof recordedNodeSchema>;

@@ -45,6 +45,7 @@ export const sidecarConfigSchema = z.strictObject({
       mostStrainMs: z.int().min(0).max(60_000).optional(),
       dampFree: z.int().min(0).max(1_000_000).optional(),
       policies: z.array(z.string().min(1)).optional(),
+      web: z.boolean().optional(),
     })
     .optional(),
   /** Another node runs it during a major upgrade, and lends it its certificates (twin.ts). */

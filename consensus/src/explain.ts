@@ -139,6 +139,25 @@ export function explainRuleset(ruleset: Ruleset): RulesetExplanation {
   return { ruleset, leaders, failover, zones, warnings: warningsFor(ruleset, leaders, failover, zones) };
 }
 
+/** Which of the nodes that work now may still be lost, so that writes go on: under this leader, or under a new one. */
+export function marginOf(ruleset: Ruleset, leader: NodeId, working: ReadonlySet<NodeId>) {
+  const members = ruleset.cohort.filter(({ id }) => working.has(id));
+  const ids = members.map(({ id }) => id).sort(compareIds);
+  const rule = ruleset.leaders.get(leader);
+  const stops = (lost: ReadonlySet<NodeId>): boolean => {
+    const left = without(ids, lost);
+    const goesOn = left.has(leader) && rule !== undefined && canFulfil(rule, left);
+    return !goesOn && changeProblem([ruleset], left) !== null;
+  };
+  const { any, smallest } = tolerance(ids, stops);
+  const zones = [...Map.groupBy(members, ({ zone }) => zone)];
+  return {
+    nodes: any,
+    vitalNodes: any === 0 ? smallest.flat() : [],
+    vitalZones: zones.filter(([, those]) => stops(new Set(those.map(({ id }) => id)))).map(([zone]) => zone),
+  };
+}
+
 function explainZone(ruleset: Ruleset, ids: readonly NodeId[], zone: string): ZoneExplanation {
   const nodes = ruleset.cohort.filter((member) => member.zone === zone).map((member) => member.id);
   const left = without(ids, new Set(nodes));

@@ -31,7 +31,7 @@ export {
   initialDetector,
   type RowName,
 } from "./detector-types.ts";
-export { explainRuleset, formatExplanation } from "./explain.ts";
+export { explainRuleset, formatExplanation, marginOf } from "./explain.ts";
 export { failureTable } from "./failure-rows.ts";
 export { leaseLeftMs } from "./lease.ts";
 export {

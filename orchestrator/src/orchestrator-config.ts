@@ -20,6 +20,8 @@ export const orchestratorConfigSchema = z.strictObject({
   tokenFile: z.string().min(1).optional(),
   /** Show the status to everybody. */
   insecure: z.boolean().default(false),
+  /** Serve the web page and its API (docs/web.md). */
+  web: z.boolean().default(true),
   httpPort: z.number().int().min(1).max(65_535),
   nodes: z.array(addressSchema).min(1),
   /** After this time of silence a leader is replaced. Members hear from it every 125 ms. */

@@ -8,6 +8,7 @@ import { orchestratorErrors } from "./error-codes.ts";
 import { healthOf, startHttp } from "./http.ts";
 import { loadOrchestratorConfig } from "./orchestrator-config.ts";
 import { makeOrchestrator } from "./run.ts";
+import { webDoor } from "./web-door.ts";
 
 const exitWrongConfig = 2;
 
@@ -41,6 +42,7 @@ async function main(): Promise<void> {
     port: config.httpPort,
     tls: config.tls,
     token: secret === undefined ? undefined : () => secret.value,
+    page: config.web ? webDoor({ dir: path.dirname(file), id: config.id, log }) : undefined,
     onError: (error: unknown) => log.warn({ err: error }, "a request over HTTP failed"),
   };
   const server = await startHttp(guarded, {

@@ -3,7 +3,12 @@
  * request and its reply. A later release may add rows and optional fields.
  */
 
-import { clusterRecordSchema, joinedShardsSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
+import {
+  clusterRecordSchema,
+  joinedShardsSchema,
+  revocationSchema,
+  settingsSchema,
+} from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
@@ -107,6 +112,10 @@ export const operations = {
 
   secret: [z.object({ name: z.enum(secretNames) }), text],
   issueOperator: [z.object({ name: labelSchema, days: z.int().min(1).max(3_650) }), text],
+  /** It signs the logins of the web page. All nodes have the same one. */
+  loginKey: [nothing, text],
+  /** On the leader. */
+  revokeLogins: [revocationSchema, nothing],
   renewCertificates: [nothing, nothing],
   log: [
     z.object({ of: z.enum(["sidecar", "postgres"]), offset: z.int().min(0).nullable() }),

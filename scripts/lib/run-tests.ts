@@ -112,6 +112,11 @@ function stages(files: readonly string[]): Stage[] {
   const list: Stage[] = [
     { name: "types", what: "type check", run: () => check("tsc", ["-p", "tsconfig.json"]) },
     {
+      name: "page",
+      what: "type check of the web page",
+      run: () => check("tsc", ["-p", "web/tsconfig.json"]),
+    },
+    {
       name: "lint",
       what: "lint and format",
       run: () => check("biome", ["check", "--error-on-warnings", "."]),

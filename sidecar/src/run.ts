@@ -9,6 +9,7 @@ import { renewCertificates } from "@quorate/config/machine-files.ts";
 import { type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
 import { isShard } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { webDoor } from "@quorate/orchestrator/web-door.ts";
 import { type NodeStatus, serverCredentials, startSidecarServer, useClientAccess } from "@quorate/proto";
 import { addManagement } from "@quorate/proto/management.ts";
 import { registerBackupMetrics } from "./backup/backup-metrics.ts";
@@ -273,6 +274,10 @@ async function run(): Promise<void> {
       routes: isMachine
         ? joinRoutes({ config, keeper, status, isFounding: () => membership.isFounding, logger })
         : {},
+      page:
+        isMachine && config.orchestrator?.web !== false
+          ? webDoor({ dir: config.dir, id: config.node.id, log: logger })
+          : undefined,
       more: async () => ((await pooler?.metrics()) ?? "") + (await membership.metrics()),
       onError: (error) => logger.warn({ err: error }, "a request over HTTP failed"),
     }),

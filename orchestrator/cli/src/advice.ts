@@ -15,7 +15,7 @@ function isEmpty({ postgres }: NodePicture): boolean {
 }
 
 /** Those that count and take part now. */
-function ableNodes({ leader, nodes }: ClusterPicture): Set<NodeId> {
+export function ableNodes({ leader, nodes }: ClusterPicture): Set<NodeId> {
   const takesPart = (node: NodePicture): boolean =>
     leader === null ? node.state !== null : node.streaming || node.id === leader;
   return new Set(
@@ -178,8 +178,8 @@ export function isLeaderUnknown(picture: ClusterPicture): boolean {
 }
 
 /** What stops the cluster or a node, and the way out. It is shown first. */
-export function alarmsOn(picture: ClusterPicture): string[] {
-  const stuck = canGoOn(picture) ? [] : wayOut(picture);
+export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
+  const stuck = goesOn ? [] : wayOut(picture);
   const full = picture.nodes.flatMap((node) =>
     node.diskFull === null
       ? []

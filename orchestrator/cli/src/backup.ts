@@ -10,12 +10,11 @@ import { allBackups } from "@quorate/backup/repository-info.ts";
 import { QuorateError } from "@quorate/common";
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { AuditTrail } from "@quorate/orchestrator/events.ts";
-import { connectSidecar } from "@quorate/proto";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { type BackupSource, backupConfigOf, withBackupSource } from "./cluster/backup-source.ts";
 import { findNode, type OpenCluster, paths } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
+import { recordEvent } from "./events.ts";
 import { anyNode, grpcAddress, takeLivePicture, takeSightings } from "./sightings.ts";
 import { withSocketOf } from "./superuser.ts";
 
@@ -86,15 +85,9 @@ async function tell(
 ): Promise<Outcome> {
   const startedMs = performance.now();
   const outcome = await work();
-  const clients = new Map(cluster.file.nodes.map((node) => [node.id, connectSidecar(grpcAddress(node))]));
-  const trail = new AuditTrail({
-    by: "operator",
-    coordinator: `backup-${process.pid}-${Date.now().toString(36)}`,
-    nodes: () => [...clients.keys()],
-    client: (id) => clients.get(id),
-  });
   const { run, problem } = outcome;
-  await trail.record({
+  await recordEvent(cluster, {
+    by: "operator",
     kind: "backup",
     row,
     reason: "requested by an operator",
@@ -103,9 +96,6 @@ async function tell(
     durationMs: Math.round(performance.now() - startedMs),
     ...(problem === null ? {} : { code: problem.code }),
   });
-  for (const client of clients.values()) {
-    client.close();
-  }
   return outcome;
 }
 

@@ -82,6 +82,28 @@ export const cliErrors = defineErrors({
     means: "The cluster has no node with that name. Nothing was changed.",
     todo: "Use one of the names that the message lists.",
   },
+  web_busy: {
+    means: "The web page's server is at a limit, or it already carries out an action. Nothing was changed.",
+    todo: "Try again soon.",
+  },
+  web_forbidden: {
+    means:
+      "The login's role doesn't allow the request, or it came from another site, or without TLS from another machine.",
+    todo: "See docs/web.md.",
+  },
+  web_login: {
+    means: "The login is missing, wrong, expired or revoked.",
+    todo: 'Make a new one with "quorate web login NAME".',
+  },
+  web_not_found: { means: "The API has no such method and path.", todo: "See docs/api.md." },
+  web_outdated: {
+    means: "The cluster has changed since the action's preview. Nothing was changed.",
+    todo: "Look at a new preview.",
+  },
+  web_unavailable: {
+    means: "The web page's server doesn't run, or it can't ask the cluster.",
+    todo: 'Use the page of another node, or "quorate status".',
+  },
   wrong_shard: {
     means:
       "The command needs one shard and got none, or it is for all shards and got one. Nothing was changed.",

@@ -1,7 +1,14 @@
 /** quorate events: the audit trail, put together from all nodes in reach. */
+import { randomBytes } from "node:crypto";
 import { messageOf } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
-import { type AuditEvent, explainEvent, formatEvent, mergeEvents } from "@quorate/orchestrator/events.ts";
+import {
+  type AuditEvent,
+  AuditTrail,
+  explainEvent,
+  formatEvent,
+  mergeEvents,
+} from "@quorate/orchestrator/events.ts";
 import { connectSidecar } from "@quorate/proto";
 import type { ClusterNode, OpenCluster } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
@@ -15,10 +22,10 @@ type Kept = {
   readonly problem?: string;
 };
 
-async function ask(node: ClusterNode): Promise<Kept> {
+async function ask(node: ClusterNode, limit: number): Promise<Kept> {
   const client = connectSidecar(grpcAddress(node));
   try {
-    const reply = await client.events({ limit: maxEvents });
+    const reply = await client.events({ limit });
     return reply.ok
       ? { node: node.id, lines: reply.events }
       : { node: node.id, lines: [], problem: reply.refusal.message };
@@ -30,13 +37,34 @@ async function ask(node: ClusterNode): Promise<Kept> {
 }
 
 /** `silent`: the nodes that have not answered. */
-export async function collectEvents({ file }: OpenCluster): Promise<{ all: AuditEvent[]; silent: string[] }> {
-  const kept = await Promise.all(file.nodes.map(ask));
+export async function collectEvents(
+  { file }: OpenCluster,
+  limit = maxEvents,
+): Promise<{ all: AuditEvent[]; silent: string[] }> {
+  const kept = await Promise.all(file.nodes.map((node) => ask(node, limit)));
   const silent = kept.filter(({ problem }) => problem !== undefined).map(({ node }) => node);
   if (silent.length === kept.length) {
     throw cliErrors.error("not_running", `no node answers: start the cluster with "quorate up"`);
   }
   return { all: mergeEvents(kept.map(({ lines }) => lines)), silent };
+}
+
+/** Into the audit trail of every node in reach. Returns how many have it. */
+export async function recordEvent(
+  { file }: OpenCluster,
+  event: Omit<AuditEvent, "id" | "at">,
+): Promise<number> {
+  const clients = new Map(file.nodes.map((node) => [node.id, connectSidecar(grpcAddress(node))]));
+  const count = await new AuditTrail({
+    by: event.by,
+    coordinator: `${event.kind}-${randomBytes(6).toString("hex")}`,
+    nodes: () => [...clients.keys()],
+    client: (id) => clients.get(id),
+  }).record(event);
+  for (const client of clients.values()) {
+    client.close();
+  }
+  return count;
 }
 
 export type EventsOptions = {

@@ -15,6 +15,7 @@ import {
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
+import type { Description } from "@quorate/proto/management.ts";
 import { cohortNodes } from "./bring-up.ts";
 import { accessOf, type ClusterOrchestrator, type OpenCluster } from "./cluster/files.ts";
 import { planCluster, type UpOptions } from "./cluster/plan.ts";
@@ -67,12 +68,12 @@ async function ask(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Pro
   }
 }
 
-async function opinions(cluster: OpenCluster): Promise<Opinion[]> {
+export async function opinions(cluster: OpenCluster, known?: readonly Description[]): Promise<Opinion[]> {
   const { joined, nodes, orchestrators } = cluster.file;
   if (joined !== true) {
     return Promise.all(orchestrators.map((each) => ask(cluster, each)));
   }
-  const described = await describeAll(cluster);
+  const described = known ?? (await describeAll(cluster));
   return nodes.flatMap(({ id, zone }): Opinion[] => {
     const decisions = described.find(({ node }) => node === id)?.decisions;
     if (decisions === undefined) {

@@ -30,6 +30,7 @@ import {
   withAddress,
 } from "./program-parts.ts";
 import { addShards } from "./program-shards.ts";
+import { addWeb } from "./program-web.ts";
 import { addWorkflows } from "./program-workflows.ts";
 import { speakTo } from "./voice.ts";
 
@@ -72,6 +73,7 @@ export function buildProgram(exit: Exit): Command {
   addShards(program);
   addImport(program, exit);
   addWorkflows(program, exit);
+  addWeb(program);
   return program;
 }
 

@@ -6,7 +6,7 @@ import { homeDirOf, type OpenCluster } from "./cluster/files.ts";
 import { findShardOrHome, type Target } from "./cluster/target.ts";
 import { describeAll, grpcAddress, isDown, sightingOf, takePicture } from "./sightings.ts";
 import { versionLines, warningsOf } from "./versions.ts";
-import { type ClusterPicture, formatPicture, pictureJson, pictureOf } from "./view.ts";
+import { type ClusterPicture, formatPicture, pictureJson, pictureOf, type Sighting } from "./view.ts";
 
 /** Like a service manager's: nothing of it runs. */
 export const exitNotRunning = 3;
@@ -59,7 +59,7 @@ export async function status(options: Target & { json?: boolean; watch?: boolean
 /** Calls `show` after each event, at most once in `pauseMs`; returns a function that ends it. */
 export function followPicture(
   cluster: OpenCluster,
-  show: (picture: ClusterPicture) => void,
+  show: (picture: ClusterPicture, sightings: readonly Sighting[]) => void,
   pauseMs = 100,
 ): () => void {
   const { nodes } = cluster.file;
@@ -68,11 +68,14 @@ export function followPicture(
     timer ??= setTimeout(() => {
       timer = undefined;
       const views = new Map(watcher.views().map((view) => [view.address, view]));
+      if (watcher.views().some(({ reachable, lastEnd }) => !reachable && lastEnd === undefined)) {
+        return; // a node that has not had the time to answer is not missing
+      }
       const sightings = nodes.map((node) => {
         const view = views.get(grpcAddress(node));
         return sightingOf(node, view?.reachable ? view.status : undefined, view?.lastEnd?.message);
       });
-      show(pictureOf(cluster.file.cluster, sightings));
+      show(pictureOf(cluster.file.cluster, sightings), sightings);
     }, pauseMs);
   };
   const watcher = new CohortWatcher({ watcher: "cli", nowMs: () => performance.now(), onEvent: soon });

@@ -37,6 +37,7 @@ import { changePolicy } from "./machine/members.ts";
 import { describeAll } from "./sightings.ts";
 import { watchUntilSignal } from "./status.ts";
 import { answer, counted, say } from "./voice.ts";
+import { localLink } from "./web/logins.ts";
 
 export type UpRequest = UpOptions & {
   readonly dir: string;
@@ -244,12 +245,18 @@ export async function up(request: UpRequest): Promise<void> {
     return;
   }
   await gatewayListens(cluster);
-  announce(cluster, outcome.leader);
+  const webUrl = await localLink(cluster).catch(() => null);
+  const page =
+    webUrl === null
+      ? '"quorate web login NAME" prints a link to the web page.'
+      : `The web page (this link logs you in for a day):\n\n  ${webUrl}\n`;
+  announce(cluster, outcome.leader, page);
   answer({
     dir: request.dir,
     leader: outcome.leader,
     url: gatewayUrl(cluster) ?? appUrl(cluster, findNode(cluster, outcome.leader)),
     readUrl: gatewayUrl(cluster, "read") ?? null,
+    webUrl,
     ranAlready,
     ...(sharded && { shards: cluster.file.shards }),
   });
@@ -261,7 +268,11 @@ export async function up(request: UpRequest): Promise<void> {
   }
   const url = gatewayUrl(cluster) ?? appUrl(cluster, findNode(cluster, outcome.leader));
   if (process.stdout.isTTY) {
-    await (sharded?.watchShards ?? watchUntilSignal)(cluster, false, `\n${url}\nCtrl-C stops the cluster.\n`);
+    await (sharded?.watchShards ?? watchUntilSignal)(
+      cluster,
+      false,
+      `\n${url}\n\n${page}\nCtrl-C stops the cluster.\n`,
+    );
   } else {
     progress("Running until this process is stopped.");
     // A signal handler alone doesn't keep Node running.
@@ -294,7 +305,7 @@ async function gatewayListens(cluster: OpenCluster): Promise<void> {
   }
 }
 
-function announce(cluster: OpenCluster, leader: string): void {
+function announce(cluster: OpenCluster, leader: string, page: string): void {
   const direct = appUrl(cluster, findNode(cluster, leader));
   const url = gatewayUrl(cluster);
   progress("");
@@ -305,6 +316,7 @@ function announce(cluster: OpenCluster, leader: string): void {
   progress("");
   progress(`  ${url ?? direct}`);
   progress("");
+  progress(page);
   if (shards !== undefined) {
     progress("Shards are a preview: docs/scale-out.md says what works.");
   }

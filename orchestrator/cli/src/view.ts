@@ -284,7 +284,7 @@ const allColumns: readonly Column[] = [
   ["NOTE", noteOf],
 ];
 
-function noteOf(node: NodePicture): string {
+export function noteOf(node: NodePicture): string {
   if (node.problem !== null) {
     // What gRPC says about its own workings helps nobody here. --json has it.
     return node.problem.replace(

@@ -1,6 +1,6 @@
 /** What a node does for each row of proto/src/operations.ts. */
 
-import { randomUUID } from "node:crypto";
+import { createHmac, randomUUID } from "node:crypto";
 import { existsSync, readFileSync, statSync } from "node:fs";
 import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
@@ -20,6 +20,7 @@ import {
   runningRelease,
   writeDurable,
 } from "@quorate/common";
+import { generationOf } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
 import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quorate/config/machine-files.ts";
@@ -201,6 +202,25 @@ function secretOf(config: SidecarConfig, { name }: RequestOf<"secret">): string 
   return name === "authority" ? readFileSync(file, "utf8").trimEnd() : readSecret(file, name);
 }
 
+/** From a secret that all nodes have, and that neither monitoring nor applications get. */
+function loginKey(config: SidecarConfig): string {
+  const secret =
+    config.machine === undefined
+      ? readSecret(config.replication.passwordFile, "replication")
+      : authorityOf(config).key.trim();
+  return createHmac("sha256", secret).update("logins of the web page").digest("hex");
+}
+
+function revokeLogins(keeper: RecordKeeper, revocation: RequestOf<"revokeLogins">): Promise<unknown> {
+  return keeper.change(({ record, invitations }) => {
+    const { name } = revocation;
+    const before = record.revokedLogins ?? [];
+    const generation = generationOf(name, [...before, revocation]);
+    const revokedLogins = [...before.filter((each) => each.name !== name), { name, generation }];
+    return { invitations, record: { ...record, revokedLogins } };
+  });
+}
+
 async function usePostgres(file: string, request: RequestOf<"usePostgres">): Promise<string> {
   const config = loadSidecarConfig(file);
   const { binDir = config.postgres.binDir, dryRun } = request;
@@ -342,6 +362,8 @@ function allHandlers(parts: OperationParts): OperationHandlers {
           return { invitations, record: { ...record, shards: to } };
         })
         .then(done),
+    loginKey: async () => loginKey(config),
+    revokeLogins: (revocation) => revokeLogins(keeper, revocation).then(done),
     checkImport: (wish, signal) => parts.materializer.checkImport(wish, signal),
     lookForWorkflows: async () => {
       parts.materializer.lookIn(0);

@@ -226,16 +226,17 @@ export function writeClusterFile(dir: string, file: ClusterFile): void {
 /** What may have been put there since it was made. */
 function operatorsOwn(
   name: string,
-): Pick<OrchestratorConfigInput, "tls" | "insecure" | "silentMs" | "dampFree" | "mostStrainMs"> {
+): Pick<OrchestratorConfigInput, "tls" | "insecure" | "web" | "silentMs" | "dampFree" | "mostStrainMs"> {
   if (!existsSync(name)) {
     return {};
   }
-  const { tls, insecure, silentMs, dampFree, mostStrainMs } = JSON.parse(
+  const { tls, insecure, web, silentMs, dampFree, mostStrainMs } = JSON.parse(
     readFileSync(name, "utf8"),
   ) as OrchestratorConfigInput;
   return {
     ...(tls === undefined ? {} : { tls }),
     ...(insecure === undefined ? {} : { insecure }),
+    ...(web === undefined ? {} : { web }),
     ...(silentMs === undefined ? {} : { silentMs }),
     ...(dampFree === undefined ? {} : { dampFree }),
     ...(mostStrainMs === undefined ? {} : { mostStrainMs }),

@@ -17,13 +17,17 @@ async function lookAt(shard: OpenCluster): Promise<ShardPicture> {
   // Slow is not the same as down, and this process has just connected to all shards at once.
   const picture = isLeaderUnknown(first) && !isDown(first) ? await takePicture(shard) : first;
   const warnings = warningsOf(picture, described);
-  if (picture.leader === null) {
-    return { picture, inDoubt: null, warnings };
+  return { picture, inDoubt: await doubtsOf(shard, picture.leader), warnings };
+}
+
+export async function doubtsOf(shard: OpenCluster, leader: string | null): Promise<ShardPicture["inDoubt"]> {
+  if (leader === null) {
+    return null;
   }
-  const client = new ShardsClient(grpcAddress(findNode(shard, picture.leader)));
+  const client = new ShardsClient(grpcAddress(findNode(shard, leader)));
   const reply = await client.call("doubts", {}, askTimeoutMs).catch(() => undefined);
   client.close();
-  return { picture, inDoubt: reply?.doubts ?? null, warnings };
+  return reply?.doubts ?? null;
 }
 
 const lookAtAll = async (home: OpenCluster): Promise<ShardPicture[]> =>

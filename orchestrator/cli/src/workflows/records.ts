@@ -109,14 +109,15 @@ export async function setThrottle(cluster: OpenCluster, name: string, most: stri
   await askLeader(cluster, "select quorate.throttle_workflow($1, nullif($2, 'off'))", name, most);
 }
 
-export async function allWorkflows(cluster: OpenCluster): Promise<Workflow[]> {
-  if (
-    (await askLeader(cluster, "select from pg_extension where extname = 'quorate_workflows'")).length === 0
-  ) {
+export async function allWorkflows(
+  cluster: OpenCluster,
+  ask = (sql: string) => askLeader<Answered>(cluster, sql),
+): Promise<Workflow[]> {
+  if ((await ask("select from pg_extension where extname = 'quorate_workflows'")).length === 0) {
     return [];
   }
   const sql = "select to_json(w) as workflow from quorate.workflows w order by started_at";
-  return (await askLeader<Answered>(cluster, sql)).map(({ workflow }) => workflow);
+  return (await ask(sql)).map(({ workflow }) => workflow);
 }
 
 export const hasEnded = ({ state }: Workflow): boolean => state === "complete" || state === "cancelled";

@@ -1,0 +1,76 @@
+/** The web page's server. A door starts it (orchestrator/src/web-door.ts), and it ends when nobody needs it. */
+import { EventEmitter, once } from "node:events";
+import { chmodSync, rmSync } from "node:fs";
+import { writeFile } from "node:fs/promises";
+import { createServer } from "node:http";
+import path from "node:path";
+import { createLogger, keepHeapSmall } from "@quorate/common";
+import { clusterExists } from "../cluster/files.ts";
+import { listedShards } from "../cluster/shard-set.ts";
+import { findShardOrHome } from "../cluster/target.ts";
+import { makeGuard } from "./guard.ts";
+import { Jobs } from "./jobs.ts";
+import { askKey, askRevocations } from "./logins.ts";
+import { Lookout } from "./lookout.ts";
+import { recent } from "./recent.ts";
+import { routes } from "./routes.ts";
+
+const idleMs = 30_000;
+/** Whoever has closed the tab may come back for the result. */
+const afterJobMs = 600_000;
+const findAgainMs = 5_000;
+
+const [ownDir = "", id = "", socketFile = ""] = process.argv.slice(2);
+const above = path.resolve(ownDir, "../..");
+const dir = clusterExists(above) ? above : ownDir;
+const log = createLogger({ name: "web" });
+const news = new EventEmitter();
+const changed = (): void => void news.emit("change");
+
+const shards = recent(async () => listedShards(await findShardOrHome({ dir })));
+/** Files are cheap to read, and nodes are not. */
+const find = () => shards(dir === above ? 0 : findAgainMs);
+const lookout = new Lookout(find, changed, log);
+const jobs = new Jobs({ dir, server: id, find: () => shards(0), changed, log });
+const guard = makeGuard(
+  async () => askKey(await find()),
+  async () => askRevocations(await find()),
+);
+const isPod = process.env["QUORATE_POD"] !== undefined;
+const server = createServer(
+  routes({ server: id, isPod, guard, look: () => lookout.look(), jobs, news, log }),
+);
+
+let requests = 0;
+let usedAtMs = performance.now();
+let workedAtMs = Number.NEGATIVE_INFINITY;
+server.on("request", (_, response) => {
+  requests += 1;
+  response.once("close", () => {
+    requests -= 1;
+    usedAtMs = performance.now();
+  });
+});
+
+function endIfIdle(): void {
+  const nowMs = performance.now();
+  workedAtMs = jobs.isBusy ? nowMs : workedAtMs;
+  // Without its door it stays only for an action: the next door may be of another release.
+  const isNeeded = process.connected
+    ? requests > 0 || nowMs - usedAtMs < idleMs || nowMs - workedAtMs < afterJobMs
+    : nowMs - workedAtMs < idleMs;
+  if (!isNeeded) {
+    server.close();
+    process.exit(0);
+  }
+}
+
+// If memory runs out, the kernel shall take this process first.
+await writeFile("/proc/self/oom_score_adj", "1000").catch(() => undefined);
+keepHeapSmall();
+rmSync(socketFile, { force: true });
+await once(server.listen(socketFile), "listening");
+chmodSync(socketFile, 0o600);
+setInterval(endIfIdle, 500);
+process.once("disconnect", endIfIdle);
+process.send?.("listening");

@@ -1,0 +1,107 @@
+/** Pure: the picture of `quorate status`, as the page gets it. */
+import { type BackupPicture, formatBackupPicture } from "@quorate/backup/backup-report.ts";
+import { canFulfil, changeProblem, type NodeId, type Ruleset } from "@quorate/consensus";
+import { nodeId, parseLsn } from "@quorate/consensus/types.ts";
+import type { NodeStatus } from "@quorate/proto";
+import type { Margin, ShardView, Writes } from "@quorate/web/api.ts";
+import { ableNodes, adviceOn, alarmsOn, isLeaderUnknown } from "../advice.ts";
+import { type ClusterPicture, noteOf } from "../view.ts";
+
+export type Seen = {
+  readonly picture: ClusterPicture;
+  readonly ruleset: Ruleset | undefined;
+  /** As the leader has them. */
+  readonly followers: readonly Pick<NodeStatus["followers"][number], "node" | "ignored" | "replyAgeMs">[];
+};
+
+const silentMs = 3_000;
+/** A failover that takes longer is an outage. */
+const regroupMs = 10_000;
+
+/** The leader knows that better than we do: Postgres acknowledges without its sidecar. */
+const acknowledging = ({ followers }: Seen): NodeId[] =>
+  followers
+    .filter(({ ignored, replyAgeMs }) => ignored === null && replyAgeMs < silentMs)
+    .map(({ node }) => node);
+
+/** A node whose sidecar is silent can't help in a failover. */
+export function workingOf(seen: Seen): Set<NodeId> {
+  const { picture } = seen;
+  const heard = new Set([picture.leader, ...acknowledging(seen)]);
+  return new Set([...ableNodes(picture)].filter((id) => picture.leader !== null && heard.has(id)));
+}
+
+/** `stoppedForMs`: since the answer was last "yes". */
+export function writesOf(seen: Seen, stoppedForMs: number): Writes {
+  const { picture, ruleset } = seen;
+  const leader = picture.nodes.find(({ role }) => role === "leader");
+  const rule = leader && ruleset?.leaders.get(nodeId(leader.id));
+  if (leader !== undefined && leader.diskFull !== null) {
+    return "no";
+  }
+  if (rule && !leader.frozen && canFulfil(rule, new Set([nodeId(leader.id), ...acknowledging(seen)]))) {
+    return "yes";
+  }
+  if (isLeaderUnknown(picture)) {
+    return "unknown";
+  }
+  const left = ableNodes({ ...picture, leader: null });
+  if (stoppedForMs < regroupMs && ruleset !== undefined && changeProblem([ruleset], left) === null) {
+    return "waiting";
+  }
+  // A leader that is cut off with us doesn't know whether the others have replaced it.
+  return isLeaderUnknown({ ...picture, leader: null }) ? "unknown" : "no";
+}
+
+function backupView(backup: BackupPicture, nowMs: number): ShardView["backup"] {
+  const { count, last, restorable, alarms, archive } = backup;
+  const gap = archive?.gap ?? archive?.oldGap;
+  return {
+    count,
+    lastAt: last?.stoppedAt ?? null,
+    restorableFrom: restorable?.from ?? null,
+    restorableTo: restorable?.to ?? null,
+    problems: [
+      ...alarms.map(({ message, todo }) => `${message}; ${todo}`),
+      ...(gap ? [`The archive has a gap at ${gap}: not every moment can be restored.`] : []),
+    ],
+    lines: formatBackupPicture({ ...backup, alarms: [] }, nowMs),
+  };
+}
+
+export function shardView(seen: Seen, writes: Writes, margin: Margin | null, nowMs: number): ShardView {
+  const { picture } = seen;
+  const { cluster, leader, term, ruleset, backup } = picture;
+  const working = workingOf(seen);
+  const end = parseLsn(picture.commitLsn ?? "");
+  // The verdict knows more than the picture: the alarms must not contradict it.
+  const alarms = alarmsOn(picture, writes === "yes" || writes === "waiting" || undefined);
+  return {
+    name: cluster,
+    writes,
+    margin,
+    leader,
+    term,
+    policy: ruleset?.policy ?? null,
+    alarms,
+    advice: adviceOn(picture).filter((line) => line !== ""),
+    nodes: picture.nodes.map((node) => {
+      const { id, zone, role } = node;
+      const applied = node.streaming ? parseLsn(node.appliedLsn ?? "") : null;
+      const works = working.has(nodeId(id)) && !node.frozen;
+      const note = node.problem === null ? noteOf(node) : "its sidecar doesn't answer";
+      return {
+        id,
+        zone,
+        role,
+        works,
+        address: `${node.host}:${node.poolerPort ?? node.port}`,
+        mayLead: ruleset?.leaders[id] !== undefined,
+        stopped: node.operatorStopped,
+        lagBytes: end === null || applied === null ? null : Math.max(0, Number(end - applied)),
+        note: note === "streaming" && !works ? "the leader doesn't hear it" : note,
+      };
+    }),
+    backup: backup && backupView(backup, nowMs),
+  };
+}

@@ -1,0 +1,151 @@
+/** What the API takes and gives (docs/api.md). Its server, the page and the command line share these types. */
+
+export type Role = "look" | "operate";
+
+export type Session = {
+  readonly name: string;
+  readonly role: Role;
+  readonly expiresAt: string;
+  /** The node or orchestrator that answers. */
+  readonly server: string;
+  /** What this login may do here. */
+  readonly verbs: readonly Action["verb"][];
+  readonly policies: readonly { readonly name: string; readonly summary: string }[];
+};
+
+/** `waiting`: writes have just stopped, and the nodes that are left can go on by themselves. */
+export type Writes = "yes" | "waiting" | "no" | "unknown";
+
+export type Margin = {
+  /** Any so many more nodes may fail. */
+  readonly nodes: number;
+  /** The loss of any one of these stops writes. */
+  readonly vitalNodes: readonly string[];
+  readonly vitalZones: readonly string[];
+};
+
+export type NodeView = {
+  readonly id: string;
+  readonly zone: string;
+  readonly address: string;
+  readonly role: string;
+  /** It leads, or it follows the leader and counts. */
+  readonly works: boolean;
+  readonly mayLead: boolean;
+  readonly stopped: boolean;
+  /** Committed WAL that it has not applied. */
+  readonly lagBytes: number | null;
+  readonly note: string;
+};
+
+export type ShardView = {
+  readonly name: string;
+  readonly writes: Writes;
+  readonly margin: Margin | null;
+  readonly leader: string | null;
+  readonly term: number;
+  readonly policy: string | null;
+  readonly alarms: readonly string[];
+  readonly advice: readonly string[];
+  readonly nodes: readonly NodeView[];
+  readonly backup: {
+    readonly count: number;
+    readonly lastAt: string | null;
+    readonly restorableFrom: string | null;
+    readonly restorableTo: string | null;
+    readonly problems: readonly string[];
+    readonly lines: readonly string[];
+  } | null;
+};
+
+export type Place = { readonly id: string; readonly url: string };
+
+export type Overview = {
+  readonly at: string;
+  /** A cluster without shards has one. */
+  readonly shards: readonly ShardView[];
+  /** All addresses of the page. */
+  readonly places: readonly Place[];
+};
+
+export type Sessions = { readonly open: number; readonly active: number; readonly blocked: number };
+
+export type WorkflowView = {
+  readonly name: string;
+  readonly kind: string;
+  readonly state: string;
+  readonly percent: number | null;
+  readonly progress: string;
+  readonly hasProblem: boolean;
+  /** Empty for `look`: they may hold a query, or values of rows. */
+  readonly lines: readonly string[];
+};
+
+export type ShardDetails = {
+  readonly name: string;
+  readonly at: string;
+  readonly leading: { readonly term: number; readonly since: string } | null;
+  /** Of the nodes that answer. */
+  readonly sessions: Readonly<Record<string, Sessions>>;
+  readonly warnings: readonly string[];
+  readonly opinions: readonly {
+    readonly orchestrator: string;
+    readonly answers: boolean;
+    readonly decisions: readonly { readonly kind: string; readonly row: string; readonly reason: string }[];
+  }[];
+  /** Only the first shard has them. Null: its leader doesn't say. */
+  readonly workflows: readonly WorkflowView[] | null;
+};
+
+export type Story = {
+  readonly id: string;
+  readonly shard: string;
+  readonly kind: "failover" | "switchover" | "other";
+  readonly at: string;
+  readonly title: string;
+  readonly ok: boolean;
+  readonly by: string;
+  readonly reason: string;
+  /** What the orchestrator saw when it decided. */
+  readonly seen: readonly { readonly node: string; readonly well: boolean; readonly text: string }[];
+  readonly steps: readonly {
+    readonly afterMs: number;
+    readonly durationMs: number;
+    readonly ok: boolean;
+    readonly text: string;
+  }[];
+};
+
+export type Action = { readonly shard: string } & (
+  | { readonly verb: "switchover" | "remove" | "start"; readonly node: string }
+  | { readonly verb: "restart"; readonly node?: string | undefined }
+  | { readonly verb: "add"; readonly zone: string }
+  | { readonly verb: "policy"; readonly policy: string }
+);
+
+export type Preview = {
+  readonly command: string;
+  readonly steps: readonly string[];
+  readonly warnings: readonly string[];
+  /** Of the action, its steps, and the state that they were planned for. */
+  readonly fingerprint: string;
+};
+
+export type Job = {
+  readonly id: string;
+  readonly by: string;
+  readonly command: string;
+  readonly startedAt: string;
+  readonly state: "running" | "done" | "failed";
+  /** Only for the operator who asked: they may hold an invitation. */
+  readonly lines: readonly string[];
+};
+
+/** Each is a path below /api/v1/, and an event of the stream. */
+export type Topics = {
+  readonly session: Session;
+  readonly overview: Overview;
+  readonly details: readonly ShardDetails[];
+  readonly stories: readonly Story[];
+  readonly jobs: readonly Job[];
+};

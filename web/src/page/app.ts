@@ -1,0 +1,176 @@
+/** The page: the login, and then the cluster from top to bottom by urgency. */
+import { h, render } from "preact";
+import { useCallback, useEffect, useMemo, useState } from "preact/hooks";
+import type { Overview } from "../api.ts";
+import { Client, tokenIn } from "../client.ts";
+import { type Verdict, verdictOf } from "../verdict.ts";
+import { ActionDialog, jobView, type Wish } from "./action-dialog.ts";
+import { History } from "./history.ts";
+import { type Live, paused, useLive } from "./live.ts";
+import { attention, backups, orchestrators, workflows } from "./panels.ts";
+import { button, el, panel, prose, sentence, time } from "./parts.ts";
+import { topology } from "./topology.ts";
+
+const storageKey = "quorate.login";
+const marks = { good: "✓", warn: "!", bad: "✕", unsure: "?" };
+
+const brand = () => el(".brand", h("img", { src: "/web/page/icon.svg", alt: "" }), "Quorate");
+
+/** A link's token leaves the address bar at once. */
+function currentToken(): string | null {
+  const given = tokenIn(location.hash);
+  if (given !== undefined) {
+    localStorage.setItem(storageKey, given);
+    history.replaceState(null, "", "/");
+  }
+  return localStorage.getItem(storageKey);
+}
+
+function loginForm(problem: string, refuse: (why: string) => void) {
+  const onSubmit = (event: Event): void => {
+    event.preventDefault();
+    const token = tokenIn(String(new FormData(event.target as HTMLFormElement).get("link")));
+    if (token === undefined) {
+      refuse("That is no login link. Paste the whole line.");
+    } else {
+      location.replace(`#login=${token}`);
+    }
+  };
+  return el(
+    "main.login",
+    h(
+      "form",
+      { class: "panel", onSubmit },
+      brand(),
+      el("h1", "Log in"),
+      el("p.muted", prose('"quorate web login NAME" prints a link. Open it, or paste it here.')),
+      problem && h("p", { class: "note bad", role: "alert" }, sentence(problem)),
+      el(
+        "label",
+        "Link or token",
+        h("input", { name: "link", type: "password", required: true, autocomplete: "current-password" }),
+      ),
+      el("button.primary", "Log in"),
+    ),
+  );
+}
+
+function headline({ overview, lost }: Live): Verdict {
+  if (lost !== undefined) {
+    return { tone: "unsure", title: lost === paused ? "Paused" : "This picture is not live", text: lost };
+  }
+  return overview === undefined
+    ? { tone: "unsure", title: "Asking the nodes", text: "This takes a moment." }
+    : verdictOf(overview.shards);
+}
+
+function elsewhere(overview: Overview | undefined, token: string) {
+  const others = overview?.places.filter(({ url }) => url !== `${location.origin}/`) ?? [];
+  return el(
+    ".more",
+    el(
+      "p",
+      overview && ["Below is how it was at ", time(overview.at), ". "],
+      prose('The cluster may be fine. The page keeps trying, and "quorate status" asks the nodes directly.'),
+    ),
+    el(
+      ".buttons",
+      others.map(({ id, url }) =>
+        button(`Look at ${id}`, () => location.assign(`${url}#login=${token}`), { title: url }),
+      ),
+    ),
+  );
+}
+
+function alarms({ shards }: Overview) {
+  const lines = shards.flatMap((shard) =>
+    shard.alarms.map((line) => el("p", shards.length > 1 && el("b", `${shard.name} `), prose(line))),
+  );
+  return lines.length > 0 && el(".more", lines);
+}
+
+function Cluster({ token, logOut }: { token: string; logOut: (why: string) => void }) {
+  const client = useMemo(() => new Client("", token), [token]);
+  const live = useLive(client, logOut);
+  const [wish, setWish] = useState<Wish>();
+  const { session, overview, details = [], stories, jobs = [], lost } = live;
+  const { tone, title, text } = headline(live);
+  useEffect(() => {
+    document.title = `${title} · Quorate`;
+    return () => {
+      document.title = "Quorate";
+    };
+  }, [title]);
+  const running = jobs.find(({ state }) => state === "running");
+  return el(
+    ".page",
+    el(
+      "header",
+      brand(),
+      session && el("span.muted.small", `${session.name} may ${session.role} · seen from ${session.server}`),
+      button("Log out", () => logOut("")),
+    ),
+    el(
+      "main",
+      el(
+        `.verdict.${tone}`,
+        h("span", { class: "mark", "aria-hidden": true }, marks[tone]),
+        h("div", { role: "status" }, el("h1", title), el("p", sentence(text))),
+        lost === undefined ? overview && alarms(overview) : elsewhere(overview, token),
+      ),
+      overview &&
+        el(
+          lost === undefined ? ".stack" : ".stack.stale",
+          running && panel("Under way", jobView(running)),
+          topology({
+            overview,
+            details,
+            verbs: lost === undefined ? (session?.verbs ?? []) : [],
+            ask: setWish,
+          }),
+          attention(overview, details),
+          el(
+            ".columns",
+            h(History, { stories, hasShards: overview.shards.length > 1 }),
+            el(
+              ".stack",
+              workflows(details),
+              backups(overview),
+              orchestrators(details),
+              jobs.length > 0 &&
+                panel(
+                  "Recent actions",
+                  jobs.map((job) =>
+                    h(
+                      "details",
+                      { key: job.id },
+                      el("summary", `${job.command}: ${job.state}`),
+                      jobView(job),
+                    ),
+                  ),
+                ),
+            ),
+          ),
+        ),
+      wish && h(ActionDialog, { client, wish, live, close: () => setWish(undefined) }),
+    ),
+  );
+}
+
+function App() {
+  const [token, setToken] = useState(currentToken);
+  const [problem, setProblem] = useState("");
+  const logOut = useCallback((why: string): void => {
+    localStorage.removeItem(storageKey);
+    setProblem(why);
+    setToken(null);
+  }, []);
+  useEffect(() => {
+    for (const event of ["hashchange", "storage"]) {
+      addEventListener(event, () => setToken(currentToken()));
+    }
+  }, []);
+  return token === null ? loginForm(problem, setProblem) : h(Cluster, { key: token, token, logOut });
+}
+
+render(h(App, null), document.getElementById("app") ?? document.body);

@@ -1,0 +1,53 @@
+/** Small things that all parts of the page use. */
+import { type ComponentChildren, h } from "preact";
+
+/** `el("p.muted.small", …)`: an element that has no attributes but classes. */
+export function el(selector: string, ...children: ComponentChildren[]) {
+  const [tag, ...classes] = selector.split(".");
+  return h(tag || "div", { class: classes.join(" ") || undefined }, ...children);
+}
+
+export const button = (text: string, onClick: () => void, more: object = {}) =>
+  h("button", { type: "button", onClick, ...more }, text);
+
+export const panel = (title: string, ...children: ComponentChildren[]) =>
+  h("section", { class: "panel", "aria-label": title }, el("h2", title), ...children);
+
+/** The command line quotes its commands. Here they become code. */
+export const prose = (text: string) =>
+  text.split(/"(quorate [^"]+)"/).map((part, at) => (at % 2 === 0 ? part : el("code", part)));
+
+/** Names of nodes stay as they are. */
+export const sentence = (text: string) =>
+  prose(text.replace(/^[a-z](?=[a-z]*:? )/, (first) => first.toUpperCase()));
+
+export const counted = (count: number, noun: string): string => `${count} ${noun}${count === 1 ? "" : "s"}`;
+
+export function span(ms: number): string {
+  const seconds = Math.max(0, Math.floor(ms / 1_000));
+  const units = [
+    [86_400, "days"],
+    [3_600, "h"],
+    [60, "min"],
+  ] as const;
+  const [size, unit] = units.find(([each]) => seconds >= 2 * each) ?? [1, "s"];
+  return `${Math.floor(seconds / size)} ${unit}`;
+}
+
+export const took = (ms: number): string => (ms < 1_000 ? `${ms} ms` : `${(ms / 1_000).toFixed(1)} s`);
+
+export function bytes(count: number): string {
+  const power = Math.min(4, Math.floor(Math.log10(Math.max(1, count)) / 3));
+  return `${Math.round(count / 1_000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+}
+
+const clock = new Intl.DateTimeFormat("en-GB", {
+  day: "numeric",
+  month: "short",
+  hour: "2-digit",
+  minute: "2-digit",
+  second: "2-digit",
+  timeZoneName: "short",
+});
+
+export const time = (at: string) => h("time", { dateTime: at, title: at }, clock.format(new Date(at)));

@@ -1,0 +1,45 @@
+/** Pure: the first thing that anybody reads. Can the cluster take writes, and how much may still fail? */
+import type { ShardView } from "./api.ts";
+
+export type Tone = "good" | "warn" | "bad" | "unsure";
+export type Verdict = { readonly tone: Tone; readonly title: string; readonly text: string };
+
+const troubles = [
+  ["no", "bad", "No writes", "Commits wait or fail until this is mended."],
+  ["unknown", "unsure", "Can't tell about writes", "Nodes that don't answer this server may still work."],
+  ["waiting", "warn", "Writes are waiting", "Enough nodes are left. They are regrouping by themselves."],
+] as const;
+
+const either = (names: readonly string[]): string =>
+  new Intl.ListFormat("en", { type: "disjunction" }).format(names);
+const namesOf = (shards: readonly ShardView[]): string => shards.map(({ name }) => name).join(", ");
+
+function marginText(shards: readonly ShardView[], spare: number): string {
+  const many = shards.length > 1;
+  if (spare === 0) {
+    return many
+      ? `No node to spare in ${namesOf(shards.filter(({ margin }) => !margin?.nodes))}.`
+      : `No node to spare: writes stop if ${either(shards[0]?.margin?.vitalNodes ?? [])} fails.`;
+  }
+  const zones = [...new Set(shards.flatMap(({ margin }) => margin?.vitalZones ?? []))];
+  const nodes = `Any ${spare === 1 ? "one node" : `${spare} nodes`}${many ? " of each shard" : ""} may still fail`;
+  return `${nodes}, ${zones.length === 0 ? "or a whole zone" : `but not all of zone ${either(zones)}`}.`;
+}
+
+export function verdictOf(shards: readonly ShardView[]): Verdict {
+  for (const [writes, tone, title, text] of troubles) {
+    const those = shards.filter((shard) => shard.writes === writes);
+    if (those.length > 0) {
+      return { tone, title: shards.length > 1 ? `${title} on ${namesOf(those)}` : title, text };
+    }
+  }
+  const spare = Math.min(...shards.map(({ margin }) => margin?.nodes ?? 0));
+  const isWhole = shards.every(
+    ({ nodes, alarms }) => alarms.length === 0 && nodes.every(({ works }) => works),
+  );
+  return {
+    tone: spare > 0 && isWhole ? "good" : "warn",
+    title: "Taking writes",
+    text: marginText(shards, spare),
+  };
+}
