@@ -1,11 +1,11 @@
 /** The web page's server. A door starts it (orchestrator/src/web-door.ts), and it ends when nobody needs it. */
 import { EventEmitter, once } from "node:events";
-import { chmodSync, rmSync } from "node:fs";
+import { rmSync } from "node:fs";
 import { writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import path from "node:path";
 import { createLogger, keepHeapSmall } from "@quorate/common";
-import { clusterExists } from "../cluster/files.ts";
+import { clusterExists, paths } from "../cluster/files.ts";
 import { listedShards } from "../cluster/shard-set.ts";
 import { findShardOrHome } from "../cluster/target.ts";
 import { makeGuard } from "./guard.ts";
@@ -22,7 +22,8 @@ const findAgainMs = 5_000;
 
 const [ownDir = "", id = "", socketFile = ""] = process.argv.slice(2);
 const above = path.resolve(ownDir, "../..");
-const dir = clusterExists(above) ? above : ownDir;
+const isLocal = [paths.node(above, id), paths.orchestrator(above, id)].includes(ownDir);
+const dir = isLocal && clusterExists(above) ? above : ownDir;
 const log = createLogger({ name: "web" });
 const news = new EventEmitter();
 const changed = (): void => void news.emit("change");
@@ -69,8 +70,9 @@ function endIfIdle(): void {
 await writeFile("/proc/self/oom_score_adj", "1000").catch(() => undefined);
 keepHeapSmall();
 rmSync(socketFile, { force: true });
+const umask = process.umask(0o177);
 await once(server.listen(socketFile), "listening");
-chmodSync(socketFile, 0o600);
+process.umask(umask);
 setInterval(endIfIdle, 500);
 process.once("disconnect", endIfIdle);
 process.send?.("listening");
