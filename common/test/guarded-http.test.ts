@@ -116,3 +116,21 @@ t.test("idle connections don't keep a health check out", async (t) => {
   await Promise.all(Array.from({ length: 250 }, open));
   t.equal((await guardedGet({ host, port: server.port, path: "/status", timeoutMs: 20_000 })).code, 200);
 });
+
+t.test("over loopback the page needs no TLS, and all else still does", async (t) => {
+  const tls = await certificate(directory(t), "own");
+  const server = await startGuardedHttp({
+    host,
+    port: 0,
+    routes,
+    tls,
+    token: () => "secret",
+    page: (_, response) => response.end("page"),
+  });
+  t.teardown(() => server.close());
+  const ask = { host, port: server.port, token: "secret", timeoutMs: 30_000 };
+  t.equal((await guardedGet({ ...ask, path: "/" })).body, "page");
+  t.equal((await guardedGet({ ...ask, path: "/", tls })).body, "page");
+  await t.rejects(guardedGet({ ...ask, path: "/status" }));
+  t.equal((await guardedGet({ ...ask, path: "/status", tls, token: undefined })).code, 200, "control");
+});

@@ -1,10 +1,14 @@
 /** npm run test:web: every action through the page, and the page when things fail. It measures, so run it alone. */
 import { execFileSync } from "node:child_process";
-import { readFileSync, renameSync } from "node:fs";
-import { paths } from "@quorate/cli/cluster/files.ts";
+import { existsSync, readFileSync, renameSync } from "node:fs";
+import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
+import { takePicture } from "@quorate/cli/sightings.ts";
+import type { ClusterPicture } from "@quorate/cli/view.ts";
 import { isAlive, livePid, poll, sendSignal } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import { median } from "@quorate/lab/statistics.ts";
 import { test } from "tap";
 import {
   carryOut,
@@ -35,7 +39,11 @@ test("every action, failovers, and a lost quorum", needsBrowser, async (t) => {
   await page.getByLabel("Link or token").fill(webUrl);
   await page.keyboard.press("Enter");
   await shows(page, "You can restore");
-  await inspect(t, page, "healthy");
+  await withClient({ connectionString: gatewayUrl(cluster.open) }, async (client) => {
+    await client.query("begin; select 1");
+    await shows(page.locator(".node.leader"), /^[1-9]\d* session/);
+    await inspect(t, page, "healthy");
+  });
 
   await page.getByRole("button", { name: "Switch over" }).focus();
   for (const key of ["Enter", "Tab", "Tab", "Enter"]) {
@@ -171,8 +179,48 @@ test("shards, a workflow, and orchestrators of their own", needsBrowser, async (
     await shows(page, "Writes are waiting on s1");
     await inspect(t, page, "failover");
     await shows(page, "No writes on s1");
+    await shows(page, "none leads them");
   } finally {
     held.map((pid) => sendSignal(pid, "SIGCONT"));
   }
   await isCalm(page);
+});
+
+test("what viewers cost a failover", async (t) => {
+  const cluster = await TestCluster.prepare(t);
+  const run = (line: string) => done(t, cluster, ...line.split(" "));
+  await run(`up --as-machines --no-backup --base-port ${cluster.basePort} --detach`);
+  const { links, token }: { links: string[]; token: string } = JSON.parse(await run("web login bob --json"));
+  const headers = { authorization: `Bearer ${token}` };
+  for (const viewers of [0, 16, 0, 16]) {
+    const over = new AbortController();
+    for (const link of links) {
+      for (let count = 0; count < viewers; count++) {
+        const { body } = await fetch(new URL("/api/v1/stream", link), { headers, signal: over.signal });
+        body?.pipeTo(new WritableStream()).catch(() => undefined);
+      }
+    }
+    const serves = (id: string) => existsSync(`${paths.node(cluster.dir, id)}/web.sock`);
+    await poll(() => viewers > 0 || !cluster.ids.some(serves), {
+      what: "the servers to end",
+      timeoutMs: 60_000,
+    });
+    const times: number[] = [];
+    for (let round = 0; round < 7; round++) {
+      const { leader, term } = await cluster.waitUntilWhole();
+      const startMs = performance.now();
+      cluster.killPostgres(leader ?? "");
+      const isLed = (now: ClusterPicture) => now.leader !== null && now.term > term;
+      await poll(() => takePicture(cluster.open).then(isLed), {
+        what: "a leader",
+        timeoutMs: 60_000,
+        intervalMs: 20,
+      });
+      times.push(Math.round(performance.now() - startMs));
+    }
+    over.abort();
+    t.comment(
+      `${viewers} viewers at each node: a new leader after ${median(times)} ms (${times.join(", ")})`,
+    );
+  }
 });

@@ -2,6 +2,7 @@
 import { EventEmitter, once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer, type IncomingMessage, request } from "node:http";
+import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { text } from "node:stream/consumers";
 import { createLogger, poll, startGuardedHttp } from "@quorate/common";
@@ -157,6 +158,17 @@ t.test("streams are bounded, in number and in what waits for a reader", async (t
     { what: "the slow reader to be dropped", timeoutMs: 60_000, intervalMs: 5 },
   );
   slow?.destroy();
+});
+
+t.test("pipelined requests that are abandoned don't use up the door", async (t) => {
+  const one = `GET /api/v1/stream HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer ${token()}\r\n\r\n`;
+  for (let round = 0; round < 3; round++) {
+    const socket = connect(door.port, "127.0.0.1");
+    socket.write(one.repeat(100));
+    await once(socket, "data");
+    socket.destroy();
+  }
+  t.same(new Set(await Promise.all(Array.from({ length: 20 }, () => status("jobs")))), new Set([200]));
 });
 
 t.test("docs/api.md has each topic and verb", async (t) => {

@@ -64,15 +64,10 @@ function headline({ overview, lost }: Live): Verdict {
     : verdictOf(overview.shards);
 }
 
-function elsewhere(overview: Overview | undefined, token: string) {
-  const others = overview?.places.filter(({ url }) => url !== `${location.origin}/`) ?? [];
+function elsewhere({ places }: Overview, token: string) {
+  const others = places.filter(({ url }) => url !== `${location.origin}/`);
   return el(
     ".more",
-    el(
-      "p",
-      overview && ["Below is how it was at ", time(overview.at), ". "],
-      prose('The cluster may be fine. The page keeps trying, and "quorate status" asks the nodes directly.'),
-    ),
     el(
       ".buttons",
       others.map(({ id, url }) =>
@@ -81,6 +76,16 @@ function elsewhere(overview: Overview | undefined, token: string) {
     ),
   );
 }
+
+const staleNote = (overview: Overview | undefined) =>
+  el(
+    ".more",
+    el(
+      "p",
+      overview && ["Below is how it was at ", time(overview.at), ". "],
+      prose('The cluster may be fine. The page keeps trying, and "quorate status" asks the nodes directly.'),
+    ),
+  );
 
 function alarms({ shards }: Overview) {
   const lines = shards.flatMap((shard) =>
@@ -116,7 +121,8 @@ function Cluster({ token, logOut }: { token: string; logOut: (why: string) => vo
         `.verdict.${tone}`,
         h("span", { class: "mark", "aria-hidden": true }, marks[tone]),
         h("div", { role: "status" }, el("h1", title), el("p", sentence(text))),
-        lost === undefined ? overview && alarms(overview) : elsewhere(overview, token),
+        lost === undefined ? overview && alarms(overview) : staleNote(overview),
+        tone === "unsure" && overview && elsewhere(overview, token),
       ),
       overview &&
         el(

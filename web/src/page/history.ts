@@ -39,7 +39,7 @@ function entry(story: Story, hasShards: boolean, isOpen: boolean) {
       el(
         "summary",
         kind === "other" ? prose(title) : el("b", `${names[kind]}: ${title}`),
-        !ok && el("span.badge", "failed"),
+        !ok && [" ", el("span.badge", "failed")],
       ),
       el(
         ".story",
@@ -81,7 +81,9 @@ export function History({
     shown.length === 0 && el("p.muted", stories === undefined ? "Asking the nodes." : "Nothing lately."),
     el(
       "ol.timeline",
-      shown.slice(0, count).map((story) => entry(story, hasShards, story === changes[0])),
+      shown
+        .filter((story, at) => at < count || story === changes[0])
+        .map((story) => entry(story, hasShards, story === changes[0])),
     ),
     shown.length > count &&
       el(

@@ -34,7 +34,7 @@ function nodeCard(node: NodeView, shard: ShardView, props: Props) {
       ".row",
       el("b", node.id),
       el("span.badge", node.role === "unknown" ? "no answer" : node.role),
-      el("span.muted.small.end", node.address),
+      h("span", { class: "muted small address", title: node.address }, node.address),
     ),
     el("p", stateOf(node, shard, details, props.overview.at)),
     el(

@@ -14,6 +14,9 @@ export type Seen = {
   readonly followers: readonly Pick<NodeStatus["followers"][number], "node" | "ignored" | "replyAgeMs">[];
 };
 
+const unexplained =
+  'Enough nodes answer, but none leads them. "quorate explain" says why. If no orchestrator answers, run "quorate failover".';
+
 const silentMs = 3_000;
 /** A failover that takes longer is an outage. */
 const regroupMs = 10_000;
@@ -83,7 +86,7 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
     leader,
     term,
     policy: ruleset?.policy ?? null,
-    alarms,
+    alarms: writes === "no" && alarms.length === 0 ? [unexplained] : alarms,
     advice: adviceOn(picture).filter((line) => line !== ""),
     nodes: picture.nodes.map((node) => {
       const { id, zone, role } = node;

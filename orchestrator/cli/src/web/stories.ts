@@ -31,16 +31,18 @@ type Chapter = { main: AuditEvent; readonly events: AuditEvent[] };
 function storyOf(shard: string, { main, events }: Chapter): Story {
   const [first = main] = events;
   const kind = kindOf(main);
+  // The nodes of every new cluster do that, because there is no backup yet.
+  const isCopy = main.row === "new_node" && !main.ok;
   const startMs = Math.min(...events.map(beganMs));
   return {
     id: first.id,
     shard,
     kind,
     at: new Date(startMs).toISOString(),
-    title: textOf(main),
-    ok: main.ok,
+    title: isCopy ? `${main.by} copies its data from another node` : textOf(main),
+    ok: main.ok || isCopy,
     by: main.by,
-    reason: main.reason,
+    reason: isCopy ? main.outcome : main.reason,
     seen: main.kind === "leader_change" ? Object.entries(main.inputs?.nodes ?? {}).map(seenOf) : [],
     steps: (kind === "other" ? [] : events.slice(-mostSteps)).map((event) => ({
       afterMs: beganMs(event) - startMs,

@@ -1,0 +1,94 @@
+import { marginOf } from "@quorate/consensus";
+import { nodeId } from "@quorate/consensus/types.ts";
+import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
+import type { AuditEvent } from "@quorate/orchestrator/events.ts";
+import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
+import type { NodeStatus } from "@quorate/proto";
+import t from "tap";
+import { parseCohort } from "../src/explain.ts";
+import { pictureOf } from "../src/view.ts";
+import { writesOf } from "../src/web/shard-view.ts";
+import { storiesOf } from "../src/web/stories.ts";
+
+const three = "n1=a,n2=b,n3=c";
+const five = `${three},n4=a,n5=b`;
+
+t.test("how much may still fail", async (t) => {
+  const margin = (policy: string, nodes: string, lost = "") => {
+    const cohort = parseCohort(nodes);
+    return marginOf(
+      rulesetFor(policy, cohort, 1),
+      nodeId("n1"),
+      new Set(cohort.map(({ id }) => id).filter((id) => id !== lost)),
+    );
+  };
+  t.same(margin("majority", three), { nodes: 1, vitalNodes: [], vitalZones: [] });
+  t.same(margin("majority", three, "n3"), { nodes: 0, vitalNodes: ["n1", "n2"], vitalZones: ["a", "b"] });
+  t.same(margin("majority", five), { nodes: 2, vitalNodes: [], vitalZones: [] });
+  t.same(margin("majority", five, "n5"), { nodes: 1, vitalNodes: [], vitalZones: ["a"] });
+  t.equal(margin("majority", "n1=a").nodes, 0);
+  t.equal(margin("any-n:n=2", five).nodes, 1, "the leader could lose three, but a failover only one");
+});
+
+t.test("whether it takes writes", async (t) => {
+  const cohort = parseCohort(three);
+  const text = JSON.stringify({
+    cohort,
+    leaders: Object.fromEntries(cohort.map(({ id }) => [id, "2(n1,n2,n3)"])),
+  });
+  const writes = (statuses: NodeStatus[], stoppedForMs = 60_000) => {
+    const sightings = cohort.map(({ id, zone }) => {
+      const status = statuses.find(({ node }) => node === id);
+      return { id, zone, host: "", port: 0, status: status && { ...status, ruleset: { version: 1, text } } };
+    });
+    return writesOf(
+      {
+        picture: pictureOf("main", sightings),
+        ruleset: rulesetFor("majority", cohort, 1),
+        followers: statuses[0]?.followers ?? [],
+      },
+      stoppedForMs,
+    );
+  };
+  const leader = leaderStatus("n1", { followers: [member("n2")] });
+  const cutOff = leaderStatus("n1", { followers: [{ ...member("n2"), replyAgeMs: 9_000 }] });
+  const followers = [followerStatus("n2", "n1"), followerStatus("n3", "n1")];
+  t.equal(writes([leader]), "yes", "Postgres acknowledges without its sidecar");
+  t.equal(writes([cutOff]), "unknown", "the others may have a new leader");
+  t.equal(writes([cutOff, ...followers]), "no", "followers only believe that they stream");
+  t.equal(writes(followers), "unknown", "they hear a leader that we don't");
+  t.equal(writes([{ ...leader, diskFull: "/" }, ...followers]), "no");
+  t.equal(writes([{ ...leader, controlAgeMs: 9_000 }, ...followers]), "no");
+  t.equal(writes([statusOf("n2"), statusOf("n3")], 100), "waiting");
+  t.equal(writes([statusOf("n2"), statusOf("n3")]), "no", "not for ever");
+  t.equal(writes([]), "unknown");
+});
+
+t.test("a failover is one story with its attempts and repairs", async (t) => {
+  const event = (second: number, kind: AuditEvent["kind"], ok = true): AuditEvent => ({
+    id: String(second),
+    at: new Date(second * 1_000).toISOString(),
+    by: "o1",
+    kind,
+    row: "",
+    reason: "",
+    outcome: "",
+    ok,
+    durationMs: 100,
+  });
+  const stories = storiesOf("main", [
+    event(1, "leader_change", false),
+    event(2, "leader_change"),
+    event(3, "repair"),
+    event(9, "leader_change", false),
+    event(99, "repair"),
+  ]);
+  t.same(
+    stories.map(({ kind, ok, steps }) => [kind, ok, steps.map(({ afterMs }) => afterMs)]),
+    [
+      ["failover", true, [0, 1_000, 2_000]],
+      ["failover", false, [0]],
+      ["other", true, []],
+    ],
+  );
+});
