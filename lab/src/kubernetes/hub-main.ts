@@ -65,7 +65,15 @@ await shell(
 );
 process.env["TMPDIR"] = `${directory}/memory`;
 
-const api = await launchApiServer(directory, [Number(apiPort), 2379, 2380], { "bind-address": "0.0.0.0" });
+const api = await launchApiServer(directory, [Number(apiPort), 2379, 2380], {
+  "bind-address": "0.0.0.0",
+  // For servers that extend the API, such as metrics-server.
+  "proxy-client-cert-file": `${directory}/cert.pem`,
+  "proxy-client-key-file": `${directory}/key.pem`,
+  "requestheader-client-ca-file": `${directory}/ca.pem`,
+  "requestheader-username-headers": "X-Remote-User",
+  "requestheader-group-headers": "X-Remote-Group",
+});
 const alone = flags({ kubeconfig, "leader-elect": false, "secure-port": 0 });
 const manager = start(
   "kube-controller-manager",
