@@ -5,7 +5,7 @@
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { z } from "zod";
-import { nodePorts } from "./names.ts";
+import { nodePorts, printOf } from "./names.ts";
 import { clusterSpecSchema } from "./spec.ts";
 
 const nodeSchema = z.object({
@@ -16,6 +16,8 @@ const nodeSchema = z.object({
   className: z.string().optional(),
   /** The address of its Service. */
   host: z.string().optional(),
+  /** Of a first node: a print of what its volume is prepared from. */
+  origin: z.string().optional(),
   /** new: the cluster doesn't know it yet. gone: the cluster has let it go, so its volume is deleted. */
   stage: z.enum(["new", "member", "leaving", "gone"]),
 });
@@ -27,6 +29,8 @@ const shardSchema = z.object({
   stage: z.enum(["founding", "founded", "joined", "gone"]),
   /** Names are never used again. */
   lastNumber: z.int(),
+  /** New nodes that were given up as away, since all nodes last worked. */
+  falseStarts: z.int().optional(),
   nodes: z.array(nodeSchema),
 });
 
@@ -70,6 +74,12 @@ export const withDone = (roster: Roster, what: string, print: string): Roster =>
   ...roster,
   done: { ...roster.done, [what]: print },
 });
+
+/** Of all that the secret NAME-backup depends on. */
+export function backupPrint({ spec, bucketPrint, major, shards }: Roster): string {
+  const joined = shards.filter(({ stage }) => stage === "joined").map(({ name }) => name);
+  return printOf([spec.backup, bucketPrint, major, joined]);
+}
 
 /** As the cluster's record has it. */
 export function recorded({

@@ -6,6 +6,9 @@ import { poll } from "@quorate/common";
 import { startApiServer } from "@quorate/lab/kubernetes/api-server.ts";
 import { whyNoApiServer } from "@quorate/lab/kubernetes/programs.ts";
 import t from "tap";
+import { backupPrint, type Roster, withDone } from "../src/roster.ts";
+import { rosterIn } from "../src/shell/papers.ts";
+import { passwordPrint } from "../src/shell/secrets.ts";
 import { definitionsFile, definitionsText, plainFile, plainText } from "./manifests.ts";
 
 t.equal(
@@ -49,15 +52,26 @@ t.test("with an API server", { skip: await whyNoApiServer() }, async (t) => {
     JSON.stringify({ ...JSON.parse(readFileSync(server.kubeconfig, "utf8")), users }),
   );
   const main = `${import.meta.dirname}/../src/main.ts`;
-  const operator = spawn("setpriv", ["--pdeathsig=TERM", process.execPath, main, "--image=quorate:test"], {
-    env,
-  });
-  for (const stream of [operator.stdout, operator.stderr]) {
-    stream.on("data", (text) => {
-      log += text;
+  const start = () => {
+    const child = spawn("setpriv", ["--pdeathsig=TERM", process.execPath, main, "--image=quorate:test"], {
+      env,
     });
-  }
-  t.teardown(() => operator.kill() && once(operator, "exit"));
+    for (const stream of [child.stdout, child.stderr]) {
+      stream.on("data", (text) => {
+        log += text;
+      });
+    }
+    return child;
+  };
+  let operator = start();
+  const stop = async () => operator.kill() && (await once(operator, "exit"));
+  t.teardown(stop);
+  /** As if a step that needs a database had been taken. */
+  const noteDone = async (what: string, print: (roster: Roster) => string) => {
+    const roster = rosterIn({ data: JSON.parse(await field("configmap shop-roster", ".data")) });
+    const data = { "roster.json": JSON.stringify(withDone(roster, what, print(roster))) };
+    await server.kubectl("patch", "configmap", "shop-roster", "-p", JSON.stringify({ data }));
+  };
 
   await t.test("kubectl refuses mistakes", async (t) => {
     await t.rejects(cluster("bad", { node: 3 }), /unknown field "spec.node"/);
@@ -70,6 +84,8 @@ t.test("with an API server", { skip: await whyNoApiServer() }, async (t) => {
   await t.test("a refused spec makes nothing, and nothing foreign is overwritten", async (t) => {
     await cluster("bad", { pods: { resources: { limit: {} } } });
     await says("bad", /spec isn't used.*resources.limit/);
+    await cluster("bad", { postgres: { settings: { "my.text": "x".repeat(70_000) } } });
+    await says("bad", /spec isn't used.*Shorten it/);
     t.equal(await field("configmaps,secrets,pods,pvc -l quorate.dev/cluster=bad", ".items"), "");
     await kubectl("create secret generic bad-app --from-literal=mine=1");
     await cluster("bad");
@@ -100,6 +116,38 @@ t.test("with an API server", { skip: await whyNoApiServer() }, async (t) => {
     t.equal(await field(lasting, ".items[*].metadata.ownerReferences"), "", "these outlive the Cluster");
     t.match(await kubectl("get clusters"), /WRITES.*\nshop +no /);
     t.match(await kubectl("events --for=cluster/shop"), /Adding n1 in zone a/);
+  });
+
+  await t.test("applications get a user's password only when the role has it", async (t) => {
+    await kubectl("create secret generic given --from-literal=password=mine");
+    const roles = [{ name: "web", passwordSecret: "given" }, { name: "later" }];
+    await cluster("shop", { roles, backup: { url: "s3://backups" } });
+    await when("secret shop-role-later", ".data.password");
+    t.equal(await field("secret shop-role-web", ".data"), "");
+    const authorityKey = atob(await field("secret shop-keys", ".data.authorityKey"));
+    await noteDone("role web", () => passwordPrint({ authorityKey }, "web", "mine"));
+    t.equal(atob(await when("secret shop-role-web", ".data.password")), "mine");
+  });
+
+  await t.test("a Restore reads no earlier place, and says if its Cluster is refused", async (t) => {
+    await noteDone("backup", () => "of an earlier place");
+    await apply("Restore", "odd", { cluster: "shop", into: "copy-n1" });
+    t.match(await when("restore odd", ".status"), /may name an earlier place.*Waiting/);
+    await noteDone("backup", backupPrint);
+    t.match(await when("restore odd", ".status", /Failed/), /like a node's/);
+  });
+
+  await t.test("a node comes back after losses that no operator has seen", async (t) => {
+    const address = await field("service shop-n1", ".spec.clusterIP");
+    await stop();
+    await kubectl("delete pod/shop-n1 service/shop-n1 secret/shop-keys configmap/shop-roster");
+    await kubectl("create service clusterip shop-n1 --clusterip=None");
+    await kubectl("label service shop-n1 quorate.dev/cluster=shop");
+    operator = start();
+    await says("shop", /shop-keys is gone/);
+    t.notMatch(await when("pod shop-n1", ".spec.containers[0].env[0].value"), /founding/);
+    t.equal(await when("service shop-n1", ".spec.clusterIP", /\d/), address);
+    t.equal(await field("secret shop-keys", ".data"), "", "no new keys are made");
   });
 
   await t.test("a Restore overwrites nothing, and volumes without a roster aren't used", async (t) => {

@@ -3,6 +3,7 @@ import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import t from "tap";
 import type { NodeFacts } from "../src/decide/facts.ts";
 import { spareNodes } from "../src/decide/pods.ts";
+import { statusOf } from "../src/decide/report.ts";
 import { fullDisk, fullWords } from "../src/decide/sights.ts";
 import { bytesOf, quantityOf, volumeBytes } from "../src/decide/volumes.ts";
 import { nodeBudget } from "../src/objects/nodes.ts";
@@ -48,4 +49,17 @@ t.test("volumes grow by half, once, and up to their bound", async (t) => {
   const crashing = { ...conditions.unplaced.pod, problem: fullWords(bytesOf("10000Mi")) };
   t.equal(size("10Gi", fullDisk(crashing)), "15Gi", "also if the node can't start");
   t.same(["1G", "1500k", "123"].map(bytesOf), [1e9, 1.5e6, 123]);
+});
+
+t.test("a cluster whose claims are deleted isn't healthy", async (t) => {
+  const health = (n2: NodeFacts) => {
+    const facts = { ...world.facts(), nodes: new Map([["n2", n2]]) };
+    const gateways = { status: { readyReplicas: 1 } };
+    const seen = { facts, pictures: [], writing: ["shop"], gateways, gatewayProblem: undefined };
+    return statusOf({ seen, problems: [], work: [] }, 1, undefined, "").conditions.find(
+      ({ type }) => type === "Healthy",
+    );
+  };
+  t.match(health(conditions.well), { status: "True" });
+  t.match(health(conditions.deleted), { status: "False", message: /claims of n2 are deleted.*Stop no pod/ });
 });

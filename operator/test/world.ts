@@ -27,6 +27,13 @@ export const conditions = {
     pod,
     claim: { bytes: 1, isDeleted: true, doom: "somebody has deleted its claim" },
   },
+  /** Its claim is deleted, and its container crashes. */
+  sinking: {
+    state: "silent",
+    pod: { ...pod, state: "waiting" },
+    claim: { bytes: 1, isDeleted: true, doom: "somebody has deleted its claim" },
+  },
+  unmounted: { state: "silent", pod: { ...pod, state: "waiting", awayMs: 600_000 } },
   failing: {
     state: "silent",
     pod: { ...pod, state: "waiting", problem: "EIO: i/o error, statfs '/var/lib/quorate'" },
@@ -71,6 +78,7 @@ export class World {
   readonly conditions = new Map<string, keyof typeof conditions>();
   /** Commands that begin with these words fail. */
   failing = "nothing";
+  #hasBackupSecret = false;
   readonly cohorts = new Map<string, Cohort>();
   /** Of each pod. The image "broken" doesn't start. */
   readonly #images = new Map<string, string | undefined>();
@@ -151,7 +159,14 @@ export class World {
     const passwords = new Map(
       this.roster.spec.roles.map(({ name, passwordSecret = "" }) => [name, passwordSecret]),
     );
-    return { name: "shop", roster: this.roster, nodes, leaders, passwords };
+    return {
+      name: "shop",
+      roster: this.roster,
+      nodes,
+      leaders,
+      passwords,
+      hasBackupSecret: this.#hasBackupSecret,
+    };
   }
 
   #command([verb, ...words]: readonly string[], cohort: Cohort): void {
@@ -188,6 +203,8 @@ export class World {
         assert(isHarmless, `the restart of ${action.node} stops the writes`);
       }
       this.#images.delete(action.node);
+    } else if (action?.kind === "saveBackupAccess") {
+      this.#hasBackupSecret = true;
     } else if (action?.kind === "command") {
       if (action.words.join(" ").startsWith(this.failing)) {
         throw new RangeError("it is refused");
@@ -230,6 +247,10 @@ export class World {
       const [first = "", second, ...rest] = event.split(" ");
       if (first === "failing") {
         this.failing = [second, ...rest].join(" ");
+      } else if (event === "the backups' secret is deleted") {
+        this.#hasBackupSecret = false;
+      } else if (first === "without") {
+        return this.change({ [second ?? ""]: undefined }) ?? [];
       } else if (second === "is" && rest.join() in conditions) {
         this.conditions.set(first, rest.join() as keyof typeof conditions);
       } else {

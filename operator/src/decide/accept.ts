@@ -9,8 +9,12 @@ import { protectedSettings } from "@quorate/config/postgres-settings.ts";
 import type { CohortNode } from "@quorate/consensus";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { z } from "zod";
+import { backupKey } from "../names.ts";
 import { type Roster, recorded } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
+
+/** The roster holds it, and all clusters share the operator's time and memory. */
+const mostSpecLength = 65_536;
 
 const { schedule, retention, archive, restoreTest, verify, processes } = backupConfigSchema.shape;
 const sections = z.object({
@@ -55,6 +59,32 @@ function whyNotRestore(spec: ClusterSpec): string | undefined {
     : `restore: ${shards} shards need toName, and backupSets with a label for each. Take both from a Backup's status`;
 }
 
+/** `has`: the keys of the secret. */
+export function whyNotRestoreSecret(
+  { restore, shards }: ClusterSpec,
+  has: readonly string[],
+): string | undefined {
+  const needs = (shards === undefined ? [undefined] : Object.keys(restore?.backupSets ?? {})).map(backupKey);
+  return needs.every((key) => has.includes(key))
+    ? undefined
+    : `restore.secret: it must have ${needs.join(", ")}, but has ${has.toSorted().join(", ")}`;
+}
+
+export const whyNotBucket = (secret: Record<string, string>): string | undefined =>
+  secret["AWS_ACCESS_KEY_ID"] || secret["AWS_REGION"]
+    ? undefined
+    : "backup.secret: it needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+
+export const whyNotBackupClaim = (name: string, accessModes: readonly string[] = []): string | undefined =>
+  accessModes.includes("ReadWriteMany")
+    ? undefined
+    : `backup.claim: there is no claim ${name} with ReadWriteMany`;
+
+export const whyTooLarge = (spec: unknown): string | undefined =>
+  JSON.stringify(spec).length > mostSpecLength
+    ? `it has more than ${mostSpecLength} characters as JSON. Shorten it`
+    : undefined;
+
 function whyNotAfter(spec: ClusterSpec, before: Roster): string | undefined {
   if ((spec.shards === undefined) !== (before.spec.shards === undefined)) {
     return "shards: the volumes of this name are of another kind of cluster. Choose another name";
@@ -64,6 +94,10 @@ function whyNotAfter(spec: ClusterSpec, before: Roster): string | undefined {
   }
   if (spec.restore !== undefined && !isDeepStrictEqual(spec.restore, before.spec.restore)) {
     return "restore: this cluster has data already. Restore under another name";
+  }
+  // The other shards would begin empty.
+  if (spec.restore === undefined && before.spec.restore !== undefined && !before.isOpen) {
+    return "restore: it is under way. Remove it when the cluster is ready";
   }
   const { major = before.major } = spec.postgres;
   if (major < before.major) {

@@ -49,6 +49,7 @@ export type Facts = {
   readonly leaders: ReadonlyMap<string, LeaderFacts>;
   /** By role: a print of the password that it should have. */
   readonly passwords: ReadonlyMap<string, string>;
+  readonly hasBackupSecret: boolean;
 };
 
 export type Action =

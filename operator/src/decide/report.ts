@@ -25,6 +25,8 @@ export type ClusterStatus = {
   readonly message: string;
   readonly warnings: readonly string[];
   readonly conditions: readonly Condition[];
+  /** A copy, for a ConfigMap that is deleted while the operator is away. */
+  readonly roster?: string;
 };
 
 /** Of a Backup or a Restore. */
@@ -72,6 +74,7 @@ function warningsOf({ facts, pictures }: Seen): string[] {
   const atBound = ids.filter(
     (id) => isFilling(factsOf(facts, id)) && (factsOf(facts, id).claim?.bytes ?? 0) >= bytesOf(maxSize),
   );
+  const deleted = ids.filter((id) => factsOf(facts, id).claim?.isDeleted);
   const joined = pictures.filter(({ cluster }) =>
     shards.some(({ name, stage }) => name === cluster && stage === "joined"),
   );
@@ -90,6 +93,9 @@ function warningsOf({ facts, pictures }: Seen): string[] {
       ? `The volumes of ${atBound.join(", ")} are over 80 % full: raise storage.maxSize.`
       : "",
     ...(isOpen ? alarms : []),
+    deleted.length > 0
+      ? `The claims of ${deleted.join(", ")} are deleted, so their data goes with their pods. Stop no pod until they are replaced.`
+      : "",
   ].filter((text) => text !== "");
 }
 

@@ -1,5 +1,5 @@
 /** Which nodes a shard has. A new node counts before the old one leaves, and a volume is deleted last. */
-import { mounts } from "../names.ts";
+import { annotations, mounts, printOf } from "../names.ts";
 import { type RosterNode, type Shard, withNode, withShard } from "../roster.ts";
 import {
   cohortOf,
@@ -10,7 +10,11 @@ import {
   type LeaderFacts,
   type Step,
   type Steps,
+  wait,
 } from "./facts.ts";
+
+/** Storage that never mounts would otherwise get new volumes without end. */
+const mostFalseStarts = 2;
 
 const seated = ({ nodes }: Shard): RosterNode[] =>
   nodes.filter(({ stage }) => stage === "new" || stage === "member");
@@ -21,10 +25,33 @@ function holders({ roster }: Facts, shard: Shard): RosterNode[] {
   return [...newest.values()].filter(({ seat }) => seat <= roster.spec.nodes);
 }
 
+function isAway(facts: Facts, { id }: RosterNode): boolean {
+  const { pod, state } = factsOf(facts, id);
+  return state === "silent" && (pod?.awayMs ?? 0) >= facts.roster.spec.replaceAfterSeconds * 1_000;
+}
+
+const isFalseStart = (facts: Facts, shard: Shard, node: RosterNode): boolean =>
+  isAway(facts, node) && !cohortOf(facts, shard).includes(node.id);
+
+const isLastTry = (facts: Facts, shard: Shard, node: RosterNode): boolean =>
+  isFalseStart(facts, shard, node) && (shard.falseStarts ?? 0) >= mostFalseStarts;
+
+function* lastTries(facts: Facts, shard: Shard): Steps {
+  for (const { id } of seated(shard).filter((node) => isLastTry(facts, shard, node))) {
+    yield wait(
+      `${id} doesn't start, like the new nodes before it: see "kubectl events". For another volume, annotate the claim ${facts.name}-${id} with ${annotations.replace}=true`,
+    );
+  }
+}
+
+/** A shard that is added later begins empty. */
+const originOf = ({ roster: { spec, isOpen } }: Facts): string =>
+  printOf(isOpen ? [] : [spec.restore, spec.postgres.major]);
+
 function whyUnfit(facts: Facts, shard: Shard, node: RosterNode): string | undefined {
   const { spec, zones } = facts.roster;
   const { pod, claim, state } = factsOf(facts, node.id);
-  if (state === "silent" && (pod?.awayMs ?? 0) >= spec.replaceAfterSeconds * 1_000) {
+  if (isAway(facts, node) && !isLastTry(facts, shard, node)) {
     return "its machine or volume has been away for too long";
   }
   const hasDiskError = new RegExp(`\\b(EIO|EROFS): .*${mounts.data}`).test(pod?.problem ?? "");
@@ -57,7 +84,8 @@ function add(facts: Facts, shard: Shard, seat: number, why = ""): Step {
   const lastNumber = shard.lastNumber + 1;
   const id = `${shards === undefined ? "" : shard.name}n${lastNumber}`;
   const zone = zoneFor(facts, shard, seat);
-  const node: RosterNode = { id, seat, zone, className: storage.className, stage: "new" };
+  const origin = shard.stage === "founding" ? originOf(facts) : undefined;
+  const node: RosterNode = { id, seat, zone, origin, className: storage.className, stage: "new" };
   return {
     reason: "AddingNode",
     text: `Adding ${id}${zone === undefined ? "" : ` in zone ${zone}`}${why}`,
@@ -65,11 +93,15 @@ function add(facts: Facts, shard: Shard, seat: number, why = ""): Step {
   };
 }
 
-const retire = ({ id }: RosterNode, why: string, stage: "leaving" | "gone" = "leaving"): Step => ({
-  reason: "RetiringNode",
-  text: `Giving up ${id}: ${why}`,
-  note: (roster) => withNode(roster, id, { stage }),
-});
+function retire(facts: Facts, shard: Shard, node: RosterNode, why: string): Step {
+  const stage = shard.stage === "founding" ? "gone" : "leaving";
+  const counted = isFalseStart(facts, shard, node) ? { falseStarts: (shard.falseStarts ?? 0) + 1 } : {};
+  return {
+    reason: "RetiringNode",
+    text: `Giving up ${node.id}: ${why}`,
+    note: (roster) => withNode(withShard(roster, shard, counted), node.id, { stage }),
+  };
+}
 
 /** The first volume is prepared by a pod of its own. So no node's pod can ever make a second, empty database. */
 export function* founding(facts: Facts, shard: Shard): Steps {
@@ -77,11 +109,13 @@ export function* founding(facts: Facts, shard: Shard): Steps {
   if (first === undefined) {
     return yield add(facts, shard, 1);
   }
-  const { id } = first;
+  const { id, origin = originOf(facts) } = first;
   const { pod } = factsOf(facts, id);
-  const why = whyUnfit(facts, shard, first);
+  const why =
+    origin === originOf(facts) ? whyUnfit(facts, shard, first) : "restore or postgres.major has changed";
+  yield* lastTries(facts, shard);
   if (why !== undefined) {
-    yield retire(first, why, "gone");
+    yield retire(facts, shard, first, why);
   } else if (pod?.state === "succeeded") {
     yield {
       reason: "Founded",
@@ -121,6 +155,8 @@ function* recording(facts: Facts, shard: Shard, { recordedIds, formerIds }: Lead
 function* ofSeat(facts: Facts, shard: Shard, seat: number): Steps {
   const all = seated(shard).filter((node) => node.seat === seat);
   const well = ({ id }: RosterNode): boolean => isWell(facts, shard, id);
+  const lasts = (node: RosterNode): boolean =>
+    well(node) && factsOf(facts, node.id).claim?.doom === undefined;
   const isWanted = seat <= facts.roster.spec.nodes;
   const fit = all.find((node) => whyUnfit(facts, shard, node) === undefined);
   // Of two unfit nodes one goes first: three on one machine could be a majority.
@@ -130,19 +166,19 @@ function* ofSeat(facts: Facts, shard: Shard, seat: number): Steps {
   for (const node of all.filter((each) => each !== staying)) {
     const why = isWanted ? whyUnfit(facts, shard, node) : "fewer nodes are wanted";
     const counts = cohortOf(facts, shard).includes(node.id);
-    const isSpare = needed.every((each) => each !== undefined && well(each)) && (!well(node) || isQuiet);
+    const isSpare =
+      needed.every((each) => each !== undefined && (isWanted ? well : lasts)(each)) &&
+      (!well(node) || isQuiet);
     if (isSpare || (!counts && why !== undefined)) {
-      yield retire(node, why ?? `${staying?.id} can stay`);
+      yield retire(facts, shard, node, why ?? `${staying?.id} can stay`);
     }
   }
   // Nodes that work are replaced one at a time, and only while all others work, too.
   const isUrgent = !all.some(well);
   const old = all.at(-1);
-  if (
-    isWanted &&
-    fit === undefined &&
-    (isUrgent || (isQuiet && seated(shard).length <= facts.roster.spec.nodes))
-  ) {
+  // Spare nodes go first, unless they wait for this very replacement.
+  const ahead = seated(shard).filter((node) => node.seat <= facts.roster.spec.nodes || all.some(lasts));
+  if (isWanted && fit === undefined && (isUrgent || (isQuiet && ahead.length <= facts.roster.spec.nodes))) {
     yield add(facts, shard, seat, old && `, to replace ${old.id}: ${whyUnfit(facts, shard, old)}`);
   }
 }
@@ -152,5 +188,16 @@ export function* seating(facts: Facts, shard: Shard, leader: LeaderFacts): Steps
   const last = Math.max(facts.roster.spec.nodes, ...shard.nodes.map(({ seat }) => seat));
   for (let seat = 1; seat <= last; seat++) {
     yield* ofSeat(facts, shard, seat);
+  }
+  yield* lastTries(facts, shard);
+  if (
+    shard.falseStarts &&
+    shard.nodes.every(({ id, stage }) => stage === "gone" || isWell(facts, shard, id))
+  ) {
+    yield {
+      reason: "Whole",
+      text: `All nodes of ${shard.name} work again`,
+      note: (roster) => withShard(roster, shard, { falseStarts: undefined }),
+    };
   }
 }

@@ -60,6 +60,7 @@ export function podFacts({ pod, wanted, machine, claim, nowMs }: PodSight): PodF
     state: stateOf(pod),
     isOutdated: print(pod) !== print(wanted),
     isCordoned: machine?.spec?.unschedulable === true,
+    // biome-ignore lint/style/noRestrictedGlobals: it parses a time, and reads no clock
     awayMs: since ? nowMs - new Date(since).getTime() : 0,
     problem: isMachineAway ? `its machine ${pod.spec?.nodeName} isn't ready` : problemOf(pod),
   };

@@ -4,8 +4,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
-import { printOf } from "../names.ts";
-import { runs, type Shard, withDone, withShard } from "../roster.ts";
+import { backupPrint, runs, type Shard, withDone, withShard } from "../roster.ts";
 import { restoredNumbers, settingsOf, whyNotPolicy } from "./accept.ts";
 import {
   cohortOf,
@@ -14,6 +13,7 @@ import {
   isWell,
   isWhole,
   type LeaderFacts,
+  type Step,
   type Steps,
   wait,
 } from "./facts.ts";
@@ -146,19 +146,18 @@ function* settings(facts: Facts, shards: readonly Shard[]): Steps {
   }
 }
 
+const backupAccess = (print: string): Step => ({
+  reason: "BackupAccess",
+  text: "Writing the secret that a restore needs. Keep a copy of it outside Kubernetes",
+  action: { kind: "saveBackupAccess" },
+  note: (roster) => withDone(roster, "backup", print),
+});
+
 /** What needs every node with the present spec. */
-function* afterRolling(
-  { roster: { spec, done, major, bucketPrint } }: Facts,
-  shards: readonly Shard[],
-): Steps {
-  const print = printOf([spec.backup, bucketPrint, major, shards.map(({ name }) => name)]);
-  if (spec.backup !== undefined && done["backup"] !== print) {
-    yield {
-      reason: "BackupAccess",
-      text: "Writing the secret that a restore needs. Keep a copy of it outside Kubernetes",
-      action: { kind: "saveBackupAccess" },
-      note: (roster) => withDone(roster, "backup", print),
-    };
+function* afterRolling({ roster }: Facts): Steps {
+  const { spec, done, major } = roster;
+  if (spec.backup !== undefined && done["backup"] !== backupPrint(roster)) {
+    yield backupAccess(backupPrint(roster));
   }
   const { major: wanted = major } = spec.postgres;
   if (wanted > major) {
@@ -205,9 +204,12 @@ export function* nextSteps(facts: Facts): Steps {
   // Pods first: a setting may need their new memory, or a library of their new image.
   yield* rolling(facts);
   const areCurrent = [...nodes.values()].every(({ pod }) => pod?.isOutdated !== true);
+  if (areLed && areCurrent && !facts.hasBackupSecret && roster.done["backup"] === backupPrint(roster)) {
+    yield backupAccess(backupPrint(roster));
+  }
   if (areLed && areCurrent && joined.every((shard) => isWhole(facts, shard))) {
     yield* settings(facts, joined);
-    yield* afterRolling(facts, joined);
+    yield* afterRolling(facts);
   }
   for (const shard of shards) {
     yield* waits(facts, shard);

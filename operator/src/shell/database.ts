@@ -79,6 +79,14 @@ function leaderFacts(
   };
 }
 
+/** Options of Node for a command. The servers that it talks to are a user's, so it may start no program. */
+export const confinedTo = (dir: string): string[] => [
+  "--permission",
+  "--allow-fs-read=*",
+  `--allow-fs-write=${dir}`,
+  "--max-old-space-size=256",
+];
+
 /** Of a command with --json. */
 export function answerOf<T>({ code, stdout, stderr }: RunResult): T {
   if (code !== 0) {
@@ -227,10 +235,8 @@ export class Database {
       `--cert=${this.#cert}`,
       "--json",
     ];
-    // The servers that it talks to are a user's. So it may start no program.
-    const confined = ["--permission", "--allow-fs-read=*", `--allow-fs-write=${this.#dir}`];
     const env = { TMPDIR: this.#dir, NODE_COMPILE_CACHE: path.join(this.#dir, "compiled") };
     const options = { env, input, timeoutMs, signal: this.#ended.signal, okCodes: [0, 1] };
-    return answerOf(await run(process.execPath, [...confined, ...args], options));
+    return answerOf(await run(process.execPath, [...confinedTo(this.#dir), ...args], options));
   }
 }

@@ -6,8 +6,9 @@ import { claimFacts } from "../decide/sights.ts";
 import { bytesOf, quantityOf } from "../decide/volumes.ts";
 import { annotations, suffixes } from "../names.ts";
 import { nameOf } from "../objects/common.ts";
+import { backupPrint } from "../roster.ts";
 import { backupSpecSchema, restoreSpecSchema } from "../spec.ts";
-import type { Api, Objects } from "./api.ts";
+import { type Api, ApiError, type Objects } from "./api.ts";
 import type { Database } from "./database.ts";
 import { rosterIn } from "./papers.ts";
 
@@ -26,6 +27,14 @@ type Point = { readonly name: string; readonly backups: Record<string, string> }
 const asRestore = ({ name, backups }: Point) => ({ toName: name, backupSets: backups });
 
 const failed = (error: unknown): JobStatus => ({ phase: "Failed", message: messageOf(error) });
+
+/** By a rule or a quota. Left open, it would hold up the cluster's other Restores. */
+function refused(error: unknown): JobStatus {
+  if (error instanceof ApiError && [400, 403, 422].includes(error.status)) {
+    return failed(error);
+  }
+  throw error;
+}
 
 async function backUp(job: Job, { api, namespace, database, report }: Context): Promise<JobStatus> {
   const { cluster, type } = backupSpecSchema.parse(job.spec);
@@ -61,14 +70,22 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
   const { cluster, into, nodes, ...moment } = restoreSpecSchema.parse(job.spec);
   const rosterOf = (name: string) => api.get("ConfigMap", namespace, nameOf({ name }, suffixes.roster));
   const stored = await rosterOf(cluster);
-  const { spec } = stored === undefined ? {} : rosterIn(stored);
-  if (spec?.backup === undefined) {
+  const roster = stored && rosterIn(stored);
+  const spec = roster?.spec;
+  if (roster === undefined || spec?.backup === undefined) {
     return failed(
       `No backups of ${cluster} are known here. With a copy of its secret, use spec.restore of a new Cluster`,
     );
   }
   if ((await rosterOf(into)) !== undefined) {
     return failed(`A cluster ${into} has left its data here: choose another name`);
+  }
+  const secret = nameOf({ name: cluster }, suffixes.backup);
+  if (roster.done["backup"] !== backupPrint(roster)) {
+    return {
+      phase: "Waiting",
+      message: `The secret ${secret} may name an earlier place, until all nodes of ${cluster} work with its present spec. To use it as it is, apply a new Cluster with spec.restore`,
+    };
   }
   const { toTime, toName } = moment;
   const target = [toTime && `--to-time=${toTime}`, toName && `--to-name=${toName}`].flatMap(
@@ -119,7 +136,7 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
       tls: { required: spec.tls.required },
       paused: false,
       restore: {
-        secret: nameOf({ name: cluster }, suffixes.backup),
+        secret,
         claim: spec.backup.claim,
         ...(point === undefined ? moment : asRestore(point)),
       },
@@ -134,7 +151,7 @@ async function restore(job: Job, context: Context): Promise<JobStatus> {
   if (made === undefined) {
     return job.status?.phase === "Running"
       ? failed(`The cluster ${into} was deleted`)
-      : makeCopy(job, context);
+      : makeCopy(job, context).catch(refused);
   }
   if (made.metadata?.annotations?.[annotations.restore] !== job.metadata?.uid) {
     return failed(

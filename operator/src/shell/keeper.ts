@@ -6,6 +6,7 @@ import { type ClusterStatus, type Report, statusOf } from "../decide/report.ts";
 import { problemOf } from "../decide/sights.ts";
 import { nextSteps } from "../decide/steps.ts";
 import { labels, suffixes } from "../names.ts";
+import { nameOf } from "../objects/common.ts";
 import type { Roster } from "../roster.ts";
 import { perform } from "./actions.ts";
 import { ApiError, type Objects } from "./api.ts";
@@ -84,7 +85,11 @@ export class Keeper {
       return false;
     }
     const now = new Date().toISOString().replace(/\.\d+/, "");
-    const status = statusOf(report, cluster.metadata.generation ?? 0, cluster.status, now);
+    const roster = this.#papers.copy ?? cluster.status?.roster;
+    const status = {
+      ...statusOf(report, cluster.metadata.generation ?? 0, cluster.status, now),
+      ...(roster && { roster }),
+    };
     if (!isDeepStrictEqual(status, cluster.status)) {
       await api.putStatus("Cluster", cluster, status);
       this.#tellNews(cluster.status, status);
@@ -114,8 +119,8 @@ export class Keeper {
   }
 
   /** With the note of a step that has just ended. */
-  async #roster(): Promise<Roster | undefined> {
-    const read = await this.#papers.read();
+  async #roster({ status }: Objects["Cluster"]): Promise<Roster | undefined> {
+    const read = await this.#papers.read(status?.roster);
     const { state, step } = this.#current ?? {};
     const roster = read && state === "done" && step?.note ? await this.#papers.write(step.note(read)) : read;
     if (state !== "running") {
@@ -128,7 +133,7 @@ export class Keeper {
   async #work(cluster: Objects["Cluster"]): Promise<Report | undefined> {
     const upkeep = new Upkeep(this.estate);
     const { problems } = upkeep;
-    const before = await this.#roster();
+    const before = await this.#roster(cluster);
     const accepted = await this.#papers.accept(cluster.spec, before).catch((error: unknown) => {
       problems.push(`The spec isn't used: ${messageOf(error)}`);
       return before;
@@ -139,10 +144,15 @@ export class Keeper {
     const { paused } = cluster.spec as { paused: boolean };
     const keys = await this.#papers.keys(accepted);
     const roster = paused ? accepted : await this.#papers.write(await upkeep.addresses(accepted));
-    const passwords = paused ? new Map() : await upkeep.secrets(roster, keys);
+    const passwords = paused || keys === undefined ? new Map() : await upkeep.secrets(roster, keys);
     const look = await takeLook(this.estate, this.database, { roster, keys, passwords });
     if (!paused) {
       await upkeep.objects(look);
+    }
+    // Pods are still made: a node starts without the secret, and only a running one can give the keys back.
+    if (keys === undefined) {
+      const name = nameOf(this.estate.owner, suffixes.keys);
+      throw new Error(`the secret ${name} is gone. docs/kubernetes.md says how to get it back from a node`);
     }
     const sights = [...look.sights.values()];
     if (sights.some(({ isHeard, writer }) => !isHeard && writer === undefined)) {
@@ -168,8 +178,13 @@ export class Keeper {
     if (this.#current !== undefined) {
       return;
     }
-    if (steps.length === 0) {
-      this.#failures.clear();
+    // Each new spec can bring new steps that fail. One that is missing only for a moment keeps its pause.
+    for (const [text, { retryAtMs }] of this.#failures) {
+      const isStale =
+        retryAtMs + longestRetryMs < performance.now() && steps.every((each) => each.text !== text);
+      if (steps.length === 0 || isStale) {
+        this.#failures.delete(text);
+      }
     }
     const step = steps.find(
       (each) => !isWait(each) && (this.#failures.get(each.text)?.retryAtMs ?? 0) <= performance.now(),

@@ -2,6 +2,7 @@
 import type { V1Pod } from "@kubernetes/client-node";
 import type { Facts, NodeFacts } from "../decide/facts.ts";
 import { claimFacts, fullDisk, nodeState, podFacts } from "../decide/sights.ts";
+import { suffixes } from "../names.ts";
 import { nodePod } from "../objects/nodes.ts";
 import type { Roster } from "../roster.ts";
 import type { Database, ShardSight } from "./database.ts";
@@ -17,7 +18,11 @@ export type Look = {
   readonly passwords: ReadonlyMap<string, string>;
 };
 
-export type Known = { readonly roster: Roster; readonly keys: Texts; readonly passwords: Look["passwords"] };
+export type Known = {
+  readonly roster: Roster;
+  readonly keys: Texts | undefined;
+  readonly passwords: Look["passwords"];
+};
 
 export async function takeLook(
   estate: Estate,
@@ -25,7 +30,8 @@ export async function takeLook(
   { roster, keys, passwords }: Known,
 ): Promise<Look> {
   const { api, owner } = estate;
-  const sights = await database.look(roster, authorityIn(keys));
+  const sights =
+    keys === undefined ? new Map<string, ShardSight>() : await database.look(roster, authorityIn(keys));
   // Not from the cache: it may not show yet that the last step has stopped a pod.
   const pods = await api.list("Pod", owner.namespace, owner.name);
   const nodes = new Map<string, NodeFacts>();
@@ -53,10 +59,11 @@ export async function takeLook(
   }
   const leaders = new Map([...sights].flatMap(([name, { leader }]) => (leader ? [[name, leader]] : [])));
   const prints = new Map(
-    [...passwords].map(([role, password]) => [role, passwordPrint(keys, role, password)]),
+    keys && [...passwords].map(([role, password]) => [role, passwordPrint(keys, role, password)]),
   );
+  const hasBackupSecret = estate.cached("Secret", suffixes.backup) !== undefined;
   return {
-    facts: { name: owner.name, roster, nodes, leaders, passwords: prints },
+    facts: { name: owner.name, roster, nodes, leaders, passwords: prints, hasBackupSecret },
     sights,
     pods,
     nodePods,

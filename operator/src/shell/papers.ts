@@ -4,9 +4,15 @@ import { backupOption } from "@quorate/cli/machine/backup-option.ts";
 import { newSecrets } from "@quorate/cli/machine/init.ts";
 import { messageOf } from "@quorate/common";
 import { defaultMajor } from "@quorate/config/majors.ts";
-import { whyRefused } from "../decide/accept.ts";
+import {
+  whyNotBackupClaim,
+  whyNotBucket,
+  whyNotRestoreSecret,
+  whyRefused,
+  whyTooLarge,
+} from "../decide/accept.ts";
 import { zonesOf } from "../decide/sights.ts";
-import { backupKey, printOf, suffixes } from "../names.ts";
+import { printOf, suffixes } from "../names.ts";
 import { kept, nameOf } from "../objects/common.ts";
 import { gatewayDeployment } from "../objects/gateways.ts";
 import { nodePod } from "../objects/nodes.ts";
@@ -18,23 +24,45 @@ import { type Estate, secretOf, type Texts, textsOf } from "./estate.ts";
 export const rosterIn = ({ data }: Objects["ConfigMap"]): Roster =>
   rosterSchema.parse(JSON.parse(data?.["roster.json"] ?? ""));
 
+function refuse(why: string | undefined): void {
+  if (why !== undefined) {
+    throw new Error(why);
+  }
+}
+
 export class Papers {
   readonly #estate: Estate;
   #stored: Objects["ConfigMap"] | undefined;
+  #copy: string | undefined;
   #keys: Texts | undefined;
 
   constructor(estate: Estate) {
     this.#estate = estate;
   }
 
-  async read(): Promise<Roster | undefined> {
+  /** For the Cluster's status. */
+  get copy(): string | undefined {
+    return this.#copy;
+  }
+
+  #hold(stored: Objects["ConfigMap"]): Roster {
+    const roster = rosterIn(stored);
+    this.#stored = stored;
+    this.#copy = JSON.stringify(roster);
+    return roster;
+  }
+
+  /** `inStatus`: the copy that an earlier operator has left. */
+  async read(inStatus: string | undefined): Promise<Roster | undefined> {
     const { api, owner } = this.#estate;
     const metadata = kept(owner, suffixes.roster);
-    const data = this.#stored?.data;
-    this.#stored =
+    const copy = this.#copy ?? inStatus;
+    const stored =
       (await this.#estate.find("ConfigMap", metadata, { fresh: true })) ??
-      (data && (await api.create("ConfigMap", { metadata, data })));
-    return this.#stored && rosterIn(this.#stored);
+      (copy === undefined
+        ? undefined
+        : await api.create("ConfigMap", { metadata, data: { "roster.json": copy } }));
+    return stored && this.#hold(stored);
   }
 
   /** Fails if another operator has written it since it was read. */
@@ -43,24 +71,23 @@ export class Papers {
     const data = { "roster.json": JSON.stringify(rosterSchema.parse(roster), undefined, 2) };
     const stored = this.#stored;
     if (stored === undefined) {
-      this.#stored = await api.create("ConfigMap", { metadata: kept(owner, suffixes.roster), data });
-    } else if (!isDeepStrictEqual(stored.data, data)) {
-      this.#stored = await api.patch("ConfigMap", stored, {
-        metadata: { resourceVersion: stored.metadata?.resourceVersion },
-        data,
-      });
+      return this.#hold(await api.create("ConfigMap", { metadata: kept(owner, suffixes.roster), data }));
     }
-    return rosterIn({ data });
+    const metadata = { resourceVersion: stored.metadata?.resourceVersion };
+    return this.#hold(
+      isDeepStrictEqual(stored.data, data)
+        ? stored
+        : await api.patch("ConfigMap", stored, { metadata, data }),
+    );
   }
 
-  async keys({ shards }: Roster): Promise<Texts> {
+  /** Undefined: only the nodes have them. */
+  async keys({ shards }: Roster): Promise<Texts | undefined> {
     const { api, owner } = this.#estate;
     const metadata = kept(owner, suffixes.keys);
     const found = textsOf(await this.#estate.find("Secret", metadata));
     if (found === undefined && this.#keys === undefined && shards.length > 0) {
-      throw new Error(
-        `the secret ${metadata.name} is gone. docs/kubernetes.md says how to get it back from a node`,
-      );
+      return undefined;
     }
     const keys = found ?? this.#keys ?? ((await newSecrets(owner.name)) as Texts);
     if (found === undefined) {
@@ -92,7 +119,7 @@ export class Papers {
   /** No pod is stopped for a spec from which no new one can be made. */
   async #tryOut(roster: Roster): Promise<void> {
     const { api, owner } = this.#estate;
-    const { backup, restore, shards } = roster.spec;
+    const { backup, restore } = roster.spec;
     const shard: Shard = { name: "trial", stage: "joined", lastNumber: 0, nodes: [] };
     const pod = nodePod(owner, roster, shard, { id: "n0", seat: 0, stage: "member" });
     // A quota may have no room for one more.
@@ -104,23 +131,16 @@ export class Papers {
       .catch(unless(403, 409));
     if (backup?.claim !== undefined) {
       const claim = await api.get("PersistentVolumeClaim", owner.namespace, backup.claim);
-      if (!claim?.spec?.accessModes?.includes("ReadWriteMany")) {
-        throw new Error(`backup.claim: there is no claim ${backup.claim} with ReadWriteMany`);
-      }
+      refuse(whyNotBackupClaim(backup.claim, claim?.spec?.accessModes));
     }
     if (restore !== undefined && !roster.isOpen) {
-      const has = Object.keys(await this.#estate.given(restore.secret)).sort();
-      const needs = (shards === undefined ? [undefined] : Object.keys(restore.backupSets ?? {})).map(
-        backupKey,
-      );
-      if (!needs.every((key) => has.includes(key))) {
-        throw new Error(`restore.secret: it must have ${needs.join(", ")}, but has ${has.join(", ")}`);
-      }
+      refuse(whyNotRestoreSecret(roster.spec, Object.keys(await this.#estate.given(restore.secret))));
     }
   }
 
   /** Throws why it is refused. */
   async accept(given: unknown, before: Roster | undefined): Promise<Roster> {
+    refuse(whyTooLarge(given));
     const spec = clusterSpecSchema.parse(given);
     const base = before ?? (await this.#first(spec));
     const isFresh = base.shards.every(({ stage }) => stage === "founding");
@@ -128,19 +148,14 @@ export class Papers {
       spec.zones ?? (isFresh ? zonesOf(this.#estate.api.allCached("Node"), spec.pods) : base.zones);
     const bucket =
       spec.backup?.secret === undefined ? undefined : await this.#estate.given(spec.backup.secret);
-    if (bucket !== undefined && !(bucket["AWS_ACCESS_KEY_ID"] || bucket["AWS_REGION"])) {
-      throw new Error("backup.secret: it needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
-    }
+    refuse(bucket && whyNotBucket(bucket));
     if (spec.backup?.url !== undefined) {
       backupOption(spec.backup.url, { ...bucket, AWS_CA_BUNDLE: undefined }); // throws what a pod would
     }
     const major = isFresh ? (spec.postgres.major ?? defaultMajor) : base.major;
     const roster = { ...base, spec, zones, major, bucketPrint: bucket && printOf(bucket) };
     if (!isDeepStrictEqual(spec, before?.spec)) {
-      const why = whyRefused(spec, zones, before);
-      if (why !== undefined) {
-        throw new Error(why);
-      }
+      refuse(whyRefused(spec, zones, before));
       await this.#tryOut(roster);
     }
     return this.write(roster);

@@ -39,6 +39,11 @@ export class Upkeep {
     let roster = before;
     for (const node of before.shards.flatMap(({ nodes }) => nodes).filter(({ stage }) => stage !== "gone")) {
       await this.#try(`give ${node.id} its address`, async () => {
+        const present = estate.cached("Service", node.id);
+        // A tool that restores Services gives them new addresses, and an address can't be changed.
+        if (present !== undefined && node.host !== undefined && hostOf(present) !== node.host) {
+          await estate.drop("Service", node.id);
+        }
         const service = await estate.keep("Service", nodeService(estate.owner, node));
         roster = withNode(roster, node.id, { host: node.host ?? hostOf(service) });
       });
