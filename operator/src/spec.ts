@@ -70,7 +70,12 @@ const gateways = z
   .object({
     replicas: z.int().min(1).max(1_000).default(2),
     maxReplicas: z.int().min(1).max(1_000).optional().describe("Scale up to this, by the use of processors."),
-    cpuPercent: z.int().min(1).max(1_000).default(200).describe("The autoscaler's aim, of the request."),
+    cpuPercent: z
+      .int()
+      .min(1)
+      .max(1_000)
+      .default(200)
+      .describe("The autoscaler's aim, in percent of a gateway's request for cpu (250m by default)."),
     lingerSeconds: z
       .int()
       .min(0)
@@ -92,7 +97,13 @@ const gateways = z
 const tls = z
   .object({
     required: z.boolean().default(true).describe("Gateways refuse clients without TLS."),
-    names: z.array(objectName).max(50).optional().describe("More names for the gateways' certificate."),
+    names: z
+      .array(objectName)
+      .max(50)
+      .optional()
+      .describe(
+        "More names for the gateways' certificate. With issuerRef: all its names, so include NAME.NAMESPACE.svc.",
+      ),
     secret: objectName.optional().describe("Your own certificate for clients: tls.crt and tls.key."),
     issuerRef: z
       .object({ name: objectName, kind: z.string().optional(), group: z.string().optional() })

@@ -2,14 +2,16 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
-import { poll } from "@quorate/common";
+import { poll, run } from "@quorate/common";
 import { startApiServer } from "@quorate/lab/kubernetes/api-server.ts";
 import { whyNoApiServer } from "@quorate/lab/kubernetes/programs.ts";
 import t from "tap";
+import { gatewayDeployment } from "../src/objects/gateways.ts";
 import { backupPrint, type Roster, withDone } from "../src/roster.ts";
 import { rosterIn } from "../src/shell/papers.ts";
 import { passwordPrint } from "../src/shell/secrets.ts";
-import { definitionsFile, definitionsText, plainFile, plainText } from "./manifests.ts";
+import { chart, definitionsFile, definitionsText, plainFile, plainText } from "./manifests.ts";
+import { World } from "./world.ts";
 
 t.equal(
   readFileSync(definitionsFile, "utf8"),
@@ -148,6 +150,46 @@ t.test("with an API server", { skip: await whyNoApiServer() }, async (t) => {
     t.notMatch(await when("pod shop-n1", ".spec.containers[0].env[0].value"), /founding/);
     t.equal(await when("service shop-n1", ".spec.clusterIP", /\d/), address);
     t.equal(await field("secret shop-keys", ".data"), "", "no new keys are made");
+  });
+
+  await t.test("applications trust both authorities while gateways change their certificate", async (t) => {
+    const trusted = async () => atob(await when("secret safe-app", ".data.ca\\.crt"));
+    await cluster("safe", { tls: { issuerRef: { name: "company" } } });
+    await says("safe", /cert-manager: it isn't installed/);
+    await cluster("safe");
+    const own = await trusted();
+    const pod = gatewayDeployment(
+      { name: "safe", namespace: "default", uid: "", image: "i" },
+      new World().roster,
+      undefined,
+      true,
+    ).spec?.template;
+    await server.kubectl("apply", "-f-", {
+      input: JSON.stringify({
+        ...pod,
+        apiVersion: "v1",
+        kind: "Pod",
+        metadata: { ...pod?.metadata, name: "old" },
+      }),
+    });
+    await kubectl('patch pod old --subresource=status -p {"status":{"phase":"Running"}}');
+    await kubectl("create secret generic company --from-literal=ca.crt=new");
+    await cluster("safe", { tls: { secret: "company" } });
+    await says("safe", /company needs the keys tls.crt and tls.key/);
+    t.equal(await trusted(), own);
+    await kubectl('patch secret company -p {"stringData":{"tls.crt":"c","tls.key":"k"}}');
+    await says("safe", /^(?!Can't use)/);
+    t.equal(await trusted(), `${own.trim()}\nnew`);
+    await kubectl("delete pod old");
+    await when("secret safe-app", ".data.ca\\.crt", new RegExp(`^${btoa("new")}$`));
+    await kubectl("delete cluster safe");
+  });
+
+  await t.test("the plugin answers mistakes", async (t) => {
+    const plugin = (line: string) => run(`${chart}/../kubectl-quorate`, line.split(" "), { env: server.env });
+    await t.rejects(plugin("status shop"), /status --cluster shop/);
+    await t.rejects(plugin("promote shop n2"), /switchover --to/);
+    await t.rejects(plugin("status --cluster shp"), /"shp" not found/);
   });
 
   await t.test("a Restore overwrites nothing, and volumes without a roster aren't used", async (t) => {

@@ -359,5 +359,18 @@ await t.test("three shards become four, and are restored", async (t) => {
   await wide.apply("Restore", { cluster: "wide", into: copy.name });
   t.match(await ended("restore wide"), /Done/);
   t.equal(await copy.value("select count(*) from orders"), count);
+  const key = newKey();
+  const cert = await certify(
+    { name: "db", unit: "node", hosts: ["db"], days: 1 },
+    key,
+    await newAuthority("other"),
+  );
+  await putSecret("other", { "tls.crt": cert, "tls.key": key });
+  await wide.change({ tls: { secret: "other" } });
+  t.equal(
+    await wide.quorate("psql", "--", "-Atc", "select count(*) from orders"),
+    count,
+    "with a certificate of your own",
+  );
   await Promise.all([wide.remove(), copy.remove()]);
 });

@@ -1,6 +1,6 @@
 /** What `kubectl get clusters` shows. */
-import type { V1Deployment } from "@kubernetes/client-node";
-import { alarmsOn } from "@quorate/cli/advice.ts";
+import type { V1Deployment, V2HorizontalPodAutoscaler } from "@kubernetes/client-node";
+import { alarmsOn, localHint } from "@quorate/cli/advice.ts";
 import type { ClusterPicture } from "@quorate/cli/view.ts";
 import { type Facts, factsOf, isWell } from "./facts.ts";
 import { spareNodes } from "./pods.ts";
@@ -41,6 +41,7 @@ export type Seen = {
   /** Shards whose leader has its quorum. */
   readonly writing: readonly string[];
   readonly gateways: V1Deployment | undefined;
+  readonly autoscaler?: V2HorizontalPodAutoscaler | undefined;
   readonly gatewayProblem: string | undefined;
 };
 
@@ -67,7 +68,23 @@ function writesOf({ facts, pictures, writing, gateways }: Seen): ClusterStatus["
   return (isCutOff && "unknown") || (able.length > 0 ? "some shards" : "no");
 }
 
-function warningsOf({ facts, pictures }: Seen): string[] {
+/** The command line's advice, for somebody who has kubectl. */
+export const forKubectl = (advice: string): string =>
+  advice.replaceAll(` ${localHint}`, "").replaceAll('"quorate ', '"kubectl quorate ').replaceAll(/ +/g, " ");
+
+/** New pods have no metrics for a while. */
+const metricsPatienceMs = 180_000;
+
+function autoscalerWarning(autoscaler: Seen["autoscaler"], now: string): string {
+  const active = autoscaler?.status?.conditions?.find(({ type }) => type === "ScalingActive");
+  // biome-ignore lint/style/noRestrictedGlobals: it only parses
+  const forMs = Date.parse(now) - new Date(active?.lastTransitionTime ?? now).getTime();
+  return active?.status === "False" && forMs >= metricsPatienceMs
+    ? `The gateways don't scale. They need metrics-server, and a request for cpu: see "kubectl describe hpa ${autoscaler?.metadata?.name}".`
+    : "";
+}
+
+function warningsOf({ facts, pictures, autoscaler }: Seen, now: string): string[] {
   const { spec, isOpen, shards } = facts.roster;
   const { size, maxSize = size } = spec.storage;
   const ids = [...facts.nodes.keys()];
@@ -92,10 +109,11 @@ function warningsOf({ facts, pictures }: Seen): string[] {
     atBound.length > 0
       ? `The volumes of ${atBound.join(", ")} are over 80 % full: raise storage.maxSize.`
       : "",
-    ...(isOpen ? alarms : []),
+    ...(isOpen ? alarms.map(forKubectl) : []),
     deleted.length > 0
       ? `The claims of ${deleted.join(", ")} are deleted, so their data goes with their pods. Stop no pod until they are replaced.`
       : "",
+    autoscalerWarning(autoscaler, now),
   ].filter((text) => text !== "");
 }
 
@@ -151,7 +169,7 @@ export function statusOf(
     seen === undefined
       ? ({ writes: "unknown", leader: "", nodes: "", gateways: "" } as const)
       : columnsOf(seen);
-  const warnings = [...problems, ...(seen === undefined ? [] : warningsOf(seen))];
+  const warnings = [...problems, ...(seen === undefined ? [] : warningsOf(seen, now))];
   const open = [...problems, ...work, ...(seen === undefined ? [] : gatewayWork(seen))];
   const weak = seen === undefined ? "" : weaknessesOf(seen.facts).join(", and ");
   const message = warnings[0] ?? open[0] ?? `All is well${weak && `, but ${weak}`}`;

@@ -1,8 +1,10 @@
 /** The gateways of a cluster, and the files from which gateways and nodes learn the addresses of nodes. */
+import { isIPv4 } from "node:net";
 import type {
   V1ConfigMap,
   V1Deployment,
   V1PodDisruptionBudget,
+  V1PodSpec,
   V1Service,
   V2HorizontalPodAutoscaler,
 } from "@kubernetes/client-node";
@@ -63,11 +65,25 @@ export function addressFiles(owner: Owner, { shards, spec }: Roster): V1ConfigMa
   };
 }
 
-/** `present`: how many it has now. An autoscaler's choice stays. */
-export function gatewayDeployment(owner: Owner, { spec, major }: Roster, present = 0): V1Deployment {
+/** The secret whose certificate a gateway's pod shows to clients. */
+export function shownSecret(pod: V1PodSpec | undefined): string | undefined {
+  const mount = pod?.containers
+    .flatMap(({ volumeMounts = [] }) => volumeMounts)
+    .find(({ mountPath }) => mountPath === mounts.tls);
+  return pod?.volumes?.find(({ name }) => name === mount?.name)?.secret?.secretName;
+}
+
+/** An autoscaler's choice stays. So does the present certificate, until the wanted one can be used. */
+export function gatewayDeployment(
+  owner: Owner,
+  { spec, major }: Roster,
+  present: V1Deployment | undefined,
+  hasCertificate: boolean,
+): V1Deployment {
   const { replicas, maxReplicas, lingerSeconds, settings = {}, pods = {} } = spec.gateways;
   const selector = { matchLabels: selecting(owner, part) };
   const keys = nameOf(owner, suffixes.gateway);
+  const staying = hasCertificate ? undefined : shownSecret(present?.spec?.template.spec);
   const made = podSpec(owner, spec, pods, {
     name: "quorate",
     args: ["gateway", "--config", `${mounts.addresses}/gateway.json`, "--watch"],
@@ -84,7 +100,7 @@ export function gatewayDeployment(owner: Owner, { spec, major }: Roster, present
     volumes: {
       [mounts.addresses]: { configMap: { name: nameOf(owner, suffixes.addresses) } },
       [mounts.keys]: secretVolume(keys),
-      [mounts.tls]: secretVolume(ownTlsSecret(owner, spec) ?? keys),
+      [mounts.tls]: secretVolume(staying ?? ownTlsSecret(owner, spec) ?? keys),
     },
   });
   // All else is read again while the gateway runs.
@@ -92,7 +108,7 @@ export function gatewayDeployment(owner: Owner, { spec, major }: Roster, present
   return {
     metadata: owned(owner, suffixes.gateway, part),
     spec: {
-      replicas: Math.min(Math.max(present, replicas), maxReplicas ?? replicas),
+      replicas: Math.min(Math.max(present?.spec?.replicas ?? 0, replicas), maxReplicas ?? replicas),
       selector,
       strategy: { rollingUpdate: { maxUnavailable: 0 } },
       template: {
@@ -164,6 +180,7 @@ export const gatewayCertificate = (owner: Owner, spec: ClusterSpec) => ({
   spec: {
     secretName: nameOf(owner, suffixes.tls),
     issuerRef: spec.tls.issuerRef,
-    dnsNames: spec.tls.names ?? clientNames(owner, spec),
+    dnsNames: (spec.tls.names ?? clientNames(owner, spec)).filter((name) => !isIPv4(name)),
+    ipAddresses: spec.tls.names?.filter(isIPv4),
   },
 });

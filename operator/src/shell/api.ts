@@ -16,7 +16,7 @@ export type Objects = {
   Cluster: Custom<ClusterStatus>;
   Backup: Custom<JobStatus>;
   Restore: Custom<JobStatus>;
-  Certificate: Custom<unknown>;
+  Certificate: Custom<{ readonly conditions?: readonly k8s.V1Condition[] }>;
   Node: k8s.V1Node;
   Pod: k8s.V1Pod;
   PersistentVolumeClaim: k8s.V1PersistentVolumeClaim;

@@ -2,7 +2,8 @@
 import { isDeepStrictEqual } from "node:util";
 import { type Logger, messageOf, sleep } from "@quorate/common";
 import { isWait, type Step } from "../decide/facts.ts";
-import { type ClusterStatus, type Report, statusOf } from "../decide/report.ts";
+import { Announcer } from "../decide/news.ts";
+import { type Report, statusOf } from "../decide/report.ts";
 import { problemOf } from "../decide/sights.ts";
 import { nextSteps } from "../decide/steps.ts";
 import { labels, suffixes } from "../names.ts";
@@ -26,6 +27,7 @@ export class Keeper {
   readonly estate: Estate;
   readonly database = new Database(() => this.wake());
   readonly #papers: Papers;
+  readonly #announcer = new Announcer();
   readonly #log: Logger;
   /** By the step's text. */
   readonly #failures = new Map<string, Failure>();
@@ -92,30 +94,11 @@ export class Keeper {
     };
     if (!isDeepStrictEqual(status, cluster.status)) {
       await api.putStatus("Cluster", cluster, status);
-      this.#tellNews(cluster.status, status);
+    }
+    for (const news of this.#announcer.news(cluster.status, status, performance.now())) {
+      this.estate.tell(...news);
     }
     return status.conditions.every((each) => each.status === "True");
-  }
-
-  #tellNews(before: ClusterStatus | undefined, { leader, writes, warnings }: ClusterStatus): void {
-    for (const id of leader
-      .split(",")
-      .filter((each) => /\d$/.test(each) && !before?.leader.split(",").includes(each))) {
-      this.estate.tell("Normal", "NewLeader", `${id} leads now`);
-    }
-    if (writes !== before?.writes && writes === "yes") {
-      this.estate.tell("Normal", "Writable", "The cluster takes writes");
-    } else if (before?.writes === "yes" && (writes === "no" || writes === "some shards")) {
-      this.estate.tell(
-        "Warning",
-        "NotWritable",
-        "Writes wait for a leader with its quorum, or for a gateway",
-      );
-    }
-    const gist = (text: string): string => text.replaceAll(/\b\d+/g, "");
-    for (const text of warnings.filter((each) => !before?.warnings.map(gist).includes(gist(each)))) {
-      this.estate.tell("Warning", "Problem", text);
-    }
   }
 
   /** With the note of a step that has just ended. */
@@ -167,6 +150,7 @@ export class Keeper {
         pictures: sights.map(({ picture }) => picture),
         writing: sights.flatMap(({ picture, writer }) => (writer ? picture.cluster : [])),
         gateways: upkeep.gateways ?? this.estate.cached("Deployment", suffixes.gateway),
+        autoscaler: this.estate.cached("HorizontalPodAutoscaler", suffixes.gateway),
         gatewayProblem: gatewayPods.map(problemOf).find(Boolean),
       },
       problems: [...problems, ...steps.flatMap(({ text }) => this.#failures.get(text)?.text || [])],

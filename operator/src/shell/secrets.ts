@@ -2,10 +2,17 @@
 import { randomBytes, X509Certificate } from "node:crypto";
 import { type Authority, certify, newKey } from "@quorate/common";
 import { isCertificateGood } from "@quorate/config/machine-files.ts";
-import { ports, printOf, suffixes } from "../names.ts";
-import { kept, owned } from "../objects/common.ts";
-import { clientNames, serviceHost } from "../objects/gateways.ts";
+import { labels, ports, printOf, suffixes } from "../names.ts";
+import { kept, nameOf, owned } from "../objects/common.ts";
+import {
+  clientNames,
+  gatewayCertificate,
+  ownTlsSecret,
+  serviceHost,
+  shownSecret,
+} from "../objects/gateways.ts";
 import type { ClusterSpec } from "../spec.ts";
+import { unless } from "./api.ts";
 import { type Estate, secretOf, type Texts, textsOf } from "./estate.ts";
 
 export const authorityIn = (keys: Texts): Authority => ({
@@ -35,6 +42,50 @@ export async function keepGatewaySecret(estate: Estate, spec: ClusterSpec, keys:
   };
   await estate.keep("Secret", secretOf(metadata, texts));
   return texts;
+}
+
+export async function askCertManager(estate: Estate, spec: ClusterSpec): Promise<void> {
+  const asked = await estate.keep("Certificate", gatewayCertificate(estate.owner, spec)).catch(unless(404));
+  if (asked === undefined) {
+    throw new Error("it isn't installed. Install it, or remove tls.issuerRef");
+  }
+  if (!asked.status?.conditions?.some(({ type, status }) => type === "Ready" && status === "True")) {
+    const { kind = "Issuer", name } = spec.tls.issuerRef ?? {};
+    throw new Error(
+      `the ${kind} ${name} hasn't signed it yet. If this lasts, see "kubectl describe certificaterequests"`,
+    );
+  }
+}
+
+export async function givenCertificate(estate: Estate, name: string): Promise<Texts> {
+  const texts = await estate.given(name);
+  if (!texts["tls.crt"] || !texts["tls.key"]) {
+    throw new Error(`the secret ${name} needs the keys tls.crt and tls.key`);
+  }
+  return texts;
+}
+
+/** For applications. The earlier authorities stay while a gateway has another secret than the `wanted` one. */
+export function authoritiesOf(
+  estate: Estate,
+  spec: ClusterSpec,
+  wanted: Texts | undefined,
+): string | undefined {
+  const { api, owner } = estate;
+  const name = ownTlsSecret(owner, spec) ?? nameOf(owner, suffixes.gateway);
+  const isChanging = api
+    .allCached("Pod", owner.namespace)
+    .filter(
+      ({ metadata, status }) =>
+        metadata?.labels?.[labels.cluster] === owner.name && status?.phase === "Running",
+    )
+    .some((pod) => (shownSecret(pod.spec) ?? name) !== name);
+  if (wanted !== undefined && !isChanging) {
+    return wanted["ca.crt"];
+  }
+  const before = textsOf(estate.cached("Secret", suffixes.account("app")))?.["ca.crt"] ?? "";
+  const next = wanted?.["ca.crt"] ?? "";
+  return before.includes(next) ? before : `${before.trim()}\n${next}`;
 }
 
 export async function passwordOf(

@@ -7,9 +7,17 @@ import * as gateways from "../objects/gateways.ts";
 import { budgetSuffix, hostOf, nodeBudget, nodeClaim, nodePod, nodeService } from "../objects/nodes.ts";
 import { hasPod, type Roster, type RosterNode, type Shard, withNode } from "../roster.ts";
 import { type Objects, unless } from "./api.ts";
-import { type Estate, type Texts, textsOf } from "./estate.ts";
+import type { Estate, Texts } from "./estate.ts";
 import type { Look } from "./look.ts";
-import { keepAccount, keepGatewaySecret, passwordOf, passwordPrint } from "./secrets.ts";
+import {
+  askCertManager,
+  authoritiesOf,
+  givenCertificate,
+  keepAccount,
+  keepGatewaySecret,
+  passwordOf,
+  passwordPrint,
+} from "./secrets.ts";
 
 /** For one look. */
 export class Upkeep {
@@ -19,6 +27,7 @@ export class Upkeep {
   readonly #estate: Estate;
   /** What pods have mounted. */
   readonly #files: unknown[] = [];
+  #hasCertificate = false;
 
   constructor(estate: Estate) {
     this.#estate = estate;
@@ -60,17 +69,18 @@ export class Upkeep {
     const estate = this.#estate;
     const ownTls = gateways.ownTlsSecret(estate.owner, spec);
     if (spec.tls.issuerRef !== undefined) {
-      await this.#try("ask cert-manager for a certificate", () =>
-        estate.keep("Certificate", gateways.gatewayCertificate(estate.owner, spec)),
-      );
+      await this.#try("get a certificate from cert-manager", () => askCertManager(estate, spec));
     }
     const made = await this.#try("make the gateways' certificate", () =>
       keepGatewaySecret(estate, spec, keys),
     );
     const shown =
-      ownTls === undefined ? made : await this.#try("use the certificate", () => estate.given(ownTls));
+      ownTls === undefined
+        ? made
+        : await this.#try("use the certificate", () => givenCertificate(estate, ownTls));
+    this.#hasCertificate = shown !== undefined;
     this.#files.push(made?.["tls.crt"], shown?.["tls.crt"]);
-    const authority = (shown ?? textsOf(estate.cached("Secret", suffixes.account("app"))))?.["ca.crt"];
+    const authority = authoritiesOf(estate, spec, shown);
     const passwords = new Map<string, string>();
     for (const role of [{ name: "app" }, ...spec.roles]) {
       await this.#try(`write the secret of the role ${role.name}`, async () => {
@@ -170,7 +180,8 @@ export class Upkeep {
       gateways.gatewayDeployment(
         owner,
         roster,
-        estate.cached("Deployment", suffixes.gateway)?.spec?.replicas,
+        estate.cached("Deployment", suffixes.gateway),
+        this.#hasCertificate,
       ),
     );
     await estate.keep("PodDisruptionBudget", gateways.gatewayBudget(owner));

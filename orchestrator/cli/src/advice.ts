@@ -124,9 +124,11 @@ function missingNodes(picture: ClusterPicture): string[] {
   ];
 }
 
+export const localHint = `In a local cluster, "quorate up" starts what isn't running.`;
+
 function howToBringBack({ id, operatorStopped, postgres, problem }: NodePicture): string {
   if (problem !== null) {
-    return `  ${id}: its sidecar doesn't answer. Check its machine and the network. In a local cluster, "quorate up" starts what isn't running.`;
+    return `  ${id}: its sidecar doesn't answer. Check its machine and the network. ${localHint}`;
   }
   if (operatorStopped) {
     return `  ${id} was stopped by an operator: "quorate node start ${id}"`;

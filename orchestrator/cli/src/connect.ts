@@ -185,7 +185,11 @@ export async function psql(
 ): Promise<number> {
   if (isForAllShards(cluster, options)) {
     const { hostname, port, searchParams } = new URL(await wantedUrl(cluster, {}));
-    return psqlAsApp(cluster, args, { PGHOST: hostname, PGPORT: port }, searchParams.has("sslmode"));
+    const place = { PGHOST: hostname, PGPORT: port };
+    // The gateway then proves that it has the password's verifier, so any authority may sign its certificate.
+    return process.env["QUORATE_GATEWAY_PROOF"] === "password"
+      ? psqlAsApp(cluster, args, { ...place, PGSSLMODE: "require", PGCHANNELBINDING: "require" }, false)
+      : psqlAsApp(cluster, args, place, searchParams.has("sslmode"));
   }
   const node = await chooseNode(cluster, options);
   const port = { PGPORT: String(node.ports.postgres) };
@@ -210,7 +214,7 @@ async function psqlAsApp(
   cluster: OpenCluster,
   args: readonly string[],
   place: Record<string, string>,
-  offersTls = true,
+  checksAuthority = true,
 ): Promise<number> {
   const { password, ca } = await loginOf(cluster);
   return runPsql(cluster, args, {
@@ -218,6 +222,6 @@ async function psqlAsApp(
     PGUSER: cluster.file.app.user,
     // Arguments are visible to every user of the machine.
     PGPASSWORD: password,
-    ...(ca === undefined || !offersTls ? {} : { PGSSLMODE: "verify-full", PGSSLROOTCERT: ca }),
+    ...(ca === undefined || !checksAuthority ? {} : { PGSSLMODE: "verify-full", PGSSLROOTCERT: ca }),
   });
 }

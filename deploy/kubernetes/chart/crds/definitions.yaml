@@ -203,7 +203,7 @@ spec:
                       maximum: 1000
                     cpuPercent:
                       default: 200
-                      description: The autoscaler's aim, of the request.
+                      description: The autoscaler's aim, in percent of a gateway's request for cpu (250m by default).
                       type: integer
                       minimum: 1
                       maximum: 1000
@@ -267,7 +267,7 @@ spec:
                       description: Gateways refuse clients without TLS.
                       type: boolean
                     names:
-                      description: More names for the gateways' certificate.
+                      description: "More names for the gateways' certificate. With issuerRef: all its names, so include NAME.NAMESPACE.svc."
                       maxItems: 50
                       type: array
                       items:
