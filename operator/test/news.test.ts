@@ -42,6 +42,7 @@ t.test("an autoscaler that stays without metrics is a warning", async (t) => {
     nodes: new Map(),
     leaders: new Map(),
     passwords: new Map(),
+    hasBackupSecret: true,
   };
   const warnings = (status: string, afterMs: number) => {
     const autoscaler = {

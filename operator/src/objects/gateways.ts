@@ -77,8 +77,8 @@ export function shownSecret(pod: V1PodSpec | undefined): string | undefined {
 export function gatewayDeployment(
   owner: Owner,
   { spec, major }: Roster,
-  present: V1Deployment | undefined,
-  hasCertificate: boolean,
+  present?: V1Deployment,
+  hasCertificate = true,
 ): V1Deployment {
   const { replicas, maxReplicas, lingerSeconds, settings = {}, pods = {} } = spec.gateways;
   const selector = { matchLabels: selecting(owner, part) };
