@@ -22,3 +22,9 @@ t.test("cert-manager gets addresses apart from names", async (t) => {
   const { dnsNames, ipAddresses } = gatewayCertificate(owner, changed.spec).spec;
   t.strictSame([dnsNames, ipAddresses], [["db.example.com"], ["10.1.2.3"]]);
 });
+
+t.test("cert-manager's secret gets the cluster's label", async (t) => {
+  t.same(gatewayCertificate(owner, changed.spec).spec.secretTemplate.labels, {
+    "quorate.dev/cluster": "shop",
+  });
+});

@@ -179,6 +179,8 @@ export const gatewayCertificate = (owner: Owner, spec: ClusterSpec) => ({
   metadata: owned(owner, suffixes.tls),
   spec: {
     secretName: nameOf(owner, suffixes.tls),
+    // So a renewal wakes the operator, and the secret is deleted with the others.
+    secretTemplate: { labels: selecting(owner) },
     issuerRef: spec.tls.issuerRef,
     dnsNames: (spec.tls.names ?? clientNames(owner, spec)).filter((name) => !isIPv4(name)),
     ipAddresses: spec.tls.names?.filter(isIPv4),
