@@ -1,3 +1,4 @@
+import { pictureOf } from "@quorate/cli/view.ts";
 import { nodeId } from "@quorate/consensus";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import t from "tap";
@@ -62,4 +63,16 @@ t.test("a cluster whose claims are deleted isn't healthy", async (t) => {
   };
   t.match(health(conditions.well), { status: "True" });
   t.match(health(conditions.deleted), { status: "False", message: /claims of n2 are deleted.*Stop no pod/ });
+});
+
+t.test("the status says that the first backup is missing", async (t) => {
+  const backed = new World();
+  backed.happen('{"backup": {"url": "s3://b"}}');
+  const gateways = { spec: { replicas: 1 }, status: { replicas: 1, updatedReplicas: 1, readyReplicas: 1 } };
+  const pictures = [pictureOf("shop", [{ id: "n1", zone: "a", host: "n1", port: 1, status: undefined }])];
+  const seen = { facts: backed.facts(), pictures, writing: ["shop"], gateways, gatewayProblem: undefined };
+  t.equal(
+    statusOf({ seen, problems: [], work: [] }, 1, undefined, "").message,
+    "All is well, but no backup is known yet",
+  );
 });

@@ -118,13 +118,15 @@ function warningsOf({ facts, pictures, autoscaler }: Seen, now: string): string[
 }
 
 /** They may be intended. */
-function weaknessesOf({ roster: { spec, zones }, leaders }: Facts): string[] {
+function weaknessesOf({ facts: { roster, leaders }, pictures }: Seen): string[] {
+  const { spec, zones } = roster;
   const hasNoSpare = [...leaders.values()].some(({ ruleset }) => spareNodes(ruleset) === 0);
   return [
     hasNoSpare && "the loss of one node can stop the writes",
     !hasNoSpare && spec.shareMachines && "nodes may share a machine",
     !hasNoSpare && zones.length > 0 && zones.length < 3 && "the loss of one zone can stop the writes",
     spec.backup === undefined && "there are no backups",
+    spec.backup !== undefined && pictures.some(({ backup }) => !backup?.last) && "no backup is known yet",
   ].filter((text) => text !== false);
 }
 
@@ -171,7 +173,7 @@ export function statusOf(
       : columnsOf(seen);
   const warnings = [...problems, ...(seen === undefined ? [] : warningsOf(seen, now))];
   const open = [...problems, ...work, ...(seen === undefined ? [] : gatewayWork(seen))];
-  const weak = seen === undefined ? "" : weaknessesOf(seen.facts).join(", and ");
+  const weak = seen === undefined ? "" : weaknessesOf(seen).join(", and ");
   const message = warnings[0] ?? open[0] ?? `All is well${weak && `, but ${weak}`}`;
   const condition = (type: string, holds: boolean | undefined): Condition => {
     const status = holds === undefined ? "Unknown" : (holds && "True") || "False";
