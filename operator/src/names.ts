@@ -26,6 +26,8 @@ export const annotations = {
   replace: `${group}/replace`,
   /** On a cluster: the uid of the Restore that has made it. */
   restore: `${group}/restore`,
+  /** On a restored cluster: why it may lack commits. An event is soon forgotten. */
+  caveat: `${group}/caveat`,
 } as const;
 
 export const ports = {

@@ -137,6 +137,8 @@ t.test("with an API server", { skip: await whyNoApiServer() }, async (t) => {
     t.match(await when("restore odd", ".status"), /may name an earlier place.*Waiting/);
     await noteDone("backup", backupPrint);
     t.match(await when("restore odd", ".status", /Failed/), /like a node's/);
+    await apply("Restore", "late", { cluster: "shop", into: "copy" });
+    await when("cluster copy", ".metadata.name");
   });
 
   await t.test("a node comes back after losses that no operator has seen", async (t) => {
@@ -190,6 +192,10 @@ t.test("with an API server", { skip: await whyNoApiServer() }, async (t) => {
     await t.rejects(plugin("status shop"), /status --cluster shop/);
     await t.rejects(plugin("promote shop n2"), /switchover --to/);
     await t.rejects(plugin("status --cluster shp"), /"shp" not found/);
+  });
+
+  await t.test("a Restore of a cluster without a leader says what may be missing", async (t) => {
+    t.match(await when("restore late", ".status.message", /no leader/), /hadn't archived are missing/);
   });
 
   await t.test("a Restore overwrites nothing, and volumes without a roster aren't used", async (t) => {

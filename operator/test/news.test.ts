@@ -46,6 +46,7 @@ t.test("an autoscaler that stays without metrics is a warning", async (t) => {
   };
   const warnings = (status: string, afterMs: number) => {
     const autoscaler = {
+      spec: { maxReplicas: 4, scaleTargetRef: { kind: "Deployment", name: "shop-gateway" } },
       status: {
         desiredReplicas: 2,
         conditions: [{ type: "ScalingActive", status, lastTransitionTime: new Date(0) }],

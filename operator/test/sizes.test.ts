@@ -68,7 +68,10 @@ t.test("a cluster whose claims are deleted isn't healthy", async (t) => {
 t.test("the status says that the first backup is missing", async (t) => {
   const backed = new World();
   backed.happen('{"backup": {"url": "s3://b"}}');
-  const gateways = { spec: { replicas: 1 }, status: { replicas: 1, updatedReplicas: 1, readyReplicas: 1 } };
+  const gateways = {
+    spec: { replicas: 1, selector: {}, template: {} },
+    status: { replicas: 1, updatedReplicas: 1, readyReplicas: 1 },
+  };
   const pictures = [pictureOf("shop", [{ id: "n1", zone: "a", host: "n1", port: 1, status: undefined }])];
   const seen = { facts: backed.facts(), pictures, writing: ["shop"], gateways, gatewayProblem: undefined };
   t.equal(

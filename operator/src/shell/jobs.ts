@@ -91,15 +91,13 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
   const target = [toTime && `--to-time=${toTime}`, toName && `--to-name=${toName}`].flatMap(
     (each) => each ?? [],
   );
+  const line = database(cluster);
   let point: Point | undefined;
   try {
     // It archives the newest commits, and checks that the moment can be reached.
-    const answer = await database(cluster)?.command<Point>(
-      ["restore", ...(target.length === 0 ? ["latest"] : target)],
-      {
-        timeoutMs: 600_000,
-      },
-    );
+    const answer = await line?.command<Point>(["restore", ...(target.length === 0 ? ["latest"] : target)], {
+      timeoutMs: 600_000,
+    });
     point = spec.shards === undefined ? undefined : answer;
   } catch (error) {
     return failed(error);
@@ -109,19 +107,21 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
       `${cluster} lacks a leader, so its restore points can't be read. Use spec.restore of a new Cluster, with what a Backup's status says`,
     );
   }
-  if (database(cluster) === undefined) {
-    api.tell(
-      "Restore",
-      job.metadata ?? {},
-      "Warning",
-      "ArchiveOnly",
-      `${cluster} has no leader, so commits that it hasn't archived will be missing`,
-    );
+  const caveat = `${cluster} had no leader, so commits that it hadn't archived are missing`;
+  if (line === undefined) {
+    api.tell("Restore", job.metadata ?? {}, "Warning", "ArchiveOnly", caveat);
   }
   const claims = await api.list("PersistentVolumeClaim", namespace, cluster);
   const bytes = Math.max(bytesOf(spec.storage.size), ...claims.map((claim) => claimFacts(claim).bytes));
   await api.create("Cluster", {
-    metadata: { namespace, name: into, annotations: { [annotations.restore]: job.metadata?.uid ?? "" } },
+    metadata: {
+      namespace,
+      name: into,
+      annotations: {
+        [annotations.restore]: job.metadata?.uid ?? "",
+        ...(line === undefined && { [annotations.caveat]: caveat }),
+      },
+    },
     spec: {
       ...spec,
       ...(point && { shards: Object.keys(point.backups).length }),
@@ -158,9 +158,15 @@ async function restore(job: Job, context: Context): Promise<JobStatus> {
       `There is a cluster ${into} already, and a restore overwrites nothing: choose another name`,
     );
   }
-  return isReady(made.status)
-    ? { phase: "Done", message: `The cluster ${into} takes writes` }
-    : { phase: "Running", message: made.status?.message ?? `Making the cluster ${into}` };
+  const caveat = made.metadata?.annotations?.[annotations.caveat];
+  const isDone = isReady(made.status);
+  const state = isDone
+    ? `The cluster ${into} takes writes`
+    : (made.status?.message ?? `Making the cluster ${into}`);
+  return {
+    phase: isDone ? "Done" : "Running",
+    message: caveat === undefined ? state : `${state} (${caveat})`,
+  };
 }
 
 const isOpen = ({ status }: Job): boolean => status?.phase !== "Done" && status?.phase !== "Failed";
