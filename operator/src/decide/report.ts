@@ -1,6 +1,6 @@
 /** What `kubectl get clusters` shows. */
-import type { V1Deployment } from "@kubernetes/client-node";
-import { alarmsOn } from "@quorate/cli/advice.ts";
+import type { V1Deployment, V2HorizontalPodAutoscaler } from "@kubernetes/client-node";
+import { alarmsOn, localHint } from "@quorate/cli/advice.ts";
 import type { ClusterPicture } from "@quorate/cli/view.ts";
 import { type Facts, factsOf, isWell } from "./facts.ts";
 import { spareNodes } from "./pods.ts";
@@ -25,6 +25,8 @@ export type ClusterStatus = {
   readonly message: string;
   readonly warnings: readonly string[];
   readonly conditions: readonly Condition[];
+  /** A copy, for a ConfigMap that is deleted while the operator is away. */
+  readonly roster?: string;
 };
 
 /** Of a Backup or a Restore. */
@@ -39,6 +41,7 @@ export type Seen = {
   /** Shards whose leader has its quorum. */
   readonly writing: readonly string[];
   readonly gateways: V1Deployment | undefined;
+  readonly autoscaler?: V2HorizontalPodAutoscaler | undefined;
   readonly gatewayProblem: string | undefined;
 };
 
@@ -65,13 +68,30 @@ function writesOf({ facts, pictures, writing, gateways }: Seen): ClusterStatus["
   return (isCutOff && "unknown") || (able.length > 0 ? "some shards" : "no");
 }
 
-function warningsOf({ facts, pictures }: Seen): string[] {
+/** The command line's advice, for somebody who has kubectl. */
+export const forKubectl = (advice: string): string =>
+  advice.replaceAll(` ${localHint}`, "").replaceAll('"quorate ', '"kubectl quorate ').replaceAll(/ +/g, " ");
+
+/** New pods have no metrics for a while. */
+const metricsPatienceMs = 180_000;
+
+function autoscalerWarning(autoscaler: Seen["autoscaler"], now: string): string {
+  const active = autoscaler?.status?.conditions?.find(({ type }) => type === "ScalingActive");
+  // biome-ignore lint/style/noRestrictedGlobals: it only parses
+  const forMs = Date.parse(now) - new Date(active?.lastTransitionTime ?? now).getTime();
+  return active?.status === "False" && forMs >= metricsPatienceMs
+    ? `The gateways don't scale. They need metrics-server, and a request for cpu: see "kubectl describe hpa ${autoscaler?.metadata?.name}".`
+    : "";
+}
+
+function warningsOf({ facts, pictures, autoscaler }: Seen, now: string): string[] {
   const { spec, isOpen, shards } = facts.roster;
   const { size, maxSize = size } = spec.storage;
   const ids = [...facts.nodes.keys()];
   const atBound = ids.filter(
     (id) => isFilling(factsOf(facts, id)) && (factsOf(facts, id).claim?.bytes ?? 0) >= bytesOf(maxSize),
   );
+  const deleted = ids.filter((id) => factsOf(facts, id).claim?.isDeleted);
   const joined = pictures.filter(({ cluster }) =>
     shards.some(({ name, stage }) => name === cluster && stage === "joined"),
   );
@@ -89,18 +109,24 @@ function warningsOf({ facts, pictures }: Seen): string[] {
     atBound.length > 0
       ? `The volumes of ${atBound.join(", ")} are over 80 % full: raise storage.maxSize.`
       : "",
-    ...(isOpen ? alarms : []),
+    ...(isOpen ? alarms.map(forKubectl) : []),
+    deleted.length > 0
+      ? `The claims of ${deleted.join(", ")} are deleted, so their data goes with their pods. Stop no pod until they are replaced.`
+      : "",
+    autoscalerWarning(autoscaler, now),
   ].filter((text) => text !== "");
 }
 
 /** They may be intended. */
-function weaknessesOf({ roster: { spec, zones }, leaders }: Facts): string[] {
+function weaknessesOf({ facts: { roster, leaders }, pictures }: Seen): string[] {
+  const { spec, zones } = roster;
   const hasNoSpare = [...leaders.values()].some(({ ruleset }) => spareNodes(ruleset) === 0);
   return [
     hasNoSpare && "the loss of one node can stop the writes",
     !hasNoSpare && spec.shareMachines && "nodes may share a machine",
     !hasNoSpare && zones.length > 0 && zones.length < 3 && "the loss of one zone can stop the writes",
     spec.backup === undefined && "there are no backups",
+    spec.backup !== undefined && pictures.some(({ backup }) => !backup?.last) && "no backup is known yet",
   ].filter((text) => text !== false);
 }
 
@@ -145,9 +171,9 @@ export function statusOf(
     seen === undefined
       ? ({ writes: "unknown", leader: "", nodes: "", gateways: "" } as const)
       : columnsOf(seen);
-  const warnings = [...problems, ...(seen === undefined ? [] : warningsOf(seen))];
+  const warnings = [...problems, ...(seen === undefined ? [] : warningsOf(seen, now))];
   const open = [...problems, ...work, ...(seen === undefined ? [] : gatewayWork(seen))];
-  const weak = seen === undefined ? "" : weaknessesOf(seen.facts).join(", and ");
+  const weak = seen === undefined ? "" : weaknessesOf(seen).join(", and ");
   const message = warnings[0] ?? open[0] ?? `All is well${weak && `, but ${weak}`}`;
   const condition = (type: string, holds: boolean | undefined): Condition => {
     const status = holds === undefined ? "Unknown" : (holds && "True") || "False";
