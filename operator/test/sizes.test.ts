@@ -1,5 +1,6 @@
 import { pictureOf } from "@quorate/cli/view.ts";
 import { nodeId } from "@quorate/consensus";
+import { leaderStatus } from "@quorate/lab/samples/statuses.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import t from "tap";
 import type { NodeFacts } from "../src/decide/facts.ts";
@@ -78,4 +79,16 @@ t.test("the status says that the first backup is missing", async (t) => {
     statusOf({ seen, problems: [], work: [] }, 1, undefined, "").message,
     "All is well, but no backup is known yet",
   );
+});
+
+t.test("a leader with a full disk takes no writes", async (t) => {
+  const writes = (diskFull: string | null) => {
+    const status = leaderStatus("n1", { diskFull });
+    const pictures = [pictureOf("shop", [{ id: "n1", zone: "a", host: "n1", port: 1, status }])];
+    const gateways = { status: { readyReplicas: 1 } };
+    const seen = { facts: world.facts(), pictures, writing: ["shop"], gateways, gatewayProblem: undefined };
+    return statusOf({ seen, problems: [], work: [] }, 1, undefined, "").writes;
+  };
+  t.equal(writes(null), "yes");
+  t.equal(writes("/var/lib/quorate"), "no");
 });

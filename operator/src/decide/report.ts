@@ -55,7 +55,10 @@ export type Report = {
 
 function writesOf({ facts, pictures, writing, gateways }: Seen): ClusterStatus["writes"] {
   const joined = facts.roster.shards.filter(({ stage }) => stage === "joined");
-  const able = joined.filter(({ name }) => writing.includes(name));
+  const full = pictures
+    .filter(({ nodes, leader }) => nodes.some(({ id, diskFull }) => id === leader && diskFull !== null))
+    .map(({ cluster }) => cluster);
+  const able = joined.filter(({ name }) => writing.includes(name) && !full.includes(name));
   if (!gateways?.status?.readyReplicas) {
     return "no";
   }
