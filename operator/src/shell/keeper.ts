@@ -2,10 +2,12 @@
 import { isDeepStrictEqual } from "node:util";
 import { type Logger, messageOf, sleep } from "@quorate/common";
 import { isWait, type Step } from "../decide/facts.ts";
-import { type ClusterStatus, type Report, statusOf } from "../decide/report.ts";
+import { Announcer } from "../decide/news.ts";
+import { type Report, statusOf } from "../decide/report.ts";
 import { problemOf } from "../decide/sights.ts";
 import { nextSteps } from "../decide/steps.ts";
 import { labels, suffixes } from "../names.ts";
+import { nameOf } from "../objects/common.ts";
 import type { Roster } from "../roster.ts";
 import { perform } from "./actions.ts";
 import { ApiError, type Objects } from "./api.ts";
@@ -25,6 +27,7 @@ export class Keeper {
   readonly estate: Estate;
   readonly database = new Database(() => this.wake());
   readonly #papers: Papers;
+  readonly #announcer = new Announcer();
   readonly #log: Logger;
   /** By the step's text. */
   readonly #failures = new Map<string, Failure>();
@@ -84,38 +87,23 @@ export class Keeper {
       return false;
     }
     const now = new Date().toISOString().replace(/\.\d+/, "");
-    const status = statusOf(report, cluster.metadata.generation ?? 0, cluster.status, now);
+    const roster = this.#papers.copy ?? cluster.status?.roster;
+    const status = {
+      ...statusOf(report, cluster.metadata.generation ?? 0, cluster.status, now),
+      ...(roster && { roster }),
+    };
     if (!isDeepStrictEqual(status, cluster.status)) {
       await api.putStatus("Cluster", cluster, status);
-      this.#tellNews(cluster.status, status);
+    }
+    for (const news of this.#announcer.news(cluster.status, status, performance.now())) {
+      this.estate.tell(...news);
     }
     return status.conditions.every((each) => each.status === "True");
   }
 
-  #tellNews(before: ClusterStatus | undefined, { leader, writes, warnings }: ClusterStatus): void {
-    for (const id of leader
-      .split(",")
-      .filter((each) => /\d$/.test(each) && !before?.leader.split(",").includes(each))) {
-      this.estate.tell("Normal", "NewLeader", `${id} leads now`);
-    }
-    if (writes !== before?.writes && writes === "yes") {
-      this.estate.tell("Normal", "Writable", "The cluster takes writes");
-    } else if (before?.writes === "yes" && (writes === "no" || writes === "some shards")) {
-      this.estate.tell(
-        "Warning",
-        "NotWritable",
-        "Writes wait for a leader with its quorum, or for a gateway",
-      );
-    }
-    const gist = (text: string): string => text.replaceAll(/\b\d+/g, "");
-    for (const text of warnings.filter((each) => !before?.warnings.map(gist).includes(gist(each)))) {
-      this.estate.tell("Warning", "Problem", text);
-    }
-  }
-
   /** With the note of a step that has just ended. */
-  async #roster(): Promise<Roster | undefined> {
-    const read = await this.#papers.read();
+  async #roster({ status }: Objects["Cluster"]): Promise<Roster | undefined> {
+    const read = await this.#papers.read(status?.roster);
     const { state, step } = this.#current ?? {};
     const roster = read && state === "done" && step?.note ? await this.#papers.write(step.note(read)) : read;
     if (state !== "running") {
@@ -128,7 +116,7 @@ export class Keeper {
   async #work(cluster: Objects["Cluster"]): Promise<Report | undefined> {
     const upkeep = new Upkeep(this.estate);
     const { problems } = upkeep;
-    const before = await this.#roster();
+    const before = await this.#roster(cluster);
     const accepted = await this.#papers.accept(cluster.spec, before).catch((error: unknown) => {
       problems.push(`The spec isn't used: ${messageOf(error)}`);
       return before;
@@ -139,10 +127,15 @@ export class Keeper {
     const { paused } = cluster.spec as { paused: boolean };
     const keys = await this.#papers.keys(accepted);
     const roster = paused ? accepted : await this.#papers.write(await upkeep.addresses(accepted));
-    const passwords = paused ? new Map() : await upkeep.secrets(roster, keys);
+    const passwords = paused || keys === undefined ? new Map() : await upkeep.secrets(roster, keys);
     const look = await takeLook(this.estate, this.database, { roster, keys, passwords });
     if (!paused) {
       await upkeep.objects(look);
+    }
+    // Pods are still made: a node starts without the secret, and only a running one can give the keys back.
+    if (keys === undefined) {
+      const name = nameOf(this.estate.owner, suffixes.keys);
+      throw new Error(`the secret ${name} is gone. docs/kubernetes.md says how to get it back from a node`);
     }
     const sights = [...look.sights.values()];
     if (sights.some(({ isHeard, writer }) => !isHeard && writer === undefined)) {
@@ -157,6 +150,7 @@ export class Keeper {
         pictures: sights.map(({ picture }) => picture),
         writing: sights.flatMap(({ picture, writer }) => (writer ? picture.cluster : [])),
         gateways: upkeep.gateways ?? this.estate.cached("Deployment", suffixes.gateway),
+        autoscaler: this.estate.cached("HorizontalPodAutoscaler", suffixes.gateway),
         gatewayProblem: gatewayPods.map(problemOf).find(Boolean),
       },
       problems: [...problems, ...steps.flatMap(({ text }) => this.#failures.get(text)?.text || [])],
@@ -168,8 +162,13 @@ export class Keeper {
     if (this.#current !== undefined) {
       return;
     }
-    if (steps.length === 0) {
-      this.#failures.clear();
+    // Each new spec can bring new steps that fail. One that is missing only for a moment keeps its pause.
+    for (const [text, { retryAtMs }] of this.#failures) {
+      const isStale =
+        retryAtMs + longestRetryMs < performance.now() && steps.every((each) => each.text !== text);
+      if (steps.length === 0 || isStale) {
+        this.#failures.delete(text);
+      }
     }
     const step = steps.find(
       (each) => !isWait(each) && (this.#failures.get(each.text)?.retryAtMs ?? 0) <= performance.now(),
