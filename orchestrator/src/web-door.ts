@@ -105,8 +105,7 @@ export function webDoor(options: DoorOptions): RequestListener {
         "without TLS the page is only at localhost: use https, or a tunnel",
       );
     }
-    // A pipelined request has no socket yet, and would never learn that its client has left.
-    if (requests >= mostRequests || response.socket === null) {
+    if (requests >= mostRequests) {
       return refuse(response, 429, "web_busy", "too many requests at once: try again, or use another node");
     }
     requests += 1;

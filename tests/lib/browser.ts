@@ -103,8 +103,10 @@ export async function timeKill(page: Page, kill: (leader: string) => unknown) {
   const leader = (await page.locator(".node.leader").getAttribute("data-node")) ?? "";
   await page.evaluate(`window.seen = new Promise((resolve) => {
     let lost;
+    const term = () => document.querySelector(".shard .row").textContent;
+    const before = term();
     new MutationObserver((_, observer) => {
-      if (!document.querySelector('.leader[data-node="${leader}"]')) lost ??= Date.now();
+      if (term() !== before || !document.querySelector('.leader[data-node="${leader}"]')) lost ??= Date.now();
       if (lost && document.querySelector("h1").textContent === "Taking writes") {
         observer.disconnect();
         resolve([lost, Date.now()]);

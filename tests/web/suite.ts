@@ -192,7 +192,7 @@ test("what viewers cost a failover", async (t) => {
   await run(`up --as-machines --no-backup --base-port ${cluster.basePort} --detach`);
   const { links, token }: { links: string[]; token: string } = JSON.parse(await run("web login bob --json"));
   const headers = { authorization: `Bearer ${token}` };
-  for (const viewers of [0, 16, 0, 16]) {
+  for (const viewers of [0, 1, 16, 0, 1, 16]) {
     const over = new AbortController();
     for (const link of links) {
       for (let count = 0; count < viewers; count++) {
@@ -206,7 +206,7 @@ test("what viewers cost a failover", async (t) => {
       timeoutMs: 60_000,
     });
     const times: number[] = [];
-    for (let round = 0; round < 7; round++) {
+    for (let round = 0; round < 11; round++) {
       const { leader, term } = await cluster.waitUntilWhole();
       const startMs = performance.now();
       cluster.killPostgres(leader ?? "");

@@ -168,6 +168,7 @@ t.test("pipelined requests that are abandoned don't use up the door", async (t) 
     await once(socket, "data");
     socket.destroy();
   }
+  await poll(() => news.listenerCount("change") === 0, { what: "their streams to end", timeoutMs: 20_000 });
   t.same(new Set(await Promise.all(Array.from({ length: 20 }, () => status("jobs")))), new Set([200]));
 });
 

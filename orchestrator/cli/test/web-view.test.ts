@@ -27,7 +27,7 @@ t.test("how much may still fail", async (t) => {
   t.same(margin("majority", five), { nodes: 2, vitalNodes: [], vitalZones: [] });
   t.same(margin("majority", five, "n5"), { nodes: 1, vitalNodes: [], vitalZones: ["a"] });
   t.equal(margin("majority", "n1=a").nodes, 0);
-  t.equal(margin("any-n:n=2", five).nodes, 1, "the leader could lose three, but a failover only one");
+  t.equal(margin("any-n:n=1", five).nodes, 1, "the leader could lose three, but a failover only one");
 });
 
 t.test("whether it takes writes", async (t) => {

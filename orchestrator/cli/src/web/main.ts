@@ -18,6 +18,7 @@ import { routes } from "./routes.ts";
 const idleMs = 30_000;
 /** Whoever has closed the tab may come back for the result. */
 const afterJobMs = 600_000;
+const tellAgainMs = 250;
 const findAgainMs = 5_000;
 
 const [ownDir = "", id = "", socketFile = ""] = process.argv.slice(2);
@@ -26,7 +27,20 @@ const isLocal = [paths.node(above, id), paths.orchestrator(above, id)].includes(
 const dir = isLocal && clusterExists(above) ? above : ownDir;
 const log = createLogger({ name: "web" });
 const news = new EventEmitter();
-const changed = (): void => void news.emit("change");
+let toldAtMs = 0;
+let telling: NodeJS.Timeout | undefined;
+/** The first change goes out at once. A failover has many more, and needs the processor itself. */
+function changed(): void {
+  clearTimeout(telling);
+  telling = setTimeout(
+    () => {
+      telling = undefined;
+      toldAtMs = performance.now();
+      news.emit("change");
+    },
+    Math.max(0, toldAtMs + tellAgainMs - performance.now()),
+  );
+}
 
 const shards = recent(async () => listedShards(await findShardOrHome({ dir })));
 /** Files are cheap to read, and nodes are not. */

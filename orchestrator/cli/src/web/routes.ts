@@ -55,11 +55,22 @@ const statuses: Readonly<Record<string, number>> = {
   web_busy: 429,
 };
 
-/** Messages of other programs may quote a connection string. */
-const textOf = (value: unknown): string =>
-  JSON.stringify(value, (_, each: unknown) => (typeof each === "string" ? redactText(each) : each));
+const texts = new WeakMap<object, string>();
 
-function send(response: ServerResponse, status: number, value: unknown): void {
+/** Messages of other programs may quote a connection string. What viewers share is written only once. */
+function textOf(value: object): string {
+  const text =
+    texts.get(value) ??
+    (Array.isArray(value)
+      ? `[${value.map(textOf).join()}]`
+      : JSON.stringify(value, (_, each: unknown) =>
+          typeof each === "string" && /=|:\/\/|'/.test(each) ? redactText(each) : each,
+        ));
+  texts.set(value, text);
+  return text;
+}
+
+function send(response: ServerResponse, status: number, value: object): void {
   response
     .writeHead(status, {
       "content-type": "application/json",
@@ -112,10 +123,10 @@ function stream(response: ServerResponse, login: Login, parts: Parts, open: Set<
   };
   const tell = (): void => {
     for (const [name, value] of Object.entries(topicsFor(login, parts))) {
-      const text = JSON.stringify(value);
+      const text = textOf(value);
       if (sent.get(name) !== text) {
         sent.set(name, text);
-        write(`event: ${name}\ndata: ${textOf(value)}\n\n`);
+        write(`event: ${name}\ndata: ${text}\n\n`);
       }
     }
   };

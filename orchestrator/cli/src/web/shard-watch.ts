@@ -19,6 +19,8 @@ const drawMs = 50;
 const mostEvents = 300;
 /** Nodes that change their leader have better things to do than to answer us. */
 const sparingMs = 5_000;
+const settleMs = 1_000;
+const mostPutOffMs = 15_000;
 
 export class ShardWatch {
   readonly known: Known;
@@ -45,12 +47,15 @@ export class ShardWatch {
         events === undefined ? (this.known.stories ?? []) : storiesOf(cluster.file.cluster, events.all);
       changed();
     });
+    let askedAtMs = Number.NEGATIVE_INFINITY;
     this.ask = () => {
       const nowMs = performance.now();
-      if (
-        this.#picture !== undefined &&
-        (this.known.view?.writes === "yes" || nowMs - this.#wroteAtMs > sparingMs)
-      ) {
+      const hasSettled =
+        this.known.view?.writes === "yes"
+          ? nowMs - this.#changedAtMs > settleMs
+          : nowMs - this.#wroteAtMs > sparingMs;
+      if (this.#picture !== undefined && (hasSettled || nowMs - askedAtMs > mostPutOffMs)) {
+        askedAtMs = nowMs;
         const isCalm = nowMs - this.#changedAtMs > 5_000;
         Promise.all([details(isCalm ? 5_000 : 1_500), stories(isCalm ? 15_000 : 1_500)]).catch(
           (error: unknown) => log.warn(`the page lacks details: ${messageOf(error)}`),
