@@ -14,6 +14,7 @@ import { cliErrors } from "../error-codes.ts";
 import { recordEvent } from "../events.ts";
 import { takePicture } from "../sightings.ts";
 import type { ClusterPicture } from "../view.ts";
+import { counted } from "../voice.ts";
 import { fingerprintOf, type Plan, wordsOf } from "./actions.ts";
 
 export type JobsOptions = {
@@ -129,6 +130,12 @@ export class Jobs {
     const steps = plan.steps.map((step) => (typeof step === "string" ? step : step.what));
     if (plan.end !== undefined && plan.end.kind !== "done") {
       steps.push(`wait: ${plan.end.reason}`);
+    }
+    if (action.verb === "policy") {
+      const { leaders } = explainRuleset(rulesetFor(action.policy, cohortNodes(shard.file), 1));
+      steps.push(
+        `from then on, each commit is on at least ${counted(Math.min(...leaders.map(({ copies }) => copies)), "node")}`,
+      );
     }
     const fingerprint = fingerprintOf(words, plan, warnings, picture);
     return { shard, words, preview: { command: `quorate ${words.join(" ")}`, steps, warnings, fingerprint } };

@@ -67,6 +67,9 @@ export async function run(verb: Action["verb"], what: string | undefined, option
     throw cliErrors.error("wrong_shard", `add --shard with one of ${names.join(", ")}`);
   }
   const field = verb === "add" ? "zone" : verb === "policy" ? "policy" : "node";
+  if (what === undefined && verb !== "restart") {
+    throw bad(`the ${field} is missing: write "quorate web run ${verb} ${field.toUpperCase()}"`);
+  }
   const action = { verb, shard: options.shard ?? names[0], [field]: what } as Action; // the server checks it
   const preview = await client.preview(action);
   say([...preview.steps.map((step, at) => `${at + 1}. ${step}`), ...preview.warnings].join("\n"));
