@@ -144,7 +144,9 @@ test("four machines", { skip: await whyNoKubernetes() }, async (t) => {
 
   await lab.stopApi();
   await t.rejects(kubectl("get --raw /readyz --request-timeout=2s"), "the API server is away");
-  const client = new pg.Client(`postgres://app:secret@127.0.0.1:${await lab.forward("db.check", 5432)}/app`);
+  const client = new pg.Client(
+    `postgres://app:secret@127.0.0.1:${await lab.forward("db.check", 5432)}/app?sslmode=no-verify`,
+  );
   await client.connect();
   t.same((await client.query("TABLE kept")).rows, [{ n: 42 }], "Services and DNS work without it");
   await client.end();
