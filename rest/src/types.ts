@@ -30,7 +30,12 @@ export type Statement = { text: string; values: (string | null)[] };
 /** The rows of one statement, in text format. */
 export type Rows = readonly (readonly (string | null)[])[];
 
-export type Answer = { status: number; statusText?: string; headers: [string, string][]; body: string | Uint8Array };
+export type Answer = {
+  status: number;
+  statusText?: string;
+  headers: [string, string][];
+  body: string | Uint8Array;
+};
 
 export type DatabaseError = {
   code: string;
