@@ -65,7 +65,7 @@ export function noFunction(namespace: Namespace, name: string, { named, whole }:
       .join(", "),
   );
   const meant =
-    named && (signatures ? nearest(list, signatures, 0.3) : nearest(name, namespace.routines.keys(), 0.75));
+    named && (signatures ? nearest(list, signatures, 0.25) : nearest(name, namespace.routines.keys(), 0.75));
   const signature = named?.size === 0 ? " without parameters" : `(${list})`;
   return new Refusal(
     "PGRST202",
@@ -75,6 +75,9 @@ export function noFunction(namespace: Namespace, name: string, { named, whole }:
       `Perhaps you meant to call the function ${signatures ? `${full}(${meant})` : `${namespace.name}.${meant}`}`,
   );
 }
+
+const signatureOf = (routine: Routine): string =>
+  `${routine.schema}.${routine.name}(${routine.arguments.map(({ name, type }) => `${name} => ${type.shown}`).join(", ")})`;
 
 function choose(
   namespace: Namespace,
@@ -87,7 +90,7 @@ function choose(
     (each) =>
       named &&
       each.arguments.filter((argument) => named.has(argument.name)).length === named.size &&
-      !named.has("") &&
+      (!named.has("") || each.arguments.length === 1) &&
       each.arguments.every((argument) => !argument.isRequired || named.has(argument.name)),
   );
   const byBody = all.filter(
@@ -100,11 +103,11 @@ function choose(
   }
   if (found.length > 1) {
     const signatures = found
-      .toSorted((one, other) => one.arguments.length - other.arguments.length)
-      .map(
-        (each) =>
-          `${each.schema}.${name}(${each.arguments.map((argument) => `${argument.name} => ${argument.type.shown}`).join(", ")})`,
-      );
+      .toSorted(
+        (one, other) =>
+          one.arguments.length - other.arguments.length || (signatureOf(one) < signatureOf(other) ? -1 : 1),
+      )
+      .map(signatureOf);
     throw new Refusal(
       "PGRST203",
       `Could not choose the best candidate function between: ${signatures.join(", ")}`,
@@ -142,7 +145,11 @@ export function planCall(context: Context, name: string): Work {
       return value === undefined ? [] : argumentSql(argument, value, parameters);
     });
     const call = `${qualified(routine)}(${list.join(", ")})`;
-    return routine.row ? `${call} ${alias}` : `(SELECT ${call} AS ${valueColumn}) ${alias}`;
+    if (routine.returns.relation !== null) {
+      return `${call} ${alias}`;
+    }
+    // The alias must stand for a row. For a plain value, `alias.name` would call any function of that value.
+    return `(SELECT ${routine.row ? `* FROM ${call}` : `${call} AS ${valueColumn}`}) ${alias}`;
   };
   if (routine.row) {
     return planRead(context, routine.row, from, routine);

@@ -3,7 +3,7 @@ import { type BodyRow, rowsOf, unevenKeys, valueSql } from "./body.ts";
 import type { Context } from "./context.ts";
 import { Refusal } from "./errors.ts";
 import type { Column, Table } from "./schema.ts";
-import { mostParameters, type Parameters, qualified, quote } from "./sql.ts";
+import { mostParameters, type Parameters, qualified, quote, tooManyValues } from "./sql.ts";
 
 export type Payload = { rows: BodyRow[]; columns: Column[]; usesDefaults: boolean };
 
@@ -78,6 +78,9 @@ export function insertSql(
   const { rows, columns } = payload;
   const into = `INSERT INTO ${qualified(table)}${columns.length === 0 ? "" : ` (${columns.map(({ name }) => quote(name)).join(", ")})`}`;
   const cells = rows.length * columns.length;
+  if (payload.usesDefaults && cells > mostParameters) {
+    throw tooManyValues();
+  }
   if (
     cells > 0 &&
     (rows.length === 1 || payload.usesDefaults || (options.sharded && cells <= mostParameters / 2))

@@ -140,6 +140,9 @@ function statusOf({ code, message }: DatabaseError, authenticated: boolean): num
   if (code === "22023" && /^role .* does not exist$/.test(message)) {
     return 401;
   }
+  if (code === "21000" && message.endsWith("requires a WHERE clause")) {
+    return 400;
+  }
   if (code.startsWith("PT")) {
     return isStatus(Number(code.slice(2))) ? Number(code.slice(2)) : 500;
   }

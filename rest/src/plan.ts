@@ -112,7 +112,9 @@ function route(request: Request, schema: Schema, options: Options): Plan {
     return second === undefined ? planTable(context, first) : planFunction(context, second);
   }
   if (context.isRead) {
-    return planOpenApi(context);
+    return options.rootSpec === undefined || options.openApi === "disabled"
+      ? planOpenApi(context)
+      : planCall(context, options.rootSpec);
   }
   if (method !== "OPTIONS") {
     throw badMethod(method);

@@ -62,7 +62,12 @@ function ambiguity(table: Table, name: string, found: Keyed[]): Refusal {
   const list = (owner: { name: string }, columns: string[]): string => `${owner.name}(${columns.join(", ")})`;
   const rank = ({ link, onward }: Keyed): number =>
     onward ? 3 : ["one-to-many", "many-to-one", "one-to-one"].indexOf(link.cardinality);
-  const sorted = found.toSorted((one, other) => rank(one) - rank(other));
+  const sorted = found.toSorted(
+    (one, other) =>
+      rank(one) - rank(other) ||
+      Number(one.link.target.name > other.link.target.name) -
+        Number(one.link.target.name < other.link.target.name),
+  );
   const details = sorted.map(({ target, link, onward }) => ({
     cardinality: onward ? "many-to-many" : link.cardinality,
     embedding: `${table.name} with ${target.name}`,
@@ -90,7 +95,7 @@ export function relationshipOf(
   const routine = table.functions.find(
     (each) => each.name === name && each.schema === schema && !each.isAggregate,
   );
-  if (routine?.row !== undefined) {
+  if (routine?.row !== undefined && routine.returns.relation !== null) {
     return {
       kind: "computed",
       target: routine.row,

@@ -44,7 +44,7 @@ function fieldOutput(
     return { name: alias ?? "count", sql: "1", aggregate };
   }
   const key = field.path.map((step) => step.key).findLast((each) => typeof each === "string");
-  const name = alias ?? key ?? aggregate?.name ?? field.name;
+  const name = alias ?? aggregate?.name ?? key ?? field.name;
   const plain =
     field.path.length === 0 && aggregate === undefined ? columnOutput(resource, field.name, form) : undefined;
   return {

@@ -17,6 +17,14 @@ export const arrayText = (items: readonly string[]): string =>
 export const clause = (keyword: string, parts: readonly string[], separator = ", "): string =>
   parts.length === 0 ? "" : ` ${keyword} ${parts.join(separator)}`;
 
+export const tooManyValues = (): Refusal =>
+  new Refusal(
+    "PGRST102",
+    `The request has more than ${mostParameters} separate values`,
+    null,
+    "Send fewer rows at once, or give all rows the same keys.",
+  );
+
 /** Collects the parameters of one statement, and bounds its size. */
 export class Parameters {
   readonly values: (string | null)[] = [];
@@ -24,12 +32,7 @@ export class Parameters {
 
   add(value: string | null): string {
     if (this.values.length >= mostParameters) {
-      throw new Refusal(
-        "PGRST102",
-        `The request has more than ${mostParameters} separate values`,
-        null,
-        "Send fewer rows at once, or give all rows the same keys.",
-      );
+      throw tooManyValues();
     }
     return `$${this.values.push(value)}`;
   }

@@ -47,20 +47,23 @@ function resourceOf(context: Context, table: Table, items: Item[], above: string
     above.length === 0 || (/^\w{1,60}$/.test(table.name) && !above.includes(readable))
       ? readable
       : quote(`level ${above.length}`);
-  const bound = items.map((item) => {
-    if (item.kind === "field" && item.aggregate !== undefined && !context.options.aggregates) {
-      throw new Refusal("PGRST123", "Use of aggregate functions is not allowed");
-    }
-    if (item.kind !== "embedding") {
-      return item;
-    }
-    const relationship = relationshipOf(table, context.namespace.name, item.name, item.hint);
-    return {
-      ...item,
-      relationship,
-      resource: resourceOf(context, relationship.target, item.items, [...above, alias]),
-    };
-  });
+  const star = items.find(({ kind }) => kind === "star");
+  const bound = items
+    .filter((item) => item.kind !== "star" || item === star)
+    .map((item) => {
+      if (item.kind === "field" && item.aggregate !== undefined && !context.options.aggregates) {
+        throw new Refusal("PGRST123", "Use of aggregate functions is not allowed");
+      }
+      if (item.kind !== "embedding") {
+        return item;
+      }
+      const relationship = relationshipOf(table, context.namespace.name, item.name, item.hint);
+      return {
+        ...item,
+        relationship,
+        resource: resourceOf(context, relationship.target, item.items, [...above, alias]),
+      };
+    });
   return {
     table,
     alias,

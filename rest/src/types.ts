@@ -18,6 +18,8 @@ export type Options = {
   plans?: boolean | undefined;
   txEnd?: "commit" | "commit-allow-override" | "rollback" | "rollback-allow-override" | undefined;
   openApi?: "follow-privileges" | "ignore-privileges" | "disabled" | undefined;
+  /** The name of a function that answers at `/`, in place of the OpenAPI document. */
+  rootSpec?: string | undefined;
   /** Where clients reach the API, for the OpenAPI document. */
   publicUrl?: string | undefined;
   /** Whether the database has shards. Rows of a body then become `VALUES`, where a gateway finds their keys. */
