@@ -191,6 +191,8 @@ export function planWrite(context: Context, method: Method, table: Table): Work 
   const parameters = new Parameters();
   const { sql, facts, applies } = writers[method](context, root, parameters);
   const hasBody = context.preferences.return === "representation";
+  // A range doesn't choose among the rows to change. A client that believes so must not lose the others.
+  const most = method === "POST" ? undefined : root.offset ? 0 : root.limit;
   // A row is shown even if the write has made it fail the filters.
   const shown = {
     ...root,
@@ -216,8 +218,18 @@ export function planWrite(context: Context, method: Method, table: Table): Work 
     ),
     further: [],
     readOnly: false,
-    mayRefuse: method === "PUT",
-    conclude: (_, [affected, ...values]) =>
-      outcomeOf(context, table, Number(affected), new Map(facts.map(([fact], at) => [fact, values[at]]))),
+    mayRefuse: method === "PUT" || most !== undefined,
+    conclude(_, [affected, ...values]) {
+      if (Number(affected) > (most ?? Infinity)) {
+        throw new Refusal(
+          "PGRST124",
+          `${method} would change rows outside of its limit and offset`,
+          `The query affects ${affected} rows`,
+          "Choose the rows with filters.",
+        );
+      }
+      return;
+      outcomeOf(context, table, Number(affected), new Map(facts.map(([fact], at) => [fact, values[at]])));
+    },
   });
 }
