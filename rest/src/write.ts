@@ -228,8 +228,12 @@ export function planWrite(context: Context, method: Method, table: Table): Work 
           "Choose the rows with filters.",
         );
       }
-      return;
-      outcomeOf(context, table, Number(affected), new Map(facts.map(([fact], at) => [fact, values[at]])));
+      return outcomeOf(
+        context,
+        table,
+        Number(affected),
+        new Map(facts.map(([fact], at) => [fact, values[at]])),
+      );
     },
   });
 }
