@@ -1,6 +1,7 @@
 /** gateway.json: every value has a default and a bound (docs/gateway-config.md explains them). */
 import { isIP } from "node:net";
 import { z } from "zod";
+import { restConfigSchema } from "./rest-config.ts";
 
 const port = z.int().min(0).max(65_535);
 const ms = z.int().min(0).max(86_400_000);
@@ -201,6 +202,7 @@ export const gatewayConfigSchema = z.strictObject({
       viewers: z.array(z.string()).default([]),
     })
     .prefault({}),
+  rest: restConfigSchema.optional(),
   metrics: z.strictObject({ host: z.string().default("127.0.0.1"), port }).optional(),
   log: z
     .strictObject({

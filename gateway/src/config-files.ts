@@ -5,6 +5,7 @@
 import { readFileSync } from "node:fs";
 import type { SecureContext } from "node:tls";
 import { messageOf } from "@quorate/common";
+import { jwtKeysOf } from "@quorate/config/rest-config.ts";
 import { clientContext, endPointHash, pemOf, serverContext } from "@quorate/wire/secure-context.ts";
 import { type Config, ConfigError } from "./config.ts";
 import type { Tls } from "./session/login.ts";
@@ -16,11 +17,15 @@ export type ConfigFiles = {
   readonly serverCa: string | undefined;
   /** Password of the gateway's own account. */
   readonly password: string | undefined;
+  readonly rest:
+    | { readonly password: string | undefined; readonly jwtSecret: string | undefined }
+    | undefined;
 };
 
 /** Throws if one of them can't be used. */
 export function readFiles({
   tls,
+  rest,
   sidecarTls,
   sidecarTokenFile,
   authentication: { passwordFile },
@@ -30,6 +35,10 @@ export function readFiles({
     serverCa: sidecarTls && read("sidecarTls.ca", sidecarTls.ca),
     password:
       passwordFile === undefined ? undefined : read("authentication.passwordFile", passwordFile).trim(),
+    rest: rest && {
+      password: rest.passwordFile && read("rest.passwordFile", rest.passwordFile).trim(),
+      jwtSecret: rest.jwtSecretFile && read("rest.jwtSecretFile", rest.jwtSecretFile).trim(),
+    },
   };
   if (sidecarTls !== undefined) {
     read("sidecarTls.cert", sidecarTls.cert);
@@ -40,6 +49,7 @@ export function readFiles({
   }
   usable("tls", () => tlsOf(files));
   usable("sidecarTls.ca", () => serverTlsOf(files));
+  usable("rest.jwtSecretFile", () => files.rest?.jwtSecret === undefined || jwtKeysOf(files.rest.jwtSecret));
   return files;
 }
 

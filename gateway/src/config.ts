@@ -30,7 +30,7 @@ export function parseConfig(value: unknown, base = "."): Config {
     throw new ConfigError("the configuration has neither a server nor sidecars");
   }
   const at = (name: string): string => path.resolve(base, name);
-  const { sidecarTls, sidecarTokenFile, tls, authentication } = config;
+  const { sidecarTls, sidecarTokenFile, tls, authentication, rest } = config;
   const leases = config.budget.lease && config.sidecars.length > 0;
   const total = config.pool.total ?? (leases ? totalWithLeases : totalWithoutLeases);
   return {
@@ -40,6 +40,13 @@ export function parseConfig(value: unknown, base = "."): Config {
       sidecarTls: { ca: at(sidecarTls.ca), cert: at(sidecarTls.cert), key: at(sidecarTls.key) },
     }),
     ...(sidecarTokenFile !== undefined && { sidecarTokenFile: at(sidecarTokenFile) }),
+    ...(rest && {
+      rest: {
+        ...rest,
+        ...(rest.passwordFile !== undefined && { passwordFile: at(rest.passwordFile) }),
+        ...(rest.jwtSecretFile !== undefined && { jwtSecretFile: at(rest.jwtSecretFile) }),
+      },
+    }),
     ...(tls && { tls: { ...tls, certFile: at(tls.certFile), keyFile: at(tls.keyFile) } }),
     ...(authentication.passwordFile !== undefined && {
       authentication: { ...authentication, passwordFile: at(authentication.passwordFile) },

@@ -159,9 +159,12 @@ const starting = startGateway({
 process.on("SIGHUP", () => void starting.then((started) => started.reload()));
 const gateway = await starting;
 if (given.watch === true) {
-  for (const file of [given.config, config.tls?.certFile, config.tls?.keyFile].flatMap(
-    (each) => each ?? [],
-  )) {
+  for (const file of [
+    given.config,
+    config.tls?.certFile,
+    config.tls?.keyFile,
+    config.rest?.jwtSecretFile,
+  ].flatMap((each) => each ?? [])) {
     // By polling: Kubernetes swaps a link to the directory, of which inotify says nothing.
     watchFile(file, { interval: 500, persistent: false }, () => void gateway.reload());
   }

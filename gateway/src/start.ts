@@ -11,6 +11,7 @@ import { type Config, isOpenWithoutTls, whileRunning } from "./config.ts";
 import { type ConfigFiles, readFiles } from "./config-files.ts";
 import { makeWorker } from "./make-worker.ts";
 import { Monitoring } from "./monitoring.ts";
+import { RestMount } from "./rest/mount.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
 import type { Parcel, Pass } from "./session/departures.ts";
 import { mockSecretOf } from "./session/login.ts";
@@ -193,6 +194,7 @@ async function around(
       shards.reconfigure(fresh);
       body.reconfigure(fresh, files);
       present = fresh;
+      void rest.follow(fresh, files, body.port);
       budget.reconfigure(fresh);
       leaders.follow?.(fresh.sidecars);
       log.info(waiting.length === 0 ? {} : { waiting }, "configuration read again");
@@ -222,11 +224,15 @@ async function around(
   const mockSecret = mockSecretOf(tokenFile === undefined ? undefined : new SecretFile(tokenFile).value);
   let started: Body | undefined;
   const { door } = options;
+  const rest = new RestMount(
+    log,
+    door?.ports.find((each) => each.rest),
+  );
   const healthy = () => started !== undefined && leaders.view.leader !== undefined && !draining;
   const home = { name: shards.all.length === 0 ? undefined : homeName, limits: budget.limits };
   const leases = () =>
     [home, ...shards.all].flatMap(({ name, limits }) => limits.all.map((use) => ({ ...use, shard: name })));
-  const metrics = async () => ((await started?.metrics()) ?? "") + leaseMetrics(leases());
+  const metrics = async () => ((await started?.metrics()) ?? "") + leaseMetrics(leases()) + rest.metrics();
   const monitoring = new Monitoring(config, { metrics, healthy, log });
   // What can fail comes before this process listens: until then the one before it has everything.
   await monitoring.open((port) => door?.mayHaveHeld(port) ?? false);
@@ -248,6 +254,7 @@ async function around(
     spread,
   });
   started = body;
+  await rest.follow(config, files, body.port);
   if (isOpenWithoutTls(config)) {
     log.warn(
       { host: config.listen.host },
@@ -257,6 +264,7 @@ async function around(
   const renewed = (): void => {
     files = readFiles(present);
     body.reconfigure(present, files);
+    void rest.follow(present, files, body.port);
   };
   const unwatch = watchCertificate(config, renewed, log);
   const release = async (): Promise<void> => {
@@ -271,7 +279,7 @@ async function around(
   };
   await door?.serve({
     get ports() {
-      return body.ports;
+      return [...body.ports, ...rest.ports];
     },
     get metricsPort() {
       return monitoring.port;
@@ -290,13 +298,14 @@ async function around(
       draining = true;
       monitoring.close(); // its port is the next process's, too
       log.info("another process has taken over the port; clients follow");
+      const restEnded = rest.end(present.drainMs);
       // Without clients it would end before the other process has heard that it may go on.
       setImmediate(
         () =>
           void body
             .handOver(pass)
             .then(end)
-            .then(() => body.relay())
+            .then(() => Promise.all([body.relay(), restEnded]))
             .then(options.replaced),
       );
     },
@@ -317,14 +326,17 @@ async function around(
     async drain() {
       draining = true;
       door?.stopOlder();
+      await rest.end(present.drainMs); // its requests need their sessions
       await body.drain();
       await end();
     },
     hurry() {
       door?.stopOlder();
+      void rest.end(0);
       body.reconfigure({ ...present, drainMs: 0 }, files);
     },
     async close() {
+      await rest.end(0);
       await body.close();
       await end();
     },

@@ -10,12 +10,17 @@ export type OpenPort = {
   readonly host: string;
   readonly port: number;
   readonly readOnly: boolean;
+  /** It is for HTTP, not for the workers. */
+  readonly rest?: true;
   readonly fd: number;
 };
 
 /** Those that this configuration wants, too; the others are closed. */
 export function wantedPorts(ports: readonly OpenPort[], { listen }: Config): OpenPort[] {
-  return ports.filter(({ host, port, readOnly, fd }) => {
+  return ports.filter(({ host, port, readOnly, fd, rest }) => {
+    if (rest) {
+      return false; // RestMount decides
+    }
     const wanted = host === listen.host && port === (readOnly ? listen.readPort : listen.port);
     if (!wanted) {
       closeSync(fd);

@@ -1,0 +1,85 @@
+/** The section `rest` of gateway.json (docs/rest.md explains it). */
+import { createPublicKey, type webcrypto } from "node:crypto";
+import { z } from "zod";
+
+const name = z.string().regex(/^[^\0]{1,63}$/, "must be a name of 1 to 63 characters");
+const bytes = z
+  .int()
+  .min(1)
+  .max(256 * 2 ** 20);
+
+export const restConfigSchema = z.strictObject({
+  host: z.string().optional(),
+  port: z.int().min(1).max(65_535).default(3000),
+  plainHttp: z.boolean().default(false),
+  database: name,
+  user: name.default("authenticator"),
+  passwordFile: z.string().optional(),
+  schemas: z.array(name).min(1).max(1_000).default(["public"]),
+  extraSearchPath: z.array(name).max(100).default(["public"]),
+  anonRole: name.optional(),
+  jwtSecretFile: z.string().optional(),
+  jwtAudience: z.string().min(1).optional(),
+  jwtRoleClaim: z.array(z.string()).min(1).default(["role"]),
+  preRequest: z
+    .string()
+    .regex(/^[\w$]+(\.[\w$]+)?$/, "must be the name of a function, such as auth.check")
+    .optional(),
+  corsOrigins: z.array(z.string()).default(["*"]),
+  read: z
+    .string()
+    .regex(
+      /^(leader|eventual|bounded\([1-9]\d{0,5}m?s\))$/,
+      "must be leader, eventual or like bounded(500ms)",
+    )
+    .default("leader"),
+  channel: name.optional(),
+  maxRows: z.int().min(1).optional(),
+  aggregates: z.boolean().default(false),
+  plans: z.boolean().default(false),
+  txEnd: z.enum(["commit", "commit-allow-override", "rollback", "rollback-allow-override"]).default("commit"),
+  openApi: z.enum(["follow-privileges", "ignore-privileges", "disabled"]).default("follow-privileges"),
+  publicUrl: z.url().optional(),
+  sessions: z.int().min(1).max(1_000).default(16),
+  waiting: z.int().min(0).max(100_000).default(1_000),
+  connections: z.int().min(1).max(1_000_000).default(4_000),
+  bodyBytes: bytes.default(10 * 2 ** 20),
+  answerBytes: bytes.default(32 * 2 ** 20),
+  requestMs: z.int().min(100).max(3_600_000).default(60_000),
+});
+
+export type RestConfig = z.infer<typeof restConfigSchema>;
+
+export const restSecretsSchema = z.object({ password: z.string(), jwtSecret: z.string() });
+export type RestSecrets = z.infer<typeof restSecretsSchema>;
+
+/** As Quorate names them, beside gateway.json. */
+export const restFiles = { passwordFile: "rest.password", jwtSecretFile: "rest.jwt" } as const;
+
+export type JwtKey = webcrypto.JsonWebKey & { kid?: string };
+const leastSecretBytes = 32;
+
+function isUsable(key: JwtKey): boolean {
+  return key.kty === "oct"
+    ? Buffer.from(key.k ?? "", "base64url").length >= leastSecretBytes
+    : key.d === undefined && createPublicKey({ key, format: "jwk" }).type === "public";
+}
+
+/** Of a secret, a JWK or a JWK set. */
+export function jwtKeysOf(text: string): JwtKey[] {
+  try {
+    const read = /^[{[]/.test(text)
+      ? JSON.parse(text)
+      : { kty: "oct", k: Buffer.from(text).toString("base64url") };
+    const keys: JwtKey[] = read.keys ?? [read];
+    // A public key that was taken for a secret would let everybody sign.
+    if (keys.length > 0 && keys.every(isUsable) && !text.includes("-----BEGIN")) {
+      return keys;
+    }
+  } catch {
+    // Its message may quote the secret.
+  }
+  throw new Error(
+    `give a secret of at least ${leastSecretBytes} bytes, or public keys as a JWK or a JWK set (not as PEM)`,
+  );
+}

@@ -1,0 +1,157 @@
+/** From a request to its answer. An error means that nothing was committed, unless its code is 08007. */
+import {
+  type Answer,
+  databaseErrorAnswer,
+  plan,
+  type Request,
+  type Rows,
+  type Statement,
+  type Work,
+} from "@quorate/rest";
+import pg from "pg";
+import type { Counts } from "./counts.ts";
+import { type Line, plain } from "./line.ts";
+import { Lines } from "./lines.ts";
+import type { Patience } from "./patience.ts";
+import { Refused, refusals } from "./refusals.ts";
+import { type Known, SchemaCache } from "./schema-cache.ts";
+import { type Script, scriptOf } from "./script.ts";
+import type { Setup, Warn } from "./setup.ts";
+import type { Caller } from "./tokens.ts";
+
+/** An answer, and what might give a better one. */
+type Attempt = { readonly answer: Answer; readonly remedy?: "new schema" | "other server" | undefined };
+
+const unknownNames = /^(42703|42P01|42883)$/;
+
+/** The server has said that the transaction failed. */
+const isVerdict = (error: unknown): error is pg.DatabaseError =>
+  error instanceof pg.DatabaseError &&
+  !/^(FATAL|PANIC)$/.test(error.severity ?? "") &&
+  !/^(080|57P0[12]|40003)/.test(error.code ?? "");
+
+export class Api {
+  readonly #config: Setup["config"];
+  readonly #counts: Counts;
+  readonly #warn: Warn;
+  readonly #cache: SchemaCache;
+  readonly #leader: Lines;
+  /** Their own, so that writes which wait for a leader don't hold up reads. */
+  readonly #followers: Lines;
+
+  constructor(setup: Setup, counts: Counts, warn: Warn) {
+    this.#config = setup.config;
+    this.#counts = counts;
+    this.#warn = warn;
+    this.#cache = new SchemaCache(setup, counts, warn);
+    this.#leader = new Lines(setup, "leader", warn);
+    this.#followers = new Lines(setup, setup.config.read, warn);
+  }
+
+  async answer(request: Request, caller: Caller, patience: Patience): Promise<Answer> {
+    const known = await patience.wait(this.#cache.current());
+    const { answer, remedy } = await this.#attempt(this.#config, known, request, caller, patience);
+    if (remedy === "other server") {
+      this.#counts.add("repeated_reads");
+      return (await this.#attempt({ ...this.#config, read: "leader" }, known, request, caller, patience))
+        .answer;
+    }
+    const fresh = remedy === "new schema" ? await patience.wait(this.#cache.fresh()) : known;
+    return fresh === known
+      ? answer
+      : (await this.#attempt(this.#config, fresh, request, caller, patience)).answer;
+  }
+
+  async #attempt(
+    config: Setup["config"],
+    known: Known,
+    request: Request,
+    caller: Caller,
+    patience: Patience,
+  ): Promise<Attempt> {
+    const work = plan(request, known.schema, { ...config, sharded: known.sharded });
+    if (work.kind === "answer") {
+      const { answer } = work;
+      const isMiss = answer.status >= 300 && /"code":"(PGRST2|42)/.test(String(answer.body));
+      return { answer, remedy: isMiss ? "new schema" : undefined };
+    }
+    const script = scriptOf(config, request, work, caller, known.roleSettings.get(caller.role));
+    const lines = script.onFollower ? this.#followers : this.#leader;
+    const line = await lines.take(patience);
+    let undone: Promise<unknown> = Promise.resolve();
+    try {
+      return { answer: await this.#transact(line, script, work, patience) };
+    } catch (error) {
+      if (script.begin !== undefined && line.usable) {
+        undone = line.run([plain("ROLLBACK")]).catch(() => line.close());
+      }
+      if (error instanceof Refused) {
+        throw error;
+      }
+      if (patience.reason !== undefined) {
+        throw patience.reason;
+      }
+      return this.#failure(error, script, work, caller);
+    } finally {
+      void undone.then(() => lines.giveBack(line));
+    }
+  }
+
+  #failure(error: unknown, { onFollower }: Script, { readOnly }: Work, caller: Caller): Attempt {
+    // The gateway's own errors name no routine of PostgreSQL.
+    if (!isVerdict(error) || (error.code === "40001" && error.routine === undefined)) {
+      this.#warn("a request of REST has lost its session or its server", error);
+      return { answer: refusals.lost().answer, remedy: readOnly ? "other server" : undefined };
+    }
+    const { code = "", message, detail, hint } = error;
+    if (code === "57P03") {
+      this.#warn("a request of REST got no server", error);
+      return { answer: refusals.unavailable().answer, remedy: onFollower ? "other server" : undefined };
+    }
+    const answer = databaseErrorAnswer({ code, message, detail, hint }, caller.authenticated);
+    if (onFollower && (/^(0A|40|55|QR)/.test(code) || unknownNames.test(code))) {
+      return { answer, remedy: "other server" };
+    }
+    return { answer, remedy: unknownNames.test(code) ? "new schema" : undefined };
+  }
+
+  async #transact(
+    line: Line,
+    { begin, onFollower, statements }: Script,
+    work: Work,
+    patience: Patience,
+  ): Promise<Answer> {
+    const run = (batch: readonly Statement[]) => line.run(batch, patience, this.#config.answerBytes);
+    const commit = work.readOnly ? run : (batch: readonly Statement[]) => this.#commit(line, batch, patience);
+    const finish = (results: Rows[]) => work.finish(results.slice(results.length - work.statements.length));
+    if (begin === undefined) {
+      const finished = finish(await commit(statements));
+      if (finished.commit || work.readOnly) {
+        return finished.answer;
+      }
+      this.#warn("a write of REST was committed, but its answer is not valid", finished.answer.body);
+      return { status: 204, headers: [], body: "" };
+    }
+    if (onFollower) {
+      await run([plain(begin)]); // alone, because set_config() would send it to the leader
+    }
+    const finished = finish(await run(onFollower ? statements : [plain(begin), ...statements]));
+    await (finished.commit
+      ? commit([plain("COMMIT")])
+      : run([plain("SET CONSTRAINTS ALL IMMEDIATE"), plain("ROLLBACK")]));
+    return finished.answer;
+  }
+
+  async #commit(line: Line, batch: readonly Statement[], patience: Patience): Promise<Rows[]> {
+    try {
+      return await line.run(batch, patience);
+    } catch (error) {
+      if (isVerdict(error) || error === patience.reason) {
+        throw error;
+      }
+      this.#counts.add("unknown_outcomes");
+      this.#warn("the outcome of a write of REST is unknown", error);
+      throw refusals.unknown();
+    }
+  }
+}

@@ -1,0 +1,123 @@
+/** An ordinary session at the gateway's own port, which takes several statements in one round trip. */
+import { Socket } from "node:net";
+import type { Rows, Statement } from "@quorate/rest";
+import { cancelRequest, int32Bytes, syncBytes } from "@quorate/wire/build.ts";
+import pg from "pg";
+import { serialize } from "pg-protocol";
+import { isIn, readAddress, readNetwork } from "../entry/address.ts";
+import type { Patience } from "./patience.ts";
+import { refusals } from "./refusals.ts";
+import type { Setup } from "./setup.ts";
+
+/** How long the answer to a cancelled statement may take. */
+const cancelMs = 2_000;
+
+export const plain = (text: string): Statement => ({ text, values: [] });
+
+function socketFor({ proxyFrom }: Setup["gateway"]): Socket {
+  const socket = new Socket();
+  return socket.once("connect", () => {
+    const own = readAddress(socket.localAddress ?? "");
+    if (own !== undefined && proxyFrom.some((network) => isIn(own, readNetwork(network)))) {
+      socket.write("PROXY UNKNOWN\r\n");
+    }
+  });
+}
+
+export class Line {
+  readonly client: pg.Client;
+  readonly #gateway: Setup["gateway"];
+  #usable = true;
+  #heard: ((bytes: number) => void) | undefined;
+
+  constructor({ config, gateway, password }: Setup, read: string) {
+    this.#gateway = gateway;
+    this.client = new pg.Client({
+      host: gateway.host,
+      port: gateway.port,
+      stream: () => socketFor(gateway),
+      // The other end is this process. Its certificate need not name this address.
+      ssl: gateway.tls && { rejectUnauthorized: false },
+      enableChannelBinding: true,
+      user: config.user,
+      database: config.database,
+      password: () => password ?? "",
+      application_name: "quorate rest",
+      options: `-c quorate.read=${read} -c standard_conforming_strings=on`,
+      connectionTimeoutMillis: Math.max(config.requestMs, 10_000),
+    });
+    this.client.on("error", () => this.close());
+  }
+
+  get usable(): boolean {
+    return this.#usable;
+  }
+
+  async open(): Promise<this> {
+    await this.client.connect().catch((error) => {
+      this.close();
+      throw error;
+    });
+    this.client.connection.stream.prependListener("data", (chunk: Buffer) => this.#heard?.(chunk.length));
+    return this;
+  }
+
+  /** Outside of a transaction the statements are one, and it is committed when this returns. */
+  async run(
+    statements: readonly Statement[],
+    patience?: Patience,
+    mostBytes = Number.POSITIVE_INFINITY,
+  ): Promise<Rows[]> {
+    let running = true;
+    patience?.onEnd(() => running && this.#cancel());
+    const { promise, resolve, reject } = Promise.withResolvers<Rows[]>();
+    const messages = statements.flatMap(({ text, values }) => [
+      serialize.parse({ text }),
+      serialize.bind({ values }),
+      serialize.execute(),
+    ]);
+    const results: Rows[] = [];
+    const rows: Rows[number][] = [];
+    let bytes = 0;
+    this.#heard = (more) => {
+      bytes += more;
+      if (bytes > mostBytes) {
+        reject(refusals.answer(mostBytes));
+        this.#cancel();
+        this.close();
+      }
+    };
+    this.client.query({
+      submit: ({ stream }: pg.Connection) => void stream.write(Buffer.concat([...messages, syncBytes])),
+      handleDataRow: ({ fields }: { fields: Rows[number] }) => rows.push(fields),
+      handleCommandComplete: () => results.push(rows.splice(0)),
+      handleReadyForQuery: () => resolve(results),
+      handleError: reject,
+    });
+    try {
+      return await promise;
+    } finally {
+      running = false;
+      this.#heard = undefined;
+    }
+  }
+
+  /** It takes no further request, which a late cancel could hit. */
+  #cancel(): void {
+    this.#usable = false;
+    const { processID, secretKey } = this.client as unknown as { processID: number; secretKey: number };
+    const socket = socketFor(this.#gateway).on("error", () => this.close());
+    socket.connect(this.#gateway.port, this.#gateway.host, () =>
+      socket.write(cancelRequest(Buffer.concat([int32Bytes(processID), int32Bytes(secretKey)]))),
+    );
+    setTimeout(() => {
+      socket.destroy();
+      this.close();
+    }, cancelMs);
+  }
+
+  close(): void {
+    this.#usable = false;
+    this.client.connection.stream.destroy();
+  }
+}

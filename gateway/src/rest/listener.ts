@@ -1,0 +1,192 @@
+/** HTTP: connections, bodies and their bounds. */
+import { once } from "node:events";
+import * as http from "node:http";
+import * as https from "node:https";
+import * as net from "node:net";
+import type { Answer, Request } from "@quorate/rest";
+import type { Api } from "./api.ts";
+import { corsHeaders, preflight } from "./cors.ts";
+import type { Counts } from "./counts.ts";
+import { Patience } from "./patience.ts";
+import { Refused, refusals } from "./refusals.ts";
+import type { Setup, Warn } from "./setup.ts";
+import { Tokens } from "./tokens.ts";
+
+const headersMs = 10_000;
+/** Longer than load balancers keep an idle connection, so that they close it first. */
+const keepAliveMs = 65_000;
+/** When it leaves, busy clients hear that in an answer. Closing their connections could cut a request on its way. */
+const graceMs = 1_000;
+/** Bodies and unsent answers together may take the room of so many of the largest. */
+const mostHeld = 8;
+const framing = /^(content-length|transfer-encoding|connection|trailer)$/i;
+const noBody = new Uint8Array();
+
+export class Listener {
+  readonly #setup: Setup;
+  readonly #api: Api;
+  readonly #counts: Counts;
+  readonly #warn: Warn;
+  readonly #tokens: Tokens;
+  readonly #server: http.Server;
+  #heldBytes = 0;
+  #requests = 0;
+
+  constructor(setup: Setup, api: Api, counts: Counts, warn: Warn) {
+    this.#setup = setup;
+    this.#api = api;
+    this.#counts = counts;
+    this.#warn = warn;
+    this.#tokens = new Tokens(setup.config, setup.jwtSecret);
+    const options = {
+      headersTimeout: headersMs,
+      keepAliveTimeout: keepAliveMs,
+      connectionsCheckingInterval: 2_000,
+    };
+    this.#server = setup.https
+      ? https.createServer({ ...options, ...setup.https, handshakeTimeout: headersMs })
+      : http.createServer(options);
+    this.#server.maxConnections = setup.config.connections;
+    this.#server.timeout = setup.config.requestMs + headersMs;
+    this.#server.on("request", (request, response) => {
+      const serve = () =>
+        this.#serve(request, response).catch((error) => {
+          warn("an answer of REST can't be sent", error);
+          response.destroy();
+        });
+      // A pipelined request has no socket until those before it are answered.
+      if (response.socket === null) {
+        response.once("socket", serve);
+      } else {
+        void serve();
+      }
+    });
+  }
+
+  async open(fd: number | undefined): Promise<void> {
+    const { host, config } = this.#setup;
+    await once(
+      this.#server.listen(fd === undefined ? { host, port: config.port } : { fd }, 4096),
+      "listening",
+    );
+    this.#server.on("error", (error) => this.#warn("REST can't accept a connection", error));
+  }
+
+  async drain(): Promise<void> {
+    const idle = setInterval(() => this.#requests === 0 && this.#server.closeIdleConnections(), graceMs);
+    const all = setTimeout(() => this.#server.closeAllConnections(), this.#server.timeout);
+    // The close() of HTTP would end idle connections at once.
+    await new Promise((resolve) => net.Server.prototype.close.call(this.#server, resolve));
+    clearInterval(idle);
+    clearTimeout(all);
+  }
+
+  async #serve(request: http.IncomingMessage, response: http.ServerResponse): Promise<void> {
+    const sinceMs = performance.now();
+    const { requestMs } = this.#setup.config;
+    const patience = new Patience();
+    let heldBytes = 0;
+    const hold = (bytes: number): void => {
+      if (!response.closed) {
+        heldBytes += bytes;
+        this.#heldBytes += bytes;
+      }
+    };
+    const timer = setTimeout(
+      () => (response.writableEnded ? response.destroy() : patience.end(refusals.late())),
+      requestMs,
+    );
+    this.#requests++;
+    response.once("close", () => {
+      this.#requests--;
+      this.#heldBytes -= heldBytes;
+      clearTimeout(timer);
+      if (!response.writableEnded) {
+        patience.end(refusals.gone());
+      }
+    });
+    const answer = await this.#answer(request, patience, hold).catch((error) => {
+      if (error instanceof Refused) {
+        return error.answer;
+      }
+      this.#warn("a bug in a request of REST", error);
+      return refusals.bug().answer;
+    });
+    this.#counts.answered(answer.status, performance.now() - sinceMs);
+    if (!response.closed) {
+      hold(answer.body.length);
+      timer.refresh(); // the client has as long again to read it
+      this.#send(request, response, answer);
+    }
+  }
+
+  get #isFull(): boolean {
+    const { bodyBytes, answerBytes } = this.#setup.config;
+    return this.#heldBytes > mostHeld * Math.max(bodyBytes, answerBytes);
+  }
+
+  async #answer(
+    request: http.IncomingMessage,
+    patience: Patience,
+    hold: (bytes: number) => void,
+  ): Promise<Answer> {
+    const { method = "GET", url = "/" } = request;
+    const { "set-cookie": _, ...headers } = request.headers as Request["headers"];
+    const allowed = preflight(method, headers);
+    if (allowed !== undefined) {
+      return allowed;
+    }
+    if (this.#isFull) {
+      throw refusals.busy();
+    }
+    const caller = await this.#tokens.callerOf(headers["authorization"], Date.now());
+    const hasBody = (headers["content-length"] ?? headers["transfer-encoding"]) !== undefined;
+    const body = hasBody ? await patience.wait(this.#bodyOf(request, hold)) : noBody;
+    return this.#api.answer({ method, url, headers, body }, caller, patience);
+  }
+
+  #bodyOf(request: http.IncomingMessage, hold: (bytes: number) => void): Promise<Uint8Array> {
+    const { bodyBytes } = this.#setup.config;
+    if (Number(request.headers["content-length"]) > bodyBytes) {
+      throw refusals.body(bodyBytes);
+    }
+    return new Promise((resolve, reject) => {
+      // Copied, because each of a million tiny chunks would cost far more than its bytes.
+      let body = Buffer.alloc(0);
+      let size = 0;
+      const take = (chunk: Buffer): void => {
+        const end = size + chunk.length;
+        hold(chunk.length);
+        if (end > bodyBytes || this.#isFull) {
+          request.off("data", take);
+          body = Buffer.alloc(0);
+          reject(end > bodyBytes ? refusals.body(bodyBytes) : refusals.busy());
+          return;
+        }
+        if (end > body.length) {
+          body = Buffer.concat([body], Math.min(end + size, bodyBytes));
+        }
+        size += chunk.copy(body, size);
+      };
+      request.on("data", take).once("end", () => resolve(body.subarray(0, size)));
+    });
+  }
+
+  #send(request: http.IncomingMessage, response: http.ServerResponse, answer: Answer): void {
+    const { status, statusText, body } = answer;
+    const cors = corsHeaders(this.#setup.config.corsOrigins, request.headers.origin);
+    const isOwn = (name: string) =>
+      name !== "Vary" && answer.headers.some(([own]) => own.toLowerCase() === name.toLowerCase());
+    const headers = [
+      ...answer.headers.filter(([name]) => !framing.test(name)),
+      ...cors.filter(([name]) => !isOwn(name)),
+    ].flat();
+    if (status !== 204 && status !== 304 && request.method !== "HEAD") {
+      headers.push("Content-Length", String(Buffer.byteLength(body)));
+    }
+    if (!this.#server.listening || (status === 504 && !request.complete)) {
+      headers.push("Connection", "close");
+    }
+    response.writeHead(status, statusText ?? http.STATUS_CODES[status] ?? "", headers).end(body);
+  }
+}

@@ -1,0 +1,117 @@
+/** Who asks: the role and the claims of a request's JWT. */
+import { type JwtKey, jwtKeysOf, type RestConfig } from "@quorate/config/rest-config.ts";
+import { compactVerify, decodeProtectedHeader, type JWK } from "jose";
+import { Refused } from "./refusals.ts";
+
+export type Caller = { readonly role: string; readonly claims: string; readonly authenticated: boolean };
+type Claims = Readonly<Record<string, unknown>>;
+/** `text` keeps numbers that JavaScript would round. */
+type Verified = { readonly claims: Claims; readonly text: string };
+type Rules = Pick<RestConfig, "anonRole" | "jwtAudience" | "jwtRoleClaim">;
+
+const mostCached = 1_000;
+const skewSeconds = 30;
+const nobody: Verified = { claims: {}, text: "{}" };
+const badToken = (message: string) => new Refused(401, "PGRST301", message);
+const badClaims = (message: string) => new Refused(401, "PGRST303", message);
+
+function checkClaims(claims: Claims, audience: string | undefined, nowSeconds: number): void {
+  for (const [name, sign, message] of [
+    ["exp", -1, "JWT expired"],
+    ["nbf", 1, "JWT not yet valid"],
+    ["iat", 1, "JWT issued at future"],
+  ] as const) {
+    const time = claims[name] === undefined ? nowSeconds : claims[name];
+    if (typeof time !== "number") {
+      throw badClaims(`The JWT '${name}' claim must be a number`);
+    }
+    if (sign * (time - nowSeconds) > skewSeconds) {
+      throw badClaims(message);
+    }
+  }
+  if (audience !== undefined && ![claims["aud"]].flat().includes(audience)) {
+    throw badClaims("JWT not in audience");
+  }
+}
+
+function readClaims(payload: Uint8Array): Verified {
+  const text = Buffer.from(payload).toString().trim();
+  try {
+    return { text, claims: JSON.parse(text.startsWith("{") ? text : "") };
+  } catch {
+    throw badClaims("Parsing claims failed");
+  }
+}
+
+function keyIdOf(token: string): string | undefined {
+  const parts = token.split(".").length;
+  if (parts !== 3) {
+    throw badToken(
+      token === "" ? "Empty JWT is sent in Authorization header" : `Expected 3 parts in JWT; got ${parts}`,
+    );
+  }
+  try {
+    return decodeProtectedHeader(token).kid;
+  } catch {
+    throw badToken("JWT cryptographic operation failed");
+  }
+}
+
+export class Tokens {
+  readonly #rules: Rules;
+  readonly #keys: readonly JwtKey[];
+  /** Only the signature's check is saved. Times are checked for each request. */
+  readonly #cache = new Map<string, Verified>();
+
+  constructor(rules: Rules, secret: string | undefined) {
+    this.#rules = rules;
+    this.#keys = secret === undefined ? [] : jwtKeysOf(secret);
+  }
+
+  async callerOf(authorization: string | undefined, nowMs: number): Promise<Caller> {
+    const { anonRole, jwtAudience, jwtRoleClaim } = this.#rules;
+    const token = /^bearer( |$)/i.test(authorization ?? "") ? authorization?.slice(6).trim() : undefined;
+    const { claims, text } =
+      token === undefined ? nobody : (this.#cache.get(token) ?? (await this.#verify(token)));
+    if (token !== undefined) {
+      checkClaims(claims, jwtAudience, nowMs / 1_000);
+    }
+    const claimed = jwtRoleClaim.reduce<unknown>(
+      (at, key) => (typeof at === "object" ? (at as Claims | null)?.[key] : undefined),
+      claims,
+    );
+    const role = claimed ?? anonRole;
+    if (role === undefined) {
+      throw new Refused(401, "PGRST302", "Anonymous access is disabled");
+    }
+    // For PostgreSQL "none" is the authenticator itself, and a longer name is its first 63 bytes.
+    if (typeof role !== "string" || /^(none)?$|\0/.test(role) || Buffer.byteLength(role) > 63) {
+      throw badClaims("The JWT's role is not the name of a role");
+    }
+    const comma = Object.keys(claims).length === 0 ? "" : ",";
+    return {
+      role,
+      claims: claims["role"] === role ? text : `${text.slice(0, -1)}${comma}"role":${JSON.stringify(role)}}`,
+      authenticated: role !== anonRole,
+    };
+  }
+
+  async #verify(token: string): Promise<Verified> {
+    if (this.#keys.length === 0) {
+      throw new Refused(500, "PGRST300", "Server lacks JWT secret");
+    }
+    const id = keyIdOf(token);
+    for (const key of this.#keys.filter(({ kid }) => id === undefined || kid === undefined || kid === id)) {
+      const signed = await compactVerify(token, key as JWK).catch(() => undefined);
+      if (signed !== undefined) {
+        const verified = readClaims(signed.payload);
+        if (this.#cache.size >= mostCached) {
+          this.#cache.delete(this.#cache.keys().next().value as string);
+        }
+        this.#cache.set(token, verified);
+        return verified;
+      }
+    }
+    throw badToken("No suitable key or wrong key type");
+  }
+}
