@@ -27,6 +27,9 @@ export const recordedNodeSchema = z.looseObject({
 export const joinedShardsSchema = z.object({ names: z.array(labelSchema), adding: z.array(labelSchema) });
 export type JoinedShards = z.infer<typeof joinedShardsSchema>;
 
+/** Checked where they are used, so that those of a newer release can be read. */
+export const restSettingsSchema = z.record(z.string(), z.unknown()).nullable();
+
 export const clusterRecordSchema = z.looseObject({
   version: z.int().min(0),
   settings: settingsSchema,
@@ -40,6 +43,8 @@ export const clusterRecordSchema = z.looseObject({
   formerIds: z.array(z.string()),
   /** Only at the home of shards on machines. */
   shards: joinedShardsSchema.optional(),
+  /** For the nodes' own gateways. Without settings REST is off. */
+  rest: z.object({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
 });
 
 export type RecordedNode = z.infer<typeof recordedNodeSchema>;

@@ -1,5 +1,5 @@
 /** The section `rest` of gateway.json (docs/rest.md explains it). */
-import { createPublicKey, type webcrypto } from "node:crypto";
+import { createPublicKey, hash, type webcrypto } from "node:crypto";
 import { z } from "zod";
 
 const name = z.string().regex(/^[^\0]{1,63}$/, "must be a name of 1 to 63 characters");
@@ -12,6 +12,10 @@ export const restConfigSchema = z.strictObject({
   host: z.string().optional(),
   port: z.int().min(1).max(65_535).default(3000),
   plainHttp: z.boolean().default(false),
+  pathPrefix: z
+    .string()
+    .regex(/^(\/[\w.-]+)+$/, "must be like /rest/v1")
+    .optional(),
   database: name,
   user: name.default("authenticator"),
   passwordFile: z.string().optional(),
@@ -39,6 +43,7 @@ export const restConfigSchema = z.strictObject({
   plans: z.boolean().default(false),
   txEnd: z.enum(["commit", "commit-allow-override", "rollback", "rollback-allow-override"]).default("commit"),
   openApi: z.enum(["follow-privileges", "ignore-privileges", "disabled"]).default("follow-privileges"),
+  rootSpec: name.optional(),
   publicUrl: z.url().optional(),
   sessions: z.int().min(1).max(1_000).default(16),
   waiting: z.int().min(0).max(100_000).default(1_000),
@@ -82,4 +87,15 @@ export function jwtKeysOf(text: string): JwtKey[] {
   throw new Error(
     `give a secret of at least ${leastSecretBytes} bytes, or public keys as a JWK or a JWK set (not as PEM)`,
   );
+}
+
+/** Answers 200 once the schema is read, with the revision as its ETag. */
+export const revisionPath = "/.well-known/quorate/ready";
+
+/** Shows whether a gateway has these settings. It is short, so that it can't confirm a guess of the secrets. */
+export function revisionOf(
+  { passwordFile: _, jwtSecretFile: __, ...settings }: RestConfig,
+  secrets: { readonly password: string | undefined; readonly jwtSecret: string | undefined },
+): string {
+  return `"${hash("sha256", JSON.stringify([settings, secrets.password, secrets.jwtSecret])).slice(0, 4)}"`;
 }

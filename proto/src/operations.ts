@@ -3,10 +3,16 @@
  * request and its reply. A later release may add rows and optional fields.
  */
 
-import { clusterRecordSchema, joinedShardsSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
+import {
+  clusterRecordSchema,
+  joinedShardsSchema,
+  restSettingsSchema,
+  settingsSchema,
+} from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
+import { restSecretsSchema } from "@quorate/config/rest-config.ts";
 import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
@@ -87,6 +93,12 @@ export const operations = {
     z.object({ from: settingsSchema, to: settingsSchema, missed: texts.optional() }),
     clusterRecordSchema,
   ],
+  /** On the leader. */
+  rest: [
+    nothing,
+    z.object({ settings: restSettingsSchema, secrets: restSecretsSchema.optional(), hasTls: z.boolean() }),
+  ],
+  putRest: [z.object({ settings: restSettingsSchema, secrets: restSecretsSchema.optional() }), nothing],
   /** What a new session sees, after the node has loaded the record of this version. */
   showSettings: [
     z.object({ version: z.number(), names: texts }),

@@ -187,6 +187,7 @@ async function run(): Promise<void> {
           owner,
           status,
           recorded: () => keeper.record.nodes,
+          rest: () => keeper.record.rest,
           twin: () => twin.state,
           wrote,
           logger,

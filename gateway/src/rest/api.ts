@@ -48,6 +48,10 @@ export class Api {
     this.#followers = new Lines(setup, setup.config.read, warn);
   }
 
+  ready(): Promise<unknown> {
+    return this.#cache.current();
+  }
+
   async answer(request: Request, caller: Caller, patience: Patience): Promise<Answer> {
     const known = await patience.wait(this.#cache.current());
     const { answer, remedy } = await this.#attempt(this.#config, known, request, caller, patience);

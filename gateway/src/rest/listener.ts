@@ -3,6 +3,7 @@ import { once } from "node:events";
 import * as http from "node:http";
 import * as https from "node:https";
 import * as net from "node:net";
+import { revisionOf, revisionPath } from "@quorate/config/rest-config.ts";
 import type { Answer, Request } from "@quorate/rest";
 import type { Api } from "./api.ts";
 import { corsHeaders, preflight } from "./cors.ts";
@@ -136,13 +137,39 @@ export class Listener {
     if (allowed !== undefined) {
       return allowed;
     }
+    const { config } = this.#setup;
+    if (url === revisionPath) {
+      await patience.wait(this.#api.ready());
+      return {
+        status: 200,
+        headers: [
+          ["ETag", revisionOf(config, this.#setup)],
+          ["Cache-Control", "no-store"],
+        ],
+        body: "",
+      };
+    }
+    const { pathPrefix = "" } = config;
+    if (!url.startsWith(`${pathPrefix}/`)) {
+      throw new Refused(404, "PGRST125", "Invalid path specified in request URL");
+    }
     if (this.#isFull) {
       throw refusals.busy();
     }
     const caller = await this.#tokens.callerOf(headers["authorization"], Date.now());
     const hasBody = (headers["content-length"] ?? headers["transfer-encoding"]) !== undefined;
     const body = hasBody ? await patience.wait(this.#bodyOf(request, hold)) : noBody;
-    return this.#api.answer({ method, url, headers, body }, caller, patience);
+    const answer = await this.#api.answer(
+      { method, url: url.slice(pathPrefix.length), headers, body },
+      caller,
+      patience,
+    );
+    for (const header of answer.headers) {
+      if (/^(Content-)?Location$/.test(header[0]) && answer.status < 300 && header[1].startsWith("/")) {
+        header[1] = pathPrefix + header[1];
+      }
+    }
+    return answer;
   }
 
   #bodyOf(request: http.IncomingMessage, hold: (bytes: number) => void): Promise<Uint8Array> {

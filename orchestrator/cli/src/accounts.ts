@@ -14,7 +14,7 @@ import { answer, say } from "./voice.ts";
 
 const withShards = () => import("./shards/accounts.ts");
 
-async function onLeader(cluster: OpenCluster, sql: string): ReturnType<typeof localQuery> {
+export async function onLeader(cluster: OpenCluster, sql: string): ReturnType<typeof localQuery> {
   return withSocketOf(await leaderNode(cluster), (server) =>
     localQuery(server, sql, {
       applicationName: "quorate",
@@ -23,7 +23,7 @@ async function onLeader(cluster: OpenCluster, sql: string): ReturnType<typeof lo
   );
 }
 
-function quoted(name: string): string {
+export function quoted(name: string): string {
   if (name === "" || Buffer.byteLength(name) > 63) {
     throw bad(`"${name}" can't be a name in PostgreSQL: use 1 to 63 bytes`);
   }

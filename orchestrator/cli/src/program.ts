@@ -29,6 +29,7 @@ import {
   verb,
   withAddress,
 } from "./program-parts.ts";
+import { addRest } from "./program-rest.ts";
 import { addShards } from "./program-shards.ts";
 import { addWorkflows } from "./program-workflows.ts";
 import { speakTo } from "./voice.ts";
@@ -69,6 +70,7 @@ export function buildProgram(exit: Exit): Command {
   addExplaining(program);
   addOperations(program);
   addBackups(program);
+  addRest(program);
   addShards(program);
   addImport(program, exit);
   addWorkflows(program, exit);

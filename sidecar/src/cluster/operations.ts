@@ -32,6 +32,7 @@ import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/m
 import type { Participant } from "../in-place/participant.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
+import { seal, unseal } from "../pooler/sealed.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import type { Twin } from "../twin/twin.ts";
 import { checkWish, markNode } from "./admission.ts";
@@ -271,6 +272,7 @@ const underWay = ({ plan: { major } }: TwinState): string =>
 const notWithTwin = [
   "checkSettings",
   "putSettings",
+  "putRest",
   "invite",
   "markNode",
   "usePostgres",
@@ -321,6 +323,18 @@ function allHandlers(parts: OperationParts): OperationHandlers {
       await node.loadSettings();
       return showSettings(loadSidecarConfig(file), names);
     },
+
+    async rest() {
+      const { settings = null, sealed } = (await keeper.refresh()).rest ?? {};
+      return { settings, secrets: unseal(config, sealed), hasTls: config.tls !== undefined };
+    },
+    putRest: ({ settings, secrets }) =>
+      keeper
+        .change(({ record, invitations }) => {
+          const sealed = secrets === undefined ? record.rest?.sealed : seal(config, secrets);
+          return { invitations, record: { ...record, rest: { settings, sealed } } };
+        })
+        .then(done),
 
     invite: (request) => invite(parts, request),
     markNode: ({ id, as }) =>

@@ -11,13 +11,15 @@ import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { killLeftover, type Logger, type PostgresOwner, Supervised, watchTlsFiles } from "@quorate/common";
-import type { RecordedNode } from "@quorate/config/cluster-record.ts";
+import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
+import { restConfigSchema, restFiles } from "@quorate/config/rest-config.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { type FromGateway, fromGatewaySchema, type ToGateway } from "@quorate/proto/gateway-parent.ts";
 import { type GatewayConfigInput, poolerConfig, type SidecarAddress, sidecarsOf } from "./pooler-config.ts";
 import { PoolerFiles, poolerFiles } from "./pooler-files.ts";
+import { unseal } from "./sealed.ts";
 
 export const gatewayMain: string = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
 const metricsTimeoutMs = 1_000;
@@ -32,6 +34,7 @@ export type PoolerOptions = {
   readonly owner: PostgresOwner;
   readonly status: () => NodeStatus;
   readonly recorded: () => readonly RecordedNode[];
+  readonly rest: () => ClusterRecord["rest"];
   readonly twin: () => TwinState | undefined;
   /** Gets the lines of its log; without it they go to our standard output. */
   readonly wrote: ((line: string) => void) | undefined;
@@ -47,6 +50,7 @@ export class Pooler {
   #complained = "";
   #sidecars: readonly SidecarAddress[];
   #upgrade: GatewayConfigInput["upgrade"];
+  #restIsUnusable = false;
   #nextId = 0;
   #listening: { readonly pid: number | undefined; readonly release: string | undefined } | undefined;
 
@@ -124,10 +128,32 @@ export class Pooler {
     if (ruleset !== undefined || recorded.length > 0) {
       this.#sidecars = sidecarsOf(config, ruleset, recorded);
     }
-    const wanted = { ...poolerConfig(config, this.#sidecars, owner?.name), upgrade: this.#upgrade };
+    const { rest, hasNewSecrets } = this.#writeRest();
+    const wanted = { ...poolerConfig(config, this.#sidecars, owner?.name), upgrade: this.#upgrade, rest };
     const text = `${JSON.stringify(wanted, undefined, 2)}\n`;
     const copied = this.#copySecrets();
-    return this.#files.write(poolerFiles.config, text) || copied;
+    return this.#files.write(poolerFiles.config, text) || copied || hasNewSecrets;
+  }
+
+  #writeRest(): { rest?: object; hasNewSecrets: boolean } {
+    const { config, logger, rest } = this.#options;
+    const { settings, sealed } = rest() ?? {};
+    if (!settings || config.isTwin === true) {
+      return { hasNewSecrets: false };
+    }
+    const secrets = restConfigSchema.safeParse(settings).success ? unseal(config, sealed) : undefined;
+    if (secrets === undefined && !this.#restIsUnusable) {
+      logger.error(`REST is off: this node can't read its settings or secrets. Run "quorate rest on" again`);
+    }
+    this.#restIsUnusable = secrets === undefined;
+    if (secrets === undefined) {
+      return { hasNewSecrets: false };
+    }
+    const written = [
+      this.#files.write(restFiles.passwordFile, secrets.password),
+      this.#files.write(restFiles.jwtSecretFile, secrets.jwtSecret),
+    ];
+    return { rest: { ...settings, ...restFiles }, hasNewSecrets: written.includes(true) };
   }
 
   #copySecrets(): boolean {
