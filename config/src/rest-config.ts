@@ -67,7 +67,7 @@ const leastSecretBytes = 32;
 function isUsable(key: JwtKey): boolean {
   return key.kty === "oct"
     ? Buffer.from(key.k ?? "", "base64url").length >= leastSecretBytes
-    : key.d === undefined && createPublicKey({ key, format: "jwk" }).type === "public";
+    : key.d === undefined && createPublicKey({ key: { ...key }, format: "jwk" }).type === "public";
 }
 
 /** Of a secret, a JWK or a JWK set. */

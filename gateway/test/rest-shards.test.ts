@@ -57,6 +57,8 @@ const requests: [status: number, line: string, body?: unknown, headers?: Record<
   ...[1, 2, 3, 4].flatMap((who): typeof requests => [
     [200, `GET /rpc/spent?who=${who}`],
     [405, `GET /rpc/buy?who=${who}`],
+    [200, `GET /rpc/litter_at?who=${who}`],
+    [200, "GET /rpc/setting?name=app.left"],
     [200, "POST /rpc/buy", { who }],
     [200, `GET /rpc/orders_of?who=${who}&order=id`],
   ]),
@@ -82,7 +84,7 @@ test("shards answer as one server does", async (t) => {
         await client.query(`select quorate.reference_table('countries');
           select quorate.shard_table('customers', 'id'), quorate.shard_table('orders', 'customer');
           select quorate.shard_function('spent(int)', 'who'), quorate.shard_function('buy(int)', 'who'),
-            quorate.shard_function('orders_of(int)', 'who')`);
+            quorate.shard_function('litter_at(int)', 'who'), quorate.shard_function('orders_of(int)', 'who')`);
       }
       await client.end();
       return (await startRest(t, shards.addresses, { ...shopApi, database, sessions: 1 })).url;

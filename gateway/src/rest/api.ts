@@ -82,13 +82,9 @@ export class Api {
     const script = scriptOf(config, request, work, caller, known.roleSettings.get(caller.role));
     const lines = script.onFollower ? this.#followers : this.#leader;
     const line = await lines.take(patience);
-    let undone: Promise<unknown> = Promise.resolve();
     try {
       return { answer: await this.#transact(line, script, work, patience) };
     } catch (error) {
-      if (script.begin !== undefined && line.usable) {
-        undone = line.run([plain("ROLLBACK")]).catch(() => line.close());
-      }
       if (error instanceof Refused) {
         throw error;
       }
@@ -97,7 +93,7 @@ export class Api {
       }
       return this.#failure(error, script, work, caller);
     } finally {
-      void undone.then(() => lines.giveBack(line));
+      void lines.giveBack(line);
     }
   }
 

@@ -5,6 +5,7 @@ import { cancelRequest, int32Bytes, syncBytes } from "@quorate/wire/build.ts";
 import pg from "pg";
 import { serialize } from "pg-protocol";
 import { isIn, readAddress, readNetwork } from "../entry/address.ts";
+import { leftoversName, restApplication } from "../session/leftovers.ts";
 import type { Patience } from "./patience.ts";
 import { refusals } from "./refusals.ts";
 import type { Setup } from "./setup.ts";
@@ -28,6 +29,10 @@ export class Line {
   readonly client: pg.Client;
   readonly #gateway: Setup["gateway"];
   #usable = true;
+  #hasLeftovers = false;
+  #inTransaction = false;
+  /** An error comes before the end of its request. */
+  #ready = Promise.withResolvers<void>();
   #heard: ((bytes: number) => void) | undefined;
 
   constructor({ config, gateway, password }: Setup, read: string) {
@@ -42,11 +47,18 @@ export class Line {
       user: config.user,
       database: config.database,
       password: () => password ?? "",
-      application_name: "quorate rest",
+      application_name: restApplication,
       options: `-c quorate.read=${read} -c standard_conforming_strings=on`,
       connectionTimeoutMillis: Math.max(config.requestMs, 10_000),
     });
     this.client.on("error", () => this.close());
+    this.client.connection.on("parameterStatus", ({ parameterName }) => {
+      this.#hasLeftovers ||= parameterName === leftoversName;
+    });
+    this.client.connection.on("readyForQuery", ({ status }) => {
+      this.#inTransaction = status !== "I";
+      this.#ready.resolve();
+    });
   }
 
   get usable(): boolean {
@@ -78,6 +90,7 @@ export class Line {
     ]);
     const results: Rows[] = [];
     const rows: Rows[number][] = [];
+    this.#ready = Promise.withResolvers();
     let bytes = 0;
     this.#heard = (more) => {
       bytes += more;
@@ -102,6 +115,18 @@ export class Line {
     }
   }
 
+  /** The next request finds nothing of the last one. */
+  async clean(): Promise<void> {
+    await this.#ready.promise;
+    if (this.#inTransaction) {
+      await this.client.query("ROLLBACK");
+    }
+    if (this.#hasLeftovers) {
+      await this.client.query("DISCARD ALL");
+      this.#hasLeftovers = false;
+    }
+  }
+
   /** It takes no further request, which a late cancel could hit. */
   #cancel(): void {
     this.#usable = false;
@@ -118,6 +143,7 @@ export class Line {
 
   close(): void {
     this.#usable = false;
+    this.#ready.resolve();
     this.client.connection.stream.destroy();
   }
 }

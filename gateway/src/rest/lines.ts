@@ -55,11 +55,10 @@ export class Lines {
     });
   }
 
-  /** The next request finds nothing that a function has left in the session. */
   async giveBack(line: Line): Promise<void> {
     try {
       if (line.usable) {
-        await line.client.query("DISCARD ALL");
+        await line.clean();
         this.#idle.push(line);
       } else {
         line.close();

@@ -20,6 +20,7 @@ const keepAliveMs = 65_000;
 const graceMs = 1_000;
 /** Bodies and unsent answers together may take the room of so many of the largest. */
 const mostHeld = 8;
+const mostPipelined = 32;
 const framing = /^(content-length|transfer-encoding|connection|trailer)$/i;
 const noBody = new Uint8Array();
 
@@ -31,7 +32,8 @@ export class Listener {
   readonly #tokens: Tokens;
   readonly #server: http.Server;
   #heldBytes = 0;
-  #requests = 0;
+  /** With the number of requests that are not answered. */
+  readonly #sockets = new Map<net.Socket, { requests: number }>();
 
   constructor(setup: Setup, api: Api, counts: Counts, warn: Warn) {
     this.#setup = setup;
@@ -49,12 +51,22 @@ export class Listener {
       : http.createServer(options);
     this.#server.maxConnections = setup.config.connections;
     this.#server.timeout = setup.config.requestMs + headersMs;
+    this.#server.on(setup.https ? "secureConnection" : "connection", (socket: net.Socket) => {
+      this.#sockets.set(socket, { requests: 0 });
+      socket.once("close", () => this.#sockets.delete(socket));
+    });
     this.#server.on("request", (request, response) => {
       const serve = () =>
         this.#serve(request, response).catch((error) => {
           warn("an answer of REST can't be sent", error);
           response.destroy();
         });
+      const use = this.#sockets.get(request.socket);
+      if (use === undefined || ++use.requests > mostPipelined) {
+        request.socket.destroy();
+        return;
+      }
+      response.once("close", () => use.requests--);
       // A pipelined request has no socket until those before it are answered.
       if (response.socket === null) {
         response.once("socket", serve);
@@ -74,7 +86,13 @@ export class Listener {
   }
 
   async drain(): Promise<void> {
-    const idle = setInterval(() => this.#requests === 0 && this.#server.closeIdleConnections(), graceMs);
+    const idle = setInterval(() => {
+      for (const [socket, { requests }] of this.#sockets) {
+        if (requests === 0) {
+          socket.destroy();
+        }
+      }
+    }, graceMs);
     const all = setTimeout(() => this.#server.closeAllConnections(), this.#server.timeout);
     // The close() of HTTP would end idle connections at once.
     await new Promise((resolve) => net.Server.prototype.close.call(this.#server, resolve));
@@ -97,9 +115,7 @@ export class Listener {
       () => (response.writableEnded ? response.destroy() : patience.end(refusals.late())),
       requestMs,
     );
-    this.#requests++;
     response.once("close", () => {
-      this.#requests--;
       this.#heldBytes -= heldBytes;
       clearTimeout(timer);
       if (!response.writableEnded) {

@@ -7,6 +7,7 @@ import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Wish } from "../session/clients.ts";
+import { leftoversStatus, takeLeftovers } from "../session/leftovers.ts";
 import { nothingReported, type Reported, settingsOf } from "../session/settings.ts";
 import type { Link, LinkOwner } from "../transport/transport.ts";
 import { ask } from "./ask.ts";
@@ -273,6 +274,11 @@ export class ShardedSession implements LinkOwner, LegOwner {
   #ready(): void {
     const { client, legs, transactions, portals } = this.#context;
     const transaction = transactions.current;
+    for (const { session } of legs.all) {
+      if (takeLeftovers(session)) {
+        client.send(leftoversStatus);
+      }
+    }
     const { told } = legs.last.session.settings;
     if (told !== this.#told) {
       for (const [name, value] of told.values) {

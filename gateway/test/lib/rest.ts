@@ -27,6 +27,7 @@ export const shopTables = `
   create function turnover() returns bigint stable language sql as 'select sum(total) from orders';
   create function setting(name text) returns text stable language sql as $$select nullif(current_setting(name, true), '')$$;
   create function litter() returns void language plpgsql as $$ begin perform set_config('app.left', 'over', false); end $$;
+  create function litter_at(who int) returns text stable language sql as $$ select set_config('app.left', 'over', false) $$;
   create function litter_table() returns void language plpgsql as $$ begin create temp table left_over (); end $$;
   create function note(size int, seconds float) returns text language sql as
     $$ insert into notes (body) values ('by note'); select pg_sleep(seconds); select repeat('x', size) $$;

@@ -1,7 +1,7 @@
 /** Where the settings of REST are kept: in a gateway's files, or in the record for the gateways of all nodes. */
 import { chownSync, existsSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { findOsUser, isRoot, livePid, sendSignal } from "@quorate/common";
+import { findOsUser, livePid, sendSignal } from "@quorate/common";
 import { type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
 import { type OpenCluster, paths } from "../cluster/files.ts";
 import { bad } from "../machine/places.ts";
@@ -26,7 +26,7 @@ function replace(
 ): void {
   rmSync(`${file}.new`, { force: true });
   writeFileSync(`${file}.new`, text, { mode, flag: "wx", flush: true });
-  if (isRoot()) {
+  if (process.getuid?.() === 0) {
     chownSync(`${file}.new`, uid, gid);
   }
   renameSync(`${file}.new`, file);
@@ -42,7 +42,8 @@ export function inFile(file: string): Place {
   const read = (name: string) =>
     existsSync(beside(name)) ? readFileSync(beside(name), "utf8").trim() : undefined;
   const owner = statSync(file);
-  const reader = isRoot() && config.runAs !== undefined ? findOsUser(config.runAs) : undefined;
+  const reader =
+    process.getuid?.() === 0 && config.runAs !== undefined ? findOsUser(config.runAs) : undefined;
   const guarded = { uid: owner.uid, gid: reader?.gid ?? owner.gid, mode: reader ? 0o640 : 0o600 };
   return {
     settings: config.rest ?? null,

@@ -1,0 +1,176 @@
+/** REST in front of one server: who sees what, bounds, the schema, and restarts. */
+import { poll } from "@quorate/common";
+import { ask, startRest } from "@quorate/lab/servers/rest.ts";
+import { startRawShards } from "@quorate/lab/servers/shards.ts";
+import pg from "pg";
+import tap, { test } from "tap";
+import { bearer, shopApi, shopRoles, shopTables } from "./lib/rest.ts";
+
+const { server } = (await startRawShards(tap, 1, [])).addresses;
+const direct = new pg.Client({ ...server, user: "postgres", database: "postgres" }).on("error", () => {});
+await direct.connect();
+tap.teardown(() => direct.end());
+await direct.query(`${shopRoles}; ${shopTables};
+  insert into customers values (1), (2); insert into orders values (1, 1, 10), (2, 1, 20);
+  create function guard() returns void language plpgsql as $$ begin
+    if current_setting('request.cookies')::json->>'banned' = 'yes' then raise sqlstate 'PT402'; end if; end $$`);
+const api = { ...shopApi, database: "postgres" };
+const small = { sessions: 1, waiting: 1, bodyBytes: 1_000, answerBytes: 10_000, requestMs: 3_000 };
+const { url, gateway } = await startRest(
+  tap,
+  { server },
+  { ...api, ...small, preRequest: "public.guard", corsOrigins: ["https://shop.test"] },
+);
+
+const get = (target: string, headers = {}) => ask(url, `GET ${target}`, undefined, headers);
+const count = async (from: string) =>
+  Number((await direct.query(`select count(*) from ${from}`)).rows[0].count);
+const until = (what: string, holds: () => Promise<boolean>, timeoutMs = 20_000) =>
+  poll(holds, { what, timeoutMs });
+const sleepers = "pg_stat_activity where wait_event = 'PgSleep'";
+const asleep = () => until("a sleeper", async () => (await count(sleepers)) === 1);
+await until("the schema", async () => (await get("/notes")).status === 200);
+
+test("each request has its own role and settings, in one session", async (t) => {
+  for (const sub of [1, 2, 1, 2]) {
+    t.same((await get("/orders?select=customer", await bearer({ role: "member", sub }))).body, [
+      { customer: sub },
+    ]);
+    t.equal((await get("/orders")).body.length, 2);
+  }
+  t.has(await get("/orders", await bearer({ role: "postgres" })), { status: 403 });
+  t.has(await get("/orders", { cookie: "a=b; banned=yes" }), { status: 402 });
+  t.has(await get("/rpc/nap", await bearer({ role: "hasty" })), { body: { code: "57014" } });
+  t.has(await get("/rpc/buy?who=1"), { status: 405 });
+  for (const name of ["litter_table", "litter_table", "litter"]) {
+    t.has(await ask(url, `POST /rpc/${name}`), { status: 204 });
+  }
+  for (const [name, value] of Object.entries({
+    "app.left": null,
+    statement_timeout: "0",
+    "request.method": "GET",
+    "request.path": "/rpc/setting",
+  })) {
+    t.equal((await get(`/rpc/setting?name=${name}`)).body, value);
+  }
+});
+
+test("a plain request needs no BEGIN and no DISCARD", async (t) => {
+  const admin = new pg.Client({
+    host: "127.0.0.1",
+    port: gateway.port,
+    user: "postgres",
+    database: "quorate",
+  });
+  await admin.connect();
+  t.teardown(() => admin.end());
+  const extras = async () =>
+    (await admin.query("SHOW QUERIES")).rows
+      .filter(({ query }) => /^(begin|discard)/i.test(query))
+      .reduce((sum, { calls }) => sum + Number(calls), 0);
+  const before = await extras();
+  t.ok(before > 0, "control");
+  await ask(url, "POST /countries", { code: "de" });
+  await get("/countries");
+  await get("/countries");
+  t.equal(await extras(), before);
+});
+
+test("only the named origins may read", async (t) => {
+  for (const [origin, allowed] of [
+    ["https://shop.test", "https://shop.test"],
+    ["https://evil.test", null],
+  ] as const) {
+    const { headers } = await ask(url, "OPTIONS /notes", undefined, {
+      origin,
+      "access-control-request-method": "POST",
+    });
+    t.equal(headers.get("access-control-allow-origin"), allowed);
+  }
+});
+
+test("a write that meets a bound, or loses its client, is not committed", async (t) => {
+  t.has(await ask(url, "POST /notes", { body: "x".repeat(1_000) }), { status: 413 });
+  const chunked = await fetch(`${url}/notes`, {
+    method: "POST",
+    body: new Blob(["x".repeat(1_001)]).stream(),
+    duplex: "half",
+  });
+  t.equal(chunked.status, 413);
+  t.has(await ask(url, "POST /rpc/note", { size: 20_000, seconds: 0 }), { status: 413 });
+  const slow = ask(url, "POST /rpc/note", { size: 1, seconds: 30 });
+  await asleep();
+  const queued = [get("/notes"), get("/notes")];
+  t.has(await Promise.race(queued), { status: 503, body: { code: "53300" } });
+  t.has(await slow, { status: 504 });
+  await Promise.all(queued);
+  const leave = new AbortController();
+  fetch(`${url}/rpc/note`, {
+    method: "POST",
+    body: new URLSearchParams("size=1&seconds=30"),
+    signal: leave.signal,
+  }).catch(() => {});
+  await asleep();
+  leave.abort();
+  await until("the cancel", async () => (await count(sleepers)) === 0, 2_000);
+  t.equal(await count("notes"), 0);
+  t.has(await ask(url, "POST /rpc/note", { size: 1, seconds: 0 }), { status: 200 }, "control");
+  t.equal(await count("notes"), 1);
+});
+
+test("the schema follows definitions that went past the gateway", async (t) => {
+  await direct.query("create table fresh as select 1 as a, 2 as b; grant all on fresh to anon");
+  t.same((await get("/fresh")).body, [{ a: 1, b: 2 }]);
+  await get("/fresh");
+  await direct.query("alter table fresh rename b to c");
+  t.same((await get("/fresh")).body, [{ a: 1, c: 2 }]);
+  await direct.query("alter role anon set app.colour = 'red'");
+  await until("the setting", async () => (await get("/rpc/setting?name=app.colour")).body === "red");
+  await direct.query("alter role authenticator superuser");
+  await until("the refusal", async () => (await get("/fresh")).status === 503);
+  await direct.query("alter role authenticator nosuperuser; drop table fresh");
+  t.has(await get("/fresh"), { status: 404 });
+});
+
+test("a reload and a takeover lose no request", async (t) => {
+  const rest = await startRest(
+    t,
+    { server, workers: 2, proxyFrom: ["127.0.0.1"] },
+    { ...api, pathPrefix: "/rest/v1", channel: "pgrst" },
+  );
+  const base = `${rest.url}/rest/v1`;
+  const statuses: number[] = [];
+  let running = true;
+  const load = [true, false, false].map(async (closes) => {
+    while (running) {
+      statuses.push(
+        (await ask(base, "POST /notes", { body: "load" }, closes ? { connection: "close" } : {})).status,
+      );
+    }
+  });
+  await until("the load", async () => statuses.length > 20);
+  rest.configure({ maxRows: 1 });
+  rest.gateway.child.kill("SIGHUP");
+  await until("the reload", async () => (await ask(base, "GET /orders")).body.length === 1);
+  rest.configure({}, { workers: 1 });
+  const next = await rest.processes.start("--take-over");
+  t.equal(await rest.gateway.ended, 0);
+  running = false;
+  await Promise.all(load);
+  t.same([...new Set(statuses)], [201]);
+  t.equal(await count("notes where body = 'load'"), statuses.length);
+  const last = ask(base, "POST /rpc/note", { size: 1, seconds: 1 });
+  await asleep();
+  next.child.kill("SIGTERM");
+  t.has(await last, { status: 200 }, "nor does a stop");
+  t.equal(await next.ended, 0);
+});
+
+test("a server that dies in a commit gives an unknown outcome", async (t) => {
+  await direct.query(`create function linger() returns trigger language plpgsql as 'begin perform pg_sleep(30); end';
+    create constraint trigger linger after insert on notes initially deferred for each row execute function linger()`);
+  const write = ask(url, "POST /notes", {});
+  await asleep();
+  process.kill((await direct.query(`select pid from ${sleepers}`)).rows[0].pid, "SIGKILL");
+  t.has(await write, { status: 500, body: { code: "08007" } });
+});
