@@ -1,6 +1,7 @@
 /** docs/gateway-config.md: its example has every setting with its default, and its table explains each. */
 import { readFileSync } from "node:fs";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
+import { restConfigSchema } from "@quorate/config/rest-config.ts";
 import { test } from "tap";
 import { z } from "zod";
 import { parseConfig } from "../src/config.ts";
@@ -37,7 +38,7 @@ function valueAt(value: unknown, name: string): unknown {
 /** Old files may have it. */
 const withoutEffect = "limits.waiting";
 const settings = settingsOf(z.toJSONSchema(gatewayConfigSchema, { io: "input" }) as Node).filter(
-  ([name]) => name !== withoutEffect,
+  ([name]) => name !== withoutEffect && !name.startsWith("rest."),
 );
 
 test("the example has every setting, with its default", async (t) => {
@@ -57,7 +58,22 @@ test("the table explains every setting, and no other", async (t) => {
     [...(line.split("|")[1] ?? "").matchAll(/`([^`]+)`/g)].map(([, name]) => name),
   );
   const ofTls = ["certFile", "keyFile", "required"];
-  t.same(named.filter((name) => !ofTls.includes(name ?? "")).sort(), settings.map(([name]) => name).sort());
+  t.same(
+    named.filter((name) => !ofTls.includes(name ?? "")).sort(),
+    ["rest", ...settings.map(([name]) => name)].sort(),
+  );
+});
+
+test("docs/rest.md has every setting of REST, with its default", async (t) => {
+  const [, table = ""] = readFileSync(new URL("../../docs/rest.md", import.meta.url), "utf8").split(
+    "## Settings",
+  );
+  t.same(
+    [...table.matchAll(/^\| `(\w+)` \| (?:`(.+?)` )?\|/gm)].map(([, name, value]) => `${name} ${value}`),
+    settingsOf(z.toJSONSchema(restConfigSchema, { io: "input" }) as Node).map(
+      ([name, value]) => `${name} ${value}`,
+    ),
+  );
 });
 
 test("a gateway accepts each example", async (t) => {

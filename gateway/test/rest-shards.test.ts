@@ -24,6 +24,10 @@ const requests: [status: number, line: string, body?: unknown, headers?: Record<
   ],
   [201, "POST /orders", { customer: 3, id: 2, total: 5 }, { prefer: "return=headers-only" }],
   [400, "POST /orders", ids.map((customer) => ({ customer, id: 3, total: 8 - customer }))],
+  [201, "POST /tags", [{ name: "a" }, { name: "b" }]],
+  [201, "POST /tags", { name: "c" }, shown],
+  [201, "POST /visits?select=n&order=n", ids.map((n) => ({ n })), shown],
+  [201, "POST /visits", { n: 9 }],
   [201, "POST /notes", { body: "single" }, shown],
   [
     201,
@@ -81,7 +85,7 @@ test("shards answer as one server does", async (t) => {
       const client = await shards.client({ database });
       await client.query(shopTables);
       if (database === "app") {
-        await client.query(`select quorate.reference_table('countries');
+        await client.query(`select quorate.reference_table('countries'), quorate.reference_table('tags'), quorate.shard_table('visits', 'id');
           select quorate.shard_table('customers', 'id'), quorate.shard_table('orders', 'customer');
           select quorate.shard_function('spent(int)', 'who'), quorate.shard_function('buy(int)', 'who'),
             quorate.shard_function('litter_at(int)', 'who'), quorate.shard_function('orders_of(int)', 'who')`);

@@ -10,7 +10,14 @@ const read = (file: string): string => readFileSync(path.join(repoRoot, file), "
 test("the package holds what runs, and nothing that only tests need", async (t) => {
   const { workspaces, dependencies } = contentsOf(JSON.parse(read("package-lock.json")));
   const all = [...workspaces.map(({ directory }) => directory), ...dependencies];
-  const needed = ["sidecar", "orchestrator/cli", "node_modules/node", "node_modules/croner"];
+  const needed = [
+    "sidecar",
+    "rest",
+    "node_modules/jose",
+    "orchestrator/cli",
+    "node_modules/node",
+    "node_modules/croner",
+  ];
   t.same(
     [...needed, "sim", "lab", "node_modules/tap"].filter((each) => all.includes(each)),
     needed,

@@ -16,8 +16,10 @@ export const shopTables = `
   create table customers (id int primary key, name text default 'new', country text references countries);
   create table orders (customer int references customers, id int, total int check (total > 0), primary key (customer, id));
   create table notes (id serial primary key, body text);
+  create table tags (id serial primary key, name text);
+  create table visits (id uuid primary key default gen_random_uuid(), n int);
   create view large as select * from orders where total > 40;
-  grant all on all tables in schema public to anon, member; grant all on notes_id_seq to anon;
+  grant all on all tables in schema public to anon, member; grant all on notes_id_seq, tags_id_seq to anon;
   alter table orders enable row level security;
   create policy everything on orders to anon using (true);
   create policy own on orders to member using (customer = (current_setting('request.jwt.claims')::json->>'sub')::int);
