@@ -33,6 +33,52 @@ test("all shards get the roles", async (t) => {
   t.same((await ask(url, "GET /marks?select=n&order=n")).body, rows);
 });
 
+test("a body is on all shards or on none, while leaders change", async (t) => {
+  const cluster = await ShardedCluster.start(t, { shards: 2, nodes: 3 });
+  const port = await freePort();
+  const url = `http://127.0.0.1:${port}`;
+  await cluster.run("rest", "on", "--set", "anonRole=anon", "--set", `port=${port}`);
+  await cluster.sql(
+    "create table marks (id int, n int); select quorate.shard_table('marks', 'id'); grant all on marks to anon",
+  );
+  const outcomes: string[] = [];
+  let running = true;
+  const load = ["minimal", "minimal", "representation", "representation"].map(async (kind) => {
+    while (running) {
+      const n = outcomes.push("") - 1;
+      const { status, body } = await ask(
+        url,
+        "POST /marks",
+        [n, n + 1, n + 2].map((id) => ({ id, n })),
+        { prefer: `return=${kind}` },
+      );
+      outcomes[n] = status === 201 ? "" : body.code;
+    }
+  });
+  try {
+    for (const name of cluster.names) {
+      await cluster.run("switchover", "--shard", name);
+    }
+    t.same(outcomes.filter(Boolean), []);
+    for (const shard of cluster.names.map((name) => cluster.shard(name))) {
+      const leader = await shard.leader();
+      shard.killPostgres(leader);
+      await shard.waitForLeader((id) => id !== leader);
+      await cluster.waitUntilWhole();
+    }
+  } finally {
+    running = false;
+    await Promise.all(load);
+  }
+  t.comment(`${outcomes.length} requests; errors: ${outcomes.filter(Boolean)}`);
+  const stored = Map.groupBy<number, { n: number }>((await ask(url, "GET /marks")).body, ({ n }) => n);
+  const allowed = (code: string) => ({ "": [3], "08007": [0, 3] })[code] ?? [0];
+  t.same(
+    outcomes.filter((code, n) => !allowed(code).includes(stored.get(n)?.length ?? 0)),
+    [],
+  );
+});
+
 test("every machine serves HTTPS", async (t) => {
   const on = await OnMachines.make(t);
   await on.done("quorate rest on --role member");

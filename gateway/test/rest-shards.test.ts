@@ -24,8 +24,9 @@ const requests: [status: number, line: string, body?: unknown, headers?: Record<
   ],
   [201, "POST /orders", { customer: 3, id: 2, total: 5 }, { prefer: "return=headers-only" }],
   [400, "POST /orders", ids.map((customer) => ({ customer, id: 3, total: 8 - customer }))],
-  [201, "POST /tags", [{ name: "a" }, { name: "b" }]],
-  [201, "POST /tags", { name: "c" }, shown],
+  [201, "POST /tags", [{ name: "a" }, { name: "b" }], { prefer: "count=exact" }],
+  [201, "POST /tags", { id: 9, name: "c" }, shown],
+  [200, "GET /tags?order=id"],
   [201, "POST /visits?select=n&order=n", ids.map((n) => ({ n })), shown],
   [201, "POST /visits", { n: 9 }],
   [201, "POST /notes", { body: "single" }, shown],
@@ -101,5 +102,10 @@ test("shards answer as one server does", async (t) => {
     };
     t.strictSame(await seen(sharded), { ...(await seen(whole)), status }, request[0]);
   }
+  t.has(
+    await ask(sharded, "POST /tags", { name: "d" }, shown),
+    { body: { code: "0A000" } },
+    "a limit that docs/rest.md names",
+  );
   t.same(await shards.onEach("select count(*) > 0 from orders"), [true, true]);
 });

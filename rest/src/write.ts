@@ -204,7 +204,7 @@ export function planWrite(context: Context, method: Method, table: Table): Work 
       ...(hasBody ? returnedFor(shown) : []),
       ...facts.map(([fact, value]) => `${value} AS "the ${fact}"`),
     ].join(", ") || "1";
-  return workOf(context, {
+  const work = workOf(context, {
     media,
     parameters,
     applies,
@@ -236,4 +236,22 @@ export function planWrite(context: Context, method: Method, table: Table): Work 
       );
     },
   });
+  const needsOnlyCount = method === "POST" && !hasBody && facts.length === 0 && media.explain === undefined;
+  return context.options.sharded && needsOnlyCount
+    ? withoutWith(work, `${sql} RETURNING 1`, parameters)
+    : work;
+}
+
+/** Outside of `WITH`, a gateway sends each row straight to its shard, and can draw the ids of a reference table. */
+function withoutWith(work: Work, text: string, { values }: Parameters): Work {
+  const asked = "SELECT current_setting('response.headers', true), current_setting('response.status', true)";
+  return {
+    ...work,
+    statements: [
+      { text, values },
+      { text: asked, values: [] },
+    ],
+    finish: ([rows = [], [settings = []] = []]) =>
+      work.finish([[[`${rows.length}`, null, ...settings, `${rows.length}`]]]),
+  };
 }

@@ -27,7 +27,8 @@ const describesServer =
 /** One server gives all rows of a statement the same value. Each shard has its own. */
 const ofBranch = /^(statement_timestamp|txid_current.*|pg_current_(xact_id.*|snapshot))$/;
 
-function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, scope: Scope): void {
+function readCall(needs: Needs, call: FuncCall, scope: Scope): void {
+  const { funcname, args = [], agg_order } = call;
   const names = namesOf(funcname);
   const name = names.join(".");
   const own = names.at(-1) ?? "";
@@ -46,7 +47,7 @@ function readCall(needs: Needs, { funcname, args = [], agg_order }: FuncCall, sc
     needs.traits.add("varies").add("of branch");
   }
   // The order of rows differs between shards.
-  if (/agg(_|$)|^any_value$/.test(own) && agg_order === undefined) {
+  if (/agg(_|$)|^any_value$/.test(own) && agg_order === undefined && !needs.onlyShown.has(call)) {
     needs.traits.add("varies");
   }
   for (const { schema, routine } of needs.routines(names, scope.searchPath)) {

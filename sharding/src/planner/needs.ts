@@ -60,6 +60,8 @@ export class Needs {
   /** The tables that the statement writes, also in WITH. `isMain`: not there. */
   readonly written: { readonly name: string; readonly relation: Relation | undefined; isMain?: true }[] = [];
   readonly traits = new Set<Trait>();
+  /** Calls whose results only the client gets. */
+  readonly onlyShown = new Set<unknown>();
   #steps = 0;
   #effects = 0;
 

@@ -10,13 +10,23 @@ import { Needs, Refused, type Setting } from "./needs.ts";
 import { planOf } from "./places.ts";
 import { readQuery } from "./queries.ts";
 import { planSameCall } from "./same-calls.ts";
-import { as, tagOf } from "./tree.ts";
+import { as, tagOf, walk } from "./tree.ts";
 import { readWrite } from "./writes.ts";
 
 /** pg_dump sets a setting only if the server has it. Every shard has the same ones. */
 function readsOnlySettings({ fromClause = [] }: SelectStmt): boolean {
   const { schemaname = "pg_catalog", relname } = as(fromClause[0], "RangeVar") ?? {};
   return fromClause.length === 1 && schemaname === "pg_catalog" && relname === "pg_settings";
+}
+
+/** Of the outermost query: the writes in its WITH can't read what it shows. */
+function noteShown(needs: Needs, { targetList }: SelectStmt): void {
+  walk(targetList, (field, value) => {
+    if (field === "FuncCall") {
+      needs.onlyShown.add(value);
+    }
+    return field !== "SelectStmt";
+  });
 }
 
 function planWith(needs: Needs, node: Node): ShardPlan {
@@ -43,6 +53,13 @@ function planWith(needs: Needs, node: Node): ShardPlan {
   }
   const call = as(node, "CallStmt");
   if (query !== undefined) {
+    if (
+      query.withClause?.ctes?.some(
+        (each) => as(as(each, "CommonTableExpr")?.ctequery, "SelectStmt") === undefined,
+      )
+    ) {
+      noteShown(needs, query);
+    }
     readQuery(needs, query, scope);
     if (needs.traits.has("sets") && needs.keys.length === 0 && readsOnlySettings(query)) {
       return planWith(new Needs(setting), { SelectStmt: { ...query, fromClause: [] } });
