@@ -1,6 +1,6 @@
 /**
  * REST on the gateway beside servers that were written by hand with node-postgres, on one PostgreSQL without fsync.
- * `npm run bench:rest -- [seconds] [rounds]`. Processor time is that of the process that serves HTTP.
+ * Processor time is that of the process that serves HTTP.
  */
 import { fork } from "node:child_process";
 import { once } from "node:events";
@@ -8,10 +8,16 @@ import { Agent, request } from "node:http";
 import { startRest } from "@quorate/lab/servers/rest.ts";
 import { startRawShards } from "@quorate/lab/servers/shards.ts";
 import { median } from "@quorate/lab/statistics.ts";
+import { Command } from "commander";
 import { SignJWT } from "jose";
 import { cpuMicroseconds } from "./gateway-measure.ts";
 
-const [seconds = 5, rounds = 3] = process.argv.slice(2).map(Number);
+const { seconds, rounds } = new Command("npm run bench:rest --")
+  .description("measures REST beside node-postgres by hand")
+  .option("--seconds <count>", "of each measurement", Number, 5)
+  .option("--rounds <count>", "measurements of each kind", Number, 3)
+  .parse()
+  .opts<{ seconds: number; rounds: number }>();
 const clients = 16;
 const jwtSecret = "the benchmark's secret has 32 bytes";
 const token = await new SignJWT({ role: "member" })

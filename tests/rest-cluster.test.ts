@@ -1,7 +1,6 @@
 /** REST on a real cluster, switched on as docs/rest.md says, while leaders change. */
-import { spawnSync } from "node:child_process";
 import { readFileSync } from "node:fs";
-import { freePort, poll } from "@quorate/common";
+import { freePort, poll, run } from "@quorate/common";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ask } from "@quorate/lab/servers/rest.ts";
 import { test } from "tap";
@@ -72,7 +71,7 @@ test("every answer is true", async (t) => {
     const leader = await cluster.leader();
     // With its backends, which would otherwise say what became of their requests.
     const pid = cluster.postmasterPid(leader);
-    spawnSync("bash", ["-c", `kill -KILL ${pid} $(ps -o pid= --ppid ${pid})`]);
+    await run("bash", ["-c", `kill -KILL ${pid} $(ps -o pid= --ppid ${pid}) || true`]);
     await cluster.waitForLeader((id) => id !== leader);
   });
   t.comment(`${outcomes.length} requests; errors at the kill: ${errors.join(", ")}`);

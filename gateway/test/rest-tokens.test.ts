@@ -24,7 +24,7 @@ test("claims are checked, also those of a cached token", async (t) => {
     { nbf: 31 },
     { exp: "1" },
   ]) {
-    await t.rejects(tokens.callerOf(await signed(claims), 0), { answer: { status: 401 } });
+    await t.rejects(tokens.callerOf(await signed(claims), 0), /JWT|No suitable key/);
   }
   const strict = new Tokens({ jwtAudience: "shop", jwtRoleClaim: ["app", "0"] }, jwtSecret);
   t.has(await strict.callerOf(await signed({ aud: ["shop"], app: ["a"], role: "b" }), 0), { role: "a" });
@@ -58,7 +58,7 @@ test("only the owner of a key can sign", async (t) => {
     "Bearer",
     "Bearer a.b.c",
   ]) {
-    await t.rejects(tokens.callerOf(forged, 0), { answer: { status: 401 } });
+    await t.rejects(tokens.callerOf(forged, 0), /JWT|No suitable key/);
   }
   for (const unusable of [pem, "short", "", set.slice(0, -1), '{"keys":[]}']) {
     t.throws(() => new Tokens(rules, unusable), /at least 32 bytes/);

@@ -2,20 +2,24 @@
 import type { Refused } from "./refusals.ts";
 
 export class Patience {
-  reason: Refused | undefined;
+  #reason: Refused | undefined;
   #react: ((reason: Refused) => void) | undefined;
 
+  get reason(): Refused | undefined {
+    return this.#reason;
+  }
+
   end(reason: Refused): void {
-    if (this.reason === undefined) {
-      this.reason = reason;
+    if (this.#reason === undefined) {
+      this.#reason = reason;
       this.#react?.(reason);
     }
   }
 
   /** Replaces the reaction before it. Throws if patience has ended already. */
   onEnd(react: (reason: Refused) => void): void {
-    if (this.reason !== undefined) {
-      throw this.reason;
+    if (this.#reason !== undefined) {
+      throw this.#reason;
     }
     this.#react = react;
   }
