@@ -9,7 +9,7 @@ const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
 await postgres.sql(readFileSync(new URL("../rest/testdata/shop.sql", import.meta.url), "utf8"));
 await postgres.sql(
-  "create role anon; create role authenticator login noinherit in role anon; grant all on all tables in schema public to anon",
+  "create role anon; create role trusted login noinherit in role anon; grant all on all tables in schema public to anon",
 );
 const gateway = await serve(postgres, "postgres", { anonRole: "anon" });
 t.teardown(() => gateway.stop());

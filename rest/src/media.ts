@@ -19,7 +19,14 @@ type Accepted = { name: string; parameters: Map<string, string> };
 
 /** The column of a function that returns plain values. */
 export const valueColumn = "pgrst_scalar";
-const textual = ["application/json", "application/geo+json", "text/csv", "text/plain", "text/xml"];
+const textual = [
+  "application/json",
+  "application/geo+json",
+  "application/openapi+json",
+  "text/csv",
+  "text/plain",
+  "text/xml",
+];
 const withCharset = (name: string): string => `${name}; charset=utf-8`;
 
 /** The most wanted comes first. */

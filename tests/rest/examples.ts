@@ -135,7 +135,7 @@ async function judgePage(
 }
 
 export async function judgeExamples(postgres: TestPostgres, checkout: string): Promise<Result[]> {
-  await postgres.sql("create role visitor in role pg_read_all_data, pg_write_all_data role authenticator");
+  await postgres.sql("create role visitor in role pg_read_all_data, pg_write_all_data role trusted");
   const results: Result[] = [];
   for (const file of globSync(`${checkout}/docs/references/api/*.rst`).sort()) {
     const commands = [...readFileSync(file, "utf8").matchAll(commandPattern)];

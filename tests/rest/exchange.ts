@@ -23,17 +23,15 @@ export function send(port: number, { method, url, headers, body }: Sent): Promis
       .request(
         { host: "127.0.0.1", port, method, path: target, headers: all, signal: AbortSignal.timeout(30_000) },
         (answer) => {
-          answer
-            .toArray()
-            .then(
-              (chunks) =>
-                resolve({
-                  status: answer.statusCode ?? 0,
-                  headers: answer.headersDistinct,
-                  body: Buffer.concat(chunks),
-                }),
-              reject,
-            );
+          answer.toArray().then(
+            (chunks) =>
+              resolve({
+                status: answer.statusCode ?? 0,
+                headers: answer.headersDistinct,
+                body: Buffer.concat(chunks),
+              }),
+            reject,
+          );
         },
       )
       .on("error", reject)
@@ -50,7 +48,7 @@ export function jsonOrText(text: string): unknown {
 }
 
 export async function load(postgres: TestPostgres, database: string, files: string[]): Promise<void> {
-  const variables = ["ON_ERROR_STOP=1", `DBNAME=${database}`, "PGUSER=authenticator"].flatMap((each) => [
+  const variables = ["ON_ERROR_STOP=1", `DBNAME=${database}`, "PGUSER=trusted"].flatMap((each) => [
     "-v",
     each,
   ]);

@@ -73,7 +73,7 @@ try {
     environment.QUORATE_BIN_DIR,
   );
   try {
-    await postgres.sql("create role authenticator login noinherit");
+    await postgres.sql("create role trusted login noinherit");
     for (const { title, run, checkout } of chosen) {
       report(title, await run(postgres, checkout, path.join(directory, "suite")));
     }

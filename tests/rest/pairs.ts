@@ -128,7 +128,7 @@ class Reader {
       return stringOf(token);
     }
     if (token.startsWith("[json|")) {
-      return jsonOf(token.slice(6, -2));
+      return token.includes("#{") ? this.fail() : jsonOf(token.slice(6, -2));
     }
     if (token.startsWith("[str|")) {
       return token.slice(5, -2).replace(/\n *(?:\||$)/g, "\n");

@@ -1,17 +1,23 @@
-/** A real gateway in front of a judge's database. */
+/** A real gateway in front of a judge's database. It logs in as `trusted`, which needs no password there. */
 import type { TestPostgres } from "@quorate/lab/servers/plain.ts";
 import { startRest } from "@quorate/lab/servers/rest.ts";
 
 export async function serve(
   postgres: TestPostgres,
   database: string,
-  settings: object,
+  settings: Record<string, unknown>,
 ): Promise<{ port: number; stop(): Promise<unknown> }> {
   const ends: (() => Promise<void>)[] = [];
-  const { url } = await startRest(
+  const { url, gateway } = await startRest(
     { teardown: (end) => ends.push(end) },
     { server: { host: "127.0.0.1", port: postgres.port } },
-    { database, ...settings },
+    { database, user: "trusted", ...settings },
   );
-  return { port: Number(new URL(url).port), stop: () => Promise.all(ends.map((end) => end())) };
+  const stop = (): Promise<unknown> => Promise.all(ends.map((end) => end()));
+  const first = await fetch(`${url}${settings.pathPrefix ?? ""}/nothing`);
+  if (first.status === 503) {
+    await stop();
+    throw new Error(`the gateway doesn't serve: ${await first.text()}\n${gateway.lines.join("\n")}`);
+  }
+  return { port: Number(new URL(url).port), stop };
 }

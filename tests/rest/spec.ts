@@ -66,7 +66,7 @@ export async function judgeSpec(postgres: TestPostgres, checkout: string): Promi
       (name) => `${directory}/fixtures/${name}.sql`,
     ),
   );
-  await postgres.sql("analyze; alter role authenticator set app.settings.app_host = localhost", "spec");
+  await postgres.sql("analyze; alter role trusted set app.settings.app_host = localhost", "spec");
   const pairs = globSync(`${directory}/Feature/**/*.hs`)
     .sort()
     .flatMap((file) =>
