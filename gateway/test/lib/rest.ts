@@ -16,8 +16,10 @@ export const shopTables = `
   create table customers (id int primary key, name text default 'new', country text references countries);
   create table orders (customer int references customers, id int, total int check (total > 0), primary key (customer, id));
   create table notes (id serial primary key, body text);
+  create table tags (id serial primary key, name text);
+  create table visits (id uuid primary key default gen_random_uuid(), n int);
   create view large as select * from orders where total > 40;
-  grant all on all tables in schema public to anon, member; grant all on notes_id_seq to anon;
+  grant all on all tables in schema public to anon, member; grant all on notes_id_seq, tags_id_seq to anon;
   alter table orders enable row level security;
   create policy everything on orders to anon using (true);
   create policy own on orders to member using (customer = (current_setting('request.jwt.claims')::json->>'sub')::int);
@@ -27,6 +29,7 @@ export const shopTables = `
   create function turnover() returns bigint stable language sql as 'select sum(total) from orders';
   create function setting(name text) returns text stable language sql as $$select nullif(current_setting(name, true), '')$$;
   create function litter() returns void language plpgsql as $$ begin perform set_config('app.left', 'over', false); end $$;
+  create function litter_at(who int) returns text stable language sql as $$ select set_config('app.left', 'over', false) $$;
   create function litter_table() returns void language plpgsql as $$ begin create temp table left_over (); end $$;
   create function note(size int, seconds float) returns text language sql as
     $$ insert into notes (body) values ('by note'); select pg_sleep(seconds); select repeat('x', size) $$;
