@@ -14,6 +14,7 @@ const tools = ["jest@29", "@swc/jest@0.2", "@swc/core@1", "zod@3"];
 
 /** What a Supabase project has before its first migration. */
 const project = `create role anon; create role authenticated; create role authenticator; grant anon to trusted;
+  alter database client set effective_cache_size = '128MB'; alter database client set jit = on;
   create schema extensions; grant usage on schema extensions to anon;
   alter default privileges in schema public grant all on tables to anon;
   alter default privileges in schema public grant all on sequences to anon`;

@@ -42,5 +42,6 @@ export const known: Record<string, string[]> = {
     "AudienceJwtSecret:151",
   ],
   "Without `jwtAudience` the claim `aud` is not looked at.": ["Auth:189", "Auth:201"],
+  "By default the allowed origin is `*`, not the request's own.": ["cors:1"],
   "A preflight allows the headers that were asked for, and names no others.": ["Cors:22"],
 };
