@@ -60,13 +60,15 @@ export function scriptOf(
   const returnsRows = !work.readOnly && (/representation/i.test(prefer) || path.lastIndexOf("/") > 0);
   const isExplicit = onFollower || returnsRows || isolation !== undefined || work.end !== "commit";
   const modes = `${isolation ? ` ISOLATION LEVEL ${isolation}` : ""}${work.readOnly ? " READ ONLY" : ""}`;
+  // Roles must not share prepared statements: PostgreSQL checks EXECUTE on an inlined function only when it plans.
+  const mark = ` /* ${caller.role.replace(/\W/g, (sign) => `%${sign.charCodeAt(0)};`)} */`;
   return {
     begin: isExplicit ? `BEGIN${modes}` : undefined,
     onFollower,
     statements: [
       { text: `SELECT ${calls.join(", ")}${trace}`, values: [...settings.values()] },
-      ...(hook === undefined ? [] : [{ text: `SELECT ${hook}()`, values: [] }]),
-      ...work.statements,
+      ...(hook === undefined ? [] : [{ text: `SELECT ${hook}()${mark}`, values: [] }]),
+      ...work.statements.map(({ text, values }) => ({ text: text + mark, values })),
     ],
   };
 }
