@@ -58,10 +58,11 @@ test("each request has its own role and settings, in one session", async (t) => 
 test("a role doesn't get the plan of another one, in which a function is inlined", async (t) => {
   await direct.query(`create function riddle() returns int stable return 42;
     revoke all on function riddle from public; grant execute on function riddle to member`);
+  const own = await startRest(t, { server, pool: { size: 1 } }, api);
   for (let each = 0; each < 8; each++) {
-    t.has(await get("/rpc/riddle", await bearer({ role: "member" })), { body: 42 });
+    t.has(await ask(own.url, "GET /rpc/riddle", undefined, await bearer({ role: "member" })), { body: 42 });
   }
-  t.has(await get("/rpc/riddle"), { status: 401 });
+  t.has(await ask(own.url, "GET /rpc/riddle"), { status: 401 });
 });
 
 test("a plain request needs no BEGIN and no DISCARD", async (t) => {

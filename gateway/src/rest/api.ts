@@ -79,7 +79,7 @@ export class Api {
       const isMiss = answer.status >= 300 && /"code":"(PGRST2|42)/.test(String(answer.body));
       return { answer, remedy: isMiss ? "new schema" : undefined };
     }
-    const script = scriptOf(config, request, work, caller, known.roleSettings.get(caller.role));
+    const script = scriptOf(config, request, work, caller, known);
     const lines = script.onFollower ? this.#followers : this.#leader;
     const line = await lines.take(patience);
     try {

@@ -1,7 +1,9 @@
 /** The statements around a request's own, and how they are sent. Pure. */
+import { hash } from "node:crypto";
 import type { RestConfig } from "@quorate/config/rest-config.ts";
 import type { Request, Statement, Work } from "@quorate/rest";
 import pg from "pg";
+import type { Known } from "./schema-cache.ts";
 import type { Caller } from "./tokens.ts";
 
 export type Script = {
@@ -28,8 +30,9 @@ export function scriptOf(
   request: Request,
   work: Work,
   caller: Caller,
-  ofRole: ReadonlyMap<string, string> = new Map(),
+  { digest, roleSettings }: Known,
 ): Script {
+  const ofRole = roleSettings.get(caller.role) ?? new Map<string, string>();
   const { cookie, ...headers } = request.headers;
   const path = request.url.split("?", 1)[0] ?? "";
   const settings = new Map([
@@ -61,7 +64,8 @@ export function scriptOf(
   const isExplicit = onFollower || returnsRows || isolation !== undefined || work.end !== "commit";
   const modes = `${isolation ? ` ISOLATION LEVEL ${isolation}` : ""}${work.readOnly ? " READ ONLY" : ""}`;
   // Roles must not share prepared statements: PostgreSQL checks EXECUTE on an inlined function only when it plans.
-  const mark = ` /* ${caller.role.replace(/\W/g, (sign) => `%${sign.charCodeAt(0)};`)} */`;
+  const context = [caller.role, digest, settings.get("search_path"), ...ofRole, ...work.settings];
+  const mark = ` /* ${hash("sha256", JSON.stringify(context)).slice(0, 32)} */`;
   return {
     begin: isExplicit ? `BEGIN${modes}` : undefined,
     onFollower,

@@ -7,6 +7,7 @@ import { owed } from "../backend/ledger.ts";
 import type { Statement } from "../backend/statements.ts";
 import { type Effect, plainWrite, probedPins, type StatementFacts } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
+import { isOfRest } from "./leftovers.ts";
 import { draining, preparing } from "./phase.ts";
 import type { Session } from "./session.ts";
 
@@ -176,8 +177,13 @@ const decidesReading = new Set(["search_path", "datestyle", "standard_conforming
  * What a text means depends on this. Inside a transaction that has changed it, nothing is shared: neither with other
  * clients, nor with what was parsed before the last change.
  */
-export function parseKeyOf({ id, transaction, activity, settings }: Session): string {
+export function parseKeyOf(session: Session): string {
+  const { id, transaction, activity, settings } = session;
   const changes = transaction?.parsingChanges ?? 0;
+  // REST makes its settings with one statement, and names them in the texts that follow (rest/script.ts).
+  if (changes === 1 && isOfRest(session) && session.link.whole === undefined) {
+    return `rest ${settings.now.parseKey}`;
+  }
   return changes > 0 ? `${id} ${activity.transactions}/${changes}` : settings.now.parseKey;
 }
 

@@ -6,11 +6,14 @@ export const restApplication = "quorate rest";
 export const leftoversName = "quorate.leftovers";
 export const leftoversStatus = parameterStatus(leftoversName, "on");
 
+export const isOfRest = ({ settings }: Session): boolean =>
+  settings.startup.values.get("application_name") === restApplication;
+
 /** Parts of sharded sessions, until the whole has told its client. */
 const untold = new WeakSet<Session>();
 
 export function tellOfLeftovers(session: Session): void {
-  if (session.settings.startup.values.get("application_name") === restApplication) {
+  if (isOfRest(session)) {
     untold.add(session);
     session.link.send(leftoversStatus, 0, leftoversStatus.length);
   }
