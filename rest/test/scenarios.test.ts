@@ -104,7 +104,7 @@ for (const file of globSync(path.join(directory, "*.txt")).sort()) {
     const written: string[] = [];
     for (const [request = "", wanted] of cases) {
       const got = await described(request);
-      test.equal(got, wanted, request.split("\n")[0]);
+      test.equal(got, wanted, request.split("\n")[0] ?? "");
       written.push(`${request}\n----\n${got}\n`);
     }
     if (process.env["REWRITE"] === "1") {
