@@ -42,5 +42,6 @@ export function addRest(program: Command): void {
     .argument("<role>", "the role")
     .option("--claim <name=value>", "a further claim (repeatable)", pairs)
     .option("--minutes <count>", "how long it is valid (default: 60)", positiveInteger)
+    .addOption(jsonOption())
     .action(async (role: string, options) => (await verbs()).printToken(role, options));
 }

@@ -242,5 +242,7 @@ export async function printToken(
   const token = new SignJWT(claims)
     .setProtectedHeader({ alg: key.alg ?? "HS256" })
     .setExpirationTime(`${options.minutes ?? 60}m`);
-  console.log(await token.sign(Buffer.from(key.k ?? "", "base64url")));
+  const signed = await token.sign(Buffer.from(key.k ?? "", "base64url"));
+  say(signed);
+  answer({ token: signed });
 }
