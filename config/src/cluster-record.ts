@@ -34,6 +34,9 @@ export type Revocation = z.infer<typeof revocationSchema>;
 export const generationOf = (name: string, revoked: readonly Revocation[]): number =>
   revoked.reduce((most, each) => (each.name === name ? Math.max(most, each.generation) : most), 0);
 
+/** Checked where they are used, so that those of a newer release can be read. */
+export const restSettingsSchema = z.record(z.string(), z.unknown()).nullable();
+
 export const clusterRecordSchema = z.looseObject({
   version: z.int().min(0),
   settings: settingsSchema,
@@ -48,6 +51,8 @@ export const clusterRecordSchema = z.looseObject({
   /** Only at the home of shards on machines. */
   shards: joinedShardsSchema.optional(),
   revokedLogins: z.array(revocationSchema).optional(),
+  /** For the nodes' own gateways. Without settings REST is off. */
+  rest: z.object({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
 });
 
 export type RecordedNode = z.infer<typeof recordedNodeSchema>;

@@ -29,6 +29,7 @@ import {
   verb,
   withAddress,
 } from "./program-parts.ts";
+import { addRest } from "./program-rest.ts";
 import { addShards } from "./program-shards.ts";
 import { addWeb } from "./program-web.ts";
 import { addWorkflows } from "./program-workflows.ts";
@@ -70,6 +71,7 @@ export function buildProgram(exit: Exit): Command {
   addExplaining(program);
   addOperations(program);
   addBackups(program);
+  addRest(program);
   addShards(program);
   addImport(program, exit);
   addWorkflows(program, exit);
