@@ -86,6 +86,8 @@ export const setsUnknownNames = (text: string): boolean =>
 
 export type ProbeResult = {
   readonly pins: number;
+  /** Role and session user, if they pin the session. Otherwise empty. */
+  readonly identity: string;
   /** Has had temporary objects, though there may be none now. */
   readonly usedTemp: boolean;
   readonly settings: ReadonlyMap<string, string>;
@@ -95,6 +97,7 @@ export type ProbeResult = {
 
 export function readProbe(rows: readonly (readonly (string | null)[])[], user: string): ProbeResult {
   let bits = 0;
+  let identity = "";
   let usedTemp = false;
   const functions: [string, string][] = [];
   const settings = new Map<string, string>();
@@ -106,6 +109,7 @@ export function readProbe(rows: readonly (readonly (string | null)[])[], user: s
       case "r":
         if (name !== "none" || value !== user) {
           bits |= pins.role;
+          identity = JSON.stringify([name, value]);
         }
         break;
       case "f":
@@ -133,7 +137,7 @@ export function readProbe(rows: readonly (readonly (string | null)[])[], user: s
         break;
     }
   }
-  return { pins: bits, usedTemp, settings, functions };
+  return { pins: bits, identity, usedTemp, settings, functions };
 }
 
 /**

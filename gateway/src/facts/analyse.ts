@@ -24,7 +24,7 @@ type Findings = {
 
 /** Settings that don't change what a text means; a client's own ("app.user") don't either. */
 const noMatterForParsing =
-  /^(application_name|.*_timeout|(maintenance_)?work_mem|client_min_messages|extra_float_digits|bytea_output|log_.*|client_encoding|default_transaction_.*|transaction_.*|synchronous_commit|role|session_authorization|seed)$/;
+  /^(application_name|.*_timeout|(maintenance_)?work_mem|client_min_messages|extra_float_digits|bytea_output|log_.*|client_encoding|default_transaction_.*|transaction_.*|synchronous_commit|seed)$/;
 
 export const mattersForParsing = (name: string): boolean =>
   !name.includes(".") && !noMatterForParsing.test(name);

@@ -164,7 +164,8 @@ function enterVerbatimUnsynced({ session, ties }: Branch, server: Connection): v
 }
 
 /** Of a key for parsing: what decides whether a text can be read at all. */
-function readsAs(key: string): string {
+function readsAs(parseKey: string): string {
+  const [key = ""] = parseKey.split("\0");
   if (!key.startsWith("[")) {
     return key.replace(/\/\d+$/, ""); // most changes within a transaction are only calls of functions
   }
@@ -184,7 +185,12 @@ export function parseKeyOf(session: Session): string {
   if (changes === 1 && isOfRest(session) && session.link.whole === undefined) {
     return `rest ${settings.now.parseKey}`;
   }
-  return changes > 0 ? `${id} ${activity.transactions}/${changes}` : settings.now.parseKey;
+  if (changes > 0) {
+    return `${id} ${activity.transactions}/${changes}`;
+  }
+  // PostgreSQL checks the rights to schemas and inlined functions only when it parses and plans.
+  const { identity } = session.branch.ties;
+  return identity === "" ? settings.now.parseKey : `${settings.now.parseKey}\0${identity}`;
 }
 
 /** Prepares it under a name of the client, which is kept as its bytes. */

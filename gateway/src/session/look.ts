@@ -1,7 +1,7 @@
 /** Asks the server what a session has left behind there; nothing else can tell. */
 import type { Connection } from "../backend/connection.ts";
 import { customNamesIn, type ProbeResult, probeSql, readProbe } from "../backend/probe.ts";
-import { pins, probedPins } from "../facts/statement-facts.ts";
+import { pins } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
 import { mayBeMisread, settingsOf } from "./settings.ts";
 
@@ -32,8 +32,7 @@ function found({ session, pool, ties }: Branch, server: Connection, result: Prob
   if (pool.known.customNames.size > before) {
     ties.doubt(); // look again, with the new names
   }
-  ties.unpin(probedPins);
-  ties.pin(result.pins);
+  ties.found(result);
   if (ties.verbatim && (result.pins & pins.prepared) === 0) {
     session.statements.keepOnly(ties.notMade);
     ties.verbatimNoMore();

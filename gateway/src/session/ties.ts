@@ -1,9 +1,11 @@
 /** What ties a session to its server connection. */
+import type { ProbeResult } from "../backend/probe.ts";
 import type { Statement } from "../backend/statements.ts";
 import { pins, probedPins } from "../facts/statement-facts.ts";
 
 export class Ties {
   #pins = 0;
+  #identity = "";
   #unsure = false;
   #notMade: Map<string, Statement> | undefined;
   #verbatim = false;
@@ -18,6 +20,16 @@ export class Ties {
 
   unpin(reasons: number): void {
     this.#pins &= ~reasons;
+  }
+
+  found(result: ProbeResult): void {
+    this.#pins = (this.#pins & ~probedPins) | result.pins;
+    this.#identity = result.identity;
+  }
+
+  /** The role that the session has taken. Empty if it has none. */
+  get identity(): string {
+    return (this.#pins & pins.role) === 0 ? "" : this.#identity;
   }
 
   /** Nothing does, as far as known. */
