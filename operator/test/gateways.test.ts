@@ -28,3 +28,12 @@ t.test("cert-manager's secret gets the cluster's label", async (t) => {
     "quorate.dev/cluster": "shop",
   });
 });
+
+t.test("gateways restart only for settings that they can't read again", async (t) => {
+  const podWith = (settings: Record<string, unknown>) => {
+    const spec = { ...roster.spec, gateways: { ...roster.spec.gateways, settings } };
+    return gatewayDeployment(owner, { ...roster, spec }).spec?.template;
+  };
+  t.strictSame(podWith({ pool: { size: 5 } }), podWith({}));
+  t.strictNotSame(podWith({ tracing: {} }), podWith({}));
+});
