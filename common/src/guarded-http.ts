@@ -22,6 +22,8 @@ export type HttpAnswer = {
 export type HttpRoute = {
   /** Open to everybody; `known` is false for callers that aren't authenticated. */
   readonly open?: boolean;
+  /** Only for callers with an operator's certificate. */
+  readonly forOperators?: boolean;
   /** It takes POST with a short body, instead of GET. */
   readonly posted?: boolean;
   readonly answer: (known: boolean, body: string) => HttpAnswer | Promise<HttpAnswer>;
@@ -172,6 +174,9 @@ async function answer(options: GuardedHttpOptions, request: IncomingMessage): Pr
   if (!known && route?.open !== true) {
     return text(401, "this needs a client certificate or the cluster's token\n");
   }
+  if (route?.forOperators === true && !isOperator(request)) {
+    return text(403, "this needs an operator's certificate\n");
+  }
   if (route?.posted === true) {
     return request.method === "POST" && Number(request.headers["content-length"]) <= mostBodyBytes
       ? await route.answer(known, Buffer.concat(await request.toArray().catch(() => [])).toString("utf8"))
@@ -184,6 +189,12 @@ async function answer(options: GuardedHttpOptions, request: IncomingMessage): Pr
     return text(404, `there are ${Object.keys(routes).join(", ")}\n`);
   }
   return await route.answer(known, "");
+}
+
+function isOperator({ socket }: IncomingMessage): boolean {
+  return (
+    socket instanceof TLSSocket && socket.authorized && socket.getPeerCertificate().subject.OU === "operator"
+  );
 }
 
 function isKnown({ tls, token }: GuardedHttpOptions, { socket, headers }: IncomingMessage): boolean {

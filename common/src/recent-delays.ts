@@ -31,7 +31,7 @@ const sampleMs = 1_000;
 export class ProcessorWait {
   readonly #peak = new RecentPeak();
   readonly #buffer = Buffer.alloc(80);
-  readonly #file = openCounters();
+  readonly #file = sharedCounters();
   #last: { readonly atMs: number; readonly waitedMs: number } | undefined;
 
   peakMs(): number {
@@ -45,6 +45,14 @@ export class ProcessorWait {
     const share = last === undefined ? 0 : (waitedMs - last.waitedMs) / (atMs - last.atMs);
     return this.#peak.note(share * sampleMs, atMs);
   }
+}
+
+let counters: number | undefined;
+
+/** One descriptor, however many nodes or orchestrators come and go in this process. */
+function sharedCounters(): number | undefined {
+  counters ??= openCounters();
+  return counters;
 }
 
 /** Not every kernel has them. */

@@ -28,7 +28,7 @@ import { addressesOf } from "./addresses.ts";
 import { AuditTrail, inputsOf } from "./events.ts";
 import { look, type Memory, noMemory } from "./observe.ts";
 import { type Repair, type RepairResult, repair } from "./repairs.ts";
-import { type CohortEvent, CohortWatcher } from "./shell/cohort-watcher.ts";
+import { type CohortEvent, CohortWatcher, type WatcherOptions } from "./shell/cohort-watcher.ts";
 import { type CallRecord, CoordinatorShell, type NodeDirectory } from "./shell/coordinator-shell.ts";
 
 /** For metrics and /status. The orchestrator calls these, and needs no answer. */
@@ -53,6 +53,7 @@ export type OrchestratorOptions = {
   readonly coordinator?: CoordinatorOptions;
   /** Those that rulesets may name; default: the built-in ones. */
   readonly policies?: readonly Policy[];
+  readonly connect?: WatcherOptions["connect"];
   readonly nowMs?: () => number;
   /** In [0, 1). */
   readonly random?: () => number;
@@ -107,6 +108,7 @@ export class Orchestrator {
     this.#watcher = new CohortWatcher({
       watcher: options.id,
       idleMs,
+      ...(options.connect && { connect: options.connect }),
       nowMs: this.#nowMs,
       onEvent: (event) => this.#onEvent(event),
     });

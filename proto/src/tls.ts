@@ -4,6 +4,7 @@
  * connections use a renewed certificate without a restart.
  */
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { isIP } from "node:net";
 import { checkServerIdentity, type PeerCertificate } from "node:tls";
 import { type ChannelCredentials, credentials, experimental, ServerCredentials } from "@grpc/grpc-js";
@@ -95,6 +96,14 @@ export function useClientAccess(
   }
 }
 
+const actingFor = new AsyncLocalStorage<string>();
+
+/** In a process that serves many clusters: the connections of `work`, and of all that it starts, name this one. */
+export function forCluster<T>(cluster: string, work: () => T): T {
+  return actingFor.run(cluster, work);
+}
+
 export function accessTo(address: string): Access {
-  return byAddress.get(address) ?? shared;
+  const cluster = actingFor.getStore();
+  return cluster === undefined ? (byAddress.get(address) ?? shared) : { ...shared, cluster };
 }

@@ -47,6 +47,7 @@ export class CoreRunner {
   #attaching: ControlConnection | null = null;
   #rewrite: NodeJS.Timeout | undefined;
   #nextRequest = 1;
+  #closed = false;
 
   constructor(state: NodeState, parts: Parts) {
     this.#state = state;
@@ -93,7 +94,14 @@ export class CoreRunner {
     await Promise.race([this.#parts.supervisor.start().catch(() => undefined), gaveUp]);
   }
 
+  close(): void {
+    this.#closed = true;
+  }
+
   step(event: NodeEvent): void {
+    if (this.#closed) {
+      return;
+    }
     const durable = this.#state.durable;
     const { state, effects } = stepNode(this.#state, event);
     this.#state = state;

@@ -16,16 +16,19 @@ export class SidecarMetrics {
     watchers: () => number,
     labels: Readonly<Record<string, string>>,
     inDoubtMs: () => number,
+    hasOwnProcess = true,
   ) {
     const { registry } = this;
     const registers = [registry];
     registry.setDefaultLabels(labels);
     // The statistics of the event loop's lag would wake the process every 10 ms. The lag at each scrape remains.
-    collectDefaultMetrics({
-      register: registry,
-      prefix: "quorate_sidecar_",
-      eventLoopMonitoringPrecision: 3_600_000,
-    });
+    if (hasOwnProcess) {
+      collectDefaultMetrics({
+        register: registry,
+        prefix: "quorate_sidecar_",
+        eventLoopMonitoringPrecision: 3_600_000,
+      });
+    }
     for (const statistic of ["min", "max", "mean", "stddev", "p50", "p90", "p99"]) {
       registry.removeSingleMetric(`quorate_sidecar_nodejs_eventloop_lag_${statistic}_seconds`);
     }

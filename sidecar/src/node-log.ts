@@ -7,6 +7,7 @@ import { appendFile } from "node:fs/promises";
 import { createLoggerTo, keepLogsBounded, type Logger, logDestination, redact } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { Home } from "./home.ts";
 import { forwardPostgresLog } from "./postgres-log.ts";
 
 export type NodeLog = {
@@ -35,6 +36,17 @@ function backgroundFile(file: string) {
     waiting += waiting.length < mostWaitingBytes ? line : "";
   };
   return { write, flush: () => last };
+}
+
+/** In a shared process, a node writes only to its own file. */
+export function openOwnLog(config: SidecarConfig, paths: NodePaths, home: Home): NodeLog {
+  const { write, flush } = backgroundFile(paths.sidecarLog);
+  const fields = { node: config.node.id, cluster: config.cluster };
+  const loggerOf = (name: string) => createLoggerTo({ write }, { name, level: config.logLevel, fields });
+  const failed = (error: unknown) => loggerOf("sidecar").warn({ err: error }, "sidecar.log can't be rotated");
+  home.atEnd(keepLogsBounded(() => [paths.sidecarLog], failed));
+  home.atEnd(flush);
+  return { loggerOf, wrote: (line) => write(`${line}\n`), flush };
 }
 
 export function openNodeLog(config: SidecarConfig, paths: NodePaths): NodeLog {

@@ -104,6 +104,13 @@ export class MemoryStore {
     this.#retry = setTimeout(() => this.#write().catch(() => this.#writeLater()), retryMs).unref();
   }
 
+  /** Waits for the writes that were asked for. Later ones never get their turn. */
+  close(): Promise<unknown> {
+    const last = this.#last;
+    this.#last = new Promise(() => undefined);
+    return last;
+  }
+
   /** When everything that was updated is on disk, or can't be written. */
   async flush(): Promise<void> {
     await this.#last;

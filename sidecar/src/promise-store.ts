@@ -67,6 +67,13 @@ export class PromiseStore {
     return this.save(promise);
   }
 
+  /** Waits for the writes that were asked for. Later ones never get their turn. */
+  close(): Promise<unknown> {
+    const last = this.#last;
+    this.#last = new Promise(() => undefined);
+    return last;
+  }
+
   /** Fulfilled when the promise is on disk. */
   save(promise: Promised | null): Promise<void> {
     const value = { term: promise?.term ?? 0, coordinator: promise?.coordinator ?? null, name: this.#name };

@@ -22,12 +22,13 @@ import { Membership } from "./cluster/membership.ts";
 import { operationHandlers } from "./cluster/operations.ts";
 import { RecordKeeper } from "./cluster/record-keeper.ts";
 import { prepareEnvironment } from "./environment.ts";
+import type { Home } from "./home.ts";
 import { startHttp } from "./http.ts";
 import { settleUpgrade } from "./in-place/files.ts";
 import { Participant } from "./in-place/participant.ts";
 import { Materializer } from "./materializer/materializer.ts";
 import { SidecarMetrics } from "./metrics.ts";
-import { openNodeLog } from "./node-log.ts";
+import { openNodeLog, openOwnLog } from "./node-log.ts";
 import { stopAsPlanned } from "./planned-stop.ts";
 import { Pooler } from "./pooler/pooler.ts";
 import { sidecarHandlers } from "./service.ts";
@@ -92,14 +93,12 @@ function lock({ root, pidFile }: NodePaths): () => void {
   return unlock;
 }
 
-async function run(): Promise<void> {
-  const { file, check } = readArguments();
+/** Returns when the node is served. */
+export async function serveNode(file: string, home: Home): Promise<void> {
   const { dir } = loadSidecarConfig(file);
-  if (check) {
-    process.exit(0);
-  }
   const paths = nodePaths(dir);
   const unlock = lock(paths);
+  home.atEnd(unlock);
   await finishMove(file, dir);
   const upgrade = await settleUpgrade(file, loadSidecarConfig(file));
   const config = loadSidecarConfig(file);
@@ -108,10 +107,14 @@ async function run(): Promise<void> {
     // The machine may have been off for a year. A failure is reported when the next attempt fails, too.
     await renewCertificates(config, Date.now()).catch(() => undefined);
   }
-  useClientAccess(config);
+  if (!home.isShared) {
+    useClientAccess(config);
+  }
   const token = tokenOf(config);
   const owner = prepareEnvironment(config, paths);
-  const { loggerOf, wrote, flush } = openNodeLog(config, paths);
+  const { loggerOf, wrote, flush } = home.isShared
+    ? openOwnLog(config, paths, home)
+    : openNodeLog(config, paths);
   const logger = loggerOf("sidecar");
   const status = (): NodeStatus => node.status();
   const postgres = { socketDirectory: paths.run, port: config.ports.postgres };
@@ -152,7 +155,7 @@ async function run(): Promise<void> {
         logger.warn(
           "the data directory is back: the sidecar ends, so that it can start again with this data",
         );
-        process.exit(1);
+        home.exit(1);
       }
       metrics?.record(event);
       slots?.noticed();
@@ -160,6 +163,7 @@ async function run(): Promise<void> {
       materializer?.noticed();
     },
   });
+  home.atEnd(() => node.abandon());
   const restart = (): void => end("restart");
   const inPlace: Participant = new Participant({ config, owner, node, restart }, upgrade);
   metrics = new SidecarMetrics(
@@ -167,6 +171,7 @@ async function run(): Promise<void> {
     () => node.watchers.count,
     { node: config.node.id, cluster: config.cluster },
     () => shards?.oldestInDoubtMs ?? 0,
+    !home.isShared,
   );
   const { registry } = metrics;
   if (backup !== undefined) {
@@ -201,6 +206,11 @@ async function run(): Promise<void> {
     materializer.end();
     await backup?.end();
   };
+  home.atEnd(() => {
+    shutdown.abort();
+    node.watchers.end();
+    return endDuties();
+  });
   const retire = async (): Promise<void> => {
     node.watchers.end();
     await endDuties();
@@ -260,6 +270,7 @@ async function run(): Promise<void> {
       sidecarHandlers(node, { cluster: config.cluster, shutdown: shutdown.signal, connections }),
     ),
   );
+  home.atEnd(grpc.stop);
   // In the clear to this machine only.
   const httpHost = config.tls === undefined ? "127.0.0.1" : listen;
   const http = await listening(`${httpHost}:${config.ports.http} (ports.http)`, () =>
@@ -283,6 +294,7 @@ async function run(): Promise<void> {
       onError: (error) => logger.warn({ err: error }, "a request over HTTP failed"),
     }),
   );
+  home.atEnd(http.close);
   if (copiesSlots(config)) {
     held = new HeldSlots({ config, paths, status, logger });
     slots = new SlotKeeper({
@@ -321,25 +333,19 @@ async function run(): Promise<void> {
     http.close();
     logger.info("stopped");
     await flush();
-    unlock();
-    process.exit(restarts ? exitToRestart : 0);
+    if (!home.isShared) {
+      unlock();
+    }
+    home.exit(restarts ? exitToRestart : 0);
   };
   let stopping: Promise<void> | undefined;
   const end = (why: string): void => {
     stopping ??= stop(why).catch((error: unknown) => {
       logger.fatal({ err: error }, "could not stop cleanly");
-      process.exit(1);
+      home.exit(1);
     });
   };
-  // SIGUSR2: the whole cluster stops, so a leader doesn't hand over.
-  for (const signal of ["SIGTERM", "SIGINT", "SIGUSR2"] as const) {
-    process.on(signal, () => end(signal));
-  }
-  process.on("SIGHUP", () => undefined); // a closed terminal is no reason to stop
-  process.on("uncaughtException", (error) => {
-    logger.fatal({ err: error }, "the sidecar ends; Postgres continues");
-    process.exit(1);
-  });
+  home.serves(end, logger);
   await twin.start().catch((error: unknown) => logger.error({ err: error }, "the twin can't be started"));
   if (twin.hasRetired) {
     membership.end();
@@ -362,10 +368,32 @@ async function run(): Promise<void> {
   });
 }
 
+const ownProcess: Home = {
+  isShared: false,
+  atEnd: () => undefined,
+  exit: (code) => process.exit(code),
+  serves(end, logger) {
+    // SIGUSR2: the whole cluster stops, so a leader doesn't hand over.
+    for (const signal of ["SIGTERM", "SIGINT", "SIGUSR2"] as const) {
+      process.on(signal, () => end(signal));
+    }
+    process.on("SIGHUP", () => undefined); // a closed terminal is no reason to stop
+    process.on("uncaughtException", (error) => {
+      logger.fatal({ err: error }, "the sidecar ends; Postgres continues");
+      process.exit(1);
+    });
+  },
+};
+
 /** Ends the process if something is wrong. Otherwise the process runs until a signal. */
 export async function runSidecar(): Promise<void> {
   try {
-    await run();
+    const { file, check } = readArguments();
+    if (check) {
+      loadSidecarConfig(file);
+      process.exit(0);
+    }
+    await serveNode(file, ownProcess);
   } catch (error) {
     const isConfig = error instanceof ConfigError || codeOf(error) === "bad_config";
     process.stderr.write(`quorate sidecar: ${messageOf(error)}\n`);

@@ -304,6 +304,17 @@ export class SidecarNode {
     await this.memory.flush();
   }
 
+  /** What the end of a process does: Postgres continues, and this object never again writes or commands (I4). */
+  async abandon(): Promise<void> {
+    this.#runner.close();
+    await Promise.all([
+      this.end("leave"),
+      this.supervisor.close(),
+      this.#promises.close(),
+      this.memory.close(),
+    ]);
+  }
+
   /**
    * Before each start of Postgres. The data may be another than when this process looked last: a volume that was mounted
    * over a copy, say. It must not be taken for the life that was there before.

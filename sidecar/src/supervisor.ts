@@ -212,6 +212,15 @@ export class Supervisor {
     this.#connection?.close();
   }
 
+  /** Waits for the operations that were asked for, and forgets Postgres. Later ones never get their turn. */
+  async close(): Promise<void> {
+    const last = this.#tail;
+    this.#tail = new Promise(() => undefined);
+    await last;
+    this.#process = null;
+    this.release();
+  }
+
   async #startNow(): Promise<void> {
     if (this.#process !== null || this.#wanted === "down" || this.#startsNoMore || this.#options.isHeld?.()) {
       return;

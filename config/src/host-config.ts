@@ -1,0 +1,91 @@
+/** host.json: what the shared processes of a fleet's machine read, and where its files are (docs/fleet.md). */
+import path from "node:path";
+import { z } from "zod";
+import { hostSchema, labelSchema, nodeIdSchema, parseConfigFile, portSchema } from "./config-file.ts";
+
+export const fleetHostSchema = z.strictObject({
+  id: nodeIdSchema,
+  zone: labelSchema,
+  address: hostSchema,
+  /** The first of its ports. */
+  port: portSchema,
+  /** How many nodes it takes. */
+  slots: z.int().min(1).max(10_000),
+});
+
+export type FleetHost = z.infer<typeof fleetHostSchema>;
+
+/** Where a node of a cluster is. The node has the name of its host. */
+export const seatSchema = z.strictObject({ host: nodeIdSchema, slot: z.int().min(0) });
+
+export type Seat = z.infer<typeof seatSchema>;
+
+export const hostConfigSchema = z.strictObject({
+  id: nodeIdSchema,
+  /** With this one. */
+  hosts: z.array(fleetHostSchema).min(1),
+  /** Of the cluster that keeps the map. */
+  keeper: z.array(seatSchema).min(1),
+  /** The section of sidecar.json, without program and key. Its paths are relative to the host's directory. */
+  backup: z.record(z.string(), z.unknown()).optional(),
+});
+
+export type HostConfig = z.infer<typeof hostConfigSchema>;
+
+/** The name of the cluster that keeps the map. */
+export const keeperCluster = "fleet";
+
+export function hostPorts({ port }: FleetHost) {
+  return {
+    clients: port,
+    readers: port + 1,
+    gatewayHttp: port + 2,
+    agent: port + 3,
+    orchestratorHttp: port + 4,
+  };
+}
+
+export function slotPorts({ port }: FleetHost, slot: number) {
+  const first = port + 10 + 3 * slot;
+  return { postgres: first, grpc: first + 1, http: first + 2 };
+}
+
+export function hostNamed(hosts: readonly FleetHost[], name: string): FleetHost {
+  const host = hosts.find(({ id }) => id === name);
+  if (host === undefined) {
+    throw new RangeError(`the fleet has no host ${name}`);
+  }
+  return host;
+}
+
+export function nodesAt(hosts: readonly FleetHost[], seats: readonly Seat[]) {
+  return seats.map((seat) => {
+    const host = hostNamed(hosts, seat.host);
+    return {
+      id: host.id,
+      zone: host.zone,
+      region: "local",
+      host: host.address,
+      ports: slotPorts(host, seat.slot),
+    };
+  });
+}
+
+export function hostPaths(dir: string) {
+  const at = (...names: string[]): string => path.join(dir, ...names);
+  return {
+    config: at("host.json"),
+    tls: { ca: at("tls/ca.pem"), cert: at("tls/cert.pem"), key: at("tls/key.pem") },
+    mapPassword: at("tls/map.password"),
+    /** An empty file for each cluster whose node is complete, and shall be served. */
+    served: at("served"),
+    node: (cluster: string) => at("nodes", cluster),
+    nodeConfig: (cluster: string) => at("nodes", cluster, "sidecar.json"),
+    pidFile: (program: "agent" | "sidecars" | "orchestrators") => at(`${program}.pid`),
+    log: (program: string) => at("log", `${program}.log`),
+    gateway: at("gateway"),
+  };
+}
+
+export const loadHostConfig = (dir: string): HostConfig =>
+  parseConfigFile(hostPaths(dir).config, hostConfigSchema);

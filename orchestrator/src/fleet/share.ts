@@ -1,0 +1,80 @@
+/** One process's share of a fleet: an ordinary orchestrator for each cluster that rendezvous hashing gives it. */
+import { AsyncLocalStorage } from "node:async_hooks";
+import { randomBytes } from "node:crypto";
+import type { Logger } from "@quorate/common";
+import { coordinatorId } from "@quorate/consensus";
+import type { SidecarClient } from "@quorate/proto";
+import { Orchestrator } from "../orchestrator.ts";
+import { type Peer, watchersOf } from "./rendezvous.ts";
+
+export type ShareOptions = {
+  readonly id: string;
+  readonly peers: readonly Peer[];
+  readonly log: Logger;
+  readonly connect: (cluster: string, address: string) => SidecarClient;
+};
+
+type Watched = { readonly addresses: readonly string[]; readonly orchestrator: Orchestrator };
+
+const againAfterMs = 1_000;
+
+export class Share {
+  readonly #options: ShareOptions;
+  readonly #watched = new Map<string, Watched>();
+  readonly #current = new AsyncLocalStorage<string>();
+
+  constructor(options: ShareOptions) {
+    this.#options = options;
+  }
+
+  get watched(): ReadonlyMap<string, Watched> {
+    return this.#watched;
+  }
+
+  /** A cluster of the map is new, or has changed. */
+  put(cluster: string, addresses: readonly string[]): void {
+    if (String(this.#watched.get(cluster)?.addresses) === String(addresses)) {
+      return;
+    }
+    this.remove(cluster);
+    const { id: name, peers, log, connect } = this.#options;
+    const own = watchersOf(cluster, peers).find(({ id }) => id === name);
+    if (own === undefined) {
+      return;
+    }
+    const orchestrator = new Orchestrator({
+      ...own,
+      // Each object is a new coordinator: a promise that was made to an earlier one isn't its own.
+      id: coordinatorId(`${name}-${randomBytes(4).toString("hex")}`),
+      name,
+      addresses,
+      log: log.child({ cluster }),
+      connect: (address) => connect(cluster, address),
+    });
+    this.#watched.set(cluster, { addresses, orchestrator });
+    this.#current.run(cluster, () => orchestrator.start());
+  }
+
+  remove(cluster: string): void {
+    this.#watched.get(cluster)?.orchestrator.stop();
+    this.#watched.delete(cluster);
+  }
+
+  /** For an uncaught exception: its cluster gets a new orchestrator. False: it is of no cluster. */
+  blame(error: unknown): boolean {
+    const cluster = this.#current.getStore();
+    if (cluster === undefined) {
+      return false;
+    }
+    this.#options.log.error({ cluster, err: error }, "this cluster's orchestrator starts again");
+    const failed = this.#watched.get(cluster);
+    failed?.orchestrator.stop();
+    setTimeout(() => {
+      if (failed !== undefined && this.#watched.get(cluster) === failed) {
+        this.#watched.delete(cluster);
+        this.put(cluster, failed.addresses);
+      }
+    }, againAfterMs).unref();
+    return true;
+  }
+}

@@ -1,0 +1,12 @@
+/** The process in which a node's sidecar runs: its own, or one that the nodes of a machine share. */
+import type { Logger } from "@quorate/common";
+
+export interface Home {
+  readonly isShared: boolean;
+  /** What the end of a process would do by itself. The first is the node's lock, which is released after all others. */
+  atEnd(release: () => unknown): void;
+  /** From now on, `end` stops the node in good order. `why`: the name of a signal, or "restart". */
+  serves(end: (why: string) => void, logger: Logger): void;
+  /** In a shared process this returns. */
+  exit(code: number): void;
+}

@@ -1,0 +1,51 @@
+/** The sidecars of all nodes of a fleet's machine in one process: node sidecar/src/shared/main.ts DIRECTORY */
+import { readdirSync, watch } from "node:fs";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { createLogger, takePidFile } from "@quorate/common";
+import { hostPaths } from "@quorate/config/host-config.ts";
+import { forCluster, useClientAccess } from "@quorate/proto";
+import { serveNode } from "../run.ts";
+import { blameNode, Residents } from "./residents.ts";
+
+const lookMs = 5_000;
+
+if (process.argv.includes("--check")) {
+  process.exit(0);
+}
+const paths = hostPaths(process.argv[2] ?? ".");
+const log = createLogger({ name: "sidecars" });
+if (takePidFile(paths.pidFile("sidecars")) === undefined) {
+  log.fatal("another process serves the nodes of this host: stop it first");
+  process.exit(2);
+}
+// A call that is made for no node names no tenant's cluster, so every sidecar refuses it.
+useClientAccess({ tls: paths.tls, cluster: "-" });
+
+let turn: Promise<void> = Promise.resolve();
+const residents = new Residents(async (cluster, home) => {
+  // One start in each turn of the event loop: the first nodes answer while the others load.
+  turn = turn.then(() => nextTurn());
+  await turn;
+  await forCluster(cluster, () => serveNode(paths.nodeConfig(cluster), home));
+}, log);
+
+process.on("uncaughtException", (error) => {
+  if (!blameNode(error)) {
+    log.fatal({ err: error }, "the sidecars end; every Postgres continues");
+    process.exit(1);
+  }
+});
+
+const look = (): void => residents.want(readdirSync(paths.served));
+const watcher = watch(paths.served, look);
+const timer = setInterval(look, lookMs);
+look();
+
+const reasons = { SIGTERM: "SIGTERM", SIGINT: "SIGINT", SIGUSR2: "SIGUSR2", SIGHUP: "restart" };
+for (const [signal, why] of Object.entries(reasons)) {
+  process.on(signal, () => {
+    watcher.close();
+    clearInterval(timer);
+    void residents.stop(why).then(() => process.exit(0));
+  });
+}
