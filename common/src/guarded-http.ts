@@ -24,7 +24,7 @@ export type HttpRoute = {
   readonly open?: boolean;
   /** It takes POST with a short body, instead of GET. */
   readonly posted?: boolean;
-  readonly answer: (known: boolean, body: string) => HttpAnswer | Promise<HttpAnswer>;
+  readonly answer: (known: boolean, body: string, accept?: string) => HttpAnswer | Promise<HttpAnswer>;
 };
 
 export type GuardedHttpOptions = {
@@ -139,7 +139,7 @@ async function answer(options: GuardedHttpOptions, request: IncomingMessage): Pr
   if (route === undefined) {
     return text(404, `there are ${Object.keys(routes).join(", ")}\n`);
   }
-  return await route.answer(known, "");
+  return await route.answer(known, "", request.headers.accept);
 }
 
 function isKnown({ tls, token }: GuardedHttpOptions, { socket, headers }: IncomingMessage): boolean {

@@ -56,6 +56,14 @@ const shard = z
   .strictObject({ name: z.string().regex(/^\w{1,30}$/), server, sidecars })
   .refine((each) => each.server !== undefined || each.sidecars.length > 0, "needs a server or sidecars");
 
+export const tracingSchema = z.strictObject({
+  endpoint: z
+    .url({ protocol: /^https?$/, error: "give the collector's address, as http://host:4318" })
+    .optional(),
+  ratio: z.number().min(0).max(1).default(0.001),
+  perSecond: z.number().int().min(1).default(100),
+});
+
 export const gatewayConfigSchema = z.strictObject({
   listen: z
     .strictObject({
@@ -201,6 +209,7 @@ export const gatewayConfigSchema = z.strictObject({
       viewers: z.array(z.string()).default([]),
     })
     .prefault({}),
+  tracing: tracingSchema.optional(),
   metrics: z.strictObject({ host: z.string().default("127.0.0.1"), port }).optional(),
   log: z
     .strictObject({

@@ -53,6 +53,7 @@ const untilRestart = [
   "server",
   "upgrade",
   "metrics",
+  "tracing",
   "workers",
   "transport",
   "runAs",

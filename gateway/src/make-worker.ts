@@ -1,4 +1,5 @@
 /** A worker with its transport, its certificates and its facts about texts, on the thread that calls. */
+
 import type { Logger } from "@quorate/common";
 import type { Answered } from "./admin/commands.ts";
 import type { RoomOptions } from "./budget/room.ts";
@@ -7,6 +8,7 @@ import { type ConfigFiles, serverTlsOf, tlsOf } from "./config-files.ts";
 import { Facts } from "./facts/facts.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
 import type { ShardOptions } from "./shared.ts";
+import { loadTracer } from "./tracing/load.ts";
 import { buildNative } from "./transport/native-build.ts";
 import { NativeTransport } from "./transport/native-transport.ts";
 import { NetTransport } from "./transport/net-transport.ts";
@@ -41,6 +43,7 @@ export async function makeWorker(parts: WorkerParts): Promise<MadeWorker> {
     ...parts,
     transport: chooseTransport(parts.config, parts.log),
     facts: await Facts.load(),
+    tracer: await loadTracer(parts.config, parts.log),
     tls: () => tls,
     serverTls: () => serverTls,
     ownPassword: () => password,

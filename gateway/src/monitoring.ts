@@ -1,4 +1,5 @@
 /** What monitoring asks over HTTP: /metrics, authenticated as for sidecars, and /health, which is open to everybody. */
+
 import {
   type GuardedHttp,
   type GuardedHttpOptions,
@@ -6,7 +7,9 @@ import {
   SecretFile,
   startGuardedHttp,
 } from "@quorate/common";
+import { exposition } from "./admin/exposition.ts";
 import type { Config } from "./config.ts";
+import { tracingOf } from "./tracing/load.ts";
 
 export type Monitored = {
   readonly metrics: () => Promise<string>;
@@ -77,6 +80,7 @@ function optionsOf(config: Config, { metrics, healthy, log }: Monitored): Guarde
     return undefined;
   }
   const { sidecarTls: tls, sidecarTokenFile } = config;
+  const traces = tracingOf(config) !== undefined;
   const secret = sidecarTokenFile === undefined ? undefined : new SecretFile(sidecarTokenFile);
   return {
     ...config.metrics,
@@ -84,7 +88,9 @@ function optionsOf(config: Config, { metrics, healthy, log }: Monitored): Guarde
     token: secret && (() => secret.value),
     onError: (error) => log.warn({ error }, "a request over HTTP failed"),
     routes: {
-      "/metrics": { answer: async () => ({ type: "text/plain; version=0.0.4", body: await metrics() }) },
+      "/metrics": {
+        answer: async (_known, _body, accept = "") => exposition(await metrics(), traces ? accept : ""),
+      },
       "/health": {
         open: true,
         answer: () =>

@@ -1,4 +1,5 @@
 /** What the parts of a worker share: its options, its configuration as it is now, its clock, and what it counts. */
+
 import type { SecureContext } from "node:tls";
 import type { Logger } from "@quorate/common";
 import type { Answered } from "./admin/commands.ts";
@@ -9,6 +10,7 @@ import type { Config } from "./config.ts";
 import type { Facts } from "./facts/facts.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
 import type { Tls } from "./session/login.ts";
+import type { Tracer } from "./tracing/tracer.ts";
 import type { ConnectOptions, Transport } from "./transport/transport.ts";
 
 /** What a worker is given for each shard other than home. */
@@ -25,6 +27,7 @@ export type WorkerOptions = RoomOptions & {
   readonly generation: number;
   readonly transport: Transport;
   readonly facts: Facts;
+  readonly tracer?: Tracer | undefined;
   readonly leaders: LeaderSource;
   readonly log: Logger;
   readonly tls: () => Tls | undefined;

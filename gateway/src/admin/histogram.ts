@@ -14,6 +14,10 @@ function bucketOf(value: number): number {
   return Math.min(bucketCount - 1, octave * perOctave + quarter + 1);
 }
 
+/** /metrics shows one bucket for each octave. */
+export const shownBucketOf = (ms: number): number =>
+  Math.ceil(bucketOf(ms / lowestMs) / perOctave) * perOctave;
+
 /** As it goes from one thread to another. */
 export type Latency = {
   readonly counts: Float64Array;

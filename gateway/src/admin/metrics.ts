@@ -135,6 +135,11 @@ export function metricsText(worker: Worker): string {
     "Executions that failed.",
     perQuery((query) => query.errors),
   );
+  const { tracer } = worker.options;
+  if (tracer !== undefined) {
+    const spans = Object.entries(tracer.spans).map(([outcome, value]) => ({ labels: { outcome }, value }));
+    add("spans_total", "counter", "Spans of traces, by what became of them.", spans);
+  }
   histogram(worker, id, out);
   return `${out.join("\n")}\n`;
 }
@@ -147,8 +152,9 @@ function histogram(worker: Worker, id: number, out: string[]): void {
   for (let bucket = 0; bucket < latency.counts.length; bucket++) {
     sum += latency.counts[bucket] as number;
     if (bucket % 4 === 0 && bucket < 112) {
+      const exemplar = worker.options.tracer?.exemplars.get(bucket) ?? "";
       out.push(
-        `${name}_bucket${labelText({ worker: id, le: (latency.upperMs(bucket) / 1000).toPrecision(4) })} ${sum}`,
+        `${name}_bucket${labelText({ worker: id, le: (latency.upperMs(bucket) / 1000).toPrecision(4) })} ${sum}${exemplar}`,
       );
     }
   }

@@ -86,8 +86,7 @@ export class Branch implements Waiter {
   /** At once, or `granted` comes later. */
   #ask(pool: Pool): Connection | undefined {
     this.#from = pool;
-    const { turns } = pool.host;
-    return turns.enter(this, this.session.host.nowMs()) ? pool.acquire(this) : undefined;
+    return pool.host.turns.enter(this, this.session.host.nowMs()) ? pool.acquire(this) : undefined;
   }
 
   /** From this pool at once, or `granted` comes later. */
@@ -105,6 +104,7 @@ export class Branch implements Waiter {
     const { session } = this;
     const { host, activity } = session;
     const held = this.#server;
+    session.trace?.begins();
     if (held !== undefined) {
       if (awaitsReady(this, held, reads)) {
         session.to(draining);
@@ -261,9 +261,8 @@ export class Branch implements Waiter {
     if (server === undefined) {
       return;
     }
-    const { input } = this.session;
-    if (input.pausedForServer) {
-      input.serverDrained();
+    if (this.session.input.pausedForServer) {
+      this.session.input.serverDrained();
     }
     if (server.state.usedTemp && hasTempBuffers(server)) {
       server.dismiss();
@@ -396,6 +395,7 @@ export class Branch implements Waiter {
     const { limits, account, host } = pool;
     const ms = session.activity.executed(session.host.nowMs());
     host.queries.ran(fingerprint, account, ms, result, ended === "failed");
+    session.trace?.ran(fingerprint, ms, ended === "failed");
     if (limits.resultRows > 0 || limits.resultBytes > 0) {
       noteParts(result, fingerprint, account.mark, ended);
     }

@@ -1,4 +1,5 @@
 /** All who have logged in to a worker: sessions, and replication connections that are passed through. */
+
 import { closeSync } from "node:fs";
 import { deserialize } from "node:v8";
 import { cancelRequest } from "@quorate/wire/build.ts";
@@ -11,6 +12,7 @@ import type { View } from "../route/leader-source.ts";
 import type { MovedWhole } from "../shards/moving.ts";
 import type { Shards } from "../shards/shards.ts";
 import { aboveProcessIds, numberBits, type Shared } from "../shared.ts";
+import type { Tracer } from "../tracing/tracer.ts";
 import type { Link, LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { identityOf, mostConnections } from "./access.ts";
 import type { Branch } from "./branch.ts";
@@ -317,6 +319,10 @@ export class Clients implements SessionHost {
 
   reader(branch: Branch): Pool | undefined {
     return this.#pools.reader(branch);
+  }
+
+  get tracer(): Tracer | undefined {
+    return this.shared.options.tracer;
   }
 
   requestDone(ms: number): void {

@@ -124,6 +124,10 @@ export function afterReady(branch: Branch): void {
   if (server.status === txIdle) {
     host.requestDone(nowMs - activity.requestSinceMs);
   }
+  session.trace?.ends(
+    server.status !== txIdle,
+    server.status === txIdle ? nowMs - activity.requestSinceMs : undefined,
+  );
   activity.answered(nowMs, server.status !== txIdle);
   session.requestOver();
   if (session.gone) {

@@ -206,6 +206,7 @@ function handleQuery(session: Session, bytes: Buffer, at: number, next: number, 
       return outcome;
     }
   }
+  session.trace?.queries(bytes, at + 5, Math.min(next - 1, end));
   let server = branch.need(session.routes && (session.readOnly || facts.read || facts.readOnly));
   while (server !== undefined && wantsFreshTemp(branch, server, facts)) {
     branch.swap("its temporary buffers are fixed");

@@ -1,11 +1,14 @@
 /** What stands around a session: its worker. */
+
 import type { Connection } from "../backend/connection.ts";
 import type { Pool } from "../backend/pool.ts";
+import type { Tracer } from "../tracing/tracer.ts";
 import type { Branch } from "./branch.ts";
 import type { Session } from "./session.ts";
 
 /** What a session needs of its worker. */
 export type SessionHost = {
+  readonly tracer?: Tracer | undefined;
   nowMs(): number;
   clientGone(session: Session): void;
   /** It can go to another process now, before it begins something new here. */

@@ -2,6 +2,7 @@
 
 import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
+import type { SessionTrace } from "../tracing/session-trace.ts";
 import { deadLink, type Link, type LinkOwner } from "../transport/transport.ts";
 import { Activity } from "./activity.ts";
 import { Branch } from "./branch.ts";
@@ -36,6 +37,7 @@ export class Session implements LinkOwner {
   readonly activity: Activity;
   readonly input = new Input(this);
   readonly branch: Branch;
+  readonly trace: SessionTrace | undefined;
   #link: Link;
   #processId = 0;
   #phase: Phase;
@@ -52,6 +54,7 @@ export class Session implements LinkOwner {
     this.branch = new Branch(this, start.pool, start.own);
     this.#link = start.link;
     this.#phase = greeting(greeted);
+    this.trace = start.host.tracer?.follow(this);
   }
 
   get plain(): boolean {
@@ -87,6 +90,7 @@ export class Session implements LinkOwner {
 
   to(phase: Phase): void {
     this.#phase = step(this.#phase, phase);
+    this.trace?.enters(phase);
   }
 
   get gone(): boolean {
@@ -146,6 +150,7 @@ export class Session implements LinkOwner {
   // --- its connection
 
   send(bytes: Buffer): void {
+    this.trace?.tells(bytes);
     this.#link.send(bytes, 0, bytes.length);
   }
 

@@ -1,0 +1,120 @@
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { setImmediate as turn } from "node:timers/promises";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import t from "tap";
+import { fixedServer } from "../src/route/leader-source.ts";
+import { tracingOf } from "../src/tracing/load.ts";
+import { parentIn } from "../src/tracing/parent.ts";
+import { Sampler } from "../src/tracing/sampler.ts";
+import { startTestGateway } from "./lib/gateway.ts";
+
+const id = "4bf92f3577b34da6a3ce929d0e0e4736";
+const comment = (flags = "01") => `/*route='a',traceparent='00-${id}-00f067aa0ba902b7-${flags}'*/`;
+const read = (sql: string) => parentIn(Buffer.from(sql), 0, sql.length);
+
+let [status, received] = [200, ""];
+const collector = createServer(async (request, response) => {
+  const body = Buffer.concat(await request.toArray());
+  received += body.toString("latin1");
+  response.writeHead(status).end();
+}).listen(0, "127.0.0.1");
+await once(collector, "listening");
+const postgres = await startPostgres();
+const server = { host: "127.0.0.1", port: postgres.port };
+const leaders = fixedServer(server.host, server.port);
+const tracing = { endpoint: `http://127.0.0.1:${(collector.address() as AddressInfo).port}`, ratio: 0 };
+const gateway = await startTestGateway(server, { tracing, metrics: { port: 0 }, pool: { size: 1 } }, leaders);
+const [client, other] = [await gateway.client(), await gateway.client()];
+t.teardown(async () => {
+  await gateway.close();
+  collector.close();
+  await postgres.stop();
+});
+
+/** The protobuf that the collector gets for this work, and the number of spans in the client's trace. */
+async function exported(work: Promise<unknown>): Promise<{ text: string; spans: number }> {
+  received = "";
+  await work;
+  await client.query(""); // the driver reports an error before the request has ended
+  await gateway.worker.options.tracer?.flush();
+  return { text: received, spans: received.split(Buffer.from(id, "hex").toString("latin1")).length - 1 };
+}
+
+async function somebodyWaits(): Promise<void> {
+  while (!/pool_waiting\{.*\} 1/.test(await gateway.metrics())) {
+    await turn();
+  }
+}
+
+t.test("comments, bounds and variables", async (t) => {
+  t.equal(read(`select 1 ${comment()};\n`)?.traceId, id);
+  t.equal(read(`${comment()} select 1 /* more */`)?.traceId, id);
+  t.notOk(read(`select $$${comment()}$$`));
+  t.notOk(read(comment().replace(id, "0".repeat(32))));
+  const sampler = new Sampler(0.5, 1);
+  t.same(
+    [0, 1, 1000].map((ms) => sampler.decide(read(comment()), 1, ms)),
+    ["yes", "limited", "yes"],
+  );
+  t.same(
+    [0.6, 0.4].map((chance) => sampler.decide(undefined, chance, 1001)),
+    ["no", "yes"],
+  );
+  t.notOk(tracingOf({}, {}));
+  t.equal(tracingOf({}, { OTEL_TRACES_EXPORTER: "otlp", OTEL_TRACES_SAMPLER_ARG: "1" })?.ratio, 1);
+  t.throws(() => tracingOf({}, { OTEL_TRACES_EXPORTER: "otlp", OTEL_TRACES_SAMPLER_ARG: "x" }), /0 to 1/);
+});
+
+t.test("a request joins its client's trace, without its values", async (t) => {
+  const query = { name: "reused", text: `select 'secret', $1::text ${comment()}`, values: ["secret"] };
+  const first = await exported(client.query(query));
+  t.equal(first.spans, 2);
+  t.match(first.text, /select/i);
+  t.notMatch(first.text, /secret|error\.type/);
+  t.equal((await exported(client.query(query))).spans, 0, "a reused statement leaves the old trace alone");
+  t.equal((await exported(client.query(`select 1 ${comment("00")}`))).spans, 0);
+  for (const [sql, values] of [
+    ["select 1/0", []],
+    ["selec $1", [1]],
+  ] as const) {
+    t.match(
+      (await exported(t.rejects(client.query(sql + comment(), [...values])))).text,
+      /statement_failed/,
+      sql,
+    );
+  }
+});
+
+t.test("a COMMIT without a comment belongs to its transaction's trace", async (t) => {
+  await exported(client.query(`begin ${comment()}`));
+  t.match(await exported(client.query("commit")), { spans: 2, text: /commit/i });
+  t.equal((await exported(client.query("select 1"))).spans, 0);
+});
+
+t.test("a full pool and a missing leader are different waits", async (t) => {
+  await other.query("begin");
+  const queued = exported(client.query(`select 1 ${comment()}`));
+  await somebodyWaits();
+  await other.query("commit");
+  t.match(await queued, { spans: 3, text: /wait for a connection/ });
+  leaders.set({ ...leaders.view, leader: undefined });
+  const held = exported(client.query(`select 1 ${comment()}`));
+  await somebodyWaits();
+  leaders.set({ ...leaders.view, leader: { ...server, node: "next", term: 1 } });
+  t.match(await held, { spans: 3, text: /held for a leader/ });
+});
+
+t.test("only OpenMetrics has exemplars", async (t) => {
+  const get = async (accept: string) =>
+    (await fetch(`http://127.0.0.1:${gateway.metricsPort}/metrics`, { headers: { accept } })).text();
+  t.match(await get("application/openmetrics-text;q=0.5"), new RegExp(`trace_id="${id}".*# EOF\n$`, "s"));
+  t.notMatch(await get("*/*"), /trace_id|EOF/);
+});
+
+t.test("spans that the collector refuses are counted", async (t) => {
+  status = 400;
+  await exported(client.query(`select 1 ${comment()}`));
+  t.match(await gateway.metrics(), /outcome="failed"\} 2/);
+});
