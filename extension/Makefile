@@ -26,6 +26,7 @@ OBJS = \
 	src/restoring.o \
 	src/outcome.o \
 	src/status.o \
+	src/timing.o \
 	src/control.o \
 	src/request.o \
 	src/command.o \

@@ -5,6 +5,7 @@ export { diskRoom, fullDirectory } from "./disk-room.ts";
 export * from "./durable-file.ts";
 export { commonErrors } from "./error-codes.ts";
 export * from "./errors.ts";
+export { exposition } from "./exposition.ts";
 export * from "./guarded-http.ts";
 export { defaultLogBounds, keepLogsBounded, type LogBounds, rotateLog } from "./log-rotation.ts";
 export * from "./log-tail.ts";

@@ -45,6 +45,8 @@ export const clusterRecordSchema = z.looseObject({
   shards: joinedShardsSchema.optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
   rest: z.object({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
+  /** The same for traces. */
+  tracing: restSettingsSchema.optional(),
 });
 
 export type RecordedNode = z.infer<typeof recordedNodeSchema>;

@@ -61,6 +61,9 @@ quorate_evaluate(TimeLineID tli, XLogRecPtr local,
 	Leaves		leaves = {.local = local, .npeers = npeers, .peers = peers};
 	XLogRecPtr	result = InvalidXLogRecPtr;
 
+	if (unlikely(pg_atomic_read_u64(&quorate_shared->timed_until) != 0) && local != PG_UINT64_MAX)
+		quorate_note_flushes(local, npeers, peers);
+
 	LWLockAcquire(quorate_shared->lock, LW_SHARED);
 	if (quorate_shared->rules.term == tli)
 		result = evaluate_locked(&leaves);

@@ -51,6 +51,7 @@ request_shmem(void)
 	RequestAddinShmemSpace(shard_branches_size());
 	RequestAddinShmemSpace(shard_blocks_size());
 	RequestAddinShmemSpace(shard_gates_size());
+	RequestAddinShmemSpace(quorate_timing_size());
 	shard_request_stamps();
 	RequestNamedLWLockTranche(QUORATE_TRANCHE, 1);
 }
@@ -79,6 +80,7 @@ start_shmem(void)
 			pg_atomic_init_u32(&quorate_shared->admitted[i], 0);
 		quorate_ruleset_load();
 	}
+	quorate_attach_timing();
 	shard_attach_branches();
 	shard_attach_blocks();
 	shard_attach_gates();
@@ -127,6 +129,7 @@ _PG_init(void)
 
 	report_search_path();
 	quorate_install_report();
+	quorate_install_timing();
 	shard_define_settings();
 	quorate_define_act_as();
 	quorate_define_settings();

@@ -120,6 +120,9 @@ typedef struct QuorateShared
 	int			nlives;			/* grows only */
 	Life		lives[QUORATE_MAX_LIVES];
 
+	/* timing.c notes flushes until this QuorumClock(); 0 if not.  No lock. */
+	pg_atomic_uint64 timed_until;
+
 	/* Latch of the control worker or NULL; a pointer that is read atomically. */
 	pg_atomic_uint64 control_latch;
 
@@ -223,6 +226,12 @@ extern void quorate_install_read_hooks(void);
 extern void quorate_check_read(void);
 extern void quorate_check_write(void);
 extern void quorate_check_utility(Node *statement);
+
+/* timing.c */
+extern Size quorate_timing_size(void);
+extern void quorate_attach_timing(void);
+extern void quorate_install_timing(void);
+extern void quorate_note_flushes(XLogRecPtr local, int npeers, const QuorumPeer *peers);
 
 /* report.c */
 extern void quorate_install_report(void);

@@ -60,7 +60,6 @@ const untilRestart = [
   "server",
   "upgrade",
   "metrics",
-  "tracing",
   "workers",
   "transport",
   "runAs",

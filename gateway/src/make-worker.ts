@@ -8,7 +8,7 @@ import { type ConfigFiles, serverTlsOf, tlsOf } from "./config-files.ts";
 import { Facts } from "./facts/facts.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
 import type { ShardOptions } from "./shared.ts";
-import { loadTracer } from "./tracing/load.ts";
+import { Tracing } from "./tracing/tracing.ts";
 import { buildNative } from "./transport/native-build.ts";
 import { NativeTransport } from "./transport/native-transport.ts";
 import { NetTransport } from "./transport/net-transport.ts";
@@ -39,20 +39,23 @@ export async function makeWorker(parts: WorkerParts): Promise<MadeWorker> {
   let { password } = parts.files;
   let tls = tlsOf(parts.files);
   let serverTls = serverTlsOf(parts.files);
+  const tracing = new Tracing();
   const worker = new Worker({
     ...parts,
     transport: chooseTransport(parts.config, parts.log),
     facts: await Facts.load(),
-    tracer: await loadTracer(parts.config, parts.log),
+    tracing,
     tls: () => tls,
     serverTls: () => serverTls,
     ownPassword: () => password,
   });
+  await tracing.follow(worker);
   return {
     worker,
     reconfigure(config, files) {
       [tls, serverTls, password] = [tlsOf(files, tls), serverTlsOf(files), files.password];
       worker.reconfigure(config);
+      tracing.follow(worker).catch((error) => parts.log.error({ error }, "traces can't be switched on"));
     },
   };
 }

@@ -1,15 +1,14 @@
 /** What monitoring asks over HTTP: /metrics, authenticated as for sidecars, and /health, which is open to everybody. */
 
 import {
+  exposition,
   type GuardedHttp,
   type GuardedHttpOptions,
   type Logger,
   SecretFile,
   startGuardedHttp,
 } from "@quorate/common";
-import { exposition } from "./admin/exposition.ts";
 import type { Config } from "./config.ts";
-import { tracingOf } from "./tracing/load.ts";
 
 export type Monitored = {
   readonly metrics: () => Promise<string>;
@@ -80,7 +79,6 @@ function optionsOf(config: Config, { metrics, healthy, log }: Monitored): Guarde
     return undefined;
   }
   const { sidecarTls: tls, sidecarTokenFile } = config;
-  const traces = tracingOf(config) !== undefined;
   const secret = sidecarTokenFile === undefined ? undefined : new SecretFile(sidecarTokenFile);
   return {
     ...config.metrics,
@@ -89,7 +87,7 @@ function optionsOf(config: Config, { metrics, healthy, log }: Monitored): Guarde
     onError: (error) => log.warn({ error }, "a request over HTTP failed"),
     routes: {
       "/metrics": {
-        answer: async (_known, _body, accept = "") => exposition(await metrics(), traces ? accept : ""),
+        answer: async (_known, _body, accept = "") => exposition(await metrics(), accept),
       },
       "/health": {
         open: true,

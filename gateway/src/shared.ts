@@ -10,7 +10,7 @@ import type { Config } from "./config.ts";
 import type { Facts } from "./facts/facts.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
 import type { Tls } from "./session/login.ts";
-import type { Tracer } from "./tracing/tracer.ts";
+import type { Tracing } from "./tracing/tracing.ts";
 import type { ConnectOptions, Transport } from "./transport/transport.ts";
 
 /** What a worker is given for each shard other than home. */
@@ -27,7 +27,7 @@ export type WorkerOptions = RoomOptions & {
   readonly generation: number;
   readonly transport: Transport;
   readonly facts: Facts;
-  readonly tracer?: Tracer | undefined;
+  readonly tracing?: Tracing;
   readonly leaders: LeaderSource;
   readonly log: Logger;
   readonly tls: () => Tls | undefined;

@@ -231,6 +231,7 @@ export class Worker {
       this.options.transport.turn(() => this.#sweep());
       await new Promise((resolve) => setTimeout(resolve, lookAgainMs));
     }
+    await this.options.tracing?.tracer?.flush();
     this.close();
   }
 

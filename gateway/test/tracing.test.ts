@@ -5,9 +5,9 @@ import { setImmediate as turn } from "node:timers/promises";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import { fixedServer } from "../src/route/leader-source.ts";
-import { tracingOf } from "../src/tracing/load.ts";
 import { parentIn } from "../src/tracing/parent.ts";
 import { Sampler } from "../src/tracing/sampler.ts";
+import { tracingOf } from "../src/tracing/tracing.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 
 const id = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -38,7 +38,7 @@ async function exported(work: Promise<unknown>): Promise<{ text: string; spans: 
   received = "";
   await work;
   await client.query(""); // the driver reports an error before the request has ended
-  await gateway.worker.options.tracer?.flush();
+  await gateway.worker.options.tracing?.tracer?.flush();
   return { text: received, spans: received.split(Buffer.from(id, "hex").toString("latin1")).length - 1 };
 }
 
@@ -79,11 +79,7 @@ t.test("a request joins its client's trace, without its values", async (t) => {
     ["select 1/0", []],
     ["selec $1", [1]],
   ] as const) {
-    t.match(
-      (await exported(t.rejects(client.query(sql + comment(), [...values])))).text,
-      /statement_failed/,
-      sql,
-    );
+    t.match((await exported(t.rejects(client.query(sql + comment(), [...values])))).text, /22012|42601/, sql);
   }
 });
 

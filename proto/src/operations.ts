@@ -99,6 +99,11 @@ export const operations = {
     z.object({ settings: restSettingsSchema, secrets: restSecretsSchema.optional(), hasTls: z.boolean() }),
   ],
   putRest: [z.object({ settings: restSettingsSchema, secrets: restSecretsSchema.optional() }), nothing],
+  /** On the leader. Without settings nothing changes. */
+  tracing: [
+    z.object({ settings: restSettingsSchema.optional() }),
+    z.object({ settings: restSettingsSchema }),
+  ],
   /** What a new session sees, after the node has loaded the record of this version. */
   showSettings: [
     z.object({ version: z.number(), names: texts }),

@@ -1,6 +1,7 @@
 /** For load balancers, people and monitoring. /status and /metrics require authentication. */
 
 import {
+  exposition,
   type GuardedHttp,
   type GuardedHttpOptions,
   type HttpRoute,
@@ -60,10 +61,8 @@ export function startHttp({
       ...options.routes,
       "/status": { answer: () => jsonAnswer(statusJson(status())) },
       "/metrics": {
-        answer: async () => ({
-          type: registry.contentType,
-          body: (await registry.metrics()) + ((await more?.()) ?? ""),
-        }),
+        answer: async (_known, _body, accept = "") =>
+          exposition((await registry.metrics()) + ((await more?.()) ?? ""), accept),
       },
     },
   });

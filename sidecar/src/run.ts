@@ -188,6 +188,7 @@ async function run(): Promise<void> {
           status,
           recorded: () => keeper.record.nodes,
           rest: () => keeper.record.rest,
+          tracing: () => keeper.record.tracing,
           twin: () => twin.state,
           wrote,
           logger,

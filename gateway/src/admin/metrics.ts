@@ -135,7 +135,7 @@ export function metricsText(worker: Worker): string {
     "Executions that failed.",
     perQuery((query) => query.errors),
   );
-  const { tracer } = worker.options;
+  const tracer = worker.options.tracing?.tracer;
   if (tracer !== undefined) {
     const spans = Object.entries(tracer.spans).map(([outcome, value]) => ({ labels: { outcome }, value }));
     add("spans_total", "counter", "Spans of traces, by what became of them.", spans);
@@ -152,7 +152,7 @@ function histogram(worker: Worker, id: number, out: string[]): void {
   for (let bucket = 0; bucket < latency.counts.length; bucket++) {
     sum += latency.counts[bucket] as number;
     if (bucket % 4 === 0 && bucket < 112) {
-      const exemplar = worker.options.tracer?.exemplars.get(bucket) ?? "";
+      const exemplar = worker.options.tracing?.tracer?.exemplars.get(bucket) ?? "";
       out.push(
         `${name}_bucket${labelText({ worker: id, le: (latency.upperMs(bucket) / 1000).toPrecision(4) })} ${sum}${exemplar}`,
       );

@@ -3,6 +3,7 @@
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Effect } from "../facts/statement-facts.ts";
 import type { Reported } from "../session/settings.ts";
+import type { SessionTrace } from "../tracing/session-trace.ts";
 import type { Link } from "../transport/transport.ts";
 import type { Connection } from "./connection.ts";
 import type { Ended, Result, ResultLimits } from "./result.ts";
@@ -25,6 +26,7 @@ export type Trouble =
 
 /** What a server needs of the client that holds it. */
 export interface Holder {
+  readonly session?: { readonly trace: SessionTrace | undefined };
   /** The client has left; what it had asked for is still being answered. */
   readonly gone: boolean;
   readonly link: Link;

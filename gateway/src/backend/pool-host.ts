@@ -40,6 +40,8 @@ export type PoolStart = {
 
 export type PoolHost = {
   readonly facts: Facts;
+  readonly traces: boolean;
+  ofGateway(): Pool;
   readonly statements: Statements;
   readonly queries: Queries;
   readonly turns: Turns;

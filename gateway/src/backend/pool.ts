@@ -321,7 +321,8 @@ export class Pool implements ConnectionOwner {
     const foreign = this.endpoint?.foreign;
     const database = foreign?.database ?? this.account.database;
     const key = foreign === undefined ? this.host.gatewayKey() : undefined;
-    const options = `-c quorate.report_settings=on${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
+    const timed = this.host.traces ? " -c quorate_trace.commits=on" : "";
+    const options = `-c quorate.report_settings=on${timed}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
     return ServerLogin.startup(new Map(Object.entries({ user, database, options })));
   }
 

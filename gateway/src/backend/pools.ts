@@ -317,6 +317,10 @@ export class Pools implements PoolHost {
     return password === undefined ? undefined : gatewayKey(password);
   }
 
+  get traces(): boolean {
+    return this.#shared.options.tracing?.tracer !== undefined;
+  }
+
   nowMs(): number {
     return this.#shared.nowMs();
   }

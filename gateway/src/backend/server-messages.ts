@@ -108,8 +108,13 @@ export function handleMessage(
     case be.copyOut:
       answers.count();
       return true;
-    case be.error:
-      return handleError(connection, bytes, start, end);
+    case be.error: {
+      const shown = handleError(connection, bytes, start, end);
+      if (shown) {
+        holder?.session?.trace?.own?.tells(bytes, start);
+      }
+      return shown;
+    }
     case be.notification:
       return handleNotification(connection, bytes, start, end);
     case be.notice:
@@ -136,6 +141,10 @@ export function handleStatus(connection: Connection, bytes: Buffer, start: numbe
   const stop = bytes.indexOf(0, start + 5);
   const name = bytes.utf8Slice(start + 5, stop);
   const value = bytes.utf8Slice(stop + 1, end - 1);
+  if (name === "quorate.commit_times") {
+    connection.holder?.session?.trace?.committed(value);
+    return false;
+  }
   if (name === "quorate.sequence_values") {
     tenancy.draws();
     return false;

@@ -1,4 +1,5 @@
 /** Text in, facts out: the lexer first, then a cache of what the parser said. One per worker. */
+import { withoutIds } from "../tracing/parent.ts";
 import "@quorate/wire/buffer.ts";
 import { customNamesIn, setsUnknownNames } from "../backend/probe.ts";
 import { analyse } from "./analyse.ts";
@@ -104,7 +105,7 @@ export class Facts {
     if (shape !== undefined) {
       this.#holdsFor = "all numbers"; // a string can be a statement that sets something
     }
-    const key = shape === undefined ? bytes.latin1Slice(start, end) : `\0${shape}`;
+    const key = shape === undefined ? withoutIds(bytes.latin1Slice(start, end)) : `\0${shape}`;
     const known = this.#cache.get(key);
     if (known !== undefined) {
       this.#hits++;

@@ -104,7 +104,7 @@ export class Branch implements Waiter {
     const { session } = this;
     const { host, activity } = session;
     const held = this.#server;
-    session.trace?.begins();
+    session.trace?.own?.begins();
     if (held !== undefined) {
       if (awaitsReady(this, held, reads)) {
         session.to(draining);
@@ -264,7 +264,7 @@ export class Branch implements Waiter {
     if (this.session.input.pausedForServer) {
       this.session.input.serverDrained();
     }
-    if (server.state.usedTemp && hasTempBuffers(server)) {
+    if (server.state.outdated || (server.state.usedTemp && hasTempBuffers(server))) {
       server.dismiss();
     } else {
       server.owner.release(server);
@@ -395,7 +395,7 @@ export class Branch implements Waiter {
     const { limits, account, host } = pool;
     const ms = session.activity.executed(session.host.nowMs());
     host.queries.ran(fingerprint, account, ms, result, ended === "failed");
-    session.trace?.ran(fingerprint, ms, ended === "failed");
+    session.trace?.ran(fingerprint, ms);
     if (limits.resultRows > 0 || limits.resultBytes > 0) {
       noteParts(result, fingerprint, account.mark, ended);
     }

@@ -322,7 +322,7 @@ export class Clients implements SessionHost {
   }
 
   get tracer(): Tracer | undefined {
-    return this.shared.options.tracer;
+    return this.shared.options.tracing?.tracer;
   }
 
   requestDone(ms: number): void {

@@ -175,7 +175,7 @@ export function handleExecute(session: Session, bytes: Buffer, at: number, next:
   request.keep(server.status !== txIdle, bytes, at, next, next);
   request.extend();
   session.activity.count();
-  session.trace?.executes(statement);
+  session.trace?.request.executes(statement);
   const { host, account } = session.branch.pool;
   const fingerprint = statement === undefined ? 0 : host.queries.beginsPrepared(account, statement);
   const effects = facts?.effects ? facts : undefined;

@@ -42,7 +42,7 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
       return outcome;
     }
   }
-  session.trace?.prepares(bytes, nameEnd + 1, zeroAt(bytes, nameEnd + 1, next));
+  session.trace?.own?.reads(bytes, at, next);
   const server = session.branch.need(session.routes && segmentReads(session, bytes, at, end));
   if (server === undefined) {
     return blocked;

@@ -128,10 +128,7 @@ export function afterReady(branch: Branch): void {
   if (server.status === txIdle) {
     host.requestDone(nowMs - activity.requestSinceMs);
   }
-  session.trace?.ends(
-    server.status !== txIdle,
-    server.status === txIdle ? nowMs - activity.requestSinceMs : undefined,
-  );
+  session.trace?.answered(server.status !== txIdle, nowMs - activity.requestSinceMs);
   activity.answered(nowMs, server.status !== txIdle);
   session.requestOver();
   if (session.gone) {

@@ -206,7 +206,7 @@ function handleQuery(session: Session, bytes: Buffer, at: number, next: number, 
       return outcome;
     }
   }
-  session.trace?.queries(bytes, at + 5, Math.min(next - 1, end));
+  session.trace?.own?.reads(bytes, at, Math.min(next, end));
   let server = branch.need(session.routes && (session.readOnly || facts.read || facts.readOnly));
   while (server !== undefined && wantsFreshTemp(branch, server, facts)) {
     branch.swap("its temporary buffers are fixed");
@@ -249,6 +249,7 @@ function handleSync(session: Session, bytes: Buffer, at: number, next: number): 
   const { server } = session.branch;
   if (server === undefined) {
     session.link.send(readyIdle, 0, readyIdle.length);
+    session.trace?.tells(readyIdle);
     return done;
   }
   const request = session.ensureRequest();

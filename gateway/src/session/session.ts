@@ -37,7 +37,6 @@ export class Session implements LinkOwner {
   readonly activity: Activity;
   readonly input = new Input(this);
   readonly branch: Branch;
-  readonly trace: SessionTrace | undefined;
   #link: Link;
   #processId = 0;
   #phase: Phase;
@@ -54,7 +53,10 @@ export class Session implements LinkOwner {
     this.branch = new Branch(this, start.pool, start.own);
     this.#link = start.link;
     this.#phase = greeting(greeted);
-    this.trace = start.host.tracer?.follow(this);
+  }
+
+  get trace(): SessionTrace | undefined {
+    return this.host.tracer?.follow(this);
   }
 
   get plain(): boolean {

@@ -1,5 +1,7 @@
 /** The client of a sharded session: its whole messages, and answers that can be taken back until they are sent. */
+
 import { fe, maxMessageBytes } from "@quorate/wire/codec.ts";
+import type { RequestTrace } from "../tracing/request-trace.ts";
 import { deadLink, type Link, queueHighBytes, type Transport } from "../transport/transport.ts";
 import { type Failure, Frames } from "./messages.ts";
 
@@ -11,6 +13,7 @@ const farewell = Buffer.of(fe.terminate, 0, 0, 0, 4);
 export const brokenLength = Buffer.of(0, 0, 0, 0, 4);
 
 export class Client {
+  readonly trace: () => RequestTrace | undefined;
   readonly #transport: Transport;
   #link: Link;
   #input = new Frames();
@@ -23,7 +26,8 @@ export class Client {
   #sent = 0;
   #waitsSinceMs: number | undefined;
 
-  constructor(link: Link, transport: Transport) {
+  constructor(link: Link, transport: Transport, trace: Client["trace"] = () => undefined) {
+    this.trace = trace;
     this.#link = link;
     this.#transport = transport;
   }
@@ -58,6 +62,7 @@ export class Client {
 
   /** What it has sent before is still read. */
   closed(): void {
+    this.trace()?.clientLeft();
     this.#link = deadLink;
     this.wake();
   }
@@ -167,12 +172,14 @@ export class Client {
   pass(bytes: Buffer, start: number, end: number): void {
     this.#sendHeld();
     this.#sent++;
+    this.trace()?.tells(bytes, start);
     this.#link.send(bytes, start, end);
   }
 
   // --- what it gets
 
   send(bytes: Buffer): void {
+    this.trace()?.tells(bytes);
     this.#held.push(bytes);
     this.#heldBytes += bytes.length;
     if (this.#heldBytes > heldBytes) {

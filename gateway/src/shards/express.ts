@@ -91,6 +91,7 @@ export class Express implements TripOwner {
       this.#verdict = reading;
       return start;
     }
+    this.context.client.trace()?.reads(bytes, start, reading.end);
     if (reading.kind === "control" ? this.#control(reading) : this.#statements(reading, bytes, start)) {
       return reading.end;
     }

@@ -95,7 +95,9 @@ export class ShardedSession implements LinkOwner, LegOwner {
     this.#shards = shards;
     this.home = map.home;
     this.wish = wish;
-    this.client = new Client(link, shared.options.transport);
+    this.client = new Client(link, shared.options.transport, () =>
+      clients.tracer?.requestOf(this, pool.account),
+    );
     const { database, user, readOnly, own, minorVersion } = wish;
     const settings = settingsOf(new Map([...wish.settings.values].filter(([name]) => name !== aimSetting)));
     const legs = new Legs(
@@ -223,6 +225,9 @@ export class ShardedSession implements LinkOwner, LegOwner {
     }
     if (type !== fe.sync && (this.#request === "skipping" || handler === ignore)) {
       return;
+    }
+    if (type !== fe.flush) {
+      this.client.trace()?.reads(bytes, 0, bytes.length);
     }
     const ends = type === fe.sync || type === fe.query || type === fe.functionCall;
     if (this.#request === "none" && type !== fe.flush) {

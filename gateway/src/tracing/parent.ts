@@ -26,3 +26,18 @@ export function parentIn(bytes: Buffer, start: number, end: number): Parent | un
   const [, traceId = "", spanId = "", flags = ""] = found;
   return { traceId, spanId, traceFlags: Number.parseInt(flags, 16) & 1 };
 }
+
+/** Nothing in it can end a string or a comment that began before it, and leave the text valid. */
+const plainComment = /^\/\*(?:\w+='[\w%.~-]*',?)+\*\/;?$/;
+
+/** For keys of caches: the same for statements that differ only in their trace. */
+export function withoutIds(text: string): string {
+  const at = text.endsWith("'*/") || text.endsWith("'*/;") ? text.lastIndexOf("/*") : -1;
+  if (at < 0 || text.length - at > longestCommentBytes || !plainComment.test(text.slice(at))) {
+    return text;
+  }
+  return (
+    text.slice(0, at) +
+    text.slice(at).replace(/(?<=traceparent='00-)[0-9a-f]{32}-[0-9a-f]{16}/, "0".repeat(49))
+  );
+}

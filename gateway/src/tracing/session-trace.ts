@@ -1,80 +1,32 @@
-/** Notes what a session's request goes through. Spans are made of the notes when the request has ended. */
-import { be } from "@quorate/wire/codec.ts";
-import type { Endpoint } from "../backend/endpoint.ts";
-import type { Statement } from "../backend/statements.ts";
+/** What a session adds to the notes on a request: its waits, statements and commits. */
 import type { Phase } from "../session/phase.ts";
 import type { Session } from "../session/session.ts";
-import { type Parent, parentIn } from "./parent.ts";
-import type { Tracer } from "./tracer.ts";
-
-export type Step = {
-  readonly name: string;
-  readonly startMs: number;
-  readonly endMs: number;
-  readonly server?: Endpoint | undefined;
-  readonly text?: string | undefined;
-};
-
-export type Notes = {
-  readonly startMs: number;
-  readonly steps: Step[];
-  omitted: number;
-  parent: Parent | undefined;
-  error: string | undefined;
-};
+import type { RequestTrace } from "./request-trace.ts";
 
 type Wait = { readonly name: string; readonly startMs: number; readonly term: number | undefined };
 
-const mostSteps = 32;
 const held = "held for a leader";
 
 export class SessionTrace {
+  readonly request: RequestTrace;
+  /** The same, unless this session is a leg: then the sharded session begins and ends requests. */
+  readonly own: RequestTrace | undefined;
   readonly #session: Session;
-  readonly #tracer: Tracer;
-  #notes: Notes | undefined;
+  readonly #shard: string | undefined;
   #wait: Wait | undefined;
-  /** For statements without a comment, such as a driver's COMMIT. */
-  #ofTransaction: Parent | undefined;
-  /** Of a statement that was prepared and has not run yet. */
-  #ofPrepared: Parent | undefined;
 
-  constructor(session: Session, tracer: Tracer) {
+  constructor(session: Session, request: RequestTrace) {
     this.#session = session;
-    this.#tracer = tracer;
-  }
-
-  /** Unless it has begun: a message that had to wait is handled again. */
-  begins(): Notes {
-    const startMs = this.#session.host.nowMs();
-    this.#notes ??= { startMs, steps: [], omitted: 0, parent: undefined, error: undefined };
-    return this.#notes;
-  }
-
-  queries(bytes: Buffer, start: number, end: number): void {
-    this.begins().parent ??= parentIn(bytes, start, end);
-  }
-
-  prepares(bytes: Buffer, start: number, end: number): void {
-    this.#ofPrepared = parentIn(bytes, start, end);
-    this.begins().parent ??= this.#ofPrepared;
-  }
-
-  /** A comment counts for the first execution only. Later ones belong to other traces. */
-  executes(statement: Statement | undefined): void {
-    if (this.#ofPrepared !== undefined && statement?.body.includes(this.#ofPrepared.spanId)) {
-      this.begins().parent ??= this.#ofPrepared;
-      this.#ofPrepared = undefined;
-    }
+    this.#shard = session.link.shard;
+    this.request = request;
+    this.own = session.link.whole === undefined ? request : undefined;
   }
 
   enters({ kind }: Phase): void {
-    if (this.#notes === undefined) {
-      return;
-    }
     this.#endWait();
     const { endpoint, gate } = this.#session.branch.from;
     if (kind === "gone") {
-      this.#fails("client_left");
+      this.own?.clientLeft();
     } else if (kind === "waiting" || kind === "catching up") {
       const forServer = endpoint === undefined || gate.holding ? held : "wait for a connection";
       const name = kind === "waiting" ? forServer : "wait for replay";
@@ -86,58 +38,52 @@ export class SessionTrace {
     if (this.#wait === undefined) {
       return;
     }
-    const { name, startMs, term } = this.#wait;
+    const { startMs, term } = this.#wait;
     const { branch, host } = this.#session;
+    const name = branch.from.endpoint?.term === term ? this.#wait.name : held;
     this.#wait = undefined;
-    this.#add({ name: branch.from.endpoint?.term === term ? name : held, startMs, endMs: host.nowMs() });
+    this.request.add({ name, startMs, endMs: host.nowMs(), shard: this.#shard });
   }
 
-  ran(fingerprint: number, ms: number, failed: boolean): void {
+  ran(fingerprint: number, ms: number): void {
     const { branch, host } = this.#session;
     const endMs = host.nowMs();
     const text = branch.pool.host.queries.get(fingerprint)?.text;
-    this.#add({ name: "execute", startMs: endMs - ms, endMs, server: branch.server?.endpoint, text });
-    if (failed && this.#notes !== undefined) {
-      this.#notes.error = "statement_failed";
-    }
+    const server = branch.server?.endpoint;
+    this.request.add({ name: "execute", startMs: endMs - ms, endMs, shard: this.#shard, server, text });
   }
 
-  #add(step: Step): void {
-    if (this.#notes?.steps.length === mostSteps) {
-      this.#notes.omitted++;
-    } else {
-      this.#notes?.steps.push(step);
+  /** The value of quorate.commit_times has arrived. Its last number is when it was sent. */
+  committed(times: string): void {
+    const [lsn = "", began, ended, sent] = times.split(" ");
+    const { branch, host } = this.#session;
+    const server = branch.server?.endpoint;
+    if (sent === undefined || server === undefined) {
+      return;
     }
+    const offsetMs = host.nowMs() - Number(sent) / 1000;
+    const beganUs = Number(began);
+    this.request.add({
+      name: "commit",
+      startMs: offsetMs + beganUs / 1000,
+      endMs: offsetMs + Number(ended) / 1000,
+      shard: this.#shard,
+      server,
+      commit: /^[1-9]\d*$/.test(lsn) ? { lsn, beganUs, server, host: branch.pool.host } : undefined,
+    });
   }
 
   /** The gateway answers in a server's place. */
   tells(message: Buffer): void {
-    if (message[0] === be.errorResponse) {
-      const fields = message.toString("latin1", 5).split("\0");
-      this.#fails(fields.find((each) => each.startsWith("C"))?.slice(1) ?? "_OTHER");
-    }
-  }
-
-  #fails(error: string): void {
-    if (this.#notes !== undefined) {
-      this.#notes.error = error;
-    }
-    this.ends(false, undefined);
-  }
-
-  /** `countedMs`: what the latency histogram got for this request. */
-  ends(inTransaction: boolean, countedMs: number | undefined): void {
     this.#endWait();
-    const notes = this.#notes;
-    const parent = notes?.parent ?? this.#ofTransaction;
-    this.#notes = undefined;
-    this.#ofTransaction = inTransaction ? parent : undefined;
-    if (notes === undefined) {
-      return;
+    this.own?.tells(message);
+  }
+
+  /** `ms`: what the latency histogram got, if the transaction is over. */
+  answered(inTransaction: boolean, ms: number): void {
+    if (this.request.notes !== undefined && !inTransaction) {
+      this.request.notes.countedMs = ms;
     }
-    const { branch, host } = this.#session;
-    notes.parent = parent;
-    notes.error ??= branch.server?.answers.failed ? "statement_failed" : undefined;
-    this.#tracer.ended(notes, branch.pool.account, host.nowMs(), countedMs);
+    this.own?.ends(inTransaction);
   }
 }

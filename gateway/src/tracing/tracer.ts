@@ -1,46 +1,66 @@
 /** A worker's spans on their way to the collector. Only this file imports OpenTelemetry. */
-import { ROOT_CONTEXT, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
+
+import { ROOT_CONTEXT, type Span, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import { ExportResultCode } from "@opentelemetry/core";
 import { OTLPTraceExporter } from "@opentelemetry/exporter-trace-otlp-proto";
 import { detectResources, envDetector, hostDetector, resourceFromAttributes } from "@opentelemetry/resources";
 import {
   AlwaysOnSampler,
-  BasicTracerProvider,
   BatchSpanProcessor,
   type SpanExporter,
-} from "@opentelemetry/sdk-trace-base";
+  TracerProvider,
+} from "@opentelemetry/sdk-trace";
 import type { Logger } from "@quorate/common";
 import { shownBucketOf } from "../admin/histogram.ts";
 import type { Account } from "../backend/account.ts";
 import type { Config } from "../config.ts";
 import type { Session } from "../session/session.ts";
+import type { Shared } from "../shared.ts";
+import { type Commit, Flushes } from "./flushes.ts";
+import { type Notes, RequestTrace } from "./request-trace.ts";
 import { Sampler } from "./sampler.ts";
-import { type Notes, SessionTrace } from "./session-trace.ts";
+import { SessionTrace } from "./session-trace.ts";
 
 const mostWaitingSpans = 4096;
+
+function kept<Value>(map: WeakMap<object, Value>, key: object, value: Value): Value {
+  map.set(key, value);
+  return value;
+}
 
 export class Tracer {
   readonly spans = { sent: 0, failed: 0, dropped: 0, limited: 0 };
   /** By bucket of the latency histogram, in OpenMetrics' syntax. */
   readonly exemplars = new Map<number, string>();
-  readonly #provider: BasicTracerProvider;
+  readonly #provider: TracerProvider;
   readonly #sampler: Sampler;
   readonly #log: Logger;
+  readonly #shared: Shared;
+  readonly #sessions = new WeakMap<object, SessionTrace>();
+  readonly #requests = new WeakMap<object, RequestTrace>();
+  readonly #flushes = new WeakMap<object, Flushes>();
   #waiting = 0;
   #losing = false;
 
-  constructor({ endpoint, ratio, perSecond }: NonNullable<Config["tracing"]>, log: Logger) {
+  constructor({ endpoint, ratio, perSecond }: NonNullable<Config["tracing"]>, shared: Shared) {
+    const { log } = shared.options;
+    this.#shared = shared;
     this.#log = log;
     this.#sampler = new Sampler(ratio, perSecond);
     const url = endpoint?.replace(/(\/v1\/traces)?\/?$/, "/v1/traces");
     const exporter = this.#counted(new OTLPTraceExporter(url === undefined ? {} : { url }));
     const detected = detectResources({ detectors: [hostDetector, envDetector] });
-    this.#provider = new BasicTracerProvider({
+    this.#provider = new TracerProvider({
       resource: resourceFromAttributes({ "service.name": "quorate-gateway" }).merge(detected),
       sampler: new AlwaysOnSampler(),
       // Small batches: encoding one keeps the worker from its clients.
       spanProcessors: [
-        new BatchSpanProcessor(exporter, { maxQueueSize: mostWaitingSpans, maxExportBatchSize: 64 }),
+        new BatchSpanProcessor({
+          exporter,
+          scheduledDelayMillis: 500,
+          maxQueueSize: mostWaitingSpans,
+          maxExportBatchSize: 64,
+        }),
       ],
     });
     log.info({ ratio, perSecond }, "traces are on");
@@ -73,22 +93,47 @@ export class Tracer {
   }
 
   follow(session: Session): SessionTrace {
-    return new SessionTrace(session, this);
+    return (
+      this.#sessions.get(session) ??
+      kept(
+        this.#sessions,
+        session,
+        new SessionTrace(session, this.requestOf(session.link.whole ?? session, session.branch.pool.account)),
+      )
+    );
   }
 
-  ended(notes: Notes, account: Account, nowMs: number, countedMs: number | undefined): void {
+  requestOf(client: object, account: Account): RequestTrace {
+    return this.#requests.get(client) ?? kept(this.#requests, client, new RequestTrace(this, account));
+  }
+
+  nowMs(): number {
+    return this.#shared.nowMs();
+  }
+
+  #takesRoom(count: number): boolean {
+    if (this.#waiting + count > mostWaitingSpans) {
+      this.spans.dropped += count;
+      this.#loses("the queue is full");
+      return false;
+    }
+    this.#waiting += count;
+    this.#shared.options.transport.began();
+    return true;
+  }
+
+  ended(notes: Notes, account: Account): void {
+    const nowMs = this.nowMs();
+    const { countedMs } = notes;
     const verdict = this.#sampler.decide(notes.parent, Math.random(), nowMs);
     const count = notes.steps.length + 1;
     if (verdict !== "yes") {
       this.spans.limited += verdict === "limited" ? count : 0;
       return;
     }
-    if (this.#waiting + count > mostWaitingSpans) {
-      this.spans.dropped += count;
-      this.#loses("the queue is full");
+    if (!this.#takesRoom(count)) {
       return;
     }
-    this.#waiting += count;
     const traceId = this.#record(notes, account, nowMs);
     if (countedMs !== undefined) {
       this.exemplars.set(
@@ -101,7 +146,7 @@ export class Tracer {
   #record({ parent, steps, startMs, error, omitted }: Notes, account: Account, endMs: number): string {
     const tracer = this.#provider.getTracer("quorate");
     const offsetMs = Date.now() - performance.now();
-    const text = steps.find((step) => step.text)?.text;
+    const text = steps.find((step) => step.text && step.shard === undefined)?.text;
     const attributes = {
       "db.system.name": "postgresql",
       "db.namespace": account.database,
@@ -125,11 +170,16 @@ export class Tracer {
           "db.query.text": step.text,
           "server.address": server?.host,
           "server.port": server?.port,
+          "quorate.shard": step.shard,
           "quorate.node": server?.node,
           "quorate.term": server?.term,
         },
       };
-      tracer.startSpan(step.name, options, inside).end(offsetMs + step.endMs);
+      const span = tracer.startSpan(step.name, options, inside);
+      span.end(offsetMs + step.endMs);
+      if (step.commit !== undefined) {
+        this.#addFlushes(step.commit, span, options.startTime);
+      }
     }
     if (error !== undefined) {
       request.setStatus({ code: SpanStatusCode.ERROR });
@@ -138,8 +188,27 @@ export class Tracer {
     return request.spanContext().traceId;
   }
 
+  #addFlushes(commit: Commit, parent: Span, startTime: number): void {
+    const inside = trace.setSpanContext(ROOT_CONTEXT, parent.spanContext());
+    const flushes =
+      this.#flushes.get(commit.host) ?? kept(this.#flushes, commit.host, new Flushes(commit.host));
+    const asks = flushes.find(commit, (node, ms) => {
+      if (!this.#takesRoom(1)) {
+        return;
+      }
+      const name = `${node === commit.server.node ? "leader" : "follower"} flush ${node}`;
+      const attributes = { "quorate.node": node };
+      const span = this.#provider.getTracer("quorate").startSpan(name, { startTime, attributes }, inside);
+      if (ms === undefined) {
+        span.setAttribute("error.type", "not_acknowledged").setStatus({ code: SpanStatusCode.ERROR });
+      }
+      span.end(ms === undefined ? Date.now() : startTime + ms);
+    });
+    this.spans.dropped += asks ? 0 : 1;
+  }
+
   /** Sends what waits. A failure has been counted and logged. */
   async flush(): Promise<void> {
-    await this.#provider.forceFlush().catch(() => undefined);
+    await this.#provider.forceFlush({ timeoutMillis: 1000 }).catch(() => undefined);
   }
 }

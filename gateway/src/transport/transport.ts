@@ -25,6 +25,7 @@ export interface Link {
   readonly peer: string;
   /** Only if it is no connection, but the way of a sharded session to one of its shards. */
   readonly whole?: WholeSession;
+  readonly shard?: string;
 }
 
 /** What the part of a sharded session on one shard must know of the whole. */

@@ -31,6 +31,7 @@ import {
 } from "./program-parts.ts";
 import { addRest } from "./program-rest.ts";
 import { addShards } from "./program-shards.ts";
+import { addTracing } from "./program-tracing.ts";
 import { addWorkflows } from "./program-workflows.ts";
 import { speakTo } from "./voice.ts";
 
@@ -71,6 +72,7 @@ export function buildProgram(exit: Exit): Command {
   addOperations(program);
   addBackups(program);
   addRest(program);
+  addTracing(program);
   addShards(program);
   addImport(program, exit);
   addWorkflows(program, exit);

@@ -273,6 +273,7 @@ const notWithTwin = [
   "checkSettings",
   "putSettings",
   "putRest",
+  "tracing",
   "invite",
   "markNode",
   "usePostgres",
@@ -335,6 +336,13 @@ function allHandlers(parts: OperationParts): OperationHandlers {
           return { invitations, record: { ...record, rest: { settings, sealed } } };
         })
         .then(done),
+
+    async tracing({ settings }) {
+      const record = await (settings === undefined
+        ? keeper.refresh()
+        : keeper.change((stored) => ({ ...stored, record: { ...stored.record, tracing: settings } })));
+      return { settings: record.tracing ?? null };
+    },
 
     invite: (request) => invite(parts, request),
     markNode: ({ id, as }) =>

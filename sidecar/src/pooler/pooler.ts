@@ -12,6 +12,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { killLeftover, type Logger, type PostgresOwner, Supervised, watchTlsFiles } from "@quorate/common";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
+import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { restConfigSchema, restFiles } from "@quorate/config/rest-config.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
@@ -35,6 +36,7 @@ export type PoolerOptions = {
   readonly status: () => NodeStatus;
   readonly recorded: () => readonly RecordedNode[];
   readonly rest: () => ClusterRecord["rest"];
+  readonly tracing: () => ClusterRecord["tracing"];
   readonly twin: () => TwinState | undefined;
   /** Gets the lines of its log; without it they go to our standard output. */
   readonly wrote: ((line: string) => void) | undefined;
@@ -129,7 +131,13 @@ export class Pooler {
       this.#sidecars = sidecarsOf(config, ruleset, recorded);
     }
     const { rest, hasNewSecrets } = this.#writeRest();
-    const wanted = { ...poolerConfig(config, this.#sidecars, owner?.name), upgrade: this.#upgrade, rest };
+    const tracing = tracingSchema.strip().safeParse(this.#options.tracing()).data;
+    const wanted = {
+      ...poolerConfig(config, this.#sidecars, owner?.name),
+      upgrade: this.#upgrade,
+      rest,
+      tracing,
+    };
     const text = `${JSON.stringify(wanted, undefined, 2)}\n`;
     const copied = this.#copySecrets();
     return this.#files.write(poolerFiles.config, text) || copied || hasNewSecrets;

@@ -19,7 +19,7 @@ export interface Place {
   put(settings: Settings | null, secrets?: RestSecrets): Promise<boolean>;
 }
 
-function replace(
+export function replace(
   file: string,
   text: string,
   { mode, uid, gid }: { mode: number; uid: number; gid: number },

@@ -1,0 +1,127 @@
+/** Notes on a client's present request, from all of its shards. Spans are made of them when the request has ended. */
+import { be, fe, int32, txIdle } from "@quorate/wire/codec.ts";
+import type { Account } from "../backend/account.ts";
+import type { Endpoint } from "../backend/endpoint.ts";
+import type { Statement } from "../backend/statements.ts";
+import type { Commit } from "./flushes.ts";
+import { type Parent, parentIn } from "./parent.ts";
+import type { Tracer } from "./tracer.ts";
+
+export type Step = {
+  readonly name: string;
+  readonly startMs: number;
+  readonly endMs: number;
+  readonly shard: string | undefined;
+  readonly server?: Endpoint | undefined;
+  readonly text?: string | undefined;
+  readonly commit?: Commit | undefined;
+};
+
+export type Notes = {
+  readonly startMs: number;
+  readonly steps: Step[];
+  omitted: number;
+  parent: Parent | undefined;
+  error: string | undefined;
+  /** What the latency histogram got. */
+  countedMs: number | undefined;
+};
+
+const mostSteps = 64;
+
+export class RequestTrace {
+  readonly #tracer: Tracer;
+  readonly #account: Account;
+  #notes: Notes | undefined;
+  /** For statements without a comment, such as a driver's COMMIT. */
+  #ofTransaction: Parent | undefined;
+  /** Of a statement that was prepared and has not run yet. */
+  #ofPrepared: Parent | undefined;
+
+  constructor(tracer: Tracer, account: Account) {
+    this.#tracer = tracer;
+    this.#account = account;
+  }
+
+  get notes(): Notes | undefined {
+    return this.#notes;
+  }
+
+  /** Unless it has begun: a message that had to wait is handled again. */
+  begins(): Notes {
+    this.#notes ??= {
+      startMs: this.#tracer.nowMs(),
+      steps: [],
+      omitted: 0,
+      parent: undefined,
+      error: undefined,
+      countedMs: undefined,
+    };
+    return this.#notes;
+  }
+
+  /** The client's messages in [start, end). */
+  reads(bytes: Buffer, start: number, end: number): void {
+    const notes = this.begins();
+    for (let at = start; at + 5 <= end; ) {
+      const next = Math.min(end, at + 1 + Math.max(4, int32(bytes, at + 1)));
+      if (bytes[at] === fe.query) {
+        notes.parent ??= parentIn(bytes, at + 5, next - 1);
+      } else if (bytes[at] === fe.parse) {
+        const text = bytes.indexOf(0, at + 5) + 1;
+        const stop = bytes.indexOf(0, text);
+        this.#ofPrepared = text > at && stop < next ? parentIn(bytes, text, stop) : undefined;
+        notes.parent ??= this.#ofPrepared;
+      }
+      at = next;
+    }
+  }
+
+  /** A comment counts for the first execution only. Later ones belong to other traces. */
+  executes(statement: Statement | undefined): void {
+    if (this.#notes && this.#ofPrepared && statement?.body.includes(this.#ofPrepared.spanId)) {
+      this.#notes.parent ??= this.#ofPrepared;
+      this.#ofPrepared = undefined;
+    }
+  }
+
+  add(step: Step): void {
+    if (this.#notes && this.#notes.steps.length >= (step.commit ? 2 * mostSteps : mostSteps)) {
+      this.#notes.omitted++;
+    } else {
+      this.#notes?.steps.push(step);
+    }
+  }
+
+  /** The client gets this message. */
+  tells(bytes: Buffer, start = 0): void {
+    if (bytes[start] === be.readyForQuery) {
+      this.ends(bytes[start + 5] !== txIdle);
+    } else if (bytes[start] === be.error) {
+      const fields = bytes.toString("latin1", start + 5, start + 100).split("\0");
+      this.fails(fields.find((each) => each.startsWith("C"))?.slice(1) ?? "_OTHER");
+    }
+  }
+
+  fails(error: string): void {
+    if (this.#notes !== undefined) {
+      this.#notes.error ??= error;
+    }
+  }
+
+  ends(inTransaction: boolean): void {
+    const notes = this.#notes;
+    const parent = notes?.parent ?? this.#ofTransaction;
+    this.#notes = undefined;
+    this.#ofTransaction = inTransaction ? parent : undefined;
+    if (notes !== undefined) {
+      notes.parent = parent;
+      this.#tracer.ended(notes, this.#account);
+    }
+  }
+
+  clientLeft(): void {
+    this.fails("client_left");
+    this.ends(false);
+  }
+}

@@ -1,0 +1,58 @@
+/** Loads OpenTelemetry, if the configuration or the environment asks for traces. */
+import { isDeepStrictEqual } from "node:util";
+import { tracingSchema } from "@quorate/config/gateway-config.ts";
+import { clustersOf } from "../admin/clusters.ts";
+import { type Config, ConfigError } from "../config.ts";
+import type { Worker } from "../worker.ts";
+import type { Tracer } from "./tracer.ts";
+
+export function tracingOf({ tracing }: Pick<Config, "tracing">, env = process.env): Config["tracing"] {
+  if (env["OTEL_SDK_DISABLED"]?.toLowerCase() === "true" || env["OTEL_TRACES_EXPORTER"] === "none") {
+    return undefined;
+  }
+  if (tracing !== undefined || env["OTEL_TRACES_EXPORTER"] !== "otlp") {
+    return tracing;
+  }
+  const ratio = env["OTEL_TRACES_SAMPLER_ARG"];
+  const { data } = tracingSchema.safeParse(ratio ? { ratio: Number(ratio) } : {});
+  if (data === undefined) {
+    throw new ConfigError(`OTEL_TRACES_SAMPLER_ARG is "${ratio}": set it to a number from 0 to 1`);
+  }
+  return data;
+}
+
+/** A worker's switch. */
+export class Tracing {
+  tracer: Tracer | undefined;
+  #settings: Config["tracing"];
+
+  async follow(worker: Worker): Promise<void> {
+    const settings = tracingOf(worker.config);
+    if (isDeepStrictEqual(settings, this.#settings)) {
+      return;
+    }
+    this.#settings = settings;
+    const loaded = settings && (await import("./tracer.ts"));
+    if (this.#settings !== settings) {
+      return;
+    }
+    const before = this.tracer;
+    this.tracer = settings && loaded && new loaded.Tracer(settings, worker.shared);
+    if (before === undefined || this.tracer === undefined) {
+      worker.options.transport.turn(() => renewConnections(worker));
+    }
+    await before?.flush();
+  }
+}
+
+/** A connection asks for the times of commits when it begins. */
+function renewConnections(worker: Worker): void {
+  for (const pool of clustersOf(worker).flatMap(({ pools }) => [...pools.values()])) {
+    for (const server of pool.servers) {
+      server.state.outdate();
+    }
+    for (const server of [...pool.idle]) {
+      server.dismiss();
+    }
+  }
+}

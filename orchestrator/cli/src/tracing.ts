@@ -1,0 +1,62 @@
+/** quorate tracing on, off and show. The settings are kept where those of REST are. */
+import { readFileSync, statSync } from "node:fs";
+import { livePid, sendSignal } from "@quorate/common";
+import { tracingSchema } from "@quorate/config/gateway-config.ts";
+import { type OpenCluster, paths } from "./cluster/files.ts";
+import { findWhole, type Target } from "./cluster/target.ts";
+import { bad } from "./machine/places.ts";
+import { replace, type Settings } from "./rest/places.ts";
+import { askLeader } from "./sightings.ts";
+import { answer, say } from "./voice.ts";
+
+export async function switchOn(
+  endpoint: string,
+  options: Target & { ratio?: number; perSecond?: number },
+): Promise<void> {
+  const { data, error } = tracingSchema.safeParse({
+    endpoint,
+    ratio: options.ratio,
+    perSecond: options.perSecond,
+  });
+  if (error !== undefined) {
+    throw bad(error.issues.map(({ path, message }) => `${path.join(".")}: ${message}`).join("; "));
+  }
+  await run(options, data);
+}
+
+/** `wanted`: null is off. Without it nothing changes. */
+export async function run(target: Target, wanted?: Settings | null): Promise<void> {
+  const settings = await exchange(await findWhole(target), wanted);
+  const lines = Object.entries(settings ?? {}).map(([name, value]) => `${name} = ${value}`);
+  say([`Traces are ${settings === null ? "off" : "on"}.`, ...lines].join("\n"));
+  answer({ settings });
+}
+
+async function exchange(cluster: OpenCluster, settings?: Settings | null): Promise<Settings | null> {
+  const { gateways, nodes } = cluster.file;
+  if (cluster.remote !== true && gateways.length > 0) {
+    return gateways.map(({ id }) => inFile(cluster.dir, id, settings))[0] ?? null;
+  }
+  if (nodes.every(({ ports }) => ports.pooler === undefined)) {
+    throw bad('this cluster runs no gateway itself: set "tracing" in the file of yours');
+  }
+  return (await askLeader(cluster, "tracing", { settings })).settings;
+}
+
+function inFile(dir: string, id: string, settings?: Settings | null): Settings | null {
+  const file = paths.gatewayConfig(dir, id);
+  const config = JSON.parse(readFileSync(file, "utf8"));
+  if (settings === undefined) {
+    return config.tracing ?? null;
+  }
+  replace(
+    file,
+    `${JSON.stringify({ ...config, tracing: settings ?? undefined }, undefined, 2)}\n`,
+    statSync(file),
+  );
+  const pid = livePid(paths.gatewayPid(dir, id), file);
+  if (pid !== undefined) {
+    sendSignal(pid, "SIGHUP");
+  }
+  return settings;
+}
