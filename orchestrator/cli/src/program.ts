@@ -32,6 +32,7 @@ import {
 import { addRest } from "./program-rest.ts";
 import { addShards } from "./program-shards.ts";
 import { addTracing } from "./program-tracing.ts";
+import { addWeb } from "./program-web.ts";
 import { addWorkflows } from "./program-workflows.ts";
 import { speakTo } from "./voice.ts";
 
@@ -76,6 +77,7 @@ export function buildProgram(exit: Exit): Command {
   addShards(program);
   addImport(program, exit);
   addWorkflows(program, exit);
+  addWeb(program);
   return program;
 }
 
