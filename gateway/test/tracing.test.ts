@@ -102,6 +102,15 @@ t.test("a full pool and a missing leader are different waits", async (t) => {
   t.match(await held, { spans: 3, text: /held for a leader/ });
 });
 
+t.test("a new trace id needs no new parse", async (t) => {
+  const { facts } = gateway.worker.pools;
+  const before = facts.counts.parses;
+  for (const digit of "123") {
+    await client.query(`show work_mem ${comment("00").replace(id, digit.repeat(32))}`);
+  }
+  t.equal(facts.counts.parses - before, 1);
+});
+
 t.test("only OpenMetrics has exemplars", async (t) => {
   const get = async (accept: string) =>
     (await fetch(`http://127.0.0.1:${gateway.metricsPort}/metrics`, { headers: { accept } })).text();

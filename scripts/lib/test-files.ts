@@ -38,6 +38,7 @@ export function allTestFiles(): string[] {
  */
 export const longForms: Readonly<Record<string, readonly string[]>> = {
   "gateway/test/imports.test.ts": ["tests/import-gateway.test.ts"],
+  "gateway/test/tracing.test.ts": ["tests/tracing.test.ts"],
   "gateway/test/rest.test.ts": ["tests/rest-cluster.test.ts"],
   "gateway/test/shards.test.ts": ofShards,
   "materializer/test/shard-mover.test.ts": [
