@@ -61,6 +61,7 @@ test("a slow follower and a failover can be seen", async (t) => {
   cluster.killPostgres(leader);
   await poll(async () => (await client.query(`select 1 ${read.comment}`)) && read.named(/held/).length > 0, {
     what: "a request that was held",
+    intervalMs: 15,
     timeoutMs: 30_000,
   });
   t.comment(shown(read.named(/held/)));

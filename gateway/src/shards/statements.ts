@@ -106,6 +106,8 @@ export class Texts {
   #known = new Map<string, readonly Parsed[]>();
   #older = new Map<string, readonly Parsed[]>();
   #characters = 0;
+  /** A text with a trace id never comes again after its request. It must not displace those that do. */
+  #traced: { readonly text: string; readonly statements: readonly Parsed[] | undefined } | undefined;
 
   /** Undefined: it can't be parsed. */
   async statementsOf(text: string): Promise<readonly Parsed[] | undefined> {
@@ -120,6 +122,11 @@ export class Texts {
     const known = this.#known.get(text);
     if (known !== undefined) {
       return known;
+    }
+    if (text.length < keptCharacters / 4 && text.includes("traceparent='")) {
+      const last = this.#traced?.text === text ? this.#traced.statements : undefined;
+      this.#traced = { text, statements: last ?? read(text) };
+      return this.#traced.statements;
     }
     const statements = this.#older.get(text) ?? read(text);
     if (statements !== undefined && text.length < keptCharacters / 4) {

@@ -33,14 +33,13 @@ export async function run(target: Target, wanted?: Settings | null): Promise<voi
 }
 
 async function exchange(cluster: OpenCluster, settings?: Settings | null): Promise<Settings | null> {
-  const { gateways, nodes } = cluster.file;
-  if (cluster.remote !== true && gateways.length > 0) {
-    return gateways.map(({ id }) => inFile(cluster.dir, id, settings))[0] ?? null;
-  }
-  if (nodes.every(({ ports }) => ports.pooler === undefined)) {
+  const own = cluster.remote === true ? [] : cluster.file.gateways;
+  const onNodes = cluster.file.nodes.some(({ ports }) => ports.pooler !== undefined);
+  if (!onNodes && own.length === 0) {
     throw bad('this cluster runs no gateway itself: set "tracing" in the file of yours');
   }
-  return (await askLeader(cluster, "tracing", { settings })).settings;
+  const recorded = onNodes ? (await askLeader(cluster, "tracing", { settings })).settings : null;
+  return own.map(({ id }) => inFile(cluster.dir, id, settings))[0] ?? recorded;
 }
 
 function inFile(dir: string, id: string, settings?: Settings | null): Settings | null {
