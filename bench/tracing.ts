@@ -1,4 +1,5 @@
 /** Processor time of a gateway for each request, with and without traces. An argument names another gateway's main.ts. */
+
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -8,7 +9,12 @@ import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { freePort, poll, run } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { Command } from "commander";
 
+const { args } = new Command("npm run bench:tracing --")
+  .description("processor time of a gateway, with and without traces")
+  .argument("[main...]", "main.ts of other gateways to compare with")
+  .parse();
 const [clients, each, rounds] = [8, 4000, 5];
 const ours = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
 const collectorPort = await freePort();
@@ -18,7 +24,7 @@ const collector = createServer((request, response) => {
 const endpoint = `http://127.0.0.1:${collectorPort}`;
 const all = { endpoint, ratio: 1, perSecond: 1e9 };
 const cases: { name: string; main?: string; tracing?: object }[] = [
-  ...process.argv.slice(2).map((main) => ({ name: "other", main })),
+  ...args.map((main) => ({ name: "other", main })),
   { name: "off" },
   { name: "on, none sampled", tracing: { endpoint, ratio: 0 } },
   { name: "all sampled", tracing: all },
@@ -29,7 +35,7 @@ const postgres = await startPostgres();
 const dir = mkdtempSync(path.join(tmpdir(), "quorate-tracing-"));
 writeFileSync(`${dir}/load.sql`, "select 1");
 const load = (port: number, count: number) =>
-  run(path.join(postgres.build.binDir, "pgbench"), [
+  run(path.join(postgres.build.bin, "pgbench"), [
     "-n",
     "-Mprepared",
     `-f${dir}/load.sql`,

@@ -32,6 +32,7 @@ export class ServerLogin {
   readonly reader: boolean;
   #scram: ScramClient | undefined;
   #verified = false;
+  #outdated = false;
 
   constructor(keys: Secret | undefined, reader = false) {
     this.#keys = keys;
@@ -60,6 +61,15 @@ export class ServerLogin {
   /** Of the process at the other end. */
   get processId(): number {
     return this.#cancelKey === undefined ? 0 : int32(this.#cancelKey, 0);
+  }
+
+  /** A new login would have other options. The connection ends when its client gives it back. */
+  get outdated(): boolean {
+    return this.#outdated;
+  }
+
+  outdate(): void {
+    this.#outdated = true;
   }
 
   static startup(parameters: ReadonlyMap<string, string>): Buffer {

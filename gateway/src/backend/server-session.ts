@@ -16,7 +16,6 @@ export class ServerSession {
   #reported: Reported = nothingReported;
   #settingsChanged = false;
   #usedTemp = false;
-  #outdated = false;
   #leftForGood = false;
   #shownLsn = 0n;
 
@@ -83,15 +82,6 @@ export class ServerSession {
 
   noteLeftForGood(): void {
     this.#leftForGood = true;
-  }
-
-  /** It began with other options than a new one would, and ends when its client gives it back. */
-  get outdated(): boolean {
-    return this.#outdated;
-  }
-
-  outdate(): void {
-    this.#outdated = true;
   }
 
   takeChange(): boolean {

@@ -264,7 +264,7 @@ export class Branch implements Waiter {
     if (this.session.input.pausedForServer) {
       this.session.input.serverDrained();
     }
-    if (server.state.outdated || (server.state.usedTemp && hasTempBuffers(server))) {
+    if (server.login.outdated || (server.state.usedTemp && hasTempBuffers(server))) {
       server.dismiss();
     } else {
       server.owner.release(server);

@@ -23,8 +23,12 @@ export function tracingOf({ tracing }: Pick<Config, "tracing">, env = process.en
 
 /** A worker's switch. */
 export class Tracing {
-  tracer: Tracer | undefined;
+  #tracer: Tracer | undefined;
   #settings: Config["tracing"];
+
+  get tracer(): Tracer | undefined {
+    return this.#tracer;
+  }
 
   async follow(worker: Worker): Promise<void> {
     const settings = tracingOf(worker.config);
@@ -36,9 +40,9 @@ export class Tracing {
     if (this.#settings !== settings) {
       return;
     }
-    const before = this.tracer;
-    this.tracer = settings && loaded && new loaded.Tracer(settings, worker.shared);
-    if (before === undefined || this.tracer === undefined) {
+    const before = this.#tracer;
+    this.#tracer = settings && loaded && new loaded.Tracer(settings, worker.shared);
+    if (before === undefined || this.#tracer === undefined) {
       worker.options.transport.turn(() => renewConnections(worker));
     }
     await before?.flush();
@@ -49,7 +53,7 @@ export class Tracing {
 function renewConnections(worker: Worker): void {
   for (const pool of clustersOf(worker).flatMap(({ pools }) => [...pools.values()])) {
     for (const server of pool.servers) {
-      server.state.outdate();
+      server.login.outdate();
     }
     for (const server of [...pool.idle]) {
       server.dismiss();
