@@ -236,6 +236,7 @@ export class Worker {
   }
 
   close(): void {
+    this.options.tracing?.tracer?.close();
     this.#stopServing();
     this.options.transport.turn(() => this.#relays.close());
   }

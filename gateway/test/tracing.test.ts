@@ -123,3 +123,12 @@ t.test("spans that the collector refuses are counted", async (t) => {
   await exported(client.query(`select 1 ${comment()}`));
   t.match(await gateway.metrics(), /outcome="failed"\} 2/);
 });
+
+t.test("a closed gateway gives up its spans", async (t) => {
+  const closing = await startTestGateway(server, { tracing });
+  await (await closing.client()).query(`select 1 ${comment()}`);
+  await closing.close();
+  received = "";
+  await closing.worker.options.tracing?.tracer?.flush();
+  t.equal(received, "");
+});

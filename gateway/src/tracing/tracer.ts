@@ -41,6 +41,7 @@ export class Tracer {
   readonly #flushes = new WeakMap<object, Flushes>();
   #waiting = 0;
   #losing = false;
+  #closed = false;
 
   constructor({ endpoint, ratio, perSecond }: NonNullable<Config["tracing"]>, shared: Shared) {
     const { log } = shared.options;
@@ -70,18 +71,20 @@ export class Tracer {
     return {
       shutdown: () => exporter.shutdown(),
       export: (spans, done) =>
-        exporter.export(spans, (result) => {
-          this.#waiting -= spans.length;
-          const sent = result.code === ExportResultCode.SUCCESS;
-          this.spans[sent ? "sent" : "failed"] += spans.length;
-          if (!sent) {
-            this.#loses(String(result.error));
-          } else if (this.#losing && this.#waiting < mostWaitingSpans / 2) {
-            this.#losing = false;
-            this.#log.info("the collector takes spans again");
-          }
-          done(result);
-        }),
+        this.#closed
+          ? done({ code: ExportResultCode.FAILED })
+          : exporter.export(spans, (result) => {
+              this.#waiting -= spans.length;
+              const sent = result.code === ExportResultCode.SUCCESS;
+              this.spans[sent ? "sent" : "failed"] += spans.length;
+              if (!sent) {
+                this.#loses(String(result.error));
+              } else if (this.#losing && this.#waiting < mostWaitingSpans / 2) {
+                this.#losing = false;
+                this.#log.info("the collector takes spans again");
+              }
+              done(result);
+            }),
     };
   }
 
@@ -205,6 +208,11 @@ export class Tracer {
       span.end(ms === undefined ? Date.now() : startTime + ms);
     });
     this.spans.dropped += asks ? 0 : 1;
+  }
+
+  /** Gives up what waits. Attempts at a dead collector would keep the process alive for minutes. */
+  close(): void {
+    this.#closed = true;
   }
 
   /** Sends what waits. A failure has been counted and logged. */

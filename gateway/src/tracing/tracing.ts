@@ -46,6 +46,7 @@ export class Tracing {
       worker.options.transport.turn(() => renewConnections(worker));
     }
     await before?.flush();
+    before?.close();
   }
 }
 
