@@ -1,5 +1,7 @@
 /** What monitoring asks over HTTP: /metrics, authenticated as for sidecars, and /health, which is open to everybody. */
+
 import {
+  exposition,
   type GuardedHttp,
   type GuardedHttpOptions,
   type Logger,
@@ -84,7 +86,9 @@ function optionsOf(config: Config, { metrics, healthy, log }: Monitored): Guarde
     token: secret && (() => secret.value),
     onError: (error) => log.warn({ error }, "a request over HTTP failed"),
     routes: {
-      "/metrics": { answer: async () => ({ type: "text/plain; version=0.0.4", body: await metrics() }) },
+      "/metrics": {
+        answer: async (_known, _body, accept = "") => exposition(await metrics(), accept),
+      },
       "/health": {
         open: true,
         answer: () =>

@@ -231,10 +231,12 @@ export class Worker {
       this.options.transport.turn(() => this.#sweep());
       await new Promise((resolve) => setTimeout(resolve, lookAgainMs));
     }
+    await this.options.tracing?.tracer?.flush();
     this.close();
   }
 
   close(): void {
+    this.options.tracing?.tracer?.close();
     this.#stopServing();
     this.options.transport.turn(() => this.#relays.close());
   }

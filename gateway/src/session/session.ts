@@ -2,6 +2,7 @@
 
 import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
+import type { SessionTrace } from "../tracing/session-trace.ts";
 import { deadLink, type Link, type LinkOwner } from "../transport/transport.ts";
 import { Activity } from "./activity.ts";
 import { Branch } from "./branch.ts";
@@ -54,6 +55,10 @@ export class Session implements LinkOwner {
     this.#phase = greeting(greeted);
   }
 
+  get trace(): SessionTrace | undefined {
+    return this.host.tracer?.follow(this);
+  }
+
   get plain(): boolean {
     return true;
   }
@@ -87,6 +92,7 @@ export class Session implements LinkOwner {
 
   to(phase: Phase): void {
     this.#phase = step(this.#phase, phase);
+    this.trace?.enters(phase);
   }
 
   get gone(): boolean {
@@ -146,6 +152,7 @@ export class Session implements LinkOwner {
   // --- its connection
 
   send(bytes: Buffer): void {
+    this.trace?.tells(bytes);
     this.#link.send(bytes, 0, bytes.length);
   }
 
