@@ -35,5 +35,5 @@ t.test("gateways restart only for settings that they can't read again", async (t
     return gatewayDeployment(owner, { ...roster, spec }).spec?.template;
   };
   t.strictSame(podWith({ pool: { size: 5 } }), podWith({}));
-  t.strictNotSame(podWith({ tracing: {} }), podWith({}));
+  t.strictNotSame(podWith({ workers: 2 }), podWith({}));
 });

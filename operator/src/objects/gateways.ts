@@ -104,7 +104,7 @@ export function gatewayDeployment(
     },
   });
   // All else is read again while the gateway runs.
-  const print = printOf([major, settings["workers"], settings["transport"], settings["tracing"]]);
+  const print = printOf([major, settings["workers"], settings["transport"]]);
   return {
     metadata: owned(owner, suffixes.gateway, part),
     spec: {
