@@ -194,6 +194,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
           status,
           recorded: () => keeper.record.nodes,
           rest: () => keeper.record.rest,
+          tracing: () => keeper.record.tracing,
           twin: () => twin.state,
           wrote,
           logger,
