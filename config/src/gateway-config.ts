@@ -1,6 +1,7 @@
 /** gateway.json: every value has a default and a bound (docs/gateway-config.md explains them). */
 import { isIP } from "node:net";
 import { z } from "zod";
+import { tenantLimits } from "./fleet-map.ts";
 import { restConfigSchema } from "./rest-config.ts";
 
 const port = z.int().min(0).max(65_535);
@@ -83,6 +84,26 @@ export const gatewayConfigSchema = z.strictObject({
     .array(shard)
     .max(63)
     .refine((all) => new Set(all.map(({ name }) => name)).size === all.length, "must differ in their names")
+    .optional(),
+  /** It serves the tenants of a fleet. `server` or `sidecars` above name the fleet's own cluster, which has the map. */
+  fleet: z
+    .strictObject({
+      keyFile: z.string(),
+      mapFile: z.string().default("fleet-map.json"),
+      /** A client that asks for `TENANT.domain` by SNI gets that tenant. */
+      domain: z
+        .string()
+        .regex(/^([a-z0-9-]+\.)*[a-z0-9-]+$/, "must be a host name in lower case")
+        .optional(),
+      /** A tenant without clients is let go after this time. */
+      idleMs: ms.default(60_000),
+      /** For tenants whose entry names none. */
+      clients: tenantLimits.clients.default(1_000),
+      servers: tenantLimits.servers.default(50),
+      /** Tenants that may be woken within a minute without a successful login: in all, and by one address. */
+      wakes: z.int().min(1).max(100_000).default(100),
+      wakesPerAddress: z.int().min(1).max(100_000).default(10),
+    })
     .optional(),
   /** What it shows to sidecars, PEM files; they must show a certificate of the same authority. */
   sidecarTls: z.strictObject({ ca: z.string(), cert: z.string(), key: z.string() }).optional(),
