@@ -52,6 +52,7 @@ const requestTimeoutMs = 5_000;
 /** How much strangers can have of us: so many connections, for so long, with headers of this length. */
 const mostConnections = 200;
 const mostBodyBytes = 8_192;
+const mostOperatorBytes = 1 << 20;
 const limits = {
   requestTimeout: requestTimeoutMs,
   headersTimeout: requestTimeoutMs,
@@ -178,7 +179,9 @@ async function answer(options: GuardedHttpOptions, request: IncomingMessage): Pr
     return text(403, "this needs an operator's certificate\n");
   }
   if (route?.posted === true) {
-    return request.method === "POST" && Number(request.headers["content-length"]) <= mostBodyBytes
+    return request.method === "POST" &&
+      Number(request.headers["content-length"]) <=
+        (route.forOperators === true ? mostOperatorBytes : mostBodyBytes)
       ? await route.answer(known, Buffer.concat(await request.toArray().catch(() => [])).toString("utf8"))
       : text(405, "only POST with a short body is allowed\n");
   }

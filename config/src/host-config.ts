@@ -76,6 +76,7 @@ export function hostPaths(dir: string) {
   return {
     config: at("host.json"),
     tls: { ca: at("tls/ca.pem"), cert: at("tls/cert.pem"), key: at("tls/key.pem") },
+    fleetKey: at("tls/fleet.key"),
     mapPassword: at("tls/map.password"),
     /** An empty file for each cluster whose node is complete, and shall be served. */
     served: at("served"),
@@ -84,6 +85,7 @@ export function hostPaths(dir: string) {
     pidFile: (program: "agent" | "sidecars" | "orchestrators") => at(`${program}.pid`),
     log: (program: string) => at("log", `${program}.log`),
     gateway: at("gateway"),
+    map: at("map.json"),
   };
 }
 

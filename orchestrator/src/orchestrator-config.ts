@@ -9,6 +9,8 @@ import { orchestratorErrors } from "./error-codes.ts";
 
 const addressSchema = z.string().regex(/^[^\s:]+:\d{1,5}$/, "must be host:port of a sidecar's gRPC service");
 
+export const usualSilentMs = 600;
+
 export const orchestratorConfigSchema = z.strictObject({
   cluster: z.string().min(1),
   id: z.string().regex(/^[a-z][a-z0-9_-]{0,62}$/),
@@ -25,7 +27,7 @@ export const orchestratorConfigSchema = z.strictObject({
   httpPort: z.number().int().min(1).max(65_535),
   nodes: z.array(addressSchema).min(1),
   /** After this time of silence a leader is replaced. Members hear from it every 125 ms. */
-  silentMs: z.number().int().min(500).max(60_000).default(600),
+  silentMs: z.number().int().min(500).max(60_000).default(usualSilentMs),
   /** The upper limit of the hosts' strain, which adds to the patience. 0: the patience is fixed. */
   mostStrainMs: z.number().int().min(0).max(60_000).default(defaultDetectorOptions.mostStrainMs),
   /** So many leader changes within a minute before inferred reasons need more and more patience (a flapping link). */

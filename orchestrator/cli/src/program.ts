@@ -17,6 +17,7 @@ import {
 } from "./cluster/plan.ts";
 import { findCluster, findShardOrHome, isForAllShards, type Target } from "./cluster/target.ts";
 import type { OperatorAction } from "./node-control.ts";
+import { addFleet } from "./program-fleet.ts";
 import { addImport } from "./program-import.ts";
 import { addMachines } from "./program-machines.ts";
 import { addOperations } from "./program-operations.ts";
@@ -78,6 +79,7 @@ export function buildProgram(exit: Exit): Command {
   addImport(program, exit);
   addWorkflows(program, exit);
   addWeb(program);
+  addFleet(program);
   return program;
 }
 

@@ -75,8 +75,7 @@ export async function restoreFirstNode({ source, found, into, check, say, shard 
           found.plan.target.kind === "name" ? found.plan.target.name : undefined,
         );
       }
-      await leavePublishers(client);
-      settings = withoutJobs(await becomeOther(client, into), into);
+      settings = await leaveOriginal(client, into);
       if (check) {
         await checkContents(into.postgres.binDir, client, owner, new AbortController().signal);
         say("amcheck finds nothing");
@@ -90,13 +89,31 @@ export async function restoreFirstNode({ source, found, into, check, say, shard 
   } else if (lastCommit !== "unknown") {
     say(`the last restored commit: ${lastCommit}`);
   }
+  return { identity: await finishFirstNode(into, owner, shard?.born), settings };
+}
+
+/** In a copy that has been replayed. Returns the settings that the original had. */
+export async function leaveOriginal(client: ReplayClient, into: SidecarConfig): Promise<Settings> {
+  await leavePublishers(client);
+  return withoutJobs(await becomeOther(client, into), into);
+}
+
+/** data.new gets its own identity, and becomes the node's data. */
+export async function finishFirstNode(
+  into: SidecarConfig,
+  owner: BackupSource["owner"],
+  born?: { readonly nowMs: number; readonly random: number },
+) {
+  const node = into.dir;
+  const data = path.join(node, "data");
+  const unfinished = `${data}.new`;
   const identity = await giveNewIdentity({
     data: unfinished,
     binDir: into.postgres.binDir,
     owner,
     nowMs: Date.now(),
     random: randomInt(4096),
-    ...shard?.born,
+    ...born,
   });
   const state = path.join(node, "state");
   mkdirSync(state, { recursive: true, mode: 0o700 });
@@ -108,8 +125,7 @@ export async function restoreFirstNode({ source, found, into, check, say, shard 
   });
   renameSync(unfinished, data);
   await syncDirectory(node);
-
-  return { identity, settings };
+  return identity;
 }
 
 /** A subscription's slot is the original's. With its name, even DROP SUBSCRIPTION in the copy would remove it. */

@@ -228,7 +228,7 @@ async function runningCluster(original: OpenCluster): Promise<RunningCluster | u
 }
 
 /** If the original runs, its last WAL is archived first, so that "latest" is what it says. */
-async function archiveNow(original: OpenCluster): Promise<void> {
+export async function archiveNow(original: OpenCluster): Promise<void> {
   const picture = await takePicture(original);
   const leader = original.file.nodes.find(({ id }) => id === picture.leader);
   if (leader === undefined) {

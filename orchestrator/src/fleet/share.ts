@@ -2,9 +2,11 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 import type { Logger } from "@quorate/common";
-import { coordinatorId } from "@quorate/consensus";
+import type { FleetMap } from "@quorate/config/fleet-map.ts";
+import { coordinatorId, defaultDetectorOptions } from "@quorate/consensus";
 import type { SidecarClient } from "@quorate/proto";
 import { Orchestrator } from "../orchestrator.ts";
+import { usualSilentMs } from "../orchestrator-config.ts";
 import { type Peer, watchersOf } from "./rendezvous.ts";
 
 export type ShareOptions = {
@@ -16,6 +18,7 @@ export type ShareOptions = {
 
 type Watched = { readonly addresses: readonly string[]; readonly orchestrator: Orchestrator };
 
+const detector = { ...defaultDetectorOptions, silentMs: usualSilentMs };
 const againAfterMs = 1_000;
 
 export class Share {
@@ -31,7 +34,18 @@ export class Share {
     return this.#watched;
   }
 
-  /** A cluster of the map is new, or has changed. */
+  /** These tenants are new, different or gone. */
+  follow(map: FleetMap, names: readonly string[]): void {
+    for (const name of names) {
+      const addresses = map.tenants.get(name)?.nodes.map(({ host, grpcPort }) => `${host}:${grpcPort}`);
+      if (addresses === undefined) {
+        this.remove(name);
+      } else {
+        this.put(name, addresses);
+      }
+    }
+  }
+
   put(cluster: string, addresses: readonly string[]): void {
     if (String(this.#watched.get(cluster)?.addresses) === String(addresses)) {
       return;
@@ -48,6 +62,7 @@ export class Share {
       id: coordinatorId(`${name}-${randomBytes(4).toString("hex")}`),
       name,
       addresses,
+      detector,
       log: log.child({ cluster }),
       connect: (address) => connect(cluster, address),
     });

@@ -36,7 +36,9 @@ process.on("uncaughtException", (error) => {
   }
 });
 
-const look = (): void => residents.want(readdirSync(paths.served));
+/** Not the temporary file of a durable write. */
+const isCluster = (name: string): boolean => !name.includes(".");
+const look = (): void => residents.want(readdirSync(paths.served).filter(isCluster));
 const watcher = watch(paths.served, look);
 const timer = setInterval(look, lookMs);
 look();

@@ -1,0 +1,227 @@
+/** The verbs about a fleet's databases. Each may be interrupted, and run again. */
+import { isDeepStrictEqual } from "node:util";
+import { tenantLimits } from "@quorate/config/fleet-map.ts";
+import { hostPorts, keeperCluster } from "@quorate/config/host-config.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
+import { z } from "zod";
+import { cliErrors } from "../error-codes.ts";
+import { bad } from "../machine/places.ts";
+import { grpcAddress, takePicture } from "../sightings.ts";
+import { formatPicture, formatTable, pictureJson } from "../view.ts";
+import { answer, counted, say } from "../voice.ts";
+import {
+  authorityFile,
+  clusterIn,
+  type Fleet,
+  type FleetOption,
+  openFleet,
+  secretsOf,
+} from "./fleet-file.ts";
+import { momentOf } from "./moment.ts";
+import { type Entry, type Recipe, type Register, withRegister } from "./register.ts";
+
+/** Taking a spare needs none of it. */
+const clusters = () => import("./clusters.ts");
+
+export type CreateOptions = FleetOption & {
+  readonly template?: string;
+  readonly nodes?: number;
+  readonly idle?: number;
+  readonly set?: Settings;
+  readonly at?: string;
+};
+
+const defaultIdleSeconds = 300;
+
+async function recipeOf(register: Register, { template, nodes, idle, set, at }: CreateOptions) {
+  const original = template === undefined ? undefined : await register.ready(template);
+  const recipe: Recipe = {
+    nodes: nodes ?? register.fleet.keeper.length,
+    idleSeconds: idle ?? defaultIdleSeconds,
+    settings: { ...original?.recipe.settings, ...set },
+    ...(original && { from: original.cluster }),
+    ...(at !== undefined && { at }),
+  };
+  return { recipe, original };
+}
+
+function describe(fleet: Fleet, entry: Entry) {
+  const query = `sslmode=verify-full&sslrootcert=${encodeURIComponent(authorityFile(fleet))}`;
+  const login = `app:${secretsOf(fleet, entry.cluster).app}`;
+  const urls = fleet.hosts.map(
+    (host) =>
+      `postgresql://${login}@${fleet.names[0] ?? host.address}:${hostPorts(host).clients}/${entry.name}?${query}`,
+  );
+  return { ...entry, url: urls[0] ?? "", sidecars: clusterIn(fleet, entry).file.nodes.map(grpcAddress) };
+}
+
+export type Described = ReturnType<typeof describe>;
+
+/** `fresh`: no spare will do, because it is a copy from an earlier time. */
+export async function create(name: string, options: CreateOptions, fresh = false): Promise<void> {
+  if (
+    !/^[a-z][a-z0-9_-]{0,62}$/.test(name) ||
+    /^(postgres|template[01]|quorate|pgbouncer|fleet)$/.test(name)
+  ) {
+    throw bad(
+      `"${name}" can't name a database: use at most 63 of a-z, 0-9, _ and -, begin with a letter, and avoid the system's names`,
+    );
+  }
+  const fleet = openFleet(options);
+  const entry = await withRegister(fleet, async (register) => {
+    await register.lock(name);
+    const { recipe, original } = await recipeOf(register, options);
+    const before = await register.find(name);
+    if (before?.stage === "ready") {
+      if (!isDeepStrictEqual(before.recipe, recipe)) {
+        throw cliErrors.error(
+          "refused",
+          `${name} exists, and was made with other options: choose another name`,
+        );
+      }
+      say(`${name} exists already, and stays as it is.`);
+      return before;
+    }
+    if (before !== undefined) {
+      await (await clusters()).removeCluster(register, before);
+    }
+    const spare = await register.write(async () => {
+      const [first] = fresh ? [] : await register.spares(recipe);
+      return first && { ...first, name };
+    });
+    return spare ?? (await clusters()).makeCluster(register, name, recipe, original);
+  });
+  const described = describe(fleet, entry);
+  say(
+    `${name} is ready, with ${counted(entry.seats.length, "node")}: ${entry.seats.map(({ host }) => host).join(", ")}`,
+  );
+  if (!("json" in options)) {
+    say(`  ${described.url}`);
+  }
+  answer(described);
+}
+
+export function branch(original: string, name: string | undefined, options: CreateOptions): Promise<void> {
+  if (options.at !== undefined) {
+    momentOf(options.at, Date.now());
+  }
+  return create(name ?? `${original}-branch`, { nodes: 1, ...options, template: original }, true);
+}
+
+/** Makes or removes spares of one recipe, until there are so many. */
+export function spares(count: number, options: CreateOptions): Promise<void> {
+  return withRegister(openFleet(options), async (register) => {
+    const { makeCluster, removeCluster } = await clusters();
+    await register.lock("(spares)");
+    const { recipe, original } = await recipeOf(register, options);
+    for (const entry of await register.all()) {
+      if (entry.name === null && entry.stage !== "ready") {
+        await removeCluster(register, entry);
+      }
+    }
+    for (let have = (await register.spares(recipe)).length; have < count; have++) {
+      say(`made the spare ${(await makeCluster(register, null, recipe, original)).cluster}`);
+    }
+    await removeSpares(register, async () => (await register.spares(recipe))[count]);
+    say(`${counted(count, "spare")} of this kind`);
+    answer({ spares: count, recipe });
+  });
+}
+
+/** Each is chosen and marked in one transaction, because `create` may take it at any time. */
+async function removeSpares(register: Register, next: () => Promise<Entry | undefined>): Promise<void> {
+  const mark = async (): Promise<Entry | undefined> => {
+    const spare = await next();
+    return spare && { ...spare, stage: "dropping" };
+  };
+  for (let spare = await register.write(mark); spare !== undefined; spare = await register.write(mark)) {
+    await (await clusters()).removeCluster(register, spare);
+  }
+}
+
+export function drop(name: string, options: FleetOption & { readonly yes?: boolean }): Promise<void> {
+  if (options.yes !== true) {
+    throw bad(`this removes the data of ${name} from all its hosts: add --yes`);
+  }
+  return withRegister(openFleet(options), async (register) => {
+    await register.lock(name);
+    const entry = await register.find(name);
+    if (entry !== undefined) {
+      const itsSpare = async () =>
+        (await register.all()).find((each) => each.name === null && each.recipe.from === entry.cluster);
+      if ((await itsSpare()) !== undefined) {
+        await register.lock("(spares)");
+        await removeSpares(register, itsSpare);
+      }
+      await (await clusters()).removeCluster(register, entry);
+    }
+    say(entry === undefined ? `The fleet has no database ${name}.` : `${name} is dropped.`);
+    if (entry !== undefined && register.fleet.backup !== undefined) {
+      say(`Its backups stay in the repository, below ${entry.cluster}/, until you remove them.`);
+    }
+    answer({ dropped: entry?.cluster ?? null });
+  });
+}
+
+const limitsText = (limits: Entry["limits"]): string =>
+  Object.entries(limits)
+    .map((pair) => pair.join("="))
+    .join(" ") || "default";
+
+export function limit(
+  name: string,
+  options: FleetOption & Entry["limits"] & { readonly reset?: boolean },
+): Promise<void> {
+  const wanted = z.object(tenantLimits).partial().safeParse(options);
+  if (!wanted.success) {
+    throw bad(wanted.error.issues.map(({ path, message }) => `--${path.join("")}: ${message}`).join("; "));
+  }
+  return withRegister(openFleet(options), async (register) => {
+    const { limits } = await register.write(async () => {
+      const entry = await register.ready(name);
+      return { ...entry, limits: { ...(options.reset !== true && entry.limits), ...wanted.data } };
+    });
+    say(`limits of ${name} at each gateway: ${limitsText(limits)}`);
+    answer({ limits });
+  });
+}
+
+export async function list(options: FleetOption & { readonly json?: boolean }): Promise<void> {
+  const databases = await withRegister(openFleet(options), (register) => register.all());
+  if (options.json === true) {
+    return answer({ databases });
+  }
+  const rows = databases.map(({ name, cluster, stage, seats, limits }) => [
+    name ?? "(spare)",
+    cluster,
+    stage,
+    seats.map(({ host }) => host).join(","),
+    limitsText(limits),
+  ]);
+  say(formatTable([["DATABASE", "CLUSTER", "STAGE", "HOSTS", "LIMITS"], ...rows]).join("\n"));
+}
+
+const find = (fleet: Fleet, name: string): Promise<Entry> =>
+  withRegister(fleet, (register) => register.ready(name));
+
+export async function url(name: string, options: FleetOption): Promise<void> {
+  const fleet = openFleet(options);
+  say(describe(fleet, await find(fleet, name)).url);
+}
+
+export async function show(name: string, options: FleetOption & { readonly json?: boolean }): Promise<void> {
+  const fleet = openFleet(options);
+  const cluster = clusterIn(
+    fleet,
+    name === keeperCluster ? { cluster: name, seats: fleet.keeper } : await find(fleet, name),
+  );
+  const picture = await takePicture(cluster);
+  console.log(options.json === true ? pictureJson(picture, 2) : formatPicture(picture));
+}
+
+export async function change(how: "suspend" | "wake", name: string, options: FleetOption): Promise<void> {
+  const fleet = openFleet(options);
+  await (await clusters())[how](clusterIn(fleet, await find(fleet, name)));
+  say(`${name} ${how === "wake" ? "runs" : "is suspended"}.`);
+  answer({ done: true });
+}

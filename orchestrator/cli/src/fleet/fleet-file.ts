@@ -1,0 +1,85 @@
+/** The operator's directory of a fleet. fleet.json has the hosts, the authority, and the secret behind all others. */
+import { createHmac } from "node:crypto";
+import { existsSync } from "node:fs";
+import path from "node:path";
+import { type TlsFiles, writeDurable } from "@quorate/common";
+import { parseConfigFile } from "@quorate/config/config-file.ts";
+import { tenantSecret } from "@quorate/config/fleet-map.ts";
+import { hostConfigSchema, nodesAt, type Seat } from "@quorate/config/host-config.ts";
+import { useClientAccess } from "@quorate/proto";
+import { z } from "zod";
+import { type OpenCluster, resolveDir } from "../cluster/files.ts";
+import { cliErrors } from "../error-codes.ts";
+import { grpcAddress } from "../sightings.ts";
+
+const fleetSchema = hostConfigSchema.omit({ id: true }).extend({
+  authority: z.object({ cert: z.string(), key: z.string() }),
+  /** No host gets it. */
+  secret: z.string(),
+  /** By which clients reach the gateways. */
+  names: z.array(z.string()),
+  /** The bucket's keys, by their paths in a host's directory. */
+  files: z.record(z.string(), z.string()),
+});
+
+export type Fleet = z.infer<typeof fleetSchema> & { readonly dir: string };
+
+export type FleetOption = { readonly dir?: string };
+
+export const fleetDir = ({ dir }: FleetOption): string =>
+  path.resolve(dir || process.env["QUORATE_FLEET"] || path.join(resolveDir(""), "../fleet"));
+
+export const fleetFile = (dir: string): string => path.join(dir, "fleet.json");
+export const hostDir = ({ dir }: Fleet, id: string): string => path.join(dir, "hosts", id);
+export const authorityFile = ({ dir }: Fleet): string => path.join(dir, "ca.pem");
+
+export function operatorTls({ dir }: Fleet): TlsFiles {
+  const file = path.join(dir, "operator.pem");
+  return { ca: file, cert: file, key: file };
+}
+
+export function openFleet(options: FleetOption): Fleet {
+  const dir = fleetDir(options);
+  if (!existsSync(fleetFile(dir))) {
+    throw cliErrors.error(
+      "no_cluster",
+      `there is no fleet in ${dir}: make one with "quorate fleet up", or name its directory with --dir or QUORATE_FLEET`,
+    );
+  }
+  return { ...parseConfigFile(fleetFile(dir), fleetSchema), dir };
+}
+
+export const saveFleet = ({ dir, ...file }: Fleet): Promise<void> =>
+  writeDurable(fleetFile(dir), `${JSON.stringify(file, undefined, 2)}\n`);
+
+const derived = ({ secret }: Fleet, use: string): string =>
+  createHmac("sha256", secret).update(use).digest("base64url");
+
+/** What gateways derive their passwords from. */
+export const gatewaysKey = (fleet: Fleet): string => derived(fleet, "gateways");
+
+/** A cluster's name is random, and never used again. */
+export function secretsOf(fleet: Fleet, cluster: string) {
+  return {
+    app: derived(fleet, `app ${cluster}`),
+    replication: derived(fleet, `replication ${cluster}`),
+    monitor: derived(fleet, `monitor ${cluster}`),
+    cipherKey: derived(fleet, `repository ${cluster}`),
+    gateway: tenantSecret(gatewaysKey(fleet), { id: cluster }, "gateway"),
+  };
+}
+
+export type Seated = { readonly cluster: string; readonly seats: readonly Seat[] };
+
+/** As the other commands know a cluster. */
+export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): OpenCluster {
+  const [nodes, tls] = [nodesAt(fleet.hosts, seats), operatorTls(fleet)];
+  useClientAccess({ tls, cluster }, nodes.map(grpcAddress));
+  const app = { user: "app", database: "app", passwordFile: "" };
+  const unused = { host: "", binDir: "", orchestrators: [], gateways: [] };
+  return {
+    dir: fleet.dir,
+    remote: true,
+    file: { version: 1, cluster, policy: "majority", nodes, tls, app, ...unused },
+  };
+}

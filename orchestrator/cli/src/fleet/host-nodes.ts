@@ -1,0 +1,164 @@
+/** On a host: makes and removes the directories of nodes. The shared sidecar serves a node only when it is complete. */
+import { existsSync } from "node:fs";
+import { rm } from "node:fs/promises";
+import path from "node:path";
+import { lookForRestore } from "@quorate/backup/restore-data.ts";
+import {
+  livePid,
+  makeDirectoryDurable,
+  poll,
+  removeDurable,
+  sendSignal,
+  takePidFile,
+  waitForExit,
+  writeCheckedJson,
+  writeDurable,
+} from "@quorate/common";
+import {
+  absoluteBackupConfig,
+  type BackupConfig,
+  backupConfigSchema,
+} from "@quorate/config/backup-config.ts";
+import { emptyRecord } from "@quorate/config/cluster-record.ts";
+import { hostNamed, hostPaths, loadHostConfig, slotPorts } from "@quorate/config/host-config.ts";
+import { secretFiles } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
+import {
+  loadSidecarConfig,
+  type SidecarConfig,
+  type SidecarConfigInput,
+} from "@quorate/config/sidecar-config.ts";
+import { withRepository } from "../cluster/backup-source.ts";
+import { isPortFree } from "../cluster/processes.ts";
+import { restoreFirstNode } from "../restore-node.ts";
+import { copyLeader } from "./live-copy.ts";
+import type { Order } from "./orders.ts";
+
+export type Host = { readonly dir: string; readonly binDir: string; readonly pgbackrest: string | undefined };
+
+const small: Settings = {
+  shared_buffers: "16MB",
+  wal_keep_size: "64MB",
+  min_wal_size: "32MB",
+  max_wal_size: "256MB",
+};
+const timeoutMs = 120_000;
+
+/** Each cluster has its own repository and key, and its own minute, so that not all backups begin at once. */
+function backupOf(
+  { dir, pgbackrest }: Host,
+  cluster: string,
+  cipherKeyFile: string,
+): BackupConfig | undefined {
+  const { backup } = loadHostConfig(dir);
+  if (backup === undefined) {
+    return undefined;
+  }
+  const spread = Number.parseInt(cluster.slice(-6), 36);
+  const at = (hoursLater: number, days: string) =>
+    `${spread % 60} ${(Math.floor(spread / 60) + hoursLater) % 24} * * ${days}`;
+  const times = {
+    schedule: { full: at(0, "0"), diff: at(0, "1-6") },
+    restoreTest: at(2, "6"),
+    verify: at(3, "*"),
+  };
+  const section = backupConfigSchema.parse({ ...times, ...backup, pgbackrest, cipherKeyFile });
+  const repository = { ...section.repository, path: path.join(section.repository.path, cluster) };
+  return absoluteBackupConfig({ ...section, repository }, (name) => path.resolve(dir, name));
+}
+
+function configOf(host: Host, { cluster, slot, settings, idleSeconds }: Order<"make">): SidecarConfigInput {
+  const { id, hosts } = loadHostConfig(host.dir);
+  const [own, paths] = [hostNamed(hosts, id), hostPaths(host.dir)];
+  return {
+    cluster,
+    node: { id, zone: own.zone },
+    host: own.address,
+    ports: slotPorts(own, slot),
+    tls: paths.tls,
+    postgres: { binDir: host.binDir, settings: { ...small, ...settings } },
+    app: { passwordFile: secretFiles.app },
+    replication: { passwordFile: secretFiles.replication },
+    monitor: { passwordFile: secretFiles.monitor },
+    gateway: { passwordFile: secretFiles.gateway },
+    backup: backupOf(host, cluster, path.join(paths.node(cluster), secretFiles.cipherKey)),
+    ...(idleSeconds > 0 && { suspendAfterSeconds: idleSeconds }),
+  };
+}
+
+/** Returns lines for the operator. */
+export async function makeNode(host: Host, order: Order<"make">): Promise<string> {
+  const { cluster, secrets, origin } = order;
+  const paths = hostPaths(host.dir);
+  const [mark, node] = [path.join(paths.served, cluster), nodePaths(paths.node(cluster))];
+  if (existsSync(mark)) {
+    return "";
+  }
+  await makeDirectoryDurable(node.root, 0o755);
+  await makeDirectoryDurable(path.join(node.root, "secrets"));
+  const names = Object.keys(secrets) as (keyof typeof secrets)[];
+  await Promise.all(
+    names.map((name) => writeDurable(path.join(node.root, secretFiles[name]), `${secrets[name]}\n`)),
+  );
+  await writeDurable(paths.nodeConfig(cluster), JSON.stringify(configOf(host, order), undefined, 2));
+  const into = loadSidecarConfig(paths.nodeConfig(cluster));
+  for (const port of Object.values(into.ports)) {
+    if (port !== undefined && !(await isPortFree(into.host, port))) {
+      throw new Error(`port ${port} is used by another program: a host's ports must be free (docs/fleet.md)`);
+    }
+  }
+  const lines: string[] = [];
+  if (origin !== undefined) {
+    const settings =
+      origin.kind === "leader"
+        ? await copyLeader(loadSidecarConfig(paths.nodeConfig(origin.cluster)), into)
+        : await fromBackup(host, origin, into, (line) => lines.push(line));
+    await writeCheckedJson(node.record, { ...emptyRecord, version: 1, settings });
+  }
+  await writeDurable(mark, "");
+  return lines.filter((line) => !line.startsWith("restored ")).join("\n");
+}
+
+async function fromBackup(
+  host: Host,
+  { cluster, cipherKey, time }: Order<"make">["origin"] & { kind: "backup" },
+  into: SidecarConfig,
+  say: (line: string) => void,
+): Promise<Settings> {
+  const keyFile = path.join(into.dir, "secrets/original.key");
+  const backup = backupOf(host, cluster, keyFile);
+  if (backup === undefined) {
+    throw new Error("this fleet makes no backups: leave out --at");
+  }
+  await writeDurable(keyFile, cipherKey);
+  return withRepository({ ...into, cluster, backup }, async (source) => {
+    const found = await lookForRestore(source.pgbackrest, { kind: "time", time });
+    return (await restoreFirstNode({ source, found, into, check: false, say })).settings;
+  }).finally(() => rm(keyFile));
+}
+
+export async function removeNode({ dir }: Host, cluster: string): Promise<void> {
+  const paths = hostPaths(dir);
+  const node = nodePaths(paths.node(cluster));
+  await removeDurable(path.join(paths.served, cluster));
+  if (!existsSync(node.root)) {
+    return;
+  }
+  const unlock = await poll(() => takePidFile(node.pidFile), {
+    what: "the sidecar to leave the node",
+    timeoutMs,
+  });
+  try {
+    for (const data of [node.data, node.dataNew]) {
+      const pid = livePid(path.join(data, "postmaster.pid"));
+      if (pid !== undefined) {
+        sendSignal(pid, "SIGQUIT");
+        await waitForExit(pid, { timeoutMs });
+      }
+    }
+    await rm(node.root, { recursive: true, force: true, maxRetries: 5 });
+  } finally {
+    unlock();
+  }
+}

@@ -1,0 +1,326 @@
+/** The verbs about a fleet and its machines. fleet.json is written first, and all other files follow from it. */
+import { spawn } from "node:child_process";
+import { randomBytes, X509Certificate } from "node:crypto";
+import { closeSync, existsSync, mkdirSync, openSync, readFileSync } from "node:fs";
+import path from "node:path";
+import { fileURLToPath } from "node:url";
+import {
+  certify,
+  livePid,
+  makeDirectoryDurable,
+  newAuthority,
+  newKey,
+  operatorCredential,
+  poll,
+  sendSignal,
+  takePidFile,
+  waitForExit,
+  writeDurable,
+} from "@quorate/common";
+import { isLoopback } from "@quorate/config/config-file.ts";
+import {
+  type FleetHost,
+  fleetHostSchema,
+  type HostConfig,
+  hostPaths,
+  keeperCluster,
+  loadHostConfig,
+  slotPorts,
+} from "@quorate/config/host-config.ts";
+import { secretFiles } from "@quorate/config/machine-files.ts";
+import { checkPostgresUser, checkReachable } from "../cluster/files.ts";
+import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts";
+import { sidecarMain } from "../cluster/programs.ts";
+import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
+import { backupOption } from "../machine/backup-option.ts";
+import { bad } from "../machine/places.ts";
+import { formatTable } from "../view.ts";
+import { answer, answerDone, counted, say } from "../voice.ts";
+import { found } from "./clusters.ts";
+import {
+  authorityFile,
+  type Fleet,
+  type FleetOption,
+  fleetDir,
+  fleetFile,
+  gatewaysKey,
+  hostDir,
+  openFleet,
+  operatorTls,
+  saveFleet,
+  secretsOf,
+} from "./fleet-file.ts";
+import { hostsAway, order } from "./orders.ts";
+import { place } from "./placement.ts";
+import { withRegister } from "./register.ts";
+
+export type InitOptions = FleetOption & {
+  readonly host?: readonly string[];
+  readonly basePort?: number;
+  readonly slots?: number;
+  readonly backup?: string | false;
+  readonly names?: string[];
+};
+
+const days = 365;
+const renewWithinMs = 180 * 86_400_000;
+const defaults = { basePort: 7000, slots: 300 };
+const agentCommand = (dir: string): string[] => [
+  path.join(path.dirname(sidecarMain), "keep.sh"),
+  process.execPath,
+  fileURLToPath(new URL("./agent-main.ts", import.meta.url)),
+  dir,
+];
+
+const endPort = (host: FleetHost): number => slotPorts(host, host.slots).postgres;
+const localHosts = ({ hosts }: Fleet): FleetHost[] => hosts.filter(({ address }) => isLoopback(address));
+
+/** Pure. Hosts with one address get their ports one behind the other. A host that is known already stays. */
+export function withHosts(
+  known: readonly FleetHost[],
+  texts: readonly string[],
+  options: InitOptions,
+): FleetHost[] {
+  const { basePort, slots } = { ...defaults, ...options };
+  const hosts = [...known];
+  for (const text of texts) {
+    const [, id, address, zone] = /^(.+)=(.+)\/(.+)$/.exec(text) ?? [];
+    const before = hosts.findLast((each) => each.address === address);
+    const port = before === undefined ? basePort : endPort(before);
+    const host = fleetHostSchema.safeParse({ id, zone, address, port, slots }).data;
+    if (host === undefined || endPort(host) > 65_536) {
+      throw bad(`${text}: write a host as NAME=ADDRESS/ZONE, like h1=10.0.1.5/a, with ports below 65536`);
+    }
+    const same = hosts.find((each) => each.id === id);
+    if (same === undefined) {
+      hosts.push(host);
+    } else if (same.address !== address || same.zone !== zone) {
+      throw bad(`the host ${id} is ${same.address}/${same.zone} already: choose another name`);
+    }
+  }
+  if (new Set(hosts.map(({ address }) => isLoopback(address))).size > 1) {
+    throw bad("other machines can't reach a loopback address: give each host its address in the network");
+  }
+  return hosts;
+}
+
+async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
+  const hosts = withHosts(
+    [],
+    options.host ?? ["h1=127.0.0.1/a", "h2=127.0.0.1/b", "h3=127.0.0.1/c"],
+    options,
+  );
+  const isLocal = hosts.every(({ address }) => isLoopback(address));
+  if (!isLocal && options.backup === undefined) {
+    throw bad(
+      "say where backups go: --backup s3://bucket/path, a directory that all machines share, or --no-backup",
+    );
+  }
+  if (isLocal) {
+    checkPostgresUser();
+    checkReachable(dir);
+  }
+  const keeper = place(hosts, new Map(), { nodes: hosts.length < 3 ? 1 : 3 });
+  if (typeof keeper === "string") {
+    throw bad(`${keeper}: spread the hosts evenly over the zones`);
+  }
+  const { backup, secrets } =
+    options.backup === false
+      ? { secrets: {} }
+      : backupOption(options.backup ?? path.join(dir, "backup"), process.env);
+  const files = Object.entries(secrets).map(([name, text]) => [
+    secretFiles[name as keyof typeof secretFiles],
+    text,
+  ]);
+  return {
+    dir,
+    hosts,
+    keeper,
+    backup,
+    names: options.names ?? [],
+    files: Object.fromEntries(files),
+    authority: await newAuthority("quorate-fleet"),
+    secret: randomBytes(32).toString("base64url"),
+  };
+}
+
+const configOf = ({ hosts, keeper, backup }: Fleet, id: FleetHost["id"]): HostConfig => ({
+  id,
+  hosts,
+  keeper,
+  backup,
+});
+
+const isDue = (file: string): boolean =>
+  !existsSync(file) ||
+  new X509Certificate(readFileSync(file)).validToDate.getTime() < Date.now() + renewWithinMs;
+
+/** Writes what is missing. The directory of a host is all that its machine needs. */
+async function writeFiles(fleet: Fleet): Promise<void> {
+  const { authority } = fleet;
+  await writeDurable(authorityFile(fleet), authority.cert, { mode: 0o644 });
+  if (isDue(operatorTls(fleet).cert)) {
+    await writeDurable(operatorTls(fleet).cert, await operatorCredential(authority, "operator", days));
+  }
+  for (const { id, address } of fleet.hosts) {
+    const dir = hostDir(fleet, id);
+    const { tls, config, fleetKey, mapPassword } = hostPaths(dir);
+    await makeDirectoryDurable(dir, 0o755);
+    const files = {
+      ...fleet.files,
+      [tls.ca]: authority.cert,
+      [tls.key]: newKey(),
+      [fleetKey]: gatewaysKey(fleet),
+      [mapPassword]: secretsOf(fleet, keeperCluster).gateway,
+      [config]: JSON.stringify(configOf(fleet, id), undefined, 2),
+    };
+    for (const [name, text] of Object.entries(files)) {
+      const file = path.resolve(dir, name);
+      if (!existsSync(file)) {
+        await makeDirectoryDurable(path.dirname(file));
+        await writeDurable(file, text, { mode: name.endsWith("ca.pem") ? 0o644 : 0o600 });
+      }
+    }
+    if (isDue(tls.cert)) {
+      const subject = { name: id, unit: "node", hosts: [address, ...fleet.names], days } as const;
+      await writeDurable(tls.cert, await certify(subject, readFileSync(tls.key, "utf8"), authority), {
+        mode: 0o644,
+      });
+    }
+    betweenSteps();
+  }
+}
+
+/** Makes the fleet, or adds hosts to it. */
+async function prepare(options: InitOptions): Promise<Fleet> {
+  const dir = fleetDir(options);
+  const planned = existsSync(fleetFile(dir)) ? undefined : await planFleet(dir, options);
+  process.umask(0o022); // Postgres's user must reach the nodes
+  await makeDirectoryDurable(dir, 0o755);
+  const unlock = await poll(() => takePidFile(path.join(dir, "fleet.lock")), {
+    what: "another command to finish with fleet.json",
+    timeoutMs: 60_000,
+  });
+  try {
+    const known = planned === undefined || existsSync(fleetFile(dir)) ? openFleet(options) : planned;
+    const backup = options.backup ? backupOption(options.backup, process.env).backup : undefined;
+    const differs = (given: unknown, kept: unknown): boolean =>
+      JSON.stringify(given) !== JSON.stringify(kept);
+    if (
+      (options.backup !== undefined && differs(backup, known.backup)) ||
+      differs(options.names ?? known.names, known.names)
+    ) {
+      throw bad(`the fleet in ${dir} was made with other backups or names: leave these options out`);
+    }
+    const fleet = { ...known, hosts: withHosts(known.hosts, options.host ?? [], options) };
+    await saveFleet(fleet);
+    betweenSteps();
+    await writeFiles(fleet);
+    return fleet;
+  } finally {
+    unlock();
+  }
+}
+
+export async function init(options: InitOptions): Promise<void> {
+  const fleet = await prepare(options);
+  say(`Keep a safe copy of ${fleetFile(fleet.dir)}: the backups can't be read without it.`);
+  say(`Copy ${hostDir(fleet, "NAME")} to each new machine, and run there: quorate fleet run DIRECTORY`);
+  say(`Then run here: quorate fleet up --dir ${fleet.dir}`);
+  answer({ hosts: fleet.hosts.map((host) => ({ ...host, dir: hostDir(fleet, host.id) })) });
+}
+
+/** Never returns. */
+export function runHost(directory: string): void {
+  const dir = path.resolve(directory);
+  loadHostConfig(dir);
+  checkPostgresUser();
+  checkReachable(dir);
+  process.chdir("/");
+  process.removeAllListeners("warning"); // Node calls execve experimental
+  process.execve?.("/bin/sh", ["/bin/sh", ...agentCommand(dir)], process.env);
+}
+
+async function startLocal(fleet: Fleet): Promise<void> {
+  for (const { id } of localHosts(fleet)) {
+    const paths = hostPaths(hostDir(fleet, id));
+    if (livePid(paths.pidFile("agent")) === undefined) {
+      // A first build takes longer than an agent is waited for.
+      await Promise.all([postgresPrograms(), fleet.backup && pgbackrestProgram()]);
+      mkdirSync(path.dirname(paths.log("agent")), { recursive: true });
+      const log = openSync(paths.log("agent"), "a");
+      spawn("/bin/sh", agentCommand(hostDir(fleet, id)), {
+        detached: true,
+        cwd: "/",
+        stdio: ["ignore", log, log],
+      }).unref();
+      closeSync(log);
+    }
+  }
+}
+
+/** Starts local hosts, gives every host the list of hosts and a fresh certificate, and founds the fleet's own cluster. */
+export async function up(options: InitOptions): Promise<void> {
+  const fleet = await prepare(options);
+  await startLocal(fleet);
+  let away: string[] = fleet.hosts.map(({ id }) => id);
+  const answers = async (): Promise<boolean> => {
+    away = await hostsAway(fleet, away);
+    return away.length === 0;
+  };
+  await poll(answers, { what: "the hosts", timeoutMs: 60_000 }).catch(() => undefined);
+  for (const { id } of fleet.hosts.filter((each) => !away.includes(each.id))) {
+    const cert = readFileSync(hostPaths(hostDir(fleet, id)).tls.cert, "utf8");
+    await order(fleet, id, "configure", { config: configOf(fleet, id), cert });
+  }
+  if (away.length > 0) {
+    throw cliErrors.error(
+      "node_unreachable",
+      `no answer from ${away.join(", ")}: start "quorate fleet run" there or read log/agent.log, then run this command again`,
+    );
+  }
+  await found(fleet, { cluster: keeperCluster, seats: fleet.keeper }, { settings: {}, idleSeconds: 0 });
+  await withRegister(fleet, (register) => register.createTables());
+  say(
+    `The fleet is up, with ${counted(fleet.hosts.length, "host")}. Make a database: quorate fleet create shop`,
+  );
+  answerDone();
+}
+
+export async function down(options: FleetOption): Promise<void> {
+  const fleet = openFleet(options);
+  if (localHosts(fleet).length === 0) {
+    throw bad('this fleet runs on machines: stop "quorate fleet run" on each');
+  }
+  const pids = fleet.hosts.flatMap(({ id }) => livePid(hostPaths(hostDir(fleet, id)).pidFile("agent")) ?? []);
+  for (const pid of pids) {
+    sendSignal(pid, "SIGUSR2");
+  }
+  await Promise.all(pids.map((pid) => waitForExit(pid, { timeoutMs: 150_000 })));
+  say("The fleet is stopped. Its data stays.");
+  answerDone();
+}
+
+export async function listHosts(options: FleetOption): Promise<void> {
+  const fleet = openFleet(options);
+  const away = await hostsAway(
+    fleet,
+    fleet.hosts.map(({ id }) => id),
+  );
+  const taken = await withRegister(fleet, (register) => register.taken()).catch(() => undefined);
+  const hosts = fleet.hosts.map((host) => ({
+    ...host,
+    answers: !away.includes(host.id),
+    nodes: taken === undefined ? null : (taken.get(host.id)?.size ?? 0),
+  }));
+  const rows = hosts.map(({ id, zone, address, port, slots, answers, nodes }) => [
+    id,
+    zone,
+    `${address}:${port}`,
+    `${nodes ?? "?"} of ${slots}`,
+    answers ? "yes" : "no",
+  ]);
+  say(formatTable([["HOST", "ZONE", "GATEWAY", "NODES", "ANSWERS"], ...rows]).join("\n"));
+  answer({ hosts });
+}

@@ -1,0 +1,85 @@
+/** What the commands ask of a host's agent, over HTTPS with an operator's certificate. Each order may be repeated. */
+import { once } from "node:events";
+import type { IncomingMessage } from "node:http";
+import { request } from "node:https";
+import { text } from "node:stream/consumers";
+import { messageOf, readTlsFiles } from "@quorate/common";
+import { settingsSchema } from "@quorate/config/cluster-record.ts";
+import { tenantNameSchema } from "@quorate/config/fleet-map.ts";
+import { hostConfigSchema, hostNamed, hostPorts } from "@quorate/config/host-config.ts";
+import { z } from "zod";
+import { cliErrors } from "../error-codes.ts";
+import { type Fleet, operatorTls } from "./fleet-file.ts";
+
+const secret = z.string().min(1);
+
+export const orders = {
+  hello: z.object({}),
+  make: z.object({
+    cluster: tenantNameSchema,
+    slot: z.int().min(0),
+    secrets: z.object({
+      app: secret,
+      replication: secret,
+      monitor: secret,
+      gateway: secret,
+      cipherKey: secret,
+    }),
+    settings: settingsSchema,
+    /** 0: it is never suspended by itself. */
+    idleSeconds: z.int().min(0),
+    /** Without it the node has no data. */
+    origin: z
+      .discriminatedUnion("kind", [
+        z.object({ kind: z.literal("leader"), cluster: tenantNameSchema }),
+        z.object({
+          kind: z.literal("backup"),
+          cluster: tenantNameSchema,
+          cipherKey: secret,
+          time: z.string(),
+        }),
+      ])
+      .optional(),
+  }),
+  remove: z.object({ cluster: tenantNameSchema }),
+  configure: z.object({ config: hostConfigSchema, cert: z.string() }),
+};
+
+export type Order<Name extends keyof typeof orders> = z.infer<(typeof orders)[Name]>;
+
+const timeoutsMs = { hello: 5_000, configure: 30_000, make: 86_400_000, remove: 86_400_000 };
+
+/** Returns what the agent has to tell the operator. */
+export async function order<Name extends keyof typeof orders>(
+  fleet: Fleet,
+  id: string,
+  name: Name,
+  body: Order<Name>,
+): Promise<string> {
+  const host = hostNamed(fleet.hosts, id);
+  const url = `https://${host.address}:${hostPorts(host).agent}/${name}`;
+  const signal = AbortSignal.timeout(timeoutsMs[name]);
+  const sent = request(url, { method: "POST", agent: false, signal, ...readTlsFiles(operatorTls(fleet)) });
+  sent.setSocketKeepAlive(true, 10_000);
+  const [response] = (await once(sent.end(JSON.stringify(body)), "response").catch((error: unknown) => {
+    throw cliErrors.error(
+      "node_unreachable",
+      `the host ${id} doesn't answer (${messageOf(error)}): start it, then run the command again`,
+    );
+  })) as [IncomingMessage];
+  const said = (await text(response)).trim();
+  if (response.statusCode !== 200) {
+    throw cliErrors.error("refused", `${id}: ${said}`);
+  }
+  return said;
+}
+
+export async function hostsAway(fleet: Fleet, ids: readonly string[]): Promise<string[]> {
+  const asked = ids.map((id) =>
+    order(fleet, id, "hello", {}).then(
+      () => [],
+      () => [id],
+    ),
+  );
+  return (await Promise.all(asked)).flat();
+}

@@ -1,0 +1,103 @@
+/** The verbs of a fleet. */
+import { type Command, InvalidArgumentError } from "commander";
+import { group, hostNames, jsonOption, localVerb, positiveInteger, setting } from "./program-parts.ts";
+
+const hosts = () => import("./fleet/hosts.ts");
+const databases = () => import("./fleet/databases.ts");
+const several = (text: string, before: string[] = []): string[] => [...before, text];
+const dir = "the fleet's directory (default: $QUORATE_FLEET, otherwise one per user)";
+
+function count(text: string): number {
+  if (!/^\d{1,7}$/.test(text)) {
+    throw new InvalidArgumentError("Use a whole number.");
+  }
+  return Number(text);
+}
+
+const withPlan = (command: Command): Command =>
+  command
+    .option("--host <name=address/zone>", "a machine (repeatable; default: three hosts on this one)", several)
+    .option("--base-port <port>", "the first port of a new host (default: 7000)", positiveInteger)
+    .option("--slots <count>", "how many nodes a new host takes (default: 300)", positiveInteger)
+    .option("--names <names>", "by which clients reach the gateways, for the certificates", hostNames)
+    .option("--backup <place>", "s3://bucket/path, a directory that all machines share, or a .json file")
+    .option("--no-backup", "make no backups");
+
+const withRecipe = (command: Command, nodes: number): Command =>
+  command
+    .option("--nodes <count>", `how many nodes it has (default: ${nodes})`, positiveInteger)
+    .option("--idle <seconds>", "suspend it after this time without use; 0: never (default: 300)", count)
+    .option("--set <name=value>", "a setting of PostgreSQL (repeatable)", setting);
+
+export function addFleet(program: Command): void {
+  const fleet = group(program, "fleet", "run many small databases on shared machines", "quorate fleet up");
+  const verb = (name: string, summary: string, example = ""): Command =>
+    localVerb(fleet, name, summary, `quorate fleet ${name}${example}`, dir).addOption(jsonOption());
+  const named = (name: string, summary: string, example = ""): Command =>
+    verb(name, summary, ` shop${example}`).argument("<database>", "its name");
+  const template = ["--template <database>", "begin as a copy of this database"] as const;
+
+  withPlan(verb("up", "make or start a fleet, and renew its certificates")).action(async (options) =>
+    (await hosts()).up(options),
+  );
+  verb("down", "stop a local fleet").action(async (options) => (await hosts()).down(options));
+  withPlan(verb("init", "write the directories of new machines", " --host h4=10.0.1.8/a")).action(
+    async (options) => (await hosts()).init(options),
+  );
+  group(
+    fleet,
+    "run",
+    "run this machine's part of a fleet, in the foreground",
+    "quorate fleet run /var/lib/quorate/h1",
+  )
+    .argument("<directory>", 'the directory that "quorate fleet init" wrote for it')
+    .action(async (directory: string) => (await hosts()).runHost(directory));
+  verb("hosts", "list the machines").action(async (options) => (await hosts()).listHosts(options));
+  withRecipe(named("create", "make a database, as a cluster of its own"), 3)
+    .option(...template)
+    .action(async (name: string, options) => (await databases()).create(name, options));
+  withRecipe(verb("spares", "make databases in advance, so that create takes no time", " 5"), 3)
+    .argument("<count>", "how many there shall be with these options", count)
+    .option(...template)
+    .action(async (wanted: number, options) => (await databases()).spares(wanted, options));
+  verb("list", "list the databases").action(async (options) => (await databases()).list(options));
+  named("show", "show a database's nodes").action(async (name: string, options) =>
+    (await databases()).show(name, options),
+  );
+  localVerb(fleet, "url", "print a database's connection string", "quorate fleet url shop", dir)
+    .argument("<database>", "its name")
+    .action(async (name: string, options) => (await databases()).url(name, options));
+  named("limit", "set a database's limits at each gateway", " --clients 50")
+    .option("--clients <count>", "connections of clients", count)
+    .option("--servers <count>", "connections to its nodes", count)
+    .option("--weight <count>", "its part of a busy gateway's time", count)
+    .option("--reset", "give the other limits their defaults")
+    .action(async (name: string, options) => (await databases()).limit(name, options));
+  named("suspend", "stop a database's servers until a client comes").action(async (name: string, options) =>
+    (await databases()).change("suspend", name, options),
+  );
+  named("resume", "wake a database").action(async (name: string, options) =>
+    (await databases()).change("wake", name, options),
+  );
+  named("drop", "remove a database with its data", " --yes")
+    .option("--yes", "really")
+    .action(async (name: string, options) => (await databases()).drop(name, options));
+
+  withRecipe(
+    localVerb(
+      program,
+      "branch",
+      "copy a fleet's database, as it is or was",
+      "quorate branch shop --at yesterday",
+      dir,
+    ),
+    1,
+  )
+    .argument("<database>", "the original")
+    .argument("[name]", "of the branch (default: DATABASE-branch)")
+    .option("--at <moment>", 'from the backups: yesterday, "2 hours ago", or "2026-11-21 13:05" (UTC)')
+    .addOption(jsonOption())
+    .action(async (original: string, name: string | undefined, options) =>
+      (await databases()).branch(original, name, options),
+    );
+}

@@ -1,0 +1,108 @@
+/** The orchestrators of a fleet's machine in one process: node orchestrator/src/fleet/main.ts DIRECTORY */
+import { createLogger, takePidFile } from "@quorate/common";
+import { MapFollower } from "@quorate/config/fleet-follower.ts";
+import {
+  hostNamed,
+  hostPaths,
+  hostPorts,
+  keeperCluster,
+  loadHostConfig,
+  nodesAt,
+} from "@quorate/config/host-config.ts";
+import { clientCredentials, connectSidecar } from "@quorate/proto";
+import { Gauge, Registry } from "prom-client";
+import { healthOf, startHttp } from "../http.ts";
+import { CohortWatcher } from "../shell/cohort-watcher.ts";
+import { mapSource } from "./map-source.ts";
+import { Share } from "./share.ts";
+
+const oldMapMs = 30_000;
+
+const dir = process.argv[2] ?? ".";
+const paths = hostPaths(dir);
+const { id, hosts, keeper } = loadHostConfig(dir);
+const log = createLogger({ name: "orchestrator", fields: { orchestrator: id } });
+if (takePidFile(paths.pidFile("orchestrators")) === undefined) {
+  log.fatal("another process runs the orchestrators of this host: stop it first");
+  process.exit(2);
+}
+const credentials = clientCredentials(paths.tls);
+const connect = (cluster: string, address: string) => connectSidecar(address, { credentials, cluster });
+const share = new Share({ id, peers: hosts, log, connect });
+process.on("uncaughtException", (error) => {
+  if (!share.blame(error)) {
+    log.fatal({ err: error }, "the orchestrators end");
+    process.exit(1);
+  }
+});
+
+const keepers = nodesAt(hosts, keeper).map(({ host, ports }) => `${host}:${ports.grpc}`);
+const watcher = new CohortWatcher({
+  watcher: id,
+  idleMs: 3_000,
+  nowMs: () => performance.now(),
+  onEvent: () => undefined,
+  connect: (address) => connect(keeperCluster, address),
+});
+for (const address of keepers) {
+  watcher.add(address);
+}
+// Not from the map: it must get a leader when nobody can read the map.
+share.put(keeperCluster, keepers);
+
+function leader() {
+  const [newest] = watcher
+    .views()
+    .flatMap(({ reachable, status }) => (reachable && status?.state === "leader" ? [status] : []))
+    .sort((a, b) => b.term - a.term);
+  return newest && { host: newest.host, port: newest.pgPort };
+}
+
+const follower: MapFollower = new MapFollower({
+  ask: mapSource(leader, paths.tls.ca, paths.mapPassword),
+  file: paths.map,
+  changed: (names) =>
+    share.follow(
+      follower.map,
+      names.filter((name) => name !== keeperCluster),
+    ),
+  log,
+});
+await follower.start();
+
+const troubled = () =>
+  [...share.watched]
+    .map(([cluster, { orchestrator }]) => ({
+      cluster,
+      ...healthOf(orchestrator.observation, orchestrator.decisions),
+    }))
+    .filter(({ ok }) => !ok);
+
+const registry = new Registry();
+for (const [name, help, value] of [
+  ["quorate_fleet_watched_clusters", "Clusters that this process watches", () => share.watched.size],
+  [
+    "quorate_fleet_troubled_clusters",
+    "Those that it can't hear, or that can't write",
+    () => troubled().length,
+  ],
+] as const) {
+  const gauge: Gauge = new Gauge({ name, help, registers: [registry], collect: () => gauge.set(value()) });
+}
+
+const own = hostNamed(hosts, id);
+await startHttp(
+  { host: own.address, port: hostPorts(own).orchestratorHttp, tls: paths.tls },
+  {
+    health: () => ({
+      ok: follower.ageMs < oldMapMs,
+      reason: `read the map ${Math.round(follower.ageMs)} ms ago`,
+    }),
+    status: () => ({ orchestrator: id, watched: [...share.watched.keys()], troubled: troubled() }),
+    metrics: () => registry.metrics(),
+  },
+);
+
+for (const signal of ["SIGTERM", "SIGINT", "SIGHUP"] as const) {
+  process.once(signal, () => void follower.close().finally(() => process.exit(0)));
+}
