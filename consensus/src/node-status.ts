@@ -65,3 +65,10 @@ export type Delays = {
   readonly processorMs: number;
   readonly diskMs: number;
 };
+
+/**
+ * Scale to zero (docs/suspend.md). `draining`: the leader waits for its sessions to end, and may still give up.
+ * `suspended`: Postgres stops, or has stopped. `waking`: it runs again, and waits for the next term.
+ */
+export const sleepPhases = ["draining", "suspended", "waking"] as const;
+export type SleepPhase = (typeof sleepPhases)[number];

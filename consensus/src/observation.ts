@@ -7,6 +7,7 @@ import type {
   PostgresState,
   Receiver,
   RefusedNode,
+  SleepPhase,
 } from "./node-status.ts";
 import { canBlock, canFulfil, type NodeSet, type Rule } from "./rule.ts";
 import { cohortIds, countsUnder, distinctRulesets, memberOf, type Ruleset } from "./ruleset.ts";
@@ -45,6 +46,8 @@ export type NodeView = SlotHolder & {
   /** Led `term` until its Postgres stopped or crashed. */
   readonly wasLeader: boolean;
   readonly operatorStopped: boolean;
+  /** In its promised term; absent: it is awake. */
+  readonly sleep?: SleepPhase | undefined;
   /** Its Postgres fails at every start, and its sidecar has seen that the data is the reason: what is wrong with it. */
   readonly damage?: string | null;
 };

@@ -68,6 +68,7 @@ export function viewOf(status: NodeStatus, ruleset: Ruleset | null, pending: Rul
     pending,
     wasLeader: status.wasLeader,
     operatorStopped: status.operatorStopped,
+    sleep: status.sleep,
     flushedLsn: status.flushedLsn,
     appliedLsn: status.appliedLsn,
     slots: status.slots,

@@ -15,6 +15,7 @@ import type { errorTable } from "./error-codes.ts";
 import { Line, type Use } from "./line.ts";
 import { accessTo, clusterHeader, serverNameFor } from "./tls.ts";
 import type * as t from "./types.ts";
+import { suspendedRestMs } from "./types.ts";
 import { type Codec, codecs, SidecarService, statusCodec } from "./wire.ts";
 
 /**
@@ -299,7 +300,8 @@ function watchStatus(
       return;
     }
     clearTimeout(silence);
-    silence = expectWithin(silenceMs + Math.min(decoded.restsMs ?? 0, idleMs));
+    const mostRestMs = decoded.sleep === "suspended" ? suspendedRestMs : idleMs;
+    silence = expectWithin(silenceMs + Math.min(decoded.restsMs ?? 0, mostRestMs));
     handlers.status(decoded);
   });
   stream.on("error", (error) => {

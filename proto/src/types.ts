@@ -3,7 +3,7 @@
  * loader's objects into these and back, so nothing of the wire passes beyond the adapters.
  */
 
-import type { Delays } from "@quorate/consensus/node-status.ts";
+import type { Delays, SleepPhase } from "@quorate/consensus/node-status.ts";
 import {
   type Follower as CoreFollower,
   type ExtensionState as CoreState,
@@ -119,6 +119,8 @@ export const controlActions = [
   "accept",
   "put_back",
   "clear",
+  "suspend",
+  "wake",
 ] as const;
 export type ControlAction = (typeof controlActions)[number];
 export type ControlRequest = {
@@ -153,6 +155,9 @@ export type LeasedConnections = {
   readonly expiresMs: number;
   readonly budget: number;
 };
+
+/** A suspended node rests this long, if its watcher allows any rest. */
+export const suspendedRestMs = 30_000;
 
 export type WatchRequest = {
   readonly watcher: string;
@@ -230,6 +235,8 @@ export type NodeStatus = {
   readonly lastExit: string | null;
   /** An operator stopped this Postgres: don't repair. */
   readonly operatorStopped: boolean;
+  /** In its promised term; absent: it is awake. */
+  readonly sleep?: SleepPhase;
   readonly sidecarVersion: string;
   /** Led `term` until it stopped or crashed. */
   readonly wasLeader: boolean;

@@ -15,6 +15,7 @@ import {
   parseLsn,
   term as toTerm,
 } from "@quorate/consensus/types.ts";
+import { sleepPhases } from "@quorate/consensus/node-status.ts";
 import { z } from "zod";
 import * as t from "./types.ts";
 
@@ -129,6 +130,7 @@ const nodeStatusFields = z.object({
   diskStuckMs: uint32,
   delays: z.object({ processorMs: uint32, diskMs: uint32 }).nullish(),
   restsMs: uint32.default(0),
+  sleep: z.enum(sleepPhases).optional().catch(undefined),
   slots: z.object({ names: z.array(text) }).nullish(),
   diskFull: optionalText,
   incarnation: optionalText,
@@ -139,11 +141,12 @@ const nodeStatusFields = z.object({
 });
 
 const nodeStatus = nodeStatusFields.transform(
-  ({ controlAgeMsPlusOne, backup, delays, restsMs, slots, ...fields }): t.NodeStatus => ({
+  ({ controlAgeMsPlusOne, backup, delays, restsMs, sleep, slots, ...fields }): t.NodeStatus => ({
     ...fields,
     controlAgeMs: controlAgeMsPlusOne === 0 ? null : controlAgeMsPlusOne - 1,
     ...(backup === "" ? {} : { backup }),
     ...(delays ? { delays } : {}),
+    ...(sleep ? { sleep } : {}),
     ...(restsMs === 0 ? {} : { restsMs }),
     ...(slots ? { slots: slots.names } : {}),
   }),
