@@ -32,13 +32,19 @@ function refused(node: FakeNode, code: string, message: string): Refused {
 export class FakeCluster {
   readonly nodes = new Map<string, FakeNode>();
 
-  static async start(zones: Readonly<Record<string, string>>): Promise<FakeCluster> {
+  /** Without servers: its handlers are called directly. */
+  static inMemory(zones: Readonly<Record<string, string>>): FakeCluster {
     const cluster = new FakeCluster();
     for (const [id, zone] of Object.entries(zones)) {
       const node = new FakeNode(id, zone);
       node.followers = () => cluster.#followersOf(node).filter(({ deaf, streaming }) => streaming && !deaf);
       cluster.nodes.set(id, node);
     }
+    return cluster;
+  }
+
+  static async start(zones: Readonly<Record<string, string>>): Promise<FakeCluster> {
+    const cluster = FakeCluster.inMemory(zones);
     await Promise.all([...cluster.nodes.values()].map((node) => cluster.serve(node)));
     return cluster;
   }
@@ -65,7 +71,7 @@ export class FakeCluster {
     };
     node.server = await startSidecarServer(
       { host: "127.0.0.1", port: node.grpcPort, onError },
-      this.#handlers(node),
+      this.handlers(node),
     );
     node.grpcPort = node.server.port;
   }
@@ -188,7 +194,7 @@ export class FakeCluster {
     return Math.min(leader.log.length, (Math.min(...ends) - firstLsn) / entryBytes);
   }
 
-  #handlers(node: FakeNode): SidecarHandlers {
+  handlers(node: FakeNode): SidecarHandlers {
     const stale = (asked: Term): Refused | undefined =>
       node.promise !== undefined && asked < node.promise.term
         ? refused(node, "stale_term", `term ${asked} is below term ${node.promise.term}`)

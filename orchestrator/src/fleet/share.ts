@@ -1,7 +1,7 @@
 /** One process's share of a fleet: an ordinary orchestrator for each cluster that rendezvous hashing gives it. */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
-import type { Logger } from "@quorate/common";
+import { type Logger, sleep } from "@quorate/common";
 import type { FleetMap } from "@quorate/config/fleet-map.ts";
 import { coordinatorId, defaultDetectorOptions } from "@quorate/consensus";
 import type { SidecarClient } from "@quorate/proto";
@@ -19,6 +19,7 @@ export type ShareOptions = {
 type Watched = { readonly addresses: readonly string[]; readonly orchestrator: Orchestrator };
 
 const detector = { ...defaultDetectorOptions, silentMs: usualSilentMs };
+const betweenStartsMs = 5;
 const againAfterMs = 1_000;
 
 export class Share {
@@ -34,14 +35,17 @@ export class Share {
     return this.#watched;
   }
 
-  /** These tenants are new, different or gone. */
-  follow(map: FleetMap, names: readonly string[]): void {
+  /** These tenants are new, different or gone. Thousands of handshakes at once would all time out, so it pauses. */
+  async follow(map: FleetMap, names: readonly string[]): Promise<void> {
     for (const name of names) {
       const addresses = map.tenants.get(name)?.nodes.map(({ host, grpcPort }) => `${host}:${grpcPort}`);
       if (addresses === undefined) {
         this.remove(name);
       } else {
         this.put(name, addresses);
+      }
+      if (this.#watched.has(name)) {
+        await sleep(betweenStartsMs);
       }
     }
   }

@@ -59,7 +59,7 @@ function prepareGateway(): string {
       runAs: owner?.name,
       zone: own.zone,
       listen: { host: own.address, port: ports.clients, readPort: ports.readers },
-      metrics: { port: ports.gatewayHttp },
+      metrics: { host: isLoopback(own.address) ? own.address : "127.0.0.1", port: ports.gatewayHttp },
       tls: { certFile: paths.tls.cert, keyFile: paths.tls.key, required: !isLoopback(own.address) },
       sidecarTls: paths.tls,
       sidecars: nodesAt(config.hosts, config.keeper).map((node) => ({

@@ -244,6 +244,7 @@ export function runHost(directory: string): void {
 
 async function startLocal(fleet: Fleet): Promise<void> {
   for (const { id } of localHosts(fleet)) {
+    mkdirSync(path.join(fleet.dir, "backup"), { recursive: true });
     const paths = hostPaths(hostDir(fleet, id));
     if (livePid(paths.pidFile("agent")) === undefined) {
       // A first build takes longer than an agent is waited for.

@@ -1,0 +1,56 @@
+/** A fleet of three hosts for a test, each on a loopback address of its own. */
+import { execFile } from "node:child_process";
+import { randomInt } from "node:crypto";
+import { chmodSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+import type { Described } from "@quorate/cli/fleet/databases.ts";
+import { livePid } from "@quorate/common";
+import { hostPaths } from "@quorate/config/host-config.ts";
+import pg from "pg";
+import type { Test } from "tap";
+
+const main = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
+export const hosts = ["h1", "h2", "h3"];
+
+export function testFleet(test: Test) {
+  const dir = mkdtempSync(path.join(tmpdir(), "qf-"));
+  chmodSync(dir, 0o755);
+  const net = `127.${randomInt(100, 250)}.${randomInt(250)}`;
+  /** `words` are split at spaces, `more` are not. */
+  const run = async <T = Described>(words: string, more: string[] = [], env: object = {}): Promise<T> => {
+    const args = [main, ...words.split(" "), ...more, "--json", "--dir", dir];
+    return JSON.parse((await promisify(execFile)(process.execPath, args, { env: { ...process.env, ...env } })).stdout);
+  };
+  const paths = (host: string) => hostPaths(path.join(dir, "hosts", host));
+  test.teardown(async () => {
+    await run("fleet down");
+    if (test.passing()) {
+      rmSync(dir, { recursive: true, force: true });
+    }
+  });
+  test.comment(`the fleet is in ${dir}, which stays after a failure`);
+  return {
+    dir,
+    net,
+    run,
+    paths,
+    up: `fleet up ${hosts.map((id, at) => `--host ${id}=${net}.${at + 1}/${"abc"[at]}`).join(" ")}`,
+    postmaster: (host: string, { cluster }: Described) => livePid(path.join(paths(host).node(cluster), "data/postmaster.pid")),
+  };
+}
+
+/** On a new connection, through a gateway. */
+export async function query({ url }: Pick<Described, "url">, sql: string): Promise<unknown[]> {
+  const { hostname: host, searchParams } = new URL(url);
+  const ssl = { ca: readFileSync(searchParams.get("sslrootcert") ?? ""), host };
+  const client = new pg.Client({ connectionString: url.split("?")[0], ssl }).on("error", () => undefined);
+  try {
+    await client.connect();
+    return [await client.query({ text: sql, rowMode: "array" })].flat().flatMap(({ rows }) => rows.flat());
+  } finally {
+    await client.end();
+  }
+}
