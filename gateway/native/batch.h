@@ -159,6 +159,7 @@ extern bool tls_handshaking(const Tls *tls);
 /* 1: done, 0: wants more, -1: failed */
 extern int	tls_handshake(Tls *tls);
 extern bool tls_wants_write(const Tls *tls);
+extern const char *tls_server_name(const Tls *tls);
 extern bool tls_alpn(const Tls *tls);
 /* As recv and send; the first also tells whether it holds more that epoll doesn't know of. */
 extern ssize_t tls_receive(Tls *tls, char *to, size_t room, bool *more);

@@ -280,6 +280,18 @@ js_peer(napi_env env, napi_callback_info info)
 	return result;
 }
 
+static napi_value
+js_server_name(napi_env env, napi_callback_info info)
+{
+	napi_value	args[1],
+				result;
+	Batch	   *b = arguments(env, info, 1, args);
+	const char *name = tls_server_name(b->conns[integer(env, args[0])].tls);
+
+	napi_create_string_utf8(env, name, strlen(name), &result);
+	return result;
+}
+
 /* The loop stays alive, and is ours, as long as this is on. */
 static napi_value
 js_hold(napi_env env, napi_callback_info info)
@@ -364,6 +376,7 @@ functions_of(napi_env env, Batch *b)
 	static const Function functions[] = {
 		{"send", js_send}, {"listen", js_listen}, {"port", js_port}, {"connect", js_connect},
 		{"pause", js_pause}, {"close", js_close}, {"release", js_release}, {"peer", js_peer},
+		{"serverName", js_server_name},
 		{"hold", js_hold}, {"tlsContext", js_tls_context}, {"tls", js_tls},
 		{"streams", js_streams}, {"adopt", js_adopt}, {"descriptor", js_descriptor},
 	};

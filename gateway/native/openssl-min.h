@@ -73,6 +73,7 @@ extern int	SSL_write(SSL *, const void *, int);
 extern int	SSL_has_pending(const SSL *);
 extern int	SSL_shutdown(SSL *);
 extern int	SSL_get_error(const SSL *, int);
+extern const char *SSL_get_servername(const SSL *, int);
 extern void SSL_get0_alpn_selected(const SSL *, const unsigned char **, unsigned int *);
 extern BIO *BIO_new(const BIO_METHOD *);
 extern const BIO_METHOD *BIO_s_mem(void);

@@ -184,6 +184,15 @@ tls_alpn(const Tls *tls)
 	return length > 0;
 }
 
+/* The host that the client has asked for; empty without SNI, or without TLS. */
+const char *
+tls_server_name(const Tls *tls)
+{
+	const char *name = tls == NULL ? NULL : SSL_get_servername(tls->ssl, 0);
+
+	return name == NULL ? "" : name;
+}
+
 /* What came early has been read: from now on from the socket. */
 static bool
 early_is_over(Tls *tls)

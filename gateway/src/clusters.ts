@@ -29,6 +29,7 @@ export function budgetOf(config: Config, leaders: LeaderSource, log: Logger, cha
       limits,
       sidecars: () => leaders.sidecars?.() ?? new Map(),
       changed,
+      frugal: config.fleet !== undefined,
       log,
     });
   let leases: Leases | undefined;

@@ -17,6 +17,7 @@ export type ConfigFiles = {
   readonly serverCa: string | undefined;
   /** Password of the gateway's own account. */
   readonly password: string | undefined;
+  readonly fleetKey: string | undefined;
   readonly rest:
     | { readonly password: string | undefined; readonly jwtSecret: string | undefined }
     | undefined;
@@ -26,6 +27,7 @@ export type ConfigFiles = {
 export function readFiles({
   tls,
   rest,
+  fleet,
   sidecarTls,
   sidecarTokenFile,
   authentication: { passwordFile },
@@ -35,11 +37,15 @@ export function readFiles({
     serverCa: sidecarTls && read("sidecarTls.ca", sidecarTls.ca),
     password:
       passwordFile === undefined ? undefined : read("authentication.passwordFile", passwordFile).trim(),
+    fleetKey: fleet && read("fleet.keyFile", fleet.keyFile).trim(),
     rest: rest && {
       password: rest.passwordFile && read("rest.passwordFile", rest.passwordFile).trim(),
       jwtSecret: rest.jwtSecretFile && read("rest.jwtSecretFile", rest.jwtSecretFile).trim(),
     },
   };
+  if (files.fleetKey !== undefined && files.fleetKey.length < 20) {
+    throw new ConfigError("the file that fleet.keyFile names must hold at least 20 random characters");
+  }
   if (sidecarTls !== undefined) {
     read("sidecarTls.cert", sidecarTls.cert);
     read("sidecarTls.key", sidecarTls.key);

@@ -10,6 +10,8 @@ export type Config = Omit<Checked, "pool"> & {
   readonly pool: Checked["pool"] & { readonly total: number };
 };
 
+export type FleetConfig = NonNullable<Config["fleet"]>;
+
 /** Within PostgreSQL's default of max_connections. */
 const totalWithoutLeases = 90;
 const totalWithLeases = 10_000;
@@ -29,6 +31,15 @@ export function parseConfig(value: unknown, base = "."): Config {
   if (config.server === undefined && config.sidecars.length === 0) {
     throw new ConfigError("the configuration has neither a server nor sidecars");
   }
+  const { fleet } = config;
+  if (fleet !== undefined && (config.workers > 1 || config.shards?.length || config.upgrade)) {
+    throw new ConfigError(
+      "fleet can't be combined with shards, upgrade or several workers: run more gateways instead",
+    );
+  }
+  if (fleet !== undefined && config.authentication.method !== "scram") {
+    throw new ConfigError("fleet needs the authentication method scram");
+  }
   const at = (name: string): string => path.resolve(base, name);
   const { sidecarTls, sidecarTokenFile, tls, authentication, rest } = config;
   const leases = config.budget.lease && config.sidecars.length > 0;
@@ -36,6 +47,7 @@ export function parseConfig(value: unknown, base = "."): Config {
   return {
     ...config,
     pool: { ...config.pool, total },
+    ...(fleet && { fleet: { ...fleet, keyFile: at(fleet.keyFile), mapFile: at(fleet.mapFile) } }),
     ...(sidecarTls && {
       sidecarTls: { ca: at(sidecarTls.ca), cert: at(sidecarTls.cert), key: at(sidecarTls.key) },
     }),
@@ -79,18 +91,24 @@ const canFollow = (now: Shards, fresh: Shards): boolean =>
 
 /** What a gateway that runs with `now` makes of a new configuration, and the settings that wait for its restart. */
 export function whileRunning(now: Config, fresh: Config): { config: Config; waiting: readonly string[] } {
+  if (now.fleet !== undefined && fresh.authentication.method !== "scram") {
+    throw new ConfigError("a fleet's gateway needs the authentication method scram until it is restarted");
+  }
   const { keepMs } = now.authentication;
   const kept = Object.fromEntries(untilRestart.map((name) => [name, now[name]]));
+  const sameFleet = now.fleet?.mapFile === fresh.fleet?.mapFile;
   const sameShards = canFollow(now.shards ?? [], fresh.shards ?? []);
   return {
     config: {
       ...fresh,
       ...kept,
+      ...(!sameFleet && { fleet: now.fleet }),
       ...(!sameShards && { shards: now.shards }),
       authentication: { ...fresh.authentication, keepMs },
     },
     waiting: [
       ...untilRestart.filter((name) => !isDeepStrictEqual(now[name], fresh[name])),
+      ...(sameFleet ? [] : ["fleet"]),
       ...(sameShards ? [] : ["shards"]),
       ...(fresh.authentication.keepMs === keepMs ? [] : ["authentication.keepMs"]),
     ],

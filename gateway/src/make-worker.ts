@@ -6,7 +6,7 @@ import type { Config } from "./config.ts";
 import { type ConfigFiles, serverTlsOf, tlsOf } from "./config-files.ts";
 import { Facts } from "./facts/facts.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
-import type { ShardOptions } from "./shared.ts";
+import type { ShardOptions, WorkerOptions } from "./shared.ts";
 import { buildNative } from "./transport/native-build.ts";
 import { NativeTransport } from "./transport/native-transport.ts";
 import { NetTransport } from "./transport/net-transport.ts";
@@ -15,6 +15,7 @@ import { Worker } from "./worker.ts";
 
 export type WorkerParts = RoomOptions & {
   readonly config: Config;
+  readonly divert?: WorkerOptions["divert"];
   readonly files: ConfigFiles;
   readonly workerId: number;
   readonly generation: number;

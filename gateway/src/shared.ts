@@ -8,7 +8,7 @@ import type { RoomOptions } from "./budget/room.ts";
 import type { Config } from "./config.ts";
 import type { Facts } from "./facts/facts.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
-import type { Tls } from "./session/login.ts";
+import type { Arrival, Tls } from "./session/login.ts";
 import type { ConnectOptions, Transport } from "./transport/transport.ts";
 
 /** What a worker is given for each shard other than home. */
@@ -19,6 +19,10 @@ export type ShardOptions = Omit<RoomOptions, "makeRoom"> & {
 
 export type WorkerOptions = RoomOptions & {
   readonly shards: readonly ShardOptions[];
+  /** In a fleet. True: the login is for a tenant. */
+  readonly divert?: ((arrival: Arrival) => boolean) | undefined;
+  /** The worker is a tenant's. Its servers are trusted with nothing that concerns others. */
+  readonly tenant?: { readonly tally: Tally };
   readonly config: Config;
   readonly workerId: number;
   /** How many processes have passed on their clients before this one. */
@@ -52,7 +56,7 @@ export class Shared {
   #draining = false;
 
   /** `tally`: home's, if this is for another shard. */
-  constructor(options: WorkerOptions, tally = new Tally()) {
+  constructor(options: WorkerOptions, tally = options.tenant?.tally ?? new Tally()) {
     this.tally = tally;
     this.options = options;
     this.#config = options.config;

@@ -9,11 +9,14 @@ import type { NodeLimits } from "./budget/node-limits.ts";
 import { budgetOf, leadersOf, type OtherShard, OtherShards } from "./clusters.ts";
 import { type Config, isOpenWithoutTls, whileRunning } from "./config.ts";
 import { type ConfigFiles, readFiles } from "./config-files.ts";
+import { withFleet } from "./fleet/body.ts";
+import { Fleet } from "./fleet/fleet.ts";
+import { fleetCommand } from "./fleet/reports.ts";
 import { makeWorker } from "./make-worker.ts";
 import { Monitoring } from "./monitoring.ts";
 import { RestMount } from "./rest/mount.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
-import type { Parcel, Pass } from "./session/departures.ts";
+import { type Parcel, type Pass, refuseParcel } from "./session/departures.ts";
 import { mockSecretOf } from "./session/login.ts";
 import type { ShardOptions } from "./shared.ts";
 import type { Door } from "./succession/door.ts";
@@ -51,7 +54,9 @@ export type RunningGateway = {
 };
 
 /** What the two forms have in common is around them: leaders, metrics, reading the configuration again. */
-type Body = {
+export type Body = {
+  /** If that depends on something else than a leader. */
+  serves?(): boolean;
   readonly port: number;
   readonly readPort: number | undefined;
   metrics(): string | Promise<string>;
@@ -124,13 +129,23 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
     counters: new Counters(Counters.bufferFor(1), 0),
     shards: parts.shards.all.map(forOneWorker),
     forwardCancel: (key, done) => {
+      const holder = fleet?.holderOf(key);
+      if (holder !== undefined) {
+        holder.cancel(key, done);
+        return;
+      }
       const { transport } = worker.options;
       transport.began();
       void parts.cancelElsewhere(key).then(() => transport.turn(done));
     },
     makeRoom() {},
-    everywhere: (words) => parts.spread(words, async (each) => answerCommand(worker, each)),
+    everywhere: (words) => parts.spread(words, async (each) => answer(each)),
+    divert: (arrival) => fleet?.lobby.takes(arrival) ?? false,
   });
+  const fleet: Fleet | undefined = parts.config.fleet && new Fleet(worker, parts.files);
+  const answer = (words: readonly string[]): Answered =>
+    fleet === undefined ? answerCommand(worker, words) : fleetCommand(fleet, words);
+  await fleet?.start();
   if (parts.orders !== undefined) {
     worker.obey(parts.orders);
   }
@@ -144,9 +159,11 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
       return worker.pools.orders;
     },
     obey: (orders) => transport.turn(() => worker.obey(orders)),
-    command: (words) => new Promise((resolve) => transport.turn(() => resolve(answerCommand(worker, words)))),
+    command: (words) => new Promise((resolve) => transport.turn(() => resolve(answer(words)))),
     cancel: (key) =>
-      new Promise<void>((done) => transport.turn(() => worker.clients.cancel(key, done, true))),
+      new Promise<void>((done) =>
+        transport.turn(() => (fleet?.holderOf(key) ?? worker.clients).cancel(key, done, true)),
+      ),
     adopt: async (parcel) => worker.clients.unload(parcel, worker.shards),
     handOver: (pass) => worker.handOver(pass),
     relay: () => worker.relay(),
@@ -159,7 +176,7 @@ async function single(parts: BodyParts): Promise<{ worker: Worker; body: Body }>
     drain: () => worker.drain(),
     close: () => worker.close(),
   };
-  return { worker, body };
+  return { worker, body: fleet === undefined ? body : withFleet(body, fleet) };
 }
 
 async function crew(parts: BodyParts): Promise<Body> {
@@ -228,7 +245,8 @@ async function around(
     log,
     door?.ports.find((each) => each.rest),
   );
-  const healthy = () => started !== undefined && leaders.view.leader !== undefined && !draining;
+  const healthy = () =>
+    started !== undefined && (started.serves?.() ?? leaders.view.leader !== undefined) && !draining;
   const home = { name: shards.all.length === 0 ? undefined : homeName, limits: budget.limits };
   const leases = () =>
     [home, ...shards.all].flatMap(({ name, limits }) => limits.all.map((use) => ({ ...use, shard: name })));
@@ -293,7 +311,10 @@ async function around(
     obey: (orders) => body.obey(orders),
     command: (words) => body.command(words),
     cancel: (key) => body.cancel(key),
-    adopt: (parcel) => body.adopt(parcel),
+    adopt: async (parcel) =>
+      (parcel.tenant === undefined) === (config.fleet === undefined)
+        ? body.adopt(parcel)
+        : refuseParcel(parcel),
     handOver(pass) {
       draining = true;
       monitoring.close(); // its port is the next process's, too

@@ -31,7 +31,7 @@ export class Worker {
   readonly clients: Clients;
   /** Undefined: the configuration names no other shards. */
   readonly shards: Shards | undefined;
-  readonly #reception: Reception;
+  readonly reception: Reception;
   readonly #relays: Relays;
   readonly #listeners: Listener[] = [];
   readonly #ports: OpenPort[] = [];
@@ -46,7 +46,7 @@ export class Worker {
     this.pools = new Pools(this.shared, () => this.clients);
     this.clients = new Clients(this.shared, this.pools);
     this.shards = options.shards.length === 0 ? undefined : new Shards(this);
-    this.#reception = new Reception(this);
+    this.reception = new Reception(this);
     this.#relays = new Relays(options.transport);
     this.#unsubscribe = options.leaders.subscribe((view) => {
       options.transport.turn(() => {
@@ -103,10 +103,7 @@ export class Worker {
     chosen = this.config.listen.port,
   ): Promise<{ readonly port: number; readonly readPort: number | undefined }> {
     const { readPort } = this.config.listen;
-    this.#sweeper ??= setInterval(
-      () => this.options.transport.turn(() => this.#sweep()),
-      sweepEveryMs,
-    ).unref();
+    this.beginSweeps();
     if (this.config.upgrade !== undefined && before.length > 0) {
       await reachOld(this);
     }
@@ -130,7 +127,7 @@ export class Worker {
     const { host } = listen;
     const server = await this.options.transport.listen(
       { host, port, backlog: 4096, fd, ...(workers > 1 ? { reusePort: true } : {}) },
-      (link) => this.#reception.accept(link, readOnly),
+      (link) => this.reception.accept(link, readOnly),
     );
     this.#listeners.push(server);
     const named = (readOnly ? listen.readPort : listen.port) ?? port;
@@ -142,7 +139,14 @@ export class Worker {
     this.shared.reconfigure(config);
     this.pools.reconfigure(config);
     this.shards?.reconfigure(config);
-    this.#reception.reconfigure();
+    this.reception.reconfigure();
+  }
+
+  beginSweeps(): void {
+    this.#sweeper ??= setInterval(
+      () => this.options.transport.turn(() => this.#sweep()),
+      sweepEveryMs,
+    ).unref();
   }
 
   #sweep(): void {
@@ -150,7 +154,7 @@ export class Worker {
       return;
     }
     this.pools.sweep();
-    this.#reception.sweep();
+    this.reception.sweep();
     this.clients.sweep();
     this.shards?.sweep();
   }
@@ -208,7 +212,7 @@ export class Worker {
 
   /** After `handOver`: ends when the last client with TLS has left. */
   async relay(): Promise<void> {
-    this.options.transport.turn(() => this.#reception.close("another gateway process has taken over"));
+    this.options.transport.turn(() => this.reception.close("another gateway process has taken over"));
     if (this.#relays.size > 0) {
       this.options.log.info({ clients: this.#relays.size }, "this process stays to relay clients with TLS");
     }
@@ -219,7 +223,7 @@ export class Worker {
   }
 
   get #busy(): boolean {
-    return this.clients.size + this.clients.tunnels.size + this.#reception.size > 0;
+    return this.clients.size + this.clients.tunnels.size + this.reception.size > 0;
   }
 
   /** No new clients; those that are here may finish their transactions. A relay sees none, so it gets the whole time. */

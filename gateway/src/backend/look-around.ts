@@ -1,7 +1,8 @@
 /** Queries on a new connection, before any client gets it. */
-import type { Facts } from "../facts/facts.ts";
+
 import { guideSql } from "../imports/guides.ts";
 import type { Connection } from "./connection.ts";
+import type { PoolHost } from "./pool-host.ts";
 import { aboutDatabaseSql, functionNamesSql } from "./probe.ts";
 
 export type Surroundings = {
@@ -22,12 +23,13 @@ export type Surroundings = {
 /** `done` isn't called if the connection is lost over it. */
 export function lookAround(
   server: Connection,
-  facts: Facts,
+  { facts, isTenant }: PoolHost,
   lacksGuide: boolean,
   done: (found: Surroundings) => void,
 ): void {
   const sql = lacksGuide ? `${aboutDatabaseSql}; ${guideSql}` : aboutDatabaseSql;
-  if (facts.knowsFunctions) {
+  // All tenants share the facts, so none may add to them.
+  if (isTenant || facts.knowsFunctions) {
     lookAtDatabase(server, done, sql);
     return;
   }

@@ -39,6 +39,8 @@ export type PoolStart = {
 };
 
 export type PoolHost = {
+  /** See `WorkerOptions.tenant`. */
+  readonly isTenant?: boolean;
   readonly facts: Facts;
   readonly statements: Statements;
   readonly queries: Queries;

@@ -335,7 +335,7 @@ export class Pool implements ConnectionOwner {
     }
     this.#stock.connected();
     this.#target.reached();
-    lookAround(server, this.host.facts, this.host.imports.lacksGuide(this.account.database), (found) => {
+    lookAround(server, this.host, this.host.imports.lacksGuide(this.account.database), (found) => {
       this.known.found(found);
       if (!this.belongsTo(found.identity)) {
         this.end();

@@ -24,6 +24,8 @@ import type { PoolHost, PoolStart } from "./pool-host.ts";
 import { Statements } from "./statements.ts";
 import { Turns } from "./turns.ts";
 
+const tenantStatementBytes = 2 * 1024 * 1024;
+
 /** Names of the gateway's own pools begin with this. No client's does: a user has a name. */
 const ownPrefix = "\0\0";
 const isOwn = (name: string): boolean => name.startsWith(ownPrefix);
@@ -40,7 +42,8 @@ function guideOf(name: string, { account }: Pool, imports: Imports): string | un
 
 export class Pools implements PoolHost {
   readonly facts: Facts;
-  readonly statements = new Statements();
+  readonly statements: Statements;
+  readonly isTenant: boolean;
   readonly queries: Queries;
   readonly turns = new Turns();
   readonly processes = new Map<number, Connection>();
@@ -59,6 +62,8 @@ export class Pools implements PoolHost {
     this.#shared = shared;
     this.#home = home;
     this.queries = home?.queries ?? new Queries();
+    this.isTenant = options.tenant !== undefined;
+    this.statements = new Statements(this.isTenant ? tenantStatementBytes : undefined);
     this.facts = options.facts;
     this.room = new Room(
       options,

@@ -96,7 +96,7 @@ export const serverNamePrefix = "__quorate_";
 
 const mostStatements = 20_000;
 /** Total length of their texts. A client that has a statement keeps it, even if it is forgotten here. */
-const mostBytes = 64 * 1024 * 1024;
+const usualBytes = 64 * 1024 * 1024;
 
 export class Statements {
   #known = new Map<string, Statement>();
@@ -104,6 +104,11 @@ export class Statements {
   #bytes = 0;
   #nextId = 1;
   #epoch = 0;
+  readonly #mostBytes: number;
+
+  constructor(limitBytes = usualBytes) {
+    this.#mostBytes = limitBytes;
+  }
 
   /** Grows when definitions change: what was prepared before may have another result now. */
   get epoch(): number {
@@ -166,7 +171,7 @@ export class Statements {
     }
     if (!this.#known.has(key)) {
       this.#bytes += key.length;
-      if (this.#known.size >= mostStatements / 2 || this.#bytes > mostBytes / 2) {
+      if (this.#known.size >= mostStatements / 2 || this.#bytes > this.#mostBytes / 2) {
         this.#older = this.#known;
         this.#known = new Map();
         this.#bytes = key.length;

@@ -14,6 +14,8 @@ export type LeasesOptions = {
   readonly sidecars: () => ReadonlyMap<string, SidecarClient>;
   /** Limits have changed. There may be room for waiters, or too many connections may be open. */
   readonly changed: () => void;
+  /** For a gateway with many clusters: it leases only from nodes that it uses, and renews seldom. */
+  readonly frugal?: boolean;
   readonly log: Logger;
 };
 
@@ -43,13 +45,14 @@ export function isDue(
   lease: Pick<Lease, "askedAtMs" | "asking">,
   use: { readonly wants: number; readonly open: number; readonly limit: number },
   nowMs: number,
+  frugal = false,
 ): boolean {
   if (lease.asking) {
     return false;
   }
   const sinceMs = nowMs - lease.askedAtMs;
   const hurries = use.wants > use.limit || use.open > use.limit;
-  const usualMs = use.wants + use.open === 0 ? idleRenewMs : renewMs;
+  const usualMs = frugal || use.wants + use.open === 0 ? idleRenewMs : renewMs;
   return sinceMs >= (hurries ? hurryMs : usualMs);
 }
 
@@ -71,7 +74,7 @@ export class Leases {
   }
 
   #tick(): void {
-    const { limits, sidecars, changed } = this.#options;
+    const { limits, sidecars, changed, frugal } = this.#options;
     const nowMs = sharedClockMs();
     let idle = sidecars().size > 0;
     for (const [node, client] of sidecars()) {
@@ -81,8 +84,11 @@ export class Leases {
         changed();
       }
       const use = { wants: limits.wants(node), open: limits.open(node), limit: limits.limit(node) };
-      idle &&= use.wants + use.open === 0 && lease.share > 0;
-      if (isDue(lease, use, nowMs)) {
+      if (frugal && use.wants + use.open === 0) {
+        continue;
+      }
+      idle &&= Math.max(use.wants, use.open) <= (frugal ? use.limit : 0) && lease.share > 0;
+      if (isDue(lease, use, nowMs, frugal)) {
         void this.#ask(node, client, lease);
       }
     }

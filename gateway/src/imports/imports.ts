@@ -42,7 +42,10 @@ export class Imports {
     if (!this.#host.pools(this.guideOf(database)).includes(pool)) {
       return; // the gateway's own pools stay with the cluster
     }
-    if (guide === undefined) {
+    if (pool.host.isTenant) {
+      // Its settings would make the gateway connect wherever the tenant likes.
+      pool.close("a fleet's gateway serves no database that is being imported");
+    } else if (guide === undefined) {
       this.expect(database, pool.host.nowMs());
     } else {
       this.guide(database, guide, pool.host.nowMs());

@@ -7,10 +7,13 @@ import { emptyTable, nodeForgotten, sameView, statusSeen, streamLost, viewOf } f
 
 export type SidecarAddress = { readonly host: string; readonly grpcPort: number };
 
-const intervalMs = 500;
-const idleMs = 3_000;
-const silenceMs = 3_000;
-const pauseMs = 200;
+const usualManner = {
+  intervalMs: 500,
+  idleMs: 3_000,
+  silenceMs: 3_000,
+  pauseMs: 200,
+  connect: (address: string) => connectSidecar(address),
+};
 /** Listeners hear of mere progress this often. */
 const positionsMs = 1_000;
 
@@ -23,9 +26,16 @@ export class SidecarWatch implements LeaderSource {
   readonly #watched = new Map<string, Watched>();
   readonly #watcher: string;
   readonly #upgrade: Config["upgrade"];
+  readonly #manner: typeof usualManner;
   #toldAtMs = 0;
 
-  constructor(addresses: readonly SidecarAddress[], watcher: string, upgrade?: Config["upgrade"]) {
+  constructor(
+    addresses: readonly SidecarAddress[],
+    watcher: string,
+    upgrade?: Config["upgrade"],
+    manner = usualManner,
+  ) {
+    this.#manner = manner;
     this.#upgrade = upgrade;
     this.#watcher = watcher;
     this.follow(addresses);
@@ -56,7 +66,7 @@ export class SidecarWatch implements LeaderSource {
       if (this.#watched.has(address)) {
         continue;
       }
-      const watched: Watched = { client: connectSidecar(address), over: new AbortController() };
+      const watched: Watched = { client: this.#manner.connect(address), over: new AbortController() };
       this.#watched.set(address, watched);
       this.#watch(watched);
     }
@@ -67,6 +77,7 @@ export class SidecarWatch implements LeaderSource {
     if (signal.aborted) {
       return;
     }
+    const { intervalMs, idleMs, silenceMs, pauseMs } = this.#manner;
     watched.client.watch(
       { watcher: this.#watcher, intervalMs, idleMs, silenceMs, signal },
       {

@@ -63,6 +63,10 @@ export class CancelKeys {
     this.#ids.delete(key);
   }
 
+  has(key: string): boolean {
+    return this.#ids.has(key);
+  }
+
   /** The client whose key this is. */
   find(key: Uint8Array): number | undefined {
     return this.#ids.get(Buffer.from(key.buffer, key.byteOffset, key.length).latin1Slice());

@@ -1,4 +1,5 @@
 /** All who have logged in to a worker: sessions, and replication connections that are passed through. */
+import { randomInt } from "node:crypto";
 import { closeSync } from "node:fs";
 import { deserialize } from "node:v8";
 import { cancelRequest } from "@quorate/wire/build.ts";
@@ -49,8 +50,10 @@ export class Clients implements SessionHost {
     this.shared = shared;
     this.#pools = pools;
     this.#sweep = new SessionSweep(this, pools);
+    // If all tenants used the same numbers, one guessed cancel key would be tried on a client of each.
+    const first = shared.options.tenant === undefined ? 1 : randomInt(1 << (numberBits - 2));
     // Each process begins elsewhere than the one before it, whose clients come with their numbers.
-    this.#last = ((shared.options.generation % 4) << (numberBits - 2)) | 1;
+    this.#last = ((shared.options.generation % 4) << (numberBits - 2)) | first;
   }
 
   get size(): number {
@@ -201,6 +204,10 @@ export class Clients implements SessionHost {
   packUp(session: Session, peer: string): MovedClient {
     const cluster = this.shared.config.upgrade?.systemIdentifier;
     return { ...packUp(session, this.#cancelKeys.of(session.id), peer), cluster };
+  }
+
+  hasCancelKey(key: string): boolean {
+    return this.#cancelKeys.has(key);
   }
 
   cancelKeyOf({ id }: Session): string {

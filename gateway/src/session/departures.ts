@@ -12,7 +12,16 @@ export type Parcel = {
   readonly worker: number;
   readonly fds: readonly number[];
   readonly clients: Uint8Array;
+  /** In a fleet: whose clients they are. */
+  readonly tenant?: { readonly name: string; readonly id: string } | undefined;
 };
+
+export function refuseParcel({ fds }: Parcel): boolean[] {
+  for (const fd of fds) {
+    closeSync(fd);
+  }
+  return fds.map(() => false);
+}
 
 /** Which of them go on there; undefined: nobody knows, and nobody will take more. */
 export type Pass = (parcel: Parcel) => Promise<readonly boolean[] | undefined>;

@@ -39,7 +39,25 @@ export type Tls = {
 /** `secure`: by TLS. */
 export type From = { readonly peer: string; readonly secure: boolean };
 
+/** In a fleet, the tenant goes on with a login. */
+type Diversion = {
+  readonly host: LoginHost;
+  readonly link: ServerSideLink;
+  readonly request: Startup;
+  /** The client is authenticated. An error: there is no place for it. */
+  readonly proved: () => WireError | undefined;
+};
+
+export type Arrival = {
+  readonly login: Login;
+  readonly link: ServerSideLink;
+  readonly request: Startup;
+  readonly done: (way: Diversion | WireError) => void;
+};
+
 export type LoginHost = {
+  /** False: this host goes on with the login. */
+  divert?(arrival: Arrival): boolean;
   /** Connections of this peer begin with a header of the PROXY protocol. Undefined: it has gone already. */
   isProxy(peer: string): boolean | undefined;
   tls(): Tls | undefined;
@@ -84,8 +102,9 @@ const strangeProxy =
   "unexpected header of the PROXY protocol: its sender isn't in proxyFrom, or has sent two";
 
 export class Login implements LinkOwner {
-  readonly #host: LoginHost;
-  readonly #link: ServerSideLink;
+  #host: LoginHost;
+  #link: ServerSideLink;
+  #proved: Diversion["proved"] | undefined;
   #phase: Phase = "arriving";
   #secure = false;
   #direct = false;
@@ -253,9 +272,26 @@ export class Login implements LinkOwner {
       this.#fail(request);
       return;
     }
+    this.#phase = "waiting";
+    if (
+      !this.#host.divert?.({ login: this, link: this.#link, request, done: (way) => this.#diverted(way) })
+    ) {
+      this.#admit(request);
+    }
+  }
+
+  #diverted(way: Diversion | WireError): void {
+    if ("host" in way) {
+      [this.#host, this.#link, this.#proved] = [way.host, way.link, way.proved];
+      this.#admit(way.request);
+    } else {
+      this.#fail(way);
+    }
+  }
+
+  #admit(request: Startup): void {
     this.#request = request;
     const from = { peer: this.#link.peer, secure: this.#secure };
-    this.#phase = "waiting";
     this.#host.admit(request, from, (refusal) => {
       if (this.#phase === "ended") {
         return;
@@ -371,7 +407,7 @@ export class Login implements LinkOwner {
 
   #succeed(proof: Proof | undefined): void {
     const request = this.#request as Startup;
-    const refusal = this.#host.takePlace(request);
+    const refusal = this.#proved?.() ?? this.#host.takePlace(request);
     if (refusal !== undefined) {
       this.#fail(refusal);
       return;
@@ -412,6 +448,12 @@ export class Login implements LinkOwner {
       return;
     }
     this.#fail(wireError("FATAL", "08006", "canceling authentication due to timeout"));
+  }
+
+  refuse(reason: string): void {
+    if (!this.over) {
+      this.#fail(wireError("FATAL", "57P03", reason));
+    }
   }
 
   drained(): void {}

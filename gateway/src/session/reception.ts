@@ -15,7 +15,7 @@ import type { Counted } from "../workers/counters.ts";
 import { refusalOf, type UserEntry } from "./access.ts";
 import { askLeaderOrFollowers, type Told } from "./ask-followers.ts";
 import { Directory } from "./directory.ts";
-import { type From, Login, type LoginHost, type Proof, type Tls } from "./login.ts";
+import { type Arrival, type From, Login, type LoginHost, type Proof, type Tls } from "./login.ts";
 import { type Startup, Startups } from "./startup.ts";
 
 /** So many clients there may be. */
@@ -150,7 +150,17 @@ export class Reception implements LoginHost {
     }
   }
 
+  refuseLogins(reason: string): void {
+    for (const login of this.#logins) {
+      login.refuse(reason);
+    }
+  }
+
   // --- for each login
+
+  divert(arrival: Arrival): boolean {
+    return this.#worker.options.divert?.(arrival) ?? false;
+  }
 
   isProxy(peer: string): boolean | undefined {
     if (this.#proxies.length === 0) {

@@ -23,7 +23,7 @@ export class Startup {
   #settings: Settings | undefined;
 
   constructor(
-    { parameters, minor }: StartupParameters,
+    { parameters, minor }: Pick<StartupParameters, "parameters" | "minor">,
     values: ReadonlyMap<string, string>,
     own: boolean,
     readOnly: boolean,
@@ -37,6 +37,11 @@ export class Startup {
     this.own = own;
     this.readOnly = readOnly;
     this.#values = values;
+  }
+
+  withDatabase(database: string): Startup {
+    const parameters = new Map(this.parameters).set("database", database);
+    return new Startup({ parameters, minor: this.minorVersion }, this.#values, this.own, this.readOnly);
   }
 
   /** The session's first settings. Only those of authenticated clients may be interned. */

@@ -2,6 +2,7 @@
 import type * as net from "node:net";
 import { deserialize, serialize } from "node:v8";
 import type { Orders } from "../admin/orders.ts";
+import type { Parcel } from "../session/departures.ts";
 
 export type Question =
   /** To the old process: the new one serves the ports, and takes clients of this version (session/moving.ts). */
@@ -15,7 +16,12 @@ export type Question =
   /** To the new process: what operators have ordered. */
   | { readonly kind: "orders"; readonly orders: Orders }
   /** The same: go on with these. Their connections have been passed before. */
-  | { readonly kind: "adopt"; readonly worker: number; readonly clients: Uint8Array };
+  | {
+      readonly kind: "adopt";
+      readonly worker: number;
+      readonly clients: Uint8Array;
+      readonly tenant?: Parcel["tenant"];
+    };
 
 type Message = { readonly id: number; readonly question?: Question; readonly answer?: unknown };
 

@@ -163,9 +163,9 @@ export class Door {
         return this.commands.passOn(question.words, older, house.command);
       }
       if (question.kind === "adopt") {
-        const { worker, clients } = question;
+        const { worker, clients, tenant } = question;
         const fds = this.#descriptors.take(side, 0)?.fds ?? [];
-        return house.adopt({ worker, fds, clients });
+        return house.adopt({ worker, fds, clients, tenant });
       }
       return undefined;
     });
@@ -247,14 +247,14 @@ export class Door {
   }
 
   async #pass(
-    { worker, fds, clients }: Parcel,
+    { worker, fds, clients, tenant }: Parcel,
     to: Channel,
     side: number,
   ): Promise<readonly boolean[] | undefined> {
     if (to.over || !this.#descriptors.pass(side, one, fds)) {
       return fds.map(() => false);
     }
-    return (await to.ask({ kind: "adopt", worker, clients })) as readonly boolean[] | undefined;
+    return (await to.ask({ kind: "adopt", worker, clients, tenant })) as readonly boolean[] | undefined;
   }
 
   /** Here, and on in the same direction. */

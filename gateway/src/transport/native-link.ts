@@ -194,6 +194,12 @@ export class NativeLink implements ServerSideLink {
     return this.#over || this.#id < 0 ? "gone" : this.#transport.peer(this.#id);
   }
 
+  get serverName(): string | undefined {
+    return this.#id < 0 || this.#moved !== undefined
+      ? this.#moved?.serverName
+      : this.#transport.serverName(this.#id);
+  }
+
   get alpn(): string | false | null {
     return this.#moved === undefined ? this.#alpn : this.#moved.alpn;
   }

@@ -51,6 +51,7 @@ type Instance = {
   adopt(fd: number, listens: number): number;
   descriptor(id: number): number;
   peer(id: number): string;
+  serverName(id: number): string;
   hold(on: number): void;
   streams(): number;
   tlsContext(certificates: Buffer, key: Buffer): number;
@@ -367,6 +368,10 @@ export class NativeTransport implements Transport {
 
   peer(id: number): string {
     return this.#addon.peer(id);
+  }
+
+  serverName(id: number): string | undefined {
+    return this.#addon.serverName(id) || undefined;
   }
 
   /** TLS on this connection; false: the addon can't, Node's own sockets must. */

@@ -279,6 +279,10 @@ export class NetLink implements ServerSideLink, Writable {
     secured.once("secureConnect", () => this.#transport.turn(() => secure(this)));
   }
 
+  get serverName(): string | undefined {
+    return (this.#socket instanceof tls.TLSSocket && this.#socket.servername) || undefined;
+  }
+
   /** ALPN as negotiated; false without. */
   get alpn(): string | false | null {
     return this.#socket instanceof tls.TLSSocket ? this.#socket.alpnProtocol : null;

@@ -72,6 +72,8 @@ export interface ServerSideLink extends Link {
   startTls(context: SecureContext, already: Buffer | undefined, secure: (link: ServerSideLink) => void): void;
   /** ALPN as negotiated; false without, null when there is no TLS. */
   readonly alpn: string | false | null;
+  /** The host that the client has asked for by SNI. */
+  readonly serverName?: string | undefined;
 }
 
 export type ListenOptions = {

@@ -1,0 +1,223 @@
+/**
+ * `npm run bench:fleet`: what a fleet costs one gateway, and what one tenant can do to another.
+ * Real: the gateway's process, the map in PostgreSQL, clients with SCRAM, every connection to a sidecar (gRPC, mutual
+ * TLS) or a server (TLS), and the quiet tenant's PostgreSQL. Played: what sidecars say, and the other tenants' servers.
+ */
+import { type ChildProcess, fork } from "node:child_process";
+import { once } from "node:events";
+import { chownSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { availableParallelism, loadavg } from "node:os";
+import path from "node:path";
+import { parseArgs } from "node:util";
+import { certify, makePostgresTempDirectory, newAuthority, newKey, poll, sleep } from "@quorate/common";
+import type { Tenant } from "@quorate/config/fleet-map.ts";
+import { fleetTablesSql, putTenantsSql } from "@quorate/config/fleet-tables.ts";
+import { nodeId } from "@quorate/consensus";
+import { leaderStatus } from "@quorate/lab/samples/statuses.ts";
+import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { playSidecar } from "@quorate/lab/sidecars/played.ts";
+import { percentile } from "@quorate/lab/statistics.ts";
+import { serverCredentials } from "@quorate/proto";
+import pg from "pg";
+import type { Part } from "./fleet-player.ts";
+
+const { values } = parseArgs({
+  options: {
+    registered: { type: "string", default: "10000" },
+    active: { type: "string", default: "1000" },
+    seconds: { type: "string", default: "10" },
+    noises: { type: "string", default: "queries,pipelines,results,new texts,long texts,logins" },
+  },
+});
+const [registered, active, seconds] = [
+  Number(values.registered),
+  Number(values.active),
+  Number(values.seconds),
+];
+const host = "127.0.0.1";
+const say = (...cells: (string | number)[]) => process.stdout.write(`| ${cells.join(" | ")} |\n`);
+function head(...cells: string[]): void {
+  process.stdout.write("\n");
+  say(...cells);
+  say(...cells.map(() => "---"));
+}
+const spread = (ms: number[]): string =>
+  [0.5, 0.99]
+    .map((share) =>
+      percentile(
+        ms.toSorted((a, b) => a - b),
+        share,
+      ).toFixed(1),
+    )
+    .join(" / ");
+
+const directory = await makePostgresTempDirectory("fleet-");
+function keep(name: string, text: string): string {
+  const file = path.join(directory, name);
+  const { uid, gid } = statSync(directory);
+  writeFileSync(file, text, { mode: 0o600 });
+  chownSync(file, uid, gid);
+  return file;
+}
+const [authority, key] = [await newAuthority("fleet"), newKey()];
+const cert = await certify({ name: "all", unit: "node", hosts: [host], days: 1 }, key, authority);
+const files = { ca: keep("ca", authority.cert), cert: keep("cert", cert), key: keep("key", key) };
+const postgres = await startPostgres({
+  ssl: "on",
+  ssl_cert_file: `'${files.cert}'`,
+  ssl_key_file: `'${files.key}'`,
+});
+const gateways = new GatewayProcesses();
+
+async function play(part: Part): Promise<[ChildProcess, number[]]> {
+  const child = fork(new URL("./fleet-player.ts", import.meta.url), [JSON.stringify(part)]);
+  return [child, (await once(child, "message", { signal: AbortSignal.timeout(60_000) }))[0]];
+}
+const tenantOf = (name: string, ports: number[]): Tenant => ({
+  name,
+  id: `the-id-${name}`,
+  nodes: ports.map((grpcPort, at) => ({ id: nodeId(`n${at + 1}`), host, grpcPort })),
+  databases: [{ name, inside: "postgres" }],
+});
+const loginOf = (port: number, database: string) => ({
+  host,
+  port,
+  database,
+  user: "trusted",
+  password: "secret",
+});
+async function connect(port: number, database: string): Promise<pg.Client> {
+  const client = new pg.Client(loginOf(port, database)).on("error", () => {});
+  await client.connect();
+  await client.query("select 1");
+  return client;
+}
+
+function processorMs(pid: number): number {
+  const [user, system] = readFileSync(`/proc/${pid}/stat`, "utf8").split(") ")[1]?.split(" ").slice(11) ?? [];
+  return (Number(user) + Number(system)) * 10;
+}
+
+async function cost(title: string, pid: number, work = (): Promise<unknown> => sleep(seconds * 1000)) {
+  const [beforeMs, sinceMs] = [processorMs(pid), performance.now()];
+  await work();
+  const [usedMs, tookMs] = [processorMs(pid) - beforeMs, performance.now() - sinceMs];
+  const megabytes = Number(/VmRSS:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, "utf8"))?.[1]) / 1024;
+  say(
+    title,
+    (tookMs / 1000).toFixed(1),
+    ((100 * usedMs) / tookMs).toFixed(1),
+    Math.round(megabytes),
+    readdirSync(`/proc/${pid}/fd`).length,
+  );
+}
+
+/** On a fixed schedule: a stall counts for every query that it delays. */
+async function paced(client: pg.Client, everyMs: number, offsetMs = 0): Promise<number[]> {
+  const times: number[] = [];
+  const sinceMs = performance.now();
+  for (let dueMs = sinceMs + offsetMs; dueMs < sinceMs + seconds * 1000; dueMs += everyMs) {
+    let fromMs = dueMs;
+    if (dueMs > performance.now()) {
+      await sleep(dueMs - performance.now());
+      fromMs = performance.now();
+    }
+    if (performance.now() < sinceMs + 2 * seconds * 1000) {
+      await client.query("select 1");
+    }
+    times.push(performance.now() - fromMs);
+  }
+  return times;
+}
+
+async function neighbours(port: number, noisy: Tenant): Promise<void> {
+  const [quiet, direct] = [await connect(port, "quiet"), await connect(postgres.port, "postgres")];
+  const probe = async () => (await Promise.all([paced(quiet, 10), paced(direct, 10, 5)])).map(spread);
+  head(
+    "the neighbour's 20 clients send",
+    "its weight",
+    "its answers/s",
+    "quiet tenant, p50 / p99 ms",
+    "without the gateway",
+  );
+  say("nothing", "", "", ...(await probe()));
+  for (const kind of values.noises.split(",").filter(Boolean) as Exclude<Part["kind"], "clusters">[]) {
+    // The control: with the highest weight, rounds hardly hold it back.
+    for (const weight of [1, 100]) {
+      await postgres.sql(putTenantsSql([{ ...noisy, limits: { weight } }]));
+      await connect(port, "unknown, so the map is read").catch(() => {});
+      const [child] = await play({ kind, client: loginOf(port, noisy.name) });
+      const sinceMs = performance.now();
+      const times = await probe();
+      child.send("count");
+      const [count] = await once(child, "message");
+      say(kind, weight, Math.round((1000 * count) / (performance.now() - sinceMs)), ...times);
+      child.kill();
+    }
+  }
+  await Promise.all([quiet.end(), direct.end()]);
+}
+
+async function measure(): Promise<void> {
+  await postgres.sql(`${fleetTablesSql("postgres")} create role trusted login password 'secret'`);
+  const [, ports] = await play({ kind: "clusters", pgPort: postgres.port, files });
+  const real = await playSidecar(leaderStatus("n1", { pgPort: postgres.port }), {
+    credentials: serverCredentials(files),
+  });
+  gateways.configure({
+    listen: { port: 0 },
+    sidecars: [{ host, grpcPort: real.port }],
+    sidecarTls: files,
+    fleet: { keyFile: files.key, idleMs: 3_000 },
+  });
+  const { pid, port, lines } = await gateways.start();
+  head("the gateway", "seconds", "% of a processor", "resident MB", "descriptors");
+  await cost("an empty map", pid);
+  const tenants = Array.from({ length: registered }, (_, at) => tenantOf(`t${at}`, ports));
+  await postgres.sql(putTenantsSql([...tenants, tenantOf("quiet", [real.port])]));
+  await cost("reads the map", pid, () =>
+    poll(() => connect(port, "quiet").catch(() => undefined), { what: "the map", timeoutMs: 60_000 }),
+  );
+  await cost(`${registered} registered`, pid);
+  const clients: pg.Client[] = [];
+  const firstMs: number[] = [];
+  const left = tenants.slice(0, active).values();
+  const logIn = async (): Promise<void> => {
+    for (const { name } of left) {
+      const sinceMs = performance.now();
+      clients.push(await connect(port, name));
+      firstMs.push(performance.now() - sinceMs);
+    }
+  };
+  await cost(`opens ${active}, four at a time`, pid, () => Promise.all([1, 2, 3, 4].map(logIn)));
+  await cost(`${active} with an idle client`, pid);
+  await cost("each asks once a second", pid, () =>
+    Promise.all(clients.map((each, at) => paced(each, 1000, (1000 * at) / active))),
+  );
+  await neighbours(port, tenants[0] as Tenant);
+  head("the gateway", "seconds", "% of a processor", "resident MB", "descriptors");
+  await Promise.all(clients.map((each) => each.end()));
+  await cost("lets go", pid, () =>
+    poll(async () => readdirSync(`/proc/${pid}/fd`).length < 60 || undefined, {
+      what: "closed tenants",
+      timeoutMs: 90_000,
+    }),
+  );
+  await cost("afterwards", pid);
+  const troubles = lines.filter((line) => /"level":"?(warn|error|[45]0)/.test(line));
+  process.stdout.write(
+    `\nFrom connect to the first answer of a tenant that wasn't open, p50 / p99: ${spread(firstMs)} ms.\n` +
+      `${availableParallelism()} processors, load ${loadavg()[0]}. Warnings of the gateway: ${troubles.length}.\n`,
+  );
+  process.stderr.write(troubles.slice(0, 3).join("\n"));
+}
+
+try {
+  await measure();
+} finally {
+  await gateways.end();
+  await postgres.stop();
+  rmSync(directory, { recursive: true });
+}
+process.exit(0);

@@ -1,0 +1,131 @@
+/** Logins between their startup packet and their tenant. They may wait here for the map, and for an advance. */
+import type { Destination } from "@quorate/config/fleet-map.ts";
+import { type WireError, wireError } from "@quorate/wire/errors.ts";
+import type { Arrival } from "../session/login.ts";
+import { Advances, originOf } from "./advances.ts";
+import { destinationOf, notFound, placeRefusal, tenantIn } from "./destination.ts";
+import type { Fleet } from "./fleet.ts";
+import { MeteredLink } from "./metered-link.ts";
+import type { OpenTenant } from "./open-tenant.ts";
+
+type Guest = Arrival & {
+  readonly named: string | undefined;
+  readonly origin: string;
+  readonly sinceMs: number;
+};
+
+const noAdvance = wireError("FATAL", "57P03", "too many databases were woken without a successful login", {
+  hint: "Try again in a minute. The gateway's limits are fleet.wakes and fleet.wakesPerAddress.",
+});
+
+export class Lobby {
+  readonly advances = new Advances();
+  readonly refused = { unknown: 0, wakes: 0, clients: 0 };
+  readonly #fleet: Fleet;
+  readonly #waiting = new Set<Guest>();
+  #sweepsSoon = false;
+
+  constructor(fleet: Fleet) {
+    this.#fleet = fleet;
+  }
+
+  get waiting(): number {
+    return this.#waiting.size;
+  }
+
+  /** False: it is for the console. */
+  takes(arrival: Arrival): boolean {
+    const { home, settings } = this.#fleet;
+    const { link, request } = arrival;
+    const named = tenantIn(link.serverName, settings.domain);
+    if (named === undefined && request.database === home.config.admin.database) {
+      return false;
+    }
+    const guest = { ...arrival, named, origin: originOf(link.peer), sinceMs: home.nowMs() };
+    if (this.#destination(guest) === undefined) {
+      // It may have been made a moment ago.
+      void this.#fleet
+        .catchUp()
+        .then((fresh) => home.options.transport.turn(() => this.#serve(guest, fresh)));
+    } else {
+      this.#serve(guest, true);
+    }
+    return true;
+  }
+
+  #destination({ named, request }: Guest): Destination | undefined {
+    return destinationOf(this.#fleet.follower.map, named, request.database);
+  }
+
+  #serve(guest: Guest, mapIsFresh: boolean): void {
+    if (guest.login.over || this.#settle(guest, mapIsFresh)) {
+      this.#waiting.delete(guest);
+    } else {
+      this.#waiting.add(guest);
+    }
+  }
+
+  /** False: it has to wait. */
+  #settle(guest: Guest, mapIsFresh: boolean): boolean {
+    const { home, settings, open } = this.#fleet;
+    const found = this.#destination(guest);
+    if (found === undefined) {
+      this.refused.unknown++;
+      guest.done(notFound(guest.named, guest.request.database, mapIsFresh));
+      return true;
+    }
+    const nowMs = home.nowMs();
+    const { name, id } = found.tenant;
+    if (
+      open.get(name)?.needsAdvance(nowMs) === false ||
+      this.advances.take(id, guest.origin, settings, nowMs)
+    ) {
+      this.#lead(guest, found);
+      return true;
+    }
+    if (nowMs - guest.sinceMs < home.config.pool.waitMs) {
+      return false;
+    }
+    this.refused.wakes++;
+    guest.done(noAdvance);
+    return true;
+  }
+
+  #lead({ login, link, request, origin, done }: Guest, found: Destination): void {
+    const tenant = this.#fleet.use(found.tenant);
+    tenant.expect(login);
+    const metered = new MeteredLink(tenant.meter, "client").around(link);
+    metered.giveTo(login);
+    link.giveTo(metered);
+    done({
+      host: tenant.worker.reception,
+      link: metered,
+      request: request.withDatabase(found.database),
+      proved: () => this.#proved(tenant, origin),
+    });
+  }
+
+  #proved(tenant: OpenTenant, origin: string): WireError | undefined {
+    const { home, settings, open, clients } = this.#fleet;
+    tenant.used(home.nowMs());
+    if (this.advances.loggedIn(tenant.entry.id, origin) && this.waiting > 0 && !this.#sweepsSoon) {
+      this.#sweepsSoon = true;
+      home.shared.later(5, () => this.sweep());
+    }
+    const refusal = placeRefusal(
+      { used: tenant.clients, most: tenant.entry.limits?.clients ?? settings.clients },
+      { used: clients, most: home.config.limits.clients },
+      open.size,
+    );
+    this.refused.clients += Number(refusal !== undefined);
+    return refusal;
+  }
+
+  sweep(): void {
+    this.#sweepsSoon = false;
+    this.advances.expire(this.#fleet.home.nowMs());
+    for (const guest of this.#waiting) {
+      this.#serve(guest, true);
+    }
+  }
+}

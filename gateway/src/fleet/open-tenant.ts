@@ -1,0 +1,153 @@
+/** A tenant while this gateway uses it: a worker of its own without a port, a watch of its sidecars, and leases. */
+import { type Tenant, tenantSecret } from "@quorate/config/fleet-map.ts";
+import { type Access, connectSidecar } from "@quorate/proto";
+import { budgetOf } from "../clusters.ts";
+import type { Config, FleetConfig } from "../config.ts";
+import { SidecarWatch } from "../route/sidecar-watch.ts";
+import { type Login, mockSecretOf } from "../session/login.ts";
+import { Worker } from "../worker.ts";
+import { Counters } from "../workers/counters.ts";
+import { advanceMs } from "./advances.ts";
+import { type Meter, meteredTransport } from "./metered-link.ts";
+import { type Rounds, Share } from "./shares.ts";
+
+export interface TenantHost {
+  /** The worker of the fleet's own cluster, which has the ports. */
+  readonly home: Worker;
+  readonly settings: FleetConfig;
+  readonly rounds: Rounds;
+  readonly key: string;
+  readonly credentials: Access["credentials"];
+}
+
+/** Sidecars report changes at once. Positions and signs of life may be rare. */
+const pace = { intervalMs: 5_000, idleMs: 10_000, silenceMs: 8_000, pauseMs: 1_000 };
+/** No startup packet can name it, so a tenant's roles get no console. */
+const noConsole = { database: "\0", users: [], viewers: [] };
+
+export class OpenTenant {
+  readonly worker: Worker;
+  readonly meter: Meter;
+  readonly #host: TenantHost;
+  readonly #leaders: SidecarWatch;
+  readonly #budget: ReturnType<typeof budgetOf>;
+  readonly #logins = new Set<Login>();
+  readonly #openedAtMs: number;
+  #entry: Tenant;
+  /** When it last had an authenticated client. */
+  #usedAtMs = Number.NEGATIVE_INFINITY;
+
+  constructor(host: TenantHost, entry: Tenant) {
+    this.#host = host;
+    this.#entry = entry;
+    this.#openedAtMs = host.home.nowMs();
+    const { options, shared } = host.home;
+    const config = this.#config();
+    const log = options.log.child({ tenant: entry.name });
+    const token = () => tenantSecret(host.key, entry, "token");
+    // With the name, another tenant's sidecar refuses: a stale map may lead to one.
+    const access = {
+      cluster: entry.name,
+      ...(config.sidecarTls === undefined && { token }),
+      get credentials() {
+        return host.credentials;
+      },
+    };
+    this.#leaders = new SidecarWatch(entry.nodes, `gateway-${process.pid}`, undefined, {
+      ...pace,
+      connect: (address) => connectSidecar(address, access),
+    });
+    const changed = () => options.transport.turn(() => this.worker.limitsChanged());
+    this.#budget = budgetOf(config, this.#leaders, log, changed);
+    this.meter = {
+      share: new Share(host.rounds, () => this.#entry.limits?.weight ?? 1),
+      onBug: (error) => log.error({ error }, "a bug in a session: its connection was closed"),
+    };
+    this.worker = new Worker({
+      ...options,
+      config,
+      log,
+      tenant: { tally: shared.tally },
+      transport: meteredTransport(options.transport, this.meter),
+      leaders: this.#leaders,
+      limits: this.#budget.limits,
+      wantMore: this.#budget.wantMore,
+      counters: new Counters(Counters.bufferFor(1), 0),
+      ownPassword: () => tenantSecret(host.key, entry, "gateway"),
+      mockSecret: mockSecretOf(token()),
+      forwardCancel: (_, done) => done(),
+    });
+    this.worker.beginSweeps();
+  }
+
+  #config(): Config {
+    const { home, settings } = this.#host;
+    const total = this.#entry.limits?.servers ?? settings.servers;
+    return { ...home.config, home: undefined, admin: noConsole, pool: { ...home.config.pool, total } };
+  }
+
+  get entry(): Tenant {
+    return this.#entry;
+  }
+
+  get clients(): number {
+    return this.worker.clients.size + this.worker.clients.tunnels.size;
+  }
+
+  /** Its entry or the gateway's configuration has changed. */
+  follow(entry: Tenant): void {
+    this.#entry = entry;
+    const config = this.#config();
+    this.#leaders.follow(entry.nodes);
+    this.worker.reconfigure(config);
+    this.#budget.reconfigure(config);
+  }
+
+  expect(login: Login): void {
+    this.#logins.add(login);
+  }
+
+  used(nowMs: number): void {
+    this.#usedAtMs = nowMs;
+  }
+
+  #isInUse(nowMs: number): boolean {
+    return this.clients > 0 || nowMs - this.#usedAtMs < this.#host.settings.idleMs;
+  }
+
+  /** A login would wake it, or keep it open for nobody else. */
+  needsAdvance(nowMs: number): boolean {
+    return !this.#isInUse(nowMs) || this.#leaders.view.leader === undefined;
+  }
+
+  /** False: it can be closed. */
+  sweep(nowMs: number): boolean {
+    for (const login of this.#logins) {
+      if (login.over) {
+        this.#logins.delete(login);
+      }
+    }
+    if (this.clients > 0) {
+      this.used(nowMs);
+    }
+    const isNew = nowMs - this.#openedAtMs < Math.min(advanceMs, this.#host.settings.idleMs);
+    return isNew || this.#logins.size > 0 || this.#isInUse(nowMs);
+  }
+
+  async close(reason: string): Promise<void> {
+    this.worker.options.transport.turn(() => {
+      for (const login of this.#logins) {
+        login.refuse(reason);
+      }
+      this.worker.clients.close(reason);
+    });
+    this.worker.close();
+    await this.letGo();
+  }
+
+  /** Ends its leases and its watch. */
+  async letGo(): Promise<void> {
+    await this.#budget.close();
+    this.#leaders.close();
+  }
+}

@@ -1,0 +1,239 @@
+/** A fleet's gateway as a process. The map and two tenants have a real server each; sidecars are played. */
+import { readFileSync, writeFileSync } from "node:fs";
+import net from "node:net";
+import path from "node:path";
+import { certify, freePort, newAuthority, newKey, poll } from "@quorate/common";
+import { type Tenant, tenantSecret } from "@quorate/config/fleet-map.ts";
+import {
+  changesSinceSql,
+  fleetTablesSql,
+  putTenantsSql,
+  removeTenantSql,
+} from "@quorate/config/fleet-tables.ts";
+import { nodeId } from "@quorate/consensus/types.ts";
+import { leaderStatus } from "@quorate/lab/samples/statuses.ts";
+import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { playSidecar } from "@quorate/lab/sidecars/played.ts";
+import { cancelRequest } from "@quorate/wire/build.ts";
+import pg from "pg";
+import tap, { test } from "tap";
+
+const key = "the key of a fleet, which is long enough";
+const host = "127.0.0.1";
+const until = (what: string, check: () => boolean | Promise<boolean>) =>
+  poll(async () => (await check()) || undefined, { what, timeoutMs: 20_000, intervalMs: 20 });
+const entryOf = (name: string, grpcPort: number): Tenant => ({
+  name,
+  id: `id-of-the-${name}`,
+  nodes: [{ id: nodeId("n1"), host, grpcPort }],
+  databases: [{ name: `${name}_db`, inside: "postgres" }],
+});
+
+/** All have the same names of roles, databases and nodes. */
+async function startCluster(name: string) {
+  const postgres = await startPostgres({ cluster_name: name, shared_buffers: "8MB" });
+  const secret = (use: "token" | "gateway") => tenantSecret(key, entryOf(name, 1), use);
+  await postgres.sql(`create role quorate_gateway login password '${secret("gateway")}';
+    grant select on pg_authid to quorate_gateway; create role app login password '${name}'`);
+  const status = leaderStatus("n1", { pgPort: postgres.port });
+  const sidecar = await playSidecar(status, { cluster: name, token: () => secret("token") });
+  return { postgres, sidecar, status, secret, entry: entryOf(name, sidecar.port) };
+}
+
+const [home, red, blue] = await Promise.all([
+  startCluster("home"),
+  startCluster("red"),
+  startCluster("blue"),
+]);
+const gateways = new GatewayProcesses();
+const clients: pg.Client[] = [];
+tap.teardown(async () => {
+  await gateways.end();
+  await Promise.all([home, red, blue].flatMap(({ postgres, sidecar }) => [postgres.stop(), sidecar.stop()]));
+});
+tap.afterEach(() => Promise.all(clients.splice(0).map((each) => each.end())));
+const put = (...tenants: Tenant[]) => home.postgres.sql(putTenantsSql(tenants));
+await home.postgres.sql(fleetTablesSql() + fleetTablesSql());
+await put(red.entry, blue.entry);
+
+const authority = await newAuthority("test");
+const tlsKey = newKey();
+const cert = await certify({ name: "door", unit: "node", hosts: ["*.db.test"], days: 1 }, tlsKey, authority);
+for (const [name, text] of Object.entries({
+  key,
+  tlsKey,
+  cert,
+  password: home.secret("gateway"),
+  token: home.secret("token"),
+})) {
+  writeFileSync(path.join(gateways.directory, name), text);
+}
+const [port, httpPort] = [await freePort(), await freePort()];
+const config = {
+  listen: { port },
+  metrics: { port: httpPort },
+  sidecars: [{ host, grpcPort: home.sidecar.port }],
+  sidecarTokenFile: "token",
+  authentication: { user: "quorate_gateway", passwordFile: "password" },
+  admin: { users: ["app"] },
+  tls: { certFile: "cert", keyFile: "tlsKey" },
+  pool: { waitMs: 2_000 },
+  fleet: { keyFile: "key", domain: "db.test", idleMs: 300, wakesPerAddress: 5 },
+};
+gateways.configure(config);
+let gateway = await gateways.start();
+
+async function connect(database: string, password: string, more: pg.ClientConfig = {}): Promise<pg.Client> {
+  const client = new pg.Client({ host, port, user: "app", database, password, ...more });
+  client.on("error", () => {});
+  await client.connect();
+  clients.push(client);
+  return client;
+}
+const by = (name: string) => ({ ssl: { servername: `${name}.db.test`, ca: authority.cert } });
+const where = async (client: pg.Client | Promise<pg.Client>): Promise<string> =>
+  (await (await client).query({ name: "same", text: "select current_setting('cluster_name') as at" })).rows[0]
+    .at;
+const http = (route: string) =>
+  fetch(`http://${host}:${httpPort}/${route}`, {
+    headers: { authorization: `Bearer ${home.secret("token")}` },
+  });
+const letGo = ({ sidecar }: typeof red) =>
+  until("no watch and no lease", () => sidecar.watchers.size + sidecar.holders.size === 0);
+/** A login with an unknown name makes the gateway read the map. */
+const caughtUp = () => connect("nothing", "").catch(() => {});
+
+test("only a tenant with clients is watched and leased", async (t) => {
+  t.equal(red.sidecar.watchers.size, 0);
+  const client = await connect("red_db", "red");
+  t.equal(await where(client), "red");
+  await until("a lease", () => red.sidecar.holders.size === 1);
+  t.same([red.sidecar.watchers.size, blue.sidecar.watchers.size], [1, 0]);
+  await client.end();
+  await letGo(red);
+  await until(
+    "no connections",
+    async () => (await red.postgres.sql("select count(client_addr) from pg_stat_activity")) === "0",
+  );
+});
+
+test("the name or SNI finds the cluster, and only its own passwords count", async (t) => {
+  t.equal(await where(connect("red_db", "red")), "red");
+  t.equal(await where(connect("blue_db", "blue")), "blue");
+  t.equal(await where(connect("postgres", "blue", by("blue"))), "blue");
+  t.equal(await where(connect("red_db", "red", by("RED"))), "red");
+  await t.rejects(connect("blue_db", "red"), { code: "28P01" });
+  await t.rejects(connect("blue_db", "blue", by("red")), { code: "28P01" });
+  await t.rejects(connect("blue_db", "red", by("red")), { code: "3D000" });
+  await t.rejects(connect("red_db", "red", by("green")), /tenant "green" does not exist/);
+  await t.rejects(connect("postgres", "home"), { code: "3D000" }, "the map's database is closed");
+  await t.rejects(connect("quorate", "red"), { code: "28P01" }, "the console is the fleet's");
+  await t.rejects(connect("quorate", "red", by("red")), { code: "3D000" });
+});
+
+test("the console names tenants, and metrics don't", async (t) => {
+  await where(connect("red_db", "red"));
+  const console = await connect("quorate", "home");
+  t.match(
+    (await console.query("show tenants")).rows.find((row) => row.tenant === "red"),
+    { leader: "n1" },
+  );
+  t.equal((await console.query("tenant red show clients")).rows.length, 1);
+  await t.rejects(console.query("pause"), { code: "0A000" });
+  const metrics = await (await http("metrics")).text();
+  t.match(metrics, /^quorate_gateway_fleet_clients 1$/m);
+  t.notMatch(metrics, /"(red|app)/);
+});
+
+test("large messages pass the rounds unchanged, and a cancel request finds its tenant", async (t) => {
+  const [one, other] = [await connect("red_db", "red"), await connect("blue_db", "blue")];
+  const text = Array.from({ length: 500_000 }, (_, at) => at).join();
+  t.ok((await one.query("select $1::text as back", [text])).rows[0].back === text);
+  const cancelled = t.rejects(other.query("select pg_sleep(60)"), { code: "57014" });
+  await until(
+    "it runs",
+    async () =>
+      (await blue.postgres.sql("select 1 from pg_stat_activity where wait_event = 'PgSleep'")) === "1",
+  );
+  const { processID, secretKey } = other as unknown as { processID: number; secretKey: number };
+  net
+    .connect(port, host)
+    .write(cancelRequest(Buffer.from(Int32Array.of(processID, secretKey).buffer).swap32()));
+  await cancelled;
+});
+
+test("changes of the map: a new name counts at once, limits hold, a new id ends the old clients", async (t) => {
+  const old = await connect("red_db", "red");
+  await put({
+    ...red.entry,
+    databases: [{ name: "it's\\new", inside: "postgres" }],
+    limits: { clients: 3, servers: 2 },
+  });
+  const all = [old, await connect("it's\\new", "red"), await connect("it's\\new", "red")];
+  await t.rejects(connect("it's\\new", "red"), /already has 3 clients/);
+  await t.rejects(connect("red_db", "red"), { code: "3D000" });
+  const answers = await Promise.all(
+    all.map((each) => each.query("select pg_backend_pid() as pid, pg_sleep(0.1)")),
+  );
+  t.ok(new Set(answers.map(({ rows }) => rows[0].pid)).size <= 2);
+  const ended = new Promise((resolve) => old.once("error", resolve));
+  await home.postgres.sql(
+    `begin; ${removeTenantSql("red")}; ${putTenantsSql([{ ...red.entry, id: "another-red" }])}; commit`,
+  );
+  await caughtUp();
+  t.match(await ended, { code: "57P01" });
+  await home.postgres.sql(`${removeTenantSql("red")}; ${putTenantsSql([red.entry])}`);
+  await caughtUp();
+});
+
+test("the tables: unique names, only what has changed, and everything for a stamp that they don't know", async (t) => {
+  const since = async (stamp: string) => JSON.parse(await home.postgres.sql(changesSinceSql(stamp)));
+  const first = await since("lost in a restore");
+  t.same([first.whole, first.tenants.length], [true, 2]);
+  await t.rejects(put({ ...red.entry, databases: blue.entry.databases }), /duplicate key/);
+  await t.rejects(put({ ...red.entry, id: "another-red" }), /duplicate key/);
+  await put(blue.entry);
+  const { whole, tenants } = await since(first.stamp);
+  t.same([whole, tenants], [false, [["blue", blue.entry]]]);
+});
+
+test("a wrong map leads to no other tenant, and a tenant can't send the gateway elsewhere", async (t) => {
+  await put(entryOf("stale", red.sidecar.port));
+  await blue.postgres.sql("alter database template1 set quorate_import.serves = 'old'");
+  const imported = async () => where(connect("template1", "blue", by("blue")));
+  await Promise.all([t.rejects(connect("stale_db", "red"), /leader/), t.rejects(imported, /being imported/)]);
+});
+
+test("clients follow a restart, each to its own tenant", async (t) => {
+  const all = [
+    await connect("red_db", "red"),
+    await connect("blue_db", "blue"),
+    await connect("postgres", "blue", by("blue")),
+  ];
+  await Promise.all(all.map(where));
+  const before = gateway;
+  gateway = await gateways.start("--take-over");
+  await until("only relays are left", () => before.lines.some((line) => line.includes("stays to relay")));
+  t.same(await Promise.all(all.map(where)), ["red", "blue", "blue"]);
+  await all[2]?.end();
+  t.equal(await before.ended, 0);
+});
+
+test("without the fleet's own cluster the map comes from memory, and after a crash from the file", async (t) => {
+  await until("the file", () =>
+    readFileSync(path.join(gateways.directory, "fleet-map.json"), "utf8").includes("stale"),
+  );
+  await letGo(red);
+  await home.postgres.kill();
+  t.equal(await where(connect("red_db", "red")), "red");
+  gateway.child.kill("SIGKILL");
+  await gateway.ended;
+  gateways.configure({ ...config, transport: "net" });
+  gateway = await gateways.start();
+  t.equal(await where(connect("postgres", "blue", by("blue"))), "blue");
+  t.equal((await http("health")).status, 200);
+  await t.rejects(connect("green_db", ""), /can't read the fleet's map/);
+  gateway.child.kill("SIGTERM");
+  t.equal(await gateway.ended, 0);
+});
