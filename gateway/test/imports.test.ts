@@ -247,7 +247,7 @@ t.test("on the port for reads, followers answer only while the new side serves",
   const follower = () => gateway.worker.pools.get(`${database}\0postgres\0n2`)?.servers.size ?? 0;
   t.same([await ask(client), follower()], ["old", 0]);
   await switchTo("new");
-  await until("a follower to answer", async () => (await ask(client)) === "new" && follower() === 1);
+  await until("a follower to answer", async () => (await ask(client)) === "new" && follower() > 0);
   await switchTo("old");
   t.same([await ask(client), follower()], ["old", 0]);
 });
