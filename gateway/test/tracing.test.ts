@@ -102,6 +102,17 @@ t.test("a full pool and a missing leader are different waits", async (t) => {
   t.match(await held, { spans: 3, text: /held for a leader/ });
 });
 
+t.test("the histogram counts the wait for a connection", async (t) => {
+  const seconds = async () => Number(/request_seconds_sum\S* (\S+)/.exec(await gateway.metrics())?.[1]);
+  await other.query("begin");
+  const queued = client.query("select 1");
+  await somebodyWaits();
+  await other.query("select pg_sleep(0.3)");
+  const before = await seconds();
+  await Promise.all([other.query("commit"), queued]);
+  t.ok((await seconds()) - before >= 0.3);
+});
+
 t.test("a new trace id needs no new parse", async (t) => {
   const { facts } = gateway.worker.pools;
   const before = facts.counts.parses;

@@ -1,6 +1,7 @@
 /** Since when a session does what it does, and how often it has done it. */
 export class Activity {
   #requestSinceMs = 0;
+  #askedAtMs = Number.POSITIVE_INFINITY;
   #transactionSinceMs = 0;
   #idleSinceMs: number;
   #executedAtMs = 0;
@@ -39,6 +40,17 @@ export class Activity {
     }
   }
 
+  /** A request has no connection yet. If it must wait for one, it begins again afterwards. */
+  asks(nowMs: number): void {
+    this.#askedAtMs = nowMs;
+    this.requestBegins(nowMs, false);
+  }
+
+  /** Before that wait. */
+  get arrivedAtMs(): number {
+    return Math.min(this.#askedAtMs, this.#requestSinceMs);
+  }
+
   /** Something is executed. */
   count(): void {
     this.#requests++;
@@ -63,6 +75,7 @@ export class Activity {
   /** Nothing is owed to the client. */
   answered(nowMs: number, inTransaction: boolean): void {
     this.#idleSinceMs = nowMs;
+    this.#askedAtMs = Number.POSITIVE_INFINITY;
     if (!inTransaction) {
       this.#requestSinceMs = nowMs;
     }

@@ -119,7 +119,7 @@ export class Branch implements Waiter {
       session.to(leaving);
       return undefined;
     }
-    activity.requestBegins(host.nowMs(), false);
+    activity.asks(host.nowMs());
     const pool = reads && this.#positionKnown ? (host.reader(this) ?? this.pool) : this.pool;
     const server = this.#ask(pool);
     if (server === undefined) {

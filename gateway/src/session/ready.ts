@@ -126,9 +126,9 @@ export function afterReady(branch: Branch): void {
   }
   const nowMs = host.nowMs();
   if (server.status === txIdle) {
-    host.requestDone(nowMs - activity.requestSinceMs);
+    host.requestDone(nowMs - activity.arrivedAtMs);
   }
-  session.trace?.answered(server.status !== txIdle, nowMs - activity.requestSinceMs);
+  session.trace?.answered(server.status !== txIdle, nowMs - activity.arrivedAtMs);
   activity.answered(nowMs, server.status !== txIdle);
   session.requestOver();
   if (session.gone) {
