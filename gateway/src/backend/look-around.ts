@@ -1,5 +1,6 @@
 /** Queries on a new connection, before any client gets it. */
 
+import { wireError } from "@quorate/wire/errors.ts";
 import { guideSql } from "../imports/guides.ts";
 import type { Connection } from "./connection.ts";
 import type { PoolHost } from "./pool-host.ts";
@@ -28,8 +29,16 @@ export function lookAround(
   done: (found: Surroundings) => void,
 ): void {
   const sql = lacksGuide ? `${aboutDatabaseSql}; ${guideSql}` : aboutDatabaseSql;
-  // All tenants share the facts, so none may add to them.
-  if (isTenant || facts.knowsFunctions) {
+if (isTenant) {
+// All tenants share the facts, so none adds to them. An import could make the gateway connect anywhere.
+const refuse = (): void => {
+server.pool.refuseAll(wireError("FATAL", "0A000", "a fleet's gateway serves no database that is being imported"));
+server.dismiss();
+};
+lookAtDatabase(server, (found) => (found.isImport ? refuse() : done({ ...found, guide: undefined })), sql);
+return;
+}
+  if (facts.knowsFunctions) {
     lookAtDatabase(server, done, sql);
     return;
   }

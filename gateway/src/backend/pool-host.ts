@@ -42,6 +42,8 @@ export type PoolHost = {
   /** See `WorkerOptions.tenant`. */
   readonly isTenant?: boolean;
   readonly facts: Facts;
+  readonly traces: boolean;
+  ofGateway(): Pool;
   readonly statements: Statements;
   readonly queries: Queries;
   readonly turns: Turns;

@@ -41,7 +41,9 @@ export class OpenTenant {
     this.#host = host;
     this.#entry = entry;
     this.#openedAtMs = host.home.nowMs();
-    const { options, shared } = host.home;
+const { shared } = host.home;
+// A worker closes its tracer, and a tenant's clients must not fill the fleet's collector.
+const { tracing: _, ...options } = host.home.options;
     const config = this.#config();
     const log = options.log.child({ tenant: entry.name });
     const token = () => tenantSecret(host.key, entry, "token");
@@ -117,7 +119,8 @@ export class OpenTenant {
 
   /** A login would wake it, or keep it open for nobody else. */
   needsAdvance(nowMs: number): boolean {
-    return !this.#isInUse(nowMs) || this.#leaders.view.leader === undefined;
+const { leader, suspended } = this.#leaders.view;
+    return !this.#isInUse(nowMs) || suspended === true || (leader === undefined && this.clients === 0);
   }
 
   /** False: it can be closed. */

@@ -42,10 +42,7 @@ export class Imports {
     if (!this.#host.pools(this.guideOf(database)).includes(pool)) {
       return; // the gateway's own pools stay with the cluster
     }
-    if (pool.host.isTenant) {
-      // Its settings would make the gateway connect wherever the tenant likes.
-      pool.close("a fleet's gateway serves no database that is being imported");
-    } else if (guide === undefined) {
+    if (guide === undefined) {
       this.expect(database, pool.host.nowMs());
     } else {
       this.guide(database, guide, pool.host.nowMs());
