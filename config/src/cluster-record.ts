@@ -37,6 +37,14 @@ export const generationOf = (name: string, revoked: readonly Revocation[]): numb
 /** Checked where they are used, so that those of a newer release can be read. */
 export const restSettingsSchema = z.record(z.string(), z.unknown()).nullable();
 
+export const sleepWishSchema = z.object({
+  /** The idle time before a suspension; 0: never. Absent: as in sidecar.json. */
+  afterSeconds: z.int().min(0).optional(),
+  /** From "cluster suspend" until "cluster resume". */
+  ordered: z.boolean().optional(),
+});
+export type SleepWish = z.infer<typeof sleepWishSchema>;
+
 export const clusterRecordSchema = z.looseObject({
   version: z.int().min(0),
   settings: settingsSchema,
@@ -50,6 +58,7 @@ export const clusterRecordSchema = z.looseObject({
   formerIds: z.array(z.string()),
   /** Only at the home of shards on machines. */
   shards: joinedShardsSchema.optional(),
+  sleep: sleepWishSchema.optional(),
   revokedLogins: z.array(revocationSchema).optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
   rest: z.object({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),

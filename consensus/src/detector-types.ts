@@ -83,7 +83,10 @@ export type RepairAction =
    */
   | "remake"
   /** Go on with the change of the cohort that the ruleset in force was a step of (goalOfIntent, nextCohortStep). */
-  | "finish";
+  | "finish"
+  /** These two need no leader: their decisions name the node itself. */
+  | "suspend"
+  | "wake";
 
 export type Decision =
   | { readonly kind: "nothing"; readonly row: RowName; readonly reason: string }
@@ -179,7 +182,9 @@ export type Row<F extends Facts = never> = {
     | "repair: restart"
     | "repair: discard"
     | "repair: remake"
-    | "repair: finish";
+    | "repair: finish"
+    | "repair: suspend"
+    | "repair: wake";
   readonly patience: string;
   readonly look: (facts: F) => Finding | null;
 };
@@ -201,6 +206,10 @@ export type RepairRow<F extends LedFacts> = Omit<Row, "look"> & {
 };
 
 export type RowName =
+  | "cluster_suspended"
+  | "cluster_waking"
+  | "node_still_awake"
+  | "node_still_suspended"
   | "no_ruleset"
   | "change_under_way"
   | "leader_establishing"

@@ -10,6 +10,7 @@ import {
   defaultDetectorOptions,
   type Facts,
   type Finding,
+  initialDetector,
   type LedFacts,
   type RepairAction,
   type RepairRow,
@@ -26,6 +27,7 @@ import {
   type Observation,
   type Observed,
 } from "./observation.ts";
+import { aboutSleep, whileWaking } from "./sleep-rows.ts";
 import { rulesetsOver } from "./spare.ts";
 import { patienceFor } from "./strain.ts";
 import { type NodeId, noTerm, type Term } from "./types.ts";
@@ -41,6 +43,11 @@ export function detect(
   observation: Observation,
   usual: DetectorOptions = defaultDetectorOptions,
 ): DetectorStep {
+  const sleep = aboutSleep(observation);
+  if (sleep.suspended !== null) {
+    // The leader change that ends a suspension is no sign of a storm.
+    return { state: initialDetector, decisions: [sleep.suspended, ...sleep.repairs] };
+  }
   const leader = leaderOf(observation);
   const options = patienceFor(observation, leader, usual);
   const clock = new Since(state, observation.nowMs, leader, options.dampWindowMs);
@@ -53,7 +60,10 @@ export function detect(
   }
   const facts: Facts = { observation, options, leader, since, justBack };
   const first = aboutLeader(facts, clock.damping(options), usual);
-  const decisions = [first];
+  const decisions = [
+    first.row === changeImpossible.name ? (whileWaking(observation) ?? first) : first,
+    ...sleep.repairs,
+  ];
   if (leader !== null && first.kind !== "changeLeader" && mayBeFollowed(facts, leader)) {
     const led: LedFacts = { ...facts, leader };
     const aboutRules = decide(rulesetRows, led, led, leader.id, true);
@@ -61,7 +71,7 @@ export function detect(
       decisions.push(aboutRules);
     }
     for (const node of observation.nodes.values()) {
-      if (node.id !== leader.id && !observation.busy.has(node.id)) {
+      if (node.id !== leader.id && !observation.busy.has(node.id) && node.view?.sleep !== "suspended") {
         decisions.push(oneAtATime(decisions, aboutNode(led, node)));
       }
     }

@@ -3,10 +3,18 @@
 import type { Row } from "./detector-types.ts";
 import { changeImpossible, leaderRows, rulesetRows } from "./leader-rows.ts";
 import { nodeRows, outOfReach } from "./node-rows.ts";
+import { sleepRows } from "./sleep-rows.ts";
 
 export type TableRow = Pick<Row, "name" | "situation" | "decision" | "patience">;
 
-const all: readonly TableRow[] = [...leaderRows, changeImpossible, ...rulesetRows, outOfReach, ...nodeRows];
+const all: readonly TableRow[] = [
+  ...leaderRows,
+  changeImpossible,
+  ...rulesetRows,
+  outOfReach,
+  ...nodeRows,
+  ...sleepRows,
+];
 
 /** What a promise above the leader's asks for stands with the leader. */
 export const failureTable: readonly TableRow[] = all

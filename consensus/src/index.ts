@@ -117,6 +117,7 @@ export {
   ruleFor,
 } from "./ruleset.ts";
 export { planRulesetChange } from "./ruleset-change.ts";
+export { type SleepMark, sleepOf, suspendProblem, woken } from "./sleep.ts";
 export { whyNotStopped } from "./spare.ts";
 export { strainMs, strainOf } from "./strain.ts";
 export {

@@ -190,3 +190,20 @@ tests:
       - expr: count by (cluster) (ALERTS{alertname="QuorateInDoubt",alertstate="firing"})
         eval_time: 2m
         exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_suspended{cluster="well",instance="well"}', values: 1x60 }
+      - { series: 'quorate_leader{cluster="well",instance="well"}', values: 0x60 }
+      - { series: 'quorate_postgres_up{cluster="well",instance="well"}', values: 0x60 }
+      - { series: 'quorate_backups{cluster="well",instance="well"}', values: 1x60 }
+      - { series: 'quorate_restorable_timestamp_seconds{cluster="well",instance="well"}', values: 0x60 }
+      - { series: 'quorate_suspended{cluster="ill",instance="ill"}', values: 0x60 }
+      - { series: 'quorate_leader{cluster="ill",instance="ill"}', values: 0x60 }
+      - { series: 'quorate_postgres_up{cluster="ill",instance="ill"}', values: 0x60 }
+      - { series: 'quorate_backups{cluster="ill",instance="ill"}', values: 1x60 }
+      - { series: 'quorate_restorable_timestamp_seconds{cluster="ill",instance="ill"}', values: 0x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 3 }]

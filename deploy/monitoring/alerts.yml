@@ -3,7 +3,7 @@ groups:
   - name: quorate
     rules:
       - alert: QuorateNoLeader
-        expr: max by (cluster) (quorate_leader) == 0
+        expr: max by (cluster) (quorate_leader) == 0 unless max by (cluster) (quorate_suspended) == 1
         for: 1m
         labels:
           severity: critical
@@ -39,7 +39,7 @@ groups:
           action: Check the machine and its service. If the machine is lost, replace the node.
 
       - alert: QuoratePostgresDown
-        expr: quorate_postgres_up == 0
+        expr: quorate_postgres_up == 0 unless quorate_suspended == 1
         for: 5m
         labels:
           severity: warning
@@ -82,7 +82,7 @@ groups:
           action: Look for a slow disk or long queries on that node.
 
       - alert: QuorateLeaderChangesOften
-        expr: max by (cluster) (changes(quorate_leader[30m])) > 3
+        expr: max by (cluster) (changes(quorate_leader[30m])) > 3 unless max by (cluster) (max_over_time(quorate_suspended[30m])) == 1
         labels:
           severity: warning
         annotations:
@@ -99,7 +99,7 @@ groups:
           action: Start the nodes that run an orchestrator, and read their logs.
 
       - alert: QuorateLeaderInTrouble
-        expr: max by (cluster, row) (quorate_orchestrator_verdict{row!="leader_well"}) == 1
+        expr: max by (cluster, row) (quorate_orchestrator_verdict{row!="leader_well",row!="cluster_suspended"}) == 1
         for: 2m
         labels:
           severity: warning
@@ -126,7 +126,7 @@ groups:
           action: Run "quorate status". Its line ALARM says what to do.
 
       - alert: QuorateNoBackup
-        expr: max by (cluster) (quorate_backups) == 0
+        expr: max by (cluster) (quorate_backups) == 0 unless max by (cluster) (quorate_suspended) == 1
         for: 2h
         labels:
           severity: warning
@@ -135,7 +135,7 @@ groups:
           action: Run "quorate status". If no backup is running, run "quorate backup now" and read its error.
 
       - alert: QuorateCommitsNotRestorable
-        expr: time() - max by (cluster) (quorate_restorable_timestamp_seconds) > 300 and max by (cluster) (max_over_time(quorate_backups[1d])) > 0
+        expr: time() - max by (cluster) (quorate_restorable_timestamp_seconds) > 300 and max by (cluster) (max_over_time(quorate_backups[1d])) > 0 unless max by (cluster) (quorate_suspended) == 1
         for: 5m
         labels:
           severity: critical

@@ -7,7 +7,7 @@ import { Leases } from "./budget/leases.ts";
 import { NodeLimits } from "./budget/node-limits.ts";
 import type { RoomOptions } from "./budget/room.ts";
 import type { Config } from "./config.ts";
-import { fixedServer, type LeaderSource, type View } from "./route/leader-source.ts";
+import { anyNode, fixedServer, type LeaderSource, type View } from "./route/leader-source.ts";
 import { SidecarWatch } from "./route/sidecar-watch.ts";
 
 type Budget = Pick<RoomOptions, "limits" | "wantMore"> & {
@@ -28,6 +28,7 @@ export function budgetOf(config: Config, leaders: LeaderSource, log: Logger, cha
       holder: `${hostname()}-${process.pid}-${randomBytes(4).toString("hex")}`,
       limits,
       sidecars: () => leaders.sidecars?.() ?? new Map(),
+      isSuspended: () => leaders.view.suspended === true,
       changed,
       log,
     });
@@ -46,7 +47,7 @@ export function budgetOf(config: Config, leaders: LeaderSource, log: Logger, cha
   follow(config);
   return {
     limits,
-    wantMore: (node) => leases?.wantMore(node),
+    wantMore: (node) => (node === anyNode ? leaders.wake?.() : leases?.wantMore(node)),
     reconfigure(fresh) {
       follow(fresh);
       changed();

@@ -228,7 +228,8 @@ async function around(
     log,
     door?.ports.find((each) => each.rest),
   );
-  const healthy = () => started !== undefined && leaders.view.leader !== undefined && !draining;
+  const healthy = () =>
+    started !== undefined && (leaders.view.leader ?? leaders.view.suspended) !== undefined && !draining;
   const home = { name: shards.all.length === 0 ? undefined : homeName, limits: budget.limits };
   const leases = () =>
     [home, ...shards.all].flatMap(({ name, limits }) => limits.all.map((use) => ({ ...use, shard: name })));

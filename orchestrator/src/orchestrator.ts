@@ -68,6 +68,7 @@ type Busy = {
 
 /** After a repair's answer, until the node's own status tells the result. */
 const repairSettleMs = 150;
+const sleepSettleMs = 20;
 const maxRepairPauseMs = 5_000;
 /** The heartbeat of an idle node. Its silence isn't how a lost leader is noticed: the followers tell that. */
 const idleMs = 3_000;
@@ -368,6 +369,16 @@ export class Orchestrator {
     const durationMs = Math.round(this.#nowMs() - startedMs);
     const ok = problem === undefined;
     const fields = { node, durationMs, action, row };
+    if (action === "suspend" || action === "wake") {
+      // No fault, so no event. A refusal means that the node has moved on. No pause may delay the next step of a wake.
+      log.debug({ ...fields, problem }, `${did}: ${reason}`);
+      const failed = ok ? 0 : failures + 1;
+      this.#busy.set(node, {
+        untilMs: this.#nowMs() + (ok ? sleepSettleMs : repairPauseMs(failed)),
+        failures: failed,
+      });
+      return this.#consider();
+    }
     const result = `${row}: ${reason}: ${problem ?? did}`;
     // The same again, for the same reason: it doesn't help. That is done more and more rarely, and told once.
     const again = did !== undefined && result === last;

@@ -54,6 +54,12 @@ export async function repair(
       });
       return { did: `told ${node} to follow ${leader}`, problem };
     }
+    case "suspend":
+    case "wake":
+      return {
+        did: `told ${node} to ${action}`,
+        problem: await control(tools, node, action, { term: leading.promisedTerm }),
+      };
     case "restart":
       return { did: `restarted Postgres of ${node}`, problem: await control(tools, node, "restart", seen) };
     case "discard":

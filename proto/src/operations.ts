@@ -9,6 +9,7 @@ import {
   restSettingsSchema,
   revocationSchema,
   settingsSchema,
+  sleepWishSchema,
 } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
@@ -138,6 +139,13 @@ export const operations = {
   /** On a follower: it looks for the leader's new slots at once. True while it has yet to get this one. */
   lacksSlot: [z.object({ name: text }), z.boolean()],
 
+  /** On the leader. Refused, with the reasons, if something would be lost. `force` accepts that. */
+  suspend: [z.object({ force: z.boolean() }), nothing],
+  /** On the leader. It changes the fields that are given. */
+  putSleep: [sleepWishSchema, nothing],
+  /** Of this node's Postgres. `busy`: what keeps the node awake, besides sessions. */
+  use: [nothing, z.object({ idleMs: z.number(), sessions: texts, busy: texts })],
+
   ...inPlaceOperations,
 
   listBackups: [nothing, z.array(backup)],
@@ -182,6 +190,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "record",
   "refreshRecord",
   "lacksSlot",
+  "use",
   // These need the secret id that an operator has given to the nodes.
   "inPlacePhase",
   "inPlaceRead",

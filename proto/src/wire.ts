@@ -6,6 +6,7 @@
 import { fileURLToPath } from "node:url";
 import { loadPackageDefinition, type ServiceClientConstructor } from "@grpc/grpc-js";
 import { loadSync } from "@grpc/proto-loader";
+import { sleepPhases } from "@quorate/consensus/node-status.ts";
 import {
   coordinatorId,
   formatLsn,
@@ -15,7 +16,6 @@ import {
   parseLsn,
   term as toTerm,
 } from "@quorate/consensus/types.ts";
-import { sleepPhases } from "@quorate/consensus/node-status.ts";
 import { z } from "zod";
 import * as t from "./types.ts";
 

@@ -27,6 +27,7 @@ export class DiskCheck {
   }
 
   start(): void {
+    this.stop();
     this.#timer = setInterval(() => void this.#check(), this.#options.intervalMs);
     this.#timer.unref();
   }

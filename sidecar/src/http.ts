@@ -54,7 +54,9 @@ export function startHttp({
       "/leader": check(leadsWithQuorum),
       "/follower": check(followsLeader),
       "/ready": check(
-        (now) => serves() && (leadsWithQuorum(now) || followsLeader(now) || hasRetired?.() === true),
+        (now) =>
+          serves() &&
+          (now.sleep !== undefined || leadsWithQuorum(now) || followsLeader(now) || hasRetired?.() === true),
       ),
       "/gateway": check(serves),
       ...options.routes,

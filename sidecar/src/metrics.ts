@@ -54,6 +54,7 @@ export class SidecarMetrics {
     ): [Gauge, typeof value] => [new Gauge({ name, help, registers }), value];
     this.#gauges = [
       gauge("quorate_postgres_up", "1 if Postgres runs and answers", (s) => Number(s.postgres === "running")),
+      gauge("quorate_suspended", "1 if this node is suspended", (s) => Number(s.sleep === "suspended")),
       gauge("quorate_disk_full", "1 if a disk of this node is full", (s) => Number(s.diskFull !== null)),
       gauge("quorate_strain_seconds", "How busy the host was lately", (s) => strainOf(s.delays) / 1_000),
       gauge("quorate_leader", "1 if this node leads", (s) => Number(s.state === "leader")),

@@ -12,6 +12,16 @@ export type FollowTarget = {
   readonly member: boolean;
 };
 
+const keptSleepSchema = z.object({
+  term: z.int().min(0).max(0xffffffff).transform(term),
+  phase: z.enum(["suspended", "waking"]),
+  /** By the wall clock. */
+  wakeAtMs: z.number(),
+  /** No Postgres can be asked for it. */
+  ruleset: z.object({ version: z.number(), text: z.string() }).nullable(),
+});
+export type KeptSleep = z.output<typeof keptSleepSchema>;
+
 export type Memory = {
   /**
    * The leader that this node was last told to follow. It follows that one again after a restart if the promise
@@ -21,6 +31,7 @@ export type Memory = {
   readonly operatorStopped: boolean;
   /** The last term that this node led; 0: none. */
   readonly ledTerm: Term;
+  readonly sleep?: KeptSleep | undefined;
 };
 
 const memorySchema = z.object({
@@ -34,6 +45,7 @@ const memorySchema = z.object({
     })
     .nullable(),
   operatorStopped: z.boolean(),
+  sleep: keptSleepSchema.optional(),
   ledTerm: z.number().int().min(0).max(0xffffffff).transform(term),
 });
 

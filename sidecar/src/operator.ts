@@ -55,8 +55,19 @@ export async function control(
     return problem;
   }
   switch (action) {
+    case "suspend": {
+      const message =
+        request.term === undefined || node.status().state === "leader"
+          ? 'a suspension begins with the leader\'s checks: use "quorate cluster suspend"'
+          : node.sleep.suspend(request.term);
+      return message === null ? null : { code: "wrong_state", message };
+    }
+    case "wake":
+      node.sleep.wake("a request");
+      return null;
     case "start":
     case "restart":
+      node.sleep.wake(`a request to ${action}`);
       // A node that was stopped to replace its disk may be copied now.
       if (supervisor.phase === "absent" || supervisor.phase === "cloning") {
         return null;

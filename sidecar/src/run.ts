@@ -34,6 +34,8 @@ import { sidecarHandlers } from "./service.ts";
 import { copiesSlots } from "./settings.ts";
 import type { ShardService } from "./shards/shard-service.ts";
 import { SidecarNode } from "./sidecar-node.ts";
+import { Questions } from "./sleep/questions.ts";
+import { Suspender } from "./sleep/suspender.ts";
 import { HeldSlots } from "./slots/held-slots.ts";
 import { SlotKeeper } from "./slots/slot-keeper.ts";
 import { Twin } from "./twin/twin.ts";
@@ -127,6 +129,7 @@ async function run(): Promise<void> {
   const shutdown = new AbortController();
   let metrics: SidecarMetrics | undefined;
   let slots: SlotKeeper | undefined;
+  let suspender: Suspender | undefined;
   let held: HeldSlots | undefined;
   let shards: ShardService | undefined;
   let materializer: Materializer | undefined;
@@ -158,6 +161,7 @@ async function run(): Promise<void> {
       slots?.noticed();
       shards?.noticed();
       materializer?.noticed();
+      suspender?.noticed();
     },
   });
   const restart = (): void => end("restart");
@@ -198,6 +202,7 @@ async function run(): Promise<void> {
   const endDuties = async (): Promise<void> => {
     membership.end();
     slots?.end();
+    suspender?.end();
     materializer.end();
     await backup?.end();
   };
@@ -212,6 +217,24 @@ async function run(): Promise<void> {
     restart,
     logger,
   });
+  suspender = new Suspender({
+    config,
+    node,
+    keeper,
+    questions: new Questions(postgres, config.replication.user),
+    forbidden: () => {
+      if (twin.state !== undefined || config.isTwin === true || node.hold !== undefined) {
+        return "a major upgrade is under way";
+      }
+      return isShard(config)
+        ? "a shard can't be suspended, because other shards may need its decisions"
+        : undefined;
+    },
+    busy: () => [
+      ...(backup?.isBusy === true ? ["a backup or its check is due or runs"] : []),
+      ...(materializer.isRunning ? ["a workflow runs"] : []),
+    ],
+  });
   const management = {
     handlers: operationHandlers({
       file,
@@ -223,6 +246,7 @@ async function run(): Promise<void> {
       pooler,
       materializer,
       inPlace,
+      suspender,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
       twin,
       gateways: () => connections.holders,
@@ -230,11 +254,13 @@ async function run(): Promise<void> {
     }),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
     hasCertificates: config.tls !== undefined,
-    asked: (operator: string, what: string) =>
+    asked: (operator: string, what: string) => {
+      suspender.touched();
       logger[what === "log" || what === "twin" ? "debug" : "info"](
         { operator },
         `an operator asks for: ${what}`,
-      ),
+      );
+    },
   };
   const listen = config.listen ?? config.host;
   // The ports are a second lock: nothing of Postgres is touched before they are ours.
@@ -360,6 +386,7 @@ async function run(): Promise<void> {
     changed: () => node.watchers.publish(),
     record: (event) => node.events.append(event),
   });
+  node.sleep.subscribe((isSuspended) => backup?.suspend(isSuspended));
 }
 
 /** Ends the process if something is wrong. Otherwise the process runs until a signal. */

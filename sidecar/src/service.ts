@@ -137,7 +137,8 @@ export function sidecarHandlers(
       }
       const { action } = request;
       const { phase } = node.supervisor;
-      const needsData = action !== "start" && action !== "put_back" && action !== "clear";
+      const needsData =
+        action !== "start" && action !== "wake" && action !== "put_back" && action !== "clear";
       const endsCopy = phase === "cloning" && action === "stop";
       if ((phase === "cloning" || phase === "absent") && needsData && !endsCopy) {
         return refuse("no_data", "this node has no data yet");
@@ -167,6 +168,7 @@ export function sidecarHandlers(
     },
 
     async getStatus() {
+      void node.sleep.look();
       await node.supervisor.refresh(refreshTimeoutMs);
       return node.status();
     },

@@ -31,6 +31,7 @@ import type { PromiseStore } from "./promise-store.ts";
 import { hasSuccessor } from "./restart-planner.ts";
 import { postgresArguments } from "./settings.ts";
 import { freshConfig, type SidecarNodeOptions, type SubmitOptions } from "./sidecar-node-types.ts";
+import { NodeSleep } from "./sleep/node-sleep.ts";
 import { overdueMs } from "./status-news.ts";
 import { nodeStatus } from "./status-view.ts";
 import { Supervisor } from "./supervisor.ts";
@@ -61,6 +62,7 @@ export class SidecarNode {
   readonly #runner: CoreRunner;
   readonly supervisor: Supervisor;
   readonly watchers: Watchers;
+  readonly sleep: NodeSleep;
   #control: ControlStatus | null = null;
   #controlAtMs = 0;
   /** The run of Postgres that has applied all that was committed at some time since it started. */
@@ -94,6 +96,7 @@ export class SidecarNode {
     this.data = new DataDirectory(config, paths, owner, stores.lives, fresh);
     const hasData = (): boolean => this.data.exists();
     this.watchers = new Watchers(() => this.status());
+    this.sleep = new NodeSleep(this, { dataDirectory: paths.data, backup: config.backup });
     this.supervisor = new Supervisor({
       startOptions: {
         get binDir() {
@@ -134,7 +137,10 @@ export class SidecarNode {
         await this.#copy.make(leader, peer);
         await this.readSystemIdentifier();
       },
-      promised: () => this.watchers.publish(),
+      promised: () => {
+        this.sleep.promised();
+        this.watchers.publish();
+      },
       onEvent: options.onEvent,
       logger,
     });
@@ -169,11 +175,14 @@ export class SidecarNode {
    * before that: a leader that continues must not look like one that is down.
    */
   async begin(): Promise<void> {
-    this.#disk.start();
+    this.sleep.subscribe((isSuspended) => (isSuspended ? this.#disk.stop() : this.#disk.start()));
     this.dataWatch.start();
     this.#keepFiles();
     try {
       await this.#adoptOrStart();
+      if (this.sleep.isSuspended) {
+        this.sleep.rest();
+      }
     } finally {
       this.#markBegun();
     }
@@ -188,7 +197,12 @@ export class SidecarNode {
       this.#ends.push(keepTlsFresh({ files: tls, paths, owner, logger, reload }));
     }
     const failed = (error: unknown): void => logger.warn({ err: error }, "postgres.log can't be rotated");
-    this.#ends.push(keepLogsBounded(() => [paths.postgresLog], failed));
+    let endRotation: (() => void) | undefined;
+    this.sleep.subscribe((isSuspended) => {
+      endRotation?.();
+      endRotation = isSuspended ? undefined : keepLogsBounded(() => [paths.postgresLog], failed);
+    });
+    this.#ends.push(() => endRotation?.());
   }
 
   /** Fulfilled when this node knows how its Postgres is. */
@@ -207,6 +221,9 @@ export class SidecarNode {
       return;
     }
     await this.readSystemIdentifier();
+    if (this.sleep.isSuspended) {
+      return logger.info("this node is suspended");
+    }
     if (this.memory.current.operatorStopped) {
       logger.info("an operator stopped this Postgres: it stays down until an operator starts it");
       return;
@@ -231,6 +248,8 @@ export class SidecarNode {
       incarnation: this.#runner.state.incarnation,
       operatorStopped: current.operatorStopped,
       ledTerm: current.ledTerm,
+      sleep: this.sleep.phase,
+      keptRuleset: this.sleep.phase === undefined ? null : (current.sleep?.ruleset ?? null),
       control: this.#control,
       controlAgeMs: Math.round(performance.now() - this.#controlAtMs),
       diskStuckMs,
@@ -295,6 +314,7 @@ export class SidecarNode {
     }
     this.#disk.stop();
     this.dataWatch.stop();
+    this.sleep.end();
     this.#shutdown.abort();
     if (postgres === "leave") {
       this.supervisor.release();

@@ -5,7 +5,17 @@ import type { NodeStatus } from "@quorate/proto";
 export const overdueMs = 400;
 
 /** No age in it is worth watching. */
-export function isCalm({ controlAgeMs, diskStuckMs, followers, receiver, state }: NodeStatus): boolean {
+export function isCalm({
+  controlAgeMs,
+  diskStuckMs,
+  followers,
+  receiver,
+  sleep,
+  state,
+}: NodeStatus): boolean {
+  if (sleep === "suspended") {
+    return true;
+  }
   const hears =
     state === "leader"
       ? followers.every(({ member, replyAgeMs }) => !member || replyAgeMs < overdueMs)

@@ -17,6 +17,9 @@ export type StatusParts = {
   readonly incarnation: string | null;
   readonly operatorStopped: boolean;
   readonly ledTerm: Term;
+  readonly sleep?: NodeStatus["sleep"];
+  /** From before a suspension. */
+  readonly keptRuleset?: NodeStatus["ruleset"];
   /** The last that was heard from Postgres, in this or an earlier run. */
   readonly control: ControlStatus | null;
   readonly controlAgeMs: number | null;
@@ -74,7 +77,7 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
     rule: control?.rule ?? null,
     joint: control?.joint ?? [],
     // A ruleset that was in force stays known while Postgres is down.
-    ruleset: parts.control?.ruleset ?? null,
+    ruleset: parts.control?.ruleset ?? parts.keptRuleset ?? null,
     pending: control?.pending ?? null,
     leader: control?.leader ?? null,
     receiver: control?.receiver ?? null,
@@ -97,6 +100,7 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
     diskStuckMs: parts.diskStuckMs,
     delays: parts.delays,
     diskFull: parts.diskFull,
+    ...(parts.sleep === undefined ? {} : { sleep: parts.sleep }),
     ...(parts.slots === undefined ? {} : { slots: parts.slots }),
     ...(parts.backup === undefined ? {} : { backup: JSON.stringify(parts.backup) }),
   };

@@ -2,7 +2,7 @@
  * The coordinators and gateways that watch this node. Each gets every change at once, and otherwise a status at the
  * interval that it asked for. While all is well and nothing changes, its longer interval for an idle node counts.
  */
-import type { NodeStatus, Subscription, WatchRequest } from "@quorate/proto";
+import { type NodeStatus, type Subscription, suspendedRestMs, type WatchRequest } from "@quorate/proto";
 import { isCalm, isNews } from "./status-news.ts";
 
 const minIntervalMs = 20;
@@ -64,7 +64,13 @@ export class Watchers {
     watcher.timer = setTimeout(
       () => {
         const next = this.#current();
-        this.#send(subscription, watcher, next, this.#rests(next) ? idleMs : 0);
+        const isSuspended = next.sleep === "suspended" && idleMs > 0;
+        this.#send(
+          subscription,
+          watcher,
+          next,
+          isSuspended ? suspendedRestMs : this.#rests(next) ? idleMs : 0,
+        );
       },
       Math.max(intervalMs, restsMs, minIntervalMs),
     );

@@ -53,6 +53,14 @@ export class Faults {
     const { machines, orchestrators, queue } = this.#world;
     this.#world.note(`--- ${JSON.stringify(action)}`);
     switch (action.kind) {
+      case "suspend": {
+        const leader = this.#world.leader();
+        leader?.suspend(leader.postgres?.leading?.term ?? 0);
+        return;
+      }
+      case "wake":
+        machines.get(action.node)?.wake();
+        return;
       case "killPostgres":
         machines.get(action.node)?.crashPostgres();
         return;

@@ -12,6 +12,8 @@ import {
   noTerm,
   type Promised,
   type Ruleset,
+  type SleepMark,
+  sleepOf,
 } from "@quorate/consensus";
 import { Random } from "@quorate/lab/random.ts";
 import type { Checker } from "./checker.ts";
@@ -81,6 +83,9 @@ export abstract class MachineProcesses {
   protected forged = "";
   /** state/node.json */
   protected following: Following | null = null;
+  protected mark: SleepMark | null = null;
+  /** The same on disk, a little later. */
+  protected keptMark: SleepMark | null = null;
   readonly clock: Clock;
   protected lives = 1;
   protected diskFactor = 1;
@@ -166,6 +171,10 @@ export abstract class MachineProcesses {
     return (this.core?.promise ?? this.promise)?.term ?? 0;
   }
 
+  get sleep(): SleepMark["phase"] | undefined {
+    return sleepOf(this.mark, asTerm(this.obeyedTerm));
+  }
+
   // ---- processes
 
   protected afterPostgres(run: number, delayMs: number, action: () => void): void {
@@ -227,6 +236,7 @@ export abstract class MachineProcesses {
     }
     this.sidecarRun += 1;
     this.host.checker.promiseRead(this.witnessed, this.promisedTerm);
+    this.mark = this.keptMark;
     const running = this.postgres !== null;
     const { promise, incarnation, admitted, following } = this;
     this.core = initialNode(
@@ -244,7 +254,14 @@ export abstract class MachineProcesses {
     } else {
       this.startPostgresSoon();
     }
+    this.stopIfSuspended();
     this.heartbeat();
+  }
+
+  protected stopIfSuspended(): void {
+    if (this.sleep === "suspended") {
+      this.afterSidecar(this.random.between(1, 80), () => this.sleep === "suspended" && this.crashPostgres());
+    }
   }
 
   protected heartbeat(): void {
@@ -282,7 +299,7 @@ export abstract class MachineProcesses {
 
   protected startPostgres(): void {
     const { disk } = this;
-    if (disk === null || this.postgres !== null) {
+    if (disk === null || this.postgres !== null || this.sleep === "suspended") {
       return;
     }
     if (this.unstartable !== null) {

@@ -21,6 +21,7 @@ export type MachineFacts = {
   readonly incarnation: string | null;
   readonly promisedTerm: Term;
   readonly operatorStopped: boolean;
+  readonly sleep: NodeView["sleep"];
   readonly cloning: boolean;
   /** The term that it led, if it has followed no leader since; 0: none. */
   readonly ledTerm: Term;
@@ -28,10 +29,20 @@ export type MachineFacts = {
 
 export function statusOf(facts: MachineFacts): Omit<Status, "seq"> {
   const { postgres, disk, unstartable, ledTerm, promisedTerm, operatorStopped } = facts;
-  const common = { promisedTerm, operatorStopped, incarnation: disk === null ? null : facts.incarnation };
+  const common = {
+    sleep: facts.sleep,
+    promisedTerm,
+    operatorStopped,
+    incarnation: disk === null ? null : facts.incarnation,
+  };
   if (postgres === null || !facts.attached) {
     const noData = facts.cloning ? "cloning" : "absent";
-    const stopped = operatorStopped ? "stopped" : unstartable === null ? "crashed" : "failed";
+    const stopped =
+      operatorStopped || facts.sleep === "suspended"
+        ? "stopped"
+        : unstartable === null
+          ? "crashed"
+          : "failed";
     const down = disk === null ? noData : stopped;
     return {
       flushedLsn: disk === null ? 0 : lastLsn(disk.records),

@@ -6,7 +6,7 @@ import type { Disk } from "./postgres-types.ts";
 
 /** A request that isn't of the protocol, for the sake of a leader and about one life of the node. */
 export type RepairRequest = {
-  readonly action: "discard" | "remake";
+  readonly action: "discard" | "remake" | "suspend" | "wake";
   readonly term: number;
   readonly incarnation?: string;
 };
@@ -70,6 +70,7 @@ export abstract class MachineVolumes extends MachineProcesses {
     this.following = following;
     this.forged = forged;
     this.ledTerm = noTerm;
+    this.keptMark = null;
     this.unstartable = null;
   }
 

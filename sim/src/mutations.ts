@@ -419,4 +419,27 @@ export const mutations: readonly Mutation[] = [
     "if (this.core !== null) {\n      this.startPostgresSoon();",
     "if (this.core === undefined) {\n      this.startPostgresSoon();",
   ),
+  ...[
+    one(
+      "wake-does-not-spread",
+      "a woken node is no reason to wake the others",
+      "consensus/src/sleep-rows.ts",
+      'if (sleep === "waking") {',
+      "if (sleep === null) {",
+    ),
+    one(
+      "sleeps-without-disk",
+      "a cluster stays suspended although a node needs a repair",
+      "consensus/src/sleep-rows.ts",
+      "needs a repair`;",
+      "needs a repair` && null;",
+    ),
+    one(
+      "suspension-not-completed",
+      "nobody suspends the followers of a suspended leader",
+      "consensus/src/sleep-rows.ts",
+      "repairs: hasStopped ?",
+      "repairs: hasStopped === null ?",
+    ),
+  ].map((mutation) => ({ ...mutation, fromSeed: 2_000_000_000 })),
 ];

@@ -12,11 +12,14 @@ import {
   type NodeRequest,
   noTerm,
   type Promised,
+  type SleepMark,
   stepNode,
+  suspendProblem,
+  woken,
 } from "@quorate/consensus";
 import { maxSlowWriteMs, type ReplyPath } from "./machine-processes.ts";
 import { type Status, statusOf } from "./machine-status.ts";
-import { MachineVolumes } from "./machine-volumes.ts";
+import { MachineVolumes, type RepairRequest } from "./machine-volumes.ts";
 import type { StreamMessage } from "./messages.ts";
 import type { Postgres } from "./postgres.ts";
 
@@ -50,6 +53,50 @@ export class Machine extends MachineVolumes {
       this.paths.set(requestId, reply);
       this.feed({ kind: "request", requestId, request });
     });
+  }
+
+  // ---- scale to zero
+
+  override repair(request: RepairRequest, leader: NodeId): boolean {
+    const { action, term } = request;
+    if (action === "discard" || action === "remake") {
+      return super.repair(request, leader);
+    }
+    if (action === "wake" && term >= this.obeyedTerm) {
+      this.wake();
+    } else if (action === "suspend" && this.postgres?.state !== "leader") {
+      this.suspend(term);
+    }
+    return false;
+  }
+
+  suspend(term: number): void {
+    this.inSidecar(this.sidecarRun, () => {
+      if (this.disk !== null && suspendProblem(this.mark, asTerm(this.obeyedTerm), asTerm(term)) === null) {
+        this.#setMark({ term: asTerm(term), phase: "suspended" });
+        this.stopIfSuspended();
+      }
+    });
+  }
+
+  wake(): void {
+    this.inSidecar(this.sidecarRun, () => {
+      const mark = woken(this.mark);
+      if (mark !== this.mark) {
+        this.#setMark(mark);
+        this.crashPostgres();
+        this.startPostgresSoon();
+      }
+    });
+  }
+
+  #setMark(mark: SleepMark | null): void {
+    this.host.trace(`${this.id} is ${mark?.phase} in term ${mark?.term}`);
+    this.mark = mark;
+    this.afterSidecar(this.random.between(0.2, 40), () => {
+      this.keptMark = this.mark;
+    });
+    this.pushStatus();
   }
 
   // ---- the core and its effects
@@ -101,6 +148,9 @@ export class Machine extends MachineVolumes {
       this.persisting.shift();
       this.promise = promise;
       this.feed({ kind: "persisted", requestId, ok: true, promise });
+      if (this.sleep !== "suspended") {
+        this.wake();
+      }
       this.pushStatus();
     };
     const failed = (): void => {
@@ -252,6 +302,7 @@ export class Machine extends MachineVolumes {
       unstartable,
       promisedTerm: asTerm(obeyedTerm),
       operatorStopped,
+      sleep: this.sleep,
       cloning: this.cloning,
       ledTerm: this.ledTerm,
     });

@@ -339,10 +339,11 @@ export class Orchestrator {
       this.#after(300, () => this.#released(node));
       return;
     }
-    const term = this.#seen.get(leader)?.status?.view.term ?? noTerm;
+    const ofSleep = action === "suspend" || action === "wake";
+    const term = this.#seen.get(leader)?.status?.view[ofSleep ? "promisedTerm" : "term"] ?? noTerm;
     this.#busy.add(node);
     this.#host.trace(`${this.name} ${action} ${node}: ${reason}`);
-    if (action === "discard" || action === "remake") {
+    if (action === "discard" || action === "remake" || ofSleep) {
       const incarnation = this.#seen.get(node)?.status?.view.incarnation ?? undefined;
       const about = incarnation === undefined ? {} : { incarnation };
       this.#host.repair(this.name, node, { action, term, ...about }, leader);

@@ -6,6 +6,7 @@ import { actionOf, clocksOf, companions } from "./actions.ts";
 import { returnOf } from "./returns.ts";
 import { randomRules, rulesetOf } from "./rulesets.ts";
 import type { Step, WorldPlan } from "./script.ts";
+import { withSleep } from "./sleep.ts";
 import { duelOf, leaseOf, lossOf, siegeOf, stormOf } from "./storms.ts";
 import { troubleOf } from "./troubles.ts";
 
@@ -21,6 +22,9 @@ type Style = "cluster" | "storm" | "duel" | "loss" | "lease";
 
 /** Seeds from here on are all of one rare kind: a disk lost while the leader is left alone with that node. */
 export const siegeSeeds = 1_000_000_000;
+
+/** Seeds from here on suspend and wake their clusters. */
+export const sleepSeeds = 2_000_000_000;
 
 function pickStyle(random: Random): Style {
   const dice = random.fraction();
@@ -60,6 +64,9 @@ export type PlanOptions = {
 
 export function planOf(seed: number, options: PlanOptions = { short: true }): WorldPlan {
   const random = Random.stream(seed, "plan");
+  if (seed >= sleepSeeds) {
+    return withSleep({ ...planOf(seed - sleepSeeds, options), seed }, random);
+  }
   if (seed >= siegeSeeds) {
     return siegeOf(seed, random, threeNodes);
   }

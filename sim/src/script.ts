@@ -6,6 +6,9 @@
 import type { CohortNode, NodeId } from "@quorate/consensus";
 
 export type Action =
+  /** The node that leads at that moment, whatever goes on. */
+  | { readonly kind: "suspend" }
+  | { readonly kind: "wake"; readonly node: NodeId }
   | { readonly kind: "killPostgres"; readonly node: NodeId }
   | { readonly kind: "killSidecar"; readonly node: NodeId; readonly downMs: number }
   | { readonly kind: "killBoth"; readonly node: NodeId; readonly downMs: number }

@@ -30,6 +30,7 @@ import { type Disk, defaultTiming } from "./postgres-types.ts";
 import { EventQueue } from "./queue.ts";
 import { rulesetOf } from "./rulesets.ts";
 import { orchestratorNames, type WorldPlan } from "./script.ts";
+import { wakeIfAllSleep } from "./sleep.ts";
 import { requestOf, resultOf } from "./wire.ts";
 
 export type RunResult = {
@@ -461,6 +462,7 @@ export class World {
     const before = this.history.acknowledged;
     for (;;) {
       this.#runUntil(Math.min(this.queue.nowMs + 50, deadlineMs));
+      wakeIfAllSleep([...this.machines.values()]);
       if (this.history.acknowledged > before && hasConverged(this.machines, this.leader())) {
         return;
       }

@@ -4,7 +4,7 @@ import { fileURLToPath } from "node:url";
 import t from "tap";
 import { applyEdits } from "../src/mutation.ts";
 import { mutations } from "../src/mutations.ts";
-import { planOf, siegeSeeds } from "../src/plans.ts";
+import { planOf, siegeSeeds, sleepSeeds } from "../src/plans.ts";
 import { runPlan, runSeed, shrink } from "../src/run.ts";
 import { World } from "../src/world.ts";
 
@@ -45,6 +45,11 @@ t.test("two thousand short seeds", (t) => {
 
 t.test("some worlds of the rare kind", (t) => {
   t.same(failuresOf(range(siegeSeeds, siegeSeeds + 100)), []);
+  t.end();
+});
+
+t.test("worlds that are suspended and woken", (t) => {
+  t.same(failuresOf(range(sleepSeeds, sleepSeeds + 150)), []);
   t.end();
 });
 

@@ -57,6 +57,8 @@ export type PoolHost = {
   mayConnect(pool: Pool, node: string): boolean;
   /** What sessions begin with has been changed. */
   defaultsChanged(): void;
+  /** A client waits, perhaps for a suspended cluster. */
+  wake?(): void;
   nextServerId(): number;
   later(delayMs: number, action: () => void): void;
   log(level: "info" | "warn", text: string, fields: Record<string, unknown>): void;

@@ -216,6 +216,9 @@ export class Pool implements ConnectionOwner {
 
   openMore(): void {
     const { host, endpoint } = this;
+    if (this.waitingCount > 0) {
+      host.wake?.();
+    }
     if (this.admittedCount === 0 || endpoint === undefined || this.#target.retryAtMs > host.nowMs()) {
       return;
     }

@@ -12,7 +12,7 @@ import { Imports } from "../imports/imports.ts";
 import { OldCluster } from "../imports/old-cluster.ts";
 import { limitsFor } from "../limits-for.ts";
 import { chooseFollower } from "../route/choose-follower.ts";
-import type { View } from "../route/leader-source.ts";
+import { anyNode, type View } from "../route/leader-source.ts";
 import type { Branch } from "../session/branch.ts";
 import type { Clients } from "../session/clients.ts";
 import { numberBits, type Shared } from "../shared.ts";
@@ -153,6 +153,9 @@ export class Pools implements PoolHost {
     const { config, options, tally } = this.#shared;
     const { home: nearest } = config;
     const { leader, followers } = options.leaders.view;
+    if (options.leaders.view.suspended === true) {
+      return undefined;
+    }
     if (nearest !== undefined && leader?.node === nearest) {
       return undefined; // the leader is
     }
@@ -182,6 +185,25 @@ export class Pools implements PoolHost {
   follow(view: View): void {
     for (const [name, pool] of this.#all) {
       this.#lead(name, pool, view);
+    }
+    this.#drain(view);
+  }
+
+  /** The leader takes a connection that stays for a session with state, and doesn't suspend the cluster then. */
+  #drain({ suspended }: View): void {
+    for (const pool of suspended === true ? this.#all.values() : []) {
+      for (const { holder } of [...pool.servers]) {
+        holder?.yieldServer();
+      }
+      pool.reconnect();
+    }
+  }
+
+  wake(): void {
+    const { leaders, wantMore, transport } = this.#shared.options;
+    if (leaders.view.suspended === true) {
+      transport.began();
+      wantMore(anyNode);
     }
   }
 
@@ -274,6 +296,7 @@ export class Pools implements PoolHost {
         this.#all.delete(name);
       }
     }
+    this.#drain(this.#shared.options.leaders.view);
     this.imports.sweep(this.nowMs());
     this.room.sweep();
   }

@@ -14,6 +14,7 @@ export type LeasesOptions = {
   readonly sidecars: () => ReadonlyMap<string, SidecarClient>;
   /** Limits have changed. There may be room for waiters, or too many connections may be open. */
   readonly changed: () => void;
+  readonly isSuspended?: () => boolean;
   readonly log: Logger;
 };
 
@@ -73,7 +74,7 @@ export class Leases {
   #tick(): void {
     const { limits, sidecars, changed } = this.#options;
     const nowMs = sharedClockMs();
-    let idle = sidecars().size > 0;
+    let idle = sidecars().size > 0 || this.#options.isSuspended?.() === true;
     for (const [node, client] of sidecars()) {
       const lease = this.#leaseOf(node);
       if (lease.share > 0 && lease.expiresAtMs <= nowMs) {

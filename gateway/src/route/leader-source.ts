@@ -16,7 +16,12 @@ export type View = {
   /** A planned change is on its way: transactions that are open may end, new ones wait. */
   readonly holding: boolean;
   readonly followers: readonly FollowerEndpoint[];
+  /** The cluster is suspended, or about to be. Idle connections are closed, and a waiting client wakes it. */
+  readonly suspended?: true;
 };
+
+/** In place of a node, when a connection is wanted from a suspended cluster. */
+export const anyNode = "";
 
 export interface LeaderSource {
   readonly view: View;
@@ -26,6 +31,8 @@ export interface LeaderSource {
   follow?(addresses: readonly { readonly host: string; readonly grpcPort: number }[]): void;
   /** Those that answer, by node; where there are none, connections are not leased. */
   sidecars?(): ReadonlyMap<string, SidecarClient>;
+  /** A client waits for a suspended cluster. Repeated for as long as it waits. */
+  wake?(): void;
   close(): void;
 }
 

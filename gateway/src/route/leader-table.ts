@@ -23,6 +23,7 @@ export type SeenStatus = {
   readonly commitLsn: bigint | null;
   readonly appliedLsn: bigint | null;
   readonly quiesced: boolean;
+  readonly sleep?: string;
 };
 
 type Entry = { readonly status: SeenStatus; readonly seenAtMs: number; readonly lost: boolean };
@@ -69,6 +70,7 @@ function leads(table: LeaderTable, status: SeenStatus): boolean {
     status.state === "leader" &&
     status.postgres === "running" &&
     status.term === table.highestTerm &&
+    (status.sleep === undefined || status.sleep === "draining") &&
     status.fenceTerm <= status.term &&
     status.promisedTerm <= status.term
   );
@@ -77,6 +79,7 @@ function leads(table: LeaderTable, status: SeenStatus): boolean {
 function follows(table: LeaderTable, { status, lost }: Entry): boolean {
   return (
     !lost &&
+    status.sleep === undefined &&
     status.state === "follower" &&
     status.postgres === "running" &&
     status.consistent &&
@@ -86,7 +89,11 @@ function follows(table: LeaderTable, { status, lost }: Entry): boolean {
 
 export function viewOf(table: LeaderTable): View {
   const all = [...table.entries.values()];
-  const leader = all.find(({ status }) => leads(table, status))?.status;
+  // A follower is suspended only after its leader, whose last words we may have missed.
+  const isOver = all.some(
+    ({ status }) => status.sleep === "suspended" && status.promisedTerm >= table.highestTerm,
+  );
+  const leader = all.find(({ status, lost }) => leads(table, status) && !(lost && isOver))?.status;
   const known = all.reduce((most, { status }) => {
     const lsn = status.commitLsn ?? 0n;
     return lsn > most ? lsn : most;
@@ -103,13 +110,17 @@ export function viewOf(table: LeaderTable): View {
       lagBytes: Number(known - (status.appliedLsn ?? 0n)),
       seenAtMs,
     }));
+  // A leader whose sidecar has died stops draining, and can't say so.
+  const drains = all.some(({ status, lost }) => status === leader && !lost && status.sleep === "draining");
+  const sleeps = leader === undefined && all.some(({ status }) => status.sleep === "suspended");
   return {
     leader:
       leader === undefined
         ? undefined
         : { node: leader.node, term: leader.term, host: leader.host, port: leader.pgPort },
-    holding: leader?.quiesced ?? false,
-    followers,
+    holding: leader?.sleep === "draining" ? drains : (leader?.quiesced ?? false),
+    followers: sleeps ? [] : followers,
+    ...(drains || sleeps ? { suspended: true } : {}),
   };
 }
 
@@ -119,6 +130,7 @@ export function sameView(a: View, b: View): boolean {
     JSON.stringify([
       view.leader,
       view.holding,
+      view.suspended,
       view.followers.map((each) => [each.node, each.term, each.host, each.port]),
     ]);
   return text(a) === text(b);

@@ -14,7 +14,13 @@ const pauseMs = 200;
 /** Listeners hear of mere progress this often. */
 const positionsMs = 1_000;
 
-type Watched = { readonly client: SidecarClient; readonly over: AbortController; node?: string };
+type Watched = {
+  readonly client: SidecarClient;
+  readonly over: AbortController;
+  node?: string;
+  /** It was just asked to wake, in this phase. */
+  asked?: string;
+};
 
 export class SidecarWatch implements LeaderSource {
   #view: View = { leader: undefined, holding: false, followers: [] };
@@ -115,10 +121,27 @@ export class SidecarWatch implements LeaderSource {
     }
   }
 
+  #sleepOf(node: string | undefined): string | undefined {
+    return this.#table.entries.get(node ?? "")?.status.sleep;
+  }
+
+  wake(): void {
+    for (const watched of this.#watched.values()) {
+      const sleep = this.#sleepOf(watched.node);
+      if ((sleep === "suspended" || sleep === "draining") && watched.asked !== sleep) {
+        watched.asked = sleep;
+        void watched.client
+          .control({ action: "wake" }, { deadlineMs: silenceMs })
+          .catch(() => undefined) // the client's wait has its own limit
+          .then(() => setTimeout(() => delete watched.asked, pauseMs).unref());
+      }
+    }
+  }
+
   sidecars(): ReadonlyMap<string, SidecarClient> {
     const known = new Map<string, SidecarClient>();
     for (const { node, client } of this.#watched.values()) {
-      if (node !== undefined) {
+      if (node !== undefined && this.#sleepOf(node) !== "suspended") {
         known.set(node, client);
       }
     }

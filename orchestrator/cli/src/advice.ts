@@ -17,7 +17,7 @@ function isEmpty({ postgres }: NodePicture): boolean {
 /** Those that count and take part now. */
 export function ableNodes({ leader, nodes }: ClusterPicture): Set<NodeId> {
   const takesPart = (node: NodePicture): boolean =>
-    leader === null ? node.state !== null : node.streaming || node.id === leader;
+    leader === null ? node.state !== null || node.role === "suspended" : node.streaming || node.id === leader;
   return new Set(
     nodes.filter((node) => node.counts && !isDoubted(node) && takesPart(node)).map(({ id }) => nodeId(id)),
   );
@@ -165,6 +165,10 @@ function handOverFrom({ leader, nodes, ruleset }: ClusterPicture, { id }: NodePi
   return id !== leader || next === undefined
     ? []
     : [`  ${id} leads, so WRITES FAIL. ${next.id} has room: "quorate switchover --to ${next.id}"`];
+}
+
+export function isSuspended({ leader, nodes }: ClusterPicture): boolean {
+  return leader === null && nodes.some(({ role }) => role === "suspended");
 }
 
 /** No leader has answered, but one may work: among the nodes that don't answer, or heard by those that do. */

@@ -15,7 +15,7 @@ import { type BackupSource, backupConfigOf, withBackupSource } from "./cluster/b
 import { findNode, type OpenCluster, paths } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
 import { recordEvent } from "./events.ts";
-import { anyNode, grpcAddress, takeLivePicture, takeSightings } from "./sightings.ts";
+import { anyNode, grpcAddress, takeAwakePicture, takeSightings } from "./sightings.ts";
 import { withSocketOf } from "./superuser.ts";
 
 export type JsonOption = {
@@ -127,7 +127,7 @@ export async function backupNow(
 
 /** Taken from a follower that streams, else from the leader; by the node that has the repository, if only one has. */
 export async function makeBackup(cluster: OpenCluster, type: BackupType = "incr"): Promise<Outcome["run"]> {
-  const { leader, nodes, term } = await takeLivePicture(cluster);
+  const { leader, nodes, term } = await takeAwakePicture(cluster);
   if (leader === null) {
     throw cliErrors.error("no_leader", 'a backup needs a leader: see "quorate status" for the reason');
   }

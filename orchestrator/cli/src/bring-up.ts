@@ -13,6 +13,7 @@ import {
 import { addressProperties } from "@quorate/orchestrator/addresses.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
 import { type BringUpStep, bringUpStep, leaderAmong } from "./cluster/bring-up-step.ts";
 import type { OpenCluster } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
@@ -100,6 +101,7 @@ class BringUp {
     const deadlineMs = performance.now() + bringUpTimeoutMs;
     let stragglersSinceMs: number | undefined;
     for (;;) {
+      await wakeIfAsleep(this.#session);
       const step = this.#step();
       if (step.kind === "done") {
         if (step.missing.length > 0) {

@@ -6,6 +6,7 @@ import { createLogger } from "@quorate/common";
 import { defaultPlannedChangeOptions, type NodeId, noLsn } from "@quorate/consensus";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
+import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
 import { findNode, type OpenCluster } from "./cluster/files.ts";
@@ -50,6 +51,7 @@ async function withSituation(
     if (session.statuses().length === 0) {
       throw notRunning(cluster);
     }
+    await wakeIfAsleep(session);
     const leader = leaderAmong(session.statuses());
     const flushed = new Map(session.statuses().map((status) => [status.node, status.flushedLsn ?? noLsn]));
     const to = chooseSuccessor({

@@ -22,6 +22,7 @@ import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { parsePolicy } from "@quorate/orchestrator/policy-text.ts";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { describeStep, isAction, performStep } from "@quorate/orchestrator/shell/cohort-steps.ts";
+import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
 import { cohortNodes } from "./bring-up.ts";
 import { certsFor, hasCerts } from "./certs.ts";
 import { handOver } from "./change-leader.ts";
@@ -60,6 +61,7 @@ export type ChangeOptions = {
 export async function withSession<T>(
   cluster: OpenCluster,
   use: (session: CohortSession) => Promise<T>,
+  wanted: "awake" | "as it is" = "awake",
 ): Promise<T> {
   const session = new CohortSession({
     addresses: cluster.file.nodes.map(grpcAddress),
@@ -69,6 +71,9 @@ export async function withSession<T>(
     await session.hear((statuses) => isLeaderKnown(statuses, cluster.file.nodes.length));
     if (session.statuses().length === 0) {
       throw notRunning(cluster);
+    }
+    if (wanted === "awake") {
+      await wakeIfAsleep(session);
     }
     return await use(session);
   } finally {

@@ -19,7 +19,7 @@ import {
 import { packaged } from "./cluster/installation.ts";
 import { configHome } from "./cluster/target.ts";
 import { cliErrors } from "./error-codes.ts";
-import { anyNode, grpcAddress, leaderNode, takeLivePicture } from "./sightings.ts";
+import { anyNode, grpcAddress, leaderNode, takeAwakePicture } from "./sightings.ts";
 import { withSocketOf } from "./superuser.ts";
 import { answer } from "./voice.ts";
 
@@ -57,7 +57,7 @@ async function chooseNode(cluster: OpenCluster, { role, node }: TargetOptions): 
   if (role === undefined || role === "leader") {
     return leaderNode(cluster);
   }
-  const { nodes } = await takeLivePicture(cluster);
+  const { nodes } = await takeAwakePicture(cluster);
   const follower =
     nodes.find((each) => each.role === "follower" && each.streaming) ??
     nodes.find((each) => each.role === "follower");

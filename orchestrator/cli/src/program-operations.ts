@@ -6,6 +6,7 @@ import { resolveDir } from "./cluster/files.ts";
 import { findCluster, findShardOrHome, findWhole, type Target } from "./cluster/target.ts";
 import { addAccess } from "./program-machines.ts";
 import { group, hostNames, jsonOption, localVerb, positiveInteger, setting, verb } from "./program-parts.ts";
+import { addSleep } from "./program-sleep.ts";
 import { addUpgrade } from "./program-upgrade.ts";
 import { answerDone } from "./voice.ts";
 
@@ -210,6 +211,7 @@ function addClusterOperations(cluster: Command): void {
   )
     .addOption(jsonOption())
     .action(async (options) => (await import("./settings.ts")).listSettings(await findShardOrHome(options)));
+  addSleep(cluster);
   addUpgrade(cluster);
   planned(
     verb(

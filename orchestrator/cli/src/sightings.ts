@@ -88,10 +88,23 @@ export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPict
   return picture;
 }
 
+/** A suspended cluster is woken first. */
+export async function takeAwakePicture(cluster: OpenCluster): Promise<ClusterPicture> {
+  const picture = await takeLivePicture(cluster);
+  if (
+    picture.leader !== null ||
+    !picture.nodes.some(({ role }) => role === "suspended" || role === "waking")
+  ) {
+    return picture;
+  }
+  const { withSession } = await import("./cohort.ts");
+  return withSession(cluster, () => takeLivePicture(cluster));
+}
+
 export async function leaderNode(cluster: OpenCluster): Promise<ClusterNode> {
   const isOnlySlow = ({ leader, nodes }: ClusterPicture): boolean =>
     leader === null && nodes.some(({ hearsLeader }) => hearsLeader);
-  let picture = await takeLivePicture(cluster);
+  let picture = await takeAwakePicture(cluster);
   for (let more = 0; more < slowTries && isOnlySlow(picture); more++) {
     picture = await takeLivePicture(cluster);
   }

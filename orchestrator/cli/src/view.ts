@@ -10,7 +10,7 @@ import {
 import type { Delays } from "@quorate/consensus";
 import { formatLsn } from "@quorate/consensus/types.ts";
 import type { Aside, NodeStatus } from "@quorate/proto";
-import { adviceOn, alarmsOn, isLeaderUnknown } from "./advice.ts";
+import { adviceOn, alarmsOn, isLeaderUnknown, isSuspended } from "./advice.ts";
 
 /** A node as the files know it, with what its sidecar answered (undefined: it didn't). */
 export type Sighting = {
@@ -29,7 +29,7 @@ export type NodePicture = {
   readonly id: string;
   readonly zone: string;
   readonly region: string | null;
-  /** leader | candidate | follower | fenced | observer | down | unknown */
+  /** leader | candidate | follower | fenced | observer | suspended | waking | down | unknown */
   readonly role: string;
   readonly term: number | null;
   readonly promisedTerm: number | null;
@@ -94,7 +94,7 @@ const lsn = (value: NodeStatus["commitLsn"]): string | null => (value === null ?
 export function pictureOf(cluster: string, sightings: readonly Sighting[]): ClusterPicture {
   const heard = sightings.flatMap(({ status }) => (status === undefined ? [] : [status]));
   const leader = highest(
-    heard.filter((status) => status.state === "leader"),
+    heard.filter((status) => status.state === "leader" && status.sleep !== "suspended"),
     (status) => status.term,
   );
   const newest = highest(heard, (status) => status.ruleset?.version ?? 0)?.ruleset ?? null;
@@ -214,6 +214,9 @@ function roleOf(
   if (status === undefined) {
     return "unknown";
   }
+  if (status.sleep === "suspended" || (status.sleep === "waking" && status.pid !== null)) {
+    return status.sleep;
+  }
   if (status.postgres !== "running" && status.postgres !== "starting") {
     return "down";
   }
@@ -238,7 +241,13 @@ function roleOf(
 /** For programs: with what is shown first to people. */
 export function pictureJson(picture: ClusterPicture, indent?: number, more: object = {}): string {
   return JSON.stringify(
-    { ...picture, leaderKnown: !isLeaderUnknown(picture), alarms: alarmsOn(picture), ...more },
+    {
+      ...picture,
+      leaderKnown: !isLeaderUnknown(picture),
+      suspended: isSuspended(picture),
+      alarms: alarmsOn(picture),
+      ...more,
+    },
     undefined,
     indent,
   );
@@ -342,7 +351,7 @@ export function formatPicture(picture: ClusterPicture): string {
     ...picture.nodes.map((node) => columns.map(([, value]) => value(node))),
   ];
   const alarms = alarmsOn(picture);
-  const none = isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
+  const none = isSuspended(picture) ? "suspended" : isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
   const rules = ruleset === null ? "no ruleset" : `ruleset ${ruleset.version} (${ruleset.policy})`;
   return [
     ...(alarms.length === 0 ? [] : [...alarms, ""]),

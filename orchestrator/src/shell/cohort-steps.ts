@@ -77,7 +77,7 @@ export async function follow(tools: StepTools, order: FollowOrder): Promise<stri
 export async function control(
   tools: Pick<StepTools, "directory">,
   node: NodeId,
-  action: "stop" | "restart" | "discard" | "remake",
+  action: "stop" | "restart" | "discard" | "remake" | "suspend" | "wake",
   { term, incarnation }: ControlFor,
 ): Promise<string | undefined> {
   const client = tools.directory.client(node);

@@ -1,4 +1,5 @@
 /** When which backup is due. Pure: time and what there is come as data. */
+import type { BackupFailure } from "@quorate/backup/backup-failures.ts";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { Backup } from "@quorate/backup/repository-info.ts";
 import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
@@ -103,4 +104,25 @@ export function isMadeGood(failed: BackupReport["lastRun"], newest: Pick<Backup,
   }
   const beganMs = Date.parse(failed.began ?? failed.at);
   return newest.startedAtMs >= Math.floor(beganMs / 1000) * 1000;
+}
+
+export function ageAlarm(
+  schedule: BackupConfig["schedule"],
+  backups: readonly Backup[],
+  nowMs: number,
+): BackupFailure | null {
+  const newest = backups.at(-1);
+  return newest !== undefined && isTooOld(schedule, backups, nowMs)
+    ? {
+        code: "backup_too_old",
+        message: `the newest backup was made at ${new Date(newest.startedAtMs).toISOString()}`,
+        todo: "check the last failed backup, and the schedule in sidecar.json",
+      }
+    : null;
+}
+
+/** The first run of any schedule after a moment. Infinity: there is none. */
+export function nextWorkMs({ schedule, restoreTest, verify }: BackupConfig, afterMs: number): number {
+  const all = [schedule.full, schedule.diff, schedule.incr, restoreTest, verify];
+  return Math.min(...all.flatMap((cron) => (cron === null ? [] : (nextRunMs(cron, afterMs) ?? []))));
 }

@@ -32,13 +32,14 @@ import type { NodeStatus } from "@quorate/proto";
 import { Alarms } from "./alarms.ts";
 import { ArchiveKeeper } from "./archive-keeper.ts";
 import { alarmEvent, type BackupEvent, type BackupHost, BackupTrail } from "./backup-events.ts";
-import { type Due, dueBackup, isMadeGood, isTaskDue, isTooOld, nextRunMs } from "./backup-schedule.ts";
+import { ageAlarm, type Due, dueBackup, isMadeGood, isTaskDue, nextRunMs } from "./backup-schedule.ts";
 import { backupTurn, FirstSeen, type Turn } from "./backup-turn.ts";
 import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
 import { lacksUpgrade, RepositoryView } from "./repository-view.ts";
 import { Rest } from "./rest.ts";
 import { gapOfLeader, newestRun, seenNodes, streamsFrom } from "./seen-nodes.ts";
+import { Ticker } from "./ticker.ts";
 import { TlsServer } from "./tls-server.ts";
 
 export type BackupServiceOptions = {
@@ -73,8 +74,7 @@ export class BackupService {
   readonly #shutdown = new AbortController();
   readonly #startedAtMs: number;
   #host: BackupHost | null = null;
-  #timer: NodeJS.Timeout | undefined;
-  #ticking: Promise<void> = Promise.resolve();
+  #ticker: Ticker | undefined;
   #seen: readonly NodeStatus[] = [];
   readonly #firstSeen = new FirstSeen();
   #notBeforeMs = 0;
@@ -154,23 +154,29 @@ export class BackupService {
 
   start(host: BackupHost): void {
     this.#host = host;
-    const next = (): void => {
-      this.#ticking = this.#tick(host.status())
-        .catch((error: unknown) => this.#trouble(error))
-        .finally(() => {
-          if (!this.#shutdown.signal.aborted) {
-            this.#timer = setTimeout(next, tickMs);
-          }
-        });
-    };
-    this.#timer = setTimeout(next, 0);
+    this.#ticker = new Ticker(tickMs, () => this.#tick(host.status()).catch((error) => this.#trouble(error)));
+    this.#ticker.start(0);
     this.#server?.start();
+  }
+
+  /** A suspended node has neither a timer nor a process for backups. */
+  suspend(isSuspended: boolean): void {
+    if (isSuspended) {
+      void this.#ticker?.stop().then(() => this.#archive.forget());
+      void this.#server?.end();
+    } else if (!this.#shutdown.signal.aborted) {
+      this.#ticker?.start();
+      this.#server?.start();
+    }
+  }
+
+  get isBusy(): boolean {
+    return this.#working !== null || this.#isDue(this.#clock());
   }
 
   async end(): Promise<void> {
     this.#shutdown.abort();
-    clearTimeout(this.#timer);
-    await this.#ticking;
+    await this.#ticker?.stop();
     await this.#work;
     this.#peers.close();
     await this.#server?.end();
@@ -245,7 +251,8 @@ export class BackupService {
       this.#archive.forget();
     }
     const nowMs = this.#clock();
-    if (!running || !this.#rest.wakes(status, this.report(), this.#hasWork(nowMs), nowMs)) {
+    const hasWork = this.#isDue(nowMs) || this.#archive.waits;
+    if (!running || !this.#rest.wakes(status, this.report(), hasWork, nowMs)) {
       return;
     }
     try {
@@ -305,17 +312,7 @@ export class BackupService {
   /** How old the newest backup is; and what others have done since this node failed at it. */
   #judge(nowMs: number): void {
     const newest = this.#repository.backups.at(-1);
-    const tooOld = newest !== undefined && isTooOld(this.#backup.schedule, this.#repository.backups, nowMs);
-    this.#alarms.set(
-      "age",
-      tooOld
-        ? {
-            code: "backup_too_old",
-            message: `the newest backup was made at ${new Date(newest.startedAtMs).toISOString()}`,
-            todo: "check the last failed backup, and the schedule in sidecar.json",
-          }
-        : null,
-    );
+    this.#alarms.set("age", ageAlarm(this.#backup.schedule, this.#repository.backups, nowMs));
     if (newest !== undefined && isMadeGood(this.#lastRun, newest)) {
       this.#alarms.clear("backup");
     }
@@ -339,9 +336,9 @@ export class BackupService {
     return dueBackup({ schedule: this.#backup.schedule, backups: this.#repository.backups, nowMs, gap });
   }
 
-  #hasWork(nowMs: number): boolean {
+  #isDue(nowMs: number): boolean {
     const isDue = (task: Task) => isTaskDue(this.#backup[task], this.#lastMs(task), this.#startedAtMs, nowMs);
-    return this.#due(nowMs) !== null || isDue("restoreTest") || isDue("verify") || this.#archive.waits;
+    return this.#due(nowMs) !== null || isDue("restoreTest") || isDue("verify");
   }
 
   #lastMs(task: Task): number | null {

@@ -27,7 +27,8 @@ export class TlsServer {
   }
 
   start(): void {
-    if (this.#ended) {
+    this.#ended = false;
+    if (this.#child !== null) {
       return;
     }
     const { command, conf, osUser, cwd, logger } = this.#options;

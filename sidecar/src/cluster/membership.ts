@@ -74,12 +74,24 @@ export class Membership {
 
   start(): void {
     this.orchestrate();
+    const { sleep } = this.#options.node;
+    let resting: NodeJS.Timeout | undefined;
     const next = async (): Promise<void> => {
+      resting = undefined;
       if (!this.#ended) {
         await this.#look(this.#options.node.status());
-        setTimeout(next, lookMs).unref();
+        resting = sleep.isSuspended ? setTimeout(next, refreshMs).unref() : undefined;
+        if (resting === undefined) {
+          setTimeout(next, lookMs).unref();
+        }
       }
     };
+    sleep.subscribe((isSuspended) => {
+      if (!isSuspended && resting !== undefined) {
+        clearTimeout(resting);
+        resting = setTimeout(next, lookMs).unref();
+      }
+    });
     void next();
   }
 
@@ -169,8 +181,10 @@ export class Membership {
     const { term, state, ruleset, receiver, pid } = status;
     const every = (ms: number): number => Math.floor(performance.now() / ms);
     await this.#duty("found the cluster", [], () => this.#found());
-    await this.#duty("read the cluster's record", [term, state, receiver?.state, every(refreshMs)], () =>
-      keeper.fetch(),
+    await this.#duty(
+      "read the cluster's record",
+      [term, state, receiver?.state, every(refreshMs)],
+      async () => node.sleep.isSuspended || keeper.fetch(),
     );
     const { version, missed } = keeper.record;
     if (version > 0 && status.consistent) {

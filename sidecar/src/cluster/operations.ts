@@ -35,6 +35,7 @@ import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import type { Suspender } from "../sleep/suspender.ts";
 import type { Twin } from "../twin/twin.ts";
 import { checkWish, markNode } from "./admission.ts";
 import {
@@ -61,6 +62,7 @@ export type OperationParts = {
   readonly inPlace: Participant;
   readonly lacksSlot: (name: string) => Promise<boolean>;
   readonly twin: Twin;
+  readonly suspender: Suspender;
   readonly gateways: () => string[];
   readonly restart: () => void;
 };
@@ -84,6 +86,7 @@ function describer({
   settings,
   membership,
   pooler,
+  suspender,
   twin,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
@@ -130,6 +133,7 @@ function describer({
       policies: membership.policies.map(({ name }) => name),
       warnings: [
         ...membership.warnings,
+        ...suspender.warnings,
         ...(shards?.problem === undefined ? [] : [shards.problem]),
         ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
         ...(node.hold === undefined ? [] : [node.hold]),
@@ -320,6 +324,7 @@ function allHandlers(parts: OperationParts): OperationHandlers {
   const paths = nodePaths(config.dir);
   const done = () => ({});
   return {
+    ...parts.suspender.handlers,
     describe: describer(parts),
     // A new leader may have a newer one in its database.
     record: async () => (node.status().state === "leader" ? keeper.refresh() : keeper.record),

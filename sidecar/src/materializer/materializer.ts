@@ -66,6 +66,10 @@ export class Materializer {
     }
   }
 
+  get isRunning(): boolean {
+    return this.#child !== undefined;
+  }
+
   end(): void {
     this.#ended = true;
     this.noticed();

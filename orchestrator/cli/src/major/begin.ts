@@ -6,7 +6,7 @@ import { findNode, type OpenCluster } from "../cluster/files.ts";
 import { postgresPrograms } from "../cluster/installation.ts";
 import { withSession } from "../cohort.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { askLeader as askSidecar, grpcAddress, leaderNode, takeLivePicture } from "../sightings.ts";
+import { askLeader as askSidecar, grpcAddress, leaderNode, takeAwakePicture } from "../sightings.ts";
 import { isWhole } from "../view.ts";
 import { counted, say } from "../voice.ts";
 import { askLeader } from "../workflows/records.ts";
@@ -47,7 +47,7 @@ async function planOf(cluster: OpenCluster, { major, portOffset = 100 }: BeginOp
 
 /** Everything that can be refused is refused here. It changes nothing. */
 export async function planUpgrade(cluster: OpenCluster, options: BeginOptions): Promise<TwinPlan> {
-  if (!isWhole(await takeLivePicture(cluster))) {
+  if (!isWhole(await takeAwakePicture(cluster))) {
     throw refusal('an upgrade needs a complete cluster: see "quorate status"');
   }
   if (

@@ -1,0 +1,41 @@
+/** The verbs of scale to zero. */
+import { type Command, InvalidArgumentError, Option } from "commander";
+import { findCluster } from "./cluster/target.ts";
+import { jsonOption, verb } from "./program-parts.ts";
+
+function idleSeconds(text: string): number {
+  const [, count, unit = ""] = /^([1-9]\d{0,5})([smh])$/.exec(text) ?? [];
+  if (count === undefined && text !== "never") {
+    throw new InvalidArgumentError('Write a time like 30s, 5m or 2h, or "never".');
+  }
+  return count === undefined ? 0 : Number(count) * 60 ** "smh".indexOf(unit);
+}
+
+export function addSleep(cluster: Command): void {
+  verb(
+    cluster,
+    "suspend",
+    "stop Postgres on all nodes until a client comes",
+    "quorate cluster suspend --after 5m",
+  )
+    .addOption(
+      new Option("--after <time>", 'not now, but whenever it has been idle this long; or "never"')
+        .argParser(idleSeconds)
+        .conflicts("force"),
+    )
+    .option(
+      "--force",
+      "also if sessions end, unlogged tables are emptied, a node is missing or the archive lags",
+    )
+    .addOption(jsonOption())
+    .action(async (options) => {
+      const { setIdleTime, suspend } = await import("./sleep.ts");
+      const found = await findCluster(options);
+      await (options.after === undefined
+        ? suspend(found, options.force === true)
+        : setIdleTime(found, options.after));
+    });
+  verb(cluster, "resume", "wake a suspended cluster", "quorate cluster resume")
+    .addOption(jsonOption())
+    .action(async (options) => (await import("./sleep.ts")).resume(await findCluster(options)));
+}

@@ -1,0 +1,69 @@
+/** Suspends and wakes a cluster for an operator. Both need a running orchestrator. */
+import type { NodeStatus } from "@quorate/proto";
+import { manage } from "@quorate/proto/management.ts";
+import type { CohortSession } from "./cohort-session.ts";
+
+const timeoutMs = 60_000;
+const errandMs = 20_000;
+/** For the nodes that the leader didn't need. */
+const othersMs = 5_000;
+
+const leaderIn = (session: CohortSession): NodeStatus | undefined =>
+  session
+    .statuses()
+    .find(
+      ({ state, sleep, term, promisedTerm }) =>
+        state === "leader" && sleep === undefined && term === promisedTerm,
+    );
+
+export const isAsleep = (statuses: readonly NodeStatus[]): boolean =>
+  statuses.some(({ sleep, operatorStopped }) => sleep !== undefined && !operatorStopped);
+
+/** Returns the address of the leader's sidecar. */
+export async function wakeCluster(session: CohortSession, withinMs = timeoutMs): Promise<string> {
+  const asked = new Set<string>();
+  const probe = (): NodeStatus | undefined => {
+    for (const { node, sleep } of session.statuses()) {
+      if (sleep !== undefined && sleep !== "waking" && !asked.has(node)) {
+        asked.add(node);
+        void session
+          .client(node)
+          ?.control({ action: "wake" })
+          .catch(() => undefined)
+          .then(() => asked.delete(node));
+      }
+    }
+    return leaderIn(session);
+  };
+  const wasAsleep = isAsleep(session.statuses());
+  const { node, host, grpcPort } = await session.require('a leader (see "quorate explain")', probe, withinMs);
+  const streams = (each: NodeStatus): boolean =>
+    each.node === node || each.operatorStopped || each.receiver?.state === "streaming";
+  await session.waitFor(() => !wasAsleep || session.statuses().every(streams) || undefined, othersMs);
+  return `${host}:${grpcPort}`;
+}
+
+/** For an errand that needs a leader. A cluster that can't elect one is left to the errand, which may be its repair. */
+export async function wakeIfAsleep(session: CohortSession): Promise<void> {
+  if (isAsleep(session.statuses())) {
+    await wakeCluster(session, errandMs).catch(() => undefined);
+  }
+}
+
+/** False: it was suspended, and has been woken again. Throws the leader's refusal. */
+export async function suspendCluster(session: CohortSession, force: boolean): Promise<boolean> {
+  const first = await session.require(
+    'a leader (see "quorate explain")',
+    () => leaderIn(session) ?? session.statuses().find(({ sleep }) => sleep === "suspended"),
+    timeoutMs,
+  );
+  await manage(`${first.host}:${first.grpcPort}`, "suspend", { force }, timeoutMs);
+  const outcome = (): boolean | undefined => {
+    const nodes = session.statuses().filter(({ operatorStopped }) => !operatorStopped);
+    if (nodes.some(({ promisedTerm }) => promisedTerm > first.promisedTerm)) {
+      return false;
+    }
+    return nodes.every(({ sleep, postgres }) => sleep === "suspended" && postgres === "stopped") || undefined;
+  };
+  return await session.require("an orchestrator to suspend the followers", outcome, timeoutMs);
+}

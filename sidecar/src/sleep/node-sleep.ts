@@ -1,0 +1,150 @@
+/** Suspends and wakes one node. consensus/src/sleep.ts says when that is allowed. */
+
+import type { BackupConfig } from "@quorate/config/backup-config.ts";
+import { noTerm, sleepOf, suspendProblem, type Term, woken } from "@quorate/consensus";
+import type { NodeStatus } from "@quorate/proto";
+import { nextWorkMs } from "../backup/backup-schedule.ts";
+import { missingVolume } from "../damage.ts";
+import type { KeptSleep } from "../node-memory.ts";
+import type { SidecarNode } from "../sidecar-node.ts";
+
+/** Only a running Postgres shows that its data still works. */
+const longestSleepMs = 24 * 3_600_000;
+const lookMs = 30_000;
+
+export type NodeSleepOptions = {
+  readonly dataDirectory: string;
+  readonly backup: BackupConfig | undefined;
+};
+
+export class NodeSleep {
+  readonly #node: SidecarNode;
+  readonly #options: NodeSleepOptions;
+  readonly #listeners: ((isSuspended: boolean) => void)[] = [];
+  #drain: AbortController | undefined;
+  #timer: NodeJS.Timeout | undefined;
+
+  constructor(node: SidecarNode, options: NodeSleepOptions) {
+    this.#node = node;
+    this.#options = options;
+  }
+
+  get #mark(): KeptSleep | null {
+    return this.#node.memory.current.sleep ?? null;
+  }
+
+  get #promisedTerm(): Term {
+    return this.#node.promise?.term ?? noTerm;
+  }
+
+  get phase(): NodeStatus["sleep"] {
+    return sleepOf(this.#mark, this.#promisedTerm) ?? (this.#drain === undefined ? undefined : "draining");
+  }
+
+  get isSuspended(): boolean {
+    return this.phase === "suspended";
+  }
+
+  /** For what rests with the node. The listener also hears the present state. */
+  subscribe(listener: (isSuspended: boolean) => void): void {
+    this.#listeners.push(listener);
+    listener(this.isSuspended);
+  }
+
+  /** During `work`, gateways close their idle connections. `wanted`: a client waits. */
+  async draining<T>(work: (wanted: AbortSignal) => Promise<T>): Promise<T> {
+    this.#drain = new AbortController();
+    this.#node.watchers.publish();
+    try {
+      return await work(this.#drain.signal);
+    } finally {
+      this.#drain = undefined;
+      this.#node.watchers.publish();
+    }
+  }
+
+  /**
+   * Null if Postgres is being stopped. A crash before the mark is on disk only leaves the node awake.
+   * `checkedAtMs`: no backup was due then.
+   */
+  suspend(term: Term, checkedAtMs = Date.now()): string | null {
+    const problem = suspendProblem(this.#mark, this.#promisedTerm, term);
+    if (problem !== null || this.isSuspended) {
+      return problem;
+    }
+    const { ruleset } = this.#node.status();
+    const { backup } = this.#options;
+    const wakeAtMs = Math.min(
+      Date.now() + longestSleepMs,
+      backup === undefined ? Infinity : nextWorkMs(backup, checkedAtMs),
+    );
+    const kept = ruleset && { version: ruleset.version, text: ruleset.text };
+    this.#node.memory.update({ sleep: { term, phase: "suspended", wakeAtMs, ruleset: kept } });
+    this.#node.logger.info({ term, until: new Date(wakeAtMs).toISOString() }, "suspended");
+    this.rest();
+    return null;
+  }
+
+  /** Also for a sidecar that starts and finds its node suspended. */
+  rest(): void {
+    const { supervisor, logger } = this.#node;
+    supervisor
+      .stop("fast")
+      .catch((error: unknown) => logger.error({ err: error }, "could not stop Postgres"));
+    this.#timer = setInterval(() => void this.look(), lookMs).unref();
+    this.#changed();
+  }
+
+  /** Wakes the node if its time has come, or if its disk is in trouble. */
+  async look(): Promise<void> {
+    if (!this.isSuspended) {
+      return;
+    }
+    const isDue = Date.now() >= (this.#mark?.wakeAtMs ?? 0);
+    const why = isDue
+      ? "a backup or the daily check is due"
+      : await missingVolume(this.#options.dataDirectory);
+    if (why !== null && this.#timer !== undefined) {
+      this.wake(why);
+    }
+  }
+
+  /** A coordinator needs this node. */
+  promised(): void {
+    if (!this.isSuspended) {
+      this.wake("a new term");
+    }
+  }
+
+  /** It doesn't wait for the disk. If the node comes back suspended, it is woken again. */
+  wake(why: string): void {
+    this.#drain?.abort();
+    const sleep = woken(this.#mark);
+    if (sleep === null || sleep === this.#mark) {
+      return;
+    }
+    const { memory, supervisor, logger } = this.#node;
+    memory.update({ sleep });
+    logger.info({ why }, "waking");
+    this.end();
+    if (supervisor.phase === "stopping") {
+      supervisor.hurry(); // the next term would leave its last checkpoint without a quorum
+    }
+    if (!memory.current.operatorStopped && supervisor.phase !== "absent") {
+      supervisor.start().catch((error: unknown) => logger.error({ err: error }, "could not start Postgres"));
+    }
+    this.#changed();
+  }
+
+  end(): void {
+    clearInterval(this.#timer);
+    this.#timer = undefined;
+  }
+
+  #changed(): void {
+    this.#node.watchers.publish();
+    for (const listener of this.#listeners) {
+      listener(this.isSuspended);
+    }
+  }
+}

@@ -1,0 +1,50 @@
+/** When a leader may suspend its cluster, by its own status. Pure. */
+import { readReport } from "@quorate/backup/backup-report.ts";
+import type { SleepWish } from "@quorate/config/cluster-record.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { rulesetOf } from "../cluster/errands.ts";
+import { workingNodes } from "../roles.ts";
+
+/** A cluster that an operator has suspended doesn't stay awake for good after its next backup. */
+const orderedIdleSeconds = 60;
+
+/** Infinity: never. */
+export function idleLimitMs(wish: SleepWish | undefined, configuredSeconds: number | undefined): number {
+  const seconds = wish?.afterSeconds ?? configuredSeconds ?? 0;
+  return 1_000 * (seconds > 0 ? seconds : wish?.ordered === true ? orderedIdleSeconds : Infinity);
+}
+
+/** Nothing is repaired in a suspended cluster, so it must be whole before. */
+export function cohortObstacles(status: NodeStatus): string[] {
+  const ruleset = rulesetOf(status);
+  if (ruleset === undefined || ruleset.intent !== undefined || status.pending !== null) {
+    return ["the cohort is being changed"];
+  }
+  const working = workingNodes(status);
+  const counts = (id: string): boolean =>
+    status.followers.every(({ node, member, ignored }) => node !== id || (member && ignored === null));
+  return ruleset.cohort
+    .filter(({ id }) => !working.includes(id) || !counts(id))
+    .map(({ id }) => `${id} doesn't stream from the leader`);
+}
+
+/** Every node keeps all commits while it sleeps, so that any minority may be lost. */
+export function laggards({ followers }: NodeStatus, endLsn: bigint): string[] {
+  return followers
+    .filter(({ member, flushedLsn }) => member && (flushedLsn ?? 0n) < endLsn)
+    .map(({ node }) => `${node} hasn't caught up`);
+}
+
+export function archiveObstacles({ backup }: NodeStatus): string[] {
+  const report = readReport(backup);
+  if (report === null) {
+    return [];
+  }
+  const { archive, alarms } = report;
+  return [
+    ...alarms.map(({ message }) => `backups have an alarm: ${message}`),
+    ...(archive?.restorable && archive.gap === null
+      ? []
+      : ["the leader hasn't found the archive complete yet"]),
+  ];
+}

@@ -1,0 +1,78 @@
+/** What a sidecar asks its Postgres before a suspension. */
+import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+
+/** Not the sidecar's own sessions, and not the copier of slots, whose user is $1. */
+const useSql = `with clients as (
+  select * from pg_stat_activity
+  where backend_type in ('client backend', 'walsender') and datname is not null and usename <> $1
+    and not (client_addr is null and application_name like 'quorate %'))
+select array(select format('%s has a session in database %s (pid %s, %s)', usename, datname, pid, state)
+             from clients limit 5) as sessions,
+  (select 1000 * min(case state when 'idle' then extract(epoch from now() - state_change) else 0 end) from clients) as idle_ms,
+  (select concat(pg_postmaster_start_time(), sum(sessions), ' ', sum(active_time))
+   from pg_stat_database where datname <> 'postgres') as counters`;
+
+const wholeServerSql = `select format('the subscription %I would stand still', subname) as what from pg_subscription where subenabled
+union all select format('the slot %I is no failover slot, and another node may lead next', slot_name)
+  from pg_replication_slots where slot_type = 'logical' and not failover
+union all select 'the jobs of pg_cron would not run' where current_setting('shared_preload_libraries') ~ 'pg_cron'`;
+
+/** By size: a look at the rows would run their owner's policies. */
+const unloggedSql = `select format('the unlogged %s %s in database %I would be %s', case relkind when 'S' then 'sequence' else 'table' end,
+    oid::regclass, current_database(), case relkind when 'S' then 'reset' else 'emptied' end) as what
+  from pg_class where case when relpersistence <> 'u' then false
+    when relkind = 'S' then pg_sequence_last_value(oid) is not null
+    else relkind = 'r' and pg_relation_size(oid) > 0 end limit 5`;
+
+const unarchivedSql = `select format('%s is not archived yet', min(replace(name, '.ready', ''))) as what
+  from pg_ls_archive_statusdir() where name like '%.ready' having count(*) > 0`;
+
+export class Questions {
+  readonly #postgres: LocalServer;
+  readonly #replicationUser: string;
+  /** They show sessions that came and went between two looks. */
+  #counted = { counters: "", sinceMs: 0 };
+
+  constructor(postgres: LocalServer, replicationUser: string) {
+    this.#postgres = postgres;
+    this.#replicationUser = replicationUser;
+  }
+
+  async use(): Promise<{ readonly idleMs: number; readonly sessions: string[] }> {
+    const [row = {}] = await this.#ask(useSql, "postgres", [this.#replicationUser]);
+    const counters = String(row["counters"]);
+    if (counters !== this.#counted.counters) {
+      this.#counted = { counters, sinceMs: performance.now() };
+    }
+    const idleMs = Math.min(performance.now() - this.#counted.sinceMs, Number(row["idle_ms"] ?? Infinity));
+    return { idleMs, sessions: row["sessions"] as string[] };
+  }
+
+  /** What a suspension would lose or stop, besides sessions. */
+  async losses(): Promise<string[]> {
+    const found = await this.#list(wholeServerSql);
+    const names = "select datname as what from pg_database where datallowconn and datconnlimit <> -2";
+    for (const database of await this.#list(names)) {
+      found.push(...(await this.#list(unloggedSql, database)));
+    }
+    return found;
+  }
+
+  async closeSegment(): Promise<void> {
+    await this.#ask("select pg_switch_wal()");
+  }
+
+  unarchived(): Promise<string[]> {
+    return this.#list(unarchivedSql);
+  }
+
+  async #list(sql: string, database?: string): Promise<string[]> {
+    return (await this.#ask(sql, database)).map(({ what }) => String(what));
+  }
+
+  #ask(sql: string, database = "postgres", values: readonly string[] = []): ReturnType<typeof localQuery> {
+    const options = `${ownSession} -c quorate.control=on`;
+    const session = { applicationName: "quorate sidecar", statementTimeoutMs: 3_000, options };
+    return localQuery(this.#postgres, sql, { ...session, database, values });
+  }
+}

@@ -1,0 +1,264 @@
+/**
+ * The leader's way into a suspension, on request or after the idle time. Until the last step it only holds new
+ * transactions, and that ends by itself. The last step suspends this node. Orchestrators do the rest.
+ */
+import { messageOf, sleep } from "@quorate/common";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/management.ts";
+import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import { leadsWithQuorum } from "../roles.ts";
+import type { SidecarNode } from "../sidecar-node.ts";
+import { archiveObstacles, cohortObstacles, idleLimitMs, laggards } from "./obstacles.ts";
+import type { Questions } from "./questions.ts";
+
+export type SuspenderOptions = {
+  readonly config: SidecarConfig;
+  readonly node: SidecarNode;
+  readonly keeper: RecordKeeper;
+  readonly questions: Questions;
+  /** Why this cluster can't be suspended, not even by force. */
+  readonly forbidden: () => string | undefined;
+  /** Work of this node that ends by itself. */
+  readonly busy: () => string[];
+};
+
+type Manner = "idle" | "asked" | "forced";
+
+/** For a backup to end, and for a new leader to check the archive. No client waits meanwhile. */
+const readyMs = 30_000;
+const sessionsMs = 2_000;
+const archiveMs = 8_000;
+/** Less than `pool.waitMs`. */
+const holdMs = 20_000;
+const askMs = 2_000;
+
+/** The obstacles that are left when the time is over. */
+async function untilNone(
+  look: () => Promise<string[]>,
+  forMs: number,
+  signal: AbortSignal,
+): Promise<string[]> {
+  const endMs = performance.now() + forMs;
+  for (let pauseMs = 20; ; pauseMs = Math.min(2 * pauseMs, forMs / 20)) {
+    signal.throwIfAborted();
+    const found = await look();
+    if (found.length === 0 || performance.now() >= endMs) {
+      return found;
+    }
+    await sleep(pauseMs, signal);
+  }
+}
+
+export class Suspender {
+  readonly #options: SuspenderOptions;
+  readonly #ended = new AbortController();
+  #attempts: Promise<unknown> = Promise.resolve();
+  #timer: NodeJS.Timeout | undefined;
+  #touchedAtMs = 0;
+  #obstacles: readonly string[] = [];
+
+  constructor(options: SuspenderOptions) {
+    this.#options = options;
+  }
+
+  readonly handlers: Pick<OperationHandlers, "suspend" | "putSleep" | "use"> = {
+    use: () => this.#use(),
+    putSleep: async (wish) => {
+      const forbidden = this.#options.forbidden();
+      if (forbidden !== undefined && (wish.ordered || wish.afterSeconds)) {
+        throw refuse(forbidden);
+      }
+      await this.#options.keeper.change((stored) => ({
+        ...stored,
+        record: { ...stored.record, sleep: { ...stored.record.sleep, ...wish } },
+      }));
+      clearTimeout(this.#timer);
+      this.#timer = undefined;
+      this.noticed();
+      return {};
+    },
+    suspend: async ({ force }, signal) => {
+      const obstacles = await this.#inTurn(force ? "forced" : "asked", signal);
+      if (obstacles.length > 0) {
+        throw refuse(`the cluster stays awake: ${obstacles.join("; ")}. See docs/suspend.md`);
+      }
+      return {};
+    },
+  };
+
+  /** For `quorate status`. */
+  get warnings(): string[] {
+    const shown = this.#timer === undefined ? [] : this.#obstacles;
+    return shown.map((each) => `the cluster is idle, but stays awake: ${each}`);
+  }
+
+  /** An operator's request counts as use. */
+  touched(): void {
+    this.#touchedAtMs = performance.now();
+  }
+
+  /** Called at each event of this node. Only a leader with an idle time has a timer. */
+  noticed(): void {
+    if (this.#timer !== undefined || !this.#watches()) {
+      return;
+    }
+    const timer = setTimeout(
+      async () => {
+        this.#obstacles = await this.#suspendIfIdle().catch((error: unknown) => [messageOf(error)]);
+        if (this.#timer === timer) {
+          this.#timer = undefined;
+          this.noticed();
+        }
+      },
+      Math.min(this.#limitMs / 4, 60_000),
+    ).unref();
+    this.#timer = timer;
+  }
+
+  end(): void {
+    this.#ended.abort();
+    clearTimeout(this.#timer);
+  }
+
+  get #limitMs(): number {
+    return idleLimitMs(this.#options.keeper.record.sleep, this.#options.config.suspendAfterSeconds);
+  }
+
+  #watches(): boolean {
+    return (
+      this.#limitMs < Infinity && !this.#ended.signal.aborted && leadsWithQuorum(this.#options.node.status())
+    );
+  }
+
+  async #suspendIfIdle(): Promise<readonly string[]> {
+    if (!this.#watches()) {
+      return [];
+    }
+    const uses = await this.#uses();
+    return uses.every(({ idleMs }) => idleMs >= this.#limitMs)
+      ? this.#inTurn("idle", this.#ended.signal)
+      : this.#obstacles;
+  }
+
+  async #use(): Promise<ReplyOf<"use">> {
+    const { questions, busy, config } = this.#options;
+    const { idleMs, sessions } = await questions.use();
+    const here = (each: string): string => `${each} on ${config.node.id}`;
+    return {
+      idleMs: Math.min(idleMs, performance.now() - this.#touchedAtMs),
+      sessions: sessions.map(here),
+      busy: busy().map(here),
+    };
+  }
+
+  /** Reads on followers are use, too. */
+  #uses(): Promise<ReplyOf<"use">[]> {
+    const ask = (address: string) =>
+      manage(address, "use", {}, askMs).catch((error: unknown) => {
+        const unknown = [`the node at ${address} can't be asked (${messageOf(error)})`];
+        return { idleMs: Infinity, sessions: unknown, busy: unknown };
+      });
+    return Promise.all([this.#use(), ...this.#options.keeper.peers.map(ask)]);
+  }
+
+  #inTurn(manner: Manner, caller: AbortSignal): Promise<string[]> {
+    const done = this.#attempts.then(() =>
+      this.#attempt(manner, AbortSignal.any([caller, this.#ended.signal])),
+    );
+    this.#attempts = done.catch(() => undefined);
+    return done;
+  }
+
+  /** Returns why the cluster stays awake. */
+  async #attempt(manner: Manner, signal: AbortSignal): Promise<string[]> {
+    const { node, questions, forbidden } = this.#options;
+    if (node.sleep.isSuspended) {
+      return [];
+    }
+    const status = node.status();
+    const never = forbidden() ?? (leadsWithQuorum(status) ? undefined : `${status.node} doesn't lead`);
+    if (never !== undefined) {
+      return [never];
+    }
+    if (manner !== "forced") {
+      const unready = await untilNone(() => this.#unready(), manner === "idle" ? 0 : readyMs, signal);
+      const obstacles = unready.length > 0 ? unready : await questions.losses();
+      if (obstacles.length > 0) {
+        return obstacles;
+      }
+    }
+    if (node.status().quiesced) {
+      return ["the leader is handing over"];
+    }
+    return await node.sleep.draining(async (wanted) => {
+      try {
+        return await this.#drain(
+          status,
+          manner,
+          manner === "idle" ? AbortSignal.any([signal, wanted]) : signal,
+        );
+      } catch (error) {
+        return manner === "idle" && wanted.aborted ? [] : [messageOf(error)];
+      } finally {
+        if (node.sleep.phase === "draining") {
+          await this.#quiesce(status, false, this.#ended.signal);
+        }
+      }
+    });
+  }
+
+  async #unready(): Promise<string[]> {
+    const busy = (await this.#uses()).flatMap((each) => each.busy);
+    const status = this.#options.node.status();
+    return [...cohortObstacles(status), ...archiveObstacles(status), ...busy];
+  }
+
+  #quiesce({ term }: NodeStatus, on: boolean, signal: AbortSignal): ReturnType<SidecarNode["submit"]> {
+    return this.#options.node.submit(
+      { kind: "quiesce", term, on, timeoutMs: holdMs },
+      { signal, timeoutMs: sessionsMs },
+    );
+  }
+
+  /** Gateways have closed their idle connections. So a session that stays has something to lose. */
+  async #drain(status: NodeStatus, manner: Manner, signal: AbortSignal): Promise<string[]> {
+    const { node, questions } = this.#options;
+    const checkedAtMs = Date.now();
+    const held = await this.#quiesce(status, true, signal);
+    const caughtUp = async (): Promise<string[]> => {
+      await node.supervisor.refresh(askMs);
+      return held.kind === "done" ? laggards(node.status(), held.lsn ?? 0n) : [];
+    };
+    const sessions = async () => (await this.#uses()).flatMap((each) => each.sessions);
+    const steps = [
+      async () => (held.kind === "done" ? [] : ["a transaction doesn't end", ...(await sessions())]),
+      () => untilNone(sessions, sessionsMs, signal),
+      () => questions.losses(),
+      () => untilNone(caughtUp, sessionsMs, signal),
+      () => this.#archive(signal),
+      async () => (node.status().quiesced ? [] : ["the leader no longer holds new transactions"]),
+    ];
+    for (const step of steps) {
+      const obstacles = await step().catch((error: unknown) => [messageOf(error)]);
+      signal.throwIfAborted();
+      if (obstacles.length > 0) {
+        if (manner !== "forced") {
+          return obstacles;
+        }
+        node.logger.warn({ obstacles }, "suspending by force");
+      }
+    }
+    const problem = node.sleep.suspend(status.term, checkedAtMs);
+    return problem === null ? [] : [problem];
+  }
+
+  async #archive(signal: AbortSignal): Promise<string[]> {
+    const { config, questions } = this.#options;
+    if (config.backup === undefined) {
+      return [];
+    }
+    await questions.closeSegment();
+    return await untilNone(() => questions.unarchived(), archiveMs, signal);
+  }
+}

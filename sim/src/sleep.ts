@@ -1,0 +1,32 @@
+/** Scale to zero: an ordinary world, in which the cluster is also suspended and woken. */
+import type { Random } from "@quorate/lab/random.ts";
+import { actionOf } from "./actions.ts";
+import type { Machine } from "./node-host.ts";
+import type { Step, WorldPlan } from "./script.ts";
+
+/** A wake, a fault or both follow each suspension closely, so that they hit every step of it. */
+export function withSleep(plan: WorldPlan, random: Random): WorldPlan {
+  const kept = random.pick([0, 0.3, 1]);
+  const steps: Step[] = plan.steps.filter(() => random.chance(kept));
+  for (let atMs = random.between(200, 700); atMs < plan.safetyMs; atMs += random.between(50, 900)) {
+    const soon = (): number => atMs + random.between(0, random.pick([5, 100, 500]));
+    const node = () => random.pick(plan.nodes).id;
+    const perhaps: Step[] = [
+      { atMs: soon(), action: { kind: "wake", node: node() } },
+      { atMs: soon(), action: { kind: "killSidecar", node: node(), downMs: random.between(5, 400) } },
+      { atMs: soon(), action: actionOf(random, plan, false) },
+    ];
+    steps.push({ atMs, action: { kind: "suspend" } }, ...perhaps.filter(() => random.chance(0.6)));
+  }
+  return { ...plan, automatic: true, steps: steps.sort((a, b) => a.atMs - b.atMs) };
+}
+
+/**
+ * After the faults, a client wakes only one node, and only of a cluster that is suspended completely. So a cluster
+ * that is half suspended, or has lost a disk, must find its own way out.
+ */
+export function wakeIfAllSleep(machines: readonly Machine[]): void {
+  if (machines.every(({ sleep, postgres }) => sleep === "suspended" && postgres === null)) {
+    machines.at(-1)?.wake();
+  }
+}
