@@ -246,7 +246,9 @@ async function around(
     door?.ports.find((each) => each.rest),
   );
   const healthy = () =>
-    started !== undefined && (started.serves?.() ?? leaders.view.leader !== undefined) && !draining;
+    started !== undefined &&
+    (started.serves?.() ?? (leaders.view.leader ?? leaders.view.suspended) !== undefined) &&
+    !draining;
   const home = { name: shards.all.length === 0 ? undefined : homeName, limits: budget.limits };
   const leases = () =>
     [home, ...shards.all].flatMap(({ name, limits }) => limits.all.map((use) => ({ ...use, shard: name })));

@@ -1,4 +1,6 @@
 /** A fleet's gateway as a process. The map and two tenants have a real server each; sidecars are played. */
+
+import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
 import net from "node:net";
 import path from "node:path";
@@ -18,6 +20,7 @@ import { playSidecar } from "@quorate/lab/sidecars/played.ts";
 import { cancelRequest } from "@quorate/wire/build.ts";
 import pg from "pg";
 import tap, { test } from "tap";
+import { ServerLogin } from "../src/backend/server-login.ts";
 
 const key = "the key of a fleet, which is long enough";
 const host = "127.0.0.1";
@@ -203,6 +206,28 @@ test("a wrong map leads to no other tenant, and a tenant can't send the gateway 
   await blue.postgres.sql("alter database template1 set quorate_import.serves = 'old'");
   const imported = async () => where(connect("template1", "blue", by("blue")));
   await Promise.all([t.rejects(connect("stale_db", "red"), /leader/), t.rejects(imported, /being imported/)]);
+});
+
+test("strangers wake only a few tenants, and a client from elsewhere waits for its own", async (t) => {
+  const asleep = { ...red.status, postgres: "stopped", state: null, sleep: "suspended" } as const;
+  const others = await playSidecar(asleep);
+  t.teardown(() => others.stop());
+  const names = Array.from({ length: 30 }, (_, at) => `sleeper${at}`);
+  await put(...names.map((name) => entryOf(name, others.port)));
+  await letGo(red);
+  red.sidecar.report(asleep);
+  const strangers = names.map((name) => {
+    const socket = net.connect({ host, port, localAddress: "127.0.0.2" });
+    socket.write(ServerLogin.startup(new Map(Object.entries({ user: "app", database: `${name}_db` }))));
+    return once(socket, "data").then(String);
+  });
+  await until("some are woken", () => others.orders.length >= 5 && others.watchers.size >= 5);
+  const answer = where(connect("red_db", "red"));
+  await until("its call", () => red.sidecar.orders.includes("wake"));
+  red.sidecar.report(red.status);
+  t.equal(await answer, "red");
+  t.equal((await Promise.all(strangers)).filter((text) => text.includes("too many databases")).length, 25);
+  await until("they are let go", () => others.watchers.size === 0);
 });
 
 test("clients follow a restart, each to its own tenant", async (t) => {

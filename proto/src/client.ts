@@ -15,6 +15,7 @@ import type { errorTable } from "./error-codes.ts";
 import { Line, type Use } from "./line.ts";
 import { accessTo, clusterHeader, serverNameFor } from "./tls.ts";
 import type * as t from "./types.ts";
+import { suspendedRestMs } from "./types.ts";
 import { type Codec, codecs, SidecarService, statusCodec } from "./wire.ts";
 
 /**
@@ -52,6 +53,7 @@ export type WatchOptions = {
   readonly intervalMs: number;
   /** Or this often, while all is well with its node and nothing changes. It says so in advance. */
   readonly idleMs?: number;
+  readonly routesOnly?: boolean;
   /** No message for this long, beyond an announced rest, ends the watch with reason `timeout`. */
   readonly silenceMs: number;
   readonly signal?: AbortSignal;
@@ -255,9 +257,12 @@ function watchStatus(
   options: WatchOptions,
   handlers: WatchHandlers,
 ): () => void {
-  const { watcher, intervalMs, idleMs = 0, silenceMs, signal } = options;
+  const { watcher, intervalMs, idleMs = 0, routesOnly = false, silenceMs, signal } = options;
   const stub = link.stub as unknown as { watch: StreamMethod };
-  const stream = stub.watch(codecs.watch.request.encode({ watcher, intervalMs, idleMs }), link.metadata());
+  const stream = stub.watch(
+    codecs.watch.request.encode({ watcher, intervalMs, idleMs, routesOnly }),
+    link.metadata(),
+  );
   let over = false;
   let messages = 0;
 
@@ -299,7 +304,8 @@ function watchStatus(
       return;
     }
     clearTimeout(silence);
-    silence = expectWithin(silenceMs + Math.min(decoded.restsMs ?? 0, idleMs));
+    const mostRestMs = decoded.sleep === "suspended" ? suspendedRestMs : idleMs;
+    silence = expectWithin(silenceMs + Math.min(decoded.restsMs ?? 0, mostRestMs));
     handlers.status(decoded);
   });
   stream.on("error", (error) => {

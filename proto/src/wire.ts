@@ -6,6 +6,7 @@
 import { fileURLToPath } from "node:url";
 import { loadPackageDefinition, type ServiceClientConstructor } from "@grpc/grpc-js";
 import { loadSync } from "@grpc/proto-loader";
+import { sleepPhases } from "@quorate/consensus/node-status.ts";
 import {
   coordinatorId,
   formatLsn,
@@ -129,6 +130,7 @@ const nodeStatusFields = z.object({
   diskStuckMs: uint32,
   delays: z.object({ processorMs: uint32, diskMs: uint32 }).nullish(),
   restsMs: uint32.default(0),
+  sleep: z.enum(sleepPhases).optional().catch(undefined),
   slots: z.object({ names: z.array(text) }).nullish(),
   diskFull: optionalText,
   incarnation: optionalText,
@@ -139,11 +141,12 @@ const nodeStatusFields = z.object({
 });
 
 const nodeStatus = nodeStatusFields.transform(
-  ({ controlAgeMsPlusOne, backup, delays, restsMs, slots, ...fields }): t.NodeStatus => ({
+  ({ controlAgeMsPlusOne, backup, delays, restsMs, sleep, slots, ...fields }): t.NodeStatus => ({
     ...fields,
     controlAgeMs: controlAgeMsPlusOne === 0 ? null : controlAgeMsPlusOne - 1,
     ...(backup === "" ? {} : { backup }),
     ...(delays ? { delays } : {}),
+    ...(sleep ? { sleep } : {}),
     ...(restsMs === 0 ? {} : { restsMs }),
     ...(slots ? { slots: slots.names } : {}),
   }),
@@ -374,7 +377,9 @@ export const codecs = {
     ),
   },
   watch: {
-    request: plain<t.WatchRequest>(z.object({ watcher: text, intervalMs: uint32, idleMs: uint32 })),
+    request: plain<t.WatchRequest>(
+      z.object({ watcher: text, intervalMs: uint32, idleMs: uint32, routesOnly: z.boolean() }),
+    ),
     reply: statusCodec,
   },
 } as const;

@@ -53,3 +53,27 @@ test("an idle node rests, but tells of changes and of growing ages at once", asy
     t.same([tells(trouble), tells(trouble), tells(calm), tells(calm)], [true, true, true, false]);
   }
 });
+
+test("a watcher of routes hears at once only of what moves clients", async (t) => {
+  let status = followerStatus("n2", "n1");
+  const watchers = new Watchers(() => status);
+  const over = new AbortController();
+  t.teardown(() => over.abort());
+  const sent = { routes: 0, all: 0 };
+  for (const watcher of ["routes", "all"] as const) {
+    watchers.add(
+      { watcher, intervalMs: 600_000, routesOnly: watcher === "routes" },
+      { send: () => sent[watcher]++, end() {}, signal: over.signal },
+    );
+  }
+  for (const change of [
+    { appliedLsn: status.flushedLsn },
+    { waiting: 3 },
+    { state: "fenced" },
+    { sleep: "suspended" },
+  ] as const) {
+    status = { ...status, ...change };
+    watchers.publish();
+  }
+  t.same(sent, { routes: 3, all: 5 });
+});

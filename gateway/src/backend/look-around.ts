@@ -29,15 +29,21 @@ export function lookAround(
   done: (found: Surroundings) => void,
 ): void {
   const sql = lacksGuide ? `${aboutDatabaseSql}; ${guideSql}` : aboutDatabaseSql;
-if (isTenant) {
-// All tenants share the facts, so none adds to them. An import could make the gateway connect anywhere.
-const refuse = (): void => {
-server.pool.refuseAll(wireError("FATAL", "0A000", "a fleet's gateway serves no database that is being imported"));
-server.dismiss();
-};
-lookAtDatabase(server, (found) => (found.isImport ? refuse() : done({ ...found, guide: undefined })), sql);
-return;
-}
+  if (isTenant) {
+    // All tenants share the facts, so none adds to them. An import could make the gateway connect anywhere.
+    const refuse = (): void => {
+      server.pool.end(
+        wireError("FATAL", "0A000", "a fleet's gateway serves no database that is being imported"),
+      );
+      server.dismiss();
+    };
+    lookAtDatabase(
+      server,
+      (found) => (found.isImport ? refuse() : done({ ...found, guide: undefined })),
+      sql,
+    );
+    return;
+  }
   if (facts.knowsFunctions) {
     lookAtDatabase(server, done, sql);
     return;

@@ -81,10 +81,10 @@ export class Pool implements ConnectionOwner {
     return !this.gate.over && this.account.has(identity);
   }
 
-  end(): void {
+  end(why = replaced): void {
     this.gate.end();
     this.reconnect();
-    this.#queues.refuseAll(replaced);
+    this.#queues.refuseAll(why);
   }
 
   /** It has not been used for a while. */
@@ -216,6 +216,9 @@ export class Pool implements ConnectionOwner {
 
   openMore(): void {
     const { host, endpoint } = this;
+    if (this.waitingCount > 0) {
+      host.wake?.();
+    }
     if (this.admittedCount === 0 || endpoint === undefined || this.#target.retryAtMs > host.nowMs()) {
       return;
     }

@@ -16,6 +16,7 @@ export type LeasesOptions = {
   readonly changed: () => void;
   /** For a gateway with many clusters: it leases only from nodes that it uses, and renews seldom. */
   readonly frugal?: boolean;
+  readonly isSuspended?: () => boolean;
   readonly log: Logger;
 };
 
@@ -76,7 +77,7 @@ export class Leases {
   #tick(): void {
     const { limits, sidecars, changed, frugal } = this.#options;
     const nowMs = sharedClockMs();
-    let idle = sidecars().size > 0;
+    let idle = sidecars().size > 0 || this.#options.isSuspended?.() === true;
     for (const [node, client] of sidecars()) {
       const lease = this.#leaseOf(node);
       if (lease.share > 0 && lease.expiresAtMs <= nowMs) {

@@ -21,7 +21,7 @@ export interface TenantHost {
 }
 
 /** Sidecars report changes at once. Positions and signs of life may be rare. */
-const pace = { intervalMs: 5_000, idleMs: 10_000, silenceMs: 8_000, pauseMs: 1_000 };
+const pace = { intervalMs: 5_000, idleMs: 10_000, silenceMs: 8_000, pauseMs: 1_000, routesOnly: true };
 /** No startup packet can name it, so a tenant's roles get no console. */
 const noConsole = { database: "\0", users: [], viewers: [] };
 
@@ -41,9 +41,9 @@ export class OpenTenant {
     this.#host = host;
     this.#entry = entry;
     this.#openedAtMs = host.home.nowMs();
-const { shared } = host.home;
-// A worker closes its tracer, and a tenant's clients must not fill the fleet's collector.
-const { tracing: _, ...options } = host.home.options;
+    const { shared } = host.home;
+    // A worker closes its tracer, and a tenant's clients must not fill the fleet's collector.
+    const { tracing: _, ...options } = host.home.options;
     const config = this.#config();
     const log = options.log.child({ tenant: entry.name });
     const token = () => tenantSecret(host.key, entry, "token");
@@ -119,7 +119,7 @@ const { tracing: _, ...options } = host.home.options;
 
   /** A login would wake it, or keep it open for nobody else. */
   needsAdvance(nowMs: number): boolean {
-const { leader, suspended } = this.#leaders.view;
+    const { leader, suspended } = this.#leaders.view;
     return !this.#isInUse(nowMs) || suspended === true || (leader === undefined && this.clients === 0);
   }
 

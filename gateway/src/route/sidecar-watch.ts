@@ -12,12 +12,19 @@ const usualManner = {
   idleMs: 3_000,
   silenceMs: 3_000,
   pauseMs: 200,
+  routesOnly: false,
   connect: (address: string) => connectSidecar(address),
 };
 /** Listeners hear of mere progress this often. */
 const positionsMs = 1_000;
 
-type Watched = { readonly client: SidecarClient; readonly over: AbortController; node?: string };
+type Watched = {
+  readonly client: SidecarClient;
+  readonly over: AbortController;
+  node?: string;
+  /** It was just asked to wake, in this phase. */
+  asked?: string;
+};
 
 export class SidecarWatch implements LeaderSource {
   #view: View = { leader: undefined, holding: false, followers: [] };
@@ -77,9 +84,9 @@ export class SidecarWatch implements LeaderSource {
     if (signal.aborted) {
       return;
     }
-    const { intervalMs, idleMs, silenceMs, pauseMs } = this.#manner;
+    const { intervalMs, idleMs, silenceMs, pauseMs, routesOnly } = this.#manner;
     watched.client.watch(
-      { watcher: this.#watcher, intervalMs, idleMs, silenceMs, signal },
+      { watcher: this.#watcher, intervalMs, idleMs, silenceMs, routesOnly, signal },
       {
         status: (status) => {
           if (this.#upgrade !== undefined && status.systemIdentifier !== this.#upgrade.systemIdentifier) {
@@ -126,10 +133,28 @@ export class SidecarWatch implements LeaderSource {
     }
   }
 
+  #sleepOf(node: string | undefined): string | undefined {
+    return this.#table.entries.get(node ?? "")?.status.sleep;
+  }
+
+  wake(): void {
+    const { silenceMs, pauseMs } = usualManner;
+    for (const watched of this.#watched.values()) {
+      const sleep = this.#sleepOf(watched.node);
+      if ((sleep === "suspended" || sleep === "draining") && watched.asked !== sleep) {
+        watched.asked = sleep;
+        void watched.client
+          .control({ action: "wake" }, { deadlineMs: silenceMs })
+          .catch(() => undefined) // the client's wait has its own limit
+          .then(() => setTimeout(() => delete watched.asked, pauseMs).unref());
+      }
+    }
+  }
+
   sidecars(): ReadonlyMap<string, SidecarClient> {
     const known = new Map<string, SidecarClient>();
     for (const { node, client } of this.#watched.values()) {
-      if (node !== undefined) {
+      if (node !== undefined && this.#sleepOf(node) !== "suspended") {
         known.set(node, client);
       }
     }
