@@ -53,6 +53,7 @@ export type WatchOptions = {
   readonly intervalMs: number;
   /** Or this often, while all is well with its node and nothing changes. It says so in advance. */
   readonly idleMs?: number;
+  readonly routesOnly?: boolean;
   /** No message for this long, beyond an announced rest, ends the watch with reason `timeout`. */
   readonly silenceMs: number;
   readonly signal?: AbortSignal;
@@ -256,9 +257,12 @@ function watchStatus(
   options: WatchOptions,
   handlers: WatchHandlers,
 ): () => void {
-  const { watcher, intervalMs, idleMs = 0, silenceMs, signal } = options;
+  const { watcher, intervalMs, idleMs = 0, routesOnly = false, silenceMs, signal } = options;
   const stub = link.stub as unknown as { watch: StreamMethod };
-  const stream = stub.watch(codecs.watch.request.encode({ watcher, intervalMs, idleMs }), link.metadata());
+  const stream = stub.watch(
+    codecs.watch.request.encode({ watcher, intervalMs, idleMs, routesOnly }),
+    link.metadata(),
+  );
   let over = false;
   let messages = 0;
 

@@ -164,6 +164,8 @@ export type WatchRequest = {
   readonly intervalMs: number;
   /** The interval while all is well with the node and nothing changes. */
   readonly idleMs?: number;
+  /** Changes that don't decide where clients go wait for the interval. */
+  readonly routesOnly?: boolean;
 };
 
 export type { PostgresState, Receiver, RefusedNode };

@@ -35,6 +35,8 @@ import { sidecarHandlers } from "./service.ts";
 import { copiesSlots } from "./settings.ts";
 import type { ShardService } from "./shards/shard-service.ts";
 import { SidecarNode } from "./sidecar-node.ts";
+import { Questions } from "./sleep/questions.ts";
+import { Suspender } from "./sleep/suspender.ts";
 import { HeldSlots } from "./slots/held-slots.ts";
 import { SlotKeeper } from "./slots/slot-keeper.ts";
 import { Twin } from "./twin/twin.ts";
@@ -130,6 +132,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   const shutdown = new AbortController();
   let metrics: SidecarMetrics | undefined;
   let slots: SlotKeeper | undefined;
+  let suspender: Suspender | undefined;
   let held: HeldSlots | undefined;
   let shards: ShardService | undefined;
   let materializer: Materializer | undefined;
@@ -161,6 +164,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       slots?.noticed();
       shards?.noticed();
       materializer?.noticed();
+      suspender?.noticed();
     },
   });
   home.atEnd(() => node.abandon());
@@ -204,6 +208,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   const endDuties = async (): Promise<void> => {
     membership.end();
     slots?.end();
+    suspender?.end();
     materializer.end();
     await backup?.end();
   };
@@ -223,6 +228,24 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     restart,
     logger,
   });
+  suspender = new Suspender({
+    config,
+    node,
+    keeper,
+    questions: new Questions(postgres, config.replication.user),
+    forbidden: () => {
+      if (twin.state !== undefined || config.isTwin === true || node.hold !== undefined) {
+        return "a major upgrade is under way";
+      }
+      return isShard(config)
+        ? "a shard can't be suspended, because other shards may need its decisions"
+        : undefined;
+    },
+    busy: () => [
+      ...(backup?.isBusy === true ? ["a backup or its check is due or runs"] : []),
+      ...(materializer.isRunning ? ["a workflow runs"] : []),
+    ],
+  });
   const management = {
     handlers: operationHandlers({
       file,
@@ -234,6 +257,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       pooler,
       materializer,
       inPlace,
+      suspender,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
       twin,
       gateways: () => connections.holders,
@@ -241,11 +265,13 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     }),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
     hasCertificates: config.tls !== undefined,
-    asked: (operator: string, what: string) =>
+    asked: (operator: string, what: string) => {
+      suspender.touched();
       logger[what === "log" || what === "twin" ? "debug" : "info"](
         { operator },
         `an operator asks for: ${what}`,
-      ),
+      );
+    },
   };
   const listen = config.listen ?? config.host;
   // The ports are a second lock: nothing of Postgres is touched before they are ours.
@@ -367,6 +393,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     changed: () => node.watchers.publish(),
     record: (event) => node.events.append(event),
   });
+  node.sleep.subscribe((isSuspended) => backup?.suspend(isSuspended));
 }
 
 const ownProcess: Home = {

@@ -5,12 +5,28 @@ import type { NodeStatus } from "@quorate/proto";
 export const overdueMs = 400;
 
 /** No age in it is worth watching. */
-export function isCalm({ controlAgeMs, diskStuckMs, followers, receiver, state }: NodeStatus): boolean {
+export function isCalm({
+  controlAgeMs,
+  diskStuckMs,
+  followers,
+  receiver,
+  sleep,
+  state,
+}: NodeStatus): boolean {
+  if (sleep === "suspended") {
+    return true;
+  }
   const hears =
     state === "leader"
       ? followers.every(({ member, replyAgeMs }) => !member || replyAgeMs < overdueMs)
       : state === "follower" && receiver?.state === "streaming" && receiver.lastMessageAgeMs < overdueMs;
   return hears && controlAgeMs !== null && controlAgeMs < overdueMs && diskStuckMs < overdueMs;
+}
+
+/** What decides where a gateway sends clients: its `SeenStatus`, without positions and without what never changes. */
+export function routeOf(status: NodeStatus): string {
+  const { postgres, state, term, fenceTerm, promisedTerm, consistent, leader, quiesced, sleep } = status;
+  return [postgres, state, term, fenceTerm, promisedTerm, consistent, leader, quiesced, sleep].join();
 }
 
 /** They differ from one status to the next. */

@@ -2,12 +2,12 @@
  * The coordinators and gateways that watch this node. Each gets every change at once, and otherwise a status at the
  * interval that it asked for. While all is well and nothing changes, its longer interval for an idle node counts.
  */
-import type { NodeStatus, Subscription, WatchRequest } from "@quorate/proto";
-import { isCalm, isNews } from "./status-news.ts";
+import { type NodeStatus, type Subscription, suspendedRestMs, type WatchRequest } from "@quorate/proto";
+import { isCalm, isNews, routeOf } from "./status-news.ts";
 
 const minIntervalMs = 20;
 
-type Watcher = { readonly request: WatchRequest; timer?: NodeJS.Timeout };
+type Watcher = { readonly request: WatchRequest; timer?: NodeJS.Timeout; route?: string };
 
 export class Watchers {
   readonly #current: () => NodeStatus;
@@ -49,7 +49,9 @@ export class Watchers {
     }
     this.#published = status;
     for (const [subscription, watcher] of this.#watchers) {
-      this.#send(subscription, watcher, status, 0);
+      if (!watcher.request.routesOnly || watcher.route !== routeOf(status)) {
+        this.#send(subscription, watcher, status, 0);
+      }
     }
   }
 
@@ -60,11 +62,20 @@ export class Watchers {
 
   #send(subscription: Subscription, watcher: Watcher, status: NodeStatus, restsMs: number): void {
     const { intervalMs, idleMs = 0 } = watcher.request;
+    if (watcher.request.routesOnly) {
+      watcher.route = routeOf(status);
+    }
     clearTimeout(watcher.timer);
     watcher.timer = setTimeout(
       () => {
         const next = this.#current();
-        this.#send(subscription, watcher, next, this.#rests(next) ? idleMs : 0);
+        const isSuspended = next.sleep === "suspended" && idleMs > 0;
+        this.#send(
+          subscription,
+          watcher,
+          next,
+          isSuspended ? suspendedRestMs : this.#rests(next) ? idleMs : 0,
+        );
       },
       Math.max(intervalMs, restsMs, minIntervalMs),
     );

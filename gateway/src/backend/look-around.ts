@@ -1,7 +1,9 @@
 /** Queries on a new connection, before any client gets it. */
-import type { Facts } from "../facts/facts.ts";
+
+import { wireError } from "@quorate/wire/errors.ts";
 import { guideSql } from "../imports/guides.ts";
 import type { Connection } from "./connection.ts";
+import type { PoolHost } from "./pool-host.ts";
 import { aboutDatabaseSql, functionNamesSql } from "./probe.ts";
 
 export type Surroundings = {
@@ -22,11 +24,26 @@ export type Surroundings = {
 /** `done` isn't called if the connection is lost over it. */
 export function lookAround(
   server: Connection,
-  facts: Facts,
+  { facts, isTenant }: PoolHost,
   lacksGuide: boolean,
   done: (found: Surroundings) => void,
 ): void {
   const sql = lacksGuide ? `${aboutDatabaseSql}; ${guideSql}` : aboutDatabaseSql;
+  if (isTenant) {
+    // All tenants share the facts, so none adds to them. An import could make the gateway connect anywhere.
+    const refuse = (): void => {
+      server.pool.end(
+        wireError("FATAL", "0A000", "a fleet's gateway serves no database that is being imported"),
+      );
+      server.dismiss();
+    };
+    lookAtDatabase(
+      server,
+      (found) => (found.isImport ? refuse() : done({ ...found, guide: undefined })),
+      sql,
+    );
+    return;
+  }
   if (facts.knowsFunctions) {
     lookAtDatabase(server, done, sql);
     return;

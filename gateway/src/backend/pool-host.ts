@@ -39,6 +39,8 @@ export type PoolStart = {
 };
 
 export type PoolHost = {
+  /** See `WorkerOptions.tenant`. */
+  readonly isTenant?: boolean;
   readonly facts: Facts;
   readonly traces: boolean;
   ofGateway(): Pool;
@@ -59,6 +61,8 @@ export type PoolHost = {
   mayConnect(pool: Pool, node: string): boolean;
   /** What sessions begin with has been changed. */
   defaultsChanged(): void;
+  /** A client waits, perhaps for a suspended cluster. */
+  wake?(): void;
   nextServerId(): number;
   later(delayMs: number, action: () => void): void;
   log(level: "info" | "warn", text: string, fields: Record<string, unknown>): void;

@@ -12,7 +12,7 @@ import { Imports } from "../imports/imports.ts";
 import { OldCluster } from "../imports/old-cluster.ts";
 import { limitsFor } from "../limits-for.ts";
 import { chooseFollower } from "../route/choose-follower.ts";
-import type { View } from "../route/leader-source.ts";
+import { anyNode, type View } from "../route/leader-source.ts";
 import type { Branch } from "../session/branch.ts";
 import type { Clients } from "../session/clients.ts";
 import { numberBits, type Shared } from "../shared.ts";
@@ -23,6 +23,8 @@ import { Pool } from "./pool.ts";
 import type { PoolHost, PoolStart } from "./pool-host.ts";
 import { Statements } from "./statements.ts";
 import { Turns } from "./turns.ts";
+
+const tenantStatementBytes = 2 * 1024 * 1024;
 
 /** Names of the gateway's own pools begin with this. No client's does: a user has a name. */
 const ownPrefix = "\0\0";
@@ -40,7 +42,8 @@ function guideOf(name: string, { account }: Pool, imports: Imports): string | un
 
 export class Pools implements PoolHost {
   readonly facts: Facts;
-  readonly statements = new Statements();
+  readonly statements: Statements;
+  readonly isTenant: boolean;
   readonly queries: Queries;
   readonly turns = new Turns();
   readonly processes = new Map<number, Connection>();
@@ -59,6 +62,8 @@ export class Pools implements PoolHost {
     this.#shared = shared;
     this.#home = home;
     this.queries = home?.queries ?? new Queries();
+    this.isTenant = options.tenant !== undefined;
+    this.statements = new Statements(this.isTenant ? tenantStatementBytes : undefined);
     this.facts = options.facts;
     this.room = new Room(
       options,
@@ -153,6 +158,9 @@ export class Pools implements PoolHost {
     const { config, options, tally } = this.#shared;
     const { home: nearest } = config;
     const { leader, followers } = options.leaders.view;
+    if (options.leaders.view.suspended === true) {
+      return undefined;
+    }
     if (nearest !== undefined && leader?.node === nearest) {
       return undefined; // the leader is
     }
@@ -182,6 +190,25 @@ export class Pools implements PoolHost {
   follow(view: View): void {
     for (const [name, pool] of this.#all) {
       this.#lead(name, pool, view);
+    }
+    this.#drain(view);
+  }
+
+  /** The leader takes a connection that stays for a session with state, and doesn't suspend the cluster then. */
+  #drain({ suspended }: View): void {
+    for (const pool of suspended === true ? this.#all.values() : []) {
+      for (const { holder } of [...pool.servers]) {
+        holder?.yieldServer();
+      }
+      pool.reconnect();
+    }
+  }
+
+  wake(): void {
+    const { leaders, wantMore, transport } = this.#shared.options;
+    if (leaders.view.suspended === true) {
+      transport.began();
+      wantMore(anyNode);
     }
   }
 
@@ -274,6 +301,7 @@ export class Pools implements PoolHost {
         this.#all.delete(name);
       }
     }
+    this.#drain(this.#shared.options.leaders.view);
     this.imports.sweep(this.nowMs());
     this.room.sweep();
   }

@@ -7,14 +7,24 @@ import { emptyTable, nodeForgotten, sameView, statusSeen, streamLost, viewOf } f
 
 export type SidecarAddress = { readonly host: string; readonly grpcPort: number };
 
-const intervalMs = 500;
-const idleMs = 3_000;
-const silenceMs = 3_000;
-const pauseMs = 200;
+const usualManner = {
+  intervalMs: 500,
+  idleMs: 3_000,
+  silenceMs: 3_000,
+  pauseMs: 200,
+  routesOnly: false,
+  connect: (address: string) => connectSidecar(address),
+};
 /** Listeners hear of mere progress this often. */
 const positionsMs = 1_000;
 
-type Watched = { readonly client: SidecarClient; readonly over: AbortController; node?: string };
+type Watched = {
+  readonly client: SidecarClient;
+  readonly over: AbortController;
+  node?: string;
+  /** It was just asked to wake, in this phase. */
+  asked?: string;
+};
 
 export class SidecarWatch implements LeaderSource {
   #view: View = { leader: undefined, holding: false, followers: [] };
@@ -23,9 +33,16 @@ export class SidecarWatch implements LeaderSource {
   readonly #watched = new Map<string, Watched>();
   readonly #watcher: string;
   readonly #upgrade: Config["upgrade"];
+  readonly #manner: typeof usualManner;
   #toldAtMs = 0;
 
-  constructor(addresses: readonly SidecarAddress[], watcher: string, upgrade?: Config["upgrade"]) {
+  constructor(
+    addresses: readonly SidecarAddress[],
+    watcher: string,
+    upgrade?: Config["upgrade"],
+    manner = usualManner,
+  ) {
+    this.#manner = manner;
     this.#upgrade = upgrade;
     this.#watcher = watcher;
     this.follow(addresses);
@@ -56,7 +73,7 @@ export class SidecarWatch implements LeaderSource {
       if (this.#watched.has(address)) {
         continue;
       }
-      const watched: Watched = { client: connectSidecar(address), over: new AbortController() };
+      const watched: Watched = { client: this.#manner.connect(address), over: new AbortController() };
       this.#watched.set(address, watched);
       this.#watch(watched);
     }
@@ -67,8 +84,9 @@ export class SidecarWatch implements LeaderSource {
     if (signal.aborted) {
       return;
     }
+    const { intervalMs, idleMs, silenceMs, pauseMs, routesOnly } = this.#manner;
     watched.client.watch(
-      { watcher: this.#watcher, intervalMs, idleMs, silenceMs, signal },
+      { watcher: this.#watcher, intervalMs, idleMs, silenceMs, routesOnly, signal },
       {
         status: (status) => {
           if (this.#upgrade !== undefined && status.systemIdentifier !== this.#upgrade.systemIdentifier) {
@@ -115,10 +133,28 @@ export class SidecarWatch implements LeaderSource {
     }
   }
 
+  #sleepOf(node: string | undefined): string | undefined {
+    return this.#table.entries.get(node ?? "")?.status.sleep;
+  }
+
+  wake(): void {
+    const { silenceMs, pauseMs } = usualManner;
+    for (const watched of this.#watched.values()) {
+      const sleep = this.#sleepOf(watched.node);
+      if ((sleep === "suspended" || sleep === "draining") && watched.asked !== sleep) {
+        watched.asked = sleep;
+        void watched.client
+          .control({ action: "wake" }, { deadlineMs: silenceMs })
+          .catch(() => undefined) // the client's wait has its own limit
+          .then(() => setTimeout(() => delete watched.asked, pauseMs).unref());
+      }
+    }
+  }
+
   sidecars(): ReadonlyMap<string, SidecarClient> {
     const known = new Map<string, SidecarClient>();
     for (const { node, client } of this.#watched.values()) {
-      if (node !== undefined) {
+      if (node !== undefined && this.#sleepOf(node) !== "suspended") {
         known.set(node, client);
       }
     }
