@@ -22,23 +22,28 @@ export function testFleet(test: Test) {
   /** `words` are split at spaces, `more` are not. */
   const run = async <T = Described>(words: string, more: string[] = [], env: object = {}): Promise<T> => {
     const args = [main, ...words.split(" "), ...more, "--json", "--dir", dir];
-    return JSON.parse((await promisify(execFile)(process.execPath, args, { env: { ...process.env, ...env } })).stdout);
+    return JSON.parse(
+      (await promisify(execFile)(process.execPath, args, { env: { ...process.env, ...env } })).stdout,
+    );
   };
   const paths = (host: string) => hostPaths(path.join(dir, "hosts", host));
-  test.teardown(async () => {
+  // Not a teardown, with which tap would end the file at its first pause.
+  const end = async (): Promise<void> => {
     await run("fleet down");
-    if (test.passing()) {
+    if (test.passing() && process.env["QUORATE_KEEP"] === undefined) {
       rmSync(dir, { recursive: true, force: true });
     }
-  });
-  test.comment(`the fleet is in ${dir}, which stays after a failure`);
+  };
+  test.comment(`the fleet is in ${dir}, which QUORATE_KEEP=1 keeps`);
   return {
+    [Symbol.asyncDispose]: end,
     dir,
     net,
     run,
     paths,
     up: `fleet up ${hosts.map((id, at) => `--host ${id}=${net}.${at + 1}/${"abc"[at]}`).join(" ")}`,
-    postmaster: (host: string, { cluster }: Described) => livePid(path.join(paths(host).node(cluster), "data/postmaster.pid")),
+    postmaster: (host: string, { cluster }: Described) =>
+      livePid(path.join(paths(host).node(cluster), "data/postmaster.pid")),
   };
 }
 

@@ -13,7 +13,8 @@ import { hosts, query, testFleet } from "./lib.ts";
 const setting = (name: string, usual: number): number => Number(process.env[`QUORATE_${name}`] ?? usual);
 const [count, seconds] = [setting("CLUSTERS", 6), setting("SECONDS", 240)];
 const random = new Random(setting("SEED", 1));
-const { run, up, paths, postmaster } = testFleet(t);
+await using fleet = testFleet(t);
+const { run, up, paths, postmaster } = fleet;
 
 type Tenant = Described & { readonly acknowledged: string[] };
 const tenants: Tenant[] = [];
@@ -30,7 +31,11 @@ function showMemory(when: string): void {
 
 async function half(withKills: boolean) {
   const over = AbortSignal.timeout(seconds * 500);
-  const pause = (ms: number) => sleep(ms, over).then(() => true, () => false);
+  const pause = (ms: number) =>
+    sleep(ms, over).then(
+      () => true,
+      () => false,
+    );
   const seen = { commits: 0, wakesMs: [] as number[], errors: [] as string[], kills: [] as string[] };
   const write = async (tenant: Tenant): Promise<void> => {
     const [value, slept, startMs] = [`${tenant.name} ${sent++}`, isAsleep(tenant), performance.now()];
@@ -46,9 +51,19 @@ async function half(withKills: boolean) {
   };
   const killer = async (): Promise<void> => {
     while (withKills && (await pause(random.between(3_000, 12_000)))) {
-      const what = random.pick(["postgres", "postgres", "postgres", "sidecars", "orchestrators", "agent"] as const);
+      const what = random.pick([
+        "postgres",
+        "postgres",
+        "postgres",
+        "sidecars",
+        "orchestrators",
+        "agent",
+      ] as const);
       const host = random.pick(hosts);
-      const pids = what === "postgres" ? tenants.map((each) => postmaster(host, each)) : [livePid(paths(host).pidFile(what))];
+      const pids =
+        what === "postgres"
+          ? tenants.map((each) => postmaster(host, each))
+          : [livePid(paths(host).pidFile(what))];
       const pid = random.shuffle(pids).find((each) => each !== undefined);
       if (pid !== undefined && sendSignal(pid, "SIGKILL")) {
         seen.kills.push(what);
@@ -56,7 +71,9 @@ async function half(withKills: boolean) {
     }
   };
   await Promise.all([killer(), ...tenants.map(client)]);
-  t.comment(`${seen.commits} commits, ${seen.wakesMs.length} wakes (median ${Math.round(median(seen.wakesMs))} ms), ${seen.errors.length} client errors; killed: ${seen.kills.join(" ") || "nothing"}`);
+  t.comment(
+    `${seen.commits} commits, ${seen.wakesMs.length} wakes (median ${Math.round(median(seen.wakesMs))} ms), ${seen.errors.length} client errors; killed: ${seen.kills.join(" ") || "nothing"}`,
+  );
   for (const [text, all] of Map.groupBy(seen.errors, String)) {
     t.comment(`  ${all.length} × ${text}`);
   }
@@ -75,13 +92,23 @@ showMemory(`with ${count} tenants`);
 const calm = await half(false);
 t.same(calm.errors, [], "without kills, no client sees an error");
 const rough = await half(true);
-t.ok(calm.wakesMs.length > 0 && rough.wakesMs.length > 0 && rough.kills.length > 0, "there were wakes and kills");
+t.ok(
+  calm.wakesMs.length > 0 && rough.wakesMs.length > 0 && rough.kills.length > 0,
+  "there were wakes and kills",
+);
 for (const tenant of tenants) {
   const read = () => query(tenant, "select value from t").catch(() => undefined);
   const values = await poll(read, { what: `${tenant.name} to answer`, timeoutMs: 120_000 });
   const found = new Set(values);
   const lost = tenant.acknowledged.filter((value) => !found.has(value));
   const foreign = values.filter((value) => !String(value).startsWith(`${tenant.name} `));
-  t.same([lost, foreign, values.length], [[], [], found.size], `${tenant.name}: nothing lost, foreign or doubled`);
+  t.same(
+    [lost, foreign, values.length],
+    [[], [], found.size],
+    `${tenant.name}: nothing lost, foreign or doubled`,
+  );
 }
-await t.resolves(poll(() => tenants.every(isAsleep), { what: "all to be suspended", timeoutMs: 180_000 }), "in the end, no tenant has a Postgres");
+await t.resolves(
+  poll(() => tenants.every(isAsleep), { what: "all to be suspended", timeoutMs: 180_000 }),
+  "in the end, no tenant has a Postgres",
+);

@@ -6,14 +6,17 @@ import { guardedGet, livePid, poll, sendSignal } from "@quorate/common";
 import t from "tap";
 import { hosts, query, testFleet } from "./lib.ts";
 
-const { run, up, net, paths, postmaster } = testFleet(t);
-const until = <T>(what: string, probe: () => Promise<T> | T) => poll(probe, { what, timeoutMs: 240_000, intervalMs: 500 });
+await using fleet = testFleet(t);
+const { run, up, net, paths, postmaster } = fleet;
+const until = <T>(what: string, probe: () => Promise<T> | T) =>
+  poll(probe, { what, timeoutMs: 240_000, intervalMs: 500 });
 const endedAt = (step: number, words: string) =>
   run(words, [], { QUORATE_TEST_END_AT_STEP: step }).then(
     () => false,
     (error) => error.signal === "SIGKILL" || Promise.reject(error),
   );
-const identity = async (database: Described) => String(await query(database, "select system_identifier from pg_control_system()"));
+const identity = async (database: Described) =>
+  String(await query(database, "select system_identifier from pg_control_system()"));
 const rows = (database: Described) => query(database, "select i from t order by i");
 const listed = async () => (await run<{ databases: Described[] }>("fleet list")).databases;
 const onDisk = () => new Set(hosts.flatMap((host) => readdirSync(paths(host).node(""))));
@@ -23,7 +26,7 @@ await run(up);
 const shop = await run("fleet create shop --idle 0");
 await query(shop, "create table t (i int); insert into t values (1)");
 
-t.test("a spare of a template has its rows, but its own identity and secrets", async (test) => {
+await t.test("a spare of a template has its rows, but its own identity and secrets", async (test) => {
   const recipe = "--template shop --idle 0";
   await run(`fleet spares 1 ${recipe}`);
   const spare = (await listed()).find(({ name }) => name === null);
@@ -36,14 +39,25 @@ t.test("a spare of a template has its rows, but its own identity and secrets", a
   await test.rejects(query({ url: shop.url.replace("/shop?", "/blog?") }, "select"), /password/);
   await test.rejects(run("fleet create blog"), /made with other options/);
   await run("fleet limit blog --clients 0");
-  await until("the limit", () => rows(blog).then(() => false, ({ code }) => code === "53300"));
+  await until("the limit", () =>
+    rows(blog).then(
+      () => false,
+      ({ code }) => code === "53300",
+    ),
+  );
   await run("fleet drop blog --yes");
   test.notOk(onDisk().has(blog.cluster));
   await test.rejects(rows(blog));
 });
 
-t.test("branches: of now, and of an earlier moment", async (test) => {
-  const hasBackup = (host: string) => /"row":"backup".*"ok":true/.test(readFileSync(path.join(paths(host).node(shop.cluster), "state/events.jsonl"), { encoding: "utf8", flag: "a+" }));
+await t.test("branches: of now, and of an earlier moment", async (test) => {
+  const hasBackup = (host: string) =>
+    /"row":"backup".*"ok":true/.test(
+      readFileSync(path.join(paths(host).node(shop.cluster), "state/events.jsonl"), {
+        encoding: "utf8",
+        flag: "a+",
+      }),
+    );
   await until("the first backup", () => hosts.some(hasBackup));
   await query(shop, "insert into t values (2)");
   const now = await run("branch shop");
@@ -51,35 +65,47 @@ t.test("branches: of now, and of an earlier moment", async (test) => {
   await query(shop, "insert into t values (3)");
   await query(now, "insert into t values (4)");
   const then = await run("branch shop then --at", [moment]);
-  test.same(await Promise.all([shop, now, then].map(rows)), [[1, 2, 3], [1, 2, 4], [1, 2]]);
+  test.same(await Promise.all([shop, now, then].map(rows)), [
+    [1, 2, 3],
+    [1, 2, 4],
+    [1, 2],
+  ]);
   await test.rejects(run("branch shop never --at yesterday"), /backup/);
   await run("fleet drop then --yes");
   await run("fleet drop shop-branch --yes");
   test.same(onDisk(), new Set(["fleet", shop.cluster]));
 });
 
-t.test("the shared sidecar is killed, and one node can't be served: every Postgres continues", async (test) => {
-  const before = hosts.map((host) => postmaster(host, shop));
-  const served = (cluster: string) => livePid(path.join(paths("h1").node(cluster), "sidecar.pid"));
-  const promise = path.join(paths("h1").node(shop.cluster), "state/promise.json");
-  const [kept, old] = [readFileSync(promise), served("fleet") ?? 0];
-  writeFileSync(promise, "damaged");
-  sendSignal(old, "SIGKILL");
-  const next = await until("the next process", () => served("fleet") !== old && served("fleet"));
-  await until("its complaint", () => readFileSync(paths("h1").log("sidecars"), "utf8").includes("is damaged"));
-  writeFileSync(promise, kept);
-  const log = path.join(paths("h1").node(shop.cluster), "log/sidecar.log");
-  await until("the mended node", () => readFileSync(log, "utf8").includes("adopted a running Postgres"));
-  test.equal(served(shop.cluster), next);
-  test.same(hosts.map((host) => postmaster(host, shop)), before);
-});
+await t.test(
+  "the shared sidecar is killed, and one node can't be served: every Postgres continues",
+  async (test) => {
+    const before = hosts.map((host) => postmaster(host, shop));
+    const served = (cluster: string) => livePid(path.join(paths("h1").node(cluster), "sidecar.pid"));
+    const promise = path.join(paths("h1").node(shop.cluster), "state/promise.json");
+    const [kept, old] = [readFileSync(promise), served("fleet") ?? 0];
+    writeFileSync(promise, "damaged");
+    sendSignal(old, "SIGKILL");
+    const next = await until("the next process", () => served("fleet") !== old && served("fleet"));
+    await until("its complaint", () =>
+      readFileSync(paths("h1").log("sidecars"), "utf8").includes("is damaged"),
+    );
+    writeFileSync(promise, kept);
+    const log = path.join(paths("h1").node(shop.cluster), "log/sidecar.log");
+    await until("the mended node", () => readFileSync(log, "utf8").includes("adopted a running Postgres"));
+    test.equal(served(shop.cluster), next);
+    test.same(
+      hosts.map((host) => postmaster(host, shop)),
+      before,
+    );
+  },
+);
 
-t.test("a host's certificate gives no orders", async (test) => {
+await t.test("a host's certificate gives no orders", async (test) => {
   const asked = { host: `${net}.1`, port: 7003, path: "/remove", tls: paths("h2").tls, timeoutMs: 30_000 };
   test.equal((await guardedGet(asked)).code, 403);
 });
 
-t.test("create and drop are interrupted at each step, and leave nothing behind", async (test) => {
+await t.test("create and drop are interrupted at each step, and leave nothing behind", async (test) => {
   const [create, drop] = ["fleet create x --nodes 1", "fleet drop x --yes"];
   for (let step = 1; step <= 5; step++) {
     test.ok(await endedAt(step, create), `create, step ${step}`);
@@ -90,12 +116,18 @@ t.test("create and drop are interrupted at each step, and leave nothing behind",
   const made = await run(create);
   test.same(await query(made, "select 1"), [1]);
   test.same(onDisk(), new Set(["fleet", shop.cluster, made.cluster]));
-  test.same((await listed()).map(({ name }) => name), ["shop", "x"]);
+  test.same(
+    (await listed()).map(({ name }) => name),
+    ["shop", "x"],
+  );
 });
 
-t.test("down, and up with one more host, which gets the next node", async (test) => {
+await t.test("down, and up with one more host, which gets the next node", async (test) => {
   await run("fleet down");
-  test.same(hosts.flatMap((host) => postmaster(host, shop) ?? []), []);
+  test.same(
+    hosts.flatMap((host) => postmaster(host, shop) ?? []),
+    [],
+  );
   await run(`fleet up --host h4=${net}.4/a`);
   const late = await run("fleet create late --nodes 1");
   test.same(late.seats, [{ host: "h4", slot: 0 }]);

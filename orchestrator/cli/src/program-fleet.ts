@@ -51,6 +51,7 @@ export function addFleet(program: Command): void {
     "quorate fleet run /var/lib/quorate/h1",
   )
     .argument("<directory>", 'the directory that "quorate fleet init" wrote for it')
+    .option("--json", "for programs: its log is JSON lines in any case")
     .action(async (directory: string) => (await hosts()).runHost(directory));
   verb("hosts", "list the machines").action(async (options) => (await hosts()).listHosts(options));
   withRecipe(named("create", "make a database, as a cluster of its own"), 3)
@@ -64,9 +65,9 @@ export function addFleet(program: Command): void {
   named("show", "show a database's nodes").action(async (name: string, options) =>
     (await databases()).show(name, options),
   );
-  localVerb(fleet, "url", "print a database's connection string", "quorate fleet url shop", dir)
-    .argument("<database>", "its name")
-    .action(async (name: string, options) => (await databases()).url(name, options));
+  named("url", "print a database's connection string").action(async (name: string, options) =>
+    (await databases()).url(name, options),
+  );
   named("limit", "set a database's limits at each gateway", " --clients 50")
     .option("--clients <count>", "connections of clients", count)
     .option("--servers <count>", "connections to its nodes", count)

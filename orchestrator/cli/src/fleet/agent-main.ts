@@ -72,6 +72,8 @@ function prepareGateway(): string {
   return file;
 }
 
+// For the children. With Node's four threads, four slow files would hold up the promises of all nodes.
+process.env["UV_THREADPOOL_SIZE"] ??= "32";
 const supervised = (name: string, ...args: string[]): Supervised =>
   new Supervised({ name, args, logFile: paths.log(name) }, { log, fatalCodes: new Set([2]) });
 const sidecars = supervised(

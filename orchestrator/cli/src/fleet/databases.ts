@@ -204,9 +204,10 @@ export async function list(options: FleetOption & { readonly json?: boolean }): 
 const find = (fleet: Fleet, name: string): Promise<Entry> =>
   withRegister(fleet, (register) => register.ready(name));
 
-export async function url(name: string, options: FleetOption): Promise<void> {
+export async function url(name: string, options: FleetOption & { readonly json?: boolean }): Promise<void> {
   const fleet = openFleet(options);
-  say(describe(fleet, await find(fleet, name)).url);
+  const described = describe(fleet, await find(fleet, name));
+  console.log(options.json === true ? JSON.stringify(described, undefined, 2) : described.url);
 }
 
 export async function show(name: string, options: FleetOption & { readonly json?: boolean }): Promise<void> {
