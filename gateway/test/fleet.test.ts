@@ -203,9 +203,10 @@ test("the tables: unique names, only what has changed, and everything for a stam
 
 test("a wrong map leads to no other tenant, and a tenant can't send the gateway elsewhere", async (t) => {
   await put(entryOf("stale", red.sidecar.port));
-  await blue.postgres.sql("alter database template1 set quorate_import.serves = 'old'");
+  await blue.postgres.sql(`alter database template1 set quorate_import.serves = 'old';
+    select format('alter database template1 set quorate_import.cluster = %L', system_identifier) from pg_control_system() \\gexec`);
   const imported = async () => where(connect("template1", "blue", by("blue")));
-  await Promise.all([t.rejects(connect("stale_db", "red"), /leader/), t.rejects(imported, /being imported/)]);
+  await Promise.all([t.rejects(connect("stale_db", "red"), /no node leads/), t.rejects(imported, /being imported/)]);
 });
 
 test("strangers wake only a few tenants, and a client from elsewhere waits for its own", async (t) => {

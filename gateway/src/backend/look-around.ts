@@ -3,7 +3,7 @@
 import { wireError } from "@quorate/wire/errors.ts";
 import { guideSql } from "../imports/guides.ts";
 import type { Connection } from "./connection.ts";
-import type { PoolHost } from "./pool-host.ts";
+import type { Pool } from "./pool.ts";
 import { aboutDatabaseSql, functionNamesSql } from "./probe.ts";
 
 export type Surroundings = {
@@ -24,15 +24,15 @@ export type Surroundings = {
 /** `done` isn't called if the connection is lost over it. */
 export function lookAround(
   server: Connection,
-  { facts, isTenant }: PoolHost,
-  lacksGuide: boolean,
+  pool: Pool,
   done: (found: Surroundings) => void,
 ): void {
-  const sql = lacksGuide ? `${aboutDatabaseSql}; ${guideSql}` : aboutDatabaseSql;
+  const { facts, isTenant, imports } = pool.host;
+  const sql = imports.lacksGuide(pool.account.database) ? `${aboutDatabaseSql}; ${guideSql}` : aboutDatabaseSql;
   if (isTenant) {
     // All tenants share the facts, so none adds to them. An import could make the gateway connect anywhere.
     const refuse = (): void => {
-      server.pool.end(
+      pool.end(
         wireError("FATAL", "0A000", "a fleet's gateway serves no database that is being imported"),
       );
       server.dismiss();

@@ -339,7 +339,7 @@ export class Pool implements ConnectionOwner {
     }
     this.#stock.connected();
     this.#target.reached();
-    lookAround(server, this.host, this.host.imports.lacksGuide(this.account.database), (found) => {
+    lookAround(server, this, (found) => {
       this.known.found(found);
       if (!this.belongsTo(found.identity)) {
         this.end();
