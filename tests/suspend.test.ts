@@ -8,7 +8,7 @@ import {
 } from "@quorate/lab/clusters/sleeper.ts";
 import t from "tap";
 
-const cluster = await TestCluster.start(t, { gateway: true });
+const cluster = await TestCluster.start(t, { gateway: true, zones: "a" });
 await askOnce(cluster, "create table kept as select 7 as n");
 
 t.test("an idle connection keeps its settings and statements, and wakes the cluster", async (t) => {

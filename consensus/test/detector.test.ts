@@ -29,6 +29,7 @@ import {
   options,
   seenRows,
 } from "./observations.ts";
+import { sleepCases } from "./sleep-cases.ts";
 
 t.test("all is well", (t) => {
   const given = observation({ n1: { view: leads }, n2: {}, n3: {} });
@@ -466,6 +467,8 @@ t.test("a leader change that fetches a long log is left alone as long as the log
   t.match(brief(still.decisions)[0], /leader_postgres_down change/);
   t.end();
 });
+
+t.test("suspended nodes", sleepCases);
 
 t.test("every row was seen, and every decision has its row", (t) => {
   const rows = failureTable.map(({ name }) => name);

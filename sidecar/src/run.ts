@@ -203,6 +203,7 @@ async function run(): Promise<void> {
     membership.end();
     slots?.end();
     suspender?.end();
+    held?.rest(true);
     materializer.end();
     await backup?.end();
   };
@@ -386,7 +387,10 @@ async function run(): Promise<void> {
     changed: () => node.watchers.publish(),
     record: (event) => node.events.append(event),
   });
-  node.sleep.subscribe((isSuspended) => backup?.suspend(isSuspended));
+  node.sleep.subscribe((isSuspended) => {
+    backup?.suspend(isSuspended);
+    held?.rest(isSuspended);
+  });
 }
 
 /** Ends the process if something is wrong. Otherwise the process runs until a signal. */

@@ -4,18 +4,12 @@ import type { NodeStatus } from "@quorate/proto";
 /** Postgres reports every 250 ms, and a leader sends a heartbeat every 125 ms. */
 export const overdueMs = 400;
 
+/** While a suspended leader still stops, its silence must be noticed soon: no other node could be woken. */
+export const isAtRest = ({ sleep, postgres }: NodeStatus): boolean =>
+  sleep === "suspended" && postgres === "stopped";
+
 /** No age in it is worth watching. */
-export function isCalm({
-  controlAgeMs,
-  diskStuckMs,
-  followers,
-  receiver,
-  sleep,
-  state,
-}: NodeStatus): boolean {
-  if (sleep === "suspended") {
-    return true;
-  }
+export function isCalm({ controlAgeMs, diskStuckMs, followers, receiver, state }: NodeStatus): boolean {
   const hears =
     state === "leader"
       ? followers.every(({ member, replyAgeMs }) => !member || replyAgeMs < overdueMs)

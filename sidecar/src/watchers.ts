@@ -3,7 +3,7 @@
  * interval that it asked for. While all is well and nothing changes, its longer interval for an idle node counts.
  */
 import { type NodeStatus, type Subscription, suspendedRestMs, type WatchRequest } from "@quorate/proto";
-import { isCalm, isNews } from "./status-news.ts";
+import { isAtRest, isCalm, isNews } from "./status-news.ts";
 
 const minIntervalMs = 20;
 
@@ -64,7 +64,7 @@ export class Watchers {
     watcher.timer = setTimeout(
       () => {
         const next = this.#current();
-        const isSuspended = next.sleep === "suspended" && idleMs > 0;
+        const isSuspended = isAtRest(next) && idleMs > 0;
         this.#send(
           subscription,
           watcher,

@@ -53,3 +53,20 @@ test("an idle node rests, but tells of changes and of growing ages at once", asy
     t.same([tells(trouble), tells(trouble), tells(calm), tells(calm)], [true, true, true, false]);
   }
 });
+
+test("a suspended node rests long, but not while its Postgres still stops", async (t) => {
+  for (const [postgres, restsMs] of [
+    ["stopping", undefined],
+    ["stopped", 30_000],
+  ] as const) {
+    const watchers = new Watchers(() => ({ ...followerStatus("n2", "n1"), sleep: "suspended", postgres }));
+    const over = new AbortController();
+    const sent: NodeStatus[] = [];
+    watchers.add(
+      { watcher: "test", intervalMs: 20, idleMs: 50 },
+      { send: (each) => sent.push(each), end: () => {}, signal: over.signal },
+    );
+    t.equal((await poll(() => sent[1], { what: "a heartbeat", timeoutMs: 60_000 })).restsMs, restsMs);
+    over.abort();
+  }
+});

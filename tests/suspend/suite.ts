@@ -7,7 +7,12 @@ import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
 import { isWhole } from "@quorate/cli/view.ts";
 import { codeOf, messageOf, sendSignal, sleep } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
-import { prepareBackupCluster, start, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
+import {
+  prepareBackupCluster,
+  restored,
+  start,
+  waitForBackups,
+} from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import {
   askOnce,
@@ -180,7 +185,6 @@ t.test("backups: it wakes for one, and its archive has the last commit", async (
   await sql(original, "create table last as select 7 as n");
   await suspendWhole(original);
   await original.down();
-  const copy = await TestCluster.prepare(t);
-  await done(t, original, "restore", "latest", "--into", copy.dir, "--base-port", String(copy.basePort));
+  const copy = await restored(t, original, ["latest"]);
   t.same((await sql(copy, "table last")).rows, [{ n: 7 }]);
 });

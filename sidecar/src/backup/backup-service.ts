@@ -29,6 +29,7 @@ import { type BackupConfig, remoteRepository } from "@quorate/config/backup-conf
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { Ticker } from "../ticker.ts";
 import { Alarms } from "./alarms.ts";
 import { ArchiveKeeper } from "./archive-keeper.ts";
 import { alarmEvent, type BackupEvent, type BackupHost, BackupTrail } from "./backup-events.ts";
@@ -39,7 +40,6 @@ import { Peers } from "./peers.ts";
 import { lacksUpgrade, RepositoryView } from "./repository-view.ts";
 import { Rest } from "./rest.ts";
 import { gapOfLeader, newestRun, seenNodes, streamsFrom } from "./seen-nodes.ts";
-import { Ticker } from "./ticker.ts";
 import { TlsServer } from "./tls-server.ts";
 
 export type BackupServiceOptions = {

@@ -9,6 +9,7 @@ import { type Logger, messageOf } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { Ticker } from "../ticker.ts";
 import { copierSlot } from "./slot-plan.ts";
 
 type HeldSlotsOptions = {
@@ -30,13 +31,17 @@ const allSlots = `select slot_name::text as name, synced and temporary as unfini
 
 export class HeldSlots {
   readonly #options: HeldSlotsOptions;
+  readonly #ticker: Ticker;
   #names: readonly string[] | undefined;
   /** The last answer of Postgres counts until then, in the same situation. */
   #asked: { readonly situation: string; readonly untilMs: number } | undefined;
 
   constructor(options: HeldSlotsOptions) {
     this.#options = options;
-    this.#plan();
+    const failed = (error: unknown): void =>
+      options.logger.debug({ problem: messageOf(error) }, "can't list the logical slots now");
+    this.#ticker = new Ticker(listMs, () => this.#look().catch(failed));
+    this.#ticker.start();
   }
 
   /** Undefined: not known. */
@@ -44,13 +49,14 @@ export class HeldSlots {
     return this.#names;
   }
 
-  #plan(): void {
-    setTimeout(async () => {
-      await this.#look().catch((error: unknown) =>
-        this.#options.logger.debug({ problem: messageOf(error) }, "can't list the logical slots now"),
-      );
-      this.#plan();
-    }, listMs).unref();
+  /** While the node is suspended, and at its end. */
+  rest(rests: boolean): void {
+    if (rests) {
+      this.#names = undefined;
+      void this.#ticker.stop();
+    } else {
+      this.#ticker.start();
+    }
   }
 
   async #look(): Promise<void> {

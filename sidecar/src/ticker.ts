@@ -21,7 +21,7 @@ export class Ticker {
         this.#timer = undefined;
         this.start();
       }
-    }, afterMs);
+    }, afterMs).unref();
   }
 
   /** Fulfilled when the present run has ended. */
