@@ -209,6 +209,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     membership.end();
     slots?.end();
     suspender?.end();
+    held?.rest(true);
     materializer.end();
     await backup?.end();
   };
@@ -393,7 +394,10 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     changed: () => node.watchers.publish(),
     record: (event) => node.events.append(event),
   });
-  node.sleep.subscribe((isSuspended) => backup?.suspend(isSuspended));
+  node.sleep.subscribe((isSuspended) => {
+    backup?.suspend(isSuspended);
+    held?.rest(isSuspended);
+  });
 }
 
 const ownProcess: Home = {

@@ -77,3 +77,20 @@ test("a watcher of routes hears at once only of what moves clients", async (t) =
   }
   t.same(sent, { routes: 3, all: 5 });
 });
+
+test("a suspended node rests long, but not while its Postgres still stops", async (t) => {
+  for (const [postgres, restsMs] of [
+    ["stopping", undefined],
+    ["stopped", 30_000],
+  ] as const) {
+    const watchers = new Watchers(() => ({ ...followerStatus("n2", "n1"), sleep: "suspended", postgres }));
+    const over = new AbortController();
+    const sent: NodeStatus[] = [];
+    watchers.add(
+      { watcher: "test", intervalMs: 20, idleMs: 50 },
+      { send: (each) => sent.push(each), end: () => {}, signal: over.signal },
+    );
+    t.equal((await poll(() => sent[1], { what: "a heartbeat", timeoutMs: 60_000 })).restsMs, restsMs);
+    over.abort();
+  }
+});
