@@ -12,7 +12,7 @@ import { hostPaths } from "@quorate/config/host-config.ts";
 import pg from "pg";
 import type { Test } from "tap";
 
-const main = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
+export const main = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
 export const hosts = ["h1", "h2", "h3"];
 
 export function testFleet(test: Test) {

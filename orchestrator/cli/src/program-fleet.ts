@@ -29,7 +29,7 @@ const withRecipe = (command: Command, nodes: number): Command =>
     .option("--idle <seconds>", "suspend it after this time without use; 0: never (default: 300)", count)
     .option("--set <name=value>", "a setting of PostgreSQL (repeatable)", setting);
 
-export function addFleet(program: Command): void {
+export function addFleet(program: Command, exit: (code: number) => void): void {
   const fleet = group(program, "fleet", "run many small databases on shared machines", "quorate fleet up");
   const verb = (name: string, summary: string, example = ""): Command =>
     localVerb(fleet, name, summary, `quorate fleet ${name}${example}`, dir).addOption(jsonOption());
@@ -68,6 +68,18 @@ export function addFleet(program: Command): void {
   named("url", "print a database's connection string").action(async (name: string, options) =>
     (await databases()).url(name, options),
   );
+  localVerb(
+    fleet,
+    "psql",
+    "run psql in a database as its superuser",
+    "quorate fleet psql shop -- -c 'select 1'",
+    dir,
+  )
+    .argument("<database>", "its name")
+    .argument("[arguments...]", "for psql, after --")
+    .action(async (name: string, args: string[], options) =>
+      exit(await (await databases()).psql(name, args, options)),
+    );
   named("limit", "set a database's limits at each gateway", " --clients 50")
     .option("--clients <count>", "connections of clients", count)
     .option("--servers <count>", "connections to its nodes", count)

@@ -79,7 +79,7 @@ export function buildProgram(exit: Exit): Command {
   addImport(program, exit);
   addWorkflows(program, exit);
   addWeb(program);
-  addFleet(program);
+  addFleet(program, exit);
   return program;
 }
 

@@ -10,7 +10,7 @@ import type { OpenCluster } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { archiveNow } from "../restore.ts";
-import { grpcAddress, leaderNode } from "../sightings.ts";
+import { askLeader, grpcAddress, leaderNode } from "../sightings.ts";
 import { say } from "../voice.ts";
 import { clusterIn, type Fleet, type Seated, secretsOf } from "./fleet-file.ts";
 import { momentOf } from "./moment.ts";
@@ -121,9 +121,13 @@ export async function makeCluster(
   try {
     await found(fleet, entry, {
       settings: recipe.settings,
-      idleSeconds: recipe.idleSeconds,
+      idleSeconds: 0,
       origin: source?.origin,
     });
+    // Not earlier: the first node would be suspended while the others copy it.
+    if (recipe.idleSeconds > 0) {
+      await askLeader(clusterIn(fleet, entry), "putSleep", { afterSeconds: recipe.idleSeconds });
+    }
   } catch (error) {
     await removeCluster(register, entry).catch(() => undefined); // the next command about this name does it
     throw error;

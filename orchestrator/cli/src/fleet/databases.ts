@@ -220,6 +220,14 @@ export async function show(name: string, options: FleetOption & { readonly json?
   console.log(options.json === true ? pictureJson(picture, 2) : formatPicture(picture));
 }
 
+/** Returns psql's exit code. */
+export async function psql(name: string, args: readonly string[], options: FleetOption): Promise<number> {
+  const fleet = openFleet(options);
+  const cluster = clusterIn(fleet, await find(fleet, name));
+  await (await clusters()).wake(cluster);
+  return (await import("../connect.ts")).psql(cluster, { superuser: true }, args);
+}
+
 export async function change(how: "suspend" | "wake", name: string, options: FleetOption): Promise<void> {
   const fleet = openFleet(options);
   await (await clusters())[how](clusterIn(fleet, await find(fleet, name)));

@@ -81,7 +81,7 @@ async function copyFiles(from: SidecarConfig, data: string, wal: string) {
     port: from.ports.postgres,
     user: "postgres",
     database: "postgres",
-    application_name: "quorate branch",
+    application_name: "fleet branch", // it counts as a client, so the original stays awake
     options: ownSession,
     connectionTimeoutMillis: 10_000,
   }).on("error", () => undefined);
