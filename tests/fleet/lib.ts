@@ -13,7 +13,7 @@ import pg from "pg";
 import type { Test } from "tap";
 
 export const main = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
-export const hosts = ["h1", "h2", "h3"];
+export const hosts = ["h1", "h2", "h3"].slice(0, Number(process.env["QUORATE_HOSTS"] ?? 3));
 
 export function testFleet(test: Test) {
   const dir = mkdtempSync(path.join(tmpdir(), "qf-"));

@@ -79,7 +79,10 @@ await t.test("branches: of now, and of an earlier moment", async (test) => {
 await t.test(
   "the shared sidecar is killed, and one node can't be served: every Postgres continues",
   async (test) => {
-    const before = hosts.map((host) => postmaster(host, shop));
+    const before = await until("all nodes to run", () => {
+      const pids = hosts.map((host) => postmaster(host, shop));
+      return !pids.includes(undefined) && pids;
+    });
     const served = (cluster: string) => livePid(path.join(paths("h1").node(cluster), "sidecar.pid"));
     const promise = path.join(paths("h1").node(shop.cluster), "state/promise.json");
     const [kept, old] = [readFileSync(promise), served("fleet") ?? 0];
@@ -107,12 +110,12 @@ await t.test("a host's certificate gives no orders", async (test) => {
 
 await t.test("create and drop are interrupted at each step, and leave nothing behind", async (test) => {
   const [create, drop] = ["fleet create x --nodes 1", "fleet drop x --yes"];
-  for (let step = 1; step <= 5; step++) {
+  for (let step = 1; step <= 4; step++) {
     test.ok(await endedAt(step, create), `create, step ${step}`);
     test.ok(await endedAt(1 + (step % 2), drop));
     await run(drop);
   }
-  test.ok(await endedAt(3, create));
+  test.ok(await endedAt(2, create));
   const made = await run(create);
   test.same(await query(made, "select 1"), [1]);
   test.same(onDisk(), new Set(["fleet", shop.cluster, made.cluster]));

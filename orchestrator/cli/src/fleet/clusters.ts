@@ -40,7 +40,7 @@ export const suspend = (cluster: OpenCluster) =>
 export async function found(
   fleet: Fleet,
   seated: Seated,
-  { origin, ...rest }: Pick<Order<"make">, "origin" | "settings" | "idleSeconds">,
+  { origin, ...rest }: Pick<Order<"make">, "origin" | "settings">,
 ): Promise<void> {
   const { cluster, seats } = seated;
   const secrets = secretsOf(fleet, cluster);
@@ -121,7 +121,7 @@ export async function makeCluster(
   try {
     await found(fleet, entry, {
       settings: recipe.settings,
-      idleSeconds: 0,
+
       origin: source?.origin,
     });
     // Not earlier: the first node would be suspended while the others copy it.

@@ -68,7 +68,7 @@ function backupOf(
   return absoluteBackupConfig({ ...section, repository }, (name) => path.resolve(dir, name));
 }
 
-function configOf(host: Host, { cluster, slot, settings, idleSeconds }: Order<"make">): SidecarConfigInput {
+function configOf(host: Host, { cluster, slot, settings }: Order<"make">): SidecarConfigInput {
   const { id, hosts } = loadHostConfig(host.dir);
   const [own, paths] = [hostNamed(hosts, id), hostPaths(host.dir)];
   return {
@@ -83,7 +83,6 @@ function configOf(host: Host, { cluster, slot, settings, idleSeconds }: Order<"m
     monitor: { passwordFile: secretFiles.monitor },
     gateway: { passwordFile: secretFiles.gateway },
     backup: backupOf(host, cluster, path.join(paths.node(cluster), secretFiles.cipherKey)),
-    ...(idleSeconds > 0 && { suspendAfterSeconds: idleSeconds }),
   };
 }
 

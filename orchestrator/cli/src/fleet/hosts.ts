@@ -281,7 +281,7 @@ export async function up(options: InitOptions): Promise<void> {
       `no answer from ${away.join(", ")}: start "quorate fleet run" there or read log/agent.log, then run this command again`,
     );
   }
-  await found(fleet, { cluster: keeperCluster, seats: fleet.keeper }, { settings: {}, idleSeconds: 0 });
+  await found(fleet, { cluster: keeperCluster, seats: fleet.keeper }, { settings: {} });
   await withRegister(fleet, (register) => register.createTables());
   say(
     `The fleet is up, with ${counted(fleet.hosts.length, "host")}. Make a database: quorate fleet create shop`,

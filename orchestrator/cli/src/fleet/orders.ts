@@ -26,8 +26,6 @@ export const orders = {
       cipherKey: secret,
     }),
     settings: settingsSchema,
-    /** 0: it is never suspended by itself. */
-    idleSeconds: z.int().min(0),
     /** Without it the node has no data. */
     origin: z
       .discriminatedUnion("kind", [

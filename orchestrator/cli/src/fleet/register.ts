@@ -106,7 +106,9 @@ export class Register {
         );
       }
       await this.#client.query("commit");
-      betweenSteps();
+      if (entry !== undefined) {
+        betweenSteps();
+      }
       return entry;
     } catch (error) {
       await this.#client.query("rollback").catch(() => undefined);
