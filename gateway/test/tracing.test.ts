@@ -3,6 +3,7 @@ import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { setImmediate as turn } from "node:timers/promises";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { serialize } from "pg-protocol";
 import t from "tap";
 import { fixedServer } from "../src/route/leader-source.ts";
 import { parentIn } from "../src/tracing/parent.ts";
@@ -81,6 +82,26 @@ t.test("a request joins its client's trace, without its values", async (t) => {
   ] as const) {
     t.match((await exported(t.rejects(client.query(sql + comment(), [...values])))).text, /22012|42601/, sql);
   }
+});
+
+t.test("statements of one round trip share a span, so the first isn't blamed for the others", async (t) => {
+  const messages = [`select now() ${comment()}`, "select pg_sleep(0.01)"].flatMap((text) => [
+    serialize.parse({ text }),
+    serialize.bind(),
+    serialize.execute(),
+  ]);
+  const answered = new Promise((resolve, reject) =>
+    client.query({
+      submit: () => void client.connection.stream.write(Buffer.concat([...messages, serialize.sync()])),
+      handleDataRow: () => undefined,
+      handleCommandComplete: () => undefined,
+      handleReadyForQuery: resolve,
+      handleError: reject,
+    }),
+  );
+  const { spans, text } = await exported(answered);
+  t.equal(spans, 2);
+  t.equal(text.match(/now\(\); select pg_sleep/g)?.length, 2, "the request names both, too");
 });
 
 t.test("a COMMIT without a comment belongs to its transaction's trace", async (t) => {

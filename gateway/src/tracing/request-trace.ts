@@ -29,6 +29,23 @@ export type Notes = {
 
 const mostSteps = 64;
 
+/** A server answers pipelined statements together. Apart, the first would seem to take the time of all. */
+export function withPipelinesJoined(steps: readonly Step[]): Step[] {
+  const joined: Step[] = [];
+  const isPlain = ({ name, shard, server }: Step) =>
+    name === "execute" && shard === undefined && server !== undefined;
+  for (const step of steps) {
+    const last = joined.at(-1);
+    if (last !== undefined && isPlain(last) && isPlain(step) && last.server === step.server) {
+      const text = [last.text, step.text].filter(Boolean).join("; ");
+      joined[joined.length - 1] = { ...last, endMs: step.endMs, text };
+    } else {
+      joined.push(step);
+    }
+  }
+  return joined;
+}
+
 export class RequestTrace {
   readonly #tracer: Tracer;
   readonly #account: Account;

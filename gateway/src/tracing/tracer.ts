@@ -17,7 +17,7 @@ import type { Config } from "../config.ts";
 import type { Session } from "../session/session.ts";
 import type { Shared } from "../shared.ts";
 import { type Commit, Flushes } from "./flushes.ts";
-import { type Notes, RequestTrace } from "./request-trace.ts";
+import { type Notes, RequestTrace, withPipelinesJoined } from "./request-trace.ts";
 import { Sampler } from "./sampler.ts";
 import { SessionTrace } from "./session-trace.ts";
 
@@ -146,7 +146,9 @@ export class Tracer {
     }
   }
 
-  #record({ parent, steps, startMs, error, omitted }: Notes, account: Account, endMs: number): string {
+  #record(notes: Notes, account: Account, endMs: number): string {
+    const { parent, startMs, error, omitted } = notes;
+    const steps = withPipelinesJoined(notes.steps);
     const tracer = this.#provider.getTracer("quorate");
     const offsetMs = Date.now() - performance.now();
     const text = steps.find((step) => step.text && step.shard === undefined)?.text;
