@@ -1,5 +1,6 @@
 /** REST on a real cluster, switched on as docs/rest.md says, while leaders change. */
 import { readFileSync } from "node:fs";
+import { detailsOf } from "@quorate/cli/web/details.ts";
 import { freePort, poll, run } from "@quorate/common";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ask } from "@quorate/lab/servers/rest.ts";
@@ -17,7 +18,10 @@ test("every answer is true", async (t) => {
       /who may ask|superuser|port:/,
     );
   }
-  t.match(await done(t, cluster, "rest", "on", "--role", "member", "--set", `port=${port}`), url);
+  const first = ["--role", "member", "--set", `port=${port}`, "--set", "preRequest=public.guard"];
+  const said = await done(t, cluster, "rest", "on", ...first);
+  t.match(said, url);
+  t.match(said, "has no function public.guard(). Requests");
   const made = await quorate(
     "psql",
     "--dir",
@@ -25,13 +29,21 @@ test("every answer is true", async (t) => {
     "--",
     "-c",
     `create table marks (id int); grant all on marks to member;
+    create function guard() returns int return 1;
     create view place as select pg_is_in_recovery() as follows; grant all on place to member`,
   );
   t.equal(made.code, 0, made.stderr);
   const authorization = `Bearer ${(await done(t, cluster, "rest", "token", "member")).trim()}`;
   const get = (target: string) => ask(url, `GET ${target}`, undefined, { authorization });
   t.has(await ask(url, "GET /marks"), { status: 401 });
+  const slips = ["--set", "schemas=public,apo", "--set", "preRequest=gard"];
+  t.match(
+    (await quorate("rest", "on", "--dir", cluster.dir, ...slips)).stderr,
+    /has no schema apo and no function gard\(\).*Nothing was changed/,
+  );
   t.same((await get("/place")).body, [{ follows: false }]);
+  const { sessions } = await detailsOf(cluster.open, await cluster.picture());
+  t.ok(sessions[await cluster.leader()]?.open, "the web page counts the sessions of REST");
 
   const outcomes: string[] = [];
   /** The errors of readers and writers during it. */
@@ -87,7 +99,7 @@ test("every answer is true", async (t) => {
     outcomes.flatMap((outcome, id) => (outcome === "201" ? id : [])).join(),
   );
 
-  await done(t, cluster, "rest", "on", "--set", "read=bounded(500ms)");
+  t.notMatch(await done(t, cluster, "rest", "on", "--set", "read=bounded(500ms)"), "has no");
   await poll(async () => (await get("/place")).body[0].follows, {
     what: "a follower's answer",
     timeoutMs: 10_000,

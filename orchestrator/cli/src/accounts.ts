@@ -14,9 +14,14 @@ import { answer, say } from "./voice.ts";
 
 const withShards = () => import("./shards/accounts.ts");
 
-export async function onLeader(cluster: OpenCluster, sql: string): ReturnType<typeof localQuery> {
+export async function onLeader(
+  cluster: OpenCluster,
+  sql: string,
+  database = "postgres",
+): ReturnType<typeof localQuery> {
   return withSocketOf(await leaderNode(cluster), (server) =>
     localQuery(server, sql, {
+      database,
       applicationName: "quorate",
       options: "-c log_min_error_statement=panic -c log_statement=none",
     }),

@@ -89,7 +89,7 @@ async function waitFor(urls: readonly string[], revision: string | undefined): P
       () => {
         throw cliErrors.error(
           "node_unreachable",
-          `the settings are stored, but ${url} doesn't show them. Look for REST in the gateway's log. If the port is taken, add --set port=NUMBER`,
+          `the settings are stored, but ${url} doesn't show them. A machine that is down takes them when it is back. Otherwise check that you can reach that port, and look for REST in the gateway's log. If the port is taken, add --set port=NUMBER`,
         );
       },
     );
@@ -127,6 +127,30 @@ async function checkRoles(
   ) {
     throw bad(`the database ${database} does not exist: make it with "quorate database create"`);
   }
+}
+
+/** What the settings name, and the database lacks. */
+async function missingOf(
+  cluster: OpenCluster,
+  { database, schemas, preRequest }: RestConfig,
+): Promise<string[]> {
+  const asked = schemas.map((name) => ({
+    what: `schema ${name}`,
+    rows: `pg_namespace where nspname = ${pg.escapeLiteral(name)}`,
+  }));
+  if (preRequest !== undefined) {
+    asked.push({
+      what: `function ${preRequest}()`,
+      rows: `pg_proc join pg_namespace n on n.oid = pronamespace where pronargs = pronargdefaults
+        and ${pg.escapeLiteral(preRequest)} in (proname::text, nspname || '.' || proname)`,
+    });
+  }
+  const sql = asked
+    .map(
+      ({ what, rows }) => `select ${pg.escapeLiteral(what)} as what where not exists (select from ${rows})`,
+    )
+    .join(" union all ");
+  return (await onLeader(cluster, sql, database)).map((row) => String(row["what"]));
 }
 
 /** Home comes last, so a role that is there is everywhere. A role that exists keeps its password. */
@@ -180,6 +204,17 @@ export async function switchOn(options: Where & Wishes): Promise<void> {
     );
   }
   await checkRoles(cluster, config, roles, password !== undefined);
+  // At first they may be missing: the migrations that make them need the roles.
+  const missing = await missingOf(cluster, config);
+  const lack = `database ${config.database} has no ${missing.join(" and no ")}`;
+  const isChange =
+    place.settings !== null &&
+    (["database", "schemas", "preRequest"] as const).some(
+      (name) => String(settings[name]) !== String(place.settings?.[name]),
+    );
+  if (missing.length > 0 && isChange) {
+    throw bad(`the ${lack}: make that first, or correct the name. Nothing was changed`);
+  }
   if (password === undefined) {
     await place.put(place.settings, secrets); // first, so that an interrupted command can be repeated
   }
@@ -195,6 +230,9 @@ export async function switchOn(options: Where & Wishes): Promise<void> {
     say(
       `Requests may use what you GRANT to ${roles.join(", ")} or to PUBLIC in the schema ${config.schemas.join(", ")}.`,
     );
+  }
+  if (missing.length > 0) {
+    say(`The ${lack}. Requests that need it fail until you make it.`);
   }
   answer({ urls, settings: config });
 }

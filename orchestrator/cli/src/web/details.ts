@@ -21,7 +21,8 @@ const factsSql = `select count(*)::int as open, count(*) filter (where state = '
     count(*) filter (where wait_event_type = 'Lock')::int as blocked,
     coalesce((pg_stat_file('pg_wal/' || lpad(upper(to_hex($1::bigint)), 8, '0') || '.history', true)).modification,
       pg_postmaster_start_time()) as since
-  from pg_stat_activity where backend_type = 'client backend' and application_name !~ '^quorate' and usename !~ '^quorate_'`;
+  from pg_stat_activity where backend_type = 'client backend' and usename !~ '^quorate_'
+    and application_name !~ '^quorate(?! rest$)'`;
 
 /** One connection for each node, which ends by itself when nobody looks. */
 const pools = new Map<string, pg.Pool>();
