@@ -308,7 +308,10 @@ function skipString(bytes: Buffer, start: number, end: number, escapes: boolean)
   while (at < end) {
     const byte = bytes[at] as number;
     if (byte === backslash) {
-      if (!escapes && bytes[at + 1] === quote) {
+      const next = bytes[at + 1];
+      // In SJIS, BIG5 and GBK it can be the second byte of a character.
+      const unsure = !escapes || (bytes[at - 1] as number) >= 0x80;
+      if (unsure && (next === quote || (escapes && next === backslash))) {
         return end;
       }
       at += escapes ? 2 : 1;

@@ -34,6 +34,7 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
   if (nameEnd < 0 || !hasEnd) {
     return malformed(session);
   }
+  session.trace?.own?.reads(bytes, at, next);
   if (!session.branch.pool.host.queries.bans.none) {
     const textEnd = zeroAt(bytes, nameEnd + 1, next);
     const facts = session.branch.pool.host.facts.of(bytes, nameEnd + 1, textEnd);
@@ -42,7 +43,6 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
       return outcome;
     }
   }
-  session.trace?.own?.reads(bytes, at, next);
   const server = session.branch.need(session.routes && segmentReads(session, bytes, at, end));
   if (server === undefined) {
     return blocked;

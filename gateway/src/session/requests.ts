@@ -200,13 +200,13 @@ function handleQuery(session: Session, bytes: Buffer, at: number, next: number, 
   const { facts } = known;
   const fingerprint =
     known === tooLong ? 0 : host.queries.begins(account, known.fingerprint, bytes, at + 5, next - 1);
+  session.trace?.own?.reads(bytes, at, Math.min(next, end));
   if (!host.queries.bans.none) {
     const outcome = refuseBanned(session, fingerprint ^ account.mark, facts, true);
     if (outcome !== undefined) {
       return outcome;
     }
   }
-  session.trace?.own?.reads(bytes, at, Math.min(next, end));
   let server = branch.need(session.routes && (session.readOnly || facts.read || facts.readOnly));
   while (server !== undefined && wantsFreshTemp(branch, server, facts)) {
     branch.swap("its temporary buffers are fixed");

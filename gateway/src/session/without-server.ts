@@ -27,7 +27,7 @@ export function handleSkipping(
       return incomplete;
     }
     session.to(before?.begun ? lost(before) : open);
-    send(session, before?.begun ? readyFailed : readyIdle);
+    session.send(before?.begun ? readyFailed : readyIdle);
   }
   return done;
 }
@@ -49,6 +49,9 @@ export function handleLost(
   if (next > end) {
     return type === fe.copyData ? done : incomplete;
   }
+  if (type === fe.query || type === fe.parse || type === fe.bind) {
+    session.trace?.own?.reads(bytes, at, next);
+  }
   const told = before.error === aborted;
   switch (type) {
     case fe.query: {
@@ -60,22 +63,22 @@ export function handleLost(
         return undefined;
       }
       if (alone && (ending?.kind === "rollback" || (ending?.kind === "commit" && told))) {
-        send(session, commandComplete("ROLLBACK"));
+        session.send(commandComplete("ROLLBACK"));
       } else {
-        send(session, errorBytes(before.error));
+        session.send(errorBytes(before.error));
       }
       requestEnds(session, before.begun && ending === undefined);
       return done;
     }
     case fe.functionCall:
-      send(session, errorBytes(before.error));
+      session.send(errorBytes(before.error));
       requestEnds(session, before.begun);
       return done;
     case fe.sync:
       if (before.begun) {
-        send(session, readyFailed);
+        session.send(readyFailed);
       } else {
-        send(session, errorBytes(before.error)); // it would have been the commit
+        session.send(errorBytes(before.error)); // it would have been the commit
         requestEnds(session, false);
       }
       return done;
@@ -94,7 +97,7 @@ export function handleLost(
         session.to(open);
         return undefined; // a server warns that there is no transaction
       }
-      send(session, errorBytes(before.error));
+      session.send(errorBytes(before.error));
       session.to(skipping());
       return done;
     }
@@ -106,7 +109,7 @@ export function handleLost(
     default:
       break;
   }
-  send(session, errorBytes(before.error));
+  session.send(errorBytes(before.error));
   session.to(skipping({ error: aborted, begun: before.begun }));
   return done;
 }
@@ -142,9 +145,5 @@ function factsOf(
 /** `begun`: the client is still to end its transaction. */
 function requestEnds(session: Session, begun: boolean): void {
   session.to(begun ? lost({ error: aborted, begun }) : open);
-  send(session, begun ? readyFailed : readyIdle);
-}
-
-function send(session: Session, bytes: Buffer): void {
-  session.link.send(bytes, 0, bytes.length);
+  session.send(begun ? readyFailed : readyIdle);
 }

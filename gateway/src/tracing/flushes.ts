@@ -30,9 +30,11 @@ const mostOpen = 2048;
 export class Flushes {
   readonly #host: PoolHost;
   readonly #open: Open[] = [];
+  readonly #isClosed: () => boolean;
   #asking = false;
 
-  constructor(host: PoolHost) {
+  constructor(host: PoolHost, isClosed: () => boolean) {
+    this.#isClosed = isClosed;
     this.#host = host;
   }
 
@@ -54,6 +56,9 @@ export class Flushes {
   }
 
   #ask(): void {
+    if (this.#isClosed()) {
+      return; // nobody would close a pool that is made now
+    }
     const pool = this.#host.ofGateway();
     const asked = this.#open.splice(0, mostAsked);
     const sinceUs = Math.min(...asked.map(({ commit }) => commit.beganUs));

@@ -11,13 +11,17 @@ export function parentIn(bytes: Buffer, start: number, end: number): Parent | un
   while (last > start && ((bytes[last] as number) <= space || bytes[last] === semicolon)) {
     last--;
   }
+  let first = start;
+  while (first < last && (bytes[first] as number) <= space) {
+    first++;
+  }
   let found: RegExpExecArray | null = null;
   if (bytes[last] === slash && bytes[last - 1] === star) {
     const tail = bytes.toString("latin1", Math.max(start, last - longestCommentBytes), last);
     found = field.exec(tail.slice(tail.lastIndexOf("/*") + 2));
   }
-  if (found === null && bytes[start] === slash && bytes[start + 1] === star) {
-    const head = bytes.toString("latin1", start + 2, Math.min(end, start + longestCommentBytes));
+  if (found === null && bytes[first] === slash && bytes[first + 1] === star) {
+    const head = bytes.toString("latin1", first + 2, Math.min(end, first + longestCommentBytes));
     found = field.exec(head.split("*/", 1)[0] ?? "");
   }
   if (found === null) {

@@ -23,6 +23,8 @@ export type Notes = {
   omitted: number;
   parent: Parent | undefined;
   error: string | undefined;
+  /** A stray quote makes words of all constants behind it, so no text is sent. */
+  hadSyntaxError: boolean;
   /** What the latency histogram got. */
   countedMs: number | undefined;
 };
@@ -55,6 +57,7 @@ export class RequestTrace {
       omitted: 0,
       parent: undefined,
       error: undefined,
+      hadSyntaxError: false,
       countedMs: undefined,
     };
     return this.#notes;
@@ -106,6 +109,7 @@ export class RequestTrace {
   fails(error: string): void {
     if (this.#notes !== undefined) {
       this.#notes.error ??= error;
+      this.#notes.hadSyntaxError ||= error === "42601";
     }
   }
 

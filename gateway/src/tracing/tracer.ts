@@ -146,7 +146,9 @@ export class Tracer {
     }
   }
 
-  #record({ parent, steps, startMs, error, omitted }: Notes, account: Account, endMs: number): string {
+  #record(notes: Notes, account: Account, endMs: number): string {
+    const { parent, startMs, error, omitted, hadSyntaxError } = notes;
+    const steps = hadSyntaxError ? notes.steps.map((step) => ({ ...step, text: undefined })) : notes.steps;
     const tracer = this.#provider.getTracer("quorate");
     const offsetMs = Date.now() - performance.now();
     const text = steps.find((step) => step.text && step.shard === undefined)?.text;
@@ -194,7 +196,8 @@ export class Tracer {
   #addFlushes(commit: Commit, parent: Span, startTime: number): void {
     const inside = trace.setSpanContext(ROOT_CONTEXT, parent.spanContext());
     const flushes =
-      this.#flushes.get(commit.host) ?? kept(this.#flushes, commit.host, new Flushes(commit.host));
+      this.#flushes.get(commit.host) ??
+      kept(this.#flushes, commit.host, new Flushes(commit.host, () => this.#closed));
     const asks = flushes.find(commit, (node, ms) => {
       if (!this.#takesRoom(1)) {
         return;
