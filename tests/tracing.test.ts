@@ -2,9 +2,9 @@
 import { poll } from "@quorate/common";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import { type Span, startCollector } from "@quorate/lab/collector.ts";
 import pg from "pg";
 import { type Test, test } from "tap";
-import { type Span, startCollector } from "./lib/collector.ts";
 
 async function connect(t: Test, config: string | pg.ClientConfig): Promise<pg.Client> {
   const client = new pg.Client(config).on("error", () => {});

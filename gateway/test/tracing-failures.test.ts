@@ -1,9 +1,10 @@
 /** Traces of requests that fail, and of texts that are hard to read. */
+
+import { startCollector } from "@quorate/lab/collector.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import t from "tap";
-import { startCollector } from "../../tests/lib/collector.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient } from "./lib/raw-client.ts";
 
