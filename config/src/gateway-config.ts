@@ -60,6 +60,7 @@ const shard = z
 export const tracingSchema = z.strictObject({
   endpoint: z
     .url({ protocol: /^https?$/, error: "give the collector's address, as http://host:4318" })
+    .regex(/^[^@?#]*$/, "must have no password and no query: put secrets into OTEL_EXPORTER_OTLP_HEADERS")
     .optional(),
   ratio: z.number().min(0).max(1).default(0.001),
   perSecond: z.number().int().min(1).default(100),

@@ -2,6 +2,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { setImmediate as turn } from "node:timers/promises";
+import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import { fixedServer } from "../src/route/leader-source.ts";
@@ -142,4 +143,12 @@ t.test("a closed gateway gives up its spans", async (t) => {
   received = "";
   await closing.worker.options.tracing?.tracer?.flush();
   t.equal(received, "");
+});
+
+t.test("the collector's address holds no secret, because it is shown", async (t) => {
+  const addresses = ["https://c/otlp", "https://me:secret@c", "https://c?key=secret"];
+  t.same(
+    addresses.filter((endpoint) => tracingSchema.safeParse({ endpoint }).success),
+    ["https://c/otlp"],
+  );
 });
