@@ -22,6 +22,36 @@ export function textOf({ body }: Request): string {
   }
 }
 
+/** Each costs far more time and memory than its bytes, before the database has checked any privilege. */
+const most = { rows: 100_000, values: 500_000 };
+
+function bound(what: keyof typeof most, count: number): void {
+  if (count > most[what]) {
+    throw new Refusal("PGRST102", `The body has more than ${most[what]} ${what}`, null, "Send less at once.");
+  }
+}
+
+function boundJson(text: string): void {
+  let values = 0;
+  let isQuoted = false;
+  for (let at = 0; at < text.length; at++) {
+    const char = text[at];
+    if (char === "\\") {
+      at++;
+    } else if (char === '"') {
+      isQuoted = !isQuoted;
+    } else if (!isQuoted && (char === "," || char === "[" || char === "{")) {
+      bound("values", ++values);
+    }
+  }
+}
+
+export function pairsOf(request: Request): URLSearchParams {
+  const text = textOf(request);
+  bound("values", text.split("&", most.values + 1).length);
+  return new URLSearchParams(text);
+}
+
 /** Cuts a valid array into its elements, or a valid object into keys and values in turn. */
 function partsOf(json: string): string[] {
   const parts: string[] = [];
@@ -48,6 +78,7 @@ function partsOf(json: string): string[] {
 
 /** Undefined if the text is JSON, but neither an object nor an array of objects. */
 export function jsonRows(text: string): BodyRow[] | undefined {
+  boundJson(text);
   if (jsonOrUndefined(text) === undefined) {
     throw new Refusal("PGRST102", "Empty or invalid json");
   }
@@ -56,6 +87,7 @@ export function jsonRows(text: string): BodyRow[] | undefined {
   if (!objects.every((object) => object.startsWith("{"))) {
     return undefined;
   }
+  bound("rows", objects.length);
   return objects.map((object) => {
     const parts = partsOf(object);
     const row: BodyRow = new Map();
@@ -70,7 +102,9 @@ function csvRows(text: string): BodyRow[] {
   const field = /(?:"([^"]*(?:""[^"]*)*)"|([^",\r\n]*))(,|\r?\n|$)/y;
   const lines: (string | null)[][] = [];
   let line: (string | null)[] = [];
-  while (field.lastIndex < text.length || line.length > 0) {
+  for (let values = 1; field.lastIndex < text.length || line.length > 0; values++) {
+    bound("values", values);
+    bound("rows", lines.length);
     const [, quoted, plain = "", end] = field.exec(text) ?? [];
     if (end === undefined) {
       throw new Refusal(
@@ -102,9 +136,7 @@ export function rowsOf(request: Request): BodyRow[] {
     return csvRows(textOf(request));
   }
   if (type === formType) {
-    return [
-      new Map([...new URLSearchParams(textOf(request))].map(([key, value]) => [key, JSON.stringify(value)])),
-    ];
+    return [new Map([...pairsOf(request)].map(([key, value]) => [key, JSON.stringify(value)]))];
   }
   if (type !== "application/json") {
     throw new Refusal("PGRST102", `Content-Type not acceptable: ${type}`);

@@ -1,5 +1,5 @@
 /** Chooses among the functions of one name by the arguments that were given, and writes the call. */
-import { contentTypeOf, formType, jsonRows, rowsOf, textOf, valueSql } from "./body.ts";
+import { contentTypeOf, formType, jsonRows, pairsOf, rowsOf, textOf, valueSql } from "./body.ts";
 import type { Context } from "./context.ts";
 import { Refusal } from "./errors.ts";
 import { toHex } from "./hex.ts";
@@ -31,7 +31,7 @@ function givenOf({ request, query, isRead }: Context): Given {
   }
   switch (contentTypeOf(request)) {
     case formType:
-      return fromPairs(new URLSearchParams(textOf(request)));
+      return fromPairs(pairsOf(request));
     case "text/plain":
       return { whole: { types: ["text"], text: textOf(request) } };
     case "text/xml":

@@ -2,6 +2,7 @@
 import type { Answer, DatabaseError } from "./types.ts";
 
 const statuses = {
+  "42703": 400,
   PGRST100: 400,
   PGRST101: 405,
   PGRST102: 400,

@@ -4,7 +4,7 @@ import type { Ordering, Selected } from "./grammar.ts";
 import type { Media } from "./media.ts";
 import { clause, type Parameters, quote } from "./sql.ts";
 import { type Child, childNamed, type Resource } from "./tree.ts";
-import { fieldSql, pathSql, rangeSql, type Source, sourceOf, whereSql } from "./where.ts";
+import { columnSql, fieldSql, pathSql, rangeSql, type Source, sourceOf, whereSql } from "./where.ts";
 
 /** A column of the result. `*` has no name. */
 type Output = {
@@ -30,7 +30,7 @@ const cast = (sql: string, type: string | undefined): string =>
   type === undefined ? sql : `CAST(${sql} AS ${type})`;
 
 function columnOutput(resource: Resource, name: string, form: Form): Output {
-  const sql = `${resource.alias}.${quote(name)}`;
+  const sql = columnSql(resource, name);
   const format = form === "raw" ? undefined : resource.table.columns.get(name)?.type.casts?.toJson;
   return format === undefined ? { name, sql } : { name, sql: `${format}(${sql})`, isJson: true };
 }

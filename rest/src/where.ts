@@ -25,8 +25,19 @@ export function pathSql(value: string, type: Type | undefined, path: Field["path
   return `(${isJson(type) ? value : `to_jsonb(${value})`}${steps.join("")})`;
 }
 
-export const fieldSql = ({ alias, table }: Resource, { name, path }: Field): string =>
-  pathSql(`${alias}.${quote(name)}`, typeOf(table, name), path);
+/** The system's columns, and `select=count`, which PostgREST's clients use. */
+const ofEveryTable = ["tableoid", "ctid", "xmin", "xmax", "cmin", "cmax", "count"];
+
+/** PostgreSQL reads an unknown name as a call with the row: `json_agg` would give all rows in one, past any limit. */
+export function columnSql({ alias, table }: Resource, name: string): string {
+  if (typeOf(table, name) === undefined && !ofEveryTable.includes(name)) {
+    throw new Refusal("42703", `column ${alias.slice(1, -1)}.${name} does not exist`);
+  }
+  return `${alias}.${quote(name)}`;
+}
+
+export const fieldSql = (resource: Resource, { name, path }: Field): string =>
+  pathSql(columnSql(resource, name), typeOf(resource.table, name), path);
 
 function filterSql(resource: Resource, { field, test }: Filter, parameters: Parameters): string {
   const left = fieldSql(resource, field);

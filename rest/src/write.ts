@@ -10,7 +10,7 @@ import { formOf, selectOf } from "./select.ts";
 import { clause, Parameters, qualified, quote } from "./sql.ts";
 import { childrenOf, type Resource, treeOf } from "./tree.ts";
 import type { Work } from "./types.ts";
-import { conditionSql, testedChild } from "./where.ts";
+import { columnSql, conditionSql, testedChild } from "./where.ts";
 import { contentRange, type Outcome, workOf } from "./work.ts";
 
 /** What the answer needs to know about the written rows, and how each is summed up. */
@@ -29,6 +29,32 @@ const wrongKey = (): Refusal =>
   new Refusal("PGRST115", "Payload values do not match URL in primary key column(s)");
 const filtersOf = (root: Resource, parameters: Parameters): string[] =>
   root.conditions.map((each) => conditionSql(root, each, parameters));
+
+const isFiltered = (resource: Resource): boolean =>
+  resource.conditions.length > 0 || childrenOf(resource).some((child) => isFiltered(child.resource));
+
+/** The rows to change. A client that believes it has chosen some in another way must not lose the others. */
+function chosenSql(root: Resource, parameters: Parameters): string {
+  for (const { field } of root.order.filter(({ embedding }) => embedding === undefined)) {
+    columnSql(root, field.name); // `order=eq.desc` may be meant for a column of that name
+  }
+  const tested = root.conditions.map((each) => each.kind === "filter" && testedChild(root, each));
+  const idle = childrenOf(root).find((child) =>
+    root.conditions.length === 0
+      ? child.isInner || isFiltered(child.resource)
+      : child.isInner && isFiltered(child.resource) && !tested.includes(child),
+  );
+  if (idle !== undefined) {
+    const name = idle.alias ?? idle.name;
+    throw new Refusal(
+      "PGRST100",
+      `The embedded resource '${name}' doesn't choose the rows to change`,
+      null,
+      `Add the filter '${name}=not.is.null', which does.`,
+    );
+  }
+  return clause("WHERE", filtersOf(root, parameters), " AND ");
+}
 
 /** A statement doesn't see its own rows. Unlike `xmax`, this works for views and partitions, too. */
 function isNewSql({ table, alias }: Resource, key: string[]): string {
@@ -104,7 +130,7 @@ function put(context: Context, root: Resource, parameters: Parameters): Write {
 function patch(context: Context, root: Resource, parameters: Parameters): Write {
   const update = updateSql(root.table, payloadOf(context, root.table), parameters);
   return {
-    sql: update && update + clause("WHERE", filtersOf(root, parameters), " AND "),
+    sql: update && update + chosenSql(root, parameters),
     facts: [],
     applies: ["missing", "return", "max-affected"],
   };
@@ -112,7 +138,7 @@ function patch(context: Context, root: Resource, parameters: Parameters): Write 
 
 function remove(_: Context, root: Resource, parameters: Parameters): Write {
   return {
-    sql: `DELETE FROM ${qualified(root.table)}${clause("WHERE", filtersOf(root, parameters), " AND ")}`,
+    sql: `DELETE FROM ${qualified(root.table)}${chosenSql(root, parameters)}`,
     facts: [],
     applies: ["return", "max-affected"],
   };

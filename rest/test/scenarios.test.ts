@@ -152,6 +152,44 @@ t.test("a short request can't make a huge statement", async (test) => {
   );
 });
 
+t.test("a body of countless tiny parts is refused before it is taken apart", async (test) => {
+  for (const [type, body] of [
+    ["application/json", `[${"{},".repeat(100_000)}{}]`],
+    ["application/json", "[".repeat(500_001) + "]".repeat(500_001)],
+    ["text/csv", "id⏎".repeat(100_002)],
+    ["text/csv", ",".repeat(500_001)],
+    ["application/x-www-form-urlencoded", "a&".repeat(500_001)],
+  ]) {
+    for (const target of ["/products", "/rpc/add"]) {
+      const work = planned(`POST ${target}\ncontent-type: ${type}\nbody: ${body}`);
+      test.ok(work.kind === "answer" && /The body has more than/.test(String(work.answer.body)), type);
+    }
+  }
+  test.equal(planned(`POST /products\nbody: {"title":"\\"${",".repeat(600_000)}"}`).kind, "work", "control");
+});
+
+t.test("a field is no way to call a function that takes any row", async (test) => {
+  for (const query of ["select=json_agg", "select=array_agg->0", "pg_column_size=gt.1", "order=to_jsonb"]) {
+    test.match(await described(`GET /orders?${query}`), /^400\n.*42703/, query);
+  }
+  test.match(await described("GET /orders?select=count"), /^200/m, "control");
+  test.match(await described("GET /orders?select=xmin"), /^200/m, "control");
+});
+
+t.test("what looks like a filter but chooses no rows changes none", async (test) => {
+  for (const method of ["DELETE", "PATCH"]) {
+    const kindOf = (query: string) => planned(`${method} /orders?${query}\nbody: {"customer":1}`).kind;
+    test.equal(kindOf("order=eq.desc"), "answer");
+    test.equal(kindOf("select=customers!inner(id)&customers.id=eq.2&id=gt.0"), "answer");
+    test.equal(kindOf("select=customers(id)&customers.id=eq.2"), "answer");
+    test.equal(
+      kindOf("select=customers!inner(id)&customers.id=eq.2&customers=not.is.null"),
+      "work",
+      "control",
+    );
+  }
+});
+
 t.test("damaged requests get an answer, and never break out of quotes", async (test) => {
   const random = new Random(1);
   const pieces = [
