@@ -1,4 +1,6 @@
 /** REST in front of one server: who sees what, bounds, the schema, and restarts. */
+import { once } from "node:events";
+import http from "node:http";
 import { poll } from "@quorate/common";
 import { ask, startRest } from "@quorate/lab/servers/rest.ts";
 import { startRawShards } from "@quorate/lab/servers/shards.ts";
@@ -140,6 +142,57 @@ test("the schema follows definitions that went past the gateway", async (t) => {
   await until("the refusal", async () => (await get("/fresh")).status === 503);
   await direct.query("alter role authenticator nosuperuser; drop table fresh");
   t.has(await get("/fresh"), { status: 404 });
+});
+
+test("a request doesn't see what the one before has drawn from a sequence", async (t) => {
+  await direct.query(`create function drawn() returns bigint return lastval();
+    create function draw() returns bigint language sql as $$ select nextval('tags_id_seq'); select lastval() $$`);
+  const own = await startRest(t, { server, pool: { size: 1 } }, { ...api, sessions: 1 });
+  for (const body of [1, 2, 3]) {
+    t.has(await ask(own.url, "POST /rpc/draw"), { body }, "control");
+    t.has(await ask(own.url, "POST /rpc/drawn"), { body: { code: "55000" } });
+  }
+});
+
+test("a trigger's invalid headers give an error only if the write is undone", async (t) => {
+  await direct.query(`create function garble() returns trigger language plpgsql as
+      $$ begin perform set_config('response.headers', 'x', true); return new; end $$;
+    create trigger garble before insert on visits for each row execute function garble()`);
+  t.has(await ask(url, "POST /visits", {}, { prefer: "return=representation" }), { status: 500 });
+  t.equal(await count("visits"), 0);
+  t.has(await ask(url, "POST /visits", {}), { status: 204 });
+  t.equal(await count("visits"), 1);
+});
+
+test("clients that don't read their answers hold bounded memory, and small requests go on", async (t) => {
+  const size = 8_000_000;
+  const own = await startRest(
+    t,
+    { server },
+    { ...api, sessions: 1, bodyBytes: size, answerBytes: size + 1_000 },
+  );
+  const before = await count("notes");
+  const statuses = await Promise.all(
+    Array.from({ length: 12 }, async () => {
+      const request = http.request(`${own.url}/rpc/note`, { method: "POST" }).on("error", () => {});
+      t.teardown(() => request.destroy());
+      const [response] = await once(request.end(JSON.stringify({ size, seconds: 0 })), "response");
+      return response.statusCode;
+    }),
+  );
+  t.same(statuses.sort(), [...Array(9).fill(200), 503, 503, 503]);
+  t.equal(await count("notes"), before + 9);
+  t.has(await ask(own.url, "GET /orders"), { status: 200 });
+  t.has(await ask(own.url, "POST /notes", {}), { status: 201 });
+  t.has(await ask(own.url, "POST /notes", { body: "x".repeat(100_000) }), { status: 503 });
+});
+
+test("a notification on the channel loads the schema without a request", async (t) => {
+  const own = await startRest(t, { server }, { ...api, channel: "reload" });
+  await ask(own.url, "GET /orders");
+  await direct.query("alter role authenticator superuser; notify reload");
+  t.teardown(() => direct.query("alter role authenticator nosuperuser"));
+  await until("the check", async () => own.gateway.lines.some((line) => line.includes("is a superuser")));
 });
 
 test("a reload and a takeover lose no request", async (t) => {

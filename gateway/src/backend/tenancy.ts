@@ -5,7 +5,7 @@ export class Tenancy {
   #connectedAtMs: number;
   #last: Holder | undefined;
   #turns = 0;
-  #drawer: Holder | undefined;
+  #drawer: Holder | "gone" | undefined;
   #usedAtMs = 0;
   #endsHolder = false;
 
@@ -61,6 +61,15 @@ export class Tenancy {
   /** The holder has drawn from a sequence, or may have: `currval` and `lastval` show that from now on. */
   draws(): void {
     this.#drawer = this.#last;
+  }
+
+  get showsOwnDraws(): boolean {
+    return this.#drawer !== undefined && this.#drawer === this.#last;
+  }
+
+  /** The holder acts for somebody else from now on. */
+  disownDraws(): void {
+    this.#drawer = "gone";
   }
 
   /** They would show what another client has drawn. */

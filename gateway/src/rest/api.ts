@@ -14,6 +14,7 @@ import { type Line, plain } from "./line.ts";
 import { Lines } from "./lines.ts";
 import type { Patience } from "./patience.ts";
 import { Refused, refusals } from "./refusals.ts";
+import { Room } from "./room.ts";
 import { type Known, SchemaCache } from "./schema-cache.ts";
 import { type Script, scriptOf } from "./script.ts";
 import type { Setup, Warn } from "./setup.ts";
@@ -31,6 +32,7 @@ const isVerdict = (error: unknown): error is pg.DatabaseError =>
   !/^(080|57P0[12]|40003)/.test(error.code ?? "");
 
 export class Api {
+  readonly room: Room;
   readonly #config: Setup["config"];
   readonly #counts: Counts;
   readonly #warn: Warn;
@@ -40,6 +42,7 @@ export class Api {
   readonly #followers: Lines;
 
   constructor(setup: Setup, counts: Counts, warn: Warn) {
+    this.room = new Room(setup.config);
     this.#config = setup.config;
     this.#counts = counts;
     this.#warn = warn;
@@ -75,7 +78,7 @@ export class Api {
   ): Promise<Attempt> {
     const work = plan(request, known.schema, { ...config, sharded: known.sharded });
     if (work.kind === "answer") {
-      const { answer } = work;
+      const { answer } = this.room.admit(work);
       const isMiss = answer.status >= 300 && /"code":"(PGRST2|42)/.test(String(answer.body));
       return { answer, remedy: isMiss ? "new schema" : undefined };
     }
@@ -91,7 +94,7 @@ export class Api {
       if (patience.reason !== undefined) {
         throw patience.reason;
       }
-      return this.#failure(error, script, work, caller);
+      return this.room.admit(this.#failure(error, script, work, caller));
     } finally {
       void lines.giveBack(line);
     }
@@ -126,7 +129,10 @@ export class Api {
     const finish = (results: Rows[]) => work.finish(results.slice(results.length - work.statements.length));
     if (begin === undefined) {
       const finished = finish(await commit(statements));
-      if (finished.commit || work.readOnly) {
+      if (work.readOnly) {
+        return this.room.admit(finished).answer;
+      }
+      if (finished.commit) {
         return finished.answer;
       }
       this.#warn("a write of REST was committed, but its answer is not valid", finished.answer.body);
@@ -136,6 +142,7 @@ export class Api {
       await run([plain(begin)]); // alone, because set_config() would send it to the leader
     }
     const finished = finish(await run(onFollower ? statements : [plain(begin), ...statements]));
+    this.room.admit(finished);
     await (finished.commit
       ? commit([plain("COMMIT")])
       : run([plain("SET CONSTRAINTS ALL IMMEDIATE"), plain("ROLLBACK")]));

@@ -18,8 +18,6 @@ const headersMs = 10_000;
 const keepAliveMs = 65_000;
 /** When it leaves, busy clients hear that in an answer. Closing their connections could cut a request on its way. */
 const graceMs = 1_000;
-/** Bodies and unsent answers together may take the room of so many of the largest. */
-const mostHeld = 8;
 const mostPipelined = 32;
 const framing = /^(content-length|transfer-encoding|connection|trailer)$/i;
 const noBody = new Uint8Array();
@@ -31,7 +29,6 @@ export class Listener {
   readonly #warn: Warn;
   readonly #tokens: Tokens;
   readonly #server: http.Server;
-  #heldBytes = 0;
   /** With the number of requests that are not answered. */
   readonly #sockets = new Map<net.Socket, { requests: number }>();
 
@@ -108,7 +105,7 @@ export class Listener {
     const hold = (bytes: number): void => {
       if (!response.closed) {
         heldBytes += bytes;
-        this.#heldBytes += bytes;
+        this.#api.room.hold(bytes);
       }
     };
     const timer = setTimeout(
@@ -116,7 +113,7 @@ export class Listener {
       requestMs,
     );
     response.once("close", () => {
-      this.#heldBytes -= heldBytes;
+      this.#api.room.release(heldBytes);
       clearTimeout(timer);
       if (!response.writableEnded) {
         patience.end(refusals.gone());
@@ -135,11 +132,6 @@ export class Listener {
       timer.refresh(); // the client has as long again to read it
       this.#send(request, response, answer);
     }
-  }
-
-  get #isFull(): boolean {
-    const { bodyBytes, answerBytes } = this.#setup.config;
-    return this.#heldBytes > mostHeld * Math.max(bodyBytes, answerBytes);
   }
 
   async #answer(
@@ -169,9 +161,6 @@ export class Listener {
     if (!url.startsWith(`${pathPrefix}/`)) {
       throw new Refused(404, "PGRST125", "Invalid path specified in request URL");
     }
-    if (this.#isFull) {
-      throw refusals.busy();
-    }
     const caller = await this.#tokens.callerOf(headers["authorization"], Date.now());
     const hasBody = (headers["content-length"] ?? headers["transfer-encoding"]) !== undefined;
     const body = hasBody ? await patience.wait(this.#bodyOf(request, hold)) : noBody;
@@ -200,7 +189,7 @@ export class Listener {
       const take = (chunk: Buffer): void => {
         const end = size + chunk.length;
         hold(chunk.length);
-        if (end > bodyBytes || this.#isFull) {
+        if (end > bodyBytes || !this.#api.room.takes(end)) {
           request.off("data", take);
           body = Buffer.alloc(0);
           reject(end > bodyBytes ? refusals.body(bodyBytes) : refusals.busy());

@@ -5,7 +5,7 @@ import type { Connection } from "../backend/connection.ts";
 import { pins, probedPins } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
 import { dropUnfinished, leave } from "./leaving.ts";
-import { tellOfLeftovers } from "./leftovers.ts";
+import { isOfRest, tellOfLeftovers } from "./leftovers.ts";
 import { look } from "./look.ts";
 import { looking, open } from "./phase.ts";
 import { leaveFailing, makeAgain, repeat } from "./repeats.ts";
@@ -52,6 +52,9 @@ export function beforeReady(branch: Branch, server: Connection, status: number):
   }
   if (ties.unsure || !ties.none) {
     tellOfLeftovers(session);
+  }
+  if (server.tenancy.showsOwnDraws && isOfRest(session)) {
+    server.tenancy.disownDraws();
   }
   transactionEnds(branch, server);
   if (request?.redo === "stale") {
