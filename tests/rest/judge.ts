@@ -62,6 +62,13 @@ function report(title: string, results: Result[]): void {
   }
 }
 
+/** A signal takes the way of an error, so that the servers are stopped. */
+const interrupted = new Promise<string>((resolve) => {
+  for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) {
+    process.on(signal, resolve);
+  }
+});
+
 const directory = await makePostgresTempDirectory("quorate-rest-");
 try {
   await chmod(directory, 0o755);
@@ -75,7 +82,14 @@ try {
   try {
     await postgres.sql("create role trusted login noinherit");
     for (const { title, run, checkout } of chosen) {
-      report(title, await run(postgres, checkout, path.join(directory, "suite")));
+      const results = await Promise.race([
+        interrupted,
+        run(postgres, checkout, path.join(directory, "suite")),
+      ]);
+      if (typeof results === "string") {
+        throw new Error(`the judge was ended by ${results}`);
+      }
+      report(title, results);
     }
   } finally {
     await postgres.stop();

@@ -8,12 +8,16 @@ export async function serve(
   settings: Record<string, unknown>,
 ): Promise<{ port: number; stop(): Promise<unknown> }> {
   const ends: (() => Promise<void>)[] = [];
+  const stop = (): Promise<unknown> => {
+    process.off("exit", stop);
+    return Promise.all(ends.map((end) => end()));
+  };
+  process.on("exit", stop);
   const { url, gateway } = await startRest(
     { teardown: (end) => ends.push(end) },
     { server: { host: "127.0.0.1", port: postgres.port } },
     { database, user: "trusted", ...settings },
   );
-  const stop = (): Promise<unknown> => Promise.all(ends.map((end) => end()));
   const first = await fetch(`${url}${settings.pathPrefix ?? ""}/nothing`);
   if (first.status === 503) {
     await stop();
