@@ -23,7 +23,7 @@ export function textOf({ body }: Request): string {
 }
 
 /** Each costs far more time and memory than its bytes, before the database has checked any privilege. */
-const most = { rows: 100_000, values: 500_000 };
+const most = { rows: 100_000, values: 500_000, fields: 2_000 };
 
 function bound(what: keyof typeof most, count: number): void {
   if (count > most[what]) {
@@ -48,7 +48,7 @@ function boundJson(text: string): void {
 
 export function pairsOf(request: Request): URLSearchParams {
   const text = textOf(request);
-  bound("values", text.split("&", most.values + 1).length);
+  bound("fields", text.split("&", most.fields + 1).length); // URLSearchParams is slow on many without a value
   return new URLSearchParams(text);
 }
 

@@ -158,7 +158,7 @@ t.test("a body of countless tiny parts is refused before it is taken apart", asy
     ["application/json", "[".repeat(500_001) + "]".repeat(500_001)],
     ["text/csv", "id⏎".repeat(100_002)],
     ["text/csv", ",".repeat(500_001)],
-    ["application/x-www-form-urlencoded", "a&".repeat(500_001)],
+    ["application/x-www-form-urlencoded", "a&".repeat(2_001)],
   ]) {
     for (const target of ["/products", "/rpc/add"]) {
       const work = planned(`POST ${target}\ncontent-type: ${type}\nbody: ${body}`);
