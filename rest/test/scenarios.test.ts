@@ -153,7 +153,7 @@ t.test("a short request can't make a huge statement", async (test) => {
 });
 
 t.test("a body of countless tiny parts is refused before it is taken apart", async (test) => {
-  for (const [type, body] of [
+  for (const [type = "", body] of [
     ["application/json", `[${"{},".repeat(100_000)}{}]`],
     ["application/json", "[".repeat(500_001) + "]".repeat(500_001)],
     ["text/csv", "id⏎".repeat(100_002)],
