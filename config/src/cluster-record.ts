@@ -53,6 +53,8 @@ export const clusterRecordSchema = z.looseObject({
   revokedLogins: z.array(revocationSchema).optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
   rest: z.object({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
+  /** The same for traces. */
+  tracing: restSettingsSchema.optional(),
 });
 
 export type RecordedNode = z.infer<typeof recordedNodeSchema>;
