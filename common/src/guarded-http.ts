@@ -49,6 +49,7 @@ export interface GuardedHttp {
 const requestTimeoutMs = 5_000;
 /** How much strangers can have of us: so many connections, for so long, with headers of this length. */
 const mostConnections = 200;
+const mostUnanswered = 4;
 const mostBodyBytes = 8_192;
 const limits = {
   requestTimeout: requestTimeoutMs,
@@ -63,9 +64,29 @@ export const jsonAnswer = (body: string, code = 200): HttpAnswer => ({
   body,
 });
 
+type ParsedSocket = Socket & { parser?: { onIncoming: () => number } | null };
+
+/** One packet can hold a thousand pipelined requests, and Node would work through them before anything else. */
+function withoutFloods(listener: RequestListener): RequestListener {
+  const unanswered = new WeakMap<Socket, Set<ServerResponse>>();
+  return (request, response) => {
+    const socket: ParsedSocket = request.socket;
+    const waiting = unanswered.get(socket) ?? new Set();
+    unanswered.set(socket, waiting.add(response.once("close", () => waiting.delete(response))));
+    if (waiting.size <= mostUnanswered) {
+      listener(request, response);
+      return;
+    }
+    if (socket.parser) {
+      socket.parser.onIncoming = () => -1; // Node has no public way to drop what it has read already
+    }
+    socket.destroy();
+  };
+}
+
 export async function startGuardedHttp(options: GuardedHttpOptions): Promise<GuardedHttp> {
   const { host, port, tls, page, onError = () => undefined } = options;
-  const handle = (request: IncomingMessage, response: ServerResponse): void => {
+  const handle = withoutFloods((request, response) => {
     if (page !== undefined && isForPage(request)) {
       page(request, response);
       return;
@@ -77,7 +98,7 @@ export async function startGuardedHttp(options: GuardedHttpOptions): Promise<Gua
         send(response, text(500, `${messageOf(error)}\n`));
       },
     );
-  };
+  });
   const secure =
     tls === undefined
       ? undefined
@@ -133,8 +154,11 @@ const tlsHandshake = 22;
 
 /** Browsers don't know the cluster's authority. So over loopback the page, and only the page, needs no TLS. */
 function alsoInTheClear(secure: https.Server, page: RequestListener) {
-  const clear = createServer(limits, (request, response) =>
-    isForPage(request) ? page(request, response) : request.socket.destroy(),
+  const clear = createServer(
+    limits,
+    withoutFloods((request, response) =>
+      isForPage(request) ? page(request, response) : request.socket.destroy(),
+    ),
   );
   clear.emit("listening"); // starts its timeouts
   const [handshake] = secure.listeners("connection");

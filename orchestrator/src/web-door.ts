@@ -21,6 +21,8 @@ const startTimeoutMs = 60_000;
 /** A server that fails is not started more often. */
 const startPauseMs = 2_000;
 const silenceMs = 120_000;
+/** Only what the server reads. Others, such as Trailer, make Node's client throw where nobody can catch it. */
+const passed = new Set(["authorization", "content-length", "sec-fetch-site"]);
 
 function refuse(response: ServerResponse, status: number, code: string, message: string): void {
   if (response.headersSent) {
@@ -63,14 +65,22 @@ function startServer({ dir, id }: DoorOptions, socketFile: string): Promise<void
 
 function pass(request: IncomingMessage, response: ServerResponse, socket: Socket): Promise<void> {
   return new Promise((resolve, reject) => {
-    const { method, url, headers } = request;
+    const { method, url } = request;
+    const headers = Object.fromEntries(Object.entries(request.headers).filter(([name]) => passed.has(name)));
     const inner = http.request({ method, path: url, headers, createConnection: () => socket }, (answer) => {
-      response.writeHead(answer.statusCode ?? 502, answer.headers);
+      const { "transfer-encoding": _, ...kept } = answer.headers;
+      // One answer for each connection: a stranger can't pile up unread ones, and so keep his place.
+      response.writeHead(answer.statusCode ?? 502, { ...kept, connection: "close" });
       pipeline(answer, response, () => resolve());
     });
     socket.setTimeout(silenceMs, () => response.destroy());
     response.once("close", resolve);
-    request.pipe(inner.on("error", reject));
+    inner.on("error", reject);
+    if (headers["content-length"] === undefined) {
+      inner.end();
+    } else {
+      request.pipe(inner);
+    }
   });
 }
 

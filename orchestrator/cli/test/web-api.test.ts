@@ -162,14 +162,37 @@ t.test("streams are bounded, in number and in what waits for a reader", async (t
 
 t.test("pipelined requests that are abandoned don't use up the door", async (t) => {
   const one = `GET /api/v1/stream HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer ${token()}\r\n\r\n`;
-  for (let round = 0; round < 3; round++) {
+  for (let round = 0; round < 40; round++) {
     const socket = connect(door.port, "127.0.0.1");
-    socket.write(one.repeat(100));
+    socket.write(one.repeat(4));
     await once(socket, "data");
     socket.destroy();
   }
   await poll(() => news.listenerCount("change") === 0, { what: "their streams to end", timeoutMs: 20_000 });
   t.same(new Set(await Promise.all(Array.from({ length: 20 }, () => status("jobs")))), new Set([200]));
+});
+
+function raw(requests: string): Promise<string> {
+  const socket = connect(door.port, "127.0.0.1");
+  socket.write(requests);
+  return text(socket).catch(() => "");
+}
+
+t.test("a flood of pipelined requests ends its connection", async (t) => {
+  for (const path of ["/", "/status"]) {
+    const one = `GET ${path} HTTP/1.1\r\nHost: localhost\r\n`;
+    const answers = await raw(`${`${one}\r\n`.repeat(500)}${one}Connection: close\r\n\r\n`);
+    t.ok(answers.split("HTTP/1.1 ").length < 10, path);
+  }
+});
+
+t.test("headers about the connection don't pass the door", async (t) => {
+  t.match(
+    await raw("GET / HTTP/1.0\r\nHost: localhost\r\n\r\n"),
+    /\r\n\r\n<!doctype/i,
+    "HTTP/1.0 has no chunks",
+  );
+  t.match(await raw("GET / HTTP/1.1\r\nHost: localhost\r\nTrailer: x\r\n\r\n"), /^HTTP\/1.1 200/);
 });
 
 t.test("docs/api.md has each topic and verb", async (t) => {
