@@ -11,7 +11,7 @@ import { hasToken } from "./secret-file.ts";
 import { readTlsFiles, type TlsFiles, type TlsTexts, watchTlsFiles } from "./tls-files.ts";
 
 // An import would also load Node's whole HTTP client, at the start of every program.
-const { createServer } = process.getBuiltinModule("node:http");
+const { createServer, ServerResponse: PlainResponse } = process.getBuiltinModule("node:http");
 
 export type HttpAnswer = {
   readonly code?: number;
@@ -49,9 +49,31 @@ export interface GuardedHttp {
 const requestTimeoutMs = 5_000;
 /** How much strangers can have of us: so many connections, for so long, with headers of this length. */
 const mostConnections = 200;
-const mostUnanswered = 4;
 const mostBodyBytes = 8_192;
+const mostUnanswered = 4;
+const unanswered = new WeakMap<Socket, Set<object>>();
+
+/**
+ * One read can hold a thousand pipelined requests, and Node would work through them before anything else. They are
+ * counted here, because Node answers some without calling a listener.
+ */
+class CountedResponse<Request extends IncomingMessage = IncomingMessage> extends PlainResponse<Request> {
+  constructor(...given: [Request]) {
+    super(...given);
+    const socket: Socket & { parser?: { onIncoming: () => number } | null } = this.req.socket;
+    const waiting = unanswered.get(socket) ?? new Set();
+    unanswered.set(socket, waiting.add(this.once("close", () => waiting.delete(this))));
+    if (waiting.size > mostUnanswered) {
+      if (socket.parser) {
+        socket.parser.onIncoming = () => -1; // Node has no public way to drop what it has read already
+      }
+      socket.destroy();
+    }
+  }
+}
+
 const limits = {
+  ServerResponse: CountedResponse,
   requestTimeout: requestTimeoutMs,
   headersTimeout: requestTimeoutMs,
   connectionsCheckingInterval: 1_000,
@@ -64,29 +86,9 @@ export const jsonAnswer = (body: string, code = 200): HttpAnswer => ({
   body,
 });
 
-type ParsedSocket = Socket & { parser?: { onIncoming: () => number } | null };
-
-/** One packet can hold a thousand pipelined requests, and Node would work through them before anything else. */
-function withoutFloods(listener: RequestListener): RequestListener {
-  const unanswered = new WeakMap<Socket, Set<ServerResponse>>();
-  return (request, response) => {
-    const socket: ParsedSocket = request.socket;
-    const waiting = unanswered.get(socket) ?? new Set();
-    unanswered.set(socket, waiting.add(response.once("close", () => waiting.delete(response))));
-    if (waiting.size <= mostUnanswered) {
-      listener(request, response);
-      return;
-    }
-    if (socket.parser) {
-      socket.parser.onIncoming = () => -1; // Node has no public way to drop what it has read already
-    }
-    socket.destroy();
-  };
-}
-
 export async function startGuardedHttp(options: GuardedHttpOptions): Promise<GuardedHttp> {
   const { host, port, tls, page, onError = () => undefined } = options;
-  const handle = withoutFloods((request, response) => {
+  const handle = (request: IncomingMessage, response: ServerResponse): void => {
     if (page !== undefined && isForPage(request)) {
       page(request, response);
       return;
@@ -98,7 +100,7 @@ export async function startGuardedHttp(options: GuardedHttpOptions): Promise<Gua
         send(response, text(500, `${messageOf(error)}\n`));
       },
     );
-  });
+  };
   const secure =
     tls === undefined
       ? undefined
@@ -154,11 +156,8 @@ const tlsHandshake = 22;
 
 /** Browsers don't know the cluster's authority. So over loopback the page, and only the page, needs no TLS. */
 function alsoInTheClear(secure: https.Server, page: RequestListener) {
-  const clear = createServer(
-    limits,
-    withoutFloods((request, response) =>
-      isForPage(request) ? page(request, response) : request.socket.destroy(),
-    ),
+  const clear = createServer(limits, (request, response) =>
+    isForPage(request) ? page(request, response) : request.socket.destroy(),
   );
   clear.emit("listening"); // starts its timeouts
   const [handshake] = secure.listeners("connection");

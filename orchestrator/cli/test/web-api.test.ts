@@ -179,10 +179,10 @@ function raw(requests: string): Promise<string> {
 }
 
 t.test("a flood of pipelined requests ends its connection", async (t) => {
-  for (const path of ["/", "/status"]) {
-    const one = `GET ${path} HTTP/1.1\r\nHost: localhost\r\n`;
+  for (const header of ["Accept", "Expect"]) {
+    const one = `GET /status HTTP/1.1\r\nHost: localhost\r\n${header}: x\r\n`;
     const answers = await raw(`${`${one}\r\n`.repeat(500)}${one}Connection: close\r\n\r\n`);
-    t.ok(answers.split("HTTP/1.1 ").length < 10, path);
+    t.ok(answers.split("HTTP/1.1 ").length < 10, header);
   }
 });
 
