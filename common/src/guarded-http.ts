@@ -54,22 +54,28 @@ const mostUnanswered = 4;
 const unanswered = new WeakMap<Socket, Set<object>>();
 
 /**
- * One read can hold a thousand pipelined requests, and Node would work through them before anything else. They are
- * counted here, because Node answers some without calling a listener.
+ * One read can hold thousands of pipelined requests or tiny chunks, and Node would work through them before anything
+ * else. They are stopped here, because Node answers some requests without calling a listener.
  */
 class CountedResponse<Request extends IncomingMessage = IncomingMessage> extends PlainResponse<Request> {
   constructor(...given: [Request]) {
     super(...given);
-    const socket: Socket & { parser?: { onIncoming: () => number } | null } = this.req.socket;
+    const { socket, headers } = this.req;
     const waiting = unanswered.get(socket) ?? new Set();
     unanswered.set(socket, waiting.add(this.once("close", () => waiting.delete(this))));
     if (waiting.size > mostUnanswered) {
-      if (socket.parser) {
-        socket.parser.onIncoming = () => -1; // Node has no public way to drop what it has read already
-      }
-      socket.destroy();
+      drop(socket);
+    } else if (headers["transfer-encoding"] !== undefined) {
+      socket.write("HTTP/1.1 411 Length Required\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+      drop(socket);
     }
   }
+}
+
+/** Node has no public way to skip what it has read already. */
+function drop(socket: Socket & { parser?: object | null }): void {
+  Object.assign(socket.parser ?? {}, { incoming: null, onIncoming: () => -1 });
+  socket.destroy();
 }
 
 const limits = {

@@ -75,12 +75,7 @@ function pass(request: IncomingMessage, response: ServerResponse, socket: Socket
     });
     socket.setTimeout(silenceMs, () => response.destroy());
     response.once("close", resolve);
-    inner.on("error", reject);
-    if (headers["content-length"] === undefined) {
-      inner.end();
-    } else {
-      request.pipe(inner);
-    }
+    request.pipe(inner.on("error", reject));
   });
 }
 

@@ -186,6 +186,11 @@ t.test("a flood of pipelined requests ends its connection", async (t) => {
   }
 });
 
+t.test("a body in chunks is not read", async (t) => {
+  const head = "POST /api/v1/jobs HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
+  t.match(await raw(`${head}1\r\na\r\n`), /^HTTP\/1.1 411/);
+});
+
 t.test("headers about the connection don't pass the door", async (t) => {
   t.match(
     await raw("GET / HTTP/1.0\r\nHost: localhost\r\n\r\n"),
