@@ -11,7 +11,7 @@ import { hasToken } from "./secret-file.ts";
 import { readTlsFiles, type TlsFiles, type TlsTexts, watchTlsFiles } from "./tls-files.ts";
 
 // An import would also load Node's whole HTTP client, at the start of every program.
-const { createServer, ServerResponse: PlainResponse } = process.getBuiltinModule("node:http");
+const { createServer } = process.getBuiltinModule("node:http");
 
 export type HttpAnswer = {
   readonly code?: number;
@@ -24,7 +24,7 @@ export type HttpRoute = {
   readonly open?: boolean;
   /** It takes POST with a short body, instead of GET. */
   readonly posted?: boolean;
-  readonly answer: (known: boolean, body: string) => HttpAnswer | Promise<HttpAnswer>;
+  readonly answer: (known: boolean, body: string, accept?: string) => HttpAnswer | Promise<HttpAnswer>;
 };
 
 export type GuardedHttpOptions = {
@@ -49,37 +49,9 @@ export interface GuardedHttp {
 const requestTimeoutMs = 5_000;
 /** How much strangers can have of us: so many connections, for so long, with headers of this length. */
 const mostConnections = 200;
-const mostBodyBytes = 8_192;
 const mostUnanswered = 4;
-const unanswered = new WeakMap<Socket, Set<object>>();
-
-/**
- * One read can hold thousands of pipelined requests or tiny chunks, and Node would work through them before anything
- * else. They are stopped here, because Node answers some requests without calling a listener.
- */
-class CountedResponse<Request extends IncomingMessage = IncomingMessage> extends PlainResponse<Request> {
-  constructor(...given: [Request]) {
-    super(...given);
-    const { socket, headers } = this.req;
-    const waiting = unanswered.get(socket) ?? new Set();
-    unanswered.set(socket, waiting.add(this.once("close", () => waiting.delete(this))));
-    if (waiting.size > mostUnanswered) {
-      drop(socket);
-    } else if (headers["transfer-encoding"] !== undefined) {
-      socket.write("HTTP/1.1 411 Length Required\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
-      drop(socket);
-    }
-  }
-}
-
-/** Node has no public way to skip what it has read already. */
-function drop(socket: Socket & { parser?: object | null }): void {
-  Object.assign(socket.parser ?? {}, { incoming: null, onIncoming: () => -1 });
-  socket.destroy();
-}
-
+const mostBodyBytes = 8_192;
 const limits = {
-  ServerResponse: CountedResponse,
   requestTimeout: requestTimeoutMs,
   headersTimeout: requestTimeoutMs,
   connectionsCheckingInterval: 1_000,
@@ -91,6 +63,31 @@ export const jsonAnswer = (body: string, code = 200): HttpAnswer => ({
   type: "application/json",
   body,
 });
+
+type Parser = { onIncoming: (request: IncomingMessage, keepAlive: boolean) => number };
+
+/**
+ * One read can hold thousands of pipelined requests or tiny chunks, and Node works through them before anything else,
+ * even if the socket is destroyed. Only this hook of its parser stops that. It isn't public, so tests watch it.
+ */
+function stopFloods(socket: Socket & { parser?: Parser | null }): void {
+  const { parser } = socket;
+  if (!parser) {
+    return;
+  }
+  const { onIncoming } = parser;
+  const unanswered = new Set<IncomingMessage>();
+  parser.onIncoming = (request, keepAlive) => {
+    if (request.headers["transfer-encoding"] !== undefined) {
+      socket.write("HTTP/1.1 411 Length Required\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+    } else if (unanswered.size < mostUnanswered) {
+      unanswered.add(request.once("close", () => unanswered.delete(request)));
+      return onIncoming(request, keepAlive);
+    }
+    socket.destroy();
+    return -1;
+  };
+}
 
 export async function startGuardedHttp(options: GuardedHttpOptions): Promise<GuardedHttp> {
   const { host, port, tls, page, onError = () => undefined } = options;
@@ -114,7 +111,8 @@ export async function startGuardedHttp(options: GuardedHttpOptions): Promise<Gua
           { ...contextOf(readTlsFiles(tls)), ...limits, handshakeTimeout: requestTimeoutMs },
           handle,
         );
-  const server = secure ?? createServer(limits, handle);
+  const server =
+    secure?.on("secureConnection", stopFloods) ?? createServer(limits, handle).on("connection", stopFloods);
   const clear = secure && page && alsoInTheClear(secure, page);
   const unwatch =
     tls === undefined || secure === undefined
@@ -165,7 +163,7 @@ function alsoInTheClear(secure: https.Server, page: RequestListener) {
   const clear = createServer(limits, (request, response) =>
     isForPage(request) ? page(request, response) : request.socket.destroy(),
   );
-  clear.emit("listening"); // starts its timeouts
+  clear.on("connection", stopFloods).emit("listening"); // starts its timeouts
   const [handshake] = secure.listeners("connection");
   secure.removeAllListeners("connection").on("connection", (socket: Socket) => {
     if (!isFromThisMachine(socket)) {
@@ -212,7 +210,7 @@ async function answer(options: GuardedHttpOptions, request: IncomingMessage): Pr
   if (route === undefined) {
     return text(404, `there are ${Object.keys(routes).join(", ")}\n`);
   }
-  return await route.answer(known, "");
+  return await route.answer(known, "", request.headers.accept);
 }
 
 function isKnown({ tls, token }: GuardedHttpOptions, { socket, headers }: IncomingMessage): boolean {

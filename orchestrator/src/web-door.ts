@@ -8,6 +8,7 @@ import type { IncomingMessage, RequestListener, ServerResponse } from "node:http
 import { connect, type Socket } from "node:net";
 import path from "node:path";
 import { pipeline } from "node:stream";
+import { buffer } from "node:stream/consumers";
 import { TLSSocket } from "node:tls";
 import { fileURLToPath } from "node:url";
 import { isFromThisMachine, type Logger, messageOf } from "@quorate/common";
@@ -17,11 +18,12 @@ const http = process.getBuiltinModule("node:http");
 export type DoorOptions = { readonly dir: string; readonly id: string; readonly log: Logger };
 
 const mostRequests = 96;
+const mostBodyBytes = 8_192;
 const startTimeoutMs = 60_000;
 /** A server that fails is not started more often. */
 const startPauseMs = 2_000;
 const silenceMs = 120_000;
-/** Only what the server reads. Others, such as Trailer, make Node's client throw where nobody can catch it. */
+/** Only what the server reads. Others, such as Trailer, make Node's client throw. */
 const passed = new Set(["authorization", "content-length", "sec-fetch-site"]);
 
 function refuse(response: ServerResponse, status: number, code: string, message: string): void {
@@ -63,7 +65,12 @@ function startServer({ dir, id }: DoorOptions, socketFile: string): Promise<void
   });
 }
 
-function pass(request: IncomingMessage, response: ServerResponse, socket: Socket): Promise<void> {
+function pass(
+  request: IncomingMessage,
+  body: Buffer,
+  response: ServerResponse,
+  socket: Socket,
+): Promise<void> {
   return new Promise((resolve, reject) => {
     const { method, url } = request;
     const headers = Object.fromEntries(Object.entries(request.headers).filter(([name]) => passed.has(name)));
@@ -75,7 +82,7 @@ function pass(request: IncomingMessage, response: ServerResponse, socket: Socket
     });
     socket.setTimeout(silenceMs, () => response.destroy());
     response.once("close", resolve);
-    request.pipe(inner.on("error", reject));
+    inner.on("error", reject).end(body);
   });
 }
 
@@ -110,6 +117,14 @@ export function webDoor(options: DoorOptions): RequestListener {
         "without TLS the page is only at localhost: use https, or a tunnel",
       );
     }
+    if (Number(request.headers["content-length"]) > mostBodyBytes) {
+      return refuse(response, 400, "bad_option", `send a body of at most ${mostBodyBytes} bytes`);
+    }
+    // Only a whole request gets a place, and none that waits behind another: its connection ends with that one.
+    const body = response.socket && (await buffer(request).catch(() => null));
+    if (body === null) {
+      return refuse(response, 400, "bad_option", "send one whole request at a time");
+    }
     if (requests >= mostRequests) {
       return refuse(response, 429, "web_busy", "too many requests at once: try again, or use another node");
     }
@@ -118,7 +133,7 @@ export function webDoor(options: DoorOptions): RequestListener {
     try {
       socket = await reach().catch(start);
       if (!request.socket.destroyed) {
-        await pass(request, response, socket);
+        await pass(request, body, response, socket);
       }
     } catch {
       refuse(

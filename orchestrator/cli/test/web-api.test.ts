@@ -191,6 +191,15 @@ t.test("a body in chunks is not read", async (t) => {
   t.match(await raw(`${head}1\r\na\r\n`), /^HTTP\/1.1 411/);
 });
 
+t.test("requests whose body never comes don't use up the door", async (t) => {
+  const head =
+    "POST /api/v1/jobs HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n";
+  const sockets = Array.from({ length: 100 }, () => connect(door.port, "127.0.0.1"));
+  await Promise.all(sockets.map((socket) => socket.write(head) && once(socket, "data")));
+  t.equal(await status("jobs"), 200);
+  sockets.map((socket) => socket.destroy());
+});
+
 t.test("headers about the connection don't pass the door", async (t) => {
   t.match(
     await raw("GET / HTTP/1.0\r\nHost: localhost\r\n\r\n"),

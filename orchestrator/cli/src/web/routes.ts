@@ -28,7 +28,6 @@ export const topics = ["session", "overview", "details", "stories", "jobs"] as c
 const mostStreams = 48;
 const mostStreamsOfName = 16;
 const mostUnsentBytes = 1 << 20;
-const mostBodyBytes = 8_192;
 const beatMs = 1_000;
 
 const everyAnswer = new Map([
@@ -151,9 +150,6 @@ async function wishOf(request: IncomingMessage, { role }: Login, isPod: boolean)
       "web_forbidden",
       'this login may only look: make another with "quorate web login NAME --role operate"',
     );
-  }
-  if (!(Number(request.headers["content-length"]) <= mostBodyBytes)) {
-    throw bad(`send JSON with a Content-Length of at most ${mostBodyBytes}`);
   }
   const parsed = requestSchema.safeParse(
     await json(request).catch(() => Promise.reject(bad("the body is no JSON: see docs/api.md"))),
