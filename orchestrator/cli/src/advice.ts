@@ -42,6 +42,16 @@ function canGoOn(picture: ClusterPicture): boolean {
   );
 }
 
+/** It takes part, and the others that do can't write without it. A leader would hand over first. */
+export function isNeeded(picture: ClusterPicture, id: string): boolean {
+  const able = ableNodes(picture);
+  const nodes = picture.nodes.filter((node) => node.id !== id && able.has(nodeId(node.id)));
+  return (
+    able.has(nodeId(id)) &&
+    !canGoOn({ ...picture, nodes, leader: picture.leader === id ? null : picture.leader })
+  );
+}
+
 /** Why nothing that was put aside may be removed now; null: the cluster has everything without it. */
 export function whyKeepAside(picture: ClusterPicture): string | null {
   const { leader } = picture;

@@ -7,7 +7,8 @@ import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
 import { parseCohort } from "../src/explain.ts";
 import { pictureOf } from "../src/view.ts";
-import { writesOf } from "../src/web/shard-view.ts";
+import { outageOf } from "../src/web/actions.ts";
+import { holdOf, writesOf } from "../src/web/shard-view.ts";
 import { storiesOf } from "../src/web/stories.ts";
 
 const three = "n1=a,n2=b,n3=c";
@@ -36,7 +37,7 @@ t.test("whether it takes writes", async (t) => {
     cohort,
     leaders: Object.fromEntries(cohort.map(({ id }) => [id, "2(n1,n2,n3)"])),
   });
-  const writes = (statuses: NodeStatus[], stoppedForMs = 60_000) => {
+  const writes = (statuses: NodeStatus[], stoppedForMs = 60_000, stalledMs = 0) => {
     const sightings = cohort.map(({ id, zone }) => {
       const status = statuses.find(({ node }) => node === id);
       return { id, zone, host: "", port: 0, status: status && { ...status, ruleset: { version: 1, text } } };
@@ -46,6 +47,7 @@ t.test("whether it takes writes", async (t) => {
         picture: pictureOf("main", sightings),
         ruleset: rulesetFor("majority", cohort, 1),
         followers: statuses[0]?.followers ?? [],
+        hold: holdOf(statuses[0], stalledMs),
       },
       stoppedForMs,
     );
@@ -61,7 +63,32 @@ t.test("whether it takes writes", async (t) => {
   t.equal(writes([{ ...leader, controlAgeMs: 9_000 }, ...followers]), "no");
   t.equal(writes([statusOf("n2"), statusOf("n3")], 100), "waiting");
   t.equal(writes([statusOf("n2"), statusOf("n3")]), "no", "not for ever");
+  t.equal(writes([{ ...leader, quiesced: true }, ...followers], 100), "waiting");
+  t.equal(writes([{ ...leader, quiesced: true }, ...followers]), "no");
+  t.equal(writes([{ ...leader, diskStuckMs: 9_000 }, ...followers]), "no");
+  t.equal(writes([leader, ...followers], 60_000, 9_000), "no", "followers answer, but commits wait");
+  t.equal(writes([leader, ...followers], 60_000, 500), "yes", "control");
   t.equal(writes([]), "unknown");
+});
+
+t.test("a preview says when the cluster can't spare the node", async (t) => {
+  const outage = (verb: "restart" | "remove", node: string, followers: string[]) => {
+    const ruleset = {
+      version: 1,
+      text: JSON.stringify({ leaders: { n1: "2(n1,n2,n3)", n3: "2(n1,n2,n3)" } }),
+    };
+    const sightings = [
+      leaderStatus("n1", { ruleset }),
+      ...followers.map((id) => followerStatus(id, "n1")),
+    ].map((status) => ({ id: status.node, zone: "", host: "", port: 0, status }));
+    return outageOf({ shard: "main", verb, node }, pictureOf("main", sightings)).join();
+  };
+  t.match(outage("restart", "n3", ["n3"]), "Writes stop while n3 restarts");
+  t.match(outage("restart", "n1", ["n3"]), "Writes stop while n1 restarts");
+  t.match(outage("remove", "n3", ["n3"]), "Writes need n3");
+  t.equal(outage("remove", "n2", ["n3"]), "");
+  t.equal(outage("restart", "n1", ["n2", "n3"]), "");
+  t.equal(outage("restart", "n3", ["n2", "n3"]), "");
 });
 
 t.test("a failover is one story with its attempts and repairs", async (t) => {

@@ -5,6 +5,7 @@ import { builtInPolicies } from "@quorate/consensus";
 import { policyPath } from "@quorate/orchestrator/policy-module.ts";
 import type { Action, Role } from "@quorate/web/api.ts";
 import { z } from "zod";
+import { isNeeded } from "../advice.ts";
 import type { ClusterPicture } from "../view.ts";
 
 /** A module would be code that the server runs. */
@@ -50,6 +51,21 @@ export function wordsOf(action: Action): string[] {
     default:
       return action satisfies never;
   }
+}
+
+/** The steps look the same whether or not the cluster can spare the node. */
+export function outageOf(action: Action, picture: ClusterPicture): string[] {
+  if (action.verb !== "restart" && action.verb !== "remove") {
+    return [];
+  }
+  const { verb, node } = action;
+  return picture.nodes
+    .filter(({ id }) => id === (node ?? id) && isNeeded(picture, id))
+    .map(({ id }) =>
+      verb === "restart"
+        ? `Writes stop while ${id} restarts, unless more nodes work by then.`
+        : `Writes need ${id} now. If another node has failed, mend or remove that one first.`,
+    );
 }
 
 export type Plan = {

@@ -15,7 +15,7 @@ import { recordEvent } from "../events.ts";
 import { takePicture } from "../sightings.ts";
 import type { ClusterPicture } from "../view.ts";
 import { counted } from "../voice.ts";
-import { fingerprintOf, type Plan, wordsOf } from "./actions.ts";
+import { fingerprintOf, outageOf, type Plan, wordsOf } from "./actions.ts";
 
 export type JobsOptions = {
   readonly dir: string;
@@ -125,6 +125,7 @@ export class Jobs {
     const picture = await takePicture(shard);
     const warnings = [
       ...said.filter((line) => line.startsWith("warning: ")),
+      ...outageOf(action, picture),
       ...risksOf(action, shard, picture),
     ];
     const steps = plan.steps.map((step) => (typeof step === "string" ? step : step.what));

@@ -12,6 +12,7 @@ export type Seen = {
   readonly ruleset: Ruleset | undefined;
   /** As the leader has them. */
   readonly followers: readonly Pick<NodeStatus["followers"][number], "node" | "ignored" | "replyAgeMs">[];
+  readonly hold: string | null;
 };
 
 const unexplained =
@@ -20,6 +21,23 @@ const unexplained =
 const silentMs = 3_000;
 /** A failover that takes longer is an outage. */
 const regroupMs = 10_000;
+
+/** Why a leader completes no write, whoever it hears. `stalledMs`: how long commits have waited with no progress. */
+export function holdOf(leader: NodeStatus | undefined, stalledMs: number): string | null {
+  if (leader === undefined) {
+    return null;
+  }
+  const { node, quiesced, diskStuckMs } = leader;
+  if (diskStuckMs >= silentMs) {
+    return `The disk of ${node} takes no writes. Check its machine.`;
+  }
+  if (quiesced) {
+    return `${node} holds new transactions for a switchover or an upgrade.`;
+  }
+  return stalledMs >= silentMs
+    ? `Commits on ${node} wait for other nodes. "quorate status" shows how far each has come.`
+    : null;
+}
 
 /** The leader knows that better than we do: Postgres acknowledges without its sidecar. */
 const acknowledging = ({ followers }: Seen): NodeId[] =>
@@ -43,7 +61,8 @@ export function writesOf(seen: Seen, stoppedForMs: number): Writes {
     return "no";
   }
   if (rule && !leader.frozen && canFulfil(rule, new Set([nodeId(leader.id), ...acknowledging(seen)]))) {
-    return "yes";
+    const held = stoppedForMs < regroupMs ? "waiting" : "no";
+    return seen.hold === null ? "yes" : held;
   }
   if (isLeaderUnknown(picture)) {
     return "unknown";
@@ -86,7 +105,7 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
     leader,
     term,
     policy: ruleset?.policy ?? null,
-    alarms: writes === "no" && alarms.length === 0 ? [unexplained] : alarms,
+    alarms: writes === "no" && alarms.length === 0 ? [seen.hold ?? unexplained] : alarms,
     advice: adviceOn(picture).filter((line) => line !== ""),
     nodes: picture.nodes.map((node) => {
       const { id, zone, role } = node;

@@ -10,7 +10,7 @@ import { followPicture } from "../status.ts";
 import type { ClusterPicture, Sighting } from "../view.ts";
 import { detailsOf } from "./details.ts";
 import { recent } from "./recent.ts";
-import { shardView, workingOf, writesOf } from "./shard-view.ts";
+import { holdOf, shardView, workingOf, writesOf } from "./shard-view.ts";
 import { storiesOf } from "./stories.ts";
 
 export type Known = { view?: ShardView; details?: ShardDetails; stories?: readonly Story[] };
@@ -31,6 +31,7 @@ export class ShardWatch {
   #shape = "";
   #wroteAtMs = Number.NEGATIVE_INFINITY;
   #changedAtMs = 0;
+  #waitsSinceMs: number | undefined;
 
   /** `changed` is for what must be shown at once, not for positions in the log. */
   constructor(cluster: OpenCluster, before: Known, changed: () => void, log: Logger) {
@@ -76,10 +77,14 @@ export class ShardWatch {
       .map(({ status }) => status?.ruleset)
       .find((each) => each?.version === picture.ruleset?.version);
     const ruleset = text ? readRuleset(text) : undefined;
+    const leading = sightings.find(({ id }) => id === leader)?.status;
+    const isStalled = (leading?.waiting ?? 0) > 0 && picture.commitLsn === this.#picture?.commitLsn;
+    this.#waitsSinceMs = isStalled ? (this.#waitsSinceMs ?? nowMs) : undefined;
     const seen = {
       picture,
       ruleset,
-      followers: sightings.find(({ id }) => id === leader)?.status?.followers ?? [],
+      followers: leading?.followers ?? [],
+      hold: holdOf(leading, nowMs - (this.#waitsSinceMs ?? nowMs)),
     };
     const writes = writesOf(seen, nowMs - this.#wroteAtMs);
     const working = workingOf(seen);
