@@ -147,8 +147,9 @@ export class Tracer {
   }
 
   #record(notes: Notes, account: Account, endMs: number): string {
-    const { parent, startMs, error, omitted } = notes;
-    const steps = withPipelinesJoined(notes.steps);
+    const { parent, startMs, error, omitted, hadSyntaxError } = notes;
+    const joined = withPipelinesJoined(notes.steps);
+    const steps = hadSyntaxError ? joined.map((step) => ({ ...step, text: undefined })) : joined;
     const tracer = this.#provider.getTracer("quorate");
     const offsetMs = Date.now() - performance.now();
     const text = steps.find((step) => step.text && step.shard === undefined)?.text;
@@ -196,7 +197,8 @@ export class Tracer {
   #addFlushes(commit: Commit, parent: Span, startTime: number): void {
     const inside = trace.setSpanContext(ROOT_CONTEXT, parent.spanContext());
     const flushes =
-      this.#flushes.get(commit.host) ?? kept(this.#flushes, commit.host, new Flushes(commit.host));
+      this.#flushes.get(commit.host) ??
+      kept(this.#flushes, commit.host, new Flushes(commit.host, () => this.#closed));
     const asks = flushes.find(commit, (node, ms) => {
       if (!this.#takesRoom(1)) {
         return;
