@@ -49,7 +49,6 @@ export interface GuardedHttp {
 const requestTimeoutMs = 5_000;
 /** How much strangers can have of us: so many connections, for so long, with headers of this length. */
 const mostConnections = 200;
-const mostUnanswered = 4;
 const mostBodyBytes = 8_192;
 const limits = {
   requestTimeout: requestTimeoutMs,
@@ -70,7 +69,10 @@ type Parser = { onIncoming: (request: IncomingMessage, keepAlive: boolean) => nu
  * One read can hold thousands of pipelined requests or tiny chunks, and Node works through them before anything else,
  * even if the socket is destroyed. Only this hook of its parser stops that. It isn't public, so tests watch it.
  */
-function stopFloods(socket: Socket & { parser?: Parser | null }): void {
+export function stopFloods(
+  socket: Socket & { parser?: Parser | null },
+  { mostUnanswered = 4, takesChunks = false } = {},
+): void {
   const { parser } = socket;
   if (!parser) {
     return;
@@ -78,7 +80,7 @@ function stopFloods(socket: Socket & { parser?: Parser | null }): void {
   const { onIncoming } = parser;
   const unanswered = new Set<IncomingMessage>();
   parser.onIncoming = (request, keepAlive) => {
-    if (request.headers["transfer-encoding"] !== undefined) {
+    if (!takesChunks && request.headers["transfer-encoding"] !== undefined) {
       socket.write("HTTP/1.1 411 Length Required\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
     } else if (unanswered.size < mostUnanswered) {
       unanswered.add(request.once("close", () => unanswered.delete(request)));

@@ -1,6 +1,7 @@
 /** REST in front of one server: who sees what, bounds, the schema, and restarts. */
 import { once } from "node:events";
 import http from "node:http";
+import { connect } from "node:net";
 import { poll } from "@quorate/common";
 import { ask, startRest } from "@quorate/lab/servers/rest.ts";
 import { startRawShards } from "@quorate/lab/servers/shards.ts";
@@ -236,4 +237,15 @@ test("a server that dies in a commit gives an unknown outcome", async (t) => {
   await asleep();
   process.kill((await direct.query(`select pid from ${sleepers}`)).rows[0].pid, "SIGKILL");
   t.has(await write, { status: 500, body: { code: "08007" } });
+});
+
+test("a flood of pipelined requests ends its connection, also if Node answers them itself", async (t) => {
+  const answers = async (count: number): Promise<number> => {
+    const request = "GET / HTTP/1.1\r\nHost: h\r\nExpect: x\r\n";
+    const socket = connect(Number(new URL(url).port), "127.0.0.1");
+    socket.write(`${`${request}\r\n`.repeat(count - 1)}${request}Connection: close\r\n\r\n`);
+    return (await socket.toArray().catch(() => [])).join("").split(" 417 ").length - 1;
+  };
+  t.equal(await answers(8), 8);
+  t.ok((await answers(1_000)) <= 32);
 });

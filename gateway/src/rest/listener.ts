@@ -3,6 +3,7 @@ import { once } from "node:events";
 import * as http from "node:http";
 import * as https from "node:https";
 import * as net from "node:net";
+import { stopFloods } from "@quorate/common";
 import { revisionOf, revisionPath } from "@quorate/config/rest-config.ts";
 import type { Answer, Request } from "@quorate/rest";
 import type { Api } from "./api.ts";
@@ -49,6 +50,7 @@ export class Listener {
     this.#server.maxConnections = setup.config.connections;
     this.#server.timeout = setup.config.requestMs + headersMs;
     this.#server.on(setup.https ? "secureConnection" : "connection", (socket: net.Socket) => {
+      stopFloods(socket, { mostUnanswered: mostPipelined, takesChunks: true });
       this.#sockets.set(socket, { requests: 0 });
       socket.once("close", () => this.#sockets.delete(socket));
     });
