@@ -17,7 +17,7 @@ import type { Config } from "../config.ts";
 import type { Session } from "../session/session.ts";
 import type { Shared } from "../shared.ts";
 import { type Commit, Flushes } from "./flushes.ts";
-import { type Notes, RequestTrace } from "./request-trace.ts";
+import { type Notes, RequestTrace, withPipelinesJoined } from "./request-trace.ts";
 import { Sampler } from "./sampler.ts";
 import { SessionTrace } from "./session-trace.ts";
 
@@ -146,7 +146,10 @@ export class Tracer {
     }
   }
 
-  #record({ parent, steps, startMs, error, omitted }: Notes, account: Account, endMs: number): string {
+  #record(notes: Notes, account: Account, endMs: number): string {
+    const { parent, startMs, error, omitted, hadSyntaxError } = notes;
+    const joined = withPipelinesJoined(notes.steps);
+    const steps = hadSyntaxError ? joined.map((step) => ({ ...step, text: undefined })) : joined;
     const tracer = this.#provider.getTracer("quorate");
     const offsetMs = Date.now() - performance.now();
     const text = steps.find((step) => step.text && step.shard === undefined)?.text;
@@ -194,7 +197,8 @@ export class Tracer {
   #addFlushes(commit: Commit, parent: Span, startTime: number): void {
     const inside = trace.setSpanContext(ROOT_CONTEXT, parent.spanContext());
     const flushes =
-      this.#flushes.get(commit.host) ?? kept(this.#flushes, commit.host, new Flushes(commit.host));
+      this.#flushes.get(commit.host) ??
+      kept(this.#flushes, commit.host, new Flushes(commit.host, () => this.#closed));
     const asks = flushes.find(commit, (node, ms) => {
       if (!this.#takesRoom(1)) {
         return;
