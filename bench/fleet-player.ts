@@ -38,7 +38,7 @@ function recorder(port: number): (startup: Buffer, asked?: Buffer) => Promise<Bu
     return answer;
   };
   return (startup, asked) => {
-    const key = asked?.includes(mark) ? mark : (asked ?? startup).toString("latin1");
+    const key = asked?.includes(mark) ? mark : `${startup}${asked}`;
     const answer =
       answers.get(key) ??
       record(asked === undefined ? [startup] : [startup, key === mark ? query("select 1") : asked]);
