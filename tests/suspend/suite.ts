@@ -1,6 +1,6 @@
 /** npm run test:suspend: scale to zero under faults, with backups, and how long a wake takes. SEED and ROUNDS vary it. */
 import { execFile } from "node:child_process";
-import { rmSync } from "node:fs";
+import { readFileSync, rmSync } from "node:fs";
 import path from "node:path";
 import { promisify } from "node:util";
 import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
@@ -84,6 +84,21 @@ t.test("time to the first answer", async (t) => {
   await suspendWhole(cluster);
   const psql = ["-XAtc", "select 1", gatewayUrl(cluster.open) ?? ""];
   t.match(await promisify(execFile)(path.join(cluster.bin, "psql"), psql), { stdout: /^1$/m, stderr: /^$/ });
+});
+
+t.test("cost of a sidecar in half a minute", async (t) => {
+  const read = (file: string): string => readFileSync(`/proc/${cluster.sidecarPid("n2")}/${file}`, "utf8");
+  const usedMs = (): number => Number.parseInt(read("schedstat"), 10) / 1e6;
+  for (const state of ["awake", "suspended"]) {
+    await (state === "awake" ? cluster.waitUntilWhole() : suspendWhole(cluster));
+    await sleep(10_000);
+    const beforeMs = usedMs();
+    await sleep(30_000);
+    t.pass(
+      `${state}: ${Math.round(usedMs() - beforeMs)} ms in its main thread, ${/RssAnon.*/.exec(read("status"))}`,
+    );
+  }
+  await askOnce(cluster, "select 1");
 });
 
 for (const kills of [false, true]) {

@@ -8,6 +8,7 @@ const troubles = [
   ["no", "bad", "No writes", "Commits wait or fail until this is mended."],
   ["unknown", "unsure", "Can't tell about writes", "Nodes that don't answer this server may still work."],
   ["waiting", "warn", "Writes are waiting", "Enough nodes are left. They are regrouping by themselves."],
+  ["suspended", "good", "Suspended", "The next client of a gateway wakes it."],
 ] as const;
 
 const either = (names: readonly string[]): string =>

@@ -17,7 +17,9 @@ function isEmpty({ postgres }: NodePicture): boolean {
 /** Those that count and take part now. */
 export function ableNodes({ leader, nodes }: ClusterPicture): Set<NodeId> {
   const takesPart = (node: NodePicture): boolean =>
-    leader === null ? node.state !== null || node.role === "suspended" : node.streaming || node.id === leader;
+    leader === null
+      ? node.state !== null || node.role === "suspended" || node.role === "waking"
+      : node.streaming || node.id === leader;
   return new Set(
     nodes.filter((node) => node.counts && !isDoubted(node) && takesPart(node)).map(({ id }) => nodeId(id)),
   );

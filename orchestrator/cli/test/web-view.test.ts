@@ -50,6 +50,9 @@ t.test("whether it takes writes", async (t) => {
       stoppedForMs,
     );
   };
+  const sleeper = (id: string) => statusOf(id, { sleep: "suspended", postgres: "stopped", state: null });
+  t.equal(writes(["n1", "n2"].map(sleeper)), "suspended");
+  t.equal(writes([sleeper("n1")]), "unknown", "too few to wake");
   const leader = leaderStatus("n1", { followers: [member("n2")] });
   const cutOff = leaderStatus("n1", { followers: [{ ...member("n2"), replyAgeMs: 9_000 }] });
   const followers = [followerStatus("n2", "n1"), followerStatus("n3", "n1")];

@@ -49,10 +49,11 @@ export class Questions {
   }
 
   /** What a suspension would lose or stop, besides sessions. */
-  async losses(): Promise<string[]> {
+  async losses(signal: AbortSignal): Promise<string[]> {
     const found = await this.#list(wholeServerSql);
     const names = "select datname as what from pg_database where datallowconn and datconnlimit <> -2";
     for (const database of await this.#list(names)) {
+      signal.throwIfAborted();
       found.push(...(await this.#list(unloggedSql, database)));
     }
     return found;

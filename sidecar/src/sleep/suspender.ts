@@ -31,7 +31,7 @@ const sessionsMs = 2_000;
 const archiveMs = 8_000;
 /** Less than `pool.waitMs`. */
 const holdMs = 20_000;
-const askMs = 2_000;
+const askMs = 5_000;
 
 /** The obstacles that are left when the time is over. */
 async function untilNone(
@@ -183,7 +183,7 @@ export class Suspender {
     }
     if (manner !== "forced") {
       const unready = await untilNone(() => this.#unready(), manner === "idle" ? 0 : readyMs, signal);
-      const obstacles = unready.length > 0 ? unready : await questions.losses();
+      const obstacles = unready.length > 0 ? unready : await questions.losses(signal);
       if (obstacles.length > 0) {
         return obstacles;
       }
@@ -192,14 +192,16 @@ export class Suspender {
       return ["the leader is handing over"];
     }
     return await node.sleep.draining(async (wanted) => {
+      const late = AbortSignal.timeout(holdMs);
       try {
         return await this.#drain(
           status,
           manner,
-          manner === "idle" ? AbortSignal.any([signal, wanted]) : signal,
+          AbortSignal.any([signal, late, ...(manner === "idle" ? [wanted] : [])]),
         );
       } catch (error) {
-        return manner === "idle" && wanted.aborted ? [] : [messageOf(error)];
+        const why = late.aborted ? "its checks took too long" : messageOf(error);
+        return manner === "idle" && wanted.aborted ? [] : [why];
       } finally {
         if (node.sleep.phase === "draining") {
           await this.#quiesce(status, false, this.#ended.signal);
@@ -234,7 +236,7 @@ export class Suspender {
     const steps = [
       async () => (held.kind === "done" ? [] : ["a transaction doesn't end", ...(await sessions())]),
       () => untilNone(sessions, sessionsMs, signal),
-      () => questions.losses(),
+      () => questions.losses(signal),
       () => untilNone(caughtUp, sessionsMs, signal),
       () => this.#archive(signal),
       async () => (node.status().quiesced ? [] : ["the leader no longer holds new transactions"]),

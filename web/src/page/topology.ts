@@ -25,7 +25,8 @@ function stateOf(node: NodeView, shard: ShardView, details: ShardDetails | undef
 function nodeCard(node: NodeView, shard: ShardView, props: Props) {
   const details = props.details.find(({ name }) => name === shard.name);
   const sessions = node.works ? details?.sessions[node.id] : undefined;
-  const isWell = node.works && (node.role !== "leader" || shard.writes === "yes");
+  const isWell =
+    node.role === "suspended" || (node.works && (node.role !== "leader" || shard.writes === "yes"));
   const tone = node.role === "down" || node.role === "unknown" ? "bad" : isWell ? "good" : "warn";
   return h(
     "li",

@@ -4,7 +4,7 @@ import { canFulfil, changeProblem, type NodeId, type Ruleset } from "@quorate/co
 import { nodeId, parseLsn } from "@quorate/consensus/types.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Margin, ShardView, Writes } from "@quorate/web/api.ts";
-import { ableNodes, adviceOn, alarmsOn, isLeaderUnknown } from "../advice.ts";
+import { ableNodes, adviceOn, alarmsOn, isLeaderUnknown, isSuspended } from "../advice.ts";
 import { type ClusterPicture, noteOf } from "../view.ts";
 
 export type Seen = {
@@ -49,7 +49,11 @@ export function writesOf(seen: Seen, stoppedForMs: number): Writes {
     return "unknown";
   }
   const left = ableNodes({ ...picture, leader: null });
-  if (stoppedForMs < regroupMs && ruleset !== undefined && changeProblem([ruleset], left) === null) {
+  const canElect = ruleset !== undefined && changeProblem([ruleset], left) === null;
+  if (canElect && isSuspended(picture)) {
+    return "suspended";
+  }
+  if (canElect && stoppedForMs < regroupMs) {
     return "waiting";
   }
   // A leader that is cut off with us doesn't know whether the others have replaced it.

@@ -90,7 +90,7 @@ export class ShardWatch {
       margin = writes === "yes" && ruleset && leader ? marginOf(ruleset, nodeId(leader), working) : null;
       this.#changedAtMs = nowMs;
     }
-    this.#wroteAtMs = writes === "yes" ? nowMs : this.#wroteAtMs;
+    this.#wroteAtMs = writes === "yes" || writes === "suspended" ? nowMs : this.#wroteAtMs;
     this.#shape = shape;
     this.#picture = picture;
     this.known.view = shardView(seen, writes, margin, Date.now());
