@@ -167,6 +167,7 @@ async function measure(): Promise<void> {
   });
   gateways.configure({
     listen: { port: 0 },
+    pool: { connectTimeoutMs: 60_000, waitMs: 120_000 }, // for a busy machine
     sidecars: [{ host, grpcPort: real.port }],
     sidecarTls: files,
     fleet: { keyFile: files.key, idleMs: 3_000 },
@@ -214,7 +215,7 @@ async function measure(): Promise<void> {
 }
 
 try {
-  await measure();
+  await Promise.race([measure(), once(process, "SIGINT"), once(process, "SIGTERM")]);
 } finally {
   await gateways.end();
   await postgres.stop();

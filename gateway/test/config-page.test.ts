@@ -38,7 +38,7 @@ function valueAt(value: unknown, name: string): unknown {
 /** Old files may have it. */
 const withoutEffect = "limits.waiting";
 const settings = settingsOf(z.toJSONSchema(gatewayConfigSchema, { io: "input" }) as Node).filter(
-  ([name]) => name !== withoutEffect && !name.startsWith("rest."),
+  ([name]) => name !== withoutEffect && !/^(rest|fleet)\./.test(name),
 );
 
 test("the example has every setting, with its default", async (t) => {
@@ -60,21 +60,24 @@ test("the table explains every setting, and no other", async (t) => {
   const ofTls = ["certFile", "keyFile", "required"];
   t.same(
     named.filter((name) => !ofTls.includes(name ?? "")).sort(),
-    ["rest", ...settings.map(([name]) => name)].sort(),
+    ["rest", "fleet", ...settings.map(([name]) => name)].sort(),
   );
 });
 
-test("docs/rest.md has every setting of REST, with its default", async (t) => {
-  const [, table = ""] = readFileSync(new URL("../../docs/rest.md", import.meta.url), "utf8").split(
-    "## Settings",
-  );
-  t.same(
-    [...table.matchAll(/^\| `(\w+)` \| (?:`(.+?)` )?\|/gm)].map(([, name, value]) => `${name} ${value}`),
-    settingsOf(z.toJSONSchema(restConfigSchema, { io: "input" }) as Node).map(
-      ([name, value]) => `${name} ${value}`,
-    ),
-  );
-});
+for (const [file, schema] of [
+  ["docs/rest.md", restConfigSchema],
+  ["docs/fleet-gateway.md", gatewayConfigSchema.shape.fleet.unwrap()],
+] as const) {
+  test(`${file} has each of its settings, with the default`, async (t) => {
+    const [, table = ""] = readFileSync(new URL(`../../${file}`, import.meta.url), "utf8").split(
+      "## Settings",
+    );
+    t.same(
+      [...table.matchAll(/^\| `(\w+)` \| (?:`(.+?)` )?\|/gm)].map(([, name, value]) => `${name} ${value}`),
+      settingsOf(z.toJSONSchema(schema, { io: "input" }) as Node).map(([name, value]) => `${name} ${value}`),
+    );
+  });
+}
 
 test("a gateway accepts each example", async (t) => {
   t.ok(examples.length >= 4);
