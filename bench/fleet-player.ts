@@ -98,8 +98,9 @@ const noises = {
   pipelines: () => many(500, () => "select 1"),
   results: () => ["select g from generate_series(1, 50000) g"],
   "new texts": () => many(100, () => `select f${serial++}(a, b) ${mark} from t where c in (select d from e)`),
+  // Just short enough to be parsed.
   "long texts": () => [
-    `select set_config('a.b', 'c', true), ${many(3000, () => `f(c${serial++})`).join()} ${mark}`,
+    `select set_config('a.b', 'c', true), ${many(390, () => `f(c${serial++})`).join()} ${mark}`,
   ],
 };
 

@@ -6,6 +6,7 @@ import type { RoomOptions } from "./budget/room.ts";
 import type { Config } from "./config.ts";
 import { type ConfigFiles, serverTlsOf, tlsOf } from "./config-files.ts";
 import { Facts } from "./facts/facts.ts";
+import { fleetLimits } from "./facts/large-texts.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
 import type { ShardOptions, WorkerOptions } from "./shared.ts";
 import { Tracing } from "./tracing/tracing.ts";
@@ -44,7 +45,7 @@ export async function makeWorker(parts: WorkerParts): Promise<MadeWorker> {
   const worker = new Worker({
     ...parts,
     transport: chooseTransport(parts.config, parts.log),
-    facts: await Facts.load(),
+    facts: await Facts.load(parts.config.fleet && fleetLimits),
     tracing,
     tls: () => tls,
     serverTls: () => serverTls,

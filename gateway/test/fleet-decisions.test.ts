@@ -1,6 +1,7 @@
 import { FleetMap, type Tenant } from "@quorate/config/fleet-map.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
+import { factsIfTooLarge, fleetLimits } from "../src/facts/large-texts.ts";
 import { Advances, originOf } from "../src/fleet/advances.ts";
 import { placeRefusal } from "../src/fleet/destination.ts";
 import { MeteredLink } from "../src/fleet/metered-link.ts";
@@ -72,6 +73,12 @@ test("the last places are for tenants that have few", async (t) => {
   const admits = (own: number, all: number) =>
     placeRefusal({ used: own, most: 900 }, { used: all, most: 1_000 }, 10) === undefined;
   t.same([admits(799, 799), admits(800, 800), admits(5, 999), admits(0, 1_000)], [true, false, true, false]);
+});
+
+test("a fleet's parser gets shorter texts", async (t) => {
+  const text = Buffer.from(`select ${"f(a), ".repeat(500)} 1`);
+  t.ok(factsIfTooLarge(text, 0, text.length, fleetLimits));
+  t.notOk(factsIfTooLarge(text, 0, text.length), "control");
 });
 
 /** Each byte costs 0.1 µs of a simulated clock. */

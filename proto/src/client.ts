@@ -92,6 +92,8 @@ export type ConnectOptions = {
   readonly credentials?: ChannelCredentials;
   readonly token?: () => string;
   readonly cluster?: string;
+  /** Between attempts to connect, for a process that may lose a thousand sidecars at once. */
+  readonly reconnectMs?: number;
 };
 
 /** Requests with a timeout of their own get this much more, so that the sidecar answers first. */
@@ -159,6 +161,10 @@ export function dial(
   const host = address.slice(0, address.lastIndexOf(":")).replace(/^\[|\]$/g, "");
   const stub = new Service(address, credentials, {
     ...channelOptions,
+    ...(options.reconnectMs !== undefined && {
+      "grpc.initial_reconnect_backoff_ms": options.reconnectMs,
+      "grpc.max_reconnect_backoff_ms": options.reconnectMs,
+    }),
     ...more,
     "grpc.ssl_target_name_override": serverNameFor(host),
   });

@@ -4,7 +4,7 @@ import "@quorate/wire/buffer.ts";
 import { customNamesIn, setsUnknownNames } from "../backend/probe.ts";
 import { analyse } from "./analyse.ts";
 import { fingerprintOf } from "./fingerprint.ts";
-import { factsIfTooLarge, factsWithoutParser } from "./large-texts.ts";
+import { factsIfTooLarge, factsWithoutParser, type ParserLimits } from "./large-texts.ts";
 import { quickLook } from "./lexer.ts";
 import { canParse, loadParser, statementsOf } from "./parser.ts";
 import { constants, type Known, Patterns } from "./patterns.ts";
@@ -40,10 +40,15 @@ export class Facts {
   #hits = 0;
   #quick = 0;
   #holdsFor: keyof typeof constants = "these";
+  readonly #limits: ParserLimits | undefined;
 
-  static async load(): Promise<Facts> {
+  constructor(limits?: ParserLimits) {
+    this.#limits = limits;
+  }
+
+  static async load(limits?: ParserLimits): Promise<Facts> {
     await loadParser();
-    return new Facts();
+    return new Facts(limits);
   }
 
   /** How many texts the lexer told, the cache, and the parser. */
@@ -115,7 +120,9 @@ export class Facts {
       return this.#older.get(key) ?? factsWithoutParser(bytes.latin1Slice(start, end)); // only this time
     }
     const facts =
-      this.#older.get(key) ?? factsIfTooLarge(bytes, start, end) ?? this.#parse(bytes.utf8Slice(start, end));
+      this.#older.get(key) ??
+      factsIfTooLarge(bytes, start, end, this.#limits) ??
+      this.#parse(bytes.utf8Slice(start, end));
     this.#bytes += key.length + 200;
     if (this.#bytes > cacheBytes / 2) {
       this.#older = this.#cache;

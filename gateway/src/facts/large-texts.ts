@@ -5,8 +5,11 @@
 import { skipComment, skipLine } from "./lexer.ts";
 import { opaque, type StatementFacts, unparsed } from "./statement-facts.ts";
 
-const mostParts = 20_000;
-const longestParsed = 1024 * 1024;
+export type ParserLimits = { readonly parts: number; readonly bytes: number };
+
+const usualLimits: ParserLimits = { parts: 20_000, bytes: 1024 * 1024 };
+/** In a fleet, other tenants wait for the parser. */
+export const fleetLimits: ParserLimits = { parts: 2_000, bytes: 64 * 1024 };
 const longestHarmless = 2048;
 /** A run of signs takes quadratic time. */
 const manySigns = /[-+*/<>=~!@#%^&|`?]{64}/y;
@@ -15,12 +18,20 @@ const manySigns = /[-+*/<>=~!@#%^&|`?]{64}/y;
 const part = /[ \t\r\n]+|\$\d+|\$[\w\x80-\xff]*\$|[\w\x80-\xff][\w$\x80-\xff]*|--|\/\*|./sy;
 
 /** What has to be assumed of a text that is too large; undefined: it may be parsed. */
-export function factsIfTooLarge(bytes: Buffer, start: number, end: number): StatementFacts | undefined {
+export function factsIfTooLarge(
+  bytes: Buffer,
+  start: number,
+  end: number,
+  limits = usualLimits,
+): StatementFacts | undefined {
   if (end - start <= longestHarmless) {
     return undefined;
   }
   const text = bytes.toString("latin1", start, end);
-  if (text.length <= longestParsed && countParts(text, bytes.subarray(start, end)) <= mostParts) {
+  if (
+    text.length <= limits.bytes &&
+    countParts(text, bytes.subarray(start, end), limits.parts) <= limits.parts
+  ) {
     return undefined;
   }
   return factsWithoutParser(text);
@@ -36,7 +47,7 @@ export function factsWithoutParser(text: string): StatementFacts {
 }
 
 /** Stops beyond the limit. From where the parser might read the text otherwise, each byte counts. */
-function countParts(text: string, bytes: Buffer): number {
+function countParts(text: string, bytes: Buffer, mostParts: number): number {
   let parts = 0;
   let at = 0;
   while (at < text.length && parts <= mostParts) {

@@ -50,6 +50,7 @@ export class OpenTenant {
     // With the name, another tenant's sidecar refuses: a stale map may lead to one.
     const access = {
       cluster: entry.name,
+      reconnectMs: 2_000,
       ...(config.sidecarTls === undefined && { token }),
       get credentials() {
         return host.credentials;
