@@ -63,6 +63,34 @@ export const jsonAnswer = (body: string, code = 200): HttpAnswer => ({
   body,
 });
 
+type Parser = { onIncoming: (request: IncomingMessage, keepAlive: boolean) => number };
+
+/**
+ * One read can hold thousands of pipelined requests or tiny chunks, and Node works through them before anything else,
+ * even if the socket is destroyed. Only this hook of its parser stops that. It isn't public, so tests watch it.
+ */
+export function stopFloods(
+  socket: Socket & { parser?: Parser | null },
+  { mostUnanswered = 4, takesChunks = false } = {},
+): void {
+  const { parser } = socket;
+  if (!parser) {
+    return;
+  }
+  const { onIncoming } = parser;
+  const unanswered = new Set<IncomingMessage>();
+  parser.onIncoming = (request, keepAlive) => {
+    if (!takesChunks && request.headers["transfer-encoding"] !== undefined) {
+      socket.write("HTTP/1.1 411 Length Required\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+    } else if (unanswered.size < mostUnanswered) {
+      unanswered.add(request.once("close", () => unanswered.delete(request)));
+      return onIncoming(request, keepAlive);
+    }
+    socket.destroy();
+    return -1;
+  };
+}
+
 export async function startGuardedHttp(options: GuardedHttpOptions): Promise<GuardedHttp> {
   const { host, port, tls, page, onError = () => undefined } = options;
   const handle = (request: IncomingMessage, response: ServerResponse): void => {
@@ -85,7 +113,8 @@ export async function startGuardedHttp(options: GuardedHttpOptions): Promise<Gua
           { ...contextOf(readTlsFiles(tls)), ...limits, handshakeTimeout: requestTimeoutMs },
           handle,
         );
-  const server = secure ?? createServer(limits, handle);
+  const server =
+    secure?.on("secureConnection", stopFloods) ?? createServer(limits, handle).on("connection", stopFloods);
   const clear = secure && page && alsoInTheClear(secure, page);
   const unwatch =
     tls === undefined || secure === undefined
@@ -136,7 +165,7 @@ function alsoInTheClear(secure: https.Server, page: RequestListener) {
   const clear = createServer(limits, (request, response) =>
     isForPage(request) ? page(request, response) : request.socket.destroy(),
   );
-  clear.emit("listening"); // starts its timeouts
+  clear.on("connection", stopFloods).emit("listening"); // starts its timeouts
   const [handshake] = secure.listeners("connection");
   secure.removeAllListeners("connection").on("connection", (socket: Socket) => {
     if (!isFromThisMachine(socket)) {

@@ -1,4 +1,7 @@
 /** REST in front of one server: who sees what, bounds, the schema, and restarts. */
+import { once } from "node:events";
+import http from "node:http";
+import { connect } from "node:net";
 import { poll } from "@quorate/common";
 import { ask, startRest } from "@quorate/lab/servers/rest.ts";
 import { startRawShards } from "@quorate/lab/servers/shards.ts";
@@ -142,6 +145,57 @@ test("the schema follows definitions that went past the gateway", async (t) => {
   t.has(await get("/fresh"), { status: 404 });
 });
 
+test("a request doesn't see what the one before has drawn from a sequence", async (t) => {
+  await direct.query(`create function drawn() returns bigint return lastval();
+    create function draw() returns bigint language sql as $$ select nextval('tags_id_seq'); select lastval() $$`);
+  const own = await startRest(t, { server, pool: { size: 1 } }, { ...api, sessions: 1 });
+  for (const body of [1, 2, 3]) {
+    t.has(await ask(own.url, "POST /rpc/draw"), { body }, "control");
+    t.has(await ask(own.url, "POST /rpc/drawn"), { body: { code: "55000" } });
+  }
+});
+
+test("a trigger's invalid headers give an error only if the write is undone", async (t) => {
+  await direct.query(`create function garble() returns trigger language plpgsql as
+      $$ begin perform set_config('response.headers', 'x', true); return new; end $$;
+    create trigger garble before insert on visits for each row execute function garble()`);
+  t.has(await ask(url, "POST /visits", {}, { prefer: "return=representation" }), { status: 500 });
+  t.equal(await count("visits"), 0);
+  t.has(await ask(url, "POST /visits", {}), { status: 204 });
+  t.equal(await count("visits"), 1);
+});
+
+test("clients that don't read their answers hold bounded memory, and small requests go on", async (t) => {
+  const size = 8_000_000;
+  const own = await startRest(
+    t,
+    { server },
+    { ...api, sessions: 1, bodyBytes: size, answerBytes: size + 1_000 },
+  );
+  const before = await count("notes");
+  const statuses = await Promise.all(
+    Array.from({ length: 12 }, async () => {
+      const request = http.request(`${own.url}/rpc/note`, { method: "POST" }).on("error", () => {});
+      t.teardown(() => request.destroy());
+      const [response] = await once(request.end(JSON.stringify({ size, seconds: 0 })), "response");
+      return response.statusCode;
+    }),
+  );
+  t.same(statuses.sort(), [...Array(9).fill(200), 503, 503, 503]);
+  t.equal(await count("notes"), before + 9);
+  t.has(await ask(own.url, "GET /orders"), { status: 200 });
+  t.has(await ask(own.url, "POST /notes", {}), { status: 201 });
+  t.has(await ask(own.url, "POST /notes", { body: "x".repeat(100_000) }), { status: 503 });
+});
+
+test("a notification on the channel loads the schema without a request", async (t) => {
+  const own = await startRest(t, { server }, { ...api, channel: "reload" });
+  await ask(own.url, "GET /orders");
+  await direct.query("alter role authenticator superuser; notify reload");
+  t.teardown(() => direct.query("alter role authenticator nosuperuser"));
+  await until("the check", async () => own.gateway.lines.some((line) => line.includes("is a superuser")));
+});
+
 test("a reload and a takeover lose no request", async (t) => {
   const rest = await startRest(
     t,
@@ -183,4 +237,15 @@ test("a server that dies in a commit gives an unknown outcome", async (t) => {
   await asleep();
   process.kill((await direct.query(`select pid from ${sleepers}`)).rows[0].pid, "SIGKILL");
   t.has(await write, { status: 500, body: { code: "08007" } });
+});
+
+test("a flood of pipelined requests ends its connection, also if Node answers them itself", async (t) => {
+  const answers = async (count: number): Promise<number> => {
+    const request = "GET / HTTP/1.1\r\nHost: h\r\nExpect: x\r\n";
+    const socket = connect(Number(new URL(url).port), "127.0.0.1");
+    socket.write(`${`${request}\r\n`.repeat(count - 1)}${request}Connection: close\r\n\r\n`);
+    return (await socket.toArray().catch(() => [])).join("").split(" 417 ").length - 1;
+  };
+  t.equal(await answers(8), 8);
+  t.ok((await answers(1_000)) <= 32);
 });

@@ -2,7 +2,9 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { setImmediate as turn } from "node:timers/promises";
+import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import { serialize } from "pg-protocol";
 import t from "tap";
 import { fixedServer } from "../src/route/leader-source.ts";
 import { parentIn } from "../src/tracing/parent.ts";
@@ -83,6 +85,26 @@ t.test("a request joins its client's trace, without its values", async (t) => {
   }
 });
 
+t.test("statements of one round trip share a span, so the first isn't blamed for the others", async (t) => {
+  const messages = [`select now() ${comment()}`, "select pg_sleep(0.01)"].flatMap((text) => [
+    serialize.parse({ text }),
+    serialize.bind(),
+    serialize.execute(),
+  ]);
+  const answered = new Promise((resolve, reject) =>
+    client.query({
+      submit: () => void client.connection.stream.write(Buffer.concat([...messages, serialize.sync()])),
+      handleDataRow: () => undefined,
+      handleCommandComplete: () => undefined,
+      handleReadyForQuery: resolve,
+      handleError: reject,
+    }),
+  );
+  const { spans, text } = await exported(answered);
+  t.equal(spans, 2);
+  t.equal(text.match(/now\(\); select pg_sleep/g)?.length, 2, "the request names both, too");
+});
+
 t.test("a COMMIT without a comment belongs to its transaction's trace", async (t) => {
   await exported(client.query(`begin ${comment()}`));
   t.match(await exported(client.query("commit")), { spans: 2, text: /commit/i });
@@ -142,4 +164,12 @@ t.test("a closed gateway gives up its spans", async (t) => {
   received = "";
   await closing.worker.options.tracing?.tracer?.flush();
   t.equal(received, "");
+});
+
+t.test("the collector's address holds no secret, because it is shown", async (t) => {
+  const addresses = ["https://c/otlp", "https://me:secret@c", "https://c?key=secret"];
+  t.same(
+    addresses.filter((endpoint) => tracingSchema.safeParse({ endpoint }).success),
+    ["https://c/otlp"],
+  );
 });

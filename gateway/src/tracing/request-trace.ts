@@ -23,11 +23,30 @@ export type Notes = {
   omitted: number;
   parent: Parent | undefined;
   error: string | undefined;
+  /** A stray quote makes words of all constants behind it, so no text is sent. */
+  hadSyntaxError: boolean;
   /** What the latency histogram got. */
   countedMs: number | undefined;
 };
 
 const mostSteps = 64;
+
+/** A server answers pipelined statements together. Apart, the first would seem to take the time of all. */
+export function withPipelinesJoined(steps: readonly Step[]): Step[] {
+  const joined: Step[] = [];
+  const isPlain = ({ name, shard, server }: Step) =>
+    name === "execute" && shard === undefined && server !== undefined;
+  for (const step of steps) {
+    const last = joined.at(-1);
+    if (last !== undefined && isPlain(last) && isPlain(step) && last.server === step.server) {
+      const text = [last.text, step.text].filter(Boolean).join("; ");
+      joined[joined.length - 1] = { ...last, endMs: step.endMs, text };
+    } else {
+      joined.push(step);
+    }
+  }
+  return joined;
+}
 
 export class RequestTrace {
   readonly #tracer: Tracer;
@@ -55,6 +74,7 @@ export class RequestTrace {
       omitted: 0,
       parent: undefined,
       error: undefined,
+      hadSyntaxError: false,
       countedMs: undefined,
     };
     return this.#notes;
@@ -106,6 +126,7 @@ export class RequestTrace {
   fails(error: string): void {
     if (this.#notes !== undefined) {
       this.#notes.error ??= error;
+      this.#notes.hadSyntaxError ||= error === "42601";
     }
   }
 
