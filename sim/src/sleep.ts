@@ -7,7 +7,8 @@ import type { Step, WorldPlan } from "./script.ts";
 /** A wake, a fault or both follow each suspension closely, so that they hit every step of it. */
 export function withSleep(plan: WorldPlan, random: Random): WorldPlan {
   const kept = random.pick([0, 0.3, 1]);
-  const steps: Step[] = plan.steps.filter(() => random.chance(kept));
+  // A copy of a disk is noticed only by a leader that stays (faults.ts), and here none does.
+  const steps: Step[] = plan.steps.filter(({ action }) => random.chance(kept) && action.kind !== "copyDisk");
   for (let atMs = random.between(200, 700); atMs < plan.safetyMs; atMs += random.between(50, 900)) {
     const soon = (): number => atMs + random.between(0, random.pick([5, 100, 500]));
     const node = () => random.pick(plan.nodes).id;
