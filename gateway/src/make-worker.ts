@@ -1,4 +1,5 @@
 /** A worker with its transport, its certificates and its facts about texts, on the thread that calls. */
+
 import type { Logger } from "@quorate/common";
 import type { Answered } from "./admin/commands.ts";
 import type { RoomOptions } from "./budget/room.ts";
@@ -7,6 +8,7 @@ import { type ConfigFiles, serverTlsOf, tlsOf } from "./config-files.ts";
 import { Facts } from "./facts/facts.ts";
 import type { LeaderSource } from "./route/leader-source.ts";
 import type { ShardOptions } from "./shared.ts";
+import { Tracing } from "./tracing/tracing.ts";
 import { buildNative } from "./transport/native-build.ts";
 import { NativeTransport } from "./transport/native-transport.ts";
 import { NetTransport } from "./transport/net-transport.ts";
@@ -37,19 +39,23 @@ export async function makeWorker(parts: WorkerParts): Promise<MadeWorker> {
   let { password } = parts.files;
   let tls = tlsOf(parts.files);
   let serverTls = serverTlsOf(parts.files);
+  const tracing = new Tracing();
   const worker = new Worker({
     ...parts,
     transport: chooseTransport(parts.config, parts.log),
     facts: await Facts.load(),
+    tracing,
     tls: () => tls,
     serverTls: () => serverTls,
     ownPassword: () => password,
   });
+  await tracing.follow(worker);
   return {
     worker,
     reconfigure(config, files) {
       [tls, serverTls, password] = [tlsOf(files, tls), serverTlsOf(files), files.password];
       worker.reconfigure(config);
+      tracing.follow(worker).catch((error) => parts.log.error({ error }, "traces can't be switched on"));
     },
   };
 }

@@ -34,6 +34,7 @@ export function handleParse(session: Session, bytes: Buffer, at: number, next: n
   if (nameEnd < 0 || !hasEnd) {
     return malformed(session);
   }
+  session.trace?.own?.reads(bytes, at, next);
   if (!session.branch.pool.host.queries.bans.none) {
     const textEnd = zeroAt(bytes, nameEnd + 1, next);
     const facts = session.branch.pool.host.facts.of(bytes, nameEnd + 1, textEnd);

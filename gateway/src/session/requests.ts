@@ -200,6 +200,7 @@ function handleQuery(session: Session, bytes: Buffer, at: number, next: number, 
   const { facts } = known;
   const fingerprint =
     known === tooLong ? 0 : host.queries.begins(account, known.fingerprint, bytes, at + 5, next - 1);
+  session.trace?.own?.reads(bytes, at, Math.min(next, end));
   if (!host.queries.bans.none) {
     const outcome = refuseBanned(session, fingerprint ^ account.mark, facts, true);
     if (outcome !== undefined) {
@@ -248,6 +249,7 @@ function handleSync(session: Session, bytes: Buffer, at: number, next: number): 
   const { server } = session.branch;
   if (server === undefined) {
     session.link.send(readyIdle, 0, readyIdle.length);
+    session.trace?.tells(readyIdle);
     return done;
   }
   const request = session.ensureRequest();
