@@ -6,6 +6,7 @@ import {
   diskHangs,
   diskHangsAfterMs,
   hearingLeader,
+  highestTerm,
   type LeaderFact,
   leaderCouldComplete,
   type Observation,
@@ -336,7 +337,8 @@ export const leaderRows: readonly LeaderRow[] = [
     name: "no_leader",
     situation: "no node leads or is about to lead",
     decision: "change the leader",
-    patience: "none if the whole cohort can be reached, otherwise noLeaderHoldMs",
+    patience:
+      "none if the whole cohort can be reached, otherwise noLeaderHoldMs; mostStrainMs more if a node fell silent while it was being suspended",
     look: ({ leader, observation, options }) => {
       if (leader !== null && leader.standing !== "gone") {
         return null;
@@ -344,7 +346,18 @@ export const leaderRows: readonly LeaderRow[] = [
       const cohort = observation.rulesets.flatMap(cohortIds);
       const reachable = recruitable(observation);
       const complete = cohort.every((id) => reachable.has(id));
-      return { reason: "no node leads", holdMs: complete ? 0 : options.noLeaderHoldMs };
+      // On a busy host, a moment of silence would otherwise end a suspension that has just begun.
+      const nodes = [...observation.nodes.values()];
+      const fallsAsleep =
+        nodes.some(
+          ({ link, view }) =>
+            link === "silent" &&
+            view?.sleep === "suspended" &&
+            view.postgres === "stopping" &&
+            view.promisedTerm === highestTerm(observation),
+        ) && nodes.every(({ view }) => view?.sleep !== "waking");
+      const holdMs = options.noLeaderHoldMs + (fallsAsleep ? options.mostStrainMs : 0);
+      return { reason: "no node leads", holdMs: complete ? 0 : holdMs };
     },
   },
   {

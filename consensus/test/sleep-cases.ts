@@ -14,6 +14,9 @@ export async function sleepCases(t: Test): Promise<void> {
   t.same(decided(sleeper({ postgres: "stopping" }), {}, {}), [calm], "followers wait for the leader's stop");
   t.same(decided(sleeper(), { view: broken }), [calm, "node_still_awake suspend n2"]);
 
+  const stalls: Case = { ...sleeper({ postgres: "stopping" }), link: "silent" };
+  t.same(decided(stalls, {}, {}), ["no_leader wait 6500"], "a leader that stalls while it stops gets time");
+
   const wakes = ["node_still_suspended wake n2", "node_still_suspended wake n3"];
   const waking = sleeper({ sleep: "waking", postgres: "starting" });
   const leader = { view: { ...waking.view, wasLeader: true } };

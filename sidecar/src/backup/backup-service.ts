@@ -299,7 +299,7 @@ export class BackupService {
   }
 
   #trouble(error: unknown): void {
-    if (this.#shutdown.signal.aborted) {
+    if (this.#shutdown.signal.aborted || this.#host?.status().sleep === "suspended") {
       return;
     }
     if (error instanceof BackupError) {
