@@ -8,8 +8,11 @@ import {
 } from "@quorate/lab/clusters/sleeper.ts";
 import t from "tap";
 
-const cluster = await TestCluster.start(t, { gateway: true, zones: "a" });
-await askOnce(cluster, "create table kept as select 7 as n");
+const cluster = await TestCluster.prepare(t, { gateway: true, zones: "a" });
+t.before(async () => {
+  await cluster.up();
+  await askOnce(cluster, "create table kept as select 7 as n");
+});
 
 t.test("an idle connection keeps its settings and statements, and wakes the cluster", async (t) => {
   const client = await throughGateway(cluster);

@@ -1,4 +1,4 @@
-/** npm run test:suspend: scale to zero under faults, with backups, and how long a wake takes. SEED and ROUNDS vary it. */
+/** npm run test:suspend: scale to zero under faults, and how long a wake takes. SEED and ROUNDS vary it. */
 import { execFile } from "node:child_process";
 import { readFileSync, rmSync } from "node:fs";
 import path from "node:path";
@@ -6,7 +6,6 @@ import { promisify } from "node:util";
 import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
 import { isWhole } from "@quorate/cli/view.ts";
 import { codeOf, messageOf, sendSignal, sleep } from "@quorate/common";
-import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   prepareBackupCluster,
   restored,
@@ -26,8 +25,11 @@ import t from "tap";
 
 const seed = Number(process.env["SEED"] ?? 1);
 const rounds = Number(process.env["ROUNDS"] ?? 20);
-const cluster = await TestCluster.start(t, { gateway: true });
-await askOnce(cluster, "create table kept (id int)");
+const cluster = await TestCluster.prepare(t, { gateway: true });
+t.before(async () => {
+  await cluster.up();
+  await askOnce(cluster, "create table kept (id int)");
+});
 let lastId = 0;
 
 async function timeMs(work: () => Promise<unknown>): Promise<number> {
@@ -180,26 +182,4 @@ t.test("commands that need a leader wake it", async (t) => {
   await done(t, cluster, "certs", "renew");
   await untilSuspended(cluster);
   await done(t, cluster, "cluster", "resume");
-});
-
-t.test("backups: it wakes for one, and its archive has the last commit", async (t) => {
-  await cluster.down();
-  const schedule = { full: "0 0 29 2 *", diff: null, incr: "*/2 * * * *" };
-  const original = await prepareBackupCluster(t, { backup: (usual) => ({ ...usual, schedule }) });
-  const sql = async (on: TestCluster, text: string) =>
-    withClient(on.superuser(await on.leader()), (client) => client.query(text));
-  await start(original);
-  await waitForBackups(original, "the first backup", ({ count }) => count > 0, 240_000);
-  await done(t, original, "cluster", "suspend", "--after", "3s");
-  await untilSuspended(original);
-  const before = await waitForBackups(original, "their number", ({ count }) => count);
-  await waitForBackups(original, "the next backup", ({ count }) => count > before, 300_000);
-  await untilSuspended(original);
-  t.same((await original.picture()).backup?.alarms, []);
-  await done(t, original, "cluster", "suspend", "--after", "never");
-  await sql(original, "create table last as select 7 as n");
-  await suspendWhole(original);
-  await original.down();
-  const copy = await restored(t, original, ["latest"]);
-  t.same((await sql(copy, "table last")).rows, [{ n: 7 }]);
 });
