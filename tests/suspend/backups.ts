@@ -1,5 +1,11 @@
 /** Part of npm run test:suspend. */
 import { withClient } from "@quorate/lab/checkers/contents.ts";
+import {
+  prepareBackupCluster,
+  restored,
+  start,
+  waitForBackups,
+} from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, type TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { suspendWhole, untilSuspended } from "@quorate/lab/clusters/sleeper.ts";
 import t from "tap";

@@ -6,12 +6,6 @@ import { promisify } from "node:util";
 import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
 import { isWhole } from "@quorate/cli/view.ts";
 import { codeOf, messageOf, sendSignal, sleep } from "@quorate/common";
-import {
-  prepareBackupCluster,
-  restored,
-  start,
-  waitForBackups,
-} from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import {
   askOnce,
