@@ -179,6 +179,7 @@ async function withOwnDisk(test: Test, cluster: TestCluster, id: string): Promis
   await cluster.down();
   const node = paths.node(cluster.dir, id);
   await promisify(execFile)("cp", ["-a", `${node}/.`, disk.directory]);
+  await disk.sync(); // or the node would wait for the copy to be written, and its disk would seem to hang
   renameSync(node, `${node}.before`);
   symlinkSync(disk.directory, node);
   await cluster.up();
