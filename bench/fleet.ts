@@ -8,7 +8,6 @@ import { once } from "node:events";
 import { chownSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { availableParallelism, loadavg } from "node:os";
 import path from "node:path";
-import { parseArgs } from "node:util";
 import { certify, makePostgresTempDirectory, newAuthority, newKey, poll, sleep } from "@quorate/common";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
 import { fleetTablesSql, putTenantsSql } from "@quorate/config/fleet-tables.ts";
@@ -19,17 +18,22 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { playSidecar } from "@quorate/lab/sidecars/played.ts";
 import { percentile } from "@quorate/lab/statistics.ts";
 import { serverCredentials } from "@quorate/proto";
+import { Command } from "commander";
 import pg from "pg";
 import type { Part } from "./fleet-player.ts";
 
-const { values } = parseArgs({
-  options: {
-    registered: { type: "string", default: "10000" },
-    active: { type: "string", default: "1000" },
-    seconds: { type: "string", default: "10" },
-    noises: { type: "string", default: "queries,pipelines,results,new texts,long texts,logins" },
-  },
-});
+const values = new Command("npm run bench:fleet --")
+  .description("measures what a fleet costs one gateway, and what one tenant can do to another")
+  .option("--registered <count>", "tenants in the map", "10000")
+  .option("--active <count>", "tenants with a client", "1000")
+  .option("--seconds <count>", "for each measurement", "10")
+  .option(
+    "--noises <names>",
+    "what the neighbour sends",
+    "queries,pipelines,results,new texts,long texts,logins",
+  )
+  .parse()
+  .opts<Record<"registered" | "active" | "seconds" | "noises", string>>();
 const [registered, active, seconds] = [
   Number(values.registered),
   Number(values.active),

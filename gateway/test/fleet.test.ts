@@ -81,7 +81,6 @@ const config = {
   authentication: { user: "quorate_gateway", passwordFile: "password" },
   admin: { users: ["app"] },
   tls: { certFile: "cert", keyFile: "tlsKey" },
-  pool: { waitMs: 2_000 },
   fleet: { keyFile: "key", domain: "db.test", idleMs: 300, wakesPerAddress: 5 },
 };
 gateways.configure(config);
@@ -106,6 +105,11 @@ const letGo = ({ sidecar }: typeof red) =>
   until("no watch and no lease", () => sidecar.watchers.size + sidecar.holders.size === 0);
 /** A login with an unknown name makes the gateway read the map. */
 const caughtUp = () => connect("nothing", "").catch(() => {});
+
+async function waitAtMost(waitMs: number): Promise<void> {
+  gateways.configure({ ...config, pool: { waitMs } });
+  await (await connect("quorate", "home")).query("reload");
+}
 
 test("only a tenant with clients is watched and leased", async (t) => {
   t.equal(red.sidecar.watchers.size, 0);
@@ -202,11 +206,15 @@ test("the tables: unique names, only what has changed, and everything for a stam
 });
 
 test("a wrong map leads to no other tenant, and a tenant can't send the gateway elsewhere", async (t) => {
+  await waitAtMost(2_000);
   await put(entryOf("stale", red.sidecar.port));
   await blue.postgres.sql(`alter database template1 set quorate_import.serves = 'old';
     select format('alter database template1 set quorate_import.cluster = %L', system_identifier) from pg_control_system() \\gexec`);
   const imported = async () => where(connect("template1", "blue", by("blue")));
-  await Promise.all([t.rejects(connect("stale_db", "red"), /no node leads/), t.rejects(imported, /being imported/)]);
+  await Promise.all([
+    t.rejects(connect("stale_db", "red"), /no node leads/),
+    t.rejects(imported, /being imported/),
+  ]);
 });
 
 test("strangers wake only a few tenants, and a client from elsewhere waits for its own", async (t) => {
@@ -232,6 +240,7 @@ test("strangers wake only a few tenants, and a client from elsewhere waits for i
 });
 
 test("clients follow a restart, each to its own tenant", async (t) => {
+  await waitAtMost(30_000);
   const all = [
     await connect("red_db", "red"),
     await connect("blue_db", "blue"),

@@ -11,14 +11,14 @@ import { advanceMs } from "./advances.ts";
 import { type Meter, meteredTransport } from "./metered-link.ts";
 import { type Rounds, Share } from "./shares.ts";
 
-export interface TenantHost {
+export type TenantHost = {
   /** The worker of the fleet's own cluster, which has the ports. */
   readonly home: Worker;
   readonly settings: FleetConfig;
   readonly rounds: Rounds;
   readonly key: string;
   readonly credentials: Access["credentials"];
-}
+};
 
 /** Sidecars report changes at once. Positions and signs of life may be rare. */
 const pace = { intervalMs: 5_000, idleMs: 10_000, silenceMs: 8_000, pauseMs: 1_000, routesOnly: true };
