@@ -39,7 +39,10 @@ function newTenant(name: string): [string, Tenant] {
     return { id: node.id, host: "127.0.0.1", grpcPort: node.grpcPort };
   });
   leader.rule = "2(n1,n2,n3)";
-  leader.log = [{ term: term(2), what: "term" }, { term: term(2), what: "ruleset", ruleset }];
+  leader.log = [
+    { term: term(2), what: "term" },
+    { term: term(2), what: "ruleset", ruleset },
+  ];
   cluster.replicate();
   clusters.set(name, cluster);
   return [name, { name, id: `id-of-a-${name}`, nodes, databases: [{ name }] }];
@@ -58,21 +61,37 @@ function connect(name: string, address: string): SidecarClient {
   return { ...cluster.handlers(node), address, watch, close: () => undefined } as SidecarClient;
 }
 
-t.test("three zones watch each cluster; shares are even; a new host takes only its own part", async (test) => {
-  const shares = new Map<string, number>();
-  const wrong = named(1_000, "c").filter((name) => {
-    const chosen = watchersOf(name, peers);
-    const ids = chosen.map(({ id }) => id);
-    for (const id of ids) {
-      shares.set(id, (shares.get(id) ?? 0) + 1);
-    }
-    const after = watchersOf(name, [{ id: "new", zone: "a" }, ...peers.toReversed()]);
-    return new Set(chosen.map(({ zone }) => zone)).size !== 3 || after.some(({ id }) => id !== "new" && !ids.includes(id));
-  });
-  test.same(wrong, []);
-  test.same([...shares.values()].filter((share) => Math.abs(share - 100) > 35), []);
-  test.same(watchersOf("c", peers.filter(({ zone }) => zone === "a")).map(({ turn }) => turn), [0, 1, 2], "in one zone they take turns");
-});
+t.test(
+  "three zones watch each cluster; shares are even; a new host takes only its own part",
+  async (test) => {
+    const shares = new Map<string, number>();
+    const wrong = named(1_000, "c").filter((name) => {
+      const chosen = watchersOf(name, peers);
+      const ids = chosen.map(({ id }) => id);
+      for (const id of ids) {
+        shares.set(id, (shares.get(id) ?? 0) + 1);
+      }
+      const after = watchersOf(name, [{ id: "new", zone: "a" }, ...peers.toReversed()]);
+      return (
+        new Set(chosen.map(({ zone }) => zone)).size !== 3 ||
+        after.some(({ id }) => id !== "new" && !ids.includes(id))
+      );
+    });
+    test.same(wrong, []);
+    test.same(
+      [...shares.values()].filter((share) => Math.abs(share - 100) > 35),
+      [],
+    );
+    test.same(
+      watchersOf(
+        "c",
+        peers.filter(({ zone }) => zone === "a"),
+      ).map(({ turn }) => turn),
+      [0, 1, 2],
+      "in one zone they take turns",
+    );
+  },
+);
 
 t.test(`${count} clusters get new leaders while orchestrators go and the map changes`, async (test) => {
   const map = new FleetMap();
@@ -92,7 +111,11 @@ t.test(`${count} clusters get new leaders while orchestrators go and the map cha
   test.teardown(() => ["a", "b", "c"].map(endZone));
   const watchers = (name: string) => clusters.get(name)?.node("n1").watchers.size;
   const untouched = new Set(named(count, "c"));
-  const some = (): string[] => random.shuffle([...untouched]).slice(0, count / 10).filter((name) => untouched.delete(name));
+  const some = (): string[] =>
+    random
+      .shuffle([...untouched])
+      .slice(0, count / 10)
+      .filter((name) => untouched.delete(name));
   const killLeaders = async (names: readonly string[], what: string): Promise<void> => {
     const hit = names.flatMap((name) => clusters.get(name) ?? []);
     const acknowledged = hit.filter((cluster) => cluster.write(3)).length;
@@ -103,10 +126,19 @@ t.test(`${count} clusters get new leaders while orchestrators go and the map cha
     for (const cluster of hit) {
       cluster.restart("n1");
     }
-    const follows = () => hit.every((cluster) => cluster.leader() && cluster.node("n1").log.length === cluster.leader()?.log.length);
+    const follows = () =>
+      hit.every(
+        (cluster) => cluster.leader() && cluster.node("n1").log.length === cluster.leader()?.log.length,
+      );
     await poll(follows, { what: "the old leaders to follow", timeoutMs: 600_000 });
-    const kept = hit.filter((cluster) => cluster.leader()?.log.filter((entry) => entry.what === "data").length === 3);
-    test.same([acknowledged, kept.length], [names.length, names.length], `${names.length} leaders die at once, ${what}`);
+    const kept = hit.filter(
+      (cluster) => cluster.leader()?.log.filter((entry) => entry.what === "data").length === 3,
+    );
+    test.same(
+      [acknowledged, kept.length],
+      [names.length, names.length],
+      `${names.length} leaders die at once, ${what}`,
+    );
   };
 
   await change([...untouched].map(newTenant));
@@ -119,11 +151,18 @@ t.test(`${count} clusters get new leaders while orchestrators go and the map cha
   await change(dropped.map((name) => [name, null]));
   test.same(new Set(dropped.map(watchers)), new Set([0]), "nobody watches a dropped cluster");
   const added = named(count / 10, "new");
-  await change(added.map(newTenant), shares.filter(({ zone }) => zone === "b"));
+  await change(
+    added.map(newTenant),
+    shares.filter(({ zone }) => zone === "b"),
+  );
   await killLeaders(added, "in new clusters that only one zone has heard of");
 
   endZone("a");
   endZone("b");
   await killLeaders(some(), "without the orchestrators of two zones");
-  test.same([...untouched].filter((name) => clusters.get(name)?.node("n2").calls.length !== 0), [], "all others were left alone");
+  test.same(
+    [...untouched].filter((name) => clusters.get(name)?.node("n2").calls.length !== 0),
+    [],
+    "all others were left alone",
+  );
 });

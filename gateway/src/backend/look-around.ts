@@ -22,19 +22,15 @@ export type Surroundings = {
 };
 
 /** `done` isn't called if the connection is lost over it. */
-export function lookAround(
-  server: Connection,
-  pool: Pool,
-  done: (found: Surroundings) => void,
-): void {
+export function lookAround(server: Connection, pool: Pool, done: (found: Surroundings) => void): void {
   const { facts, isTenant, imports } = pool.host;
-  const sql = imports.lacksGuide(pool.account.database) ? `${aboutDatabaseSql}; ${guideSql}` : aboutDatabaseSql;
+  const sql = imports.lacksGuide(pool.account.database)
+    ? `${aboutDatabaseSql}; ${guideSql}`
+    : aboutDatabaseSql;
   if (isTenant) {
     // All tenants share the facts, so none adds to them. An import could make the gateway connect anywhere.
     const refuse = (): void => {
-      pool.end(
-        wireError("FATAL", "0A000", "a fleet's gateway serves no database that is being imported"),
-      );
+      pool.end(wireError("FATAL", "0A000", "a fleet's gateway serves no database that is being imported"));
       server.dismiss();
     };
     lookAtDatabase(
