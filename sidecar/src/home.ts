@@ -1,4 +1,5 @@
 /** The process in which a node's sidecar runs: its own, or one that the nodes of a machine share. */
+import { AsyncLocalStorage } from "node:async_hooks";
 import type { Logger } from "@quorate/common";
 
 export interface Home {
@@ -9,4 +10,10 @@ export interface Home {
   serves(end: (why: string) => void, logger: Logger): void;
   /** In a shared process this returns. */
   exit(code: number): void;
+}
+
+/** A call from the network has no asynchronous context. In a shared process, its handler needs that of its node. */
+export function atHome<Handlers extends object>({ isShared }: Home, handlers: Handlers): Handlers {
+  const bound = Object.entries(handlers).map(([name, handler]) => [name, AsyncLocalStorage.bind(handler)]);
+  return isShared ? Object.fromEntries(bound) : handlers;
 }

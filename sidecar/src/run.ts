@@ -22,7 +22,7 @@ import { Membership } from "./cluster/membership.ts";
 import { operationHandlers } from "./cluster/operations.ts";
 import { RecordKeeper } from "./cluster/record-keeper.ts";
 import { prepareEnvironment } from "./environment.ts";
-import type { Home } from "./home.ts";
+import { atHome, type Home } from "./home.ts";
 import { startHttp } from "./http.ts";
 import { settleUpgrade } from "./in-place/files.ts";
 import { Participant } from "./in-place/participant.ts";
@@ -281,7 +281,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       {
         host: listen,
         more: (server) => {
-          addManagement(server, management);
+          addManagement(server, { ...management, handlers: atHome(home, management.handlers) });
           shards?.addTo(server);
         },
         whyAway: () =>
@@ -295,7 +295,10 @@ export async function serveNode(file: string, home: Home): Promise<void> {
         cluster: config.cluster,
         onError: (method, error) => logger.error({ err: error, method }, "a request failed"),
       },
-      sidecarHandlers(node, { cluster: config.cluster, shutdown: shutdown.signal, connections }),
+      atHome(
+        home,
+        sidecarHandlers(node, { cluster: config.cluster, shutdown: shutdown.signal, connections }),
+      ),
     ),
   );
   home.atEnd(grpc.stop);
