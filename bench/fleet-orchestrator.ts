@@ -22,6 +22,14 @@ import {
   suspendedRestMs,
 } from "@quorate/proto";
 
+import { Command } from "commander";
+
+new Command("bench:fleet-orchestrator")
+  .description(
+    "measures an orchestrator process; QUORATE_CLUSTERS and QUORATE_HOSTS set the size of its fleet",
+  )
+  .parse();
+
 const count = Number(process.env["QUORATE_CLUSTERS"] ?? 10_000);
 const hostCount = Number(process.env["QUORATE_HOSTS"] ?? 100);
 const measuredMs = 60_000;
