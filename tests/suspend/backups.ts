@@ -27,6 +27,6 @@ t.test("backups: it wakes for one, and its archive has the last commit", async (
   await sql(original, "create table last as select 7 as n");
   await suspendWhole(original);
   await original.down();
-  const copy = await restored(t, original, ["latest"]);
+  const copy = await restored(t, original, ["latest"], /has no leader/);
   t.same((await sql(copy, "table last")).rows, [{ n: 7 }]);
 });
