@@ -62,6 +62,14 @@ await t.test("the YAML of the README", async (t) => {
   t.equal(await shop.quorate("url"), (await shop.secret("app"))["uri"]);
 });
 
+await t.test("a pod serves the web page's API", async (t) => {
+  const { token } = JSON.parse(await shop.quorate("web", "login", "alice", "--json"));
+  const ask = `fetch("http://127.0.0.1:5436/api/v1/overview", { headers: { authorization: "Bearer ${token}" } })
+    .then((answer) => answer.text()).then(console.log)`;
+  const node = "/opt/quorate/node_modules/node/bin/node";
+  t.match(await lab.kubectl("exec", "shop-n1", "--", node, "-e", ask), /"writes": ?"yes"/);
+});
+
 await t.test("kubectl quorate switchover", (t) =>
   shop.underLoad(t, async () => {
     const { id } = await shop.leader();
