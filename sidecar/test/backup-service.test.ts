@@ -10,6 +10,8 @@ import { Registry } from "prom-client";
 import { type Test, test } from "tap";
 import { registerBackupMetrics } from "../src/backup/backup-metrics.ts";
 import { BackupService } from "../src/backup/backup-service.ts";
+import { turnOrder } from "../src/backup/backup-turn.ts";
+import { seenNodes } from "../src/backup/seen-nodes.ts";
 
 const dayMs = 86_400_000;
 const owner = postgresUser();
@@ -132,6 +134,18 @@ test("a backup that an operator has made is seen without waiting for the next re
   await answer(info(startedAtMs).replace(first, "20261115-010030F"));
   made.madeElsewhere();
   await t.resolves(poll(() => newest() === "20261115-010030F", { what: "the next look", timeoutMs: waitMs }));
+});
+
+test("the leader doesn't wait for the turn of a follower that can't reach its data", async (t) => {
+  const { made } = await service(t, 0, () => 0, {});
+  const backup = JSON.stringify(made.report());
+  const leader = { ...leaderStatus("n1"), backup };
+  const orderWith = (host: string) => {
+    const nodes = seenNodes(leader, [{ ...followerStatus("n2", "n1"), host, backup }], false);
+    return turnOrder(nodes, { type: "full", sinceMs: 0, reason: "" });
+  };
+  t.same(orderWith("10.9.9.9"), ["n1"]);
+  t.same(orderWith(leader.host), ["n2", "n1"], "control: on the same machine");
 });
 
 test("a backup that is too old", async (t) => {

@@ -408,7 +408,7 @@ export class BackupService {
   #turn(status: NodeStatus, due: Due | null, nowMs: number, kind: Task | "backup" = "backup"): Turn {
     return backupTurn({
       self: status.node,
-      nodes: seenNodes(status, this.#seen, (node) => this.#placeOf(node) !== null, this.#exclusive),
+      nodes: seenNodes(status, this.#seen, this.#exclusive),
       due,
       dueSeenAtMs: this.#firstSeen.atMs(kind, due, nowMs),
       nowMs,

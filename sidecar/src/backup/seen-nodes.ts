@@ -1,5 +1,6 @@
 /** What one node knows of the others, for whose turn it is and for how a backup reaches them. Pure. */
 import { type BackupReport, readReport } from "@quorate/backup/backup-report.ts";
+import { placeOf } from "@quorate/backup/place.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { type Gap, reportedGap } from "./archive-gap.ts";
 import type { SeenNode } from "./backup-turn.ts";
@@ -8,7 +9,6 @@ import type { SeenNode } from "./backup-turn.ts";
 export function seenNodes(
   own: NodeStatus,
   others: readonly NodeStatus[],
-  reaches: (leader: string) => boolean,
   /** The repository is on one node's disk. */
   exclusive: boolean,
 ): SeenNode[] {
@@ -34,7 +34,8 @@ export function seenNodes(
       healthy:
         report !== null &&
         (role === "leader" ||
-          (streamsFrom(each, leader) && (each.node !== own.node || reaches(leader.node)))),
+          (streamsFrom(each, leader) &&
+            placeOf(leader, { host: each.host, tls: report.place.tlsPort !== null }) !== null)),
       busy,
       checks: busy ? undefined : report?.running?.what,
       failedAtMs: report?.lastRun?.ok === false ? Date.parse(report.lastRun.at) : null,
