@@ -17,6 +17,7 @@ import type {
 } from "./transport.ts";
 
 const readBytes = 64 * 1024;
+const mostCopiedBytes = 32 * 1024;
 const sslRequest = Buffer.alloc(8);
 sslRequest.writeInt32BE(8, 0);
 sslRequest.writeInt32BE(sslRequestCode, 4);
@@ -299,8 +300,14 @@ export class NetLink implements ServerSideLink, Writable {
     if (socket === undefined || socket.destroyed || socket.writableEnded) {
       return true;
     }
+    const keepsIt = socket instanceof tls.TLSSocket || socket.writableLength > 0;
+    // A new slab for each short message would cause a full garbage collection every thousand messages.
+    if (keepsIt && view.length <= mostCopiedBytes) {
+      socket.write(Buffer.from(view));
+      return true;
+    }
     socket.write(view);
-    return socket.writableLength === 0 && !(socket instanceof tls.TLSSocket);
+    return !keepsIt && socket.writableLength === 0;
   }
 
   get queued(): number {
