@@ -112,6 +112,7 @@ const defaultDeadlineMs = {
 
 const channelOptions = {
   "grpc.enable_http_proxy": 0,
+  "grpc.enable_channelz": 0,
   "grpc.use_local_subchannel_pool": 1,
   // A container may come back with another address.
   "grpc.dns_min_time_between_resolutions_ms": 1_000,
