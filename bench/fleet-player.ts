@@ -85,9 +85,10 @@ async function playClusters(realPort: number, files: TlsFiles): Promise<number[]
   await once(server.listen(0, "127.0.0.1"), "listening");
   const pgPort = (server.address() as net.AddressInfo).port;
   const statuses = [leaderStatus("n1", { pgPort }), followerStatus("n2", "n1"), followerStatus("n3", "n1")];
-  return Promise.all(
+  const grpcPorts = await Promise.all(
     statuses.map(async (each) => (await playSidecar(each, { credentials: serverCredentials(files) })).port),
   );
+  return [pgPort, ...grpcPorts];
 }
 
 let serial = 0;

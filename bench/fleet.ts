@@ -1,5 +1,5 @@
 /**
- * `npm run bench:fleet`: what a fleet costs one gateway, and what one tenant can do to another.
+ * `npm run bench:fleet`: what a fleet costs one gateway, and what one tenant can do to another. PgBouncer is the peer.
  * Real: the gateway's process, the map in PostgreSQL, clients with SCRAM, every connection to a sidecar (gRPC, mutual
  * TLS) or a server (TLS), and the quiet tenant's PostgreSQL. Played: what sidecars say, and the other tenants' servers.
  */
@@ -8,7 +8,16 @@ import { once } from "node:events";
 import { chownSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { availableParallelism, loadavg } from "node:os";
 import path from "node:path";
-import { certify, makePostgresTempDirectory, newAuthority, newKey, poll, sleep } from "@quorate/common";
+import {
+  certify,
+  freePort,
+  makePostgresTempDirectory,
+  newAuthority,
+  newKey,
+  poll,
+  postgresUser,
+  sleep,
+} from "@quorate/common";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
 import { fleetTablesSql, putTenantsSql } from "@quorate/config/fleet-tables.ts";
 import { nodeId } from "@quorate/consensus";
@@ -21,24 +30,29 @@ import { serverCredentials } from "@quorate/proto";
 import { Command } from "commander";
 import pg from "pg";
 import type { Part } from "./fleet-player.ts";
+import { findPgbouncer, pgbouncerVersion } from "./gateway-pgbouncer.ts";
+import { spawnWithFiles } from "./gateway-targets.ts";
 
 const values = new Command("npm run bench:fleet --")
   .description("measures what a fleet costs one gateway, and what one tenant can do to another")
   .option("--registered <count>", "tenants in the map", "10000")
   .option("--active <count>", "tenants with a client", "1000")
-  .option("--seconds <count>", "for each measurement", "10")
+  .option("--seconds <count>", "for each measurement", "5")
+  .option("--at-once <count>", "first logins at a time", "4")
   .option(
     "--noises <names>",
     "what the neighbour sends",
     "queries,pipelines,results,new texts,long texts,logins",
   )
   .parse()
-  .opts<Record<"registered" | "active" | "seconds" | "noises", string>>();
+  .opts<Record<"registered" | "active" | "seconds" | "noises" | "atOnce", string>>();
 const [registered, active, seconds] = [
   Number(values.registered),
   Number(values.active),
   Number(values.seconds),
 ];
+const atOnce = Number(values.atOnce);
+const names = Array.from({ length: registered }, (_, at) => `t${at}`);
 const host = "127.0.0.1";
 const say = (...cells: (string | number)[]) => process.stdout.write(`| ${cells.join(" | ")} |\n`);
 function head(...cells: string[]): void {
@@ -73,6 +87,7 @@ const postgres = await startPostgres({
   ssl_key_file: `'${files.key}'`,
 });
 const gateways = new GatewayProcesses();
+let pgbouncer: ChildProcess | undefined;
 
 async function play(part: Part): Promise<[ChildProcess, number[]]> {
   const child = fork(new URL("./fleet-player.ts", import.meta.url), [JSON.stringify(part)]);
@@ -135,73 +150,121 @@ async function paced(client: pg.Client, everyMs: number, offsetMs = 0): Promise<
   return times;
 }
 
-async function neighbours(port: number, noisy: Tenant): Promise<void> {
-  const [quiet, direct] = [await connect(port, "quiet"), await connect(postgres.port, "postgres")];
-  const probe = async () => (await Promise.all([paced(quiet, 10), paced(direct, 10, 5)])).map(spread);
-  head(
-    "the neighbour's 20 clients send",
-    "its weight",
-    "its answers/s",
-    "quiet tenant, p50 / p99 ms",
-    "without the gateway",
-  );
-  say("nothing", "", "", ...(await probe()));
-  for (const kind of values.noises.split(",").filter(Boolean) as Exclude<Part["kind"], "clusters">[]) {
-    // The control: with the highest weight, rounds hardly hold it back.
-    for (const weight of [1, 100]) {
-      await postgres.sql(putTenantsSql([{ ...noisy, limits: { weight } }]));
-      await connect(port, "unknown, so the map is read").catch(() => {});
-      const [child] = await play({ kind, client: loginOf(port, noisy.name) });
-      const sinceMs = performance.now();
-      const times = await probe();
-      child.send("count");
-      const [count] = await once(child, "message");
-      say(kind, weight, Math.round((1000 * count) / (performance.now() - sinceMs)), ...times);
-      child.kill();
-    }
-  }
-  await Promise.all([quiet.end(), direct.end()]);
-}
+type Pooler = { readonly name: string; readonly pid: number; readonly port: number };
+type Noise = Exclude<Part["kind"], "clusters">;
+const costs = ["seconds", "% of a processor", "resident MB", "descriptors"];
 
-async function measure(): Promise<void> {
-  await postgres.sql(`${fleetTablesSql("postgres")} create role trusted login password 'secret'`);
-  const [, ports] = await play({ kind: "clusters", pgPort: postgres.port, files });
-  const real = await playSidecar(leaderStatus("n1", { pgPort: postgres.port }), {
-    credentials: serverCredentials(files),
-  });
-  gateways.configure({
-    listen: { port: 0 },
-    pool: { connectTimeoutMs: 60_000, waitMs: 120_000 }, // for a busy machine
-    sidecars: [{ host, grpcPort: real.port }],
-    sidecarTls: files,
-    fleet: { keyFile: files.key, idleMs: 3_000 },
-  });
-  const { pid, port, lines } = await gateways.start();
-  head("the gateway", "seconds", "% of a processor", "resident MB", "descriptors");
-  await cost("an empty map", pid);
-  const tenants = Array.from({ length: registered }, (_, at) => tenantOf(`t${at}`, ports));
-  await postgres.sql(putTenantsSql([...tenants, tenantOf("quiet", [real.port])]));
-  await cost("reads the map", pid, () =>
-    poll(() => connect(port, "quiet").catch(() => undefined), { what: "the map", timeoutMs: 60_000 }),
-  );
+/** Gives each active tenant a client. */
+async function fill({ pid, port }: Pooler, idleMs: number): Promise<pg.Client[]> {
   await cost(`${registered} registered`, pid);
   const clients: pg.Client[] = [];
   const firstMs: number[] = [];
-  const left = tenants.slice(0, active).values();
+  const left = names.slice(0, active).values();
   const logIn = async (): Promise<void> => {
-    for (const { name } of left) {
+    for (const name of left) {
       const sinceMs = performance.now();
       clients.push(await connect(port, name));
       firstMs.push(performance.now() - sinceMs);
     }
   };
-  await cost(`opens ${active}, four at a time`, pid, () => Promise.all([1, 2, 3, 4].map(logIn)));
-  await cost(`${active} with an idle client`, pid);
+  await cost(`opens ${active}, ${atOnce} at a time`, pid, () =>
+    Promise.all(Array.from({ length: atOnce }, logIn)),
+  );
+  await cost(`${active} with an idle client`, pid, () => sleep(idleMs));
   await cost("each asks once a second", pid, () =>
     Promise.all(clients.map((each, at) => paced(each, 1000, (1000 * at) / active))),
   );
-  await neighbours(port, tenants[0] as Tenant);
-  head("the gateway", "seconds", "% of a processor", "resident MB", "descriptors");
+  process.stdout.write(
+    `\nFrom connect to a tenant's first answer, p50 / p99: ${spread(firstMs)} ms. Load ${loadavg()[0]}.\n`,
+  );
+  return clients;
+}
+
+async function beside(kind: Noise | "nothing", { name, port }: Pooler): Promise<void> {
+  const [quiet, direct] = [await connect(port, "quiet"), await connect(postgres.port, "postgres")];
+  const [child] = kind === "nothing" ? [] : await play({ kind, client: loginOf(port, "t0") });
+  const sinceMs = performance.now();
+  const times = (await Promise.all([paced(quiet, 10), paced(direct, 10, 5)])).map(spread);
+  child?.send("count");
+  const [count] = child === undefined ? [0] : await once(child, "message");
+  say(kind, name, Math.round((1000 * count) / (performance.now() - sinceMs)), ...times);
+  child?.kill();
+  await Promise.all([quiet.end(), direct.end()]);
+}
+
+async function startPgbouncer(playedPort: number): Promise<Pooler> {
+  const [file, port] = [await findPgbouncer(), await freePort()];
+  const verifier = await postgres.sql("select rolpassword from pg_authid where rolname = 'trusted'");
+  const lines = [
+    "[databases]",
+    ...names.map((name) => `${name} = host=${host} port=${playedPort} dbname=postgres`),
+    `quiet = host=${host} port=${postgres.port} dbname=postgres`,
+    "[pgbouncer]",
+    `listen_addr=${host}`,
+    `listen_port=${port}`,
+    "listen_backlog=4096",
+    "unix_socket_dir=",
+    "auth_type=scram-sha-256",
+    `auth_file=${keep("users", `"trusted" "${verifier}"\n`)}`,
+    "pool_mode=transaction",
+    `max_client_conn=${active + 100}`,
+    "server_tls_sslmode=verify-ca",
+    `server_tls_ca_file=${files.ca}`,
+  ];
+  pgbouncer = spawnWithFiles([file, "-q", keep("pgbouncer.ini", `${lines.join("\n")}\n`)], {
+    ...postgresUser(),
+  });
+  await reach(port);
+  return { name: `PgBouncer ${await pgbouncerVersion(file)}`, pid: pgbouncer.pid as number, port };
+}
+
+async function reach(port: number): Promise<void> {
+  const attempt = () => connect(port, "quiet").catch(() => undefined);
+  await (await poll(attempt, { what: "the quiet tenant", timeoutMs: 60_000 })).end();
+}
+
+async function measure(): Promise<void> {
+  await postgres.sql(`${fleetTablesSql("postgres")} create role trusted login password 'secret'`);
+  const [, [playedPort = 0, ...ports]] = await play({ kind: "clusters", pgPort: postgres.port, files });
+  const real = await playSidecar(leaderStatus("n1", { pgPort: postgres.port }), {
+    credentials: serverCredentials(files),
+  });
+  gateways.configure({
+    listen: { port: 0 },
+    sidecars: [{ host, grpcPort: real.port }],
+    sidecarTls: files,
+    fleet: { keyFile: files.key, idleMs: 3_000 },
+  });
+  const gateway = { ...(await gateways.start()), name: "the gateway" };
+  const { pid, port, lines } = gateway;
+  head(gateway.name, ...costs);
+  await postgres.sql(
+    putTenantsSql([...names.map((name) => tenantOf(name, ports)), tenantOf("quiet", [real.port])]),
+  );
+  await cost("reads the map", pid, () => reach(port));
+  // By default long enough for every lease to be renewed, and for every sidecar to report.
+  const clients = await fill(gateway, 6_000 * seconds);
+  const peer = await startPgbouncer(playedPort);
+  head(peer.name, ...costs);
+  clients.push(...(await fill(peer, 1_000 * seconds)));
+
+  head(
+    "the neighbour's 20 clients send",
+    "through",
+    "its answers/s",
+    "quiet tenant, p50 / p99 ms",
+    "without a pooler",
+  );
+  for (const kind of ["nothing", ...(values.noises.split(",").filter(Boolean) as Noise[])] as const) {
+    await beside(kind, gateway);
+    await beside(kind, peer);
+  }
+  // The control: with the highest weight, rounds hardly hold it back.
+  await postgres.sql(putTenantsSql([{ ...tenantOf("t0", ports), limits: { weight: 100 } }]));
+  await connect(port, "unknown, so the map is read").catch(() => {});
+  await beside("new texts", { ...gateway, name: "the gateway, weight 100" });
+
+  head(gateway.name, ...costs);
   await Promise.all(clients.map((each) => each.end()));
   await cost("lets go", pid, () =>
     poll(async () => readdirSync(`/proc/${pid}/fd`).length < 60 || undefined, {
@@ -209,11 +272,9 @@ async function measure(): Promise<void> {
       timeoutMs: 90_000,
     }),
   );
-  await cost("afterwards", pid);
   const troubles = lines.filter((line) => /"level":"?(warn|error|[45]0)/.test(line));
   process.stdout.write(
-    `\nFrom connect to the first answer of a tenant that wasn't open, p50 / p99: ${spread(firstMs)} ms.\n` +
-      `${availableParallelism()} processors, load ${loadavg()[0]}. Warnings of the gateway: ${troubles.length}.\n`,
+    `\n${availableParallelism()} processors, load ${loadavg()[0]}. Warnings of the gateway: ${troubles.length}.\n`,
   );
   process.stderr.write(troubles.slice(0, 3).join("\n"));
 }
@@ -221,6 +282,7 @@ async function measure(): Promise<void> {
 try {
   await Promise.race([measure(), once(process, "SIGINT"), once(process, "SIGTERM")]);
 } finally {
+  pgbouncer?.kill("SIGKILL");
   await gateways.end();
   await postgres.stop();
   rmSync(directory, { recursive: true });

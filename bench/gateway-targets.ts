@@ -38,7 +38,7 @@ export async function startTarget(name: string, options: TargetOptions): Promise
 }
 
 /** `exec` keeps the process id; root may raise the limit, others get what they have. */
-function spawnWithFiles(
+export function spawnWithFiles(
   command: readonly string[],
   options: { cwd?: string; env?: Record<string, string>; uid?: number; gid?: number },
 ): ChildProcess {
