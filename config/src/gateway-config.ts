@@ -109,6 +109,10 @@ export const gatewayConfigSchema = z.strictObject({
       /** For tenants whose entry names none. */
       clients: tenantLimits.clients.default(1_000),
       servers: tenantLimits.servers.default(50),
+      /** Server connections of all tenants together. */
+      allServers: z.int().min(10).max(1_000_000).default(10_000),
+      /** What the connections of one tenant may keep in the gateway's memory. */
+      memoryBytes: count.min(1024 * 1024).default(128 * 1024 * 1024),
       /** Tenants that may be woken within a minute without a successful login: in all, and by one address. */
       wakes: z.int().min(1).max(100_000).default(100),
       wakesPerAddress: z.int().min(1).max(100_000).default(10),

@@ -12,11 +12,18 @@ import { SidecarWatch } from "./route/sidecar-watch.ts";
 
 type Budget = Pick<RoomOptions, "limits" | "wantMore"> & {
   reconfigure(config: Config): void;
+  tick(): void;
   close(): Promise<void>;
 };
 
 /** Leases where there are sidecars; without them only the gateway's own limits count. */
-export function budgetOf(config: Config, leaders: LeaderSource, log: Logger, changed: () => void): Budget {
+export function budgetOf(
+  config: Config,
+  leaders: LeaderSource,
+  log: Logger,
+  changed: () => void,
+  frugal = false,
+): Budget {
   const limits = new NodeLimits(NodeLimits.bufferFor(config.workers), 0);
   const register = ({ leader, followers }: View): void =>
     limits.register([...(leader === undefined ? [] : [leader]), ...followers].map(({ node }) => node));
@@ -30,7 +37,7 @@ export function budgetOf(config: Config, leaders: LeaderSource, log: Logger, cha
       sidecars: () => leaders.sidecars?.() ?? new Map(),
       isSuspended: () => leaders.view.suspended === true,
       changed,
-      frugal: config.fleet !== undefined,
+      frugal,
       log,
     });
   let leases: Leases | undefined;
@@ -49,13 +56,16 @@ export function budgetOf(config: Config, leaders: LeaderSource, log: Logger, cha
   return {
     limits,
     wantMore: (node) => (node === anyNode ? leaders.wake?.() : leases?.wantMore(node)),
+    tick: () => leases?.tick(),
     reconfigure(fresh) {
       follow(fresh);
       changed();
     },
     async close() {
       unsubscribe();
-      await leases?.close();
+      const last = leases;
+      leases = undefined;
+      await last?.close();
     },
   };
 }

@@ -24,7 +24,13 @@ export type WorkerOptions = RoomOptions & {
   /** In a fleet. True: the login is for a tenant. */
   readonly divert?: ((arrival: Arrival) => boolean) | undefined;
   /** The worker is a tenant's. Its servers are trusted with nothing that concerns others. */
-  readonly tenant?: { readonly tally: Tally };
+  readonly tenant?: {
+    readonly tally: Tally;
+    /** A client needs another node than a known leader. */
+    watchAll(): void;
+    /** Whether the gateway has a place for one more of its server connections. */
+    mayConnect(): boolean;
+  };
   readonly config: Config;
   readonly workerId: number;
   /** How many processes have passed on their clients before this one. */

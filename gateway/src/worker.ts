@@ -103,7 +103,7 @@ export class Worker {
     chosen = this.config.listen.port,
   ): Promise<{ readonly port: number; readonly readPort: number | undefined }> {
     const { readPort } = this.config.listen;
-    this.beginSweeps();
+    this.#beginSweeps();
     if (this.config.upgrade !== undefined && before.length > 0) {
       await reachOld(this);
     }
@@ -142,14 +142,14 @@ export class Worker {
     this.reception.reconfigure();
   }
 
-  beginSweeps(): void {
+  #beginSweeps(): void {
     this.#sweeper ??= setInterval(
-      () => this.options.transport.turn(() => this.#sweep()),
+      () => this.options.transport.turn(() => this.sweep()),
       sweepEveryMs,
     ).unref();
   }
 
-  #sweep(): void {
+  sweep(): void {
     if (this.#stopped) {
       return;
     }
@@ -232,7 +232,7 @@ export class Worker {
     this.#stopListening();
     const sinceMs = this.nowMs();
     while (this.clients.size + this.#relays.size > 0 && this.nowMs() - sinceMs < this.config.drainMs) {
-      this.options.transport.turn(() => this.#sweep());
+      this.options.transport.turn(() => this.sweep());
       await new Promise((resolve) => setTimeout(resolve, lookAgainMs));
     }
     await this.options.tracing?.tracer?.flush();

@@ -3,7 +3,9 @@ import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";
 import { factsIfTooLarge, fleetLimits } from "../src/facts/large-texts.ts";
 import { Advances, originOf } from "../src/fleet/advances.ts";
-import { placeRefusal } from "../src/fleet/destination.ts";
+import { Attention } from "../src/fleet/attention.ts";
+import { capacityOf, placeRefusal } from "../src/fleet/destination.ts";
+import { heaviest } from "../src/fleet/memory.ts";
 import { MeteredLink } from "../src/fleet/metered-link.ts";
 import { Rounds, Share } from "../src/fleet/shares.ts";
 import { deadLink } from "../src/transport/transport.ts";
@@ -75,6 +77,32 @@ test("the last places are for tenants that have few", async (t) => {
   t.same([admits(799, 799), admits(800, 800), admits(5, 999), admits(0, 1_000)], [true, false, true, false]);
 });
 
+test("few file descriptors lower the limits", async (t) => {
+  const wanted = { clients: 10_000, servers: 5_000 };
+  t.same(capacityOf(1_024, wanted), { clients: 236, servers: 236, sidecars: 236 });
+  t.match(capacityOf(500_000, wanted), wanted);
+});
+
+test("only the heaviest connections go", async (t) => {
+  const loads = [5, 60, 1, 50].map((bytes) => ({ bytes }));
+  t.same(
+    [116, 100, 10].map((most) => heaviest(loads, most).map(({ bytes }) => bytes)),
+    [[], [60], [50, 60]],
+  );
+});
+
+test("all sidecars are watched at first, and for a minute after requests were stuck", async (t) => {
+  const attention = new Attention();
+  const after = (sweeps: number, isBusy: boolean): boolean => {
+    for (let each = 0; each < sweeps; each++) {
+      attention.swept(isBusy, true);
+    }
+    return attention.watchesAll;
+  };
+  t.same([after(20, true), after(2, false)], [true, false], "a slow first login");
+  t.same([after(2, true), after(1, true), after(239, false), after(1, false)], [false, true, true, false]);
+});
+
 test("a fleet's parser gets shorter texts", async (t) => {
   const text = Buffer.from(`select ${"f(a), ".repeat(500)} 1`);
   t.ok(factsIfTooLarge(text, 0, text.length, fleetLimits));
@@ -88,7 +116,10 @@ function thread() {
   const tenant = (weight: number) => {
     const seen = { text: "", reads: true };
     const reads = (on: boolean) => () => Object.assign(seen, { reads: on });
-    const link = new MeteredLink({ share: new Share(rounds, () => weight), onBug() {} }, "client");
+    const link = new MeteredLink(
+      { share: new Share(rounds, () => weight), onBug() {}, received() {}, servers() {} },
+      "client",
+    );
     link.around({ ...deadLink, pause: reads(false), resume: reads(true) }).giveTo({
       data(bytes, start, end) {
         loop.ms += (end - start) / 10_000;

@@ -12,12 +12,12 @@ import {
   putTenantsSql,
   removeTenantSql,
 } from "@quorate/config/fleet-tables.ts";
-import { nodeId } from "@quorate/consensus/types.ts";
-import { leaderStatus } from "@quorate/lab/samples/statuses.ts";
+import { nodeId, term } from "@quorate/consensus/types.ts";
+import { followerStatus, leaderStatus } from "@quorate/lab/samples/statuses.ts";
 import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { playSidecar } from "@quorate/lab/sidecars/played.ts";
-import { cancelRequest } from "@quorate/wire/build.ts";
+import { cancelRequest, message } from "@quorate/wire/build.ts";
 import pg from "pg";
 import tap, { test } from "tap";
 import { ServerLogin } from "../src/backend/server-login.ts";
@@ -237,6 +237,97 @@ test("strangers wake only a few tenants, and a client from elsewhere waits for i
   t.equal(await answer, "red");
   t.equal((await Promise.all(strangers)).filter((text) => text.includes("too many databases")).length, 25);
   await until("they are let go", () => others.watchers.size === 0);
+});
+
+async function limit(fleet: object): Promise<void> {
+  gateways.configure({ ...config, fleet: { ...config.fleet, ...fleet } });
+  await (await connect("quorate", "home")).query("reload");
+}
+
+test("a tenant that fills the memory loses that connection, and no other", async (t) => {
+  const others = [await connect("red_db", "red"), await connect("blue_db", "blue")];
+  const prepare = async (count: number): Promise<void> => {
+    const client = await connect("red_db", "red");
+    const ended = once(client, "error").then(([error]) => Promise.reject(error));
+    for (let each = 0; each < count; each++) {
+      await Promise.race([
+        ended,
+        client.query({ name: `s${each}`, text: `select ${each} -- ${"x".repeat(20_000)}` }),
+      ]);
+    }
+    await client.end();
+  };
+  await t.resolves(prepare(200), "control");
+  await limit({ memoryBytes: 2 ** 20 });
+  await t.rejects(prepare(20_000), { code: "53200" });
+  const floods = {
+    "a long message": message(0x51, Buffer.alloc(4e6, " ")).subarray(0, -1),
+    "answers that it doesn't read": Buffer.alloc(20e6, message(0x53, Buffer.alloc(0))),
+  };
+  for (const [what, bytes] of Object.entries(floods)) {
+    const socket = new net.Socket();
+    await connect("red_db", "red", { stream: () => socket });
+    socket.pause().write(bytes);
+    await until(what, async () => (await (await http("metrics")).text()).includes("fleet_clients 2\n"));
+    socket.destroy();
+  }
+  t.same(await Promise.all(others.map(where)), ["red", "blue"]);
+});
+
+test("a tenant can't take the last server connections, and its waiters are served later", async (t) => {
+  await letGo(blue);
+  await limit({ allServers: 10 });
+  const all = await Promise.all(Array.from({ length: 12 }, () => connect("red_db", "red")));
+  let begun = 0;
+  const asked = all.map((each) => each.query("begin").then(() => begun++));
+  await until("its part", () => begun >= 8);
+  t.equal(await where(connect("blue_db", "blue")), "blue");
+  t.equal(begun, 8);
+  await Promise.all(all.map((each, at) => asked[at]?.then(() => each.query("commit"))));
+  await limit({});
+});
+
+test("only a quiet tenant's leader is watched, until it falls silent or sleeps", async (t) => {
+  const way = net.createServer((socket) => {
+    const server = net.connect(red.postgres.port, host).on("error", () => {});
+    socket.on("error", () => {}).on("close", () => server.destroy());
+    server.pipe(socket).on("data", (bytes) => isSilent || server.write(bytes));
+  });
+  let isSilent = false;
+  await once(way.listen(0, host).unref(), "listening");
+  const first = await playSidecar(leaderStatus("n1", { pgPort: (way.address() as net.AddressInfo).port }));
+  const second = await playSidecar(followerStatus("n2", "n1"));
+  t.teardown(() => Promise.all([first.stop(), second.stop()]));
+  const nodes = [first, second].map((each, at) => ({ id: nodeId(`n${at + 1}`), host, grpcPort: each.port }));
+  await put({ ...red.entry, nodes });
+  await caughtUp();
+  const quietClient = async (): Promise<pg.Client> => {
+    await until("it is closed", () => first.watchers.size + red.sidecar.watchers.size === 0);
+    const client = await connect("red_db", "red");
+    await until("one watch", () => first.watchers.size + second.watchers.size === 1);
+    return client;
+  };
+  const client = await quietClient();
+  isSilent = true;
+  const next = leaderStatus("n2", { pgPort: red.postgres.port, term: term(red.status.term + 1) });
+  second.report(next);
+  t.equal(await where(client), "red");
+  first.report(followerStatus("n1", "n2"));
+  await client.end();
+
+  const sleeper = await quietClient();
+  const asleep = { postgres: "stopped", state: null, sleep: "suspended" } as const;
+  first.report({ ...red.status, ...asleep });
+  second.report({ ...next, ...asleep });
+  await until("no servers", async () => (await (await http("metrics")).text()).includes("fleet_servers 0\n"));
+  const answer = where(sleeper);
+  await until("both are woken", () => first.orders.length > 0 && second.orders.length > 0);
+  second.report(next);
+  t.equal(await answer, "red");
+  await sleeper.end();
+  await letGo({ ...red, sidecar: second });
+  await put(red.entry);
+  await caughtUp();
 });
 
 test("clients follow a restart, each to its own tenant", async (t) => {

@@ -148,6 +148,8 @@ export type LeaseConnectionsRequest = {
   readonly wants: number;
   /** It has closed all and goes. */
   readonly ends: boolean;
+  /** It wants to renew seldom: a small share may last longer. */
+  readonly seldom?: boolean;
 };
 /** `budget`: of all gateways together. */
 export type LeasedConnections = {

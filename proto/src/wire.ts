@@ -369,6 +369,7 @@ export const codecs = {
         open: uint32,
         wants: uint32,
         ends: z.boolean(),
+        seldom: z.boolean(),
       }),
     ),
     reply: reply<t.LeasedConnections>(

@@ -307,3 +307,14 @@ t.test("idle connections stay open while nobody wants them", async (test) => {
   table = renew(table, { holder: "a", obeys: 40, open: 40, wants: 2 }, 80, 2_000);
   test.equal(table.holders.get("a")?.share, 2, "but not when somebody does");
 });
+
+t.test("a lease lasts longer only on request, and while half of the budget is left", async (test) => {
+  const lastsMs = (seldom: boolean, budget: number) =>
+    renew(
+      newLeaseTable(-leaseMs),
+      { holder: "a", obeys: 0, open: 2, wants: 3, seldom },
+      budget,
+      0,
+    ).holders.get("a")?.expiresAtMs;
+  test.same([lastsMs(true, 20), lastsMs(false, 20), lastsMs(true, 5)], [60_000, leaseMs, leaseMs]);
+});

@@ -22,6 +22,7 @@ import { Ledger, owed } from "./ledger.ts";
 import { OwnQueries } from "./own-queries.ts";
 import { Prepared } from "./prepared.ts";
 import type { Ended } from "./result.ts";
+import type { Scale } from "./scale.ts";
 import type { ServerLogin } from "./server-login.ts";
 import { handleNotification, handleStatus } from "./server-messages.ts";
 import { ServerSession } from "./server-session.ts";
@@ -423,6 +424,13 @@ export class Connection implements LinkOwner {
       each.fail(lost(reason));
     }
     holder?.serverLost(reason, this.#lastWords?.told);
+  }
+
+  weigh(scale: Scale): void {
+    scale.add(this.#link.queued, this.ledger.length);
+    this.statements.weigh(scale);
+    this.#frames.weigh(scale);
+    this.#ownQueries.weigh(scale);
   }
 }
 

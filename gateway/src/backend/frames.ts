@@ -2,9 +2,11 @@
  * The messages of a server as they come: framed, never decoded. Rows pass as ranges of the shared read buffer; only the
  * few messages that tell something about the session's state are given to the class that knows what they mean.
  */
+
 import { be, int32, maxMessageBytes } from "@quorate/wire/codec.ts";
 import type { Connection } from "./connection.ts";
 import { owed } from "./ledger.ts";
+import type { Scale } from "./scale.ts";
 import { handleMessage } from "./server-messages.ts";
 
 /** Messages that must be here as a whole before they are handled. */
@@ -249,6 +251,10 @@ export class Frames {
     }
     answers.forward(bytes, run, at);
     return at;
+  }
+
+  weigh(scale: Scale): void {
+    scale.add(this.#carry.length);
   }
 }
 

@@ -1,8 +1,10 @@
 /** The gateway's own queries on a server connection. Their callers get the answers, never the client. */
+
 import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readError, type WireError } from "@quorate/wire/errors.ts";
 import type { InternalResult } from "./holder.ts";
+import type { Scale } from "./scale.ts";
 
 type Done = (result: InternalResult) => void;
 
@@ -33,6 +35,15 @@ class OwnQuery {
   fail(error: WireError): void {
     this.#done({ error, rows: [] });
   }
+
+  weigh(scale: Scale): void {
+    for (const row of this.#rows) {
+      scale.add(
+        row.reduce((sum, value) => sum + (value?.length ?? 0), 0),
+        row.length + 1,
+      );
+    }
+  }
 }
 
 export class OwnQueries {
@@ -62,5 +73,9 @@ export class OwnQueries {
     const asked = this.#asked;
     this.#asked = [];
     return asked;
+  }
+
+  weigh(scale: Scale): void {
+    this.#asked[0]?.weigh(scale);
   }
 }

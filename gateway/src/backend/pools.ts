@@ -156,6 +156,7 @@ export class Pools implements PoolHost {
       return undefined;
     }
     const { config, options, tally } = this.#shared;
+    options.tenant?.watchAll();
     const { home: nearest } = config;
     const { leader, followers } = options.leaders.view;
     if (options.leaders.view.suspended === true) {
@@ -205,7 +206,10 @@ export class Pools implements PoolHost {
   }
 
   wake(): void {
-    const { leaders, wantMore, transport } = this.#shared.options;
+    const { leaders, wantMore, transport, tenant } = this.#shared.options;
+    if (leaders.view.leader === undefined || leaders.view.holding) {
+      tenant?.watchAll();
+    }
     if (leaders.view.suspended === true) {
       transport.began();
       wantMore(anyNode);
@@ -367,6 +371,9 @@ export class Pools implements PoolHost {
 
   mayConnect(wanting: Pool, node: string): boolean {
     this.#shared.options.transport.began(); // it may ask for a lease
+    if (this.#shared.options.tenant?.mayConnect() === false) {
+      return false;
+    }
     return this.room.take(wanting, node, this.#shared.config.pool.total);
   }
 

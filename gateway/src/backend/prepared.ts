@@ -1,4 +1,5 @@
 /** The shared statements that one server connection has, and what is known of them there. */
+import type { Scale } from "./scale.ts";
 import type { Statement } from "./statements.ts";
 
 const mostStatements = 500;
@@ -157,5 +158,11 @@ export class Prepared {
       this.#keep({ ...entry, types });
     }
     return types;
+  }
+
+  weigh(scale: Scale): void {
+    for (const some of [this.#here.keys(), this.#stale, this.#suspects, [this.#unnamed]]) {
+      scale.statements(some);
+    }
   }
 }

@@ -14,7 +14,7 @@ export type LeasesOptions = {
   readonly sidecars: () => ReadonlyMap<string, SidecarClient>;
   /** Limits have changed. There may be room for waiters, or too many connections may be open. */
   readonly changed: () => void;
-  /** For a gateway with many clusters: it leases only from nodes that it uses, and renews seldom. */
+  /** For a tenant: it leases only from nodes that it uses, and renews seldom. While all is well, its owner calls `tick`. */
   readonly frugal?: boolean;
   readonly isSuspended?: () => boolean;
   readonly log: Logger;
@@ -26,6 +26,8 @@ const idleTickMs = 1_000;
 const renewMs = 1_000;
 /** Without connections there is nothing to give back. A lease lasts 10 s. */
 const idleRenewMs = 4_000;
+/** The part of its time after which a tenant's lease is renewed. */
+const renewedAfter = 0.4;
 /** When clients wait, or when something has to be given back. */
 const hurryMs = 100;
 const answerMs = 1_500;
@@ -46,14 +48,13 @@ export function isDue(
   lease: Pick<Lease, "askedAtMs" | "asking">,
   use: { readonly wants: number; readonly open: number; readonly limit: number },
   nowMs: number,
-  frugal = false,
+  usualMs = use.wants + use.open === 0 ? idleRenewMs : renewMs,
 ): boolean {
   if (lease.asking) {
     return false;
   }
   const sinceMs = nowMs - lease.askedAtMs;
   const hurries = use.wants > use.limit || use.open > use.limit;
-  const usualMs = frugal || use.wants + use.open === 0 ? idleRenewMs : renewMs;
   return sinceMs >= (hurries ? hurryMs : usualMs);
 }
 
@@ -71,13 +72,15 @@ export class Leases {
   #plan(idle: boolean): void {
     clearTimeout(this.#ticker);
     this.#idle = idle;
-    this.#ticker = setTimeout(() => this.#tick(), idle ? idleTickMs : tickMs).unref();
+    if (!(idle && this.#options.frugal)) {
+      this.#ticker = setTimeout(() => this.tick(), idle ? idleTickMs : tickMs).unref();
+    }
   }
 
-  #tick(): void {
+  tick(): void {
     const { limits, sidecars, changed, frugal } = this.#options;
     const nowMs = sharedClockMs();
-    let idle = sidecars().size > 0 || this.#options.isSuspended?.() === true;
+    let idle = frugal === true || sidecars().size > 0 || this.#options.isSuspended?.() === true;
     for (const [node, client] of sidecars()) {
       const lease = this.#leaseOf(node);
       if (lease.share > 0 && lease.expiresAtMs <= nowMs) {
@@ -89,7 +92,9 @@ export class Leases {
         continue;
       }
       idle &&= Math.max(use.wants, use.open) <= (frugal ? use.limit : 0) && lease.share > 0;
-      if (isDue(lease, use, nowMs, frugal)) {
+      const lastsMs = lease.share === 0 ? 0 : lease.expiresAtMs - lease.askedAtMs;
+      const seldomMs = Math.max(renewMs, lastsMs * renewedAfter);
+      if (isDue(lease, use, nowMs, frugal ? seldomMs : undefined)) {
         void this.#ask(node, client, lease);
       }
     }
@@ -124,15 +129,17 @@ export class Leases {
   }
 
   async #ask(node: string, client: SidecarClient, lease: Lease): Promise<void> {
-    const { holder, limits, changed, log } = this.#options;
+    const { holder, limits, changed, log, frugal } = this.#options;
     lease.asking = true;
     const askedAtMs = sharedClockMs();
     lease.askedAtMs = askedAtMs;
     const wants = wishFor(limits.wants(node));
     const obeys = lease.expiresAtMs > askedAtMs ? lease.share : 0;
+    const open = limits.open(node);
+    const seldom = frugal === true && Math.max(wants, open) <= limits.unleased;
     try {
       const reply = await client.leaseConnections(
-        { holder, obeys, open: limits.open(node), wants, ends: false },
+        { holder, obeys, open, wants, ends: false, seldom },
         { deadlineMs: answerMs },
       );
       if (!reply.ok) {

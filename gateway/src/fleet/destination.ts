@@ -36,19 +36,34 @@ export function notFound(named: string | undefined, database: string, mapIsFresh
       );
 }
 
-type Places = { readonly used: number; readonly most: number };
+export type Places = { readonly used: number; readonly most: number };
+
+export const isScarce = ({ used, most }: Places): boolean => used >= most - most / 5;
 
 /** The last fifth of the gateway's places is for tenants that have few, so large ones can't lock the others out. */
+export function hasPlace(own: number, all: Places, tenants: number): boolean {
+  return !isScarce(all) || (all.used < all.most && own < all.most / 5 / (tenants + 1));
+}
+
+/** Logins, clients, server connections and sidecars each get nearly a quarter of the process's file descriptors. */
+export function capacityOf(
+  descriptors: number,
+  wanted: { readonly clients: number; readonly servers: number },
+) {
+  const part = Math.floor((0.75 * descriptors - ownDescriptors) / 3);
+  return { clients: Math.min(wanted.clients, part), servers: Math.min(wanted.servers, part), sidecars: part };
+}
+const ownDescriptors = 60;
+
 export function placeRefusal(own: Places, all: Places, tenants: number): WireError | undefined {
   if (own.used >= own.most) {
     return wireError("FATAL", "53300", `this tenant already has ${own.most} clients`, {
       hint: "Close some, or have the tenant's limit raised.",
     });
   }
-  const reserve = all.most / 5;
-  if (all.used >= all.most || (all.used >= all.most - reserve && own.used >= reserve / tenants)) {
+  if (!hasPlace(own.used, all, tenants)) {
     return wireError("FATAL", "53300", "the gateway has no place for more clients of this tenant", {
-      hint: "Raise limits.clients, or connect to another gateway.",
+      hint: "Raise limits.clients and the limit of open files, or connect to another gateway.",
     });
   }
   return undefined;

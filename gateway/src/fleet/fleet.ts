@@ -8,12 +8,16 @@ import type { FleetConfig } from "../config.ts";
 import type { ConfigFiles } from "../config-files.ts";
 import type { Clients } from "../session/clients.ts";
 import { type Parcel, type Pass, refuseParcel } from "../session/departures.ts";
+import { mostDescriptors } from "../session/reception.ts";
 import type { Worker } from "../worker.ts";
+import { capacityOf } from "./destination.ts";
 import { Lobby } from "./lobby.ts";
 import { OpenTenant, type TenantHost } from "./open-tenant.ts";
 import { Rounds } from "./shares.ts";
 
 const sweepEveryMs = 250;
+/** A sweep is done in parts, so that no client waits for all of it. */
+const slices = 10;
 /** How long a login with an unknown name waits for the map. */
 const catchUpMs = 3_000;
 const answerMs = 10_000;
@@ -25,6 +29,12 @@ export class Fleet implements TenantHost {
   readonly rounds: Rounds;
   readonly lobby = new Lobby(this);
   readonly #open = new Map<string, OpenTenant>();
+  readonly #slices = Array.from({ length: slices }, () => new Set<OpenTenant>());
+  readonly #descriptors = mostDescriptors();
+  readonly totals = { servers: 0, sidecars: 0, tooHeavy: 0 };
+  #opened = 0;
+  #sweeps = 0;
+  #isFrozen = false;
   #secrets: Pick<TenantHost, "key" | "credentials">;
   #sweeper: NodeJS.Timeout | undefined;
 
@@ -50,7 +60,7 @@ export class Fleet implements TenantHost {
   async start(): Promise<void> {
     await this.follower.start();
     const { transport } = this.home.options;
-    this.#sweeper = setInterval(() => transport.turn(() => this.#sweep()), sweepEveryMs).unref();
+    this.#sweeper = setInterval(() => transport.turn(() => this.#sweep()), sweepEveryMs / slices).unref();
   }
 
   /** One TLS context serves all tenants. */
@@ -101,9 +111,22 @@ export class Fleet implements TenantHost {
     });
   }
 
+  get capacity(): ReturnType<typeof capacityOf> {
+    const { clients } = this.home.config.limits;
+    return capacityOf(this.#descriptors, { clients, servers: this.settings.allServers });
+  }
+
+  hasRoomFor({ name, nodes }: Tenant): boolean {
+    return this.#open.has(name) || this.totals.sidecars + nodes.length <= this.capacity.sidecars;
+  }
+
   use(entry: Tenant): OpenTenant {
-    const tenant = this.#open.get(entry.name) ?? new OpenTenant(this, entry);
-    this.#open.set(entry.name, tenant);
+    let tenant = this.#open.get(entry.name);
+    if (tenant === undefined) {
+      tenant = new OpenTenant(this, entry);
+      this.#open.set(entry.name, tenant);
+      this.#slices[this.#opened++ % slices]?.add(tenant);
+    }
     return tenant;
   }
 
@@ -125,19 +148,28 @@ export class Fleet implements TenantHost {
   }
 
   #sweep(): void {
-    this.lobby.sweep();
+    const slice = this.#sweeps++ % slices;
+    if (slice === 0 && !this.#isFrozen) {
+      this.lobby.sweep();
+    }
     const nowMs = this.home.nowMs();
-    for (const [name, tenant] of this.#open) {
-      if (!tenant.sweep(nowMs)) {
-        void this.#close(name, "the tenant is idle");
+    for (const tenant of this.#slices[slice] ?? []) {
+      if (!tenant.sweep(nowMs) && !this.#isFrozen) {
+        void this.#close(tenant.entry.name, "the tenant is idle");
       }
     }
   }
 
   async #close(name: string, reason: string): Promise<void> {
     const tenant = this.#open.get(name);
+    if (tenant === undefined) {
+      return;
+    }
     this.#open.delete(name);
-    await tenant?.close(reason);
+    for (const slice of this.#slices) {
+      slice.delete(tenant);
+    }
+    await tenant.close(reason);
   }
 
   /** Where the client with this cancel key is. If two tenants have drawn the same key, it counts for neither. */
@@ -175,6 +207,7 @@ export class Fleet implements TenantHost {
       await last;
     }
     await Promise.all(leaving);
+    clearInterval(this.#sweeper);
   }
 
   async relay(): Promise<void> {
@@ -188,13 +221,14 @@ export class Fleet implements TenantHost {
   }
 
   async close(): Promise<void> {
+    clearInterval(this.#sweeper);
     await this.#freeze();
     await Promise.all([...this.#open.keys()].map((name) => this.#close(name, stopping)));
   }
 
   /** The ports are closed. From now on no tenant comes or goes. */
   #freeze(): Promise<void> {
-    clearInterval(this.#sweeper);
+    this.#isFrozen = true;
     this.home.options.transport.turn(() => this.home.reception.refuseLogins(stopping));
     return this.follower.close();
   }

@@ -18,6 +18,10 @@ const noAdvance = wireError("FATAL", "57P03", "too many databases were woken wit
   hint: "Try again in a minute. The gateway's limits are fleet.wakes and fleet.wakesPerAddress.",
 });
 
+const noRoom = wireError("FATAL", "53300", "the gateway has no place for another tenant", {
+  hint: "Raise its limit of open files, or connect to another gateway.",
+});
+
 export class Lobby {
   readonly advances = new Advances();
   readonly refused = { unknown: 0, wakes: 0, clients: 0 };
@@ -74,6 +78,11 @@ export class Lobby {
       guest.done(notFound(guest.named, guest.request.database, mapIsFresh));
       return true;
     }
+    if (!this.#fleet.hasRoomFor(found.tenant)) {
+      this.refused.clients++;
+      guest.done(noRoom);
+      return true;
+    }
     const nowMs = home.nowMs();
     const { name, id } = found.tenant;
     if (
@@ -114,7 +123,7 @@ export class Lobby {
     }
     const refusal = placeRefusal(
       { used: tenant.clients, most: tenant.entry.limits?.clients ?? settings.clients },
-      { used: clients, most: home.config.limits.clients },
+      { used: clients, most: this.#fleet.capacity.clients },
       open.size,
     );
     this.refused.clients += Number(refusal !== undefined);

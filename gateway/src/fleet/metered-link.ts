@@ -14,11 +14,18 @@ const pieceBytes = { client: 1024, server: 16 * 1024 };
 /** With so much waiting, the connection isn't read. */
 const mostKeptBytes = 16 * 1024;
 
-export type Meter = { readonly share: Share; readonly onBug: (error: unknown) => void };
+export type Meter = {
+  readonly share: Share;
+  onBug(error: unknown): void;
+  received(bytes: number): void;
+  /** A connection to a server begins or ends. */
+  servers(change: 1 | -1): void;
+};
 
 export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
   readonly #meter: Meter;
   readonly #pieceBytes: number;
+  #isOpenServer: boolean;
   #inner: Link = deadLink;
   #owner: (LinkOwner & { connected?(): void }) | undefined;
   readonly #kept: Buffer[] = [];
@@ -31,6 +38,7 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
   constructor(meter: Meter, side: keyof typeof pieceBytes) {
     this.#meter = meter;
     this.#pieceBytes = pieceBytes[side];
+    this.#isOpenServer = side === "server";
   }
 
   around(inner: Link): this {
@@ -50,6 +58,7 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
 
   data(bytes: Buffer, start: number, end: number): void {
     const { share } = this.#meter;
+    this.#meter.received(end - start);
     let at = start;
     while (at < end && this.#keptBytes === 0 && this.#wish === "data" && share.begin()) {
       const from = at;
@@ -70,6 +79,10 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
   }
 
   closed(reason: string): void {
+    if (this.#isOpenServer) {
+      this.#isOpenServer = false;
+      this.#meter.servers(-1);
+    }
     if (this.#keptBytes === 0) {
       this.#owner?.closed(reason);
     } else {
@@ -206,7 +219,9 @@ export function meteredTransport(inner: Transport, meter: Meter): Transport {
     connect(options, owner) {
       const link = new MeteredLink(meter, "server");
       link.giveTo(owner);
-      return link.around(inner.connect(options, link));
+      link.around(inner.connect(options, link));
+      meter.servers(1);
+      return link;
     },
     began: () => inner.began(),
     nowMs: () => inner.nowMs(),

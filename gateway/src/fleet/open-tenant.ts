@@ -1,4 +1,5 @@
 /** A tenant while this gateway uses it: a worker of its own without a port, a watch of its sidecars, and leases. */
+import { isDeepStrictEqual } from "node:util";
 import { type Tenant, tenantSecret } from "@quorate/config/fleet-map.ts";
 import { type Access, connectSidecar } from "@quorate/proto";
 import { budgetOf } from "../clusters.ts";
@@ -8,6 +9,9 @@ import { type Login, mockSecretOf } from "../session/login.ts";
 import { Worker } from "../worker.ts";
 import { Counters } from "../workers/counters.ts";
 import { advanceMs } from "./advances.ts";
+import { Attention } from "./attention.ts";
+import { hasPlace, isScarce, type Places } from "./destination.ts";
+import { keepWithin } from "./memory.ts";
 import { type Meter, meteredTransport } from "./metered-link.ts";
 import { type Rounds, Share } from "./shares.ts";
 
@@ -16,12 +20,18 @@ export type TenantHost = {
   readonly home: Worker;
   readonly settings: FleetConfig;
   readonly rounds: Rounds;
+  readonly open: { readonly size: number };
+  readonly capacity: { readonly servers: number };
+  /** Of all tenants: server connections, sidecars that may be watched, and connections ended for their memory. */
+  readonly totals: { servers: number; sidecars: number; tooHeavy: number };
   readonly key: string;
   readonly credentials: Access["credentials"];
 };
 
 /** Sidecars report changes at once. Positions and signs of life may be rare. */
-const pace = { intervalMs: 5_000, idleMs: 10_000, silenceMs: 8_000, pauseMs: 1_000, routesOnly: true };
+const pace = { intervalMs: 5_000, idleMs: 30_000, silenceMs: 8_000, pauseMs: 1_000, routesOnly: true };
+/** A byte that arrives takes at most about so many in memory. */
+const mostGrowth = 64;
 /** No startup packet can name it, so a tenant's roles get no console. */
 const noConsole = { database: "\0", users: [], viewers: [] };
 
@@ -33,6 +43,12 @@ export class OpenTenant {
   readonly #budget: ReturnType<typeof budgetOf>;
   readonly #logins = new Set<Login>();
   readonly #openedAtMs: number;
+  readonly #attention = new Attention();
+  #watches: "all" | "leader" | "none" = "all";
+  #servers = 0;
+  #unweighedBytes = 0;
+  /** Since the last sweep it may have done something. */
+  #stirs = true;
   #entry: Tenant;
   /** When it last had an authenticated client. */
   #usedAtMs = Number.NEGATIVE_INFINITY;
@@ -41,6 +57,7 @@ export class OpenTenant {
     this.#host = host;
     this.#entry = entry;
     this.#openedAtMs = host.home.nowMs();
+    host.totals.sidecars += entry.nodes.length;
     const { shared } = host.home;
     // A worker closes its tracer, and a tenant's clients must not fill the fleet's collector.
     const { tracing: _, ...options } = host.home.options;
@@ -61,16 +78,31 @@ export class OpenTenant {
       connect: (address) => connectSidecar(address, access),
     });
     const changed = () => options.transport.turn(() => this.worker.limitsChanged());
-    this.#budget = budgetOf(config, this.#leaders, log, changed);
+    this.#budget = budgetOf(config, this.#leaders, log, changed, true);
     this.meter = {
       share: new Share(host.rounds, () => this.#entry.limits?.weight ?? 1),
       onBug: (error) => log.error({ error }, "a bug in a session: its connection was closed"),
+      received: (bytes) => {
+        this.#unweighedBytes += bytes;
+        this.#stirs = true;
+      },
+      servers: (change) => {
+        this.#servers += change;
+        host.totals.servers += change;
+      },
     };
     this.worker = new Worker({
       ...options,
       config,
       log,
-      tenant: { tally: shared.tally },
+      tenant: {
+        tally: shared.tally,
+        watchAll: () => {
+          this.#attention.needsAll();
+          this.#watchAll();
+        },
+        mayConnect: () => hasPlace(this.#servers, this.#allServers, host.open.size),
+      },
       transport: meteredTransport(options.transport, this.meter),
       leaders: this.#leaders,
       limits: this.#budget.limits,
@@ -80,7 +112,6 @@ export class OpenTenant {
       mockSecret: mockSecretOf(token()),
       forwardCancel: (_, done) => done(),
     });
-    this.worker.beginSweeps();
   }
 
   #config(): Config {
@@ -99,15 +130,23 @@ export class OpenTenant {
 
   /** Its entry or the gateway's configuration has changed. */
   follow(entry: Tenant): void {
+    if (this.#watches === "none") {
+      return;
+    }
+    if (!isDeepStrictEqual(entry.nodes, this.#entry.nodes)) {
+      this.#host.totals.sidecars += entry.nodes.length - this.#entry.nodes.length;
+      this.#watches = "all";
+      this.#leaders.follow(entry.nodes);
+    }
     this.#entry = entry;
     const config = this.#config();
-    this.#leaders.follow(entry.nodes);
     this.worker.reconfigure(config);
     this.#budget.reconfigure(config);
   }
 
   expect(login: Login): void {
     this.#logins.add(login);
+    this.#stirs = true;
   }
 
   used(nowMs: number): void {
@@ -124,8 +163,73 @@ export class OpenTenant {
     return !this.#isInUse(nowMs) || suspended === true || (leader === undefined && this.clients === 0);
   }
 
+  get #allServers(): Places {
+    return { used: this.#host.totals.servers, most: this.#host.capacity.servers };
+  }
+
+  #watchAll(): void {
+    if (this.#watches === "leader") {
+      this.#watches = "all";
+      this.worker.options.transport.began();
+      this.#leaders.follow(this.#entry.nodes);
+    }
+  }
+
+  #chooseWatches(): void {
+    if (this.#attention.watchesAll) {
+      this.#watchAll();
+    } else if (this.#watches === "all" && !this.#leaders.view.holding) {
+      const leader = this.#entry.nodes.find((each) => this.#leaders.hearsLeaderAt(each));
+      if (leader !== undefined) {
+        this.#watches = "leader";
+        this.#leaders.follow([leader]);
+      }
+    }
+  }
+
+  #isBusy(): boolean {
+    for (const { waitingCount, servers, idle } of this.worker.pools.values()) {
+      if (waitingCount > 0 || servers.size > idle.length) {
+        return true;
+      }
+    }
+    return this.worker.clients.tunnels.size > 0;
+  }
+
+  /** While the gateway lacks places, idle connections end. Busy ones end too, if the tenant has more than most. */
+  #yieldServers(): void {
+    const all = this.#allServers;
+    for (const pool of isScarce(all) ? this.worker.pools.values() : []) {
+      if (!pool.giveUpIdle() && pool.servers.size > Math.max(1, all.most / this.#host.open.size)) {
+        pool.giveUp(1);
+      }
+    }
+  }
+
+  #weigh(): void {
+    const { settings, totals } = this.#host;
+    if (this.#unweighedBytes * mostGrowth >= settings.memoryBytes) {
+      this.#unweighedBytes = 0;
+      totals.tooHeavy += keepWithin(this.worker, settings.memoryBytes);
+    }
+  }
+
   /** False: it can be closed. */
   sweep(nowMs: number): boolean {
+    this.#stirs = (this.#stirs || this.#attention.sweepsAtRest) && this.#isBusy();
+    this.#attention.swept(this.#stirs, this.#leaders.view.leader !== undefined);
+    this.#chooseWatches();
+    this.#weigh();
+    if (!this.#stirs && !this.#attention.sweepsAtRest) {
+      return this.clients > 0 || this.#isWanted(nowMs);
+    }
+    this.worker.sweep();
+    this.#budget.tick();
+    this.#yieldServers();
+    return this.#isWanted(nowMs);
+  }
+
+  #isWanted(nowMs: number): boolean {
     for (const login of this.#logins) {
       if (login.over) {
         this.#logins.delete(login);
@@ -139,6 +243,7 @@ export class OpenTenant {
   }
 
   async close(reason: string): Promise<void> {
+    this.#host.totals.sidecars -= this.#entry.nodes.length;
     this.worker.options.transport.turn(() => {
       for (const login of this.#logins) {
         login.refuse(reason);
@@ -151,6 +256,7 @@ export class OpenTenant {
 
   /** Ends its leases and its watch. */
   async letGo(): Promise<void> {
+    this.#watches = "none";
     await this.#budget.close();
     this.#leaders.close();
   }

@@ -9,7 +9,7 @@ const waitingOf = ({ worker }: OpenTenant): number =>
   [...worker.pools.values()].reduce((sum, pool) => sum + pool.waitingCount, 0);
 const leaderOf = ({ worker }: OpenTenant): string | null => worker.options.leaders.view.leader?.node ?? null;
 
-export function fleetMetrics({ follower, open, lobby, rounds, clients }: Fleet): string {
+export function fleetMetrics({ follower, open, lobby, rounds, clients, totals }: Fleet): string {
   const sum = (of: (tenant: OpenTenant) => number) =>
     [...open.values()].reduce((all, each) => all + of(each), 0);
   const rows: [string, string, number][] = [
@@ -22,7 +22,7 @@ export function fleetMetrics({ follower, open, lobby, rounds, clients }: Fleet):
       sum((each) => Number(leaderOf(each) === null && waitingOf(each) > 0)),
     ],
     ["clients", "Clients of all tenants.", clients],
-    ["servers", "Server connections of all tenants.", sum(serversOf)],
+    ["servers", "Server connections of all tenants.", totals.servers],
     ["waiting", "Requests that wait for a server connection.", sum(waitingOf)],
     [
       "unproved_wakes",
@@ -31,6 +31,7 @@ export function fleetMetrics({ follower, open, lobby, rounds, clients }: Fleet):
     ],
     ["held_logins", "Logins that wait because of these.", lobby.waiting],
     ["rounds_total", "Rounds in which busy tenants took turns.", rounds.count],
+    ["too_heavy_total", "Connections ended because of fleet.memoryBytes.", totals.tooHeavy],
     ["refused_unknown_total", "Logins with a name that isn't in the map.", lobby.refused.unknown],
     ["refused_wakes_total", "Logins that were held for too long.", lobby.refused.wakes],
     ["refused_clients_total", "Logins beyond a limit of clients.", lobby.refused.clients],

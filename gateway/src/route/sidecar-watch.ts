@@ -35,6 +35,8 @@ export class SidecarWatch implements LeaderSource {
   readonly #upgrade: Config["upgrade"];
   readonly #manner: typeof usualManner;
   #toldAtMs = 0;
+  /** A sidecar that answers only now is asked too. */
+  #wakesUntilMs = 0;
 
   constructor(
     addresses: readonly SidecarAddress[],
@@ -94,6 +96,9 @@ export class SidecarWatch implements LeaderSource {
           }
           this.#speaksFor(watched, status.node);
           this.#change(statusSeen(this.#table, status, performance.now()));
+          if (performance.now() < this.#wakesUntilMs) {
+            this.#askToWake();
+          }
         },
         end: () => {
           if (signal.aborted) {
@@ -133,11 +138,22 @@ export class SidecarWatch implements LeaderSource {
     }
   }
 
+  /** Whether the leader's sidecar is at this address, and answers. */
+  hearsLeaderAt({ host, grpcPort }: SidecarAddress): boolean {
+    const node = this.#watched.get(`${host}:${grpcPort}`)?.node ?? "";
+    return node === this.#view.leader?.node && this.#table.entries.get(node)?.lost === false;
+  }
+
   #sleepOf(node: string | undefined): string | undefined {
     return this.#table.entries.get(node ?? "")?.status.sleep;
   }
 
   wake(): void {
+    this.#wakesUntilMs = performance.now() + usualManner.pauseMs;
+    this.#askToWake();
+  }
+
+  #askToWake(): void {
     const { silenceMs, pauseMs } = usualManner;
     for (const watched of this.#watched.values()) {
       const sleep = this.#sleepOf(watched.node);

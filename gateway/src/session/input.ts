@@ -3,6 +3,7 @@
 import { giveBuffer } from "@quorate/wire/buffer.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import type { Connection } from "../backend/connection.ts";
+import type { Scale } from "../backend/scale.ts";
 import { queueHighBytes } from "../transport/transport.ts";
 import { Inbox } from "./inbox.ts";
 import { consume } from "./requests.ts";
@@ -147,5 +148,9 @@ export class Input {
     this.#left = this.#inbox.dropFirst();
     this.#goesTo = undefined;
     return true;
+  }
+
+  weigh(scale: Scale): void {
+    scale.add(this.#inbox.length);
   }
 }

@@ -316,7 +316,7 @@ export class Reception implements LoginHost {
 }
 
 /** As many descriptors as the process may have, with all its workers. */
-function mostDescriptors(): number {
+export function mostDescriptors(): number {
   try {
     const [, most] = /^Max open files +(\d+)/m.exec(readFileSync("/proc/self/limits", "utf8")) ?? [];
     return Number(most ?? Number.POSITIVE_INFINITY);

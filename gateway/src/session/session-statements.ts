@@ -1,4 +1,5 @@
 /** The prepared statements that a client has named, and what it was told about them. */
+import type { Scale } from "../backend/scale.ts";
 import type { Statement } from "../backend/statements.ts";
 import type { TypeIds } from "../imports/crossing.ts";
 
@@ -72,6 +73,12 @@ export class SessionStatements {
     this.#typeIds = this.#typeIds === undefined ? typeIds : undefined;
     this.#told = undefined;
   }
+
+  weigh(scale: Scale): void {
+    scale.named(this.#named);
+    scale.statements([this.#unnamed]);
+    this.#told?.weigh(scale);
+  }
 }
 
 /** The shapes of rows, and types of parameters, that the client was told of. */
@@ -122,6 +129,11 @@ export class Told {
       this.#types?.set(made, types);
     }
     this.forget(old);
+  }
+
+  weigh(scale: Scale): void {
+    scale.statements(this.#rows?.keys());
+    scale.statements(this.#types?.keys());
   }
 }
 

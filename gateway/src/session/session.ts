@@ -2,6 +2,7 @@
 
 import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
+import type { Scale } from "../backend/scale.ts";
 import type { SessionTrace } from "../tracing/session-trace.ts";
 import { deadLink, type Link, type LinkOwner } from "../transport/transport.ts";
 import { Activity } from "./activity.ts";
@@ -183,5 +184,13 @@ export class Session implements LinkOwner {
     this.#link = deadLink;
     this.input.clear();
     this.branch.clientLeft(kind === "waiting" || kind === "greeting");
+  }
+
+  weigh(scale: Scale): void {
+    scale.add(this.#link.queued);
+    scale.add(2 * this.branch.settings.key.length);
+    this.input.weigh(scale);
+    this.statements.weigh(scale);
+    this.#transaction?.weigh(scale);
   }
 }

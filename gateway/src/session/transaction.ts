@@ -1,4 +1,5 @@
 /** What is known of a client's transaction: from its first statement to the ReadyForQuery outside of it. */
+import type { Scale } from "../backend/scale.ts";
 import type { Statement } from "../backend/statements.ts";
 import type { Effect, StatementFacts } from "../facts/statement-facts.ts";
 import { PendingSettings } from "./pending-settings.ts";
@@ -113,5 +114,13 @@ export class Transaction {
     this.#pending = undefined;
     this.#resets = undefined;
     return changes;
+  }
+
+  weigh(scale: Scale): void {
+    scale.named(this.#portals);
+    scale.statements([this.#unnamedPortal]);
+    for (const change of this.changes) {
+      scale.add(change === "reset-all" ? 0 : change.name.length + (change.value?.length ?? 0), 1);
+    }
   }
 }

@@ -4,6 +4,7 @@ import {
   type SidecarServerOptions,
   type Subscription,
   startSidecarServer,
+  suspendedRestMs,
 } from "@quorate/proto";
 
 export type PlayedSidecar = {
@@ -35,16 +36,20 @@ export async function playSidecar(
         return no();
       },
       getStatus: async () => status,
-      async leaseConnections({ holder, wants, ends }) {
+      async leaseConnections({ holder, wants, ends, seldom }) {
         holders[ends ? "delete" : "add"](holder);
-        return { ok: true, share: wants, expiresMs: 10_000, budget: 100 };
+        return { ok: true, share: wants, expiresMs: seldom ? 60_000 : 10_000, budget: 100 };
       },
-      watch({ intervalMs }, watcher) {
+      watch({ intervalMs, idleMs = 0 }, watcher) {
         watchers.add(watcher);
         watcher.send(status);
-        const timer = setInterval(() => watcher.send(status), intervalMs).unref();
+        const rest = (): void => {
+          watcher.send({ ...status, restsMs: idleMs });
+          timer = setTimeout(rest, Math.max(intervalMs, idleMs)).unref();
+        };
+        let timer = setTimeout(rest, intervalMs).unref();
         watcher.signal.addEventListener("abort", () => {
-          clearInterval(timer);
+          clearTimeout(timer);
           watchers.delete(watcher);
         });
       },
@@ -53,7 +58,7 @@ export async function playSidecar(
   const report = (next: NodeStatus): void => {
     status = next;
     for (const watcher of watchers) {
-      watcher.send(next);
+      watcher.send({ ...next, restsMs: suspendedRestMs });
     }
   };
   return { ...server, watchers, holders, orders, report };

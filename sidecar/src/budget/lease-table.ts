@@ -18,6 +18,11 @@ import { fairShares } from "./shares.ts";
  * A share is valid for this time from its last renewal. For the gateway it counts from the request, which is earlier.
  */
 export const leaseMs = 10_000;
+/**
+ * A fleet's gateway has a thousand leases, and its small ones last this many times longer. A restarted sidecar may
+ * forget one too early. So a gateway asks for that only while it needs no more than it may have without a lease.
+ */
+const seldomFactor = 6;
 /** More than any cluster has. Further gateways get nothing. */
 const mostHolders = 1_000;
 
@@ -32,6 +37,7 @@ export type Renewal = {
   readonly open: number;
   /** How many it could use. */
   readonly wants: number;
+  readonly seldom?: boolean;
 };
 
 /** What is worth keeping of a holder. */
@@ -82,12 +88,15 @@ export function renew(table: LeaseTable, renewal: Renewal, budget: number, nowMs
   const kept = keptForNewcomers(budget);
   const most = nowMs < table.learningUntilMs ? obeys : Math.max(Math.min(free, kept), free - kept);
   const share = Math.min(fair, free, most);
+  const held = Math.max(obeys, open, share);
+  // Others may have to wait for its end, so half of the budget must be left.
+  const isLong = renewal.seldom === true && share >= wants && free - held >= budget / 2;
   holders.set(holder, {
     wants,
     open,
     share,
-    held: Math.max(obeys, open, share),
-    expiresAtMs: nowMs + table.leaseMs,
+    held,
+    expiresAtMs: nowMs + table.leaseMs * (isLong ? seldomFactor : 1),
   });
   return { ...table, holders };
 }

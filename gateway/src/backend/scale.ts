@@ -1,0 +1,38 @@
+/** Estimates the memory that connections keep. A shared statement counts for the first one that has it. */
+import type { Statement } from "./statements.ts";
+
+const statementBytes = 600;
+const entryBytes = 64;
+
+export class Scale {
+  readonly #seen = new Set<Statement>();
+  #bytes = 0;
+
+  add(bytes: number, entries = 0): void {
+    this.#bytes += bytes + entries * entryBytes;
+  }
+
+  statements(all: Iterable<Statement | undefined> = []): void {
+    for (const statement of all) {
+      this.add(0, 1);
+      if (statement !== undefined && !this.#seen.has(statement)) {
+        this.#seen.add(statement);
+        this.add(statementBytes + statement.body.length + statement.key.length);
+      }
+    }
+  }
+
+  named(all: ReadonlyMap<string, Statement> | undefined): void {
+    this.statements(all?.values());
+    for (const name of all?.keys() ?? []) {
+      this.add(name.length);
+    }
+  }
+
+  /** What was added since the last time. */
+  take(): number {
+    const bytes = this.#bytes;
+    this.#bytes = 0;
+    return bytes;
+  }
+}

@@ -1,0 +1,56 @@
+/** A tenant that keeps too much in the gateway's memory loses its heaviest connections. */
+import { wireError } from "@quorate/wire/errors.ts";
+import { Scale } from "../backend/scale.ts";
+import type { Worker } from "../worker.ts";
+
+type Load = { readonly bytes: number; end(): void };
+
+/** The fewest that must go. Pure. */
+export function heaviest<T extends Pick<Load, "bytes">>(loads: readonly T[], mostBytes: number): T[] {
+  let sum = 0;
+  return loads
+    .toSorted((a, b) => a.bytes - b.bytes)
+    .filter(({ bytes }) => {
+      sum += bytes;
+      return sum > mostBytes;
+    });
+}
+
+/** Returns how many connections it has ended. */
+export function keepWithin({ clients, pools, shared }: Worker, mostBytes: number): number {
+  const reason = `this tenant's connections need more than ${mostBytes} bytes of the gateway's memory`;
+  const hint =
+    "Prepare fewer statements, send shorter ones, read all answers, or have fleet.memoryBytes raised.";
+  const scale = new Scale();
+  const loads: Load[] = [];
+  for (const session of clients.values()) {
+    session.weigh(scale);
+    const end = (): void => {
+      const { link, branch } = session;
+      // A client that doesn't read would keep its queue, and no error can follow a part of an answer.
+      if (link.queued > 0 || branch.server?.inMessage === true) {
+        link.destroy();
+      } else {
+        session.fatal(wireError("FATAL", "53200", reason, { hint }));
+      }
+      if (branch.server !== undefined) {
+        clients.cancelAndClose(branch.server, reason);
+      }
+    };
+    loads.push({ bytes: scale.take(), end });
+  }
+  for (const pool of pools.values()) {
+    for (const server of pool.servers) {
+      server.weigh(scale);
+      loads.push({ bytes: scale.take(), end: () => clients.cancelAndClose(server, reason) });
+    }
+  }
+  const ending = heaviest(loads, mostBytes);
+  for (const { end } of ending) {
+    end();
+  }
+  if (ending.length > 0) {
+    shared.log("warn", "fleet.memoryBytes is exceeded: connections were ended", { count: ending.length });
+  }
+  return ending.length;
+}
