@@ -150,6 +150,8 @@ export const operations = {
   putSleep: [sleepWishSchema, nothing],
   /** Of this node's Postgres. `busy`: what keeps the node awake, besides sessions. */
   use: [nothing, z.object({ idleMs: z.number(), sessions: texts, busy: texts })],
+  /** From a leader that is about to suspend the cluster: every member and the archive have all WAL. */
+  shedWal: [nothing, nothing],
 
   ...inPlaceOperations,
 
@@ -196,6 +198,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "refreshRecord",
   "lacksSlot",
   "use",
+  "shedWal",
   // These need the secret id that an operator has given to the nodes.
   "inPlacePhase",
   "inPlaceRead",

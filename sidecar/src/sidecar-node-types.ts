@@ -2,6 +2,7 @@
 
 import type { Logger, PostgresOwner } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeAnswer, NodeRequest } from "@quorate/consensus";
 import type { BackupService } from "./backup/backup-service.ts";
@@ -58,7 +59,10 @@ export type Pending = SubmitOptions &
   };
 
 /** Settings and programs of Postgres are read at each start of it, so a restart is enough after a change. */
-export function freshConfig({ config, reload, settings, logger }: SidecarNodeOptions): SidecarConfig {
+export function freshConfig(
+  { config, reload, settings, logger }: SidecarNodeOptions,
+  forNow: Settings = {},
+): SidecarConfig {
   let own = config.postgres;
   try {
     own = reload?.().postgres ?? own;
@@ -68,7 +72,7 @@ export function freshConfig({ config, reload, settings, logger }: SidecarNodeOpt
   const postgres = {
     ...config.postgres,
     binDir: own.binDir,
-    settings: { ...own.settings, ...settings?.current, ...own.overrides },
+    settings: { ...own.settings, ...settings?.current, ...own.overrides, ...forNow },
   };
   return { ...config, postgres };
 }

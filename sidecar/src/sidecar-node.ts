@@ -92,7 +92,7 @@ export class SidecarNode {
       changed: () => this.watchers.publish(),
       logger,
     });
-    const fresh = (): SidecarConfig => freshConfig(options);
+    const fresh = (): SidecarConfig => freshConfig(options, this.sleep.settings);
     this.data = new DataDirectory(config, paths, owner, stores.lives, fresh);
     const hasData = (): boolean => this.data.exists();
     this.watchers = new Watchers(() => this.status());

@@ -1,6 +1,7 @@
 /** Suspends and wakes one node. consensus/src/sleep.ts says when that is allowed. */
 
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { noTerm, sleepOf, suspendProblem, type Term, woken } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { nextWorkMs } from "../backup/backup-schedule.ts";
@@ -11,6 +12,7 @@ import type { SidecarNode } from "../sidecar-node.ts";
 /** Only a running Postgres shows that its data still works. */
 const longestSleepMs = 24 * 3_600_000;
 const lookMs = 30_000;
+const shedMs = 10_000;
 
 export type NodeSleepOptions = {
   readonly dataDirectory: string;
@@ -23,6 +25,7 @@ export class NodeSleep {
   readonly #listeners: ((isSuspended: boolean) => void)[] = [];
   #drain: AbortController | undefined;
   #timer: NodeJS.Timeout | undefined;
+  #shedding: NodeJS.Timeout | undefined;
 
   constructor(node: SidecarNode, options: NodeSleepOptions) {
     this.#node = node;
@@ -43,6 +46,26 @@ export class NodeSleep {
 
   get isSuspended(): boolean {
     return this.phase === "suspended";
+  }
+
+  get settings(): Settings {
+    return this.#shedding === undefined ? {} : { wal_keep_size: 0, wal_recycle: false };
+  }
+
+  /** If Postgres stops within seconds, its last checkpoint removes the WAL that it kept for other nodes. */
+  shedWal(): Promise<void> {
+    this.#shedNoMore();
+    this.#shedding = setTimeout(() => {
+      this.#shedNoMore();
+      const { logger } = this.#node;
+      this.#node.loadSettings().catch((error) => logger.error({ err: error }, "could not load the settings"));
+    }, shedMs).unref();
+    return this.#node.loadSettings();
+  }
+
+  #shedNoMore(): void {
+    clearTimeout(this.#shedding);
+    this.#shedding = undefined;
   }
 
   /** For what rests with the node. The listener also hears the present state. */
@@ -137,6 +160,7 @@ export class NodeSleep {
   }
 
   end(): void {
+    this.#shedNoMore();
     clearInterval(this.#timer);
     this.#timer = undefined;
   }

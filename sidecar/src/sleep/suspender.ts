@@ -62,7 +62,8 @@ export class Suspender {
     this.#options = options;
   }
 
-  readonly handlers: Pick<OperationHandlers, "suspend" | "putSleep" | "use"> = {
+  readonly handlers: Pick<OperationHandlers, "suspend" | "putSleep" | "use" | "shedWal"> = {
+    shedWal: () => this.#options.node.sleep.shedWal().then(() => ({})),
     use: () => this.#use(),
     putSleep: async (wish) => {
       const forbidden = this.#options.forbidden();
@@ -228,17 +229,20 @@ export class Suspender {
     const { node, questions } = this.#options;
     const checkedAtMs = Date.now();
     const held = await this.#quiesce(status, true, signal);
+    let endLsn: bigint | undefined;
     const caughtUp = async (): Promise<string[]> => {
       await node.supervisor.refresh(askMs);
-      return held.kind === "done" ? laggards(node.status(), held.lsn ?? 0n) : [];
+      endLsn ??= node.status().flushedLsn ?? 0n;
+      return laggards(node.status(), endLsn);
     };
     const sessions = async () => (await this.#uses()).flatMap((each) => each.sessions);
     const steps = [
       async () => (held.kind === "done" ? [] : ["a transaction doesn't end", ...(await sessions())]),
       () => untilNone(sessions, sessionsMs, signal),
       () => questions.losses(signal),
-      () => untilNone(caughtUp, sessionsMs, signal),
       () => this.#archive(signal),
+      () => untilNone(caughtUp, sessionsMs, signal),
+      () => this.#shedWal(manner),
       async () => (node.status().quiesced ? [] : ["the leader no longer holds new transactions"]),
     ];
     for (const step of steps) {
@@ -255,12 +259,22 @@ export class Suspender {
     return problem === null ? [] : [problem];
   }
 
+  /** Also without an archive: each wake copies the open segment, and Postgres removes only closed ones. */
   async #archive(signal: AbortSignal): Promise<string[]> {
     const { config, questions } = this.#options;
-    if (config.backup === undefined) {
-      return [];
-    }
     await questions.closeSegment();
-    return await untilNone(() => questions.unarchived(), archiveMs, signal);
+    return config.backup === undefined
+      ? []
+      : await untilNone(() => questions.unarchived(), archiveMs, signal);
+  }
+
+  /** After a forced suspension, a member or the archive may still need it. A failure only costs disk space. */
+  async #shedWal(manner: Manner): Promise<string[]> {
+    const { node, keeper } = this.#options;
+    if (manner !== "forced") {
+      const others = keeper.peers.map((address) => manage(address, "shedWal", {}, sessionsMs));
+      await Promise.allSettled([node.sleep.shedWal(), ...others]);
+    }
+    return [];
   }
 }
