@@ -15,8 +15,9 @@ import type { Test } from "tap";
 export const main = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
 export const hosts = ["h1", "h2", "h3"].slice(0, Number(process.env["QUORATE_HOSTS"] ?? 3));
 
-export function testFleet(test: Test) {
-  const dir = mkdtempSync(path.join(tmpdir(), "qf-"));
+/** `kept`: the directory of a fleet that outlives the test. */
+export function testFleet(test: Test, kept?: string) {
+  const dir = kept ?? mkdtempSync(path.join(tmpdir(), "qf-"));
   chmodSync(dir, 0o755);
   const net = `127.${randomInt(100, 250)}.${randomInt(250)}`;
   /** `words` are split at spaces, `more` are not. */
@@ -30,7 +31,7 @@ export function testFleet(test: Test) {
   // Not a teardown, with which tap would end the file at its first pause.
   const end = async (): Promise<void> => {
     await run("fleet down");
-    if (test.passing() && process.env["QUORATE_KEEP"] === undefined) {
+    if (test.passing() && kept === undefined && process.env["QUORATE_KEEP"] === undefined) {
       rmSync(dir, { recursive: true, force: true });
     }
   };
@@ -47,11 +48,16 @@ export function testFleet(test: Test) {
   };
 }
 
-/** On a new connection, through a gateway. */
-export async function query({ url }: Pick<Described, "url">, sql: string): Promise<unknown[]> {
+/** Of a gateway; not connected yet. */
+export function clientOf({ url }: Pick<Described, "url">): pg.Client {
   const { hostname: host, searchParams } = new URL(url);
   const ssl = { ca: readFileSync(searchParams.get("sslrootcert") ?? ""), host };
-  const client = new pg.Client({ connectionString: url.split("?")[0], ssl }).on("error", () => undefined);
+  return new pg.Client({ connectionString: url.split("?")[0], ssl }).on("error", () => undefined);
+}
+
+/** On a new connection. */
+export async function query(tenant: Pick<Described, "url">, sql: string): Promise<unknown[]> {
+  const client = clientOf(tenant);
   try {
     await client.connect();
     return [await client.query({ text: sql, rowMode: "array" })].flat().flatMap(({ rows }) => rows.flat());
