@@ -183,6 +183,7 @@ export class OpenTenant {
       if (leader !== undefined) {
         this.#watches = "leader";
         this.#leaders.follow([leader]);
+        this.worker.pools.ofGateway().giveUpIdle(); // only a further login needs it
       }
     }
   }
