@@ -61,6 +61,9 @@ export class Faults {
       case "wake":
         machines.get(action.node)?.wake();
         return;
+      case "setBackAsleep":
+        this.#setBackAsleep(action.node);
+        return;
       case "killPostgres":
         machines.get(action.node)?.crashPostgres();
         return;
@@ -271,6 +274,25 @@ export class Faults {
     const leaders = [...this.#world.machines.values()].flatMap(({ postgres }) => postgres?.leading ?? []);
     const seen = leaders.every(({ speakers }) => speakers.acknowledgedBy(machine?.life ?? "") > held);
     if (machine?.postgres?.leading === null && leaders.length > 0 && seen) {
+      machine.setBack();
+    }
+  }
+
+  /** Only after a suspension that needed no force: every node has all commits. And only one disk. */
+  #setBackAsleep(node: NodeId): void {
+    const { machines, checker } = this.#world;
+    const machine = machines.get(node);
+    if (machine === undefined || machine.snapshot?.incarnation !== machine.view().incarnation) {
+      return;
+    }
+    const all = [...machines.values()];
+    const last = checker.committed.length - 1;
+    const hasAll = ({ disk }: Machine): boolean =>
+      disk !== null && disk.flushed > last && disk.records[last] === checker.committed[last];
+    const sleeps = ({ sleep, postgres, promisedTerm }: Machine): boolean =>
+      sleep === "suspended" && postgres === null && promisedTerm === machine.promisedTerm;
+    if (all.every(sleeps) && all.every(hasAll) && this.#mayBeLost(machine)) {
+      this.#world.note(`the disk of ${node} is set back in its sleep`);
       machine.setBack();
     }
   }

@@ -441,5 +441,12 @@ export const mutations: readonly Mutation[] = [
       "repairs: hasStopped ?",
       "repairs: hasStopped === null ?",
     ),
+    one(
+      "sleeps-with-a-laggard",
+      "a cluster is suspended although a member lacks commits, and then another disk is set back",
+      "sim/src/faults.ts",
+      "all.every(hasAll) &&",
+      "all.some(hasAll) &&",
+    ),
   ].map((mutation) => ({ ...mutation, fromSeed: 2_000_000_000 })),
 ];

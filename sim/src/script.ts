@@ -9,6 +9,8 @@ export type Action =
   /** The node that leads at that moment, whatever goes on. */
   | { readonly kind: "suspend" }
   | { readonly kind: "wake"; readonly node: NodeId }
+  /** Like `setBack`, if the cluster is suspended. */
+  | { readonly kind: "setBackAsleep"; readonly node: NodeId }
   | { readonly kind: "killPostgres"; readonly node: NodeId }
   | { readonly kind: "killSidecar"; readonly node: NodeId; readonly downMs: number }
   | { readonly kind: "killBoth"; readonly node: NodeId; readonly downMs: number }
