@@ -198,6 +198,8 @@ tests:
       - { series: 'quorate_postgres_up{cluster="well",instance="well"}', values: 0x60 }
       - { series: 'quorate_backups{cluster="well",instance="well"}', values: 1x60 }
       - { series: 'quorate_restorable_timestamp_seconds{cluster="well",instance="well"}', values: 0x60 }
+      - { series: 'quorate_orchestrator_term{cluster="well",instance="well"}', values: 0x60 }
+      - { series: 'quorate_suspended{cluster="unwatched",instance="unwatched"}', values: 1x60 }
       - { series: 'quorate_suspended{cluster="ill",instance="ill"}', values: 0x60 }
       - { series: 'quorate_leader{cluster="ill",instance="ill"}', values: 0x60 }
       - { series: 'quorate_postgres_up{cluster="ill",instance="ill"}', values: 0x60 }
@@ -206,4 +208,4 @@ tests:
     promql_expr_test:
       - expr: count by (cluster) (ALERTS{alertstate="firing"})
         eval_time: 25m
-        exp_samples: [{ labels: '{cluster="ill"}', value: 3 }]
+        exp_samples: [{ labels: '{cluster="ill"}', value: 3 }, { labels: '{cluster="unwatched"}', value: 1 }]

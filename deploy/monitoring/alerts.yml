@@ -90,12 +90,12 @@ groups:
           action: Read the reasons in "quorate events". Look for busy hosts or a bad network.
 
       - alert: QuorateNoOrchestrator
-        expr: max by (cluster) (quorate_followers) > 0 unless count by (cluster) (quorate_orchestrator_term)
+        expr: (max by (cluster) (quorate_followers) > 0 or max by (cluster) (quorate_suspended) == 1) unless count by (cluster) (quorate_orchestrator_term)
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "No orchestrator of {{ $labels.cluster }} answers, so a failed leader may not be replaced."
+          summary: "No orchestrator of {{ $labels.cluster }} answers, so a failed leader may not be replaced, and a suspended cluster can't wake."
           action: Start the nodes that run an orchestrator, and read their logs.
 
       - alert: QuorateLeaderInTrouble
