@@ -10,11 +10,32 @@ import { done, type TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { suspendWhole, untilSuspended } from "@quorate/lab/clusters/sleeper.ts";
 import t from "tap";
 
+const sql = async (on: TestCluster, text: string) =>
+  withClient(on.superuser(await on.leader()), (client) => client.query(text));
+
+t.test("a restore to a moment of an earlier sleep, or of the present one", async (t) => {
+  const original = await prepareBackupCluster(t, { backup: (usual) => usual });
+  await start(original);
+  await waitForBackups(original, "the first backup", ({ count }) => count > 0, 240_000);
+  await sql(original, "create table kept ()");
+  const moments: string[] = [];
+  while (moments.length < 4) {
+    await done(t, original, "cluster", "resume");
+    await sql(original, "insert into kept default values");
+    await suspendWhole(original);
+    moments.push(new Date().toISOString());
+  }
+  for (const rows of [4, 3, 1]) {
+    await t.test(`sleep ${rows}`, async (t) => {
+      const copy = await restored(t, original, ["--to-time", moments[rows - 1] ?? ""]);
+      t.equal((await sql(copy, "table kept")).rowCount, rows);
+    });
+  }
+});
+
 t.test("backups: it wakes for one, and its archive has the last commit", async (t) => {
   const schedule = { full: "0 0 29 2 *", diff: null, incr: "*/2 * * * *" };
   const original = await prepareBackupCluster(t, { backup: (usual) => ({ ...usual, schedule }) });
-  const sql = async (on: TestCluster, text: string) =>
-    withClient(on.superuser(await on.leader()), (client) => client.query(text));
   await start(original);
   await waitForBackups(original, "the first backup", ({ count }) => count > 0, 240_000);
   await done(t, original, "cluster", "suspend", "--after", "3s");

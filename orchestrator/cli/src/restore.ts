@@ -32,7 +32,7 @@ import { isPortFree } from "./cluster/processes.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
 import { restoreFirstNode } from "./restore-node.ts";
-import { anyNode, grpcAddress, takePicture } from "./sightings.ts";
+import { anyNode, grpcAddress, needsWake, takeAwakePicture, takePicture } from "./sightings.ts";
 import { withSocketOf } from "./superuser.ts";
 
 export type RestoreRequest = {
@@ -222,14 +222,20 @@ export function newPlan(original: OpenCluster, request: RestoreRequest): Cluster
   return { ...plan, app: { ...plan.app, user: file.app.user, database: file.app.database } };
 }
 
+/** The archive of a suspended cluster ends before its sleep. Only a leader can show that nothing has happened since. */
+async function pictureAfterWake(original: OpenCluster): ReturnType<typeof takePicture> {
+  const picture = await takePicture(original);
+  return needsWake(picture) ? takeAwakePicture(original).catch(() => picture) : picture;
+}
+
 async function runningCluster(original: OpenCluster): Promise<RunningCluster | undefined> {
-  const { leader, commitLsn } = await takePicture(original);
+  const { leader, commitLsn } = await pictureAfterWake(original);
   return leader === null || commitLsn === null ? undefined : { nowMs: Date.now(), lsn: commitLsn };
 }
 
 /** If the original runs, its last WAL is archived first, so that "latest" is what it says. */
 export async function archiveNow(original: OpenCluster): Promise<void> {
-  const picture = await takePicture(original);
+  const picture = await pictureAfterWake(original);
   const leader = original.file.nodes.find(({ id }) => id === picture.leader);
   if (leader === undefined) {
     console.error(

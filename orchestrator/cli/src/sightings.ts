@@ -88,13 +88,13 @@ export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPict
   return picture;
 }
 
+export const needsWake = ({ leader, nodes }: ClusterPicture): boolean =>
+  leader === null && nodes.some(({ role }) => role === "suspended" || role === "waking");
+
 /** A suspended cluster is woken first. */
 export async function takeAwakePicture(cluster: OpenCluster): Promise<ClusterPicture> {
   const picture = await takeLivePicture(cluster);
-  if (
-    picture.leader !== null ||
-    !picture.nodes.some(({ role }) => role === "suspended" || role === "waking")
-  ) {
+  if (!needsWake(picture)) {
     return picture;
   }
   const { withSession } = await import("./cohort.ts");
