@@ -67,8 +67,9 @@ export function newestTimeline({ segments }: ArchiveListing): number | undefined
  */
 export function segmentInHistory(history: readonly Timeline[], number: bigint, segmentBytes: number): string {
   const endOfSegment = (number + 1n) * BigInt(segmentBytes);
-  const timeline = history.find(({ endLsn }) => endLsn === null || endLsn >= endOfSegment);
-  const id = timeline?.id ?? history.at(-1)?.id;
+  // From the end: a cluster that is often suspended has thousands of timelines before its oldest backup.
+  const ended = history.findLastIndex(({ endLsn }) => endLsn !== null && endLsn < endOfSegment);
+  const id = (history[ended + 1] ?? history.at(-1))?.id;
   if (id === undefined) {
     throw new RangeError("a history has at least one timeline");
   }

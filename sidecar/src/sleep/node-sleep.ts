@@ -7,6 +7,7 @@ import { nextWorkMs } from "../backup/backup-schedule.ts";
 import { missingVolume } from "../damage.ts";
 import type { KeptSleep } from "../node-memory.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import { removeOldHistories } from "./old-histories.ts";
 
 /** Only a running Postgres shows that its data still works. */
 const longestSleepMs = 24 * 3_600_000;
@@ -82,6 +83,9 @@ export class NodeSleep {
     this.#node.memory.update({ sleep: { term, phase: "suspended", wakeAtMs, ruleset: kept } });
     this.#node.logger.info({ term, until: new Date(wakeAtMs).toISOString() }, "suspended");
     this.rest();
+    removeOldHistories(this.#options.dataDirectory).catch((error: unknown) =>
+      this.#node.logger.warn({ err: error }, "could not remove old history files"),
+    );
     return null;
   }
 
