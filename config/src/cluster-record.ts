@@ -42,6 +42,8 @@ export const sleepWishSchema = z.object({
   afterSeconds: z.int().min(0).optional(),
   /** From "cluster suspend" until "cluster resume". */
   ordered: z.boolean().optional(),
+  /** Addresses by node. The leader of a local cluster has no other way to find its observers. */
+  sidecars: z.record(z.string(), z.string()).optional(),
 });
 export type SleepWish = z.infer<typeof sleepWishSchema>;
 

@@ -238,6 +238,9 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       if (twin.state !== undefined || config.isTwin === true || node.hold !== undefined) {
         return "a major upgrade is under way";
       }
+      if (process.env["QUORATE_POD"] !== undefined) {
+        return "a cluster on Kubernetes can't be suspended, because its operator needs a leader";
+      }
       return isShard(config)
         ? "a shard can't be suspended, because other shards may need its decisions"
         : undefined;

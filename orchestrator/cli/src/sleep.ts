@@ -3,11 +3,19 @@ import { isAsleep, suspendCluster, wakeCluster } from "@quorate/orchestrator/she
 import { manage } from "@quorate/proto/management.ts";
 import type { OpenCluster } from "./cluster/files.ts";
 import { withSession } from "./cohort.ts";
+import { grpcAddress } from "./sightings.ts";
 import { answer, say } from "./voice.ts";
+
+const sidecarsOf = ({ file }: OpenCluster): Record<string, string> =>
+  Object.fromEntries(file.nodes.map((node) => [node.id, grpcAddress(node)]));
 
 export async function setIdleTime(cluster: OpenCluster, afterSeconds: number): Promise<void> {
   await withSession(cluster, async (session) =>
-    manage(await wakeCluster(session), "putSleep", { afterSeconds, ordered: false }),
+    manage(await wakeCluster(session), "putSleep", {
+      afterSeconds,
+      ordered: false,
+      sidecars: sidecarsOf(cluster),
+    }),
   );
   say(
     afterSeconds === 0
@@ -26,7 +34,7 @@ export async function suspend(cluster: OpenCluster, force: boolean): Promise<voi
       }
       const leader = await wakeCluster(session);
       const ordered = (await manage(leader, "record", {})).sleep?.ordered === true;
-      await manage(leader, "putSleep", { ordered: true });
+      await manage(leader, "putSleep", { ordered: true, sidecars: sidecarsOf(cluster) });
       return await suspendCluster(session, force).catch(async (error: unknown) => {
         await manage(leader, "putSleep", { ordered }).catch(() => undefined); // the first error says more
         throw error;

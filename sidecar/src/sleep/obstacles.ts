@@ -1,6 +1,6 @@
 /** When a leader may suspend its cluster, by its own status. Pure. */
 import { readReport } from "@quorate/backup/backup-report.ts";
-import type { SleepWish } from "@quorate/config/cluster-record.ts";
+import type { ClusterRecord, SleepWish } from "@quorate/config/cluster-record.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { rulesetOf } from "../cluster/errands.ts";
 import { workingNodes } from "../roles.ts";
@@ -26,6 +26,23 @@ export function cohortObstacles(status: NodeStatus): string[] {
   return ruleset.cohort
     .filter(({ id }) => !working.includes(id) || !counts(id))
     .map(({ id }) => `${id} doesn't stream from the leader`);
+}
+
+/** Observers of a local cluster are neither in the ruleset nor among the record's nodes. `unknown`: obstacles. */
+export function observersOf({ followers }: NodeStatus, { nodes, sleep }: ClusterRecord) {
+  const known = new Map(Object.entries(sleep?.sidecars ?? {}));
+  const ids = followers.flatMap(({ node, member }) =>
+    member || nodes.some(({ id }) => id === node) ? [] : [node],
+  );
+  return {
+    addresses: ids.flatMap((id) => known.get(id) ?? []),
+    unknown: ids
+      .filter((id) => !known.has(id))
+      .map(
+        (id) =>
+          `${id} streams from the leader: stop it, or repeat "quorate cluster suspend" if it is a new observer`,
+      ),
+  };
 }
 
 /** Every node keeps all commits while it sleeps, so that any minority may be lost. */

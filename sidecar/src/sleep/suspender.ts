@@ -9,7 +9,7 @@ import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/man
 import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
-import { archiveObstacles, cohortObstacles, idleLimitMs, laggards } from "./obstacles.ts";
+import { archiveObstacles, cohortObstacles, idleLimitMs, laggards, observersOf } from "./obstacles.ts";
 import type { Questions } from "./questions.ts";
 
 export type SuspenderOptions = {
@@ -152,6 +152,11 @@ export class Suspender {
     };
   }
 
+  get #others(): string[] {
+    const { keeper, node } = this.#options;
+    return [...keeper.peers, ...observersOf(node.status(), keeper.record).addresses];
+  }
+
   /** Reads on followers are use, too. */
   #uses(): Promise<ReplyOf<"use">[]> {
     const ask = (address: string) =>
@@ -159,7 +164,7 @@ export class Suspender {
         const unknown = [`the node at ${address} can't be asked (${messageOf(error)})`];
         return { idleMs: Infinity, sessions: unknown, busy: unknown };
       });
-    return Promise.all([this.#use(), ...this.#options.keeper.peers.map(ask)]);
+    return Promise.all([this.#use(), ...this.#others.map(ask)]);
   }
 
   #inTurn(manner: Manner, caller: AbortSignal): Promise<string[]> {
@@ -193,12 +198,11 @@ export class Suspender {
     }
     return await node.sleep.draining(async (wanted) => {
       const late = AbortSignal.timeout(holdMs);
+      const over = AbortSignal.any([signal, late, ...(manner === "idle" ? [wanted] : [])]);
       try {
-        return await this.#drain(
-          status,
-          manner,
-          AbortSignal.any([signal, late, ...(manner === "idle" ? [wanted] : [])]),
-        );
+        // Before Postgres holds transactions: it would hold a gateway's own queries, whose sessions would then stay.
+        const left = await untilNone(() => this.#sessions(), sessionsMs, over);
+        return left.length > 0 && manner !== "forced" ? left : await this.#drain(status, manner, over);
       } catch (error) {
         const why = late.aborted ? "its checks took too long" : messageOf(error);
         return manner === "idle" && wanted.aborted ? [] : [why];
@@ -210,10 +214,15 @@ export class Suspender {
     });
   }
 
+  async #sessions(): Promise<string[]> {
+    return (await this.#uses()).flatMap((each) => each.sessions);
+  }
+
   async #unready(): Promise<string[]> {
     const busy = (await this.#uses()).flatMap((each) => each.busy);
     const status = this.#options.node.status();
-    return [...cohortObstacles(status), ...archiveObstacles(status), ...busy];
+    const { unknown } = observersOf(status, this.#options.keeper.record);
+    return [...cohortObstacles(status), ...unknown, ...archiveObstacles(status), ...busy];
   }
 
   #quiesce({ term }: NodeStatus, on: boolean, signal: AbortSignal): ReturnType<SidecarNode["submit"]> {
