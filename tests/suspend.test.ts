@@ -1,3 +1,5 @@
+import { readdirSync } from "node:fs";
+import { paths } from "@quorate/cli/cluster/files.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import {
   askOnce,
@@ -57,5 +59,12 @@ t.test("it stays suspended when all sidecars start again, and a reader wakes it"
 t.test("it suspends itself after the idle time", async (t) => {
   await done(t, cluster, "cluster", "suspend", "--after", "2s");
   await untilSuspended(cluster);
+  for (const id of cluster.ids) {
+    const segments = readdirSync(`${paths.node(cluster.dir, id)}/data/pg_wal`).filter((name) =>
+      /^[0-9A-F]{24}$/.test(name),
+    );
+    t.ok(segments.length <= 3, `wakes have piled up no WAL on ${id}: ${segments}`);
+  }
   t.match(await done(t, cluster, "cluster", "resume"), "is awake");
+  t.equal(await askOnce(cluster, "show wal_keep_size"), "1GB");
 });

@@ -63,6 +63,7 @@ for (const [name, command] of Object.entries(clients)) {
     const [program, ...args] = command(new URL(gatewayUrl(cluster.open) ?? ""));
     const client = spawn(program, args, { cwd, stdio: ["pipe", "pipe", "inherit"] });
     t.teardown(() => void client.kill());
+    client.stdin.on("error", () => undefined); // a client that has ended gives no answer
     const lines = createInterface(client.stdout)[Symbol.asyncIterator]();
     const ask = async (n: number): Promise<string> => {
       client.stdin.write(`${n}\n`);

@@ -45,10 +45,10 @@ export function observersOf({ followers }: NodeStatus, { nodes, sleep }: Cluster
   };
 }
 
-/** Every node keeps all commits while it sleeps, so that any minority may be lost. */
+/** Every node keeps all commits while it sleeps, so that any minority may be lost, and none needs older WAL. */
 export function laggards({ followers }: NodeStatus, endLsn: bigint): string[] {
   return followers
-    .filter(({ member, flushedLsn }) => member && (flushedLsn ?? 0n) < endLsn)
+    .filter(({ flushedLsn }) => (flushedLsn ?? 0n) < endLsn)
     .map(({ node }) => `${node} hasn't caught up`);
 }
 

@@ -244,7 +244,7 @@ export class Suspender {
       endLsn ??= node.status().flushedLsn ?? 0n;
       return laggards(node.status(), endLsn);
     };
-    const sessions = async () => (await this.#uses()).flatMap((each) => each.sessions);
+    const sessions = () => this.#sessions();
     const steps = [
       async () => (held.kind === "done" ? [] : ["a transaction doesn't end", ...(await sessions())]),
       () => untilNone(sessions, sessionsMs, signal),
@@ -279,9 +279,9 @@ export class Suspender {
 
   /** After a forced suspension, a member or the archive may still need it. A failure only costs disk space. */
   async #shedWal(manner: Manner): Promise<string[]> {
-    const { node, keeper } = this.#options;
+    const { node } = this.#options;
     if (manner !== "forced") {
-      const others = keeper.peers.map((address) => manage(address, "shedWal", {}, sessionsMs));
+      const others = this.#others.map((address) => manage(address, "shedWal", {}, sessionsMs));
       await Promise.allSettled([node.sleep.shedWal(), ...others]);
     }
     return [];
