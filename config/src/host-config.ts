@@ -22,10 +22,14 @@ export type Seat = z.infer<typeof seatSchema>;
 
 export const hostConfigSchema = z.strictObject({
   id: nodeIdSchema,
+  /** Rises with each change of fleet.json. A host refuses a lower one. */
+  version: z.int().default(0),
   /** With this one. */
   hosts: z.array(fleetHostSchema).min(1),
   /** Of the cluster that keeps the map. */
   keeper: z.array(seatSchema).min(1),
+  /** Where its backups are. A restore gives it another place. */
+  keeperRepository: labelSchema.default("fleet"),
   /** The section of sidecar.json, without program and key. Its paths are relative to the host's directory. */
   backup: z.record(z.string(), z.unknown()).optional(),
 });
@@ -49,6 +53,10 @@ export function slotPorts({ port }: FleetHost, slot: number) {
   const first = port + 10 + 3 * slot;
   return { postgres: first, grpc: first + 1, http: first + 2 };
 }
+
+/** The slot that has this port. */
+export const slotAt = (host: FleetHost, port: number): number =>
+  Math.floor((port - slotPorts(host, 0).postgres) / 3);
 
 export function hostNamed(hosts: readonly FleetHost[], name: string): FleetHost {
   const host = hosts.find(({ id }) => id === name);

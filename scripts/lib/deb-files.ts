@@ -9,6 +9,9 @@ import { repoRoot } from "./repo.ts";
 export const staticFiles = [
   ["deploy/quorate.sh", "usr/bin/quorate", "755"],
   ["deploy/quorate.service", "usr/lib/systemd/system/quorate.service", "644"],
+  ["deploy/quorate-host.service", "usr/lib/systemd/system/quorate-host.service", "644"],
+  ["deploy/quorate-tend.service", "usr/lib/systemd/system/quorate-tend.service", "644"],
+  ["deploy/quorate-tend.timer", "usr/lib/systemd/system/quorate-tend.timer", "644"],
   ["deploy/debian/postinst", "DEBIAN/postinst", "755"],
   ["deploy/debian/prerm", "DEBIAN/prerm", "755"],
   ["deploy/debian/postrm", "DEBIAN/postrm", "755"],

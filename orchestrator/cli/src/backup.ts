@@ -131,7 +131,10 @@ export async function makeBackup(cluster: OpenCluster, type: BackupType = "incr"
   if (leader === null) {
     throw cliErrors.error("no_leader", 'a backup needs a leader: see "quorate status" for the reason');
   }
-  const follower = nodes.find(({ id, streaming }) => id !== leader && streaming)?.id;
+  // The hosts of a fleet don't serve their files to each other.
+  const follower = cluster.inFleet
+    ? undefined
+    : nodes.find(({ id, streaming }) => id !== leader && streaming)?.id;
   if (cluster.remote === true) {
     const maker = findNode(cluster, follower ?? leader);
     await withSocketOf(findNode(cluster, leader), (server) => nameTimeline(server, term));

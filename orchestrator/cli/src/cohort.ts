@@ -88,7 +88,7 @@ type Wish = {
   readonly leaving?: readonly NodeId[];
 };
 
-function goalOf({ policy: text, nodes, observers = [], leaving = [] }: Wish): CohortGoal {
+export function goalOf({ policy: text, nodes, observers = [], leaving = [] }: Wish): CohortGoal {
   const { policy, options } = parsePolicy(text);
   return { policy, options: options as CohortGoal["options"], nodes, observers, leaving };
 }

@@ -69,6 +69,9 @@ async function ask(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Pro
 }
 
 export async function opinions(cluster: OpenCluster, known?: readonly Description[]): Promise<Opinion[]> {
+  if (cluster.inFleet) {
+    return (await import("./fleet/tenant.ts")).tenantOpinions(cluster);
+  }
   const { joined, nodes, orchestrators } = cluster.file;
   if (joined !== true) {
     return Promise.all(orchestrators.map((each) => ask(cluster, each)));

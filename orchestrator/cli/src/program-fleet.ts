@@ -54,6 +54,28 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     .option("--json", "for programs: its log is JSON lines in any case")
     .action(async (directory: string) => (await hosts()).runHost(directory));
   verb("hosts", "list the machines").action(async (options) => (await hosts()).listHosts(options));
+  for (const [name, summary] of [
+    ["drain", "move all nodes of a host, dead or alive, to other hosts"],
+    ["remove", "drain a host, and take it out of the fleet"],
+  ] as const) {
+    verb(name, summary, " h2")
+      .argument("<host>", "its name")
+      .action(async (id: string, options) => (await import("./fleet/drain.ts"))[name](id, options));
+  }
+  verb("tend", "for a timer: renew certificates, refill spares, finish interrupted work").action(
+    async (options) => (await import("./fleet/tend.ts")).tend(options),
+  );
+  verb("upgrade", "start the installed release, host by host and database by database")
+    .option("--dry-run", "only check it, and change nothing")
+    .action(async (options) => (await import("./fleet/upgrade.ts")).upgrade(options));
+  named("restore", `bring a dropped database back from its backups; "fleet": the fleet's own cluster`)
+    .argument("[name]", "its new name (default: the old one)")
+    .option("--at <moment>", "as for branch (default: all that was archived)")
+    .option("--nodes <count>", "how many nodes it has (default: as before)", positiveInteger)
+    .option("--yes", "really replace the fleet's own cluster")
+    .action(async (from: string, name: string | undefined, options) =>
+      (await databases()).restore(from, name, options),
+    );
   withRecipe(named("create", "make a database, as a cluster of its own"), 3)
     .option(...template)
     .action(async (name: string, options) => (await databases()).create(name, options));
@@ -61,7 +83,9 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     .argument("<count>", "how many there shall be with these options", count)
     .option(...template)
     .action(async (wanted: number, options) => (await databases()).spares(wanted, options));
-  verb("list", "list the databases").action(async (options) => (await databases()).list(options));
+  verb("list", "list the databases")
+    .option("--dropped", "those that were dropped")
+    .action(async (options) => (await databases())[options.dropped ? "listDropped" : "list"](options));
   named("show", "show a database's nodes").action(async (name: string, options) =>
     (await databases()).show(name, options),
   );

@@ -77,6 +77,12 @@ export function withAddress(command: Command): Command {
 export function verb(program: Command, name: string, summary: string, example: string): Command {
   return withAddress(localVerb(program, name, summary, example))
     .option("--shard <name>", "which shard, if the cluster has several")
+    .addOption(
+      new Option(
+        "--tenant <database>",
+        'a database of the fleet in --dir or $QUORATE_FLEET; "fleet": its own cluster',
+      ).conflicts(["at", "cert", "shard", "twin"]),
+    )
     .option("--twin", "during a major upgrade: the new cluster");
 }
 

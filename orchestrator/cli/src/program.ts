@@ -16,6 +16,8 @@ import {
   parseZones,
 } from "./cluster/plan.ts";
 import { findCluster, findShardOrHome, isForAllShards, type Target } from "./cluster/target.ts";
+import { whyNotForTenant } from "./fleet/tenant-verbs.ts";
+import { bad } from "./machine/places.ts";
 import type { OperatorAction } from "./node-control.ts";
 import { addFleet } from "./program-fleet.ts";
 import { addImport } from "./program-import.ts";
@@ -57,6 +59,12 @@ export function buildProgram(exit: Exit): Command {
     .enablePositionalOptions()
     .hook("preAction", (top, action) => {
       speakTo(action.opts()["json"] === true ? "programs" : "people");
+      const { tenant } = action.opts();
+      const words = `${action.parent === top ? "" : `${action.parent?.name()} `}${action.name()}`;
+      const refusal = tenant === undefined ? undefined : whyNotForTenant(words, tenant);
+      if (refusal !== undefined) {
+        throw bad(refusal);
+      }
       // --at and --cert may stand before the verb.
       for (const [name, value] of Object.entries(top.opts())) {
         if (!action.options.some(({ long }) => long === `--${name}`)) {

@@ -46,7 +46,7 @@ export async function status(options: Target & { json?: boolean; watch?: boolean
     );
     return exitNotRunning;
   }
-  const warnings = warningsOf(picture, described);
+  const warnings = warningsOf(picture, described, cluster.inFleet && "fleet");
   if (json) {
     const versions = Object.fromEntries(described.map((each) => [each.node, each.versions]));
     console.log(pictureJson(picture, 2, { versions, warnings }));

@@ -18,7 +18,11 @@ export function versionLines(described: readonly Description[]): string[] {
   return parts.length === 0 ? [] : [`versions: ${parts.join(", ")}`];
 }
 
-export function warningsOf({ ruleset, backup }: ClusterPicture, described: readonly Description[]): string[] {
+export function warningsOf(
+  { ruleset, backup }: ClusterPicture,
+  described: readonly Description[],
+  upgraded = "cluster",
+): string[] {
   const record = described.map((each) => each.record).sort((a, b) => b.version - a.version)[0];
   if (record === undefined) {
     return [];
@@ -42,7 +46,7 @@ export function warningsOf({ ruleset, backup }: ClusterPicture, described: reado
     ),
     ...upgradable.map(
       ({ node, versions }) =>
-        `${node} has ${versions.installed} installed: "quorate cluster upgrade" starts it.`,
+        `${node} has ${versions.installed} installed: "quorate ${upgraded} upgrade" starts it.`,
     ),
     ...described.flatMap(({ node, warnings }) => warnings.map((warning) => `${node}: ${warning}`)),
   ].filter((line) => line !== false);

@@ -1,4 +1,6 @@
 /** The orchestrators of a fleet's machine in one process: node orchestrator/src/fleet/main.ts DIRECTORY */
+import { X509Certificate } from "node:crypto";
+import { readFileSync } from "node:fs";
 import { createLogger, takePidFile } from "@quorate/common";
 import { MapFollower } from "@quorate/config/fleet-follower.ts";
 import {
@@ -78,6 +80,14 @@ const troubled = () =>
     }))
     .filter(({ ok }) => !ok);
 
+const decisions = () =>
+  Object.fromEntries(
+    [...share.watched].map(([cluster, { orchestrator }]) => [
+      cluster,
+      orchestrator.decisions.map(({ kind, row, reason }) => ({ kind, row, reason })),
+    ]),
+  );
+
 const registry = new Registry();
 for (const [name, help, value] of [
   ["quorate_fleet_watched_clusters", "Clusters that this process watches", () => share.watched.size],
@@ -85,6 +95,11 @@ for (const [name, help, value] of [
     "quorate_fleet_troubled_clusters",
     "Those that it can't hear, or that can't write",
     () => troubled().length,
+  ],
+  [
+    "quorate_fleet_certificate_expiry_timestamp_seconds",
+    "When this host's certificate expires",
+    () => new X509Certificate(readFileSync(paths.tls.cert)).validToDate.getTime() / 1_000,
   ],
 ] as const) {
   const gauge: Gauge = new Gauge({ name, help, registers: [registry], collect: () => gauge.set(value()) });
@@ -98,7 +113,12 @@ await startHttp(
       ok: follower.ageMs < oldMapMs,
       reason: `read the map ${Math.round(follower.ageMs)} ms ago`,
     }),
-    status: () => ({ orchestrator: id, watched: [...share.watched.keys()], troubled: troubled() }),
+    status: () => ({
+      orchestrator: id,
+      watched: [...share.watched.keys()],
+      troubled: troubled(),
+      decisions: decisions(),
+    }),
     metrics: () => registry.metrics(),
   },
 );

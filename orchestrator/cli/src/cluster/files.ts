@@ -29,6 +29,8 @@ export type OpenCluster = {
   readonly places?: readonly ShardPlace[];
   /** The new cluster of a major upgrade. */
   readonly isTwin?: true;
+  /** It is of the fleet in `dir`. */
+  readonly inFleet?: true;
   readonly file: ClusterFile;
 };
 

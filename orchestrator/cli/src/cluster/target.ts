@@ -24,6 +24,7 @@ export type Target = {
   readonly cert?: string;
   readonly dir?: string;
   readonly shard?: string;
+  readonly tenant?: string;
   readonly twin?: boolean;
 };
 
@@ -222,6 +223,9 @@ export async function findShardOrHome(target: Target): Promise<OpenCluster> {
 }
 
 async function findNamed(target: Target): Promise<OpenCluster> {
+  if (target.tenant !== undefined) {
+    return (await import("../fleet/tenant.ts")).findTenant(target.tenant, target);
+  }
   refuseToGuess(target);
   const context = contextOf(target);
   if ("dir" in context) {

@@ -1,4 +1,5 @@
 /** The one service of a fleet's machine. It keeps the three shared processes running, and carries out orders. */
+import { randomUUID, X509Certificate } from "node:crypto";
 import { chownSync, existsSync, mkdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
@@ -6,27 +7,43 @@ import { isDeepStrictEqual } from "node:util";
 import {
   createLogger,
   type HttpRoute,
+  installedRelease,
   keepHeapSmall,
   keepLogsBounded,
   killLeftover,
+  livePid,
   postgresUser,
+  run,
+  runningRelease,
   Supervised,
   startGuardedHttp,
   takePidFile,
   writeDurable,
 } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
-import { hostNamed, hostPaths, hostPorts, loadHostConfig, nodesAt } from "@quorate/config/host-config.ts";
+import {
+  type HostConfig,
+  hostNamed,
+  hostPaths,
+  hostPorts,
+  loadHostConfig,
+  nodesAt,
+} from "@quorate/config/host-config.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { z } from "zod";
 import { letPostgresRead, writeJson } from "../cluster/files.ts";
 import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts";
 import { gatewayMain } from "../cluster/programs.ts";
-import { type Host, makeNode, removeNode } from "./host-nodes.ts";
-import { type Order, orders } from "./orders.ts";
+import { digestOf } from "./digest.ts";
+import { type Host, inventoryOf, makeNode, removeNode, servedOn } from "./host-nodes.ts";
+import { type Greeting, type Order, orders } from "./orders.ts";
 
 const dir = path.resolve(process.argv[2] ?? ".");
 const paths = hostPaths(dir);
 const config = loadHostConfig(dir);
+if (process.argv.includes("--check")) {
+  process.exit(0);
+}
 const own = hostNamed(config.hosts, config.id);
 const ports = hostPorts(own);
 const owner = postgresUser();
@@ -42,8 +59,8 @@ const host: Host = {
   pgbackrest: config.backup && (await pgbackrestProgram()),
 };
 
-/** Written once. From then on it belongs to the operator. */
-function prepareGateway(): string {
+/** Written once. From then on it belongs to the operator, except for `sidecars`. */
+function prepareGateway({ hosts, keeper }: HostConfig): string {
   const [file, state] = [path.join(paths.gateway, "gateway.json"), path.join(paths.gateway, "state")];
   mkdirSync(state, { recursive: true });
   if (owner !== undefined) {
@@ -53,7 +70,17 @@ function prepareGateway(): string {
   for (const name of [...Object.values(paths.tls), paths.fleetKey, paths.mapPassword]) {
     letPostgresRead(name);
   }
-  if (!existsSync(file)) {
+  const keepers = nodesAt(hosts, keeper).map((node) => ({ host: node.host, grpcPort: node.ports.grpc }));
+  if (existsSync(file)) {
+    try {
+      const written = JSON.parse(readFileSync(file, "utf8"));
+      if (!isDeepStrictEqual(written.sidecars, keepers)) {
+        writeJson(file, { ...written, sidecars: keepers });
+      }
+    } catch (error) {
+      log.error({ err: error, file }, "the gateway's configuration can't be kept up to date: correct it");
+    }
+  } else {
     writeJson(file, {
       authentication: { user: "quorate_gateway", passwordFile: paths.mapPassword },
       runAs: owner?.name,
@@ -62,13 +89,11 @@ function prepareGateway(): string {
       metrics: { host: isLoopback(own.address) ? own.address : "127.0.0.1", port: ports.gatewayHttp },
       tls: { certFile: paths.tls.cert, keyFile: paths.tls.key, required: !isLoopback(own.address) },
       sidecarTls: paths.tls,
-      sidecars: nodesAt(config.hosts, config.keeper).map((node) => ({
-        host: node.host,
-        grpcPort: node.ports.grpc,
-      })),
+      sidecars: keepers,
       fleet: { keyFile: paths.fleetKey, mapFile: path.join(state, "map.json") },
     });
   }
+  letPostgresRead(file);
   return file;
 }
 
@@ -86,20 +111,75 @@ const orchestrators = supervised(
   fileURLToPath(import.meta.resolve("@quorate/orchestrator/fleet/main.ts")),
   dir,
 );
-const gateway = supervised("gateway", gatewayMain, "--config", prepareGateway(), "--take-over");
+const gateway = supervised("gateway", gatewayMain, "--config", prepareGateway(config), "--take-over");
 
-async function configure({ config: next, cert }: Order<"configure">): Promise<void> {
+async function configure({ config: next, cert, key }: Order<"configure">): Promise<void> {
   if (next.id !== own.id) {
     throw new Error(`this is the host ${own.id}, not ${next.id}`);
+  }
+  const before = loadHostConfig(dir);
+  if (next.version < before.version) {
+    throw new Error(
+      `your fleet.json is out of date: use the newest one, or copy version, hosts, keeper and keeperRepository from ${paths.config} into it`,
+    );
+  }
+  // An operator's directory that was made again from fleet.json has new keys.
+  if (key !== readFileSync(paths.tls.key, "utf8")) {
+    await writeDurable(paths.tls.key, key);
+    letPostgresRead(paths.tls.key);
   }
   if (cert !== readFileSync(paths.tls.cert, "utf8")) {
     await writeDurable(paths.tls.cert, cert, { mode: 0o644 });
     gateway.hangUp();
   }
-  if (!isDeepStrictEqual(next, loadHostConfig(dir))) {
+  if (!isDeepStrictEqual(next, before)) {
     await writeDurable(paths.config, JSON.stringify(next, undefined, 2));
-    orchestrators.hangUp();
   }
+  if (!isDeepStrictEqual([next.hosts, next.keeper], [before.hosts, before.keeper])) {
+    orchestrators.hangUp();
+    prepareGateway(next);
+    if (next.keeperRepository === before.keeperRepository) {
+      gateway.hangUp();
+    } else {
+      gateway.succeed(); // another cluster needs another process
+    }
+  }
+}
+
+const thisRun = randomUUID();
+
+function greeting(): Greeting {
+  const started = [
+    [sidecars, livePid(paths.pidFile("sidecars"))],
+    [orchestrators, livePid(paths.pidFile("orchestrators"))],
+    [gateway, livePid(path.join(paths.gateway, "gateway.pid"), "--take-over")],
+  ] as const;
+  return {
+    run: thisRun,
+    running: runningRelease,
+    installed: installedRelease(),
+    isReady: started.every(([child, pid]) => pid !== undefined && child.pid === pid),
+    certificateEndsAtMs: new X509Certificate(readFileSync(paths.tls.cert)).validToDate.getTime(),
+    served: servedOn(host),
+  };
+}
+
+/** keep.sh starts the agent again. */
+const exitToRestart = 75;
+
+/** Every Postgres continues. So does the gateway, until the next agent's gateway takes its clients over. */
+async function restart({ dryRun }: Order<"restart">): Promise<void> {
+  if (dryRun) {
+    // The installed release must load, and accept the configuration.
+    for (const args of [process.argv.slice(1), sidecars.spec.args, gateway.spec.args]) {
+      await run(process.execPath, [...args, "--check"], { timeoutMs: 60_000 });
+    }
+    return;
+  }
+  await Promise.allSettled([...turns].flatMap(([about, done]) => (about === "" ? [] : done)));
+  void Promise.all([orchestrators.stop(5_000), sidecars.stop(30_000, "SIGHUP")]).then(() =>
+    process.exit(exitToRestart),
+  );
 }
 
 const turns = new Map<string, Promise<unknown>>();
@@ -130,9 +210,16 @@ const server = await startGuardedHttp({
   port: ports.agent,
   tls: paths.tls,
   routes: {
-    "/hello": route(orders.hello, async () => undefined),
+    "/hello": {
+      posted: true,
+      forOperators: true,
+      answer: () => ({ type: "application/json", body: JSON.stringify(greeting()) }),
+    },
+    "/inventory": route(orders.inventory, async () => JSON.stringify(inventoryOf(host))),
+    "/digest": route(orders.digest, ({ cluster }) => digestOf(loadSidecarConfig(paths.nodeConfig(cluster)))),
+    "/restart": route(orders.restart, restart),
     "/make": route(orders.make, (order) => makeNode(host, order)),
-    "/remove": route(orders.remove, ({ cluster }) => removeNode(host, cluster)),
+    "/remove": route(orders.remove, (order) => removeNode(host, order)),
     "/configure": route(orders.configure, configure),
   },
   onError: (error) => log.warn({ err: error }, "an order failed"),

@@ -1,7 +1,8 @@
 /** Makes and removes a fleet's clusters. No client has seen a half-made one, so it is removed, never continued. */
+
 import { randomBytes, randomInt } from "node:crypto";
 import { createLogger } from "@quorate/common";
-import type { Seat } from "@quorate/config/host-config.ts";
+import { keeperCluster, type Seat } from "@quorate/config/host-config.ts";
 import { cohortIds } from "@quorate/consensus";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { suspendCluster, wakeCluster } from "@quorate/orchestrator/shell/sleep.ts";
@@ -12,11 +13,12 @@ import { betweenSteps } from "../interrupt.ts";
 import { archiveNow } from "../restore.ts";
 import { askLeader, grpcAddress, leaderNode } from "../sightings.ts";
 import { say } from "../voice.ts";
-import { clusterIn, type Fleet, type Seated, secretsOf } from "./fleet-file.ts";
+import { titleOf } from "./chores.ts";
+import { clusterIn, type Fleet, openFleet, type Seated, secretsOf } from "./fleet-file.ts";
 import { momentOf } from "./moment.ts";
 import { hostsAway, type Order, order } from "./orders.ts";
 import { place, type Wish } from "./placement.ts";
-import type { Entry, Recipe, Register } from "./register.ts";
+import type { Entry, Register } from "./register.ts";
 
 async function inSession(
   { file }: OpenCluster,
@@ -36,25 +38,46 @@ export const wake = (cluster: OpenCluster) => inSession(cluster, (session) => wa
 export const suspend = (cluster: OpenCluster) =>
   inSession(cluster, (session) => suspendCluster(session, false));
 
-/** Returns when all nodes count. The first seat gets the data of `origin`. */
-export async function found(
-  fleet: Fleet,
-  seated: Seated,
-  { origin, ...rest }: Pick<Order<"make">, "origin" | "settings">,
-): Promise<void> {
-  const { cluster, seats } = seated;
-  const secrets = secretsOf(fleet, cluster);
-  for (const [at, { host, slot }] of seats.entries()) {
-    const said = await order(fleet, host, "make", {
-      ...rest,
-      cluster,
-      slot,
-      secrets,
-      ...(at === 0 && { origin }),
-    });
-    if (said !== "") {
-      say(said);
+/** An operator's request counts as use, and wakes a cluster that was faster. */
+export async function whileAwake<T>(cluster: OpenCluster, work: () => Promise<T>): Promise<T> {
+  let isAsking = false;
+  const timer = setInterval(async () => {
+    if (!isAsking) {
+      isAsking = true;
+      await askLeader(cluster, "refreshRecord", {}).catch(() => undefined);
+      isAsking = false;
     }
+  }, 1_000);
+  return work().finally(() => clearInterval(timer));
+}
+
+type Contents = Pick<Order<"make">, "origin" | "settings">;
+
+/** A node that is there stays as it is. */
+export async function makeNodeAt(
+  fleet: Fleet,
+  cluster: string,
+  { host, slot }: Seat,
+  contents: Contents,
+): Promise<void> {
+  const repository = cluster === keeperCluster ? fleet.keeperRepository : cluster;
+  const said = await order(fleet, host, "make", {
+    ...contents,
+    cluster,
+    slot,
+    repository,
+    secrets: secretsOf(fleet, cluster),
+  });
+  if (said !== "") {
+    say(said);
+  }
+}
+
+/** Returns when all nodes count. The first seat gets the data of `origin`. */
+export async function found(fleet: Fleet, seated: Seated, { origin, ...rest }: Contents): Promise<void> {
+  const { cluster, seats } = seated;
+  for (const [at, seat] of seats.entries()) {
+    await makeNodeAt(fleet, cluster, seat, { ...rest, ...(at === 0 && { origin }) });
     betweenSteps();
   }
   const open = clusterIn(fleet, seated);
@@ -72,23 +95,38 @@ export async function found(
   betweenSteps();
 }
 
-async function originOf(fleet: Fleet, original: Entry, at: string | undefined) {
+/** A dropped original has no seats. */
+async function originOf(fleet: Fleet, original: Seated, at: string | undefined) {
   const { cluster } = original;
   const open = clusterIn(fleet, original);
-  if (at === undefined) {
+  const exists = original.seats.length > 0;
+  if (at === undefined && exists) {
     await wake(open);
     return { first: (await leaderNode(open)).id, origin: { kind: "leader", cluster } as const };
   }
-  const time = momentOf(at, Date.now());
-  await wake(open).catch(() => undefined); // a broken original is a good reason for a branch
-  await archiveNow(open);
+  const time = at === undefined ? undefined : momentOf(at, Date.now());
+  if (exists) {
+    await wake(open).catch(() => undefined); // a broken original is a good reason for a branch
+    await archiveNow(open);
+  }
   return {
-    origin: { kind: "backup", cluster, time, cipherKey: secretsOf(fleet, cluster).cipherKey } as const,
+    origin: {
+      kind: "backup",
+      cluster,
+      repository: cluster,
+      time,
+      cipherKey: secretsOf(fleet, cluster).cipherKey,
+    } as const,
   };
 }
 
-async function seatsFor(register: Register, wish: Wish): Promise<Seat[]> {
-  const seats = place(register.fleet.hosts, await register.taken(), wish);
+/** In a transaction of the register. A drain may have begun since this command did. */
+export async function seatsFor(register: Register, wish: Wish): Promise<Seat[]> {
+  const { draining, former } = openFleet(register.fleet);
+  const seats = place(register.fleet.hosts, await register.taken(), {
+    ...wish,
+    away: [...(wish.away ?? []), ...draining, ...former],
+  });
   if (typeof seats === "string") {
     const away = wish.away?.length ? `start ${wish.away.join(", ")}, ` : "";
     throw cliErrors.error("refused", `${seats}: ${away}add a host, or drop a database`);
@@ -98,10 +136,10 @@ async function seatsFor(register: Register, wish: Wish): Promise<Seat[]> {
 
 export async function makeCluster(
   register: Register,
-  name: string | null,
-  recipe: Recipe,
-  original?: Entry,
+  wanted: Pick<Entry, "name" | "recipe" | "digest"> & Partial<Pick<Entry, "limits">>,
+  original?: Seated,
 ): Promise<Entry> {
+  const { recipe } = wanted;
   const { fleet } = register;
   const away = await hostsAway(
     fleet,
@@ -110,18 +148,17 @@ export async function makeCluster(
   const source = original && (await originOf(fleet, original, recipe.at));
   const wish = { nodes: recipe.nodes, first: source?.first, away, spin: randomInt(recipe.nodes) };
   const cluster = `c${randomBytes(8).toString("hex")}`;
+  await register.hold(cluster);
   const entry = await register.write<Entry>(async () => ({
     cluster,
-    name,
     stage: "making",
-    recipe,
     limits: {},
+    ...wanted,
     seats: await seatsFor(register, wish),
   }));
   try {
     await found(fleet, entry, {
       settings: recipe.settings,
-
       origin: source?.origin,
     });
     // Not earlier: the first node would be suspended while the others copy it.
@@ -135,13 +172,37 @@ export async function makeCluster(
   return register.write<Entry>(() => ({ ...entry, stage: "ready" }));
 }
 
-/** First it leaves the map. Its seats are free only when every host has removed its node. */
-export async function removeCluster(register: Register, entry: Entry): Promise<void> {
+/** First it leaves the map. Its seats are free only when every host has removed its node, or has been given up. */
+export async function removeCluster(register: Register, { cluster }: Entry): Promise<void> {
+  const { fleet } = register;
+  const entry = await register.hold(cluster);
+  if (entry === undefined) {
+    return;
+  }
   await register.write(() => ({ ...entry, stage: "dropping" }));
-  const { cluster, seats } = entry;
-  const removals = seats.map(({ host }) => order(register.fleet, host, "remove", { cluster }));
+  const hosts = entry.seats.map(({ host }) => host);
+  const away = await hostsAway(fleet, hosts);
+  const removals = hosts
+    .filter((host) => !away.includes(host))
+    .map((host) => order(fleet, host, "remove", { cluster }));
   await Promise.allSettled(removals);
   await Promise.all(removals);
+  const awaited = away.find((host) => !fleet.draining.includes(host));
+  if (awaited !== undefined) {
+    throw cliErrors.error(
+      "node_unreachable",
+      `no client reaches ${titleOf(entry)} now, but its host ${awaited} doesn't answer: start that and run the command again, or run "quorate fleet remove ${awaited}"`,
+    );
+  }
   betweenSteps();
   await register.forget(entry);
+}
+
+/** Only if the command that made or dropped it is gone. */
+export async function removeUnfinished(register: Register, { cluster }: Entry): Promise<void> {
+  const entry = await register.holdIfFree(cluster);
+  if (entry !== undefined && entry.stage !== "ready") {
+    await removeCluster(register, entry);
+    say(`removed what an interrupted command had left of ${titleOf(entry)}`);
+  }
 }

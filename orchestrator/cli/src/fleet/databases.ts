@@ -1,4 +1,5 @@
 /** The verbs about a fleet's databases. Each may be interrupted, and run again. */
+
 import { isDeepStrictEqual } from "node:util";
 import { tenantLimits } from "@quorate/config/fleet-map.ts";
 import { hostPorts, keeperCluster } from "@quorate/config/host-config.ts";
@@ -10,15 +11,18 @@ import { grpcAddress, takePicture } from "../sightings.ts";
 import { formatPicture, formatTable, pictureJson } from "../view.ts";
 import { answer, counted, say } from "../voice.ts";
 import {
+  alone,
   authorityFile,
   clusterIn,
   type Fleet,
   type FleetOption,
   openFleet,
+  type Seated,
   secretsOf,
 } from "./fleet-file.ts";
 import { momentOf } from "./moment.ts";
-import { type Entry, type Recipe, type Register, withRegister } from "./register.ts";
+import { type Entry, type Recipe, type Register, sparesLock, withRegister } from "./register.ts";
+import { findTenant } from "./tenant.ts";
 
 /** Taking a spare needs none of it. */
 const clusters = () => import("./clusters.ts");
@@ -36,7 +40,7 @@ const defaultIdleSeconds = 300;
 async function recipeOf(register: Register, { template, nodes, idle, set, at }: CreateOptions) {
   const original = template === undefined ? undefined : await register.ready(template);
   const recipe: Recipe = {
-    nodes: nodes ?? register.fleet.keeper.length,
+    nodes: nodes ?? register.fleet.nodes,
     idleSeconds: idle ?? defaultIdleSeconds,
     settings: { ...original?.recipe.settings, ...set },
     ...(original && { from: original.cluster }),
@@ -48,17 +52,30 @@ async function recipeOf(register: Register, { template, nodes, idle, set, at }: 
 function describe(fleet: Fleet, entry: Entry) {
   const query = `sslmode=verify-full&sslrootcert=${encodeURIComponent(authorityFile(fleet))}`;
   const login = `app:${secretsOf(fleet, entry.cluster).app}`;
-  const urls = fleet.hosts.map(
-    (host) =>
-      `postgresql://${login}@${fleet.names[0] ?? host.address}:${hostPorts(host).clients}/${entry.name}?${query}`,
-  );
+  const urls = fleet.hosts
+    .filter(({ id }) => !fleet.draining.includes(id))
+    .map(
+      (host) =>
+        `postgresql://${login}@${fleet.names[0] ?? host.address}:${hostPorts(host).clients}/${entry.name}?${query}`,
+    );
   return { ...entry, url: urls[0] ?? "", sidecars: clusterIn(fleet, entry).file.nodes.map(grpcAddress) };
 }
 
 export type Described = ReturnType<typeof describe>;
 
+type Plan = {
+  readonly recipe: Recipe;
+  readonly original: Seated | undefined;
+  readonly limits?: Entry["limits"];
+};
+
 /** `fresh`: no spare will do, because it is a copy from an earlier time. */
-export async function create(name: string, options: CreateOptions, fresh = false): Promise<void> {
+export async function create(
+  name: string,
+  options: CreateOptions,
+  fresh = false,
+  plan: (register: Register, options: CreateOptions) => Promise<Plan> = recipeOf,
+): Promise<void> {
   if (
     !/^[a-z][a-z0-9_-]{0,62}$/.test(name) ||
     /^(postgres|template[01]|quorate|pgbouncer|fleet)$/.test(name)
@@ -70,7 +87,7 @@ export async function create(name: string, options: CreateOptions, fresh = false
   const fleet = openFleet(options);
   const entry = await withRegister(fleet, async (register) => {
     await register.lock(name);
-    const { recipe, original } = await recipeOf(register, options);
+    const { recipe, original, limits = {} } = await plan(register, options);
     const before = await register.find(name);
     if (before?.stage === "ready") {
       if (!isDeepStrictEqual(before.recipe, recipe)) {
@@ -89,12 +106,17 @@ export async function create(name: string, options: CreateOptions, fresh = false
       const [first] = fresh ? [] : await register.spares(recipe);
       return first && { ...first, name };
     });
-    return spare ?? (await clusters()).makeCluster(register, name, recipe, original);
+    return spare ?? (await clusters()).makeCluster(register, { name, recipe, limits }, original);
   });
   const described = describe(fleet, entry);
   say(
     `${name} is ready, with ${counted(entry.seats.length, "node")}: ${entry.seats.map(({ host }) => host).join(", ")}`,
   );
+  if (entry.seats.length === 1) {
+    say(
+      "ONE COPY: it has no failover, and a lost disk loses acknowledged commits. For data that matters, use --nodes 3.",
+    );
+  }
   if (!("json" in options)) {
     say(`  ${described.url}`);
   }
@@ -108,34 +130,69 @@ export function branch(original: string, name: string | undefined, options: Crea
   return create(name ?? `${original}-branch`, { nodes: 1, ...options, template: original }, true);
 }
 
-/** Makes or removes spares of one recipe, until there are so many. */
+/** A dropped database comes back as a new cluster. `from`: its name, or that of its cluster. */
+export async function restore(
+  from: string,
+  name: string | undefined,
+  options: CreateOptions & { readonly yes?: boolean },
+): Promise<void> {
+  const { at, nodes } = options;
+  const fleet = openFleet(options);
+  if (fleet.backup === undefined) {
+    throw cliErrors.error("no_backups", "this fleet was made with --no-backup, so nothing can be restored");
+  }
+  if (from === keeperCluster) {
+    if ((name ?? at ?? nodes) !== undefined) {
+      throw bad("the fleet's own cluster is restored as it last was: leave out the name, --at and --nodes");
+    }
+    const { restoreKeeper } = await import("./restore-keeper.ts");
+    return alone(options, (now) => restoreKeeper(now, options.yes === true));
+  }
+  const old = (await withRegister(fleet, (register) => register.dropped())).find(
+    (each) => each.name === from || each.cluster === from,
+  );
+  if (old === undefined) {
+    throw cliErrors.error(
+      "no_cluster",
+      `no database ${from} was dropped: see "quorate fleet list --dropped". For one that exists, use "quorate branch --at"`,
+    );
+  }
+  const {
+    cluster,
+    limits,
+    recipe: { at: _, ...kept },
+  } = old;
+  const recipe = { ...kept, nodes: nodes ?? kept.nodes, from: cluster, ...(at !== undefined && { at }) };
+  return create(name ?? old.name, options, true, async () => ({
+    recipe,
+    limits,
+    original: { cluster, seats: [] },
+  }));
+}
+
+/** Makes or removes spares of one recipe, until there are so many. `tend` keeps it so. */
 export function spares(count: number, options: CreateOptions): Promise<void> {
   return withRegister(openFleet(options), async (register) => {
-    const { makeCluster, removeCluster } = await clusters();
-    await register.lock("(spares)");
-    const { recipe, original } = await recipeOf(register, options);
+    await register.lock(sparesLock);
+    const { recipe } = await recipeOf(register, options);
     for (const entry of await register.all()) {
       if (entry.name === null && entry.stage !== "ready") {
-        await removeCluster(register, entry);
+        await (await clusters()).removeUnfinished(register, entry);
       }
     }
-    for (let have = (await register.spares(recipe)).length; have < count; have++) {
-      say(`made the spare ${(await makeCluster(register, null, recipe, original)).cluster}`);
-    }
-    await removeSpares(register, async () => (await register.spares(recipe))[count]);
+    await (await import("./spares.ts")).refill(register, { recipe, count });
+    // Not earlier: `tend` would try a recipe that can't work for ever.
+    await register.putStock({ recipe, count });
     say(`${counted(count, "spare")} of this kind`);
     answer({ spares: count, recipe });
   });
 }
 
-/** Each is chosen and marked in one transaction, because `create` may take it at any time. */
-async function removeSpares(register: Register, next: () => Promise<Entry | undefined>): Promise<void> {
-  const mark = async (): Promise<Entry | undefined> => {
-    const spare = await next();
-    return spare && { ...spare, stage: "dropping" };
-  };
-  for (let spare = await register.write(mark); spare !== undefined; spare = await register.write(mark)) {
-    await (await clusters()).removeCluster(register, spare);
+/** For a restore. A cluster that is suspended has archived everything. */
+async function archiveLast(fleet: Fleet, entry: Entry): Promise<void> {
+  const cluster = clusterIn(fleet, entry);
+  if (fleet.backup !== undefined && entry.stage === "ready" && (await takePicture(cluster)).leader !== null) {
+    await (await import("../restore.ts")).archiveNow(cluster);
   }
 }
 
@@ -150,14 +207,17 @@ export function drop(name: string, options: FleetOption & { readonly yes?: boole
       const itsSpare = async () =>
         (await register.all()).find((each) => each.name === null && each.recipe.from === entry.cluster);
       if ((await itsSpare()) !== undefined) {
-        await register.lock("(spares)");
-        await removeSpares(register, itsSpare);
+        await register.lock(sparesLock);
+        await (await import("./spares.ts")).removeSpares(register, itsSpare);
       }
+      await archiveLast(register.fleet, entry);
       await (await clusters()).removeCluster(register, entry);
     }
     say(entry === undefined ? `The fleet has no database ${name}.` : `${name} is dropped.`);
     if (entry !== undefined && register.fleet.backup !== undefined) {
-      say(`Its backups stay in the repository, below ${entry.cluster}/, until you remove them.`);
+      say(
+        `Its backups stay in the repository, below ${entry.cluster}/, until you remove them. "quorate fleet restore ${name}" uses them.`,
+      );
     }
     answer({ dropped: entry?.cluster ?? null });
   });
@@ -186,6 +246,13 @@ export function limit(
   });
 }
 
+export async function listDropped(options: FleetOption): Promise<void> {
+  const dropped = await withRegister(openFleet(options), (register) => register.dropped());
+  const rows = dropped.map(({ name, cluster, at }) => [name, cluster, at.toISOString()]);
+  say(formatTable([["DATABASE", "CLUSTER", "DROPPED"], ...rows]).join("\n"));
+  answer({ dropped });
+}
+
 export async function list(options: FleetOption & { readonly json?: boolean }): Promise<void> {
   const databases = await withRegister(openFleet(options), (register) => register.all());
   if (options.json === true) {
@@ -211,12 +278,7 @@ export async function url(name: string, options: FleetOption & { readonly json?:
 }
 
 export async function show(name: string, options: FleetOption & { readonly json?: boolean }): Promise<void> {
-  const fleet = openFleet(options);
-  const cluster = clusterIn(
-    fleet,
-    name === keeperCluster ? { cluster: name, seats: fleet.keeper } : await find(fleet, name),
-  );
-  const picture = await takePicture(cluster);
+  const picture = await takePicture(await findTenant(name, options));
   console.log(options.json === true ? pictureJson(picture, 2) : formatPicture(picture));
 }
 

@@ -1,21 +1,32 @@
 /** The operator's directory of a fleet. fleet.json has the hosts, the authority, and the secret behind all others. */
+
 import { createHmac } from "node:crypto";
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { type TlsFiles, writeDurable } from "@quorate/common";
+import { poll, type TlsFiles, takePidFile, writeDurable } from "@quorate/common";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { tenantSecret } from "@quorate/config/fleet-map.ts";
-import { hostConfigSchema, nodesAt, type Seat } from "@quorate/config/host-config.ts";
+import { hostConfigSchema, keeperCluster, nodesAt, type Seat } from "@quorate/config/host-config.ts";
 import { useClientAccess } from "@quorate/proto";
 import { z } from "zod";
 import { type OpenCluster, resolveDir } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
 import { grpcAddress } from "../sightings.ts";
+import { say } from "../voice.ts";
 
 const fleetSchema = hostConfigSchema.omit({ id: true }).extend({
   authority: z.object({ cert: z.string(), key: z.string() }),
   /** No host gets it. */
   secret: z.string(),
+  /** Of its own cluster, and of a database by default. */
+  nodes: z.int().min(1).default(3),
+  /** Its own cluster has been made. If that is ever empty, it needs a restore, not a second founding. */
+  isFounded: z.boolean().default(false),
+  /** Hosts that lose their nodes, and get no new ones. */
+  draining: z.array(z.string()).default([]),
+  /** Removed hosts. Their names aren't used again, because their disks may still have nodes. */
+  former: z.array(z.string()).default([]),
   /** By which clients reach the gateways. */
   names: z.array(z.string()),
   /** The bucket's keys, by their paths in a host's directory. */
@@ -52,6 +63,38 @@ export function openFleet(options: FleetOption): Fleet {
 export const saveFleet = ({ dir, ...file }: Fleet): Promise<void> =>
   writeDurable(fleetFile(dir), `${JSON.stringify(file, undefined, 2)}\n`);
 
+/** Returns what unlocks it. */
+export const lockFleetFile = (dir: string): Promise<() => void> =>
+  poll(() => takePidFile(path.join(dir, "fleet.lock")), {
+    what: "another command to finish with fleet.json",
+    timeoutMs: 60_000,
+  });
+
+export async function changeFleet({ dir }: Fleet, change: (now: Fleet) => Partial<Fleet>): Promise<Fleet> {
+  const unlock = await lockFleetFile(dir);
+  try {
+    const now = openFleet({ dir });
+    const next = { ...now, version: now.version + 1, ...change(now) };
+    await saveFleet(next);
+    betweenSteps();
+    return next;
+  } finally {
+    unlock();
+  }
+}
+
+/** Commands that move or restart the nodes of many clusters take turns. */
+export async function alone(options: FleetOption, work: (fleet: Fleet) => Promise<void>): Promise<void> {
+  const take = () => takePidFile(path.join(openFleet(options).dir, "work.lock"));
+  let unlock = take();
+  if (unlock === undefined) {
+    const what = "another tend, drain, remove, restore or upgrade to end";
+    say(`waiting for ${what}`);
+    unlock = await poll(take, { what, timeoutMs: 86_400_000, intervalMs: 1_000 });
+  }
+  await work(openFleet(options)).finally(unlock);
+}
+
 const derived = ({ secret }: Fleet, use: string): string =>
   createHmac("sha256", secret).update(use).digest("base64url");
 
@@ -71,6 +114,8 @@ export function secretsOf(fleet: Fleet, cluster: string) {
 
 export type Seated = { readonly cluster: string; readonly seats: readonly Seat[] };
 
+export const keeperOf = ({ keeper }: Fleet): Seated => ({ cluster: keeperCluster, seats: keeper });
+
 /** As the other commands know a cluster. */
 export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): OpenCluster {
   const [nodes, tls] = [nodesAt(fleet.hosts, seats), operatorTls(fleet)];
@@ -80,6 +125,7 @@ export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): OpenCluster
   return {
     dir: fleet.dir,
     remote: true,
+    inFleet: true,
     file: { version: 1, cluster, policy: "majority", nodes, tls, app, ...unused },
   };
 }

@@ -1,6 +1,6 @@
 /** On a host: makes and removes the directories of nodes. The shared sidecar serves a node only when it is complete. */
-import { existsSync } from "node:fs";
-import { rm } from "node:fs/promises";
+import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
+import { rename, rm } from "node:fs/promises";
 import path from "node:path";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
@@ -20,7 +20,7 @@ import {
   backupConfigSchema,
 } from "@quorate/config/backup-config.ts";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
-import { hostNamed, hostPaths, loadHostConfig, slotPorts } from "@quorate/config/host-config.ts";
+import { hostNamed, hostPaths, loadHostConfig, slotAt, slotPorts } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
@@ -33,7 +33,7 @@ import { withRepository } from "../cluster/backup-source.ts";
 import { isPortFree } from "../cluster/processes.ts";
 import { restoreFirstNode } from "../restore-node.ts";
 import { copyLeader } from "./live-copy.ts";
-import type { Order } from "./orders.ts";
+import type { Inventory, Order } from "./orders.ts";
 
 export type Host = { readonly dir: string; readonly binDir: string; readonly pgbackrest: string | undefined };
 
@@ -68,7 +68,7 @@ function backupOf(
   return absoluteBackupConfig({ ...section, repository }, (name) => path.resolve(dir, name));
 }
 
-function configOf(host: Host, { cluster, slot, settings }: Order<"make">): SidecarConfigInput {
+function configOf(host: Host, { cluster, slot, settings, repository }: Order<"make">): SidecarConfigInput {
   const { id, hosts } = loadHostConfig(host.dir);
   const [own, paths] = [hostNamed(hosts, id), hostPaths(host.dir)];
   return {
@@ -82,7 +82,7 @@ function configOf(host: Host, { cluster, slot, settings }: Order<"make">): Sidec
     replication: { passwordFile: secretFiles.replication },
     monitor: { passwordFile: secretFiles.monitor },
     gateway: { passwordFile: secretFiles.gateway },
-    backup: backupOf(host, cluster, path.join(paths.node(cluster), secretFiles.cipherKey)),
+    backup: backupOf(host, repository, path.join(paths.node(cluster), secretFiles.cipherKey)),
   };
 }
 
@@ -121,23 +121,26 @@ export async function makeNode(host: Host, order: Order<"make">): Promise<string
 
 async function fromBackup(
   host: Host,
-  { cluster, cipherKey, time }: Order<"make">["origin"] & { kind: "backup" },
+  { cluster, repository, cipherKey, time }: Order<"make">["origin"] & { kind: "backup" },
   into: SidecarConfig,
   say: (line: string) => void,
 ): Promise<Settings> {
   const keyFile = path.join(into.dir, "secrets/original.key");
-  const backup = backupOf(host, cluster, keyFile);
+  const backup = backupOf(host, repository, keyFile);
   if (backup === undefined) {
     throw new Error("this fleet makes no backups: leave out --at");
   }
   await writeDurable(keyFile, cipherKey);
   return withRepository({ ...into, cluster, backup }, async (source) => {
-    const found = await lookForRestore(source.pgbackrest, { kind: "time", time });
+    const found = await lookForRestore(
+      source.pgbackrest,
+      time === undefined ? { kind: "latest" } : { kind: "time", time },
+    );
     return (await restoreFirstNode({ source, found, into, check: false, say })).settings;
   }).finally(() => rm(keyFile));
 }
 
-export async function removeNode({ dir }: Host, cluster: string): Promise<void> {
+export async function removeNode({ dir }: Host, { cluster, keepsData }: Order<"remove">): Promise<void> {
   const paths = hostPaths(dir);
   const node = nodePaths(paths.node(cluster));
   await removeDurable(path.join(paths.served, cluster));
@@ -156,8 +159,28 @@ export async function removeNode({ dir }: Host, cluster: string): Promise<void> 
         await waitForExit(pid, { timeoutMs });
       }
     }
-    await rm(node.root, { recursive: true, force: true, maxRetries: 5 });
+    await (keepsData === true
+      ? rename(node.root, `${node.root}.aside-${Date.now()}`)
+      : rm(node.root, { recursive: true, force: true, maxRetries: 5 }));
   } finally {
     unlock();
   }
+}
+
+/** Without the temporary files of durable writes. */
+export const servedOn = ({ dir }: Host): string[] =>
+  readdirSync(hostPaths(dir).served).filter((name) => !name.includes("."));
+
+export function inventoryOf(host: Host): Inventory {
+  const { id, hosts } = loadHostConfig(host.dir);
+  const { map, nodeConfig } = hostPaths(host.dir);
+  return {
+    nodes: servedOn(host)
+      .filter((cluster) => existsSync(nodeConfig(cluster)))
+      .map((cluster) => ({
+        cluster,
+        slot: slotAt(hostNamed(hosts, id), loadSidecarConfig(nodeConfig(cluster)).ports.grpc),
+      })),
+    map: existsSync(map) ? { savedAtMs: statSync(map).mtimeMs, text: readFileSync(map, "utf8") } : null,
+  };
 }

@@ -13,7 +13,6 @@ import {
   operatorCredential,
   poll,
   sendSignal,
-  takePidFile,
   waitForExit,
   writeDurable,
 } from "@quorate/common";
@@ -37,21 +36,25 @@ import { backupOption } from "../machine/backup-option.ts";
 import { bad } from "../machine/places.ts";
 import { formatTable } from "../view.ts";
 import { answer, answerDone, counted, say } from "../voice.ts";
-import { found } from "./clusters.ts";
+import { found, wake } from "./clusters.ts";
 import {
   authorityFile,
+  changeFleet,
+  clusterIn,
   type Fleet,
   type FleetOption,
   fleetDir,
   fleetFile,
   gatewaysKey,
   hostDir,
+  keeperOf,
+  lockFleetFile,
   openFleet,
   operatorTls,
   saveFleet,
   secretsOf,
 } from "./fleet-file.ts";
-import { hostsAway, order } from "./orders.ts";
+import { greetHosts, hostsAway, order } from "./orders.ts";
 import { place } from "./placement.ts";
 import { withRegister } from "./register.ts";
 
@@ -65,6 +68,7 @@ export type InitOptions = FleetOption & {
 
 const days = 365;
 const renewWithinMs = 180 * 86_400_000;
+const warnWithinDays = 90;
 const defaults = { basePort: 7000, slots: 300 };
 const agentCommand = (dir: string): string[] => [
   path.join(path.dirname(sidecarMain), "keep.sh"),
@@ -135,6 +139,12 @@ async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
   ]);
   return {
     dir,
+    version: 0,
+    nodes: keeper.length,
+    isFounded: false,
+    draining: [],
+    former: [],
+    keeperRepository: keeperCluster,
     hosts,
     keeper,
     backup,
@@ -145,8 +155,13 @@ async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
   };
 }
 
-const configOf = ({ hosts, keeper, backup }: Fleet, id: FleetHost["id"]): HostConfig => ({
+const configOf = (
+  { version, hosts, keeper, keeperRepository, backup }: Fleet,
+  id: FleetHost["id"],
+): HostConfig => ({
   id,
+  version,
+  keeperRepository,
   hosts,
   keeper,
   backup,
@@ -193,15 +208,12 @@ async function writeFiles(fleet: Fleet): Promise<void> {
 }
 
 /** Makes the fleet, or adds hosts to it. */
-async function prepare(options: InitOptions): Promise<Fleet> {
+export async function prepare(options: InitOptions): Promise<Fleet> {
   const dir = fleetDir(options);
   const planned = existsSync(fleetFile(dir)) ? undefined : await planFleet(dir, options);
   process.umask(0o022); // Postgres's user must reach the nodes
   await makeDirectoryDurable(dir, 0o755);
-  const unlock = await poll(() => takePidFile(path.join(dir, "fleet.lock")), {
-    what: "another command to finish with fleet.json",
-    timeoutMs: 60_000,
-  });
+  const unlock = await lockFleetFile(dir);
   try {
     const known = planned === undefined || existsSync(fleetFile(dir)) ? openFleet(options) : planned;
     const backup = options.backup ? backupOption(options.backup, process.env).backup : undefined;
@@ -213,7 +225,14 @@ async function prepare(options: InitOptions): Promise<Fleet> {
     ) {
       throw bad(`the fleet in ${dir} was made with other backups or names: leave these options out`);
     }
-    const fleet = { ...known, hosts: withHosts(known.hosts, options.host ?? [], options) };
+    const hosts = withHosts(known.hosts, options.host ?? [], options);
+    const reused = hosts.find(({ id }) => known.former.includes(id));
+    if (reused !== undefined) {
+      throw bad(
+        `the host ${reused.id} was removed: erase that machine's directory, and give it another name`,
+      );
+    }
+    const fleet = { ...known, hosts, version: known.version + Number(hosts.length > known.hosts.length) };
     await saveFleet(fleet);
     betweenSteps();
     await writeFiles(fleet);
@@ -226,7 +245,9 @@ async function prepare(options: InitOptions): Promise<Fleet> {
 export async function init(options: InitOptions): Promise<void> {
   const fleet = await prepare(options);
   say(`Keep a safe copy of ${fleetFile(fleet.dir)}: the backups can't be read without it.`);
-  say(`Copy ${hostDir(fleet, "NAME")} to each new machine, and run there: quorate fleet run DIRECTORY`);
+  say(`Copy ${hostDir(fleet, "NAME")} to /var/lib/quorate/host on each new machine, and run there:`);
+  say("  chown -R postgres: /var/lib/quorate/host && systemctl enable --now quorate-host");
+  say("  or, without systemd: quorate fleet run DIRECTORY");
   say(`Then run here: quorate fleet up --dir ${fleet.dir}`);
   answer({ hosts: fleet.hosts.map((host) => ({ ...host, dir: hostDir(fleet, host.id) })) });
 }
@@ -261,28 +282,48 @@ async function startLocal(fleet: Fleet): Promise<void> {
   }
 }
 
+/** Gives each host the list of hosts and its newest certificate. Returns those that don't answer. */
+export async function configureHosts(fleet: Fleet): Promise<string[]> {
+  const away = await hostsAway(
+    fleet,
+    fleet.hosts.map(({ id }) => id),
+  );
+  for (const { id } of fleet.hosts.filter((each) => !away.includes(each.id))) {
+    const { tls } = hostPaths(hostDir(fleet, id));
+    await order(fleet, id, "configure", {
+      config: configOf(fleet, id),
+      cert: readFileSync(tls.cert, "utf8"),
+      key: readFileSync(tls.key, "utf8"),
+    });
+  }
+  return away;
+}
+
 /** Starts local hosts, gives every host the list of hosts and a fresh certificate, and founds the fleet's own cluster. */
 export async function up(options: InitOptions): Promise<void> {
   const fleet = await prepare(options);
   await startLocal(fleet);
-  let away: string[] = fleet.hosts.map(({ id }) => id);
+  let away: string[] = fleet.hosts.map(({ id }) => id).filter((id) => !fleet.draining.includes(id));
   const answers = async (): Promise<boolean> => {
     away = await hostsAway(fleet, away);
     return away.length === 0;
   };
   await poll(answers, { what: "the hosts", timeoutMs: 60_000 }).catch(() => undefined);
-  for (const { id } of fleet.hosts.filter((each) => !away.includes(each.id))) {
-    const cert = readFileSync(hostPaths(hostDir(fleet, id)).tls.cert, "utf8");
-    await order(fleet, id, "configure", { config: configOf(fleet, id), cert });
-  }
+  await configureHosts(fleet);
   if (away.length > 0) {
     throw cliErrors.error(
       "node_unreachable",
-      `no answer from ${away.join(", ")}: start "quorate fleet run" there or read log/agent.log, then run this command again`,
+      `no answer from ${away.join(", ")}: start its service or read its log, then run this command again. For a dead host, use "quorate fleet remove"`,
     );
   }
-  await found(fleet, { cluster: keeperCluster, seats: fleet.keeper }, { settings: {} });
+  await (fleet.isFounded
+    ? wake(clusterIn(fleet, keeperOf(fleet)))
+    : found(fleet, keeperOf(fleet), { settings: {} }));
   await withRegister(fleet, (register) => register.createTables());
+  if (!fleet.isFounded) {
+    // The version stays, so a safe copy from before is still good.
+    await changeFleet(fleet, ({ version }) => ({ isFounded: true, version }));
+  }
   say(
     `The fleet is up, with ${counted(fleet.hosts.length, "host")}. Make a database: quorate fleet create shop`,
   );
@@ -305,23 +346,43 @@ export async function down(options: FleetOption): Promise<void> {
 
 export async function listHosts(options: FleetOption): Promise<void> {
   const fleet = openFleet(options);
-  const away = await hostsAway(
-    fleet,
-    fleet.hosts.map(({ id }) => id),
-  );
+  const greetings = await greetHosts(fleet);
   const taken = await withRegister(fleet, (register) => register.taken()).catch(() => undefined);
-  const hosts = fleet.hosts.map((host) => ({
-    ...host,
-    answers: !away.includes(host.id),
-    nodes: taken === undefined ? null : (taken.get(host.id)?.size ?? 0),
-  }));
-  const rows = hosts.map(({ id, zone, address, port, slots, answers, nodes }) => [
-    id,
-    zone,
-    `${address}:${port}`,
-    `${nodes ?? "?"} of ${slots}`,
-    answers ? "yes" : "no",
+  const hosts = fleet.hosts.map((host) => {
+    const said = greetings.get(host.id);
+    return {
+      ...host,
+      answers: said !== undefined,
+      draining: fleet.draining.includes(host.id),
+      nodes: taken === undefined ? null : (taken.get(host.id)?.size ?? 0),
+      running: said?.running ?? null,
+      installed: said?.installed ?? null,
+      certificateDays:
+        said === undefined ? null : Math.floor((said.certificateEndsAtMs - Date.now()) / 86_400_000),
+    };
+  });
+  const rows = hosts.map((host) => [
+    host.id,
+    host.zone,
+    `${host.address}:${host.port}`,
+    `${host.nodes ?? "?"}${host.draining ? ", draining" : ` of ${host.slots}`}`,
+    host.answers ? "yes" : "no",
+    host.running ?? "?",
+    host.certificateDays === null ? "?" : counted(host.certificateDays, "day"),
   ]);
-  say(formatTable([["HOST", "ZONE", "GATEWAY", "NODES", "ANSWERS"], ...rows]).join("\n"));
-  answer({ hosts });
+  const warnings = hosts.flatMap(({ id, running, installed, certificateDays }) => [
+    ...(running === installed
+      ? []
+      : [`${id} has ${installed} installed: "quorate fleet upgrade" starts it.`]),
+    ...((certificateDays ?? days) < warnWithinDays
+      ? [`The certificate of ${id} expires soon: run "quorate fleet tend".`]
+      : []),
+  ]);
+  say(
+    [
+      ...formatTable([["HOST", "ZONE", "GATEWAY", "NODES", "ANSWERS", "RELEASE", "CERTIFICATE"], ...rows]),
+      ...warnings,
+    ].join("\n"),
+  );
+  answer({ hosts, warnings });
 }

@@ -26,6 +26,7 @@ export const orders = {
       cipherKey: secret,
     }),
     settings: settingsSchema,
+    repository: tenantNameSchema,
     /** Without it the node has no data. */
     origin: z
       .discriminatedUnion("kind", [
@@ -34,18 +35,48 @@ export const orders = {
           kind: z.literal("backup"),
           cluster: tenantNameSchema,
           cipherKey: secret,
-          time: z.string(),
+          repository: tenantNameSchema,
+          /** Without it, all of the archive. */
+          time: z.string().optional(),
         }),
       ])
       .optional(),
   }),
-  remove: z.object({ cluster: tenantNameSchema }),
-  configure: z.object({ config: hostConfigSchema, cert: z.string() }),
+  remove: z.object({ cluster: tenantNameSchema, keepsData: z.boolean().optional() }),
+  digest: z.object({ cluster: tenantNameSchema }),
+  inventory: z.object({}),
+  restart: z.object({ dryRun: z.boolean() }),
+  configure: z.object({ config: hostConfigSchema, cert: z.string(), key: z.string() }),
 };
 
 export type Order<Name extends keyof typeof orders> = z.infer<(typeof orders)[Name]>;
 
-const timeoutsMs = { hello: 5_000, configure: 30_000, make: 86_400_000, remove: 86_400_000 };
+/** The answer to `hello`. */
+export type Greeting = {
+  /** Another one after each start of the agent. */
+  readonly run: string;
+  readonly running: string;
+  readonly installed: string;
+  /** The shared processes of this run have started. */
+  readonly isReady: boolean;
+  readonly certificateEndsAtMs: number;
+  readonly served: readonly string[];
+};
+
+export type Inventory = {
+  readonly nodes: readonly { readonly cluster: string; readonly slot: number }[];
+  readonly map: { readonly savedAtMs: number; readonly text: string } | null;
+};
+
+const timeoutsMs = {
+  inventory: 60_000,
+  restart: 3_600_000,
+  digest: 3_600_000,
+  hello: 5_000,
+  configure: 30_000,
+  make: 86_400_000,
+  remove: 86_400_000,
+};
 
 /** Returns what the agent has to tell the operator. */
 export async function order<Name extends keyof typeof orders>(
@@ -80,4 +111,18 @@ export async function hostsAway(fleet: Fleet, ids: readonly string[]): Promise<s
     ),
   );
   return (await Promise.all(asked)).flat();
+}
+
+export const greet = async (fleet: Fleet, id: string): Promise<Greeting> =>
+  JSON.parse(await order(fleet, id, "hello", {}));
+
+/** Of the hosts that answer. */
+export async function greetHosts(fleet: Fleet): Promise<Map<string, Greeting>> {
+  const asked = fleet.hosts.map(({ id }) =>
+    greet(fleet, id).then(
+      (greeting) => [[id, greeting] as const],
+      () => [],
+    ),
+  );
+  return new Map((await Promise.all(asked)).flat());
 }

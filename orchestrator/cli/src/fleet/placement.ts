@@ -5,7 +5,9 @@ export type Wish = {
   readonly nodes: number;
   /** The host of the first node, because its data is copied there. */
   readonly first?: string | undefined;
-  /** Hosts that don't answer. */
+  /** Hosts that have one of these nodes already. Only the other nodes get seats. */
+  readonly has?: readonly string[];
+  /** Hosts that don't answer, or are drained. */
   readonly away?: readonly string[];
   /** Decides which node is the first, and so the first leader. */
   readonly spin?: number;
@@ -19,10 +21,10 @@ export type Taken = ReadonlyMap<string, ReadonlySet<number>>;
  * takes more than its share, even if another one is full. Returns the reason if there is no room.
  */
 export function place(hosts: readonly FleetHost[], taken: Taken, wish: Wish): Seat[] | string {
-  const { nodes, first, away = [], spin = 0 } = wish;
+  const { nodes, first, has = [], away = [], spin = 0 } = wish;
   const perZone = Math.ceil(nodes / new Set(hosts.map(({ zone }) => zone)).size);
   const load = ({ id, slots }: FleetHost): number => (taken.get(id)?.size ?? 0) / slots;
-  const chosen: FleetHost[] = [];
+  const chosen = hosts.filter(({ id }) => has.includes(id));
   const beside = (host: FleetHost): number => chosen.filter(({ zone }) => zone === host.zone).length;
   while (chosen.length < nodes) {
     const only = chosen.length === 0 ? first : undefined;
@@ -38,11 +40,41 @@ export function place(hosts: readonly FleetHost[], taken: Taken, wish: Wish): Se
     chosen.push(best);
   }
   chosen.push(...chosen.splice(0, first === undefined ? spin % nodes : 0));
-  return chosen.map(({ id }) => {
-    let slot = 0;
-    while (taken.get(id)?.has(slot)) {
-      slot++;
+  return chosen
+    .filter(({ id }) => !has.includes(id))
+    .map(({ id }) => {
+      let slot = 0;
+      while (taken.get(id)?.has(slot)) {
+        slot++;
+      }
+      return { host: id, slot };
+    });
+}
+
+export function takenBy(seats: readonly Seat[]): Taken {
+  return new Map(
+    [...Map.groupBy(seats, ({ host }) => host)].map(([host, own]) => [
+      host,
+      new Set(own.map(({ slot }) => slot)),
+    ]),
+  );
+}
+
+/** Undefined: there is room for all these wishes together. */
+export function whyNoRoom(
+  hosts: readonly FleetHost[],
+  before: Taken,
+  wishes: readonly Wish[],
+): string | undefined {
+  const taken = new Map(hosts.map(({ id }) => [id, new Set(before.get(id))]));
+  for (const wish of wishes) {
+    const seats = place(hosts, taken, wish);
+    if (typeof seats === "string") {
+      return seats;
     }
-    return { host: id, slot };
-  });
+    for (const { host, slot } of seats) {
+      taken.get(host)?.add(slot);
+    }
+  }
+  return undefined;
 }

@@ -2,15 +2,15 @@
 import { ownSession } from "@quorate/backup/local-sql.ts";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
 import { fleetTablesSql, putTenantsSql, removeTenantSql } from "@quorate/config/fleet-tables.ts";
-import { keeperCluster, nodesAt, type Seat } from "@quorate/config/host-config.ts";
+import { nodesAt } from "@quorate/config/host-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { leaderNode } from "../sightings.ts";
 import { withSocketOf } from "../superuser.ts";
-import { clusterIn, type Fleet, type Seated } from "./fleet-file.ts";
-import type { Taken } from "./placement.ts";
+import { clusterIn, type Fleet, keeperOf, openFleet, type Seated } from "./fleet-file.ts";
+import { type Taken, takenBy } from "./placement.ts";
 
 /** A spare serves whoever asks for the same recipe. */
 export type Recipe = {
@@ -29,11 +29,31 @@ export type Entry = Seated & {
   readonly stage: "making" | "ready" | "dropping";
   readonly recipe: Recipe;
   readonly limits: NonNullable<Tenant["limits"]>;
+  /** Of a spare: that of its template when it was copied. */
+  readonly digest?: string | null;
 };
+
+/** How many spares of a recipe there shall be. */
+export type Stock = { readonly recipe: Recipe; readonly count: number };
+
+export type Dropped = Pick<Entry, "cluster" | "recipe" | "limits"> & {
+  readonly name: string;
+  readonly at: Date;
+};
+
+export const sparesLock = "(spares)";
+
+const noteDroppedSql = (which: string): string => `insert into fleet.dropped
+  select cluster, name, recipe, limits from fleet.register where stage = 'ready' and name is not null and ${which}
+  on conflict (cluster) do update set at = excluded.at`;
 
 const tableSql = `CREATE TABLE IF NOT EXISTS fleet.register (
   cluster text PRIMARY KEY, name text UNIQUE, stage text NOT NULL,
-  seats jsonb NOT NULL, recipe jsonb NOT NULL, limits jsonb NOT NULL)`;
+  seats jsonb NOT NULL, recipe jsonb NOT NULL, limits jsonb NOT NULL, digest text);
+CREATE TABLE IF NOT EXISTS fleet.stocks (recipe jsonb NOT NULL, count int NOT NULL);
+CREATE TABLE IF NOT EXISTS fleet.dropped (
+  cluster text PRIMARY KEY, name text NOT NULL, recipe jsonb NOT NULL, limits jsonb NOT NULL,
+  at timestamptz NOT NULL DEFAULT now())`;
 
 export class Register {
   readonly fleet: Fleet;
@@ -51,6 +71,55 @@ export class Register {
   /** Waits for other commands about this name. The lock ends with this command, however that ends. */
   async lock(name: string): Promise<void> {
     await this.#client.query("select pg_advisory_lock(hashtextextended($1, 0))", [name]);
+  }
+
+  /** Whoever makes, moves or removes a cluster holds it, until the command ends. Returns it as it is then. */
+  async hold(cluster: string): Promise<Entry | undefined> {
+    await this.#client.query("select pg_advisory_lock(hashtextextended($1, 1))", [cluster]);
+    return this.ofCluster(cluster);
+  }
+
+  /** Undefined, too, if another command holds it. */
+  async holdIfFree(cluster: string): Promise<Entry | undefined> {
+    const { rows } = await this.#client.query("select pg_try_advisory_lock(hashtextextended($1, 1)) as got", [
+      cluster,
+    ]);
+    return rows[0].got ? this.ofCluster(cluster) : undefined;
+  }
+
+  async ofCluster(cluster: string): Promise<Entry | undefined> {
+    return (await this.#select("where cluster = $1", cluster))[0];
+  }
+
+  /** With what another command is writing at this moment. */
+  async settled(): Promise<Entry[]> {
+    await this.write(() => undefined);
+    return this.all();
+  }
+
+  async stocks(): Promise<Stock[]> {
+    return (await this.#client.query<Stock>("select * from fleet.stocks")).rows;
+  }
+
+  async putStock({ recipe, count }: Stock): Promise<void> {
+    await this.#client.query(
+      "with old as (delete from fleet.stocks where recipe = $1) insert into fleet.stocks select $1, $2::int where $2 > 0",
+      [recipe, count],
+    );
+  }
+
+  /** The newest first. */
+  async dropped(): Promise<Dropped[]> {
+    return (await this.#client.query<Dropped>("select * from fleet.dropped order by at desc")).rows;
+  }
+
+  /** Only while nobody reads the map. */
+  async replaceAll(entries: readonly Entry[]): Promise<void> {
+    await this.#client.query(noteDroppedSql("cluster <> all($1)"), [entries.map(({ cluster }) => cluster)]);
+    await this.#client.query("delete from fleet.register; delete from fleet.tenants");
+    for (const entry of entries) {
+      await this.write(() => entry);
+    }
   }
 
   async #select(rest: string, ...values: unknown[]): Promise<Entry[]> {
@@ -77,13 +146,8 @@ export class Register {
   }
 
   async taken(): Promise<Taken> {
-    const seats: Seat[] = [...this.fleet.keeper, ...(await this.all()).flatMap((each) => each.seats)];
-    return new Map(
-      [...Map.groupBy(seats, ({ host }) => host)].map(([host, own]) => [
-        host,
-        new Set(own.map(({ slot }) => slot)),
-      ]),
-    );
+    // The fleet's own cluster may have moved since this command began.
+    return takenBy([keeperOf(openFleet(this.fleet)), ...(await this.all())].flatMap(({ seats }) => seats));
   }
 
   spares(recipe: Recipe): Promise<Entry[]> {
@@ -95,10 +159,15 @@ export class Register {
     await this.#client.query("begin; lock fleet.register in exclusive mode");
     try {
       const entry = await decide();
+      if (entry?.stage === "dropping") {
+        await this.#client.query(noteDroppedSql("cluster = $1"), [entry.cluster]);
+        await this.#client.query("delete from fleet.stocks where recipe->>'from' = $1", [entry.cluster]);
+      }
       if (entry !== undefined) {
         await this.#client.query(
           `insert into fleet.register select * from jsonb_populate_record(null::fleet.register, $1)
-           on conflict (cluster) do update set name = excluded.name, stage = excluded.stage, limits = excluded.limits`,
+           on conflict (cluster) do update
+           set name = excluded.name, seats = excluded.seats, stage = excluded.stage, limits = excluded.limits`,
           [entry],
         );
         await this.#client.query(
@@ -138,14 +207,12 @@ export class Register {
 }
 
 export async function withRegister<T>(fleet: Fleet, work: (register: Register) => Promise<T>): Promise<T> {
-  const leader = await leaderNode(clusterIn(fleet, { cluster: keeperCluster, seats: fleet.keeper })).catch(
-    () => {
-      throw cliErrors.error(
-        "not_running",
-        `the fleet's own cluster has no leader: start its hosts, or run "quorate fleet up"`,
-      );
-    },
-  );
+  const leader = await leaderNode(clusterIn(fleet, keeperOf(fleet))).catch(() => {
+    throw cliErrors.error(
+      "not_running",
+      `the fleet's own cluster has no leader: start its hosts, or run "quorate fleet up". "quorate status --tenant fleet" says more`,
+    );
+  });
   return withSocketOf(leader, async ({ socketDirectory: host, port }) => {
     const options = `${ownSession} -c lock_timeout=10min -c idle_in_transaction_session_timeout=1min`;
     const client = new pg.Client({ host, port, user: "postgres", database: "postgres", options });

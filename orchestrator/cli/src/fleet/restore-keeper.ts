@@ -1,0 +1,106 @@
+/**
+ * quorate fleet restore fleet. The new cluster has other ports and another repository. No host hears of it before its
+ * map is up to date, so gateways use their copies until then, and an interrupted attempt is simply replaced.
+ */
+import { randomBytes } from "node:crypto";
+import { FleetMap, mapChangesSchema } from "@quorate/config/fleet-map.ts";
+import { hostNamed, keeperCluster, slotAt } from "@quorate/config/host-config.ts";
+import { cliErrors } from "../error-codes.ts";
+import { bad } from "../machine/places.ts";
+import { takeSightings } from "../sightings.ts";
+import { answerDone, say } from "../voice.ts";
+import { found } from "./clusters.ts";
+import { changeFleet, clusterIn, type Fleet, keeperOf, secretsOf } from "./fleet-file.ts";
+import { configureHosts } from "./hosts.ts";
+import { type Inventory, order } from "./orders.ts";
+import { place, takenBy } from "./placement.ts";
+import { type Mapped, reconcile } from "./reconcile.ts";
+import { withRegister } from "./register.ts";
+
+async function askHosts(fleet: Fleet, away: readonly string[]) {
+  const asked = fleet.hosts
+    .filter(({ id }) => !away.includes(id))
+    .map(async ({ id }) => ({
+      host: id,
+      ...(JSON.parse(await order(fleet, id, "inventory", {})) as Inventory),
+    }));
+  const all = await Promise.all(asked);
+  const [newest] = all.flatMap(({ map }) => map ?? []).sort((a, b) => b.savedAtMs - a.savedAtMs);
+  const map = new FleetMap();
+  if (newest !== undefined) {
+    map.apply(mapChangesSchema.parse(JSON.parse(newest.text)));
+  }
+  const mapped = [...map.tenants.values()].map(
+    ({ name, nodes, databases, limits = {} }): Mapped => ({
+      cluster: name,
+      name: databases[0]?.name ?? null,
+      limits,
+      seats: nodes
+        .filter(({ id }) => !fleet.former.includes(id))
+        .map(({ id, grpcPort }) => ({ host: id, slot: slotAt(hostNamed(fleet.hosts, id), grpcPort) })),
+    }),
+  );
+  const onHosts = all.flatMap(({ host, nodes }) =>
+    nodes
+      .filter(({ cluster }) => cluster !== keeperCluster)
+      .map(({ cluster, slot }) => ({ cluster, seats: [{ host, slot }] })),
+  );
+  return { mapped, onHosts, hasCopy: newest !== undefined };
+}
+
+export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<void> {
+  const away = await configureHosts(old);
+  if (
+    (await takeSightings(clusterIn(old, keeperOf(old)))).some(
+      ({ status }) => status?.state === "leader" && status.followers.length + 1 > old.nodes / 2,
+    )
+  ) {
+    throw cliErrors.error("refused", "the fleet's own cluster has a leader, so it needs no restore");
+  }
+  const lost = old.keeper.map(({ host }) => host).filter((host) => away.includes(host));
+  if (!isConfirmed) {
+    throw bad(
+      `this replaces the fleet's own cluster${lost.length > 0 ? `, and gives up ${lost.join(", ")} for good` : ""}: add --yes`,
+    );
+  }
+  const { mapped, onHosts, hasCopy } = await askHosts(old, away);
+  const taken = takenBy([keeperOf(old), ...mapped, ...onHosts].flatMap(({ seats }) => seats));
+  const keeper = place(old.hosts, taken, { nodes: old.nodes, away: [...away, ...old.draining] });
+  if (typeof keeper === "string") {
+    throw cliErrors.error("refused", `${keeper}: first add hosts with "quorate fleet init", and start them`);
+  }
+  for (const { id } of old.hosts.filter((host) => !away.includes(host.id))) {
+    await order(old, id, "remove", { cluster: keeperCluster, keepsData: true });
+  }
+  const change = { keeper, keeperRepository: `${keeperCluster}-${randomBytes(4).toString("hex")}` };
+  const fleet = { ...old, ...change };
+  const { cipherKey } = secretsOf(old, keeperCluster);
+  await found(fleet, keeperOf(fleet), {
+    settings: {},
+    origin: { kind: "backup", cluster: keeperCluster, repository: old.keeperRepository, cipherKey },
+  });
+  await withRegister(fleet, async (register) => {
+    await register.createTables();
+    const restored = (await register.all()).map((entry) => ({
+      ...entry,
+      seats: entry.seats.filter(({ host }) => !old.former.includes(host)),
+    }));
+    const entries = reconcile(
+      restored,
+      hasCopy ? mapped : restored.filter(({ stage }) => stage === "ready"),
+      onHosts,
+    );
+    await register.replaceAll(entries);
+    for (const { name } of entries.filter((entry) => entry.name === `found-${entry.cluster}`)) {
+      say(`${name} was a spare or unfinished, but may be in use by now: look into it, then keep or drop it`);
+    }
+  });
+  await configureHosts(
+    await changeFleet(old, ({ draining }) => ({ ...change, draining: [...new Set([...draining, ...lost])] })),
+  );
+  say("The fleet's own cluster is restored. fleet.json has changed: renew your safe copy.");
+  for (const id of lost) {
+    say(`Keep ${id} switched off, and run: quorate fleet remove ${id}`);
+  }
+  answerDone();
+}
