@@ -7,13 +7,16 @@ import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import type { Described } from "@quorate/cli/fleet/databases.ts";
-import { livePid } from "@quorate/common";
+import { livePid, poll } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
 import pg from "pg";
 import type { Test } from "tap";
 
 export const main = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
 export const hosts = ["h1", "h2", "h3"].slice(0, Number(process.env["QUORATE_HOSTS"] ?? 3));
+
+export const until = <T>(what: string, probe: () => Promise<T> | T) =>
+  poll(probe, { what, timeoutMs: 240_000, intervalMs: 1_000 });
 
 export function testFleet(test: Test) {
   const dir = mkdtempSync(path.join(tmpdir(), "qf-"));
@@ -41,19 +44,31 @@ export function testFleet(test: Test) {
     net,
     run,
     paths,
+    endedAt: (step: number, words: string) =>
+      run(words, [], { QUORATE_TEST_END_AT_STEP: step }).then(
+        () => false,
+        (error) => error.signal === "SIGKILL" || Promise.reject(error),
+      ),
+    listed: async () => (await run<{ databases: Described[] }>("fleet list")).databases,
     up: `fleet up ${hosts.map((id, at) => `--host ${id}=${net}.${at + 1}/${"abc"[at]}`).join(" ")}`,
     postmaster: (host: string, { cluster }: Described) =>
       livePid(path.join(paths(host).node(cluster), "data/postmaster.pid")),
   };
 }
 
-/** On a new connection, through a gateway. */
-export async function query({ url }: Pick<Described, "url">, sql: string): Promise<unknown[]> {
+/** Through a gateway. */
+export async function connect({ url }: Pick<Described, "url">): Promise<pg.Client> {
   const { hostname: host, searchParams } = new URL(url);
   const ssl = { ca: readFileSync(searchParams.get("sslrootcert") ?? ""), host };
   const client = new pg.Client({ connectionString: url.split("?")[0], ssl }).on("error", () => undefined);
+  await client.connect();
+  return client;
+}
+
+/** On a new connection. */
+export async function query(database: Pick<Described, "url">, sql: string): Promise<unknown[]> {
+  const client = await connect(database);
   try {
-    await client.connect();
     return [await client.query({ text: sql, rowMode: "array" })].flat().flatMap(({ rows }) => rows.flat());
   } finally {
     await client.end();

@@ -2,23 +2,15 @@
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import type { Described } from "@quorate/cli/fleet/databases.ts";
-import { guardedGet, livePid, poll, sendSignal } from "@quorate/common";
+import { guardedGet, livePid, sendSignal } from "@quorate/common";
 import t from "tap";
-import { hosts, query, testFleet } from "./lib.ts";
+import { hosts, query, testFleet, until } from "./lib.ts";
 
 await using fleet = testFleet(t);
-const { run, up, net, paths, postmaster } = fleet;
-const until = <T>(what: string, probe: () => Promise<T> | T) =>
-  poll(probe, { what, timeoutMs: 240_000, intervalMs: 500 });
-const endedAt = (step: number, words: string) =>
-  run(words, [], { QUORATE_TEST_END_AT_STEP: step }).then(
-    () => false,
-    (error) => error.signal === "SIGKILL" || Promise.reject(error),
-  );
+const { run, up, net, paths, postmaster, endedAt, listed } = fleet;
 const identity = async (database: Described) =>
   String(await query(database, "select system_identifier from pg_control_system()"));
 const rows = (database: Described) => query(database, "select i from t order by i");
-const listed = async () => (await run<{ databases: Described[] }>("fleet list")).databases;
 const onDisk = () => new Set(hosts.flatMap((host) => readdirSync(paths(host).node(""))));
 
 t.ok((await endedAt(2, up)) && (await endedAt(6, up)), "up is interrupted twice");

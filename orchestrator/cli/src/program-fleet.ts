@@ -48,7 +48,7 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
     fleet,
     "run",
     "run this machine's part of a fleet, in the foreground",
-    "quorate fleet run /var/lib/quorate/h1",
+    "quorate fleet run /var/lib/quorate/host",
   )
     .argument("<directory>", 'the directory that "quorate fleet init" wrote for it')
     .option("--json", "for programs: its log is JSON lines in any case")

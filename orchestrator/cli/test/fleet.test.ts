@@ -1,8 +1,12 @@
 import { hostNamed, type Seat } from "@quorate/config/host-config.ts";
+import { nodeId } from "@quorate/consensus";
 import t from "tap";
 import { withHosts } from "../src/fleet/hosts.ts";
 import { momentOf } from "../src/fleet/moment.ts";
-import { place } from "../src/fleet/placement.ts";
+import { place, whyNoRoom } from "../src/fleet/placement.ts";
+import { reconcile } from "../src/fleet/reconcile.ts";
+import type { Entry } from "../src/fleet/register.ts";
+import { whyNotForTenant } from "../src/fleet/tenant-verbs.ts";
 
 const hostsIn = (zones: string) =>
   withHosts(
@@ -58,4 +62,53 @@ t.test("moments", async (test) => {
   test.equal(at("2026-03-01 13:00+02"), "2026-03-01 11:00:00.000+00");
   test.throws(() => at("2026-03-02 00:00"), /past moment/);
   test.throws(() => at("soon"), /past moment/);
+});
+
+t.test("a moved node goes to a zone that its cluster lacks, and all must fit", async (test) => {
+  const wish = { nodes: 3, has: ["h0", "h1"], away: ["h2"] };
+  test.same(place(hostsIn("abcac"), new Map(), wish), [{ host: "h4", slot: 0 }]);
+  test.match(place(hostsIn("abca"), new Map(), wish), /room for 2 of 3/);
+  test.same(place(hostsIn("abcac"), new Map(), { ...wish, has: ["h0", "h1", "h4"] }), []);
+  test.equal(whyNoRoom(hostsIn("abcac"), new Map(), Array(20).fill(wish)), undefined);
+  test.match(whyNoRoom(hostsIn("abcac"), new Map(), Array(21).fill(wish)), /room for 2 of 3/);
+});
+
+t.test("a restored register gives nobody's database away, and removes none", async (test) => {
+  const entry = (cluster: string, name: string | null, stage: Entry["stage"] = "ready"): Entry => ({
+    cluster,
+    name,
+    stage,
+    seats: [{ host: nodeId("h1"), slot: 0 }],
+    recipe: { nodes: 1, idleSeconds: 0, settings: {} },
+    limits: {},
+  });
+  const restored = [
+    entry("a", null),
+    entry("b", null),
+    entry("c", "half", "making"),
+    entry("d", "shop"),
+    entry("e", "dropped"),
+    entry("f", "kept"),
+  ];
+  const mapped = [entry("a", "shop"), entry("b", null), entry("g", "new")];
+  const onHosts = [..."abcdfh"].map((cluster) => entry(cluster, null));
+  const entries = reconcile(restored, mapped, onHosts);
+  test.same(Object.fromEntries(entries.map(({ cluster, name }) => [cluster, name])), {
+    a: "shop",
+    b: "found-b",
+    c: "found-c",
+    d: "found-d",
+    f: "kept",
+    g: "new",
+    h: "found-h",
+  });
+  test.ok(entries.every(({ stage, seats }) => stage === "ready" && seats.length === 1));
+});
+
+t.test("commands that would get past the register take no tenant", async (test) => {
+  for (const words of ["node add", "node remove", "policy set", "cluster upgrade", "a later verb"]) {
+    test.match(whyNotForTenant(words, "shop"), /is not for a fleet's database/);
+  }
+  test.equal(whyNotForTenant("cluster suspend", "shop"), undefined);
+  test.match(whyNotForTenant("cluster suspend", "fleet"), /stays awake/);
 });
