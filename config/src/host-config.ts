@@ -30,6 +30,8 @@ export const hostConfigSchema = z.strictObject({
   keeper: z.array(seatSchema).min(1),
   /** Where its backups are. A restore gives it another place. */
   keeperRepository: labelSchema.default("fleet"),
+  /** As `fleet.domain` of its gateway. */
+  domain: z.string().optional(),
   /** The section of sidecar.json, without program and key. Its paths are relative to the host's directory. */
   backup: z.record(z.string(), z.unknown()).optional(),
 });

@@ -18,8 +18,9 @@ export const hosts = ["h1", "h2", "h3"].slice(0, Number(process.env["QUORATE_HOS
 export const until = <T>(what: string, probe: () => Promise<T> | T) =>
   poll(probe, { what, timeoutMs: 240_000, intervalMs: 1_000 });
 
-export function testFleet(test: Test) {
-  const dir = mkdtempSync(path.join(tmpdir(), "qf-"));
+/** `kept`: the directory of a fleet that outlives the test. */
+export function testFleet(test: Test, kept?: string) {
+  const dir = kept ?? mkdtempSync(path.join(tmpdir(), "qf-"));
   chmodSync(dir, 0o755);
   const net = `127.${randomInt(100, 250)}.${randomInt(250)}`;
   /** `words` are split at spaces, `more` are not. */
@@ -33,7 +34,7 @@ export function testFleet(test: Test) {
   // Not a teardown, with which tap would end the file at its first pause.
   const end = async (): Promise<void> => {
     await run("fleet down");
-    if (test.passing() && process.env["QUORATE_KEEP"] === undefined) {
+    if (test.passing() && kept === undefined && process.env["QUORATE_KEEP"] === undefined) {
       rmSync(dir, { recursive: true, force: true });
     }
   };
@@ -56,19 +57,18 @@ export function testFleet(test: Test) {
   };
 }
 
-/** Through a gateway. */
-export async function connect({ url }: Pick<Described, "url">): Promise<pg.Client> {
+/** Of a gateway; not connected yet. */
+export function clientOf({ url }: Pick<Described, "url">): pg.Client {
   const { hostname: host, searchParams } = new URL(url);
   const ssl = { ca: readFileSync(searchParams.get("sslrootcert") ?? ""), host };
-  const client = new pg.Client({ connectionString: url.split("?")[0], ssl }).on("error", () => undefined);
-  await client.connect();
-  return client;
+  return new pg.Client({ connectionString: url.split("?")[0], ssl }).on("error", () => undefined);
 }
 
 /** On a new connection. */
-export async function query(database: Pick<Described, "url">, sql: string): Promise<unknown[]> {
-  const client = await connect(database);
+export async function query(tenant: Pick<Described, "url">, sql: string): Promise<unknown[]> {
+  const client = clientOf(tenant);
   try {
+    await client.connect();
     return [await client.query({ text: sql, rowMode: "array" })].flat().flatMap(({ rows }) => rows.flat());
   } finally {
     await client.end();

@@ -4,7 +4,7 @@ import path from "node:path";
 import type { Described } from "@quorate/cli/fleet/databases.ts";
 import { certify, guardedGet, livePid, sendSignal, sleep, waitForExit } from "@quorate/common";
 import t from "tap";
-import { connect, hosts, query, testFleet, until } from "./lib.ts";
+import { clientOf, hosts, query, testFleet, until } from "./lib.ts";
 
 await using fleet = testFleet(t);
 const { run, up, net, dir, paths, postmaster, endedAt, listed } = fleet;
@@ -31,7 +31,8 @@ async function switchOff(host: string): Promise<void> {
 /** One client keeps its connection, and one connects for each row. Returns their errors, and how many rows are missing. */
 async function underLoad(work: () => Promise<unknown>) {
   await query(shop, "truncate load");
-  const [client, done] = [await connect(shop), new AbortController()];
+  const [client, done] = [clientOf(shop), new AbortController()];
+  await client.connect();
   const errors = new Set<string>();
   let written = 0;
   const sql = "insert into load default values";
@@ -80,6 +81,7 @@ await t.test(
 
 await t.test("url, suspend, show, resume", async (test) => {
   test.equal((await run("fleet url nap")).url, nap.url);
+  test.match((await run("fleet url nap --all")).url, `@${net}.1:7000,${net}.2:7000,${net}.3:7000/nap?`);
   await hasBackup("nap");
   await run("fleet suspend nap");
   test.match(await run("fleet show nap"), { nodes: hosts.map(() => ({ role: "suspended" })) });

@@ -19,7 +19,7 @@ const withPlan = (command: Command): Command =>
     .option("--host <name=address/zone>", "a machine (repeatable; default: three hosts on this one)", several)
     .option("--base-port <port>", "the first port of a new host (default: 7000)", positiveInteger)
     .option("--slots <count>", "how many nodes a new host takes (default: 300)", positiveInteger)
-    .option("--names <names>", "by which clients reach the gateways, for the certificates", hostNames)
+    .option("--names <names>", "by which clients reach the gateways; *.DOMAIN switches SNI on", hostNames)
     .option("--backup <place>", "s3://bucket/path, a directory that all machines share, or a .json file")
     .option("--no-backup", "make no backups");
 
@@ -89,9 +89,9 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
   named("show", "show a database's nodes").action(async (name: string, options) =>
     (await databases()).show(name, options),
   );
-  named("url", "print a database's connection string").action(async (name: string, options) =>
-    (await databases()).url(name, options),
-  );
+  named("url", "print a database's connection string")
+    .option("--all", "with all gateways; libpq takes the first one that answers")
+    .action(async (name: string, options) => (await databases()).url(name, options));
   localVerb(
     fleet,
     "psql",

@@ -60,7 +60,7 @@ const host: Host = {
 };
 
 /** Written once. From then on it belongs to the operator, except for `sidecars`. */
-function prepareGateway({ hosts, keeper }: HostConfig): string {
+function prepareGateway({ hosts, keeper, domain }: HostConfig): string {
   const [file, state] = [path.join(paths.gateway, "gateway.json"), path.join(paths.gateway, "state")];
   mkdirSync(state, { recursive: true });
   if (owner !== undefined) {
@@ -90,7 +90,7 @@ function prepareGateway({ hosts, keeper }: HostConfig): string {
       tls: { certFile: paths.tls.cert, keyFile: paths.tls.key, required: !isLoopback(own.address) },
       sidecarTls: paths.tls,
       sidecars: keepers,
-      fleet: { keyFile: paths.fleetKey, mapFile: path.join(state, "map.json") },
+      fleet: { domain, keyFile: paths.fleetKey, mapFile: path.join(state, "map.json") },
     });
   }
   letPostgresRead(file);

@@ -44,7 +44,7 @@ export async function whileAwake<T>(cluster: OpenCluster, work: () => Promise<T>
   const timer = setInterval(async () => {
     if (!isAsking) {
       isAsking = true;
-      await askLeader(cluster, "refreshRecord", {}).catch(() => undefined);
+      await askLeader(cluster, "tracing", {}).catch(() => undefined); // it only reads, but needs an operator
       isAsking = false;
     }
   }, 1_000);

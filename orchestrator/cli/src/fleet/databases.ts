@@ -49,16 +49,16 @@ async function recipeOf(register: Register, { template, nodes, idle, set, at }: 
   return { recipe, original };
 }
 
-function describe(fleet: Fleet, entry: Entry) {
+/** `all`: with every gateway. Only some drivers understand that. */
+function describe(fleet: Fleet, entry: Entry, all = false) {
   const query = `sslmode=verify-full&sslrootcert=${encodeURIComponent(authorityFile(fleet))}`;
   const login = `app:${secretsOf(fleet, entry.cluster).app}`;
-  const urls = fleet.hosts
+  const name = all ? undefined : fleet.names.find((each) => !each.startsWith("*"));
+  const gateways = fleet.hosts
     .filter(({ id }) => !fleet.draining.includes(id))
-    .map(
-      (host) =>
-        `postgresql://${login}@${fleet.names[0] ?? host.address}:${hostPorts(host).clients}/${entry.name}?${query}`,
-    );
-  return { ...entry, url: urls[0] ?? "", sidecars: clusterIn(fleet, entry).file.nodes.map(grpcAddress) };
+    .map((host) => `${name ?? host.address}:${hostPorts(host).clients}`);
+  const url = `postgresql://${login}@${all ? gateways.join(",") : gateways[0]}/${entry.name}?${query}${all ? "&connect_timeout=10" : ""}`;
+  return { ...entry, url, sidecars: clusterIn(fleet, entry).file.nodes.map(grpcAddress) };
 }
 
 export type Described = ReturnType<typeof describe>;
@@ -119,6 +119,9 @@ export async function create(
   }
   if (!("json" in options)) {
     say(`  ${described.url}`);
+    if (fleet.names.length === 0 && fleet.hosts.length > 1) {
+      say(`This names one gateway. For a string that survives its host: quorate fleet url ${name} --all`);
+    }
   }
   answer(described);
 }
@@ -271,9 +274,12 @@ export async function list(options: FleetOption & { readonly json?: boolean }): 
 const find = (fleet: Fleet, name: string): Promise<Entry> =>
   withRegister(fleet, (register) => register.ready(name));
 
-export async function url(name: string, options: FleetOption & { readonly json?: boolean }): Promise<void> {
+export async function url(
+  name: string,
+  options: FleetOption & { readonly all?: boolean; readonly json?: boolean },
+): Promise<void> {
   const fleet = openFleet(options);
-  const described = describe(fleet, await find(fleet, name));
+  const described = describe(fleet, await find(fleet, name), options.all);
   console.log(options.json === true ? JSON.stringify(described, undefined, 2) : described.url);
 }
 

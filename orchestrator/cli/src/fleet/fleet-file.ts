@@ -15,7 +15,7 @@ import { betweenSteps } from "../interrupt.ts";
 import { grpcAddress } from "../sightings.ts";
 import { say } from "../voice.ts";
 
-const fleetSchema = hostConfigSchema.omit({ id: true }).extend({
+const fleetSchema = hostConfigSchema.omit({ id: true, domain: true }).extend({
   authority: z.object({ cert: z.string(), key: z.string() }),
   /** No host gets it. */
   secret: z.string(),

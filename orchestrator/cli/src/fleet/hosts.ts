@@ -156,10 +156,14 @@ async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
 }
 
 const configOf = (
-  { version, hosts, keeper, keeperRepository, backup }: Fleet,
+  { version, hosts, keeper, keeperRepository, backup, names }: Fleet,
   id: FleetHost["id"],
 ): HostConfig => ({
   id,
+  domain: names
+    .find((name) => name.startsWith("*."))
+    ?.slice(2)
+    .toLowerCase(),
   version,
   keeperRepository,
   hosts,
