@@ -29,7 +29,7 @@ import {
   options,
   seenRows,
 } from "./observations.ts";
-import { sleepCases } from "./sleep-cases.ts";
+import { sleepCases, unheardLeader } from "./sleep-cases.ts";
 
 t.test("all is well", (t) => {
   const given = observation({ n1: { view: leads }, n2: {}, n3: {} });
@@ -469,6 +469,7 @@ t.test("a leader change that fetches a long log is left alone as long as the log
 });
 
 t.test("suspended nodes", sleepCases);
+t.test("a new orchestrator waits for a leader that its followers hear", unheardLeader);
 
 t.test("every row was seen, and every decision has its row", (t) => {
   const rows = failureTable.map(({ name }) => name);

@@ -1,7 +1,15 @@
-/** The rows about suspended nodes, for detector.test.ts. */
+/** The rows about suspended nodes and fleets, for detector.test.ts. */
 import type { Test } from "tap";
-import { type NodeView, sleepOf, suspendProblem, term, woken } from "../src/index.ts";
-import { brief, broken, type Case, decide, leads, observation } from "./observations.ts";
+import {
+  detect,
+  initialDetector,
+  type NodeView,
+  sleepOf,
+  suspendProblem,
+  term,
+  woken,
+} from "../src/index.ts";
+import { brief, broken, type Case, decide, leads, observation, options } from "./observations.ts";
 
 const asleep: Partial<NodeView> = { sleep: "suspended", postgres: "stopped", state: "", receiver: null };
 const sleeper = (more: Partial<NodeView> = {}): Case => ({ view: { ...asleep, ...more } });
@@ -37,4 +45,16 @@ export async function sleepCases(t: Test): Promise<void> {
   t.match(suspendProblem(null, term(8), term(7)), "obeys term 8");
   t.equal(sleepOf(mark, term(8)), undefined);
   t.equal(suspendProblem(mark, term(8), term(8)), null);
+}
+
+export async function unheardLeader(t: Test): Promise<void> {
+  const first = (follower: Case, unheardLeaderMs: number) =>
+    brief(
+      detect(initialDetector, observation({ n2: follower, n3: follower }), { ...options, unheardLeaderMs })
+        .decisions,
+    );
+  const usual = [`no_leader wait ${options.noLeaderHoldMs}`];
+  t.same(first({}, 60_000), [`no_leader wait ${options.noLeaderHoldMs + 60_000}`]);
+  t.same(first({}, 0), usual, "outside a fleet");
+  t.same(first({ view: broken }, 60_000), usual, "nobody hears it");
 }

@@ -2,12 +2,14 @@
  * `npm run fleet:machine`, as root, in namespaces of its own: a host is installed as docs/fleet.md says, on XFS. A busy
  * database of QUORATE_MEGABYTES is branched there.
  */
+
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { chmodSync, mkdtempSync, rmSync, statfsSync } from "node:fs";
+import { chmodSync, mkdtempSync, rmSync, statfsSync, statSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { poll, run, sleep } from "@quorate/common";
 import t from "tap";
+import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { main, query } from "./lib.ts";
 
 if (Object.keys(networkInterfaces()).length > 0) {
@@ -36,8 +38,12 @@ shell("ip link set lo up; ip address add 10.77.0.1/32 dev lo");
 shell(`truncate -s ${3 * megabytes + 2_000}M image; mkfs.xfs -q image; mkdir disk; mount -o loop image disk`);
 ends.defer(() => shell("umount --lazy disk"));
 await quorate("fleet init --host h1=10.77.0.1/a --no-backup");
-shell("cp -r fleet/hosts/h1 disk/");
+shell("cp -r fleet/hosts/h1 disk/; chown -R postgres: disk/h1");
+const owner = statSync(`${dir}/disk/h1`);
 const service = spawn(process.execPath, [main, "fleet", "run", `${dir}/disk/h1`], {
+  uid: owner.uid,
+  gid: owner.gid,
+  env: { ...process.env, QUORATE_BIN_DIR: (await ensurePostgres()).bin },
   stdio: ["ignore", "ignore", "inherit"],
 });
 const exited = once(service, "exit");
@@ -79,3 +85,9 @@ t.same(
   [128 * megabytes, 0, true],
   "it has all rows, all earlier transfers, and no half of one",
 );
+
+shell("cd fleet; rm -r hosts operator.pem ca.pem");
+await quorate("fleet tend");
+shell("cmp fleet/hosts/h1/tls/cert.pem disk/h1/tls/cert.pem");
+await quorate("fleet upgrade");
+t.same(await query(shop, "select 1"), [1], "fleet.json alone is enough for new certificates, and an upgrade");

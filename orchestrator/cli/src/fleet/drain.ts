@@ -2,6 +2,7 @@
  * quorate fleet drain | remove. A move is an ordinary change of the cohort. The new seat is written down before it, and
  * the old one is given up after it. So the seats say what is left to do, and the map always has every node that counts.
  */
+
 import { livePid, sendSignal, waitForExit } from "@quorate/common";
 import { hostPaths, keeperCluster, type Seat } from "@quorate/config/host-config.ts";
 import { cohortNodes } from "../bring-up.ts";
@@ -28,6 +29,7 @@ import { configureHosts } from "./hosts.ts";
 import { order } from "./orders.ts";
 import { whyNoRoom } from "./placement.ts";
 import { type Entry, type Recipe, type Register, withRegister } from "./register.ts";
+import { removeSpares } from "./spares.ts";
 
 const staying = ({ draining }: Fleet, { seats }: Seated): Seat[] =>
   seats.filter(({ host }) => !draining.includes(host));
@@ -49,6 +51,13 @@ async function changeCohort(
   const { cluster } = seated;
   const seats = staying(fleet, seated);
   const leaving = seated.seats.filter((seat) => !seats.includes(seat)).map(({ host }) => host);
+  const newest = seats.at(-1)?.host ?? "";
+  if (away.includes(newest)) {
+    throw cliErrors.error(
+      "node_unreachable",
+      `its new host ${newest} doesn't answer: start it, or drain it, too`,
+    );
+  }
   for (const seat of seats.filter(({ host }) => !away.includes(host))) {
     await makeNodeAt(fleet, cluster, seat, { settings });
   }
@@ -85,14 +94,18 @@ async function moveTenant(register: Register, cluster: string, away: readonly st
     return entry && removeCluster(register, entry);
   }
   say(`moving ${titleOf(entry)}`);
-  await leaderNode(clusterIn(fleet, entry)).catch(() => {
+  if (!(await leaderNode(clusterIn(fleet, entry)).catch(() => false))) {
+    await removeSpares(register, async () =>
+      (await register.spares(entry.recipe)).find((each) => each.cluster === cluster),
+    );
+    if ((await register.ofCluster(cluster)) === undefined) {
+      return;
+    }
     throw cliErrors.error(
       "no_leader",
-      entry.name === null
-        ? 'it has no leader: remove it with "quorate fleet spares 0"'
-        : `it has no leader: see "quorate status --tenant ${entry.name}". If most of its nodes are lost, drop it, and use "quorate fleet restore"`,
+      `it has no leader: see "quorate status --tenant ${entry.name ?? cluster}". If most of its nodes are lost, drop it, and use "quorate fleet restore"`,
     );
-  });
+  }
   // Its name and its limits may change meanwhile.
   const seat = (seats: () => Promise<Seat[]>) =>
     register.write<Entry>(async () => ({

@@ -1,5 +1,7 @@
 /** The register of a fleet: each cluster's seats, and how far its making or dropping has come. It lies beside the map. */
+
 import { ownSession } from "@quorate/backup/local-sql.ts";
+import { poll } from "@quorate/common";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
 import { fleetTablesSql, putTenantsSql, removeTenantSql } from "@quorate/config/fleet-tables.ts";
 import { nodesAt } from "@quorate/config/host-config.ts";
@@ -207,7 +209,9 @@ export class Register {
 }
 
 export async function withRegister<T>(fleet: Fleet, work: (register: Register) => Promise<T>): Promise<T> {
-  const leader = await leaderNode(clusterIn(fleet, keeperOf(fleet))).catch(() => {
+  // It may be changing its leader.
+  const ask = () => leaderNode(clusterIn(fleet, keeperOf(fleet))).catch(() => undefined);
+  const leader = await poll(ask, { what: "a leader", timeoutMs: 10_000, intervalMs: 250 }).catch(() => {
     throw cliErrors.error(
       "not_running",
       `the fleet's own cluster has no leader: start its hosts, or run "quorate fleet up". "quorate status --tenant fleet" says more`,
