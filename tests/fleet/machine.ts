@@ -6,7 +6,7 @@
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { chmodSync, mkdtempSync, rmSync, statfsSync, statSync } from "node:fs";
-import { networkInterfaces } from "node:os";
+import { networkInterfaces, tmpdir } from "node:os";
 import { poll, run, sleep } from "@quorate/common";
 import t from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
@@ -17,7 +17,7 @@ if (Object.keys(networkInterfaces()).length > 0) {
 }
 const megabytes = Number(process.env["QUORATE_MEGABYTES"] ?? 1_000);
 await using ends = new AsyncDisposableStack();
-const dir = mkdtempSync("/var/tmp/qf-");
+const dir = mkdtempSync(`${tmpdir()}/qf-`);
 ends.defer(() => rmSync(dir, { recursive: true }));
 chmodSync(dir, 0o755);
 const shell = (line: string) => void execFileSync("sh", ["-ec", line], { cwd: dir });
