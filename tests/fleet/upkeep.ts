@@ -23,7 +23,7 @@ const hasBackup = (name: string) =>
 
 /** Its leaders don't hand over. */
 async function switchOff(host: string): Promise<void> {
-  const pid = await until("its agent", () => livePid(paths(host).pidFile("agent")));
+  const pid = Number(readFileSync(paths(host).pidFile("agent"), "utf8"));
   sendSignal(pid, "SIGUSR2");
   await waitForExit(pid, { timeoutMs: 150_000 });
 }
