@@ -9,6 +9,8 @@ export type DetectorOptions = {
   readonly silentMs: number;
   /** Without any leader: time for the rest of a starting cluster to appear. */
   readonly noLeaderHoldMs: number;
+  /** More, while a follower streams from a node that has never answered. A shared sidecar starts its nodes one by one. */
+  readonly unheardLeaderMs?: number;
   /** After a higher promise was seen, another coordinator has this time to change the leader. */
   readonly attemptMs: number;
   /** A candidate's quorum must confirm it within this time. */
