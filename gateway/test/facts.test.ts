@@ -1,5 +1,6 @@
 import t from "tap";
 import { Facts } from "../src/facts/facts.ts";
+import { fleetLimits } from "../src/facts/large-texts.ts";
 import { nature } from "../src/facts/nature.ts";
 import { pins, type StatementFacts } from "../src/facts/statement-facts.ts";
 import { writingFunctions } from "../src/facts/words.ts";
@@ -220,4 +221,20 @@ t.test("while the parser is replaced, a long text that may leave hidden state pi
   t.equal(factsOf(`set app.tenant = 'secret'${blanks}`).pins, pins.opaque);
   t.equal(factsOf(`explain select 1${blanks}`).pins, 0, "control: one statement about rows");
   await Facts.load();
+});
+
+t.test("no text changes what is found about another client's text", async (t) => {
+  const after = async (...texts: string[]) => {
+    const fresh = await Facts.load(fleetLimits);
+    return texts.map((sql) => fresh.query(Buffer.from(`${sql}\0`), 0, sql.length).facts).at(-1);
+  };
+  for (const [forged, honest] of [
+    ["select *--\0\nfrom pay(1)", "select *\nfrom pay(7)"],
+    ["\0select * from t u(a)", "select * from t u(a)"],
+    [`select 1/*${" ".repeat(3_000)};x*/ from t u(a)`, "select 1 from t u(a)"],
+    ["select 1.2.3 from t u(a)", "select 1 from t u(a)"],
+    ["select 1::float(99) from t u(a)", "select 1::float(9) from t u(a)"],
+  ] as const) {
+    t.same(await after(forged, honest), await after(honest), honest);
+  }
 });

@@ -119,10 +119,20 @@ export class Facts {
     if (!canParse(end - start)) {
       return this.#older.get(key) ?? factsWithoutParser(bytes.latin1Slice(start, end)); // only this time
     }
+    // The parser stops at a zero, but the key doesn't: other clients' texts would get the facts of a part.
+    if (bytes.subarray(start, end).includes(0)) {
+      this.#holdsFor = "these";
+      return unparsed;
+    }
     const facts =
       this.#older.get(key) ??
       factsIfTooLarge(bytes, start, end, this.#limits) ??
       this.#parse(bytes.utf8Slice(start, end));
+    // A constant or a comment may be what kept it from being parsed, and the shape has neither.
+    if (shape !== undefined && (facts === unparsed || (facts.pins & pins.opaque) !== 0)) {
+      this.#holdsFor = "these";
+      return facts;
+    }
     this.#bytes += key.length + 200;
     if (this.#bytes > cacheBytes / 2) {
       this.#older = this.#cache;
