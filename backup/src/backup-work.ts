@@ -39,11 +39,19 @@ export type Outcome = {
   readonly retry: boolean;
 };
 
+const keptCharacters = 2_000;
+
+/** It goes into every status of the node. In a restore test, a function in an index chooses the words. */
+const shortened = (text: string): string =>
+  text.length > 2 * keptCharacters
+    ? `${text.slice(0, keptCharacters)} ... ${text.slice(-keptCharacters)}`
+    : text;
+
 function failureOf(error: unknown): BackupFailure {
   if (error instanceof BackupError) {
-    return error.failure;
+    return { ...error.failure, message: shortened(error.failure.message) };
   }
-  return { code: "backup_failed", message: messageOf(error), todo: "read the sidecar's log" };
+  return { code: "backup_failed", message: shortened(messageOf(error)), todo: "read the sidecar's log" };
 }
 
 async function attempt(what: string, work: () => Promise<string>): Promise<Outcome> {
