@@ -1,6 +1,7 @@
 /** Certificates in PEM files that are renewed while processes run. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
+import { setImmediate as nextTurn } from "node:timers/promises";
 
 /** Paths of PEM files. */
 export type TlsFiles = { readonly ca: string; readonly cert: string; readonly key: string };
@@ -34,7 +35,16 @@ type Look = (contents: typeof contentsOf) => void;
 const looks = new Set<Look>();
 let timer: NodeJS.Timeout | undefined;
 
-function lookAll(): void {
+/** A fleet's host has thousands of watchers, and each makes a new TLS context. Its nodes must answer meanwhile. */
+const sliceMs = 10;
+let isLooking = false;
+
+async function lookAll(): Promise<void> {
+  if (isLooking) {
+    return;
+  }
+  isLooking = true;
+  let sinceMs = performance.now();
   const read = new Map<string, string | undefined>();
   for (const look of looks) {
     look((files) => {
@@ -42,7 +52,13 @@ function lookAll(): void {
       read.set(name, read.get(name) ?? contentsOf(files));
       return read.get(name);
     });
+    if (performance.now() - sinceMs >= sliceMs) {
+      await nextTurn();
+      read.clear();
+      sinceMs = performance.now();
+    }
   }
+  isLooking = false;
 }
 
 /**
