@@ -1,3 +1,5 @@
+import { grpcAddress } from "@quorate/cli/sightings.ts";
+import { coordinatorId, term } from "@quorate/consensus";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import {
   askOnce,
@@ -6,6 +8,7 @@ import {
   throughGateway,
   untilSuspended,
 } from "@quorate/lab/clusters/sleeper.ts";
+import { connectSidecar } from "@quorate/proto";
 import t from "tap";
 
 const cluster = await TestCluster.prepare(t, { gateway: true, zones: "a" });
@@ -51,6 +54,11 @@ t.test("it stays suspended when all sidecars start again, and a reader wakes it"
   }
   await untilSuspended(cluster);
   t.same(await promises(), before);
+  const sidecar = connectSidecar(grpcAddress(cluster.node(cluster.ids[0] ?? "")));
+  t.teardown(() => sidecar.close());
+  const late = { term: term(1), coordinator: coordinatorId("late"), reason: "a test" };
+  t.notOk((await sidecar.recruit(late)).ok);
+  t.match((await sidecar.getStatus()).postgres, /^stop/, "a late request leaves no Postgres running");
   t.equal(await askOnce(cluster, "table kept", "read"), 7);
 });
 

@@ -2,8 +2,15 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { Logger } from "@quorate/common";
 
+/** A node asks before it wakes for its schedule. Clients never wait for this. */
+export interface WakeTurn {
+  take(): boolean;
+  changed(isSuspended: boolean): void;
+}
+
 export interface Home {
   readonly isShared: boolean;
+  readonly wakeTurn?: WakeTurn;
   /** What the end of a process would do by itself. The first is the node's lock, which is released after all others. */
   atEnd(release: () => unknown): void;
   /** From now on, `end` stops the node in good order. `why`: the name of a signal, or "restart". */

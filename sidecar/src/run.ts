@@ -153,6 +153,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     ...(backup === undefined ? {} : { backup }),
     slots: () => held?.names,
     hold: () => inPlace.hold,
+    wakeTurn: home.wakeTurn,
     onEvent: (event) => {
       if (event.kind === "dataFound") {
         logger.warn(

@@ -9,6 +9,7 @@ import type { BackupService } from "./backup/backup-service.ts";
 import type { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import type { Sending } from "./command-sender.ts";
 import type { Peer } from "./conninfo.ts";
+import type { WakeTurn } from "./home.ts";
 
 export type SidecarNodeOptions = {
   readonly config: SidecarConfig;
@@ -26,6 +27,7 @@ export type SidecarNodeOptions = {
   readonly slots?: () => readonly string[] | undefined;
   /** During an upgrade in place: why the node starts no Postgres, and refuses coordinators. */
   readonly hold?: () => string | undefined;
+  readonly wakeTurn?: WakeTurn | undefined;
   /** For metrics: what happened. */
   readonly onEvent: (event: SidecarEvent) => void;
 };

@@ -96,7 +96,11 @@ export class SidecarNode {
     this.data = new DataDirectory(config, paths, owner, stores.lives, fresh);
     const hasData = (): boolean => this.data.exists();
     this.watchers = new Watchers(() => this.status());
-    this.sleep = new NodeSleep(this, { dataDirectory: paths.data, backup: config.backup });
+    this.sleep = new NodeSleep(this, {
+      dataDirectory: paths.data,
+      backup: config.backup,
+      turn: options.wakeTurn,
+    });
     this.supervisor = new Supervisor({
       startOptions: {
         get binDir() {
@@ -287,7 +291,7 @@ export class SidecarNode {
   }
 
   submit(request: NodeRequest, options: SubmitOptions): Promise<NodeAnswer> {
-    return this.#runner.submit(request, options);
+    return this.#runner.submit(request, options).finally(() => this.sleep.stopIfSuspended());
   }
 
   /** A line of the audit trail, from a coordinator or another node. */

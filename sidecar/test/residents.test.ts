@@ -4,11 +4,15 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { promisify } from "node:util";
 import { createLogger, poll } from "@quorate/common";
+import { hostPaths } from "@quorate/config/host-config.ts";
 import { coordinatorId, term } from "@quorate/consensus";
 import t from "tap";
 import type { Home } from "../src/home.ts";
 import { PromiseStore } from "../src/promise-store.ts";
 import { Residents } from "../src/shared/residents.ts";
+import { urgentFirst } from "../src/shared/served.ts";
+import { longestTurnMs, WakeTurns } from "../src/shared/wake-turns.ts";
+import { NodeSleep } from "../src/sleep/node-sleep.ts";
 
 const log = createLogger({ name: "test", level: "silent" });
 const until = (what: string, probe: () => boolean) => poll(probe, { what, timeoutMs: 20_000 });
@@ -69,4 +73,52 @@ t.test("I4: a node's last stay can't lower the promise of its next one", async (
   };
   test.equal(await afterLateWrite(true), 9);
   test.equal(await afterLateWrite(false), 3, "control");
+});
+
+t.test("of many sleepers that are due, a few wake at a time", async (test) => {
+  const dataDirectory = test.testdir({
+    PG_VERSION: "",
+    pg_wal: {},
+    pg_tblspc: {},
+    global: { pg_control: "" },
+  });
+  const sleepers: NodeSleep[] = [];
+  const promises: { term: number }[] = [];
+  const residents = new Residents(async (_name, home) => {
+    const current = { sleep: { term: 1, phase: "suspended", wakeAtMs: 0 } };
+    const node = {
+      promise: { term: 1 },
+      memory: { current, update: (change: object) => Object.assign(current, change) },
+      supervisor: { start: async () => undefined, stop: async () => undefined },
+      watchers: { publish: () => undefined },
+      status: () => ({ ruleset: null }),
+      logger: log,
+    };
+    const sleep = new NodeSleep(node as never, { dataDirectory, backup: undefined, turn: home.wakeTurn });
+    sleep.rest();
+    sleepers.push(sleep);
+    promises.push(node.promise);
+  }, log);
+  residents.want([..."abcdefgh"]);
+  const awake = async (order: NodeSleep[]) => {
+    await Promise.all(order.map((each) => each.look()));
+    return sleepers.flatMap((each, at) => (each.isSuspended ? [] : at));
+  };
+  test.same(await awake(sleepers), [0, 1, 2, 3]);
+  sleepers[4]?.wake("a client");
+  Object.assign(promises[0] ?? {}, { term: 2 });
+  sleepers[0]?.suspend(term(2));
+  test.same(await awake(sleepers.toReversed()), [1, 2, 3, 4, 5], "the one that has waited longest is next");
+
+  const [turns, last] = [new WakeTurns(), {}];
+  test.ok(Array.from({ length: 20 }, () => turns.take({}, 1_000, 0)).every(Boolean));
+  test.same([turns.take(last, 1_000, 1), turns.take(last, 1_000, longestTurnMs)], [false, true]);
+});
+
+t.test("at a start, sleepers come last", async (test) => {
+  const dir = test.testdir({
+    served: { c1: "", c2: "", "c3.tmp": "", fleet: "" },
+    nodes: { c2: { data: { "postmaster.pid": "" } } },
+  });
+  test.same(urgentFirst(hostPaths(dir)), ["c2", "fleet", "c1"]);
 });

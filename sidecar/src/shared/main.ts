@@ -1,11 +1,12 @@
 /** The sidecars of all nodes of a fleet's machine in one process: node sidecar/src/shared/main.ts DIRECTORY */
-import { readdirSync, watch } from "node:fs";
+import { watch } from "node:fs";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { createLogger, takePidFile } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
 import { forCluster, useClientAccess } from "@quorate/proto";
 import { serveNode } from "../run.ts";
 import { blameNode, Residents } from "./residents.ts";
+import { servedIn, urgentFirst } from "./served.ts";
 
 const lookMs = 5_000;
 
@@ -36,12 +37,10 @@ process.on("uncaughtException", (error) => {
   }
 });
 
-/** Not the temporary file of a durable write. */
-const isCluster = (name: string): boolean => !name.includes(".");
-const look = (): void => residents.want(readdirSync(paths.served).filter(isCluster));
+const look = (): void => residents.want(servedIn(paths));
 const watcher = watch(paths.served, look);
 const timer = setInterval(look, lookMs);
-look();
+residents.want(urgentFirst(paths));
 
 const reasons = { SIGTERM: "SIGTERM", SIGINT: "SIGINT", SIGUSR2: "SIGUSR2", SIGHUP: "restart" };
 for (const [signal, why] of Object.entries(reasons)) {

@@ -4,19 +4,22 @@
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { type Logger, restartPauseMs, sleep } from "@quorate/common";
-import type { Home } from "../home.ts";
+import type { Home, WakeTurn } from "../home.ts";
+import { WakeTurns } from "./wake-turns.ts";
 
 const current = new AsyncLocalStorage<Stay>();
 const healthyAfterMs = 10_000;
 
 class Stay implements Home {
   readonly isShared = true;
+  readonly wakeTurn: WakeTurn;
   readonly #log: Logger;
   readonly #releases: (() => unknown)[] = [];
   readonly #exit = Promise.withResolvers<void>();
   readonly #end = Promise.withResolvers<(why: string) => void>();
 
-  constructor(log: Logger) {
+  constructor(log: Logger, wakeTurn: WakeTurn) {
+    this.wakeTurn = wakeTurn;
     this.#log = log;
   }
 
@@ -65,6 +68,7 @@ export class Residents {
   readonly #log: Logger;
   readonly #stays = new Map<string, Stay>();
   readonly #keeping = new Map<string, Promise<void>>();
+  readonly #turns = new WakeTurns();
   #wanted: ReadonlySet<string> = new Set();
 
   constructor(serve: (cluster: string, home: Home) => Promise<void>, log: Logger) {
@@ -98,7 +102,12 @@ export class Residents {
     const log = this.#log.child({ cluster });
     let quickEnds = 0;
     while (this.#wanted.has(cluster)) {
-      const [stay, startedMs] = [new Stay(log), performance.now()];
+      const turn: WakeTurn = {
+        take: () =>
+          this.#stays.get(cluster) === stay && this.#turns.take(turn, this.#wanted.size, performance.now()),
+        changed: (isSuspended) => this.#turns.changed(turn, isSuspended),
+      };
+      const [stay, startedMs] = [new Stay(log, turn), performance.now()];
       this.#stays.set(cluster, stay);
       try {
         await stay.run(() => this.#serve(cluster, stay));
@@ -109,6 +118,7 @@ export class Residents {
         );
       } finally {
         this.#stays.delete(cluster);
+        this.#turns.changed(turn, true);
       }
       quickEnds = performance.now() - startedMs < healthyAfterMs ? quickEnds + 1 : 0;
       await sleep(restartPauseMs(quickEnds));

@@ -6,6 +6,7 @@ import { noTerm, sleepOf, suspendProblem, type Term, woken } from "@quorate/cons
 import type { NodeStatus } from "@quorate/proto";
 import { nextWorkMs } from "../backup/backup-schedule.ts";
 import { missingVolume } from "../damage.ts";
+import type { WakeTurn } from "../home.ts";
 import type { KeptSleep } from "../node-memory.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 
@@ -17,6 +18,7 @@ const shedMs = 10_000;
 export type NodeSleepOptions = {
   readonly dataDirectory: string;
   readonly backup: BackupConfig | undefined;
+  readonly turn: WakeTurn | undefined;
 };
 
 export class NodeSleep {
@@ -110,12 +112,19 @@ export class NodeSleep {
 
   /** Also for a sidecar that starts and finds its node suspended. */
   rest(): void {
-    const { supervisor, logger } = this.#node;
-    supervisor
-      .stop("fast")
-      .catch((error: unknown) => logger.error({ err: error }, "could not stop Postgres"));
+    this.stopIfSuspended();
     this.#timer = setInterval(() => void this.look(), lookMs).unref();
     this.#changed();
+  }
+
+  /** Also after a coordinator's request: each starts Postgres, but a late one wakes nobody. */
+  stopIfSuspended(): void {
+    const { supervisor, logger } = this.#node;
+    if (this.isSuspended) {
+      supervisor
+        .stop("fast")
+        .catch((error: unknown) => logger.error({ err: error }, "could not stop Postgres"));
+    }
   }
 
   /** Wakes the node if its time has come, or if its disk is in trouble. */
@@ -123,7 +132,7 @@ export class NodeSleep {
     if (!this.isSuspended) {
       return;
     }
-    const isDue = Date.now() >= (this.#mark?.wakeAtMs ?? 0);
+    const isDue = Date.now() >= (this.#mark?.wakeAtMs ?? 0) && this.#options.turn?.take() !== false;
     const why = isDue
       ? "a backup or the daily check is due"
       : await missingVolume(this.#options.dataDirectory);
@@ -166,6 +175,7 @@ export class NodeSleep {
   }
 
   #changed(): void {
+    this.#options.turn?.changed(this.isSuspended);
     this.#node.watchers.publish();
     for (const listener of this.#listeners) {
       listener(this.isSuspended);

@@ -1,0 +1,21 @@
+/** The nodes that a host's shared sidecar serves. */
+import { existsSync, readdirSync } from "node:fs";
+import path from "node:path";
+import { type hostPaths, keeperCluster } from "@quorate/config/host-config.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+
+type Paths = ReturnType<typeof hostPaths>;
+
+/** Without the temporary files of durable writes. */
+export const servedIn = (paths: Paths): string[] =>
+  readdirSync(paths.served).filter((name) => !name.includes("."));
+
+/** For the start: the map's node and those that were running don't wait for thousands of sleepers. */
+export function urgentFirst(paths: Paths): string[] {
+  const { urgent = [], other = [] } = Object.groupBy(servedIn(paths), (cluster) =>
+    cluster === keeperCluster || existsSync(path.join(nodePaths(paths.node(cluster)).data, "postmaster.pid"))
+      ? "urgent"
+      : "other",
+  );
+  return [...urgent, ...other];
+}

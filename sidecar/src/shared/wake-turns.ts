@@ -1,0 +1,40 @@
+/**
+ * Only a few nodes of a host are awake for their schedule at a time. After a long stop all are due at once, and while a
+ * host or the repository is away, none that wakes falls asleep again. Waiting loses nothing: a sleeper writes nothing. Pure.
+ */
+
+const fewest = 4;
+const nodesPerTurn = 50;
+/** Clients may have come, and keep the node awake for good. */
+export const longestTurnMs = 6 * 3_600_000;
+
+export class WakeTurns {
+  /** The oldest first. */
+  readonly #waiting = new Set<object>();
+  readonly #sinceMs = new Map<object, number>();
+
+  /** A node that is refused keeps its place, and asks again. `nodes`: all of this host. */
+  take(node: object, nodes: number, nowMs: number): boolean {
+    for (const [holder, sinceMs] of this.#sinceMs) {
+      if (nowMs - sinceMs >= longestTurnMs) {
+        this.#sinceMs.delete(holder);
+      }
+    }
+    const free = Math.max(fewest, Math.floor(nodes / nodesPerTurn)) - this.#sinceMs.size;
+    const next = this.#waiting.add(node).values().take(Math.max(0, free));
+    if (!next.some((each) => each === node)) {
+      return false;
+    }
+    this.#waiting.delete(node);
+    this.#sinceMs.set(node, nowMs);
+    return true;
+  }
+
+  /** `rests`: it is suspended or gone. Otherwise it has woken, for whatever reason. */
+  changed(node: object, rests: boolean): void {
+    this.#waiting.delete(node);
+    if (rests) {
+      this.#sinceMs.delete(node);
+    }
+  }
+}
