@@ -18,7 +18,7 @@ export type ShareOptions = {
 
 type Watched = { readonly addresses: readonly string[]; readonly orchestrator: Orchestrator };
 
-const detector = { ...defaultDetectorOptions, silentMs: usualSilentMs };
+const detector = { ...defaultDetectorOptions, silentMs: usualSilentMs, unheardLeaderMs: 60_000 };
 const betweenStartsMs = 5;
 const againAfterMs = 1_000;
 
