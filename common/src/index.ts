@@ -22,5 +22,5 @@ export { hasToken, SecretFile } from "./secret-file.ts";
 export { dropSharedMemory } from "./shared-memory.ts";
 export { keepHeapSmall } from "./small-heap.ts";
 export { type ChildSpec, restartPauseMs, Supervised, type SupervisedOptions } from "./supervised.ts";
-export { readTlsFiles, type TlsFiles, type TlsTexts, watchTlsFiles } from "./tls-files.ts";
+export { latestOfTlsFiles, readTlsFiles, type TlsFiles, type TlsTexts, watchTlsFiles } from "./tls-files.ts";
 export { type PollOptions, poll, sleep } from "./waiting.ts";

@@ -27,6 +27,24 @@ function contentsOf({ ca, cert, key }: TlsFiles): string | undefined {
   }
 }
 
+/** Each call reads the files, but `make` runs only if they have changed. It throws only if they could never be used. */
+export function latestOfTlsFiles<T>(files: TlsFiles, make: (texts: TlsTexts) => T): () => T {
+  let last: { readonly contents: string | undefined; readonly made: T } | undefined;
+  return () => {
+    const contents = contentsOf(files);
+    if (last === undefined || contents !== last.contents) {
+      try {
+        last = { contents, made: make(readTlsFiles(files)) };
+      } catch (error) {
+        if (last === undefined) {
+          throw error;
+        }
+      }
+    }
+    return last.made;
+  };
+}
+
 const lookIntervalMs = 2_000;
 
 type Look = (contents: typeof contentsOf) => void;

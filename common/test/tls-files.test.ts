@@ -1,7 +1,7 @@
 import { writeFileSync } from "node:fs";
 import path from "node:path";
 import t from "tap";
-import { newAuthority, poll, watchTlsFiles } from "../src/index.ts";
+import { latestOfTlsFiles, newAuthority, poll, watchTlsFiles } from "../src/index.ts";
 
 t.test("a renewed certificate with many watchers doesn't stop the process", async (t) => {
   const file = path.join(t.testdir(), "all.pem");
@@ -23,4 +23,17 @@ t.test("a renewed certificate with many watchers doesn't stop the process", asyn
   await renew();
   await poll(() => told === watchers && toldAtNextTurn, { what: "all watchers", timeoutMs: 60_000 });
   t.ok(Number(toldAtNextTurn) < watchers);
+});
+
+t.test("a TLS context is made once for each certificate, and never of half a renewal", async (t) => {
+  const file = path.join(t.testdir(), "all.pem");
+  const [old, renewed] = [await newAuthority("old"), await newAuthority("renewed")];
+  let made = 0;
+  const latest = latestOfTlsFiles({ ca: file, cert: file, key: file }, () => ++made);
+  t.throws(latest, { code: "ENOENT" });
+  const seen = [old, old, { ...old, cert: renewed.cert }, renewed].map(({ cert, key }) => {
+    writeFileSync(file, `${cert}\n${key}`);
+    return latest();
+  });
+  t.same(seen, [1, 1, 1, 2]);
 });

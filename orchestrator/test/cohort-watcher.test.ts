@@ -1,3 +1,4 @@
+import { mock } from "node:test";
 import { absentStatus, followerStatus, leaderStatus } from "@quorate/lab/samples/statuses.ts";
 import type { SidecarClient, WatchHandlers } from "@quorate/proto";
 import t, { type Test } from "tap";
@@ -81,4 +82,55 @@ t.test("a foreign node that is heard first doesn't bring its whole cluster along
   test.equal(watcher.client("n1")?.address, "ours1");
   test.equal(watcher.client("n2")?.address, "ours2");
   test.equal(watcher.client("n3"), undefined);
+});
+
+const refused = { reason: "refused", message: "" } as const;
+
+function withClock(test: Test) {
+  mock.timers.enable({ apis: ["setTimeout"] });
+  const { watcher, streams } = watching(test);
+  /** How many attempts fail in that time. */
+  const refuse = (addresses: readonly string[], ms: number): number => {
+    let attempts = 0;
+    for (let left = ms; left > 0; left -= 10) {
+      mock.timers.tick(10);
+      for (const address of addresses) {
+        streams.get(address)?.end(refused);
+        attempts += Number(streams.delete(address));
+      }
+    }
+    return attempts;
+  };
+  const end = (): void => {
+    watcher.close();
+    mock.timers.reset();
+  };
+  return { watcher, streams, refuse, [Symbol.dispose]: end };
+}
+
+t.test("a suspended cluster's missing node is rarely tried, but at once when it is needed", async (test) => {
+  using world = withClock(test);
+  const { watcher, streams, refuse } = world;
+  const say = (sleep: "suspended" | "waking") => streams.get("n1")?.status({ ...absentStatus("n1"), sleep });
+  watcher.add("n1");
+  watcher.add("n2");
+  say("suspended");
+  test.ok(refuse(["n2"], 60_000) < 10);
+  say("waking");
+  test.ok(streams.has("n2"), "the cluster wakes");
+  test.ok(refuse(["n2"], 60_000) > 100, "control");
+  say("suspended");
+  refuse(["n2"], 1_000);
+  streams.get("n1")?.end(refused);
+  test.ok(streams.has("n2"), "no other node is heard");
+});
+
+t.test("a process that has lost a thousand nodes tries 200 in a second", async (test) => {
+  using world = withClock(test);
+  const addresses = Array.from({ length: 1_000 }, (_, at) => `n${at}`);
+  for (const address of addresses) {
+    world.watcher.add(address);
+  }
+  world.refuse(addresses, 5_000);
+  test.equal(Math.round(world.refuse(addresses, 10_000) / 1_000), 2);
 });

@@ -84,6 +84,8 @@ export type SidecarClient = {
   getStatus(limits?: CallLimits): Promise<t.NodeStatus>;
   /** Returns a function that cancels the watch. */
   watch(options: WatchOptions, handlers: WatchHandlers): () => void;
+  /** Until the next call, gRPC no longer tries to connect. Calls that are under way continue. */
+  hangUp?(): void;
   close(): void;
 };
 
@@ -254,6 +256,7 @@ export function connectSidecar(address: string, options: ConnectOptions = {}): S
         defaultDeadlineMs.getStatus,
       ),
     watch: (watchOptions, handlers) => watchStatus(line.use(), address, watchOptions, handlers),
+    hangUp: () => line.hangUp(),
     close: () => line.close(),
   };
 }

@@ -31,10 +31,8 @@ export class Line<Link extends { readonly stub: { close(): void } }> {
 
   use(): Use<Link> {
     const { sinceMs = Number.POSITIVE_INFINITY, waitMs = 0 } = this.#trouble ?? {};
-    if (performance.now() - sinceMs >= waitMs && !this.#isClosed) {
-      this.#former.add(this.#held);
-      this.#release(this.#held);
-      this.#held = { link: this.#dial(), users: 0 };
+    if (performance.now() - sinceMs >= waitMs) {
+      this.hangUp();
       this.#trouble = { sinceMs: performance.now(), waitMs: Math.min(patienceMs.most, 1.5 * waitMs) };
     }
     const held = this.#held;
@@ -52,6 +50,16 @@ export class Line<Link extends { readonly stub: { close(): void } }> {
         this.#release(held);
       },
     };
+  }
+
+  /** The next use connects again. */
+  hangUp(): void {
+    if (this.#isClosed) {
+      return;
+    }
+    this.#former.add(this.#held);
+    this.#release(this.#held);
+    this.#held = { link: this.#dial(), users: 0 };
   }
 
   #release(held: Held<Link>): void {

@@ -10,6 +10,7 @@ import { checkServerIdentity, type PeerCertificate } from "node:tls";
 import { type ChannelCredentials, credentials, experimental, ServerCredentials } from "@grpc/grpc-js";
 import { SecretFile, type TlsFiles, type TlsTexts } from "@quorate/common";
 import { Certificates } from "./certificates.ts";
+import { RenewedCredentials } from "./renewed-credentials.ts";
 
 export type { TlsFiles };
 
@@ -40,10 +41,7 @@ export function clientCredentials(files: TlsFiles | undefined): ChannelCredentia
   if (files === undefined) {
     return credentials.createInsecure();
   }
-  const watched = new Certificates(files);
-  return experimental.createCertificateProviderChannelCredentials(watched, watched, {
-    checkServerIdentity: checkServer,
-  });
+  return new RenewedCredentials(files, fixedCredentials);
 }
 
 /** For a process that can't read the files later. */
@@ -71,7 +69,7 @@ export type Access = {
 const open: Access = { credentials: credentials.createInsecure(), token: undefined, cluster: undefined };
 let shared = open;
 const byAddress = new Map<string, Access>();
-/** Each watches its files: one per set of files is enough. */
+/** Each keeps a TLS context: one per set of files is enough. */
 const made = new Map<string, Access>();
 
 /** For every connection of this process, or only for those to the given addresses. */

@@ -40,6 +40,12 @@ export function reopenPauseMs(failures: number): number {
   return failures === 0 ? 0 : Math.min(maxReopenPauseMs, 10 * 2 ** Math.min(failures, 10));
 }
 
+/** In this process, without those of suspended clusters. */
+const waiting = new Set<Entry>();
+/** A fleet's orchestrator may lose thousands of nodes at once. It tries one in this time. */
+const paceMs = 5;
+const maxRestingPauseMs = 30_000;
+
 type Identity = Pick<NodeStatus, "systemIdentifier">;
 
 /**
@@ -67,6 +73,8 @@ type Entry = {
   /** Node of another cluster: it is neither heard nor called. */
   foreign: boolean;
   failures: number;
+  /** It has the long pause of a suspended cluster. */
+  rests: boolean;
   timer: NodeJS.Timeout | undefined;
   cancel: (() => void) | undefined;
 };
@@ -101,6 +109,7 @@ export class CohortWatcher {
       view,
       foreign: false,
       failures: 0,
+      rests: false,
       timer: undefined,
       cancel: undefined,
     };
@@ -125,6 +134,7 @@ export class CohortWatcher {
     this.#closed = true;
     for (const entry of this.#entries.values()) {
       clearTimeout(entry.timer);
+      waiting.delete(entry);
       entry.cancel?.();
       entry.client.close();
     }
@@ -152,7 +162,36 @@ export class CohortWatcher {
     return heard(configured).length > 0 ? heard(configured) : heard(others);
   }
 
+  /** A node that is heard will tell when the cluster wakes. Until then, nobody needs the others. */
+  get #isSuspended(): boolean {
+    const heard = this.views().filter(({ reachable }) => reachable);
+    return heard.length > 0 && heard.every(({ status }) => status?.sleep === "suspended");
+  }
+
+  #endRests(): void {
+    for (const entry of this.#entries.values()) {
+      if (entry.rests && !this.#isSuspended) {
+        this.#open(entry);
+      }
+    }
+  }
+
+  #reopenLater(entry: Entry, { reason }: WatchEnd): void {
+    entry.rests = this.#isSuspended;
+    const pauseMs = entry.rests
+      ? Math.min(maxRestingPauseMs, 2_000 * 2 ** entry.failures) * (1 - Math.random() / 2)
+      : Math.max(reopenPauseMs(entry.failures), entry.failures === 0 ? 0 : waiting.add(entry).size * paceMs);
+    if (pauseMs > maxReopenPauseMs && reason === "refused") {
+      entry.client.hangUp?.();
+    }
+    entry.failures += 1;
+    entry.timer = setTimeout(() => this.#open(entry), pauseMs);
+  }
+
   #open(entry: Entry): void {
+    clearTimeout(entry.timer);
+    waiting.delete(entry);
+    entry.rests = false;
     const {
       watcher,
       intervalMs = defaultIntervalMs,
@@ -182,6 +221,7 @@ export class CohortWatcher {
       heardAtMs: nowMs,
       status,
     };
+    this.#endRests();
     this.#options.onEvent({ kind: "status", view: entry.view, previous });
   }
 
@@ -202,15 +242,14 @@ export class CohortWatcher {
       return;
     }
     const { reachable, sinceMs } = entry.view;
-    const pauseMs = reopenPauseMs(entry.failures);
-    entry.failures += 1;
     entry.view = {
       ...entry.view,
       reachable: false,
       sinceMs: reachable ? this.#options.nowMs() : sinceMs,
       lastEnd: end,
     };
-    entry.timer = setTimeout(() => this.#open(entry), pauseMs);
+    this.#endRests();
+    this.#reopenLater(entry, end);
     if (reachable || entry.failures === 1) {
       this.#options.onEvent({ kind: "unreachable", view: entry.view, end });
     }

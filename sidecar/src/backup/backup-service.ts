@@ -159,10 +159,13 @@ export class BackupService {
     this.#server?.start();
   }
 
-  /** A suspended node has neither a timer nor a process for backups. */
+  /** A suspended node has no timer, connection or process for backups. */
   suspend(isSuspended: boolean): void {
     if (isSuspended) {
-      void this.#ticker?.stop().then(() => this.#archive.forget());
+      void this.#ticker?.stop().then(() => {
+        this.#archive.forget();
+        this.#peers.close();
+      });
       void this.#server?.end();
     } else if (!this.#shutdown.signal.aborted) {
       this.#ticker?.start();

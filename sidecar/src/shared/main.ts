@@ -1,7 +1,7 @@
 /** The sidecars of all nodes of a fleet's machine in one process: node sidecar/src/shared/main.ts DIRECTORY */
 import { watch } from "node:fs";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { createLogger, takePidFile } from "@quorate/common";
+import { createLogger, sleep, takePidFile } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
 import { forCluster, useClientAccess } from "@quorate/proto";
 import { serveNode } from "../run.ts";
@@ -9,6 +9,8 @@ import { blameNode, Residents } from "./residents.ts";
 import { servedIn, urgentFirst } from "./served.ts";
 
 const lookMs = 5_000;
+const startsAtOnce = 3;
+const startMs = 1_000;
 
 if (process.argv.includes("--check")) {
   process.exit(0);
@@ -22,12 +24,15 @@ if (takePidFile(paths.pidFile("sidecars")) === undefined) {
 // A call that is made for no node names no tenant's cluster, so every sidecar refuses it.
 useClientAccess({ tls: paths.tls, cluster: "-" });
 
-let turn: Promise<void> = Promise.resolve();
-const residents = new Residents(async (cluster, home) => {
-  // One start in each turn of the event loop: the first nodes answer while the others load.
-  turn = turn.then(() => nextTurn());
-  await turn;
-  await forCluster(cluster, () => serveNode(paths.nodeConfig(cluster), home));
+// Few starts at a time, so that the first nodes answer well while the others load. One that hangs loses its lane.
+const lanes: Promise<unknown>[] = [];
+const residents = new Residents((cluster, home) => {
+  const turn = Promise.resolve(lanes.length < startsAtOnce ? undefined : lanes.shift());
+  const served = turn.then(() => forCluster(cluster, () => serveNode(paths.nodeConfig(cluster), home)));
+  lanes.push(
+    turn.then(() => Promise.race([Promise.allSettled([served]), sleep(startMs)])).then(() => nextTurn()),
+  );
+  return served;
 }, log);
 
 process.on("uncaughtException", (error) => {
