@@ -103,7 +103,7 @@ async function moveTenant(register: Register, cluster: string, away: readonly st
     }
     throw cliErrors.error(
       "no_leader",
-      `it has no leader: see "quorate status --tenant ${entry.name ?? cluster}". If most of its nodes are lost, drop it, and use "quorate fleet restore"`,
+      `it has no leader: see "quorate status --tenant ${entry.name ?? cluster}". If most of its nodes are lost for good, drop it, and use "quorate fleet restore". That loses commits which were never archived`,
     );
   }
   // Its name and its limits may change meanwhile.
