@@ -9,7 +9,7 @@ import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/man
 import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
-import { archiveObstacles, cohortObstacles, idleLimitMs, laggards } from "./obstacles.ts";
+import { archiveObstacles, cohortObstacles, idleLimitMs, laggards, observersOf } from "./obstacles.ts";
 import type { Questions } from "./questions.ts";
 
 export type SuspenderOptions = {
@@ -153,6 +153,11 @@ export class Suspender {
     };
   }
 
+  get #others(): string[] {
+    const { keeper, node } = this.#options;
+    return [...keeper.peers, ...observersOf(node.status(), keeper.record).addresses];
+  }
+
   /** Reads on followers are use, too. */
   #uses(): Promise<ReplyOf<"use">[]> {
     const ask = (address: string) =>
@@ -160,7 +165,7 @@ export class Suspender {
         const unknown = [`the node at ${address} can't be asked (${messageOf(error)})`];
         return { idleMs: Infinity, sessions: unknown, busy: unknown };
       });
-    return Promise.all([this.#use(), ...this.#options.keeper.peers.map(ask)]);
+    return Promise.all([this.#use(), ...this.#others.map(ask)]);
   }
 
   #inTurn(manner: Manner, caller: AbortSignal): Promise<string[]> {
@@ -194,12 +199,11 @@ export class Suspender {
     }
     return await node.sleep.draining(async (wanted) => {
       const late = AbortSignal.timeout(holdMs);
+      const over = AbortSignal.any([signal, late, ...(manner === "idle" ? [wanted] : [])]);
       try {
-        return await this.#drain(
-          status,
-          manner,
-          AbortSignal.any([signal, late, ...(manner === "idle" ? [wanted] : [])]),
-        );
+        // Before Postgres holds transactions: it would hold a gateway's own queries, whose sessions would then stay.
+        const left = await untilNone(() => this.#sessions(), sessionsMs, over);
+        return left.length > 0 && manner !== "forced" ? left : await this.#drain(status, manner, over);
       } catch (error) {
         const why = late.aborted ? "its checks took too long" : messageOf(error);
         return manner === "idle" && wanted.aborted ? [] : [why];
@@ -211,10 +215,15 @@ export class Suspender {
     });
   }
 
+  async #sessions(): Promise<string[]> {
+    return (await this.#uses()).flatMap((each) => each.sessions);
+  }
+
   async #unready(): Promise<string[]> {
     const busy = (await this.#uses()).flatMap((each) => each.busy);
     const status = this.#options.node.status();
-    return [...cohortObstacles(status), ...archiveObstacles(status), ...busy];
+    const { unknown } = observersOf(status, this.#options.keeper.record);
+    return [...cohortObstacles(status), ...unknown, ...archiveObstacles(status), ...busy];
   }
 
   #quiesce({ term }: NodeStatus, on: boolean, signal: AbortSignal): ReturnType<SidecarNode["submit"]> {
@@ -235,7 +244,7 @@ export class Suspender {
       endLsn ??= node.status().flushedLsn ?? 0n;
       return laggards(node.status(), endLsn);
     };
-    const sessions = async () => (await this.#uses()).flatMap((each) => each.sessions);
+    const sessions = () => this.#sessions();
     const steps = [
       async () => (held.kind === "done" ? [] : ["a transaction doesn't end", ...(await sessions())]),
       () => untilNone(sessions, sessionsMs, signal),
@@ -270,9 +279,9 @@ export class Suspender {
 
   /** After a forced suspension, a member or the archive may still need it. A failure only costs disk space. */
   async #shedWal(manner: Manner): Promise<string[]> {
-    const { node, keeper } = this.#options;
+    const { node } = this.#options;
     if (manner !== "forced") {
-      const others = keeper.peers.map((address) => manage(address, "shedWal", {}, sessionsMs));
+      const others = this.#others.map((address) => manage(address, "shedWal", {}, sessionsMs));
       await Promise.allSettled([node.sleep.shedWal(), ...others]);
     }
     return [];
