@@ -76,11 +76,14 @@ t.test("I4: a node's last stay can't lower the promise of its next one", async (
 });
 
 t.test("of many sleepers that are due, a few wake at a time", async (test) => {
+  const files = () => ({ ["0".repeat(24)]: "" });
   const dataDirectory = test.testdir({
-    PG_VERSION: "",
-    pg_wal: {},
+    global: files(),
+    base: files(),
+    pg_wal: files(),
+    pg_xact: files(),
+    pg_multixact: files(),
     pg_tblspc: {},
-    global: { pg_control: "" },
   });
   const sleepers: NodeSleep[] = [];
   const promises: { term: number }[] = [];
