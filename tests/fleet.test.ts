@@ -1,7 +1,8 @@
 /** A real fleet of one host. `npm run fleet:verbs` has three, and all the other commands. */
 import { readdirSync } from "node:fs";
+import { run as runProgram } from "@quorate/common";
 import t from "tap";
-import { query, testFleet } from "./fleet/lib.ts";
+import { main, query, testFleet } from "./fleet/lib.ts";
 
 await t.test("a database is made, suspended, woken by a client, branched and dropped", async (test) => {
   await using fleet = testFleet(test);
@@ -14,7 +15,19 @@ await t.test("a database is made, suspended, woken by a client, branched and dro
   test.match(await run("status --tenant shop"), { nodes: [{ role: "suspended" }] });
   test.same(await query(shop, "table t"), [1]);
 
+  await query(shop, "create function lower(name) returns text language sql as $$ select 'trap' $$");
+  const sql = "create role web login password 'same'; select lower(current_user)";
+  const psql = [main, "fleet", "psql", "shop", "--dir", fleet.dir, "--", "-qAtc", sql];
+  test.equal(
+    (await runProgram(process.execPath, psql)).stdout,
+    "postgres\n",
+    "the superuser runs no tenant's function",
+  );
+
   const branch = await run("branch shop try");
+  const asWeb = ({ url }: typeof shop) => query({ url: url.replace(/app:[^@]+/, "web:same") }, "select 1");
+  test.same(await asWeb(shop), [1]);
+  await test.rejects(asWeb(branch), /password/, "no password opens two databases");
   await query(branch, "insert into t values (2)");
   test.same(await query(shop, "table t"), [1]);
   await test.rejects(query({ url: shop.url.replace("/shop?", "/try?") }, "select"), /password/);

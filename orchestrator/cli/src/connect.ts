@@ -195,12 +195,14 @@ export async function psql(
   const port = { PGPORT: String(node.ports.postgres) };
   if (options.superuser === true) {
     // Not the search path of the database's owner, whose functions could hide PostgreSQL's own.
+    // In `public` they still win where their types fit better, and a fleet's superuser reaches other tenants.
+    const searchPath = cluster.inFleet === true ? "" : "public";
     const at = (sockets: string) =>
       runPsql(cluster, args, {
         ...port,
         PGHOST: sockets,
         PGUSER: "postgres",
-        PGOPTIONS: `-c search_path=public ${process.env["PGOPTIONS"] ?? ""}`,
+        PGOPTIONS: `-c search_path=${searchPath} ${process.env["PGOPTIONS"] ?? ""}`,
       });
     const here = path.join(paths.node(cluster.dir, node.id), "run");
     return cluster.remote !== true && existsSync(here)

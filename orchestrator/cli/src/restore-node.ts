@@ -22,6 +22,8 @@ export type FirstNodeRestore = {
   /** The new node. */
   readonly into: SidecarConfig;
   readonly check: boolean;
+  /** In the replayed copy, before it gets its own passwords. */
+  readonly prepare?: ((client: ReplayClient) => Promise<void>) | undefined;
   readonly say: (line: string) => void;
   /** If all shards are restored: what its system identifier is made of, and what makes it one of the new shards. */
   readonly shard?: {
@@ -31,7 +33,15 @@ export type FirstNodeRestore = {
 };
 
 /** Returns the new identity, and the settings that the old cluster had at that moment. */
-export async function restoreFirstNode({ source, found, into, check, say, shard }: FirstNodeRestore) {
+export async function restoreFirstNode({
+  source,
+  found,
+  into,
+  check,
+  say,
+  shard,
+  prepare,
+}: FirstNodeRestore) {
   const { config, owner } = source;
   const node = into.dir;
   const data = path.join(node, "data");
@@ -75,6 +85,7 @@ export async function restoreFirstNode({ source, found, into, check, say, shard 
           found.plan.target.kind === "name" ? found.plan.target.name : undefined,
         );
       }
+      await prepare?.(client);
       settings = await leaveOriginal(client, into);
       if (check) {
         await checkContents(into.postgres.binDir, client, owner, new AbortController().signal);

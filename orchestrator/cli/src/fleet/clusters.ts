@@ -115,6 +115,7 @@ async function originOf(fleet: Fleet, original: Seated, at: string | undefined) 
       cluster,
       repository: cluster,
       time,
+      isBranch: exists,
       cipherKey: secretsOf(fleet, cluster).cipherKey,
     } as const,
   };

@@ -32,7 +32,7 @@ import {
 import { withRepository } from "../cluster/backup-source.ts";
 import { isPortFree } from "../cluster/processes.ts";
 import { restoreFirstNode } from "../restore-node.ts";
-import { copyLeader } from "./live-copy.ts";
+import { copyLeader, forgetPasswords } from "./live-copy.ts";
 import type { Inventory, Order } from "./orders.ts";
 
 export type Host = { readonly dir: string; readonly binDir: string; readonly pgbackrest: string | undefined };
@@ -121,7 +121,7 @@ export async function makeNode(host: Host, order: Order<"make">): Promise<string
 
 async function fromBackup(
   host: Host,
-  { cluster, repository, cipherKey, time }: Order<"make">["origin"] & { kind: "backup" },
+  { cluster, repository, cipherKey, time, isBranch }: Order<"make">["origin"] & { kind: "backup" },
   into: SidecarConfig,
   say: (line: string) => void,
 ): Promise<Settings> {
@@ -136,7 +136,8 @@ async function fromBackup(
       source.pgbackrest,
       time === undefined ? { kind: "latest" } : { kind: "time", time },
     );
-    return (await restoreFirstNode({ source, found, into, check: false, say })).settings;
+    const prepare = isBranch === true ? forgetPasswords : undefined;
+    return (await restoreFirstNode({ source, found, into, check: false, say, prepare })).settings;
   }).finally(() => rm(keyFile));
 }
 

@@ -4,7 +4,7 @@
  */
 import { readdir, rm } from "node:fs/promises";
 import path from "node:path";
-import { replayArchive } from "@quorate/backup/archive-replay.ts";
+import { type ReplayClient, replayArchive } from "@quorate/backup/archive-replay.ts";
 import { ownSession } from "@quorate/backup/local-sql.ts";
 import { shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import { lsnOf, timelineOf } from "@quorate/backup/wal-archive.ts";
@@ -32,6 +32,11 @@ const timeoutMs = 86_400_000;
 const tolerant = `said=$(cp "$@" 2>&1) && exit
 [ $? = 1 ] && ! echo "$said" | grep -Ev "^cp: cannot (stat|open|access) .*: No such file or directory$" >&2`;
 
+/** Otherwise a password of one copy would open the original and all its other copies, at the same gateway. */
+export async function forgetPasswords(client: ReplayClient): Promise<void> {
+  await client.query("update pg_authid set rolpassword = null where rolpassword is not null");
+}
+
 export async function copyLeader(from: SidecarConfig, into: SidecarConfig): Promise<Settings> {
   const owner = postgresUser(into.postgres.osUser);
   const { dataNew, log } = nodePaths(into.dir);
@@ -51,6 +56,7 @@ export async function copyLeader(from: SidecarConfig, into: SidecarConfig): Prom
       signal: AbortSignal.timeout(timeoutMs),
     },
     async (client) => {
+      await forgetPasswords(client);
       settings = await leaveOriginal(client, into);
     },
   );

@@ -38,6 +38,8 @@ export const orders = {
           repository: tenantNameSchema,
           /** Without it, all of the archive. */
           time: z.string().optional(),
+          /** The original lives on. */
+          isBranch: z.boolean().optional(),
         }),
       ])
       .optional(),
