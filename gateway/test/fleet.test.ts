@@ -239,6 +239,23 @@ test("strangers wake only a few tenants, and a client from elsewhere waits for i
   await until("they are let go", () => others.watchers.size === 0);
 });
 
+test("clients that wait for the databases of a dead host don't keep their address from others", async (t) => {
+  const [names, nowhere] = [Array.from({ length: 8 }, (_, at) => `dead${at}`), await freePort()];
+  await put(...names.map((name) => entryOf(name, nowhere)));
+  await caughtUp();
+  await letGo(blue);
+  const knock = async (name: string) => {
+    const socket = net.connect({ host, port, localAddress: "127.0.0.3" });
+    t.teardown(() => socket.destroy());
+    await once(socket, "connect");
+    socket.write(ServerLogin.startup(new Map(Object.entries({ user: "app", database: `${name}_db` }))));
+    return socket;
+  };
+  await Promise.all(names.map(knock));
+  await caughtUp();
+  t.match(String(await once(await knock("blue"), "data")), "SCRAM");
+});
+
 async function limit(fleet: object): Promise<void> {
   gateways.configure({ ...config, fleet: { ...config.fleet, ...fleet } });
   await (await connect("quorate", "home")).query("reload");

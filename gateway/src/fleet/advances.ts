@@ -47,7 +47,7 @@ export class Advances {
       this.#regulars.delete(this.#regulars.values().next().value as string);
     }
     this.#regulars.add(regular);
-    return this.#end(tenant);
+    return this.end(tenant);
   }
 
   expire(nowMs: number): void {
@@ -55,11 +55,11 @@ export class Advances {
       if (nowMs - atMs < advanceMs) {
         return;
       }
-      this.#end(tenant);
+      this.end(tenant);
     }
   }
 
-  #end(tenant: string): boolean {
+  end(tenant: string): boolean {
     const origin = this.#open.get(tenant)?.origin;
     if (origin === undefined) {
       return false;

@@ -133,6 +133,11 @@ export class Lobby {
   sweep(): void {
     this.#sweepsSoon = false;
     this.advances.expire(this.#fleet.home.nowMs());
+    for (const { isAway, entry } of this.waiting > 0 ? this.#fleet.open.values() : []) {
+      if (isAway) {
+        this.advances.end(entry.id);
+      }
+    }
     for (const guest of this.#waiting) {
       this.#serve(guest, true);
     }

@@ -157,8 +157,16 @@ export class OpenTenant {
     return this.clients > 0 || nowMs - this.#usedAtMs < this.#host.settings.idleMs;
   }
 
+  /** Nothing can be woken, and no login could repay an advance. */
+  get isAway(): boolean {
+    return this.#leaders.hasLostAll;
+  }
+
   /** A login would wake it, or keep it open for nobody else. */
   needsAdvance(nowMs: number): boolean {
+    if (this.isAway) {
+      return false;
+    }
     const { leader, suspended } = this.#leaders.view;
     return !this.#isInUse(nowMs) || suspended === true || (leader === undefined && this.clients === 0);
   }

@@ -22,6 +22,8 @@ type Watched = {
   readonly client: SidecarClient;
   readonly over: AbortController;
   node?: string;
+  /** Its last watch has ended, and the next has said nothing yet. */
+  isLost?: boolean;
   /** It was just asked to wake, in this phase. */
   asked?: string;
 };
@@ -94,6 +96,7 @@ export class SidecarWatch implements LeaderSource {
           if (this.#upgrade !== undefined && status.systemIdentifier !== this.#upgrade.systemIdentifier) {
             return;
           }
+          watched.isLost = false;
           this.#speaksFor(watched, status.node);
           this.#change(statusSeen(this.#table, status, performance.now()));
           if (performance.now() < this.#wakesUntilMs) {
@@ -104,6 +107,7 @@ export class SidecarWatch implements LeaderSource {
           if (signal.aborted) {
             return;
           }
+          watched.isLost = true;
           if (watched.node !== undefined) {
             this.#change(streamLost(this.#table, watched.node));
           }
@@ -136,6 +140,10 @@ export class SidecarWatch implements LeaderSource {
     for (const each of this.#listeners) {
       each(view);
     }
+  }
+
+  get hasLostAll(): boolean {
+    return this.#watched.values().every(({ isLost }) => isLost === true);
   }
 
   /** Whether the leader's sidecar is at this address, and answers. */
