@@ -22,6 +22,8 @@ type Watched = {
   readonly client: SidecarClient;
   readonly over: AbortController;
   node?: string;
+  /** Its last watch has ended, and the next has said nothing yet. */
+  isLost?: boolean;
   /** It was just asked to wake, in this phase. */
   asked?: string;
 };
@@ -35,6 +37,8 @@ export class SidecarWatch implements LeaderSource {
   readonly #upgrade: Config["upgrade"];
   readonly #manner: typeof usualManner;
   #toldAtMs = 0;
+  /** A sidecar that answers only now is asked too. */
+  #wakesUntilMs = 0;
 
   constructor(
     addresses: readonly SidecarAddress[],
@@ -92,13 +96,18 @@ export class SidecarWatch implements LeaderSource {
           if (this.#upgrade !== undefined && status.systemIdentifier !== this.#upgrade.systemIdentifier) {
             return;
           }
+          watched.isLost = false;
           this.#speaksFor(watched, status.node);
           this.#change(statusSeen(this.#table, status, performance.now()));
+          if (performance.now() < this.#wakesUntilMs) {
+            this.#askToWake();
+          }
         },
         end: () => {
           if (signal.aborted) {
             return;
           }
+          watched.isLost = true;
           if (watched.node !== undefined) {
             this.#change(streamLost(this.#table, watched.node));
           }
@@ -133,11 +142,26 @@ export class SidecarWatch implements LeaderSource {
     }
   }
 
+  get hasLostAll(): boolean {
+    return this.#watched.values().every(({ isLost }) => isLost === true);
+  }
+
+  /** Whether the leader's sidecar is at this address, and answers. */
+  hearsLeaderAt({ host, grpcPort }: SidecarAddress): boolean {
+    const node = this.#watched.get(`${host}:${grpcPort}`)?.node ?? "";
+    return node === this.#view.leader?.node && this.#table.entries.get(node)?.lost === false;
+  }
+
   #sleepOf(node: string | undefined): string | undefined {
     return this.#table.entries.get(node ?? "")?.status.sleep;
   }
 
   wake(): void {
+    this.#wakesUntilMs = performance.now() + usualManner.pauseMs;
+    this.#askToWake();
+  }
+
+  #askToWake(): void {
     const { silenceMs, pauseMs } = usualManner;
     for (const watched of this.#watched.values()) {
       const sleep = this.#sleepOf(watched.node);

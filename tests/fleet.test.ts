@@ -1,0 +1,39 @@
+/** A real fleet of one host. `npm run fleet:verbs` has three, and all the other commands. */
+import { readdirSync } from "node:fs";
+import { run as runProgram } from "@quorate/common";
+import t from "tap";
+import { main, query, testFleet } from "./fleet/lib.ts";
+
+await t.test("a database is made, suspended, woken by a client, branched and dropped", async (test) => {
+  await using fleet = testFleet(test);
+  const { run, net, paths, postmaster } = fleet;
+  await run(`fleet up --host h1=${net}.1/a --no-backup`);
+  const shop = await run("fleet create shop");
+  await query(shop, "create table t as select 1 as i");
+  await run("fleet suspend shop");
+  test.equal(postmaster("h1", shop), undefined);
+  test.match(await run("status --tenant shop"), { nodes: [{ role: "suspended" }] });
+  test.same(await query(shop, "table t"), [1]);
+
+  await query(shop, "create function lower(name) returns text language sql as $$ select 'trap' $$");
+  const sql = "create role web login password 'same'; select lower(current_user)";
+  const psql = [main, "fleet", "psql", "shop", "--dir", fleet.dir, "--", "-qAtc", sql];
+  test.equal(
+    (await runProgram(process.execPath, psql)).stdout,
+    "postgres\n",
+    "the superuser runs no tenant's function",
+  );
+
+  const branch = await run("branch shop try");
+  const asWeb = ({ url }: typeof shop) => query({ url: url.replace(/app:[^@]+/, "web:same") }, "select 1");
+  test.same(await asWeb(shop), [1]);
+  await test.rejects(asWeb(branch), /password/, "no password opens two databases");
+  await query(branch, "insert into t values (2)");
+  test.same(await query(shop, "table t"), [1]);
+  await test.rejects(query({ url: shop.url.replace("/shop?", "/try?") }, "select"), /password/);
+
+  await run("fleet drop shop --yes");
+  await test.rejects(query(shop, "select"));
+  test.same(await query(branch, "table t"), [1, 2]);
+  test.same(readdirSync(paths("h1").node("")).sort(), [branch.cluster, "fleet"]);
+});
