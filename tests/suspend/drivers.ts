@@ -1,12 +1,13 @@
 /**
  * npm run test:suspend:drivers: each driver wakes a cluster, with a new connection and with an old one. It needs
- * python3, go, mvn and their registries. KEEP names a directory that keeps the drivers for the next run.
+ * python3, go, mvn and their registries.
  *
  * A client reads numbers. It inserts each one, and prints it with the id of its connection. The id shows whether a
  * pool has hidden an error.
  */
 import { spawn } from "node:child_process";
-import { cp } from "node:fs/promises";
+import { cp, mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
 import path from "node:path";
 import { createInterface } from "node:readline";
 import { gatewayUrl } from "@quorate/cli/cluster/files.ts";
@@ -14,20 +15,21 @@ import { run } from "@quorate/common";
 import { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { askOnce, suspendWhole } from "@quorate/lab/clusters/sleeper.ts";
 import t from "tap";
-import { madeReady } from "../../gateway/scripts/judge/context.ts";
-import { versions } from "../../gateway/scripts/judge/registries.ts";
 
-const cwd = await madeReady("waking-drivers", process.env["KEEP"], async (directory) => {
-  await cp(path.join(import.meta.dirname, "drivers"), directory, { recursive: true });
+const versions = { asyncpg: "0.32.0", sqlalchemy: "2.1.10", pgx: "v5.13.0", pgjdbc: "42.7.13" };
+const cwd = await mkdtemp(path.join(tmpdir(), "quorate-drivers-"));
+t.teardown(() => rm(cwd, { recursive: true }));
+t.before(async () => {
+  await cp(path.join(import.meta.dirname, "drivers"), cwd, { recursive: true });
   for (const [program = "", ...args] of [
     `python3 -m pip install -q --no-compile --target . psycopg[binary,pool] psycopg2-binary asyncpg==${versions.asyncpg} sqlalchemy==${versions.sqlalchemy}`,
     "go mod init client",
     `go get github.com/jackc/pgx/v5@${versions.pgx}`,
     "go build -mod=mod",
-    `mvn -B -q org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy -Dartifact=org.postgresql:postgresql:${versions.pgjdbc} -DoutputDirectory=${directory}`,
+    `mvn -B -q org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy -Dartifact=org.postgresql:postgresql:${versions.pgjdbc} -DoutputDirectory=${cwd}`,
     "npm install --prefix . postgres@3.4.9",
   ].map((line) => line.split(" "))) {
-    await run(program, args, { cwd: directory, timeoutMs: 900_000 });
+    await run(program, args, { cwd, timeoutMs: 900_000 });
   }
 });
 

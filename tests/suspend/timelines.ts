@@ -74,6 +74,7 @@ t.test("wakes, and the files of a node", async (t) => {
     const { size } = statSync(path.join(wal, files.at(-1) ?? ""));
     t.comment(`${terms} timelines: ${timesMs} ms; ${files.length} files, the newest has ${size} bytes`);
   }
+  t.match(await done(t, cluster, "status"), "wakes and failovers become slow");
   for (const id of cluster.ids) {
     t.ok(historiesIn(walOf(cluster, id)).length <= 16, `${id} has removed old history files`);
   }
@@ -88,7 +89,7 @@ t.test("backups, and the files of the archive", async (t) => {
   const cluster = await started(t, true);
   await waitForBackups(cluster, "the first backup", ({ count }) => count > 0, 240_000);
   await age(cluster, 36_000);
-  const archived = () => historiesIn(path.join(cluster.dir, "backup/archive"));
+  const archived = () => historiesIn(path.join(cluster.dir, "backup"));
   t.ok(archived().some((name) => name < historyFileName(36_000)));
   await done(t, cluster, "backup", "now", "--type", "full");
   await done(t, cluster, "backup", "now", "--type", "full");

@@ -9,7 +9,14 @@ import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/man
 import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
-import { archiveObstacles, cohortObstacles, idleLimitMs, laggards, observersOf } from "./obstacles.ts";
+import {
+  ageWarnings,
+  archiveObstacles,
+  cohortObstacles,
+  idleLimitMs,
+  laggards,
+  observersOf,
+} from "./obstacles.ts";
 import type { Questions } from "./questions.ts";
 
 export type SuspenderOptions = {
@@ -91,7 +98,10 @@ export class Suspender {
   /** For `quorate status`. */
   get warnings(): string[] {
     const shown = this.#timer === undefined ? [] : this.#obstacles;
-    return shown.map((each) => `the cluster is idle, but stays awake: ${each}`);
+    return [
+      ...shown.map((each) => `the cluster is idle, but stays awake: ${each}`),
+      ...ageWarnings(this.#options.node.promise?.term ?? 0),
+    ];
   }
 
   /** An operator's request counts as use. */
