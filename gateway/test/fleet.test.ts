@@ -316,6 +316,7 @@ test("only a quiet tenant's leader is watched, until it falls silent or sleeps",
   const second = await playSidecar(followerStatus("n2", "n1"));
   t.teardown(() => Promise.all([first.stop(), second.stop()]));
   const nodes = [first, second].map((each, at) => ({ id: nodeId(`n${at + 1}`), host, grpcPort: each.port }));
+  await letGo(red); // a sidecar that leaves the map gets no goodbye, and played leases never expire
   await put({ ...red.entry, nodes });
   await caughtUp();
   const quietClient = async (): Promise<pg.Client> => {

@@ -143,7 +143,7 @@ export class SidecarWatch implements LeaderSource {
   }
 
   get hasLostAll(): boolean {
-    return this.#watched.values().every(({ isLost }) => isLost === true);
+    return [...this.#watched.values()].every(({ isLost }) => isLost === true);
   }
 
   /** Whether the leader's sidecar is at this address, and answers. */

@@ -21,8 +21,8 @@ export class WakeTurns {
       }
     }
     const free = Math.max(fewest, Math.floor(nodes / nodesPerTurn)) - this.#sinceMs.size;
-    const next = this.#waiting.add(node).values().take(Math.max(0, free));
-    if (!next.some((each) => each === node)) {
+    this.#waiting.add(node);
+    if (free <= 0 || [...this.#waiting].indexOf(node) >= free) {
       return false;
     }
     this.#waiting.delete(node);
