@@ -158,12 +158,14 @@ const costs = ["seconds", "% of a processor", "resident MB", "descriptors"];
 async function fill({ pid, port }: Pooler, idleMs: number): Promise<pg.Client[]> {
   await cost(`${registered} registered`, pid);
   const clients: pg.Client[] = [];
+  const refusals: string[] = [];
   const firstMs: number[] = [];
   const left = names.slice(0, active).values();
   const logIn = async (): Promise<void> => {
     for (const name of left) {
       const sinceMs = performance.now();
-      clients.push(await connect(port, name));
+      const attempt = () => connect(port, name).catch((error) => void refusals.push(error.code));
+      clients.push(await poll(attempt, { what: `a login to ${name}`, timeoutMs: 180_000 }));
       firstMs.push(performance.now() - sinceMs);
     }
   };
@@ -177,6 +179,9 @@ async function fill({ pid, port }: Pooler, idleMs: number): Promise<pg.Client[]>
   process.stdout.write(
     `\nFrom connect to a tenant's first answer, p50 / p99: ${spread(firstMs)} ms. Load ${loadavg()[0]}.\n`,
   );
+  if (refusals.length > 0) {
+    process.stdout.write(`${refusals.length} logins were repeated, after ${[...new Set(refusals)]}.\n`);
+  }
   return clients;
 }
 
