@@ -15,7 +15,7 @@ import t, { type Test } from "tap";
 const walOf = ({ dir }: TestCluster, id: string): string => path.join(paths.node(dir, id), "data/pg_wal");
 const historiesIn = (dir: string): string[] =>
   readdirSync(dir, { recursive: true, encoding: "utf8" })
-    .filter((name) => name.endsWith(".history"))
+    .filter((name) => /[0-9A-F]{8}\.history$/.test(name))
     .map((name) => path.basename(name))
     .sort();
 
