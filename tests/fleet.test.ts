@@ -1,8 +1,12 @@
 /** A real fleet of one host. `npm run fleet:verbs` has three, and all the other commands. */
-import { readdirSync } from "node:fs";
+
+import { once } from "node:events";
+import { readdirSync, readFileSync } from "node:fs";
+import { get } from "node:https";
+import { text } from "node:stream/consumers";
 import { run as runProgram } from "@quorate/common";
 import t from "tap";
-import { main, query, testFleet } from "./fleet/lib.ts";
+import { main, query, testFleet, until } from "./fleet/lib.ts";
 
 await t.test("a database is made, suspended, woken by a client, branched and dropped", async (test) => {
   await using fleet = testFleet(test);
@@ -31,6 +35,25 @@ await t.test("a database is made, suspended, woken by a client, branched and dro
   await query(branch, "insert into t values (2)");
   test.same(await query(shop, "table t"), [1]);
   await test.rejects(query({ url: shop.url.replace("/shop?", "/try?") }, "select"), /password/);
+
+  const scrape = async (token = readFileSync(`${fleet.dir}/monitoring.token`, "utf8")) => {
+    const options = {
+      ca: readFileSync(`${fleet.dir}/ca.pem`),
+      headers: { authorization: `Bearer ${token}` },
+    };
+    return text(
+      (await once(get(`https://${net}.1:7004/metrics`, { ...options, agent: false }), "response"))[0],
+    );
+  };
+  test.match(await scrape("wrong"), /^this needs/);
+  await run("node stop h1 --tenant shop");
+  await until("its trouble", async () => (await scrape()).includes('{database="shop",kind="no_writes"} 1'));
+  const served = await scrape();
+  const alerts = readFileSync(new URL("../deploy/monitoring/fleet-alerts.yml", import.meta.url), "utf8");
+  test.same(
+    alerts.match(/quorate_\w+/g)?.filter((name) => !served.includes(`\n${name}`)),
+    [],
+  );
 
   await run("fleet drop shop --yes");
   await test.rejects(query(shop, "select"));

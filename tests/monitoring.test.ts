@@ -55,6 +55,12 @@ test("each alert says what to do, has a test, and is in the docs", async (t) => 
   t.same(found(read("../../docs/monitoring.md"), /^\| `(Quorate\w+)`/gm), names);
 });
 
+test("each alert of a fleet has a test, and is in the docs", async (t) => {
+  const names = found(read("fleet-alerts.yml"), /- alert: (\w+)/g);
+  t.same(found(read("fleet-alerts.test.yml"), /alertname="(\w+)"/g), names);
+  t.same(found(read("../../docs/fleet-monitoring.md"), /^\| `(Quorate\w+)`/gm), names);
+});
+
 const promtool = (...args: string[]) => spawnSync("promtool", args, { cwd: directory, encoding: "utf8" });
 const skip = promtool("--version").error !== undefined && "needs promtool (Debian: promtool, or prometheus)";
 
@@ -77,7 +83,7 @@ test("Prometheus takes the files, and each alert fires when it should", { skip }
   t.has(promtool("check", "config", `${copy}/prometheus.yml`), { status: 0, stderr: "" });
   t.has(promtool("check", "rules", `${copy}/panels.yml`), { status: 0, stderr: "" });
   t.has(promtool("check", "rules", `${copy}/wrong.yml`), { status: 1 }, "control");
-  t.has(promtool("test", "rules", "alerts.test.yml"), { status: 0, stderr: "" });
+  t.has(promtool("test", "rules", "alerts.test.yml", "fleet-alerts.test.yml"), { status: 0, stderr: "" });
 });
 
 test("a cluster serves every metric and label that is used", async (t) => {

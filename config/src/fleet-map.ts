@@ -48,6 +48,10 @@ export const tenantSecret = (
   use: "token" | "gateway",
 ): string => createHmac("sha256", fleetKey.trim()).update(`${use} ${id}`).digest("hex");
 
+/** It opens the hosts' metrics, and nothing of a tenant: no tenant can have this id. */
+export const monitoringToken = (fleetKey: string): string =>
+  tenantSecret(fleetKey, { id: "(monitoring)" }, "token");
+
 export const mapChangesSchema = z.object({
   /** Random, made with the tables. */
   fleet: z.string(),

@@ -95,6 +95,8 @@ export function hostPaths(dir: string) {
     pidFile: (program: "agent" | "sidecars" | "orchestrators") => at(`${program}.pid`),
     log: (program: string) => at("log", `${program}.log`),
     gateway: at("gateway"),
+    /** Written whenever `fleet tend` has left no work. */
+    tended: at("tended"),
     map: at("map.json"),
   };
 }

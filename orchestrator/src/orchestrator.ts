@@ -24,6 +24,7 @@ import {
   strainMs,
   type Term,
 } from "@quorate/consensus";
+import type { NodeStatus } from "@quorate/proto";
 import { addressesOf } from "./addresses.ts";
 import { AuditTrail, inputsOf } from "./events.ts";
 import { look, type Memory, noMemory } from "./observe.ts";
@@ -166,6 +167,11 @@ export class Orchestrator {
 
   get decisions(): readonly Decision[] {
     return this.#decisions;
+  }
+
+  /** Of the nodes that answer. */
+  get statuses(): NodeStatus[] {
+    return this.#watcher.views().flatMap(({ reachable, status }) => (reachable && status) || []);
   }
 
   get directory(): NodeDirectory {

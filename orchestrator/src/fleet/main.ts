@@ -1,8 +1,9 @@
 /** The orchestrators of a fleet's machine in one process: node orchestrator/src/fleet/main.ts DIRECTORY */
 import { X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
-import { createLogger, takePidFile } from "@quorate/common";
+import { readFileSync, statSync } from "node:fs";
+import { createLogger, guardedGet, takePidFile } from "@quorate/common";
 import { MapFollower } from "@quorate/config/fleet-follower.ts";
+import { monitoringToken } from "@quorate/config/fleet-map.ts";
 import {
   hostNamed,
   hostPaths,
@@ -17,6 +18,7 @@ import { healthOf, startHttp } from "../http.ts";
 import { CohortWatcher } from "../shell/cohort-watcher.ts";
 import { mapSource } from "./map-source.ts";
 import { Share } from "./share.ts";
+import { troublesOf } from "./troubles.ts";
 
 const oldMapMs = 30_000;
 
@@ -101,13 +103,43 @@ for (const [name, help, value] of [
     "When this host's certificate expires",
     () => new X509Certificate(readFileSync(paths.tls.cert)).validToDate.getTime() / 1_000,
   ],
+  [
+    "quorate_fleet_tended_timestamp_seconds",
+    "When fleet tend last left no work; 0: never",
+    () => (statSync(paths.tended, { throwIfNoEntry: false })?.mtimeMs ?? 0) / 1_000,
+  ],
 ] as const) {
   const gauge: Gauge = new Gauge({ name, help, registers: [registry], collect: () => gauge.set(value()) });
 }
 
+const trouble = new Gauge({
+  name: "quorate_fleet_trouble",
+  help: "1 for each trouble of a database. One that is well has no series",
+  labelNames: ["database", "kind"],
+  registers: [registry],
+});
 const own = hostNamed(hosts, id);
+
+async function metrics(): Promise<string> {
+  const at = { host: own.address, port: hostPorts(own).gatewayHttp, path: "/metrics" };
+  const gateway = await guardedGet({ ...at, tls: paths.tls, timeoutMs: 3_000 }).catch(() => undefined);
+  trouble.reset();
+  for (const [cluster, { addresses, orchestrator }] of share.watched) {
+    const database = follower.map.tenants.get(cluster)?.databases[0]?.name ?? cluster;
+    const isHealthy = healthOf(orchestrator.observation, orchestrator.decisions).ok;
+    for (const kind of troublesOf(
+      { nodes: addresses.length, statuses: orchestrator.statuses, isHealthy },
+      Date.now(),
+    )) {
+      trouble.set({ database, kind }, 1);
+    }
+  }
+  return (await registry.metrics()) + (gateway?.code === 200 ? gateway.body : "");
+}
+
+const token = () => monitoringToken(readFileSync(paths.fleetKey, "utf8"));
 await startHttp(
-  { host: own.address, port: hostPorts(own).orchestratorHttp, tls: paths.tls },
+  { host: own.address, port: hostPorts(own).orchestratorHttp, tls: paths.tls, token },
   {
     health: () => ({
       ok: follower.ageMs < oldMapMs,
@@ -119,7 +151,7 @@ await startHttp(
       troubled: troubled(),
       decisions: decisions(),
     }),
-    metrics: () => registry.metrics(),
+    metrics,
   },
 );
 

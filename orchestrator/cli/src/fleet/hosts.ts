@@ -17,6 +17,7 @@ import {
   writeDurable,
 } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
+import { monitoringToken } from "@quorate/config/fleet-map.ts";
 import {
   type FleetHost,
   fleetHostSchema,
@@ -179,6 +180,7 @@ const isDue = (file: string): boolean =>
 async function writeFiles(fleet: Fleet): Promise<void> {
   const { authority } = fleet;
   await writeDurable(authorityFile(fleet), authority.cert, { mode: 0o644 });
+  await writeDurable(path.join(fleet.dir, "monitoring.token"), monitoringToken(gatewaysKey(fleet)));
   if (isDue(operatorTls(fleet).cert)) {
     await writeDurable(operatorTls(fleet).cert, await operatorCredential(authority, "operator", days));
   }

@@ -47,6 +47,7 @@ export const orders = {
   remove: z.object({ cluster: tenantNameSchema, keepsData: z.boolean().optional() }),
   digest: z.object({ cluster: tenantNameSchema }),
   inventory: z.object({}),
+  tended: z.object({}),
   restart: z.object({ dryRun: z.boolean() }),
   configure: z.object({ config: hostConfigSchema, cert: z.string(), key: z.string() }),
 };
@@ -74,6 +75,7 @@ const timeoutsMs = {
   inventory: 60_000,
   restart: 3_600_000,
   digest: 3_600_000,
+  tended: 5_000,
   hello: 5_000,
   configure: 30_000,
   make: 86_400_000,

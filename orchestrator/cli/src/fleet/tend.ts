@@ -5,7 +5,7 @@ import { makeNodeAt, removeUnfinished } from "./clusters.ts";
 import { moveNodes } from "./drain.ts";
 import { alone, type Fleet, type FleetOption, keeperOf, openFleet } from "./fleet-file.ts";
 import { configureHosts, prepare } from "./hosts.ts";
-import { greetHosts } from "./orders.ts";
+import { greetHosts, order } from "./orders.ts";
 import { sparesLock, withRegister } from "./register.ts";
 import { refill } from "./spares.ts";
 
@@ -54,6 +54,7 @@ export function tend(options: FleetOption): Promise<void> {
       }
     });
     chores.finish();
+    await Promise.allSettled(fleet.hosts.map(({ id }) => order(fleet, id, "tended", {})));
     say("Nothing is left to do.");
     answerDone();
   });

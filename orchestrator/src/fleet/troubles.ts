@@ -1,0 +1,45 @@
+/** What a person must know about one cluster of a fleet, awake or not. Pure. */
+import { backupPicture, readReport } from "@quorate/backup/backup-report.ts";
+import type { NodeStatus } from "@quorate/proto";
+
+export type Trouble =
+  | "no_writes"
+  | "node_missing"
+  | "disk_full"
+  | "backup_alarm"
+  | "no_backup"
+  | "not_restorable";
+
+export type Seen = {
+  /** How many nodes the map lists. */
+  readonly nodes: number;
+  /** Of those that answer. */
+  readonly statuses: readonly NodeStatus[];
+  /** Its orchestrator knows no reason why it couldn't write. */
+  readonly isHealthy: boolean;
+};
+
+const restorableWithinMs = 300_000;
+
+export function troublesOf({ nodes, statuses, isHealthy }: Seen, nowMs: number): Trouble[] {
+  const leader = statuses.filter(({ state }) => state === "leader").sort((a, b) => b.term - a.term)[0];
+  const sleeps = statuses.every(({ sleep }) => sleep === "suspended");
+  const working =
+    leader === undefined ? statuses.length : Math.min(statuses.length, leader.followers.length + 1);
+  const backups = backupPicture(statuses.map(({ node, backup }) => ({ node, report: readReport(backup) })));
+  const restorableTo = backups?.restorable?.to;
+  const found: Record<Trouble, boolean> = {
+    // A sleeper needs a majority to wake.
+    no_writes: !isHealthy || (sleeps ? statuses.length <= nodes / 2 : leader === undefined),
+    node_missing: working < nodes,
+    disk_full: statuses.some(({ diskFull }) => diskFull !== null),
+    backup_alarm: (backups?.alarms.length ?? 0) > 0,
+    no_backup: leader !== undefined && backups?.count === 0,
+    // A leader that has never reached the repository knows no restorable commit.
+    not_restorable:
+      leader !== undefined &&
+      backups !== null &&
+      (restorableTo ? nowMs - Date.parse(restorableTo) > restorableWithinMs : backups.alarms.length > 0),
+  };
+  return (Object.keys(found) as Trouble[]).filter((kind) => found[kind]);
+}

@@ -1,0 +1,58 @@
+import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
+import type { NodeStatus } from "@quorate/proto";
+import t from "tap";
+import { troublesOf } from "../src/fleet/troubles.ts";
+
+const at = new Date(0).toISOString();
+const of = (statuses: NodeStatus[], nowMs = 0) => troublesOf({ nodes: 3, statuses, isHealthy: true }, nowMs);
+const leader = leaderStatus("n1", { followers: ["n2", "n3"].map(member) });
+const followers = ["n2", "n3"].map((id) => followerStatus(id, "n1"));
+const report = (more: object): string =>
+  JSON.stringify({
+    place: { dataDirectory: "", socketDirectory: "", tlsPort: null },
+    running: null,
+    lastRun: null,
+    repository: null,
+    archive: null,
+    restoreTest: null,
+    verify: null,
+    alarms: [],
+    ...more,
+  });
+
+t.test("a sleeper is well while all its nodes answer, and can't wake without most of them", async (test) => {
+  const asleep = ["n1", "n2", "n3"].map((id) =>
+    statusOf(id, { postgres: "stopped", state: null, sleep: "suspended", backup: report({}) }),
+  );
+  test.same(of(asleep, 1e9), []);
+  test.same(of(asleep.slice(1)), ["node_missing"]);
+  test.same(of(asleep.slice(2)), ["no_writes", "node_missing"]);
+});
+
+t.test("a cluster that is awake needs a leader, its followers, and room", async (test) => {
+  test.same(of([leader, ...followers]), []);
+  test.same(of(followers), ["no_writes", "node_missing"]);
+  test.same(of([{ ...leader, followers: [member("n2")] }, ...followers]), ["node_missing"]);
+  test.same(of([{ ...leader, diskFull: "/data" }, ...followers]), ["disk_full"]);
+});
+
+t.test("backups that stall, and backups that never worked", async (test) => {
+  const withReport = (more: object) => [{ ...leader, backup: report(more) }, ...followers];
+  const oldest = { label: "F", type: "full", stoppedAt: at, databaseBytes: 1, repositoryBytes: 1 };
+  const archived = withReport({
+    repository: { seenAt: at, count: 1, oldest, newest: oldest },
+    archive: {
+      lastArchived: null,
+      lastArchivedAt: null,
+      waitingSegments: 0,
+      waitingBytes: 0,
+      oldestWaitingAt: null,
+      gap: null,
+      restorable: { lsn: "0/1", at },
+    },
+  });
+  test.same(of(archived, 299_000), []);
+  test.same(of(archived, 301_000), ["not_restorable"]);
+  const alarms = [{ code: "repository_unreachable", message: "", todo: "", since: at }];
+  test.same(of(withReport({ alarms })), ["backup_alarm", "no_backup", "not_restorable"]);
+});
