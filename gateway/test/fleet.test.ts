@@ -130,6 +130,8 @@ test("the name or SNI finds the cluster, and only its own passwords count", asyn
   t.equal(await where(connect("blue_db", "blue")), "blue");
   t.equal(await where(connect("postgres", "blue", by("blue"))), "blue");
   t.equal(await where(connect("red_db", "red", by("RED"))), "red");
+  t.equal(await where(connect("red_db", "red", by("red_db"))), "red");
+  await t.rejects(connect("blue_db", "blue", by("red_db")), { code: "28P01" });
   await t.rejects(connect("blue_db", "red"), { code: "28P01" });
   await t.rejects(connect("blue_db", "blue", by("red")), { code: "28P01" });
   await t.rejects(connect("blue_db", "red", by("red")), { code: "3D000" });

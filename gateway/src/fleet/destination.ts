@@ -8,18 +8,18 @@ export function tenantIn(serverName: string | undefined, domain: string | undefi
   return domain !== undefined && name?.endsWith(`.${domain}`) ? name.slice(0, -domain.length - 1) : undefined;
 }
 
-/** A client that names a tenant never gets another one, whatever its database is called. */
+/** `named`: a tenant, or else one of its databases. The client never gets another tenant, whatever it asks for. */
 export function destinationOf(
   map: FleetMap,
   named: string | undefined,
   database: string,
 ): Destination | undefined {
   const listed = map.databases.get(database);
-  if (named === undefined || listed?.tenant.name === named) {
+  if (named === undefined) {
     return listed;
   }
-  const tenant = map.tenants.get(named);
-  return tenant && { tenant, database };
+  const tenant = map.tenants.get(named) ?? map.databases.get(named)?.tenant;
+  return tenant && (listed?.tenant.name === tenant.name ? listed : { tenant, database });
 }
 
 export function notFound(named: string | undefined, database: string, mapIsFresh: boolean): WireError {

@@ -78,7 +78,7 @@ export async function create(
 ): Promise<void> {
   if (
     !/^[a-z][a-z0-9_-]{0,62}$/.test(name) ||
-    /^(postgres|template[01]|quorate|pgbouncer|fleet)$/.test(name)
+    /^(postgres|template[01]|quorate|pgbouncer|fleet|c[0-9a-f]{16})$/.test(name)
   ) {
     throw bad(
       `"${name}" can't name a database: use at most 63 of a-z, 0-9, _ and -, begin with a letter, and avoid the system's names`,
