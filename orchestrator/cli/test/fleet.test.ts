@@ -1,7 +1,7 @@
 import { hostNamed, type Seat } from "@quorate/config/host-config.ts";
 import { nodeId } from "@quorate/consensus";
 import t from "tap";
-import { withHosts } from "../src/fleet/hosts.ts";
+import { mayBecome, withHosts } from "../src/fleet/hosts.ts";
 import { momentOf } from "../src/fleet/moment.ts";
 import { place, whyNoRoom } from "../src/fleet/placement.ts";
 import { reconcile } from "../src/fleet/reconcile.ts";
@@ -33,6 +33,15 @@ t.test("clusters fill all slots evenly, each over three zones", async (test) => 
   taken.get("h4")?.delete(7);
   test.same(place(hosts, taken, { nodes: 1 }), [{ host: "h4", slot: 7 }]);
   test.match(place(hosts, taken, { nodes: 1, first: "h0" }), /no room on h0/);
+});
+
+t.test("the bucket's keys may change, its place only before the fleet is founded", async (test) => {
+  const known = { backup: { repository: "a" }, files: { key: "old" }, isFounded: true };
+  const moved = { ...known, backup: { repository: "b" } };
+  test.ok(mayBecome(known, { ...known, files: { key: "new" } }));
+  test.notOk(mayBecome(known, moved));
+  test.ok(mayBecome({ ...known, isFounded: false }, moved));
+  test.notOk(mayBecome({ ...known, isFounded: false }, { files: {} }));
 });
 
 t.test("no zone gets a majority because another one is away", async (test) => {

@@ -35,6 +35,7 @@ import { letPostgresRead, writeJson } from "../cluster/files.ts";
 import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts";
 import { gatewayMain } from "../cluster/programs.ts";
 import { digestOf } from "./digest.ts";
+import { takeKeys } from "./host-bucket.ts";
 import { type Host, inventoryOf, makeNode, removeNode, servedOn } from "./host-nodes.ts";
 import { type Greeting, type Order, orders } from "./orders.ts";
 
@@ -122,6 +123,12 @@ async function configure({ config: next, cert, key }: Order<"configure">): Promi
     throw new Error(
       `your fleet.json is out of date: use the newest one, or copy version, hosts, keeper and keeperRepository from ${paths.config} into it`,
     );
+  }
+  if (
+    servedOn(host).length > 0 &&
+    !isDeepStrictEqual(next.backup?.["repository"], before.backup?.["repository"])
+  ) {
+    throw new Error("its nodes have their backups in another place: give --backup as it was");
   }
   // An operator's directory that was made again from fleet.json has new keys.
   if (key !== readFileSync(paths.tls.key, "utf8")) {
@@ -217,6 +224,11 @@ const server = await startGuardedHttp({
     },
     "/inventory": route(orders.inventory, async () => JSON.stringify(inventoryOf(host))),
     "/digest": route(orders.digest, ({ cluster }) => digestOf(loadSidecarConfig(paths.nodeConfig(cluster)))),
+    "/bucket": route(orders.bucket, async (order) => {
+      if (await takeKeys(host, order)) {
+        sidecars.hangUp(); // they start again, and every Postgres continues
+      }
+    }),
     "/tended": route(orders.tended, () => writeDurable(paths.tended, "")),
     "/restart": route(orders.restart, restart),
     "/make": route(orders.make, (order) => makeNode(host, order)),

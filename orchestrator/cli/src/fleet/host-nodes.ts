@@ -68,7 +68,10 @@ function backupOf(
   return absoluteBackupConfig({ ...section, repository }, (name) => path.resolve(dir, name));
 }
 
-function configOf(host: Host, { cluster, slot, settings, repository }: Order<"make">): SidecarConfigInput {
+export function configOf(
+  host: Host,
+  { cluster, slot, settings, repository }: Omit<Order<"make">, "secrets">,
+): SidecarConfigInput {
   const { id, hosts } = loadHostConfig(host.dir);
   const [own, paths] = [hostNamed(hosts, id), hostPaths(host.dir)];
   return {

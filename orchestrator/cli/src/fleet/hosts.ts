@@ -8,6 +8,7 @@ import {
   certify,
   livePid,
   makeDirectoryDurable,
+  messageOf,
   newAuthority,
   newKey,
   operatorCredential,
@@ -110,6 +111,23 @@ export function withHosts(
   return hosts;
 }
 
+type Backups = Pick<Fleet, "backup" | "files">;
+
+function backupsIn(where: string | false): Backups {
+  const { backup, secrets } = where === false ? { secrets: {} } : backupOption(where, process.env);
+  const files = Object.entries(secrets).map(([name, text]) => [
+    secretFiles[name as keyof typeof secretFiles],
+    text,
+  ]);
+  return { backup, files: Object.fromEntries(files) };
+}
+
+const differs = (given: unknown, kept: unknown): boolean => JSON.stringify(given) !== JSON.stringify(kept);
+
+/** Pure. The bucket's keys may always change, its place only before the first backup. */
+export const mayBecome = (known: Backups & Pick<Fleet, "isFounded">, { backup }: Backups): boolean =>
+  !differs(backup, known.backup) || (!known.isFounded && backup !== undefined && known.backup !== undefined);
+
 async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
   const hosts = withHosts(
     [],
@@ -130,14 +148,6 @@ async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
   if (typeof keeper === "string") {
     throw bad(`${keeper}: spread the hosts evenly over the zones`);
   }
-  const { backup, secrets } =
-    options.backup === false
-      ? { secrets: {} }
-      : backupOption(options.backup ?? path.join(dir, "backup"), process.env);
-  const files = Object.entries(secrets).map(([name, text]) => [
-    secretFiles[name as keyof typeof secretFiles],
-    text,
-  ]);
   return {
     dir,
     version: 0,
@@ -148,9 +158,8 @@ async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
     keeperRepository: keeperCluster,
     hosts,
     keeper,
-    backup,
+    ...backupsIn(options.backup ?? path.join(dir, "backup")),
     names: options.names ?? [],
-    files: Object.fromEntries(files),
     authority: await newAuthority("quorate-fleet"),
     secret: randomBytes(32).toString("base64url"),
   };
@@ -222,13 +231,8 @@ export async function prepare(options: InitOptions): Promise<Fleet> {
   const unlock = await lockFleetFile(dir);
   try {
     const known = planned === undefined || existsSync(fleetFile(dir)) ? openFleet(options) : planned;
-    const backup = options.backup ? backupOption(options.backup, process.env).backup : undefined;
-    const differs = (given: unknown, kept: unknown): boolean =>
-      JSON.stringify(given) !== JSON.stringify(kept);
-    if (
-      (options.backup !== undefined && differs(backup, known.backup)) ||
-      differs(options.names ?? known.names, known.names)
-    ) {
+    const { backup, files } = options.backup === undefined ? known : backupsIn(options.backup);
+    if (!mayBecome(known, { backup, files }) || differs(options.names ?? known.names, known.names)) {
       throw bad(`the fleet in ${dir} was made with other backups or names: leave these options out`);
     }
     const hosts = withHosts(known.hosts, options.host ?? [], options);
@@ -238,8 +242,13 @@ export async function prepare(options: InitOptions): Promise<Fleet> {
         `the host ${reused.id} was removed: erase that machine's directory, and give it another name`,
       );
     }
-    const fleet = { ...known, hosts, version: known.version + Number(hosts.length > known.hosts.length) };
+    const hasNewBackups = differs([backup, files], [known.backup, known.files]);
+    const version = known.version + Number(hasNewBackups || hosts.length > known.hosts.length);
+    const fleet = { ...known, hosts, backup, files, version };
     await saveFleet(fleet);
+    if (hasNewBackups) {
+      say("fleet.json has the new keys or place of the backups: renew your safe copy.");
+    }
     betweenSteps();
     await writeFiles(fleet);
     return fleet;
@@ -305,6 +314,19 @@ export async function configureHosts(fleet: Fleet): Promise<string[]> {
   return away;
 }
 
+/** After `configureHosts`, which refuses an old fleet.json. A host keeps its keys if the new ones don't work. */
+export async function giveBucket(fleet: Fleet, away: readonly string[]): Promise<void> {
+  const { files, isFounded, hosts, backup } = fleet;
+  const { cipherKey } = secretsOf(fleet, keeperCluster);
+  for (const { id } of hosts.filter((each) => backup !== undefined && !away.includes(each.id))) {
+    await order(fleet, id, "bucket", { files, cipherKey, isFounded }).catch((error: unknown) => {
+      throw bad(
+        `${messageOf(error).split(/:?; /)[0]}. Check the bucket, the variables AWS_…, and that no other fleet uses this path. Then run "quorate fleet up --backup s3://…"`,
+      );
+    });
+  }
+}
+
 /** Starts local hosts, gives every host the list of hosts and a fresh certificate, and founds the fleet's own cluster. */
 export async function up(options: InitOptions): Promise<void> {
   const fleet = await prepare(options);
@@ -315,7 +337,7 @@ export async function up(options: InitOptions): Promise<void> {
     return away.length === 0;
   };
   await poll(answers, { what: "the hosts", timeoutMs: 60_000 }).catch(() => undefined);
-  await configureHosts(fleet);
+  await giveBucket(fleet, await configureHosts(fleet));
   if (away.length > 0) {
     throw cliErrors.error(
       "node_unreachable",

@@ -47,6 +47,8 @@ export const orders = {
   remove: z.object({ cluster: tenantNameSchema, keepsData: z.boolean().optional() }),
   digest: z.object({ cluster: tenantNameSchema }),
   inventory: z.object({}),
+  /** The bucket's keys, by their paths. The host tries them if they are new, or if the fleet is. */
+  bucket: z.object({ files: z.record(z.string(), z.string()), cipherKey: secret, isFounded: z.boolean() }),
   tended: z.object({}),
   restart: z.object({ dryRun: z.boolean() }),
   configure: z.object({ config: hostConfigSchema, cert: z.string(), key: z.string() }),
@@ -75,6 +77,7 @@ const timeoutsMs = {
   inventory: 60_000,
   restart: 3_600_000,
   digest: 3_600_000,
+  bucket: 300_000,
   tended: 5_000,
   hello: 5_000,
   configure: 30_000,

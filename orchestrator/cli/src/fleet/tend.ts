@@ -4,7 +4,7 @@ import { Chores, titleOf } from "./chores.ts";
 import { makeNodeAt, removeUnfinished } from "./clusters.ts";
 import { moveNodes } from "./drain.ts";
 import { alone, type Fleet, type FleetOption, keeperOf, openFleet } from "./fleet-file.ts";
-import { configureHosts, prepare } from "./hosts.ts";
+import { configureHosts, giveBucket, prepare } from "./hosts.ts";
 import { greetHosts, order } from "./orders.ts";
 import { sparesLock, withRegister } from "./register.ts";
 import { refill } from "./spares.ts";
@@ -41,6 +41,7 @@ export function tend(options: FleetOption): Promise<void> {
     for (const id of away.filter((each) => !before.draining.includes(each))) {
       chores.note(`${id} doesn't answer: start it, or run "quorate fleet remove ${id}"`);
     }
+    await chores.attempt("backups", () => giveBucket(before, away));
     await moveNodes(before, away, chores);
     const fleet = openFleet(options);
     await replaceMissing(fleet, chores);
