@@ -12,7 +12,8 @@ await t.test("a database is made, suspended, woken by a client, branched and dro
   await using fleet = testFleet(test);
   const { run, net, paths, postmaster } = fleet;
   await run(`fleet up --host h1=${net}.1/a --no-backup`);
-  const shop = await run("fleet create shop");
+  await test.rejects(run("fleet create shop --set work_mme=4MB"), /unrecognized configuration parameter/);
+  const shop = await run("fleet create shop --idle 1h");
   await query(shop, "create table t as select 1 as i");
   await run("fleet suspend shop");
   test.equal(postmaster("h1", shop), undefined);

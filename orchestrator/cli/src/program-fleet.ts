@@ -1,11 +1,12 @@
 /** The verbs of a fleet. */
 import { type Command, InvalidArgumentError } from "commander";
 import { group, hostNames, jsonOption, localVerb, positiveInteger, setting } from "./program-parts.ts";
+import { idleSeconds } from "./program-sleep.ts";
 
 const hosts = () => import("./fleet/hosts.ts");
 const databases = () => import("./fleet/databases.ts");
 const several = (text: string, before: string[] = []): string[] => [...before, text];
-const dir = "the fleet's directory (default: $QUORATE_FLEET, otherwise one per user)";
+const dir = "the fleet's directory (default: $QUORATE_FLEET, /etc/quorate/fleet, or one per user)";
 
 function count(text: string): number {
   if (!/^\d{1,7}$/.test(text)) {
@@ -13,6 +14,8 @@ function count(text: string): number {
   }
   return Number(text);
 }
+
+const idleTime = (text: string): number => (/^\d+$/.test(text) ? count(text) : idleSeconds(text));
 
 const withPlan = (command: Command): Command =>
   command
@@ -26,7 +29,7 @@ const withPlan = (command: Command): Command =>
 const withRecipe = (command: Command, nodes: number): Command =>
   command
     .option("--nodes <count>", `how many nodes it has (default: ${nodes})`, positiveInteger)
-    .option("--idle <seconds>", "suspend it after this time without use; 0: never (default: 300)", count)
+    .option("--idle <time>", 'suspend it after this time without use, or "never" (default: 5m)', idleTime)
     .option("--set <name=value>", "a setting of PostgreSQL (repeatable)", setting);
 
 export function addFleet(program: Command, exit: (code: number) => void): void {

@@ -3,7 +3,7 @@ import { type Command, InvalidArgumentError, Option } from "commander";
 import { findCluster } from "./cluster/target.ts";
 import { jsonOption, verb } from "./program-parts.ts";
 
-function idleSeconds(text: string): number {
+export function idleSeconds(text: string): number {
   const [, count, unit = ""] = /^([1-9]\d{0,5})([smh])$/.exec(text) ?? [];
   if (count === undefined && text !== "never") {
     throw new InvalidArgumentError('Write a time like 30s, 5m or 2h, or "never".');

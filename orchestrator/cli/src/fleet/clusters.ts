@@ -142,6 +142,9 @@ export async function makeCluster(
 ): Promise<Entry> {
   const { recipe } = wanted;
   const { fleet } = register;
+  for (const [name, value] of Object.entries(recipe.settings)) {
+    await (await import("../machine/init.ts")).checkSetting(name, value, undefined);
+  }
   const away = await hostsAway(
     fleet,
     fleet.hosts.map(({ id }) => id),

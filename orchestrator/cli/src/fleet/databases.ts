@@ -290,8 +290,7 @@ export async function show(name: string, options: FleetOption & { readonly json?
 
 /** Returns psql's exit code. */
 export async function psql(name: string, args: readonly string[], options: FleetOption): Promise<number> {
-  const fleet = openFleet(options);
-  const cluster = clusterIn(fleet, await find(fleet, name));
+  const cluster = await findTenant(name, options);
   await (await clusters()).wake(cluster);
   return (await import("../connect.ts")).psql(cluster, { superuser: true }, args);
 }

@@ -37,8 +37,14 @@ export type Fleet = z.infer<typeof fleetSchema> & { readonly dir: string };
 
 export type FleetOption = { readonly dir?: string };
 
+/** As in quorate-tend.service. Without it, `fleet up` in a new shell would make a second fleet. */
+const machinesDir = "/etc/quorate/fleet";
+
+const usualDir = (): string =>
+  existsSync(fleetFile(machinesDir)) ? machinesDir : path.join(resolveDir(""), "../fleet");
+
 export const fleetDir = ({ dir }: FleetOption): string =>
-  path.resolve(dir || process.env["QUORATE_FLEET"] || path.join(resolveDir(""), "../fleet"));
+  path.resolve(dir || process.env["QUORATE_FLEET"] || usualDir());
 
 export const fleetFile = (dir: string): string => path.join(dir, "fleet.json");
 export const hostDir = ({ dir }: Fleet, id: string): string => path.join(dir, "hosts", id);

@@ -361,7 +361,9 @@ export async function up(options: InitOptions): Promise<void> {
 export async function down(options: FleetOption): Promise<void> {
   const fleet = openFleet(options);
   if (localHosts(fleet).length === 0) {
-    throw bad('this fleet runs on machines: stop "quorate fleet run" on each');
+    throw bad(
+      'this fleet runs on machines: run "systemctl stop quorate-host" on each, or stop "quorate fleet run"',
+    );
   }
   const pids = fleet.hosts.flatMap(({ id }) => livePid(hostPaths(hostDir(fleet, id)).pidFile("agent")) ?? []);
   for (const pid of pids) {

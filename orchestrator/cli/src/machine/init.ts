@@ -97,7 +97,7 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
   };
 }
 
-async function checkSetting(name: string, value: Setting, major: number | undefined): Promise<void> {
+export async function checkSetting(name: string, value: Setting, major: number | undefined): Promise<void> {
   if (!settingsSchema.safeParse({ [name]: value }).success) {
     throw bad(`--set ${name}: this is not the name of a setting`);
   }
