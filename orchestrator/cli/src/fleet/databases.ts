@@ -78,7 +78,7 @@ export async function create(
 ): Promise<void> {
   if (
     !/^[a-z][a-z0-9_-]{0,62}$/.test(name) ||
-    /^(postgres|template[01]|quorate|pgbouncer|fleet)$/.test(name)
+    /^(postgres|template[01]|quorate|pgbouncer|fleet|c[0-9a-f]{16})$/.test(name)
   ) {
     throw bad(
       `"${name}" can't name a database: use at most 63 of a-z, 0-9, _ and -, begin with a letter, and avoid the system's names`,
@@ -290,8 +290,7 @@ export async function show(name: string, options: FleetOption & { readonly json?
 
 /** Returns psql's exit code. */
 export async function psql(name: string, args: readonly string[], options: FleetOption): Promise<number> {
-  const fleet = openFleet(options);
-  const cluster = clusterIn(fleet, await find(fleet, name));
+  const cluster = await findTenant(name, options);
   await (await clusters()).wake(cluster);
   return (await import("../connect.ts")).psql(cluster, { superuser: true }, args);
 }
