@@ -157,6 +157,24 @@ test("busy tenants get time by their weights, and a quiet one is served at once"
   t.same([quiet.seen.text.length, quiet.seen.reads, light.seen.reads], [100, true, false]);
 });
 
+test("a stall that hits a quiet tenant costs it one round", async (t) => {
+  const roundsAfter = (quietMs: number): number => {
+    const loop = { ms: quietMs, due: [] as (() => void)[] };
+    const rounds = new Rounds({ nowMs: () => loop.ms, soon: (action) => loop.due.push(action) });
+    const share = new Share(rounds, () => 1);
+    share.begin();
+    loop.ms += 50;
+    share.end();
+    share.defer({ step: () => false });
+    while (loop.due.length > 0) {
+      loop.due.shift()?.();
+    }
+    return rounds.count;
+  };
+  t.equal(roundsAfter(1_000), 1);
+  t.equal(roundsAfter(0), 200, "control: a busy one pays for it");
+});
+
 test("under random pauses all bytes arrive in order, and then the end", async (t) => {
   const failed: number[] = [];
   for (let seed = 0; seed < 200; seed++) {

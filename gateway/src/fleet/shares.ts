@@ -56,6 +56,8 @@ export class Share {
   readonly #weight: () => number;
   readonly #backlogs = new Set<Backlog>();
   #creditMs = quantumMs;
+  /** What it has left of its free part. That pays for a stall, but never lengthens a turn. */
+  #savedMs = 0;
   #atMs = 0;
   #usedMs = 0;
 
@@ -74,7 +76,8 @@ export class Share {
       return false;
     }
     const nowMs = this.#rounds.loop.nowMs();
-    this.#earn((nowMs - this.#atMs) * freePart);
+    const leftMs = this.#earn((nowMs - this.#atMs) * freePart);
+    this.#savedMs = Math.min(mostDebtMs, this.#savedMs + leftMs);
     this.#atMs = nowMs;
     return this.#creditMs > 0;
   }
@@ -93,6 +96,7 @@ export class Share {
 
   takeTurn(): void {
     this.#earn(quantumMs * this.#weight());
+    this.#savedMs = this.#earn(this.#savedMs);
     this.#atMs = this.#rounds.loop.nowMs();
     for (const backlog of this.#backlogs) {
       if (this.#creditMs <= 0) {
@@ -107,7 +111,10 @@ export class Share {
     }
   }
 
-  #earn(ms: number): void {
-    this.#creditMs = Math.min(quantumMs * this.#weight(), this.#creditMs + ms);
+  /** Returns what doesn't fit into one turn. */
+  #earn(ms: number): number {
+    const allMs = this.#creditMs + ms;
+    this.#creditMs = Math.min(quantumMs * this.#weight(), allMs);
+    return allMs - this.#creditMs;
   }
 }
