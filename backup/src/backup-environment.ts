@@ -11,7 +11,7 @@ import {
   statSync,
   writeFileSync,
 } from "node:fs";
-import { codeOf, messageOf, type PostgresOwner } from "@quorate/common";
+import { codeOf, hasText, messageOf, type PostgresOwner } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import { ConfigError, readSecret } from "@quorate/config/config-file.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -149,7 +149,9 @@ function makeDirectory(directory: string, owner: PostgresOwner, recursive = true
 }
 
 function writeOwned(file: string, content: string, mode: number, owner: PostgresOwner): void {
-  writeFileSync(file, content, { mode });
+  if (!hasText(file, content)) {
+    writeFileSync(file, content, { mode });
+  }
   chmodSync(file, mode);
   if (owner !== undefined) {
     chownSync(file, owner.uid, owner.gid);

@@ -6,6 +6,7 @@
  * Two writes of one file must not overlap: its owner runs them one after the other.
  */
 import { createHash, randomUUID } from "node:crypto";
+import { readFileSync } from "node:fs";
 import { type FileHandle, mkdir, open, readFile, rename, unlink } from "node:fs/promises";
 import path from "node:path";
 import { codeOf } from "./errors.ts";
@@ -138,4 +139,13 @@ export function parseCheckedJson(text: string): Exclude<CheckedRead, { kind: "ab
     };
   }
   return { kind: "ok", value: parsed.data };
+}
+
+/** Replacing a file waits for the disk, and a fleet's host would do that thousands of times at its start. */
+export function hasText(file: string, text: string): boolean {
+  try {
+    return readFileSync(file, "utf8") === text;
+  } catch {
+    return false;
+  }
 }

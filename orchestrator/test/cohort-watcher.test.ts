@@ -125,12 +125,12 @@ t.test("a suspended cluster's missing node is rarely tried, but at once when it 
   test.ok(streams.has("n2"), "no other node is heard");
 });
 
-t.test("a process that has lost a thousand nodes tries 200 in a second", async (test) => {
+t.test("a process that has lost 500 nodes tries 50 in a second", async (test) => {
   using world = withClock(test);
-  const addresses = Array.from({ length: 1_000 }, (_, at) => `n${at}`);
+  const addresses = Array.from({ length: 500 }, (_, at) => `n${at}`);
   for (const address of addresses) {
     world.watcher.add(address);
   }
-  world.refuse(addresses, 5_000);
-  test.equal(Math.round(world.refuse(addresses, 10_000) / 1_000), 2);
+  world.refuse(addresses, 10_000);
+  test.equal(Math.round(world.refuse(addresses, 10_000) / 100), 5);
 });

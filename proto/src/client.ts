@@ -314,8 +314,10 @@ function watchStatus(
       return;
     }
     clearTimeout(silence);
-    const mostRestMs = decoded.sleep === "suspended" ? suspendedRestMs : idleMs;
-    silence = expectWithin(silenceMs + Math.min(decoded.restsMs ?? 0, mostRestMs));
+    // If a fleet's busy host is a second late, thousands of watches must not begin again.
+    const restsMs = decoded.restsMs ?? 0;
+    const isAtRest = decoded.sleep === "suspended" && restsMs > 0;
+    silence = expectWithin(silenceMs + (isAtRest ? 1.5 * suspendedRestMs : Math.min(restsMs, idleMs)));
     handlers.status(decoded);
   });
   stream.on("error", (error) => {

@@ -1,14 +1,5 @@
 /** Before anything starts: what must be on the machine, the node's directories, and their owners. */
-import {
-  accessSync,
-  chmodSync,
-  chownSync,
-  constants,
-  mkdirSync,
-  renameSync,
-  statSync,
-  writeFileSync,
-} from "node:fs";
+import { accessSync, chmodSync, chownSync, constants, mkdirSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { messageOf, type OsUser, type PostgresOwner, postgresUser } from "@quorate/common";
 import { ConfigError, readSecret } from "@quorate/config/config-file.ts";
@@ -16,6 +7,7 @@ import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { passFileText } from "./conninfo.ts";
 import { installTls } from "./postgres-tls.ts";
+import { putPrivateFile } from "./private-file.ts";
 
 const neededPrograms = ["postgres", "initdb", "pg_basebackup", "pg_controldata"];
 
@@ -38,7 +30,7 @@ export function prepareEnvironment(config: SidecarConfig, paths: NodePaths): Pos
     makeDirectory(paths.state, 0o700, undefined);
     makeDirectory(paths.run, 0o700, owner);
     makeDirectory(paths.log, 0o755, undefined);
-    writePassFile(paths.passFile, passFileText(config.replication.user, replicationPassword), owner);
+    putPrivateFile(paths.passFile, passFileText(config.replication.user, replicationPassword), owner);
     if (config.tls !== undefined) {
       installTls(config.tls, paths, owner);
     }
@@ -51,17 +43,6 @@ export function prepareEnvironment(config: SidecarConfig, paths: NodePaths): Pos
     }
   }
   return owner;
-}
-
-/** A Postgres that runs may read it at any time, also while the disk is full. */
-function writePassFile(file: string, text: string, owner: PostgresOwner): void {
-  const fresh = `${file}.new`;
-  writeFileSync(fresh, text, { mode: 0o600 });
-  chmodSync(fresh, 0o600);
-  if (owner !== undefined) {
-    chownSync(fresh, owner.uid, owner.gid);
-  }
-  renameSync(fresh, file);
 }
 
 function findOwner(config: SidecarConfig): PostgresOwner {

@@ -2,8 +2,7 @@
  * The node's certificate for Postgres, which runs as another user and needs its own key: copies in run/tls/, which
  * are renewed with the originals. Postgres reads them again at a SIGHUP, walreceivers at each connection.
  */
-import { chmodSync, chownSync, mkdirSync, renameSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { chmodSync, chownSync, mkdirSync } from "node:fs";
 import {
   type Logger,
   type PostgresOwner,
@@ -13,6 +12,7 @@ import {
   watchTlsFiles,
 } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
+import { putPrivateFile } from "./private-file.ts";
 
 /** Throws when the files can't be used. */
 export function installTls(files: TlsFiles, { tls }: NodePaths, owner: PostgresOwner): void {
@@ -20,19 +20,13 @@ export function installTls(files: TlsFiles, { tls }: NodePaths, owner: PostgresO
 }
 
 function write(texts: TlsTexts, to: NodePaths["tls"], owner: PostgresOwner): void {
-  const own = (name: string): void => {
-    if (owner !== undefined) {
-      chownSync(name, owner.uid, owner.gid);
-    }
-  };
   mkdirSync(to.directory, { recursive: true, mode: 0o700 });
   chmodSync(to.directory, 0o700);
-  own(to.directory);
+  if (owner !== undefined) {
+    chownSync(to.directory, owner.uid, owner.gid);
+  }
   for (const name of ["ca", "key", "cert"] as const) {
-    const fresh = join(to.directory, `${name}.new`);
-    writeFileSync(fresh, texts[name], { mode: 0o600 });
-    own(fresh);
-    renameSync(fresh, to[name]);
+    putPrivateFile(to[name], texts[name], owner);
   }
 }
 

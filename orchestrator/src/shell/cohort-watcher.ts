@@ -43,7 +43,7 @@ export function reopenPauseMs(failures: number): number {
 /** In this process, without those of suspended clusters. */
 const waiting = new Set<Entry>();
 /** A fleet's orchestrator may lose thousands of nodes at once. It tries one in this time. */
-const paceMs = 5;
+const paceMs = 20;
 const maxRestingPauseMs = 30_000;
 
 type Identity = Pick<NodeStatus, "systemIdentifier">;
