@@ -3,6 +3,7 @@
 import { once } from "node:events";
 import { readdirSync, readFileSync } from "node:fs";
 import { get } from "node:https";
+import { getPriority } from "node:os";
 import { text } from "node:stream/consumers";
 import { run as runProgram } from "@quorate/common";
 import t from "tap";
@@ -15,6 +16,11 @@ await t.test("a database is made, suspended, woken by a client, branched and dro
   await test.rejects(run("fleet create shop --set work_mme=4MB"), /unrecognized configuration parameter/);
   const shop = await run("fleet create shop --idle 1h");
   await query(shop, "create table t as select 1 as i");
+  test.equal(
+    getPriority(postmaster("h1", shop)),
+    Math.max(7, getPriority()),
+    "it yields to the shared processes",
+  );
   await run("fleet suspend shop");
   test.equal(postmaster("h1", shop), undefined);
   test.match(await run("status --tenant shop"), { nodes: [{ role: "suspended" }] });

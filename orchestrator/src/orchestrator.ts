@@ -54,6 +54,7 @@ export type OrchestratorOptions = {
   readonly coordinator?: CoordinatorOptions;
   /** Those that rulesets may name; default: the built-in ones. */
   readonly policies?: readonly Policy[];
+  readonly silenceMs?: number;
   readonly connect?: WatcherOptions["connect"];
   readonly nowMs?: () => number;
   /** In [0, 1). */
@@ -110,6 +111,7 @@ export class Orchestrator {
     this.#watcher = new CohortWatcher({
       watcher: options.id,
       idleMs,
+      silenceMs: options.silenceMs,
       ...(options.connect && { connect: options.connect }),
       nowMs: this.#nowMs,
       onEvent: (event) => this.#onEvent(event),

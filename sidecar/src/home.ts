@@ -11,6 +11,7 @@ export interface WakeTurn {
 export interface Home {
   readonly isShared: boolean;
   readonly wakeTurn?: WakeTurn;
+  readonly postgresNiceness?: number;
   /** What the end of a process would do by itself. The first is the node's lock, which is released after all others. */
   atEnd(release: () => unknown): void;
   /** From now on, `end` stops the node in good order. `why`: the name of a signal, or "restart". */

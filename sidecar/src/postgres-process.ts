@@ -26,6 +26,7 @@ import {
   codeOf,
   isAlive,
   livePid,
+  lowerPriority,
   type PostgresOwner,
   poll,
   processFacts,
@@ -39,6 +40,7 @@ export type StartOptions = {
   readonly arguments: readonly string[];
   readonly paths: NodePaths;
   readonly owner: PostgresOwner;
+  readonly niceness?: number | undefined;
   /** Called once. */
   readonly onExit: (process: PostgresProcess, reason: string) => void;
 };
@@ -97,6 +99,7 @@ export class PostgresProcess {
           options.owner?.name,
         ),
       );
+      lowerPriority(child.pid, options.niceness);
     } finally {
       closeSync(log);
     }

@@ -154,6 +154,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     slots: () => held?.names,
     hold: () => inPlace.hold,
     wakeTurn: home.wakeTurn,
+    postgresNiceness: home.postgresNiceness,
     onEvent: (event) => {
       if (event.kind === "dataFound") {
         logger.warn(

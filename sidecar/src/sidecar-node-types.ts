@@ -28,6 +28,7 @@ export type SidecarNodeOptions = {
   /** During an upgrade in place: why the node starts no Postgres, and refuses coordinators. */
   readonly hold?: () => string | undefined;
   readonly wakeTurn?: WakeTurn | undefined;
+  readonly postgresNiceness?: number | undefined;
   /** For metrics: what happened. */
   readonly onEvent: (event: SidecarEvent) => void;
 };

@@ -111,6 +111,7 @@ export class SidecarNode {
         },
         paths,
         owner,
+        niceness: options.postgresNiceness,
       },
       configure: () => this.#configure(),
       hasData,

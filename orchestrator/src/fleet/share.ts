@@ -19,6 +19,8 @@ export type ShareOptions = {
 type Watched = { readonly addresses: readonly string[]; readonly orchestrator: Orchestrator };
 
 const detector = { ...defaultDetectorOptions, silentMs: usualSilentMs, unheardLeaderMs: 60_000 };
+/** A shared sidecar is late more often. Followers tell of a dead leader before this time is over. */
+const silenceMs = 3_000;
 const betweenStartsMs = 5;
 const againAfterMs = 1_000;
 
@@ -67,6 +69,7 @@ export class Share {
       name,
       addresses,
       detector,
+      silenceMs,
       log: log.child({ cluster }),
       connect: (address) => connect(cluster, address),
     });

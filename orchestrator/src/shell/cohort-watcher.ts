@@ -27,7 +27,7 @@ export type WatcherOptions = {
   readonly onEvent: (event: CohortEvent) => void;
   readonly intervalMs?: number;
   readonly idleMs?: number;
-  readonly silenceMs?: number;
+  readonly silenceMs?: number | undefined;
   readonly connect?: (address: string) => SidecarClient;
 };
 

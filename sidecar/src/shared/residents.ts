@@ -12,6 +12,8 @@ const healthyAfterMs = 10_000;
 
 class Stay implements Home {
   readonly isShared = true;
+  /** Hundreds of busy backends must not starve the one thread that all nodes need, nor the gateway. */
+  readonly postgresNiceness = 7;
   readonly wakeTurn: WakeTurn;
   readonly #log: Logger;
   readonly #releases: (() => unknown)[] = [];
