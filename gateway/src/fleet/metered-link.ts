@@ -13,6 +13,8 @@ import type { Backlog, Share } from "./shares.ts";
 const pieceBytes = { client: 1024, server: 16 * 1024 };
 /** With so much waiting, the connection isn't read. */
 const mostKeptBytes = 16 * 1024;
+/** An estimate of TLS and system calls, which run outside the turns. In a large result they are most of the work. */
+const msPerByte = 4e-6;
 
 export type Meter = {
   readonly share: Share;
@@ -64,6 +66,7 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
       const from = at;
       at = Math.min(end, at + this.#pieceBytes);
       this.#owner?.data(bytes, from, at);
+      share.charge((at - from) * msPerByte);
       share.end();
     }
     if (at < end && this.#wish !== "end") {
@@ -119,6 +122,7 @@ export class MeteredLink implements ServerSideLink, LinkOwner, Backlog {
       this.#kept[0] = first.subarray(length);
     }
     this.#keptBytes -= length;
+    this.#meter.share.charge(length * msPerByte);
     this.#regulate();
     this.#owner?.data(first, 0, length);
     return this.#keptBytes > 0 || this.#endReason !== undefined;

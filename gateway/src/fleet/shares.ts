@@ -89,6 +89,12 @@ export class Share {
     this.#atMs = nowMs;
   }
 
+  /** For work that the clock of a piece doesn't see. */
+  charge(ms: number): void {
+    this.#usedMs += ms;
+    this.#creditMs -= ms;
+  }
+
   defer(backlog: Backlog): void {
     this.#backlogs.add(backlog);
     this.#rounds.join(this);
