@@ -42,7 +42,14 @@ process.on("uncaughtException", (error) => {
   }
 });
 
-const look = (): void => residents.want(servedIn(paths));
+function look(): void {
+  try {
+    residents.want(servedIn(paths));
+  } catch (error) {
+    log.error({ err: error }, "can't read which nodes to serve: the present ones continue");
+  }
+}
+
 const watcher = watch(paths.served, look);
 const timer = setInterval(look, lookMs);
 residents.want(urgentFirst(paths));
