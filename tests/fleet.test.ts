@@ -37,6 +37,10 @@ await t.test("a database is made, suspended, woken by a client, branched and dro
   test.same(await query(shop, "table t"), [1]);
   await test.rejects(query({ url: shop.url.replace("/shop?", "/try?") }, "select"), /password/);
 
+  const { password } = await run<{ password: string }>("role create console --tenant fleet");
+  const url = shop.url.replace(/app:[^@]+/, `console:${password}`).replace("/shop?", "/quorate?");
+  test.ok((await query({ url }, "show tenants")).includes(shop.cluster));
+
   const scrape = async (token = readFileSync(`${fleet.dir}/monitoring.token`, "utf8")) => {
     const options = {
       ca: readFileSync(`${fleet.dir}/ca.pem`),

@@ -84,6 +84,7 @@ function prepareGateway({ hosts, keeper, domain }: HostConfig): string {
   } else {
     writeJson(file, {
       authentication: { user: "quorate_gateway", passwordFile: paths.mapPassword },
+      admin: { users: ["console"] },
       runAs: owner?.name,
       zone: own.zone,
       listen: { host: own.address, port: ports.clients, readPort: ports.readers },

@@ -264,6 +264,9 @@ export async function init(options: InitOptions): Promise<void> {
   say("  chown -R postgres: /var/lib/quorate/host && systemctl enable --now quorate-host");
   say("  or, without systemd: quorate fleet run DIRECTORY");
   say(`Then run here: quorate fleet up --dir ${fleet.dir}`);
+  if (fleet.isFounded) {
+    say("If it replaces a dead host, run this instead: quorate fleet remove DEAD_HOST");
+  }
   answer({ hosts: fleet.hosts.map((host) => ({ ...host, dir: hostDir(fleet, host.id) })) });
 }
 

@@ -1,7 +1,7 @@
 /** The register of a fleet: each cluster's seats, and how far its making or dropping has come. It lies beside the map. */
 
 import { ownSession } from "@quorate/backup/local-sql.ts";
-import { poll } from "@quorate/common";
+import { messageOf, poll } from "@quorate/common";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
 import { fleetTablesSql, putTenantsSql, removeTenantSql } from "@quorate/config/fleet-tables.ts";
 import { nodesAt } from "@quorate/config/host-config.ts";
@@ -220,7 +220,23 @@ export async function withRegister<T>(fleet: Fleet, work: (register: Register) =
   return withSocketOf(leader, async ({ socketDirectory: host, port }) => {
     const options = `${ownSession} -c lock_timeout=10min -c idle_in_transaction_session_timeout=1min`;
     const client = new pg.Client({ host, port, user: "postgres", database: "postgres", options });
-    await client.on("error", () => undefined).connect();
-    return work(new Register(fleet, client)).finally(() => client.end());
+    let isLost = false;
+    await client
+      .on("error", () => {
+        isLost = true;
+      })
+      .connect();
+    try {
+      return await work(new Register(fleet, client));
+    } catch (error) {
+      throw isLost
+        ? cliErrors.error(
+            "node_unreachable",
+            `the connection to the fleet's own cluster broke (${messageOf(error)}): run the command again`,
+          )
+        : error;
+    } finally {
+      await client.end();
+    }
   });
 }
