@@ -57,7 +57,7 @@ await t.test("a database is made, suspended, woken by a client, branched and dro
     );
   };
   test.match(await scrape("wrong"), /^this needs/);
-  await run("node stop h1 --tenant shop");
+  await run("node stop h1 --tenant shop --force");
   await until("its trouble", async () => (await scrape()).includes('{database="shop",kind="no_writes"} 1'));
   const served = await scrape();
   const alerts = readFileSync(new URL("../deploy/monitoring/fleet-alerts.yml", import.meta.url), "utf8");
