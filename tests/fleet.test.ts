@@ -43,6 +43,10 @@ await t.test("a database is made, suspended, woken by a client, branched and dro
   test.same(await query(shop, "table t"), [1]);
   await test.rejects(query({ url: shop.url.replace("/shop?", "/try?") }, "select"), /password/);
 
+  const { password } = await run<{ password: string }>("role create console --tenant fleet");
+  const url = shop.url.replace(/app:[^@]+/, `console:${password}`).replace("/shop?", "/quorate?");
+  test.ok((await query({ url }, "show tenants")).includes(shop.cluster));
+
   const scrape = async (token = readFileSync(`${fleet.dir}/monitoring.token`, "utf8")) => {
     const options = {
       ca: readFileSync(`${fleet.dir}/ca.pem`),
@@ -53,7 +57,7 @@ await t.test("a database is made, suspended, woken by a client, branched and dro
     );
   };
   test.match(await scrape("wrong"), /^this needs/);
-  await run("node stop h1 --tenant shop");
+  await run("node stop h1 --tenant shop --force");
   await until("its trouble", async () => (await scrape()).includes('{database="shop",kind="no_writes"} 1'));
   const served = await scrape();
   const alerts = readFileSync(new URL("../deploy/monitoring/fleet-alerts.yml", import.meta.url), "utf8");
