@@ -4,7 +4,7 @@ import t from "tap";
 import { mayBecome, withHosts } from "../src/fleet/hosts.ts";
 import { momentOf } from "../src/fleet/moment.ts";
 import { place, whyNoRoom } from "../src/fleet/placement.ts";
-import { reconcile } from "../src/fleet/reconcile.ts";
+import { reconcile, whyNoRestore } from "../src/fleet/reconcile.ts";
 import type { Entry } from "../src/fleet/register.ts";
 import { whyNotForTenant } from "../src/fleet/tenant-verbs.ts";
 
@@ -112,6 +112,14 @@ t.test("a restored register gives nobody's database away, and removes none", asy
     h: "found-h",
   });
   test.ok(entries.every(({ stage, seats }) => stage === "ready" && seats.length === 1));
+});
+
+t.test("the fleet's own cluster isn't replaced during a failover", async (test) => {
+  const node = { state: "follower", followers: [], postgres: "running", operatorStopped: false } as const;
+  test.match(whyNoRestore([node, node], 3), /may be electing/);
+  for (const other of [{ postgres: "absent" }, { operatorStopped: true }] as const) {
+    test.equal(whyNoRestore([node, { ...node, ...other }], 3), undefined);
+  }
 });
 
 t.test("commands that would get past the register take no tenant", async (test) => {

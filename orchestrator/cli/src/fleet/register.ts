@@ -115,6 +115,11 @@ export class Register {
     return (await this.#client.query<Dropped>("select * from fleet.dropped order by at desc")).rows;
   }
 
+  /** Whether the map has had this change. */
+  async knows(stamp: string): Promise<boolean> {
+    return (await this.#client.query("select from fleet.changes where stamp = $1", [stamp])).rowCount === 1;
+  }
+
   /** Only while nobody reads the map. */
   async replaceAll(entries: readonly Entry[]): Promise<void> {
     await this.#client.query(noteDroppedSql("cluster <> all($1)"), [entries.map(({ cluster }) => cluster)]);
@@ -169,7 +174,8 @@ export class Register {
         await this.#client.query(
           `insert into fleet.register select * from jsonb_populate_record(null::fleet.register, $1)
            on conflict (cluster) do update
-           set name = excluded.name, seats = excluded.seats, stage = excluded.stage, limits = excluded.limits`,
+           set name = excluded.name, seats = excluded.seats, stage = excluded.stage, limits = excluded.limits,
+             recipe = excluded.recipe`,
           [entry],
         );
         await this.#client.query(

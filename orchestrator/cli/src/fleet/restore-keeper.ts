@@ -14,7 +14,7 @@ import { changeFleet, clusterIn, type Fleet, keeperOf, secretsOf } from "./fleet
 import { configureHosts } from "./hosts.ts";
 import { type Inventory, order } from "./orders.ts";
 import { place, takenBy } from "./placement.ts";
-import { type Mapped, reconcile } from "./reconcile.ts";
+import { type Mapped, reconcile, whyNoRestore } from "./reconcile.ts";
 import { withRegister } from "./register.ts";
 
 async function askHosts(fleet: Fleet, away: readonly string[]) {
@@ -45,17 +45,15 @@ async function askHosts(fleet: Fleet, away: readonly string[]) {
       .filter(({ cluster }) => cluster !== keeperCluster)
       .map(({ cluster, slot }) => ({ cluster, seats: [{ host, slot }] })),
   );
-  return { mapped, onHosts, hasCopy: newest !== undefined };
+  return { mapped, onHosts, stamp: map.position.stamp };
 }
 
 export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<void> {
   const away = await configureHosts(old);
-  if (
-    (await takeSightings(clusterIn(old, keeperOf(old)))).some(
-      ({ status }) => status?.state === "leader" && status.followers.length + 1 > old.nodes / 2,
-    )
-  ) {
-    throw cliErrors.error("refused", "the fleet's own cluster has a leader, so it needs no restore");
+  const statuses = (await takeSightings(clusterIn(old, keeperOf(old)))).flatMap(({ status }) => status ?? []);
+  const refusal = whyNoRestore(statuses, old.nodes);
+  if (refusal !== undefined) {
+    throw cliErrors.error("refused", refusal);
   }
   const lost = old.keeper.map(({ host }) => host).filter((host) => away.includes(host));
   if (!isConfirmed) {
@@ -63,7 +61,7 @@ export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<v
       `this replaces the fleet's own cluster${lost.length > 0 ? `, and gives up ${lost.join(", ")} for good` : ""}: add --yes`,
     );
   }
-  const { mapped, onHosts, hasCopy } = await askHosts(old, away);
+  const { mapped, onHosts, stamp } = await askHosts(old, away);
   const taken = takenBy([keeperOf(old), ...mapped, ...onHosts].flatMap(({ seats }) => seats));
   const keeper = place(old.hosts, taken, { nodes: old.nodes, away: [...away, ...old.draining] });
   if (typeof keeper === "string") {
@@ -85,9 +83,11 @@ export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<v
       ...entry,
       seats: entry.seats.filter(({ host }) => !old.former.includes(host)),
     }));
+    // The hosts that are left may have been away for long.
+    const isCopyNewer = stamp !== "" && !(await register.knows(stamp));
     const entries = reconcile(
       restored,
-      hasCopy ? mapped : restored.filter(({ stage }) => stage === "ready"),
+      isCopyNewer ? mapped : restored.filter(({ stage }) => stage === "ready"),
       onHosts,
     );
     await register.replaceAll(entries);
