@@ -119,7 +119,8 @@ async function configure({ config: next, cert, key }: Order<"configure">): Promi
     throw new Error(`this is the host ${own.id}, not ${next.id}`);
   }
   const before = loadHostConfig(dir);
-  if (next.version < before.version) {
+  const hasMoved = !isDeepStrictEqual([next.hosts, next.keeper], [before.hosts, before.keeper]);
+  if (next.version < before.version || (next.version === before.version && hasMoved)) {
     throw new Error(
       `your fleet.json is out of date: use the newest one, or copy version, hosts, keeper and keeperRepository from ${paths.config} into it`,
     );
@@ -142,7 +143,7 @@ async function configure({ config: next, cert, key }: Order<"configure">): Promi
   if (!isDeepStrictEqual(next, before)) {
     await writeDurable(paths.config, JSON.stringify(next, undefined, 2));
   }
-  if (!isDeepStrictEqual([next.hosts, next.keeper], [before.hosts, before.keeper])) {
+  if (hasMoved) {
     orchestrators.hangUp();
     prepareGateway(next);
     if (next.keeperRepository === before.keeperRepository) {

@@ -344,7 +344,11 @@ export async function up(options: InitOptions): Promise<void> {
       `no answer from ${away.join(", ")}: start its service or read its log, then run this command again. For a dead host, use "quorate fleet remove"`,
     );
   }
-  await (fleet.isFounded
+  // A safe copy of fleet.json may be from before the founding.
+  const hasTenants = [...(await greetHosts(fleet)).values()].some(({ served }) =>
+    served.some((cluster) => cluster !== keeperCluster),
+  );
+  await (fleet.isFounded || hasTenants
     ? wake(clusterIn(fleet, keeperOf(fleet)))
     : found(fleet, keeperOf(fleet), { settings: {} }));
   await withRegister(fleet, (register) => register.createTables());
