@@ -207,7 +207,9 @@ await t.test("a dead host is removed; a drop finishes, and can be undone", async
 await t.test("a host that has lost its disk gets its nodes again", async (test) => {
   const last = (await status("shop")).nodes.at(-1)?.id ?? "";
   await switchOff(last);
-  for (const lost of [paths(last).served, paths(last).node("")]) {
+  // The mark of shop stays, as if the nodes had a disk of their own.
+  const marks = ["fleet", nap.cluster].map((cluster) => path.join(paths(last).served, cluster));
+  for (const lost of [...marks, paths(last).node("")]) {
     rmSync(lost, { recursive: true });
   }
   await run("fleet up");

@@ -95,7 +95,10 @@ export async function makeNode(host: Host, order: Order<"make">): Promise<string
   const paths = hostPaths(host.dir);
   const [mark, node] = [path.join(paths.served, cluster), nodePaths(paths.node(cluster))];
   if (existsSync(mark)) {
-    return "";
+    if (existsSync(paths.nodeConfig(cluster))) {
+      return "";
+    }
+    await removeDurable(mark);
   }
   await makeDirectoryDurable(node.root, 0o755);
   await makeDirectoryDurable(path.join(node.root, "secrets"));
@@ -171,20 +174,20 @@ export async function removeNode({ dir }: Host, { cluster, keepsData }: Order<"r
   }
 }
 
-/** Without the temporary files of durable writes. */
-export const servedOn = ({ dir }: Host): string[] =>
-  readdirSync(hostPaths(dir).served).filter((name) => !name.includes("."));
+/** A mark outlives its node if the nodes had a disk of their own. */
+export function servedOn({ dir }: Host): string[] {
+  const { served, nodeConfig } = hostPaths(dir);
+  return readdirSync(served).filter((name) => existsSync(nodeConfig(name)));
+}
 
 export function inventoryOf(host: Host): Inventory {
   const { id, hosts } = loadHostConfig(host.dir);
   const { map, nodeConfig } = hostPaths(host.dir);
   return {
-    nodes: servedOn(host)
-      .filter((cluster) => existsSync(nodeConfig(cluster)))
-      .map((cluster) => ({
-        cluster,
-        slot: slotAt(hostNamed(hosts, id), loadSidecarConfig(nodeConfig(cluster)).ports.grpc),
-      })),
+    nodes: servedOn(host).map((cluster) => ({
+      cluster,
+      slot: slotAt(hostNamed(hosts, id), loadSidecarConfig(nodeConfig(cluster)).ports.grpc),
+    })),
     map: existsSync(map) ? { savedAtMs: statSync(map).mtimeMs, text: readFileSync(map, "utf8") } : null,
   };
 }
