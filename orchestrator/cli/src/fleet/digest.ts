@@ -1,6 +1,6 @@
 /** On a host: a hash of a template's roles, schema and rows. Its WAL can't tell a change, because Quorate writes there, too. */
 import path from "node:path";
-import { localQuery } from "@quorate/backup/local-sql.ts";
+import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { run } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -27,6 +27,7 @@ export async function digestOf({ cluster, dir, ports, postgres }: SidecarConfig)
   ];
   const { stdout } = await run("bash", ["-o", "pipefail", "-c", '"$@" | sha256sum', "digest", ...dump], {
     timeoutMs: 3_600_000,
+    env: { PGOPTIONS: ownSession },
   });
   const digest = stdout.slice(0, 64);
   known.set(cluster, { snapshot, digest });
