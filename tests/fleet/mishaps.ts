@@ -1,0 +1,92 @@
+/** The last part of `npm run fleet:verbs`: the register, fleet.json and a host disagree. One host is enough for that. */
+import { existsSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { makeNodeAt } from "@quorate/cli/fleet/clusters.ts";
+import { clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/cli/fleet/fleet-file.ts";
+import { configureHosts } from "@quorate/cli/fleet/hosts.ts";
+import { order } from "@quorate/cli/fleet/orders.ts";
+import { archiveNow } from "@quorate/cli/restore.ts";
+import { nodeId } from "@quorate/consensus";
+import t from "tap";
+import { query, testFleet, until } from "./lib.ts";
+
+await using fleet = testFleet(t);
+const { run, net, dir, listed } = fleet;
+const [host, paths] = [nodeId("h1"), fleet.paths("h1")];
+const now = () => openFleet({ dir });
+const names = async () => (await listed()).map(({ name }) => name);
+await run(`fleet up --host h1=${net}.1/a`);
+
+await t.test("a node that the register lacks gets a name, and blocks no slot", async (test) => {
+  // So it is when `create` has lost its lock at a failover, and continues after `tend` has removed its cluster.
+  const cluster = "c0123456789abcdef";
+  await makeNodeAt(now(), cluster, { host, slot: 1 }, { settings: {} });
+  await run("fleet tend");
+  await test.resolves(run("fleet create shop"));
+  test.same(await names(), [`found-${cluster}`, "shop"]);
+  await run(`fleet drop found-${cluster} --yes`);
+  test.notOk(readdirSync(paths.served).includes(cluster));
+  await order(now(), host, "remove", { cluster });
+});
+
+await t.test("a template's own settings don't keep its spares stale", async (test) => {
+  const shop = await run("fleet create shop");
+  await query(shop, "create table t (); alter table t enable row level security, force row level security");
+  await query(shop, "alter database app set role = app");
+  await test.resolves(order(now(), host, "digest", shop));
+});
+
+await t.test("tend reports a database that has lost all nodes, and replaces such a spare", async (test) => {
+  await run("fleet spares 1");
+  const lost = await listed();
+  await run("fleet down");
+  for (const { cluster, name } of lost) {
+    renameSync(paths.node(cluster), `${dir}/${cluster}`);
+    if (name === null) {
+      rmSync(`${paths.served}/${cluster}`);
+    }
+  }
+  await run("fleet up");
+  await test.rejects(run("fleet tend"), /shop: all its nodes are lost/);
+  const [shop, spare] = await listed();
+  test.same([spare?.name, spare?.cluster === lost[1]?.cluster], [null, false]);
+  renameSync(`${dir}/${shop?.cluster}`, paths.node(shop?.cluster ?? ""));
+  await test.resolves(run("fleet tend"), "the disk was only not mounted");
+});
+
+await t.test("an old fleet.json is refused, also when a new host has raised its version", async (test) => {
+  await test.rejects(configureHosts({ ...now(), keeper: [{ host, slot: 9 }] }), /out of date/);
+  await configureHosts(now());
+});
+
+await t.test("a copy of the map that is older than the archive doesn't win", async (test) => {
+  const isCopied = ({ cluster }: { cluster: string }) =>
+    until(
+      "the copy of the map",
+      () =>
+        existsSync(paths.map) &&
+        readFileSync(paths.map, "utf8").split(cluster).slice(1).join().includes("shop"),
+    );
+  await run("fleet spares 0");
+  const first = await run("fleet create shop");
+  await isCopied(first);
+  const old = readFileSync(paths.map, "utf8");
+  await run("fleet drop shop --yes");
+  const shop = await run("fleet create shop");
+  await isCopied(shop);
+  await until("a backup", async () => (await run<unknown[]>("backup list --tenant fleet")).length > 0);
+  await archiveNow(clusterIn(now(), keeperOf(now())));
+  await run("node stop h1 --force --tenant fleet");
+  writeFileSync(paths.map, old);
+  await run("fleet restore fleet --yes");
+  test.same(
+    (await listed()).map(({ name, cluster }) => [name, cluster]),
+    [["shop", shop.cluster]],
+  );
+});
+
+await t.test("the safe copy from `init` founds no second, empty register", async (test) => {
+  await order(now(), host, "remove", { cluster: "fleet" });
+  await saveFleet({ ...now(), isFounded: false });
+  await test.rejects(run("fleet up"));
+  test.notOk(readdirSync(paths.served).includes("fleet"));
+});
