@@ -24,7 +24,7 @@ async function adoptStrays(register: Register): Promise<void> {
   for (const { id: host } of fleet.hosts.filter(({ id }) => !fleet.draining.includes(id))) {
     const here = entries.filter(({ seats }) => seats.some((seat) => seat.host === host));
     const known = new Set([keeperCluster, ...here.map(({ cluster }) => cluster)]);
-    const strays = new Set(greetings.get(host)?.served).difference(known);
+    const strays = new Set(greetings.get(host)?.served.filter((cluster) => !known.has(cluster)));
     if (strays.size === 0) {
       continue;
     }
