@@ -30,11 +30,14 @@ export class ServerLogin {
   readonly #keys: Secret | undefined;
   /** On a follower, for reads. */
   readonly reader: boolean;
+  readonly #mustLead: boolean;
   #scram: ScramClient | undefined;
   #verified = false;
   #outdated = false;
 
-  constructor(keys: Secret | undefined, reader = false) {
+  /** `isNode`: of a cluster. Its leader may have restarted as a standby, of which no sidecar has told us yet. */
+  constructor(keys: Secret | undefined, reader = false, isNode = false) {
+    this.#mustLead = isNode && !reader;
     this.#keys = keys;
     this.reader = reader;
   }
@@ -91,6 +94,9 @@ export class ServerLogin {
         } else if (!/^quorate\.last_/.test(name)) {
           // A session is the same wherever its reads are answered.
           const value = name === "in_hot_standby" && this.reader ? "off" : bytes.utf8Slice(stop + 1, end - 1);
+          if (name === "in_hot_standby" && value === "on" && this.#mustLead) {
+            return failed("57P03", "the node no longer leads");
+          }
           this.#reported = this.#reported.with(name, value);
         }
         return wait;
