@@ -7,7 +7,8 @@ import { spawnSync } from "node:child_process";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import type { Described } from "@quorate/cli/fleet/databases.ts";
-import { codeOf, livePid, messageOf, poll, sendSignal, sleep } from "@quorate/common";
+import { codeOf, hasText, livePid, messageOf, poll, sendSignal, sleep } from "@quorate/common";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { percentile } from "@quorate/lab/statistics.ts";
 import type pg from "pg";
@@ -56,6 +57,18 @@ async function makeTenants(): Promise<Tenant[]> {
 const tenants = await makeTenants();
 const allAsleep = () =>
   poll(() => tenants.every(isAsleep), { what: "all to be suspended", timeoutMs: 300_000, intervalMs: 500 });
+
+function isServing(host: string): boolean {
+  const pid = livePid(paths(host).pidFile("sidecars"));
+  return tenants.every(({ cluster }) => hasText(nodePaths(paths(host).node(cluster)).pidFile, `${pid}\n`));
+}
+
+const allServed = () =>
+  poll(() => hosts.every(isServing), {
+    what: "the hosts to serve all nodes",
+    timeoutMs: 300_000,
+    intervalMs: 500,
+  });
 
 async function showCost(): Promise<void> {
   const read = (name: (typeof shared)[number], file: string): string =>
@@ -145,6 +158,7 @@ class Round {
     while (await this.#pause(100)) {
       for (const [what, tried] of random.shuffle(Object.entries(kills))) {
         await this.#pause(random.between(5_000, 15_000));
+        await allServed(); // with two of three hosts away, no cluster can wake
         while (await this.#pause(50)) {
           if (tried(random.pick(hosts))) {
             this.kills.push(what);
@@ -223,8 +237,8 @@ async function check(tenant: Tenant): Promise<void> {
   );
 }
 
+await allServed();
 await allAsleep();
-await showCost();
 for (const kills of [{}, unnoticed]) {
   const { errors, unknown } = await new Round().run(kills);
   t.same([errors, unknown], [[], 0], "no client sees an error");
@@ -234,3 +248,4 @@ for (const tenant of tenants.filter(({ acknowledged, kept }) => acknowledged.len
   await check(tenant);
 }
 await t.resolves(allAsleep(), "in the end, no tenant has a Postgres");
+await showCost();
