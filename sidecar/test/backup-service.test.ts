@@ -45,14 +45,14 @@ function info(startedAtMs: number): string {
 }
 
 type Peer = () => Partial<ReturnType<BackupService["report"]>>;
-type Others = { repository?: string; peer?: Peer; observers?: string[] };
+type Others = { repository?: string; peer?: Peer; observers?: string[]; leaderHost?: string };
 
 async function service(
   t: Test,
   startedAtMs: number,
   clock: () => number,
   schedule: object,
-  { repository = info(startedAtMs), peer = () => ({}), observers = [] }: Others = {},
+  { repository = info(startedAtMs), peer = () => ({}), observers = [], leaderHost }: Others = {},
 ) {
   const root = await makePostgresTempDirectory("quorate-service-");
   t.teardown(() => rm(root, { recursive: true, force: true }));
@@ -90,7 +90,10 @@ async function service(
     backup,
   });
   const told: Told[] = [];
-  const others = [leaderStatus("n1"), ...observers.map((id) => followerStatus(id, "n1"))];
+  const others = [
+    leaderStatus("n1", leaderHost === undefined ? {} : { host: leaderHost }),
+    ...observers.map((id) => followerStatus(id, "n1")),
+  ];
   const made = new BackupService({
     config: { ...config, backup },
     paths: nodePaths(root),
@@ -146,6 +149,18 @@ test("the leader doesn't wait for the turn of a follower that can't reach its da
   };
   t.same(orderWith("10.9.9.9"), ["n1"]);
   t.same(orderWith(leader.host), ["n2", "n1"], "control: on the same machine");
+});
+
+test("a check that this node can never run doesn't keep the cluster awake", async (t) => {
+  const isBusy = async (others: Others): Promise<boolean> => {
+    let nowMs = Date.parse("2026-11-15T01:00:30Z");
+    const { made } = await service(t, nowMs, () => nowMs, { verify: "5 1 * * *" }, others);
+    await poll(() => made.report().repository?.newest?.label, { what: "the first look", timeoutMs: waitMs });
+    nowMs += 600_000;
+    return made.isBusy;
+  };
+  t.equal(await isBusy({ leaderHost: "10.9.9.9" }), false);
+  t.equal(await isBusy({}), true, "control");
 });
 
 test("a backup that is too old", async (t) => {

@@ -173,8 +173,16 @@ export class BackupService {
     }
   }
 
+  /** Checks count from each sidecar's own start. So one may be due only here, where it can never get its turn. */
   get isBusy(): boolean {
-    return this.#working !== null || this.#isDue(this.#clock());
+    const nowMs = this.#clock();
+    return this.#working !== null || this.#due(nowMs) !== null || (this.#isDue(nowMs) && this.#takesTurns());
+  }
+
+  #takesTurns(): boolean {
+    const own = this.#host?.status();
+    const nodes = own === undefined ? [] : seenNodes(own, this.#seen, this.#exclusive);
+    return nodes.some(({ id, healthy, able }) => id === own?.node && healthy && able);
   }
 
   async end(): Promise<void> {
