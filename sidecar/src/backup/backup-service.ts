@@ -39,7 +39,7 @@ import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
 import { lacksUpgrade, RepositoryView } from "./repository-view.ts";
 import { Rest } from "./rest.ts";
-import { gapOfLeader, newestRun, seenNodes, streamsFrom } from "./seen-nodes.ts";
+import { gapOfLeader, newestRun, seenNodes, streamsFrom, takesTurns } from "./seen-nodes.ts";
 import { TlsServer } from "./tls-server.ts";
 
 export type BackupServiceOptions = {
@@ -175,14 +175,9 @@ export class BackupService {
 
   /** Checks count from each sidecar's own start. So one may be due only here, where it can never get its turn. */
   get isBusy(): boolean {
-    const nowMs = this.#clock();
-    return this.#working !== null || this.#due(nowMs) !== null || (this.#isDue(nowMs) && this.#takesTurns());
-  }
-
-  #takesTurns(): boolean {
-    const own = this.#host?.status();
-    const nodes = own === undefined ? [] : seenNodes(own, this.#seen, this.#exclusive);
-    return nodes.some(({ id, healthy, able }) => id === own?.node && healthy && able);
+    const [nowMs, own] = [this.#clock(), this.#host?.status()];
+    const checks = own !== undefined && takesTurns(own, this.#seen, this.#exclusive);
+    return this.#working !== null || (checks ? this.#isDue(nowMs) : this.#due(nowMs) !== null);
   }
 
   async end(): Promise<void> {

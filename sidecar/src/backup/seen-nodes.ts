@@ -56,6 +56,12 @@ export function seenNodes(
   return [...known, ...strangers];
 }
 
+export function takesTurns(own: NodeStatus, others: readonly NodeStatus[], exclusive: boolean): boolean {
+  return seenNodes(own, others, exclusive).some(
+    ({ id, healthy, able }) => id === own.node && healthy && able,
+  );
+}
+
 /** Another node that sees backups in its repository: one that is empty here is then another place, or not mounted. */
 export function whoSeesBackups(own: string, others: readonly NodeStatus[]): string | null {
   const seer = others.find(
