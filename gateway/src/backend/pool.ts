@@ -232,7 +232,8 @@ export class Pool implements ConnectionOwner {
         (this.#stock.connecting === 0 && this.#queues.overdue(host.nowMs()))) &&
       host.mayConnect(this, endpoint.node)
     ) {
-      const login = new ServerLogin(this.account.keys, this.node !== undefined, endpoint.term > 0);
+      const writer = endpoint.term > 0 ? "leader" : "any";
+      const login = new ServerLogin(this.account.keys, this.node === undefined ? writer : "follower");
       const server = new Connection(host.nextServerId(), this, login, endpoint, host.nowMs());
       this.#stock.add(server);
       server.begins(host.connect(server));

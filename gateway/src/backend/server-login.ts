@@ -21,6 +21,9 @@ const reports = { settings: 1, draws: 2 } as const;
 /** Codes of errors that no other attempt can heal. */
 export const hopelessLogin = /^(28|3D|42|0A|08P01|P0)/;
 
+/** As its sidecar has said. A leader may have restarted as a standby since. */
+type ServerRole = "leader" | "follower" | "any";
+
 export class ServerLogin {
   #reported: Reported = nothingReported;
   #cancelKey: Buffer | undefined;
@@ -28,18 +31,19 @@ export class ServerLogin {
   /** What the server said meanwhile, as messages. */
   readonly notices: Buffer[] = [];
   readonly #keys: Secret | undefined;
-  /** On a follower, for reads. */
-  readonly reader: boolean;
-  readonly #mustLead: boolean;
+  readonly #role: ServerRole;
   #scram: ScramClient | undefined;
   #verified = false;
   #outdated = false;
 
-  /** `isNode`: of a cluster. Its leader may have restarted as a standby, of which no sidecar has told us yet. */
-  constructor(keys: Secret | undefined, reader = false, isNode = false) {
-    this.#mustLead = isNode && !reader;
+  constructor(keys: Secret | undefined, role: ServerRole = "any") {
     this.#keys = keys;
-    this.reader = reader;
+    this.#role = role;
+  }
+
+  /** On a follower, for reads. */
+  get reader(): boolean {
+    return this.#role === "follower";
   }
 
   get reported(): Reported {
@@ -94,7 +98,7 @@ export class ServerLogin {
         } else if (!/^quorate\.last_/.test(name)) {
           // A session is the same wherever its reads are answered.
           const value = name === "in_hot_standby" && this.reader ? "off" : bytes.utf8Slice(stop + 1, end - 1);
-          if (name === "in_hot_standby" && value === "on" && this.#mustLead) {
+          if (name === "in_hot_standby" && value === "on" && this.#role === "leader") {
             return failed("57P03", "the node no longer leads");
           }
           this.#reported = this.#reported.with(name, value);
