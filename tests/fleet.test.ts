@@ -66,7 +66,9 @@ await t.test("a database is made, suspended, woken by a client, branched and dro
     [],
   );
 
+  await test.rejects(run("fleet drop shpo --yes"), /has no database shpo/);
   await run("fleet drop shop --yes");
+  test.match(await run("fleet drop shop --yes"), { dropped: null }, "it may be repeated");
   await test.rejects(query(shop, "select"));
   test.same(await query(branch, "table t"), [1, 2]);
   test.same(readdirSync(paths("h1").node("")).sort(), [branch.cluster, "fleet"]);

@@ -206,6 +206,9 @@ export function drop(name: string, options: FleetOption & { readonly yes?: boole
   return withRegister(openFleet(options), async (register) => {
     await register.lock(name);
     const entry = await register.find(name);
+    if (entry === undefined && !(await register.dropped()).some((each) => each.name === name)) {
+      throw bad(`the fleet has no database ${name}: see "quorate fleet list"`);
+    }
     if (entry !== undefined) {
       const itsSpare = async () =>
         (await register.all()).find((each) => each.name === null && each.recipe.from === entry.cluster);
@@ -216,7 +219,7 @@ export function drop(name: string, options: FleetOption & { readonly yes?: boole
       await archiveLast(register.fleet, entry);
       await (await clusters()).removeCluster(register, entry);
     }
-    say(entry === undefined ? `The fleet has no database ${name}.` : `${name} is dropped.`);
+    say(entry === undefined ? `${name} was dropped before.` : `${name} is dropped.`);
     if (entry !== undefined && register.fleet.backup !== undefined) {
       say(
         `Its backups stay in the repository, below ${entry.cluster}/, until you remove them. "quorate fleet restore ${name}" uses them.`,
