@@ -66,6 +66,14 @@ t.test("without a lease, or when it is over, a small default holds", async (test
   test.equal(free.excess("n1"), 0);
 });
 
+t.test("a worker without a connection is noticed when the share is used up", async (test) => {
+  const [one, other] = workers(2) as [NodeLimits, NodeLimits];
+  one.setShare("n1", 3, true, soonMs());
+  other.setWants("n1", 1);
+  const seen = [one, one, other].map((each) => each.reserve("n1") && one.starvesWorker("n1"));
+  test.same(seen, [false, true, false]);
+});
+
 t.test("it is asked for more than is in use, and soon when clients wait", async (test) => {
   test.same([0, 1, 8, 100].map(wishFor), [2, 3, 10, 125]);
   const asked = { askedAtMs: 0, asking: false };

@@ -129,6 +129,20 @@ export class NodeLimits {
     return sum;
   }
 
+  /** At most one place is left, and a worker without any connection wants it. */
+  starvesWorker(node: string): boolean {
+    const slot = this.#slots[node];
+    if (slot === undefined || this.open(node) + 1 < this.limit(node)) {
+      return false;
+    }
+    for (let at = slot * workerInts; at < this.#workers.length; at += mostNodes * workerInts) {
+      if (Atomics.load(this.#workers, at) === 0 && Atomics.load(this.#workers, at + 1) > 0) {
+        return true;
+      }
+    }
+    return false;
+  }
+
   ownOpen(node: string): number {
     const slot = this.#slots[node];
     return slot === undefined ? 0 : Atomics.load(this.#workers, this.#own + slot * workerInts);

@@ -16,6 +16,7 @@ export type RoomOptions = {
 };
 
 const askAgainMs = 100;
+const starvesAfterMs = 100;
 
 export class Room {
   readonly #options: RoomOptions;
@@ -23,6 +24,8 @@ export class Room {
   /** Server connections of others than pools. */
   readonly #others: () => number;
   readonly #nowMs: () => number;
+  /** Pools without any connection that got no place. */
+  readonly #refused = new Set<Pool>();
   #askedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(
@@ -39,6 +42,35 @@ export class Room {
 
   /** `node`: where the connection would go to; a place there is taken if the answer is yes. */
   take(wanting: Pool, node: string, total: number): boolean {
+    const mustYield =
+      wanting.servers.size > 0 && this.#options.limits.ownOpen(node) > 0 && this.#starvesAt(node);
+    const isTaken = !mustYield && this.#reserve(wanting, node, total);
+    if (isTaken) {
+      this.#refused.delete(wanting);
+    } else if (wanting.servers.size === 0) {
+      this.#refused.add(wanting);
+    }
+    return isTaken;
+  }
+
+  #starvesAt(node: string): boolean {
+    return (
+      this.#options.limits.starvesWorker(node) ||
+      [...this.#refused].some(
+        (pool) => pool.endpoint?.node === node && pool.longestWaitMs(this.#nowMs()) > starvesAfterMs,
+      )
+    );
+  }
+
+  /** A pool that always has waiters never has an idle connection. The largest gives up the next that becomes free. */
+  #feedStarved(node: string): void {
+    const others = [...this.#pools.values()].filter(
+      ({ endpoint, servers }) => endpoint?.node === node && servers.size > 1,
+    );
+    others.sort((a, b) => b.servers.size - a.servers.size)[0]?.giveUp(1);
+  }
+
+  #reserve(wanting: Pool, node: string, total: number): boolean {
     const { counters, limits } = this.#options;
     // Nobody leases the connections of a foreign server.
     if (wanting.endpoint?.foreign === undefined && !limits.reserve(node)) {
@@ -127,6 +159,11 @@ export class Room {
   sweep(): void {
     this.#tellCount();
     const { limits } = this.#options;
+    for (const pool of this.#refused) {
+      if (pool.admittedCount === 0) {
+        this.#refused.delete(pool);
+      }
+    }
     for (const node of Object.keys(limits.slots)) {
       this.#tellWants(node);
       let excess = limits.excess(node);
@@ -137,6 +174,9 @@ export class Room {
         const count = Math.min(excess, pool.servers.size);
         pool.giveUp(count);
         excess -= count;
+      }
+      if (limits.excess(node) === 0 && this.#starvesAt(node)) {
+        this.#feedStarved(node);
       }
     }
   }
