@@ -7,6 +7,7 @@ import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { metricsOf } from "@quorate/lab/clusters/backup-cluster.ts";
 import { TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { askToSuspend, untilSuspended } from "@quorate/lab/clusters/sleeper.ts";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
 
@@ -97,6 +98,10 @@ test("a cluster serves every metric and label that is used", async (t) => {
   let served = "";
   const scrape = async (): Promise<void> => {
     await withClient(pooler.href, (client) => client.query("select 1"));
+    if (lacking().every((each) => each.includes("cluster_suspended"))) {
+      await askToSuspend(cluster, true);
+      await untilSuspended(cluster);
+    }
     served += await metricsOf(cluster, id);
     for (const { httpPort } of cluster.open.file.orchestrators) {
       served += await (await fetch(`http://127.0.0.1:${httpPort}/metrics`, { headers })).text();

@@ -276,7 +276,6 @@ test("a tenant that fills the memory loses that connection, and no other", async
     }
     await client.end();
   };
-  await t.resolves(prepare(200), "control");
   await limit({ memoryBytes: 2 ** 20 });
   await t.rejects(prepare(20_000), { code: "53200" });
   const floods = {
@@ -291,6 +290,9 @@ test("a tenant that fills the memory loses that connection, and no other", async
     socket.destroy();
   }
   t.same(await Promise.all(others.map(where)), ["red", "blue"]);
+  // Last, because its statements stay on a server connection, which the low limit would end.
+  await limit({ memoryBytes: 2 ** 27 });
+  await t.resolves(prepare(200), "control");
 });
 
 test("a tenant can't take the last server connections, and its waiters are served later", async (t) => {
