@@ -1,3 +1,4 @@
+import { testReport } from "@quorate/lab/samples/backups.ts";
 import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
@@ -7,18 +8,7 @@ const at = new Date(0).toISOString();
 const of = (statuses: NodeStatus[], nowMs = 0) => troublesOf({ nodes: 3, statuses, isHealthy: true }, nowMs);
 const leader = leaderStatus("n1", { followers: ["n2", "n3"].map(member) });
 const followers = ["n2", "n3"].map((id) => followerStatus(id, "n1"));
-const report = (more: object): string =>
-  JSON.stringify({
-    place: { dataDirectory: "", socketDirectory: "", tlsPort: null },
-    running: null,
-    lastRun: null,
-    repository: null,
-    archive: null,
-    restoreTest: null,
-    verify: null,
-    alarms: [],
-    ...more,
-  });
+const report = (more: object): string => JSON.stringify(testReport(more));
 
 t.test("a sleeper is well while all its nodes answer, and can't wake without most of them", async (test) => {
   const asleep = ["n1", "n2", "n3"].map((id) =>
