@@ -5,6 +5,7 @@ import t from "tap";
 import { nature } from "../src/facts/nature.ts";
 import { afterEnd, leftOf, mayRepeat } from "../src/session/cut-short.ts";
 import { type Loss, lossRowOf, lossRows, lossTableMarkdown, type Remedy } from "../src/session/loss-rows.ts";
+import { Request } from "../src/session/request.ts";
 
 const idle: Loss = {
   torn: false,
@@ -109,3 +110,16 @@ t.test("each row of the table is needed, and the page shows them", async (t) => 
   }
   t.equal(readFileSync(path, "utf8"), wanted, "docs/gateway.md is what the rows say (REWRITE=1)");
 });
+
+t.test(
+  "a request remembers its lost server, though it loses another connection while it waits",
+  async (t) => {
+    const [waits, answered] = [new Request(), new Request()];
+    waits.serverLost(10);
+    waits.wait(Buffer.from("Q"));
+    t.equal(waits.end()?.isSecondServer(20), true);
+    answered.serverLost(10);
+    answered.extend();
+    t.equal(answered.end()?.isSecondServer(20), false, "control: the next request has lost nothing");
+  },
+);

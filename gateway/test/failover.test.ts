@@ -257,7 +257,7 @@ t.test("a query that kills its server is given to one more, not to all", async (
   // A server that hasn't noticed a kill yet still shows the query. So count its crashes: each brings a new checkpointer.
   const crashed = new Set<string>();
   const victim = `select q.pid || ' ' || c.pid from pg_stat_activity q, pg_stat_activity c
-    where q.query ~ 'poison' and q.pid <> pg_backend_pid() and c.backend_type = 'checkpointer'`;
+    where q.query ~ '^select pg_sleep.*poison' and c.backend_type = 'checkpointer'`;
   let answer: string[] | undefined;
   client.send(wire.query("select pg_sleep(5), 'poison'"));
   const answered = client.until(1, 60_000).then((received) => {

@@ -301,6 +301,7 @@ export class Request {
     rest.#sent = this.#sent;
     rest.#waiting = this.#waiting;
     rest.#border = this.#waiting === undefined ? undefined : this.#border;
+    rest.#lost = this.#waiting === undefined ? undefined : this.#lost;
     rest.#seen = this.#seen;
     rest.#endedAt = this.#endedAt;
     rest.#mayHaveRun = this.#mayHaveRun;
