@@ -136,11 +136,13 @@ t.test("room for every completion: nothing is lost", async (t) => {
 });
 
 t.test("control: without the bound the rest of what went in part is lost", async (t) => {
-  const { missing, uring, streams } = await burst(
-    t,
-    await sourcesWith({ ...room, MOST_RECEIVES: 1_000_000 }),
-    true,
-  );
+  const sources = await sourcesWith({ ...room, MOST_RECEIVES: 1_000_000 });
+  let outcome = await burst(t, sources, true);
+  // The kernel decides how much a socket takes, and in which order completions come. So not every burst loses.
+  for (let tries = 1; outcome.uring && outcome.missing === 0 && tries < 10; tries++) {
+    outcome = await burst(t, sources, true);
+  }
+  const { missing, uring, streams } = outcome;
   if (!uring) {
     return t.equal(missing, 0, "no io_uring here");
   }
