@@ -17,6 +17,8 @@ export type RoomOptions = {
 
 const askAgainMs = 100;
 const starvesAfterMs = 100;
+/** The largest pool hasn't helped: its clients keep their connections, it has only one, or it uses another node. */
+const asksAllAfterMs = 1_000;
 
 export class Room {
   readonly #options: RoomOptions;
@@ -26,6 +28,8 @@ export class Room {
   readonly #nowMs: () => number;
   /** Pools without any connection that got no place. */
   readonly #refused = new Set<Pool>();
+  /** Pools that give up the next connection that becomes free, until one of them has done so. */
+  readonly #donors = new Set<Pool>();
   #askedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(
@@ -43,7 +47,8 @@ export class Room {
   /** `node`: where the connection would go to; a place there is taken if the answer is yes. */
   take(wanting: Pool, node: string, total: number): boolean {
     const mustYield =
-      wanting.servers.size > 0 && this.#options.limits.ownOpen(node) > 0 && this.#starvesAt(node);
+      this.#donors.has(wanting) ||
+      (wanting.servers.size > 0 && this.#options.limits.ownOpen(node) > 0 && this.#starvesAt(node));
     const isTaken = !mustYield && this.#reserve(wanting, node, total);
     if (isTaken) {
       this.#refused.delete(wanting);
@@ -70,6 +75,35 @@ export class Room {
     others.sort((a, b) => b.servers.size - a.servers.size)[0]?.giveUp(1);
   }
 
+  #askAll(): void {
+    const { limits } = this.#options;
+    const node = [...this.#refused].find((pool) => pool.longestWaitMs(this.#nowMs()) > asksAllAfterMs)
+      ?.endpoint?.node;
+    if (node === undefined) {
+      return;
+    }
+    const isNodeFull = limits.open(node) >= limits.limit(node);
+    for (const pool of this.#pools.values()) {
+      const at = pool.endpoint?.node;
+      if (
+        at !== undefined &&
+        pool.servers.size > 0 &&
+        (at === node || !isNodeFull) &&
+        limits.excess(at) === 0
+      ) {
+        this.#donors.add(pool);
+        pool.giveUp(1);
+      }
+    }
+  }
+
+  #releaseDonors(): void {
+    for (const pool of this.#donors) {
+      pool.giveUp(0);
+    }
+    this.#donors.clear();
+  }
+
   #reserve(wanting: Pool, node: string, total: number): boolean {
     const { counters, limits } = this.#options;
     // Nobody leases the connections of a foreign server.
@@ -93,6 +127,12 @@ export class Room {
   /** A connection to this node doesn't exist any more. */
   gone(node: string): void {
     this.#options.limits.closed(node);
+    if (this.#donors.size > 0) {
+      for (const pool of [...this.#refused]) {
+        pool.openMore();
+      }
+      this.#releaseDonors();
+    }
     for (const pool of this.#pools.values()) {
       if (pool.waitingCount > 0 && pool.endpoint?.node === node) {
         pool.openMore();
@@ -157,6 +197,7 @@ export class Room {
 
   /** Tells the others how much is open and wanted here, and ends what is too much. */
   sweep(): void {
+    this.#releaseDonors();
     this.#tellCount();
     const { limits } = this.#options;
     for (const pool of this.#refused) {
@@ -179,6 +220,7 @@ export class Room {
         this.#feedStarved(node);
       }
     }
+    this.#askAll();
   }
 
   #tellWants(node: string): void {
