@@ -9,7 +9,7 @@ export type DetectorOptions = {
   readonly silentMs: number;
   /** Without any leader: time for the rest of a starting cluster to appear. */
   readonly noLeaderHoldMs: number;
-  /** More, while a follower streams from a node that has never answered. A shared sidecar starts its nodes one by one. */
+  /** More, while a quorum streams from a node that has never answered. A shared sidecar starts its nodes one by one. */
   readonly unheardLeaderMs?: number;
   /** After a higher promise was seen, another coordinator has this time to change the leader. */
   readonly attemptMs: number;
@@ -49,6 +49,7 @@ export const defaultDetectorOptions: DetectorOptions = {
   // For a single look, as the command line takes it. Orchestrators keep watching and know the strain, so they have 600.
   silentMs: 2_500,
   noLeaderHoldMs: 1_500,
+  unheardLeaderMs: 10_000,
   attemptMs: 2_000,
   establishMs: 10_000,
   deadPromiseMs: 10_000,

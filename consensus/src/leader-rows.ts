@@ -16,7 +16,15 @@ import {
   successors,
 } from "./observation.ts";
 import { cohortIds } from "./ruleset.ts";
-import { describeHearing, lastHeardMs, mayHear, neededButUnheard, quietMs, vouchedFor } from "./silence.ts";
+import {
+  describeHearing,
+  lastHeardMs,
+  mayHear,
+  neededButUnheard,
+  quietMs,
+  unheardNodeLeads,
+  vouchedFor,
+} from "./silence.ts";
 import { whyNoWrites } from "./spare.ts";
 import { formatLsn, type NodeId, noLsn, type Term } from "./types.ts";
 
@@ -338,7 +346,7 @@ export const leaderRows: readonly LeaderRow[] = [
     situation: "no node leads or is about to lead",
     decision: "change the leader",
     patience:
-      "none if the whole cohort can be reached, otherwise noLeaderHoldMs; mostStrainMs more if a node fell silent while it was being suspended; in a fleet, a minute more while a follower streams from a node that has never answered",
+      "none if the whole cohort can be reached, otherwise noLeaderHoldMs; mostStrainMs more if a node fell silent while it was being suspended; unheardLeaderMs more while enough followers for its rule stream from a node that has never answered",
     look: ({ leader, observation, options }) => {
       if (leader !== null && leader.standing !== "gone") {
         return null;
@@ -356,19 +364,10 @@ export const leaderRows: readonly LeaderRow[] = [
             view.postgres === "stopping" &&
             view.promisedTerm === highestTerm(observation),
         ) && nodes.every(({ view }) => view?.sleep !== "waking");
-      // This orchestrator is new, and the leader's sidecar hasn't answered it yet.
-      const isUnheard = nodes.some(
-        ({ link, view }) =>
-          link === "connected" &&
-          view?.receiver?.state === "streaming" &&
-          view.receiver.lastMessageAgeMs < options.silentMs &&
-          view.leader !== null &&
-          !observation.nodes.get(view.leader)?.view,
-      );
       const holdMs =
         options.noLeaderHoldMs +
         (fallsAsleep ? options.mostStrainMs : 0) +
-        (isUnheard ? (options.unheardLeaderMs ?? 0) : 0);
+        (unheardNodeLeads(observation, options.silentMs) ? (options.unheardLeaderMs ?? 0) : 0);
       return { reason: "no node leads", holdMs: complete ? 0 : holdMs };
     },
   },

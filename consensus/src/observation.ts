@@ -217,7 +217,11 @@ export function changeProblem(rulesets: readonly Ruleset[], nodes: ReadonlySet<N
 }
 
 /** Followers in reach that say they stream from this leader in its term, and the leader itself. */
-export function hearingLeader(observation: Observation, leader: LeaderFact, silentMs: number): Set<NodeId> {
+export function hearingLeader(
+  observation: Observation,
+  leader: Pick<LeaderFact, "id" | "term">,
+  silentMs: number,
+): Set<NodeId> {
   const hearing = new Set<NodeId>();
   for (const observed of observation.nodes.values()) {
     const receiver = observed.view?.receiver;
