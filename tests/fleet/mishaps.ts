@@ -1,5 +1,5 @@
 /** The last part of `npm run fleet:verbs`: the register, fleet.json and a host disagree. One host is enough for that. */
-import { existsSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, globSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { makeNodeAt } from "@quorate/cli/fleet/clusters.ts";
 import { clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/cli/fleet/fleet-file.ts";
 import { configureHosts } from "@quorate/cli/fleet/hosts.ts";
@@ -82,6 +82,26 @@ await t.test("a copy of the map that is older than the archive doesn't win", asy
     (await listed()).map(({ name, cluster }) => [name, cluster]),
     [["shop", shop.cluster]],
   );
+});
+
+await t.test("a missing or damaged backup of the fleet's own cluster changes nothing", async (test) => {
+  await until("a backup", async () => (await run<unknown[]>("backup list --tenant fleet")).length > 0);
+  await run("node stop h1 --force --tenant fleet");
+  const state = () => [now(), readdirSync(paths.node("")), readdirSync(paths.served)];
+  const [before, repository] = [state(), `${dir}/backup/${now().keeperRepository}`];
+  renameSync(repository, `${repository}.away`);
+  await test.rejects(run("fleet restore fleet --yes"), /nothing was changed/);
+  test.same(state(), before);
+  rmSync(repository, { recursive: true, force: true });
+  renameSync(`${repository}.away`, repository);
+  // The list of backups and their manifests stay good.
+  for (const file of globSync(`${repository}/backup/*/*F/{bundle/*,pg_data/global/*}`)) {
+    writeFileSync(file, "damaged");
+  }
+  await test.rejects(run("fleet restore fleet --yes"), /nothing was changed/);
+  test.same(state(), before);
+  await run("node start h1 --tenant fleet");
+  test.same(await until("the old node to lead", () => names().catch(() => undefined)), ["shop"]);
 });
 
 await t.test("the safe copy from `init` founds no second, empty register", async (test) => {

@@ -36,7 +36,7 @@ import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts"
 import { gatewayMain } from "../cluster/programs.ts";
 import { digestOf } from "./digest.ts";
 import { takeKeys } from "./host-bucket.ts";
-import { type Host, inventoryOf, makeNode, removeNode, servedOn } from "./host-nodes.ts";
+import { type Host, inventoryOf, makeNode, rehearse, removeNode, servedOn } from "./host-nodes.ts";
 import { type Greeting, type Order, orders } from "./orders.ts";
 
 const dir = path.resolve(process.argv[2] ?? ".");
@@ -234,6 +234,7 @@ const server = await startGuardedHttp({
     "/tended": route(orders.tended, () => writeDurable(paths.tended, "")),
     "/restart": route(orders.restart, restart),
     "/make": route(orders.make, (order) => makeNode(host, order)),
+    "/rehearse": route(orders.rehearse, (order) => rehearse(host, order)),
     "/remove": route(orders.remove, (order) => removeNode(host, order)),
     "/configure": route(orders.configure, configure),
   },

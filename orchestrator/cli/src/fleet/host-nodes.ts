@@ -89,9 +89,37 @@ export function configOf(
   };
 }
 
+async function writeNodeFiles(host: Host, order: Order<"make">, directory: string): Promise<SidecarConfig> {
+  const { secrets } = order;
+  const paths = hostPaths(host.dir);
+  const root = paths.node(directory);
+  await makeDirectoryDurable(root, 0o755);
+  await makeDirectoryDurable(path.join(root, "secrets"));
+  const names = Object.keys(secrets) as (keyof typeof secrets)[];
+  await Promise.all(
+    names.map((name) => writeDurable(path.join(root, secretFiles[name]), `${secrets[name]}\n`)),
+  );
+  await writeDurable(paths.nodeConfig(directory), JSON.stringify(configOf(host, order), undefined, 2));
+  return loadSidecarConfig(paths.nodeConfig(directory));
+}
+
+/** Only a whole restore reads every file and segment. It uses no port, and no sidecar serves it. */
+export async function rehearse(host: Host, order: Order<"rehearse">): Promise<void> {
+  const { cluster, repository, secrets } = order;
+  const trial = { cluster: `${cluster}.trial` };
+  await removeNode(host, trial);
+  try {
+    const into = await writeNodeFiles(host, { ...order, slot: 0, settings: {} }, trial.cluster);
+    const origin = { kind: "backup", cluster, repository, cipherKey: secrets.cipherKey } as const;
+    await fromBackup(host, origin, into, () => undefined);
+  } finally {
+    await removeNode(host, trial);
+  }
+}
+
 /** Returns lines for the operator. */
 export async function makeNode(host: Host, order: Order<"make">): Promise<string> {
-  const { cluster, secrets, origin } = order;
+  const { cluster, origin } = order;
   const paths = hostPaths(host.dir);
   const [mark, node] = [path.join(paths.served, cluster), nodePaths(paths.node(cluster))];
   if (existsSync(mark)) {
@@ -100,14 +128,7 @@ export async function makeNode(host: Host, order: Order<"make">): Promise<string
     }
     await removeDurable(mark);
   }
-  await makeDirectoryDurable(node.root, 0o755);
-  await makeDirectoryDurable(path.join(node.root, "secrets"));
-  const names = Object.keys(secrets) as (keyof typeof secrets)[];
-  await Promise.all(
-    names.map((name) => writeDurable(path.join(node.root, secretFiles[name]), `${secrets[name]}\n`)),
-  );
-  await writeDurable(paths.nodeConfig(cluster), JSON.stringify(configOf(host, order), undefined, 2));
-  const into = loadSidecarConfig(paths.nodeConfig(cluster));
+  const into = await writeNodeFiles(host, order, cluster);
   for (const port of Object.values(into.ports)) {
     if (port !== undefined && !(await isPortFree(into.host, port))) {
       throw new Error(`port ${port} is used by another program: a host's ports must be free (docs/fleet.md)`);

@@ -13,18 +13,20 @@ import { type Fleet, operatorTls } from "./fleet-file.ts";
 
 const secret = z.string().min(1);
 
+const secrets = z.object({
+  app: secret,
+  replication: secret,
+  monitor: secret,
+  gateway: secret,
+  cipherKey: secret,
+});
+
 export const orders = {
   hello: z.object({}),
   make: z.object({
     cluster: tenantNameSchema,
     slot: z.int().min(0),
-    secrets: z.object({
-      app: secret,
-      replication: secret,
-      monitor: secret,
-      gateway: secret,
-      cipherKey: secret,
-    }),
+    secrets,
     settings: settingsSchema,
     repository: tenantNameSchema,
     /** Without it the node has no data. */
@@ -44,6 +46,8 @@ export const orders = {
       ])
       .optional(),
   }),
+  /** Restores the newest backup beside the nodes, and removes the result. */
+  rehearse: z.object({ cluster: tenantNameSchema, repository: tenantNameSchema, secrets }),
   remove: z.object({ cluster: tenantNameSchema, keepsData: z.boolean().optional() }),
   digest: z.object({ cluster: tenantNameSchema }),
   inventory: z.object({}),
@@ -82,6 +86,7 @@ const timeoutsMs = {
   hello: 5_000,
   configure: 30_000,
   make: 86_400_000,
+  rehearse: 86_400_000,
   remove: 86_400_000,
 };
 
@@ -104,6 +109,12 @@ export async function order<Name extends keyof typeof orders>(
     );
   })) as [IncomingMessage];
   const said = (await text(response)).trim();
+  if (response.statusCode === 405) {
+    throw cliErrors.error(
+      "refused",
+      `${id} runs an older release: install this one there, and restart its service`,
+    );
+  }
   if (response.statusCode !== 200) {
     throw cliErrors.error("refused", `${id}: ${said}`);
   }

@@ -3,6 +3,7 @@
  * map is up to date, so gateways use their copies until then, and an interrupted attempt is simply replaced.
  */
 import { randomBytes } from "node:crypto";
+import { messageOf } from "@quorate/common";
 import { FleetMap, mapChangesSchema } from "@quorate/config/fleet-map.ts";
 import { hostNamed, keeperCluster, slotAt } from "@quorate/config/host-config.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -67,15 +68,22 @@ export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<v
   if (typeof keeper === "string") {
     throw cliErrors.error("refused", `${keeper}: first add hosts with "quorate fleet init", and start them`);
   }
+  const secrets = secretsOf(old, keeperCluster);
+  const source = { cluster: keeperCluster, repository: old.keeperRepository };
+  await order(old, keeper[0]?.host ?? "", "rehearse", { ...source, secrets }).catch((error: unknown) => {
+    throw cliErrors.error(
+      "refused",
+      `a trial restore of the fleet's own cluster failed, so nothing was changed. Fix the reason, then run the command again: ${messageOf(error)}`,
+    );
+  });
   for (const { id } of old.hosts.filter((host) => !away.includes(host.id))) {
     await order(old, id, "remove", { cluster: keeperCluster, keepsData: true });
   }
   const change = { keeper, keeperRepository: `${keeperCluster}-${randomBytes(4).toString("hex")}` };
   const fleet = { ...old, ...change };
-  const { cipherKey } = secretsOf(old, keeperCluster);
   await found(fleet, keeperOf(fleet), {
     settings: {},
-    origin: { kind: "backup", cluster: keeperCluster, repository: old.keeperRepository, cipherKey },
+    origin: { kind: "backup", ...source, cipherKey: secrets.cipherKey },
   });
   await withRegister(fleet, async (register) => {
     await register.createTables();
