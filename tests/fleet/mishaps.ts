@@ -1,10 +1,11 @@
 /** The last part of `npm run fleet:verbs`: the register, fleet.json and a host disagree. One host is enough for that. */
 import { existsSync, globSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { makeNodeAt } from "@quorate/cli/fleet/clusters.ts";
-import { clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/cli/fleet/fleet-file.ts";
+import { changeFleet, clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/cli/fleet/fleet-file.ts";
 import { configureHosts } from "@quorate/cli/fleet/hosts.ts";
 import { order } from "@quorate/cli/fleet/orders.ts";
 import { archiveNow } from "@quorate/cli/restore.ts";
+import { loadHostConfig } from "@quorate/config/host-config.ts";
 import { nodeId } from "@quorate/consensus";
 import t from "tap";
 import { query, testFleet, until } from "./lib.ts";
@@ -55,7 +56,24 @@ await t.test("tend reports a database that has lost all nodes, and replaces such
 
 await t.test("an old fleet.json is refused, also when a new host has raised its version", async (test) => {
   await test.rejects(configureHosts({ ...now(), keeper: [{ host, slot: 9 }] }), /out of date/);
-  await configureHosts(now());
+  const copy = now();
+  await run(`fleet init --host h2=${net}.2/b`);
+  const newest = now();
+  await configureHosts(newest);
+  await saveFleet(copy);
+  await run(`fleet init --host h3=${net}.3/b`);
+  await run(`fleet init --host h4=${net}.4/c`);
+  const { version, hosts, earlier } = now();
+  test.ok(version > newest.version);
+  await test.rejects(run("fleet tend"), /out of date/);
+  const config = { ...loadHostConfig(`${dir}/hosts/h1`), version, hosts };
+  const [cert, key] = [readFileSync(paths.tls.cert, "utf8"), readFileSync(paths.tls.key, "utf8")];
+  await test.rejects(order(now(), host, "configure", { config, earlier, cert, key }), /out of date/);
+  writeFileSync(`${dir}/fleet.json`, JSON.stringify({ ...newest, dir: undefined, earlier: undefined }));
+  await test.resolves(
+    configureHosts(await changeFleet(now(), () => ({ hosts: copy.hosts }))),
+    "a file without digests works",
+  );
 });
 
 await t.test("a copy of the map that is older than the archive doesn't win", async (test) => {

@@ -2,6 +2,7 @@ import { hostNamed, type Seat } from "@quorate/config/host-config.ts";
 import { nodeId } from "@quorate/consensus";
 import t from "tap";
 import { mayBecome, withHosts } from "../src/fleet/hosts.ts";
+import { editionOf, followsFrom, nextVersion } from "../src/fleet/lineage.ts";
 import { momentOf } from "../src/fleet/moment.ts";
 import { place, whyNoRoom } from "../src/fleet/placement.ts";
 import { reconcile, whyNoRestore } from "../src/fleet/reconcile.ts";
@@ -128,4 +129,18 @@ t.test("commands that would get past the register take no tenant", async (test) 
   }
   test.equal(whyNotForTenant("cluster suspend", "shop"), undefined);
   test.match(whyNotForTenant("cluster suspend", "fleet"), /stays awake/);
+});
+
+t.test("a fleet.json follows only from its own earlier versions", async (test) => {
+  const first = { version: 4, earlier: {}, hosts: hostsIn("a"), keeper: [], keeperRepository: "fleet" };
+  const grown = (file: typeof first, zones: string) => ({
+    ...file,
+    ...nextVersion(file),
+    hosts: hostsIn(zones),
+  });
+  const [second, copy] = [grown(first, "ab"), grown(grown(first, "ac"), "acc")];
+  test.ok([first, second].every((host) => followsFrom(second, editionOf(host))));
+  test.notOk(followsFrom(first, editionOf(second)));
+  test.notOk(followsFrom(copy, editionOf(second)));
+  test.ok(followsFrom(second, { version: 3, digest: "from before the digests" }));
 });

@@ -37,6 +37,7 @@ import { gatewayMain } from "../cluster/programs.ts";
 import { digestOf } from "./digest.ts";
 import { takeKeys } from "./host-bucket.ts";
 import { type Host, inventoryOf, makeNode, rehearse, removeNode, servedOn } from "./host-nodes.ts";
+import { editionOf, followsFrom, outOfDateAdvice } from "./lineage.ts";
 import { type Greeting, type Order, orders } from "./orders.ts";
 
 const dir = path.resolve(process.argv[2] ?? ".");
@@ -115,16 +116,14 @@ const orchestrators = supervised(
 );
 const gateway = supervised("gateway", gatewayMain, "--config", prepareGateway(config), "--take-over");
 
-async function configure({ config: next, cert, key }: Order<"configure">): Promise<void> {
+async function configure({ config: next, earlier, cert, key }: Order<"configure">): Promise<void> {
   if (next.id !== own.id) {
     throw new Error(`this is the host ${own.id}, not ${next.id}`);
   }
   const before = loadHostConfig(dir);
   const hasMoved = !isDeepStrictEqual([next.hosts, next.keeper], [before.hosts, before.keeper]);
-  if (next.version < before.version || (next.version === before.version && hasMoved)) {
-    throw new Error(
-      `your fleet.json is out of date: use the newest one, or copy version, hosts, keeper and keeperRepository from ${paths.config} into it`,
-    );
+  if (!followsFrom({ ...next, earlier }, editionOf(before))) {
+    throw new Error(outOfDateAdvice);
   }
   if (
     servedOn(host).length > 0 &&
@@ -169,6 +168,7 @@ function greeting(): Greeting {
     installed: installedRelease(),
     isReady: started.every(([child, pid]) => pid !== undefined && child.pid === pid),
     certificateEndsAtMs: new X509Certificate(readFileSync(paths.tls.cert)).validToDate.getTime(),
+    edition: editionOf(loadHostConfig(dir)),
     served: servedOn(host),
   };
 }

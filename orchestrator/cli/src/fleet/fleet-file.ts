@@ -14,8 +14,10 @@ import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { grpcAddress } from "../sightings.ts";
 import { say } from "../voice.ts";
+import { earlierSchema, nextVersion } from "./lineage.ts";
 
 const fleetSchema = hostConfigSchema.omit({ id: true, domain: true }).extend({
+  earlier: earlierSchema,
   authority: z.object({ cert: z.string(), key: z.string() }),
   /** No host gets it. */
   secret: z.string(),
@@ -80,7 +82,7 @@ export async function changeFleet({ dir }: Fleet, change: (now: Fleet) => Partia
   const unlock = await lockFleetFile(dir);
   try {
     const now = openFleet({ dir });
-    const next = { ...now, version: now.version + 1, ...change(now) };
+    const next = { ...now, ...nextVersion(now), ...change(now) };
     await saveFleet(next);
     betweenSteps();
     return next;

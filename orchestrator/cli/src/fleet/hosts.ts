@@ -56,6 +56,7 @@ import {
   saveFleet,
   secretsOf,
 } from "./fleet-file.ts";
+import { followsFrom, nextVersion, outOfDateAdvice } from "./lineage.ts";
 import { greetHosts, hostsAway, order } from "./orders.ts";
 import { place } from "./placement.ts";
 import { withRegister } from "./register.ts";
@@ -151,6 +152,7 @@ async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
   return {
     dir,
     version: 0,
+    earlier: {},
     nodes: keeper.length,
     isFounded: false,
     draining: [],
@@ -243,8 +245,8 @@ export async function prepare(options: InitOptions): Promise<Fleet> {
       );
     }
     const hasNewBackups = differs([backup, files], [known.backup, known.files]);
-    const version = known.version + Number(hasNewBackups || hosts.length > known.hosts.length);
-    const fleet = { ...known, hosts, backup, files, version };
+    const hasChanged = hasNewBackups || hosts.length > known.hosts.length;
+    const fleet = { ...known, hosts, backup, files, ...(hasChanged && nextVersion(known)) };
     await saveFleet(fleet);
     if (hasNewBackups) {
       say("fleet.json has the new keys or place of the backups: renew your safe copy.");
@@ -302,14 +304,19 @@ async function startLocal(fleet: Fleet): Promise<void> {
 
 /** Gives each host the list of hosts and its newest certificate. Returns those that don't answer. */
 export async function configureHosts(fleet: Fleet): Promise<string[]> {
-  const away = await hostsAway(
-    fleet,
-    fleet.hosts.map(({ id }) => id),
-  );
+  const greetings = await greetHosts(fleet);
+  const away = fleet.hosts.map(({ id }) => id).filter((id) => !greetings.has(id));
+  // Before any host is told: one that was away would accept an old copy.
+  for (const [id, { edition }] of greetings) {
+    if (edition !== undefined && !followsFrom(fleet, edition)) {
+      throw cliErrors.error("refused", `${id}: ${outOfDateAdvice}`);
+    }
+  }
   for (const { id } of fleet.hosts.filter((each) => !away.includes(each.id))) {
     const { tls } = hostPaths(hostDir(fleet, id));
     await order(fleet, id, "configure", {
       config: configOf(fleet, id),
+      earlier: fleet.earlier,
       cert: readFileSync(tls.cert, "utf8"),
       key: readFileSync(tls.key, "utf8"),
     });
@@ -357,7 +364,7 @@ export async function up(options: InitOptions): Promise<void> {
   await withRegister(fleet, (register) => register.createTables());
   if (!fleet.isFounded) {
     // The version stays, so a safe copy from before is still good.
-    await changeFleet(fleet, ({ version }) => ({ isFounded: true, version }));
+    await changeFleet(fleet, ({ version, earlier }) => ({ isFounded: true, version, earlier }));
   }
   say(
     `The fleet is up, with ${counted(fleet.hosts.length, "host")}. Make a database: quorate fleet create shop`,

@@ -10,6 +10,7 @@ import { hostConfigSchema, hostNamed, hostPorts } from "@quorate/config/host-con
 import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
 import { type Fleet, operatorTls } from "./fleet-file.ts";
+import { type Edition, earlierSchema } from "./lineage.ts";
 
 const secret = z.string().min(1);
 
@@ -55,7 +56,12 @@ export const orders = {
   bucket: z.object({ files: z.record(z.string(), z.string()), cipherKey: secret, isFounded: z.boolean() }),
   tended: z.object({}),
   restart: z.object({ dryRun: z.boolean() }),
-  configure: z.object({ config: hostConfigSchema, cert: z.string(), key: z.string() }),
+  configure: z.object({
+    config: hostConfigSchema,
+    earlier: earlierSchema,
+    cert: z.string(),
+    key: z.string(),
+  }),
 };
 
 export type Order<Name extends keyof typeof orders> = z.infer<(typeof orders)[Name]>;
@@ -69,6 +75,8 @@ export type Greeting = {
   /** The shared processes of this run have started. */
   readonly isReady: boolean;
   readonly certificateEndsAtMs: number;
+  /** Of its host.json. An older agent doesn't say it. */
+  readonly edition?: Edition;
   readonly served: readonly string[];
 };
 
