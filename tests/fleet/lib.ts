@@ -1,5 +1,5 @@
 /** A fleet of three hosts for a test, each on a loopback address of its own. */
-import { execFile } from "node:child_process";
+import { execFile, execFileSync } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -50,6 +50,13 @@ export function testFleet(test: Test, kept?: string) {
         () => false,
         (error) => error.signal === "SIGKILL" || Promise.reject(error),
       ),
+    /** Each write of the host's agent fails until this is disposed of, as on a full disk. */
+    withoutWrites: (host: string) => {
+      const limit = (bytes: string) =>
+        void execFileSync("prlimit", [`--pid=${livePid(paths(host).pidFile("agent"))}`, `--fsize=${bytes}:`]);
+      limit("0");
+      return { [Symbol.dispose]: () => limit("unlimited") };
+    },
     listed: async () => (await run<{ databases: Described[] }>("fleet list")).databases,
     up: `fleet up ${hosts.map((id, at) => `--host ${id}=${net}.${at + 1}/${"abc"[at]}`).join(" ")}`,
     postmaster: (host: string, { cluster }: Described) =>

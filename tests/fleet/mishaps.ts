@@ -1,10 +1,11 @@
-/** The last part of `npm run fleet:verbs`: the register, fleet.json and a host disagree. One host is enough for that. */
+/** The last part of `npm run fleet:verbs`: the register, fleet.json and a host disagree. Each cluster has one node. */
 import { existsSync, globSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { makeNodeAt } from "@quorate/cli/fleet/clusters.ts";
 import { changeFleet, clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/cli/fleet/fleet-file.ts";
 import { configureHosts } from "@quorate/cli/fleet/hosts.ts";
 import { order } from "@quorate/cli/fleet/orders.ts";
 import { archiveNow } from "@quorate/cli/restore.ts";
+import { certify, livePid, newKey, sendSignal } from "@quorate/common";
 import { loadHostConfig } from "@quorate/config/host-config.ts";
 import { nodeId } from "@quorate/consensus";
 import t from "tap";
@@ -76,6 +77,29 @@ await t.test("an old fleet.json is refused, also when a new host has raised its 
   );
 });
 
+await t.test("an expired certificate is named, and its host isn't given up", async (test) => {
+  const { authority } = now();
+  const subject = { name: host, hosts: [`${net}.1`], days: -1 };
+  const greeting = () => order(now(), host, "hello", {}).catch(String);
+  const key = newKey();
+  const operator = await certify({ ...subject, unit: "operator" }, key, authority);
+  writeFileSync(`${dir}/operator.pem`, operator + authority.cert + key);
+  await test.rejects(run("fleet list"), /operator.pem has expired: "quorate fleet tend"/);
+  await run("fleet tend");
+  const { tls } = paths;
+  const good = readFileSync(tls.cert);
+  writeFileSync(
+    tls.cert,
+    await certify({ ...subject, unit: "node" }, readFileSync(tls.key, "utf8"), authority),
+  );
+  await until("the agent to show it", async () => /expired/.test(await greeting()));
+  const advice = /certificate of h1 has expired: run .* then copy/;
+  test.match(await run("fleet hosts"), { warnings: [advice] });
+  await test.rejects(run("fleet restore fleet --yes"), advice);
+  writeFileSync(tls.cert, good);
+  await until("the good one", async () => /isReady/.test(await greeting()));
+});
+
 await t.test("a copy of the map that is older than the archive doesn't win", async (test) => {
   const isCopied = ({ cluster }: { cluster: string }) =>
     until(
@@ -120,6 +144,35 @@ await t.test("a missing or damaged backup of the fleet's own cluster changes not
   test.same(state(), before);
   await run("node start h1 --tenant fleet");
   test.same(await until("the old node to lead", () => names().catch(() => undefined)), ["shop"]);
+});
+
+await t.test("up does its work without a dead host", async (test) => {
+  await run(`fleet up --host h5=${net}.5/a`);
+  const pid = Number(livePid(fleet.paths("h5").pidFile("agent")));
+  sendSignal(pid, "SIGSTOP");
+  const startMs = performance.now();
+  await test.rejects(run("fleet up"), /is up, with 1 host.*h5 doesn't answer/s);
+  test.ok(performance.now() - startMs < 60_000);
+  sendSignal(pid, "SIGCONT");
+});
+
+await t.test("a host that can't write holds up neither tend nor its drain", async (test) => {
+  const blog = await run("fleet create blog");
+  test.match(blog.seats, [{ host: "h5" }]);
+  await query(blog, "create table t as select 1 as i");
+  using _ = fleet.withoutWrites("h5");
+  await changeFleet(now(), () => ({}));
+  test.ok(await fleet.endedAt(1, "fleet drop shop --yes"));
+  await test.rejects(run("fleet tend"), /h5 can't write/);
+  test.same(await names(), ["blog"], "the drop is finished");
+  await run("fleet drain h5");
+  test.same(
+    (await listed()).flatMap(({ seats }) => seats.map((seat) => seat.host)),
+    [host],
+  );
+  test.same(await query(blog, "table t"), [1]);
+  test.same(readdirSync(fleet.paths("h5").served), []);
+  await test.resolves(run("fleet tend"));
 });
 
 await t.test("the safe copy from `init` founds no second, empty register", async (test) => {

@@ -140,9 +140,8 @@ async function configure({ config: next, earlier, cert, key }: Order<"configure"
     await writeDurable(paths.tls.cert, cert, { mode: 0o644 });
     gateway.hangUp();
   }
-  if (!isDeepStrictEqual(next, before)) {
-    await writeDurable(paths.config, JSON.stringify(next, undefined, 2));
-  }
+  // Also if it is the same: so the commands learn of a full disk before they put nodes here.
+  await writeDurable(paths.config, JSON.stringify(next, undefined, 2));
   if (hasMoved) {
     orchestrators.hangUp();
     prepareGateway(next);

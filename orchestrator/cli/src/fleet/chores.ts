@@ -1,6 +1,8 @@
 /** Work on many clusters: one that fails doesn't hold up the others. */
 import { messageOf } from "@quorate/common";
 import { cliErrors } from "../error-codes.ts";
+import type { Fleet } from "./fleet-file.ts";
+import type { Hindrance } from "./orders.ts";
 import type { Entry } from "./register.ts";
 
 export const titleOf = ({ name, cluster }: Pick<Entry, "name" | "cluster">): string =>
@@ -11,6 +13,11 @@ export class Chores {
 
   note(problem: string): void {
     this.#problems.push(problem);
+  }
+
+  /** Nothing more is expected of a host that is drained. */
+  noteHosts({ draining }: Fleet, hindrances: readonly Hindrance[]): void {
+    this.#problems.push(...hindrances.filter(({ id }) => !draining.includes(id)).map(({ text }) => text));
   }
 
   async attempt(about: string, work: () => Promise<unknown>): Promise<void> {

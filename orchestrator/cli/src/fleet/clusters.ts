@@ -1,7 +1,7 @@
 /** Makes and removes a fleet's clusters. No client has seen a half-made one, so it is removed, never continued. */
 
 import { randomBytes, randomInt } from "node:crypto";
-import { createLogger } from "@quorate/common";
+import { createLogger, messageOf } from "@quorate/common";
 import { keeperCluster, type Seat } from "@quorate/config/host-config.ts";
 import { cohortIds } from "@quorate/consensus";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
@@ -16,9 +16,16 @@ import { say } from "../voice.ts";
 import { titleOf } from "./chores.ts";
 import { clusterIn, type Fleet, openFleet, type Seated, secretsOf } from "./fleet-file.ts";
 import { momentOf } from "./moment.ts";
-import { hostsAway, type Order, order } from "./orders.ts";
+import { callHosts, complaintsOf, type Order, order } from "./orders.ts";
 import { place, type Wish } from "./placement.ts";
 import type { Entry, Register } from "./register.ts";
+
+/** Says why, if such a host is alive. */
+async function hostsAway(fleet: Fleet, ids?: readonly string[]): Promise<string[]> {
+  const { hindrances } = await callHosts(fleet, ids);
+  complaintsOf(hindrances).forEach(say);
+  return hindrances.map(({ id }) => id);
+}
 
 async function inSession(
   { file }: OpenCluster,
@@ -71,6 +78,16 @@ export async function makeNodeAt(
   if (said !== "") {
     say(said);
   }
+}
+
+/** A host that is drained may fail at it: its slots are never used again. */
+export async function removeNodeAt(fleet: Fleet, cluster: string, host: string): Promise<void> {
+  await order(fleet, host, "remove", { cluster }).catch((error: unknown) => {
+    if (!fleet.draining.includes(host)) {
+      throw error;
+    }
+    say(`${host} keeps the data of ${cluster} (${messageOf(error)}): erase the host after its removal`);
+  });
 }
 
 /** Returns when all nodes count. The first seat gets the data of `origin`. */
@@ -145,10 +162,7 @@ export async function makeCluster(
   for (const [name, value] of Object.entries(recipe.settings)) {
     await (await import("../machine/init.ts")).checkSetting(name, value, undefined);
   }
-  const away = await hostsAway(
-    fleet,
-    fleet.hosts.map(({ id }) => id),
-  );
+  const away = await hostsAway(fleet);
   const source = original && (await originOf(fleet, original, recipe.at));
   const wish = { nodes: recipe.nodes, first: source?.first, away, spin: randomInt(recipe.nodes) };
   const cluster = `c${randomBytes(8).toString("hex")}`;
@@ -188,7 +202,7 @@ export async function removeCluster(register: Register, { cluster }: Entry): Pro
   const away = await hostsAway(fleet, hosts);
   const removals = hosts
     .filter((host) => !away.includes(host))
-    .map((host) => order(fleet, host, "remove", { cluster }));
+    .map((host) => removeNodeAt(fleet, cluster, host));
   await Promise.allSettled(removals);
   await Promise.all(removals);
   const awaited = away.find((host) => !fleet.draining.includes(host));

@@ -13,7 +13,7 @@ import { bad } from "../machine/places.ts";
 import { leaderNode } from "../sightings.ts";
 import { answerDone, say } from "../voice.ts";
 import { Chores, titleOf } from "./chores.ts";
-import { makeNodeAt, removeCluster, seatsFor, whileAwake } from "./clusters.ts";
+import { makeNodeAt, removeCluster, removeNodeAt, seatsFor, whileAwake } from "./clusters.ts";
 import {
   alone,
   changeFleet,
@@ -26,7 +26,7 @@ import {
   type Seated,
 } from "./fleet-file.ts";
 import { configureHosts } from "./hosts.ts";
-import { order } from "./orders.ts";
+import { complaintsOf, type Hindrance } from "./orders.ts";
 import { whyNoRoom } from "./placement.ts";
 import { type Entry, type Recipe, type Register, withRegister } from "./register.ts";
 import { removeSpares } from "./spares.ts";
@@ -55,7 +55,7 @@ async function changeCohort(
   if (away.includes(newest)) {
     throw cliErrors.error(
       "node_unreachable",
-      `its new host ${newest} doesn't answer: start it, or drain it, too`,
+      `its new host ${newest} doesn't answer or can't write: repair it, or drain it, too`,
     );
   }
   for (const seat of seats.filter(({ host }) => !away.includes(host))) {
@@ -66,7 +66,7 @@ async function changeCohort(
   const open = clusterIn(fleet, seated);
   await whileAwake(open, () => reached(open, () => goal, {}));
   for (const host of leaving.filter((each) => !away.includes(each))) {
-    await order(fleet, host, "remove", { cluster });
+    await removeNodeAt(fleet, cluster, host);
   }
   betweenSteps();
   return seats;
@@ -119,7 +119,15 @@ async function moveTenant(register: Register, cluster: string, away: readonly st
 }
 
 /** Empties all hosts that are marked as draining. */
-export async function moveNodes(before: Fleet, away: readonly string[], chores: Chores): Promise<void> {
+export async function moveNodes(
+  before: Fleet,
+  hindrances: readonly Hindrance[],
+  chores: Chores,
+): Promise<void> {
+  // A host that can't write gets no nodes, but it can still stop those that leave it.
+  const away = hindrances
+    .filter(({ id, kind }) => kind !== "cannot_write" || !before.draining.includes(id))
+    .map(({ id }) => id);
   if (mustMove(before, keeperOf(before))) {
     await chores.attempt(keeperCluster, () => moveKeeper(before, away));
   }
@@ -153,13 +161,15 @@ async function empty(fleet: Fleet, id: string): Promise<void> {
   if (!fleet.hosts.some((host) => host.id === id)) {
     throw bad(`the fleet has no host ${id}: see "quorate fleet hosts"`);
   }
-  const away = await configureHosts(fleet);
+  const hindrances = await configureHosts(fleet);
+  const away = hindrances.map((each) => each.id);
+  complaintsOf(hindrances).forEach(say);
   if (!fleet.draining.includes(id)) {
     await withRegister(fleet, (register) => checkRoom(register, id, away));
     await changeFleet(fleet, ({ draining }) => ({ draining: [...draining, id] }));
   }
   const chores = new Chores();
-  await moveNodes(openFleet(fleet), away, chores);
+  await moveNodes(openFleet(fleet), hindrances, chores);
   chores.finish();
 }
 

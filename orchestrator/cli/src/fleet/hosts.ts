@@ -38,6 +38,7 @@ import { backupOption } from "../machine/backup-option.ts";
 import { bad } from "../machine/places.ts";
 import { formatTable } from "../view.ts";
 import { answer, answerDone, counted, say } from "../voice.ts";
+import { Chores } from "./chores.ts";
 import { found, wake } from "./clusters.ts";
 import {
   authorityFile,
@@ -57,7 +58,7 @@ import {
   secretsOf,
 } from "./fleet-file.ts";
 import { followsFrom, nextVersion, outOfDateAdvice } from "./lineage.ts";
-import { greetHosts, hostsAway, order } from "./orders.ts";
+import { callHosts, complaintsOf, greetHosts, type Hindrance, order } from "./orders.ts";
 import { place } from "./placement.ts";
 import { withRegister } from "./register.ts";
 
@@ -283,7 +284,9 @@ export function runHost(directory: string): void {
   process.execve?.("/bin/sh", ["/bin/sh", ...agentCommand(dir)], process.env);
 }
 
-async function startLocal(fleet: Fleet): Promise<void> {
+/** Returns the hosts that it has started. */
+async function startLocal(fleet: Fleet): Promise<string[]> {
+  const started: string[] = [];
   for (const { id } of localHosts(fleet)) {
     mkdirSync(path.join(fleet.dir, "backup"), { recursive: true });
     const paths = hostPaths(hostDir(fleet, id));
@@ -298,34 +301,58 @@ async function startLocal(fleet: Fleet): Promise<void> {
         stdio: ["ignore", log, log],
       }).unref();
       closeSync(log);
+      started.push(id);
     }
   }
+  return started;
 }
 
-/** Gives each host the list of hosts and its newest certificate. Returns those that don't answer. */
-export async function configureHosts(fleet: Fleet): Promise<string[]> {
-  const greetings = await greetHosts(fleet);
-  const away = fleet.hosts.map(({ id }) => id).filter((id) => !greetings.has(id));
+/** Only the founding needs every host. Later, a host gets a moment, because its service may just have been started. */
+async function waitForHosts(fleet: Fleet, started: readonly string[]): Promise<void> {
+  const wait = async (id: string) =>
+    poll(async () => (await callHosts(fleet, [id])).greetings.has(id), {
+      what: id,
+      timeoutMs: !fleet.isFounded || started.includes(id) ? 60_000 : 5_000,
+    });
+  await Promise.allSettled(
+    fleet.hosts.filter(({ id }) => !fleet.draining.includes(id)).map(({ id }) => wait(id)),
+  );
+}
+
+/** As Node words a failed call of the file system. Any other refusal is about fleet.json, and ends the command. */
+const diskError = /\b(ENOSPC|EDQUOT|EFBIG|EROFS|EIO|EACCES|EPERM): [^,]*|Unknown system error -122/;
+
+/** Gives each host the list of hosts and its newest certificate. Returns those that didn't get them. */
+export async function configureHosts(fleet: Fleet): Promise<Hindrance[]> {
+  const { greetings, hindrances } = await callHosts(fleet);
   // Before any host is told: one that was away would accept an old copy.
   for (const [id, { edition }] of greetings) {
     if (edition !== undefined && !followsFrom(fleet, edition)) {
       throw cliErrors.error("refused", `${id}: ${outOfDateAdvice}`);
     }
   }
-  for (const { id } of fleet.hosts.filter((each) => !away.includes(each.id))) {
+  for (const { id } of fleet.hosts.filter((each) => greetings.has(each.id))) {
     const { tls } = hostPaths(hostDir(fleet, id));
     await order(fleet, id, "configure", {
       config: configOf(fleet, id),
       earlier: fleet.earlier,
       cert: readFileSync(tls.cert, "utf8"),
       key: readFileSync(tls.key, "utf8"),
+    }).catch((error: unknown) => {
+      const [why] = diskError.exec(messageOf(error)) ?? [];
+      if (why === undefined) {
+        throw error;
+      }
+      const text = `${id} can't write (${why}): free or repair its disk, then run "quorate fleet tend"`;
+      hindrances.push({ id, kind: "cannot_write", text });
     });
   }
-  return away;
+  return hindrances;
 }
 
 /** After `configureHosts`, which refuses an old fleet.json. A host keeps its keys if the new ones don't work. */
-export async function giveBucket(fleet: Fleet, away: readonly string[]): Promise<void> {
+export async function giveBucket(fleet: Fleet, hindrances: readonly Hindrance[]): Promise<void> {
+  const away = hindrances.map(({ id }) => id);
   const { files, isFounded, hosts, backup } = fleet;
   const { cipherKey } = secretsOf(fleet, keeperCluster);
   for (const { id } of hosts.filter((each) => backup !== undefined && !away.includes(each.id))) {
@@ -340,35 +367,38 @@ export async function giveBucket(fleet: Fleet, away: readonly string[]): Promise
 /** Starts local hosts, gives every host the list of hosts and a fresh certificate, and founds the fleet's own cluster. */
 export async function up(options: InitOptions): Promise<void> {
   const fleet = await prepare(options);
-  await startLocal(fleet);
-  let away: string[] = fleet.hosts.map(({ id }) => id).filter((id) => !fleet.draining.includes(id));
-  const answers = async (): Promise<boolean> => {
-    away = await hostsAway(fleet, away);
-    return away.length === 0;
-  };
-  await poll(answers, { what: "the hosts", timeoutMs: 60_000 }).catch(() => undefined);
-  await giveBucket(fleet, await configureHosts(fleet));
-  if (away.length > 0) {
-    throw cliErrors.error(
-      "node_unreachable",
-      `no answer from ${away.join(", ")}: start its service or read its log, then run this command again. For a dead host, use "quorate fleet remove"`,
-    );
-  }
+  await waitForHosts(fleet, await startLocal(fleet));
+  const hindrances = await configureHosts(fleet);
+  await giveBucket(fleet, hindrances);
+  const chores = new Chores();
+  chores.noteHosts(fleet, hindrances);
   // A safe copy of fleet.json may be from before the founding.
-  const hasTenants = [...(await greetHosts(fleet)).values()].some(({ served }) =>
-    served.some((cluster) => cluster !== keeperCluster),
-  );
-  await (fleet.isFounded || hasTenants
-    ? wake(clusterIn(fleet, keeperOf(fleet)))
-    : found(fleet, keeperOf(fleet), { settings: {} }));
+  const hasTenants = async () =>
+    [...(await greetHosts(fleet)).values()].some(({ served }) =>
+      served.some((cluster) => cluster !== keeperCluster),
+    );
+  if (fleet.isFounded || (await hasTenants())) {
+    await wake(clusterIn(fleet, keeperOf(fleet))).catch((error: unknown) => {
+      chores.note(`the fleet's own cluster: ${messageOf(error)}`);
+      chores.finish();
+    });
+  } else if (hindrances.length > 0) {
+    const reasons = hindrances.map(({ id, kind, text }) =>
+      kind === "silent" ? `no answer from ${id}: start its service or read its log` : text,
+    );
+    throw cliErrors.error("node_unreachable", `${reasons.join("; ")}. Then run this command again`);
+  } else {
+    await found(fleet, keeperOf(fleet), { settings: {} });
+  }
   await withRegister(fleet, (register) => register.createTables());
   if (!fleet.isFounded) {
     // The version stays, so a safe copy from before is still good.
     await changeFleet(fleet, ({ version, earlier }) => ({ isFounded: true, version, earlier }));
   }
   say(
-    `The fleet is up, with ${counted(fleet.hosts.length, "host")}. Make a database: quorate fleet create shop`,
+    `The fleet is up, with ${counted(fleet.hosts.length - hindrances.length, "host")}. Make a database: quorate fleet create shop`,
   );
+  chores.finish();
   answerDone();
 }
 
@@ -390,7 +420,7 @@ export async function down(options: FleetOption): Promise<void> {
 
 export async function listHosts(options: FleetOption): Promise<void> {
   const fleet = openFleet(options);
-  const greetings = await greetHosts(fleet);
+  const { greetings, hindrances } = await callHosts(fleet);
   const taken = await withRegister(fleet, (register) => register.taken()).catch(() => undefined);
   const hosts = fleet.hosts.map((host) => {
     const said = greetings.get(host.id);
@@ -422,6 +452,7 @@ export async function listHosts(options: FleetOption): Promise<void> {
       ? [`The certificate of ${id} expires soon: run "quorate fleet tend".`]
       : []),
   ]);
+  warnings.push(...complaintsOf(hindrances));
   say(
     [
       ...formatTable([["HOST", "ZONE", "GATEWAY", "NODES", "ANSWERS", "RELEASE", "CERTIFICATE"], ...rows]),

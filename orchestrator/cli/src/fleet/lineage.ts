@@ -32,6 +32,4 @@ export function followsFrom(file: Lineage, { version, digest }: Edition): boolea
   return version <= file.version && (nextVersion(file).earlier[version] ?? digest) === digest;
 }
 
-export const outOfDate = "your fleet.json is out of date";
-
-export const outOfDateAdvice = `${outOfDate}: use the newest one. If that is lost, copy version, hosts, keeper and keeperRepository from this host's host.json into yours, and remove "earlier"`;
+export const outOfDateAdvice = `your fleet.json is out of date: use the newest one. If that is lost, copy version, hosts, keeper and keeperRepository from this host's host.json into yours, and remove "earlier"`;

@@ -1,15 +1,18 @@
 /** What the commands ask of a host's agent, over HTTPS with an operator's certificate. Each order may be repeated. */
+import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import type { IncomingMessage } from "node:http";
 import { request } from "node:https";
+import path from "node:path";
 import { text } from "node:stream/consumers";
-import { messageOf, readTlsFiles } from "@quorate/common";
+import { codeOf, messageOf, readTlsFiles } from "@quorate/common";
 import { settingsSchema } from "@quorate/config/cluster-record.ts";
 import { tenantNameSchema } from "@quorate/config/fleet-map.ts";
-import { hostConfigSchema, hostNamed, hostPorts } from "@quorate/config/host-config.ts";
+import { hostConfigSchema, hostNamed, hostPaths, hostPorts } from "@quorate/config/host-config.ts";
 import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
-import { type Fleet, operatorTls } from "./fleet-file.ts";
+import { type Fleet, hostDir, operatorTls } from "./fleet-file.ts";
 import { type Edition, earlierSchema } from "./lineage.ts";
 
 const secret = z.string().min(1);
@@ -98,6 +101,13 @@ const timeoutsMs = {
   remove: 86_400_000,
 };
 
+function checkOperator(fleet: Fleet): void {
+  const { cert } = operatorTls(fleet);
+  if (new X509Certificate(readFileSync(cert)).validToDate.getTime() < Date.now()) {
+    throw cliErrors.error("refused", `the certificate ${cert} has expired: "quorate fleet tend" renews it`);
+  }
+}
+
 /** Returns what the agent has to tell the operator. */
 export async function order<Name extends keyof typeof orders>(
   fleet: Fleet,
@@ -111,6 +121,12 @@ export async function order<Name extends keyof typeof orders>(
   const sent = request(url, { method: "POST", agent: false, signal, ...readTlsFiles(operatorTls(fleet)) });
   sent.setSocketKeepAlive(true, 10_000);
   const [response] = (await once(sent.end(JSON.stringify(body)), "response").catch((error: unknown) => {
+    if (codeOf(error) === "CERT_HAS_EXPIRED") {
+      throw cliErrors.error(
+        "refused",
+        `the certificate of ${id} has expired: run "quorate fleet tend", then copy cert.pem and key.pem from ${path.dirname(hostPaths(hostDir(fleet, id)).tls.cert)} over those in tls/ on that host`,
+      );
+    }
     throw cliErrors.error(
       "node_unreachable",
       `the host ${id} doesn't answer (${messageOf(error)}): start it, then run the command again`,
@@ -124,31 +140,52 @@ export async function order<Name extends keyof typeof orders>(
     );
   }
   if (response.statusCode !== 200) {
+    checkOperator(fleet);
     throw cliErrors.error("refused", `${id}: ${said}`);
   }
   return said;
 }
 
-export async function hostsAway(fleet: Fleet, ids: readonly string[]): Promise<string[]> {
-  const asked = ids.map((id) =>
-    order(fleet, id, "hello", {}).then(
-      () => [],
-      () => [id],
-    ),
-  );
-  return (await Promise.all(asked)).flat();
-}
-
 export const greet = async (fleet: Fleet, id: string): Promise<Greeting> =>
   JSON.parse(await order(fleet, id, "hello", {}));
 
-/** Of the hosts that answer. */
-export async function greetHosts(fleet: Fleet): Promise<Map<string, Greeting>> {
-  const asked = fleet.hosts.map(({ id }) =>
+/** Why a host can't be used. Only a silent one may be dead. */
+export type Hindrance = {
+  readonly id: string;
+  readonly kind: "silent" | "no_greeting" | "cannot_write";
+  readonly text: string;
+};
+
+export async function callHosts(fleet: Fleet, ids: readonly string[] = fleet.hosts.map(({ id }) => id)) {
+  const greetings = new Map<string, Greeting>();
+  const hindrances: Hindrance[] = [];
+  const asked = ids.map((id) =>
     greet(fleet, id).then(
-      (greeting) => [[id, greeting] as const],
-      () => [],
+      (greeting) => ({ id, greeting }),
+      (error: unknown): Hindrance =>
+        codeOf(error) === "refused"
+          ? { id, kind: "no_greeting", text: messageOf(error) }
+          : {
+              id,
+              kind: "silent",
+              text: `${id} doesn't answer: start it, or run "quorate fleet remove ${id}"`,
+            },
     ),
   );
-  return new Map((await Promise.all(asked)).flat());
+  for (const each of await Promise.all(asked)) {
+    if ("greeting" in each) {
+      greetings.set(each.id, each.greeting);
+    } else {
+      hindrances.push(each);
+    }
+  }
+  return { greetings, hindrances };
 }
+
+/** Of the hosts that answer. */
+export const greetHosts = async (fleet: Fleet) => (await callHosts(fleet)).greetings;
+
+/** What is wrong with hosts that are alive. */
+export const complaintsOf = (hindrances: readonly Hindrance[]): string[] => [
+  ...new Set(hindrances.filter(({ kind }) => kind !== "silent").map((each) => each.text)),
+];

@@ -217,7 +217,15 @@ export class Register {
 export async function withRegister<T>(fleet: Fleet, work: (register: Register) => Promise<T>): Promise<T> {
   // It may be changing its leader.
   const ask = () => leaderNode(clusterIn(fleet, keeperOf(fleet))).catch(() => undefined);
-  const leader = await poll(ask, { what: "a leader", timeoutMs: 10_000, intervalMs: 250 }).catch(() => {
+  const leader = await poll(ask, { what: "a leader", timeoutMs: 10_000, intervalMs: 250 }).catch(async () => {
+    const { callHosts, complaintsOf } = await import("./orders.ts");
+    const complaints = complaintsOf((await callHosts(fleet)).hindrances);
+    if (complaints.length > 0) {
+      throw cliErrors.error(
+        "not_running",
+        `no leader of the fleet's own cluster answers: ${complaints.join("; ")}`,
+      );
+    }
     throw cliErrors.error(
       "not_running",
       `the fleet's own cluster has no leader: start its hosts, or run "quorate fleet up". "quorate status --tenant fleet" says more`,

@@ -13,7 +13,7 @@ import { answerDone, say } from "../voice.ts";
 import { found } from "./clusters.ts";
 import { changeFleet, clusterIn, type Fleet, keeperOf, secretsOf } from "./fleet-file.ts";
 import { configureHosts } from "./hosts.ts";
-import { type Inventory, order } from "./orders.ts";
+import { complaintsOf, type Inventory, order } from "./orders.ts";
 import { place, takenBy } from "./placement.ts";
 import { type Mapped, reconcile, whyNoRestore } from "./reconcile.ts";
 import { withRegister } from "./register.ts";
@@ -50,7 +50,16 @@ async function askHosts(fleet: Fleet, away: readonly string[]) {
 }
 
 export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<void> {
-  const away = await configureHosts(old);
+  const hindrances = await configureHosts(old);
+  const away = hindrances.map(({ id }) => id);
+  // Such a host is alive, and its node may be well. It must not be given up.
+  const complaints = complaintsOf(hindrances);
+  if (complaints.length > 0) {
+    throw cliErrors.error(
+      "refused",
+      `${complaints.join("; ")}. To restore without such a host, stop its service`,
+    );
+  }
   const statuses = (await takeSightings(clusterIn(old, keeperOf(old)))).flatMap(({ status }) => status ?? []);
   const refusal = whyNoRestore(statuses, old.nodes);
   if (refusal !== undefined) {
@@ -103,9 +112,10 @@ export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<v
       say(`${name} was a spare or unfinished, but may be in use by now: look into it, then keep or drop it`);
     }
   });
-  await configureHosts(
+  const untold = await configureHosts(
     await changeFleet(old, ({ draining }) => ({ ...change, draining: [...new Set([...draining, ...lost])] })),
   );
+  complaintsOf(untold).forEach(say);
   say("The fleet's own cluster is restored. fleet.json has changed: renew your safe copy.");
   for (const id of lost) {
     say(`Keep ${id} switched off, and run: quorate fleet remove ${id}`);

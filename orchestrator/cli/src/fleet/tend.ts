@@ -95,13 +95,11 @@ export function tend(options: FleetOption): Promise<void> {
   return alone(options, async ({ dir }) => {
     const chores = new Chores();
     const before = await prepare({ dir });
-    const away = await configureHosts(before);
-    for (const id of away.filter((each) => !before.draining.includes(each))) {
-      chores.note(`${id} doesn't answer: start it, or run "quorate fleet remove ${id}"`);
-    }
-    await chores.attempt("backups", () => giveBucket(before, away));
+    const hindrances = await configureHosts(before);
+    chores.noteHosts(before, hindrances);
+    await chores.attempt("backups", () => giveBucket(before, hindrances));
     await chores.attempt("the register", () => withRegister(before, adoptStrays));
-    await moveNodes(before, away, chores);
+    await moveNodes(before, hindrances, chores);
     const fleet = openFleet(options);
     await replaceMissing(fleet, chores);
     await withRegister(fleet, async (register) => {

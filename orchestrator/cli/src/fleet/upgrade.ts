@@ -14,19 +14,16 @@ import { answerDone, counted, say } from "../voice.ts";
 import { Chores, titleOf } from "./chores.ts";
 import { whileAwake } from "./clusters.ts";
 import { alone, clusterIn, type Fleet, type FleetOption, keeperOf, type Seated } from "./fleet-file.ts";
-import { greet, greetHosts, order } from "./orders.ts";
+import { callHosts, greet, order } from "./orders.ts";
 import { withRegister } from "./register.ts";
 
 const limits = { timeoutMs: 180_000, intervalMs: 300 };
 
 async function check(fleet: Fleet): Promise<void> {
-  const greetings = await greetHosts(fleet);
-  const away = fleet.hosts.find(({ id }) => !greetings.has(id));
+  const { greetings, hindrances } = await callHosts(fleet);
+  const [away] = hindrances;
   if (away !== undefined) {
-    throw cliErrors.error(
-      "node_unreachable",
-      `an upgrade needs all hosts, but ${away.id} doesn't answer: start it, or remove it`,
-    );
+    throw cliErrors.error("node_unreachable", `an upgrade needs all hosts, but ${away.text}`);
   }
   const all = [...greetings.values()];
   const listed = [...greetings].map(
