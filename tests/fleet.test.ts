@@ -21,7 +21,9 @@ await t.test("a database is made, suspended, woken by a client, branched and dro
     Math.max(7, getPriority()),
     "it yields to the shared processes",
   );
+  test.match(await fleet.listed(), [{ suspended: false }]);
   await run("fleet suspend shop");
+  test.match(await fleet.listed(), [{ suspended: true }]);
   test.equal(postmaster("h1", shop), undefined);
   test.match(await run("status --tenant shop"), { nodes: [{ role: "suspended" }] });
   test.same(await query(shop, "table t"), [1]);

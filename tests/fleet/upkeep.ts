@@ -85,7 +85,9 @@ await t.test("url, suspend, show, resume", async (test) => {
   await hasBackup("nap");
   await run("fleet suspend nap");
   test.match(await run("fleet show nap"), { nodes: hosts.map(() => ({ role: "suspended" })) });
+  test.match(await listed(), [{ suspended: true }, { suspended: false }]);
   await run("fleet resume nap");
+  test.match(await listed(), [{ suspended: false }, { suspended: false }]);
   test.type((await status("nap")).leader, "string");
 });
 

@@ -36,7 +36,7 @@ import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts"
 import { gatewayMain } from "../cluster/programs.ts";
 import { digestOf } from "./digest.ts";
 import { takeKeys } from "./host-bucket.ts";
-import { type Host, inventoryOf, makeNode, rehearse, removeNode, servedOn } from "./host-nodes.ts";
+import { type Host, inventoryOf, makeNode, rehearse, removeNode, servedOn, sleepOn } from "./host-nodes.ts";
 import { editionOf, followsFrom, outOfDateAdvice } from "./lineage.ts";
 import { type Greeting, type Order, orders } from "./orders.ts";
 
@@ -222,6 +222,11 @@ const server = await startGuardedHttp({
       posted: true,
       forOperators: true,
       answer: () => ({ type: "application/json", body: JSON.stringify(greeting()) }),
+    },
+    "/sleep": {
+      posted: true,
+      forOperators: true,
+      answer: () => ({ type: "application/json", body: JSON.stringify(sleepOn(host)) }),
     },
     "/inventory": route(orders.inventory, async () => JSON.stringify(inventoryOf(host))),
     "/digest": route(orders.digest, ({ cluster }) => digestOf(loadSidecarConfig(paths.nodeConfig(cluster)))),

@@ -260,18 +260,22 @@ export async function listDropped(options: FleetOption): Promise<void> {
 }
 
 export async function list(options: FleetOption & { readonly json?: boolean }): Promise<void> {
-  const databases = await withRegister(openFleet(options), (register) => register.all());
+  const fleet = openFleet(options);
+  const entries = await withRegister(fleet, (register) => register.all());
+  const sleeps = await (await import("./orders.ts")).askWhoSleeps(fleet);
+  const databases = entries.map((entry) => ({ ...entry, suspended: sleeps(entry) }));
   if (options.json === true) {
     return answer({ databases });
   }
-  const rows = databases.map(({ name, cluster, stage, seats, limits }) => [
+  const rows = databases.map(({ name, cluster, stage, suspended, seats, limits }) => [
     name ?? "(spare)",
     cluster,
     stage,
+    { true: "yes", false: "no", null: "?" }[`${suspended}` as const],
     seats.map(({ host }) => host).join(","),
     limitsText(limits),
   ]);
-  say(formatTable([["DATABASE", "CLUSTER", "STAGE", "HOSTS", "LIMITS"], ...rows]).join("\n"));
+  say(formatTable([["DATABASE", "CLUSTER", "STAGE", "SUSPENDED", "HOSTS", "LIMITS"], ...rows]).join("\n"));
 }
 
 const find = (fleet: Fleet, name: string): Promise<Entry> =>

@@ -6,6 +6,7 @@ import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
   livePid,
   makeDirectoryDurable,
+  parseCheckedJson,
   poll,
   removeDurable,
   sendSignal,
@@ -29,11 +30,12 @@ import {
   type SidecarConfig,
   type SidecarConfigInput,
 } from "@quorate/config/sidecar-config.ts";
+import { z } from "zod";
 import { withRepository } from "../cluster/backup-source.ts";
 import { isPortFree } from "../cluster/processes.ts";
 import { restoreFirstNode } from "../restore-node.ts";
 import { copyLeader, forgetPasswords } from "./live-copy.ts";
-import type { Inventory, Order } from "./orders.ts";
+import type { Inventory, Order, Sleep } from "./orders.ts";
 
 export type Host = { readonly dir: string; readonly binDir: string; readonly pgbackrest: string | undefined };
 
@@ -199,6 +201,22 @@ export async function removeNode({ dir }: Host, { cluster, keepsData }: Order<"r
 export function servedOn({ dir }: Host): string[] {
   const { served, nodeConfig } = hostPaths(dir);
   return readdirSync(served).filter((name) => existsSync(nodeConfig(name)));
+}
+
+const suspendedSchema = z.object({ sleep: z.object({ phase: z.literal("suspended") }) });
+
+/** From the file that each sidecar keeps, so no node is asked. A node whose file can't be read is left out. */
+export function sleepOn({ dir }: Host): Sleep {
+  const { served, node } = hostPaths(dir);
+  const known = readdirSync(served).flatMap((cluster) => {
+    try {
+      const read = parseCheckedJson(readFileSync(nodePaths(node(cluster)).memory, "utf8"));
+      return read.kind === "ok" ? [[cluster, suspendedSchema.safeParse(read.value).success]] : [];
+    } catch {
+      return [];
+    }
+  });
+  return Object.fromEntries(known);
 }
 
 export function inventoryOf(host: Host): Inventory {

@@ -12,7 +12,7 @@ import { tenantNameSchema } from "@quorate/config/fleet-map.ts";
 import { hostConfigSchema, hostNamed, hostPaths, hostPorts } from "@quorate/config/host-config.ts";
 import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
-import { type Fleet, hostDir, operatorTls } from "./fleet-file.ts";
+import { type Fleet, hostDir, operatorTls, type Seated } from "./fleet-file.ts";
 import { type Edition, earlierSchema } from "./lineage.ts";
 
 const secret = z.string().min(1);
@@ -54,6 +54,7 @@ export const orders = {
   rehearse: z.object({ cluster: tenantNameSchema, repository: tenantNameSchema, secrets }),
   remove: z.object({ cluster: tenantNameSchema, keepsData: z.boolean().optional() }),
   digest: z.object({ cluster: tenantNameSchema }),
+  sleep: z.object({}),
   inventory: z.object({}),
   /** The bucket's keys, by their paths. The host tries them if they are new, or if the fleet is. */
   bucket: z.object({ files: z.record(z.string(), z.string()), cipherKey: secret, isFounded: z.boolean() }),
@@ -88,12 +89,16 @@ export type Inventory = {
   readonly map: { readonly savedAtMs: number; readonly text: string } | null;
 };
 
+/** The answer to `sleep`. By cluster: whether its node is suspended. */
+export type Sleep = Readonly<Record<string, boolean>>;
+
 const timeoutsMs = {
   inventory: 60_000,
   restart: 3_600_000,
   digest: 3_600_000,
   bucket: 300_000,
   tended: 5_000,
+  sleep: 5_000,
   hello: 5_000,
   configure: 30_000,
   make: 86_400_000,
@@ -189,3 +194,18 @@ export const greetHosts = async (fleet: Fleet) => (await callHosts(fleet)).greet
 export const complaintsOf = (hindrances: readonly Hindrance[]): string[] => [
   ...new Set(hindrances.filter(({ kind }) => kind !== "silent").map((each) => each.text)),
 ];
+
+/** One request per host. A cluster is suspended if all its nodes that are heard of are. Null: none is heard of. */
+export async function askWhoSleeps(fleet: Fleet): Promise<(seated: Seated) => boolean | null> {
+  const asked = fleet.hosts.map(
+    async ({ id }): Promise<[string, Sleep]> => [
+      id,
+      JSON.parse(await order(fleet, id, "sleep", {}).catch(() => "{}")),
+    ],
+  );
+  const said = new Map(await Promise.all(asked));
+  return ({ cluster, seats }) => {
+    const nodes = seats.flatMap(({ host }) => said.get(host)?.[cluster] ?? []);
+    return nodes.length === 0 ? null : !nodes.includes(false);
+  };
+}
