@@ -1,11 +1,12 @@
 /** The last part of `npm run fleet:verbs`: the register, fleet.json and a host disagree. Each cluster has one node. */
+import { execFileSync } from "node:child_process";
 import { existsSync, globSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { makeNodeAt } from "@quorate/cli/fleet/clusters.ts";
 import { changeFleet, clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/cli/fleet/fleet-file.ts";
 import { configureHosts } from "@quorate/cli/fleet/hosts.ts";
 import { order } from "@quorate/cli/fleet/orders.ts";
 import { archiveNow } from "@quorate/cli/restore.ts";
-import { certify, livePid, newKey, sendSignal } from "@quorate/common";
+import { livePid, sendSignal } from "@quorate/common";
 import { loadHostConfig } from "@quorate/config/host-config.ts";
 import { nodeId } from "@quorate/consensus";
 import t from "tap";
@@ -79,20 +80,19 @@ await t.test("an old fleet.json is refused, also when a new host has raised its 
 
 await t.test("an expired certificate is named, and its host isn't given up", async (test) => {
   const { authority } = now();
-  const subject = { name: host, hosts: [`${net}.1`], days: -1 };
+  writeFileSync(`${dir}/signer.pem`, authority.cert + authority.key);
+  const expire = (file: string) => {
+    const cert = execFileSync("openssl", ["x509", "-in", file, "-CA", `${dir}/signer.pem`, "-days", "0"]);
+    writeFileSync(file, readFileSync(file, "utf8").replace(/^.*?END CERTIFICATE-+\n/s, String(cert)));
+    return until("the expiry to show", async () => /expired/.test(await greeting()));
+  };
   const greeting = () => order(now(), host, "hello", {}).catch(String);
-  const key = newKey();
-  const operator = await certify({ ...subject, unit: "operator" }, key, authority);
-  writeFileSync(`${dir}/operator.pem`, operator + authority.cert + key);
+  await expire(`${dir}/operator.pem`);
   await test.rejects(run("fleet list"), /operator.pem has expired: "quorate fleet tend"/);
   await run("fleet tend");
   const { tls } = paths;
   const good = readFileSync(tls.cert);
-  writeFileSync(
-    tls.cert,
-    await certify({ ...subject, unit: "node" }, readFileSync(tls.key, "utf8"), authority),
-  );
-  await until("the agent to show it", async () => /expired/.test(await greeting()));
+  await expire(tls.cert);
   const advice = /certificate of h1 has expired: run .* then copy/;
   test.match(await run("fleet hosts"), { warnings: [advice] });
   await test.rejects(run("fleet restore fleet --yes"), advice);
@@ -137,7 +137,7 @@ await t.test("a missing or damaged backup of the fleet's own cluster changes not
   rmSync(repository, { recursive: true, force: true });
   renameSync(`${repository}.away`, repository);
   // The list of backups and their manifests stay good.
-  for (const file of globSync(`${repository}/backup/*/*F/{bundle/*,pg_data/global/*}`)) {
+  for (const file of globSync(`${repository}/**/bundle/*`)) {
     writeFileSync(file, "damaged");
   }
   await test.rejects(run("fleet restore fleet --yes"), /nothing was changed/);
