@@ -38,7 +38,12 @@ export function takePidFile(file: string): (() => void) | undefined {
     fs.closeSync(fd); // its last owner has just removed it
     return takePidFile(file);
   }
-  fs.ftruncateSync(fd, fs.writeSync(fd, `${process.pid}\n`, 0));
+  try {
+    fs.ftruncateSync(fd, fs.writeSync(fd, `${process.pid}\n`, 0));
+  } catch (error) {
+    fs.closeSync(fd); // or the lock would outlast a full disk
+    throw error;
+  }
   return () => {
     fs.rmSync(file, { force: true });
     fs.closeSync(fd);

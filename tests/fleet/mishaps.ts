@@ -160,7 +160,7 @@ await t.test("a host that can't write holds up neither tend nor its drain", asyn
   const blog = await run("fleet create blog");
   test.match(blog.seats, [{ host: "h5" }]);
   await query(blog, "create table t as select 1 as i");
-  using _ = fleet.withoutWrites("h5");
+  using full = fleet.withoutWrites("h5");
   await changeFleet(now(), () => ({}));
   test.ok(await fleet.endedAt(1, "fleet drop shop --yes"));
   await test.rejects(run("fleet tend"), /h5 can't write/);
@@ -173,6 +173,8 @@ await t.test("a host that can't write holds up neither tend nor its drain", asyn
   test.same(await query(blog, "table t"), [1]);
   test.same(readdirSync(fleet.paths("h5").served), []);
   await test.resolves(run("fleet tend"));
+  full[Symbol.dispose]();
+  await test.resolves(order(now(), "h5", "remove", blog), "the failed removal has left no lock");
 });
 
 await t.test("the safe copy from `init` founds no second, empty register", async (test) => {
