@@ -81,9 +81,12 @@ await t.test("an old fleet.json is refused, also when a new host has raised its 
 await t.test("an expired certificate is named, and its host isn't given up", async (test) => {
   const { authority } = now();
   writeFileSync(`${dir}/signer.pem`, authority.cert + authority.key);
-  const expire = (file: string) => {
-    const cert = execFileSync("openssl", ["x509", "-in", file, "-CA", `${dir}/signer.pem`, "-days", "0"]);
-    writeFileSync(file, readFileSync(file, "utf8").replace(/^.*?END CERTIFICATE-+\n/s, String(cert)));
+  const expire = (file: string, key = file) => {
+    const x509 = (words: string, input = "") =>
+      execFileSync("openssl", `x509 -copy_extensions copy ${words}`.split(" "), { input, encoding: "utf8" });
+    const request = x509(`-x509toreq -in ${file} -key ${key}`);
+    const cert = x509(`-req -CA ${dir}/signer.pem -days 0`, request);
+    writeFileSync(file, readFileSync(file, "utf8").replace(/^.*?END CERTIFICATE-+\n/s, cert));
     return until("the expiry to show", async () => /expired/.test(await greeting()));
   };
   const greeting = () => order(now(), host, "hello", {}).catch(String);
@@ -92,7 +95,7 @@ await t.test("an expired certificate is named, and its host isn't given up", asy
   await run("fleet tend");
   const { tls } = paths;
   const good = readFileSync(tls.cert);
-  await expire(tls.cert);
+  await expire(tls.cert, tls.key);
   const advice = /certificate of h1 has expired: run .* then copy/;
   test.match(await run("fleet hosts"), { warnings: [advice] });
   await test.rejects(run("fleet restore fleet --yes"), advice);
