@@ -1,10 +1,13 @@
-/** The last part of `npm run fleet:verbs`: the register, fleet.json and a host disagree. One host is enough for that. */
-import { existsSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
+/** The last part of `npm run fleet:verbs`: the register, fleet.json and a host disagree. Each cluster has one node. */
+import { execFileSync } from "node:child_process";
+import { existsSync, globSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { makeNodeAt } from "@quorate/cli/fleet/clusters.ts";
-import { clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/cli/fleet/fleet-file.ts";
+import { changeFleet, clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/cli/fleet/fleet-file.ts";
 import { configureHosts } from "@quorate/cli/fleet/hosts.ts";
 import { order } from "@quorate/cli/fleet/orders.ts";
 import { archiveNow } from "@quorate/cli/restore.ts";
+import { livePid, sendSignal } from "@quorate/common";
+import { loadHostConfig } from "@quorate/config/host-config.ts";
 import { nodeId } from "@quorate/consensus";
 import t from "tap";
 import { query, testFleet, until } from "./lib.ts";
@@ -55,7 +58,49 @@ await t.test("tend reports a database that has lost all nodes, and replaces such
 
 await t.test("an old fleet.json is refused, also when a new host has raised its version", async (test) => {
   await test.rejects(configureHosts({ ...now(), keeper: [{ host, slot: 9 }] }), /out of date/);
-  await configureHosts(now());
+  const copy = now();
+  await run(`fleet init --host h2=${net}.2/b`);
+  const newest = now();
+  await configureHosts(newest);
+  await saveFleet(copy);
+  await run(`fleet init --host h3=${net}.3/b`);
+  await run(`fleet init --host h4=${net}.4/c`);
+  const { version, hosts, earlier } = now();
+  test.ok(version > newest.version);
+  await test.rejects(run("fleet tend"), /out of date/);
+  const config = { ...loadHostConfig(`${dir}/hosts/h1`), version, hosts };
+  const [cert, key] = [readFileSync(paths.tls.cert, "utf8"), readFileSync(paths.tls.key, "utf8")];
+  await test.rejects(order(now(), host, "configure", { config, earlier, cert, key }), /out of date/);
+  writeFileSync(`${dir}/fleet.json`, JSON.stringify({ ...newest, dir: undefined, earlier: undefined }));
+  await test.resolves(
+    configureHosts(await changeFleet(now(), () => ({ hosts: copy.hosts }))),
+    "a file without digests works",
+  );
+});
+
+await t.test("an expired certificate is named, and its host isn't given up", async (test) => {
+  const { authority } = now();
+  writeFileSync(`${dir}/signer.pem`, authority.cert + authority.key);
+  const expire = (file: string, key = file) => {
+    const x509 = (words: string, input = "") =>
+      execFileSync("openssl", `x509 -copy_extensions copy ${words}`.split(" "), { input, encoding: "utf8" });
+    const request = x509(`-x509toreq -in ${file} -key ${key}`);
+    const cert = x509(`-req -CA ${dir}/signer.pem -days 0`, request);
+    writeFileSync(file, readFileSync(file, "utf8").replace(/^.*?END CERTIFICATE-+\n/s, cert));
+    return until("the expiry to show", async () => /expired/.test(await greeting()));
+  };
+  const greeting = () => order(now(), host, "hello", {}).catch(String);
+  await expire(`${dir}/operator.pem`);
+  await test.rejects(run("fleet list"), /operator.pem has expired: "quorate fleet tend"/);
+  await run("fleet tend");
+  const { tls } = paths;
+  const good = readFileSync(tls.cert);
+  await expire(tls.cert, tls.key);
+  const advice = /certificate of h1 has expired: run .* then copy/;
+  test.match(await run("fleet hosts"), { warnings: [advice] });
+  await test.rejects(run("fleet restore fleet --yes"), advice);
+  writeFileSync(tls.cert, good);
+  await until("the good one", async () => /isReady/.test(await greeting()));
 });
 
 await t.test("a copy of the map that is older than the archive doesn't win", async (test) => {
@@ -82,6 +127,57 @@ await t.test("a copy of the map that is older than the archive doesn't win", asy
     (await listed()).map(({ name, cluster }) => [name, cluster]),
     [["shop", shop.cluster]],
   );
+});
+
+await t.test("a missing or damaged backup of the fleet's own cluster changes nothing", async (test) => {
+  await until("a backup", async () => (await run<unknown[]>("backup list --tenant fleet")).length > 0);
+  await run("node stop h1 --force --tenant fleet");
+  const state = () => [now(), readdirSync(paths.node("")), readdirSync(paths.served)];
+  const [before, repository] = [state(), `${dir}/backup/${now().keeperRepository}`];
+  renameSync(repository, `${repository}.away`);
+  await test.rejects(run("fleet restore fleet --yes"), /nothing was changed/);
+  test.same(state(), before);
+  rmSync(repository, { recursive: true, force: true });
+  renameSync(`${repository}.away`, repository);
+  // The list of backups and their manifests stay good.
+  for (const file of globSync(`${repository}/**/bundle/*`)) {
+    writeFileSync(file, "damaged");
+  }
+  await test.rejects(run("fleet restore fleet --yes"), /nothing was changed/);
+  test.same(state(), before);
+  await run("node start h1 --tenant fleet");
+  test.same(await until("the old node to lead", () => names().catch(() => undefined)), ["shop"]);
+});
+
+await t.test("up does its work without a dead host", async (test) => {
+  await run(`fleet up --host h5=${net}.5/a`);
+  const pid = Number(livePid(fleet.paths("h5").pidFile("agent")));
+  sendSignal(pid, "SIGSTOP");
+  const startMs = performance.now();
+  await test.rejects(run("fleet up"), /is up, with 1 host.*h5 doesn't answer/s);
+  test.ok(performance.now() - startMs < 60_000);
+  sendSignal(pid, "SIGCONT");
+});
+
+await t.test("a host that can't write holds up neither tend nor its drain", async (test) => {
+  const blog = await run("fleet create blog");
+  test.match(blog.seats, [{ host: "h5" }]);
+  await query(blog, "create table t as select 1 as i");
+  using full = fleet.withoutWrites("h5");
+  await changeFleet(now(), () => ({}));
+  test.ok(await fleet.endedAt(1, "fleet drop shop --yes"));
+  await test.rejects(run("fleet tend"), /h5 can't write/);
+  test.same(await names(), ["blog"], "the drop is finished");
+  await run("fleet drain h5");
+  test.same(
+    (await listed()).flatMap(({ seats }) => seats.map((seat) => seat.host)),
+    [host],
+  );
+  test.same(await query(blog, "table t"), [1]);
+  test.same(readdirSync(fleet.paths("h5").served), []);
+  await test.resolves(run("fleet tend"));
+  full[Symbol.dispose]();
+  await test.resolves(order(now(), "h5", "remove", blog), "the failed removal has left no lock");
 });
 
 await t.test("the safe copy from `init` founds no second, empty register", async (test) => {

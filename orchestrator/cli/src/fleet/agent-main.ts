@@ -36,7 +36,8 @@ import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts"
 import { gatewayMain } from "../cluster/programs.ts";
 import { digestOf } from "./digest.ts";
 import { takeKeys } from "./host-bucket.ts";
-import { type Host, inventoryOf, makeNode, removeNode, servedOn } from "./host-nodes.ts";
+import { type Host, inventoryOf, makeNode, rehearse, removeNode, servedOn, sleepOn } from "./host-nodes.ts";
+import { editionOf, followsFrom, outOfDateAdvice } from "./lineage.ts";
 import { type Greeting, type Order, orders } from "./orders.ts";
 
 const dir = path.resolve(process.argv[2] ?? ".");
@@ -115,16 +116,14 @@ const orchestrators = supervised(
 );
 const gateway = supervised("gateway", gatewayMain, "--config", prepareGateway(config), "--take-over");
 
-async function configure({ config: next, cert, key }: Order<"configure">): Promise<void> {
+async function configure({ config: next, earlier, cert, key }: Order<"configure">): Promise<void> {
   if (next.id !== own.id) {
     throw new Error(`this is the host ${own.id}, not ${next.id}`);
   }
   const before = loadHostConfig(dir);
   const hasMoved = !isDeepStrictEqual([next.hosts, next.keeper], [before.hosts, before.keeper]);
-  if (next.version < before.version || (next.version === before.version && hasMoved)) {
-    throw new Error(
-      `your fleet.json is out of date: use the newest one, or copy version, hosts, keeper and keeperRepository from ${paths.config} into it`,
-    );
+  if (!followsFrom({ ...next, earlier }, editionOf(before))) {
+    throw new Error(outOfDateAdvice);
   }
   if (
     servedOn(host).length > 0 &&
@@ -141,9 +140,8 @@ async function configure({ config: next, cert, key }: Order<"configure">): Promi
     await writeDurable(paths.tls.cert, cert, { mode: 0o644 });
     gateway.hangUp();
   }
-  if (!isDeepStrictEqual(next, before)) {
-    await writeDurable(paths.config, JSON.stringify(next, undefined, 2));
-  }
+  // Also if it is the same: so the commands learn of a full disk before they put nodes here.
+  await writeDurable(paths.config, JSON.stringify(next, undefined, 2));
   if (hasMoved) {
     orchestrators.hangUp();
     prepareGateway(next);
@@ -169,6 +167,7 @@ function greeting(): Greeting {
     installed: installedRelease(),
     isReady: started.every(([child, pid]) => pid !== undefined && child.pid === pid),
     certificateEndsAtMs: new X509Certificate(readFileSync(paths.tls.cert)).validToDate.getTime(),
+    edition: editionOf(loadHostConfig(dir)),
     served: servedOn(host),
   };
 }
@@ -224,6 +223,11 @@ const server = await startGuardedHttp({
       forOperators: true,
       answer: () => ({ type: "application/json", body: JSON.stringify(greeting()) }),
     },
+    "/sleep": {
+      posted: true,
+      forOperators: true,
+      answer: () => ({ type: "application/json", body: JSON.stringify(sleepOn(host)) }),
+    },
     "/inventory": route(orders.inventory, async () => JSON.stringify(inventoryOf(host))),
     "/digest": route(orders.digest, ({ cluster }) => digestOf(loadSidecarConfig(paths.nodeConfig(cluster)))),
     "/bucket": route(orders.bucket, async (order) => {
@@ -234,6 +238,7 @@ const server = await startGuardedHttp({
     "/tended": route(orders.tended, () => writeDurable(paths.tended, "")),
     "/restart": route(orders.restart, restart),
     "/make": route(orders.make, (order) => makeNode(host, order)),
+    "/rehearse": route(orders.rehearse, (order) => rehearse(host, order)),
     "/remove": route(orders.remove, (order) => removeNode(host, order)),
     "/configure": route(orders.configure, configure),
   },

@@ -6,6 +6,7 @@ import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
   livePid,
   makeDirectoryDurable,
+  parseCheckedJson,
   poll,
   removeDurable,
   sendSignal,
@@ -29,11 +30,12 @@ import {
   type SidecarConfig,
   type SidecarConfigInput,
 } from "@quorate/config/sidecar-config.ts";
+import { z } from "zod";
 import { withRepository } from "../cluster/backup-source.ts";
 import { isPortFree } from "../cluster/processes.ts";
 import { restoreFirstNode } from "../restore-node.ts";
 import { copyLeader, forgetPasswords } from "./live-copy.ts";
-import type { Inventory, Order } from "./orders.ts";
+import type { Inventory, Order, Sleep } from "./orders.ts";
 
 export type Host = { readonly dir: string; readonly binDir: string; readonly pgbackrest: string | undefined };
 
@@ -89,9 +91,37 @@ export function configOf(
   };
 }
 
+async function writeNodeFiles(host: Host, order: Order<"make">, directory: string): Promise<SidecarConfig> {
+  const { secrets } = order;
+  const paths = hostPaths(host.dir);
+  const root = paths.node(directory);
+  await makeDirectoryDurable(root, 0o755);
+  await makeDirectoryDurable(path.join(root, "secrets"));
+  const names = Object.keys(secrets) as (keyof typeof secrets)[];
+  await Promise.all(
+    names.map((name) => writeDurable(path.join(root, secretFiles[name]), `${secrets[name]}\n`)),
+  );
+  await writeDurable(paths.nodeConfig(directory), JSON.stringify(configOf(host, order), undefined, 2));
+  return loadSidecarConfig(paths.nodeConfig(directory));
+}
+
+/** Only a whole restore reads every file and segment. It uses no port, and no sidecar serves it. */
+export async function rehearse(host: Host, order: Order<"rehearse">): Promise<void> {
+  const { cluster, repository, secrets } = order;
+  const trial = { cluster: `${cluster}.trial` };
+  await removeNode(host, trial);
+  try {
+    const into = await writeNodeFiles(host, { ...order, slot: 0, settings: {} }, trial.cluster);
+    const origin = { kind: "backup", cluster, repository, cipherKey: secrets.cipherKey } as const;
+    await fromBackup(host, origin, into, () => undefined);
+  } finally {
+    await removeNode(host, trial);
+  }
+}
+
 /** Returns lines for the operator. */
 export async function makeNode(host: Host, order: Order<"make">): Promise<string> {
-  const { cluster, secrets, origin } = order;
+  const { cluster, origin } = order;
   const paths = hostPaths(host.dir);
   const [mark, node] = [path.join(paths.served, cluster), nodePaths(paths.node(cluster))];
   if (existsSync(mark)) {
@@ -100,14 +130,7 @@ export async function makeNode(host: Host, order: Order<"make">): Promise<string
     }
     await removeDurable(mark);
   }
-  await makeDirectoryDurable(node.root, 0o755);
-  await makeDirectoryDurable(path.join(node.root, "secrets"));
-  const names = Object.keys(secrets) as (keyof typeof secrets)[];
-  await Promise.all(
-    names.map((name) => writeDurable(path.join(node.root, secretFiles[name]), `${secrets[name]}\n`)),
-  );
-  await writeDurable(paths.nodeConfig(cluster), JSON.stringify(configOf(host, order), undefined, 2));
-  const into = loadSidecarConfig(paths.nodeConfig(cluster));
+  const into = await writeNodeFiles(host, order, cluster);
   for (const port of Object.values(into.ports)) {
     if (port !== undefined && !(await isPortFree(into.host, port))) {
       throw new Error(`port ${port} is used by another program: a host's ports must be free (docs/fleet.md)`);
@@ -178,6 +201,22 @@ export async function removeNode({ dir }: Host, { cluster, keepsData }: Order<"r
 export function servedOn({ dir }: Host): string[] {
   const { served, nodeConfig } = hostPaths(dir);
   return readdirSync(served).filter((name) => existsSync(nodeConfig(name)));
+}
+
+const suspendedSchema = z.object({ sleep: z.object({ phase: z.literal("suspended") }) });
+
+/** From the file that each sidecar keeps, so no node is asked. A node whose file can't be read is left out. */
+export function sleepOn({ dir }: Host): Sleep {
+  const { served, node } = hostPaths(dir);
+  const known = readdirSync(served).flatMap((cluster) => {
+    try {
+      const read = parseCheckedJson(readFileSync(nodePaths(node(cluster)).memory, "utf8"));
+      return read.kind === "ok" ? [[cluster, suspendedSchema.safeParse(read.value).success]] : [];
+    } catch {
+      return [];
+    }
+  });
+  return Object.fromEntries(known);
 }
 
 export function inventoryOf(host: Host): Inventory {

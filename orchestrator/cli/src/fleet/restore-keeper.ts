@@ -3,6 +3,7 @@
  * map is up to date, so gateways use their copies until then, and an interrupted attempt is simply replaced.
  */
 import { randomBytes } from "node:crypto";
+import { messageOf } from "@quorate/common";
 import { FleetMap, mapChangesSchema } from "@quorate/config/fleet-map.ts";
 import { hostNamed, keeperCluster, slotAt } from "@quorate/config/host-config.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -12,7 +13,7 @@ import { answerDone, say } from "../voice.ts";
 import { found } from "./clusters.ts";
 import { changeFleet, clusterIn, type Fleet, keeperOf, secretsOf } from "./fleet-file.ts";
 import { configureHosts } from "./hosts.ts";
-import { type Inventory, order } from "./orders.ts";
+import { complaintsOf, type Inventory, order } from "./orders.ts";
 import { place, takenBy } from "./placement.ts";
 import { type Mapped, reconcile, whyNoRestore } from "./reconcile.ts";
 import { withRegister } from "./register.ts";
@@ -49,7 +50,16 @@ async function askHosts(fleet: Fleet, away: readonly string[]) {
 }
 
 export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<void> {
-  const away = await configureHosts(old);
+  const hindrances = await configureHosts(old);
+  const away = hindrances.map(({ id }) => id);
+  // Such a host is alive, and its node may be well. It must not be given up.
+  const complaints = complaintsOf(hindrances);
+  if (complaints.length > 0) {
+    throw cliErrors.error(
+      "refused",
+      `${complaints.join("; ")}. To restore without such a host, stop its service`,
+    );
+  }
   const statuses = (await takeSightings(clusterIn(old, keeperOf(old)))).flatMap(({ status }) => status ?? []);
   const refusal = whyNoRestore(statuses, old.nodes);
   if (refusal !== undefined) {
@@ -67,15 +77,22 @@ export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<v
   if (typeof keeper === "string") {
     throw cliErrors.error("refused", `${keeper}: first add hosts with "quorate fleet init", and start them`);
   }
+  const secrets = secretsOf(old, keeperCluster);
+  const source = { cluster: keeperCluster, repository: old.keeperRepository };
+  await order(old, keeper[0]?.host ?? "", "rehearse", { ...source, secrets }).catch((error: unknown) => {
+    throw cliErrors.error(
+      "refused",
+      `a trial restore of the fleet's own cluster failed, so nothing was changed. Fix the reason, then run the command again: ${messageOf(error)}`,
+    );
+  });
   for (const { id } of old.hosts.filter((host) => !away.includes(host.id))) {
     await order(old, id, "remove", { cluster: keeperCluster, keepsData: true });
   }
   const change = { keeper, keeperRepository: `${keeperCluster}-${randomBytes(4).toString("hex")}` };
   const fleet = { ...old, ...change };
-  const { cipherKey } = secretsOf(old, keeperCluster);
   await found(fleet, keeperOf(fleet), {
     settings: {},
-    origin: { kind: "backup", cluster: keeperCluster, repository: old.keeperRepository, cipherKey },
+    origin: { kind: "backup", ...source, cipherKey: secrets.cipherKey },
   });
   await withRegister(fleet, async (register) => {
     await register.createTables();
@@ -95,9 +112,10 @@ export async function restoreKeeper(old: Fleet, isConfirmed: boolean): Promise<v
       say(`${name} was a spare or unfinished, but may be in use by now: look into it, then keep or drop it`);
     }
   });
-  await configureHosts(
+  const untold = await configureHosts(
     await changeFleet(old, ({ draining }) => ({ ...change, draining: [...new Set([...draining, ...lost])] })),
   );
+  complaintsOf(untold).forEach(say);
   say("The fleet's own cluster is restored. fleet.json has changed: renew your safe copy.");
   for (const id of lost) {
     say(`Keep ${id} switched off, and run: quorate fleet remove ${id}`);
