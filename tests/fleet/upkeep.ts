@@ -1,5 +1,5 @@
 /** The second half of `npm run fleet:verbs`: what a fleet needs over the years. */
-import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import type { Described } from "@quorate/cli/fleet/databases.ts";
 import { certify, guardedGet, livePid, sendSignal, sleep, waitForExit } from "@quorate/common";
@@ -150,6 +150,10 @@ await t.test(
         Number(readFileSync(path.join(paths(host).gateway, "gateway.pid"), "utf8")),
       ]);
     const before = pids();
+    const [file, binDir] = [paths("h1").nodeConfig(nap.cluster), path.join(dir, "old-build")];
+    const config = JSON.parse(readFileSync(file, "utf8"));
+    symlinkSync(config.postgres.binDir, binDir);
+    writeFileSync(file, JSON.stringify({ ...config, postgres: { ...config.postgres, binDir } }));
     test.same(await underLoad(() => run("fleet upgrade")), { errors: [], missing: 0 });
     test.same(
       pids().filter((pid) => pid === undefined || before.includes(pid)),
@@ -160,6 +164,8 @@ await t.test(
       [],
     );
     test.same(await rows(nap), [7]);
+    const woken = await until("its node on h1", () => postmaster("h1", nap));
+    test.match(readFileSync(`/proc/${woken}/cmdline`, "utf8"), config.postgres.binDir, "the host's build");
   },
 );
 

@@ -37,6 +37,7 @@ import { gatewayMain } from "../cluster/programs.ts";
 import { digestOf } from "./digest.ts";
 import { takeKeys } from "./host-bucket.ts";
 import { type Host, inventoryOf, makeNode, rehearse, removeNode, servedOn, sleepOn } from "./host-nodes.ts";
+import { givePrograms } from "./host-programs.ts";
 import { editionOf, followsFrom, outOfDateAdvice } from "./lineage.ts";
 import { type Greeting, type Order, orders } from "./orders.ts";
 
@@ -212,6 +213,7 @@ for (const name of ["sidecars", "orchestrators"] as const) {
     log.warn({ leftover: pid }, `replacing the last agent's ${name}`),
   );
 }
+await givePrograms(host, log);
 keepHeapSmall();
 const server = await startGuardedHttp({
   host: own.address,
