@@ -67,7 +67,7 @@ t.test("wakes, and the files of a node", async (t) => {
   const cluster = await started(t, false);
   const wal = walOf(cluster, "n2");
   t.comment(`new: ${await wakes(cluster, 7)} ms`);
-  for (const terms of [3_600, 12_000, 36_000]) {
+  for (const terms of [3_600, 36_000, 100_000]) {
     await age(cluster, terms);
     const timesMs = await wakes(cluster, 7);
     const files = historiesIn(wal);

@@ -15,7 +15,7 @@ export function idleLimitMs(wish: SleepWish | undefined, configuredSeconds: numb
 }
 
 /** Postgres reads its whole history many times in a leader change (docs/evidence/suspend.md). */
-const manyTerms = 10_000;
+const manyTerms = 100_000;
 
 export function ageWarnings(term: number): string[] {
   return term < manyTerms
