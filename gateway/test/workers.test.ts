@@ -1,5 +1,5 @@
 /** Two workers on threads of their own: to clients and to the operator they are one gateway. */
-import { createLogger } from "@quorate/common";
+import { createLogger, poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { cancelRequest, startup } from "@quorate/wire/build.ts";
 import pg from "pg";
@@ -45,6 +45,42 @@ async function consoleRows(port: number, command: string): Promise<string[]> {
   client.close();
   return answer.filter((line) => !/^[TSZ] /.test(line));
 }
+
+t.test("a busy worker doesn't keep all of pool.total from another one", async (t) => {
+  const config = parseConfig({
+    listen: { port: 0 },
+    server: { host: "127.0.0.1", port: postgres.port },
+    authentication: { method: "trust" },
+    workers: 2,
+    pool: { size: 4, total: 1, waitMs: 15_000 },
+  });
+  const gateway = await startGateway({ config, log: createLogger({ name: "gateway", level: "warn" }) });
+  t.teardown(() => gateway.close());
+  const clients: Known[] = [];
+  const at = (worker: number) => clients.filter((each) => each.worker === worker).map(({ client }) => client);
+  while (at(0).length < 6 || at(1).length === 0) {
+    clients.push(await open(gateway.port));
+  }
+  const answers: string[] = [];
+  let isOver = false;
+  const load = at(0).map(async (client) => {
+    while (!isOver) {
+      answers.push(readable(await client.query("select 'busy', pg_sleep(0.02)")).join());
+    }
+  });
+  await poll(() => answers.length > 10, { what: "the load", timeoutMs: 60_000 });
+  const answer = await at(1)[0]?.query("select 'served'").then(readable, String);
+  isOver = true;
+  await Promise.all(load);
+  t.match(String(answer), /served/);
+  t.same(
+    answers.filter((each) => !each.includes("busy")),
+    [],
+  );
+  for (const { client } of clients) {
+    client.close();
+  }
+});
 
 for (const transport of ["native", "net"]) {
   t.test(`${transport}: two workers`, async (t) => {

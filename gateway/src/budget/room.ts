@@ -30,6 +30,8 @@ export class Room {
   readonly #refused = new Set<Pool>();
   /** Pools that give up the next connection that becomes free, until one of them has done so. */
   readonly #donors = new Set<Pool>();
+  /** `pool.total`, as of the last request. */
+  #total = Number.POSITIVE_INFINITY;
   #askedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(
@@ -49,7 +51,8 @@ export class Room {
     const mustYield =
       this.#donors.has(wanting) ||
       (wanting.servers.size > 0 && this.#options.limits.ownOpen(node) > 0 && this.#starvesAt(node));
-    const isTaken = !mustYield && this.#reserve(wanting, node, total);
+    this.#total = total;
+    const isTaken = !mustYield && this.#reserve(wanting, node, total - Number(this.#anotherStarves));
     if (isTaken) {
       this.#refused.delete(wanting);
     } else if (wanting.servers.size === 0) {
@@ -75,14 +78,21 @@ export class Room {
     others.sort((a, b) => b.servers.size - a.servers.size)[0]?.giveUp(1);
   }
 
+  /** Then the last place of `pool.total` is left to that worker. */
+  get #anotherStarves(): boolean {
+    const { counters } = this.#options;
+    return counters.own("starving") === 0 && counters.total("starving") > 0;
+  }
+
   #askAll(): void {
-    const { limits } = this.#options;
+    const { limits, counters } = this.#options;
     const node = [...this.#refused].find((pool) => pool.longestWaitMs(this.#nowMs()) > asksAllAfterMs)
       ?.endpoint?.node;
-    if (node === undefined) {
+    const isNodeFull = node !== undefined && limits.open(node) >= limits.limit(node);
+    counters.set("starving", Number(node !== undefined && !isNodeFull));
+    if (node === undefined && !(this.#anotherStarves && counters.total("servers") >= this.#total)) {
       return;
     }
-    const isNodeFull = limits.open(node) >= limits.limit(node);
     for (const pool of this.#pools.values()) {
       const at = pool.endpoint?.node;
       if (

@@ -4,16 +4,18 @@
  */
 
 /** A number: the clients for whom the override at this place of the configuration counts. */
-export type Counted = "clients" | "servers" | number;
+export type Counted = keyof typeof kinds | number;
 
-const kinds = { clients: 0, servers: 1 } as const;
+/** `starving`: 1 while a pool without any connection has long waited for a place in `pool.total`. */
+const kinds = { clients: 0, servers: 1, starving: 2 } as const;
+const firstQuota = Object.keys(kinds).length;
 /** As many as there may be overrides. */
 const quotas = 1_000;
-const slotsPerWorker = 2 + quotas;
+const slotsPerWorker = firstQuota + quotas;
 /** Of workers that want the last place at the same moment. */
 const mostTries = 100;
 
-const slotOf = (what: Counted): number => (typeof what === "number" ? 2 + what : kinds[what]);
+const slotOf = (what: Counted): number => (typeof what === "number" ? firstQuota + what : kinds[what]);
 
 export class Counters {
   readonly buffer: SharedArrayBuffer;
@@ -48,7 +50,7 @@ export class Counters {
   }
 
   clearQuotas(): void {
-    this.#slots.fill(0, this.#own + 2, this.#own + slotsPerWorker);
+    this.#slots.fill(0, this.#own + firstQuota, this.#own + slotsPerWorker);
   }
 
   /**
@@ -71,8 +73,6 @@ export class Counters {
 
   /** The worker has ended. */
   clear(): void {
-    this.set("clients", 0);
-    this.set("servers", 0);
-    this.clearQuotas();
+    this.#slots.fill(0, this.#own, this.#own + slotsPerWorker);
   }
 }
