@@ -1,10 +1,11 @@
 /** The last part of `npm run fleet:verbs`: the register, fleet.json and a host disagree. Each cluster has one node. */
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
 import { existsSync, globSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { makeNodeAt } from "@quorate/cli/fleet/clusters.ts";
 import { changeFleet, clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/cli/fleet/fleet-file.ts";
 import { configureHosts } from "@quorate/cli/fleet/hosts.ts";
-import { order } from "@quorate/cli/fleet/orders.ts";
+import { greet, order } from "@quorate/cli/fleet/orders.ts";
 import { archiveNow } from "@quorate/cli/restore.ts";
 import { livePid, sendSignal } from "@quorate/common";
 import { loadHostConfig } from "@quorate/config/host-config.ts";
@@ -157,6 +158,35 @@ await t.test("up does its work without a dead host", async (test) => {
   await test.rejects(run("fleet up"), /is up, with 1 host.*h5 doesn't answer/s);
   test.ok(performance.now() - startMs < 60_000);
   sendSignal(pid, "SIGCONT");
+});
+
+await t.test("an empty host that an old copy has made doesn't lock out the true fleet.json", async (test) => {
+  const [file, config] = [fleet.paths("h5").config, loadHostConfig(`${dir}/hosts/h5`)];
+  writeFileSync(file, JSON.stringify({ ...config, keeper: [{ host, slot: 9 }] }));
+  test.same(await configureHosts(await changeFleet(now(), () => ({}))), []);
+  test.same(loadHostConfig(`${dir}/hosts/h5`).keeper, config.keeper);
+});
+
+await t.test("a host whose disk hangs holds up no other, and gets no node", async (test) => {
+  const pid = livePid(fleet.paths("h5").pidFile("agent"));
+  const words = `-f -p ${pid} -o /dev/null -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter=300s`;
+  const strace = spawn("strace", words.split(" "));
+  test.teardown(() => void strace.kill("SIGKILL"));
+  await once(strace.stderr, "data");
+  test.match(await configureHosts(now()), [{ id: "h5", text: /disk hangs/ }]);
+  test.match((await run("fleet create wiki")).seats, [{ host }]);
+  await run("fleet drop wiki --yes");
+  strace.kill("SIGKILL");
+  await until("the write to end", async () => (await greet(now(), "h5")).cannotWrite === false);
+});
+
+await t.test("an upgrade fails if a node can't be given the host's PostgreSQL", async (test) => {
+  const file = paths.nodeConfig((await run("fleet create shop")).cluster);
+  const good = readFileSync(file);
+  writeFileSync(file, "damaged");
+  await test.rejects(run("fleet upgrade"), /h1 couldn't give its PostgreSQL to 1 node/);
+  writeFileSync(file, good);
+  await test.resolves(run("fleet upgrade"));
 });
 
 await t.test("a host that can't write holds up neither tend nor its drain", async (test) => {

@@ -117,13 +117,17 @@ const orchestrators = supervised(
 );
 const gateway = supervised("gateway", gatewayMain, "--config", prepareGateway(config), "--take-over");
 
+/** When the oldest write of host.json began that has failed or hangs. */
+let unwrittenSinceMs = Infinity;
+const writeMs = 5_000;
+
 async function configure({ config: next, earlier, cert, key }: Order<"configure">): Promise<void> {
   if (next.id !== own.id) {
     throw new Error(`this is the host ${own.id}, not ${next.id}`);
   }
   const before = loadHostConfig(dir);
   const hasMoved = !isDeepStrictEqual([next.hosts, next.keeper], [before.hosts, before.keeper]);
-  if (!followsFrom({ ...next, earlier }, editionOf(before))) {
+  if (!followsFrom({ ...next, earlier }, editionOf(before), servedOn(host).length === 0)) {
     throw new Error(outOfDateAdvice);
   }
   if (
@@ -142,7 +146,9 @@ async function configure({ config: next, earlier, cert, key }: Order<"configure"
     gateway.hangUp();
   }
   // Also if it is the same: so the commands learn of a full disk before they put nodes here.
+  unwrittenSinceMs = Math.min(unwrittenSinceMs, performance.now());
   await writeDurable(paths.config, JSON.stringify(next, undefined, 2));
+  unwrittenSinceMs = Infinity;
   if (hasMoved) {
     orchestrators.hangUp();
     prepareGateway(next);
@@ -169,6 +175,8 @@ function greeting(): Greeting {
     isReady: started.every(([child, pid]) => pid !== undefined && child.pid === pid),
     certificateEndsAtMs: new X509Certificate(readFileSync(paths.tls.cert)).validToDate.getTime(),
     edition: editionOf(loadHostConfig(dir)),
+    cannotWrite: performance.now() - unwrittenSinceMs > writeMs,
+    keptOld,
     served: servedOn(host),
   };
 }
@@ -213,7 +221,7 @@ for (const name of ["sidecars", "orchestrators"] as const) {
     log.warn({ leftover: pid }, `replacing the last agent's ${name}`),
   );
 }
-await givePrograms(host, log);
+const keptOld = await givePrograms(host, log);
 keepHeapSmall();
 const server = await startGuardedHttp({
   host: own.address,

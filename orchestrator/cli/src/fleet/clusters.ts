@@ -21,10 +21,14 @@ import { place, type Wish } from "./placement.ts";
 import type { Entry, Register } from "./register.ts";
 
 /** Says why, if such a host is alive. */
-async function hostsAway(fleet: Fleet, ids?: readonly string[]): Promise<string[]> {
-  const { hindrances } = await callHosts(fleet, ids);
+async function unfitHosts(fleet: Fleet, ids?: readonly string[]) {
+  const { greetings, hindrances } = await callHosts(fleet, ids);
+  const full = [...greetings].flatMap(([id, { cannotWrite }]) => (cannotWrite === true ? [id] : []));
   complaintsOf(hindrances).forEach(say);
-  return hindrances.map(({ id }) => id);
+  for (const id of full) {
+    say(`${id} gets no new nodes until "quorate fleet tend" has seen that it can write`);
+  }
+  return { away: hindrances.map(({ id }) => id), full };
 }
 
 async function inSession(
@@ -162,9 +166,14 @@ export async function makeCluster(
   for (const [name, value] of Object.entries(recipe.settings)) {
     await (await import("../machine/init.ts")).checkSetting(name, value, undefined);
   }
-  const away = await hostsAway(fleet);
+  const { away, full } = await unfitHosts(fleet);
   const source = original && (await originOf(fleet, original, recipe.at));
-  const wish = { nodes: recipe.nodes, first: source?.first, away, spin: randomInt(recipe.nodes) };
+  const wish = {
+    nodes: recipe.nodes,
+    first: source?.first,
+    away: [...away, ...full],
+    spin: randomInt(recipe.nodes),
+  };
   const cluster = `c${randomBytes(8).toString("hex")}`;
   await register.hold(cluster);
   const entry = await register.write<Entry>(async () => ({
@@ -199,7 +208,7 @@ export async function removeCluster(register: Register, { cluster }: Entry): Pro
   }
   await register.write(() => ({ ...entry, stage: "dropping" }));
   const hosts = entry.seats.map(({ host }) => host);
-  const away = await hostsAway(fleet, hosts);
+  const { away } = await unfitHosts(fleet, hosts);
   const removals = hosts
     .filter((host) => !away.includes(host))
     .map((host) => removeNodeAt(fleet, cluster, host));

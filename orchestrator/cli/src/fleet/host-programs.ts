@@ -6,8 +6,12 @@ import { hostPaths } from "@quorate/config/host-config.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { type Host, servedOn } from "./host-nodes.ts";
 
-/** Each node uses the host's PostgreSQL from its next start on, unless its data is of another major version. */
-export async function givePrograms(host: Host, log: Logger): Promise<void> {
+/**
+ * Each node uses the host's PostgreSQL from its next start on, unless its data is of another major version.
+ * Returns the clusters for which that failed.
+ */
+export async function givePrograms(host: Host, log: Logger): Promise<string[]> {
+  const failed: string[] = [];
   const { binDir } = host;
   const { node, nodeConfig } = hostPaths(host.dir);
   let version: string | undefined;
@@ -25,6 +29,8 @@ export async function givePrograms(host: Host, log: Logger): Promise<void> {
       }
     } catch (error) {
       log.error({ err: error, cluster }, "this node keeps its old PostgreSQL");
+      failed.push(cluster);
     }
   }
+  return failed;
 }

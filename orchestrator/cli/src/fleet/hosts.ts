@@ -6,6 +6,7 @@ import path from "node:path";
 import { fileURLToPath } from "node:url";
 import {
   certify,
+  codeOf,
   livePid,
   makeDirectoryDurable,
   messageOf,
@@ -326,8 +327,8 @@ const diskError = /\b(ENOSPC|EDQUOT|EFBIG|EROFS|EIO|EACCES|EPERM): [^,]*|Unknown
 export async function configureHosts(fleet: Fleet): Promise<Hindrance[]> {
   const { greetings, hindrances } = await callHosts(fleet);
   // Before any host is told: one that was away would accept an old copy.
-  for (const [id, { edition }] of greetings) {
-    if (edition !== undefined && !followsFrom(fleet, edition)) {
+  for (const [id, { edition, served }] of greetings) {
+    if (edition !== undefined && !followsFrom(fleet, edition, served.length === 0)) {
       throw cliErrors.error("refused", `${id}: ${outOfDateAdvice}`);
     }
   }
@@ -339,6 +340,11 @@ export async function configureHosts(fleet: Fleet): Promise<Hindrance[]> {
       cert: readFileSync(tls.cert, "utf8"),
       key: readFileSync(tls.key, "utf8"),
     }).catch((error: unknown) => {
+      if (codeOf(error) === "node_unreachable") {
+        const text = `${id} answered, but didn't store its configuration: check whether its disk hangs`;
+        hindrances.push({ id, kind: "no_greeting", text });
+        return;
+      }
       const [why] = diskError.exec(messageOf(error)) ?? [];
       if (why === undefined) {
         throw error;

@@ -27,8 +27,14 @@ export const nextVersion = (file: Lineage): Pick<Lineage, "version" | "earlier">
   earlier: { ...file.earlier, [file.version]: editionOf(file).digest },
 });
 
-/** A host may have a version from before the file kept digests. */
-export function followsFrom(file: Lineage, { version, digest }: Edition): boolean {
+/**
+ * A host may have a version from before the file kept digests.
+ * `isEmpty`: it has no nodes. An old copy may have made it, and that must not lock out the true file.
+ */
+export function followsFrom(file: Lineage, { version, digest }: Edition, isEmpty = false): boolean {
+  if (isEmpty && version < file.version) {
+    return true;
+  }
   return version <= file.version && (nextVersion(file).earlier[version] ?? digest) === digest;
 }
 

@@ -81,6 +81,10 @@ export type Greeting = {
   readonly certificateEndsAtMs: number;
   /** Of its host.json. An older agent doesn't say it. */
   readonly edition?: Edition;
+  /** As of the last `configure`. */
+  readonly cannotWrite?: boolean;
+  /** Clusters whose node here didn't get the host's PostgreSQL, because of an error. */
+  readonly keptOld?: readonly string[];
   readonly served: readonly string[];
 };
 

@@ -60,10 +60,16 @@ async function restartHost(fleet: Fleet, id: string, clusters: readonly Seated[]
     const now = await greet(fleet, id).catch(() => before);
     return now.run !== before.run && now.isReady && now;
   };
-  const { running } = await poll(isBack, {
+  const { running, keptOld = [] } = await poll(isBack, {
     ...limits,
     what: `the processes of ${id} to restart (see log/ there)`,
   });
+  if (keptOld.length > 0) {
+    throw cliErrors.error(
+      "refused",
+      `${id} couldn't give its PostgreSQL to ${counted(keptOld.length, "node")}: see log/agent.log there, then run the command again`,
+    );
+  }
   for (const each of served) {
     const isDone = async () =>
       (await answers(each)) || !(await greet(fleet, id)).served.includes(each.cluster);
