@@ -1,5 +1,6 @@
 /** The console's commands, in one worker, and the tables of SHOW. */
 
+import { runningRelease } from "@quorate/common";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
 import { pinReasons } from "../facts/statement-facts.ts";
@@ -36,7 +37,7 @@ const shows: Record<string, (worker: Worker) => Table> = {
   LEASES: showLeases,
   QUERIES: showQueries,
   BANS: showBans,
-  VERSION: () => show(["version"], [["Quorate gateway 0.1.0"]]),
+  VERSION: () => show(["version"], [[`Quorate gateway ${runningRelease}`]]),
   HELP: () =>
     show(
       ["command"],
