@@ -31,6 +31,10 @@ export const commonErrors = defineErrors({
     means: "The source of the PostgreSQL release was found neither on this system nor on the network.",
     todo: "Put the tarball that the message names into a folder, and set QUORATE_SOURCE_DIR to that folder.",
   },
+  no_room: {
+    means: "A second copy of the data would have filled a disk, so it was not made, or was stopped.",
+    todo: "Free some space, enlarge the disk, or choose another place as the message says.",
+  },
   no_such_os_user: {
     means: "Postgres must not run as root, and the unprivileged user that should run it doesn't exist.",
     todo: "Create the user (useradd --system postgres), name another, or start Quorate as an ordinary user.",

@@ -1,7 +1,7 @@
 /** What other packages may use of the shared library. */
 export { assert, assertNever } from "./assert.ts";
 export * from "./certificates.ts";
-export { diskRoom, fullDirectory } from "./disk-room.ts";
+export * from "./disk-room.ts";
 export * from "./durable-file.ts";
 export { commonErrors } from "./error-codes.ts";
 export * from "./errors.ts";

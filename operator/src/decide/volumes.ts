@@ -1,4 +1,5 @@
 /** How large a shard's volumes should be. */
+import { growBelowShare } from "@quorate/common";
 import type { Shard } from "../roster.ts";
 import { type Facts, factsOf, type NodeFacts } from "./facts.ts";
 
@@ -15,7 +16,7 @@ export const quantityOf = (bytes: number): string =>
   bytes % gibibyte === 0 ? `${bytes / gibibyte}Gi` : `${Math.ceil(bytes / mebibyte)}Mi`;
 
 export const isFilling = ({ disk }: NodeFacts): boolean =>
-  disk !== undefined && disk.freeBytes < 0.2 * disk.totalBytes;
+  disk !== undefined && disk.freeBytes < growBelowShare * disk.totalBytes;
 
 /** From the file system's size, not the claim's. So a slow resize isn't answered by another one. */
 function grown({ disk }: NodeFacts): number {
