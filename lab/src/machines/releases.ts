@@ -1,0 +1,96 @@
+/** Earlier releases, taken from git's history and built into the cache with their own dependencies, patches and SQL. */
+import { existsSync, mkdirSync, renameSync, rmSync } from "node:fs";
+import path from "node:path";
+import { messageOf, run } from "@quorate/common";
+import { Command } from "commander";
+import { cacheRoot, makeCacheDirectory, withLock } from "../../../scripts/lib/cache.ts";
+import { repoRoot } from "../../../scripts/lib/repo.ts";
+
+export type Release = {
+  readonly commit: string;
+  /** Its command line, below its root. */
+  readonly launcher: string;
+};
+
+export const firstRelease: Release = { commit: "ea0cdf8", launcher: "orchestrator/bin/quorate.js" };
+export const lastRelease: Release = { commit: "c1ecebb3", launcher: "orchestrator/cli/bin/quorate.js" };
+export const releases: readonly Release[] = [firstRelease, lastRelease];
+
+export type BuiltRelease = Release & {
+  /** Its files, with node_modules. */
+  readonly root: string;
+  /** The Node that it pins. */
+  readonly node: string;
+  /** Its PostgreSQL, with its extension. */
+  readonly bin: string;
+};
+
+const buildTimeoutMs = 3_600_000;
+
+/** A reason to skip a test, if this clone lacks the release's commit. */
+export async function whyNoRelease({ commit }: Release): Promise<string | undefined> {
+  return run("git", ["cat-file", "-e", `${commit}^{commit}`], { cwd: repoRoot }).then(
+    () => undefined,
+    () => `this clone's history lacks the release ${commit}: "git fetch --unshallow" gets it`,
+  );
+}
+
+/** The release's files and dependencies. They get their name only when they are complete. */
+export async function ensureSources({ commit }: Release): Promise<string> {
+  const root = path.join(makeCacheDirectory("releases"), commit);
+  await withLock(path.join(cacheRoot(), "locks", `release-${commit}`), async () => {
+    if (existsSync(root)) {
+      return;
+    }
+    const partial = `${root}.partial`;
+    rmSync(partial, { recursive: true, force: true });
+    mkdirSync(partial, { mode: 0o755 });
+    const archive = path.join(partial, "release.tar");
+    await run("git", ["archive", `--output=${archive}`, commit], {
+      cwd: repoRoot,
+      timeoutMs: buildTimeoutMs,
+    });
+    const there = { cwd: partial, timeoutMs: buildTimeoutMs };
+    await run("tar", ["--extract", "--no-same-permissions", `--file=${archive}`], there);
+    rmSync(archive);
+    await run("npm", ["ci", "--omit=dev", "--prefer-offline", "--no-audit", "--no-fund"], there);
+    const node = path.join(partial, "node_modules/node");
+    if (!existsSync(path.join(node, "bin/node"))) {
+      // npm may be set to run no install scripts.
+      await run(process.execPath, ["installArchSpecificPackage.js"], { ...there, cwd: node });
+    }
+    renameSync(partial, root);
+  });
+  return root;
+}
+
+/** The first call compiles PostgreSQL. So `npm test` calls it before any test starts. */
+export async function ensureRelease(release: Release): Promise<BuiltRelease> {
+  const root = await ensureSources(release);
+  const node = path.join(root, "node_modules/node/bin/node");
+  // A minor version may be newer than the release.
+  const major = /^\d+/.exec(process.env["QUORATE_POSTGRES_VERSION"] ?? "")?.[0];
+  const { stdout } = await run(node, ["scripts/build-postgres.ts"], {
+    cwd: root,
+    env: { QUORATE_POSTGRES_VERSION: release === firstRelease ? undefined : major },
+    timeoutMs: buildTimeoutMs,
+  });
+  return { ...release, root, node, bin: path.join(stdout.trim(), "bin") };
+}
+
+async function main(): Promise<void> {
+  const command = new Command("releases")
+    .description("build the last release from git's history into the cache, for the tests of upgrades")
+    .option("--all", "every earlier release")
+    .parse();
+  for (const release of command.opts()["all"] === true ? releases : [lastRelease]) {
+    console.log((await whyNoRelease(release)) ?? (await ensureRelease(release)).root);
+  }
+}
+
+if (import.meta.main) {
+  await main().catch((error: unknown) => {
+    console.error(`releases: ${messageOf(error)}`);
+    process.exitCode = 1;
+  });
+}
