@@ -10,6 +10,7 @@ import { readFileSync } from "node:fs";
 import { type FileHandle, mkdir, open, readFile, rename, unlink } from "node:fs/promises";
 import path from "node:path";
 import { codeOf } from "./errors.ts";
+import { decodeText } from "./json-file.ts";
 
 export type DurableOptions = {
   /** Permissions of the file, default 0600. */
@@ -111,10 +112,13 @@ export type CheckedRead =
 export async function readCheckedJson(file: string): Promise<CheckedRead> {
   let text: string;
   try {
-    text = await readFile(file, "utf8");
+    text = decodeText(await readFile(file), file);
   } catch (error) {
     if (codeOf(error) === "ENOENT") {
       return { kind: "absent" };
+    }
+    if (codeOf(error) === "file_malformed") {
+      return { kind: "damaged", reason: "the file is not JSON" };
     }
     throw error;
   }

@@ -23,6 +23,14 @@ export const commonErrors = defineErrors({
     means: "A file that Quorate wrote has a wrong checksum or a wrong format.",
     todo: "Restore or remove the file as its page in docs/ says. Don't edit it by hand.",
   },
+  file_malformed: {
+    means: "A file is not valid JSON, or is neither in UTF-8 nor in UTF-16.",
+    todo: "Correct it at the line and column that the message names.",
+  },
+  newer_format: {
+    means: "A newer release of Quorate wrote a file or table in a format that this release can't read.",
+    todo: "Use the newer release. Nothing was changed. Don't remove or edit the file (docs/formats.md).",
+  },
   no_pgbackrest: {
     means: "No pgBackRest that supports PostgreSQL 18 was found, neither on this system nor on the network.",
     todo: "Install one, or provide its packages as the message says.",

@@ -1,6 +1,6 @@
 /** What the configuration files have in common: the forms of names, ports and paths, how they are read, how they fail. */
 import { readFileSync } from "node:fs";
-import { messageOf, QuorateError } from "@quorate/common";
+import { codeOf, type Format, messageOf, parseStored, QuorateError, readJsonFile } from "@quorate/common";
 import { isNodeId } from "@quorate/consensus/types.ts";
 import { z } from "zod";
 import type { errorTable } from "./error-codes.ts";
@@ -42,20 +42,16 @@ export function isLoopback(host: string): boolean {
   return host === "localhost" || host === "::1" || /^127\.\d+\.\d+\.\d+$/.test(host);
 }
 
-export function parseConfigFile<T>(file: string, schema: z.ZodType<T>): T {
-  let text: string;
-  try {
-    text = readFileSync(file, "utf8");
-  } catch (error) {
-    throw new ConfigError(`can't read ${file}: ${(error as Error).message}`);
-  }
+/** Without a `format`, the schema alone decides about unknown keys. */
+export function parseConfigFile<T>(file: string, schema: z.ZodType<T>, format?: Format): T {
   let json: unknown;
   try {
-    json = JSON.parse(text);
+    json = readJsonFile(file);
   } catch (error) {
-    throw new ConfigError(`${file} is not valid JSON: ${(error as Error).message}`);
+    const isMalformed = codeOf(error) === "file_malformed";
+    throw new ConfigError(isMalformed ? messageOf(error) : `can't read ${file}: ${messageOf(error)}`);
   }
-  const result = schema.safeParse(json);
+  const result = format === undefined ? schema.safeParse(json) : parseStored(format, schema, json, file);
   if (result.success) {
     return result.data;
   }
