@@ -1,5 +1,5 @@
 /**
- * npm run bench:backup — what backups cost and how fast they are:
+ * npm run bench -- backup — what backups cost and how fast they are:
  *  - backup, and restore of the files, against plain pgbackrest with the same options, in turn, in the same run;
  *  - the leader's tps while a follower is backed up, in turn with its tps without;
  *  - the time until a node that lost its disk has caught up;

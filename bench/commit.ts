@@ -1,5 +1,5 @@
 /**
- * npm run bench:commit — commits per second and their latency, against stock synchronous replication (`ANY 1`, on and
+ * npm run bench -- commit — commits per second and their latency, against stock synchronous replication (`ANY 1`, on and
  * remote_apply) and against asynchronous replication: interleaved in random order, medians of the ratios of each round.
  */
 

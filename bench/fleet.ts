@@ -1,5 +1,5 @@
 /**
- * `npm run bench:fleet`: what a fleet costs one gateway, and what one tenant can do to another. PgBouncer is the peer.
+ * `npm run bench -- fleet`: what a fleet costs one gateway, and what one tenant can do to another. PgBouncer is the peer.
  * Real: the gateway's process, the map in PostgreSQL, clients with SCRAM, every connection to a sidecar (gRPC, mutual
  * TLS) or a server (TLS), and the quiet tenant's PostgreSQL. Played: what sidecars say, and the other tenants' servers.
  */
@@ -33,7 +33,7 @@ import type { Part } from "./fleet-player.ts";
 import { findPgbouncer, pgbouncerVersion } from "./gateway-pgbouncer.ts";
 import { spawnWithFiles } from "./gateway-targets.ts";
 
-const values = new Command("npm run bench:fleet --")
+const values = new Command("npm run bench -- fleet")
   .description("measures what a fleet costs one gateway, and what one tenant can do to another")
   .option("--registered <count>", "tenants in the map", "10000")
   .option("--active <count>", "tenants with a client", "1000")

@@ -1,5 +1,5 @@
 /**
- * npm run bench:materializer — an import beside pg_dump | pg_restore and beside a subscription, from one stock server into
+ * npm run bench -- materializer — an import beside pg_dump | pg_restore and beside a subscription, from one stock server into
  * one cluster. They run in turns; a figure is the median of its rounds.
  */
 import { spawn } from "node:child_process";

@@ -12,7 +12,7 @@ import { Command } from "commander";
 import { SignJWT } from "jose";
 import { cpuMicroseconds } from "./gateway-measure.ts";
 
-const { seconds, rounds } = new Command("npm run bench:rest --")
+const { seconds, rounds } = new Command("npm run bench -- rest")
   .description("measures REST beside node-postgres by hand")
   .option("--seconds <count>", "of each measurement", Number, 5)
   .option("--rounds <count>", "measurements of each kind", Number, 3)

@@ -1,5 +1,5 @@
 /**
- * npm run bench:shards — what shards cost. The sides of each ratio run in turns; a ratio is the median of its rounds,
+ * npm run bench -- shards — what shards cost. The sides of each ratio run in turns; a ratio is the median of its rounds,
  * with a 90 % interval. Processor time is the operating system's count. That of the load's clients is left out.
  */
 import { mkdtemp, rm, writeFile } from "node:fs/promises";

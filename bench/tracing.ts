@@ -11,7 +11,7 @@ import { freePort, poll, run } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { Command } from "commander";
 
-const { args } = new Command("npm run bench:tracing --")
+const { args } = new Command("npm run bench -- tracing")
   .description("processor time of a gateway, with and without traces")
   .argument("[main...]", "main.ts of other gateways to compare with")
   .parse();

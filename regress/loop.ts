@@ -1,4 +1,4 @@
-/** `npm run loop -- --rounds N --seed S …`: failover after failover, with everything compared after each. */
+/** `npm test -- --suite loop --rounds N --seed S …`: failover after failover, with everything compared after each. */
 
 import { messageOf } from "@quorate/common";
 import { parseFlush } from "@quorate/lab/servers/slow-flush.ts";

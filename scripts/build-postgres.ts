@@ -1,9 +1,9 @@
 /** Patched PostgreSQL with the extension: built once into the cache, found there in no time afterwards. */
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { messageOf } from "@quorate/common";
+import { commonErrors, messageOf } from "@quorate/common";
 import { Command, Option } from "commander";
-import { cacheRoot, makeCacheDirectory, withLock } from "./lib/cache.ts";
+import { cacheRoot, makeCacheDirectory, noBuildVariable, withLock } from "./lib/cache.ts";
 import { buildExtension, buildPostgres, isComplete, prefixFor, pruneBuilds } from "./lib/postgres/build.ts";
 import { chooseRelease } from "./lib/postgres/minors.ts";
 import { noChanges, planBuild, readChanges, type Variant } from "./lib/postgres/plan.ts";
@@ -67,6 +67,14 @@ export async function ensurePostgres(options: EnsureOptions = {}): Promise<Postg
     return build;
   }
 
+  if (!isComplete(directory) && process.env[noBuildVariable]) {
+    throw commonErrors.error(
+      "build_failed",
+      `PostgreSQL ${plan.key} is not in ${cacheRoot()}, and a test doesn't compile it (${noBuildVariable} is set). ` +
+        "Name it in the needs of the test's suite (scripts/lib/suites.ts), or run: " +
+        `npm run build:postgres -- --major ${pin.major} --variant ${variant} --flavour ${flavour}`,
+    );
+  }
   makeCacheDirectory("postgres");
   const progress = options.progress ?? terminalProgress(`PostgreSQL ${plan.release.version}`);
   await withLock(

@@ -1,4 +1,4 @@
-/** A real fleet of one host. `npm run fleet:verbs` has three, and all the other commands. */
+/** A real fleet of one host. `npm test -- --suite fleet-verbs` has three, and all the other commands. */
 
 import { once } from "node:events";
 import { readdirSync, readFileSync } from "node:fs";

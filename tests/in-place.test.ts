@@ -1,4 +1,4 @@
-/** The short form. `npm run in-place` has machines, refusals and backups; `npm run interrupted:in-place` has kills. */
+/** The short form. `npm test -- --suite in-place` has machines, refusals and backups; `npm test -- --suite in-place-interrupted` has kills. */
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";
 import { ask, inPlace, judge, killNodes, runCommand, startWriter } from "./lib/in-place.ts";

@@ -1,6 +1,6 @@
 /**
- * Planned changes that somebody interrupts, under load. `npm test` takes some of the steps, QUORATE_EVERY_STEP=1 (npm run
- * interrupted) all of them.
+ * Planned changes that somebody interrupts, under load. `npm test` takes some of the steps, the suite
+ * "interrupted" all of them.
  */
 
 import { done, type TestCluster } from "@quorate/lab/clusters/cluster.ts";

@@ -1,4 +1,4 @@
-/** From PostgreSQL 17 to 18 and back under load, with one node. `npm run upgrade:major` has three, and faults. */
+/** From PostgreSQL 17 to 18 and back under load, with one node. `npm test -- --suite major-faults` has three, and faults. */
 import { existsSync } from "node:fs";
 import { freePortRange } from "@quorate/common";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";

@@ -1,4 +1,4 @@
-/** The short form of `npm run fuzz:reads`, and controls for the judges of reads over shards. */
+/** The short form of `npm test -- --suite fuzz-reads`, and controls for the judges of reads over shards. */
 import { loadModule } from "libpg-query";
 import { test } from "tap";
 import { simple } from "./shards/lib/random-requests.ts";

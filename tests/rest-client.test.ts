@@ -1,4 +1,4 @@
-/** The short form of `npm run judge:rest`: Supabase's client through a real gateway. */
+/** The short form of `npm test -- --suite judge-rest`: Supabase's client through a real gateway. */
 import { readFileSync } from "node:fs";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { PostgrestClient } from "@supabase/postgrest-js";

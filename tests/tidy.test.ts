@@ -6,7 +6,7 @@ import path from "node:path";
 import { run } from "@quorate/common";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { allTestFiles, longForms, longTestFiles, shortTestFiles } from "../scripts/lib/test-files.ts";
+import { ciSuites, filesLike, filesOf, longSuites, programSuites } from "../scripts/lib/suites.ts";
 import { isSlow, patternsIn } from "./lib/slow-patterns.ts";
 
 const files = execFileSync("git", ["ls-files", "-z"], { cwd: repoRoot, encoding: "utf8" })
@@ -72,22 +72,58 @@ test("no test is switched off or runs alone", async (t) => {
   );
 });
 
-test("every test runs", async (t) => {
-  const tests = files.filter((file) => /\.test\.[cm]?[jt]sx?$/.test(file));
-  const scheduled = new Set(allTestFiles());
+test("every test file belongs to a suite", async (t) => {
+  const inCi = new Set(ciSuites.flatMap(filesOf));
+  const named = files.filter((file) => /\.test\.[cm]?[jt]sx?$/.test(file));
   const forgotten = "sim/src/forgotten.test.ts";
-  t.ok(tests.length > 0);
   t.same(
-    [...tests, forgotten].filter((file) => !scheduled.has(file)),
+    [...named, forgotten].filter((file) => !inCi.has(file)),
     [forgotten],
-    "all but the control",
+    "CI runs each *.test.ts but the control",
   );
-  t.match(read(".ci/run"), /^npm test -- --all /m, "CI runs the long forms, too");
-  t.same([...shortTestFiles(), ...longTestFiles()].sort(), [...scheduled].sort(), "each is short or long");
+  t.match(read(".ci/run"), /^npm test -- --all /m);
+
+  const inSuites = new Set([...inCi, ...longSuites.flatMap(filesOf)]);
+  const startsTests = (file: string) =>
+    /^import (?!type )[^;]*from "tap";/m.test(read(file)) && /^(await )?(t\.)?test\(/m.test(read(file));
+  const others = files.filter((file) => file.endsWith(".ts") && !named.includes(file) && startsTests(file));
+  t.ok(others.includes("tests/web/suite.ts"), "files with other names are found");
   t.same(
-    Object.keys(longForms).filter((file) => !shortTestFiles().includes(file)),
+    others.filter((file) => !inSuites.has(file)),
     [],
-    "npm test has a short form of each long one",
+  );
+  const patterns = [...ciSuites, ...longSuites].flatMap((suite) => [...suite.files, ...(suite.short ?? [])]);
+  const spelledOut = patterns.flatMap((pattern) => {
+    const [, before, names, after] = /^(.*)\{(.*)\}(.*)$/.exec(pattern) ?? [];
+    return names?.split(",").map((name) => `${before}${name}${after}`) ?? [pattern];
+  });
+  t.same(
+    spelledOut.filter((pattern) => pattern !== "**" && filesLike([pattern]).length === 0),
+    [],
+    "the table names no file that is gone",
+  );
+});
+
+test("the scripts, suites and benchmarks that pages and messages name exist", async (t) => {
+  const scripts = Object.keys(JSON.parse(read("package.json")).scripts);
+  const suites = [...ciSuites, ...longSuites, ...programSuites].map(({ name }) => name);
+  const texts = files.filter((file) => /\.(md|ts|js|yaml)$/.test(file) && file !== "CHANGELOG.md").map(read);
+  const named = (pattern: RegExp) => [
+    ...new Set(texts.flatMap((text) => [...text.matchAll(pattern)].map(([, name = ""]) => name))),
+  ];
+  t.same(
+    named(/npm run ([a-z][a-z0-9:-]*[a-z0-9])/g).filter((name) => !scripts.includes(name)),
+    [],
+  );
+  t.same(
+    named(/npm test -- --suite ([a-z][a-z-]+)(?![a-z,-])/g).filter((name) => !suites.includes(name)),
+    [],
+  );
+  t.same(
+    named(/npm run bench -- ([a-z][a-z-]+)/g).filter(
+      (name) => !read("bench/main.ts").includes(`["${name}",`),
+    ),
+    [],
   );
 });
 
@@ -211,6 +247,8 @@ test("each program explains itself", async (t) => {
   );
   const programs = new Set([
     ...fromScripts,
+    ...programSuites.map(({ program }) => program),
+    ...[...read("bench/main.ts").matchAll(/^ {2}\["([a-z-]+)",/gm)].map(([, name]) => `bench/${name}.ts`),
     ...files.filter((file) => /^scripts\/[^/]+\.(ts|js)$|\/bin\/[^/]+\.js$/.test(file)),
   ]);
   for (const program of programs) {

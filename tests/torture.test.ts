@@ -1,5 +1,5 @@
 /**
- * The short form of `npm run torture`: a few faults on real nodes in network namespaces, and a control run in which a
+ * The short form of `npm test -- --suite torture`: a few faults on real nodes in network namespaces, and a control run in which a
  * guard is gone, which the checkers must notice.
  */
 

@@ -1,4 +1,4 @@
-/** The page of what `npm start` makes. `npm run test:web` has all actions, lost quorums, shards and machines. */
+/** The page of what `npm start` makes. `npm test -- --suite web` has all actions, lost quorums, shards and machines. */
 import { existsSync } from "node:fs";
 import { paths } from "@quorate/cli/cluster/files.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";

@@ -1,4 +1,4 @@
-/** Corners of transactions on several shards. It is too slow for `npm test`; `npm run shards` runs it. */
+/** Corners of transactions on several shards. It is too slow for `npm test`; `npm test -- --suite shards` runs it. */
 import { once } from "node:events";
 import { poll } from "@quorate/common";
 import type pg from "pg";

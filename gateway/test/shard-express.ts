@@ -1,4 +1,4 @@
-/** Requests that come again take the express, and get the answers of one PostgreSQL. `npm run shards` runs it. */
+/** Requests that come again take the express, and get the answers of one PostgreSQL. `npm test -- --suite shards` runs it. */
 import { poll } from "@quorate/common";
 import { test } from "tap";
 import { Catalog } from "../src/shards/catalog.ts";

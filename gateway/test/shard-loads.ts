@@ -1,6 +1,6 @@
 /**
  * How applications fill a sharded database: computed keys, INSERT … SELECT, COPY without its serial columns, and
- * migrations. Each step must be answered as one PostgreSQL answers it. `npm run shards` runs this file.
+ * migrations. Each step must be answered as one PostgreSQL answers it. `npm test -- --suite shards` runs this file.
  */
 import { test } from "tap";
 import { RawClient, type Received, readable, wire } from "./lib/raw-client.ts";

@@ -1,4 +1,4 @@
-/** What an operator does with the gateway of a sharded database. `npm run shards` runs it. */
+/** What an operator does with the gateway of a sharded database. `npm test -- --suite shards` runs it. */
 import { freePort, poll } from "@quorate/common";
 import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import pg from "pg";

@@ -1,6 +1,6 @@
 /**
  * What only a sharded database has: refusals, aiming by hand, old maps, deadlocks, and losses during a commit. It is too
- * slow for `npm test`; `npm run shards` runs it.
+ * slow for `npm test`; `npm test -- --suite shards` runs it.
  */
 import { createLogger, poll } from "@quorate/common";
 import { txOpen } from "@quorate/wire/codec.ts";

@@ -1,4 +1,4 @@
-/** Settings that change how shards read and answer. It is too slow for `npm test`; `npm run shards` runs it. */
+/** Settings that change how shards read and answer. It is too slow for `npm test`; `npm test -- --suite shards` runs it. */
 import type pg from "pg";
 import { test } from "tap";
 import { Pools } from "../src/backend/pools.ts";

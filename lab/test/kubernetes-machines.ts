@@ -1,4 +1,4 @@
-/** `npm run lab:kubernetes:check`: the laboratory does what tests of the operator rely on. */
+/** `npm test -- --suite kubernetes-lab`: the laboratory does what tests of the operator rely on. */
 import { existsSync } from "node:fs";
 import { messageOf, poll, run } from "@quorate/common";
 import pg from "pg";

@@ -1,4 +1,4 @@
-/** Real orchestrators and maps of 30 hosts, with clusters in memory. `npm run sim:fleet` has 10,000 of them. */
+/** Real orchestrators and maps of 30 hosts, with clusters in memory. `npm test -- --suite fleet-sim` has 10,000 of them. */
 import { createLogger, poll } from "@quorate/common";
 import { FleetMap, type Tenant } from "@quorate/config/fleet-map.ts";
 import { coordinatorId, formatRuleset, nodeId, term } from "@quorate/consensus";

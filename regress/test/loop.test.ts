@@ -1,4 +1,4 @@
-/** The short form of `npm run loop`; with power cuts where the machine lets us. */
+/** The short form of `npm test -- --suite loop`; with power cuts where the machine lets us. */
 import { test } from "tap";
 import { runLoop } from "../lib/failover-loop.ts";
 

@@ -8,6 +8,9 @@ import { homedir } from "node:os";
 import path from "node:path";
 import { commonErrors, messageOf } from "@quorate/common";
 
+/** Set for tests. Compiling PostgreSQL takes longer than their deadline, so `npm test` does it before them. */
+export const noBuildVariable = "QUORATE_NO_BUILD";
+
 export function cacheRoot(): string {
   const chosen = process.env["QUORATE_CACHE_DIR"];
   if (chosen !== undefined && chosen !== "") {

@@ -7,28 +7,17 @@ import { spawn } from "node:child_process";
 import { appendFileSync, existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
-import { Command } from "commander";
 import { ensurePostgres } from "../build-postgres.ts";
+import { runInForeground } from "./foreground.ts";
+import { buildNeeds } from "./needs.ts";
 import { shareTemplates } from "./postgres/new-data.ts";
-import { chosenMajor, pinnedReleases, versionVariable } from "./postgres/release.ts";
 import { runSuite } from "./postgres/suites.ts";
 import { repoRoot } from "./repo.ts";
-import {
-  allTestFiles,
-  digestOf,
-  type FileResult,
-  filesForOtherMajors,
-  longTestFiles,
-  runTestFiles,
-  shortTestFiles,
-} from "./test-files.ts";
+import { digestOf, type FileResult, runTestFiles, type TestFile } from "./test-files.ts";
+import { type Check, checks, planTests } from "./test-plan.ts";
 import { add, judged, nothing, type Outcome, plainTotals, type Totals } from "./totals.ts";
 
-type Stage = {
-  readonly name: string;
-  readonly what: string;
-  readonly run: () => Promise<Totals>;
-};
+type Stage = { readonly what: string; readonly run: () => Promise<Totals> };
 
 /** Runs a program in the clone; shows and returns its output. */
 function execute(command: string, args: readonly string[]): Promise<Outcome> {
@@ -65,33 +54,20 @@ async function buildTapWithoutTypeScript(): Promise<number> {
   return outcome.code;
 }
 
-async function tap(files: readonly string[], otherMajor?: number): Promise<Totals> {
+async function tap(files: readonly TestFile[], form: "pooled" | "long"): Promise<Totals> {
   if ((await buildTapWithoutTypeScript()) !== 0) {
     return { passed: 0, failed: 1 };
   }
-  const log = path.join(
-    repoRoot,
-    `build/test-results${otherMajor === undefined ? "" : `-${otherMajor}`}.tap`,
-  );
+  const log = path.join(repoRoot, `build/test-results${form === "long" ? "-long" : ""}.tap`);
   mkdirSync(path.dirname(log), { recursive: true });
   writeFileSync(log, "");
   await shareTemplates();
   const ended = (result: FileResult) => {
-    console.log(digestOf(result));
+    console.log(digestOf(form === "long" ? { ...result, output: "" } : result));
     appendFileSync(log, `# ${result.file}\n${result.output}`);
   };
-  return runTestFiles(files, ended, {
-    env: otherMajor === undefined ? {} : { [versionVariable]: String(otherMajor) },
-  });
-}
-
-async function otherMajors(): Promise<Totals> {
-  let totals = nothing;
-  for (const { major } of pinnedReleases.filter((release) => release.major !== chosenMajor())) {
-    console.log(`PostgreSQL ${(await ensurePostgres({ major })).version}`);
-    totals = add(totals, await tap(filesForOtherMajors, major));
-  }
-  return totals;
+  const live = { jobs: 1, onOutput: (text: string) => process.stdout.write(text) };
+  return runTestFiles(files, ended, form === "long" ? live : {});
 }
 
 async function unitTestsInC(): Promise<Totals> {
@@ -108,57 +84,31 @@ async function coreSuite(): Promise<Totals> {
   return result.totals;
 }
 
-function stages(files: readonly string[]): Stage[] {
-  const list: Stage[] = [
-    { name: "types", what: "type check", run: () => check("tsc", ["-p", "tsconfig.json"]) },
-    {
-      name: "page",
-      what: "type check of the web page",
-      run: () => check("tsc", ["-p", "web/tsconfig.json"]),
-    },
-    {
-      name: "lint",
-      what: "lint and format",
-      run: () => check("biome", ["check", "--error-on-warnings", "."]),
-    },
-  ];
-  const makefile = path.join(repoRoot, "extension/Makefile");
-  if (existsSync(makefile) && /^unit\b.*:/m.test(readFileSync(makefile, "utf8"))) {
-    list.push({ name: "c", what: "unit tests in C", run: unitTestsInC });
-  }
-  list.push(
-    { name: "postgres", what: "PostgreSQL's own core regression tests", run: coreSuite },
-    { name: "tap", what: "unit, scenario and cluster tests", run: () => tap(files) },
-    { name: "majors", what: "a few of them on the other major versions", run: otherMajors },
-  );
-  return list;
-}
+const runners: Readonly<Record<Check, () => Promise<Totals>>> = {
+  types: () => check("tsc", ["-p", "tsconfig.json"]),
+  page: () => check("tsc", ["-p", "web/tsconfig.json"]),
+  lint: () => check("biome", ["check", "--error-on-warnings", "."]),
+  c: unitTestsInC,
+  postgres: coreSuite,
+};
 
 export async function runTests(argv: readonly string[]): Promise<number> {
-  const command = new Command("npm test --")
-    .description("run the tests, or only some stages, or only some test files")
-    .option("--all", "also the longest scenarios of whole clusters, as CI does")
-    .option("--long", "only those")
-    .option("--only <stages>", "comma-separated: types, lint, c, postgres, tap, majors")
-    .argument("[files...]", "test files for the stage tap")
-    .exitOverride()
-    .parse(argv, { from: "user" });
-  const options = command.opts<{ only?: string; all?: boolean; long?: boolean }>();
-  const { only } = options;
-  const named = options.long ? [...longTestFiles(), ...command.args] : command.args;
-  const usual = options.all ? allTestFiles() : shortTestFiles();
-  const all = stages(named.length > 0 ? named : usual);
-  const names = all.map(({ name }) => name);
-  const wanted = only?.split(",") ?? (named.length > 0 ? ["tap"] : names);
-  const unknown = wanted.filter((name) => !names.includes(name));
-  if (unknown.length > 0) {
-    throw new Error(`no stage ${unknown.join(", ")}; there are ${names.join(", ")}`);
+  const plan = planTests(argv);
+  if (plan.kind === "program") {
+    return runInForeground(plan.args);
+  }
+  const stages: Stage[] = plan.checks.map((name) => ({ what: checks[name], run: runners[name] }));
+  if (plan.files.length > 0) {
+    stages.push({ what: "unit, scenario and cluster tests", run: () => tap(plan.files, "pooled") });
+  }
+  if (plan.longFiles.length > 0) {
+    stages.push({ what: "long suites", run: () => tap(plan.longFiles, "long") });
   }
 
-  await ensurePostgres();
+  await buildNeeds(plan.needs);
   let totals = nothing;
   const summary: string[] = [];
-  for (const stage of all.filter(({ name }) => wanted.includes(name))) {
+  for (const stage of stages) {
     console.log(`\n=== ${stage.what}`);
     const startMs = performance.now();
     const result = await stage.run().catch((error: unknown): Totals => {
@@ -169,8 +119,8 @@ export async function runTests(argv: readonly string[]): Promise<number> {
     summary.push(`${stage.what}: ${result.passed} passed, ${result.failed} failed (${seconds} s)`);
     totals = add(totals, result);
   }
-  if (named.length === 0 && !options.all && wanted.includes("tap")) {
-    summary.push(`not run: ${longTestFiles().length} files of long scenarios (npm test -- --long)`);
+  if (plan.leftOut > 0) {
+    summary.push(`not run: ${plan.leftOut} more files (npm test -- --all)`);
   }
   console.log(`\n${summary.join("\n")}\n${totals.passed} passed, ${totals.failed} failed`);
   return totals.failed === 0 && totals.passed > 0 ? 0 : 1;

@@ -3,9 +3,19 @@
  * starts. These would no longer run as they do for users, and each start would cost 0.3 s more.
  */
 import { spawn } from "node:child_process";
-import { globSync } from "node:fs";
+import { noBuildVariable } from "./cache.ts";
 import { repoRoot } from "./repo.ts";
 import { add, judged, nodeTapTotals, nothing, type Outcome, type Totals } from "./totals.ts";
+
+export type TestFile = {
+  readonly file: string;
+  /** Default: the file. */
+  readonly title?: string;
+  readonly env?: NodeJS.ProcessEnv;
+  readonly timeoutMs?: number;
+  /** A command that starts Node. */
+  readonly under?: readonly string[];
+};
 
 export type FileResult = Outcome & {
   readonly file: string;
@@ -20,69 +30,15 @@ const defaultLimits: Limits = { jobs: 4, timeoutMs: 1_200_000 };
 /** After the timeout, tap has this long to say what hangs, and to stop what the test has started. */
 const graceMs = 30_000;
 
-const filesLike = (pattern: string): string[] => globSync(pattern, { cwd: repoRoot }).sort();
+type Options = Limits & { readonly onOutput?: (text: string) => void };
 
-/** What `npm run shards` runs, without the one that takes too long for CI. */
-const ofShards = ["tests/shards/*.ts", "gateway/test/shard-*.ts"]
-  .flatMap(filesLike)
-  .filter((file) => file !== "tests/shards/machines.ts");
-
-/** Whole clusters come first: they take longest, so no processor is idle in the end. */
-export function allTestFiles(): string[] {
-  return [...filesLike("tests/*.test.ts"), ...ofShards, ...filesLike("{*,orchestrator/cli}/test/*.test.ts")];
-}
-
-/**
- * The longest scenarios of whole clusters, by the file that is their short form. `npm test` runs only the short forms.
- * `npm test -- --all` and CI run both.
- */
-export const longForms: Readonly<Record<string, readonly string[]>> = {
-  "gateway/test/imports.test.ts": ["tests/import-gateway.test.ts"],
-  "gateway/test/tracing.test.ts": ["tests/tracing.test.ts"],
-  "gateway/test/rest.test.ts": ["tests/rest-cluster.test.ts"],
-  "gateway/test/shards.test.ts": ofShards,
-  "materializer/test/shard-mover.test.ts": [
-    "materializer/test/alter.test.ts",
-    "materializer/test/moving.test.ts",
-    "materializer/test/shard-mover-corners.test.ts",
-  ],
-  "materializer/test/materialize.test.ts": [
-    "materializer/test/materialize-shards.test.ts",
-    "materializer/test/materialize-wrong.test.ts",
-  ],
-  "materializer/test/import-workflow.test.ts": ["tests/import.test.ts"],
-  "tests/as-machines.test.ts": ["tests/machines.test.ts"],
-  "tests/backup.test.ts": [
-    "tests/backup-hosts.test.ts",
-    "tests/backup-s3.test.ts",
-    "tests/backup-takeover.test.ts",
-  ],
-  "tests/interrupted.test.ts": ["tests/operations.test.ts"],
-  "tests/lost-disk.test.ts": ["tests/away.test.ts", "tests/missing-volumes.test.ts"],
-};
-
-export const longTestFiles = (): string[] => Object.values(longForms).flat();
-
-export function shortTestFiles(): string[] {
-  const long = longTestFiles();
-  return allTestFiles().filter((file) => !long.includes(file));
-}
-
-/** What `npm test` repeats on the other major versions of PostgreSQL: a failover, and where the versions differ. */
-export const filesForOtherMajors: readonly string[] = [
-  "gateway/test/gathering.test.ts",
-  "materializer/test/materialize.test.ts",
-  "regress/test/failover.test.ts",
-  "regress/test/sql.test.ts",
-  "sharding/test/copy.test.ts",
-  "sharding/test/keys.test.ts",
-];
-
-function runFile(file: string, timeoutMs: number, env: NodeJS.ProcessEnv): Promise<FileResult> {
+function runFile(test: TestFile, options: Options): Promise<FileResult> {
   const startMs = performance.now();
-  const child = spawn(process.execPath, [file], {
+  const { file, title = file, timeoutMs = options.timeoutMs, under = [] } = test;
+  const [command = process.execPath, ...args] = [...under, process.execPath, file];
+  const child = spawn(command, args, {
     cwd: repoRoot,
-    env: { ...process.env, ...env, TAP_TIMEOUT: String(timeoutMs / 1000) },
+    env: { ...process.env, ...test.env, [noBuildVariable]: "1", TAP_TIMEOUT: String(timeoutMs / 1000) },
     stdio: ["ignore", "pipe", "pipe"],
     timeout: timeoutMs,
     killSignal: "SIGALRM",
@@ -91,6 +47,7 @@ function runFile(file: string, timeoutMs: number, env: NodeJS.ProcessEnv): Promi
   for (const stream of [child.stdout, child.stderr]) {
     stream.setEncoding("utf8").on("data", (text: string) => {
       output += text;
+      options.onOutput?.(text);
     });
   }
   const lastResort = setTimeout(() => {
@@ -110,27 +67,27 @@ function runFile(file: string, timeoutMs: number, env: NodeJS.ProcessEnv): Promi
       // A file whose tests all need root counts nothing for other users.
       const skipped = outcome.code === 0 && /^# \{ total: (\d+), (pass: 0, )?skip: \1 \}/m.test(output);
       const totals = skipped ? nothing : judged(outcome, nodeTapTotals(output));
-      resolve({ ...outcome, file, totals, durationMs });
+      resolve({ ...outcome, file: title, totals, durationMs });
     });
   });
 }
 
 export async function runTestFiles(
-  files: readonly string[],
+  files: readonly TestFile[],
   ended: (result: FileResult) => void,
-  options: Partial<Limits> & { readonly env?: NodeJS.ProcessEnv } = {},
+  options: Partial<Options> = {},
 ): Promise<Totals> {
-  const { jobs, timeoutMs, env = {} } = { ...defaultLimits, ...options };
+  const chosen = { ...defaultLimits, ...options };
   const waiting = files.values();
   let totals = nothing;
   const work = async (): Promise<void> => {
     for (const file of waiting) {
-      const result = await runFile(file, timeoutMs, env);
+      const result = await runFile(file, chosen);
       totals = add(totals, result.totals);
       ended(result);
     }
   };
-  await Promise.all(Array.from({ length: jobs }, work));
+  await Promise.all(Array.from({ length: chosen.jobs }, work));
   return totals;
 }
 

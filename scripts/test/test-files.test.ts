@@ -17,7 +17,7 @@ test("files that pass, fail, break off, or check nothing", async (t) => {
   const directory = t.testdir(sources);
   const said: Record<string, string> = {};
   const totals = await runTestFiles(
-    Object.keys(sources).map((name) => path.join(directory, name)),
+    Object.keys(sources).map((name) => ({ file: path.join(directory, name) })),
     (result) => {
       said[path.parse(result.file).name] = digestOf(result);
     },
@@ -36,7 +36,7 @@ test("files that pass, fail, break off, or check nothing", async (t) => {
 
 test("a file that never ends", async (t) => {
   const file = path.join(t.testdir({ "hangs.mjs": "setInterval(() => {}, 1000);" }), "hangs.mjs");
-  const totals = await runTestFiles([file], ({ output }) => t.match(output, /not done after 200 ms/), {
+  const totals = await runTestFiles([{ file }], ({ output }) => t.match(output, /not done after 200 ms/), {
     jobs: 1,
     timeoutMs: 200,
   });

@@ -1,4 +1,4 @@
-/** `npm run fleet:bucket`: a fleet of one host with its backups in S3 (s3rver, which checks only a key's id). */
+/** `npm test -- --suite fleet-bucket`: a fleet of one host with its backups in S3 (s3rver, which checks only a key's id). */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";

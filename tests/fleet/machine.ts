@@ -1,5 +1,5 @@
 /**
- * `npm run fleet:machine`, as root, in namespaces of its own: a host is installed as docs/fleet.md says, on XFS. A busy
+ * `npm test -- --suite fleet-machine`, as root, in namespaces of its own: a host is installed as docs/fleet.md says, on XFS. A busy
  * database of QUORATE_MEGABYTES is branched there.
  */
 
@@ -13,7 +13,7 @@ import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { main, query } from "./lib.ts";
 
 if (Object.keys(networkInterfaces()).length > 0) {
-  throw new Error('it needs a network of its own: use "npm run fleet:machine"');
+  throw new Error('it needs a network of its own: use "npm test -- --suite fleet-machine"');
 }
 const megabytes = Number(process.env["QUORATE_MEGABYTES"] ?? 1_000);
 await using ends = new AsyncDisposableStack();

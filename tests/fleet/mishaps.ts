@@ -1,4 +1,4 @@
-/** The last part of `npm run fleet:verbs`: the register, fleet.json and a host disagree. Each cluster has one node. */
+/** The last part of `npm test -- --suite fleet-verbs`: the register, fleet.json and a host disagree. Each cluster has one node. */
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, globSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";

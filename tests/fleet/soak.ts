@@ -1,5 +1,5 @@
 /**
- * `npm run fleet`: QUORATE_CLUSTERS real clusters of three nodes on this machine. QUORATE_VISITORS clients go from one
+ * `npm test -- --suite fleet-soak`: QUORATE_CLUSTERS real clusters of three nodes on this machine. QUORATE_VISITORS clients go from one
  * to another, so they are woken and suspended at random. Three rounds of QUORATE_SECONDS have ever worse kills.
  * QUORATE_SOAK_DIR keeps the fleet for the next run.
  */

@@ -1,4 +1,4 @@
-/** The second half of `npm run fleet:verbs`: what a fleet needs over the years. */
+/** The second half of `npm test -- --suite fleet-verbs`: what a fleet needs over the years. */
 import { readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import type { Described } from "@quorate/cli/fleet/databases.ts";

@@ -1,4 +1,4 @@
-/** `npm run fleet:verbs`: a real fleet, through its commands and its gateway. */
+/** `npm test -- --suite fleet-verbs`: a real fleet, through its commands and its gateway. */
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import type { Described } from "@quorate/cli/fleet/databases.ts";

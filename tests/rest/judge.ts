@@ -1,5 +1,5 @@
 /**
- * REST through a real gateway, judged by what others wrote: `npm run judge:rest`. Prints the tables of
+ * REST through a real gateway, judged by what others wrote: `npm test -- --suite judge-rest`. Prints the tables of
  * docs/evidence/rest.md, and fails if a test fails for a reason that known.ts doesn't give.
  */
 import { existsSync } from "node:fs";

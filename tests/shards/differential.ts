@@ -2,7 +2,7 @@
  * The same random requests go through the gateway to shards, and to one plain PostgreSQL. The answers, and the tables
  * afterwards, must be the same (S5). Refusals are counted and listed.
  * QUORATE_STATEMENTS: default 4,000. QUORATE_SHARDS: default 3. QUORATE_SEED: of the first 400 statements.
- * `npm run fuzz:shards` is for long runs.
+ * `npm test -- --suite fuzz-shards` is for long runs.
  */
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";

@@ -1,4 +1,4 @@
-/** Shards on machines, managed from afar: they join, grow, shrink, and are restored. `npm run shards:machines` runs it. */
+/** Shards on machines, managed from afar: they join, grow, shrink, and are restored. `npm test -- --suite shards-machines` runs it. */
 import { writeFileSync } from "node:fs";
 import path from "node:path";
 import { postgresPrograms } from "@quorate/cli/cluster/installation.ts";

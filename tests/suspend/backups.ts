@@ -1,4 +1,4 @@
-/** Part of npm run test:suspend. */
+/** Part of npm test -- --suite suspend. */
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   prepareBackupCluster,

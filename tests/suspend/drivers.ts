@@ -1,5 +1,5 @@
 /**
- * npm run test:suspend:drivers: each driver wakes a cluster, with a new connection and with an old one. It needs
+ * npm test -- --suite suspend-drivers: each driver wakes a cluster, with a new connection and with an old one. It needs
  * python3, go, mvn and their registries.
  *
  * A client reads numbers. It inserts each one, and prints it with the id of its connection. The id shows whether a

@@ -1,4 +1,4 @@
-/** npm run test:suspend: scale to zero under faults, and how long a wake takes. SEED and ROUNDS vary it. */
+/** npm test -- --suite suspend: scale to zero under faults, and how long a wake takes. SEED and ROUNDS vary it. */
 import { execFile } from "node:child_process";
 import { readFileSync, rmSync } from "node:fs";
 import path from "node:path";

@@ -1,4 +1,4 @@
-/** Part of npm run test:suspend: a suspended cluster and the other features. */
+/** Part of npm test -- --suite suspend: a suspended cluster and the other features. */
 import { execFileSync } from "node:child_process";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { paths } from "@quorate/cli/cluster/files.ts";

@@ -1,4 +1,4 @@
-/** Part of npm run test:suspend: a cluster that has woken thousands of times. Its history is forged. */
+/** Part of npm test -- --suite suspend: a cluster that has woken thousands of times. Its history is forged. */
 import { readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { historyFileName, timelineOf } from "@quorate/backup/wal-archive.ts";

@@ -1,4 +1,4 @@
-/** npm run test:web: every action through the page, and the page when things fail. It measures, so run it alone. */
+/** npm test -- --suite web: every action through the page, and the page when things fail. It measures, so run it alone. */
 import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync, renameSync } from "node:fs";
 import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";

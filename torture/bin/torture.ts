@@ -1,5 +1,5 @@
 /**
- * npm run torture: real clusters in network namespaces, random faults, checkers. Needs root.
+ * npm test -- --suite torture: real clusters in network namespaces, random faults, checkers. Needs root.
  */
 import { appendFileSync, readFileSync, writeFileSync } from "node:fs";
 import { loadavg } from "node:os";

@@ -39,3 +39,9 @@ export function buildNative(sources = ownSources): NativeBuild {
     return { reason: error instanceof Error ? (error.message.split("\n")[0] ?? "") : String(error) };
   }
 }
+
+if (import.meta.main) {
+  const build = buildNative();
+  process.stdout.write(`${"file" in build ? build.file : build.reason}\n`);
+  process.exitCode = "file" in build ? 0 : 1;
+}

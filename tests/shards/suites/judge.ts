@@ -1,4 +1,4 @@
-/** Suites that others wrote, on shards and on one PostgreSQL, statement by statement: `npm run judge:reads`. */
+/** Suites that others wrote, on shards and on one PostgreSQL, statement by statement: `npm test -- --suite judge-reads`. */
 import path from "node:path";
 import { parseArgs } from "node:util";
 import { loadModule } from "libpg-query";
@@ -17,7 +17,7 @@ const suites: Readonly<Record<string, Suite>> = {
   "regress-sharded": regressSharded,
 };
 
-const usage = `Usage: npm run judge:reads -- --suite NAME [options] [files…]
+const usage = `Usage: npm test -- --suite judge-reads --suite NAME [options] [files…]
 
   --suite NAME    ${Object.keys(suites).join(", ")}
   --sources DIR   has the checkouts citus and sqllogictest; default QUORATE_SUITES

@@ -1,0 +1,32 @@
+/** `npm run bench -- NAME [options]`: the table of benchmarks. */
+import path from "node:path";
+import { runInForeground } from "../scripts/lib/foreground.ts";
+
+/** By the name of the file in this directory. */
+const benchmarks = new Map([
+  ["backup", "backups and restores, beside plain pgBackRest"],
+  ["commit", "commits, beside stock synchronous replication"],
+  ["failover", "the write gap when the leader is killed"],
+  ["fleet", "one gateway with many tenants, beside PgBouncer"],
+  ["fleet-orchestrator", "one orchestrator with many clusters"],
+  ["gateway", "the gateway, beside PgBouncer and a direct connection"],
+  ["idle", "what an idle node costs"],
+  ["materializer", "an import, beside pg_dump and a subscription"],
+  ["rest", "REST, beside a server written for the purpose"],
+  ["shards", "what shards cost"],
+  ["tracing", "what traces cost"],
+]);
+
+const usage = `Usage: npm run bench -- NAME [options]    (NAME --help lists the options)
+
+${[...benchmarks].map(([name, what]) => `  ${name.padEnd(20)}${what}\n`).join("")}`;
+
+const [name = "", ...options] = process.argv.slice(2);
+if (benchmarks.has(name)) {
+  process.exitCode = await runInForeground([path.join(import.meta.dirname, `${name}.ts`), ...options]);
+} else if (name === "--help") {
+  process.stdout.write(usage);
+} else {
+  process.stderr.write(`${name === "" ? "" : `There is no benchmark "${name}".\n`}${usage}`);
+  process.exitCode = 2;
+}

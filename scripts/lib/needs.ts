@@ -1,0 +1,34 @@
+/** What tests need and must not build within their deadline. Each is quick if it is in the cache already. */
+import path from "node:path";
+import { run } from "@quorate/common";
+import { ensurePostgres } from "../build-postgres.ts";
+import { ensurePgbackrest } from "../pgbackrest.ts";
+import { chosenMajor, pinnedReleases } from "./postgres/release.ts";
+import { repoRoot } from "./repo.ts";
+
+export const otherMajors = (): number[] =>
+  pinnedReleases.map(({ major }) => major).filter((major) => major !== chosenMajor());
+
+/** For builders in packages that scripts/ doesn't import. */
+const runProgram = (file: string) =>
+  run(process.execPath, [path.join(repoRoot, file)], { timeoutMs: 3_600_000 });
+
+const builders = {
+  postgres: () => ensurePostgres(),
+  "other-majors": async () => {
+    for (const major of otherMajors()) {
+      await ensurePostgres({ major });
+    }
+  },
+  // One test wants ours, even if the system has a good one.
+  pgbackrest: () => ensurePgbackrest({ privateOnly: true }),
+  addon: () => runProgram("gateway/src/transport/native-build.ts"),
+} satisfies Record<string, () => Promise<unknown>>;
+
+export type Need = keyof typeof builders;
+
+export async function buildNeeds(needs: Iterable<Need>): Promise<void> {
+  for (const need of new Set(needs)) {
+    await builders[need]();
+  }
+}
