@@ -1,4 +1,5 @@
 /** cluster.json: what the command line and the coordinators read (docs/data-root.md). */
+import { formats } from "@quorate/common";
 import { z } from "zod";
 import {
   labelSchema,
@@ -67,5 +68,5 @@ export const clusterFileSchema = z.strictObject({
 export type ClusterFile = z.infer<typeof clusterFileSchema>;
 
 export function loadClusterFile(file: string): ClusterFile {
-  return parseConfigFile(file, clusterFileSchema);
+  return parseConfigFile(file, clusterFileSchema, formats.cluster);
 }

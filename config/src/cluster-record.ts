@@ -15,7 +15,7 @@ export const recordedNodeSchema = z.looseObject({
   zone: labelSchema,
   region: labelSchema,
   host: hostSchema,
-  ports: portsSchema.strip(),
+  ports: portsSchema.loose(),
   /** Which machine is this node. A replacement has the same id, but is another machine. */
   machine: z.string(),
   observer: z.literal(true).optional(),
@@ -24,11 +24,14 @@ export const recordedNodeSchema = z.looseObject({
 });
 
 /** Home comes first. `adding`: those among them that "quorate shard join" has not finished. */
-export const joinedShardsSchema = z.object({ names: z.array(labelSchema), adding: z.array(labelSchema) });
+export const joinedShardsSchema = z.looseObject({
+  names: z.array(labelSchema),
+  adding: z.array(labelSchema),
+});
 export type JoinedShards = z.infer<typeof joinedShardsSchema>;
 
 /** Logins of this name are valid only from this generation on (docs/web.md). */
-export const revocationSchema = z.object({ name: z.string(), generation: z.int().min(1) });
+export const revocationSchema = z.looseObject({ name: z.string(), generation: z.int().min(1) });
 export type Revocation = z.infer<typeof revocationSchema>;
 
 export const generationOf = (name: string, revoked: readonly Revocation[]): number =>
@@ -37,7 +40,7 @@ export const generationOf = (name: string, revoked: readonly Revocation[]): numb
 /** Checked where they are used, so that those of a newer release can be read. */
 export const restSettingsSchema = z.record(z.string(), z.unknown()).nullable();
 
-export const sleepWishSchema = z.object({
+export const sleepWishSchema = z.looseObject({
   /** The idle time before a suspension; 0: never. Absent: as in sidecar.json. */
   afterSeconds: z.int().min(0).optional(),
   /** From "cluster suspend" until "cluster resume". */
@@ -63,7 +66,7 @@ export const clusterRecordSchema = z.looseObject({
   sleep: sleepWishSchema.optional(),
   revokedLogins: z.array(revocationSchema).optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
-  rest: z.object({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
+  rest: z.looseObject({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
   /** The same for traces. */
   tracing: restSettingsSchema.optional(),
 });

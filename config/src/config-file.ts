@@ -22,6 +22,9 @@ export const portsSchema = z.strictObject({
   /** Its port for reads. */
   poolerRead: portSchema.optional(),
 });
+/** For a configuration file, which must not get the fields that a newer release has put elsewhere. */
+export const knownPorts = (ports: z.infer<typeof portsSchema>): z.infer<typeof portsSchema> =>
+  portsSchema.strip().parse(ports);
 export const pathSchema = z.string().min(1);
 export const sqlNameSchema = z
   .string()

@@ -1,7 +1,7 @@
 /** Follows a fleet's map, and keeps it in memory and in a file for the times when the fleet's own cluster is away. */
 import { readFile } from "node:fs/promises";
-import { codeOf, type Logger, writeDurable } from "@quorate/common";
-import { FleetMap, type MapChanges, mapChangesSchema } from "./fleet-map.ts";
+import { codeOf, decodeText, formats, type Logger, stamped, writeDurable } from "@quorate/common";
+import { FleetMap, type MapChanges, parseMapChanges } from "./fleet-map.ts";
 import { changesSinceSql } from "./fleet-tables.ts";
 
 export type MapFollowerOptions = {
@@ -42,9 +42,12 @@ export class MapFollower {
   async start(): Promise<void> {
     const { file, log } = this.#options;
     try {
-      this.#apply(mapChangesSchema.parse(JSON.parse(await readFile(file, "utf8"))));
+      this.#apply(parseMapChanges(decodeText(await readFile(file), file), file));
       this.#saved.stamp = this.map.position.stamp;
     } catch (error) {
+      if (codeOf(error) === "newer_format") {
+        throw error;
+      }
       if (codeOf(error) !== "ENOENT") {
         log.warn({ file, error }, "the copy of the fleet's map can't be used");
       }
@@ -74,7 +77,7 @@ export class MapFollower {
     const { ask, file, log } = this.#options;
     const { fleet, stamp } = this.map.position;
     try {
-      const changes = mapChangesSchema.parse(JSON.parse(await ask(changesSinceSql(stamp))));
+      const changes = parseMapChanges(await ask(changesSinceSql(stamp)), "the fleet's map");
       if (this.#state === "closed") {
         return false;
       }
@@ -116,7 +119,7 @@ export class MapFollower {
       return;
     }
     const done = this.#saved.done
-      .then(() => writeDurable(file, JSON.stringify(this.map.whole())))
+      .then(() => writeDurable(file, JSON.stringify(stamped(formats.fleetMap, this.map.whole()))))
       .catch((error: unknown) => {
         this.#saved.stamp = "";
         log.warn({ file, error }, "the copy of the fleet's map can't be written");

@@ -1,5 +1,7 @@
 /** A fleet's map: which clusters there are, where, and which names lead to them (docs/decisions/0028). No I/O. */
+
 import { createHmac } from "node:crypto";
+import { checkFormat, formats, parseJsonText } from "@quorate/common";
 import { z } from "zod";
 import { hostSchema, labelSchema, nodeIdSchema, portSchema } from "./config-file.ts";
 
@@ -63,6 +65,13 @@ export const mapChangesSchema = z.object({
   tenants: z.array(z.tuple([z.string(), z.unknown()])),
 });
 export type MapChanges = z.infer<typeof mapChangesSchema>;
+
+/** The text of map.json, or the answer of the fleet's own cluster. */
+export function parseMapChanges(text: string, where: string): MapChanges {
+  const json = parseJsonText(text, where);
+  checkFormat(formats.fleetMap, json, where);
+  return mapChangesSchema.parse(json);
+}
 
 export type Destination = { readonly tenant: Tenant; readonly database: string };
 

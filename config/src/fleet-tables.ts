@@ -1,12 +1,20 @@
 /** The map as tables, in the database `postgres` of the fleet's own cluster. */
+import { formats } from "@quorate/common";
 import { type Tenant, tenantSchema } from "./fleet-map.ts";
 
 /** A reader that has missed more gets the whole map. */
 const changesKept = 10_000;
 
-/** May run again. `reader`: the gateways' account, an SQL identifier. */
+/** The comment of the schema has the format of all its tables. Without one they have the first. */
+const formatSql = `COALESCE(substring(obj_description(to_regnamespace('fleet'), 'pg_namespace') FROM '^format (\\d+)$')::int, 1)`;
+
+/** One row for `checkFormat`. */
+export const fleetFormatSql = `SELECT ${formatSql} AS format`;
+
+/** May run again, after the format was checked. `reader`: the gateways' account, an SQL identifier. */
 export const fleetTablesSql = (reader = "quorate_gateway"): string => `
 CREATE SCHEMA IF NOT EXISTS fleet;
+COMMENT ON SCHEMA fleet IS 'format ${formats.fleetTables.version}';
 CREATE TABLE IF NOT EXISTS fleet.identity AS SELECT gen_random_uuid() AS id;
 CREATE TABLE IF NOT EXISTS fleet.tenants (
   name text GENERATED ALWAYS AS (entry->>'name') STORED PRIMARY KEY,
@@ -55,19 +63,27 @@ BEGIN
     SELECT json_agg(json_build_array(c.name, (SELECT entry FROM fleet.tenants t WHERE t.name = c.name))) INTO listed
     FROM (SELECT DISTINCT unnest(tenants) AS name FROM fleet.changes WHERE number > since) c;
   END IF;
-  RETURN json_build_object('fleet', (SELECT id FROM fleet.identity), 'whole', since IS NULL,
+  RETURN json_build_object('format', ${formats.fleetMap.version}, 'fleet', (SELECT id FROM fleet.identity), 'whole', since IS NULL,
     'stamp', (SELECT stamp FROM fleet.changes ORDER BY number DESC LIMIT 1), 'tenants', COALESCE(listed, '[]'));
 END $$;
 GRANT USAGE ON SCHEMA fleet TO ${reader};
 GRANT SELECT ON fleet.identity, fleet.tenants, fleet.changes TO ${reader};`;
 
+function checked(tenant: Tenant): Tenant {
+  tenantSchema.parse(tenant);
+  return tenant;
+}
+
 const literal = (text: string): string => `E'${text.replaceAll("\\", "\\\\").replaceAll("'", "''")}'`;
 
-/** Adds them, or changes those with the same id. Fails with 23505 if another tenant has one of the names. */
+/**
+ * Adds them, or changes those with the same id, which keep the fields of a newer release. Fails with 23505 if another
+ * tenant has one of the names.
+ */
 export function putTenantsSql(tenants: readonly Tenant[]): string {
-  const entries = literal(JSON.stringify(tenants.map((each) => tenantSchema.parse(each))));
+  const entries = literal(JSON.stringify(tenants.map(checked)));
   return `INSERT INTO fleet.tenants (entry) SELECT jsonb_array_elements(${entries})
-    ON CONFLICT (id) DO UPDATE SET entry = excluded.entry`;
+    ON CONFLICT (id) DO UPDATE SET entry = (tenants.entry - ARRAY[${Object.keys(tenantSchema.shape).map(literal)}]) || excluded.entry`;
 }
 
 export const removeTenantSql = (name: string): string =>

@@ -1,5 +1,7 @@
 /** host.json: what the shared processes of a fleet's machine read, and where its files are (docs/fleet.md). */
+
 import path from "node:path";
+import { formats, parseStored } from "@quorate/common";
 import { z } from "zod";
 import { hostSchema, labelSchema, nodeIdSchema, parseConfigFile, portSchema } from "./config-file.ts";
 
@@ -37,6 +39,21 @@ export const hostConfigSchema = z.strictObject({
 });
 
 export type HostConfig = z.infer<typeof hostConfigSchema>;
+
+/** In an order, which may have the fields of a newer release. */
+export const sentHostConfigSchema = z.unknown().transform((sent): HostConfig => {
+  const parsed = parseStored(formats.host, hostConfigSchema, sent, "the host's new configuration");
+  if (!parsed.success) {
+    throw parsed.error;
+  }
+  return parsed.data;
+});
+
+/** What host.json gets. Its fields that this release doesn't know stay. */
+export function nextHostConfig(before: HostConfig, next: HostConfig): HostConfig {
+  const unknown = Object.entries(before).filter(([key]) => !Object.hasOwn(hostConfigSchema.shape, key));
+  return { ...Object.fromEntries(unknown), ...next };
+}
 
 /** The name of the cluster that keeps the map. */
 export const keeperCluster = "fleet";
@@ -102,4 +119,4 @@ export function hostPaths(dir: string) {
 }
 
 export const loadHostConfig = (dir: string): HostConfig =>
-  parseConfigFile(hostPaths(dir).config, hostConfigSchema);
+  parseConfigFile(hostPaths(dir).config, hostConfigSchema, formats.host);

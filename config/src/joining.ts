@@ -5,7 +5,7 @@
 import { createHash, createHmac, randomBytes } from "node:crypto";
 import { z } from "zod";
 import { clusterRecordSchema, recordedNodeSchema } from "./cluster-record.ts";
-import { hostSchema, labelSchema, nodeIdSchema, portSchema } from "./config-file.ts";
+import { hostSchema, labelSchema, nodeIdSchema, portSchema, portsSchema } from "./config-file.ts";
 import { sharedSchema } from "./machine-files.ts";
 
 export const tokenLifeMs = 3_600_000;
@@ -49,7 +49,7 @@ export const joinRequestSchema = z.object({
   claim: z.string().min(shortestToken),
   wish: nodeWishSchema,
   host: hostSchema,
-  ports: recordedNodeSchema.shape.ports,
+  ports: portsSchema.strip(),
   /** The token stays valid, and the answer has no secrets. */
   dryRun: z.boolean(),
 });

@@ -1,6 +1,6 @@
 /** Where the shards are: `shards` of sidecar.json, or the file that its `shardsFile` names (docs/data-root.md). */
 import { statSync } from "node:fs";
-import { messageOf } from "@quorate/common";
+import { formats, messageOf } from "@quorate/common";
 import { z } from "zod";
 import { labelSchema, nodeIdSchema, parseConfigFile, portSchema } from "./config-file.ts";
 import { loadSidecarConfig, type SidecarConfig } from "./sidecar-config.ts";
@@ -45,7 +45,7 @@ export class ShardList {
         this.#places =
           this.#config.shardsFile === undefined
             ? (loadSidecarConfig(this.#file).shards ?? [])
-            : parseConfigFile(this.#file, shardListSchema);
+            : parseConfigFile(this.#file, shardListSchema, formats.shardList);
         this.#version = version;
       }
       return { places: this.#places };

@@ -1,7 +1,7 @@
 /** sidecar.json: what a sidecar reads (docs/data-root.md). */
 
 import { dirname, resolve } from "node:path";
-import { isHostName } from "@quorate/common";
+import { formats, isHostName } from "@quorate/common";
 import { z } from "zod";
 import { absoluteBackupConfig, backupConfigSchema } from "./backup-config.ts";
 import { settingsSchema } from "./cluster-record.ts";
@@ -130,7 +130,7 @@ const maxSocketPathBytes = 107;
 
 export function loadSidecarConfig(file: string): SidecarConfig {
   const base = dirname(resolve(file));
-  const config = parseConfigFile(file, sidecarConfigSchema);
+  const config = parseConfigFile(file, sidecarConfigSchema, formats.sidecarConfig);
   const at = (path: string): string => resolve(base, path);
   const absolute: SidecarConfig = {
     ...config,

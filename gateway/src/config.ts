@@ -1,6 +1,8 @@
 /** The gateway's configuration as it works with it: checked, with absolute paths and what follows from other values. */
+
 import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
+import { formats, parseStored } from "@quorate/common";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import type { z } from "zod";
 import { isIn, readAddress, readNetwork } from "./entry/address.ts";
@@ -20,7 +22,7 @@ export class ConfigError extends Error {}
 
 /** `base`: the directory that relative paths in it start from. */
 export function parseConfig(value: unknown, base = "."): Config {
-  const result = gatewayConfigSchema.safeParse(value);
+  const result = parseStored(formats.gatewayConfig, gatewayConfigSchema, value, "the configuration");
   if (!result.success) {
     const problems = result.error.issues.map(
       (issue) => `${issue.path.join(".") || "(top)"}: ${issue.message}`,

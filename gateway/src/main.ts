@@ -1,8 +1,8 @@
 /** `quorate-gateway --config gateway.json`, or `--server host:port` for a try. */
-import { readFileSync, watchFile } from "node:fs";
+import { watchFile } from "node:fs";
 import { flushCompileCache } from "node:module";
 import path from "node:path";
-import { createLogger, keepHeapSmall, type Logger, messageOf } from "@quorate/common";
+import { createLogger, formats, keepHeapSmall, type Logger, messageOf, readToEdit } from "@quorate/common";
 import { Command } from "commander";
 import { type Config, ConfigError, parseConfig } from "./config.ts";
 import { readFiles } from "./config-files.ts";
@@ -38,7 +38,7 @@ const given = program.opts<{
 
 function readConfigFile(file: string): Record<string, unknown> & { listen?: object } {
   try {
-    return JSON.parse(readFileSync(file, "utf8"));
+    return readToEdit(formats.gatewayConfig, file);
   } catch (error) {
     throw new ConfigError(`could not read ${file}: ${messageOf(error)}`);
   }

@@ -1,6 +1,6 @@
 /** Runs all unfinished workflows of a cluster, as long as there are any. */
 import { isDeepStrictEqual } from "node:util";
-import type { Logger } from "@quorate/common";
+import { checkFormat, formats, type Logger } from "@quorate/common";
 import type { Mover } from "./mover.ts";
 import { unfinishedWorkflows, type Workflow } from "./records.ts";
 import { type RunnerOptions, runWorkflow } from "./runner.ts";
@@ -36,6 +36,7 @@ export function runWorkflows({ records, moverOf, logger: parent, ...more }: Work
         const run: Run = { workflow };
         running.set(workflow.id, run);
         const mover = (): Mover => {
+          checkFormat(formats.workflow, run.workflow.wish, `the workflow ${workflow.name}`);
           run.made ??= moverOf(run.workflow, logger);
           return run.made;
         };

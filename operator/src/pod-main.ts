@@ -1,4 +1,5 @@
 /** `quorate pod`: writes a node's files from what the operator has given its pod, and becomes the node. */
+
 import { chmodSync, existsSync, readdirSync, readFileSync } from "node:fs";
 import { flushCompileCache } from "node:module";
 import path from "node:path";
@@ -12,11 +13,12 @@ import {
   writeNode,
 } from "@quorate/cli/machine/node-files.ts";
 import { runInForeground } from "@quorate/cli/machine/service.ts";
-import { diskRoom, messageOf, removeDurable, writeDurable } from "@quorate/common";
+import { diskRoom, formats, messageOf, readToEdit, removeDurable, writeDurable } from "@quorate/common";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import type { Welcome } from "@quorate/config/joining.ts";
 import { machineFiles, type Shared, secretFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { fullWords } from "./decide/sights.ts";
 import { backupKey, mounts, ports } from "./names.ts";
 import type { PodPlan } from "./objects/nodes.ts";
@@ -55,10 +57,7 @@ function welcomeOf(plan: PodPlan): Welcome {
   const cluster = plan.shard ?? plan.cluster;
   const keys = Object.keys(secretFiles).map((name) => [name, textOf(path.join(mounts.keys, name))]);
   const { backup, secrets } = backupOf(plan);
-  const shards = JSON.parse(readFileSync(shardsFile, "utf8")) as {
-    name: string;
-    sidecars: PodPlan["node"][];
-  }[];
+  const shards = readToEdit<{ name: string; sidecars: PodPlan["node"][] }[]>(formats.shardList, shardsFile);
   return {
     shared: {
       cluster,
@@ -111,7 +110,7 @@ async function makeNode(
 
 async function refresh(machine: Machine, welcome: Welcome, { shard }: PodPlan): Promise<void> {
   const { secrets } = welcome.shared;
-  const before = JSON.parse(readFileSync(configFile, "utf8"));
+  const before = readToEdit<SidecarConfigInput>(formats.sidecarConfig, configFile);
   const authority = textOf(own("authority"));
   if (before.node.id !== welcome.node.id || (secrets.authority ?? authority) !== authority) {
     throw new Error(

@@ -2,6 +2,7 @@
  * The audit trail: what was decided and done, by which program, why, and from which inputs. Pure, except for sending
  * the events.
  */
+import { formats, knowsFormat } from "@quorate/common";
 import type { NodeId, Observation } from "@quorate/consensus";
 import type { SidecarClient } from "@quorate/proto";
 
@@ -54,7 +55,8 @@ export function inputsOf(observation: Observation): NonNullable<AuditEvent["inpu
 export function parseEvent(line: string): AuditEvent | undefined {
   try {
     const event = JSON.parse(line) as AuditEvent;
-    return typeof event.id === "string" && typeof event.at === "string" ? event : undefined;
+    const isEvent = typeof event.id === "string" && typeof event.at === "string";
+    return isEvent && knowsFormat(formats.event, event) ? event : undefined;
   } catch {
     return undefined;
   }

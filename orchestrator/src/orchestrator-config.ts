@@ -1,7 +1,5 @@
-/** orchestrator.json: what one orchestrator needs to know. One node's address is enough; the others are found. */
-import { readFileSync } from "node:fs";
 import path from "node:path";
-import { messageOf } from "@quorate/common";
+import { formats, messageOf, parseStored, readJsonFile } from "@quorate/common";
 import { isLoopback, tlsSchema } from "@quorate/config/config-file.ts";
 import { defaultDetectorOptions } from "@quorate/consensus";
 import { z } from "zod";
@@ -44,11 +42,11 @@ export type OrchestratorConfigInput = z.input<typeof orchestratorConfigSchema>;
 export function loadOrchestratorConfig(file: string): OrchestratorConfig {
   let json: unknown;
   try {
-    json = JSON.parse(readFileSync(file, "utf8"));
+    json = readJsonFile(file);
   } catch (error) {
     throw orchestratorErrors.error("bad_option", `could not read ${file}: ${messageOf(error)}`);
   }
-  const result = orchestratorConfigSchema.safeParse(json);
+  const result = parseStored(formats.orchestratorConfig, orchestratorConfigSchema, json, file);
   if (result.success) {
     return checked(file, result.data);
   }

@@ -72,5 +72,5 @@ async function main(): Promise<void> {
 
 main().catch((error: unknown) => {
   console.error(messageOf(error));
-  process.exit(codeOf(error) === "bad_option" ? exitWrongConfig : 1);
+  process.exit(["bad_option", "newer_format"].includes(codeOf(error) ?? "") ? exitWrongConfig : 1);
 });

@@ -4,6 +4,9 @@
  * Dates and timestamps hash as the integers that they are stored as.
  */
 
+/** Of this hash. Rows lie where it has put them, so another hash needs another number (docs/formats.md). */
+export const keyHashFormat = 1;
+
 /** 0 ≤ hash < 2³². */
 export type KeyHash = number;
 

@@ -1,6 +1,6 @@
 /** Reads what `quorate.map()` returns. */
 import type { RawStmt, SelectStmt } from "libpg-query";
-import { keyTypes } from "./key-hash.ts";
+import { keyHashFormat, keyTypes } from "./key-hash.ts";
 import type { Group, Relation, Routine, ShardMap, ShardName, TableColumn } from "./map.ts";
 import { as } from "./planner/tree.ts";
 
@@ -142,6 +142,10 @@ function routineOf(fields: Fields, known: Known, before: Routine | undefined): R
 /** Throws a TypeError if it isn't a map. */
 export function mapFromJson(json: unknown, parse: Parser): LoadedMap {
   const fields = objectOf(json, "the map");
+  if ((fields["keyHash"] ?? 1) !== keyHashFormat) {
+    const message = `the shards' keys are hashed in format ${String(fields["keyHash"])}, but this release knows only ${keyHashFormat}: upgrade the gateway`;
+    throw Object.assign(new TypeError(message), { code: "newer_format" });
+  }
   const shards = objectsOf(fields, "shards").map((shard) => ({
     name: textOf(shard, "name"),
     identifier: textOf(shard, "identifier"),

@@ -4,8 +4,8 @@
  * node is on no list yet.
  */
 
-import { readFileSync } from "node:fs";
 import path from "node:path";
+import { formats, readToEdit } from "@quorate/common";
 import { defaultTlsPort } from "@quorate/config/backup-config.ts";
 import { backupClient } from "@quorate/config/machine-files.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
@@ -19,7 +19,7 @@ export type BackupHolder = {
 };
 
 function configOf(dir: string, id: string): SidecarConfigInput {
-  return JSON.parse(readFileSync(paths.sidecarConfig(dir, id), "utf8")) as SidecarConfigInput;
+  return readToEdit<SidecarConfigInput>(formats.sidecarConfig, paths.sidecarConfig(dir, id));
 }
 
 /** Nodes with backups in a cluster of more than one machine; on one machine everything is in reach anyway. */

@@ -14,7 +14,7 @@ import {
 } from "node:fs";
 import { isIP } from "node:net";
 import path from "node:path";
-import { run } from "@quorate/common";
+import { formats, readJsonFile, readToEdit, run } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { backupHolders, useBackupCertificates } from "./backup-certs.ts";
@@ -127,13 +127,13 @@ async function issue(authority: string, holder: Holder, days: number): Promise<v
 }
 
 function use(file: string, tls: object): void {
-  const config = JSON.parse(readFileSync(file, "utf8")) as object;
+  const config = readJsonFile<object>(file);
   writeJson(file, { ...config, tls });
 }
 
 /** A gateway shows it to sidecars and to its clients, unless an operator has given it another one for those. */
 function useForGateway(file: string, names: readonly string[]): void {
-  const config = JSON.parse(readFileSync(file, "utf8")) as { listen?: { host?: string } };
+  const config = readToEdit<{ listen?: { host?: string } }>(formats.gatewayConfig, file);
   const required = ![config.listen?.host ?? "127.0.0.1", ...names].every(isLoopback);
   const tls = { certFile: beside.cert, keyFile: beside.key, required };
   writeJson(file, { tls, ...config, sidecarTls: beside });

@@ -3,7 +3,7 @@
  * stops them all on SIGTERM, or when its lifeline (standard input) ends. If it is killed, its children continue, and
  * the next supervisor takes over. (A sidecar's death doesn't touch Postgres.)
  */
-import { existsSync, mkdirSync, readFileSync, statSync } from "node:fs";
+import { existsSync, mkdirSync, statSync } from "node:fs";
 import { connect } from "node:net";
 import { parseArgs } from "node:util";
 import {
@@ -14,6 +14,7 @@ import {
   type Logger,
   messageOf,
   poll,
+  readJsonFile,
   Supervised,
   sendSignal,
   takePidFile,
@@ -148,7 +149,7 @@ class Supervisor {
   #noteUpgrade(id: string): boolean {
     const before = this.#upgrades.get(id);
     try {
-      const { upgrade } = JSON.parse(readFileSync(paths.gatewayConfig(this.#cluster.dir, id), "utf8"));
+      const { upgrade } = readJsonFile<{ upgrade?: object }>(paths.gatewayConfig(this.#cluster.dir, id));
       this.#upgrades.set(id, JSON.stringify(upgrade));
     } catch {
       // The gateway says what is wrong with its file.

@@ -1,6 +1,6 @@
 /** quorate tracing on, off and show. The settings are kept where those of REST are. */
-import { readFileSync, statSync } from "node:fs";
-import { livePid, sendSignal } from "@quorate/common";
+import { statSync } from "node:fs";
+import { formats, livePid, readToEdit, sendSignal } from "@quorate/common";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { type OpenCluster, paths } from "./cluster/files.ts";
 import { findWhole, type Target } from "./cluster/target.ts";
@@ -44,7 +44,7 @@ async function exchange(cluster: OpenCluster, settings?: Settings | null): Promi
 
 function inFile(dir: string, id: string, settings?: Settings | null): Settings | null {
   const file = paths.gatewayConfig(dir, id);
-  const config = JSON.parse(readFileSync(file, "utf8"));
+  const config = readToEdit<{ tracing?: Settings }>(formats.gatewayConfig, file);
   if (settings === undefined) {
     return config.tracing ?? null;
   }

@@ -11,11 +11,13 @@ import { allBackups } from "@quorate/backup/repository-info.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
   diskRoom,
+  formats,
   installedRelease,
   operatorCredential,
   poll,
   postgresUser,
   readLog,
+  readToEdit,
   run,
   runningRelease,
   writeDurable,
@@ -221,7 +223,10 @@ function revokeLogins(keeper: RecordKeeper, revocation: RequestOf<"revokeLogins"
     const { name } = revocation;
     const before = record.revokedLogins ?? [];
     const generation = generationOf(name, [...before, revocation]);
-    const revokedLogins = [...before.filter((each) => each.name !== name), { name, generation }];
+    const revokedLogins = [
+      ...before.filter((each) => each.name !== name),
+      { ...before.find((each) => each.name === name), name, generation },
+    ];
     return { invitations, record: { ...record, revokedLogins } };
   });
 }
@@ -249,7 +254,7 @@ async function usePostgres(file: string, request: RequestOf<"usePostgres">): Pro
     throw bad("it lacks the extension");
   }
   if (!dryRun && binDir !== config.postgres.binDir) {
-    const written = JSON.parse(readFileSync(file, "utf8")) as { postgres: object };
+    const written = readToEdit<{ postgres: object }>(formats.sidecarConfig, file);
     const text = JSON.stringify({ ...written, postgres: { ...written.postgres, binDir } }, undefined, 2);
     await writeDurable(file, `${text}\n`, { mode: statSync(file).mode & 0o777 });
   }
@@ -358,7 +363,7 @@ function allHandlers(parts: OperationParts): OperationHandlers {
       keeper
         .change(({ record, invitations }) => {
           const sealed = secrets === undefined ? record.rest?.sealed : seal(config, secrets);
-          return { invitations, record: { ...record, rest: { settings, sealed } } };
+          return { invitations, record: { ...record, rest: { ...record.rest, settings, sealed } } };
         })
         .then(done),
 
@@ -383,10 +388,12 @@ function allHandlers(parts: OperationParts): OperationHandlers {
     putShards: ({ from, to }) =>
       keeper
         .change(({ record, invitations }) => {
-          if (!isDeepStrictEqual(record.shards, from)) {
+          if (
+            !isDeepStrictEqual([record.shards?.names, record.shards?.adding], [from?.names, from?.adding])
+          ) {
             throw refuse("somebody else has added or removed a shard meanwhile: try again");
           }
-          return { invitations, record: { ...record, shards: to } };
+          return { invitations, record: { ...record, shards: { ...record.shards, ...to } } };
         })
         .then(done),
     loginKey: async () => loginKey(config),

@@ -1,15 +1,17 @@
 /** The files of a major upgrade in place, and the exchange of the data directory after the decision. */
 import { existsSync, readdirSync, realpathSync } from "node:fs";
-import { chown, mkdir, readFile, readlink, rename, rm, stat } from "node:fs/promises";
+import { chown, mkdir, readlink, rename, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
 import {
   commandLine,
   dropSharedMemory,
+  formats,
   killTree,
   type PostgresOwner,
   poll,
   readCheckedJson,
+  readToEdit,
   removeDurable,
   syncDirectory,
   writeCheckedJson,
@@ -107,7 +109,7 @@ async function exchange(
     await rename(upgraded, data);
   }
   await syncDirectory(dir);
-  const written = JSON.parse(await readFile(file, "utf8")) as { postgres: object };
+  const written = readToEdit<{ postgres: object }>(formats.sidecarConfig, file);
   const text = JSON.stringify({ ...written, postgres: { ...written.postgres, binDir } }, undefined, 2);
   await writeDurable(file, `${text}\n`, { mode: (await stat(file)).mode & 0o777 });
   if (backup !== undefined) {

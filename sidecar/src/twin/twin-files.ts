@@ -1,10 +1,12 @@
 /** The files of a node's twin: how they are made, and how they become the node's own. Each step can be repeated. */
-import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
+import { existsSync, readdirSync, statSync } from "node:fs";
 import { rename, rm } from "node:fs/promises";
 import path from "node:path";
 import {
+  formats,
   makeDirectoryDurable,
   readCheckedJson,
+  readToEdit,
   syncDirectory,
   writeCheckedJson,
   writeDurable,
@@ -85,7 +87,7 @@ export async function finishMove(file: string, dir: string): Promise<void> {
     await syncDirectory(dir);
   }
   await moveAll(twinDir(dir), dir);
-  const written = JSON.parse(readFileSync(file, "utf8")) as SidecarConfigInput;
+  const written = readToEdit<SidecarConfigInput>(formats.sidecarConfig, file);
   const backup = written.backup && { ...written.backup, stanza: stanzaOf(written.cluster, plan) };
   const text = JSON.stringify(
     { ...written, backup, postgres: { ...written.postgres, binDir } },

@@ -1,7 +1,5 @@
-/** The backup section of a new cluster's sidecar.json: the local default, or what a file of the operator's says. */
-import { readFileSync } from "node:fs";
 import path from "node:path";
-import { messageOf } from "@quorate/common";
+import { messageOf, readJsonFile } from "@quorate/common";
 import { type BackupConfigInput, backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { localBackup } from "./files.ts";
@@ -16,7 +14,7 @@ export function backupSection(file: string | undefined, pgbackrest: string): Bac
     orchestratorErrors.error("bad_option", `--backup ${file}: ${what}; docs/backup.md describes the section`);
   let given: Partial<BackupConfigInput>;
   try {
-    given = JSON.parse(readFileSync(file, "utf8")) as Partial<BackupConfigInput>;
+    given = readJsonFile(file);
   } catch (error) {
     throw bad(messageOf(error));
   }

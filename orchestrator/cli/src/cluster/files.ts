@@ -12,7 +12,7 @@ import {
 } from "node:fs";
 import { homedir } from "node:os";
 import path from "node:path";
-import { findOsUser, type OsUser } from "@quorate/common";
+import { findOsUser, formats, type OsUser, readToEdit } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
@@ -214,7 +214,7 @@ export function updateBinDir(cluster: OpenCluster, binDir: string): OpenCluster 
   const file = { ...cluster.file, binDir };
   for (const node of file.nodes) {
     const name = paths.sidecarConfig(cluster.dir, node.id);
-    const old = JSON.parse(readFileSync(name, "utf8")) as { postgres: object };
+    const old = readToEdit<{ postgres: object }>(formats.sidecarConfig, name);
     writeJson(name, { ...old, postgres: { ...old.postgres, binDir } });
   }
   writeJson(paths.clusterFile(cluster.dir), file);
@@ -225,39 +225,23 @@ export function writeClusterFile(dir: string, file: ClusterFile): void {
   writeJson(paths.clusterFile(dir), file);
 }
 
-/** What may have been put there since it was made. */
-function operatorsOwn(
-  name: string,
-): Pick<OrchestratorConfigInput, "tls" | "insecure" | "web" | "silentMs" | "dampFree" | "mostStrainMs"> {
-  if (!existsSync(name)) {
-    return {};
-  }
-  const { tls, insecure, web, silentMs, dampFree, mostStrainMs } = JSON.parse(
-    readFileSync(name, "utf8"),
-  ) as OrchestratorConfigInput;
-  return {
-    ...(tls === undefined ? {} : { tls }),
-    ...(insecure === undefined ? {} : { insecure }),
-    ...(web === undefined ? {} : { web }),
-    ...(silentMs === undefined ? {} : { silentMs }),
-    ...(dampFree === undefined ? {} : { dampFree }),
-    ...(mostStrainMs === undefined ? {} : { mostStrainMs }),
-  };
-}
-
+/** What the operator has added to them stays. */
 export function writeOrchestratorConfigs(dir: string, file: ClusterFile): void {
-  for (const orchestrator of file.orchestrators) {
-    mkdirSync(path.join(paths.orchestrator(dir, orchestrator.id), "log"), { recursive: true, mode: 0o755 });
+  for (const { id, zone, host, httpPort } of file.orchestrators) {
+    mkdirSync(path.join(paths.orchestrator(dir, id), "log"), { recursive: true, mode: 0o755 });
+    const name = paths.orchestratorConfig(dir, id);
     const config: OrchestratorConfigInput = {
-      ...operatorsOwn(paths.orchestratorConfig(dir, orchestrator.id)),
+      ...(existsSync(name) ? readToEdit<object>(formats.orchestratorConfig, name) : { logLevel: "info" }),
       cluster: file.cluster,
-      ...orchestrator,
+      id,
+      zone,
+      host,
+      httpPort,
       ...(file.tokenFile === undefined ? {} : { tokenFile: `../../${file.tokenFile}` }),
       nodes: file.nodes.map((node) => `${node.host}:${node.ports.grpc}`),
       policies: [file.policy],
-      logLevel: "info",
     };
-    writeJson(paths.orchestratorConfig(dir, orchestrator.id), config);
+    writeJson(name, config);
   }
 }
 
@@ -288,7 +272,7 @@ export function tellGateways(dir: string, file: ClusterFile): void {
   for (const gateway of file.gateways) {
     const name = paths.gatewayConfig(dir, gateway.id);
     if (existsSync(name)) {
-      const before = JSON.parse(readFileSync(name, "utf8")) as object;
+      const before = readToEdit(formats.gatewayConfig, name);
       writeJson(name, { ...before, sidecars: sidecarsOf(file) });
     } else {
       writeGatewayConfig(dir, file, gateway);
@@ -339,7 +323,7 @@ function writeSecret(name: string): void {
 }
 
 export function writeJson(name: string, value: unknown): void {
-  writeFileSync(`${name}.new`, `${JSON.stringify(value, undefined, 2)}\n`);
+  writeFileSync(`${name}.new`, `${JSON.stringify(value, undefined, 2)}\n`, { flush: true });
   renameSync(`${name}.new`, name);
 }
 

@@ -1,7 +1,9 @@
 /** The files of a local cluster when nodes come and go, and the supervisor's attention. */
-import { existsSync, mkdirSync, readFileSync, rmSync } from "node:fs";
+
+import { existsSync, mkdirSync, rmSync } from "node:fs";
 import path from "node:path";
-import { sendSignal } from "@quorate/common";
+import { formats, readToEdit, sendSignal, stamped } from "@quorate/common";
+import { knownPorts } from "@quorate/config/config-file.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { isNodeId, nodeId } from "@quorate/consensus/types.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
@@ -102,11 +104,15 @@ export function addNodeFiles(cluster: OpenCluster, node: ClusterNode): OpenClust
   if (model === undefined) {
     throw cliErrors.error("no_cluster", "the cluster has no nodes");
   }
-  const text = readFileSync(paths.sidecarConfig(dir, model.id), "utf8");
-  const config = JSON.parse(text) as SidecarConfigInput;
+  const config = readToEdit<SidecarConfigInput>(formats.sidecarConfig, paths.sidecarConfig(dir, model.id));
   mkdirSync(path.join(paths.node(dir, node.id), "log"), { recursive: true, mode: 0o755 });
   const { id, zone, region, host, ports } = node;
-  writeJson(paths.sidecarConfig(dir, id), { ...config, node: { id, zone, region }, host, ports });
+  writeJson(paths.sidecarConfig(dir, id), {
+    ...config,
+    node: { id, zone, region },
+    host,
+    ports: knownPorts(ports),
+  });
   return rewrite(cluster, [...file.nodes, { ...node, adding: true }]);
 }
 
@@ -173,7 +179,7 @@ export function tellSupervisor(dir: string): void {
 export function unsetInFiles({ dir, file }: OpenCluster, names: readonly string[]): boolean {
   let found = false;
   for (const name of file.nodes.map(({ id }) => paths.sidecarConfig(dir, id)).filter(existsSync)) {
-    const config = JSON.parse(readFileSync(name, "utf8")) as SidecarConfigInput;
+    const config = readToEdit<SidecarConfigInput>(formats.sidecarConfig, name);
     const before = Object.entries(config.postgres.settings ?? {});
     const after = before.filter(([each]) => !names.includes(each));
     if (after.length < before.length) {
@@ -191,11 +197,11 @@ const replacementFile = (dir: string): string => path.join(dir, "replacing.json"
 
 export function readReplacement(dir: string): Replacement | undefined {
   const name = replacementFile(dir);
-  return existsSync(name) ? (JSON.parse(readFileSync(name, "utf8")) as Replacement) : undefined;
+  return existsSync(name) ? readToEdit<Replacement>(formats.replacement, name) : undefined;
 }
 
 export function writeReplacement(dir: string, replacement: Replacement): void {
-  writeJson(replacementFile(dir), replacement);
+  writeJson(replacementFile(dir), stamped(formats.replacement, replacement));
 }
 
 export function removeReplacement(dir: string): void {

@@ -2,7 +2,17 @@
 import { accessSync, constants, existsSync, mkdirSync } from "node:fs";
 import { homedir } from "node:os";
 import path from "node:path";
-import { codeOf, livePid, messageOf, readCheckedJson, readTlsFiles, type TlsFiles } from "@quorate/common";
+import {
+  checkFileFormat,
+  codeOf,
+  formats,
+  livePid,
+  messageOf,
+  readStored,
+  readTlsFiles,
+  stamped,
+  type TlsFiles,
+} from "@quorate/common";
 import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
@@ -38,16 +48,29 @@ export const configHome = (): string =>
   path.join(process.env["XDG_CONFIG_HOME"] || path.join(homedir(), ".config"), "quorate");
 const contextFile = (): string => path.join(configHome(), "context.json");
 
+/** One that can't be read is replaced, unless a newer release has written it. */
+function contextAsSaved(): object {
+  checkFileFormat(formats.context, contextFile());
+  try {
+    return parseConfigFile(contextFile(), contextSchema, formats.context);
+  } catch {
+    return {};
+  }
+}
+
 function saveContext(context: Context): void {
   mkdirSync(configHome(), { recursive: true, mode: 0o700 });
-  writeJson(contextFile(), context);
+  const kept = Object.entries(contextAsSaved()).filter(([key]) => !["sidecars", "cert", "dir"].includes(key));
+  writeJson(contextFile(), stamped(formats.context, { ...Object.fromEntries(kept), ...context }));
 }
 
 const isNode = (dir: string): boolean => existsSync(path.join(dir, machineFiles.config));
 
 /** A saved directory may have been removed. */
 function savedContext(): Context | undefined {
-  const saved = existsSync(contextFile()) ? parseConfigFile(contextFile(), contextSchema) : undefined;
+  const saved = existsSync(contextFile())
+    ? parseConfigFile(contextFile(), contextSchema, formats.context)
+    : undefined;
   return saved !== undefined && "dir" in saved && !existsSync(saved.dir) ? undefined : saved;
 }
 
@@ -112,8 +135,8 @@ async function sidecarsKnownIn(dir: string): Promise<string[]> {
       `you may not read the node in ${dir}: use sudo, or --at and --cert`,
     );
   }
-  const read = await readCheckedJson(record);
-  const nodes = read.kind === "ok" ? clusterRecordSchema.parse(read.value).nodes : [];
+  const read = await readStored(formats.record, clusterRecordSchema, record);
+  const nodes = read.kind === "ok" ? read.value.nodes : [];
   if (nodes.length === 0) {
     throw cliErrors.error("no_cluster", `the node in ${dir} knows no addresses of its cluster: use --at`);
   }

@@ -6,6 +6,7 @@ import { fileURLToPath } from "node:url";
 import { isDeepStrictEqual } from "node:util";
 import {
   createLogger,
+  formats,
   type HttpRoute,
   installedRelease,
   keepHeapSmall,
@@ -13,6 +14,7 @@ import {
   killLeftover,
   livePid,
   postgresUser,
+  readToEdit,
   run,
   runningRelease,
   Supervised,
@@ -27,6 +29,7 @@ import {
   hostPaths,
   hostPorts,
   loadHostConfig,
+  nextHostConfig,
   nodesAt,
 } from "@quorate/config/host-config.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -76,7 +79,7 @@ function prepareGateway({ hosts, keeper, domain }: HostConfig): string {
   const keepers = nodesAt(hosts, keeper).map((node) => ({ host: node.host, grpcPort: node.ports.grpc }));
   if (existsSync(file)) {
     try {
-      const written = JSON.parse(readFileSync(file, "utf8"));
+      const written = readToEdit<{ sidecars?: unknown }>(formats.gatewayConfig, file);
       if (!isDeepStrictEqual(written.sidecars, keepers)) {
         writeJson(file, { ...written, sidecars: keepers });
       }
@@ -147,7 +150,7 @@ async function configure({ config: next, earlier, cert, key }: Order<"configure"
   }
   // Also if it is the same: so the commands learn of a full disk before they put nodes here.
   unwrittenSinceMs = Math.min(unwrittenSinceMs, performance.now());
-  await writeDurable(paths.config, JSON.stringify(next, undefined, 2));
+  await writeDurable(paths.config, JSON.stringify(nextHostConfig(before, next), undefined, 2));
   unwrittenSinceMs = Infinity;
   if (hasMoved) {
     orchestrators.hangUp();

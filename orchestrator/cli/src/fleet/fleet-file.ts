@@ -3,7 +3,7 @@
 import { createHmac } from "node:crypto";
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { poll, type TlsFiles, takePidFile, writeDurable } from "@quorate/common";
+import { formats, poll, type TlsFiles, takePidFile, writeDurable } from "@quorate/common";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { tenantSecret } from "@quorate/config/fleet-map.ts";
 import { hostConfigSchema, keeperCluster, nodesAt, type Seat } from "@quorate/config/host-config.ts";
@@ -65,7 +65,7 @@ export function openFleet(options: FleetOption): Fleet {
       `there is no fleet in ${dir}: make one with "quorate fleet up", or name its directory with --dir or QUORATE_FLEET`,
     );
   }
-  return { ...parseConfigFile(fleetFile(dir), fleetSchema), dir };
+  return { ...parseConfigFile(fleetFile(dir), fleetSchema, formats.fleet), dir };
 }
 
 export const saveFleet = ({ dir, ...file }: Fleet): Promise<void> =>

@@ -1,7 +1,5 @@
-/** A package replaces PostgreSQL in its place. In a clone, each build has a directory of its own. */
-import { readFileSync } from "node:fs";
 import path from "node:path";
-import { type Logger, run, writeDurable } from "@quorate/common";
+import { formats, type Logger, readToEdit, run, writeDurable } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { type Host, servedOn } from "./host-nodes.ts";
@@ -17,7 +15,10 @@ export async function givePrograms(host: Host, log: Logger): Promise<string[]> {
   let version: string | undefined;
   for (const cluster of servedOn(host)) {
     try {
-      const written = JSON.parse(readFileSync(nodeConfig(cluster), "utf8"));
+      const written = readToEdit<{ postgres: { binDir: string } }>(
+        formats.sidecarConfig,
+        nodeConfig(cluster),
+      );
       if (written.postgres.binDir === binDir) {
         continue;
       }

@@ -9,7 +9,7 @@ import { text } from "node:stream/consumers";
 import { codeOf, messageOf, readTlsFiles } from "@quorate/common";
 import { settingsSchema } from "@quorate/config/cluster-record.ts";
 import { tenantNameSchema } from "@quorate/config/fleet-map.ts";
-import { hostConfigSchema, hostNamed, hostPaths, hostPorts } from "@quorate/config/host-config.ts";
+import { hostNamed, hostPaths, hostPorts, sentHostConfigSchema } from "@quorate/config/host-config.ts";
 import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
 import { type Fleet, hostDir, operatorTls, type Seated } from "./fleet-file.ts";
@@ -61,7 +61,7 @@ export const orders = {
   tended: z.object({}),
   restart: z.object({ dryRun: z.boolean() }),
   configure: z.object({
-    config: hostConfigSchema,
+    config: sentHostConfigSchema,
     earlier: earlierSchema,
     cert: z.string(),
     key: z.string(),

@@ -1,9 +1,14 @@
 /** The register of a fleet: each cluster's seats, and how far its making or dropping has come. It lies beside the map. */
 
 import { ownSession } from "@quorate/backup/local-sql.ts";
-import { messageOf, poll } from "@quorate/common";
+import { checkFormat, formats, messageOf, poll } from "@quorate/common";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
-import { fleetTablesSql, putTenantsSql, removeTenantSql } from "@quorate/config/fleet-tables.ts";
+import {
+  fleetFormatSql,
+  fleetTablesSql,
+  putTenantsSql,
+  removeTenantSql,
+} from "@quorate/config/fleet-tables.ts";
 import { nodesAt } from "@quorate/config/host-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import pg from "pg";
@@ -241,6 +246,7 @@ export async function withRegister<T>(fleet: Fleet, work: (register: Register) =
       })
       .connect();
     try {
+      checkFormat(formats.fleetTables, (await client.query(fleetFormatSql)).rows[0], "the schema fleet");
       return await work(new Register(fleet, client));
     } catch (error) {
       throw isLost

@@ -4,7 +4,7 @@
  */
 import { randomBytes } from "node:crypto";
 import { messageOf } from "@quorate/common";
-import { FleetMap, mapChangesSchema } from "@quorate/config/fleet-map.ts";
+import { FleetMap, parseMapChanges } from "@quorate/config/fleet-map.ts";
 import { hostNamed, keeperCluster, slotAt } from "@quorate/config/host-config.ts";
 import { cliErrors } from "../error-codes.ts";
 import { bad } from "../machine/places.ts";
@@ -29,7 +29,7 @@ async function askHosts(fleet: Fleet, away: readonly string[]) {
   const [newest] = all.flatMap(({ map }) => map ?? []).sort((a, b) => b.savedAtMs - a.savedAtMs);
   const map = new FleetMap();
   if (newest !== undefined) {
-    map.apply(mapChangesSchema.parse(JSON.parse(newest.text)));
+    map.apply(parseMapChanges(newest.text, "a host's map.json"));
   }
   const mapped = [...map.tenants.values()].map(
     ({ name, nodes, databases, limits = {} }): Mapped => ({

@@ -8,7 +8,16 @@ import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
-import { certify, messageOf, newAuthority, newKey, poll, run, writeCheckedJson } from "@quorate/common";
+import {
+  certify,
+  formats,
+  messageOf,
+  newAuthority,
+  newKey,
+  poll,
+  run,
+  writeCheckedJson,
+} from "@quorate/common";
 import { absoluteBackupConfig, backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { emptyRecord, recordedNodeSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
 import { labelSchema, parseConfigFile } from "@quorate/config/config-file.ts";
@@ -61,7 +70,7 @@ const peerTimeoutMs = 3_000;
 const newSecret = (): string => randomBytes(24).toString("base64url");
 
 const originOf = ({ fromBackup }: InitRequest): Shared | undefined =>
-  fromBackup === undefined ? undefined : parseConfigFile(fromBackup, sharedSchema);
+  fromBackup === undefined ? undefined : parseConfigFile(fromBackup, sharedSchema, formats.backupSecrets);
 
 const majorOf = (request: InitRequest): number | undefined =>
   request.shared.major ?? originOf(request)?.major;

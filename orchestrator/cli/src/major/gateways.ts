@@ -1,6 +1,7 @@
 /** Gateways change their cluster by a takeover. The old cluster serves before and after it, so clients move one by one. */
-import { readFileSync } from "node:fs";
+
 import { isDeepStrictEqual } from "node:util";
+import { formats, readToEdit } from "@quorate/common";
 import { manage } from "@quorate/proto/management.ts";
 import { type OpenCluster, paths, writeJson } from "../cluster/files.ts";
 import { tellSupervisor } from "../cluster/membership.ts";
@@ -16,7 +17,7 @@ const turnMs = 10_000;
 export function tellOwnGateways({ dir, file }: OpenCluster, upgrade: object | undefined): number {
   let changed = 0;
   for (const { id } of file.gateways) {
-    const before = JSON.parse(readFileSync(paths.gatewayConfig(dir, id), "utf8")) as { upgrade?: object };
+    const before = readToEdit<{ upgrade?: object }>(formats.gatewayConfig, paths.gatewayConfig(dir, id));
     if (!isDeepStrictEqual(before.upgrade, upgrade)) {
       writeJson(paths.gatewayConfig(dir, id), { ...before, upgrade });
       changed++;

@@ -1,7 +1,7 @@
 /** Where the settings of REST are kept: in a gateway's files, or in the record for the gateways of all nodes. */
 import { chownSync, existsSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { findOsUser, livePid, sendSignal } from "@quorate/common";
+import { findOsUser, formats, livePid, readToEdit, sendSignal } from "@quorate/common";
 import { type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
 import { type OpenCluster, paths } from "../cluster/files.ts";
 import { bad } from "../machine/places.ts";
@@ -32,11 +32,18 @@ export function replace(
   renameSync(`${file}.new`, file);
 }
 
+type GatewayFile = {
+  readonly rest?: Partial<typeof restFiles>;
+  readonly runAs?: string;
+  readonly listen?: { readonly host?: string; readonly port?: number };
+  readonly tls?: object;
+};
+
 export function inFile(file: string): Place {
   if (!existsSync(file)) {
     throw bad(`${file} does not exist: name the configuration of a gateway`);
   }
-  const config = JSON.parse(readFileSync(file, "utf8"));
+  const config = readToEdit<GatewayFile>(formats.gatewayConfig, file);
   const beside = (name: string) => path.resolve(path.dirname(file), name);
   const { passwordFile, jwtSecretFile } = { ...restFiles, ...config.rest };
   const read = (name: string) =>
@@ -54,7 +61,7 @@ export function inFile(file: string): Place {
       for (const [name, text] of [
         [passwordFile, secrets?.password],
         [jwtSecretFile, secrets?.jwtSecret],
-      ]) {
+      ] as const) {
         if (text !== undefined && text !== read(name)) {
           replace(beside(name), `${text}\n`, guarded);
         }

@@ -1,6 +1,8 @@
 /** The directory of a shard that is added to a running cluster. It is made like home's. */
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+
+import { existsSync, writeFileSync } from "node:fs";
 import path from "node:path";
+import { formats, readToEdit } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
@@ -61,7 +63,7 @@ async function planAdded(home: OpenCluster, name: string): Promise<ClusterFile> 
   }
 }
 
-const readConfig = (file: string): SidecarConfigInput => JSON.parse(readFileSync(file, "utf8"));
+const readConfig = (file: string): SidecarConfigInput => readToEdit(formats.sidecarConfig, file);
 
 export async function writeAdded(home: OpenCluster, name: string): Promise<void> {
   const dir = dirOf(home, name);

@@ -1,8 +1,8 @@
 /** The files of a local cluster with shards. Each shard has a cluster's directory; home's holds the others. */
-import { copyFileSync, mkdirSync, readdirSync, readFileSync } from "node:fs";
+import { copyFileSync, mkdirSync, readdirSync } from "node:fs";
 import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
-import { livePid, sendSignal } from "@quorate/common";
+import { livePid, readJsonFile, sendSignal } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
@@ -69,7 +69,7 @@ function copySecrets(from: string, to: string): void {
 }
 
 function putShards(file: string, shards: readonly object[]): void {
-  const before = JSON.parse(readFileSync(file, "utf8")) as { shards?: unknown };
+  const before = readJsonFile<{ shards?: unknown }>(file);
   if (!isDeepStrictEqual(before.shards, shards)) {
     writeJson(file, { ...before, shards });
   }
