@@ -2,28 +2,13 @@
  * Backups of one node: prepares pgBackRest, watches the archive while this node leads, makes backups, restore tests
  * and verifications when it is its turn, restores a new node from a backup, and reports all of it.
  *
- * One look at everything every `tickMs`; one piece of work at a time. What to do is decided in backup-schedule.ts,
- * backup-turn.ts and rest.ts.
+ * One look at everything every `tickMs`; backup-duties.ts begins what is due, and backup-runner.ts runs it.
  */
 
 import { copyCertificates, prepareBackup, serveRepository } from "@quorate/backup/backup-environment.ts";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
-import {
-  type BackupWork,
-  type Outcome,
-  runBackup,
-  runRestoreTest,
-  runVerify,
-} from "@quorate/backup/backup-work.ts";
-import { nameTimeline } from "@quorate/backup/local-sql.ts";
 import { BackupError, Pgbackrest } from "@quorate/backup/pgbackrest.ts";
-import {
-  type BackupPaths,
-  backupPaths,
-  type LocalPostgres,
-  type RemotePostgres,
-} from "@quorate/backup/pgbackrest-conf.ts";
-import { placeOf } from "@quorate/backup/place.ts";
+import { type BackupPaths, backupPaths, type LocalPostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import type { Logger, PostgresOwner } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
@@ -32,14 +17,13 @@ import type { NodeStatus } from "@quorate/proto";
 import { Ticker } from "../ticker.ts";
 import { Alarms } from "./alarms.ts";
 import { ArchiveKeeper } from "./archive-keeper.ts";
+import { BackupDuties } from "./backup-duties.ts";
 import { alarmEvent, type BackupEvent, type BackupHost, BackupTrail } from "./backup-events.ts";
-import { ageAlarm, type Due, dueBackup, isMadeGood, isTaskDue, nextRunMs } from "./backup-schedule.ts";
-import { backupTurn, FirstSeen, type Turn } from "./backup-turn.ts";
+import { BackupRunner } from "./backup-runner.ts";
 import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
 import { lacksUpgrade, RepositoryView } from "./repository-view.ts";
 import { Rest } from "./rest.ts";
-import { gapOfLeader, newestRun, seenNodes, streamsFrom, takesTurns } from "./seen-nodes.ts";
 import { TlsServer } from "./tls-server.ts";
 
 export type BackupServiceOptions = {
@@ -53,9 +37,6 @@ export type BackupServiceOptions = {
 };
 
 const tickMs = 2_000;
-const retryMs = 10_000;
-
-type Task = "restoreTest" | "verify";
 
 export class BackupService {
   readonly #options: BackupServiceOptions;
@@ -72,19 +53,10 @@ export class BackupService {
   readonly #server: TlsServer | null;
   readonly #rest = new Rest();
   readonly #shutdown = new AbortController();
-  readonly #startedAtMs: number;
+  readonly #runner: BackupRunner;
+  readonly #duties: BackupDuties;
   #host: BackupHost | null = null;
   #ticker: Ticker | undefined;
-  #seen: readonly NodeStatus[] = [];
-  readonly #firstSeen = new FirstSeen();
-  #notBeforeMs = 0;
-  #working: BackupReport["running"] = null;
-  #work: Promise<void> = Promise.resolve();
-  #lastRun: BackupReport["lastRun"] = null;
-  readonly #tasks: { restoreTest: BackupReport["restoreTest"]; verify: BackupReport["verify"] } = {
-    restoreTest: null,
-    verify: null,
-  };
 
   constructor(options: BackupServiceOptions) {
     this.#options = options;
@@ -102,7 +74,6 @@ export class BackupService {
     });
     this.#peers = options.peers ?? new Peers();
     this.#clock = options.clock ?? Date.now;
-    this.#startedAtMs = this.#clock();
     this.#repository = new RepositoryView({
       pgbackrest: this.#pgbackrest,
       stanza: this.#stanza,
@@ -131,6 +102,26 @@ export class BackupService {
       alarms: this.#alarms,
       logger,
       signal: this.#shutdown.signal,
+    });
+    const signal = this.#shutdown.signal;
+    const place = { config, stanza: this.#stanza, paths: this.#paths, nodePaths: paths, owner, signal };
+    this.#runner = new BackupRunner({
+      work: { ...place, pgbackrest: this.#pgbackrest },
+      logger,
+      clock: this.#clock,
+      changed: () => this.#host?.changed(),
+      ended: () => this.#repository.outdate(),
+      tell: (event) => this.#tell(event),
+    });
+    this.#duties = new BackupDuties({
+      config,
+      postgres: this.#local(),
+      peers: this.#peers,
+      repository: this.#repository,
+      archive: this.#archive,
+      alarms: this.#alarms,
+      runner: this.#runner,
+      startedAtMs: this.#clock(),
     });
     this.#server =
       config.backup.tls === undefined
@@ -173,17 +164,14 @@ export class BackupService {
     }
   }
 
-  /** Checks count from each sidecar's own start. So one may be due only here, where it can never get its turn. */
   get isBusy(): boolean {
-    const [nowMs, own] = [this.#clock(), this.#host?.status()];
-    const checks = own !== undefined && takesTurns(own, this.#seen, this.#exclusive);
-    return this.#working !== null || (checks ? this.#isDue(nowMs) : this.#due(nowMs) !== null);
+    return this.#runner.running !== null || this.#duties.keepsAwake(this.#host?.status(), this.#clock());
   }
 
   async end(): Promise<void> {
     this.#shutdown.abort();
     await this.#ticker?.stop();
-    await this.#work;
+    await this.#runner.end();
     this.#peers.close();
     await this.#server?.end();
   }
@@ -212,12 +200,10 @@ export class BackupService {
         conf: this.#paths.conf,
         backsUp: this.#holdsRepository,
       },
-      running: this.#working,
-      lastRun: this.#lastRun,
+      running: this.#runner.running,
+      ...this.#duties.report(),
       repository: this.#repository.report(),
       archive: this.#archive.report(),
-      restoreTest: this.#tasks.restoreTest,
-      verify: this.#tasks.verify,
       alarms: this.#alarms.list(),
     };
   }
@@ -238,12 +224,6 @@ export class BackupService {
     return remoteRepository(config.backup, config.host) === null;
   }
 
-  /** Whether it is within reach of one node only. */
-  get #exclusive(): boolean {
-    const { repository } = this.#backup;
-    return repository.type === "posix" && repository.host !== undefined;
-  }
-
   #local(): LocalPostgres {
     const { config, paths } = this.#options;
     return { dataDirectory: paths.data, socketDirectory: paths.run, port: config.ports.postgres };
@@ -257,7 +237,7 @@ export class BackupService {
       this.#archive.forget();
     }
     const nowMs = this.#clock();
-    const hasWork = this.#isDue(nowMs) || this.#archive.waits;
+    const hasWork = this.#duties.isDue(nowMs) || this.#archive.waits;
     if (!running || !this.#rest.wakes(status, this.report(), hasWork, nowMs)) {
       return;
     }
@@ -265,11 +245,11 @@ export class BackupService {
       if (leads) {
         await this.#archive.look(status, nowMs);
       }
-      this.#seen = await this.#peers.ask(status);
-      if (this.#repository.isOutdated(nowMs, this.#seen)) {
+      const seen = await this.#duties.askPeers(status);
+      if (this.#repository.isOutdated(nowMs, seen)) {
         await this.#repository.look();
       }
-      await this.#repository.mustBeThePlace(status.node, this.#seen);
+      await this.#repository.mustBeThePlace(status.node, seen);
       if (leads) {
         await this.#archive.tend(status, this.#repository.info, nowMs);
       } else if (this.#backup.tls !== undefined && this.#holdsRepository) {
@@ -285,9 +265,9 @@ export class BackupService {
     if (lacksUpgrade(this.#repository.info, this.#options.paths.data)) {
       return this.#repository.outdate();
     }
-    this.#judge(nowMs);
-    if (this.#working === null && nowMs >= this.#notBeforeMs) {
-      await this.#decide(status, nowMs);
+    this.#duties.judge(nowMs);
+    if (this.#runner.isFree(nowMs)) {
+      await this.#duties.decide(status, nowMs);
     }
   }
 
@@ -315,186 +295,9 @@ export class BackupService {
     }
   }
 
-  /** How old the newest backup is; and what others have done since this node failed at it. */
-  #judge(nowMs: number): void {
-    const newest = this.#repository.backups.at(-1);
-    this.#alarms.set("age", ageAlarm(this.#backup.schedule, this.#repository.backups, nowMs));
-    if (newest !== undefined && isMadeGood(this.#lastRun, newest)) {
-      this.#alarms.clear("backup");
-    }
-    for (const task of ["restoreTest", "verify"] as const) {
-      if (this.#alarms.has(task) && this.#lastOf(task)?.ok === true) {
-        this.#alarms.clear(task);
-      }
-    }
-  }
-
   #tell(event: BackupEvent): void {
     if (this.#host !== null) {
       void this.#trail.tell(this.#host, event);
     }
-  }
-
-  // ---- decisions
-
-  #due(nowMs: number): Due | null {
-    const gap = this.#archive.gap ?? gapOfLeader(this.#seen);
-    return dueBackup({ schedule: this.#backup.schedule, backups: this.#repository.backups, nowMs, gap });
-  }
-
-  #isDue(nowMs: number): boolean {
-    const isDue = (task: Task) => isTaskDue(this.#backup[task], this.#lastMs(task), this.#startedAtMs, nowMs);
-    return this.#due(nowMs) !== null || isDue("restoreTest") || isDue("verify");
-  }
-
-  #lastMs(task: Task): number | null {
-    const at = this.#lastOf(task)?.at;
-    return at === undefined ? null : Date.parse(at);
-  }
-
-  async #decide(status: NodeStatus, nowMs: number): Promise<void> {
-    let due = this.#due(nowMs);
-    let turn = this.#turn(status, due, nowMs);
-    if (turn.kind === "run") {
-      // The last look at the repository may be half a minute old. Another node may have made the backup since.
-      this.#seen = await this.#peers.ask(status);
-      await this.#repository.look();
-      due = this.#due(nowMs);
-      turn = this.#turn(status, due, nowMs);
-    }
-    if (due !== null && status.state === "leader") {
-      await nameTimeline(this.#local(), status.term);
-    }
-    if (due !== null && turn.kind === "run") {
-      this.#beginBackup(due, turn.leader, status);
-    } else if (due === null && this.#repository.backups.length > 0) {
-      this.#decideTasks(status, nowMs);
-    }
-  }
-
-  #beginBackup(due: Due, leader: string, status: NodeStatus): void {
-    const other = leader === status.node ? this.#helper(status) : this.#placeOf(leader);
-    if (other === null) {
-      return;
-    }
-    const run = (work: BackupWork) => runBackup(work, due, other);
-    this.#begin(`${due.type} backup`, "backup", due.reason, run, ({ run: last, problem }) => {
-      this.#lastRun = { ...last, problem };
-      this.#alarms.set("backup", problem);
-    });
-  }
-
-  #lastOf(task: Task): BackupReport[Task] {
-    return newestRun(task, this.#tasks[task], this.#seen);
-  }
-
-  #decideTasks(status: NodeStatus, nowMs: number): void {
-    for (const [task, cron, what, row, code] of [
-      ["restoreTest", this.#backup.restoreTest, "restore test", "restore_test", "restore_test_failed"],
-      ["verify", this.#backup.verify, "verification", "verify", "verify_failed"],
-    ] as const) {
-      const last = this.#lastMs(task);
-      if (cron === null || !isTaskDue(cron, last, this.#startedAtMs, nowMs)) {
-        continue;
-      }
-      const sinceMs = nextRunMs(cron, last ?? this.#startedAtMs) ?? nowMs;
-      const turn = this.#turn(status, { type: "incr", sinceMs, reason: what }, nowMs, task);
-      if (turn.kind !== "run") {
-        continue;
-      }
-      const run = task === "verify" ? runVerify : runRestoreTest;
-      this.#begin(what, row, `scheduled (${cron})`, run, (outcome) => {
-        this.#tasks[task] = outcome.run;
-        this.#alarms.set(task, outcome.problem === null ? null : { ...outcome.problem, code });
-      });
-      return;
-    }
-  }
-
-  #turn(status: NodeStatus, due: Due | null, nowMs: number, kind: Task | "backup" = "backup"): Turn {
-    return backupTurn({
-      self: status.node,
-      nodes: seenNodes(status, this.#seen, this.#exclusive),
-      due,
-      dueSeenAtMs: this.#firstSeen.atMs(kind, due, nowMs),
-      nowMs,
-      takeoverMs: this.#backup.takeoverSeconds * 1000,
-    });
-  }
-
-  #placeOf(node: string): RemotePostgres | null {
-    const status = this.#seen.find((each) => each.node === node);
-    if (status === undefined) {
-      return null;
-    }
-    return placeOf(status, { host: this.#options.config.host, tls: this.#backup.tls !== undefined });
-  }
-
-  /** A leader that alone can make backups copies the files of a follower, if it reaches one. */
-  #helper(own: NodeStatus): RemotePostgres | "self" {
-    if (!this.#exclusive) {
-      return "self";
-    }
-    for (const status of this.#seen) {
-      const place = streamsFrom(status, own) ? this.#placeOf(status.node) : null;
-      if (place !== null) {
-        return place;
-      }
-    }
-    return "self";
-  }
-
-  #begin(
-    what: string,
-    row: BackupEvent["row"],
-    reason: string,
-    run: (work: BackupWork) => Promise<Outcome>,
-    done: (outcome: Outcome) => void,
-  ): void {
-    const { config, paths, owner, logger } = this.#options;
-    const running = { what, since: new Date().toISOString(), percent: null as number | null };
-    this.#working = running;
-    this.#host?.changed();
-    logger.info({ what }, "backups: begun");
-    const startedMs = performance.now();
-    const work: BackupWork = {
-      pgbackrest: this.#pgbackrest,
-      config,
-      stanza: this.#stanza,
-      paths: this.#paths,
-      nodePaths: paths,
-      owner,
-      signal: this.#shutdown.signal,
-      onPercent: (percent) => {
-        this.#working = { ...running, percent };
-        this.#host?.changed();
-      },
-    };
-    this.#work = run(work)
-      .then((outcome) => {
-        if (this.#shutdown.signal.aborted) {
-          return;
-        }
-        const { ok, message } = outcome.run;
-        if (outcome.retry) {
-          logger.info({ what }, `backups: later: ${message}`);
-          this.#notBeforeMs = this.#clock() + retryMs;
-          return;
-        }
-        if (ok) {
-          logger.info({ what }, `backups: ${message}`);
-        } else {
-          logger.error({ what, code: outcome.problem?.code }, `backups: ${message}`);
-        }
-        done(outcome);
-        const code = outcome.problem === null ? {} : { code: outcome.problem.code };
-        this.#tell({ row, reason, outcome: message, ok, durationMs: performance.now() - startedMs, ...code });
-      })
-      .catch((error: unknown) => logger.error({ err: error, what }, "backups: failed"))
-      .finally(() => {
-        this.#working = null;
-        this.#repository.outdate();
-        this.#host?.changed();
-      });
   }
 }
