@@ -26,7 +26,7 @@ async function dump(cluster: Cluster, server: Server): Promise<string> {
       ...["--no-sync", ...since18("--no-statistics"), "--no-unlogged-table-data", "--restrict-key=test"],
       ...["-h", server.socketDirectory, "-p", "5432", "-U", "postgres"],
     ],
-    { timeoutMs: 300_000, maxOutputBytes: 256 << 20 },
+    { timeoutMs: 300_000 },
   );
   return stdout;
 }

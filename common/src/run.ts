@@ -2,6 +2,7 @@
 import { spawn } from "node:child_process";
 import { getPriority, setPriority } from "node:os";
 import { commonErrors } from "./error-codes.ts";
+import { messageOf } from "./errors.ts";
 import type { OsUser } from "./os-user.ts";
 
 export type RunOptions = {
@@ -10,6 +11,8 @@ export type RunOptions = {
   readonly env?: Readonly<Record<string, string | undefined>>;
   readonly input?: string;
   readonly timeoutMs?: number;
+  /** A deadline that follows progress: it begins again with each piece of output. */
+  readonly idleTimeoutMs?: number;
   readonly signal?: AbortSignal;
   /** Run as this user (only root can). */
   readonly user?: OsUser;
@@ -19,10 +22,12 @@ export type RunOptions = {
   readonly niceness?: number;
   /** Exit codes that are no failure, default [0]. */
   readonly okCodes?: readonly number[];
-  /** Kept of each stream, the end of it; default 8 MiB. */
+  /** Only for logs: so much of the end of each stream is kept. Without it the output is whole, or the call fails. */
   readonly maxOutputBytes?: number;
   /** Called with each piece of output as it comes. */
   readonly onOutput?: (chunk: string) => void;
+  /** Takes standard output of any size as it comes. If it throws, the program is ended and the call fails. */
+  readonly onStdout?: (chunk: Buffer) => void;
 };
 
 export type RunResult = {
@@ -30,6 +35,13 @@ export type RunResult = {
   readonly stdout: string;
   readonly stderr: string;
 };
+
+/** Half of the longest string that Node can hold. */
+const maxWholeBytes = 256 * 1024 ** 2;
+/** Of output that `onStdout` has taken, for the message of a failure. */
+const streamedEndBytes = 64 * 1024;
+/** A process that waits for a hanging disk outlives SIGKILL, and its children keep the pipes open. */
+const killWaitMs = 1_000;
 
 /** Collects the last `maxBytes` of a stream. */
 function tailOf(maxBytes: number) {
@@ -64,7 +76,7 @@ export function lowerPriority(pid: number | undefined, niceness: number | undefi
   }
 }
 
-/** Rejects with `command_failed` for any other exit code than `okCodes`, a signal, or a time-out. */
+/** Rejects with `command_failed` for any other exit code than `okCodes`, a signal, a time-out, or too much output. */
 export function run(command: string, args: readonly string[], options: RunOptions = {}): Promise<RunResult> {
   const user = options.user;
   const userEnv = user === undefined ? {} : { HOME: user.home, USER: user.name, LOGNAME: user.name };
@@ -78,45 +90,93 @@ export function run(command: string, args: readonly string[], options: RunOption
       ...(options.signal === undefined ? {} : { signal: options.signal }),
     });
     lowerPriority(child.pid, options.niceness);
-    const stdout = tailOf(options.maxOutputBytes ?? 8 << 20);
-    const stderr = tailOf(options.maxOutputBytes ?? 8 << 20);
-    let timedOut = false;
-    const timer =
-      options.timeoutMs === undefined
-        ? undefined
-        : setTimeout(() => {
-            timedOut = true;
-            child.kill("SIGKILL");
-          }, options.timeoutMs);
-    const listen = (keep: ReturnType<typeof tailOf>) => (chunk: Buffer) => {
-      keep.push(chunk);
-      options.onOutput?.(chunk.toString("utf8"));
+    const { maxOutputBytes, onStdout, timeoutMs, idleTimeoutMs } = options;
+    const stdoutEndBytes = maxOutputBytes ?? (onStdout === undefined ? undefined : streamedEndBytes);
+    const stdout = tailOf(stdoutEndBytes ?? maxWholeBytes);
+    const stderr = tailOf(maxOutputBytes ?? maxWholeBytes);
+    const timers: NodeJS.Timeout[] = [];
+    const after = (ms: number | undefined, work: () => void): NodeJS.Timeout | undefined => {
+      const timer = ms === undefined ? undefined : setTimeout(work, ms);
+      timers.push(...(timer === undefined ? [] : [timer]));
+      return timer;
     };
-    child.stdout.on("data", listen(stdout));
-    child.stderr.on("data", listen(stderr));
+    let killedFor: string | null = null;
+    let isSettled = false;
+    const settle = (): void => {
+      isSettled = true;
+      timers.forEach(clearTimeout);
+    };
+    const finish = (code: number | null, signal: NodeJS.Signals | null): void => {
+      if (isSettled) {
+        return;
+      }
+      settle();
+      const result = { code: code ?? -1, stdout: stdout.text(), stderr: stderr.text() };
+      if (killedFor === null && code !== null && (options.okCodes ?? [0]).includes(code)) {
+        resolve(result);
+        return;
+      }
+      const how = killedFor ?? signal ?? `exit code ${code}`;
+      const words = (result.stderr.trim() === "" ? result.stdout : result.stderr).slice(-streamedEndBytes);
+      const output = lastLines(words, 15);
+      reject(
+        commonErrors.error("command_failed", `${shown}: ${how}${output === "" ? "" : `\n${output}`}`, {
+          details: { command, args, ...result },
+        }),
+      );
+    };
+    const kill = (why: string): void => {
+      if (killedFor !== null || isSettled) {
+        return;
+      }
+      killedFor = why;
+      child.kill("SIGKILL");
+      after(killWaitMs, () => {
+        child.stdout.destroy();
+        child.stderr.destroy();
+        child.unref();
+        finish(null, "SIGKILL");
+      });
+    };
+    after(timeoutMs, () => kill(`not done after ${timeoutMs} ms`));
+    const idle = after(idleTimeoutMs, () => kill(`not done after ${idleTimeoutMs} ms without progress`));
+    const listen = (
+      keep: ReturnType<typeof tailOf>,
+      mustBeWhole: boolean,
+      take?: (chunk: Buffer) => void,
+    ) => {
+      let bytes = 0;
+      return (chunk: Buffer): void => {
+        if (isSettled || killedFor !== null) {
+          return;
+        }
+        bytes += chunk.length;
+        if (mustBeWhole && bytes > maxWholeBytes) {
+          kill(`its output is longer than ${maxWholeBytes} bytes`);
+          return;
+        }
+        idle?.refresh();
+        keep.push(chunk);
+        try {
+          take?.(chunk);
+          options.onOutput?.(chunk.toString("utf8"));
+        } catch (error) {
+          kill(`its output can't be read: ${messageOf(error)}`);
+        }
+      };
+    };
+    child.stdout.on("data", listen(stdout, stdoutEndBytes === undefined, onStdout));
+    child.stderr.on("data", listen(stderr, maxOutputBytes === undefined));
     child.stdin.on("error", () => undefined); // a child that doesn't read its input is no failure of ours
     child.stdin.end(options.input ?? "");
     child.on("error", (error) => {
-      clearTimeout(timer);
+      settle();
       if (options.signal?.aborted === true) {
         reject(options.signal.reason);
       } else {
         reject(commonErrors.error("command_failed", `could not start ${command}`, { cause: error }));
       }
     });
-    child.on("close", (code, signal) => {
-      clearTimeout(timer);
-      const result = { code: code ?? -1, stdout: stdout.text(), stderr: stderr.text() };
-      if (code !== null && (options.okCodes ?? [0]).includes(code)) {
-        return resolve(result);
-      }
-      const how = timedOut ? `not done after ${options.timeoutMs} ms` : (signal ?? `exit code ${code}`);
-      const output = lastLines(result.stderr.trim() === "" ? result.stdout : result.stderr, 15);
-      reject(
-        commonErrors.error("command_failed", `${shown}: ${how}${output === "" ? "" : `\n${output}`}`, {
-          details: { command, args, ...result },
-        }),
-      );
-    });
+    child.on("close", finish);
   });
 }

@@ -42,6 +42,40 @@ test("run keeps its bounds", async (t) => {
   t.match(stdout, /100000\n$/);
 });
 
+test("output is whole, or the call fails", async (t) => {
+  const { stdout } = await run("seq", ["2000000"]);
+  t.ok(stdout.length > 8 << 20 && stdout.startsWith("1\n2\n") && stdout.endsWith("\n2000000\n"));
+  const flood = ["-c", String(257 << 20), "/dev/zero"];
+  const failure = await run("head", flood).then(
+    () => "it passed",
+    (error: Error) => error.message.slice(0, 100),
+  );
+  t.match(failure, /its output is longer than/);
+  let bytes = 0;
+  const onStdout = (chunk: Buffer): void => {
+    bytes += chunk.length;
+  };
+  await run("head", flood, { onStdout });
+  t.equal(bytes, 257 << 20, "a stream has no limit");
+});
+
+test("a deadline follows progress", async (t) => {
+  const steps = "for i in $(seq 30); do echo $i; sleep 0.1; done";
+  t.match((await run("sh", ["-c", steps], { idleTimeoutMs: 2_500 })).stdout, /30\n$/);
+  await t.rejects(run("sleep", ["60"], { idleTimeoutMs: 50 }), { message: /50 ms without progress/ });
+});
+
+test("a time-out doesn't wait for children that keep the pipes open", async (t) => {
+  let pid = 0;
+  const onOutput = (chunk: string): void => {
+    pid = Number(chunk);
+  };
+  await t.rejects(run("sh", ["-c", "sleep 600 & echo $!; wait"], { timeoutMs: 1_000, onOutput }), {
+    message: /not done after/,
+  });
+  t.ok(pid > 0 && process.kill(pid), "the child was still there");
+});
+
 test("a program of low priority hands it on to what it starts", async (t) => {
   const { stdout } = await run("sh", ["-c", "read line; nice; sh -c nice"], { input: "\n", niceness: 7 });
   const expected = Math.max(getPriority(), 7);

@@ -176,7 +176,6 @@ export const pgx = suiteOf({
       },
       timeoutMs: suiteTimeoutMs,
       okCodes: [0, 1],
-      maxOutputBytes: 256 << 20,
     });
     return goResults(stdout);
   },

@@ -45,4 +45,4 @@ export class Service {
   }
 }
 
-export const typing = { okCodes: [0, 1, 2, 3], timeoutMs: 600_000, maxOutputBytes: 128 << 20 } as const;
+export const typing = { okCodes: [0, 1, 2, 3], timeoutMs: 600_000 } as const;

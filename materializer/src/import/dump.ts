@@ -84,7 +84,7 @@ export async function schemaSteps(
 ): Promise<SchemaStep[]> {
   const directory = await mkdtemp(path.join(tmpdir(), "quorate-import-"));
   const [dump, list] = [path.join(directory, "schema"), path.join(directory, "list")];
-  const options = { signal, cwd: directory, maxOutputBytes: 2 ** 28 };
+  const options = { signal, cwd: directory };
   const restore = async (...args: string[]): Promise<string> =>
     (await run(path.join(binDir, "pg_restore"), [...args, dump], options)).stdout;
   const key = randomBytes(16).toString("hex");

@@ -88,7 +88,7 @@ export async function newDatabase(way: Way, fixedName?: string): Promise<Databas
   );
   url.pathname = `/${name}`;
   const client: Database["client"] = async (program, args, env = {}, input = "") => {
-    const options = { timeoutMs: 900_000, maxOutputBytes: 256 << 20, env, input };
+    const options = { timeoutMs: 900_000, env, input };
     return (await run(path.join(server.build.bin, program), [...args, url.href], options)).stdout;
   };
   const sql = (text: string) => client("psql", ["-XqAt", "-v", "ON_ERROR_STOP=1"], {}, text);

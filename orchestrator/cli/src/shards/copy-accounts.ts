@@ -32,7 +32,7 @@ export async function program(
     PGCLIENTENCODING: "UTF8",
     PGOPTIONS: `${plainSession} -c log_min_error_statement=panic -c log_statement=none ${options}`,
   };
-  const limits = { timeoutMs: programTimeoutMs, maxOutputBytes: Number.MAX_SAFE_INTEGER };
+  const limits = { timeoutMs: programTimeoutMs };
   return (await run(path.join(binDir, name), args, { env, input, ...limits })).stdout;
 }
 
