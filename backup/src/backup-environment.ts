@@ -11,19 +11,20 @@ import {
   statSync,
   writeFileSync,
 } from "node:fs";
-import { codeOf, hasText, messageOf, type PostgresOwner } from "@quorate/common";
+import { hasText, messageOf, type PostgresOwner } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import { ConfigError, readSecret } from "@quorate/config/config-file.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { pushScript } from "./archive-command.ts";
 import {
   type BackupPaths,
   type BackupSecrets,
   type LocalPostgres,
   pgbackrestConf,
-  pushScript,
   repositoryPath,
   servedConf,
 } from "./pgbackrest-conf.ts";
+import { repositoryAccess } from "./repository-access.ts";
 
 export type PrepareOptions = {
   readonly config: Pick<SidecarConfig, "host" | "listen"> & { readonly backup: BackupConfig };
@@ -49,7 +50,7 @@ export function readBackupSecrets(config: BackupConfig, host: string): BackupSec
   };
 }
 
-/** Throws ConfigError. The repository itself may be out of reach: that is an alarm, no reason not to start. */
+/** Throws ConfigError. The repository may be out of reach or hang, so its directories are made at its first use. */
 export function prepareBackup(options: PrepareOptions): void {
   const { config, paths, stanza, owner } = options;
   const { backup } = config;
@@ -62,7 +63,7 @@ export function prepareBackup(options: PrepareOptions): void {
   }
   const secrets = readBackupSecrets(backup, config.host);
   try {
-    for (const directory of [paths.root, paths.log, paths.spool]) {
+    for (const directory of [paths.root, paths.log, paths.spool, paths.localLock]) {
       makeDirectory(directory, owner);
     }
     copyCertificates(backup, paths, owner);
@@ -72,22 +73,26 @@ export function prepareBackup(options: PrepareOptions): void {
     throw new ConfigError(`can't prepare ${paths.root}: ${messageOf(error)}`);
   }
   const { repository } = backup;
-  if (repository.type !== "posix" || remoteRepository(backup, config.host) !== null) {
-    makeDirectory(paths.lock, owner);
-    return;
-  }
-  // Only what we make ourselves gets an owner: a mounted repository keeps its.
-  for (const directory of [repository.path, repositoryPath(backup), paths.lock]) {
-    try {
-      // Not its parents: where they are missing, something isn't mounted.
-      if (!existsSync(directory)) {
-        makeDirectory(directory, owner, false);
-      }
-    } catch {
-      return; // pgBackRest will say it, again and again, as an alarm
-    }
+  if (repository.type === "posix" && remoteRepository(backup, config.host) === null) {
+    const directories = [repository.path, repositoryPath(backup), paths.lock];
+    repositoryAccess(paths.root).prepare(makeMissing, [chownArgument(owner), ...directories]);
   }
 }
+
+const chownArgument = (owner: PostgresOwner): string =>
+  owner === undefined ? "" : `${owner.uid}:${owner.gid}`;
+
+/**
+ * Only what we make ourselves gets an owner: a mounted repository keeps its. Parents are not made: where they are
+ * missing, something isn't mounted.
+ */
+const makeMissing = `owner=$1; shift
+for directory; do
+  [ -e "$directory" ] || { mkdir -m 700 -- "$directory" && { [ -z "$owner" ] || chown -- "$owner" "$directory"; }; }
+done`;
+
+const replaceFile = `umask 077
+cat > "$2.new" && { [ -z "$1" ] || chown -- "$1" "$2.new"; } && mv -- "$2.new" "$2"`;
 
 function confText({ config, paths, stanza, postgres }: PrepareOptions, secrets: BackupSecrets): string {
   const { backup, host, listen } = config;
@@ -101,14 +106,8 @@ export function serveRepository(options: PrepareOptions): void {
   if (file === null || remoteRepository(config.backup, config.host) !== null) {
     return;
   }
-  try {
-    writeOwned(file, confText(options, readBackupSecrets(config.backup, config.host)), 0o600, owner);
-  } catch (error) {
-    // As for the repository itself: where it isn't mounted, pgBackRest will say it.
-    if (codeOf(error) !== "ENOENT") {
-      throw error;
-    }
-  }
+  const text = confText(options, readBackupSecrets(config.backup, config.host));
+  repositoryAccess(options.paths.root).prepare(replaceFile, [chownArgument(owner), file], text);
 }
 
 /**
@@ -141,8 +140,8 @@ export function copyCertificates({ tls }: BackupConfig, paths: BackupPaths, owne
   return outdated.length > 0;
 }
 
-function makeDirectory(directory: string, owner: PostgresOwner, recursive = true): void {
-  mkdirSync(directory, { recursive, mode: 0o700 });
+function makeDirectory(directory: string, owner: PostgresOwner): void {
+  mkdirSync(directory, { recursive: true, mode: 0o700 });
   if (owner !== undefined && statSync(directory).uid !== owner.uid) {
     chownSync(directory, owner.uid, owner.gid);
   }

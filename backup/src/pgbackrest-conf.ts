@@ -1,5 +1,8 @@
 /** What pgBackRest reads: its configuration file and the scripts that Postgres calls. Pure; secrets come as values. */
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
+import { shellQuote } from "./archive-command.ts";
+
+export { pushScript, shellQuote } from "./archive-command.ts";
 
 export type BackupPaths = {
   /** nodes/<id>/backup: everything below belongs to Postgres's owner. */
@@ -17,7 +20,10 @@ export type BackupPaths = {
   readonly droppedFile: string;
   readonly log: string;
   readonly spool: string;
+  /** Of the commands that change the list of backups. */
   readonly lock: string;
+  /** Of archiving and restores. They must not depend on the repository, nor keep out another node. */
+  readonly localLock: string;
   /** Copies of the certificates (`backup.tls`) that Postgres's owner can read. */
   readonly tls: CertificatePaths;
   /** Where a restore test happens; removed afterwards. */
@@ -47,8 +53,9 @@ export function backupPaths(nodeRoot: string, config: BackupConfig, host: string
     droppedFile: `${root}/push.dropped`,
     log: `${root}/log`,
     spool: `${root}/spool`,
-    // Nodes that share a directory share the lock: then pgBackRest itself never lets two of them make a backup.
+    // Nodes that share a directory share the lock. The lock that a backup holds on the leader doesn't cover expiry.
     lock: local ? `${repository.path}/lock` : `${root}/lock`,
+    localLock: `${root}/lock`,
     tls: { directory: tls, cert: `${tls}/cert.pem`, key: `${tls}/key.pem`, ca: `${tls}/ca.pem` },
     scratch: `${root}/restore-test`,
   };
@@ -196,7 +203,6 @@ export function pgbackrestConf(input: ConfInput): string {
     ["process-max", config.processes],
     ["start-fast", "y"],
     ["archive-async", archiveAsync ? "y" : "n"],
-    ["archive-push-queue-max", config.archive.limitBytes],
     ["archive-timeout", 60],
     ...serverLines(input),
   ];
@@ -212,39 +218,13 @@ export function pgbackrestConf(input: ConfInput): string {
     "[global]",
     ...global.map(([name, value]) => `${name}=${value}`),
     "",
+    ...["archive-push", "archive-get", "restore"].flatMap((command) => [
+      `[global:${command}]`,
+      `lock-path=${paths.localLock}`,
+      "",
+    ]),
     `[${stanza}]`,
     ...local.map(([name, value]) => `${name}=${value}`),
-    "",
-  ].join("\n");
-}
-
-export function shellQuote(text: string): string {
-  return `'${text.replaceAll("'", "'\\''")}'`;
-}
-
-/**
- * Until the repository has a place for us there is nothing to push to: fail quietly, Postgres comes back; but what waits
- * is bounded then, too, so pgBackRest is asked each time. What went wrong, and that WAL was dropped
- * (archive-push-queue-max), is left in files for the sidecar, which says it in status.
- */
-export function pushScript(config: BackupConfig, stanza: string, paths: BackupPaths): string {
-  const options = `--config=${shellQuote(paths.conf)} --stanza=${shellQuote(stanza)}`;
-  return [
-    "#!/bin/sh",
-    "# archive_command. Written by the sidecar.",
-    `output=$(${shellQuote(config.pgbackrest)} ${options} archive-push "$1" 2>&1)`,
-    "code=$?",
-    `[ $code -eq 0 ] || [ -e ${shellQuote(paths.readyFile)} ] || exit 1`,
-    `[ -z "$output" ] || printf '%s\n' "$output" >&2`,
-    'case "$output" in',
-    `  *"dropped WAL file"*) printf '%s\n' "$1" > ${shellQuote(paths.droppedFile)} ;;`,
-    "esac",
-    "if [ $code -eq 0 ]; then",
-    `  [ ! -e ${shellQuote(paths.errorFile)} ] || rm -f ${shellQuote(paths.errorFile)}`,
-    "else",
-    `  printf '%s\n%s\n' "$code" "$output" > ${shellQuote(paths.errorFile)}`,
-    "fi",
-    "exit $code",
     "",
   ].join("\n");
 }

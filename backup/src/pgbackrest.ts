@@ -1,6 +1,4 @@
 /** Runs pgBackRest as Postgres's owner and turns its failures into errors with a code. */
-import { existsSync } from "node:fs";
-import { statfs } from "node:fs/promises";
 import {
   codeOf,
   type commonErrors,
@@ -8,12 +6,13 @@ import {
   QuorateError,
   type RunOptions,
   type RunResult,
-  run,
 } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
+import { noAnswerExitCode } from "./archive-command.ts";
 import { type BackupFailure, explainFailure } from "./backup-failures.ts";
 import { ownSession, readsWithoutProof } from "./local-sql.ts";
 import { type BackupPaths, repositoryPath } from "./pgbackrest-conf.ts";
+import { probeTimeoutMs, RepositoryHangs, repositoryAccess } from "./repository-access.ts";
 import {
   type ArchiveListing,
   emptyListing,
@@ -50,8 +49,6 @@ export const backgroundNiceness = 10;
 const shortTimeoutMs = 120_000;
 /** A shorter wait for commands that only read. pgBackRest's default is a minute. */
 const shortIo = "--io-timeout=15";
-/** pgBackRest's own for a host that doesn't answer. */
-const hostConnectExitCode = 49;
 /** pgBackRest's own for a path that isn't there. */
 const missingExitCode = 73;
 /** Several gigabytes take minutes, some terabytes a day. */
@@ -66,12 +63,29 @@ export class Pgbackrest {
 
   /** Throws BackupError. */
   async command(what: string, args: readonly string[], options: CommandOptions = {}): Promise<RunResult> {
-    const { config, stanza, paths, owner } = this.#options;
-    const signal = options.signal ?? this.#options.signal;
+    const { config, stanza, paths } = this.#options;
     const all = [`--config=${paths.conf}`, `--stanza=${stanza}`, ...args];
-    let result: RunResult;
+    const result = await this.#run(what, config.pgbackrest, all, options);
+    if (result.code === 0) {
+      return result;
+    }
+    throw new BackupError(
+      explainFailure(result.code, `${result.stderr}\n${result.stdout}`, await this.freeBytes()),
+      what,
+    );
+  }
+
+  /** With any exit code. Throws BackupError if the program doesn't end. */
+  async #run(
+    what: string,
+    program: string,
+    args: readonly string[],
+    options: CommandOptions,
+  ): Promise<RunResult> {
+    const { paths, owner } = this.#options;
+    const signal = options.signal ?? this.#options.signal;
     try {
-      result = await run(config.pgbackrest, all, {
+      return await repositoryAccess(paths.root).run(program, args, {
         cwd: paths.root,
         timeoutMs: longTimeoutMs,
         env: pgbackrestEnvironment(),
@@ -81,18 +95,12 @@ export class Pgbackrest {
         ...(owner === undefined ? {} : { user: owner }),
       });
     } catch (error) {
-      if (signal?.aborted === true || codeOf(error) !== commandFailed) {
-        throw error;
+      signal?.throwIfAborted();
+      if (error instanceof RepositoryHangs) {
+        throw new BackupError(explainFailure(noAnswerExitCode, error.message), what);
       }
-      throw new BackupError(neverEnded(error as Error), what);
+      throw codeOf(error) === commandFailed ? new BackupError(neverEnded(error as Error), what) : error;
     }
-    if (result.code === 0) {
-      return result;
-    }
-    throw new BackupError(
-      explainFailure(result.code, `${result.stderr}\n${result.stdout}`, await this.freeBytes()),
-      what,
-    );
   }
 
   #localDirectory(): string | null {
@@ -103,22 +111,13 @@ export class Pgbackrest {
 
   /** Of the disk of a repository that is within reach; null: unknown. */
   async freeBytes(): Promise<number | null> {
-    const directory = this.#localDirectory();
-    if (directory === null) {
-      return null;
-    }
-    try {
-      const { bavail, bsize } = await statfs(directory);
-      return bavail * bsize;
-    } catch {
-      return null;
-    }
+    return this.#probe("measuring the repository").catch(() => null);
   }
 
   /** Throws BackupError, also when the repository's directory isn't there: pgBackRest would call it empty. */
   async info(): Promise<RepositoryInfo> {
     const what = "reading the repository";
-    this.#mustBeThere(what);
+    await this.#probe(what);
     const { stdout } = await this.command(what, ["info", "--output=json", shortIo], {
       timeoutMs: shortTimeoutMs,
     });
@@ -128,20 +127,28 @@ export class Pgbackrest {
     }
     // It may have gone meanwhile: then it isn't empty either.
     if (info.kind === "absent") {
-      this.#mustBeThere(what);
+      await this.#probe(what);
     }
     return info;
   }
 
-  #mustBeThere(what: string): void {
+  /** The free bytes of a directory that is within reach. Throws BackupError if it is missing, or hangs. */
+  async #probe(what: string): Promise<number | null> {
     const directory = this.#localDirectory();
-    if (directory === null || existsSync(directory)) {
-      return;
+    if (directory === null) {
+      return null;
     }
-    throw new BackupError(
-      explainFailure(missingExitCode, `unable to open path '${directory}': it is missing`),
-      what,
-    );
+    const args = ["LC_ALL=C", "stat", "--file-system", "--format=%a %S", "--", directory];
+    const { code, stdout, stderr } = await this.#run(what, "env", args, { timeoutMs: probeTimeoutMs });
+    if (code !== 0) {
+      const why = stderr.trim().split(": ").at(-1)?.replace("No such file or directory", "it is missing");
+      throw new BackupError(
+        explainFailure(missingExitCode, `unable to open path '${directory}': ${why}`),
+        what,
+      );
+    }
+    const [blocks = 0, blockBytes = 0] = stdout.split(" ").map(Number);
+    return blocks * blockBytes;
   }
 
   async listArchive(archiveId: string): Promise<ArchiveListing> {
@@ -167,7 +174,7 @@ export class Pgbackrest {
 function neverEnded({ message }: Error): BackupFailure {
   const late = /not done after (\d+) ms/.exec(message);
   if (late !== null) {
-    return explainFailure(hostConnectExitCode, `no answer within ${Number(late[1]) / 1000} s`);
+    return explainFailure(noAnswerExitCode, `no answer within ${Number(late[1]) / 1000} s`);
   }
   const todo = "check that backup.pgbackrest in sidecar.json is the path of an executable pgBackRest";
   return { code: "backup_failed", message, todo };

@@ -28,7 +28,7 @@ test("pgBackRest's configuration", async (t) => {
   t.match(simple, /repo1-cipher-type=aes-256-cbc\nrepo1-cipher-pass=K\n/);
   t.match(simple, /repo1-retention-full-type=count\nrepo1-retention-full=2\n/);
   t.match(simple, /archive-async=n\n/);
-  t.match(simple, /archive-push-queue-max=4294967296\n/);
+  t.match(simple, "[global:archive-push]\nlock-path=/n/backup/lock\n", "no repository is needed to lock");
   t.match(simple, /\[main\]\npg1-path=\/n\/data\npg1-port=5501\n/);
   t.match(simple, /lock-path=\/srv\/backup\/lock\n/, "nodes that share a directory share the lock");
   const s3 = conf(

@@ -4,6 +4,7 @@ import { getPriority, setPriority } from "node:os";
 import { commonErrors } from "./error-codes.ts";
 import { messageOf } from "./errors.ts";
 import type { OsUser } from "./os-user.ts";
+import { killTree, type ProcessFacts, processFacts } from "./processes.ts";
 
 export type RunOptions = {
   readonly cwd?: string;
@@ -28,6 +29,11 @@ export type RunOptions = {
   readonly onOutput?: (chunk: string) => void;
   /** Takes standard output of any size as it comes. If it throws, the program is ended and the call fails. */
   readonly onStdout?: (chunk: Buffer) => void;
+  /**
+   * For a program that may hang in the kernel. A time-out or an abort kills its descendants, too. This is told which
+   * processes were killed.
+   */
+  readonly onKilled?: (processes: readonly ProcessFacts[]) => void;
 };
 
 export type RunResult = {
@@ -82,6 +88,14 @@ export function run(command: string, args: readonly string[], options: RunOption
   const userEnv = user === undefined ? {} : { HOME: user.home, USER: user.name, LOGNAME: user.name };
   const shown = [command, ...args].join(" ");
   return new Promise((resolve, reject) => {
+    // Before spawn() listens: its SIGTERM would cut the descendants loose.
+    const onAbort = (): void => {
+      if (options.onKilled !== undefined) {
+        killAll();
+        letGo();
+      }
+    };
+    options.signal?.addEventListener("abort", onAbort);
     const child = spawn(command, args, {
       cwd: options.cwd,
       env: { ...process.env, ...userEnv, ...options.env },
@@ -105,6 +119,18 @@ export function run(command: string, args: readonly string[], options: RunOption
     const settle = (): void => {
       isSettled = true;
       timers.forEach(clearTimeout);
+      options.signal?.removeEventListener("abort", onAbort);
+    };
+    const killAll = (): void => {
+      if (child.pid !== undefined && child.exitCode === null && child.signalCode === null) {
+        options.onKilled?.(killTree(child.pid).flatMap((pid) => processFacts(pid) ?? []));
+      }
+      child.kill("SIGKILL");
+    };
+    const letGo = (): void => {
+      child.stdout.destroy();
+      child.stderr.destroy();
+      child.unref();
     };
     const finish = (code: number | null, signal: NodeJS.Signals | null): void => {
       if (isSettled) {
@@ -130,11 +156,9 @@ export function run(command: string, args: readonly string[], options: RunOption
         return;
       }
       killedFor = why;
-      child.kill("SIGKILL");
+      killAll();
       after(killWaitMs, () => {
-        child.stdout.destroy();
-        child.stderr.destroy();
-        child.unref();
+        letGo();
         finish(null, "SIGKILL");
       });
     };

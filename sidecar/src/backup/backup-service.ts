@@ -4,7 +4,7 @@
  *
  * One look at everything every `tickMs`; backup-duties.ts begins what is due, and backup-runner.ts runs it.
  */
-
+import { once } from "node:events";
 import { copyCertificates, prepareBackup, serveRepository } from "@quorate/backup/backup-environment.ts";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import { BackupError, Pgbackrest } from "@quorate/backup/pgbackrest.ts";
@@ -176,10 +176,11 @@ export class BackupService {
     await this.#server?.end();
   }
 
-  /** Right after initdb, so that the first full segment can be archived. If this fails, the start continues. */
+  /** Right after initdb, so that the first full segment can be archived. The start doesn't depend on it. */
   async dataMade(): Promise<void> {
     if (this.#holdsRepository) {
-      await this.#archive.makeStanza().catch((error: unknown) => this.#trouble(error));
+      const made = this.#archive.makeStanza().catch((error: unknown) => this.#trouble(error));
+      await Promise.race([made, once(AbortSignal.timeout(tickMs), "abort")]);
     }
   }
 

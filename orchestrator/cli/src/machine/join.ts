@@ -1,7 +1,7 @@
 /** quorate node join: the new machine's half of a join (config/src/joining.ts). */
 
 import { once } from "node:events";
-import { existsSync, readFileSync, statSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import type { IncomingMessage } from "node:http";
 import { type RequestOptions, request } from "node:https";
 import path from "node:path";
@@ -10,6 +10,7 @@ import {
   postgresUser,
   QuorateError,
   removeDurable,
+  run,
   runAsPostgres,
   sleep,
   writeDurable,
@@ -155,18 +156,23 @@ export async function planJoin(options: JoinOptions) {
 /** A leader that can't write there archives nothing. */
 export async function checkShared(directory: string): Promise<void> {
   const repository = path.join(directory, "repository");
-  if (!existsSync(repository)) {
+  const hangs = (): never => {
+    throw bad(`the backups in ${directory} don't answer: check the mount, then run the same command again`);
+  };
+  const probe = { cwd: "/", okCodes: [0, 1], timeoutMs: 15_000, onKilled: () => undefined };
+  const found = await run("stat", ["--format=%u", "--", repository], probe).catch(hangs);
+  if (found.code !== 0) {
     throw bad(
       `the cluster's backups are in ${directory}, which all machines must share: mount it here, then run the same command again`,
     );
   }
-  await runAsPostgres("test", ["-w", repository], { cwd: "/" }).catch(() => {
+  if ((await runAsPostgres("test", ["-w", repository], probe).catch(hangs)).code !== 0) {
     const own = postgresUser()?.uid ?? process.getuid?.();
     throw bad(
-      `this node would run as user ${own}, who can't write the backups in ${directory}: they belong to user ${statSync(repository).uid}. ` +
+      `this node would run as user ${own}, who can't write the backups in ${directory}: they belong to user ${found.stdout.trim()}. ` +
         'Give the user postgres the same number on all machines ("usermod --uid"), then run the same command again',
     );
-  });
+  }
 }
 
 export async function joinNode(options: JoinOptions): Promise<Welcome> {

@@ -1,0 +1,137 @@
+/**
+ * Postgres's archive_command, as a shell script. Pure.
+ *
+ * The script never touches the repository, and never blocks on a process that does. So it can keep archive.limitBytes,
+ * and let Postgres stop, whatever the repository does. What went wrong, and that WAL was dropped, is left in files for
+ * the sidecar, which says it in status.
+ */
+// biome-ignore-all lint/suspicious/noTemplateCurlyInString: they are the shell's
+import type { BackupConfig } from "@quorate/config/backup-config.ts";
+import type { BackupPaths } from "./pgbackrest-conf.ts";
+import { defaultSegmentBytes } from "./wal-archive.ts";
+
+export function shellQuote(text: string): string {
+  return `'${text.replaceAll("'", "'\\''")}'`;
+}
+
+/** pgBackRest's own for a host that doesn't answer. */
+export const noAnswerExitCode = 49;
+
+/** A push that takes longer raises an alarm, and goes on. */
+const lateSeconds = 20;
+/** A push that takes longer doesn't hold up a stop. The next start, or the next leader, archives the segment. */
+const stopSeconds = 3;
+
+/**
+ * Beyond the limit the queue is cut to half of it. Each drop ends the pushes under way, so a queue that stayed at the
+ * limit would never shrink.
+ */
+function limitLines({ archive }: BackupConfig): string[] {
+  const maxSegments = Math.floor(archive.limitBytes / defaultSegmentBytes);
+  return [
+    "is_over_limit() {",
+    '  set -- "${wal%/*}"/archive_status/*.ready',
+    `  [ $# -le ${maxSegments} ] || return 0`,
+    '  [ -e "$dropping" ] || return 1',
+    `  [ $# -le ${Math.floor(maxSegments / 2)} ] || return 0`,
+    '  rm -f "$dropping"',
+    "  return 1",
+    "}",
+    "drop() {",
+    "  end_pushes",
+    '  true > "$dropping"',
+    `  printf '%s\\n' "$wal" > "$dropped"`,
+    `  echo "dropped WAL file '\${wal##*/}': more than archive.limitBytes (${archive.limitBytes}) waited for the repository" >&2`,
+    "  exit 0",
+    "}",
+  ];
+}
+
+/**
+ * Postgres overwrites a segment that it no longer needs, so a push that wakes up later would store other bytes under
+ * that name. An asynchronous push leaves its parent and closes its files: only its environment tells whose it is.
+ * A killed process that hangs in the kernel (state D) stays, but does nothing more.
+ */
+const processLines: readonly string[] = [
+  "end_pushes() {",
+  '  for file in $(grep -lszxF -- "$mark" /proc/[0-9]*/environ); do',
+  "    pid=${file#/proc/}",
+  '    kill -KILL "${pid%/environ}" 2>/dev/null && echo "${pid%/environ}" >> "$killed"',
+  "  done",
+  "}",
+  "killed_push_hangs() {",
+  '  [ -e "$killed" ] || return 1',
+  "  while read -r pid; do",
+  `    ! grep -qs '^State:.D' "/proc/$pid/status" || return 0`,
+  '  done < "$killed"',
+  '  rm -f "$killed"',
+  "  return 1",
+  "}",
+];
+
+/** Postgres's archiver ends at a code above 125, instead of trying twice more. */
+const waitLines: readonly string[] = [
+  "postgres_ends() {",
+  '  [ -n "$postmaster" ] || return 1',
+  '  kill -0 "$postmaster" 2>/dev/null || return 0',
+  `  [ $ticks -ge ${stopSeconds * 100} ] && grep -qs '^stopping' postmaster.pid`,
+  "}",
+  "# One tick is 10 ms.",
+  "pause() {",
+  "  if [ $ticks -lt 50 ]; then sleep 0.01; ticks=$((ticks + 1)); return; fi",
+  "  sleep 0.25",
+  "  ticks=$((ticks + 25))",
+  "  ! is_over_limit || drop",
+  "  ! postgres_ends || { end_pushes; exit 126; }",
+  `  [ $ticks -ne ${lateSeconds * 100} ] || printf '%s\\n' ${noAnswerExitCode} "archiving has had no answer for ${lateSeconds} s" > "$error"`,
+  "}",
+];
+
+/** Until the repository has a place for us, a failure is no news: Postgres comes back. */
+export function pushScript(config: BackupConfig, stanza: string, paths: BackupPaths): string {
+  const options = `--config=${shellQuote(paths.conf)} --stanza=${shellQuote(stanza)}`;
+  const values = {
+    mark: `QUORATE_ARCHIVE_PUSH=${paths.root}`,
+    ready: paths.readyFile,
+    error: paths.errorFile,
+    dropped: paths.droppedFile,
+    dropping: `${paths.root}/push.dropping`,
+    killed: `${paths.root}/push.killed`,
+    said: `${paths.root}/push.output`,
+  };
+  return [
+    "#!/bin/sh",
+    "# archive_command. Written by the sidecar.",
+    "wal=$1",
+    ...Object.entries(values).map(([name, value]) => `${name}=${shellQuote(value)}`),
+    "ticks=0",
+    "postmaster=",
+    "[ ! -e postmaster.pid ] || read -r postmaster < postmaster.pid",
+    ...limitLines(config),
+    ...processLines,
+    ...waitLines,
+    "trap 'end_pushes; exit 126' INT QUIT TERM",
+    "! is_over_limit || drop",
+    "while killed_push_hangs; do pause; done",
+    "# A full disk must not keep WAL from being archived.",
+    'rm -f "$said"',
+    'true 2>/dev/null > "$said" || said=/dev/null',
+    "# An asynchronous push reads ahead beside its segment. Only in pg_wal/checked is all of that committed and sound.",
+    'checked="pg_wal/checked/${wal##*/}"',
+    'if [ -e "$checked" ]; then set -- "$checked"; else set -- --no-archive-async "$wal"; fi',
+    `env "$mark" ${shellQuote(config.pgbackrest)} ${options} archive-push "$@" > "$said" 2>&1 &`,
+    "push=$!",
+    "while kill -0 $push 2>/dev/null; do pause; done",
+    "wait $push",
+    "code=$?",
+    '[ $code -eq 0 ] || [ -e "$ready" ] || exit 1',
+    '[ ! -s "$said" ] || cat "$said" >&2',
+    "if [ $code -eq 0 ]; then",
+    '  [ ! -e "$error" ] || rm -f "$error"',
+    "else",
+    '  { echo "$code"; cat "$said"; } > "$error"',
+    "fi",
+    "exit $code",
+    "",
+  ].join("\n");
+}
