@@ -24,6 +24,7 @@ export const formats = {
   restorePoints: { version: 1, writer: "quorate" },
   promise: { version: 1, writer: "quorate" },
   life: { version: 1, writer: "quorate" },
+  rulesetFile: { version: 1, writer: "quorate" },
   nodeMemory: { version: 1, writer: "quorate" },
   outdated: { version: 1, writer: "quorate" },
   founding: { version: 1, writer: "quorate" },

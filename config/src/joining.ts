@@ -34,7 +34,7 @@ export const nodeWishSchema = z.object({
 export const invitationSchema = z.looseObject({
   key: z.string(),
   expiresAtMs: z.number(),
-  wish: nodeWishSchema,
+  wish: nodeWishSchema.loose(),
   /** The machine whose place the new one takes. */
   replaces: z.string().optional(),
   /** The machine that has used it. */

@@ -21,6 +21,9 @@ export type NodePaths = {
   readonly record: string;
   /** Exists on the first node, until it leads a cluster that others can join. */
   readonly founding: string;
+  /** How far a major upgrade has come: in place, or with a twin. */
+  readonly upgrade: string;
+  readonly twin: string;
   /** What gateways hold of Postgres's connections. */
   readonly leases: string;
   /** Written now and then, to see whether the disk works. */
@@ -61,6 +64,8 @@ export function nodePaths(root: string): NodePaths {
     events: join(state, "events.jsonl"),
     record: join(state, "record.json"),
     founding: join(state, "founding.json"),
+    upgrade: join(state, "upgrade.json"),
+    twin: join(root, "twin.json"),
     leases: join(state, "leases.json"),
     diskCheck: join(state, "disk-check"),
     compileCache: join(state, "compile-cache"),

@@ -6,11 +6,13 @@ import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import {
   cleanEnvironment,
   codeOf,
+  formats,
   makeDirectoryDurable,
   type PostgresOwner,
   type RunOptions,
   readCheckedJson,
   run,
+  stamped,
   syncDirectory,
   writeCheckedJson,
   writeDurable,
@@ -370,7 +372,7 @@ export class DataDirectory {
     if (existsSync(dataOutdated)) {
       await this.#putAside(dataOutdated);
     }
-    await writeCheckedJson(outdated, { endLsn });
+    await writeCheckedJson(outdated, stamped(formats.outdated, { endLsn }));
     await rename(data, dataOutdated);
     await syncDirectory(root);
   }

@@ -3,9 +3,18 @@
  * what the old one promised and acknowledged. The life is a file in the data directory (quorate.life), so neither
  * exists without the other: if a volume is mounted late, its life comes with it.
  */
+
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import { type PostgresOwner, readCheckedJson, removeDurable, writeCheckedJson } from "@quorate/common";
+import {
+  formats,
+  type PostgresOwner,
+  readStored,
+  removeDurable,
+  stamped,
+  writeCheckedJson,
+} from "@quorate/common";
+import { readRulesetFile } from "@quorate/config/node-formats.ts";
 import { lifeFile } from "@quorate/config/node-paths.ts";
 import { isIncarnation } from "@quorate/consensus";
 import { z } from "zod";
@@ -16,8 +25,8 @@ export type Life = {
   readonly admitted: boolean;
 };
 
-const lifeSchema = z.object({ incarnation: z.string().refine(isIncarnation), admitted: z.boolean() });
-const fileSchema = lifeSchema.extend({ node: z.string(), promises: z.string().optional() });
+export const lifeSchema = z.object({ incarnation: z.string().refine(isIncarnation), admitted: z.boolean() });
+export const lifeFileSchema = lifeSchema.extend({ node: z.string(), promises: z.string().optional() });
 
 const incarnationBytes = 9;
 
@@ -49,45 +58,45 @@ export class LifeStore {
     const { data, former, onError } = this.#options;
     const here = join(data, lifeFile);
     const read = await this.read(data);
+    const before = await readStored(formats.life, lifeSchema, former);
+    let life: Life;
     if (typeof read === "object") {
-      return read;
-    }
-    if (read === "absent") {
-      const before = await readCheckedJson(former);
-      const parsed = before.kind === "ok" ? lifeSchema.safeParse(before.value) : undefined;
-      if (before.kind !== "absent" && parsed?.success !== true) {
+      life = before.kind === "ok" && replaces(before.value, read, data) ? lifeOf(before.value) : read;
+    } else if (read === "absent") {
+      if (before.kind === "damaged") {
         onError(`${former} can't be used: this node counts as a new one`);
       }
-      const life = parsed?.success === true ? parsed.data : newLife(before.kind === "absent");
-      await this.write(data, life);
-      await removeDurable(former);
-      return life;
+      life = before.kind === "ok" ? lifeOf(before.value) : newLife(before.kind === "absent");
+    } else {
+      onError(`${here} ${read}: this node counts as a new one`);
+      life = newLife(false);
     }
-    onError(`${here} ${read}: this node counts as a new one`);
-    return await this.begin(data, false);
+    if (life !== read) {
+      await this.write(data, life);
+    }
+    if (before.kind !== "absent") {
+      await removeDurable(former);
+    }
+    return life;
   }
 
   /** The life of any data directory; else in words why it has none that can be used. */
   async read(directory: string): Promise<Life | "absent" | string> {
-    const read = await readCheckedJson(join(directory, lifeFile));
-    if (read.kind === "absent") {
-      return "absent";
+    const read = await readStored(formats.life, lifeFileSchema, join(directory, lifeFile));
+    if (read.kind !== "ok") {
+      return read.kind === "absent" ? "absent" : "can't be used";
     }
-    const parsed = read.kind === "ok" ? fileSchema.safeParse(read.value) : undefined;
-    if (parsed?.success !== true) {
-      return "can't be used";
-    }
-    const { node, promises = this.#options.promises, ...life } = parsed.data;
+    const { node, promises = this.#options.promises } = read.value;
     if (node !== this.#options.node) {
       return `belongs to node ${node}`;
     }
-    return promises === this.#options.promises ? life : "belongs to lost promises";
+    return promises === this.#options.promises ? lifeOf(read.value) : "belongs to lost promises";
   }
 
   /** For data that is being made, before it is where it counts. */
   async begin(directory: string, admitted: boolean): Promise<Life> {
     const life = newLife(admitted);
-    await this.write(directory, life);
+    await this.#write(directory, life, async () => ({})); // a copy brings the file of its source along
     return life;
   }
 
@@ -95,18 +104,34 @@ export class LifeStore {
     return this.write(this.#options.data, { incarnation, admitted: true });
   }
 
+  /** The same life keeps the fields of a newer release. */
   write(directory: string, life: Life): Promise<void> {
+    return this.#write(directory, life, async () => {
+      const read = await readStored(formats.life, lifeFileSchema, join(directory, lifeFile));
+      return read.kind === "ok" && read.value.incarnation === life.incarnation ? read.value : {};
+    });
+  }
+
+  #write(directory: string, life: Life, kept: () => Promise<object>): Promise<void> {
     const { node, promises, owner } = this.#options;
-    const write = this.#last.then(() =>
+    const write = this.#last.then(async () =>
       writeCheckedJson(
         join(directory, lifeFile),
-        { node, promises, ...life },
+        stamped(formats.life, { ...(await kept()), node, promises, ...life }),
         owner === undefined ? {} : { owner },
       ),
     );
     this.#last = write.catch(() => undefined);
     return write;
   }
+}
+
+const lifeOf = ({ incarnation, admitted }: Life): Life => ({ incarnation, admitted });
+
+/** The first release has run this data under a life of its own (going-back.ts), and the cluster has come to count that one. */
+function replaces(madeUp: Life, own: Life, data: string): boolean {
+  const isNamed = (): boolean => readRulesetFile(data).includes(`"incarnation":"${madeUp.incarnation}"`);
+  return own.admitted && madeUp.admitted && isNamed();
 }
 
 function newLife(admitted: boolean): Life {

@@ -1,6 +1,6 @@
 /** What a sidecar likes to remember over a restart and may lose: state/node.json. Nothing here is safety. */
 
-import { messageOf, readCheckedJson, writeCheckedJson } from "@quorate/common";
+import { formats, messageOf, readStored, stamped, writeCheckedJson } from "@quorate/common";
 import { type NodeId, nodeId, type Term, term } from "@quorate/consensus";
 import { z } from "zod";
 
@@ -70,14 +70,11 @@ export class MemoryStore {
   }
 
   async load(): Promise<void> {
-    const read = await readCheckedJson(this.#file);
-    if (read.kind === "absent") {
-      return;
-    }
-    const parsed = read.kind === "ok" ? memorySchema.safeParse(read.value) : undefined;
-    if (parsed?.success === true) {
-      this.#current = parsed.data;
-    } else {
+    const read = await readStored(formats.nodeMemory, memorySchema, this.#file);
+    if (read.kind === "ok") {
+      const { format: _, ...memory } = read.value as Memory & { format?: number };
+      this.#current = memory;
+    } else if (read.kind === "damaged") {
       this.#onError(`${this.#file} can't be used and is replaced by a new file`);
     }
   }
@@ -106,7 +103,9 @@ export class MemoryStore {
 
   /** What is known when its turn comes. */
   #write(): Promise<void> {
-    const write = this.#last.then(() => writeCheckedJson(this.#file, this.#current));
+    const write = this.#last.then(() =>
+      writeCheckedJson(this.#file, stamped(formats.nodeMemory, this.#current)),
+    );
     this.#last = write.catch(() => undefined);
     return write;
   }

@@ -1,6 +1,8 @@
 /** What a node remembers over a restart, read in the order in which one thing depends on another. */
+
 import type { Stored } from "@quorate/consensus";
 import { dataExists } from "./data-directory.ts";
+import { droppedPromisesName } from "./going-back.ts";
 import { LifeStore } from "./life-store.ts";
 import { MemoryStore } from "./node-memory.ts";
 import { PromiseStore } from "./promise-store.ts";
@@ -22,7 +24,9 @@ export async function loadStores({
   const hasData = dataExists(paths.data);
   const onError = (message: string): void => logger.warn(message);
   const promises = new PromiseStore(paths.promise);
-  const promise = await promises.load(hasData);
+  const promise = await promises.load(hasData, (promised) =>
+    droppedPromisesName(paths, config.node.id, promised),
+  );
   const lives = new LifeStore({
     node: config.node.id,
     data: paths.data,

@@ -3,7 +3,7 @@
  * which the node's data remembers (life-store.ts): data that comes back where the promises were lost has forgotten them.
  */
 import { randomBytes } from "node:crypto";
-import { readCheckedJson, writeCheckedJson } from "@quorate/common";
+import { formats, readStored, stamped, writeCheckedJson } from "@quorate/common";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import { coordinatorId, type Promised, term } from "@quorate/consensus";
 import { z } from "zod";
@@ -17,6 +17,8 @@ const promiseSchema = z.object({
 export class PromiseStore {
   readonly #file: string;
   #name = "";
+  /** With the fields of a newer release. */
+  #loaded: object = {};
   /** Writes run one after the other, in the order of the calls. */
   #last: Promise<unknown> = Promise.resolve();
 
@@ -32,30 +34,28 @@ export class PromiseStore {
   /**
    * What was promised last. The file is made at the very first start, when the node has no data yet: a node with
    * data and without it, or with a damaged one, has forgotten its promise and must not take part any more.
+   * `droppedName`: for a file without a name, the one that it is known to have had.
    */
-  async load(hasData: boolean): Promise<Promised | null> {
-    const read = await readCheckedJson(this.#file);
+  async load(
+    hasData: boolean,
+    droppedName?: (promised: Promised | null) => Promise<string | undefined>,
+  ): Promise<Promised | null> {
+    const read = await readStored(formats.promise, promiseSchema, this.#file);
     if (read.kind === "ok") {
-      const parsed = promiseSchema.safeParse(read.value);
-      if (parsed.success) {
-        const promised = toPromised(parsed.data);
-        this.#name = parsed.data.name ?? newName();
-        if (parsed.data.name === undefined) {
-          await this.save(promised);
-        }
-        return promised;
+      const promised = toPromised(read.value);
+      this.#loaded = read.value;
+      this.#name = read.value.name ?? (await droppedName?.(promised)) ?? newName();
+      if (read.value.name === undefined) {
+        await this.save(promised);
       }
-    } else if (read.kind === "absent" && !hasData) {
+      return promised;
+    }
+    if (read.kind === "absent" && !hasData) {
       this.#name = newName();
       await this.save(null);
       return null;
     }
-    const problem =
-      read.kind === "absent"
-        ? "is missing"
-        : read.kind === "damaged"
-          ? `is damaged (${read.reason})`
-          : "has an unknown format";
+    const problem = read.kind === "absent" ? "is missing" : `is damaged (${read.reason})`;
     throw new ConfigError(
       `${this.#file} ${problem}, so this node no longer knows what it promised. If a volume isn't mounted, mount it. If the file is lost for good, remove what is left of it, and rename the node's directory data/ to data.lost/. Never remove that directory, which may be the last copy (docs/repairs.md, "What needs a person")`,
     );
@@ -76,7 +76,12 @@ export class PromiseStore {
 
   /** Fulfilled when the promise is on disk. */
   save(promise: Promised | null): Promise<void> {
-    const value = { term: promise?.term ?? 0, coordinator: promise?.coordinator ?? null, name: this.#name };
+    const value = stamped(formats.promise, {
+      ...this.#loaded,
+      term: promise?.term ?? 0,
+      coordinator: promise?.coordinator ?? null,
+      name: this.#name,
+    });
     const write = this.#last.then(() => writeCheckedJson(this.#file, value));
     this.#last = write.catch(() => undefined);
     return write;

@@ -1,12 +1,12 @@
 /** The sidecar's process, from its arguments to its exit code (docs/sidecar.md). */
 
-import { mkdirSync } from "node:fs";
 import { connect } from "node:net";
 import { parseArgs } from "node:util";
-import { codeOf, messageOf, runningRelease, SecretFile, takePidFile } from "@quorate/common";
+import { codeOf, messageOf, runningRelease, SecretFile } from "@quorate/common";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
-import { type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
+import { checkNodeFormats } from "@quorate/config/node-formats.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import { isShard } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { webDoor } from "@quorate/orchestrator/web-door.ts";
@@ -39,6 +39,7 @@ import { Questions } from "./sleep/questions.ts";
 import { Suspender } from "./sleep/suspender.ts";
 import { HeldSlots } from "./slots/held-slots.ts";
 import { SlotKeeper } from "./slots/slot-keeper.ts";
+import { httpHostOf, listening, takeNode } from "./take-node.ts";
 import { Twin } from "./twin/twin.ts";
 import { finishMove, readState } from "./twin/twin-files.ts";
 
@@ -59,14 +60,6 @@ function readArguments(): { readonly file: string; readonly check: boolean } {
   throw new ConfigError(usage);
 }
 
-async function listening<T>(what: string, start: () => Promise<T>): Promise<T> {
-  try {
-    return await start();
-  } catch (error) {
-    throw new ConfigError(`can't listen on ${what}: ${messageOf(error)}; free the port or choose another`);
-  }
-}
-
 /** Read now, so that a file that can't be used stops the start. */
 function tokenOf({ tokenFile }: SidecarConfig): (() => string) | undefined {
   if (tokenFile === undefined) {
@@ -81,26 +74,12 @@ function tokenOf({ tokenFile }: SidecarConfig): (() => string) | undefined {
   return () => secret.value;
 }
 
-function lock({ root, pidFile }: NodePaths): () => void {
-  let unlock: (() => void) | undefined;
-  try {
-    mkdirSync(root, { recursive: true });
-    unlock = takePidFile(pidFile);
-  } catch (error) {
-    throw new ConfigError(`can't prepare ${root}: ${messageOf(error)}`);
-  }
-  if (unlock === undefined) {
-    throw new ConfigError(`another sidecar serves this node, and has locked ${pidFile}: stop it first`);
-  }
-  return unlock;
-}
-
 /** Returns when the node is served. */
 export async function serveNode(file: string, home: Home): Promise<void> {
-  const { dir } = loadSidecarConfig(file);
+  const first = loadSidecarConfig(file);
+  const { dir } = first;
   const paths = nodePaths(dir);
-  const unlock = lock(paths);
-  home.atEnd(unlock);
+  const { unlock, freeGrpcPort, freeHttpPort } = await takeNode(first, home);
   await finishMove(file, dir);
   const upgrade = await settleUpgrade(file, loadSidecarConfig(file));
   const config = loadSidecarConfig(file);
@@ -280,7 +259,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     },
   };
   const listen = config.listen ?? config.host;
-  // The ports are a second lock: nothing of Postgres is touched before they are ours.
+  freeGrpcPort();
   const grpc = await listening(`${listen}:${config.ports.grpc} (ports.grpc)`, () =>
     startSidecarServer(
       {
@@ -307,8 +286,8 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     ),
   );
   home.atEnd(grpc.stop);
-  // In the clear to this machine only.
-  const httpHost = config.tls === undefined ? "127.0.0.1" : listen;
+  const httpHost = httpHostOf(config);
+  freeHttpPort();
   const http = await listening(`${httpHost}:${config.ports.http} (ports.http)`, () =>
     startHttp({
       host: httpHost,
@@ -430,12 +409,13 @@ export async function runSidecar(): Promise<void> {
   try {
     const { file, check } = readArguments();
     if (check) {
-      loadSidecarConfig(file);
+      checkNodeFormats(loadSidecarConfig(file).dir);
       process.exit(0);
     }
     await serveNode(file, ownProcess);
   } catch (error) {
-    const isConfig = error instanceof ConfigError || codeOf(error) === "bad_config";
+    const isConfig =
+      error instanceof ConfigError || ["bad_config", "newer_format"].includes(codeOf(error) ?? "");
     process.stderr.write(`quorate sidecar: ${messageOf(error)}\n`);
     if (!isConfig && error instanceof Error) {
       process.stderr.write(`${error.stack}\n`);

@@ -3,7 +3,7 @@
  * node keeps a copy in a file, because it needs the settings and the other nodes' addresses before Postgres runs.
  */
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
-import { type Logger, readCheckedJson, writeCheckedJson } from "@quorate/common";
+import { checkFormat, formats, type Logger, readStored, stamped, writeCheckedJson } from "@quorate/common";
 import {
   type ClusterRecord,
   clusterRecordSchema,
@@ -62,10 +62,9 @@ export class RecordKeeper {
 
   async load(): Promise<void> {
     const { file, logger } = this.#options;
-    const read = await readCheckedJson(file);
-    const parsed = clusterRecordSchema.safeParse(read.kind === "ok" && read.value);
-    if (parsed.success) {
-      this.#record = parsed.data;
+    const read = await readStored(formats.record, clusterRecordSchema, file);
+    if (read.kind === "ok") {
+      this.#record = read.value;
     } else if (read.kind !== "absent") {
       logger.warn(`${file} can't be used: the other nodes will provide a new copy`);
     }
@@ -130,7 +129,7 @@ export class RecordKeeper {
   async #change(edit: (stored: Stored) => Stored): Promise<ClusterRecord> {
     const before = await this.#select();
     const edited = edit(before);
-    const record = { ...edited.record, version: before.record.version + 1 };
+    const record = stamped(formats.record, { ...edited.record, version: before.record.version + 1 });
     await this.#sql(createSql);
     const written = await this.#sql(
       `insert into ${recordTable} as r values (true, $1, $2) on conflict (one) do update set record = $1, invitations = $2
@@ -153,6 +152,7 @@ export class RecordKeeper {
   async #select(): Promise<Stored> {
     const [table] = await this.#sql(`select to_regclass('${recordTable}') as name`);
     const [row] = table?.["name"] === null ? [] : await this.#sql(`select * from ${recordTable}`);
+    checkFormat(formats.record, row?.["record"], recordTable);
     const found = storedSchema.parse(row ?? { record: emptyRecord, invitations: [] });
     // The first record of a new or restored cluster is only in the file.
     return found.record.version < this.#record.version ? { ...found, record: this.#record } : found;
@@ -169,6 +169,7 @@ export class RecordKeeper {
   #copy(record: ClusterRecord): Promise<void> {
     const done = this.#copies.then(async () => {
       if (record.version > this.#record.version) {
+        checkFormat(formats.record, record, "the cluster's record");
         await writeCheckedJson(this.#options.file, record);
         this.#record = record;
         this.#options.changed();

@@ -10,9 +10,10 @@ import {
   killTree,
   type PostgresOwner,
   poll,
-  readCheckedJson,
+  readStored,
   readToEdit,
   removeDurable,
+  stamped,
   syncDirectory,
   writeCheckedJson,
   writeDurable,
@@ -31,12 +32,12 @@ export type Stored = z.infer<typeof storedSchema>;
 export function upgradePaths(dir: string) {
   // Each start removes it, so no operator may think of this name. It is short, because sockets lie in it.
   const work = join(dir, "data.up");
-  const stored = join(nodePaths(dir).state, "upgrade.json");
+  const stored = nodePaths(dir).upgrade;
   return { stored, work, oldCopy: join(work, "old"), upgraded: join(work, "new") };
 }
 
 export async function store(dir: string, stored: Stored): Promise<Stored> {
-  await writeCheckedJson(upgradePaths(dir).stored, stored);
+  await writeCheckedJson(upgradePaths(dir).stored, stamped(formats.inPlaceUpgrade, stored));
   return stored;
 }
 
@@ -122,17 +123,17 @@ type Place = Pick<SidecarConfig, "dir" | "backup" | "host">;
 /** At the start of the sidecar, before it looks at its data. `file`: sidecar.json, which this may change. */
 export async function settleUpgrade(file: string, place: Place): Promise<Stored | undefined> {
   const { dir } = place;
-  const read = await readCheckedJson(upgradePaths(dir).stored);
+  const read = await readStored(formats.inPlaceUpgrade, storedSchema, upgradePaths(dir).stored);
   if (read.kind === "absent") {
     await removeWork(dir);
     return undefined;
   }
-  const { data: stored } = storedSchema.safeParse(read.kind === "ok" && read.value);
-  if (stored === undefined) {
+  if (read.kind === "damaged") {
     throw new ConfigError(
       `${upgradePaths(dir).stored} is damaged, so this node doesn't know which version of its data counts: see docs/upgrade-in-place.md`,
     );
   }
+  const stored = read.value;
   // The last sidecar may have died between the rename of this file and its fsync.
   await syncDirectory(nodePaths(dir).state);
   if (stored.phase === "ready") {

@@ -5,8 +5,9 @@ import path from "node:path";
 import {
   formats,
   makeDirectoryDurable,
-  readCheckedJson,
+  readStored,
   readToEdit,
+  stamped,
   syncDirectory,
   writeCheckedJson,
   writeDurable,
@@ -23,7 +24,7 @@ import {
   twinStateSchema,
 } from "@quorate/config/twin.ts";
 
-export const stateFile = (dir: string): string => path.join(dir, "twin.json");
+export const stateFile = (dir: string): string => nodePaths(dir).twin;
 
 /** What belongs to one cluster's data. The rest of a node's directory stays. */
 export const movingNames = (dir: string): string[] =>
@@ -32,14 +33,17 @@ export const movingNames = (dir: string): string[] =>
   );
 
 export async function readState(dir: string): Promise<TwinState | undefined> {
-  const read = await readCheckedJson(stateFile(dir));
-  if (read.kind !== "ok" && read.kind !== "absent") {
+  const read = await readStored(formats.twin, twinStateSchema, stateFile(dir));
+  if (read.kind === "damaged") {
     throw new ConfigError(
       `${stateFile(dir)} is damaged, so it is unknown which data counts: replace this node`,
     );
   }
-  return read.kind === "ok" ? twinStateSchema.parse(read.value) : undefined;
+  return read.kind === "ok" ? read.value : undefined;
 }
+
+export const writeState = (dir: string, state: TwinState): Promise<void> =>
+  writeCheckedJson(stateFile(dir), stamped(formats.twin, state));
 
 /** Its record is newer than any of the old cluster, so none of those ever replaces it. */
 export async function makeTwinFiles({ dir, node }: SidecarConfig, plan: TwinPlan): Promise<void> {
@@ -95,5 +99,5 @@ export async function finishMove(file: string, dir: string): Promise<void> {
     2,
   );
   await writeDurable(file, `${text}\n`, { mode: statSync(file).mode & 0o777 });
-  await writeCheckedJson(stateFile(dir), { ...state, stage: { name: "moved" } } satisfies TwinState);
+  await writeState(dir, { ...state, stage: { name: "moved" } });
 }

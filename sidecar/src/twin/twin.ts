@@ -8,7 +8,6 @@ import {
   type Logger,
   removeDurable,
   Supervised,
-  writeCheckedJson,
   writeDurable,
 } from "@quorate/common";
 import { machineFiles } from "@quorate/config/machine-files.ts";
@@ -19,7 +18,7 @@ import type { RequestOf } from "@quorate/proto/management.ts";
 import { refuse } from "../cluster/record-keeper.ts";
 import { killLeftovers } from "../postgres-process.ts";
 import { checkTwin } from "./twin-check.ts";
-import { makeTwinFiles, stateFile } from "./twin-files.ts";
+import { makeTwinFiles, stateFile, writeState } from "./twin-files.ts";
 
 export type TwinOptions = {
   /** The node's, as its file has it now. */
@@ -133,7 +132,7 @@ export class Twin {
   }
 
   async #put(state: TwinState): Promise<void> {
-    await writeCheckedJson(stateFile(this.#dir), state);
+    await writeState(this.#dir, state);
     this.#state = state;
     this.#options.logger.info(
       { stage: state.stage.name },

@@ -1,0 +1,84 @@
+/** Before a sidecar writes anything: it can read all files of its node, and it has the node's ports and its lock. */
+import { mkdirSync } from "node:fs";
+import { createServer } from "node:net";
+import { livePid, messageOf, takePidFile } from "@quorate/common";
+import { ConfigError } from "@quorate/config/config-file.ts";
+import { checkNodeFormats } from "@quorate/config/node-formats.ts";
+import { type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { Home } from "./home.ts";
+
+export type TakenNode = {
+  readonly unlock: () => void;
+  /** Right before the real server listens. */
+  readonly freeGrpcPort: () => void;
+  readonly freeHttpPort: () => void;
+};
+
+/** In the clear to this machine only. */
+export const httpHostOf = ({ tls, listen, host }: SidecarConfig): string =>
+  tls === undefined ? "127.0.0.1" : (listen ?? host);
+
+export async function listening<T>(what: string, start: () => Promise<T>): Promise<T> {
+  try {
+    return await start();
+  } catch (error) {
+    throw new ConfigError(`can't listen on ${what}: ${messageOf(error)}; free the port or choose another`);
+  }
+}
+
+/** Callers are turned away. Returns what frees the port. */
+function hold(host: string, port: number): Promise<() => void> {
+  const server = createServer((socket) => socket.resetAndDestroy()).unref();
+  return new Promise((resolve, reject) => {
+    server
+      .on("error", reject)
+      .listen({ host, port, exclusive: true }, () => resolve(() => void server.close()));
+  });
+}
+
+const servedByAnother = ({ pidFile }: NodePaths): Error =>
+  new ConfigError(`another sidecar serves this node, and has locked ${pidFile}: stop it first`);
+
+function lock(paths: NodePaths): () => void {
+  let unlock: (() => void) | undefined;
+  try {
+    mkdirSync(paths.root, { recursive: true });
+    unlock = takePidFile(paths.pidFile);
+  } catch (error) {
+    throw new ConfigError(`can't prepare ${paths.root}: ${messageOf(error)}`);
+  }
+  if (unlock === undefined) {
+    throw servedByAnother(paths);
+  }
+  return unlock;
+}
+
+/** The ports come before the lock: they also show a sidecar whose pid file is gone. */
+export async function takeNode(config: SidecarConfig, home: Home): Promise<TakenNode> {
+  const paths = nodePaths(config.dir);
+  checkNodeFormats(config.dir);
+  const held: (() => void)[] = [];
+  const freeAll = (): void => {
+    for (const free of held) {
+      free();
+    }
+  };
+  const take = async (host: string, name: "grpc" | "http"): Promise<() => void> => {
+    const port = config.ports[name];
+    const free = await listening(`${host}:${port} (ports.${name})`, () => hold(host, port));
+    held.push(free);
+    return free;
+  };
+  try {
+    const freeGrpcPort = await take(config.listen ?? config.host, "grpc");
+    const freeHttpPort = await take(httpHostOf(config), "http");
+    const unlock = lock(paths);
+    home.atEnd(unlock);
+    home.atEnd(freeAll);
+    return { unlock, freeGrpcPort, freeHttpPort };
+  } catch (error) {
+    freeAll();
+    throw livePid(paths.pidFile) === undefined ? error : servedByAnother(paths);
+  }
+}
