@@ -2,22 +2,17 @@
  * Pid files. A number proves nothing: after a power cut, and in every new container, it soon belongs to another
  * process or thread. So a program keeps its file open and locked, and the kernel ends that when the program ends.
  */
+
 import { spawnSync } from "node:child_process";
 import * as fs from "node:fs";
 import path from "node:path";
 import { commonErrors } from "./error-codes.ts";
 import { commandLine, isAlive, sendSignal, waitForExit } from "./processes.ts";
+import { argumentsOf, isSameFile, programsOf, runsProgramOf } from "./running-programs.ts";
 
 const takenExitCode = 75;
 
-function isSameFile(stats: fs.Stats, file: string): boolean {
-  try {
-    const other = fs.statSync(file);
-    return other.dev === stats.dev && other.ino === stats.ino;
-  } catch {
-    return false;
-  }
-}
+const pidIn = (text: string): number => Number(text.split("\n")[0]);
 
 /** Returns what removes the file at an orderly end. Undefined: another process has it, perhaps in another container. */
 export function takePidFile(file: string): (() => void) | undefined {
@@ -34,9 +29,13 @@ export function takePidFile(file: string): (() => void) | undefined {
     }
     throw commonErrors.error("command_failed", `can't lock ${file}: ${flock.error?.message ?? flock.stderr}`);
   }
-  if (!isSameFile(fs.fstatSync(fd), file)) {
+  if (!isSameFile(`/proc/self/fd/${fd}`, file)) {
     fs.closeSync(fd); // its last owner has just removed it
     return takePidFile(file);
+  }
+  if (runsProgramOf(pidIn(fs.readFileSync(fd, "utf8")), file)) {
+    fs.closeSync(fd); // the first release took no lock
+    return undefined;
   }
   try {
     fs.ftruncateSync(fd, fs.writeSync(fd, `${process.pid}\n`, 0));
@@ -51,22 +50,37 @@ export function takePidFile(file: string): (() => void) | undefined {
 }
 
 /** PostgreSQL doesn't keep its file open, but it works in that directory. */
-function owns(pid: number, file: string): boolean {
+function holds(pid: number, file: string): boolean {
   if (path.basename(file) === "postmaster.pid") {
-    return isSameFile(fs.statSync(path.dirname(file)), `/proc/${pid}/cwd`);
+    return isSameFile(path.dirname(file), `/proc/${pid}/cwd`);
   }
-  const stats = fs.statSync(file);
-  return fs.readdirSync(`/proc/${pid}/fd`).some((fd) => isSameFile(stats, `/proc/${pid}/fd/${fd}`));
+  try {
+    return fs.readdirSync(`/proc/${pid}/fd`).some((fd) => isSameFile(file, `/proc/${pid}/fd/${fd}`));
+  } catch {
+    return false;
+  }
 }
+
+/** A path may be spelt in another way, as through a symbolic link. */
+const mentions = (pid: number, mark: string): boolean =>
+  commandLine(pid).includes(mark) ||
+  (path.isAbsolute(mark) && argumentsOf(pid).some((each) => path.isAbsolute(each) && isSameFile(each, mark)));
 
 /** The pid in a pid file, if that process still owns the file, and its command line mentions `mark`. */
 export function livePid(file: string, mark = ""): number | undefined {
   try {
-    const pid = Number(fs.readFileSync(file, "utf8").split("\n")[0]);
-    return pid > 1 && isAlive(pid) && owns(pid, file) && commandLine(pid).includes(mark) ? pid : undefined;
+    const pid = pidIn(fs.readFileSync(file, "utf8"));
+    const owns = pid > 1 && isAlive(pid) && (holds(pid, file) || runsProgramOf(pid, file));
+    return owns && mentions(pid, mark) ? pid : undefined;
   } catch {
     return undefined;
   }
+}
+
+/** Also those that the file doesn't name. For whoever must be sure that nothing runs. */
+export function livePids(file: string, mark = ""): number[] {
+  const named = livePid(file, mark);
+  return [...new Set([...(named === undefined ? [] : [named]), ...programsOf(file)])];
 }
 
 /** Ends the process of a pid file, whose parent has died before it, if it lives. */

@@ -2,90 +2,103 @@
 
 import { existsSync, readdirSync, rmdirSync, rmSync } from "node:fs";
 import path from "node:path";
-import { isAlive, poll, sendSignal } from "@quorate/common";
+import { codeOf, isAlive, livePids, poll, sendSignal } from "@quorate/common";
 import { twinDir } from "@quorate/config/twin.ts";
 import { type OpenCluster, openWhole, paths, shardsOf } from "./cluster/files.ts";
-import { livePid } from "./cluster/processes.ts";
+import { cliErrors } from "./error-codes.ts";
 import { answer, say } from "./voice.ts";
 
 const stopTimeoutMs = 120_000;
+const poolerStopTimeoutMs = 5_000;
 const postmasterStopTimeoutMs = 30_000;
 
 export type Progress = (line: string) => void;
 
+const supervisorPids = (dir: string): number[] => livePids(paths.supervisorPid(dir), dir);
+
 export function supervisorPid(dir: string): number | undefined {
-  return livePid(paths.supervisorPid(dir), dir);
+  return supervisorPids(dir)[0];
 }
 
-/** Everything of this cluster that may still run without a supervisor, in the order in which to stop it. */
-function leftovers({ dir, file }: OpenCluster): { name: string; pid: number; signal: NodeJS.Signals }[] {
-  const found: { name: string; pid: number | undefined; signal: NodeJS.Signals }[] = [
-    ...file.orchestrators.map(({ id }) => ({
-      name: `orchestrator ${id}`,
-      pid: livePid(paths.orchestratorPid(dir, id), paths.orchestratorConfig(dir, id)),
-      signal: "SIGTERM" as const,
-    })),
-    ...file.gateways.map(({ id }) => ({
-      name: `gateway ${id}`,
-      pid: livePid(paths.gatewayPid(dir, id), paths.gatewayConfig(dir, id)),
-      signal: "SIGTERM" as const,
-    })),
-    ...withTwins(file).map((id) => ({
-      name: `sidecar ${id}`,
-      pid: livePid(paths.sidecarPid(dir, id), paths.sidecarConfig(dir, id)),
-      signal: "SIGTERM" as const,
-    })),
-  ];
-  return found.flatMap(({ name, pid, signal }) => (pid === undefined ? [] : [{ name, pid, signal }]));
-}
+type Running = { readonly name: string; readonly pid: number };
+
+const running = (name: string, pidFile: string, mark?: string): Running[] =>
+  livePids(pidFile, mark).map((pid) => ({ name, pid }));
 
 /** Directories below nodes/. */
 const withTwins = ({ nodes }: OpenCluster["file"]): string[] => nodes.flatMap(({ id }) => [id, twinDir(id)]);
 
-/** Postgres whose sidecar is gone: fast shutdown, then immediate. */
-async function stopPostmasters({ dir, file }: OpenCluster, progress: Progress): Promise<void> {
-  await Promise.all(
-    withTwins(file).map(async (id) => {
-      const pid = livePid(paths.postmasterPid(dir, id));
-      if (pid === undefined) {
-        return;
-      }
-      progress(`stopping Postgres of ${id} (process ${pid})`);
-      sendSignal(pid, "SIGINT");
-      const what = `Postgres of ${id} to stop`;
-      await poll(() => !isAlive(pid), { what, timeoutMs: postmasterStopTimeoutMs }).catch(async () => {
-        sendSignal(pid, "SIGQUIT");
-        await poll(() => !isAlive(pid), { what, timeoutMs: postmasterStopTimeoutMs });
-      });
-    }),
-  );
+/** What may still run without a supervisor. */
+const leftovers = ({ dir, file }: OpenCluster): Running[] => [
+  ...file.orchestrators.flatMap(({ id }) =>
+    running(`orchestrator ${id}`, paths.orchestratorPid(dir, id), paths.orchestratorConfig(dir, id)),
+  ),
+  ...file.gateways.flatMap(({ id }) =>
+    running(`gateway ${id}`, paths.gatewayPid(dir, id), paths.gatewayConfig(dir, id)),
+  ),
+  ...withTwins(file).flatMap((id) =>
+    running(`sidecar ${id}`, paths.sidecarPid(dir, id), paths.sidecarConfig(dir, id)),
+  ),
+];
+
+/** What may outlive its sidecar. */
+const poolers = ({ dir, file }: OpenCluster): Running[] =>
+  file.nodes.flatMap(({ id }) => running(`the gateway of ${id}`, paths.poolerPid(dir, id)));
+const postmasters = ({ dir, file }: OpenCluster): Running[] =>
+  withTwins(file).flatMap((id) => running(`Postgres of ${id}`, paths.postmasterPid(dir, id)));
+
+/** Each signal follows when the one before it hasn't ended the process in time. */
+async function stop(
+  { name, pid }: Running,
+  [signal, ...harder]: readonly [NodeJS.Signals, ...NodeJS.Signals[]],
+  timeoutMs: number,
+): Promise<void> {
+  try {
+    sendSignal(pid, signal);
+  } catch (error) {
+    throw codeOf(error) === "EPERM"
+      ? cliErrors.error(
+          "refused",
+          `${name} (process ${pid}) runs as another user: run the command as that user`,
+        )
+      : error;
+  }
+  await poll(() => !isAlive(pid), { what: `${name} to stop`, timeoutMs }).catch((error: unknown) => {
+    const [next, ...rest] = harder;
+    return next === undefined ? Promise.reject(error) : stop({ name, pid }, [next, ...rest], timeoutMs);
+  });
 }
 
-/** Stops whatever of the cluster runs; false if nothing did. */
+/** Stops whatever of the cluster runs, of whichever release; false if nothing did. */
 export async function stopCluster(cluster: OpenCluster, progress: Progress): Promise<boolean> {
-  const { dir, file } = cluster;
-  const supervisor = supervisorPid(dir);
-  if (supervisor !== undefined) {
+  const supervisors = supervisorPids(cluster.dir);
+  if (supervisors.length > 0) {
     progress("stopping the orchestrators, the sidecars and Postgres");
-    sendSignal(supervisor, "SIGTERM");
-    await poll(() => !isAlive(supervisor), {
-      what: "the supervisor to stop the cluster",
-      timeoutMs: stopTimeoutMs,
-    });
   }
-  const rest = leftovers(cluster);
-  for (const { name, pid, signal } of rest) {
-    progress(`stopping ${name} (process ${pid})`);
-    sendSignal(pid, signal);
+  await Promise.all(
+    supervisors.map((pid) => stop({ name: "the supervisor", pid }, ["SIGTERM"], stopTimeoutMs)),
+  );
+  let ran = supervisors.length > 0;
+  for (const [find, signals, timeoutMs] of [
+    [leftovers, ["SIGTERM"], stopTimeoutMs],
+    [poolers, ["SIGTERM", "SIGKILL"], poolerStopTimeoutMs],
+    [postmasters, ["SIGINT", "SIGQUIT"], postmasterStopTimeoutMs], // fast, then immediate
+  ] as const) {
+    const found = find(cluster);
+    for (const { name, pid } of found) {
+      progress(`stopping ${name} (process ${pid})`);
+    }
+    await Promise.all(found.map((each) => stop(each, signals, timeoutMs)));
+    ran ||= found.length > 0;
   }
-  for (const { name, pid } of rest) {
-    await poll(() => !isAlive(pid), { what: `${name} to stop`, timeoutMs: stopTimeoutMs });
+  const [again] = [leftovers, postmasters].flatMap((find) => find(cluster));
+  if (again !== undefined) {
+    throw cliErrors.error(
+      "refused",
+      `${again.name} runs again (process ${again.pid}): stop whatever starts it, such as a service, and repeat the command`,
+    );
   }
-  const orphans = withTwins(file).some((id) => livePid(paths.postmasterPid(dir, id)) !== undefined);
-  if (orphans) {
-    await stopPostmasters(cluster, progress);
-  }
-  return supervisor !== undefined || rest.length > 0 || orphans;
+  return ran;
 }
 
 /** Only what `up` and the nodes have made. Other files stay, and so do their directories. */
@@ -121,10 +134,10 @@ function removeIfEmpty(dir: string): void {
 export async function down(dir: string, options: { purge?: boolean }): Promise<void> {
   const home = openWhole(dir);
   const [, ...others] = shardsOf(home);
-  const stop = (cluster: OpenCluster): Promise<boolean> =>
+  const stopShard = (cluster: OpenCluster): Promise<boolean> =>
     stopCluster(cluster, (line) => say(others.length === 0 ? line : `${cluster.file.cluster}: ${line}`));
   // Home has the gateway, whose last transactions need all shards.
-  const stopped = [await stop(home), ...(await Promise.all(others.map(stop)))].includes(true);
+  const stopped = [await stopShard(home), ...(await Promise.all(others.map(stopShard)))].includes(true);
   say(stopped ? "The cluster has stopped." : "The cluster did not run.");
   const purged = options.purge === true;
   if (purged) {

@@ -3,9 +3,21 @@
 import { spawn } from "node:child_process";
 import { existsSync, openSync, readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { guardedGet, isAlive, poll, sendSignal } from "@quorate/common";
+import {
+  checkFileFormat,
+  formats,
+  guardedGet,
+  isAlive,
+  poll,
+  readToEdit,
+  runningRelease,
+  sendSignal,
+} from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
+import { checkNodeFormats } from "@quorate/config/node-formats.ts";
+import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
+import { twinDir } from "@quorate/config/twin.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { type BroughtUp, bringUp, cohortNodes } from "./bring-up.ts";
 import { backupSection, hasOwnKey, isUsual } from "./cluster/backup-section.ts";
@@ -25,8 +37,9 @@ import {
   shardsOf,
   updateBinDir,
   writeCluster,
+  writeJson,
 } from "./cluster/files.ts";
-import { pgbackrestProgram, postgresPrograms } from "./cluster/installation.ts";
+import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "./cluster/installation.ts";
 import { allPorts, contradiction, defaultPolicy, planCluster, type UpOptions } from "./cluster/plan.ts";
 import { isPortFree, livePid } from "./cluster/processes.ts";
 import { supervisorMain } from "./cluster/programs.ts";
@@ -34,7 +47,7 @@ import { purge, supervisorPid } from "./down.ts";
 import { cliErrors } from "./error-codes.ts";
 import { initLocally, joinLocally } from "./machine/local.ts";
 import { changePolicy } from "./machine/members.ts";
-import { describeAll } from "./sightings.ts";
+import { describeAll, takeSightings } from "./sightings.ts";
 import { watchUntilSignal } from "./status.ts";
 import { answer, counted, say } from "./voice.ts";
 import { localLink } from "./web/logins.ts";
@@ -133,15 +146,46 @@ function backupFile({ backup }: UpRequest): string | undefined {
   return typeof backup === "string" ? path.resolve(backup) : undefined;
 }
 
+/** Before any file is changed. A sidecar would refuse, too, but only its log would say why. */
+function checkFormats({ dir, file }: OpenCluster): void {
+  for (const { id } of file.nodes) {
+    checkFileFormat(formats.sidecarConfig, paths.sidecarConfig(dir, id));
+    checkNodeFormats(paths.node(dir, id));
+    checkNodeFormats(twinDir(paths.node(dir, id)));
+  }
+  for (const { id } of file.orchestrators) {
+    checkFileFormat(formats.orchestratorConfig, paths.orchestratorConfig(dir, id));
+  }
+  for (const { id } of file.gateways) {
+    checkFileFormat(formats.gatewayConfig, paths.gatewayConfig(dir, id));
+  }
+}
+
+/** A cluster that runs keeps its programs: it may be of another release. */
+async function useInstalledPrograms({ dir, major }: UpRequest): Promise<void> {
+  const stopped = shardsOf(openCluster(dir)).filter((shard) => supervisorPid(shard.dir) === undefined);
+  stopped.forEach(checkFormats);
+  for (const shard of stopped) {
+    updateBinDir(shard, await postgresPrograms(majorIn(dir) ?? major));
+    for (const name of shard.file.nodes
+      .map(({ id }) => paths.sidecarConfig(shard.dir, id))
+      .filter(existsSync)) {
+      const config = readToEdit<SidecarConfigInput>(formats.sidecarConfig, name);
+      const backup = config.backup && (await withInstalledPgbackrest(config.backup));
+      if (backup !== config.backup) {
+        writeJson(name, { ...config, backup });
+      }
+    }
+  }
+}
+
 async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
-  const binDir = await postgresPrograms(majorIn(request.dir) ?? request.major);
   const { dir, settings = {} } = request;
   if (clusterExists(dir)) {
-    for (const shard of shardsOf(openCluster(dir))) {
-      updateBinDir(shard, binDir);
-    }
+    await useInstalledPrograms(request);
     return openCluster(dir);
   }
+  const binDir = await postgresPrograms(request.major);
   const plan = planCluster({ ...request, cluster: clusterName, binDir });
   if (plan.joined === true) {
     return initLocally(request, plan).catch((error: unknown) => {
@@ -263,6 +307,7 @@ export async function up(request: UpRequest): Promise<void> {
   if (!foreground) {
     if (ranAlready) {
       progress(`It was already running. Stop it with: quorate down --dir ${request.dir}`);
+      await tellOtherRelease(cluster);
     }
     return;
   }
@@ -280,6 +325,18 @@ export async function up(request: UpRequest): Promise<void> {
     await interrupted.finally(() => clearInterval(awake));
   }
   await stopSupervisors(clusterExists(cluster.dir) ? shardsOf(openCluster(cluster.dir)) : shards); // some may be new
+}
+
+/** After an update of the installation, the processes are still those of before. */
+async function tellOtherRelease(cluster: OpenCluster): Promise<void> {
+  const others = (await takeSightings(cluster)).flatMap(({ status }) =>
+    status === undefined || status.sidecarVersion === runningRelease ? [] : status.sidecarVersion,
+  );
+  if (others.length > 0) {
+    progress(
+      `It runs Quorate ${[...new Set(others)].join(" and ")}. To change to ${runningRelease}, run "quorate down" and "quorate up", or see docs/upgrade.md.`,
+    );
+  }
 }
 
 /** A cluster without its front door is a cluster all the same: then that is said. */

@@ -2,6 +2,7 @@
  * The backups of a cluster as the CLI reaches them: with a pgBackRest configuration of its own in a temporary
  * directory, so that nothing of the cluster's own files is touched.
  */
+
 import { mkdtempSync, rmSync } from "node:fs";
 import { chown, mkdir } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -14,6 +15,7 @@ import { type BackupConfig, remoteRepository } from "@quorate/config/backup-conf
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { cliErrors } from "../error-codes.ts";
 import { type OpenCluster, paths } from "./files.ts";
+import { withInstalledPgbackrest } from "./installation.ts";
 
 export type BackupSource = {
   readonly config: SidecarConfig & { readonly backup: BackupConfig };
@@ -43,7 +45,8 @@ export async function withBackupSource<T>(
   cluster: OpenCluster,
   work: (source: BackupSource) => Promise<T>,
 ): Promise<T> {
-  return withRepository(backupConfigOf(cluster), work);
+  const config = backupConfigOf(cluster);
+  return withRepository({ ...config, backup: await withInstalledPgbackrest(config.backup) }, work);
 }
 
 /** `work` may use the repository; its temporary directory is gone afterwards. */

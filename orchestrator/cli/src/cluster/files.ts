@@ -65,6 +65,7 @@ export const paths = {
   sidecarLog: (dir: string, id: string): string => path.join(dir, "nodes", id, "log", "sidecar.log"),
   postgresLog: (dir: string, id: string): string => path.join(dir, "nodes", id, "log", "postgres.log"),
   postmasterPid: (dir: string, id: string): string => path.join(dir, "nodes", id, "data", "postmaster.pid"),
+  poolerPid: (dir: string, id: string): string => path.join(dir, "nodes", id, "pooler", "gateway.pid"),
   orchestrator: (dir: string, id: string): string => path.join(dir, "orchestrators", id),
   orchestratorConfig: (dir: string, id: string): string =>
     path.join(dir, "orchestrators", id, "orchestrator.json"),
@@ -212,8 +213,8 @@ export function updateBinDir(cluster: OpenCluster, binDir: string): OpenCluster 
     return cluster;
   }
   const file = { ...cluster.file, binDir };
-  for (const node of file.nodes) {
-    const name = paths.sidecarConfig(cluster.dir, node.id);
+  // A machine that has not joined yet has none.
+  for (const name of file.nodes.map(({ id }) => paths.sidecarConfig(cluster.dir, id)).filter(existsSync)) {
     const old = readToEdit<{ postgres: object }>(formats.sidecarConfig, name);
     writeJson(name, { ...old, postgres: { ...old.postgres, binDir } });
   }

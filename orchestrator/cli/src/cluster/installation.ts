@@ -35,10 +35,30 @@ export async function postgresPrograms(wanted?: number): Promise<string> {
   );
 }
 
-/** The cluster's own, if they fit. If an upgraded cluster has never led, its repository doesn't know of the upgrade. */
+async function majorOfPrograms(binDir: string): Promise<number | undefined> {
+  const said = await run(path.join(binDir, "postgres"), ["--version"]).catch(() => undefined);
+  return Number(/\(PostgreSQL\) (\d+)/.exec(said?.stdout ?? "")?.[1]) || undefined;
+}
+
+/**
+ * The installed ones, as for `up`. Those that the cluster names may be gone, or lack newer patches: they serve only where
+ * the installation has none. `major`: the backup's, which differs from the cluster's until an upgraded cluster has led.
+ */
 export async function programsForBackup(binDir: string, major: number | undefined): Promise<string> {
-  const { stdout } = await run(path.join(binDir, "postgres"), ["--version"]);
-  return major === undefined || stdout.includes(`(PostgreSQL) ${major}`) ? binDir : postgresPrograms(major);
+  const own = await majorOfPrograms(binDir);
+  const wanted = major ?? own;
+  return postgresPrograms(wanted).catch((error: unknown) =>
+    own !== undefined && own === wanted ? binDir : Promise.reject(error),
+  );
+}
+
+/** A section names the pgBackRest of the release that wrote it, which may be gone. */
+export async function withInstalledPgbackrest<Section extends { readonly pgbackrest?: string | undefined }>(
+  section: Section,
+): Promise<Section> {
+  const { pgbackrest = "" } = section;
+  const isGone = path.isAbsolute(pgbackrest) && !existsSync(pgbackrest);
+  return isGone ? { ...section, pgbackrest: await pgbackrestProgram() } : section;
 }
 
 export async function pgbackrestProgram(): Promise<string> {
