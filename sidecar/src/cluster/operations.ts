@@ -20,6 +20,7 @@ import {
   readToEdit,
   run,
   runningRelease,
+  stamped,
   writeDurable,
 } from "@quorate/common";
 import { generationOf } from "@quorate/config/cluster-record.ts";
@@ -193,7 +194,7 @@ function secretOf(config: SidecarConfig, { name }: RequestOf<"secret">): string 
       app: { user: app.user, database: app.database },
       ...portableBackup(backup),
     };
-    return JSON.stringify(shared, undefined, 2);
+    return JSON.stringify(stamped(formats.backupSecrets, shared), undefined, 2);
   }
   const files = {
     app: app.passwordFile,
