@@ -30,7 +30,7 @@ export function contentsOf(lock: Lock): Contents {
 
 /** For a path inside a workspace. The addon's C files are needed: their hash is the name of the built file. */
 export function isNeededToRun(file: string): boolean {
-  return /^(|package\.json|[^/]+\.proto|src(\/.*)?|native(\/[^/]+\.[ch])?)$/.test(file);
+  return /^(|package\.json|[^/]+\.proto|src(\/.*)?|bin(\/quorate\.js)?|native(\/[^/]+\.[ch])?)$/.test(file);
 }
 
 /** Debian sorts 1.0.0~rc.1 before 1.0.0, as npm does with 1.0.0-rc.1. */
