@@ -2,6 +2,7 @@
 import { strainOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { Counter, collectDefaultMetrics, Gauge, Histogram, Registry } from "prom-client";
+import { measureLoopLag } from "./loop-lag.ts";
 import type { SidecarEvent } from "./sidecar-node-types.ts";
 
 export class SidecarMetrics {
@@ -21,16 +22,14 @@ export class SidecarMetrics {
     const { registry } = this;
     const registers = [registry];
     registry.setDefaultLabels(labels);
-    // The statistics of the event loop's lag would wake the process every 10 ms. The lag at each scrape remains.
     if (hasOwnProcess) {
+      // The library's own statistics of the event loop would wake the process every 10 ms.
       collectDefaultMetrics({
         register: registry,
         prefix: "quorate_sidecar_",
         eventLoopMonitoringPrecision: 3_600_000,
       });
-    }
-    for (const statistic of ["min", "max", "mean", "stddev", "p50", "p90", "p99"]) {
-      registry.removeSingleMetric(`quorate_sidecar_nodejs_eventloop_lag_${statistic}_seconds`);
+      measureLoopLag(registry);
     }
     this.#crashes = new Counter({
       name: "quorate_postgres_crashes_total",
