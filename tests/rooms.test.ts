@@ -2,8 +2,10 @@
 import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
+import { lastRelease } from "@quorate/lab/machines/releases.ts";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
+import { readSnapshot } from "./interfaces/surface.ts";
 
 /** `program`: it starts the other's main file, and imports nothing of it. */
 type Use = {
@@ -29,6 +31,10 @@ const roomOf = (file: string): string =>
 
 /** Tests beside a package, and programs that run them. */
 const isBeside = (file: string): boolean => /^[^/]+\/(cli\/)?(test|scripts)\//.test(file);
+
+/** They lead the names of earlier releases to where these are now, in whichever package. */
+const isForwarder = (file: string): boolean =>
+  file.includes("/src/compat/") || file === "orchestrator/bin/quorate.js";
 
 /** Every import, also a dynamic one, and every program that is looked up to be started. */
 const importPattern =
@@ -103,7 +109,8 @@ test("a package imports what ARCHITECTURE.md lets it use", async (t) => {
     [],
     "each room with sources is in the table",
   );
-  const others = sources.filter((file) => file !== "tests/rooms.test.ts"); // its controls break the rules
+  // This file's controls break the rules.
+  const others = sources.filter((file) => file !== "tests/rooms.test.ts" && !isForwarder(file));
   const files = new Map(others.map((file) => [file, read(file)]));
   t.same(violations(files, rows), {});
 });
@@ -111,6 +118,7 @@ test("a package imports what ARCHITECTURE.md lets it use", async (t) => {
 test("a package explains itself, and names what others import", async (t) => {
   const { workspaces }: { workspaces: string[] } = JSON.parse(read("package.json"));
   const texts = sources.map((file) => ({ file, text: read(file) }));
+  const released = readSnapshot(lastRelease.commit, "static");
   for (const room of workspaces) {
     t.ok(existsSync(path.join(repoRoot, room, "README.md")), `${room}/README.md`);
     if (room === "lab") {
@@ -120,10 +128,24 @@ test("a package explains itself, and names what others import", async (t) => {
       read(`${room}/package.json`),
     );
     const others = texts.filter(({ file }) => roomOf(file) !== roomOf(`${room}/x`));
-    const unused = Object.keys(exports).filter(
-      (face) => !others.some(({ text }) => text.includes(`"${path.join(name, face)}"`)),
+    // "./*" and what follows it are for programs that were written for earlier releases.
+    const keys = Object.keys(exports);
+    const faces = keys.slice(0, keys.includes("./*") ? keys.indexOf("./*") : undefined);
+    const named = faces.map((face) => path.join(name, face));
+    const unused = named.filter(
+      (face) => !released.has(`export ${face}`) && !others.some(({ text }) => text.includes(`"${face}"`)),
     );
-    t.same(unused, [], `${name} exports only what is used`);
+    t.same(unused, [], `${name} exports only what is used, or was released`);
+    const imported = others
+      .filter(({ file }) => !isForwarder(file) && !/^tests\/(rooms|interfaces)/.test(file))
+      .flatMap(({ text }) => [...text.matchAll(importPattern)])
+      .map(({ groups = {} }) => groups["from"] ?? groups["plain"] ?? groups["started"] ?? "")
+      .filter((each) => each === name || each.startsWith(`${name}/`));
+    t.same(
+      imported.filter((each) => !named.includes(each)),
+      [],
+      `${name} names what others import`,
+    );
     const around = new RegExp(`from "(\\.\\./)+${room}/src/`);
     t.same(
       others.filter(({ text }) => around.test(text)).map(({ file }) => file),

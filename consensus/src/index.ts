@@ -10,6 +10,7 @@ export {
   withLife,
 } from "./cohort-change.ts";
 export { type DryRun, dryRunCohortChange } from "./cohort-dry-run.ts";
+export * from "./compat/index.ts";
 export { initialCoordinator, stepCoordinator } from "./coordinator.ts";
 export {
   type Call,

@@ -9,3 +9,4 @@ export const orchestratorErrors = defineErrors({
 });
 
 export const errorTable = orchestratorErrors.table;
+export type OrchestratorErrorCode = keyof typeof errorTable & string;

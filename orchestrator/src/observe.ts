@@ -163,3 +163,5 @@ function readText(memory: Memory, text: string): Ruleset | null {
   const parsed = parseRuleset(text);
   return parsed.ok ? parsed.ruleset : null;
 }
+
+export { saysDamaged } from "./compat/damage.ts";

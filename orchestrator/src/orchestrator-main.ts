@@ -4,6 +4,7 @@ import path from "node:path";
 import { parseArgs } from "node:util";
 import { codeOf, createLogger, keepHeapSmall, messageOf, SecretFile, takePidFile } from "@quorate/common";
 import { useClientAccess } from "@quorate/proto";
+import { withDamagedFlags } from "./compat/damage.ts";
 import { orchestratorErrors } from "./error-codes.ts";
 import { healthOf, startHttp } from "./http.ts";
 import { loadOrchestratorConfig } from "./orchestrator-config.ts";
@@ -52,7 +53,7 @@ async function main(): Promise<void> {
       coordinator: id,
       zone: config.zone,
       decisions: orchestrator.decisions,
-      observation: orchestrator.observation,
+      observation: withDamagedFlags(orchestrator.observation),
     }),
     metrics: () => metrics.render(orchestrator.observation),
   });

@@ -45,7 +45,7 @@ export const ciSuites: readonly FileSuite[] = [
     name: "repository",
     what: "the rules of this repository",
     needs: [],
-    files: ["tests/{docs,rooms,tidy}.test.ts"],
+    files: ["tests/{docs,first-image,interfaces,rooms,tidy}.test.ts"],
     short: ["**"],
   },
   {

@@ -126,7 +126,7 @@ export function wantsFreshTemp(branch: Branch, server: Connection, facts: Statem
 const setsTempBuffers = (effect: Effect): boolean => effect.kind === "set" && effect.name === "temp_buffers";
 
 /** From now on the client's own names stand on the server; those it has already are made there. */
-function enterVerbatim(branch: Branch, server: Connection): void {
+export function enterVerbatim(branch: Branch, server: Connection): void {
   const { session, ties } = branch;
   session.to(preparing);
   // A function may have prepared something for the client, also in the open transaction: then only what is shared goes.

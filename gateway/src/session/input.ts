@@ -10,7 +10,7 @@ import { consume } from "./requests.ts";
 import type { Session } from "./session.ts";
 
 /** So much is kept of what a client sends while it waits; then it is read no further. */
-const keptBytes = 64 * 1024;
+export const keptBytes = 64 * 1024;
 
 export class Input {
   readonly #session: Session;

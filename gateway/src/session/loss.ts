@@ -12,7 +12,7 @@ import { lost, skipping } from "./phase.ts";
 import { noteLoss, repeat, repeatable, repeatIfItStops } from "./repeats.ts";
 import type { Session } from "./session.ts";
 
-function pinnedSessionLost(reason: string, inFlight: boolean): WireError {
+export function pinnedSessionLost(reason: string, inFlight: boolean): WireError {
   return wireError("FATAL", "57P01", `the server connection of this session was lost: ${reason}`, {
     detail: inFlight ? "Whether the request in flight was executed is unknown." : "No request was in flight.",
     hint: "The session's state on the server is lost. Connect again.",

@@ -9,7 +9,7 @@ import type { StatementFacts } from "../facts/statement-facts.ts";
 import { RequestCopy } from "./request-copy.ts";
 
 /** Largest request of extended-protocol messages that is kept for making it again. */
-const keptRequestBytes = 16 * 1024;
+export const keptRequestBytes = 16 * 1024;
 
 /** What has been sent since the last Sync, as bits. */
 const sent = {

@@ -342,6 +342,10 @@ function addBackups(program: Command): void {
     .option("--to-lsn <lsn>", "restore up to this position of the log")
     .option("--to-name <name>", "restore up to this restore point (pg_create_restore_point)")
     .option("--backup-set <label>", "use this backup instead of the newest possible one")
+    .addOption(new Option("--set <label>", "an older name of --backup-set").conflicts("backupSet").hideHelp())
+    .hook("preAction", (restore) => {
+      restore.setOptionValue("backupSet", restore.opts()["backupSet"] ?? restore.opts()["set"]);
+    })
     .option("--name <cluster>", "name of the new cluster (default: <this one>-restored)")
     .addOption(
       new Option("--nodes <count>", "number of nodes (default: as in this cluster)").argParser(

@@ -1,0 +1,24 @@
+/** The first release's modules whose names have moved. package.json leads their paths here. */
+import { answerParent as answer } from "../parent.ts";
+import type { RunningGateway } from "../start.ts";
+
+export { keepHeapSmall } from "@quorate/common";
+export { gatewayConfigSchema as configSchema } from "@quorate/config/gateway-config.ts";
+export {
+  type FromGateway,
+  fromGatewaySchema,
+  type ToGateway,
+  toGatewaySchema,
+} from "@quorate/proto/gateway-parent.ts";
+export { endPointHash, pemOf, serverContext } from "@quorate/wire/secure-context.ts";
+export { type Cell, runCommand, type Table } from "../admin/commands.ts";
+export { AdminSession } from "../admin/console.ts";
+export type { Latency } from "../admin/histogram.ts";
+export { type Config, ConfigError, parseConfig } from "../config.ts";
+export type { WorkerOptions } from "../shared.ts";
+export { NetLink, NetTransport } from "../transport/net-transport.ts";
+export { Worker } from "../worker.ts";
+export type { Answer, FromThread, ThreadData, ToThread } from "../workers/messages.ts";
+
+export const answerParent = (gateway: RunningGateway, ended: () => void): void =>
+  answer(gateway, false, ended);

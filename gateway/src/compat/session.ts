@@ -1,0 +1,52 @@
+/** The first release's modules below session/. package.json leads their paths here. */
+import { txIdle } from "@quorate/wire/codec.ts";
+import type { Connection } from "../backend/connection.ts";
+import { mockSecretOf } from "../session/login.ts";
+import { serverLost } from "../session/loss.ts";
+import type { Session } from "../session/session.ts";
+
+export {
+  mockVerifier,
+  readVerifier,
+  ScramClient,
+  type ScramKeys,
+  ScramServer,
+  type ScramServerResult,
+  type Secret,
+  type Verifier,
+} from "@quorate/wire/scram.ts";
+export type { UserEntry } from "../session/access.ts";
+export { asTold } from "../session/descriptions.ts";
+export { keptBytes as keptWhileBlocked } from "../session/input.ts";
+export { Login, type LoginHost, type Tls } from "../session/login.ts";
+export { pinnedSessionLost } from "../session/loss.ts";
+export { describesAll, keptRequestBytes } from "../session/request.ts";
+export {
+  Session as ClientInput,
+  Session as ClientRepeats,
+  Session as ClientSettings,
+  Session as ClientState,
+  Session as Client,
+} from "../session/session.ts";
+export { nothing, type SessionHost as ClientHost } from "../session/session-host.ts";
+export { SessionSweep as ClientSweep, stateOf } from "../session/session-sweep.ts";
+export { deadLink } from "../transport/transport.ts";
+
+export const newMockSecret = (): Buffer => mockSecretOf(undefined);
+
+export const toldOf = ({ statements }: Session): boolean => statements.told !== undefined;
+
+export function keep(
+  { request }: Session,
+  server: Connection,
+  bytes: Buffer,
+  at: number,
+  next: number,
+  end: number,
+): void {
+  request?.keep(server.status !== txIdle, bytes, at, next, end);
+}
+
+export function tellLoss({ branch }: Session, server: Connection, reason: string): void {
+  serverLost(branch, server, reason, undefined);
+}
