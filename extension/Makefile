@@ -19,6 +19,7 @@ OBJS = \
 	src/materialized.o \
 	src/materialized_guards.o \
 	src/run_script.o \
+	src/updates.o \
 	src/workflow_locks.o \
 	src/report.o \
 	src/reads.o \
@@ -62,8 +63,15 @@ OBJS = \
 	src/shard_sequences.o
 
 EXTENSION = quorate quorate_sharding quorate_workflows quorate_materialized
-DATA = ../sql/quorate--1.0.sql ../sql/quorate_sharding--1.0.sql ../sql/quorate_workflows--1.0.sql \
-	../sql/quorate_materialized--1.0.sql
+
+# ../sql/README.md says how the scripts are made.
+SQL_VERSION := $(shell sed -n "s/^default_version = '\(.*\)'/\1/p" quorate.control)
+SQL_DIR = ../build/sql
+INSTALL_SCRIPTS = $(EXTENSION:%=$(SQL_DIR)/%--$(SQL_VERSION).sql)
+UPDATE_SCRIPTS = $(patsubst ../sql/updates/%,$(SQL_DIR)/%,$(wildcard ../sql/updates/*--*.sql))
+DATA = $(EXTENSION:%=../sql/%--1.0.sql)
+DATA_built = $(INSTALL_SCRIPTS) $(UPDATE_SCRIPTS)
+PG_CPPFLAGS = -DQUORATE_SQL_VERSION='"$(SQL_VERSION)"'
 
 REGRESS = functions settings cohort
 REGRESS_OPTS = --inputdir=../regress --outputdir=$(or $(REGRESS_OUTPUT),../regress/results)
@@ -75,7 +83,15 @@ EXTRA_CLEAN = $(UNIT_DIR)/rule_test
 ifeq ($(filter unit unit-sanitized,$(MAKECMDGOALS)),)
 PGXS := $(shell $(PG_CONFIG) --pgxs)
 include $(PGXS)
-$(OBJS): $(wildcard src/*.h)
+$(OBJS): $(wildcard src/*.h) quorate.control
+
+$(INSTALL_SCRIPTS): $(SQL_DIR)/%--$(SQL_VERSION).sql: $(wildcard ../sql/quorate*/*.sql)
+	@mkdir -p $(SQL_DIR)
+	cat $(sort $(wildcard ../sql/$*/*.sql)) > $@
+
+$(UPDATE_SCRIPTS): $(SQL_DIR)/%: ../sql/updates/prologue.sql ../sql/updates/%
+	@mkdir -p $(SQL_DIR)
+	cat $^ > $@
 endif
 
 UNIT_CFLAGS = -std=gnu11 -O2 -g -Wall -Wextra -Werror

@@ -1,4 +1,4 @@
-/** What the sidecar and the materializer ask of the workflows' records (sql/quorate_workflows--1.0.sql), and of each other. */
+/** What the sidecar and the materializer ask of the workflows' records (sql/quorate_workflows/), and of each other. */
 
 /** Not those that a restored cluster has from its original, except for materialised tables, which need nothing else. */
 export const unfinishedWorkflowsSql = (

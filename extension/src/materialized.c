@@ -9,7 +9,7 @@
  * code of a user.  Whatever else is refused here, with a reason.
  *
  * Reading a constant can run the check of a domain.  So the query is analysed
- * as the owner of its table.  sql/quorate_materialized--1.0.sql does the rest.
+ * as the owner of its table.  sql/quorate_materialized/ does the rest.
  *
  * Processes: backends.  Locks: ShareUpdateExclusiveLock on the query's table.
  *

@@ -26,7 +26,7 @@
 
 #include "shard.h"
 
-PG_MODULE_MAGIC_EXT(.name = "quorate", .version = "1.0");
+PG_MODULE_MAGIC_EXT(.name = "quorate", .version = QUORATE_SQL_VERSION);
 
 #define QUORATE_TRANCHE		"quorate"
 
@@ -132,6 +132,7 @@ _PG_init(void)
 	quorate_install_timing();
 	shard_define_settings();
 	quorate_define_act_as();
+	quorate_define_sql_version();
 	quorate_define_settings();
 	quorate_register_rmgr();
 

@@ -216,6 +216,10 @@ extern void quorate_end_acting(Acting acting);
 extern void quorate_define_act_as(void);
 extern void quorate_install_act_as(void);
 
+/* updates.c */
+extern void quorate_define_sql_version(void);
+extern void quorate_check_sql_version(Oid extension);
+
 /* materialized_guards.c */
 extern void quorate_install_materialized_guards(void);
 

@@ -237,6 +237,7 @@ read_shard(void)
 
 	if (!OidIsValid(extension))
 		return false;
+	quorate_check_sql_version(extension);
 	this_shard.schema = get_extension_schema(extension);
 	shard_table = get_relname_relid("shard", this_shard.schema);
 	row = read_row("shard", InvalidOid, &columns);

@@ -21,7 +21,7 @@
  *	  shard_changes.c		reads the changes of columns that a workflow is to make
  *	  shard_gate.c			lets transactions end before rows change their place
  *
- * The tables, and the rules for definitions, are in quorate_sharding--1.0.sql.
+ * The tables, and the rules for definitions, are in sql/quorate_sharding/.
  *
  *-------------------------------------------------------------------------
  */

@@ -1,4 +1,4 @@
-/** The workflows' records in the database "postgres" (sql/quorate_workflows--1.0.sql). */
+/** The workflows' records in the database "postgres" (sql/quorate_workflows/). */
 import { unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
 import type { Answer, OrderKind, Side, WorkflowRecord } from "@quorate/sharding/workflow.ts";
 import { materializerErrors } from "./error-codes.ts";

@@ -1,4 +1,4 @@
-/** What a materialised table is, as quorate.plan_materialized() gives it (sql/quorate_materialized--1.0.sql). */
+/** What a materialised table is, as quorate.plan_materialized() gives it (sql/quorate_materialized/). */
 import type { ShardName } from "@quorate/sharding/map.ts";
 import type { TableName } from "../stream/plan.ts";
 

@@ -1,4 +1,4 @@
-/** The workflows of a cluster, as its leader has them (sql/quorate_workflows--1.0.sql). */
+/** The workflows of a cluster, as its leader has them (sql/quorate_workflows/). */
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Side, WorkflowState } from "@quorate/sharding/workflow.ts";

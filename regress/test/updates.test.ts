@@ -1,0 +1,100 @@
+/** The extensions' scripts (sql/README.md): released ones never change, and updates end at the objects of a fresh database. */
+import { createHash } from "node:crypto";
+import { globSync, readFileSync } from "node:fs";
+import path from "node:path";
+import { makeCluster } from "@quorate/lab/servers/cluster.ts";
+import { test } from "tap";
+import { repoRoot } from "../../scripts/lib/repo.ts";
+import { catalogSql } from "../lib/extension-catalog.ts";
+import { connectTo } from "../lib/shards.ts";
+
+const released: Readonly<Record<string, string>> = {
+  "sql/quorate--1.0.sql": "50efad69ab889fc225fda53d68c8644c6e57597e31fbb12d9be75c365c12bf3b",
+  "sql/quorate_materialized--1.0.sql": "61344f4495d064171368514ac3825f8b99fd49c635b56b32a61667f2e5cf36af",
+  "sql/quorate_sharding--1.0.sql": "005a13778e1463693866749fa2e6d6fe1db2e300846e785de62cfdf9ac4c665f",
+  "sql/quorate_workflows--1.0.sql": "2cc6c2a24657acd826ef7abae8310ca9ae1d4fafb7f9e574a3d5615b8dd598d8",
+};
+const firstScriptHash = "c43bf215c794d04cc3f6f114e7c3e4569751db315560b9e6213e91f110c39e59";
+const extensions = ["quorate", "quorate_sharding", "quorate_workflows", "quorate_materialized"];
+
+const read = (file: string): string => readFileSync(path.join(repoRoot, file), "utf8");
+const hashOf = (text: string): string => createHash("sha256").update(text).digest("hex");
+
+test("released scripts never change", async (t) => {
+  for (const [file, hash] of Object.entries(released)) {
+    t.equal(hashOf(read(file)), hash, file);
+  }
+  const first = read("sql/quorate--1.0.sql").replace(/-- Shards\. [\s\S]*?(?=-- Clients need)/, "");
+  t.equal(hashOf(first), firstScriptHash, 'the first "1.0" lacks only the functions for shards');
+  const controls = globSync("extension/*.control", { cwd: repoRoot });
+  t.equal(controls.length, extensions.length);
+  t.equal(
+    new Set(controls.map((file) => /default_version = .*/.exec(read(file))?.[0])).size,
+    1,
+    "one version",
+  );
+});
+
+test("an updated database has the objects of a fresh one", async (t) => {
+  const cluster = await makeCluster({ nodes: 1 });
+  t.teardown(() => cluster.dispose());
+  const server = cluster.node("n1");
+  await server.start();
+  await cluster.lead("n1", 2, "n1");
+  // Workflows can only be there.
+  const admin = await connectTo(server, "postgres", "postgres");
+  const catalogAfter = async (...steps: string[]): Promise<string[]> => {
+    await admin.run(`begin; ${steps.join("; ")}; set local search_path = pg_catalog`);
+    const lines = (await admin.run(catalogSql)).map(([line = ""]) => line);
+    await admin.run("rollback");
+    return lines;
+  };
+  const create = (version: string): string =>
+    extensions.map((name) => `create extension ${name} ${version}`).join("; ");
+  const update = extensions.map((name) => `alter extension ${name} update`).join("; ");
+  const asFirst = ["init_shard", "map_version", "map"]
+    .map((name) => `alter extension quorate drop function quorate.${name}; drop function quorate.${name}`)
+    .join("; ");
+  const fresh = await catalogAfter(create(""));
+  const differences = (lines: readonly string[]): string[] => [
+    ...fresh.filter((line) => !lines.includes(line)).map((line) => `only when fresh: ${line}`),
+    ...lines.filter((line) => !fresh.includes(line)).map((line) => `only when updated: ${line}`),
+  ];
+
+  t.same(differences(await catalogAfter(create("version '1.0'"), update)), [], "from 1.0");
+  t.same(differences(await catalogAfter(create("version '1.0'"), asFirst, update)), [], "from the first 1.0");
+
+  for (const change of [
+    "alter function quorate.map() security invoker",
+    "alter function quorate.term() owner to pg_monitor",
+    "grant execute on function quorate.exchange to public",
+    "grant select (name) on quorate.shard to public",
+    "comment on column quorate.shard.low is 'x'",
+    "comment on function quorate.rule is 'x'",
+    "alter extension quorate drop function quorate.rule",
+    "alter table quorate.moves alter since set default 1",
+    "alter table quorate.moves add check (turn > 0)",
+    "alter table quorate.materialized disable row level security",
+    "create index on quorate.held (move)",
+    "alter view quorate.workflows reset (security_invoker)",
+    "alter sequence quorate.oid_leases no cycle",
+    "alter event trigger quorate_check_drop enable",
+    "update pg_extension set extconfig = array['quorate.shard'::regclass], extcondition = '{x}' where extname = 'quorate'",
+    "delete from quorate.clock",
+  ]) {
+    t.not(differences(await catalogAfter(create(""), change)).length, 0, `control: ${change}`);
+  }
+
+  await admin.run("create role owner");
+  for (const trap of [
+    "alter schema quorate owner to owner",
+    "grant create on schema quorate to public",
+    "create function quorate.map(int = 0) returns int return 1; alter function quorate.map(int) owner to owner",
+  ]) {
+    t.equal(
+      await admin.attempt(`${create("version '1.0'")}; ${trap}; ${update}`),
+      "42501",
+      `refused: ${trap}`,
+    );
+  }
+});

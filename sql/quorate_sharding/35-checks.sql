@@ -1,0 +1,240 @@
+CREATE FUNCTION quorate.check_keys() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.key
+		WHERE (a.attnotnull AND a.attgenerated = ''
+			AND quorate.key_type(a.atttypid, a.attcollation) = t.key_type
+			-- A gateway would hash the value before it is rounded.
+			AND (t.key_type NOT LIKE 'timestamp%' OR greatest(a.atttypmod, (quorate.base_of(a.atttypid)).modifier) IN (-1, 6))) IS NOT TRUE
+	LOOP
+		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s would have no valid key', r.relation),
+			HINT = 'A key is a NOT NULL column that is not generated. Its type is an integer, uuid, date, a timestamp '
+				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.';
+	END LOOP;
+
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation
+		WHERE t.kind = 'reference' AND c.relpersistence <> 'p'
+	LOOP
+		RAISE feature_not_supported USING MESSAGE = format('the reference table %s cannot be unlogged', r.relation),
+			DETAIL = 'A failover would empty the copy of one shard.',
+			HINT = 'Use ALTER TABLE ... SET LOGGED.';
+	END LOOP;
+
+	-- It could be chosen before PostgreSQL's own, and hold for keys with different hashes.
+	-- varchar has none of its own, so beside a literal any operator for varchar wins.
+	FOR r IN
+		SELECT o.oid::regoperator AS operator FROM pg_operator o
+		WHERE o.oprname = '=' AND o.oprnamespace <> 'pg_catalog'::regnamespace
+			AND (quorate.key_type(o.oprleft, 0) IS NOT NULL AND quorate.key_type(o.oprright, 0) IS NOT NULL
+				OR 'varchar'::regtype IN (o.oprleft, o.oprright))
+	LOOP
+		RAISE feature_not_supported USING MESSAGE = format('operator %s would change which keys are equal', r.operator),
+			HINT = 'Give it another name.';
+	END LOOP;
+
+	FOR r IN
+		SELECT i.indexrelid::regclass AS index, u.relation,
+			(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = u.relation AND a.attnum = u.key) AS key_name
+		FROM quorate.tables u
+		JOIN pg_index i ON i.indrelid = u.relation AND (i.indisunique OR i.indisexclusion)
+		WHERE u.kind = 'sharded' AND NOT EXISTS (
+			SELECT FROM generate_series(0, i.indnkeyatts - 1) n
+			WHERE i.indkey[n] = u.key AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
+				AND CASE WHEN i.indisexclusion
+					THEN (SELECT (o.oprname, o.oprnamespace) = ('=', 'pg_catalog'::regnamespace)
+						FROM pg_constraint c JOIN pg_operator o ON o.oid = c.conexclop[n + 1]
+						WHERE c.conrelid = i.indrelid AND c.conindid = i.indexrelid)
+					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END)
+	LOOP
+		RAISE invalid_table_definition
+		USING MESSAGE = format('%s of the sharded table %s must contain its key', r.index, r.relation),
+			DETAIL = 'A shard can compare only its own rows.',
+			HINT = format('Add the column "%s" to the constraint or index.', r.key_name);
+	END LOOP;
+
+	FOR r IN
+		SELECT c.oid::regclass AS child, p.oid::regclass AS parent
+		FROM pg_inherits i JOIN quorate.user_relations p ON p.oid = i.inhparent JOIN quorate.user_relations c ON c.oid = i.inhrelid
+		WHERE (p.kind, p.place, p.key_name) IS DISTINCT FROM (c.kind, c.place, c.key_name)
+	LOOP
+		RAISE invalid_table_definition USING MESSAGE = format('the rows of %s must be placed like those of %s', r.child, r.parent),
+			HINT = 'Declare the parent table. Its partitions follow it.';
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.check_guards() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t
+		WHERE t.kind = 'sharded' AND NOT quorate.has_guard(t.relation, t.key)
+			AND (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = t.relation)
+	LOOP
+		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s needs its constraint quorate_here', r.relation),
+			HINT = 'Leave that constraint as it is. It keeps each row on its shard.';
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.check_foreign_keys() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT c.conname, f.oid::regclass AS source, f.kind AS source_kind, t.oid::regclass AS target, t.kind AS target_kind
+		FROM pg_constraint c JOIN quorate.user_relations f ON f.oid = c.conrelid JOIN quorate.user_relations t ON t.oid = c.confrelid
+		WHERE c.contype = 'f' AND t.kind <> 'reference'
+			AND (f.place = t.place OR (f.key_type = t.key_type AND array_position(c.conkey, f.key) = array_position(c.confkey, t.key))) IS NOT TRUE
+		ORDER BY c.conparentid
+	LOOP
+		RAISE invalid_table_definition
+		USING MESSAGE = format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
+			DETAIL = format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
+			HINT = format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
+				'Otherwise shard both tables together, by columns that this foreign key joins.', r.target);
+	END LOOP;
+END
+$$;
+
+-- What the server adds to a statement after the gateway has planned it.
+CREATE FUNCTION quorate.check_hidden_queries() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		WITH RECURSIVE uses (what, owner, relation) AS (
+			SELECT format('policy "%s"', p.polname), p.polrelid, x
+			FROM pg_policy p, quorate.ids_in(concat(p.polqual, p.polwithcheck), 'relid') x
+			UNION
+			SELECT format('rule "%s"', w.rulename), w.ev_class, x
+			FROM pg_rewrite w JOIN quorate.user_relations u ON u.oid = w.ev_class,
+				quorate.ids_in(concat(w.ev_qual, w.ev_action, ':relid ', w.ev_class), 'relid') x
+			WHERE w.ev_type <> '1'
+			UNION
+			SELECT u.what, u.owner, x
+			FROM uses u JOIN pg_rewrite w ON w.ev_class = u.relation AND w.ev_type = '1', quorate.ids_in(w.ev_action::text, 'relid') x
+			WHERE (SELECT c.relkind = 'v' FROM pg_class c WHERE c.oid = u.relation))
+		SELECT u.what, u.owner::regclass, t.relation, t.kind
+		FROM uses u JOIN quorate.tables t ON t.relation = u.relation JOIN quorate.user_relations o ON o.oid = u.owner
+		WHERE t.kind = 'sharded' OR (t.kind = 'reference' AND u.what LIKE 'rule%' AND u.relation = u.owner)
+	LOOP
+		RAISE feature_not_supported USING MESSAGE = format('%s on %s cannot use the %s table %s', r.what, r.owner, r.kind, r.relation),
+			DETAIL = 'It would see only what one shard has.',
+			HINT = 'A policy can read the row itself, settings and reference tables. Use a trigger instead of a rule.';
+	END LOOP;
+
+	FOR r IN
+		SELECT g.tgname, u.oid::regclass AS relation, u.kind
+		FROM pg_trigger g JOIN quorate.user_relations u ON u.oid = g.tgrelid JOIN pg_proc p ON p.oid = g.tgfoid
+		LEFT JOIN quorate.functions f ON f.function = g.tgfoid
+		WHERE NOT g.tgisinternal AND CASE u.kind
+			WHEN 'sharded' THEN false
+			WHEN 'reference' THEN p.provolatile <> 'i' AND f.function IS NULL
+			ELSE f.function IS NOT NULL END
+	LOOP
+		IF r.kind = 'reference' THEN
+			RAISE feature_not_supported
+			USING MESSAGE = format('trigger "%s" could make the copies of the reference table %s differ', r.tgname, r.relation),
+				HINT = 'If its function does the same on all shards, declare it with quorate.shard_function(function, NULL).';
+		END IF;
+		RAISE feature_not_supported
+		USING MESSAGE = format('trigger "%s" has a function that is declared for a key, but %s has no key', r.tgname, r.relation),
+			HINT = 'Shard the table first, or give this trigger a function of its own.';
+	END LOOP;
+END
+$$;
+
+-- The switch of a reshard changes the ranges of all sharded tables, but moves the rows only of those that it has begun with.
+CREATE FUNCTION quorate.check_resharded_tables() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	stranger regclass;
+BEGIN
+	FOR stranger IN
+		SELECT t.relation FROM quorate.moves m, quorate.tables t
+		WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new' AND t.kind = 'sharded'
+			AND NOT EXISTS (SELECT FROM quorate.held h WHERE h.relation = t.relation)
+	LOOP
+		RAISE object_in_use USING MESSAGE = format('cannot shard %s while a workflow changes the ranges of the shards', stranger),
+			HINT = 'Complete or cancel the workflow first. "quorate workflow list" shows it.';
+	END LOOP;
+END
+$$;
+
+-- What a stream relies on, besides the table's definition.  It finds the table and its types by their names.  It carries
+-- values as text, which the target reads later, with the types and casts that it has then.  A switch changes none of this.
+CREATE FUNCTION quorate.premises_of(target regclass, places jsonb) RETURNS text[]
+LANGUAGE SQL STABLE
+RETURN ARRAY(
+	WITH RECURSIVE types (id) AS (
+		SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = target AND a.attnum > 0 AND a.atttypid >= 16384
+		UNION
+		SELECT (id #>> '{}')::oid FROM jsonb_path_query(places, '$.*.types[*]') id
+		UNION
+		SELECT part.id FROM types u JOIN pg_type t ON t.oid = u.id, LATERAL (
+			VALUES (t.typelem), (t.typbasetype)
+			UNION ALL SELECT a.atttypid FROM pg_attribute a WHERE a.attrelid = t.typrelid AND a.attnum > 0
+			UNION ALL SELECT r.rngsubtype FROM pg_range r WHERE t.oid IN (r.rngtypid, r.rngmultitypid)) part (id))
+	SELECT n.nspname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = target
+	UNION ALL
+	-- A new function with the same name could fit better.
+	SELECT (q.name, ARRAY(
+		SELECT (p.oid, p.proowner, p.proisstrict, p.proconfig, hashtextextended(concat(p.prosrc, p.prosqlbody, p.proargdefaults), 0))::text
+		FROM pg_proc p WHERE (p.pronamespace, p.proname) = (n.oid, parts[2]::name)
+		UNION ALL SELECT o.oid::text FROM pg_operator o WHERE (o.oprnamespace, o.oprname) = (n.oid, parts[2]::name)
+		UNION ALL SELECT l.oid::text FROM pg_collation l WHERE (l.collnamespace, l.collname) = (n.oid, parts[2]::name) ORDER BY 1))::text
+	FROM jsonb_path_query(places, '$.*.names[*]') q (name), parse_ident(q.name #>> '{}') parts JOIN pg_namespace n ON n.nspname = parts[1]
+	UNION ALL
+	SELECT (e.oid, e.enumlabel)::text FROM types u JOIN pg_enum e ON e.enumtypid = u.id
+	UNION ALL
+	SELECT (t.oid, n.nspname, t.typname,
+		ARRAY(SELECT c.oid FROM pg_cast c WHERE t.oid IN (c.castsource, c.casttarget) ORDER BY c.oid),
+		ARRAY(SELECT (a.atttypid, a.atttypmod)::text FROM pg_attribute a WHERE a.attrelid = t.typrelid AND a.attnum > 0 ORDER BY a.attnum),
+		ARRAY(SELECT c.oid FROM pg_constraint c WHERE c.contypid = t.oid ORDER BY c.oid))::text
+	FROM types u JOIN pg_type t ON t.oid = u.id JOIN pg_namespace n ON n.oid = t.typnamespace WHERE t.oid >= 16384);
+
+-- An enum may get more labels.
+CREATE FUNCTION quorate.check_premises() RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN SELECT h.relation, h.premises, quorate.premises_of(h.relation, h.places) AS now FROM quorate.held h LOOP
+		IF NOT r.premises <@ r.now THEN
+			RAISE object_in_use
+			USING MESSAGE = format('cannot rename the schema of %s, or change the types that it uses, while a workflow moves its rows', r.relation),
+				DETAIL = 'A workflow that converts columns also holds the functions, operators and collations that it needs.',
+				HINT = 'Complete or cancel the workflow first. "quorate workflow list" shows it.';
+		END IF;
+		UPDATE quorate.held h SET premises = r.now WHERE h.relation = r.relation AND NOT r.now <@ r.premises;
+	END LOOP;
+END
+$$;
+
+-- After each statement that changes definitions.  "created": its new relations.
+CREATE FUNCTION quorate.check_definitions(created oid[]) RETURNS void
+LANGUAGE SQL SET jit = off SET plan_cache_mode = force_generic_plan
+BEGIN ATOMIC
+	SELECT quorate.update_map(created);
+	SELECT quorate.update_views();
+	SELECT quorate.check_keys();
+	SELECT quorate.check_guards();
+	SELECT quorate.check_hidden_queries();
+	SELECT quorate.check_resharded_tables();
+	SELECT quorate.check_premises();
+END;

@@ -1,0 +1,30 @@
+/*
+ * Blocks of sequence values, see extension/src/shard_sequences.c
+ */
+
+-- Other sessions may draw in between.  Then the block is the longest run, and the rest is a gap.
+CREATE FUNCTION quorate.take_block(sequence text, count bigint, OUT low bigint, OUT high bigint)
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '1s'
+AS $$
+DECLARE
+	s pg_sequence;
+	remaining numeric;
+BEGIN
+	IF (SELECT h.name = h.home FROM quorate.shard h) IS NOT TRUE THEN
+		RAISE SQLSTATE 'QR011' USING MESSAGE = 'blocks are taken only at home';
+	END IF;
+	PERFORM quorate.hold_sequence(sequence::regclass);
+	SELECT * INTO STRICT s FROM pg_sequence WHERE seqrelid = sequence::regclass;
+	remaining := div(CASE WHEN s.seqincrement > 0 THEN s.seqmax ELSE s.seqmin END::numeric
+		- coalesce(pg_sequence_last_value(s.seqrelid), s.seqstart), s.seqincrement);
+	WITH drawn AS MATERIALIZED (
+		SELECT n, nextval(s.seqrelid) AS value FROM generate_series(1, greatest(1, least(count, remaining))::bigint) n)
+	SELECT min(value), max(value) INTO low, high
+	FROM drawn GROUP BY value - n::numeric * s.seqincrement ORDER BY count(*) DESC LIMIT 1;
+
+	-- nextval() may have written nothing.  With this row the commit waits for the quorum.
+	DELETE FROM quorate.blocks b WHERE NOT EXISTS (SELECT FROM pg_sequence WHERE seqrelid = b.sequence);
+	INSERT INTO quorate.blocks VALUES (s.seqrelid, pg_relation_filenode(s.seqrelid), low, high)
+	ON CONFLICT ON CONSTRAINT blocks_pkey DO UPDATE SET file = excluded.file, low = excluded.low, high = excluded.high;
+END
+$$;

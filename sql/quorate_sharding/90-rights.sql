@@ -1,0 +1,31 @@
+/*
+ * Rights.  Default privileges of the database must not add any.
+ */
+
+DO $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT DISTINCT i.type, i.identity, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
+		FROM pg_depend d
+		LEFT JOIN pg_proc p ON d.classid = 'pg_proc'::regclass AND p.oid = d.objid
+		LEFT JOIN pg_class c ON d.classid = 'pg_class'::regclass AND c.oid = d.objid,
+			pg_identify_object(d.classid, d.objid, 0) i,
+			aclexplode(coalesce(c.relacl, p.proacl, acldefault('f', p.proowner))) a
+		WHERE d.deptype = 'e' AND d.refobjid = (SELECT oid FROM pg_extension WHERE extname = 'quorate_sharding')
+			AND a.grantee <> a.grantor
+	LOOP
+		EXECUTE format('REVOKE ALL ON %s %s FROM %s', replace(r.type, 'view', 'table'), r.identity, r.grantee);
+	END LOOP;
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION
+	quorate.shard_table, quorate.reference_table, quorate.shard_function, quorate.place_schema,
+	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
+	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
+	quorate.is_here, quorate.refuse_inexact, quorate.pieces, quorate.stage, quorate.deliver,
+	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,
+	quorate.confirm, quorate.read_clock, quorate.decide, quorate.decision, quorate.settle, quorate.waits
+TO PUBLIC;

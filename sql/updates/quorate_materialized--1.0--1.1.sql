@@ -1,0 +1,1 @@
+-- The objects are the same.  All four extensions have one version.
