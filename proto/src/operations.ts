@@ -40,7 +40,11 @@ const description = z.object({
     gateway: text.nullable(),
     orchestrator: text.nullable(),
     postgres: text.nullable(),
+    /** Of the extensions that the running library was built with. */
+    sql: text.nullish(),
   }),
+  /** On the leader: whether all databases have the extensions of its release. */
+  updates: z.enum(["done", "pending"]).optional().catch(undefined),
   /** Of the sidecar's own orchestrator. */
   decisions: z.array(z.object({ kind: text, row: text, reason: text })).nullable(),
   /** Of the node's directory. */

@@ -27,25 +27,11 @@ import { asideDirectories, freeAside, putAside } from "./aside.ts";
 import { type OutdatedData, parseControlData } from "./backup/archive-catch-up.ts";
 import { tablespacesOf } from "./backup/tablespaces.ts";
 import { formatConninfo, type Peer, tlsFields } from "./conninfo.ts";
+import { builtInRoles } from "./extensions/built-in-roles.ts";
 import type { LifeStore } from "./life-store.ts";
-import { controlUser, pgHba, quorateConf, withInclude } from "./settings.ts";
+import { pgHba, quorateConf, withInclude } from "./settings.ts";
 
 export type CloneProgress = { readonly doneBytes: number; readonly totalBytes: number };
-
-/**
- * The role for SQL of the sidecar and backups on the node's own socket. It has no password, so it can't log in over
- * TCP, and it can't read tables. Functions of the catalog belong to the database "postgres" here.
- */
-const rightsOfControl = [
-  `CREATE ROLE ${controlUser} LOGIN`,
-  `GRANT pg_monitor, pg_checkpoint TO ${controlUser}`,
-  ...[
-    "pg_backup_start(text, boolean)",
-    "pg_backup_stop(boolean)",
-    "pg_switch_wal()",
-    "pg_create_restore_point(text)",
-  ].map((name) => `GRANT EXECUTE ON FUNCTION pg_catalog.${name} TO ${controlUser}`),
-];
 
 const outdatedSchema = z.object({ endLsn: z.string() });
 
@@ -140,7 +126,6 @@ export class DataDirectory {
       { timeoutMs: initTimeoutMs, signal },
     );
     await this.#singleUser("postgres", this.#rolesAndDatabase(), signal);
-    await this.#singleUser("postgres", this.#gatewayRights(), signal);
     // A shard's database gets it later. Here its id would be like a built-in one, and the dump for a new shard would lack it.
     const { app } = this.#config;
     for (const database of new Set(["postgres", ...(isShard(this.#config) ? [] : [app.database])])) {
@@ -150,37 +135,16 @@ export class DataDirectory {
   }
 
   #rolesAndDatabase(): string {
-    const { app, replication, monitor } = this.#config;
+    const { app } = this.#config;
     // `quorate up` or `quorate shard join` opens it when it is a shard.
     const limit = isShard(this.#config) ? " CONNECTION LIMIT 0" : "";
     const verifier = (file: string, what: string): string => scramVerifier(readSecret(file, what));
     const statements = [
-      `CREATE ROLE ${replication.user} LOGIN REPLICATION PASSWORD '${verifier(replication.passwordFile, "replication.passwordFile")}'`,
+      ...builtInRoles(this.#config).map(({ statement }) => statement()),
       `CREATE ROLE ${app.user} LOGIN PASSWORD '${verifier(app.passwordFile, "app.passwordFile")}'`,
-      ...rightsOfControl,
-      ...(monitor === undefined
-        ? []
-        : [
-            `CREATE ROLE ${monitor.user} LOGIN CONNECTION LIMIT 10 PASSWORD '${verifier(monitor.passwordFile, "monitor.passwordFile")}'`,
-            `GRANT pg_monitor TO ${monitor.user}`,
-          ]),
       ...(app.database === "postgres" ? [] : [`CREATE DATABASE ${app.database} OWNER ${app.user}${limit}`]),
     ];
     return statements.map((statement) => `${statement};\n`).join("");
-  }
-
-  /** What a gateway must know about roles that log in, in the database that it asks. */
-  #gatewayRights(): string {
-    const { gateway } = this.#config;
-    if (gateway === undefined) {
-      return "";
-    }
-    const verifier = scramVerifier(readSecret(gateway.passwordFile, "gateway.passwordFile"));
-    return (
-      `CREATE ROLE ${gateway.user} LOGIN PASSWORD '${verifier}';\n` +
-      "GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) " +
-      `ON pg_catalog.pg_authid TO ${gateway.user};\n`
-    );
   }
 
   async #singleUser(database: string, sql: string, signal: AbortSignal): Promise<void> {

@@ -22,6 +22,7 @@ import { Membership } from "./cluster/membership.ts";
 import { operationHandlers } from "./cluster/operations.ts";
 import { RecordKeeper } from "./cluster/record-keeper.ts";
 import { prepareEnvironment } from "./environment.ts";
+import { ExtensionUpdater } from "./extensions/extension-updater.ts";
 import { atHome, type Home } from "./home.ts";
 import { startHttp } from "./http.ts";
 import { settleUpgrade } from "./in-place/files.ts";
@@ -115,6 +116,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   let held: HeldSlots | undefined;
   let shards: ShardService | undefined;
   let materializer: Materializer | undefined;
+  let extensions: ExtensionUpdater | undefined;
   const { backup: backupConfig } = config;
   const backup =
     backupConfig === undefined
@@ -145,6 +147,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       slots?.noticed();
       shards?.noticed();
       materializer?.noticed();
+      extensions?.noticed();
       suspender?.noticed();
     },
   });
@@ -186,12 +189,14 @@ export async function serveNode(file: string, home: Home): Promise<void> {
         });
   const membership = new Membership({ config, paths, node, keeper, loggerOf });
   materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
+  extensions = new ExtensionUpdater({ config, postgres, node, keeper, logger });
   const endDuties = async (): Promise<void> => {
     membership.end();
     slots?.end();
     suspender?.end();
     held?.rest(true);
     materializer.end();
+    extensions.end();
     await backup?.end();
   };
   home.atEnd(() => {
@@ -229,6 +234,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     busy: () => [
       ...(backup?.isBusy === true ? ["a backup or its check is due or runs"] : []),
       ...(materializer.isRunning ? ["a workflow runs"] : []),
+      ...(extensions.isInFirstRound ? ["the extensions are being checked"] : []),
     ],
   });
   const management = {
@@ -241,6 +247,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       membership,
       pooler,
       materializer,
+      extensions,
       inPlace,
       suspender,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
@@ -375,6 +382,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   slots?.noticed();
   shards?.noticed();
   materializer.noticed();
+  extensions.noticed();
   await pooler?.start();
   backup?.start({
     status,

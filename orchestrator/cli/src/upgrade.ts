@@ -16,6 +16,7 @@ import { grpcAddress } from "./sightings.ts";
 import { answer, say } from "./voice.ts";
 
 const restartTimeoutMs = 120_000;
+const updatesTimeoutMs = 20_000;
 
 /** Releases work together if they are at most one minor version apart. Pure. */
 export function workTogether(releases: readonly string[]): boolean {
@@ -89,6 +90,33 @@ async function restartSidecar(session: CohortSession, { node, before }: Step): P
   });
 }
 
+const aboutUpdates =
+  "When all nodes run the release, the leader updates Quorate's extensions in every database. Going back one release leaves them as they are, and works with them.";
+
+/** The nodes are upgraded either way, so an update that takes longer is no failure. */
+async function tellOfUpdates(session: CohortSession, { file }: OpenCluster): Promise<void> {
+  let said: Description | undefined;
+  const isSettled = async (): Promise<boolean> => {
+    const leader = file.nodes.find(({ id }) => id === leaderAmong(session.statuses())?.node);
+    said = leader && (await manage(grpcAddress(leader), "describe", {}).catch(() => undefined));
+    // A leader that has gone back to the first releases updates nothing.
+    return said !== undefined && (said.updates === "done" || said.versions.sql === undefined);
+  };
+  await poll(isSettled, { what: "the updates", timeoutMs: updatesTimeoutMs, intervalMs: 300 }).catch(
+    () => undefined,
+  );
+  if (said?.versions.sql === undefined && said !== undefined) {
+    return;
+  }
+  say(aboutUpdates);
+  say(
+    said?.updates === "done"
+      ? `No database has an older version than ${said.versions.sql}.`
+      : 'That is not finished yet. The leader goes on by itself, and "quorate status" shows what it waits for.',
+  );
+  said?.warnings.forEach(say);
+}
+
 /** With `given`, only PostgreSQL changes: to the one in that directory. */
 export async function upgrade(
   cluster: OpenCluster,
@@ -104,6 +132,7 @@ export async function upgrade(
     });
     say(lines.join("\n"));
     if (options.dryRun === true) {
+      say(aboutUpdates);
       say("One node after the other; the leader hands over first. Nothing has been changed.");
       return answer({ steps: lines });
     }
@@ -126,5 +155,6 @@ export async function upgrade(
       const { versions } = await manage(grpcAddress(step.node), "describe", {});
       say(`${id} runs Quorate ${versions.sidecar} and PostgreSQL ${versions.postgres ?? "(no answer yet)"}`);
     }
+    await tellOfUpdates(session, cluster);
   });
 }

@@ -33,6 +33,7 @@ import { ShardList } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
+import type { ExtensionUpdater } from "../extensions/extension-updater.ts";
 import type { Participant } from "../in-place/participant.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
@@ -62,6 +63,7 @@ export type OperationParts = {
   readonly membership: Membership;
   readonly pooler: Pooler | undefined;
   readonly materializer: Materializer;
+  readonly extensions: ExtensionUpdater;
   readonly inPlace: Participant;
   readonly lacksSlot: (name: string) => Promise<boolean>;
   readonly twin: Twin;
@@ -74,6 +76,7 @@ const thisRun = randomUUID();
 /** A description must not wait for a Postgres or a disk that hangs. */
 const describeMs = 1_000;
 const factsSql = `select current_setting('server_version') as version,
+  current_setting('quorate.sql_version', true) as sql,
   (select string_agg(name, ', ') from pg_settings where pending_restart) as pending`;
 
 /** `quorate node run` leaves the variable only where no other one guards against that. */
@@ -91,6 +94,7 @@ function describer({
   pooler,
   suspender,
   twin,
+  extensions,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
   const list = config.shardsFile === undefined ? undefined : new ShardList(file, config);
@@ -110,12 +114,13 @@ function describer({
         asking = undefined;
       });
     const late = new Promise<[]>((resolve) => setTimeout(resolve, describeMs, []).unref());
-    const [[{ version = null, pending = null } = {}], [disk]] = await Promise.all([
+    const [[{ version = null, sql = null, pending = null } = {}], [disk]] = await Promise.all([
       Promise.race([asking, late]),
       Promise.race([measuring, late]),
     ]);
     const { running } = membership;
     const { failure } = settings;
+    const { updates, warnings } = extensions.describe();
     const shards = list?.read();
     return {
       cluster: config.cluster,
@@ -129,7 +134,9 @@ function describer({
         gateway: pooler?.release ?? null,
         orchestrator: running === undefined ? null : runningRelease,
         postgres: version as string | null,
+        sql: sql as string | null,
       },
+      updates,
       decisions:
         running?.orchestrator.decisions.map(({ kind, row, reason }) => ({ kind, row, reason })) ?? null,
       disk,
@@ -137,6 +144,7 @@ function describer({
       warnings: [
         ...membership.warnings,
         ...suspender.warnings,
+        ...warnings,
         ...(shards?.problem === undefined ? [] : [shards.problem]),
         ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
         ...(node.hold === undefined ? [] : [node.hold]),

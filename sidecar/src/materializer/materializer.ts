@@ -11,6 +11,7 @@ import { restoredTable } from "@quorate/config/cluster-record.ts";
 import { type ImportReport, type ImportWish, importReportSchema } from "@quorate/config/import-wish.ts";
 import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { isTooNewSql } from "@quorate/config/sql-versions.ts";
 import {
   type SlotAnswer,
   type SlotQuestion,
@@ -39,7 +40,8 @@ const settleMs = 300;
 const healthyAfterMs = 5_000;
 const askTimeoutMs = 2_000;
 /** A restored shard still has the original's moves. */
-const mayRunSql = `select from pg_extension where extname = 'quorate_workflows' and to_regclass('${restoredTable}') is null`;
+const mayRunSql = `select from pg_extension where extname = 'quorate_workflows' and to_regclass('${restoredTable}') is null
+  and not ${isTooNewSql}`;
 
 export class Materializer {
   readonly #options: MaterializerOptions;

@@ -1,6 +1,7 @@
 /** Before an upgrade to another major version: every node must have its programs, and the extensions that are in use. */
 import path from "node:path";
 import type { Finding } from "@quorate/config/import-wish.ts";
+import { compareSqlVersions, ownExtensions } from "@quorate/config/sql-versions.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import type { OpenCluster } from "../cluster/files.ts";
 import { postgresPrograms } from "../cluster/installation.ts";
@@ -49,6 +50,12 @@ export function judgeNeeds(needs: readonly Need[], programs: Programs, major: nu
       return [{ level: "blocks", topic: "extensions", text, mend }];
     }
     const text = `${uses} has version ${version}. PostgreSQL ${major} brings ${offered[0]}.`;
+    // The new leader updates our own, but nothing takes them back.
+    if (version !== null && ownExtensions.includes(name)) {
+      return compareSqlVersions(version, offered[0] ?? "") > 0
+        ? [{ level: "blocks", topic: "extensions", text, mend: ["Use the programs of the newer release."] }]
+        : [];
+    }
     return version === null || offered[0] === version
       ? []
       : [{ level: "warns", topic: "extension versions", text, mend: [] }];

@@ -5,9 +5,11 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import { ownExtensions } from "@quorate/config/sql-versions.ts";
 import { referenceLockSql } from "@quorate/sharding/map.ts";
 import { pipeRows } from "@quorate/wire/copy-pipe.ts";
 import pg from "pg";
+import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { type Both, program, psql, type Way } from "./copy-accounts.ts";
 import { column } from "./sessions.ts";
@@ -104,8 +106,27 @@ async function becomeShard(both: Both, shard: string): Promise<void> {
   await both.added.query("commit");
 }
 
+/** The dump has home's version of our extensions. The new shard's leader would update another one while it is half restored. */
+async function checkVersions({ home, added }: Both, database: string, shard: string): Promise<void> {
+  const stored = await column(home, "select extversion from pg_extension where extname = any($1)", [
+    ownExtensions,
+  ]);
+  const [library = ""] = await column(
+    added,
+    "select default_version from pg_available_extensions where name = 'quorate'",
+  );
+  const other = stored.find((version) => version !== library);
+  if (other !== undefined) {
+    throw cliErrors.error(
+      "refused",
+      `database "${database}" has Quorate's extensions in version ${other}, but ${shard} has ${library}: give all nodes the same release, wait until "quorate status" shows no pending update, and try again`,
+    );
+  }
+}
+
 /** Home's transaction has added the shard to its map, and keeps definitions from changing. From here on it keeps reference tables, too. */
 export async function copyDatabase(way: Way, database: string, shard: string, both: Both): Promise<void> {
+  await checkVersions(both, database, shard);
   const [before = "", after = ""] = await dumpDefinitions(way, database);
   const restore = (input: string) =>
     program(way, way.to, psql, { database, input, options: "-c quorate.keep_ids=on" });

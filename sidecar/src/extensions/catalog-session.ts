@@ -1,0 +1,77 @@
+/** The leader's session for updates. It stays in "postgres"; workers of extension/src/updates.c visit the databases. */
+import { type LocalServer, ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
+import { ownExtensions, type Versions } from "@quorate/config/sql-versions.ts";
+import pg from "pg";
+import type { RoleStep } from "./built-in-roles.ts";
+
+/** `writes` changes when something is inserted there, also into a catalog. */
+export type Database = { readonly oid: number; readonly name: string; readonly writes: string };
+
+export interface Catalog {
+  /** Of the running library. Null: it is older than updates. */
+  libraryVersion(): Promise<string | null>;
+  databases(): Promise<Database[]>;
+  versionsIn(database: Database): Promise<Versions>;
+  /** In one transaction. */
+  update(database: Database, extensions: readonly string[], version: string): Promise<void>;
+  /** Returns how many were missing. */
+  complete(steps: readonly RoleStep[]): Promise<number>;
+  end(): Promise<void>;
+}
+
+/** It must not hold up a leader that hands over. A statement that it logs may have a password's verifier. */
+const options = `${ownSession} ${readsWithoutProof} -c quorate.control=on -c event_triggers=off
+  -c lock_timeout=1s -c log_statement=none -c log_min_error_statement=panic`;
+const connectTimeoutMs = 5_000;
+
+/** Our own temporary function is a write in "postgres", and must not lead to another look. */
+const databasesSql = `select oid, datname as name,
+    case when datname = current_database() then 0 else pg_stat_get_db_tuples_inserted(oid) end::text as writes
+  from pg_database where datconnlimit <> -2 order by datname`;
+
+const declareSql = `create function pg_temp.run_in_database(oid, text) returns text
+  language c strict as '$libdir/quorate', 'quorate_sql_run_in_database'`;
+
+const versionsSql = `select coalesce(json_object_agg(extname, extversion), '{}') from pg_extension
+  where extname in (${ownExtensions.map(pg.escapeLiteral).join(", ")})`;
+
+/** It has no time limit: a worker that waits for the quorum would stay, and the next attempt would add another one. */
+export async function openCatalog({ socketDirectory, port }: LocalServer): Promise<Catalog> {
+  const client = new pg.Client({
+    host: socketDirectory,
+    port,
+    user: "postgres",
+    database: "postgres",
+    application_name: "quorate update",
+    connectionTimeoutMillis: connectTimeoutMs,
+    options,
+  });
+  client.on("error", () => undefined);
+  await client.connect();
+  let declared: Promise<unknown> | undefined;
+  const runIn = async ({ oid }: Database, sql: string): Promise<string> => {
+    declared ??= client.query(declareSql);
+    await declared;
+    return (await client.query("select pg_temp.run_in_database($1, $2) as answer", [oid, sql])).rows[0]
+      .answer;
+  };
+  return {
+    libraryVersion: async () =>
+      (await client.query("select current_setting('quorate.sql_version', true) as version")).rows[0].version,
+    databases: async () => (await client.query<Database>(databasesSql)).rows,
+    versionsIn: async (database) => JSON.parse(await runIn(database, versionsSql)),
+    async update(database, extensions, version) {
+      const to = pg.escapeLiteral(version);
+      await runIn(database, extensions.map((name) => `alter extension ${name} update to ${to}`).join("; "));
+    },
+    async complete(steps) {
+      const { rows } = await client.query(`select array[${steps.map(({ has }) => has).join(", ")}] as has`);
+      const missing = steps.filter((_, at) => rows[0].has[at] !== true);
+      if (missing.length > 0) {
+        await client.query(missing.map(({ statement }) => statement()).join("; "));
+      }
+      return missing.length;
+    },
+    end: () => client.end().catch(() => undefined),
+  };
+}

@@ -1,0 +1,184 @@
+/** Keeps the extensions and built-in roles of a cluster up to date, while this node leads it (docs/upgrade.md). */
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { type Logger, messageOf } from "@quorate/common";
+import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { manage } from "@quorate/proto/management.ts";
+import { peerAddresses } from "../backup/peers.ts";
+import { builtInRoles, type RolesConfig } from "./built-in-roles.ts";
+import { type Catalog, openCatalog } from "./catalog-session.ts";
+import { type Outcome, type PeerLibrary, UpdateRounds } from "./update-rounds.ts";
+
+export type UpdaterOptions = {
+  readonly config: RolesConfig;
+  readonly postgres: LocalServer;
+  /** It has a `hold` during an upgrade in place. */
+  readonly node: { status(): NodeStatus; readonly hold: string | undefined };
+  /** Observers are only in the record. */
+  readonly keeper: { readonly record: ClusterRecord };
+  readonly logger: Logger;
+};
+
+/** A new leader has more urgent work. */
+const settleMs = 500;
+const askTimeoutMs = 3_000;
+/** Without new WAL this costs no query. */
+const lookMs = 15_000;
+/** Statistics come up to 10 s after the commit. */
+const looksAfterWrite = 2;
+const maxPauseMs: Record<Exclude<Outcome, "done">, number> = {
+  waits: 10_000,
+  busy: 60_000,
+  fails: 3_600_000,
+};
+const hurryAfterMs = 5_000;
+
+async function peerLibraries(options: UpdaterOptions): Promise<PeerLibrary[]> {
+  const { node, ruleset } = options.node.status();
+  const addresses = new Map([
+    ...options.keeper.record.nodes.map(({ id, host, ports }) => [id, `${host}:${ports.grpc}`] as const),
+    ...peerAddresses(ruleset?.text).map(({ id, grpc }) => [id, grpc] as const),
+  ]);
+  addresses.delete(node);
+  const ask = (address: string): Promise<PeerLibrary["version"]> =>
+    manage(address, "describe", {}, askTimeoutMs).then(
+      ({ versions }) => versions.sql ?? null,
+      () => undefined,
+    );
+  return await Promise.all(
+    [...addresses].map(async ([id, address]) => ({ id, version: await ask(address) })),
+  );
+}
+
+/** One term, in one run of Postgres. */
+class Leadership {
+  readonly key: string;
+  readonly #options: UpdaterOptions;
+  readonly #rounds: UpdateRounds;
+  #timer: NodeJS.Timeout | undefined;
+  #catalog: Catalog | undefined;
+  #last: { readonly outcome: Outcome; readonly atMs: number; readonly problem?: string } | undefined;
+  #tries = 0;
+  #wal = { lsn: 0n, quietLooks: 0 };
+  #isRunning = false;
+  #hasEnded = false;
+
+  constructor(key: string, options: UpdaterOptions) {
+    this.key = key;
+    this.#options = options;
+    this.#rounds = new UpdateRounds({
+      roles: () => builtInRoles(options.config),
+      peers: () => peerLibraries(options),
+      nowMs: () => performance.now(),
+      logger: options.logger,
+    });
+    this.#runIn(settleMs);
+  }
+
+  get outcome(): Outcome | undefined {
+    return this.#last?.outcome;
+  }
+
+  get warnings(): string[] {
+    const problem = this.#tries > 2 ? this.#last?.problem : undefined;
+    return [
+      ...this.#rounds.warnings,
+      ...(problem === undefined ? [] : [`the extensions can't be checked: ${problem}`]),
+    ];
+  }
+
+  hurry(): void {
+    const last = this.#last;
+    if (last !== undefined && last.outcome !== "done" && performance.now() - last.atMs > hurryAfterMs) {
+      this.#runIn(0);
+    }
+  }
+
+  end(): void {
+    this.#hasEnded = true;
+    clearTimeout(this.#timer);
+    void this.#catalog?.end();
+  }
+
+  #runIn(afterMs: number): void {
+    if (!this.#isRunning && !this.#hasEnded) {
+      clearTimeout(this.#timer);
+      this.#timer = setTimeout(() => void this.#run(), afterMs).unref();
+    }
+  }
+
+  #mayWork(): boolean {
+    const { quiesced, sleep } = this.#options.node.status();
+    return !this.#hasEnded && !quiesced && sleep !== "draining" && this.#options.node.hold === undefined;
+  }
+
+  #isIdle(): boolean {
+    const lsn = this.#options.node.status().commitLsn ?? 0n;
+    this.#wal = { lsn, quietLooks: lsn === this.#wal.lsn ? this.#wal.quietLooks + 1 : 0 };
+    return (
+      this.outcome === "done" && this.#wal.quietLooks >= looksAfterWrite && !this.#rounds.hasUnseenWrites
+    );
+  }
+
+  async #run(): Promise<void> {
+    if (!this.#mayWork() || this.#isIdle()) {
+      return this.#runIn(this.outcome === "done" ? lookMs : 1_000);
+    }
+    this.#isRunning = true;
+    try {
+      this.#catalog = await openCatalog(this.#options.postgres);
+      const outcome = await this.#rounds.run(this.#catalog, () => this.#mayWork());
+      // An interrupted round hasn't seen all databases.
+      this.#last = { outcome: this.#mayWork() ? outcome : "busy", atMs: performance.now() };
+    } catch (error) {
+      this.#last = { outcome: "busy", atMs: performance.now(), problem: messageOf(error) };
+    }
+    await this.#catalog?.end();
+    this.#catalog = undefined;
+    this.#isRunning = false;
+    const { outcome } = this.#last;
+    this.#tries = outcome === "done" ? 0 : this.#tries + 1;
+    this.#runIn(outcome === "done" ? lookMs : Math.min(500 * 2 ** this.#tries, maxPauseMs[outcome]));
+  }
+}
+
+export class ExtensionUpdater {
+  readonly #options: UpdaterOptions;
+  #leadership: Leadership | undefined;
+  #hasEnded = false;
+
+  constructor(options: UpdaterOptions) {
+    this.#options = options;
+  }
+
+  /** Called at each event of this node. */
+  noticed(): void {
+    const { state, postgres, term, pid } = this.#options.node.status();
+    const key =
+      state === "leader" && postgres === "running" && !this.#hasEnded ? `${term} ${pid}` : undefined;
+    if (key !== this.#leadership?.key) {
+      this.#leadership?.end();
+      this.#leadership = key === undefined ? undefined : new Leadership(key, this.#options);
+    }
+  }
+
+  /** A cluster stays awake for the first round, however short its wakes are, and for no later one. */
+  get isInFirstRound(): boolean {
+    return this.#leadership !== undefined && this.#leadership.outcome === undefined;
+  }
+
+  /** Whoever asks may just have mended something, so a waiting update is tried again. */
+  describe(): { readonly updates: "done" | "pending" | undefined; readonly warnings: string[] } {
+    const leadership = this.#leadership;
+    leadership?.hurry();
+    return {
+      updates: leadership && (leadership.outcome === "done" ? "done" : "pending"),
+      warnings: leadership?.warnings ?? [],
+    };
+  }
+
+  end(): void {
+    this.#hasEnded = true;
+    this.noticed();
+  }
+}

@@ -1,0 +1,220 @@
+/** What a leader knows of its databases' extensions, and one round of looking at them and updating them. */
+import { codeOf, type Logger, messageOf } from "@quorate/common";
+import { compareSqlVersions, isTooNew, ownExtensions, type Versions } from "@quorate/config/sql-versions.ts";
+import type { RoleStep } from "./built-in-roles.ts";
+import type { Catalog, Database } from "./catalog-session.ts";
+
+/** `version`: of its running library; null if that is older than updates, or doesn't run. Undefined: no answer. */
+export type PeerLibrary = { readonly id: string; readonly version: string | null | undefined };
+
+export type RoundsOptions = {
+  readonly roles: () => readonly RoleStep[];
+  readonly peers: () => Promise<readonly PeerLibrary[]>;
+  readonly nowMs: () => number;
+  readonly logger: Pick<Logger, "info" | "warn">;
+};
+
+type Finding =
+  | { readonly kind: "current" }
+  | { readonly kind: "newer"; readonly what: string; readonly isTooNew: boolean }
+  | { readonly kind: "outdated"; readonly extensions: readonly string[] }
+  | { readonly kind: "failing"; readonly why: string; readonly isBusy: boolean };
+
+type Known = {
+  readonly database: Database;
+  readonly finding: Finding;
+  readonly atMs: number;
+  readonly looks: number;
+};
+
+/** `waits`: for nodes. `busy`: for a lock or a worker. `fails`: a person must probably act. */
+export type Outcome = "done" | "waits" | "busy" | "fails";
+
+/** A database that is written may get an old version by name. That is rare, so the looks become rare, too. */
+const lookAgainMs = (looks: number): number => Math.min(10_000 * 2 ** (looks - 1), 3_600_000);
+/** A lock, a deadlock, no worker, a database that is just being dropped. */
+const passing = new Set(["55P03", "40P01", "53400", "3D000"]);
+const maxNamed = 3;
+
+function findingOf(versions: Versions, library: string): Finding {
+  const whose = (sign: number): string[] =>
+    ownExtensions.filter(
+      (name) => Math.sign(compareSqlVersions(versions[name] ?? library, library)) === sign,
+    );
+  const [newer, extensions] = [whose(1), whose(-1)];
+  if (newer.length > 0) {
+    return {
+      kind: "newer",
+      what: newer.map((name) => `${name} ${versions[name]}`).join(", "),
+      isTooNew: newer.some((name) => isTooNew(versions[name] ?? library, library)),
+    };
+  }
+  return extensions.length > 0 ? { kind: "outdated", extensions } : { kind: "current" };
+}
+
+/** A follower replays an update whatever its library is, and may be the next leader. */
+function obstaclesAmong(peers: readonly PeerLibrary[], library: string): string[] {
+  return peers.flatMap(({ id, version }) => {
+    if (version === undefined) {
+      return [`${id} doesn't answer`];
+    }
+    return version === null || compareSqlVersions(version, library) < 0 ? [`${id} doesn't run it`] : [];
+  });
+}
+
+function named(all: readonly Known[]): string {
+  const names = all.slice(0, maxNamed).map(({ database }) => JSON.stringify(database.name));
+  const more = all.length > maxNamed ? ` and ${all.length - maxNamed} more` : "";
+  return `${all.length === 1 ? "database" : "databases"} ${names.join(", ")}${more}`;
+}
+
+/** It lives as long as one leadership: another leader may do anything meanwhile. */
+export class UpdateRounds {
+  readonly #options: RoundsOptions;
+  readonly #known = new Map<number, Known>();
+  #library = "";
+  #obstacles: readonly string[] = [];
+  #roles: { readonly problem?: string } | undefined;
+  #hasUnseenWrites = false;
+
+  constructor(options: RoundsOptions) {
+    this.#options = options;
+  }
+
+  /** Some database was written after the last look at it. */
+  get hasUnseenWrites(): boolean {
+    return this.#hasUnseenWrites;
+  }
+
+  /** `goesOn`: false when this node no longer leads. */
+  async run(catalog: Catalog, goesOn: () => boolean): Promise<Outcome> {
+    await this.#completeRoles(catalog);
+    const library = await catalog.libraryVersion();
+    if (library === null) {
+      return "done"; // The sidecar was restarted first. The new Postgres will be another leadership.
+    }
+    this.#library = library;
+    let obstacles: Promise<string[]> | undefined;
+    const mayUpdate = async (): Promise<boolean> => {
+      obstacles ??= this.#options.peers().then((peers) => obstaclesAmong(peers, library));
+      this.#obstacles = await obstacles;
+      return this.#obstacles.length === 0 && goesOn();
+    };
+    // A copy of a template may have appeared before the template was updated.
+    const visited = new Set<number>();
+    for (let pass = 0; pass < 2; pass += 1) {
+      for (const database of await this.#list(catalog)) {
+        if (goesOn() && !visited.has(database.oid)) {
+          visited.add(database.oid);
+          await this.#visit(catalog, database, mayUpdate);
+        }
+      }
+    }
+    return this.#outcome();
+  }
+
+  async #completeRoles(catalog: Catalog): Promise<void> {
+    if (this.#roles !== undefined && this.#roles.problem === undefined) {
+      return;
+    }
+    try {
+      const added = await catalog.complete(this.#options.roles());
+      this.#roles = {};
+      if (added > 0) {
+        this.#options.logger.info({ added }, "missing built-in roles and rights were added");
+      }
+    } catch (error) {
+      this.#roles = { problem: messageOf(error) };
+    }
+  }
+
+  async #list(catalog: Catalog): Promise<Database[]> {
+    const databases = await catalog.databases();
+    const present = new Map(databases.map((database) => [database.oid, database]));
+    this.#hasUnseenWrites = false;
+    for (const [oid, known] of this.#known) {
+      if (!present.has(oid)) {
+        this.#known.delete(oid);
+      } else if (present.get(oid)?.writes !== known.database.writes) {
+        this.#hasUnseenWrites = true;
+      }
+    }
+    return databases;
+  }
+
+  async #visit(catalog: Catalog, database: Database, mayUpdate: () => Promise<boolean>): Promise<void> {
+    const { nowMs, logger } = this.#options;
+    const known = this.#known.get(database.oid);
+    const isSettled = known?.finding.kind === "current" || known?.finding.kind === "newer";
+    const isStale =
+      known === undefined ||
+      (known.database.writes !== database.writes && nowMs() - known.atMs >= lookAgainMs(known.looks));
+    if (!isStale && (isSettled || (known.finding.kind === "outdated" && !(await mayUpdate())))) {
+      return;
+    }
+    let finding: Finding;
+    try {
+      finding = findingOf(await catalog.versionsIn(database), this.#library);
+      if (finding.kind === "outdated" && (await mayUpdate())) {
+        await catalog.update(database, finding.extensions, this.#library);
+        logger.info({ database: database.name, version: this.#library }, "the extensions were updated");
+        finding = { kind: "current" };
+      }
+    } catch (error) {
+      finding = { kind: "failing", why: messageOf(error), isBusy: passing.has(codeOf(error) ?? "") };
+      if (!finding.isBusy && known?.finding.kind !== "failing") {
+        logger.warn({ database: database.name, err: error }, "the extensions can't be updated");
+      }
+    }
+    this.#known.set(database.oid, { database, finding, atMs: nowMs(), looks: (known?.looks ?? 0) + 1 });
+  }
+
+  #outcome(): Outcome {
+    const findings = [...this.#known.values()].map(({ finding }) => finding);
+    if (findings.some((each) => each.kind === "failing" && each.isBusy)) {
+      return "busy";
+    }
+    if (this.#roles?.problem !== undefined || findings.some(({ kind }) => kind === "failing")) {
+      return "fails";
+    }
+    return findings.some(({ kind }) => kind === "outdated") ? "waits" : "done";
+  }
+
+  /** For `quorate status`. Databases with the same trouble share a line. */
+  get warnings(): string[] {
+    const groups = Map.groupBy(this.#known.values(), ({ finding }) =>
+      finding.kind === "outdated" ? finding.kind : JSON.stringify(finding),
+    );
+    const problem = this.#roles?.problem;
+    return [
+      ...(problem === undefined ? [] : [`built-in roles or rights can't be added: ${problem}`]),
+      ...[...groups.values()].flatMap((group) => this.#lineOf(group)).slice(0, 10),
+    ];
+  }
+
+  #lineOf(group: readonly Known[]): string[] {
+    const finding = group[0]?.finding ?? { kind: "current" };
+    const update = `the extension update to ${this.#library}`;
+    switch (finding.kind) {
+      case "current":
+        return [];
+      case "outdated":
+        return [
+          `${update} is pending in ${named(group)} until all nodes run this release (${this.#obstacles.join(", ")})`,
+        ];
+      case "failing":
+        return finding.isBusy
+          ? [`${update} is pending in ${named(group)}, and is tried again: ${finding.why}`]
+          : [`${update} FAILS in ${named(group)}: ${finding.why}`];
+      case "newer":
+        return [
+          `the extensions in ${named(group)} (${finding.what}) are newer than this release (${this.#library}), ` +
+            (finding.isTooNew
+              ? "which REFUSES to use shards and workflows with them: install the newer release again"
+              : "and stay as they are"),
+        ];
+      default:
+        return finding satisfies never;
+    }
+  }
+}
