@@ -239,8 +239,28 @@ export function parseRuleset(text: string): CheckedRuleset {
     ...(options === undefined ? {} : { options: options as { readonly [key: string]: Json } }),
     ...(intent === undefined ? {} : { intent }),
   };
+  if (hasUnknownKeys(value)) {
+    texts.set(ruleset, text); // a new leader writes the ruleset again, with the fields of a newer release
+  }
   const refusals = checkRuleset(ruleset);
   return refusals.length === 0 ? { ok: true, ruleset } : { ok: false, refusals };
+}
+
+const knownKeys = {
+  ruleset: ["format", "version", "name", "cohort", "leaders", "options", "intent"],
+  intent: ["policy", "options", "nodes"],
+  node: ["id", "zone", "region", "priority", "incarnation", "properties"],
+};
+
+function hasUnknownKeys(value: Record<string, unknown>): boolean {
+  const intent = isRecord(value.intent) ? value.intent : {};
+  const exceeds = (each: unknown, known: readonly string[]): boolean =>
+    isRecord(each) && Object.keys(each).some((key) => !known.includes(key));
+  return (
+    exceeds(value, knownKeys.ruleset) ||
+    exceeds(intent, knownKeys.intent) ||
+    [value.cohort, intent.nodes].flat().some((node) => exceeds(node, knownKeys.node))
+  );
 }
 
 function refusedRuleset(code: RulesetRefusalCode, message: string): CheckedRuleset {

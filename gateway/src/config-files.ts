@@ -4,7 +4,7 @@
  */
 import { readFileSync } from "node:fs";
 import type { SecureContext } from "node:tls";
-import { messageOf } from "@quorate/common";
+import { messageOf, readTextFile } from "@quorate/common";
 import { jwtKeysOf } from "@quorate/config/rest-config.ts";
 import { clientContext, endPointHash, pemOf, serverContext } from "@quorate/wire/secure-context.ts";
 import { type Config, ConfigError } from "./config.ts";
@@ -40,7 +40,7 @@ export function readFiles({
     fleetKey: fleet && read("fleet.keyFile", fleet.keyFile).trim(),
     rest: rest && {
       password: rest.passwordFile && read("rest.passwordFile", rest.passwordFile).trim(),
-      jwtSecret: rest.jwtSecretFile && read("rest.jwtSecretFile", rest.jwtSecretFile).trim(),
+      jwtSecret: rest.jwtSecretFile && read("rest.jwtSecretFile", rest.jwtSecretFile, readTextFile).trim(),
     },
   };
   if (files.fleetKey !== undefined && files.fleetKey.length < 20) {
@@ -77,9 +77,9 @@ export function serverTlsOf({ serverCa }: ConfigFiles): SecureContext | undefine
   return serverCa === undefined ? undefined : clientContext(Buffer.from(serverCa));
 }
 
-function read(setting: string, file: string): string {
+function read(setting: string, file: string, textOf = (name: string) => readFileSync(name, "utf8")): string {
   try {
-    return readFileSync(file, "utf8");
+    return textOf(file);
   } catch (error) {
     throw new ConfigError(`the file that ${setting} names can't be read: ${messageOf(error)}`);
   }

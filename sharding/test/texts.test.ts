@@ -69,6 +69,8 @@ t.test("the map from JSON", async (test) => {
     test.throws(() => load(JSON.parse(JSON.stringify(json).replace(sound, damaged))), /malformed/, damaged);
   }
   test.throws(() => load(null), /malformed/);
+  test.ok(load({ ...json, keyHash: 1 }));
+  test.throws(() => load({ ...json, keyHash: 2 }), { code: "newer_format" });
 });
 
 t.test("a text of several statements", async (test) => {

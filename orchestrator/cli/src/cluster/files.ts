@@ -12,7 +12,7 @@ import {
 } from "node:fs";
 import { homedir } from "node:os";
 import path from "node:path";
-import { findOsUser, formats, type OsUser, readToEdit } from "@quorate/common";
+import { findOsUser, formats, type OsUser, readJsonFile, readToEdit } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
@@ -395,7 +395,7 @@ export function gatewayUrl(cluster: OpenCluster, port: "any" | "read" = "any"): 
       ? undefined
       : appUrlAt(cluster, node.host, own) + tlsQuery(cluster);
   }
-  const config = JSON.parse(readFileSync(paths.gatewayConfig(cluster.dir, gateway.id), "utf8")) as object;
+  const config = readJsonFile<object>(paths.gatewayConfig(cluster.dir, gateway.id));
   const query = "tls" in config ? tlsQuery(cluster) : "";
   return `${appUrlAt(cluster, gateway.host, gateway.ports[port])}${query}`;
 }

@@ -1,7 +1,7 @@
 /** Where the settings of REST are kept: in a gateway's files, or in the record for the gateways of all nodes. */
-import { chownSync, existsSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { chownSync, existsSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { findOsUser, formats, livePid, readToEdit, sendSignal } from "@quorate/common";
+import { findOsUser, formats, livePid, readTextFile, readToEdit, sendSignal } from "@quorate/common";
 import { type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
 import { type OpenCluster, paths } from "../cluster/files.ts";
 import { bad } from "../machine/places.ts";
@@ -46,8 +46,7 @@ export function inFile(file: string): Place {
   const config = readToEdit<GatewayFile>(formats.gatewayConfig, file);
   const beside = (name: string) => path.resolve(path.dirname(file), name);
   const { passwordFile, jwtSecretFile } = { ...restFiles, ...config.rest };
-  const read = (name: string) =>
-    existsSync(beside(name)) ? readFileSync(beside(name), "utf8").trim() : undefined;
+  const read = (name: string) => (existsSync(beside(name)) ? readTextFile(beside(name)).trim() : undefined);
   const owner = statSync(file);
   const reader =
     process.getuid?.() === 0 && config.runAs !== undefined ? findOsUser(config.runAs) : undefined;

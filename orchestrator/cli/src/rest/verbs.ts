@@ -4,7 +4,7 @@ import { readFileSync } from "node:fs";
 import * as http from "node:http";
 import * as https from "node:https";
 import { isIPv6 } from "node:net";
-import { messageOf, poll } from "@quorate/common";
+import { decodeText, messageOf, poll } from "@quorate/common";
 import {
   jwtKeysOf,
   type RestConfig,
@@ -36,7 +36,8 @@ type Wishes = {
 
 const find = async (where: Where): Promise<Place> =>
   where.config === undefined ? placeOf(await findWhole(where)) : inFile(where.config);
-const given = (file: string | undefined) => file && readFileSync(file === "-" ? 0 : file, "utf8").trim();
+const given = (file: string | undefined) =>
+  file && decodeText(readFileSync(file === "-" ? 0 : file), file).trim();
 const newSecret = (): string => randomBytes(32).toString("base64url");
 
 function settingsOf(before: Settings, { set = [], unset = [] }: Wishes): Settings {
