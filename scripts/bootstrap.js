@@ -1,30 +1,20 @@
 // `npm start` and `npm test` begin here. Plain JavaScript without dependencies: it must run under any Node >= 20, in a
 // clone without node_modules, on a machine without a compiler. It installs what is missing and hands over to the
 // pinned Node, which runs the TypeScript sources as they are.
-import { spawn, spawnSync } from "node:child_process";
+import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import {
-  accessSync,
-  constants,
-  existsSync,
-  mkdirSync,
-  readFileSync,
-  rmSync,
-  symlinkSync,
-  writeFileSync,
-} from "node:fs";
-import os from "node:os";
+import { existsSync, mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { fileURLToPath } from "node:url";
+import { giveUp, handOver, isClone, root } from "./lib/installation.js";
+import { createPostgresUser, giveUpWithLog, installSystemPackages, runLogged, step } from "./lib/system.js";
 
-const root = path.resolve(path.dirname(fileURLToPath(import.meta.url)), "..");
 const modules = path.join(root, "node_modules");
 const pinnedNode = path.join(modules, "node", "bin", "node");
-const isRoot = process.getuid?.() === 0;
 
 const help = `Usage: node scripts/bootstrap.js <task> [arguments]
 
 Tasks:
+  system    as root, install missing system packages and make the user postgres; else say how
   prepare   install missing system packages and npm dependencies
   start     the same, build PostgreSQL if needed, then run \`quorate up\` with the arguments
   test      the same, build PostgreSQL if needed, then run the tests
@@ -34,107 +24,6 @@ Environment:
   QUORATE_POSTGRES_VERSION   a major (17) or a minor (18.6) of PostgreSQL, or "newest" (default: the pinned one)
   QUORATE_CACHE_DIR    directory of built programs (default: /var/cache/quorate for root, otherwise ~/.cache/quorate)
 `;
-
-function say(text) {
-  process.stderr.write(`${text}\n`);
-}
-
-function giveUp(text) {
-  say(`quorate: ${text}`);
-  process.exit(1);
-}
-
-/** Runs a program on our terminal; its exit code, or undefined if it isn't there. */
-function runHere(command, args, cwd = root) {
-  // What it prints is progress, which belongs on stderr.
-  const result = spawnSync(command, args, { cwd, stdio: ["inherit", 2, 2] });
-  return result.error === undefined ? (result.status ?? 1) : undefined;
-}
-
-function isOnPath(program) {
-  for (const directory of [...(process.env.PATH ?? "").split(":"), "/usr/sbin", "/sbin"]) {
-    try {
-      accessSync(path.join(directory, program), constants.X_OK);
-      return true;
-    } catch {
-      // look on
-    }
-  }
-  return false;
-}
-
-function missingPackages() {
-  const { system } = JSON.parse(readFileSync(path.join(root, "scripts", "system-packages.json"), "utf8"));
-  const query = spawnSync(
-    "dpkg-query",
-    ["-W", "-f", "$" + "{Package} $" + "{db:Status-Status}\n", ...system],
-    {
-      encoding: "utf8",
-    },
-  );
-  if (query.error !== undefined) {
-    return undefined;
-  }
-  const installed = new Set();
-  for (const line of query.stdout.split("\n")) {
-    const [name, status] = line.split(" ");
-    if (status === "installed") {
-      installed.add(name);
-    }
-  }
-  return system.filter((name) => !installed.has(name));
-}
-
-/** The command line that does it with the rights that are needed, or undefined if we can't get them. */
-function privileged(command) {
-  const quiet = ["env", "DEBIAN_FRONTEND=noninteractive", ...command];
-  if (isRoot) {
-    return quiet;
-  }
-  return isOnPath("sudo") ? ["sudo", ...quiet] : undefined;
-}
-
-function installSystemPackages() {
-  const missing = missingPackages();
-  if (missing === undefined) {
-    say(
-      "quorate: this is not a Debian-like system. Install these yourself: a C compiler, make, bison, flex, perl,",
-    );
-    say("         and the headers of readline, zlib, OpenSSL, ICU, lz4 and zstd.");
-    return;
-  }
-  if (missing.length === 0) {
-    return;
-  }
-  const install = ["apt-get", "install", "--yes", "--no-install-recommends", ...missing];
-  const command = privileged(install);
-  if (command === undefined) {
-    giveUp(
-      "system packages are missing, and installing them needs root or sudo. " +
-        `As root, run:\n  apt-get update && ${install.join(" ")}`,
-    );
-  }
-  say(`quorate: installing system packages: ${missing.join(" ")}`);
-  const update = privileged(["apt-get", "update", "--quiet"]);
-  if (runHere(update[0], update.slice(1)) !== 0) {
-    say("quorate: apt-get update failed; trying with the old package lists");
-  }
-  if (runHere(command[0], command.slice(1)) !== 0) {
-    giveUp("the system packages could not be installed (see above)");
-  }
-}
-
-/** Postgres refuses to run as root: root needs a user to run it as. */
-function createPostgresUser() {
-  if (!isRoot || /^postgres:/m.test(readFileSync("/etc/passwd", "utf8"))) {
-    return;
-  }
-  say("quorate: creating the system user postgres, which will run PostgreSQL");
-  const args = ["--system", "--user-group", "--home-dir", "/var/lib/postgresql", "--create-home", "postgres"];
-  if (runHere("useradd", [...args, "--shell", "/bin/bash"]) !== 0) {
-    giveUp("the user postgres could not be created");
-  }
-}
 
 function readJson(file) {
   try {
@@ -170,7 +59,7 @@ function pinnedNodeWorks(lock) {
   return result.error === undefined && result.stdout.trim() === `v${wanted}`;
 }
 
-function installNpmDependencies() {
+async function installNpmDependencies() {
   const lockFile = path.join(root, "package-lock.json");
   const lockText = readFileSync(lockFile, "utf8");
   const lock = JSON.parse(lockText);
@@ -181,20 +70,16 @@ function installNpmDependencies() {
     return;
   }
   if (!installedMatchesLock(lock) || !pinnedNodeWorks(lock)) {
-    say("quorate: installing npm dependencies");
-    if (runHere("npm", ["ci", "--no-audit", "--no-fund"]) !== 0) {
-      giveUp("npm ci failed (see above)");
+    const install = ["npm", "ci", "--include=dev", "--no-audit", "--no-fund"];
+    if (!(await step("installing npm packages", () => runLogged(install)))) {
+      giveUpWithLog("npm ci failed");
     }
     // npm may be set to run no install scripts; this one brings the pinned Node.
     if (!pinnedNodeWorks(lock)) {
-      runHere(
-        process.execPath,
-        [path.join(modules, "node", "installArchSpecificPackage.js")],
-        path.join(modules, "node"),
-      );
+      await runLogged([process.execPath, "installArchSpecificPackage.js"], path.join(modules, "node"));
     }
     if (!pinnedNodeWorks(lock)) {
-      giveUp(`the pinned Node could not be installed at ${pinnedNode}`);
+      giveUpWithLog(`the pinned Node could not be installed at ${pinnedNode}`);
     }
   }
   writeFileSync(marker, hash);
@@ -214,39 +99,29 @@ function linkOwnPackages() {
   }
 }
 
-function handOver(args) {
-  const env = {
+function start(args) {
+  const asMachines = args.some((arg) => /^--(no-gateway|shards)\b/.test(arg)) ? [] : ["--as-machines"];
+  const launcher = path.join(root, "orchestrator/cli/bin/quorate.js");
+  handOver(isClone ? pinnedNode : process.execPath, [launcher, "up", ...asMachines, ...args], environment());
+}
+
+function environment() {
+  return {
     // As in orchestrator/cli/bin/quorate.js.
-    NODE_COMPILE_CACHE: path.join(modules, ".cache", "quorate"),
+    ...(isClone && { NODE_COMPILE_CACHE: path.join(modules, ".cache", "quorate") }),
     ...process.env,
     PATH: [path.dirname(pinnedNode), path.join(modules, ".bin"), process.env.PATH].join(":"),
     NODE_USE_ENV_PROXY: "1",
+    QUORATE_SETUP_MS: String(Math.round(performance.now())),
   };
-  const child = spawn(pinnedNode, [path.join(root, "scripts", "setup.ts"), ...args], {
-    stdio: "inherit",
-    env,
-  });
-  // A terminal sends Ctrl-C to all processes in the foreground. A program that runs us signals only us.
-  process.on("SIGINT", () => {
-    if (!process.stdin.isTTY) {
-      child.kill("SIGINT");
-    }
-  });
-  for (const signal of ["SIGTERM", "SIGHUP", "SIGQUIT"]) {
-    process.on(signal, () => child.kill(signal));
-  }
-  child.on("error", (error) => giveUp(`could not start ${pinnedNode}: ${error.message}`));
-  child.on("exit", (code, signal) => {
-    process.exitCode = signal === null ? (code ?? 1) : 128 + (os.constants.signals[signal] ?? 0);
-  });
 }
 
-function main() {
+async function main() {
   const [task, ...args] = process.argv.slice(2);
   if (task === "--help" || task === "-h") {
     return process.stdout.write(help);
   }
-  if (!["prepare", "start", "test"].includes(task)) {
+  if (!["system", "prepare", "start", "test"].includes(task)) {
     process.stderr.write(help);
     process.exit(2);
   }
@@ -257,13 +132,20 @@ function main() {
   if (process.platform !== "linux") {
     giveUp(`Quorate runs on Linux, not on ${process.platform}`);
   }
-  installSystemPackages();
-  createPostgresUser();
-  installNpmDependencies();
-  linkOwnPackages();
-  if (task !== "prepare") {
-    handOver([task, ...args]);
+  if (task === "test" && !isClone) {
+    giveUp("the npm package has no tests: run them in a clone");
+  }
+  await installSystemPackages({ forTests: task === "test", sudo: task !== "system" });
+  await createPostgresUser();
+  if (task !== "system" && isClone) {
+    await installNpmDependencies();
+    linkOwnPackages();
+  }
+  if (task === "start") {
+    start(args);
+  } else if (task === "test") {
+    handOver(pinnedNode, [path.join(root, "scripts", "test.ts"), ...args], environment());
   }
 }
 
-main();
+await main();

@@ -22,10 +22,10 @@ async function call(cwd: string, command: string, ...args: string[]): Promise<st
   return (await run(command, args, { cwd, timeoutMs: 1_800_000 })).stdout.trim();
 }
 
-/** The packaged gateway builds it, so it is where the gateway will look. Returns the file. */
+/** The packaged gateway builds it, so it has the name that the gateway will look for. Returns the file. */
 function addNativeTransport(root: string): Promise<string> {
   const script = `
-    const build = require("./gateway/src/transport/native-build.ts").buildNative();
+    const build = require("./gateway/src/transport/native-build.ts").buildNative(undefined, process.cwd() + "/gateway/native/build");
     if (build.file === undefined) throw new Error("the native transport was not built: " + build.reason);
     console.log(build.file);`;
   return call(root, path.join(root, pinnedNode), "--input-type=commonjs", "--eval", script);

@@ -1,4 +1,5 @@
 /** What other packages may use of the shared library. */
+export { type AddonBuild, buildAddon } from "./addon.ts";
 export { assert, assertNever } from "./assert.ts";
 export * from "./certificates.ts";
 export * from "./disk-room.ts";

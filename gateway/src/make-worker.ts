@@ -79,6 +79,6 @@ function chooseTransport(config: Config, log: Logger): Transport {
   if (config.transport !== "auto") {
     throw new Error(`the native transport can't be built: ${build.reason}`);
   }
-  log.info({ reason: build.reason }, "no native transport: using Node's own sockets");
+  log.warn({ reason: build.reason }, 'no native transport: using Node\'s own sockets. Run "quorate prepare"');
   return new NetTransport(onBug);
 }

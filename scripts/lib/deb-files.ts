@@ -49,7 +49,10 @@ export async function addDependencies(root: string): Promise<void> {
     const wanted = (file: string) => !/^(node_modules|test)$|\.(map|bare|d\.[cm]?ts)$/.test(file);
     await copy(path.join(repoRoot, directory), path.join(root, directory), wanted);
   }
-  for (const file of globSync("node_modules/node/node_modules/*/LICENSE", { cwd: repoRoot })) {
+  // It has this path in every release, because running nodes start their programs again by it.
+  await copy(process.execPath, path.join(root, "node_modules/node/bin/node"));
+  const licenses = ["node_modules/node-linux-*/LICENSE", "node_modules/node/node_modules/*/LICENSE"];
+  for (const file of globSync(licenses, { cwd: repoRoot })) {
     await copy(path.join(repoRoot, file), path.join(root, "node_modules/node/LICENSE"));
   }
 }

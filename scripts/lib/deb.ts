@@ -13,12 +13,13 @@ export type Contents = {
   readonly dependencies: readonly string[];
 };
 
-const onlyForTests = /^(sim|lab)(\/|$)/;
+/** For tests, or Node with its headers: the package takes only the program. */
+const leftOut = /^(sim|lab)(\/|$)|^node_modules\/node-linux-/;
 
 export function contentsOf(lock: Lock): Contents {
   const entries = Object.entries(lock.packages).filter(
     ([where, { dev, resolved }]) =>
-      where.includes("node_modules/") && dev !== true && !onlyForTests.test(resolved ?? where),
+      where.includes("node_modules/") && dev !== true && !leftOut.test(resolved ?? where),
   );
   return {
     workspaces: entries.flatMap(([where, { link, resolved }]) =>

@@ -3,6 +3,7 @@ import path from "node:path";
 import { run } from "@quorate/common";
 import { ensurePostgres } from "../build-postgres.ts";
 import { ensurePgbackrest } from "../pgbackrest.ts";
+import { ensureAddon } from "./addon.ts";
 import { chosenMajor, pinnedReleases } from "./postgres/release.ts";
 import { repoRoot } from "./repo.ts";
 
@@ -22,7 +23,13 @@ const builders = {
   },
   // One test wants ours, even if the system has a good one.
   pgbackrest: () => ensurePgbackrest({ privateOnly: true }),
-  addon: () => runProgram("gateway/src/transport/native-build.ts"),
+  addon: async () => {
+    const build = ensureAddon();
+    if ("reason" in build) {
+      throw new Error(`the gateway's native transport can't be built: ${build.reason}`);
+    }
+  },
+  "earlier-release": () => runProgram("lab/src/machines/releases.ts"),
 } satisfies Record<string, () => Promise<unknown>>;
 
 export type Need = keyof typeof builders;

@@ -34,7 +34,11 @@ test("a package that is newer than node_modules is found", async (t) => {
   });
   mkdirSync(at("node_modules/node/bin"), { recursive: true });
   symlinkSync(process.execPath, at("node_modules/node/bin/node"));
-  copyFileSync(path.join(repoRoot, "scripts/bootstrap.js"), at("scripts/bootstrap.js"));
+  write("package.json", { type: "module" });
+  mkdirSync(at("scripts/lib"));
+  for (const file of ["scripts/bootstrap.js", "scripts/lib/installation.js", "scripts/lib/system.js"]) {
+    copyFileSync(path.join(repoRoot, file), at(file));
+  }
   execFileSync(process.execPath, [at("scripts/bootstrap.js"), "prepare"]);
   t.match(readFileSync(at("node_modules/@quorate/common/package.json"), "utf8"), /@quorate\/common/);
   rmSync(at("node_modules/@quorate/common"));

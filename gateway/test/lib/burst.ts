@@ -25,7 +25,7 @@ export type Burst =
 export type BurstOrder = Int32Array<SharedArrayBuffer> | "report";
 
 const { sources, large, mostLarge } = workerData as BurstOptions;
-const build = buildNative(sources);
+const build = buildNative(sources, `${sources}/build`);
 if (!("file" in build)) {
   throw new Error(build.reason);
 }

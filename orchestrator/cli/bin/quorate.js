@@ -1,14 +1,20 @@
 #!/usr/bin/env node
-// Plain JavaScript on purpose: it must start under any Node >= 20 and hand over to the Node that package.json pins,
-// which runs the TypeScript sources as they are.
-import { spawn } from "node:child_process";
-import { existsSync, realpathSync } from "node:fs";
-import { constants } from "node:os";
+// Plain JavaScript on purpose: it must start under any Node >= 20 and hand over to the Node that package.json pins.
+// That runs a clone's TypeScript as it is, and an npm package's dist/.
+import { spawnSync } from "node:child_process";
+import { accessSync, constants, existsSync, realpathSync, statSync } from "node:fs";
 import path from "node:path";
-import { fileURLToPath, pathToFileURL } from "node:url";
+import { pathToFileURL } from "node:url";
+import {
+  giveUp,
+  handOver,
+  isClone,
+  makeCacheDirectory,
+  nodePackage,
+  pinnedNode,
+  root,
+} from "../../../scripts/lib/installation.js";
 
-const here = path.dirname(fileURLToPath(import.meta.url));
-const sources = path.join(here, "..", "..", "..");
 /** Programs of their own, which a service manager runs. All other words are commands of the command line. */
 const programs = new Map([
   ["gateway", "gateway/src/main.ts"],
@@ -17,67 +23,74 @@ const programs = new Map([
   ["orchestrator", "orchestrator/src/orchestrator-main.ts"],
   ["sidecar", "sidecar/src/main.ts"],
 ]);
-const [word = "", ...rest] = process.argv.slice(2);
+const [word = ""] = process.argv.slice(2);
 const program = programs.get(word);
-const started =
-  program === undefined
-    ? [path.join(here, "..", "src", "main.ts"), ...process.argv.slice(2)]
-    : [path.join(sources, program), ...rest];
+const name = program ?? "orchestrator/cli/src/main.ts";
+const main = path.join(root, isClone ? name : `dist/${name.replace(/\.ts$/, ".js")}`);
 
 // Its URL may have a password, and everybody can see the arguments of a process.
 if (process.argv.includes("import")) {
   process.title = "quorate import";
 }
 
-function pinnedNode() {
-  for (let dir = here; ; dir = path.dirname(dir)) {
-    const candidate = path.join(dir, "node_modules", "node", "bin", "node");
-    if (existsSync(candidate)) {
-      return candidate;
-    }
-    if (dir === path.dirname(dir)) {
-      return undefined;
-    }
+function findNode() {
+  const pinned = pinnedNode();
+  if (pinned !== undefined) {
+    return pinned;
+  }
+  if (isClone) {
+    giveUp('the npm dependencies are not installed. Run "npm start" (or "npm install") in the clone first.');
+  }
+  if (process.platform !== "linux") {
+    giveUp(`Quorate runs on Linux, not on ${process.platform}`);
+  }
+  if (Number.parseInt(process.versions.node, 10) < 24) {
+    giveUp(`the package ${nodePackage} is missing. Install Quorate with --include=optional, or use Node 24.`);
+  }
+  return process.execPath;
+}
+
+/** npm has installed this from git without running its scripts, so that step is still to do. */
+function finishInstallation(node) {
+  const pack = path.join(root, "scripts/pack.js");
+  try {
+    accessSync(root, constants.W_OK);
+  } catch {
+    giveUp(
+      `npm has installed Quorate without running its scripts. Finish that with:\n  sudo ${node} ${pack}`,
+    );
+  }
+  if (spawnSync(node, [pack], { stdio: ["ignore", 2, 2] }).status !== 0) {
+    giveUp(`${pack} failed (see above)`);
   }
 }
 
-const node = pinnedNode();
-if (node === undefined) {
-  console.error(
-    'quorate: the npm dependencies are not installed. Run "npm start" (or "npm install") in the clone first.',
-  );
-  process.exit(1);
-}
-
-// Compiled code is kept beside the dependencies. A user that could change it could change those, too. Every program
-// that this one starts uses it.
-const compiled = path.join(path.dirname(node), "..", "..", ".cache", "quorate");
-process.env.NODE_COMPILE_CACHE ??= compiled;
-
-function runAsChild() {
-  const child = spawn(node, started, { stdio: "inherit" });
-  // A terminal sends Ctrl-C to the whole process group, so the child has it already; every other signal comes only to us.
-  process.on("SIGINT", () => {
-    if (!process.stdin.isTTY) {
-      child.kill("SIGINT");
-    }
-  });
-  for (const signal of ["SIGTERM", "SIGHUP", "SIGQUIT"]) {
-    process.on(signal, () => child.kill(signal));
+/** Node runs the code that is in there, so no other user may be able to change it. */
+function compileCache() {
+  if (isClone) {
+    // A user that could change it could change the dependencies, too.
+    return path.join(root, "node_modules", ".cache", "quorate");
   }
-  child.on("error", (error) => {
-    console.error(`quorate: could not start ${node}: ${error.message}`);
-    process.exit(1);
-  });
-  child.on("exit", (code, signal) =>
-    process.exit(signal === null ? (code ?? 1) : 128 + (constants.signals[signal] ?? 0)),
-  );
+  const directory = makeCacheDirectory("compiled", String(process.getuid()));
+  return directory !== undefined && statSync(directory).uid === process.getuid() ? directory : undefined;
 }
 
-// Under npx this is the pinned Node already, and a command needs no second process.
+const node = findNode();
+if (!isClone && !existsSync(main)) {
+  finishInstallation(node);
+}
+// Every program that this one starts uses it.
+const compiled = process.env.NODE_COMPILE_CACHE ?? compileCache();
+if (compiled !== undefined) {
+  process.env.NODE_COMPILE_CACHE = compiled;
+}
+
+// Under npx this may be the pinned Node already, and a command needs no second process.
 if (program === undefined && realpathSync(node) === process.execPath) {
-  process.getBuiltinModule("node:module").enableCompileCache();
-  await import(pathToFileURL(started[0]).href);
+  if (compiled !== undefined) {
+    process.getBuiltinModule("node:module").enableCompileCache(compiled);
+  }
+  await import(pathToFileURL(main).href);
 } else {
-  runAsChild();
+  handOver(node, [main, ...process.argv.slice(program === undefined ? 2 : 3)]);
 }

@@ -1,0 +1,103 @@
+// Makes dist/: the sources as JavaScript, with the same layout and line numbers. It needs the pinned Node.
+import * as fs from "node:fs";
+import { stripTypeScriptTypes } from "node:module";
+import path from "node:path";
+
+const readJson = (file) => JSON.parse(fs.readFileSync(file, "utf8"));
+const asJavaScript = (file) => file.replace(/\.ts$/, ".js");
+const relative = (from, to) => path.relative(path.dirname(from), to).replace(/^(?!\.\.\/)/, "./");
+
+/** The page's server strips their types, and browsers ask for them by these names. */
+const forBrowsers = /^web\/src\//;
+
+/** The files that package.json ships, without those that no program reads. */
+function sourcesOf(root, { files }) {
+  const patterns = files.filter(
+    (pattern) => !/^(!|dist|docs|deploy|[A-Z])|package\.json$|\/bin$/.test(pattern),
+  );
+  const excluded = files.filter((pattern) => pattern.startsWith("!")).map((pattern) => pattern.slice(1));
+  const found = fs.globSync(
+    patterns.flatMap((pattern) => [pattern, `${pattern}/**`]),
+    { cwd: root },
+  );
+  return found.filter(
+    (file) =>
+      !excluded.some((pattern) => path.matchesGlob(file, `${pattern}{,/**}`)) &&
+      fs.statSync(path.join(root, file)).isFile(),
+  );
+}
+
+/** Each name that a workspace exports, with its file. */
+function exportsOf(root, { workspaces }, sources) {
+  const [named, matched] = [new Map(), new Map()];
+  for (const workspace of workspaces.filter((each) => sources.some((file) => file.startsWith(`${each}/`)))) {
+    const { name, exports = {} } = readJson(path.join(root, workspace, "package.json"));
+    for (const [key, target] of Object.entries(exports)) {
+      const [before, after] = path.join(workspace, target).split("*");
+      if (after === undefined) {
+        named.set(path.join(name, key), before);
+        continue;
+      }
+      for (const file of sources.filter((each) => each.startsWith(before) && each.endsWith(after))) {
+        matched.set(
+          path.join(name, key.replace("*", file.slice(before.length, file.length - after.length))),
+          file,
+        );
+      }
+    }
+  }
+  return { named, all: new Map([...matched, ...named]) };
+}
+
+/** Any string that names a source file, not only in imports: programs and threads are started by such names, too. */
+function translate(file, text, sources, exported) {
+  return text.replace(/"(@quorate\/[^"\s]+|\.\.?\/[^"\s]+\.ts)"/g, (literal, name) => {
+    const target = exported.get(name) ?? path.join(path.dirname(file), name);
+    return sources.has(target) ? `"${relative(file, asJavaScript(target))}"` : literal;
+  });
+}
+
+/** It appears whole or not at all. */
+export function makeDist(root) {
+  const manifest = readJson(path.join(root, "package.json"));
+  const sources = new Set(sourcesOf(root, manifest));
+  const exported = exportsOf(root, manifest, [...sources]);
+  const dist = path.join(root, "dist");
+  const draft = `${dist}.${process.pid}`;
+  const write = (file, content, mode = 0o644) => {
+    fs.mkdirSync(path.dirname(path.join(draft, file)), { recursive: true });
+    fs.writeFileSync(path.join(draft, file), content, { mode });
+  };
+  process.umask(0o022);
+  try {
+    for (const file of sources) {
+      const content = fs.readFileSync(path.join(root, file));
+      const mode = fs.statSync(path.join(root, file)).mode & 0o100 ? 0o755 : 0o644;
+      if (file.endsWith(".ts")) {
+        write(
+          asJavaScript(file),
+          translate(file, stripTypeScriptTypes(`${content}`), sources, exported.all),
+          mode,
+        );
+      }
+      if (!file.endsWith(".ts") || forBrowsers.test(file)) {
+        write(file, content, mode);
+      }
+    }
+    // What a clone calls @quorate/consensus is quorate/consensus to a project that has installed us.
+    for (const [name, target] of exported.named) {
+      const file = `exports/${name.replace("@quorate/", "")}.js`;
+      write(file, `export * from "${relative(file, asJavaScript(target))}";\n`);
+    }
+    const { version, type, license } = manifest;
+    write("package.json", `${JSON.stringify({ version, type, license })}\n`);
+    fs.renameSync(draft, dist);
+  } catch (error) {
+    // Another process may have been quicker.
+    if (error.code !== "ENOTEMPTY" || !fs.existsSync(dist)) {
+      throw error;
+    }
+  } finally {
+    fs.rmSync(draft, { recursive: true, force: true });
+  }
+}
