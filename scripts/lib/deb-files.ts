@@ -36,6 +36,9 @@ export async function addSources(root: string, version: string): Promise<void> {
     await mkdir(path.join(root, path.dirname(link)), { recursive: true });
     await symlink(path.relative(path.dirname(link), directory), path.join(root, link));
   }
+  // The launchers in bin/ import it.
+  const shared = "scripts/lib/installation.js";
+  await copy(path.join(repoRoot, shared), path.join(root, shared));
   const { name, description, license, type } = await readJson("package.json");
   const manifest = { name, version, description, license, type };
   await writeFile(path.join(root, "package.json"), `${JSON.stringify(manifest, null, 2)}\n`);

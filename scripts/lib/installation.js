@@ -7,9 +7,10 @@ import { fileURLToPath } from "node:url";
 
 export const root = path.resolve(path.dirname(fileURLToPath(import.meta.url)), "../..");
 
-/** npm leaves the lock file out of a package. A package runs dist/, because Node strips no types in node_modules. */
+/** Or laid out as one, like the Debian package. An npm package runs dist/: Node strips no types in node_modules. */
 export const isClone =
-  existsSync(path.join(root, "package-lock.json")) && !root.split(path.sep).includes("node_modules");
+  ["package-lock.json", "node_modules/@quorate"].some((name) => existsSync(path.join(root, name))) &&
+  !root.split(path.sep).includes("node_modules");
 
 /** It has only the program, so it needs no install script. */
 export const nodePackage = `node-${process.platform}-${process.arch}`;
