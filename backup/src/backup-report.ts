@@ -1,4 +1,5 @@
 /** What a node tells about backups in its status (NodeStatus.backup), as JSON; and the picture that all of them make. */
+import { formatBytes } from "@quorate/common";
 import { z } from "zod";
 import type { Backup } from "./repository-info.ts";
 
@@ -143,16 +144,7 @@ export function backupPicture(reported: readonly Reported[]): BackupPicture | nu
   };
 }
 
-export function formatBytes(bytes: number): string {
-  const units = ["B", "kB", "MB", "GB", "TB"];
-  let value = bytes;
-  let unit = 0;
-  while (value >= 1000 && unit < units.length - 1) {
-    value /= 1024;
-    unit++;
-  }
-  return `${unit === 0 || value >= 100 ? Math.round(value) : value.toFixed(1)} ${units[unit]}`;
-}
+export { formatBytes };
 
 function ago(at: string, nowMs: number): string {
   const seconds = Math.max(0, Math.round((nowMs - Date.parse(at)) / 1000));

@@ -1,4 +1,5 @@
 /** Which backup and which WAL a restore uses. Pure. */
+import { parseMoment } from "@quorate/common";
 import type { ReplayTarget } from "./archive-replay.ts";
 import { backupErrors } from "./error-codes.ts";
 import type { ArchiveListing, Backup, Generation } from "./repository-info.ts";
@@ -42,19 +43,10 @@ export type PlanInput = {
 /** It archives the WAL up to here before a restore begins. */
 export type RunningCluster = { readonly nowMs: number; readonly lsn: string };
 
-/** 2026-11-21 13:05:31+00, with or without T, fractions and zone (default: UTC); undefined: no time. */
+/** In milliseconds, with a fraction; undefined: no time. */
 export function parseTime(text: string): number | undefined {
-  const match = /^(\d{4}-\d\d-\d\d)[ T](\d\d:\d\d(?::\d\d(?:\.\d+)?)?)(?: ?(Z|[+-]\d\d(?::?\d\d)?))?$/.exec(
-    text.trim(),
-  );
-  if (match === null) {
-    return undefined;
-  }
-  const zone = match[3] ?? "Z";
-  const full = zone === "Z" ? "Z" : `${zone.slice(0, 3)}:${zone.slice(3).replace(":", "") || "00"}`;
-  const time = match[2]?.length === 5 ? `${match[2]}:00` : match[2];
-  const value = Date.parse(`${match[1]}T${time}${full}`);
-  return Number.isNaN(value) ? undefined : value;
+  const micros = parseMoment(text);
+  return micros === undefined ? undefined : Number(micros) / 1000;
 }
 
 function reaches(backup: Backup, target: ReplayTarget): boolean {

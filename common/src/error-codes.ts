@@ -6,6 +6,10 @@ export const commonErrors = defineErrors({
     means: "The program found a mistake in itself and stopped the operation.",
     todo: "Report it together with the log. You may restart the component.",
   },
+  bad_connection_string: {
+    means: "A connection string is neither a postgresql:// URL nor a list like host=… user=….",
+    todo: "Write it as psql takes it.",
+  },
   build_failed: {
     means: "PostgreSQL or the extension could not be built.",
     todo: "The message shows the end of the build log and names its file. Install what is missing.",

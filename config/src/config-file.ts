@@ -1,6 +1,14 @@
-/** What the configuration files have in common: the forms of names, ports and paths, how they are read, how they fail. */
-import { readFileSync } from "node:fs";
-import { codeOf, type Format, messageOf, parseStored, QuorateError, readJsonFile } from "@quorate/common";
+import {
+  codeOf,
+  type Format,
+  isPassword,
+  messageOf,
+  parseStored,
+  passwordRule,
+  QuorateError,
+  readJsonFile,
+  readPasswordFile,
+} from "@quorate/common";
 import { isNodeId } from "@quorate/consensus/types.ts";
 import { z } from "zod";
 import type { errorTable } from "./error-codes.ts";
@@ -65,15 +73,14 @@ export function parseConfigFile<T>(file: string, schema: z.ZodType<T>, format?: 
 }
 
 export function readSecret(file: string, what: string): string {
-  let text: string;
+  let secret: string;
   try {
-    text = readFileSync(file, "utf8");
+    secret = readPasswordFile(file);
   } catch (error) {
     throw new ConfigError(`can't read the file in ${what}: ${messageOf(error)}`);
   }
-  const secret = text.replace(/\r?\n$/, "");
-  if (!/^[\x20-\x7e]+$/.test(secret)) {
-    throw new ConfigError(`${file} (${what}) must hold one line of printable ASCII: the password`);
+  if (!isPassword(secret)) {
+    throw new ConfigError(`${file} (${what}) ${passwordRule}: the password`);
   }
   return secret;
 }

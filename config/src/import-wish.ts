@@ -19,6 +19,9 @@ export const importWishSchema = z.object({
     /** Without it, the modes that verify use the system's authorities. */
     rootCert: z.string().optional(),
     cert: z.string().optional(),
+    needsChannelBinding: z.boolean().optional(),
+    /** As in libpq. Some providers find the server by it. */
+    options: z.string().optional(),
   }),
   /** Never shown, and erased when the workflow ends. */
   secret: z.object({ password: z.string().optional(), key: z.string().optional() }).default({}),

@@ -219,6 +219,7 @@ test("we connect exactly when libpq does", async (t) => {
     await agreed({ sslmode: "require" }),
   ];
   t.same(await byMode(), [true, true, true, false], "a server without TLS");
+  t.equal(await agreed({ needsChannelBinding: true }), false, "it can't bind the channel");
   t.equal(await agreed({}, { password: "wrong" }), false);
   for (const sslmode of ["disable", "prefer"] as const) {
     const wrong = { source: { ...wish.source, sslmode }, secret: { password: "wrong" } };
@@ -235,6 +236,7 @@ test("we connect exactly when libpq does", async (t) => {
     alter system set ssl_key_file = '${old.socket}/right.key'; select pg_reload_conf()`);
   await poll(async () => (await old.sql("show ssl")) === "on", { what: "TLS", timeoutMs: 10_000 });
   t.same(await byMode(), [false, true, true, true], "a server that demands TLS");
+  t.equal(await agreed({ sslmode: "require", needsChannelBinding: true }), true);
   t.equal(await agreed({ sslmode: "require", rootCert: wrong }), false);
   t.equal(await agreed({ sslmode: "verify-ca", rootCert: right }), true);
   t.equal(

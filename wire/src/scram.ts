@@ -4,6 +4,7 @@
  * verifier. The ClientKey is as good as a password for this one verifier; it stays in memory only.
  */
 import { createHmac, createSecretKey, hash, pbkdf2Sync, randomBytes, timingSafeEqual } from "node:crypto";
+import { createRequire } from "node:module";
 
 export type Verifier = {
   readonly iterations: number;
@@ -48,13 +49,10 @@ export function readVerifier(text: string): Verifier | undefined {
 
 const iterationsOfOurs = 4096;
 
-/**
- * What a role's password is stored as, so that no statement (and so no log) ever holds the password. ASCII only: others
- * would need SASLprep, and Quorate makes its own.
- */
+/** What a role's password is stored as, so that no statement (and so no log) ever holds the password. */
 export function scramVerifier(password: string, salt: Buffer = randomBytes(16)): string {
-  if (!/^[\x20-\x7e]+$/.test(password)) {
-    throw new RangeError("a password must be printable ASCII and not empty");
+  if (!/^\P{Cc}+$/u.test(password)) {
+    throw new RangeError("a password must not be empty, or have control characters");
   }
   const { storedKey, serverKey } = derive(password, salt, iterationsOfOurs).verifier;
   const [saltText, stored, server] = [salt, storedKey, serverKey].map((bytes) => bytes.toString("base64"));
@@ -154,8 +152,22 @@ export class ScramServer {
   }
 }
 
+/** SASLprep. As in PostgreSQL, a password that it refuses is used as it is. */
+function prepared(password: string): string {
+  if (/^[ -~]*$/.test(password)) {
+    return password;
+  }
+  // Only now: its tables take 9 MB.
+  const saslprep: (text: string) => string = createRequire(import.meta.url)("@mongodb-js/saslprep");
+  try {
+    return saslprep(password) || password;
+  } catch {
+    return password;
+  }
+}
+
 function derive(password: string, salt: Buffer, iterations: number): ScramKeys {
-  const salted = pbkdf2Sync(password.normalize("NFKC"), salt, Math.min(iterations, 1_000_000), 32, "sha256");
+  const salted = pbkdf2Sync(prepared(password), salt, Math.min(iterations, 1_000_000), 32, "sha256");
   const clientKey = hmac(salted, "Client Key");
   return {
     clientKey,

@@ -8,6 +8,7 @@ import type { ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
 import { formerLeader } from "../leaders.ts";
 import { clientConfig, type Server } from "../server.ts";
+import { requireChannelBinding } from "./channel-binding.ts";
 
 export function tlsChecks({ source: { sslmode, rootCert } }: ImportWish): "nothing" | "authority" | "name" {
   if (sslmode === "verify-full") {
@@ -30,11 +31,12 @@ function tlsOptions(wish: ImportWish): ConnectionOptions {
 }
 
 function configOf(wish: ImportWish, usesTls: boolean): pg.ClientConfig {
-  const { host, port, user, database } = wish.source;
+  const { host, port, user, database, options, needsChannelBinding } = wish.source;
   const missing = () =>
     Promise.reject(new Error("it asks for a password: give it in --password-file or PGPASSWORD"));
   const password = wish.secret.password || missing;
-  return { host, port, user, database, password, ssl: usesTls && tlsOptions(wish) };
+  const config = { host, port, user, database, password, options, ssl: usesTls && tlsOptions(wish) };
+  return needsChannelBinding === true ? requireChannelBinding(config) : config;
 }
 
 /** False if the server has no TLS, or if its pg_hba.conf wants the other kind of connection. */
@@ -103,7 +105,8 @@ export async function libpqEnvironment(
     PGDATABASE: source.database,
     PGPASSWORD: secret.password,
     PGCONNECT_TIMEOUT: "10",
-    PGOPTIONS: "-c standard_conforming_strings=on",
+    PGOPTIONS: `${source.options ?? ""} -c standard_conforming_strings=on`.trim(),
+    PGCHANNELBINDING: source.needsChannelBinding === true ? "require" : undefined,
     PGSSLMODE: source.sslmode,
     PGSSLROOTCERT: await file("root.crt", source.rootCert ?? system),
     PGSSLCERT: await file("client.crt", source.cert),

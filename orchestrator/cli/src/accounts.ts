@@ -1,7 +1,9 @@
 /** quorate database, quorate role, quorate secret, quorate certs operator: who gets in, and where. */
+
 import { randomBytes } from "node:crypto";
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { localQuery } from "@quorate/backup/local-sql.ts";
+import { isPassword, passwordRule, readPasswordFile } from "@quorate/common";
 import { manage, type RequestOf } from "@quorate/proto/management.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
@@ -80,12 +82,9 @@ export async function setRole(
       `${name} is one of the cluster's own roles, whose passwords are in the nodes' files: choose another name`,
     );
   }
-  const password =
-    file === undefined
-      ? randomBytes(24).toString("base64url")
-      : readFileSync(file === "-" ? 0 : file, "utf8").replace(/\r?\n$/, "");
-  if (!/^[ -~]+$/.test(password)) {
-    throw bad("the password must be one line of printable ASCII");
+  const password = file === undefined ? randomBytes(24).toString("base64url") : readPasswordFile(file);
+  if (!isPassword(password)) {
+    throw bad(`the password ${passwordRule}`);
   }
   const verifier = scramVerifier(password);
   const sqlTo = (what: typeof how): string =>

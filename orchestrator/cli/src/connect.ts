@@ -2,9 +2,9 @@
 
 import { spawn } from "node:child_process";
 import { hash } from "node:crypto";
-import { existsSync, mkdirSync, readFileSync } from "node:fs";
+import { existsSync, mkdirSync } from "node:fs";
 import path from "node:path";
-import { writeDurable } from "@quorate/common";
+import { readPasswordFile, writeDurable } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { manage } from "@quorate/proto/management.ts";
 import {
@@ -75,15 +75,14 @@ function urlOfAll(cluster: OpenCluster): string {
   }
   const hosts = cluster.file.nodes.map((node) => `${node.host}:${node.ports.postgres}`).join(",");
   const single = `${first.host}:${first.ports.postgres}`;
-  const all = new URL(appUrl(cluster, first));
-  all.searchParams.set("target_session_attrs", "read-write");
-  return all.href.replace(single, hosts);
+  const one = appUrl(cluster, first).replace(`@${single}/`, `@${hosts}/`);
+  return `${one}${one.includes("?") ? "&" : "?"}target_session_attrs=read-write`;
 }
 
 /** The application's password, and a file with the cluster's authority. */
 async function loginOf(cluster: OpenCluster): Promise<{ password: string; ca: string | undefined }> {
   if (cluster.remote !== true) {
-    const password = readFileSync(path.resolve(cluster.dir, cluster.file.app.passwordFile), "utf8").trimEnd();
+    const password = readPasswordFile(path.resolve(cluster.dir, cluster.file.app.passwordFile));
     return { password, ca: accessOf(cluster).tls?.ca };
   }
   const address = grpcAddress(await anyNode(cluster));
@@ -122,7 +121,7 @@ async function urlOfMachines(
   const node = direct ? await chooseNode(cluster, options) : undefined;
   const hosts = node === undefined ? (own ?? namedGateway(cluster)) : `${node.host}:${node.ports.postgres}`;
   const { password, ca = "" } = await loginOf(cluster);
-  const query = `sslmode=verify-full&sslrootcert=${encodeURI(ca)}&connect_timeout=5`;
+  const query = `sslmode=verify-full&sslrootcert=${encodeURIComponent(ca).replaceAll("%2F", "/")}&connect_timeout=5`;
   return `postgresql://${app.user}:${encodeURIComponent(password)}@${hosts}/${app.database}?${query}`;
 }
 

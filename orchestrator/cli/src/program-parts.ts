@@ -1,6 +1,7 @@
 /** What the verbs have in common. */
 
 import { isIP } from "node:net";
+import { parseSize } from "@quorate/common";
 import { majors } from "@quorate/config/majors.ts";
 import { type Command, InvalidArgumentError, Option } from "commander";
 
@@ -38,12 +39,13 @@ export function setting(text: string, previous: Record<string, string> = {}): Re
 /** What it says to people goes to the error output then. */
 export const jsonOption = (): Option => new Option("--json", "for programs: one JSON object when it is done");
 
-/** The server checks it, too, but a dry run doesn't ask, and a reshard has added its shards by then. */
-function rate(text: string): string {
-  if (text !== "auto" && !/^[1-9]\d{0,5}(\.\d+)? ?[MG]B$/i.test(text)) {
-    throw new InvalidArgumentError('Write a size like 20MB, of at least 1MB, or "auto".');
+/** As the server reads it. The server checks it, too, but a dry run doesn't ask, and a reshard has added its shards by then. */
+export function rate(text: string): string {
+  const bytes = parseSize(text.replace(/\/s$/, "")) ?? (/^\d{1,15}$/.test(text) ? Number(text) : 0);
+  if (text !== "auto" && text !== "off" && bytes < 2 ** 20) {
+    throw new InvalidArgumentError('Write a size like 20MB, of at least 1MB, or "auto" or "off".');
   }
-  return text;
+  return bytes === 0 ? text : String(bytes);
 }
 
 export const throttleOption = (): Option =>

@@ -1,14 +1,15 @@
 /** The verbs of scale to zero. */
+import { parseDuration } from "@quorate/common";
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { findCluster } from "./cluster/target.ts";
 import { jsonOption, verb } from "./program-parts.ts";
 
 export function idleSeconds(text: string): number {
-  const [, count, unit = ""] = /^([1-9]\d{0,5})([smh])$/.exec(text) ?? [];
-  if (count === undefined && text !== "never") {
-    throw new InvalidArgumentError('Write a time like 30s, 5m or 2h, or "never".');
+  const seconds = text === "never" ? 0 : Math.round((parseDuration(text) ?? 0) / 1000);
+  if (text !== "never" && (seconds < 1 || seconds >= 2 ** 32)) {
+    throw new InvalidArgumentError('Write a time like 30s, 5min, 2h or 1d, or "never".');
   }
-  return count === undefined ? 0 : Number(count) * 60 ** "smh".indexOf(unit);
+  return seconds;
 }
 
 export function addSleep(cluster: Command): void {

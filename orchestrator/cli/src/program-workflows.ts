@@ -1,16 +1,16 @@
 /** The verbs for data that moves while it is used. */
+import { parseDuration } from "@quorate/common";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { findWhole } from "./cluster/target.ts";
-import { group, jsonOption, throttleOption, verb } from "./program-parts.ts";
+import { group, jsonOption, rate, throttleOption, verb } from "./program-parts.ts";
 
 const verbs = () => import("./workflows/verbs.ts");
 
 export function milliseconds(text: string): number {
-  const [, number, unit] = /^(\d+(?:\.\d+)?) ?(ms|s)$/.exec(text) ?? [];
-  const ms = Math.round(Number(number) * (unit === "s" ? 1000 : 1));
+  const ms = Math.round(parseDuration(text) ?? Number.NaN);
   if (!(ms <= 3_600_000)) {
-    throw new InvalidArgumentError("Write a time like 500ms or 5s, of at most an hour.");
+    throw new InvalidArgumentError("Write a time like 500ms, 5s or 1min, of at most an hour.");
   }
   return ms;
 }
@@ -104,7 +104,7 @@ export function addWorkflows(program: Command, exit: (code: number) => void): vo
   );
   verb(workflow, "throttle", "limit how fast rows are copied", "quorate workflow throttle --to 20MB")
     .argument("[name]", "the workflow (default: the only one under way)")
-    .requiredOption("--to <size>", 'in a second; "auto": as the source bears; or "off"')
+    .requiredOption("--to <size>", 'in a second; "auto": as the source bears; or "off"', rate)
     .addOption(jsonOption())
     .action(async (name: string | undefined, options) =>
       (await verbs()).throttle(await findWhole(options), name, options.to),

@@ -7,9 +7,18 @@ import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { localQuery } from "@quorate/backup/local-sql.ts";
 import { shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import { lookForRestore, type RestoreSource } from "@quorate/backup/restore-data.ts";
-import { parseTime, type RunningCluster } from "@quorate/backup/restore-plan.ts";
+import type { RunningCluster } from "@quorate/backup/restore-plan.ts";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
-import { messageOf, poll, removeDurable, writeCheckedJson, writeDurable } from "@quorate/common";
+import {
+  formatMoment,
+  messageOf,
+  momentExamples,
+  parseMoment,
+  poll,
+  removeDurable,
+  writeCheckedJson,
+  writeDurable,
+} from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
@@ -57,8 +66,12 @@ function bad(message: string): Error {
   return orchestratorErrors.error("bad_option", message);
 }
 
-/** Pure. */
-export function targetOf(word: string | undefined, request: RestoreRequest): ReplayTarget {
+/** "2 hours ago" counts from the start of the command, however often it is read. */
+export function targetOf(
+  word: string | undefined,
+  request: RestoreRequest,
+  nowMs = Math.floor(performance.timeOrigin),
+): ReplayTarget {
   const { toTime, toLsn, toName } = request;
   const given = [word, toTime, toLsn, toName].filter((each) => each !== undefined);
   if (given.length !== 1) {
@@ -70,11 +83,11 @@ export function targetOf(word: string | undefined, request: RestoreRequest): Rep
     throw bad(`"${word}" is not a target: write "latest", or use --to-time, --to-lsn or --to-name`);
   }
   if (toTime !== undefined) {
-    const ms = parseTime(toTime);
-    if (ms === undefined) {
-      throw bad(`--to-time ${toTime}: write it like "2026-11-21 13:05:31" (UTC) or "2026-11-21 13:05:31+02"`);
+    const moment = parseMoment(toTime, nowMs);
+    if (moment === undefined) {
+      throw bad(`--to-time ${toTime} is no moment: write it like ${momentExamples}`);
     }
-    return { kind: "time", time: new Date(ms).toISOString().replace("T", " ").replace("Z", "+00") };
+    return { kind: "time", time: formatMoment(moment) };
   }
   if (toLsn !== undefined) {
     try {

@@ -1,8 +1,9 @@
 import { readFileSync } from "node:fs";
 import path from "node:path";
 import { test } from "tap";
-import { parseSource } from "../src/import/url.ts";
+import { parseSources } from "../src/import/url.ts";
 
+const parseSource = (...given: Parameters<typeof parseSources>) => parseSources(...given)[0];
 const nowhere = { HOME: "/nonexistent" };
 
 test("the parts of a URL", async (t) => {
@@ -30,6 +31,30 @@ test("the parts of a URL", async (t) => {
   );
 });
 
+test("keywords, what providers put into URLs, and what quorate url prints", async (t) => {
+  t.match(
+    parseSource("host = db user=me dbname='my \\'shop' password=a\\ b keepalives=1", undefined, nowhere),
+    {
+      source: { host: "db", port: 5432, user: "me", database: "my 'shop" },
+      secret: { password: "a b" },
+    },
+  );
+  t.match(
+    parseSource("postgres://me@db?channel_binding=require&options=endpoint%3Done", undefined, nowhere),
+    {
+      source: { needsChannelBinding: true, options: "endpoint=one" },
+    },
+  );
+  t.match(
+    parseSources("postgres://me@a:1,[::1],c:3/shop?target_session_attrs=read-write", undefined, nowhere),
+    [
+      { source: { host: "a", port: 1 } },
+      { source: { host: "::1", port: 5432 } },
+      { source: { host: "c", port: 3 } },
+    ],
+  );
+});
+
 test("files are read here, also libpq's usual ones", async (t) => {
   const home = t.testdir({
     password: "from a file\n",
@@ -43,24 +68,26 @@ test("files are read here, also libpq's usual ones", async (t) => {
     secret: { password: /^from a file$/ },
   });
   t.equal(
-    read(`sslrootcert=${home}/ca.pem`).source.rootCert,
+    read(`sslrootcert=${home}/ca.pem`)?.source.rootCert,
     readFileSync(path.join(home, "ca.pem"), "utf8"),
   );
-  t.equal(read("sslrootcert=system").source.rootCert, undefined);
+  t.equal(read("sslrootcert=system")?.source.rootCert, undefined);
 });
 
 test("a bad URL is explained, and its password isn't repeated", async (t) => {
   const refusals = {
-    "host=db password=hush": /can't be read/,
+    "host=db password='hush": /can't be read/,
+    hush: /can't be read/,
     "postgres://me:hush@hush@db/shop": /%40/,
     "postgres://me:hush/hush@db/shop": /can't be read/,
     "postgres://me:12/hush@db": /can't be read/,
     "postgres://me:hush%@db/shop": /%25/,
-    "postgres://me:hush@a:1,b:2/shop": /several hosts/,
+    "host=a,b,c port=1,2 user=me password=hush": /valid port/,
     "postgres://me:hush@db:70000/shop": /valid port/,
     "postgres://db/shop": /needs a user/,
     "postgres://me:hush@/shop?host=/tmp": /socket/,
-    "postgres://me:hush@db/shop?channel_binding=require": /channel_binding: leave it out/,
+    "postgres://me:hush@db/shop?gssencmode=require": /gssencmode: leave it out/,
+    "postgres://me:hush@db/shop?channel_binding=yes": /one of disable/,
     "postgres://me:hush@db/shop?sslmode=yes": /one of disable/,
     "postgres://me:hush@db/shop?sslmode=verify-full": /needs sslrootcert/,
     "postgres://me:hush@db/shop?sslmode=require&sslrootcert=system": /needs sslmode=verify-full/,

@@ -30,8 +30,8 @@ const shown = (state: Workflow["state"], more: Partial<Workflow>): string =>
   describeWorkflow(workflow("a", state, { comparison: null, pause_ms: null, notes: [], ...more })).join("\n");
 
 test("a throttle is shown only while there is something to copy", async (t) => {
-  const throttled = { most_bytes_per_second: 20e6 };
-  t.match(shown("preparing", throttled), /throttle +copies at most 20 MB/);
+  const throttled = { most_bytes_per_second: 20 * 2 ** 20 };
+  t.match(shown("preparing", throttled), /throttle +copies at most 20\.0 MB/);
   t.match(shown("copying", throttled), /throttle/);
   t.match(shown("copying", { spares_sources: true }), /throttle +auto/);
   t.notMatch(shown("switched", throttled), /throttle/);

@@ -7,7 +7,7 @@ import { clientAddresses } from "../connect.ts";
 import { bad } from "../machine/places.ts";
 import { grpcAddress, leaderNode } from "../sightings.ts";
 import { answer, counted, say } from "../voice.ts";
-import { parseSource } from "./url.ts";
+import { parseSources } from "./url.ts";
 
 export type SourceOptions = {
   readonly database?: string;
@@ -17,8 +17,11 @@ export type SourceOptions = {
 
 const checkTimeoutMs = 300_000;
 
-export function wishOf(cluster: OpenCluster, url: string, options: SourceOptions): ImportWish {
-  const { source, secret } = parseSource(url, options.passwordFile, process.env);
+function wishOf(
+  cluster: OpenCluster,
+  { source, secret }: Pick<ImportWish, "source" | "secret">,
+  options: SourceOptions,
+): ImportWish {
   const { database = source.database, oneWay } = options;
   const wish = importWishSchema.safeParse({
     source,
@@ -36,9 +39,28 @@ export function wishOf(cluster: OpenCluster, url: string, options: SourceOptions
 export const isBlocked = ({ findings }: ImportReport): boolean =>
   findings.some(({ level }) => level === "blocks");
 
+type Examined = { readonly wish: ImportWish; readonly report: ImportReport };
+
+/** Of several hosts, the first one that answers and is no standby counts. */
+async function findPrimary(cluster: OpenCluster, url: string, options: SourceOptions): Promise<Examined> {
+  const wishes = parseSources(url, options.passwordFile, process.env).map((each) =>
+    wishOf(cluster, each, options),
+  );
+  const leader = grpcAddress(await leaderNode(cluster));
+  const tried: Examined[] = [];
+  for (const wish of wishes) {
+    const report = await manage(leader, "checkImport", wish, checkTimeoutMs);
+    if (report.source !== null && !report.findings.some(({ topic }) => topic === "standby")) {
+      return { wish, report };
+    }
+    tried.push({ wish, report });
+  }
+  return (tried.find(({ report }) => report.source !== null) ?? tried[0]) as Examined;
+}
+
 /** Says what it finds. */
-export async function examine(cluster: OpenCluster, wish: ImportWish): Promise<ImportReport> {
-  const report = await manage(grpcAddress(await leaderNode(cluster)), "checkImport", wish, checkTimeoutMs);
+export async function examine(cluster: OpenCluster, url: string, options: SourceOptions): Promise<Examined> {
+  const { wish, report } = await findPrimary(cluster, url, options);
   const { host, port, database } = wish.source;
   if (report.source !== null) {
     const { version, tables, size } = report.source;
@@ -50,12 +72,12 @@ export async function examine(cluster: OpenCluster, wish: ImportWish): Promise<I
       say(`          ${line}`);
     }
   }
-  return report;
+  return { wish, report };
 }
 
 /** False if anything blocks. */
 export async function check(cluster: OpenCluster, url: string, options: SourceOptions): Promise<boolean> {
-  const report = await examine(cluster, wishOf(cluster, url, options));
+  const { report } = await examine(cluster, url, options);
   const ok = !isBlocked(report);
   say(ok ? "Nothing blocks the import." : "Mend what blocks the import, and check again.");
   answer({ ok, ...report });

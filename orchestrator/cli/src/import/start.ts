@@ -4,14 +4,13 @@ import { cliErrors } from "../error-codes.ts";
 import { answer, say } from "../voice.ts";
 import { beginWorkflow, type StartOptions } from "../workflows/records.ts";
 import { watchUntilFollowing } from "../workflows/verbs.ts";
-import { examine, isBlocked, type SourceOptions, wishOf } from "./check.ts";
+import { examine, isBlocked, type SourceOptions } from "./check.ts";
 
 export type ImportOptions = SourceOptions & StartOptions & { readonly name?: string };
 
 export async function startImport(cluster: OpenCluster, url: string, options: ImportOptions): Promise<void> {
-  const wish = wishOf(cluster, url, options);
+  const { wish, report } = await examine(cluster, url, options);
   const { source, database } = wish;
-  const report = await examine(cluster, wish);
   if (isBlocked(report)) {
     throw cliErrors.error("refused", "nothing was changed: mend what blocks the import, and try again");
   }

@@ -1,12 +1,18 @@
 /** The old server's URL, read as libpq reads it. No message repeats the URL, because it may have the password. */
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { homedir } from "node:os";
 import path from "node:path";
-import { messageOf } from "@quorate/common";
+import {
+  connectionStringForm,
+  messageOf,
+  parseConnectionString,
+  readPasswordFile,
+  readTextFile,
+} from "@quorate/common";
 import { type ImportWish, sslModes } from "@quorate/config/import-wish.ts";
 import { bad } from "../machine/places.ts";
 
-/** The parameters that count, and the variables that stand in for them. */
+/** The parameters that count, and the variables that stand in for them. PGOPTIONS is meant for people's sessions. */
 const variables = {
   host: "PGHOST",
   port: "PGPORT",
@@ -17,55 +23,61 @@ const variables = {
   sslrootcert: "PGSSLROOTCERT",
   sslcert: "PGSSLCERT",
   sslkey: "PGSSLKEY",
+  channel_binding: "PGCHANNELBINDING",
+  options: "",
 } as const;
-const ignored = ["application_name", "connect_timeout", "target_session_attrs"];
-const form = "write it like postgresql://USER@HOST:5432/DATABASE, with %40 for an @ in a name or a password";
-const urlPattern =
-  /^postgres(?:ql)?:\/\/(?:(?<user>[^:@/]*)(?::(?<password>[^@/]*))?@)?(?:\[(?<address>[^\]]+)\]|(?<host>[^:@/?]*))(?::(?<port>\d+))?(?:\/(?<dbname>[^?@]*))?(?:\?(?<query>.*))?$/s;
-
-function decoded(text: string): string {
-  try {
-    return decodeURIComponent(text);
-  } catch {
-    throw bad("the URL has a % that begins no character: write %25 for it");
-  }
-}
+/** They tune a connection, and the import has its own values. */
+const ignored =
+  /^((fallback_)?application_name|connect_timeout|target_session_attrs|load_balance_hosts|client_encoding|keepalives(_idle|_interval|_count)?|tcp_user_timeout|sslcompression)$/;
+/** They ask for what the import does anyway. */
+const usual = ["gssencmode=disable", "gssencmode=prefer", "sslsni=1", "sslnegotiation=postgres"];
 
 function parametersOf(url: string): Map<string, string> {
-  if (/^[^/]*\/\/(?:[^@/]*@)?[^@/?]*,[^@/?]*(?:[/?]|$)/.test(url)) {
-    throw bad("the URL has several hosts: name the primary, or an address that always leads to it");
+  let parameters: Map<string, string>;
+  try {
+    parameters = parseConnectionString(url);
+  } catch (error) {
+    throw bad(messageOf(error));
   }
-  const groups = urlPattern.exec(url)?.groups;
-  if (groups === undefined) {
-    throw bad(`the URL can't be read: ${form}`);
+  for (const [name, value] of parameters) {
+    if (!(Object.hasOwn(variables, name) || ignored.test(name) || usual.includes(`${name}=${value}`))) {
+      throw bad(`an import can't use the URL's parameter ${name}: leave it out`);
+    }
   }
-  const { query = "", address, ...parts } = groups;
-  const pairs = query.split("&").filter((pair) => pair !== "");
-  const given = pairs.map((pair) => /^([^=]*)=?(.*)$/s.exec(pair)?.slice(1) ?? []);
-  const unknown = given.find(
-    ([name = ""]) => !(Object.hasOwn(variables, name) || ignored.includes(name)),
-  )?.[0];
-  if (unknown !== undefined) {
-    throw bad(`an import can't use the URL's parameter ${unknown}: leave it out`);
-  }
-  const all = [...Object.entries({ ...parts, host: address ?? parts["host"] }), ...given];
-  return new Map(all.flatMap(([name = "", value]) => (value ? [[name, decoded(value)]] : [])));
+  return parameters;
 }
 
-function readText(file: string, what: string): string {
+function readText(file: string, what: string, read = readTextFile): string {
   try {
-    return readFileSync(file === "-" ? 0 : file, "utf8");
+    return read(file);
   } catch (error) {
     throw bad(`can't read ${what}: ${messageOf(error)}`);
   }
 }
 
-/** Files are read on this machine. */
-export function parseSource(
+type Source = Pick<ImportWish, "source" | "secret">;
+
+function placesOf(hostList = "", portList = ""): { host: string; port: number }[] {
+  const [hosts, ports] = [hostList.split(","), portList.split(",")];
+  return hosts.map((host, at) => {
+    const port = Number(ports[ports.length === 1 ? 0 : at] || 5432);
+    const fits = ports.length === 1 || ports.length === hosts.length;
+    if (host === "" || !fits || !(Number.isInteger(port) && port > 0 && port < 65_536)) {
+      throw bad(`the URL needs a host and a valid port: ${connectionStringForm}`);
+    }
+    if (host.startsWith("/")) {
+      throw bad("the URL names a socket: give an address that every node can reach");
+    }
+    return { host, port };
+  });
+}
+
+/** One for each host of the URL. Files are read on this machine. */
+export function parseSources(
   url: string,
   passwordFile: string | undefined,
   environment: NodeJS.ProcessEnv,
-): Pick<ImportWish, "source" | "secret"> {
+): Source[] {
   const parameters = parametersOf(url);
   const get = (name: keyof typeof variables): string | undefined =>
     parameters.get(name) ?? (environment[variables[name]] || undefined);
@@ -74,12 +86,16 @@ export function parseSource(
     const file = get(name) ?? (existsSync(atHome) ? atHome : undefined);
     return file && readText(file, name);
   };
-  const [host, user, port] = [get("host"), get("user"), Number(get("port") ?? 5432)];
-  if (host === undefined || user === undefined || !(Number.isInteger(port) && port > 0 && port < 65_536)) {
-    throw bad(`the URL needs a user, a host and a valid port: ${form}`);
+  const [places, user, binding = "prefer"] = [
+    placesOf(get("host"), get("port")),
+    get("user"),
+    get("channel_binding"),
+  ];
+  if (user === undefined) {
+    throw bad(`the URL needs a user: ${connectionStringForm}`);
   }
-  if (host.startsWith("/")) {
-    throw bad("the URL names a socket: give an address that every node can reach");
+  if (!["disable", "prefer", "require"].includes(binding)) {
+    throw bad("channel_binding must be one of disable, prefer, require");
   }
   const usesSystem = get("sslrootcert") === "system";
   const sslmode = sslModes.find(
@@ -97,12 +113,11 @@ export function parseSource(
   }
   const password = passwordFile === undefined ? get("password") : readPassword(passwordFile);
   const [cert, key] = [fileOf("sslcert", "postgresql.crt"), fileOf("sslkey", "postgresql.key")];
-  return {
-    source: { host, port, user, database: get("dbname") ?? user, sslmode, rootCert, cert },
-    secret: { password, key },
-  };
+  const login = { user, database: get("dbname") ?? user, options: get("options") };
+  const tls = { sslmode, rootCert, cert, ...(binding === "require" && { needsChannelBinding: true }) };
+  return places.map((place) => ({ source: { ...place, ...login, ...tls }, secret: { password, key } }));
 }
 
 export function readPassword(file: string): string {
-  return readText(file, "the password").replace(/\r?\n$/, "");
+  return readText(file, "the password", readPasswordFile);
 }

@@ -11,9 +11,11 @@ import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
   certify,
   formats,
+  isPassword,
   messageOf,
   newAuthority,
   newKey,
+  passwordRule,
   poll,
   run,
   writeCheckedJson,
@@ -136,8 +138,8 @@ async function checkRequest(request: InitRequest): Promise<void> {
       `tokens must differ, and have at least ${shortestToken} characters: "openssl rand -hex 16" makes one`,
     );
   }
-  if (/[^ -~]/.test(shared.secrets?.app ?? "")) {
-    throw bad("QUORATE_APP_PASSWORD must be printable ASCII");
+  if (shared.secrets?.app && !isPassword(shared.secrets.app)) {
+    throw bad(`QUORATE_APP_PASSWORD ${passwordRule}`);
   }
   for (const [name, value] of Object.entries(settings)) {
     await checkSetting(name, value, majorOf(request));

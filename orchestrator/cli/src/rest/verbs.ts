@@ -1,10 +1,9 @@
 /** quorate rest on, off, show and token. */
 import { randomBytes } from "node:crypto";
-import { readFileSync } from "node:fs";
 import * as http from "node:http";
 import * as https from "node:https";
 import { isIPv6 } from "node:net";
-import { decodeText, messageOf, poll } from "@quorate/common";
+import { isPassword, messageOf, passwordRule, poll, readPasswordFile } from "@quorate/common";
 import {
   jwtKeysOf,
   type RestConfig,
@@ -36,8 +35,7 @@ type Wishes = {
 
 const find = async (where: Where): Promise<Place> =>
   where.config === undefined ? placeOf(await findWhole(where)) : inFile(where.config);
-const given = (file: string | undefined) =>
-  file && decodeText(readFileSync(file === "-" ? 0 : file), file).trim();
+const given = (file: string | undefined) => file && readPasswordFile(file).trim();
 const newSecret = (): string => randomBytes(32).toString("base64url");
 
 function settingsOf(before: Settings, { set = [], unset = [] }: Wishes): Settings {
@@ -195,8 +193,8 @@ export async function switchOn(options: Where & Wishes): Promise<void> {
   } catch (error) {
     throw bad(`--jwt-secret-file: ${messageOf(error)}`);
   }
-  if (!/^[ -~]+$/.test(secrets.password)) {
-    throw bad("the password must be one line of printable ASCII");
+  if (!isPassword(secrets.password)) {
+    throw bad(`the password ${passwordRule}`);
   }
   const roles = [options.role ?? [], config.anonRole ?? []].flat();
   if (roles.length === 0 && password === undefined) {

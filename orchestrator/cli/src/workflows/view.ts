@@ -1,4 +1,5 @@
 /** Workflows in words. Pure. */
+import { formatBytes } from "@quorate/common";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import { formatTable } from "../view.ts";
 import { counted } from "../voice.ts";
@@ -94,7 +95,7 @@ export function adviceOf(workflow: Workflow): string[] {
 export function describeWorkflow(workflow: Workflow): string[] {
   const { name, summary, state, serving, asked_to: order, pause_ms: pauseMs, problem, notes } = workflow;
   const { most_bytes_per_second: most, copied_again: again } = workflow;
-  const limit = most === null ? "" : `copies at most ${size(most)}/s`;
+  const limit = most === null ? "" : `copies at most ${formatBytes(most)}/s`;
   const throttle = workflow.spares_sources ? "auto: slows down while the source's commits are late" : limit;
   const rows = [
     ["state", state + (order === null ? "" : `, asked to ${order}`)],
