@@ -7,7 +7,7 @@ import path from "node:path";
 import { promisify } from "node:util";
 import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
 import { gatewayMain } from "@quorate/cli/cluster/programs.ts";
-import { livePid, poll, sendSignal } from "@quorate/common";
+import { livePid, poll, runAsPostgres, sendSignal } from "@quorate/common";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import t, { type Test } from "tap";
@@ -48,7 +48,13 @@ t.test("its connection string is the first that is printed", async (test) => {
 t.test("it is no more than Postgres is, where root starts it", async (test) => {
   const [id = ""] = cluster.open.file.gateways.map((gateway) => gateway.id);
   const config = paths.gatewayConfig(cluster.dir, id);
-  await isNoMoreThanPostgres(test, livePid(paths.gatewayPid(cluster.dir, id), config), config);
+  await isNoMoreThanPostgres(test, livePid(paths.gatewayPid(cluster.dir, id), config));
+  // Or it could tell its next start, by root, to stay root.
+  const mayWrite = await runAsPostgres("test", ["-w", config]).then(
+    () => true,
+    () => false,
+  );
+  test.equal(mayWrite, process.getuid?.() !== 0, `who may write ${config}`);
 });
 
 type Ended = { readonly code: number | null; readonly text: string };

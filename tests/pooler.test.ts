@@ -5,7 +5,7 @@
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { paths } from "@quorate/cli/cluster/files.ts";
-import { descendants, isAlive, poll, SecretFile, sendSignal } from "@quorate/common";
+import { descendants, isAlive, livePid, poll, SecretFile, sendSignal } from "@quorate/common";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { connectSidecar } from "@quorate/proto";
 import pg from "pg";
@@ -143,11 +143,11 @@ t.test("connections are leased by the node's sidecar", async (test) => {
   test.match(text, /quorate_gateway_clients\{/, "the pooler's own metrics are shown by the sidecar");
 });
 
-t.test("it is no more than Postgres is, where its sidecar is root", async (test) => {
+t.test("it and its sidecar have no more rights than Postgres, though root has started them", async (test) => {
   for (const id of cluster.ids) {
     await connectSoon(id);
-    const config = path.join(paths.node(cluster.dir, id), "pooler", "gateway.json");
-    await isNoMoreThanPostgres(test, poolerPid(id), config);
+    await isNoMoreThanPostgres(test, poolerPid(id));
+    await isNoMoreThanPostgres(test, livePid(paths.sidecarPid(cluster.dir, id)));
   }
 });
 

@@ -43,6 +43,10 @@ export const commonErrors = defineErrors({
     means: "The source of the PostgreSQL release was found neither on this system nor on the network.",
     todo: "Put the tarball that the message names into a folder, and set QUORATE_SOURCE_DIR to that folder.",
   },
+  no_rights: {
+    means: "Root could not give a directory or the programs to the user that runs the node.",
+    todo: "Give the node a directory of its own, and install Quorate completely.",
+  },
   no_room: {
     means: "A second copy of the data would have filled a disk, so it was not made, or was stopped.",
     todo: "Free some space, enlarge the disk, or choose another place as the message says.",

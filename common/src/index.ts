@@ -1,6 +1,9 @@
 /** What other packages may use of the shared library. */
 export { type AddonBuild, buildAddon } from "./addon.ts";
+
+export * from "./as-user.ts";
 export { assert, assertNever } from "./assert.ts";
+export { cacheRoot } from "./cache-root.ts";
 export * from "./certificates.ts";
 export * from "./disk-room.ts";
 export * from "./durable-file.ts";

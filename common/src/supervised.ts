@@ -1,8 +1,9 @@
 /** One supervised child process: restarted at once when it ends, with a pause only when it ends again and again. */
 
 import { type ChildProcess, spawn } from "node:child_process";
-import { closeSync, openSync } from "node:fs";
+import { closeSync, constants, openSync } from "node:fs";
 import { createInterface } from "node:readline";
+import { asOwnerOf } from "./as-user.ts";
 import type { Logger } from "./logging.ts";
 
 export type ChildSpec = {
@@ -12,6 +13,8 @@ export type ChildSpec = {
   readonly through?: readonly string[];
   /** Without it the child writes where its parent does. */
   readonly logFile?: string;
+  /** The directory that the log lies below, if it may be another user's. Root opens the log as that user. */
+  readonly logsBelow?: string;
   /** Gets the lines of the child's standard output. */
   readonly wrote?: (line: string) => void;
   /** What the child says on a channel to its parent, which ends with either of them. */
@@ -89,7 +92,9 @@ export class Supervised {
   /** A disk that takes no log is no reason to leave a node alone. */
   #openLog(logFile: string): number | undefined {
     try {
-      return openSync(logFile, "a");
+      const { O_APPEND, O_CREAT, O_NONBLOCK, O_WRONLY } = constants; // a named pipe must not hold us up
+      const open = (): number => openSync(logFile, O_WRONLY | O_APPEND | O_CREAT | O_NONBLOCK);
+      return this.spec.logsBelow === undefined ? open() : asOwnerOf(this.spec.logsBelow, open);
     } catch (error) {
       this.#options.log.error(
         { child: this.spec.name, err: error },

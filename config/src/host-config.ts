@@ -1,10 +1,10 @@
 /** host.json: what the shared processes of a fleet's machine read, and where its files are (docs/fleet.md). */
 
 import path from "node:path";
-import { formats, parseStored } from "@quorate/common";
+import { formats, parseStored, postgresUser } from "@quorate/common";
+import { foreignOwner, handOver, restartAs } from "@quorate/common/drop-root.ts";
 import { z } from "zod";
 import { hostSchema, labelSchema, nodeIdSchema, parseConfigFile, portSchema } from "./config-file.ts";
-
 export const fleetHostSchema = z.strictObject({
   id: nodeIdSchema,
   zone: labelSchema,
@@ -120,3 +120,12 @@ export function hostPaths(dir: string) {
 
 export const loadHostConfig = (dir: string): HostConfig =>
   parseConfigFile(hostPaths(dir).config, hostConfigSchema, formats.host);
+
+/** A program of the host that root has started gives the host's directory away, and starts again as that user. */
+export function leaveRootOn(dir: string): void {
+  const user = foreignOwner(dir) ?? postgresUser();
+  if (user !== undefined) {
+    handOver(dir, user);
+    restartAs(user, [dir]);
+  }
+}

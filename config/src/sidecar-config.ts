@@ -1,7 +1,7 @@
 /** sidecar.json: what a sidecar reads (docs/data-root.md). */
 
 import { dirname, resolve } from "node:path";
-import { formats, isHostName } from "@quorate/common";
+import { closedTo, foreignOwner, formats, isHostName } from "@quorate/common";
 import { z } from "zod";
 import { absoluteBackupConfig, backupConfigSchema } from "./backup-config.ts";
 import { settingsSchema } from "./cluster-record.ts";
@@ -19,7 +19,6 @@ import {
 } from "./config-file.ts";
 import { poolerSettingsSchema } from "./pooler-settings.ts";
 import { protectedSettings } from "./postgres-settings.ts";
-
 export const sidecarConfigSchema = z.strictObject({
   /** Name of the cluster; Bootstrap with another name is refused. */
   cluster: labelSchema,
@@ -152,7 +151,34 @@ export function loadSidecarConfig(file: string): SidecarConfig {
     ...(config.backup === undefined ? {} : { backup: absoluteBackupConfig(config.backup, at) }),
   };
   checkSidecarConfig(file, absolute);
-  return absolute;
+  return withinRightsOfOwner(file, absolute);
+}
+
+/** The files besides sidecar.json that a sidecar reads. */
+export function secretsOf(config: SidecarConfig): string[] {
+  const { tokenFile, shardsFile, replication, app, monitor, gateway, tls, backup } = config;
+  const s3 = backup?.repository.type === "s3" ? backup.repository : undefined;
+  return [
+    ...[tokenFile, shardsFile, tls?.ca, tls?.cert, tls?.key],
+    ...[replication, app, monitor, gateway].map((each) => each?.passwordFile),
+    ...[backup?.cipherKeyFile, backup?.tls?.caFile, backup?.tls?.certFile, backup?.tls?.keyFile],
+    ...[s3?.keyFile, s3?.keySecretFile, s3?.caFile],
+  ].filter((name) => typeof name === "string");
+}
+
+/** Root may read a file that a superuser of the database can write. It then acts for no other user than that one. */
+function withinRightsOfOwner(file: string, config: SidecarConfig): SidecarConfig {
+  const owner = foreignOwner(dirname(resolve(file)), file);
+  if (owner === undefined) {
+    return config;
+  }
+  const [closed] = closedTo(owner, secretsOf(config));
+  if (closed !== undefined) {
+    throw new ConfigError(
+      `${file} names ${closed}, which the node's user ${owner.name} can't read: if the name is right, let that user read it`,
+    );
+  }
+  return { ...config, postgres: { ...config.postgres, osUser: owner.name } };
 }
 
 function checkSidecarConfig(file: string, config: SidecarConfig): void {

@@ -8,7 +8,7 @@ import { type Config, ConfigError, parseConfig } from "./config.ts";
 import { readFiles } from "./config-files.ts";
 import { answerParent } from "./parent.ts";
 import { PidFile } from "./pid-file.ts";
-import { becomeUser } from "./run-as.ts";
+import { becomeUser, startFromReadableCopy } from "./run-as.ts";
 import { startGateway } from "./start.ts";
 import { Door } from "./succession/door.ts";
 import { buildNative } from "./transport/native-build.ts";
@@ -83,6 +83,9 @@ if (given.check) {
   process.stdout.write(`the configuration can be used: ${given.config ?? "it is all on the command line"}\n`);
   process.exit(0);
 }
+if (config.runAs !== undefined) {
+  startFromReadableCopy(config.runAs);
+}
 const log = createLogger({
   name: "gateway",
   level: config.log.level,
@@ -139,7 +142,7 @@ if (runAs !== undefined) {
   if (transport !== "net") {
     buildNative(); // its directory may be root's
   }
-  orExit(() => becomeUser(runAs, log), log);
+  orExit(() => becomeUser(runAs), log);
 }
 
 keepHeapSmall();

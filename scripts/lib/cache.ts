@@ -4,24 +4,12 @@
  */
 import { spawn } from "node:child_process";
 import { mkdirSync, statSync } from "node:fs";
-import { homedir } from "node:os";
 import path from "node:path";
-import { commonErrors, messageOf } from "@quorate/common";
-
+import { cacheRoot, commonErrors, messageOf } from "@quorate/common";
 /** Set for tests. Compiling PostgreSQL takes longer than their deadline, so `npm test` does it before them. */
 export const noBuildVariable = "QUORATE_NO_BUILD";
 
-export function cacheRoot(): string {
-  const chosen = process.env["QUORATE_CACHE_DIR"];
-  if (chosen !== undefined && chosen !== "") {
-    return path.resolve(chosen);
-  }
-  if (process.getuid?.() === 0) {
-    return "/var/cache/quorate";
-  }
-  const base = process.env["XDG_CACHE_HOME"] ?? path.join(homedir(), ".cache");
-  return path.join(base, "quorate");
-}
+export { cacheRoot };
 
 /** Makes a directory of the cache, and says so if the user that Postgres runs as can't reach it. */
 export function makeCacheDirectory(...parts: readonly string[]): string {

@@ -1,7 +1,7 @@
 /** Before anything starts: what must be on the machine, the node's directories, and their owners. */
-import { accessSync, chmodSync, chownSync, constants, mkdirSync, statSync } from "node:fs";
-import { dirname, join } from "node:path";
-import { messageOf, type OsUser, type PostgresOwner, postgresUser } from "@quorate/common";
+import { accessSync, chmodSync, chownSync, constants, mkdirSync } from "node:fs";
+import { join } from "node:path";
+import { messageOf, type PostgresOwner, postgresUser } from "@quorate/common";
 import { ConfigError, readSecret } from "@quorate/config/config-file.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -37,11 +37,6 @@ export function prepareEnvironment(config: SidecarConfig, paths: NodePaths): Pos
   } catch (error) {
     throw new ConfigError(`can't prepare ${paths.root}: ${messageOf(error)}`);
   }
-  if (owner !== undefined) {
-    for (const directory of [paths.root, config.postgres.binDir]) {
-      checkReachable(directory, owner);
-    }
-  }
   return owner;
 }
 
@@ -58,21 +53,5 @@ function makeDirectory(directory: string, mode: number, owner: PostgresOwner): v
   chmodSync(directory, mode);
   if (owner !== undefined) {
     chownSync(directory, owner.uid, owner.gid);
-  }
-}
-
-/** Postgres must be able to enter every directory above its own. */
-function checkReachable(directory: string, owner: OsUser): void {
-  for (let at = directory; ; at = dirname(at)) {
-    const { mode, uid, gid } = statSync(at);
-    const bit = uid === owner.uid ? 0o100 : gid === owner.gid ? 0o010 : 0o001;
-    if ((mode & bit) === 0) {
-      throw new ConfigError(
-        `the user ${owner.name}, who runs Postgres, can't enter ${at}: chmod o+x it or choose another directory`,
-      );
-    }
-    if (at === dirname(at)) {
-      return;
-    }
   }
 }

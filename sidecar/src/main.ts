@@ -1,21 +1,41 @@
 /**
  * node sidecar/src/main.ts --config FILE
  *
+ * Started by root, it first becomes the node's user: a superuser of the database controls the node's files.
+ *
  * A sidecar that died should be back soon, so compiled code is cached, by default beside its configuration. That must
  * be set up before anything else is imported.
  */
 import { existsSync } from "node:fs";
 import { enableCompileCache, flushCompileCache } from "node:module";
 import { dirname, resolve } from "node:path";
+import { fileURLToPath } from "node:url";
+import { parseArgs } from "node:util";
 
-const configFile = process.argv[process.argv.indexOf("--config") + 1];
+const { values } = parseArgs({ strict: false, options: { config: { type: "string" } } });
+const configFile = typeof values.config === "string" ? resolve(values.config) : "";
+const serves = existsSync(configFile) && values["check"] !== true;
+
+if (serves && process.getuid?.() === 0) {
+  const { buildAddon, restartAs } = await import("@quorate/common/drop-root.ts");
+  const { handOverNode } = await import("@quorate/config/node-owner.ts");
+  try {
+    const user = await handOverNode(configFile);
+    // For the node's gateway, which can't write to root's cache. After an upgrade nobody else may have built it.
+    buildAddon(fileURLToPath(new URL("../native", import.meta.resolve("@quorate/gateway/main.ts"))));
+    flushCompileCache();
+    const others = process.argv
+      .slice(2)
+      .filter((word) => word !== values.config && !word.startsWith("--config"));
+    restartAs(user, ["--config", configFile, ...others]);
+  } catch (error) {
+    process.stderr.write(`quorate sidecar: ${error instanceof Error ? error.message : error}\n`);
+    process.exit(2);
+  }
+}
+
 const startedWithCache = process.env["NODE_COMPILE_CACHE"] !== undefined;
-if (
-  !startedWithCache &&
-  configFile !== undefined &&
-  process.argv.includes("--config") &&
-  existsSync(configFile)
-) {
+if (!startedWithCache && serves) {
   // The node's gateway inherits it.
   process.env["NODE_COMPILE_CACHE"] = resolve(dirname(configFile), "state", "compile-cache");
   enableCompileCache();

@@ -59,6 +59,10 @@ export function openNodeLog(config: SidecarConfig, paths: NodePaths): NodeLog {
       level: config.logLevel,
       fields: name === "orchestrator" ? { cluster: config.cluster } : fields,
     });
+  keepLogsBounded(
+    () => [paths.sidecarLog],
+    (error) => loggers(output)("sidecar").warn({ err: error }, "sidecar.log can't be rotated"),
+  );
   const [file, own] = [statSync(paths.sidecarLog, { throwIfNoEntry: false }), fstatSync(1)];
   if (file?.ino === own.ino && file.dev === own.dev) {
     return { loggerOf: loggers(output), wrote: undefined, flush: async () => undefined };
@@ -69,10 +73,6 @@ export function openNodeLog(config: SidecarConfig, paths: NodePaths): NodeLog {
     copy.write(line);
   };
   const loggerOf = loggers({ write });
-  keepLogsBounded(
-    () => [paths.sidecarLog],
-    (error) => loggerOf("sidecar").warn({ err: error }, "sidecar.log can't be rotated"),
-  );
   const rest = forwardPostgresLog(paths.postgresLog, (entry) =>
     output.write(`${JSON.stringify(redact({ ...entry, ...fields }))}\n`),
   );

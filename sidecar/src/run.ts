@@ -178,7 +178,6 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       : new Pooler({
           config,
           root: paths.root,
-          owner,
           status,
           recorded: () => keeper.record.nodes,
           rest: () => keeper.record.rest,

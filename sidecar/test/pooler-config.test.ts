@@ -47,7 +47,7 @@ t.test("whom it asks: its own sidecar first, then those of the rules", async (te
 
 t.test("what it is told is a configuration, with the operator's settings in it", async (test) => {
   const plain = load();
-  const given = gatewayConfigSchema.parse(poolerConfig(plain, sidecarsOf(plain, undefined), undefined));
+  const given = gatewayConfigSchema.parse(poolerConfig(plain, sidecarsOf(plain, undefined)));
   test.match(given, {
     home: "n2",
     zone: "b",
@@ -67,9 +67,8 @@ t.test("what it is told is a configuration, with the operator's settings in it",
   const changed = load({
     pooler: { workers: 2, limits: { requestMs: 5_000 }, overrides: [{ user: "x", size: 1 }] },
   });
-  test.match(gatewayConfigSchema.parse(poolerConfig(changed, sidecarsOf(changed, undefined), "postgres")), {
+  test.match(gatewayConfigSchema.parse(poolerConfig(changed, sidecarsOf(changed, undefined))), {
     workers: 2,
-    runAs: "postgres",
     limits: { requestMs: 5_000, clients: 20_000 },
     overrides: [{ user: "x", size: 1 }],
     admin: { users: [], viewers: ["app"] },
@@ -81,7 +80,7 @@ t.test("TLS is wanted of other machines where Postgres wants it", async (test) =
   const tls = { ca: "ca.pem", cert: "cert.pem", key: "key.pem" };
   const of = (changes: Partial<SidecarConfigInput>) => {
     const config = load({ tls, ...changes });
-    return poolerConfig(config, sidecarsOf(config, undefined), undefined);
+    return poolerConfig(config, sidecarsOf(config, undefined));
   };
   const certFile = "cert.pem";
   test.match(of({}), { tls: { certFile, required: false }, sidecarTls: { cert: certFile } });
@@ -97,7 +96,7 @@ t.test("what it reads are copies of its own, made anew when the originals change
   writeFileSync(token, "abc\n");
   writeFileSync(password, "secret\n");
   const own = join(directory, "pooler");
-  const files = new PoolerFiles(own, config, undefined);
+  const files = new PoolerFiles(own, config);
   test.equal(files.copySecrets(), true);
   test.equal(readFileSync(files.at("token"), "utf8"), "abc\n");
   test.equal(statSync(files.at("password")).mode & 0o777, 0o600);

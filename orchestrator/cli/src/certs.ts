@@ -14,7 +14,8 @@ import {
 } from "node:fs";
 import { isIP } from "node:net";
 import path from "node:path";
-import { formats, readJsonFile, readToEdit, run } from "@quorate/common";
+
+import { asOwnerOf, formats, readJsonFile, readToEdit, run } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { backupHolders, useBackupCertificates } from "./backup-certs.ts";
@@ -30,7 +31,6 @@ import {
 } from "./cluster/files.ts";
 import { supervisorPid } from "./down.ts";
 import { answer, say } from "./voice.ts";
-
 export const defaultDays = 365;
 const authorityDays = 3_650;
 const timeoutMs = 30_000;
@@ -45,6 +45,8 @@ type Holder = {
   readonly dir: string;
   /** To which it belongs, if that isn't its name. */
   readonly node?: string;
+  /** The directory of its node, which a user other than root may own. */
+  readonly nodeDir?: string;
   /** It runs as the user that Postgres runs as. */
   readonly postgresReads?: boolean;
 };
@@ -52,7 +54,12 @@ type Holder = {
 function holders(cluster: OpenCluster): Holder[] {
   const { dir, file } = cluster;
   return [
-    ...file.nodes.map(({ id, host }) => ({ name: id, host, dir: path.join(paths.node(dir, id), "tls") })),
+    ...file.nodes.map(({ id, host }) => ({
+      name: id,
+      host,
+      dir: path.join(paths.node(dir, id), "tls"),
+      nodeDir: paths.node(dir, id),
+    })),
     ...file.orchestrators.map(({ id, host }) => ({
       name: id,
       host,
@@ -66,7 +73,7 @@ function holders(cluster: OpenCluster): Holder[] {
       postgresReads: true,
     })),
     { name: "cli", host: undefined, dir: path.join(dir, "tls", "cli") },
-    ...backupHolders(cluster),
+    ...backupHolders(cluster).map((each) => ({ ...each, nodeDir: paths.node(dir, each.node) })),
   ];
 }
 
@@ -76,10 +83,24 @@ async function openssl(...args: string[]): Promise<void> {
 
 const newKey = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
 
-/** Everything in a directory of its own first: a certificate and its key appear together. */
-async function issue(authority: string, holder: Holder, days: number): Promise<void> {
+/** Under other names first: a certificate and its key appear together. */
+function install(holder: Holder, texts: readonly (readonly [file: string, text: Buffer])[]): void {
   mkdirSync(holder.dir, { recursive: true, mode: 0o700 });
-  const work = mkdtempSync(path.join(holder.dir, "new-"));
+  for (const [file, text] of texts) {
+    rmSync(`${file}.new`, { force: true });
+    writeFileSync(`${file}.new`, text, { mode: file.endsWith("key.pem") ? 0o600 : 0o644 });
+    if (holder.postgresReads === true) {
+      letPostgresRead(holder.dir, 0o710);
+      letPostgresRead(`${file}.new`);
+    }
+  }
+  for (const [file] of texts) {
+    renameSync(`${file}.new`, file);
+  }
+}
+
+async function issue(authority: string, holder: Holder, days: number): Promise<void> {
+  const work = mkdtempSync(path.join(authority, "new-"));
   const at = (name: string): string => path.join(work, name);
   try {
     writeFileSync(at("key.pem"), "", { mode: 0o600 });
@@ -110,17 +131,10 @@ async function issue(authority: string, holder: Holder, days: number): Promise<v
     ];
     const out = ["-days", String(days), "-extfile", at("extensions"), "-out", at("cert.pem")];
     await openssl("x509", "-req", "-in", at("csr.pem"), ...ca, ...out);
-    chmodSync(at("key.pem"), 0o600);
-    writeFileSync(path.join(holder.dir, "ca.pem"), readFileSync(path.join(authority, "ca.pem")));
-    if (holder.postgresReads === true) {
-      letPostgresRead(holder.dir, 0o710);
-      for (const name of [at("key.pem"), at("cert.pem"), path.join(holder.dir, "ca.pem")]) {
-        letPostgresRead(name);
-      }
-    }
-    for (const name of ["key.pem", "cert.pem"]) {
-      renameSync(at(name), path.join(holder.dir, name));
-    }
+    const texts = [path.join(authority, "ca.pem"), at("key.pem"), at("cert.pem")].map(
+      (file) => [path.join(holder.dir, path.basename(file)), readFileSync(file)] as const,
+    );
+    asOwnerOf(holder.nodeDir ?? holder.dir, () => install(holder, texts));
   } finally {
     rmSync(work, { recursive: true, force: true });
   }

@@ -7,6 +7,7 @@ import { existsSync, mkdirSync, statSync } from "node:fs";
 import { connect } from "node:net";
 import { parseArgs } from "node:util";
 import {
+  asOwnerOf,
   type ChildSpec,
   createLogger,
   keepLogsBounded,
@@ -91,10 +92,10 @@ class Supervisor {
     }
   }
 
+  /** A sidecar rotates its own. */
   get logs(): string[] {
     const { dir, file } = this.#cluster;
     return [
-      ...file.nodes.map(({ id }) => paths.sidecarLog(dir, id)),
       ...file.orchestrators.map(({ id }) => paths.orchestratorLog(dir, id)),
       ...file.gateways.map(({ id }) => paths.gatewayLog(dir, id)),
       paths.supervisorLog(dir),
@@ -173,11 +174,16 @@ class Supervisor {
       if (!existsSync(config)) {
         return; // it hasn't joined yet
       }
-      mkdirSync(`${paths.node(dir, id)}/log`, { recursive: true });
+      asOwnerOf(paths.node(dir, id), () => mkdirSync(`${paths.node(dir, id)}/log`, { recursive: true }));
     }
     await this.#removeLeftover(paths.sidecarPid(dir, id), config);
     const args = [sidecarMain, "--config", config];
-    this.#start(this.#sidecars, { name: id, args, logFile: paths.sidecarLog(dir, id) });
+    this.#start(this.#sidecars, {
+      name: id,
+      args,
+      logFile: paths.sidecarLog(dir, id),
+      logsBelow: paths.node(dir, id),
+    });
   }
 
   async #startOrchestrator(id: string): Promise<void> {

@@ -46,12 +46,8 @@ function tlsOf({ tls, host, listen = host, postgres }: SidecarConfig): GatewayCo
   };
 }
 
-/** Paths are as they are beside the configuration. `runAs` is the user that it becomes if the sidecar is root. */
-export function poolerConfig(
-  config: SidecarConfig,
-  sidecars: readonly SidecarAddress[],
-  runAs: string | undefined,
-): GatewayConfigInput {
+/** Paths are as they are beside the configuration. */
+export function poolerConfig(config: SidecarConfig, sidecars: readonly SidecarAddress[]): GatewayConfigInput {
   const { ports, gateway, tls, tokenFile, node, host, app, pooler, replication } = config;
   const { token, password, ca, cert, key } = poolerFiles;
   const clientTls = tlsOf(config);
@@ -73,7 +69,6 @@ export function poolerConfig(
     },
     ...(tls === undefined ? {} : { sidecarTls: { ca, cert, key } }),
     ...(tokenFile === undefined ? {} : { sidecarTokenFile: token }),
-    ...(runAs === undefined ? {} : { runAs }),
     sidecars: [...sidecars],
   };
 }

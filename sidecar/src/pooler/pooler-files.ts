@@ -1,11 +1,7 @@
-/**
- * The files that a node's gateway reads, as copies in its own directory, because only root may be able to read the
- * originals. If the sidecar is root, it owns the copies, and only the group of the gateway's user may read them. A
- * user that could write the gateway's configuration could let it stay root.
- */
-import { chmodSync, chownSync, mkdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
+/** The files that a node's gateway reads, as copies in its own directory: they change only together with a reload. */
+import { mkdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { type PostgresOwner, readTlsFiles, SecretFile } from "@quorate/common";
+import { readTlsFiles, SecretFile } from "@quorate/common";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 
 /** Names in the directory. */
@@ -23,21 +19,18 @@ export const poolerFiles = {
 
 export class PoolerFiles {
   readonly #directory: string;
-  readonly #owner: PostgresOwner;
   readonly #tls: SidecarConfig["tls"];
   readonly #secrets: readonly (readonly [name: string, original: SecretFile])[];
   readonly #written = new Map<string, string>();
 
-  constructor(directory: string, config: SidecarConfig, owner: PostgresOwner) {
+  constructor(directory: string, config: SidecarConfig) {
     this.#directory = directory;
-    this.#owner = owner;
     this.#tls = config.tls;
     const secrets = { token: config.tokenFile, password: config.gateway?.passwordFile } as const;
     this.#secrets = Object.entries(secrets).flatMap(([name, file]) =>
       file === undefined ? [] : [[name, new SecretFile(file)] as const],
     );
     mkdirSync(directory, { recursive: true, mode: 0o700 });
-    this.#guard(directory, 0o700);
   }
 
   at(name: keyof typeof poolerFiles): string {
@@ -52,17 +45,9 @@ export class PoolerFiles {
     const file = join(this.#directory, name);
     rmSync(`${file}.new`, { force: true });
     writeFileSync(`${file}.new`, text, { mode: 0o600 });
-    this.#guard(`${file}.new`, 0o600);
     renameSync(`${file}.new`, file);
     this.#written.set(name, text);
     return true;
-  }
-
-  #guard(name: string, mode: number): void {
-    if (this.#owner !== undefined) {
-      chownSync(name, process.getuid?.() ?? 0, this.#owner.gid);
-    }
-    chmodSync(name, this.#owner === undefined ? mode : mode | ((mode & 0o500) >> 3));
   }
 
   /** Throws if the originals can't be read; what was there before stays. True if something has changed. */

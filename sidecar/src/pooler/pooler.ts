@@ -10,7 +10,7 @@
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { killLeftover, type Logger, type PostgresOwner, Supervised, watchTlsFiles } from "@quorate/common";
+import { killLeftover, type Logger, Supervised, watchTlsFiles } from "@quorate/common";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { restConfigSchema, restFiles } from "@quorate/config/rest-config.ts";
@@ -31,8 +31,6 @@ export type PoolerOptions = {
   readonly config: SidecarConfig;
   /** The node's directory. */
   readonly root: string;
-  /** The user that Postgres runs as if we are root. The gateway gets no more rights than that. */
-  readonly owner: PostgresOwner;
   readonly status: () => NodeStatus;
   readonly recorded: () => readonly RecordedNode[];
   readonly rest: () => ClusterRecord["rest"];
@@ -58,7 +56,7 @@ export class Pooler {
 
   constructor(options: PoolerOptions) {
     this.#options = options;
-    this.#files = new PoolerFiles(join(options.root, "pooler"), options.config, options.owner);
+    this.#files = new PoolerFiles(join(options.root, "pooler"), options.config);
     this.#sidecars = sidecarsOf(options.config, undefined);
     this.#child = new Supervised(
       {
@@ -79,7 +77,7 @@ export class Pooler {
       await killLeftover(this.#files.at("pid"), this.#files.at("config"), (pid) =>
         logger.warn({ pid }, "the pooler of an earlier sidecar is still running: ending it"),
       );
-      rmSync(this.#files.at("pid"), { force: true }); // it may be another user's
+      rmSync(this.#files.at("pid"), { force: true });
     }
     this.#files.copyTls();
     this.#look();
@@ -116,7 +114,7 @@ export class Pooler {
 
   /** Writes what has changed: nodes come and go. While no rules are known, the last ones count. */
   #look(): boolean {
-    const { config, owner, status } = this.#options;
+    const { config, status } = this.#options;
     const ruleset = status().ruleset?.text;
     const { plan, stage } = this.#options.twin() ?? {};
     if (stage?.name === "moving") {
@@ -133,7 +131,7 @@ export class Pooler {
     const { rest, hasNewSecrets } = this.#writeRest();
     const tracing = tracingSchema.strip().safeParse(this.#options.tracing()).data;
     const wanted = {
-      ...poolerConfig(config, this.#sidecars, owner?.name),
+      ...poolerConfig(config, this.#sidecars),
       upgrade: this.#upgrade,
       rest,
       tracing,

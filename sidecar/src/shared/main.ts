@@ -1,8 +1,10 @@
 /** The sidecars of all nodes of a fleet's machine in one process: node sidecar/src/shared/main.ts DIRECTORY */
+
 import { watch } from "node:fs";
+import path from "node:path";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { createLogger, sleep, takePidFile } from "@quorate/common";
-import { hostPaths } from "@quorate/config/host-config.ts";
+import { hostPaths, leaveRootOn } from "@quorate/config/host-config.ts";
 import { forCluster, useClientAccess } from "@quorate/proto";
 import { serveNode } from "../run.ts";
 import { blameNode, Residents } from "./residents.ts";
@@ -15,7 +17,9 @@ const startMs = 1_000;
 if (process.argv.includes("--check")) {
   process.exit(0);
 }
-const paths = hostPaths(process.argv[2] ?? ".");
+const dir = path.resolve(process.argv[2] ?? ".");
+leaveRootOn(dir);
+const paths = hostPaths(dir);
 const log = createLogger({ name: "sidecars" });
 if (takePidFile(paths.pidFile("sidecars")) === undefined) {
   log.fatal("another process serves the nodes of this host: stop it first");

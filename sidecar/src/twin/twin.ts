@@ -2,14 +2,7 @@
 import { existsSync } from "node:fs";
 import { rename, rm } from "node:fs/promises";
 import path from "node:path";
-import {
-  keepLogsBounded,
-  killLeftover,
-  type Logger,
-  removeDurable,
-  Supervised,
-  writeDurable,
-} from "@quorate/common";
+import { killLeftover, type Logger, removeDurable, Supervised, writeDurable } from "@quorate/common";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -36,7 +29,7 @@ export class Twin {
   readonly #options: TwinOptions;
   readonly #dir: string;
   #state: TwinState | undefined;
-  #running: { readonly child: Supervised; readonly leaveLog: () => void } | undefined;
+  #running: Supervised | undefined;
   #changes: Promise<unknown> = Promise.resolve();
 
   constructor(state: TwinState | undefined, options: TwinOptions) {
@@ -154,16 +147,14 @@ export class Twin {
     );
     const spec = { name: "twin", args: [sidecarMain, "--config", file], logFile: sidecarLog };
     const child = new Supervised(spec, { log: logger, fatalCodes: new Set([2]) });
-    const failed = (error: unknown): void => logger.warn({ err: error }, "the twin's log can't be rotated");
-    this.#running = { child, leaveLog: keepLogsBounded(() => [sidecarLog], failed) };
+    this.#running = child;
     child.start();
   }
 
   async #stop(signal: NodeJS.Signals): Promise<void> {
     const running = this.#running;
     this.#running = undefined;
-    running?.leaveLog();
-    await running?.child.stop(stopTimeoutMs, signal);
+    await running?.stop(stopTimeoutMs, signal);
     if (this.#state !== undefined) {
       await killLeftovers(nodePaths(twinDir(this.#dir)).data, stopTimeoutMs);
     }

@@ -57,9 +57,6 @@ export async function withRepository<T>(
   const owner = postgresUser(config.postgres.osUser);
   const temporary = mkdtempSync(path.join(tmpdir(), "quorate-backup-"));
   try {
-    if (owner !== undefined) {
-      await chown(temporary, owner.uid, owner.gid);
-    }
     const own = path.join(temporary, "node");
     await mkdir(own);
     if (owner !== undefined) {
@@ -73,6 +70,10 @@ export async function withRepository<T>(
       port: config.ports.postgres,
     };
     prepareBackup({ config, paths: at, stanza, postgres, owner });
+    // Only now: until here root has written where that user could have put links.
+    if (owner !== undefined) {
+      await chown(temporary, owner.uid, owner.gid);
+    }
     const pgbackrest = new Pgbackrest({
       config: config.backup,
       stanza,

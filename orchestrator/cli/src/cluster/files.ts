@@ -1,18 +1,9 @@
 /** The directory of a local cluster (docs/data-root.md): where it is, what the CLI writes into it. */
 import { randomBytes } from "node:crypto";
-import {
-  chmodSync,
-  chownSync,
-  existsSync,
-  mkdirSync,
-  readFileSync,
-  renameSync,
-  statSync,
-  writeFileSync,
-} from "node:fs";
+import { chmodSync, chownSync, existsSync, mkdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { homedir } from "node:os";
 import path from "node:path";
-import { findOsUser, formats, type OsUser, readJsonFile, readToEdit } from "@quorate/common";
+import { findOsUser, formats, type OsUser, readJsonFile, readToEdit, writeAsOwnerOf } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
@@ -20,7 +11,6 @@ import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator
 import { type ClientAccess, useClientAccess } from "@quorate/proto";
 import { cliErrors } from "../error-codes.ts";
 import { sidecarConfigFor } from "./plan.ts";
-
 export type OpenCluster = {
   readonly dir: string;
   /** It was found at an address. `file` is what a node has told, and there is no directory. */
@@ -291,7 +281,7 @@ export function localBackup(pgbackrest: string): BackupConfigInput {
 }
 
 /** It belongs to the user that Postgres runs as, which writes into it. */
-function makeRepository(directory: string): void {
+export function makeRepository(directory: string): void {
   mkdirSync(directory, { recursive: true, mode: 0o700 });
   const owner = postgresOwner();
   if (owner !== undefined) {
@@ -324,8 +314,7 @@ function writeSecret(name: string): void {
 }
 
 export function writeJson(name: string, value: unknown): void {
-  writeFileSync(`${name}.new`, `${JSON.stringify(value, undefined, 2)}\n`, { flush: true });
-  renameSync(`${name}.new`, name);
+  writeAsOwnerOf(path.dirname(name), name, `${JSON.stringify(value, undefined, 2)}\n`);
 }
 
 /** The first directory on the way to `dir` that postgres may not enter; undefined when all are open or we aren't root. */

@@ -1,6 +1,6 @@
 /** The one service of a fleet's machine. It keeps the three shared processes running, and carries out orders. */
 import { randomUUID, X509Certificate } from "node:crypto";
-import { chownSync, existsSync, mkdirSync, readFileSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { isDeepStrictEqual } from "node:util";
@@ -13,7 +13,6 @@ import {
   keepLogsBounded,
   killLeftover,
   livePid,
-  postgresUser,
   readToEdit,
   run,
   runningRelease,
@@ -28,6 +27,7 @@ import {
   hostNamed,
   hostPaths,
   hostPorts,
+  leaveRootOn,
   loadHostConfig,
   nextHostConfig,
   nodesAt,
@@ -50,32 +50,25 @@ const config = loadHostConfig(dir);
 if (process.argv.includes("--check")) {
   process.exit(0);
 }
-const own = hostNamed(config.hosts, config.id);
-const ports = hostPorts(own);
-const owner = postgresUser();
-const log = createLogger({ name: "agent", fields: { host: own.id } });
-if (takePidFile(paths.pidFile("agent")) === undefined) {
-  log.fatal(`another agent runs in ${dir}: stop it first`);
-  process.exit(2);
-}
-process.umask(0o022); // Postgres's user must reach the nodes
+// Root builds what is missing, because the host's user can't write to root's cache.
 const host: Host = {
   dir,
   binDir: await postgresPrograms(),
   pgbackrest: config.backup && (await pgbackrestProgram()),
 };
+leaveRootOn(dir);
+const own = hostNamed(config.hosts, config.id);
+const ports = hostPorts(own);
+const log = createLogger({ name: "agent", fields: { host: own.id } });
+if (takePidFile(paths.pidFile("agent")) === undefined) {
+  log.fatal(`another agent runs in ${dir}: stop it first`);
+  process.exit(2);
+}
 
 /** Written once. From then on it belongs to the operator, except for `sidecars`. */
 function prepareGateway({ hosts, keeper, domain }: HostConfig): string {
   const [file, state] = [path.join(paths.gateway, "gateway.json"), path.join(paths.gateway, "state")];
   mkdirSync(state, { recursive: true });
-  if (owner !== undefined) {
-    chownSync(state, owner.uid, owner.gid);
-  }
-  letPostgresRead(path.dirname(paths.tls.ca), 0o710);
-  for (const name of [...Object.values(paths.tls), paths.fleetKey, paths.mapPassword]) {
-    letPostgresRead(name);
-  }
   const keepers = nodesAt(hosts, keeper).map((node) => ({ host: node.host, grpcPort: node.ports.grpc }));
   if (existsSync(file)) {
     try {
@@ -90,7 +83,6 @@ function prepareGateway({ hosts, keeper, domain }: HostConfig): string {
     writeJson(file, {
       authentication: { user: "quorate_gateway", passwordFile: paths.mapPassword },
       admin: { users: ["console"] },
-      runAs: owner?.name,
       zone: own.zone,
       listen: { host: own.address, port: ports.clients, readPort: ports.readers },
       metrics: { host: own.address, port: ports.gatewayHttp },
@@ -100,7 +92,6 @@ function prepareGateway({ hosts, keeper, domain }: HostConfig): string {
       fleet: { domain, keyFile: paths.fleetKey, mapFile: path.join(state, "map.json") },
     });
   }
-  letPostgresRead(file);
   return file;
 }
 

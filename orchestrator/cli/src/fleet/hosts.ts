@@ -5,6 +5,7 @@ import { closeSync, existsSync, mkdirSync, openSync, readFileSync } from "node:f
 import path from "node:path";
 import { fileURLToPath } from "node:url";
 import {
+  asOwnerOf,
   certify,
   codeOf,
   livePid,
@@ -16,6 +17,7 @@ import {
   poll,
   sendSignal,
   waitForExit,
+  writeAsOwnerOf,
   writeDurable,
 } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
@@ -30,7 +32,7 @@ import {
   slotPorts,
 } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
-import { checkPostgresUser, checkReachable } from "../cluster/files.ts";
+import { checkPostgresUser, checkReachable, makeRepository } from "../cluster/files.ts";
 import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts";
 import { sidecarMain } from "../cluster/programs.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -212,15 +214,13 @@ async function writeFiles(fleet: Fleet): Promise<void> {
     for (const [name, text] of Object.entries(files)) {
       const file = path.resolve(dir, name);
       if (!existsSync(file)) {
-        await makeDirectoryDurable(path.dirname(file));
-        await writeDurable(file, text, { mode: name.endsWith("ca.pem") ? 0o644 : 0o600 });
+        writeAsOwnerOf(dir, file, text, name.endsWith("ca.pem") ? 0o644 : 0o600);
       }
     }
     if (isDue(tls.cert)) {
       const subject = { name: id, unit: "node", hosts: [address, ...fleet.names], days } as const;
-      await writeDurable(tls.cert, await certify(subject, readFileSync(tls.key, "utf8"), authority), {
-        mode: 0o644,
-      });
+      const key = asOwnerOf(dir, () => readFileSync(tls.key, "utf8"));
+      writeAsOwnerOf(dir, tls.cert, await certify(subject, key, authority));
     }
     betweenSteps();
   }
@@ -289,13 +289,15 @@ export function runHost(directory: string): void {
 async function startLocal(fleet: Fleet): Promise<string[]> {
   const started: string[] = [];
   for (const { id } of localHosts(fleet)) {
-    mkdirSync(path.join(fleet.dir, "backup"), { recursive: true });
+    makeRepository(path.join(fleet.dir, "backup"));
     const paths = hostPaths(hostDir(fleet, id));
     if (livePid(paths.pidFile("agent")) === undefined) {
       // A first build takes longer than an agent is waited for.
       await Promise.all([postgresPrograms(), fleet.backup && pgbackrestProgram()]);
-      mkdirSync(path.dirname(paths.log("agent")), { recursive: true });
-      const log = openSync(paths.log("agent"), "a");
+      const log = asOwnerOf(hostDir(fleet, id), () => {
+        mkdirSync(path.dirname(paths.log("agent")), { recursive: true });
+        return openSync(paths.log("agent"), "a");
+      });
       spawn("/bin/sh", agentCommand(hostDir(fleet, id)), {
         detached: true,
         cwd: "/",
@@ -337,8 +339,10 @@ export async function configureHosts(fleet: Fleet): Promise<Hindrance[]> {
     await order(fleet, id, "configure", {
       config: configOf(fleet, id),
       earlier: fleet.earlier,
-      cert: readFileSync(tls.cert, "utf8"),
-      key: readFileSync(tls.key, "utf8"),
+      ...asOwnerOf(hostDir(fleet, id), () => ({
+        cert: readFileSync(tls.cert, "utf8"),
+        key: readFileSync(tls.key, "utf8"),
+      })),
     }).catch((error: unknown) => {
       if (codeOf(error) === "node_unreachable") {
         const text = `${id} answered, but didn't store its configuration: check whether its disk hangs`;

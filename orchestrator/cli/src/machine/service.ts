@@ -1,9 +1,11 @@
 /** Runs a machine's node: in place of this process, or by systemd. */
 
-import { existsSync, statSync } from "node:fs";
+import { existsSync } from "node:fs";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
+import { exec, execAs } from "@quorate/common/drop-root.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
+import { handOverNode } from "@quorate/config/node-owner.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { alarmsOn } from "../advice.ts";
 import { isRoot } from "../cluster/files.ts";
@@ -16,29 +18,24 @@ import { bad, systemNodeDir } from "./places.ts";
 
 const startTimeoutMs = 120_000;
 
-/** Never returns. The node runs as the owner of its configuration, who could make it run any program. */
+/** Never returns. Root's node runs as another user, with all its parts. */
 export async function runInForeground(dir: string): Promise<void> {
-  const file = path.join(dir, machineFiles.config);
-  // Whoever owns the directory can replace the file.
-  const [top, own] = [statSync(dir), statSync(file)];
-  const { uid, gid } = top.uid === 0 ? own : top;
+  const file = path.resolve(dir, machineFiles.config);
   delete process.env["AWS_ACCESS_KEY_ID"];
   delete process.env["AWS_SECRET_ACCESS_KEY"];
-  const other = isRoot() && uid !== 0;
-  // Another user can't write our cache of compiled code.
-  const cache = (other ? undefined : process.env["NODE_COMPILE_CACHE"]) ?? nodePaths(dir).compileCache;
-  const through = other ? ["/usr/bin/setpriv", `--reuid=${uid}`, `--regid=${gid}`, "--init-groups"] : [];
   const keep = path.join(path.dirname(sidecarMain), "keep.sh");
-  const command = [...through, "/bin/sh", keep, process.execPath, sidecarMain, "--config", file];
+  const command = ["/bin/sh", keep, process.execPath, sidecarMain, "--config", file];
   await new Promise((resolve) => process.stdout.write("", resolve));
+  if (isRoot()) {
+    execAs(await handOverNode(file), command);
+  }
   process.chdir("/");
-  process.removeAllListeners("warning"); // Node calls execve experimental
-  process.execve?.(command[0] ?? "", command, { ...process.env, NODE_COMPILE_CACHE: cache });
+  exec(command, { NODE_COMPILE_CACHE: nodePaths(dir).compileCache, ...process.env });
 }
 
 /** From then on, no part of the node runs as root. */
 export async function giveToPostgres(dir: string): Promise<void> {
-  await run("chown", ["--recursive", "--no-dereference", "postgres:", `${dir}/`]);
+  await handOverNode(path.resolve(dir, machineFiles.config));
 }
 
 /** Before anything is written. */

@@ -8,7 +8,6 @@ import { machineFiles } from "@quorate/config/machine-files.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { findNode, isRoot } from "../cluster/files.ts";
-import { packaged } from "../cluster/installation.ts";
 import { findCluster, leaveContext, type Target } from "../cluster/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { hostNames, parseMajor } from "../program-parts.ts";
@@ -102,8 +101,7 @@ async function start(
   tokens: readonly string[],
 ): Promise<void> {
   const dir = nodeDir(options.dir);
-  // That user may be unable to read a clone.
-  if (isRoot() && packaged("postgres") !== undefined) {
+  if (isRoot()) {
     await giveToPostgres(dir);
   }
   if (leaveContext(dir)) {
