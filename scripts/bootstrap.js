@@ -6,7 +6,7 @@ import { createHash } from "node:crypto";
 import { existsSync, mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { giveUp, handOver, isClone, root } from "./lib/installation.js";
-import { createPostgresUser, giveUpWithLog, installSystemPackages, runLogged, step } from "./lib/system.js";
+import { createPostgresUser, failWithLog, installSystemPackages, runLogged, step } from "./lib/system.js";
 
 const modules = path.join(root, "node_modules");
 const pinnedNode = path.join(modules, "node", "bin", "node");
@@ -72,14 +72,14 @@ async function installNpmDependencies() {
   if (!installedMatchesLock(lock) || !pinnedNodeWorks(lock)) {
     const install = ["npm", "ci", "--include=dev", "--no-audit", "--no-fund"];
     if (!(await step("installing npm packages", () => runLogged(install)))) {
-      giveUpWithLog("npm ci failed");
+      failWithLog("npm ci failed");
     }
     // npm may be set to run no install scripts; this one brings the pinned Node.
     if (!pinnedNodeWorks(lock)) {
       await runLogged([process.execPath, "installArchSpecificPackage.js"], path.join(modules, "node"));
     }
     if (!pinnedNodeWorks(lock)) {
-      giveUpWithLog(`the pinned Node could not be installed at ${pinnedNode}`);
+      failWithLog(`the pinned Node could not be installed at ${pinnedNode}`);
     }
   }
   writeFileSync(marker, hash);
@@ -148,4 +148,4 @@ async function main() {
   }
 }
 
-await main();
+await main().catch((error) => giveUp(error.message));

@@ -6,10 +6,18 @@ import { Command, Option } from "commander";
 import { cacheRoot, makeCacheDirectory, noBuildVariable, withLock } from "./lib/cache.ts";
 import { buildExtension, buildPostgres, isComplete, prefixFor, pruneBuilds } from "./lib/postgres/build.ts";
 import { chooseRelease } from "./lib/postgres/minors.ts";
-import { noChanges, planBuild, readChanges, type Variant } from "./lib/postgres/plan.ts";
+import {
+  configureOptions,
+  noChanges,
+  planBuild,
+  readChanges,
+  systemHas,
+  type Variant,
+} from "./lib/postgres/plan.ts";
 import { chosenMajor, pinnedRelease, pinnedReleases } from "./lib/postgres/release.ts";
 import { type Progress, terminalProgress } from "./lib/progress.ts";
 import { repoRoot } from "./lib/repo.ts";
+import { installSystemPackages } from "./lib/system.js";
 
 export type PostgresBuild = {
   /** The installation, with the extension once there is one. */
@@ -67,13 +75,22 @@ export async function ensurePostgres(options: EnsureOptions = {}): Promise<Postg
     return build;
   }
 
-  if (!isComplete(directory) && process.env[noBuildVariable]) {
+  if (process.env[noBuildVariable] === "all" || (process.env[noBuildVariable] && !isComplete(directory))) {
     throw commonErrors.error(
       "build_failed",
       `PostgreSQL ${plan.key} is not in ${cacheRoot()}, and a test doesn't compile it (${noBuildVariable} is set). ` +
         "Name it in the needs of the test's suite (scripts/lib/suites.ts), or run: " +
         `npm run build:postgres -- --major ${pin.major} --variant ${variant} --flavour ${flavour}`,
     );
+  }
+  if (!process.env[noBuildVariable]) {
+    await installSystemPackages({}).catch((error: unknown) => {
+      throw commonErrors.error("no_build_tools", messageOf(error));
+    });
+    // New libraries make it another build.
+    if (configureOptions(plan.variant, systemHas).join() !== plan.configure.join()) {
+      return ensurePostgres(options);
+    }
   }
   makeCacheDirectory("postgres");
   const progress = options.progress ?? terminalProgress(`PostgreSQL ${plan.release.version}`);

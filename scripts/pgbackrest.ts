@@ -78,9 +78,8 @@ async function install(progress: Progress): Promise<void> {
     const fresh = path.join(cache, "root.new");
     const root = path.join(cache, "root");
     try {
-      progress(`looking for packages in ${origin.name}`);
+      progress(`getting it from ${origin.name}`);
       const debs = await origin.debs(downloads);
-      progress(`unpacking ${debs.length} packages`);
       await rm(fresh, { recursive: true, force: true });
       await mkdir(fresh, { mode: 0o755 });
       await unpack(debs, fresh);

@@ -35,6 +35,11 @@ export const commonErrors = defineErrors({
     means: "A newer release of Quorate wrote a file or table in a format that this release can't read.",
     todo: "Use the newer release. Nothing was changed. Don't remove or edit the file (docs/formats.md).",
   },
+  no_build_tools: {
+    means:
+      "PostgreSQL has to be built, and the system lacks a compiler or libraries that only root can install.",
+    todo: "Run the command in the message, then try again.",
+  },
   no_pgbackrest: {
     means: "No pgBackRest that supports PostgreSQL 18 was found, neither on this system nor on the network.",
     todo: "Install one, or provide its packages as the message says.",

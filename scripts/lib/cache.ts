@@ -6,7 +6,11 @@ import { spawn } from "node:child_process";
 import { mkdirSync, statSync } from "node:fs";
 import path from "node:path";
 import { cacheRoot, commonErrors, messageOf } from "@quorate/common";
-/** Set for tests. Compiling PostgreSQL takes longer than their deadline, so `npm test` does it before them. */
+
+/**
+ * Set for tests. Compiling PostgreSQL takes longer than their deadline, so `npm test` does it before them.
+ * With the value "all", the extension isn't compiled either.
+ */
 export const noBuildVariable = "QUORATE_NO_BUILD";
 
 export { cacheRoot };
@@ -14,7 +18,12 @@ export { cacheRoot };
 /** Makes a directory of the cache, and says so if the user that Postgres runs as can't reach it. */
 export function makeCacheDirectory(...parts: readonly string[]): string {
   const directory = path.join(cacheRoot(), ...parts);
-  mkdirSync(directory, { recursive: true, mode: 0o755 });
+  const umask = process.umask(0o022);
+  try {
+    mkdirSync(directory, { recursive: true });
+  } finally {
+    process.umask(umask);
+  }
   if (process.getuid?.() === 0) {
     for (let at = directory; at !== path.dirname(at); at = path.dirname(at)) {
       if ((statSync(at).mode & 0o001) === 0) {

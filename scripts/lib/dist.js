@@ -22,6 +22,7 @@ function sourcesOf(root, { files }) {
   );
   return found.filter(
     (file) =>
+      !file.endsWith(".d.ts") &&
       !excluded.some((pattern) => path.matchesGlob(file, `${pattern}{,/**}`)) &&
       fs.statSync(path.join(root, file)).isFile(),
   );

@@ -221,6 +221,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 60,
   },
   {
+    name: "npm",
+    what: "installs from git, globally, and for another user",
+    needs: clusters,
+    files: ["tests/package/ways.ts"],
+    timeoutMinutes: 60,
+  },
+  {
     name: "rest-machines",
     what: "REST on machines and on shards",
     needs: clusters,

@@ -3,7 +3,7 @@ import { spawn, spawnSync } from "node:child_process";
 import { appendFileSync, closeSync, mkdtempSync, openSync, readFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { giveUp, makeCacheDirectory, root } from "./installation.js";
+import { makeCacheDirectory, root } from "./installation.js";
 
 const isRoot = process.getuid?.() === 0;
 const tailLines = 30;
@@ -34,9 +34,9 @@ export async function runLogged([command, ...args], cwd = root) {
   });
 }
 
-export function giveUpWithLog(text) {
+export function failWithLog(text) {
   const lines = readFileSync(log, "utf8").trimEnd().split("\n");
-  giveUp(`${text}. The end of ${log}:\n${lines.slice(-tailLines).join("\n")}`);
+  throw new Error(`${text}. The end of ${log}:\n${lines.slice(-tailLines).join("\n")}`);
 }
 
 /** One line, as scripts/lib/progress.ts writes them. On a terminal its seconds count. */
@@ -90,7 +90,7 @@ export async function installSystemPackages({ forTests = false, sudo = false }) 
   }
   const install = ["apt-get", "install", "--yes", "--no-install-recommends", ...missing];
   if (!isRoot && !(sudo && maySudo(`Building PostgreSQL needs these packages: ${missing.join(" ")}`))) {
-    giveUp(
+    throw new Error(
       "building PostgreSQL needs system packages that only root can install. Run this, then try again:\n" +
         `  sudo sh -c 'apt-get update && ${install.join(" ")}'`,
     );
@@ -104,7 +104,7 @@ export async function installSystemPackages({ forTests = false, sudo = false }) 
     return runLogged([...asRoot, ...install, "-o", "DPkg::Lock::Timeout=300"]);
   });
   if (!installed) {
-    giveUpWithLog("the system packages could not be installed");
+    failWithLog("the system packages could not be installed");
   }
 }
 
@@ -118,6 +118,6 @@ export async function createPostgresUser() {
     runLogged(["/usr/sbin/useradd", "--system", "--user-group", ...home, "postgres"]),
   );
   if (!made) {
-    giveUpWithLog("the user postgres could not be created");
+    failWithLog("the user postgres could not be created");
   }
 }

@@ -1,6 +1,7 @@
 /** What `npm start` does before there is TypeScript: in a clone of its own, with next to nothing in it. */
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawnSync } from "node:child_process";
 import {
+  chmodSync,
   copyFileSync,
   mkdirSync,
   mkdtempSync,
@@ -44,4 +45,38 @@ test("a package that is newer than node_modules is found", async (t) => {
   rmSync(at("node_modules/@quorate/common"));
   execFileSync(process.execPath, [at("scripts/bootstrap.js"), "prepare"]);
   t.match(readFileSync(at("node_modules/@quorate/common/package.json"), "utf8"), /@quorate\/common/, "again");
+});
+
+test("missing system packages: root installs them quietly, and others are told the command", async (t) => {
+  const fake = (script: string) => `#!/bin/sh\n${script}\n`;
+  const directory = t.testdir({
+    "dpkg-query": fake('for name; do case $name in bison|flex) ;; *) echo "$name installed" ;; esac; done'),
+    "apt-get": fake('echo "chatter about $*"; exit "$APT_ENDS"'),
+    getent: fake("true"),
+  });
+  for (const name of ["dpkg-query", "apt-get", "getent"]) {
+    chmodSync(path.join(directory, name), 0o755);
+  }
+  const as = (uid: number, aptEnds: number) =>
+    spawnSync(
+      process.execPath,
+      [
+        `--import=data:text/javascript,process.getuid=()=>${uid}`,
+        `${repoRoot}/scripts/bootstrap.js`,
+        "system",
+      ],
+      {
+        env: { PATH: `${directory}:/usr/bin`, QUORATE_CACHE_DIR: directory, APT_ENDS: String(aptEnds) },
+        encoding: "utf8",
+      },
+    );
+  t.match(as(0, 0), { status: 0, stdout: /^$/, stderr: /^\[ +\d+ s\] installing 2 system packages\n$/ });
+  t.match(as(0, 100), {
+    status: 1,
+    stderr: /could not be installed.*setup\.log.*chatter about install.* bison flex/s,
+  });
+  t.match(as(1000, 0), {
+    status: 1,
+    stderr: /\n {2}sudo sh -c 'apt-get update && apt-get install .* bison flex'\n$/,
+  });
 });

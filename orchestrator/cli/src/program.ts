@@ -20,6 +20,7 @@ import { whyNotForTenant } from "./fleet/tenant-verbs.ts";
 import { bad } from "./machine/places.ts";
 import type { OperatorAction } from "./node-control.ts";
 import { addFleet } from "./program-fleet.ts";
+import { groupByJob } from "./program-help.ts";
 import { addImport } from "./program-import.ts";
 import { addMachines } from "./program-machines.ts";
 import { addOperations } from "./program-operations.ts";
@@ -88,10 +89,20 @@ export function buildProgram(exit: Exit): Command {
   addWorkflows(program, exit);
   addWeb(program);
   addFleet(program, exit);
+  groupByJob(program);
   return program;
 }
 
 function addRunning(program: Command): void {
+  program
+    .command("prepare")
+    .description("build or fetch what this release needs on this machine; start nothing")
+    .addOption(
+      new Option("--major <number>", `of PostgreSQL (default: ${defaultMajor})`).argParser(parseMajor),
+    )
+    .addOption(jsonOption())
+    .addHelpText("after", "\nExample:\n  $ quorate prepare")
+    .action(async ({ major }) => (await import("./prepare.ts")).prepare(major));
   localVerb(
     program,
     "up",

@@ -362,32 +362,20 @@ async function gatewayListens(cluster: OpenCluster): Promise<void> {
   }
 }
 
+/** It ends with one connection string and one link. */
 function announce(cluster: OpenCluster, leader: string, page: string): void {
-  const direct = appUrl(cluster, findNode(cluster, leader));
-  const url = gatewayUrl(cluster);
-  progress("");
   const { shards } = cluster.file;
+  progress("");
+  if (shards !== undefined) {
+    progress("Shards are a preview: docs/scale-out.md says what works.");
+  }
   progress(
     `${shards === undefined ? `The cluster is up, and ${leader} leads` : `All ${shards.length} shards are up`}. Connect with`,
   );
   progress("");
-  progress(`  ${url ?? direct}`);
+  progress(`  ${gatewayUrl(cluster) ?? appUrl(cluster, findNode(cluster, leader))}`);
   progress("");
   progress(page);
-  if (shards !== undefined) {
-    progress("Shards are a preview: docs/scale-out.md says what works.");
-  }
-  if (url === undefined || shards !== undefined) {
-    return;
-  }
-  progress(`This address always leads to the leader. For reads on followers: ${gatewayUrl(cluster, "read")}`);
-  const poolers = cluster.file.nodes.flatMap(({ id, host, ports }) =>
-    ports.pooler === undefined ? [] : [`${id} ${host}:${ports.pooler}`],
-  );
-  if (poolers.length > 0) {
-    progress(`Each node also has its own gateway: ${poolers.join(", ")}`);
-  }
-  progress(`Without the gateway, to the present leader: ${direct}`);
 }
 
 /** Home has the gateway, so it stops first. */

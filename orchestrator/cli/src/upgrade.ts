@@ -2,6 +2,7 @@
 
 import path from "node:path";
 import { poll } from "@quorate/common";
+import { cachedBuild } from "@quorate/config/builds.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
@@ -11,6 +12,7 @@ import { type ChangeOptions, withSession } from "./cohort.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
 import { bad } from "./machine/places.ts";
+import { prepareMachine } from "./prepare.ts";
 import { leave, restartAll, startAgain, whole } from "./rolling.ts";
 import { grpcAddress } from "./sightings.ts";
 import { answer, say } from "./voice.ts";
@@ -124,6 +126,10 @@ export async function upgrade(
   options: ChangeOptions,
 ): Promise<void> {
   const binDir = given === undefined ? undefined : path.resolve(given);
+  const build = cluster.remote === true ? undefined : cachedBuild(cluster.file.binDir);
+  if (binDir === undefined && build !== undefined) {
+    await prepareMachine(build.major);
+  }
   await withSession(cluster, async (session) => {
     const steps = await plan(session, cluster, binDir);
     const lines = steps.map(({ node, before: { versions }, postgres }) => {
@@ -147,9 +153,10 @@ export async function upgrade(
         await whole(session, "an upgrade needs a complete cluster");
         await leave(session, id);
       }
-      await (binDir === undefined
-        ? restartSidecar(session, step)
-        : manage(grpcAddress(step.node), "usePostgres", { binDir, dryRun: false }));
+      if (binDir === undefined) {
+        await restartSidecar(session, step);
+      }
+      await manage(grpcAddress(step.node), "usePostgres", { binDir, dryRun: false });
       betweenSteps();
       await (broken ? startAgain(session, id) : restartAll(session, cluster, [id], {}));
       const { versions } = await manage(grpcAddress(step.node), "describe", {});

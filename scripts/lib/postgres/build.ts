@@ -11,12 +11,20 @@
  * A new state of the extension gets a new directory, so that clusters which run from an older one are not disturbed.
  */
 import { spawn } from "node:child_process";
-import { createWriteStream, existsSync, mkdirSync, readdirSync, readFileSync, readlinkSync } from "node:fs";
+import {
+  chmodSync,
+  createWriteStream,
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  readlinkSync,
+} from "node:fs";
 import { cp, rename, rm, writeFile } from "node:fs/promises";
 import { availableParallelism } from "node:os";
 import path from "node:path";
 import { commonErrors, run } from "@quorate/common";
-import type { Progress } from "../progress.ts";
+import { type Progress, silent } from "../progress.ts";
 import { type BuildPlan, type Changes, extensionInputs, extensionKey } from "./plan.ts";
 import { ensureSource } from "./source.ts";
 
@@ -27,20 +35,35 @@ function lastLines(file: string, count: number): string {
   return lines.slice(-count).join("\n");
 }
 
+/**
+ * The command runs in a process group of its own, beside a reader of our pipe. However we end, the pipe closes, and the
+ * reader kills the group: a make that went on would write into the directory of the next build.
+ * All users must be able to read what root builds, and no other user may change it.
+ */
+const guarded = `umask 022
+(read -r _ <&3; kill -KILL 0) >/dev/null 2>&1 &
+exec "$@" 3<&-`;
+
 /** Runs one command of a build; its output goes to the log, the end of the log into the error. */
-async function execute(step: Step, cwd: string, command: string, args: readonly string[]): Promise<void> {
+export async function execute(
+  step: Step,
+  cwd: string,
+  command: string,
+  args: readonly string[],
+): Promise<void> {
   const log = createWriteStream(step.log, { flags: "a" });
   log.write(`\n### ${step.what}\n### ${[command, ...args].join(" ")}\n`);
   const failure = await new Promise<string | undefined>((resolve) => {
-    // All users must be able to read what root builds, and no other user may change it.
-    const child = spawn("sh", ["-c", 'umask 022; exec "$@"', "sh", command, ...args], {
+    const child = spawn("sh", ["-c", guarded, "sh", command, ...args], {
       cwd,
       env: { ...process.env, LC_ALL: "C", MAKEFLAGS: "", MAKELEVEL: "" },
-      stdio: ["ignore", "pipe", "pipe"],
+      stdio: ["ignore", "pipe", "pipe", "pipe"],
+      detached: true,
     });
-    child.stdout.pipe(log, { end: false });
-    child.stderr.pipe(log, { end: false });
+    child.stdout?.pipe(log, { end: false });
+    child.stderr?.pipe(log, { end: false });
     child.on("error", (error) => resolve(error.message));
+    child.on("exit", () => child.stdio[3]?.destroy());
     child.on("close", (code, signal) => resolve(code === 0 ? undefined : `${signal ?? `exit code ${code}`}`));
   });
   await new Promise((done) => log.end(done));
@@ -50,6 +73,26 @@ async function execute(step: Step, cwd: string, command: string, args: readonly 
       `${step.what} failed (${failure}). The end of ${step.log}:\n${lastLines(step.log, 30)}`,
     );
   }
+}
+
+/** A process that has just been killed may still finish a write. */
+const removeTree = (directory: string) => rm(directory, { recursive: true, force: true, maxRetries: 10 });
+
+/** About as many as a whole build makes. */
+const expectedObjects = 1460;
+const countIntervalMs = 5000;
+
+/** Tells how far `work` is, by the object files in the tree. */
+async function counting(tree: string, tell: (done: number) => void, work: Promise<void>): Promise<void> {
+  const timer = setInterval(() => {
+    try {
+      const names = readdirSync(tree, { recursive: true, encoding: "utf8" });
+      tell(names.filter((name) => name.endsWith(".o")).length / expectedObjects);
+    } catch {
+      // make has just removed a directory
+    }
+  }, countIntervalMs);
+  await work.finally(() => clearInterval(timer));
 }
 
 export function isComplete(directory: string): boolean {
@@ -85,23 +128,31 @@ export async function applyChanges(
 
 export async function buildPostgres(plan: BuildPlan, directory: string, progress: Progress): Promise<void> {
   const startedMs = performance.now();
-  const source = await ensureSource(plan.release, progress);
-  await rm(directory, { recursive: true, force: true });
+  progress("getting the source");
+  const source = await ensureSource(plan.release, silent);
+  await removeTree(directory);
   const tree = path.join(directory, "src");
-  mkdirSync(tree, { recursive: true, mode: 0o755 });
+  mkdirSync(tree, { recursive: true });
+  chmodSync(directory, 0o755); // whatever the umask
   const log = path.join(directory, "build.log");
-  const stage = (what: string, command: string, args: readonly string[], cwd = tree) => {
-    progress(what);
-    return execute({ what, log }, cwd, command, args);
-  };
-  progress("unpacking the source");
+  const command = (what: string, program: string, args: readonly string[]) =>
+    execute({ what, log }, tree, program, args);
+  progress(`patching and configuring (the log is ${log})`);
   await unpackSource(source, tree, log);
-  await applyChanges(plan, tree, log, progress);
+  await applyChanges(plan, tree, log, silent);
   const prefix = path.join(directory, "install");
-  await stage("configuring", "./configure", [`--prefix=${prefix}`, ...plan.configure, "--quiet"]);
-  const jobs = `-j${availableParallelism()}`;
-  await stage("compiling (takes some minutes)", "make", [jobs, "--no-print-directory", "-s", "world-bin"]);
-  await stage("installing", "make", ["--no-print-directory", "-s", "install-world-bin"]);
+  await command("configuring", "./configure", [`--prefix=${prefix}`, ...plan.configure, "--quiet"]);
+  const make = [`-j${availableParallelism()}`, "--no-print-directory", "-s"];
+  progress("compiling", 0);
+  await counting(
+    tree,
+    (done) => progress("compiling", done),
+    command("compiling", "make", [...make, "world-bin"]),
+  );
+  progress("installing");
+  await command("installing", "make", [...make, "install-world-bin"]);
+  // Or a power cut could leave a build that is called complete, and has empty files.
+  await command("flushing", "sync", ["--file-system", prefix]);
   const facts = {
     version: plan.release.version,
     variant: plan.variant,
@@ -130,7 +181,7 @@ export async function buildExtension(
   const log = `${prefix}.log`;
   const work = `${prefix}.build`;
   const fresh = `${prefix}.new`;
-  await Promise.all([log, work, fresh].map((each) => rm(each, { recursive: true, force: true })));
+  await Promise.all([log, work, fresh].map(removeTree));
   mkdirSync(work, { recursive: true, mode: 0o755 });
   // A copy is compiled, so that the clone stays clean and several builds don't meet.
   const inputs = extensionInputs(root);
@@ -143,10 +194,9 @@ export async function buildExtension(
       "the extension's sources changed while they were copied: run it again",
     );
   }
-  const stage = (what: string, command: string, args: readonly string[]) => {
-    progress(what);
-    return execute({ what, log }, path.join(work, "extension"), command, args);
-  };
+  const stage = (what: string, command: string, args: readonly string[]) =>
+    execute({ what, log }, path.join(work, "extension"), command, args);
+  progress("compiling the extension");
   await stage("copying the installation", "cp", ["-al", path.join(directory, "install"), fresh]);
   const pgConfig = `PG_CONFIG=${path.join(fresh, "bin/pg_config")}`;
   const jobs = `-j${availableParallelism()}`;

@@ -1,6 +1,7 @@
 /** The programs of a major version on this machine, and what is installed with them. It changes nothing. */
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
+import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
 import { installedPrograms } from "@quorate/config/majors.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
@@ -12,13 +13,31 @@ const namesIn = (directory: string, ending: string): string[] =>
     .filter((file) => file.endsWith(ending) && !file.includes("--"))
     .map((file) => path.basename(file, ending));
 
+/** The node's own major version, as the installed release has it. */
+export async function programsOfRelease({ node, postgres }: SidecarConfig): Promise<string> {
+  const build = cachedBuild(postgres.binDir);
+  const binDir = build === undefined ? postgres.binDir : await findInstalledBuild(build);
+  if (binDir === undefined) {
+    throw refuse(
+      `${node.id} lacks the PostgreSQL of its installed release: on its machine, run "quorate prepare --major ${build?.major}" as the user who made the node`,
+    );
+  }
+  return binDir;
+}
+
+async function programsOfMajor({ postgres }: SidecarConfig, major: number): Promise<string | undefined> {
+  const build = cachedBuild(postgres.binDir);
+  return build === undefined ? installedPrograms(major) : findInstalledBuild({ ...build, major });
+}
+
 export async function findPostgres(
   config: SidecarConfig,
-  { major, binDir = installedPrograms(major) }: RequestOf<"findPostgres">,
+  request: RequestOf<"findPostgres">,
 ): Promise<ReplyOf<"findPostgres">> {
+  const { major, binDir = await programsOfMajor(config, major) } = request;
   const lacks = (why: string): Error =>
     refuse(
-      `${config.node.id} lacks PostgreSQL ${major}: ${why}. Install a package of Quorate that has it, or name its bin directory with --bin-dir`,
+      `${config.node.id} lacks PostgreSQL ${major}: ${why}. Install a package of Quorate that has it, run "quorate prepare --major ${major}" there, or name its bin directory with --bin-dir`,
     );
   if (binDir === undefined || !path.isAbsolute(binDir) || !existsSync(path.join(binDir, "postgres"))) {
     throw lacks(binDir === undefined ? "it isn't installed" : `there is no postgres in ${binDir}`);

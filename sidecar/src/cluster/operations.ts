@@ -49,7 +49,7 @@ import {
   type SettingsOnTrial,
   showSettings,
 } from "./cluster-settings.ts";
-import { findPostgres } from "./find-postgres.ts";
+import { findPostgres, programsOfRelease } from "./find-postgres.ts";
 import type { Membership } from "./membership.ts";
 import { type RecordKeeper, refuse } from "./record-keeper.ts";
 
@@ -242,7 +242,7 @@ function revokeLogins(keeper: RecordKeeper, revocation: RequestOf<"revokeLogins"
 
 async function usePostgres(file: string, request: RequestOf<"usePostgres">): Promise<string> {
   const config = loadSidecarConfig(file);
-  const { binDir = config.postgres.binDir, dryRun } = request;
+  const { binDir = await programsOfRelease(config), dryRun } = request;
   const bad = (why: string): Error =>
     refuse(
       `${binDir} can't be used on ${config.node.id}: ${why}; use the bin directory of patched PostgreSQL with the extension`,

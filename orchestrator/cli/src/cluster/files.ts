@@ -1,4 +1,5 @@
 /** The directory of a local cluster (docs/data-root.md): where it is, what the CLI writes into it. */
+import { spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { chmodSync, chownSync, existsSync, mkdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { homedir } from "node:os";
@@ -10,6 +11,7 @@ import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";
 import { type ClientAccess, useClientAccess } from "@quorate/proto";
 import { cliErrors } from "../error-codes.ts";
+import { packaged } from "./installation.ts";
 import { sidecarConfigFor } from "./plan.ts";
 export type OpenCluster = {
   readonly dir: string;
@@ -347,6 +349,10 @@ export function checkReachable(dir: string): void {
 
 /** Without that user, sidecars would wait for it without end. */
 export function checkPostgresUser(): void {
+  const setUp = packaged("scripts/bootstrap.js");
+  if (isRoot() && findOsUser("postgres") === undefined && setUp !== undefined) {
+    spawnSync(process.execPath, [setUp, "system"], { stdio: ["ignore", 2, 2] });
+  }
   if (isRoot() && findOsUser("postgres") === undefined) {
     throw cliErrors.error(
       "no_postgres_user",

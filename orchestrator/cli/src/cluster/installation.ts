@@ -1,8 +1,8 @@
-/** PostgreSQL and pgBackRest: a package has them beside the sources, and a clone builds or fetches them. */
+/** PostgreSQL and pgBackRest: the Debian package has them beside the sources. Otherwise they are built or fetched. */
 
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { messageOf, run } from "@quorate/common";
+import { buildAddon, messageOf, run } from "@quorate/common";
 import { defaultMajor, installedPrograms, programsVariable } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -10,6 +10,22 @@ import { cliErrors } from "../error-codes.ts";
 export function packaged(name: string): string | undefined {
   const file = path.resolve(import.meta.dirname, "../../../..", name);
   return existsSync(file) ? file : undefined;
+}
+
+let hasAddon: boolean | undefined;
+
+/** Builds the gateway's addon. A gateway that has given up root couldn't. False: it will run without it. */
+export function nativeTransport(): boolean {
+  if (hasAddon === undefined) {
+    const build = buildAddon(packaged("gateway/native") ?? "");
+    hasAddon = "file" in build;
+    if ("reason" in build) {
+      console.error(
+        `The gateway will run without its native transport, which can't be built: ${build.reason}`,
+      );
+    }
+  }
+  return hasAddon;
 }
 
 /** The installed ones, or else a build in the cache. */
@@ -24,9 +40,12 @@ export async function postgresPrograms(wanted?: number): Promise<string> {
       );
     }
     const { ensurePostgres } = await import("../../../../scripts/build-postgres.ts");
-    return (await ensurePostgres(wanted === undefined ? {} : { major })).bin;
+    const { bin } = await ensurePostgres(wanted === undefined ? {} : { major });
+    nativeTransport();
+    return bin;
   }
   if (existsSync(path.join(binDir, "postgres"))) {
+    nativeTransport();
     return binDir;
   }
   throw orchestratorErrors.error(

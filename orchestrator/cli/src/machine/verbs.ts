@@ -10,6 +10,7 @@ import { manage } from "@quorate/proto/management.ts";
 import { findNode, isRoot } from "../cluster/files.ts";
 import { findCluster, leaveContext, type Target } from "../cluster/target.ts";
 import { cliErrors } from "../error-codes.ts";
+import { followInstallation } from "../prepare.ts";
 import { hostNames, parseMajor } from "../program-parts.ts";
 import { anyNode, grpcAddress } from "../sightings.ts";
 import { answer, say } from "../voice.ts";
@@ -206,6 +207,9 @@ export async function runNode(given: MachineOptions): Promise<void> {
   // The sidecar sees the variable only if nothing would stop a second cluster on an empty volume.
   if (through || options.tokens || options.peers || options.backup) {
     delete process.env["QUORATE_INIT"];
+  }
+  if (existsSync(file)) {
+    await followInstallation(file);
   }
   if (existsSync(file) && options.systemd === true) {
     await checkSystemd(dir);

@@ -1,0 +1,28 @@
+/** `quorate --help`: the commands by job. */
+import type { Command } from "commander";
+
+const jobs: Readonly<Record<string, readonly string[]>> = {
+  "Start and stop:": ["up", "down", "prepare"],
+  "Connect:": ["url", "psql", "database", "role", "rest", "context"],
+  "Watch:": ["status", "web", "logs", "events", "explain", "tracing"],
+  "Change the cluster:": ["switchover", "failover", "leader", "node", "cluster", "policy", "certs", "secret"],
+  "Back up and restore:": ["backup", "restore"],
+  "Move data:": ["import", "materialize", "workflow"],
+  "Shards:": ["shard", "reshard", "move", "alter"],
+  "Many small databases:": ["fleet", "branch"],
+};
+
+export const otherCommands = "Other commands:";
+
+/** After all commands have been added. */
+export function groupByJob(program: Command): void {
+  const order = Object.values(jobs).flat();
+  const place = (command: Command): number => order.indexOf(command.name()) + 1 || order.length + 1;
+  for (const command of program.commands) {
+    const job = Object.entries(jobs).find(([, names]) => names.includes(command.name()));
+    command.helpGroup(job?.[0] ?? otherCommands);
+  }
+  // Commander lists groups and commands in the order of this array.
+  (program.commands as Command[]).sort((a, b) => place(a) - place(b));
+  program.commandsGroup(otherCommands).helpCommand(true);
+}

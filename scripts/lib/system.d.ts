@@ -1,0 +1,5 @@
+/** What TypeScript uses of system.js. */
+export function installSystemPackages(options: {
+  readonly forTests?: boolean;
+  readonly sudo?: boolean;
+}): Promise<void>;

@@ -1,0 +1,79 @@
+/** Builds that are interrupted, fail, or may not happen, and what a person sees of them. */
+import { spawn } from "node:child_process";
+import { existsSync, readFileSync } from "node:fs";
+import path from "node:path";
+import { isAlive, poll, run, sendSignal } from "@quorate/common";
+import { test } from "tap";
+import { execute } from "../lib/postgres/build.ts";
+import { terminalProgress, timeLeft } from "../lib/progress.ts";
+import { repoRoot } from "../lib/repo.ts";
+import { planTests } from "../lib/test-plan.ts";
+
+test("the processes of a build end with it, even after SIGKILL", async (t) => {
+  const directory = t.testdir();
+  const like = "sh -c 'echo $$ > draft; mv draft pid; exec sleep 600' & wait";
+  const source = `const { execute } = await import(${JSON.stringify(import.meta.resolve("../lib/postgres/build.ts"))});
+    await execute({ what: "compiling", log: "log" }, ".", "sh", ["-c", ${JSON.stringify(like)}]);`;
+  const builder = spawn(process.execPath, ["--input-type=module", "--eval", source], { cwd: directory });
+  t.teardown(() => builder.kill("SIGKILL"));
+  const file = path.join(directory, "pid");
+  await poll(() => existsSync(file), { what: "the compiler to start", timeoutMs: 60_000 });
+  const compiler = Number(readFileSync(file, "utf8"));
+  t.teardown(() => isAlive(compiler) && sendSignal(compiler, "SIGKILL"));
+  t.ok(isAlive(compiler), "control");
+  builder.kill("SIGKILL");
+  await t.resolves(poll(() => !isAlive(compiler), { what: "the compiler to end", timeoutMs: 20_000 }));
+});
+
+test("a step is quiet, and its failure shows the end of the log", async (t) => {
+  const directory = t.testdir();
+  const step = { what: "compiling", log: path.join(directory, "log") };
+  await execute(step, directory, "echo", ["fine"]);
+  await t.rejects(
+    execute(step, directory, "sh", ["-c", "echo x.c: error$((1 + 1)) >&2; exit 2"]),
+    /compiling failed \(exit code 2\).*x\.c: error2/s,
+  );
+});
+
+test("a test doesn't compile PostgreSQL", async (t) => {
+  const cache = t.testdir();
+  const env = { QUORATE_CACHE_DIR: cache, QUORATE_NO_BUILD: "1" };
+  await t.rejects(
+    run(process.execPath, [path.join(repoRoot, "scripts/build-postgres.ts"), "--major", "17"], { env }),
+    /a test doesn't compile it.*npm run build:postgres -- --major 17/,
+  );
+  t.notOk(existsSync(path.join(cache, "postgres")));
+});
+
+test("what npm test builds first", async (t) => {
+  const needs = (...argv: string[]) => {
+    const plan = planTests(argv);
+    return plan.kind === "tests" ? plan.needs.toSorted() : undefined;
+  };
+  t.same(needs(), ["addon", "pgbackrest", "postgres"], "one major version");
+  t.ok(needs("--all")?.includes("other-majors"));
+  t.ok(needs("./tests/in-place.test.ts")?.includes("other-majors"), "for a single file, too");
+  t.same(needs("--suite", "lint"), []);
+  t.throws(() => needs("--suite", "lnit"), /no suite "lnit"/);
+  t.match(planTests(["--suite", "sim", "--seeds", "3"]), { args: [/sim\.ts$/, "--seeds", "3"] });
+});
+
+test("progress: a line now and then in a log, and one line on a terminal", async (t) => {
+  t.equal(timeLeft(0.01, 60_000), "1 %");
+  t.equal(timeLeft(0.25, 60_000), "25 %, about 3 min left");
+  t.equal(timeLeft(1.1, 60_000), "99 %, less than a minute left");
+  const written = (isTTY: boolean): string[] => {
+    const lines: string[] = [];
+    let nowMs = 0;
+    const progress = terminalProgress("X", { isTTY, write: (line) => lines.push(line) }, () => nowMs);
+    for (; nowMs <= 100_000; nowMs += 5000) {
+      progress("compiling", nowMs / 300_000);
+    }
+    return lines;
+  };
+  t.match(written(false), { length: 3, 1: /X: compiling, 15 %, about 4 min left\n$/ });
+  t.match(
+    written(true).filter((line) => !line.startsWith("\x1b[A")),
+    { length: 1 },
+  );
+});
