@@ -8,7 +8,8 @@ import { readJsonFile } from "./json-file.ts";
 
 type Program = {
   readonly script: RegExp;
-  readonly option: string;
+  /** Without one, the first argument. */
+  readonly option?: string;
   /** Where its pid file is, given the value of the option. */
   readonly directory: (given: string) => string;
 };
@@ -22,6 +23,9 @@ const programs: Readonly<Record<string, Program>> = {
   "orchestrator.pid": { script: /\/orchestrator-main\.[jt]s$/, option: "--config", directory: path.dirname },
   "sidecar.pid": { script: /\/sidecar\/src\/main\.[jt]s$/, option: "--config", directory: nodeDirectory },
   "gateway.pid": { script: /\/gateway\/src\/main\.[jt]s$/, option: "--config", directory: path.dirname },
+  "agent.pid": { script: /\/fleet\/agent-main\.[jt]s$/, directory: (dir) => dir },
+  "sidecars.pid": { script: /\/sidecar\/src\/shared\/main\.[jt]s$/, directory: (dir) => dir },
+  "orchestrators.pid": { script: /\/orchestrator\/src\/fleet\/main\.[jt]s$/, directory: (dir) => dir },
   "postmaster.pid": { script: /\/postgres$/, option: "-D", directory: (dir) => dir },
 };
 
@@ -46,22 +50,25 @@ function optionValue(args: readonly string[], option: string): string | undefine
   return args.includes(option) ? args[args.indexOf(option) + 1] : joined;
 }
 
+/** A number from its status, like "Uid". */
+const statusOf = (pid: number, name: string): number =>
+  Number(
+    attempt(() => readFileSync(`/proc/${pid}/status`, "latin1").split(`\n${name}:\t`)[1]?.split(/\s/)[0]),
+  );
+
 /** Whether this other process is the program that `pidFile` is for, at work in that directory. */
 export function runsProgramOf(pid: number, pidFile: string): boolean {
   const program = programs[path.basename(pidFile)];
-  const [command = "", ...args] = argumentsOf(pid);
-  const given = program && optionValue(args, program.option);
-  if (program === undefined || given === undefined || pid === process.pid || args.includes("--check")) {
+  const args = argumentsOf(pid);
+  if (program === undefined || pid === process.pid || args.includes("--check")) {
     return false;
   }
-  const status = attempt(() => readFileSync(`/proc/${pid}/status`, "latin1")) ?? "";
-  const isThread = !status.includes(`\nTgid:\t${pid}\n`);
-  // Any user can choose a command line.
-  const users = [0, attempt(() => statSync(path.dirname(pidFile)).uid)];
-  const isStranger = !users.includes(Number(/\nUid:\t(\d+)/.exec(status)?.[1]));
   const cwd = attempt(() => readlinkSync(`/proc/${pid}/cwd`)) ?? "/";
-  const scripts = /(^|\/)node[^/]*$/.test(command) ? args : [command];
-  if (isThread || isStranger || !scripts.some((each) => program.script.test(path.resolve(cwd, each)))) {
+  const scripts = /(^|\/)node[^/]*$/.test(args[0] ?? "") ? args : args.slice(0, 1);
+  const at = scripts.findIndex((each) => program.script.test(path.resolve(cwd, each)));
+  const given = program.option === undefined ? args[at + 1] : optionValue(args, program.option);
+  // A thread has the command line of its process.
+  if (at < 0 || given === undefined || statusOf(pid, "Tgid") !== pid) {
     return false;
   }
   const named = path.resolve(cwd, given);
@@ -71,8 +78,9 @@ export function runsProgramOf(pid: number, pidFile: string): boolean {
   return isSameFile(`${root}${directory}`, path.dirname(pidFile));
 }
 
-/** All such processes, whatever the file says. */
+/** All such processes, whatever the file says. Anybody can choose a command line, so only root's and the owner's count. */
 export function programsOf(pidFile: string): number[] {
+  const users = [0, attempt(() => statSync(path.dirname(pidFile)).uid)];
   const pids = readdirSync("/proc").map(Number).filter(Boolean);
-  return pids.filter((pid) => runsProgramOf(pid, pidFile));
+  return pids.filter((pid) => runsProgramOf(pid, pidFile) && users.includes(statusOf(pid, "Uid")));
 }

@@ -35,7 +35,9 @@ async function giveAway(file: string): Promise<OsUser> {
   const { ConfigError } = await import("./config-file.ts");
   const { remoteRepository } = await import("./backup-config.ts");
   const { loadSidecarConfig, secretsOf } = await import("./sidecar-config.ts");
+  const { checkNodeFormats } = await import("./node-formats.ts");
   const config = loadSidecarConfig(file);
+  checkNodeFormats(config.dir);
   try {
     const user = postgresUser(config.postgres.osUser) as OsUser;
     const isOutside = (name: string): boolean => !name.startsWith(`${config.dir}/`);

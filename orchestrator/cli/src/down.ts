@@ -2,9 +2,10 @@
 
 import { existsSync, readdirSync, rmdirSync, rmSync } from "node:fs";
 import path from "node:path";
-import { codeOf, isAlive, livePids, poll, sendSignal } from "@quorate/common";
+import { livePids } from "@quorate/common";
 import { twinDir } from "@quorate/config/twin.ts";
 import { type OpenCluster, openWhole, paths, shardsOf } from "./cluster/files.ts";
+import { type Running, running, stopProcess } from "./cluster/processes.ts";
 import { cliErrors } from "./error-codes.ts";
 import { answer, say } from "./voice.ts";
 
@@ -19,11 +20,6 @@ const supervisorPids = (dir: string): number[] => livePids(paths.supervisorPid(d
 export function supervisorPid(dir: string): number | undefined {
   return supervisorPids(dir)[0];
 }
-
-type Running = { readonly name: string; readonly pid: number };
-
-const running = (name: string, pidFile: string, mark?: string): Running[] =>
-  livePids(pidFile, mark).map((pid) => ({ name, pid }));
 
 /** Directories below nodes/. */
 const withTwins = ({ nodes }: OpenCluster["file"]): string[] => nodes.flatMap(({ id }) => [id, twinDir(id)]);
@@ -47,28 +43,6 @@ const poolers = ({ dir, file }: OpenCluster): Running[] =>
 const postmasters = ({ dir, file }: OpenCluster): Running[] =>
   withTwins(file).flatMap((id) => running(`Postgres of ${id}`, paths.postmasterPid(dir, id)));
 
-/** Each signal follows when the one before it hasn't ended the process in time. */
-async function stop(
-  { name, pid }: Running,
-  [signal, ...harder]: readonly [NodeJS.Signals, ...NodeJS.Signals[]],
-  timeoutMs: number,
-): Promise<void> {
-  try {
-    sendSignal(pid, signal);
-  } catch (error) {
-    throw codeOf(error) === "EPERM"
-      ? cliErrors.error(
-          "refused",
-          `${name} (process ${pid}) runs as another user: run the command as that user`,
-        )
-      : error;
-  }
-  await poll(() => !isAlive(pid), { what: `${name} to stop`, timeoutMs }).catch((error: unknown) => {
-    const [next, ...rest] = harder;
-    return next === undefined ? Promise.reject(error) : stop({ name, pid }, [next, ...rest], timeoutMs);
-  });
-}
-
 /** Stops whatever of the cluster runs, of whichever release; false if nothing did. */
 export async function stopCluster(cluster: OpenCluster, progress: Progress): Promise<boolean> {
   const supervisors = supervisorPids(cluster.dir);
@@ -76,7 +50,7 @@ export async function stopCluster(cluster: OpenCluster, progress: Progress): Pro
     progress("stopping the orchestrators, the sidecars and Postgres");
   }
   await Promise.all(
-    supervisors.map((pid) => stop({ name: "the supervisor", pid }, ["SIGTERM"], stopTimeoutMs)),
+    supervisors.map((pid) => stopProcess({ name: "the supervisor", pid }, ["SIGTERM"], stopTimeoutMs)),
   );
   let ran = supervisors.length > 0;
   for (const [find, signals, timeoutMs] of [
@@ -88,7 +62,7 @@ export async function stopCluster(cluster: OpenCluster, progress: Progress): Pro
     for (const { name, pid } of found) {
       progress(`stopping ${name} (process ${pid})`);
     }
-    await Promise.all(found.map((each) => stop(each, signals, timeoutMs)));
+    await Promise.all(found.map((each) => stopProcess(each, signals, timeoutMs)));
     ran ||= found.length > 0;
   }
   const [again] = [leftovers, postmasters].flatMap((find) => find(cluster));

@@ -1,13 +1,16 @@
 /** "down" and the pid files, with stand-ins that behave like the first release: they write a number, and close the file. */
+
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { isAlive, livePid, takePidFile } from "@quorate/common";
+import { hostPaths } from "@quorate/config/host-config.ts";
 import t, { type Test } from "tap";
 import { type OpenCluster, paths, writeCluster } from "../src/cluster/files.ts";
 import { planCluster } from "../src/cluster/plan.ts";
 import { stopCluster, supervisorPid } from "../src/down.ts";
+import { stopHost } from "../src/fleet/stop-host.ts";
 
 const idle = 'console.log("runs"); setInterval(() => {}, 1000);';
 
@@ -63,5 +66,19 @@ t.test("also without pid files, and through a link; another cluster is left alon
   t.same(
     [...pids, ...others].filter((pid) => isAlive(pid)),
     others,
+  );
+});
+
+t.test("a fleet's host stops also if its agent has died", async (t) => {
+  const dir = t.testdir();
+  const { pidFile } = hostPaths(dir);
+  const pids = await Promise.all([
+    start(t, "sidecar/src/shared/main.js", [dir], pidFile("sidecars")),
+    start(t, "orchestrator/src/fleet/main.js", [dir], pidFile("orchestrators")),
+  ]);
+  await stopHost(dir);
+  t.same(
+    pids.filter((pid) => isAlive(pid)),
+    [],
   );
 });

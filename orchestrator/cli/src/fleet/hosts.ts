@@ -1,4 +1,5 @@
 /** The verbs about a fleet and its machines. fleet.json is written first, and all other files follow from it. */
+
 import { spawn } from "node:child_process";
 import { randomBytes, X509Certificate } from "node:crypto";
 import { closeSync, existsSync, mkdirSync, openSync, readFileSync } from "node:fs";
@@ -15,8 +16,6 @@ import {
   newKey,
   operatorCredential,
   poll,
-  sendSignal,
-  waitForExit,
   writeAsOwnerOf,
   writeDurable,
 } from "@quorate/common";
@@ -64,6 +63,7 @@ import { followsFrom, nextVersion, outOfDateAdvice } from "./lineage.ts";
 import { callHosts, complaintsOf, greetHosts, type Hindrance, order } from "./orders.ts";
 import { place } from "./placement.ts";
 import { withRegister } from "./register.ts";
+import { stopHost } from "./stop-host.ts";
 
 export type InitOptions = FleetOption & {
   readonly host?: readonly string[];
@@ -419,11 +419,7 @@ export async function down(options: FleetOption): Promise<void> {
       'this fleet runs on machines: run "systemctl stop quorate-host" on each, or stop "quorate fleet run"',
     );
   }
-  const pids = fleet.hosts.flatMap(({ id }) => livePid(hostPaths(hostDir(fleet, id)).pidFile("agent")) ?? []);
-  for (const pid of pids) {
-    sendSignal(pid, "SIGUSR2");
-  }
-  await Promise.all(pids.map((pid) => waitForExit(pid, { timeoutMs: 150_000 })));
+  await Promise.all(fleet.hosts.map(({ id }) => stopHost(hostDir(fleet, id))));
   say("The fleet is stopped. Its data stays.");
   answerDone();
 }
