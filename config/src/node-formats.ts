@@ -37,6 +37,7 @@ export function checkNodeFormats(dir: string): void {
     [formats.life, join(paths.data, lifeFile)],
     [formats.life, join(paths.dataOutdated, lifeFile)],
     [formats.nodeMemory, paths.memory],
+    [formats.pages, paths.pages],
     [formats.outdated, paths.outdated],
     [formats.founding, paths.founding],
     [formats.record, paths.record],

@@ -16,6 +16,7 @@ export type NodePaths = {
   readonly promise: string;
   readonly incarnation: string;
   readonly memory: string;
+  readonly pages: string;
   readonly events: string;
   /** The node's copy of the cluster's record. */
   readonly record: string;
@@ -61,6 +62,7 @@ export function nodePaths(root: string): NodePaths {
     promise: join(state, "promise.json"),
     incarnation: join(state, "incarnation.json"),
     memory: join(state, "node.json"),
+    pages: join(state, "pages.json"),
     events: join(state, "events.jsonl"),
     record: join(state, "record.json"),
     founding: join(state, "founding.json"),

@@ -21,6 +21,7 @@ import {
 import { backoffMs, describe } from "./coordinator-words.ts";
 import { Work } from "./coordinator-work.ts";
 import { leaseWaitMs } from "./lease.ts";
+import { hasBadPages } from "./node-status.ts";
 import {
   candidateFor,
   explainShortage,
@@ -268,8 +269,9 @@ function proceed(work: Work): void {
     rulesets,
     needsFetch: comparePositions(candidate.position, newest.position) < 0,
   };
+  const why = hasBadPages(verdict.candidate) ? "fewer bad pages" : "more logical slots";
   work.note(
-    `term ${attempt.term}: recruited ${[...attempt.reports.keys()].join(", ")}; newest log on ${newest.node}; candidate ${candidate.node}${forSlots ? `, which has more logical slots than ${verdict.candidate.node}` : ""}`,
+    `term ${attempt.term}: recruited ${[...attempt.reports.keys()].join(", ")}; newest log on ${newest.node}; candidate ${candidate.node}${forSlots ? `, which has ${why} than ${verdict.candidate.node}` : ""}`,
   );
   const waitMs = leaseWaitMs(plan, attempt);
   if (waitMs > 0) {

@@ -85,6 +85,10 @@ export type RepairAction =
    * date from the archive, or the node is copied again.
    */
   | "remake"
+  /** Read all its pages, to learn whether its copy is sound. */
+  | "check"
+  /** Put its data aside although Postgres runs, because it has bad pages. The node is copied again. */
+  | "rebuild"
   /** Go on with the change of the cohort that the ruleset in force was a step of (goalOfIntent, nextCohortStep). */
   | "finish"
   /** These two need no leader: their decisions name the node itself. */
@@ -100,6 +104,8 @@ export type Decision =
       readonly reason: string;
       /** Only this one; default: whoever has the newest log. */
       readonly candidate?: NodeId;
+      /** There is no hurry: running transactions get a moment to end. */
+      readonly drains?: true;
     }
   | {
       readonly kind: "repair";
@@ -109,6 +115,8 @@ export type Decision =
       readonly leader: NodeId;
       /** The node should follow as a member, not as an observer. */
       readonly member: boolean;
+      /** For "check": the finding of damage that it is for. */
+      readonly finding?: string;
       readonly reason: string;
     };
 
@@ -161,6 +169,9 @@ export type Finding = {
   readonly situation?: string;
   /** The next leader can only be this one. */
   readonly candidate?: NodeId;
+  /** As in a decision. */
+  readonly drains?: true;
+  readonly finding?: string;
   /** Another coordinator is at work, and has until then. */
   readonly untilMs?: number;
   /** Nothing can be done about it now, and why. */
@@ -185,6 +196,8 @@ export type Row<F extends Facts = never> = {
     | "repair: restart"
     | "repair: discard"
     | "repair: remake"
+    | "repair: check"
+    | "repair: rebuild"
     | "repair: finish"
     | "repair: suspend"
     | "repair: wake";
@@ -223,6 +236,8 @@ export type RowName =
   | "leader_without_quorum"
   | "leader_disk_hangs"
   | "leader_disk_full"
+  | "leader_bad_pages"
+  | "leader_keeps_bad_pages"
   | "leader_revoked"
   | "dead_promise"
   | "change_impossible"
@@ -247,5 +262,7 @@ export type RowName =
   | "node_ignored"
   | "node_stuck"
   | "node_wrong_ruleset"
+  | "node_bad_pages"
+  | "pages_unchecked"
   | "node_lagging"
   | "node_well";

@@ -27,6 +27,7 @@ import {
   type Observation,
   type Observed,
 } from "./observation.ts";
+import { pagesUnchecked } from "./page-rows.ts";
 import { aboutSleep, whileWaking } from "./sleep-rows.ts";
 import { rulesetsOver } from "./spare.ts";
 import { patienceFor } from "./strain.ts";
@@ -67,9 +68,11 @@ export function detect(
   if (leader !== null && first.kind !== "changeLeader" && mayBeFollowed(facts, leader)) {
     const led: LedFacts = { ...facts, leader };
     const aboutRules = decide(rulesetRows, led, led, leader.id, true);
-    if (aboutRules !== null) {
-      decisions.push(aboutRules);
-    }
+    const own = { ...led, node: leader.observed, view: leader.view };
+    const aboutPages = observation.busy.has(leader.id)
+      ? null
+      : decide([pagesUnchecked], own, led, leader.id, true);
+    decisions.push(...[aboutRules, aboutPages].filter((decision) => decision !== null));
     for (const node of observation.nodes.values()) {
       if (node.id !== leader.id && !observation.busy.has(node.id) && node.view?.sleep !== "suspended") {
         decisions.push(oneAtATime(decisions, aboutNode(led, node)));
@@ -200,10 +203,16 @@ function aboutLeader(facts: Facts, damping: number, usual: DetectorOptions): Dec
   throw new Error("the last row about the leader always applies");
 }
 
-function change(facts: Facts, row: RowName, { candidate, reason }: Finding): Decision {
+function change(facts: Facts, row: RowName, { candidate, drains, reason }: Finding): Decision {
   const hurdle = changeImpossible.look(facts);
   return hurdle === null
-    ? { kind: "changeLeader", row, reason, ...(candidate === undefined ? {} : { candidate }) }
+    ? {
+        kind: "changeLeader",
+        row,
+        reason,
+        ...(candidate === undefined ? {} : { candidate }),
+        ...(drains && { drains }),
+      }
     : {
         kind: "waitUntil",
         row: changeImpossible.name,
@@ -263,8 +272,9 @@ function decide<F extends LedFacts>(
     }
     const action = decision.replace("repair: ", "") as RepairAction;
     const later = finding.busy ?? (action === "restart" ? othersFirst(observation, leader, node) : null);
+    const about = finding.finding === undefined ? {} : { finding: finding.finding };
     return later === null
-      ? { kind: "repair", row, node, action, leader: leader.id, member, reason }
+      ? { kind: "repair", row, node, action, leader: leader.id, member, ...about, reason }
       : nothing(later);
   }
   return null;

@@ -44,7 +44,7 @@ export {
 } from "./node.ts";
 export { type ControlFor, controlProblem } from "./node-control.ts";
 export { bootstrapProblem, refusalToTell } from "./node-refusals.ts";
-export type { Delays, ExtensionState } from "./node-status.ts";
+export { type BadPage, type Delays, type ExtensionState, hasBadPages, type Pages } from "./node-status.ts";
 export type {
   ControlCommand,
   ControlResult,
@@ -71,6 +71,7 @@ export {
   seenBefore,
   successors,
 } from "./observation.ts";
+export { describeBadPage, hasReplacedOldData } from "./page-rows.ts";
 export {
   beginPlannedChange,
   defaultPlannedChangeOptions,

@@ -15,6 +15,7 @@ import {
   rulesOfLeader,
   successors,
 } from "./observation.ts";
+import { leaderHandsOver, leaderStays } from "./page-rows.ts";
 import { cohortIds } from "./ruleset.ts";
 import {
   describeHearing,
@@ -401,6 +402,7 @@ export const leaderRows: readonly LeaderRow[] = [
           };
     },
   },
+  leaderHandsOver,
   {
     name: "leader_lacks_members",
     situation:
@@ -415,6 +417,7 @@ export const leaderRows: readonly LeaderRow[] = [
       return why === null ? null : { reason: `no write is possible: ${why}` };
     },
   },
+  leaderStays,
   {
     name: "leader_well",
     situation: "the leader leads and can write",

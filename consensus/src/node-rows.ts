@@ -3,6 +3,7 @@
 import type { LedFacts, NodeFacts, RepairRow } from "./detector-types.ts";
 import type { Follower } from "./node-status.ts";
 import { hearingLeader, isFrozen, type Observed } from "./observation.ts";
+import { nodeBadPages, pagesUnchecked } from "./page-rows.ts";
 import { whyAsked, whyNeeded } from "./spare.ts";
 import { formatLsn, noLsn } from "./types.ts";
 
@@ -320,6 +321,8 @@ const rowsAboutStreaming: readonly RepairRow<NodeFacts>[] = [
         : null;
     },
   },
+  nodeBadPages,
+  pagesUnchecked,
   {
     name: "node_lagging",
     situation: "a node or observer streams, but is more than lagBytes behind",

@@ -72,3 +72,29 @@ export type Delays = {
  */
 export const sleepPhases = ["draining", "suspended", "waking"] as const;
 export type SleepPhase = (typeof sleepPhases)[number];
+
+/** A page on a node's disk that fails its checksum. */
+export type BadPage = {
+  /** Relative to the data directory. */
+  readonly file: string;
+  readonly block: number;
+  /** Null: not known. */
+  readonly database: string | null;
+  readonly table: string | null;
+};
+
+export type Pages = {
+  /** One for each damaged file. */
+  readonly bad: readonly BadPage[];
+  /** When the first of them was found, by the node's clock. It only tells one finding from the next. */
+  readonly foundAt: string | null;
+  /** All pages were read lately, and were sound: the finding for which that was asked. */
+  readonly soundFor: string | null;
+  readonly checking: boolean;
+  /** Why the node can't be rebuilt by itself, as far as it can tell. */
+  readonly hindrance: string | null;
+};
+
+export function hasBadPages(node: { readonly pages?: Pages | undefined } | null | undefined): boolean {
+  return (node?.pages?.bad.length ?? 0) > 0;
+}

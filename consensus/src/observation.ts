@@ -289,7 +289,7 @@ export function seenBefore(observation: Observation): {
 
 /**
  * The nodes that may lead under every ruleset in force and can be recruited, the most advanced first. One that has more
- * failover slots comes before it, unless only the other one streams.
+ * failover slots, or no bad pages, comes before it, unless only the other one streams.
  */
 export function successors(
   { nodes, rulesets }: Observation,

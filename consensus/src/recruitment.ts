@@ -213,7 +213,7 @@ function judgeSet({ reports, newRuleset, wish = {} }: JudgeInput, order: RankOrd
   return { ok: true, rulesets, newest, candidate, fit };
 }
 
-/** The candidate of this attempt: the verdict's, or another valid one of the same set that has more failover slots. */
+/** The candidate of this attempt: the verdict's, or another valid one of the same set that slot-preference.ts prefers. */
 export function candidateFor(attempt: Term, { newest, candidate, fit }: Verdict & { ok: true }): Report {
   const { term, lsn } = newest.position;
   const others = fit.filter(({ position }) => position.term === term);

@@ -1,8 +1,9 @@
 /**
  * A failover slot is lost if the next leader has no copy of it. So among nodes that could all lead, one with more slots
- * is preferred, as long as that costs little time. Safety never depends on it.
+ * is preferred, as long as that costs little time. One without bad pages comes before that. Safety never depends on it.
  */
 
+import { hasBadPages, type Pages } from "./node-status.ts";
 import type { Lsn, Term } from "./types.ts";
 
 export type SlotHolder = {
@@ -10,6 +11,8 @@ export type SlotHolder = {
   readonly slots?: readonly string[] | undefined;
   readonly appliedLsn?: Lsn | null | undefined;
   readonly diskFull?: boolean | undefined;
+  /** Absent: not known, as with a sidecar of an older release. */
+  readonly pages?: Pages | undefined;
 };
 
 /** What a preferred node may have left to fetch and replay. All writers wait for that. */
@@ -33,9 +36,13 @@ function hasMore({ slots: own }: SlotHolder, { slots: others }: SlotHolder): boo
   );
 }
 
-/** `best`, or one of `others` that has all its slots and more, has room, and is near the `end` of the log. */
+function isBetter(other: SlotHolder, chosen: SlotHolder): boolean {
+  return hasBadPages(other) === hasBadPages(chosen) ? hasMore(other, chosen) : hasBadPages(chosen);
+}
+
+/** `best`, or a better one of `others` that has room, and is near the `end` of the log. */
 export function withMostSlots<T extends SlotHolder>(best: T, others: readonly T[], end: bigint): T {
   const isReady = ({ appliedLsn = null, diskFull = false }: T): boolean =>
     !diskFull && appliedLsn !== null && end - appliedLsn <= mostBehindBytes;
-  return others.filter(isReady).reduce((chosen, other) => (hasMore(other, chosen) ? other : chosen), best);
+  return others.filter(isReady).reduce((chosen, other) => (isBetter(other, chosen) ? other : chosen), best);
 }

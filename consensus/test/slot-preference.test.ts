@@ -53,6 +53,17 @@ t.test("a failover chooses the node with the most slots", async (t) => {
   t.equal(next({ n1: lacks, n2: has, n3: has }, { preferZone: "n3" }), "elect n3", "then the usual order");
 });
 
+t.test("a failover avoids a node with bad pages, but never waits for another", async (t) => {
+  const bad = [{ file: "base/5/7", block: 1, database: null, table: null }];
+  const damaged = { pages: { bad, foundAt: "noon", soundFor: null, checking: false, hindrance: null } };
+  t.equal(next({ n2: damaged, n3: {} }), "elect n3");
+  t.equal(next({ n2: lacks, n3: { ...has, ...damaged } }), "elect n2", "also at the cost of slots");
+  t.equal(next({ n2: damaged, n3: at(200n) }), "n3 fetches from n2 within 2000 ms");
+  t.equal(next({ n2: damaged, n3: damaged }), "elect n2");
+  t.equal(next({ n2: damaged, n3: at(mostBehindBytes + 1n) }), "elect n2");
+  t.equal(next({ n2: damaged, n3: {} }, { highestTerm: term(7) }), "elect n2", "after two failed attempts");
+});
+
 t.test("copies of dropped slots don't outweigh a slot that is in use", async (t) => {
   const cutOff = { slots: ["dropped", "dropped_too"], ...at(200n) };
   t.equal(next({ n2: has, n3: cutOff }), "elect n2");

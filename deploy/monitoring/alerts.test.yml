@@ -71,6 +71,15 @@ tests:
 
   - interval: 30s
     input_series:
+      - { series: 'quorate_bad_pages{cluster="well",instance="well"}', values: 0x60 }
+      - { series: 'quorate_bad_pages{cluster="ill",instance="ill",database="app",table="public.t"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateBadPages",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
       - { series: 'quorate_followers{cluster="well",instance="well"}', values: 1x60 }
       - { series: 'quorate_postgres_up{cluster="well",instance="well",node="n1"}', values: 1x60 }
       - { series: 'quorate_postgres_up{cluster="well",instance="well",node="n2"}', values: 1x60 }

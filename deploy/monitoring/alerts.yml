@@ -63,6 +63,14 @@ groups:
           summary: "A disk of {{ $labels.node }} is full."
           action: Make room in the directory that "quorate status" names. Never remove files from pg_wal.
 
+      - alert: QuorateBadPages
+        expr: quorate_bad_pages > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.node }} has a bad page in {{ $labels.table }} of database {{ $labels.database }}."
+          action: Run "quorate status". It says whether the node heals by itself. Check the node's disk and memory.
+
       - alert: QuorateFollowerMissing
         expr: max by (cluster) (quorate_followers) < sum by (cluster) (quorate_postgres_up) - 1
         for: 5m
@@ -99,7 +107,7 @@ groups:
           action: Start the nodes that run an orchestrator, and read their logs.
 
       - alert: QuorateLeaderInTrouble
-        expr: max by (cluster, row) (quorate_orchestrator_verdict{row!="leader_well",row!="cluster_suspended"}) == 1
+        expr: max by (cluster, row) (quorate_orchestrator_verdict{row!="leader_well",row!="cluster_suspended",row!="leader_keeps_bad_pages"}) == 1
         for: 2m
         labels:
           severity: warning

@@ -28,6 +28,14 @@ groups:
           summary: "A disk of {{ $labels.database }} is full."
           action: Make room in the directory that "quorate status --tenant {{ $labels.database }}" names.
 
+      - alert: QuorateFleetBadPages
+        expr: max by (cluster, database) (quorate_fleet_trouble{kind="bad_pages"})
+        labels:
+          severity: critical
+        annotations:
+          summary: "A node of {{ $labels.database }} has a bad page."
+          action: Run "quorate status --tenant {{ $labels.database }}". It names the node and the table.
+
       - alert: QuorateFleetBackupAlarm
         expr: max by (cluster, database) (quorate_fleet_trouble{kind="backup_alarm"})
         for: 5m

@@ -78,6 +78,7 @@ export function viewOf(status: NodeStatus, ruleset: Ruleset | null, pending: Rul
     diskFull: status.diskFull !== null,
     controlAgeMs: status.controlAgeMs,
     damage: status.damage,
+    pages: status.pages,
     incarnation: status.incarnation,
   };
 }

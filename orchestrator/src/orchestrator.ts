@@ -16,6 +16,7 @@ import {
   detect,
   formatPosition,
   initialDetector,
+  leaderOf,
   type NodeId,
   type Observation,
   type Outcome,
@@ -75,6 +76,8 @@ const sleepSettleMs = 20;
 const maxRepairPauseMs = 5_000;
 /** The heartbeat of an idle node. Its silence isn't how a lost leader is noticed: the followers tell that. */
 const idleMs = 3_000;
+/** For running transactions, before a leader change that is in no hurry. New ones wait meanwhile. */
+const drainMs = 2_000;
 const neverMs = Number.POSITIVE_INFINITY;
 
 /** Pure: the pause after `failures` repairs of one node in a row that failed or changed nothing. */
@@ -102,6 +105,8 @@ export class Orchestrator {
   #notBeforeMs = 0;
   /** The term of our last failed attempt: no coordinator is at work behind promises to it. */
   #endedTerm: Term | undefined;
+  /** The leader of this term was asked to drain; the change may begin at this time. */
+  #drain: { readonly term: Term; readonly overAtMs: number } | undefined;
   #stopped = false;
 
   constructor(options: OrchestratorOptions) {
@@ -306,12 +311,41 @@ export class Orchestrator {
         if (nowMs < this.#notBeforeMs) {
           return this.#notBeforeMs;
         }
+        if (decision.drains === true && nowMs < this.#drainedAtMs(observation, nowMs)) {
+          return this.#drainedAtMs(observation, nowMs);
+        }
         void this.#changeLeader(decision, observation);
         return neverMs;
       case "repair":
         void this.#repair(decision, observation);
         return neverMs;
     }
+  }
+
+  /** Nothing is awaited, so that a leader that fails meanwhile is replaced at once. Once in a term. */
+  #drainedAtMs(observation: Observation, nowMs: number): number {
+    const leader = leaderOf(observation);
+    if (leader === null) {
+      return nowMs;
+    }
+    const { id, term } = leader;
+    if (this.#drain?.term === term) {
+      return this.#drain.overAtMs;
+    }
+    // All orchestrators get their answer at the same moment.
+    const staggerMs = observation.rank * (this.#options.detector ?? defaultDetectorOptions).staggerMs;
+    this.#drain = { term, overAtMs: nowMs + drainMs + staggerMs };
+    void this.#watcher
+      .client(id)
+      ?.quiesce({ term, on: true, timeoutMs: 2 * drainMs })
+      .then((reply) => {
+        if (reply.ok && this.#drain?.term === term) {
+          this.#drain = { term, overAtMs: Math.min(this.#drain.overAtMs, this.#nowMs() + staggerMs) };
+          this.#consider();
+        }
+      })
+      .catch(() => undefined);
+    return this.#drain.overAtMs;
   }
 
   /** WARN, once per text. */

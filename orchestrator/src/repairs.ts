@@ -69,6 +69,16 @@ export async function repair(
         did: `put the outdated data of ${node} aside`,
         problem: await control(tools, node, "remake", seen),
       };
+    case "check":
+      return {
+        did: `told ${node} to check its pages`,
+        problem: await control(tools, node, "check", { ...seen, finding: decision.finding }),
+      };
+    case "rebuild":
+      return {
+        did: `put the data of ${node} aside, to copy it again`,
+        problem: await control(tools, node, "rebuild", seen),
+      };
     case "replace":
     case "finish": {
       const { ruleset } = leading;

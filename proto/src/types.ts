@@ -3,7 +3,7 @@
  * loader's objects into these and back, so nothing of the wire passes beyond the adapters.
  */
 
-import type { Delays, SleepPhase } from "@quorate/consensus/node-status.ts";
+import type { Delays, Pages, SleepPhase } from "@quorate/consensus/node-status.ts";
 import {
   type Follower as CoreFollower,
   type ExtensionState as CoreState,
@@ -121,6 +121,8 @@ export const controlActions = [
   "clear",
   "suspend",
   "wake",
+  "check",
+  "rebuild",
 ] as const;
 export type ControlAction = (typeof controlActions)[number];
 export type ControlRequest = {
@@ -131,6 +133,8 @@ export type ControlRequest = {
   readonly incarnation?: string;
   /** For `accept`: the life that the ruleset names. */
   readonly counts?: string;
+  /** For "check": what `pages.soundFor` says if the pages are sound. */
+  readonly finding?: string;
 };
 export type Controlled = { readonly status: NodeStatus };
 
@@ -261,6 +265,8 @@ export type NodeStatus = {
   readonly incarnation: string | null;
   /** What is wrong with the data of a Postgres that can't be started; null: nothing that its sidecar has found. */
   readonly damage: string | null;
+  /** Absent from sidecars of older releases. */
+  readonly pages?: Pages;
   /** Nodes that asked for log which this one has removed. */
   readonly refused: readonly RefusedNode[];
   readonly aside: readonly Aside[];

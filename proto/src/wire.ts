@@ -85,6 +85,14 @@ const follower = z.object({
   ignored: optionalText,
 });
 
+const pages = z.object({
+  bad: z.array(z.object({ file: text, block: uint32, database: optionalText, table: optionalText })),
+  foundAt: optionalText,
+  soundFor: optionalText,
+  checking: z.boolean(),
+  hindrance: optionalText,
+});
+
 const nodeStatusFields = z.object({
   node: nodeId,
   zone: text,
@@ -135,18 +143,20 @@ const nodeStatusFields = z.object({
   diskFull: optionalText,
   incarnation: optionalText,
   damage: optionalText,
+  pages: pages.nullish(),
   refused: z.array(z.object({ node: nodeId, ageMs: uint32 })),
   aside: z.array(z.object({ directory: text, incarnation: optionalText, bytes: uint53 })),
   backup: z.string(),
 });
 
 const nodeStatus = nodeStatusFields.transform(
-  ({ controlAgeMsPlusOne, backup, delays, restsMs, sleep, slots, ...fields }): t.NodeStatus => ({
+  ({ controlAgeMsPlusOne, backup, delays, restsMs, sleep, slots, pages, ...fields }): t.NodeStatus => ({
     ...fields,
     controlAgeMs: controlAgeMsPlusOne === 0 ? null : controlAgeMsPlusOne - 1,
     ...(backup === "" ? {} : { backup }),
     ...(delays ? { delays } : {}),
     ...(sleep ? { sleep } : {}),
+    ...(pages ? { pages } : {}),
     ...(restsMs === 0 ? {} : { restsMs }),
     ...(slots ? { slots: slots.names } : {}),
   }),
@@ -161,6 +171,14 @@ const putRefusal = (r: t.Refusal): Wire => ({
   ...r,
   promisedTo: r.promisedTo ?? "",
   incarnation: r.incarnation ?? "",
+});
+
+const putPages = (p: NonNullable<t.NodeStatus["pages"]>): Wire => ({
+  bad: p.bad.map((each) => ({ ...each, database: each.database ?? "", table: each.table ?? "" })),
+  foundAt: p.foundAt ?? "",
+  soundFor: p.soundFor ?? "",
+  checking: p.checking,
+  hindrance: p.hindrance ?? "",
 });
 
 function putStatus(status: t.NodeStatus): Wire {
@@ -183,6 +201,7 @@ function putStatus(status: t.NodeStatus): Wire {
     rule: s.rule ?? "",
     incarnation: s.incarnation ?? "",
     damage: s.damage ?? "",
+    pages: s.pages === undefined ? null : putPages(s.pages),
     diskFull: s.diskFull ?? "",
     aside: s.aside.map((each) => ({ ...each, incarnation: each.incarnation ?? "" })),
     ruleset: s.ruleset === null ? null : putRuleset(s.ruleset),
@@ -278,6 +297,7 @@ const controlRequest = z.object({
   term,
   incarnation: optionalText,
   counts: optionalText,
+  finding: optionalText,
 });
 
 export const codecs = {
@@ -336,12 +356,13 @@ export const codecs = {
   control: {
     request: {
       decode: (wire: unknown): t.ControlRequest => {
-        const { action, term: of, incarnation, counts } = controlRequest.parse(wire);
+        const { action, term: of, incarnation, counts, finding } = controlRequest.parse(wire);
         return {
           action,
           ...(of === 0 ? {} : { term: of }),
           ...(incarnation === null ? {} : { incarnation }),
           ...(counts === null ? {} : { counts }),
+          ...(finding === null ? {} : { finding }),
         };
       },
       encode: (r: t.ControlRequest): Wire => ({
@@ -349,6 +370,7 @@ export const codecs = {
         term: r.term ?? 0,
         incarnation: r.incarnation ?? "",
         counts: r.counts ?? "",
+        finding: r.finding ?? "",
       }),
     },
     reply: reply<t.Controlled>(z.object({ status: nodeStatus }), (r) => ({ status: putStatus(r.status) })),

@@ -314,9 +314,15 @@ export class DataDirectory {
     await syncDirectory(root);
   }
 
-  async clearAside(): Promise<void> {
+  /** All of it, or only the data of one incarnation. */
+  async clearAside(incarnation?: string): Promise<void> {
     const { data, root } = this.#paths;
-    const aside = this.aside();
+    const all = this.aside();
+    const lives = await Promise.all(all.map((each) => this.#lives.read(each).catch(() => "can't be read")));
+    const aside = all.filter((_, at) => {
+      const life = lives[at];
+      return incarnation === undefined || (typeof life === "object" && life.incarnation === incarnation);
+    });
     const theirs = (await Promise.all(aside.map((each) => tablespacesOf(root, each)))).flat();
     for (const directory of aside) {
       await rm(directory, { recursive: true, force: true });
@@ -344,6 +350,10 @@ export class DataDirectory {
   async #controlData(directory: string): Promise<string> {
     const { stdout } = await this.#run("pg_controldata", ["-D", directory], { timeoutMs: 10_000 });
     return stdout;
+  }
+
+  async hasChecksums(): Promise<boolean> {
+    return /^Data page checksum version:\s+1$/m.test(await this.#controlData(this.#paths.data));
   }
 
   async systemIdentifier(): Promise<string> {

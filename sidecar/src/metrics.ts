@@ -3,6 +3,7 @@ import { strainOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { Counter, collectDefaultMetrics, Gauge, Histogram, Registry } from "prom-client";
 import { measureLoopLag } from "./loop-lag.ts";
+import { registerPageMetrics } from "./pages/node-pages.ts";
 import type { SidecarEvent } from "./sidecar-node-types.ts";
 
 export class SidecarMetrics {
@@ -71,6 +72,7 @@ export class SidecarMetrics {
       gauge("quorate_waiting_backends", "Backends that wait for the quorum", (s) => s.waiting),
       gauge("quorate_in_doubt_seconds", "Age of the oldest transaction in doubt", () => inDoubtMs() / 1_000),
     ];
+    registerPageMetrics(registry, () => status().pages);
     const watching = new Gauge({
       name: "quorate_watchers",
       help: "Coordinators that watch this node",

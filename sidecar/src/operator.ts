@@ -90,6 +90,13 @@ export async function control(
       return await discard(node, request);
     case "remake":
       return await remake(node, request);
+    case "check": {
+      const message =
+        request.finding === undefined ? "the request names no finding" : node.pages.check(request.finding);
+      return message === null ? null : { code: "wrong_state", message };
+    }
+    case "rebuild":
+      return await rebuild(node, request);
     case "accept":
       return await accept(node, request);
     case "put_back":
@@ -138,6 +145,20 @@ async function remake(node: SidecarNode, request: ControlRequest): Promise<Contr
   });
   node.dataWatch.lookAside();
   return done ? null : notOutdated;
+}
+
+/** Data with bad pages is put aside, and stays there until a new copy has taken its place. */
+async function rebuild(node: SidecarNode, request: ControlRequest): Promise<ControlProblem | null> {
+  const why = await node.pages.whyNoRebuild();
+  const allowed = (): boolean =>
+    why === null && node.status().state === "follower" && controlProblem(node.core, request) === null;
+  const done = await node.supervisor.changeData(allowed, "immediate", async () => {
+    node.logger.error("this node has bad pages: its data is put aside (data.lost), and it is copied again");
+    await node.pages.beginRebuild();
+    await node.data.setAside();
+  });
+  node.dataWatch.lookAside();
+  return done ? null : { code: "wrong_state", message: `its data stays: ${why ?? "it is no follower now"}` };
 }
 
 /** An operator says that the data which is there is what the ruleset counts on. */

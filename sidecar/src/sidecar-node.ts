@@ -26,6 +26,8 @@ import { EventLog } from "./event-log.ts";
 import type { LifeStore } from "./life-store.ts";
 import type { MemoryStore } from "./node-memory.ts";
 import { loadStores, type NodeStores } from "./node-stores.ts";
+import { pageWatchOf } from "./pages/node-pages.ts";
+import type { PageWatch } from "./pages/page-watch.ts";
 import { keepTlsFresh } from "./postgres-tls.ts";
 import type { PromiseStore } from "./promise-store.ts";
 import { hasSuccessor } from "./restart-planner.ts";
@@ -59,6 +61,7 @@ export class SidecarNode {
   readonly data: DataDirectory;
   readonly #copy: DataCopy;
   readonly dataWatch: DataWatch;
+  readonly pages: PageWatch;
   readonly #runner: CoreRunner;
   readonly supervisor: Supervisor;
   readonly watchers: Watchers;
@@ -158,6 +161,7 @@ export class SidecarNode {
       changed: () => this.watchers.publish(),
       logger,
     });
+    this.pages = pageWatchOf(this, options);
     this.dataWatch = new DataWatch({
       directory: paths.data,
       data,
@@ -172,7 +176,9 @@ export class SidecarNode {
   /** Throws ConfigError when what the node must remember is damaged. */
   static async load(options: SidecarNodeOptions): Promise<SidecarNode> {
     const { stores, stored } = await loadStores(options);
-    return new SidecarNode(options, stores, stored);
+    const node = new SidecarNode(options, stores, stored);
+    await node.pages.load();
+    return node;
   }
 
   /**
@@ -181,6 +187,7 @@ export class SidecarNode {
    */
   async begin(): Promise<void> {
     this.sleep.subscribe((isSuspended) => (isSuspended ? this.#disk.stop() : this.#disk.start()));
+    this.sleep.subscribe((isSuspended) => (isSuspended ? this.pages.stop() : this.pages.start()));
     this.dataWatch.start();
     this.#keepFiles();
     try {
@@ -267,6 +274,7 @@ export class SidecarNode {
       systemIdentifier: this.hold === undefined ? this.#systemIdentifier : null,
       clone: this.#copy.progress,
       damage: this.dataWatch.damage,
+      pages: this.pages.report,
       aside: this.dataWatch.aside,
       backup: this.#options.backup?.report(),
       slots: this.#options.slots?.(),
@@ -319,6 +327,7 @@ export class SidecarNode {
     }
     this.#disk.stop();
     this.dataWatch.stop();
+    this.pages.stop();
     this.sleep.end();
     this.#shutdown.abort();
     if (postgres === "leave") {

@@ -29,6 +29,7 @@ export type StatusParts = {
   readonly systemIdentifier: string | null;
   readonly clone: Clone | null;
   readonly damage: string | null;
+  readonly pages?: NodeStatus["pages"];
   readonly aside: readonly Aside[];
   readonly backup?: BackupReport | undefined;
   readonly slots?: readonly string[] | undefined;
@@ -101,6 +102,7 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
     delays: parts.delays,
     diskFull: parts.diskFull,
     ...(parts.sleep === undefined ? {} : { sleep: parts.sleep }),
+    ...(parts.pages === undefined ? {} : { pages: parts.pages }),
     ...(parts.slots === undefined ? {} : { slots: parts.slots }),
     ...(parts.backup === undefined ? {} : { backup: JSON.stringify(parts.backup) }),
   };

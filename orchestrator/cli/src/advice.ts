@@ -2,6 +2,7 @@
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { canFulfil, parseRule, type Rule, ruleNodes, sayRule, strainOf } from "@quorate/consensus";
 import { type NodeId, nodeId, parseLsn } from "@quorate/consensus/types.ts";
+import { badPages } from "./page-advice.ts";
 import type { ClusterPicture, NodePicture } from "./view.ts";
 
 /** Its leader counts nothing that comes from there; of an old machine beside the right one that isn't said. */
@@ -212,6 +213,7 @@ export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): st
       ? ["That is how it looks from here. The nodes that don't answer may still work together."]
       : []),
     ...full,
+    ...badPages(picture),
     ...frozenNodes(picture),
     ...wrongSettings(picture),
   ];

@@ -61,6 +61,8 @@ export type NodePicture = {
   readonly operatorStopped: boolean;
   /** The directory whose disk is full; null: none that is known. */
   readonly diskFull: string | null;
+  /** Its bad pages; absent: its sidecar doesn't tell. */
+  readonly pages?: NonNullable<NodeStatus["pages"]>;
   /** Its Postgres runs, but has not answered its sidecar for seconds. */
   readonly frozen: boolean;
   /** Its longest recent waits for a processor and for its disk. */
@@ -181,6 +183,7 @@ function pictureOfNode(
     ignored: leader?.followers.find(({ node, ignored }) => node === id && ignored !== null)?.ignored ?? null,
     operatorStopped: status?.operatorStopped ?? false,
     diskFull: status?.diskFull ?? sighting.diskFull ?? null,
+    ...(status?.pages && { pages: status.pages }),
     frozen: status?.postgres === "running" && (status.controlAgeMs ?? 0) >= frozenAfterMs,
     delays: status?.delays ?? null,
     clone: status?.clone ?? null,

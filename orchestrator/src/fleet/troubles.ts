@@ -1,11 +1,13 @@
 /** What a person must know about one cluster of a fleet, awake or not. Pure. */
 import { backupPicture, readReport } from "@quorate/backup/backup-report.ts";
+import { hasBadPages } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 
 export type Trouble =
   | "no_writes"
   | "node_missing"
   | "disk_full"
+  | "bad_pages"
   | "backup_alarm"
   | "no_backup"
   | "not_restorable";
@@ -33,6 +35,7 @@ export function troublesOf({ nodes, statuses, isHealthy }: Seen, nowMs: number):
     no_writes: !isHealthy || (sleeps ? statuses.length <= nodes / 2 : leader === undefined),
     node_missing: working < nodes,
     disk_full: statuses.some(({ diskFull }) => diskFull !== null),
+    bad_pages: statuses.some(hasBadPages),
     backup_alarm: (backups?.alarms.length ?? 0) > 0,
     no_backup: leader !== undefined && backups?.count === 0,
     // A leader that has never reached the repository knows no restorable commit.

@@ -77,15 +77,15 @@ export async function follow(tools: StepTools, order: FollowOrder): Promise<stri
 export async function control(
   tools: Pick<StepTools, "directory">,
   node: NodeId,
-  action: "stop" | "restart" | "discard" | "remake" | "suspend" | "wake",
-  { term, incarnation }: ControlFor,
+  action: "stop" | "restart" | "discard" | "remake" | "check" | "rebuild" | "suspend" | "wake",
+  { term, incarnation, finding }: ControlFor & { readonly finding?: string | undefined },
 ): Promise<string | undefined> {
   const client = tools.directory.client(node);
   if (client === undefined) {
     return `the address of ${node} isn't known`;
   }
   const about = { ...(term === undefined ? {} : { term }), ...(incarnation ? { incarnation } : {}) };
-  const reply = await client.control({ action, ...about });
+  const reply = await client.control({ action, ...about, ...(finding ? { finding } : {}) });
   return reply.ok ? undefined : `${reply.refusal.code}: ${reply.refusal.message}`;
 }
 
