@@ -37,8 +37,22 @@ export function repositoryAccess(root: string): RepositoryAccess {
 
 export class RepositoryAccess {
   #killed: readonly ProcessFacts[] = [];
+  #hangs = false;
+  #onHanging: (hangs: boolean) => void = () => undefined;
   #preparations: readonly Script[] = [];
   #preparing: Promise<void> | null = null;
+
+  /** The listener hears when a child had to be killed, and when the next one has ended by itself. */
+  onHanging(listener: (hangs: boolean) => void): void {
+    this.#onHanging = listener;
+  }
+
+  #note(hangs: boolean): void {
+    if (hangs !== this.#hangs) {
+      this.#hangs = hangs;
+      this.#onHanging(hangs);
+    }
+  }
 
   /** The script runs before the next child. If it fails, pgBackRest will say why; if it hangs, it is run again. */
   prepare(text: string, args: readonly string[], input = ""): void {
@@ -89,11 +103,14 @@ export class RepositoryAccess {
         },
       );
     }
-    return run(command, args, {
+    const result = await run(command, args, {
       ...options,
       onKilled: (processes) => {
         this.#killed = [...this.#killed, ...processes];
+        this.#note(this.#hangs || options.signal?.aborted !== true);
       },
     });
+    this.#note(false);
+    return result;
   }
 }

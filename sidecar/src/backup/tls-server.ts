@@ -1,6 +1,7 @@
 /** pgBackRest's own server, by which other nodes reach this one's data over TLS. Kept running while the sidecar does. */
 import { type ChildProcess, spawn } from "node:child_process";
 import { pgbackrestEnvironment } from "@quorate/backup/pgbackrest.ts";
+import { repositoryAccess } from "@quorate/backup/repository-access.ts";
 import { asPostgres, type Logger } from "@quorate/common";
 
 export type TlsServerOptions = {
@@ -20,15 +21,25 @@ export class TlsServer {
   readonly #options: TlsServerOptions;
   #child: ChildProcess | null = null;
   #timer: NodeJS.Timeout | undefined;
-  #ended = false;
+  #ended = true;
+  #hangs = false;
 
   constructor(options: TlsServerOptions) {
     this.#options = options;
+    // Each request of another node would leave one more process that hangs.
+    repositoryAccess(options.cwd).onHanging((hangs) => {
+      this.#hangs = hangs;
+      if (hangs) {
+        this.#child?.kill("SIGTERM");
+      } else if (!this.#ended) {
+        this.start();
+      }
+    });
   }
 
   start(): void {
     this.#ended = false;
-    if (this.#child !== null) {
+    if (this.#child !== null || this.#hangs) {
       return;
     }
     const { command, conf, osUser, cwd, logger } = this.#options;
@@ -58,7 +69,7 @@ export class TlsServer {
       }
       done = true;
       this.#child = null;
-      if (this.#ended) {
+      if (this.#ended || this.#hangs) {
         return;
       }
       logger.warn({ how, words: words.trim() }, "pgBackRest's server ended and is started again");
