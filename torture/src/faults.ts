@@ -19,6 +19,7 @@ import {
   powerOff,
   restartOrchestrators,
 } from "./fault.ts";
+import { storageFaults } from "./storage-faults.ts";
 
 const kills: readonly Fault[] = [
   {
@@ -483,6 +484,7 @@ export const allFaults: readonly Fault[] = [
   ...returns,
   ...held,
   ...pairs,
+  ...storageFaults,
 ];
 
 /** Which fault comes when: each once in random order, then as the weights say. */

@@ -5,13 +5,23 @@ import type { ClusterPicture } from "@quorate/cli/view.ts";
 import { poll } from "@quorate/common";
 import { parseLsn } from "@quorate/consensus/types.ts";
 import { amcheck, contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
-import { type Claim, type Final, judge, judgeAlone, longestGapMs } from "@quorate/lab/checkers/lists.ts";
+import {
+  type Claim,
+  type Final,
+  type History,
+  judge,
+  judgeAlone,
+  longestGapMs,
+} from "@quorate/lab/checkers/lists.ts";
 import { LabCluster, type LabOptions } from "@quorate/lab/clusters/lab-cluster.ts";
+import { makeColdTable } from "@quorate/lab/clusters/spoil.ts";
 import { expectedSum, schema, Workload } from "@quorate/lab/load/lists.ts";
 import { Random } from "@quorate/lab/random.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import type { Fault, Heal } from "./fault.ts";
 import { schedule } from "./faults.ts";
+import { finalOf, restoreFromRepository } from "./from-repository.ts";
+import { coldTable } from "./storage-faults.ts";
 
 export type TortureOptions = LabOptions & {
   readonly seed: number;
@@ -53,7 +63,7 @@ const fewAcks = 5;
 
 export async function torture(test: Teardown, options: TortureOptions): Promise<Result> {
   const random = new Random(options.seed);
-  const lab = await LabCluster.start(test, options);
+  const lab = await LabCluster.start(test, { ...options, backup: true });
   const run = new TortureRun(lab, options, random);
   test.teardown(() => run.end());
   await run.prepare();
@@ -63,7 +73,8 @@ export async function torture(test: Teardown, options: TortureOptions): Promise<
       break;
     }
   }
-  return run.judge();
+  const result = await run.judge();
+  return run.broken ? result : run.judgeRepository(test, result);
 }
 
 export class TortureRun {
@@ -102,6 +113,7 @@ export class TortureRun {
         await client.query(statement);
       }
     });
+    await makeColdTable(this.#lab.superuser(leader), coldTable);
     this.#unfollow = this.#lab.follow((picture) => this.#seen(picture));
     this.workload.start();
     if (!(await this.workload.acknowledges(fewAcks, writableTimeoutMs))) {
@@ -144,7 +156,9 @@ export class TortureRun {
       await this.#problem(`${number}. ${fault.name} (${leader}): no write for ${mostMs} ms`);
     }
     await delay(holdMs);
-    await heal();
+    await heal().catch((error: unknown) =>
+      this.#problem(`${number}. ${fault.name} (${leader}): ${String(error)}`),
+    );
     const healedMs = performance.now();
     if (!(await this.workload.acknowledges(fewAcks, writableTimeoutMs))) {
       await this.#problem(`${number}. ${fault.name} (${leader}): no write after it was over`);
@@ -177,12 +191,7 @@ export class TortureRun {
     for (const id of this.#lab.ids) {
       this.#claims.push(...loggedClaims(id, this.#lab.sidecarLog(id)));
     }
-    const history = {
-      appends: this.workload.appends,
-      reads: this.workload.listReads,
-      sums: this.workload.sums,
-      claims: this.#claims,
-    };
+    const history = this.#history();
     const finals = this.broken ? await this.#lastLeader() : await this.#finals(ids);
     const verdict =
       finals.length > 0
@@ -197,16 +206,38 @@ export class TortureRun {
     };
   }
 
+  #history(): History {
+    const { appends, listReads: reads, sums } = this.workload;
+    return { appends, reads, sums, claims: this.#claims };
+  }
+
+  /** Adds what a restore lacks. It destroys the cluster. */
+  async judgeRepository(test: Teardown, result: Result): Promise<Result> {
+    try {
+      const { final, damage } = await restoreFromRepository(test, this.#lab);
+      const { lost, seenThenLost, other } = judge(this.#history(), [final], expectedSum);
+      this.#options.say(
+        `restored from the repository alone: ${[...final.lists.values()].flat().length} appends`,
+      );
+      return {
+        ...result,
+        lost: [...result.lost, ...lost],
+        seenThenLost: [...result.seenThenLost, ...seenThenLost],
+        other: [...new Set([...result.other, ...other]), ...damage.map((each) => `the repository: ${each}`)],
+      };
+    } catch (error) {
+      await this.#problem(`no restore from the repository: ${String(error)}`);
+      return { ...result, other: [...result.other, ...this.#problems] };
+    }
+  }
+
   async #finals(ids: readonly string[]): Promise<Final[]> {
     await this.#equalPositions(ids);
     return Promise.all(ids.map((node) => this.#final(node)));
   }
 
   #final(node: string): Promise<Final> {
-    return withClient(this.#lab.superuser(node), async (client) => {
-      const { rows } = await client.query<{ id: number; items: number[] }>("select id, items from lists");
-      return { node, lists: new Map(rows.map(({ id, items }) => [id, items])) };
-    });
+    return finalOf(node, this.#lab.superuser(node));
   }
 
   /**

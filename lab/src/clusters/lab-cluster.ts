@@ -23,6 +23,7 @@ import {
   accessOf,
   appUrl,
   findNode,
+  localBackup,
   type OpenCluster,
   openCluster,
   paths,
@@ -48,6 +49,7 @@ import {
 import { processesIn } from "@quorate/sidecar/postgres-process.ts";
 import type { ClientConfig } from "pg";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
+import { ensurePgbackrest } from "../../../scripts/pgbackrest.ts";
 import { mountImage } from "../servers/disk.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
 import { quorate } from "./cluster.ts";
@@ -69,6 +71,11 @@ const labSettings = {
   max_slot_wal_keep_size: "128MB",
 } as const;
 
+async function labBackup() {
+  const archive = { limitBytes: 256 * 2 ** 20 };
+  return { ...localBackup((await ensurePgbackrest()).command), archive, takeoverSeconds: 5 };
+}
+
 export type LabOptions = {
   readonly nodes?: number;
   readonly zones?: readonly string[];
@@ -79,12 +86,15 @@ export type LabOptions = {
   readonly strain?: boolean;
   /** As in production: certificates everywhere. Without them the token alone, in the clear. */
   readonly certificates?: boolean;
+  /** Into a directory that all nodes share. */
+  readonly backup?: boolean;
 };
 
 export class LabCluster {
   open: OpenCluster;
   readonly net: NetLab;
   readonly #children = new Map<string, Supervised>();
+  readonly #ends: (() => Promise<void>)[] = [];
   readonly #log: ReturnType<typeof createLogger>;
 
   private constructor(open: OpenCluster, net: NetLab) {
@@ -130,7 +140,8 @@ export class LabCluster {
     for (const { id } of file.nodes) {
       await cluster.#makeDisk(id);
     }
-    writeCluster(dir, file, labSettings);
+    const backup = options.backup === true ? await labBackup() : undefined;
+    writeCluster(dir, file, labSettings, backup);
     if (options.certificates === true) {
       await certsInit(dir);
       cluster.open = openCluster(dir);
@@ -437,7 +448,13 @@ export class LabCluster {
     );
   }
 
+  /** Runs first when the cluster is removed. */
+  atEnd(end: () => Promise<void>): void {
+    this.#ends.push(end);
+  }
+
   async #clean(): Promise<void> {
+    await Promise.all(this.#ends.map((end) => end()));
     for (const id of this.ids) {
       await runFile("fsfreeze", ["--unfreeze", paths.node(this.open.dir, id)]).catch(() => undefined);
     }

@@ -1,0 +1,115 @@
+/** Bytes that go wrong on a disk, and a repository that hangs. */
+import path from "node:path";
+import { paths } from "@quorate/cli/cluster/files.ts";
+import { poll } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
+import { flipBytes, hangDirectory, spoilPage } from "@quorate/lab/clusters/spoil.ts";
+import { type Fault, first, type Heal, nothing } from "./fault.ts";
+
+/** The load doesn't use it. */
+export const coldTable = "cold";
+
+const limits = { timeoutMs: 180_000, intervalMs: 200 };
+
+/** The cluster must heal by itself, unless the node has been rebuilt too often. */
+async function badPage(lab: LabCluster, id: string): Promise<Heal> {
+  const own = async () => (await lab.picture()).nodes.find((node) => node.id === id);
+  const mend = await spoilPage(lab.superuser(id), coldTable);
+  const before = (await own())?.incarnation;
+  await withClient(lab.url(id), (client) => client.query(`select count(*) from ${coldTable}`)).catch(
+    () => undefined,
+  );
+  await poll(async () => ((await own())?.pages?.bad.length ?? 0) > 0, {
+    what: `the alarm of ${id}`,
+    ...limits,
+  });
+  return async () => {
+    const outcome = await poll(
+      async () => {
+        const node = await own();
+        if (/rebuilds within a day/.test(node?.pages?.hindrance ?? "")) {
+          return "given up";
+        }
+        return node?.incarnation !== before && node?.streaming === true && node.counts && "rebuilt";
+      },
+      { what: `${id} to be rebuilt`, ...limits },
+    );
+    if (outcome === "given up") {
+      mend();
+    }
+  };
+}
+
+/** Of the segment that the leader writes, in a part that every node has. Then that segment ends. */
+async function spoilWal(lab: LabCluster, leader: string, id: string): Promise<void> {
+  await withClient(lab.superuser(leader), async (client) => {
+    const sql = `select file_name, file_offset, at::text from pg_logical_emit_message(true, 'torture', repeat('x', 200)) as at,
+      pg_walfile_name_offset(at - 100)`;
+    const [row] = (await client.query<{ file_name: string; file_offset: number; at: string }>(sql)).rows;
+    const has = `select count(*) filter (where flush_lsn >= $1) >= $2 as done from pg_stat_replication`;
+    await poll(async () => (await client.query(has, [row?.at, lab.ids.length - 1])).rows[0]?.done === true, {
+      what: "all nodes to have the record",
+      ...limits,
+    });
+    const file = path.join(paths.node(lab.open.dir, id), "data", "pg_wal", row?.file_name ?? "");
+    // Postgres writes its last page again and again, from memory.
+    await client.query("select pg_logical_emit_message(true, 'torture', repeat('x', 20000))");
+    flipBytes(file, row?.file_offset ?? 0);
+    await client.query("select pg_switch_wal()");
+  });
+}
+
+export const storageFaults: readonly Fault[] = [
+  {
+    name: "a bad page on the leader",
+    aimMs: 3_000,
+    survivable: true,
+    weight: 1,
+    strike: ({ lab, leader }) => badPage(lab, leader),
+  },
+  {
+    name: "a bad page on a follower",
+    aimMs: 300,
+    survivable: true,
+    weight: 1,
+    strike: ({ lab, followers }) => badPage(lab, first(followers)),
+  },
+  {
+    name: "the leader's WAL is damaged before it is archived",
+    aimMs: 300,
+    survivable: true,
+    weight: 1,
+    strike: async ({ lab, leader }) => {
+      await spoilWal(lab, leader, leader);
+      return nothing;
+    },
+  },
+  {
+    name: "a follower's WAL is damaged, and its Postgres is killed",
+    aimMs: 300,
+    survivable: true,
+    weight: 1,
+    strike: async ({ lab, leader, followers }) => {
+      await spoilWal(lab, leader, first(followers));
+      lab.signal(lab.postgresPids(first(followers)), "SIGKILL");
+      return nothing;
+    },
+  },
+  {
+    name: "kill the leader while the repository hangs",
+    aimMs: 1_000,
+    survivable: true,
+    weight: 1,
+    strike: async ({ lab, leader, followers }) => {
+      const thaw = await hangDirectory(paths.repository(lab.open.dir));
+      lab.atEnd(thaw);
+      await withClient(lab.superuser(leader), (client) => client.query("select pg_switch_wal()"));
+      // A sidecar looks at the repository when it starts.
+      lab.signal([lab.pid(first(followers))], "SIGKILL");
+      await lab.waitUntilWhole();
+      lab.signal([lab.postmaster(leader)], "SIGKILL");
+      return thaw;
+    },
+  },
+];
