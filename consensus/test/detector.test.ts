@@ -29,6 +29,7 @@ import {
   options,
   seenRows,
 } from "./observations.ts";
+import { pageCases } from "./page-cases.ts";
 import { sleepCases, unheardLeader } from "./sleep-cases.ts";
 
 t.test("all is well", (t) => {
@@ -468,6 +469,7 @@ t.test("a leader change that fetches a long log is left alone as long as the log
   t.end();
 });
 
+t.test("bad pages", pageCases);
 t.test("suspended nodes", sleepCases);
 t.test("a new orchestrator waits for a leader that its followers hear", unheardLeader);
 

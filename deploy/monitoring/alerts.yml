@@ -107,7 +107,7 @@ groups:
           action: Start the nodes that run an orchestrator, and read their logs.
 
       - alert: QuorateLeaderInTrouble
-        expr: max by (cluster, row) (quorate_orchestrator_verdict{row!="leader_well",row!="cluster_suspended",row!="leader_keeps_bad_pages"}) == 1
+        expr: max by (cluster, row) (quorate_orchestrator_verdict{row!="leader_well",row!="cluster_suspended"}) == 1
         for: 2m
         labels:
           severity: warning
