@@ -14,6 +14,9 @@ export function shellQuote(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`;
 }
 
+/** For archive_command and restore_command, in which % begins a placeholder. */
+export const commandWord = (text: string): string => shellQuote(text).replaceAll("%", "%%");
+
 /** pgBackRest's own for a host that doesn't answer. */
 export const noAnswerExitCode = 49;
 

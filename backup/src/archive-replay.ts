@@ -4,6 +4,7 @@
  *
  * Everything in the archive is committed (extension patch 0011), so all of it may be applied.
  */
+
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, createReadStream, mkdirSync, openSync, readFileSync, rmSync, statSync } from "node:fs";
 import { chmod, chown, mkdir, rm, writeFile } from "node:fs/promises";
@@ -18,8 +19,10 @@ import {
   type PostgresOwner,
   poll,
   runAsPostgres,
+  socketDirectorySetting,
 } from "@quorate/common";
 import pg from "pg";
+import { commandWord } from "./archive-command.ts";
 import { type Limits, limitsIn } from "./control-file.ts";
 import { backupErrors } from "./error-codes.ts";
 import { type LocalServer, localQuery, ownSession } from "./local-sql.ts";
@@ -231,8 +234,8 @@ function start(options: ReplayOptions, scratch: string, limits: Limits): ReplayS
     ...fixedSettings,
     ...limits,
     ...targetSettings(target, timeline),
-    unix_socket_directories: scratch,
-    restore_command: `${onlyUpTo(options.noLaterThan)}${path.join(scratch, scriptName)} %f %p && echo %f >> ${path.join(scratch, fetchedName)}`,
+    unix_socket_directories: socketDirectorySetting(scratch),
+    restore_command: `${onlyUpTo(options.noLaterThan)}${commandWord(path.join(scratch, scriptName))} %f %p && echo %f >> ${commandWord(path.join(scratch, fetchedName))}`,
     "quorate.restoring_tablespaces": options.tablespaces ?? "",
     hba_file: path.join(scratch, "pg_hba.conf"),
   };

@@ -1,7 +1,7 @@
 /** The pieces of work: a backup, a restore test, a verification. Each ends with an outcome, never with an exception. */
 import { mkdir, rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
-import { messageOf, type PostgresOwner, run } from "@quorate/common";
+import { libpqHost, messageOf, type PostgresOwner, run } from "@quorate/common";
 import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -159,7 +159,7 @@ export async function checkContents(
   await run(
     join(binDir, "pg_amcheck"),
     [
-      `--host=${client.socketDirectory}`,
+      `--host=${libpqHost(client.socketDirectory)}`,
       `--port=${client.port}`,
       "--username=postgres",
       "--all",

@@ -1,4 +1,5 @@
 /** What pgBackRest reads: its configuration file and the scripts that Postgres calls. Pure; secrets come as values. */
+import { libpqHost } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import { shellQuote } from "./archive-command.ts";
 
@@ -209,7 +210,7 @@ export function pgbackrestConf(input: ConfInput): string {
   const local: Lines = [
     ["pg1-path", postgres.dataDirectory],
     ["pg1-port", postgres.port],
-    ["pg1-socket-path", postgres.socketDirectory],
+    ["pg1-socket-path", libpqHost(postgres.socketDirectory)],
     ["pg1-user", "postgres"],
     ["pg1-database", "postgres"],
   ];
@@ -273,7 +274,7 @@ export function otherNodeOptions(paths: BackupPaths, other: RemotePostgres): str
   return [
     `--pg2-path=${other.dataDirectory}`,
     `--pg2-port=${other.port}`,
-    `--pg2-socket-path=${other.socketDirectory}`,
+    `--pg2-socket-path=${libpqHost(other.socketDirectory)}`,
     "--pg2-user=postgres",
     "--pg2-database=postgres",
     "--backup-standby=y",

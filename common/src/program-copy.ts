@@ -9,7 +9,7 @@ import path from "node:path";
 import { canRead } from "./as-user.ts";
 import { cacheRoot } from "./cache-root.ts";
 import { commonErrors } from "./error-codes.ts";
-import type { OsUser } from "./os-user.ts";
+import { findOsUser, type OsUser } from "./os-user.ts";
 
 /** Turns the path of a file of the installation into one that the user can read. Leaves other words as they are. */
 export type Relocate = (word: string) => string;
@@ -117,4 +117,12 @@ export function readableProgram(user: OsUser, file = import.meta.filename): Relo
     const found = copies.find(({ source }) => word === source || word.startsWith(`${source}/`));
     return found === undefined ? word : found.copy + word.slice(found.source.length);
   };
+}
+
+/** Before an upgrade: nodes that run from a copy look there for the installed release. */
+export function refreshProgramCopy(): void {
+  const user = process.getuid?.() === 0 ? findOsUser("postgres") : undefined;
+  if (user !== undefined && fs.existsSync(copyPlace(installationOf(import.meta.filename), user))) {
+    readableProgram(user);
+  }
 }

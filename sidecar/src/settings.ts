@@ -1,6 +1,8 @@
 /** The configuration of Postgres as text. Pure. */
 
-import { backupPaths, shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
+import { commandWord } from "@quorate/backup/archive-command.ts";
+import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
+import { socketDirectorySetting } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
 import { gatewayKeyHash } from "@quorate/config/gateway-key.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
@@ -17,7 +19,7 @@ export function safetySettings(config: SidecarConfig, paths: NodePaths): Setting
   return {
     listen_addresses: config.listen ?? config.host,
     port: config.ports.postgres,
-    unix_socket_directories: paths.run,
+    unix_socket_directories: socketDirectorySetting(paths.run),
     wal_level: "logical",
     fsync: true,
     full_page_writes: true,
@@ -57,7 +59,7 @@ function archiveSettings({ backup, host }: SidecarConfig, paths: NodePaths): Set
   }
   return {
     archive_mode: "on",
-    archive_command: `${shellQuote(backupPaths(paths.root, backup, host).pushScript)} %p`,
+    archive_command: `${commandWord(backupPaths(paths.root, backup, host).pushScript)} %p`,
     archive_timeout: `${backup.archive.timeoutSeconds}s`,
   };
 }

@@ -4,7 +4,7 @@ import { spawn } from "node:child_process";
 import { hash } from "node:crypto";
 import { existsSync, mkdirSync } from "node:fs";
 import path from "node:path";
-import { readPasswordFile, writeDurable } from "@quorate/common";
+import { libpqHost, readPasswordFile, writeDurable } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { manage } from "@quorate/proto/management.ts";
 import {
@@ -199,7 +199,7 @@ export async function psql(
     const at = (sockets: string) =>
       runPsql(cluster, args, {
         ...port,
-        PGHOST: sockets,
+        PGHOST: libpqHost(sockets),
         PGUSER: "postgres",
         PGOPTIONS: `-c search_path=${searchPath} ${process.env["PGOPTIONS"] ?? ""}`,
       });

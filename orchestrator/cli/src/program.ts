@@ -349,7 +349,7 @@ function addBackups(program: Command): void {
   )
     .argument("[target]", 'the word "latest": everything that is in the archive')
     .option("--into <directory>", "directory of the new cluster")
-    .option("--to-time <time>", "restore to this moment (UTC, or with a zone like +02)")
+    .option("--to-time <time>", 'restore to this moment (UTC, with a zone, or like "2 hours ago")')
     .option("--to-lsn <lsn>", "restore up to this position of the log")
     .option("--to-name <name>", "restore up to this restore point (pg_create_restore_point)")
     .option("--backup-set <label>", "use this backup instead of the newest possible one")

@@ -1,7 +1,7 @@
 /** quorate cluster upgrade: one node after the other changes to the programs that are installed on its machine. */
 
 import path from "node:path";
-import { poll } from "@quorate/common";
+import { poll, refreshProgramCopy } from "@quorate/common";
 import { cachedBuild } from "@quorate/config/builds.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
@@ -125,6 +125,7 @@ export async function upgrade(
   given: string | undefined,
   options: ChangeOptions,
 ): Promise<void> {
+  refreshProgramCopy();
   const binDir = given === undefined ? undefined : path.resolve(given);
   const build = cluster.remote === true ? undefined : cachedBuild(cluster.file.binDir);
   if (binDir === undefined && build !== undefined) {

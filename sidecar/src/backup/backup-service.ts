@@ -4,12 +4,14 @@
  *
  * One look at everything every `tickMs`; backup-duties.ts begins what is due, and backup-runner.ts runs it.
  */
+
 import { once } from "node:events";
 import { copyCertificates, prepareBackup, serveRepository } from "@quorate/backup/backup-environment.ts";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import { BackupError, Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { type BackupPaths, backupPaths, type LocalPostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import type { Logger, PostgresOwner } from "@quorate/common";
+import { libpqHost } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -196,7 +198,7 @@ export class BackupService {
     return {
       place: {
         dataDirectory,
-        socketDirectory,
+        socketDirectory: libpqHost(socketDirectory),
         tlsPort: config.backup.tls?.port ?? null,
         conf: this.#paths.conf,
         backsUp: this.#holdsRepository,

@@ -10,7 +10,15 @@ import { modestMemory } from "@quorate/backup/archive-replay.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { limitsIn } from "@quorate/backup/control-file.ts";
 import { type LocalServer, ownSession } from "@quorate/backup/local-sql.ts";
-import { messageOf, type PostgresOwner, type RunOptions, run, writeDurable } from "@quorate/common";
+import {
+  libpqHost,
+  messageOf,
+  type PostgresOwner,
+  type RunOptions,
+  run,
+  socketDirectorySetting,
+  writeDurable,
+} from "@quorate/common";
 import { lifeFile, type NodePaths, nodePaths, upgradedFromFile } from "@quorate/config/node-paths.ts";
 import { defaultSettings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -215,7 +223,7 @@ export class Workshop {
       ...settings,
       ...limitsIn(control),
       ...apart,
-      unix_socket_directories: this.#paths.work,
+      unix_socket_directories: socketDirectorySetting(this.#paths.work),
       shared_preload_libraries: preloadLibraries(settings["shared_preload_libraries"]),
     };
     const lines = Object.entries(all).map(([name, value]) => `${name} = ${quoteSetting(value)}\n`);
@@ -224,7 +232,7 @@ export class Workshop {
 
   async #pgUpgrade(old: string, more: readonly string[]): Promise<void> {
     const { upgraded, work } = this.#paths;
-    const places = ["-b", this.#config.postgres.binDir, "-d", old, "-D", upgraded, "-s", work];
+    const places = ["-b", this.#config.postgres.binDir, "-d", old, "-D", upgraded, "-s", libpqHost(work)];
     const args = [...places, "--username=postgres", `--new-port=${port}`, ...more];
     const { code, stdout, stderr } = await this.#run(join(this.#binDir, "pg_upgrade"), args, {
       okCodes: [0, 1],

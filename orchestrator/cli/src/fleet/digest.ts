@@ -1,7 +1,7 @@
 /** On a host: a hash of a template's roles, schema and rows. Its WAL can't tell a change, because Quorate writes there, too. */
 import path from "node:path";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
-import { run } from "@quorate/common";
+import { libpqHost, run } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 
@@ -17,7 +17,7 @@ export async function digestOf({ cluster, dir, ports, postgres }: SidecarConfig)
   }
   const dump = [
     path.join(postgres.binDir, "pg_dumpall"),
-    `--host=${server.socketDirectory}`,
+    `--host=${libpqHost(server.socketDirectory)}`,
     `--port=${server.port}`,
     "--username=postgres",
     "--exclude-database=postgres",

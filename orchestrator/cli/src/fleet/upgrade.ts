@@ -2,7 +2,7 @@
  * quorate fleet upgrade. First the shared processes restart, host by host, while every Postgres continues. Then each
  * cluster that is awake restarts node by node. A sleeper starts the installed Postgres when it wakes.
  */
-import { poll } from "@quorate/common";
+import { poll, refreshProgramCopy } from "@quorate/common";
 import { keeperCluster } from "@quorate/config/host-config.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
@@ -94,6 +94,7 @@ async function restartCluster(fleet: Fleet, seated: Seated, title: string): Prom
 
 export function upgrade(options: FleetOption & { readonly dryRun?: boolean }): Promise<void> {
   return alone(options, async (fleet) => {
+    refreshProgramCopy();
     await check(fleet);
     if (options.dryRun === true) {
       say("One host after the other, then each database that is awake. Nothing has been changed.");
