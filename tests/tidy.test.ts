@@ -92,6 +92,18 @@ test("every test file belongs to a suite", async (t) => {
     others.filter((file) => !inSuites.has(file)),
     [],
   );
+  const signs = [
+    ["other-majors", /ensurePostgres\(\{ major: 17|TestCluster\.start\([^)]*major: 17/],
+    ["earlier-release", /\bensureRelease\(/],
+  ] as const;
+  for (const [need, sign] of signs) {
+    const lacking = ciSuites.filter(({ needs }) => !needs.includes(need)).flatMap(filesOf);
+    t.same(
+      lacking.filter((file) => sign.test(read(file))),
+      [],
+      `a file that needs ${need} is in a suite that says so`,
+    );
+  }
   const patterns = [...ciSuites, ...longSuites].flatMap((suite) => [...suite.files, ...(suite.short ?? [])]);
   const spelledOut = patterns.flatMap((pattern) => {
     const [, before, names, after] = /^(.*)\{(.*)\}(.*)$/.exec(pattern) ?? [];

@@ -53,9 +53,7 @@ export const ciSuites: readonly FileSuite[] = [
     what: "whole clusters, through the command line",
     needs: clusters,
     files: ["tests/*.test.ts"],
-    short: [
-      "tests/{as-machines,backup,fleet,gateway,leader-killed,lost-disk,metrics,rest-client,switchover,web}.test.ts",
-    ],
+    short: ["tests/{as-machines,backup,fleet,gateway,leader-killed,rest-client,switchover,web}.test.ts"],
   },
   {
     name: "shards",
