@@ -146,7 +146,7 @@ export function backupPicture(reported: readonly Reported[]): BackupPicture | nu
 
 export { formatBytes };
 
-function ago(at: string, nowMs: number): string {
+export function ago(at: string, nowMs: number): string {
   const seconds = Math.max(0, Math.round((nowMs - Date.parse(at)) / 1000));
   if (seconds < 120) {
     return `${seconds} s ago`;

@@ -30,6 +30,10 @@ export const backupErrors = defineErrors({
     means: "A certificate was refused when pgBackRest connected to another node or to the storage.",
     todo: "Give both sides certificates of the same authority, and add the client's name to backup.tls.clients.",
   },
+  no_restore_point: {
+    means: "A common restore point of all shards could not be made, or none could be found.",
+    todo: '"quorate status" shows the newest point, and what is in the way of the next one.',
+  },
   nothing_to_restore: {
     means: "No backup can be restored to this target.",
     todo: 'Choose a target in the range that "quorate status" shows as restorable.',

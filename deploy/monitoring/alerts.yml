@@ -176,3 +176,12 @@ groups:
         annotations:
           summary: "A transaction over several shards is in doubt on {{ $labels.cluster }}, and keeps its locks."
           action: Run "quorate status". It says which shard must come back, or that you must decide.
+
+      - alert: QuorateRestorePointOld
+        expr: max by (cluster) (quorate_restore_point_age_seconds) > 300
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No common restore point has the commits of the last minutes on the shards of {{ $labels.cluster }}."
+          action: Run "quorate status". It names the shard that is in the way.

@@ -4,7 +4,7 @@ import { chmodSync, existsSync, readdirSync, readFileSync } from "node:fs";
 import { flushCompileCache } from "node:module";
 import path from "node:path";
 import { backupOption } from "@quorate/cli/machine/backup-option.ts";
-import { writeFirstNode } from "@quorate/cli/machine/init.ts";
+import { type InitRequest, writeFirstNode } from "@quorate/cli/machine/init.ts";
 import {
   checkEmpty,
   configText,
@@ -13,6 +13,7 @@ import {
   writeNode,
 } from "@quorate/cli/machine/node-files.ts";
 import { runInForeground } from "@quorate/cli/machine/service.ts";
+import { readShardsSecret } from "@quorate/cli/shards/secret.ts";
 import { diskRoom, formats, messageOf, readToEdit, removeDurable, writeDurable } from "@quorate/common";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import type { Welcome } from "@quorate/config/joining.ts";
@@ -75,6 +76,18 @@ function welcomeOf(plan: PodPlan): Welcome {
   };
 }
 
+/** Each shard finds the restore point in home's repository. The secret may be older than a shard. */
+function ofShards(count = 0): Pick<InitRequest, "fromBackup" | "ofShards"> {
+  const names = Array.from({ length: count }, (_, at) => `s${at + 1}`);
+  const fileOf = (shard: string): string => path.join(mounts.restore, backupKey(shard));
+  const known = names.filter((name) => existsSync(fileOf(name)));
+  const shards = Object.fromEntries(known.map((name) => [name, readShardsSecret(fileOf(name))]));
+  return {
+    fromBackup: fileOf("s1"),
+    ofShards: { names, secret: { ...readShardsSecret(fileOf("s1")), shards } },
+  };
+}
+
 async function makeNode(
   machine: Machine,
   welcome: Welcome,
@@ -100,6 +113,7 @@ async function makeNode(
     ...restore,
     backupSet: shard && restore.backupSets?.[shard],
     fromBackup: path.join(mounts.restore, backupKey(shard)),
+    ...(shard && restore.backupSets === undefined && ofShards(founding.shards)),
   };
   await writeFirstNode(
     { ...(source as object), machine, wish: {}, shared: welcome.shared, settings, tokens: [] },

@@ -192,7 +192,9 @@ export const clusterSpecSchema = z
         backupSets: z
           .record(z.string(), z.string().max(64))
           .optional()
-          .describe("With shards: the backup of each shard of the point toName. A Backup's status has both."),
+          .describe(
+            "With shards: the backup of each shard of the point toName. Default: as home's repository lists them.",
+          ),
       })
       .optional()
       .describe("Begin with another cluster's data."),

@@ -15,6 +15,7 @@ import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-
 import { importReportSchema, importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
 import { restSecretsSchema } from "@quorate/config/rest-config.ts";
+import { pointQuerySchema, pointSchema, pointStateSchema } from "@quorate/config/restore-points.ts";
 import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
@@ -54,6 +55,8 @@ const description = z.object({
   record: clusterRecordSchema,
   /** What its `shardsFile` lists. */
   shards: shardListSchema.optional(),
+  /** On the leader of home, if it makes backups. */
+  restorePoint: pointStateSchema.optional(),
 });
 
 const otherPostgres = z.object({
@@ -162,6 +165,10 @@ export const operations = {
   listBackups: [nothing, z.array(backup)],
   backUp: [z.object({ type: z.enum(["full", "diff", "incr"]), other: otherPostgres.nullable() }), outcome],
   verifyBackups: [nothing, outcome],
+  /** On home's leader: it lists a common restore point in the repositories. */
+  keepPoint: [pointSchema, nothing],
+  /** On a node of home. The newest comes last. */
+  findPoints: [pointQuerySchema, z.array(pointSchema)],
   planRestore: [
     z.object({ target: restoreTarget, set: text.optional() }),
     z.object({ backup: text, segments: z.number(), archivedUntilMs: z.number() }),

@@ -28,6 +28,8 @@ const calls = {
     z.object({ low: bigint, high: bigint }),
   ],
   doubts: [z.object({}), z.object({ doubts: z.array(doubt), neededSinceMs: z.int().min(0) })],
+  backups: [z.object({}), z.object({ node: name, newest: z.string(), gap: z.string(), place: z.string() })],
+  listPoint: [z.object({ asker, point: z.string() }), z.object({})],
 } as const;
 
 export type ShardCall = keyof typeof calls;
@@ -76,6 +78,8 @@ export function addShards(server: Server, handlers: ShardHandlers, hasCertificat
     outcome: serve("outcome"),
     takeBlock: serve("takeBlock"),
     doubts: serve("doubts"),
+    backups: serve("backups"),
+    listPoint: serve("listPoint"),
   });
 }
 

@@ -59,7 +59,7 @@ export const ciSuites: readonly FileSuite[] = [
     name: "shards",
     what: "several real shards",
     needs: clusters,
-    files: ["tests/shards/!(machines).ts", "gateway/test/shard-!(*.test).ts"],
+    files: ["tests/shards/!(machines|unattended).ts", "gateway/test/shard-!(*.test).ts"],
     short: ["tests/shards/move.ts"],
   },
   {
@@ -247,6 +247,13 @@ export const longSuites: readonly FileSuite[] = [
     files: ["tests/shards/kills.ts"],
     env: { QUORATE_KILLS: "10000", QUORATE_NODES: "3", QUORATE_LANES: "6" },
     timeoutMinutes: day,
+  },
+  {
+    name: "shards-unattended",
+    what: "restore points of shards under failures, and a restore when all is lost",
+    needs: clusters,
+    files: ["tests/shards/unattended.ts"],
+    timeoutMinutes: 15,
   },
   {
     name: "shards-machines",

@@ -14,6 +14,7 @@ import { type NodeStatus, serverCredentials, startSidecarServer, useClientAccess
 import { addManagement } from "@quorate/proto/management.ts";
 import { registerBackupMetrics } from "./backup/backup-metrics.ts";
 import { BackupService } from "./backup/backup-service.ts";
+import { registerPointMetrics } from "./backup/point-metrics.ts";
 import { registerBudgetMetrics } from "./budget/budget-metrics.ts";
 import { nodeBudget } from "./budget/node-budget.ts";
 import { SettingsOnTrial } from "./cluster/cluster-settings.ts";
@@ -165,12 +166,13 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   if (backup !== undefined) {
     registerBackupMetrics(registry, () => backup.report());
   }
+  registerPointMetrics(registry, () => shards?.points?.state);
   const connections = nodeBudget(node, config, paths);
   registerBudgetMetrics(registry, connections);
   if (isShard(config)) {
     const { ShardService } = await import("./shards/shard-service.ts");
     const backups = () => backup?.report();
-    shards = new ShardService({ file, config, paths, status, backups, registry, logger });
+    shards = new ShardService({ file, config, paths, owner, status, backups, registry, logger });
   }
   const pooler =
     config.ports.pooler === undefined
@@ -251,6 +253,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       suspender,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
       twin,
+      shardService: shards,
       gateways: () => connections.holders,
       restart,
     }),

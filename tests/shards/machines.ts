@@ -79,8 +79,12 @@ test("shards on machines", async (t) => {
       await site.query("s1", `${decided.decide}; commit`);
       return await site.json("restore");
     });
-    t.same(await site.json("restore", "--to-time", "2100-01-01 00:00"), point);
+    t.same(await site.json("restore", "--to-time", new Date(Date.parse(point.at) + 1).toISOString()), point);
+    await sql("insert into marks values (3)");
+    const hasFollowed = async () => (await site.json("status")).restorePoint.newest.at > point.at;
+    await poll(hasFollowed, { what: "home's leader to make a point", ...limits });
     const fileOf = (shard: string): string => path.join(site.dir, `${shard}.backup.json`);
+    writeFileSync(fileOf("all"), (await site.json("secret", "backup")).value);
     for (const shard of ["s1", "s2"]) {
       writeFileSync(fileOf(shard), (await site.json("secret", "backup", "--shard", shard)).value);
       await site.stop(shard); // so --shard s2 works without home
@@ -88,13 +92,8 @@ test("shards on machines", async (t) => {
 
     const copy = await ShardMachines.prepare(t);
     copy.list("s1", "s2");
-    for (const shard of ["s1", "s2"]) {
-      await copy.found(shard, {
-        fromBackup: fileOf(shard),
-        toName: point.name,
-        backupSet: point.backups[shard],
-      });
-    }
+    await copy.found("s1", { fromBackup: fileOf("s1"), toName: point.name, backupSet: point.backups.s1 });
+    await copy.found("s2", { fromBackup: fileOf("all"), toName: point.name });
     const inCopy = await copy.gateway("s2");
     await t.rejects(inCopy("select 1"), { code: "53300" });
     t.equal((await copy.query("s2", "select from pg_prepared_xacts")).length, 2);

@@ -1,6 +1,8 @@
 /** All shards are restored to one moment, at which transactions were half done. */
-import { existsSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
+import path from "node:path";
 import { codeOf, poll } from "@quorate/common";
+import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { test } from "tap";
 import { endedAt } from "../lib/interrupted.ts";
@@ -24,9 +26,15 @@ test("a backup of all shards", async (t) => {
   await orderIn(cluster);
   const copy = await ShardedCluster.prepare(t);
   const place = ["--into", copy.dir, "--base-port", String(copy.basePort)];
-  t.match(await cluster.try("restore", "--to-time", "2030-01-01 00:00", ...place), {
+  t.match(await cluster.try("restore", "--to-time", "2020-01-01 00:00", ...place), {
     code: 1,
-    stderr: /half of a transaction.*restore-points.json lists none/,
+    stderr: /no restore point of all shards.*half of a transaction/,
+  });
+  const newest = async () => JSON.parse(await cluster.run("status", "--json")).restorePoint?.newest;
+  await poll(newest, {
+    what: "a restore point that nobody has asked for",
+    timeoutMs: 240_000,
+    intervalMs: 1_000,
   });
   const backUp = async () => (await cluster.try("backup", "now")).code === 0;
   await poll(backUp, { what: "a backup of all shards", timeoutMs: 240_000, intervalMs: 1_000 });
@@ -67,11 +75,11 @@ test("a backup of all shards", async (t) => {
   await untilResolved(cluster);
   t.match(await cluster.run("backup", "list"), name);
 
+  const secret = path.join(cluster.dir, "backup.json");
+  writeFileSync(secret, await cluster.run("secret", "backup"));
   await cluster.run("down");
-  t.match(await cluster.try("restore", "latest", ...place), {
-    code: 1,
-    stderr: `The newest is --to-name ${name}`,
-  });
+  const last = await quorate("restore", "--from-backup", secret, "--json");
+  t.ok(JSON.parse(last.stdout).name > name, "down has made a point, and the repository lists it");
   for (const which of [[], ["--shard", "s2"]]) {
     const words = ["restore", "--to-name", name, ...place, ...which, "--dir", cluster.dir];
     t.equal(await endedAt(1, words), "SIGKILL");
@@ -79,7 +87,9 @@ test("a backup of all shards", async (t) => {
     await copy.run("down", "--purge");
     t.notOk(existsSync(copy.dir));
   }
-  t.match(await cluster.run("restore", "--to-name", name, ...place), "All 2 shards are restored");
+  t.match(await quorate("restore", "--to-name", name, "--from-backup", secret, "--nodes", "1", ...place), {
+    stdout: "All 2 shards are restored",
+  });
   await copy.up();
   t.same(await copy.prepared(), []);
   t.same(await Promise.all([1, 2, 3].map((id) => shardsWithMark(copy, id))), [

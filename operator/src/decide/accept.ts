@@ -48,15 +48,20 @@ export const restoredNumbers = ({ restore }: ClusterSpec): number[] =>
     .map((name) => Number(/^s([1-9]\d*)$/.exec(name)?.[1]))
     .sort((a, b) => a - b);
 
+/** Without backupSets, each pod finds the restore point in home's repository. */
+export const findsPoint = ({ restore, shards }: ClusterSpec): boolean =>
+  restore !== undefined && shards !== undefined && restore.backupSets === undefined;
+
 function whyNotRestore(spec: ClusterSpec): string | undefined {
   const { restore, shards } = spec;
   const numbers = restoredNumbers(spec);
   const isPoint = restore?.toName !== undefined && restore.toTime === undefined;
   return restore === undefined ||
     shards === undefined ||
+    findsPoint(spec) ||
     (isPoint && numbers.length === shards && numbers.every(Number.isInteger))
     ? undefined
-    : `restore: ${shards} shards need toName, and backupSets with a label for each. Take both from a Backup's status`;
+    : `restore: ${shards} shards need toName, and backupSets with a label for each. Take both from a Backup's status, or leave out backupSets`;
 }
 
 /** `has`: the keys of the secret. */
@@ -64,7 +69,9 @@ export function whyNotRestoreSecret(
   { restore, shards }: ClusterSpec,
   has: readonly string[],
 ): string | undefined {
-  const needs = (shards === undefined ? [undefined] : Object.keys(restore?.backupSets ?? {})).map(backupKey);
+  const needs = (shards === undefined ? [undefined] : Object.keys(restore?.backupSets ?? { s1: "" })).map(
+    backupKey,
+  );
   return needs.every((key) => has.includes(key))
     ? undefined
     : `restore.secret: it must have ${needs.join(", ")}, but has ${has.toSorted().join(", ")}`;

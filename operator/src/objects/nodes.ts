@@ -8,7 +8,7 @@ import type {
   V1Service,
 } from "@kubernetes/client-node";
 import type { Ruleset } from "@quorate/consensus";
-import { settingsOf } from "../decide/accept.ts";
+import { findsPoint, settingsOf } from "../decide/accept.ts";
 import { spareNodes } from "../decide/pods.ts";
 import { quantityOf } from "../decide/volumes.ts";
 import { annotations, labels, mounts, ports, printOf, suffixes } from "../names.ts";
@@ -34,7 +34,12 @@ export type PodPlan = {
   readonly node: Pick<RosterNode, "id" | "zone" | "host">;
   readonly major: number;
   readonly backup: ClusterSpec["backup"];
-  readonly founding?: { readonly settings: Record<string, string>; readonly restore: ClusterSpec["restore"] };
+  readonly founding?: {
+    readonly settings: Record<string, string>;
+    readonly restore: ClusterSpec["restore"];
+    /** How many are restored, if the pod has to find their restore point. */
+    readonly shards?: number | undefined;
+  };
 };
 
 const nodePortList = (["postgres", "grpc", "http", "backup"] as const).map((name) => ({
@@ -122,7 +127,13 @@ export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: Roster
     major,
     backup: spec.backup,
     // A shard that is added later begins empty.
-    ...(founds && { founding: { settings: settingsOf(spec), restore: isOpen ? undefined : spec.restore } }),
+    ...(founds && {
+      founding: {
+        settings: settingsOf(spec),
+        restore: isOpen ? undefined : spec.restore,
+        ...(!isOpen && findsPoint(spec) && { shards: spec.shards }),
+      },
+    }),
   };
   const { pods = {} } = spec;
   // Only a new start makes the files of a wiped volume again. The sidecar itself restarts Postgres.

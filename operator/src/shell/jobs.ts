@@ -102,12 +102,8 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
   } catch (error) {
     return failed(error);
   }
-  if (spec.shards !== undefined && point === undefined) {
-    return failed(
-      `${cluster} lacks a leader, so its restore points can't be read. Use spec.restore of a new Cluster, with what a Backup's status says`,
-    );
-  }
-  const caveat = `${cluster} had no leader, so commits that it hadn't archived are missing`;
+  const missing = spec.shards === undefined ? "that it hadn't archived" : "after its newest restore point";
+  const caveat = `${cluster} had no leader, so commits ${missing} are missing`;
   if (line === undefined) {
     api.tell("Restore", job.metadata ?? {}, "Warning", "ArchiveOnly", caveat);
   }

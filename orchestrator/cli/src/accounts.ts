@@ -101,8 +101,12 @@ export async function printSecret(
   cluster: OpenCluster,
   name: RequestOf<"secret">["name"],
   json: boolean,
+  isForAllShards = false,
 ): Promise<void> {
-  const value = await manage(grpcAddress(await anyNode(cluster)), "secret", { name });
+  const value =
+    isForAllShards && name === "backup"
+      ? await (await import("./shards/secret.ts")).secretOfShards(cluster)
+      : await manage(grpcAddress(await anyNode(cluster)), "secret", { name });
   console.log(json ? JSON.stringify({ name, value }, undefined, 2) : value);
 }
 

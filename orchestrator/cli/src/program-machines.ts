@@ -2,7 +2,7 @@
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { secretNames } from "@quorate/proto/management.ts";
 import { Argument, type Command, Option } from "commander";
-import { findCluster, findInFront, findShardOrHome, useContext } from "./cluster/target.ts";
+import { findInFront, findShardOrHome, isForAllShards, useContext } from "./cluster/target.ts";
 import { systemNodeDir } from "./machine/places.ts";
 import {
   group,
@@ -137,13 +137,15 @@ export function addAccess(program: Command, certs: Command): void {
       ),
     )
     .addOption(jsonOption())
-    .action(async (name, options) =>
-      (await accounts()).printSecret(
-        await (name === "backup" ? findCluster : findShardOrHome)(options),
+    .action(async (name, options) => {
+      const cluster = await findShardOrHome(options);
+      await (await accounts()).printSecret(
+        cluster,
         name,
         options.json === true,
-      ),
-    );
+        isForAllShards(cluster, options),
+      );
+    });
   const groups = {
     database: group(
       program,

@@ -368,13 +368,17 @@ function addBackups(program: Command): void {
         parseBasePort,
       ),
     )
+    .option("--from-backup <file>", 'restore all shards of a lost cluster, by its "quorate secret backup"')
     .option("--check", "check the result with amcheck")
     .option("--dry-run", "only show which backup and which WAL would be used")
     .option("--json", "for programs: one JSON object")
     .action(async (target: string | undefined, options) => {
+      if (options.fromBackup !== undefined) {
+        return (await import("./shards/restore.ts")).restoreShardsFrom(options.fromBackup, target, options);
+      }
       const cluster = await findShardOrHome(options);
       await (isForAllShards(cluster, options)
-        ? (await import("./shards/backup.ts")).restoreShards(cluster, target, options)
+        ? (await import("./shards/restore.ts")).restoreShards(cluster, target, options)
         : (await import("./restore.ts")).restore(cluster, target, options));
     });
   const backup = program

@@ -95,4 +95,17 @@ test("the page of all shards names what is wrong", async (t) => {
     home: "s1",
     shards: [{ inDoubt: [doubt] }, { cluster: "s2", inDoubt: null }],
   });
+
+  const at = "2026-12-26T05:00:00.000Z";
+  const pageWith = (completeUntil: string, ageSeconds: number, problem: string | null): string => {
+    const restorePoint = { newest: { name: "shards-1", at }, completeUntil, ageSeconds, problem };
+    return formatShards(
+      [{ picture: silent("s1"), inDoubt: [], warnings: [], restorePoint }],
+      Date.parse(at) + 3_600_000,
+    );
+  };
+  const idle = pageWith("2026-12-26T05:59:30.000Z", 30, null);
+  t.match(idle, "newest restore point: shards-1, 60 min ago; it has all commits until 30 s ago");
+  t.notMatch(idle, "restore_point_old");
+  t.match(pageWith(at, 3_600, "s2 has no leader"), /waits: s2 has no leader\nALARM restore_point_old/);
 });

@@ -7,6 +7,7 @@ import { isDeepStrictEqual } from "node:util";
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
 import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
+import { findPoints } from "@quorate/backup/point-files.ts";
 import { allBackups } from "@quorate/backup/repository-info.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
@@ -38,6 +39,7 @@ import type { Participant } from "../in-place/participant.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
+import type { ShardService } from "../shards/shard-service.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import type { Suspender } from "../sleep/suspender.ts";
 import type { Twin } from "../twin/twin.ts";
@@ -67,6 +69,7 @@ export type OperationParts = {
   readonly inPlace: Participant;
   readonly lacksSlot: (name: string) => Promise<boolean>;
   readonly twin: Twin;
+  readonly shardService: ShardService | undefined;
   readonly suspender: Suspender;
   readonly gateways: () => string[];
   readonly restart: () => void;
@@ -95,6 +98,7 @@ function describer({
   suspender,
   twin,
   extensions,
+  shardService,
 }: OperationParts): () => Promise<Description> {
   let asking: Promise<Record<string, unknown>[]> | undefined;
   const list = config.shardsFile === undefined ? undefined : new ShardList(file, config);
@@ -156,6 +160,7 @@ function describer({
       ],
       record: keeper.record,
       shards: shards && [...shards.places],
+      restorePoint: shardService?.points?.state,
     };
   };
 }
@@ -434,6 +439,14 @@ function allHandlers(parts: OperationParts): OperationHandlers {
         other ?? "self",
       ),
     verifyBackups: async (_, signal) => runVerify(backupWork(config, signal)),
+    async keepPoint(point) {
+      const points = parts.shardService?.points;
+      if (points === undefined) {
+        throw refuse(`${config.node.id} doesn't lead home at the moment: try again`);
+      }
+      return points.keep(point).then(done);
+    },
+    findPoints: async (query, signal) => findPoints(backupWork(config, signal), query),
     async planRestore({ target, set }, signal) {
       const { plan } = await lookForRestore(backupWork(config, signal).pgbackrest, target, set);
       return { backup: plan.backup.label, segments: plan.segments, archivedUntilMs: plan.archivedUntilMs };

@@ -14,7 +14,7 @@ export type Answering = {
   readonly sql: Sql;
 };
 
-function checkAsker({ shard }: Asker, { others, certified }: Answering): void {
+export function checkAsker({ shard }: Asker, { others, certified }: Answering): void {
   const place = others.find(({ name }) => name === shard);
   if (place === undefined) {
     throw new ShardRefusal(`${shard} is not one of the shards`);

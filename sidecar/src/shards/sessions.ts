@@ -102,3 +102,18 @@ export async function shardedDatabases(sql: Sql, known: readonly string[] = []):
   }
   return sharded;
 }
+
+/** Undefined: no database says so yet. */
+export async function isHome(sql: Sql): Promise<boolean | undefined> {
+  for (const database of await shardedDatabases(sql)) {
+    // A database that is being sharded, or copied to a new shard, may still have another cluster's row.
+    const [row] = await sql<{ leads: boolean }>(
+      database,
+      "select name = home as leads from quorate.shard join quorate.shards using (name) where identifier = quorate.own_identifier()",
+    );
+    if (row !== undefined) {
+      return row.leads;
+    }
+  }
+  return undefined;
+}

@@ -1,18 +1,24 @@
 /** What a sidecar does because its cluster is a shard. Only the leader has work. Other clusters never load this folder. */
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
-import { type Logger, messageOf, sleep } from "@quorate/common";
+import { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
+import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
+import { type Logger, messageOf, type PostgresOwner, sleep } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
+import { pointSchema } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { addShards, type ShardHandlers, ShardRefusal } from "@quorate/proto/shards.ts";
+import { addShards, type ShardHandlers, ShardRefusal, type ShardReply } from "@quorate/proto/shards.ts";
 import type { Registry } from "prom-client";
 import { leadsWithQuorum } from "../roles.ts";
-import { answerOutcome, answerTakeBlock } from "./answers.ts";
+import { answerOutcome, answerTakeBlock, checkAsker } from "./answers.ts";
 import { Blocks } from "./blocks.ts";
 import { forgetOldDecisions, neededSinceMs } from "./old-decisions.ts";
 import { OtherShards } from "./other-shards.ts";
+import { PointKeeper } from "./point-keeper.ts";
+import { PointLister } from "./point-lister.ts";
 import { Resolver } from "./resolver.ts";
-import { databasesKept, Sessions } from "./sessions.ts";
+import { databasesKept, isHome, Sessions } from "./sessions.ts";
+import { answerBackups, ShardLeaders } from "./shard-leaders.ts";
 import { registerShardMetrics } from "./shard-metrics.ts";
 
 type ShardServiceOptions = {
@@ -20,6 +26,7 @@ type ShardServiceOptions = {
   readonly file: string;
   readonly config: SidecarConfig;
   readonly paths: NodePaths;
+  readonly owner: PostgresOwner;
   readonly status: () => NodeStatus;
   readonly backups: () => BackupReport | undefined;
   readonly registry: Registry;
@@ -34,6 +41,9 @@ type Leadership = {
   /** Separate, so that a sequence that is locked delays no decision. */
   readonly sessions: { readonly decisions: Sessions; readonly blocks: Sessions };
   readonly over: AbortController;
+  readonly lister: PointLister | undefined;
+  /** Undefined unless this is home, and makes backups. */
+  readonly points: () => PointKeeper | undefined;
 };
 
 /** Another look comes when a transaction may be aborted. */
@@ -43,10 +53,15 @@ const shortestLookMs = 50;
 const blocksMs = 200;
 const slowBlocksMs = 1_000;
 const forgetMs = 60_000;
+/** A point closes a segment of WAL on each shard. So it follows `archive.timeoutSeconds`, within these bounds. */
+const minPointMs = 5_000;
+const maxPointMs = 60_000;
+const pointRetryMs = 15_000;
 
 export class ShardService {
   readonly #options: ShardServiceOptions;
   readonly #others: OtherShards;
+  readonly #leaders: ShardLeaders;
   readonly #resolved: (outcome: string) => void;
   #leadership: Leadership | undefined;
   #ended = false;
@@ -54,6 +69,7 @@ export class ShardService {
   constructor(options: ShardServiceOptions) {
     this.#options = options;
     this.#others = new OtherShards(options.file, options.config);
+    this.#leaders = new ShardLeaders(options.config, this.#others, () => this.#backups());
     this.#resolved = registerShardMetrics(
       options.registry,
       () => this.#leadership?.resolver.doubts.length ?? 0,
@@ -67,8 +83,12 @@ export class ShardService {
     );
   }
 
+  get points(): PointKeeper | undefined {
+    return this.#leadership?.points();
+  }
+
   addTo(server: Parameters<typeof addShards>[0]): void {
-    const { config, status, backups } = this.#options;
+    const { config, backups } = this.#options;
     const answering = (certified: string | undefined, work: keyof Leadership["sessions"]) => {
       const { identifier, sessions } = this.#leading();
       return { identifier, others: this.#others.all(), certified, sql: sessions[work].sql };
@@ -76,11 +96,14 @@ export class ShardService {
     const handlers: ShardHandlers = {
       outcome: (request, certified) => answerOutcome(request, answering(certified, "decisions")),
       takeBlock: (request, certified) => answerTakeBlock(request, answering(certified, "blocks")),
+      backups: () => this.#backups(),
+      listPoint: async ({ asker, point }, certified) => {
+        checkAsker(asker, answering(certified, "blocks"));
+        await this.#leading().lister?.list(pointSchema.parse(JSON.parse(point)));
+        return {};
+      },
       doubts: async () => {
-        const { resolver } = this.#leading();
-        if (!leadsWithQuorum(status())) {
-          throw new ShardRefusal("this leader may have been replaced", true);
-        }
+        const { resolver } = this.#leadingWithQuorum();
         await resolver.look(false);
         return {
           doubts: resolver.doubts,
@@ -96,6 +119,19 @@ export class ShardService {
       throw new ShardRefusal("this node doesn't lead", true);
     }
     return this.#leadership;
+  }
+
+  #leadingWithQuorum(): Leadership {
+    const leadership = this.#leading();
+    if (!leadsWithQuorum(this.#options.status())) {
+      throw new ShardRefusal("this leader may have been replaced", true);
+    }
+    return leadership;
+  }
+
+  async #backups(): Promise<ShardReply<"backups">> {
+    this.#leadingWithQuorum();
+    return answerBackups(this.#options.config, this.#options.backups());
   }
 
   /** Called at each event of this node. */
@@ -155,7 +191,39 @@ export class ShardService {
       await forgetOldDecisions(sessions.blocks.sql, shards, Date.now());
       return forgetMs;
     });
-    return { situation, identifier, resolver, sessions, over };
+    const lister = this.#lister(over.signal);
+    const points = lister ? this.#makePoints(sessions.blocks, lister, over.signal) : () => undefined;
+    return { situation, identifier, resolver, sessions, over, lister, points };
+  }
+
+  #lister(signal: AbortSignal): PointLister | undefined {
+    const { config, paths, owner } = this.#options;
+    const { backup, cluster, host } = config;
+    if (backup === undefined) {
+      return undefined;
+    }
+    const stanza = backup.stanza ?? cluster;
+    const files = backupPaths(paths.root, backup, host);
+    const pgbackrest = new Pgbackrest({ config: backup, stanza, paths: files, host, owner, signal });
+    return new PointLister(cluster, { pgbackrest, stanza }, `${files.root}/points`);
+  }
+
+  #makePoints({ sql }: Sessions, lister: PointLister, signal: AbortSignal): Leadership["points"] {
+    const { cluster: home, backup } = this.#options.config;
+    const timeoutMs = (backup?.archive.timeoutSeconds ?? 0) * 1_000;
+    const intervalMs = Math.min(maxPointMs, Math.max(minPointMs, timeoutMs));
+    let points: PointKeeper | undefined;
+    let leadsHome: boolean | undefined;
+    const retryMs = Math.min(intervalMs, pointRetryMs);
+    void this.#repeat(signal, "make a restore point of all shards", 0, retryMs, async () => {
+      leadsHome ??= await isHome(sql).catch(() => undefined);
+      if (leadsHome !== true) {
+        return leadsHome === undefined ? slowBlocksMs : maxPointMs;
+      }
+      points ??= new PointKeeper({ home, shards: this.#leaders, lister, intervalMs, signal });
+      return points.turn();
+    });
+    return () => points;
   }
 
   /** `turn` returns the pause before the next one. While leaders change much may fail; each problem is logged once. */

@@ -372,7 +372,7 @@ spec:
                       type: string
                       maxLength: 64
                     backupSets:
-                      description: "With shards: the backup of each shard of the point toName. A Backup's status has both."
+                      description: "With shards: the backup of each shard of the point toName. Default: as home's repository lists them."
                       type: object
                       additionalProperties:
                         type: string

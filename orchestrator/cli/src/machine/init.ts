@@ -2,10 +2,9 @@
 
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { chmodSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { mkdirSync } from "node:fs";
 import { createServer } from "node:https";
 import { connect } from "node:net";
-import { tmpdir } from "node:os";
 import path from "node:path";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
@@ -20,7 +19,6 @@ import {
   run,
   writeCheckedJson,
 } from "@quorate/common";
-import { absoluteBackupConfig, backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { emptyRecord, recordedNodeSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
 import { labelSchema, parseConfigFile } from "@quorate/config/config-file.ts";
 import {
@@ -36,10 +34,13 @@ import { type Secrets, type Shared, sharedSchema } from "@quorate/config/machine
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { type Setting, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { withOrigin } from "../cluster/backup-origin.ts";
 import { withRepository } from "../cluster/backup-source.ts";
-import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts";
+import { postgresPrograms } from "../cluster/installation.ts";
 import { type RestoreRequest, targetOf } from "../restore.ts";
 import { restoreFirstNode } from "../restore-node.ts";
+import { originOfNode } from "../shards/node-origin.ts";
+import { readShardsSecret, type ShardsSecret } from "../shards/secret.ts";
 import { say } from "../voice.ts";
 import {
   checkMachine,
@@ -48,7 +49,6 @@ import {
   type Machine,
   type WithMajor,
   writeNode,
-  writeSecrets,
 } from "./node-files.ts";
 import { bad, parseAddresses, portsFrom } from "./places.ts";
 
@@ -66,6 +66,8 @@ export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName" | "
   readonly peers?: string | undefined;
   /** What `quorate secret backup` has printed. */
   readonly fromBackup?: string | undefined;
+  /** From the operator: the names of all shards that are restored, and the way to their backups. */
+  readonly ofShards?: { readonly names: readonly string[]; readonly secret: ShardsSecret } | undefined;
 };
 
 const peerTimeoutMs = 3_000;
@@ -207,35 +209,34 @@ async function checkRepository({ backup, ...config }: SidecarConfig): Promise<vo
 
 /** Returns the settings that the cluster had at that moment. */
 async function restoreFrom(
-  origin: Shared,
+  own: Shared,
   config: SidecarConfig,
   request: InitRequest,
   withMajor: WithMajor,
 ): Promise<Settings> {
-  const target = targetOf(
-    (request.toTime ?? request.toLsn ?? request.toName) === undefined ? "latest" : undefined,
-    request,
-  );
-  const scratch = mkdtempSync(path.join(tmpdir(), "quorate-restore-"));
-  try {
-    chmodSync(scratch, 0o755);
-    await writeSecrets(scratch, origin.secrets);
-    mkdirSync(nodePaths(config.dir).log, { recursive: true });
-    const section = backupConfigSchema.parse({ ...origin.backup, pgbackrest: await pgbackrestProgram() });
-    const backup = absoluteBackupConfig(section, (file) => path.resolve(scratch, file));
-    return await withRepository({ ...config, cluster: origin.cluster, backup }, async (source) => {
-      const found = await lookForRestore(source.pgbackrest, target, request.backupSet);
-      const { backup: used, segments, archivedUntilMs } = found.plan;
-      say(
-        `restoring backup ${used.label} and up to ${segments} segments of WAL; the archive reaches ${new Date(archivedUntilMs).toISOString()}`,
-      );
-      // After an upgrade in place, the repository has backups of two versions.
-      const into = await withMajor(used.major);
-      return (await restoreFirstNode({ source, found, into, check: false, say })).settings;
-    });
-  } finally {
-    rmSync(scratch, { recursive: true, force: true });
-  }
+  const asked = {
+    target: targetOf(
+      (request.toTime ?? request.toLsn ?? request.toName) === undefined ? "latest" : undefined,
+      request,
+    ),
+    backupSet: request.backupSet,
+  };
+  const secret = request.ofShards?.secret ?? readShardsSecret(request.fromBackup ?? "");
+  const { origin, target, backupSet } =
+    secret.shards === undefined
+      ? { origin: own, ...asked }
+      : await originOfNode(secret, config, asked, request.ofShards?.names);
+  mkdirSync(nodePaths(config.dir).log, { recursive: true });
+  return withOrigin(origin, config, async (source) => {
+    const found = await lookForRestore(source.pgbackrest, target, backupSet);
+    const { backup: used, segments, archivedUntilMs } = found.plan;
+    say(
+      `restoring backup ${used.label} and up to ${segments} segments of WAL; the archive reaches ${new Date(archivedUntilMs).toISOString()}`,
+    );
+    // After an upgrade in place, the repository has backups of two versions.
+    const into = await withMajor(used.major);
+    return (await restoreFirstNode({ source, found, into, check: false, say })).settings;
+  });
 }
 
 export async function writeFirstNode(request: InitRequest, welcome: Welcome): Promise<void> {

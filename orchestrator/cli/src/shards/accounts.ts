@@ -3,6 +3,7 @@
  * command can finish an interrupted one.
  */
 
+import { shardedDatabases } from "@quorate/backup/common-point.ts";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import pg from "pg";
 import type { OpenCluster } from "../cluster/files.ts";
@@ -11,7 +12,6 @@ import { cliErrors } from "../error-codes.ts";
 import { leaderNode } from "../sightings.ts";
 import { withSocketOf } from "../superuser.ts";
 import { addVerb } from "./layout.ts";
-import { shardedDatabases } from "./points.ts";
 import { Sessions } from "./sessions.ts";
 import { lockMembers } from "./turn.ts";
 

@@ -2,6 +2,7 @@
  * Copies of all shards at one restore point become a cluster. A local restore does that before they start. On machines
  * each is restored by itself, and stays closed until "quorate shard join".
  */
+import { type Ask, shardedDatabases } from "@quorate/backup/common-point.ts";
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import { parseName } from "@quorate/sharding/resolve.ts";
@@ -11,7 +12,7 @@ import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { say } from "../voice.ts";
 import { pointsTable } from "./point-list.ts";
-import { type Ask, leaderOf, shardedDatabases } from "./points.ts";
+import { leaderOf } from "./points.ts";
 
 export async function finishPrepared(
   ask: Ask,

@@ -1,45 +1,105 @@
-/** The list of common restore points. A local cluster has a file, which can be read while it is stopped. Machines have a table at home. */
-import { existsSync, readFileSync } from "node:fs";
+/**
+ * Where common restore points are found. Home's repository lists all of them. Those that a command has made are also in
+ * a list that every release reads: a file of a local cluster, or a table at home.
+ */
+import { existsSync } from "node:fs";
 import path from "node:path";
-import { type OpenCluster, paths, writeJson } from "../cluster/files.ts";
+import { findPoints, pointsFor, withKeptBackups } from "@quorate/backup/point-files.ts";
+import { codeOf, formats, parseStored, stamped } from "@quorate/common";
+import { parseConfigFile } from "@quorate/config/config-file.ts";
+import { type Point, type PointQuery, pointSchema } from "@quorate/config/restore-points.ts";
+import { manage } from "@quorate/proto/management.ts";
+import { z } from "zod";
+import { backupsOf } from "../backup.ts";
+import { withBackupSource } from "../cluster/backup-source.ts";
+import { clusterExists, type OpenCluster, openCluster, paths, writeJson } from "../cluster/files.ts";
+import { openShards } from "../cluster/shard-set.ts";
+import { anyNode, grpcAddress, takePicture } from "../sightings.ts";
 import { askLeader } from "../workflows/records.ts";
+import { dirOf } from "./files.ts";
 
-export type Point = {
-  readonly name: string;
-  readonly at: string;
-  /** By shard: the label of a backup that ends before it. */
-  readonly backups: Readonly<Record<string, string>>;
-  /** Prepared transactions that were decided before it. A restore commits these, and rolls back all others. */
-  readonly decided: readonly string[];
-};
-
-const mostPoints = 1_000;
-
-export const pointsTable = "quorate_cluster.restore_points";
-export const pointsFile = ({ dir }: OpenCluster): string =>
-  path.join(paths.shards(dir), "restore-points.json");
-
-/** The newest comes last. */
-export async function pointsOf(home: OpenCluster): Promise<Point[]> {
-  if (home.remote !== true) {
-    return existsSync(pointsFile(home)) ? JSON.parse(readFileSync(pointsFile(home), "utf8")) : [];
-  }
-  if ((await askLeader(home, "select where to_regclass($1) is null", pointsTable)).length > 0) {
-    return [];
-  }
-  const rows = await askLeader<{ point: Point }>(home, `select point from ${pointsTable} order by at`);
-  return rows.map(({ point }) => point);
+/** The backups of all shards: those of a cluster, or those that `quorate secret backup` leads to. */
+export interface ShardBackups {
+  /** In the repository. The newest comes last. */
+  points(query: PointQuery): Promise<readonly Point[]>;
+  requested(): Promise<readonly Point[]>;
+  /** Undefined: that shard can't be asked. `point` has it. */
+  backupsOf(shard: string, point: Point): Promise<Awaited<ReturnType<typeof backupsOf>> | undefined>;
 }
 
-export async function keepPoint(home: OpenCluster, point: Point): Promise<void> {
+const maxRequested = 1_000;
+const findTimeoutMs = 3_600_000;
+
+export const pointsTable = "quorate_cluster.restore_points";
+const pointsFile = ({ dir }: OpenCluster): string => path.join(paths.shards(dir), "restore-points.json");
+
+async function requestedOf(home: OpenCluster): Promise<Point[]> {
   if (home.remote !== true) {
-    return writeJson(pointsFile(home), [...(await pointsOf(home)), point].slice(-mostPoints));
+    const file = pointsFile(home);
+    return existsSync(file) ? parseConfigFile(file, z.array(pointSchema), formats.restorePoints) : [];
+  }
+  if (
+    (await takePicture(home)).leader === null ||
+    (await askLeader(home, "select where to_regclass($1) is null", pointsTable)).length > 0
+  ) {
+    return [];
+  }
+  const rows = await askLeader<{ point: unknown }>(home, `select point from ${pointsTable} order by at`);
+  return rows.flatMap(
+    ({ point }) => parseStored(formats.restorePoints, pointSchema, point, pointsTable).data ?? [],
+  );
+}
+
+export async function keepRequested(home: OpenCluster, point: Point): Promise<void> {
+  const stored = stamped(formats.restorePoints, point);
+  if (home.remote !== true) {
+    return writeJson(pointsFile(home), [...(await requestedOf(home)), stored].slice(-maxRequested));
   }
   await askLeader(
     home,
     `create table if not exists ${pointsTable} (at timestamptz primary key, point json not null);
      alter table ${pointsTable} enable row level security;
-     delete from ${pointsTable} where at in (select at from ${pointsTable} order by at desc offset ${mostPoints - 1})`,
+     delete from ${pointsTable} where at in (select at from ${pointsTable} order by at desc offset ${maxRequested - 1})`,
   );
-  await askLeader(home, `insert into ${pointsTable} values ($1, $2)`, point.at, JSON.stringify(point));
+  await askLeader(home, `insert into ${pointsTable} values ($1, $2)`, point.at, JSON.stringify(stored));
+}
+
+/** On machines, a shard that has been removed or doesn't answer can't be asked, so its points stay. */
+export function backupsOfShards(home: OpenCluster): ShardBackups {
+  const requested = (): Promise<Point[]> => requestedOf(home);
+  if (home.remote !== true) {
+    return {
+      requested,
+      points: (query) => withBackupSource(home, (source) => findPoints(source, query)),
+      backupsOf: async (shard) =>
+        clusterExists(dirOf(home, shard)) ? backupsOf(openCluster(dirOf(home, shard))) : [],
+    };
+  }
+  return {
+    requested,
+    points: async (query) =>
+      manage(grpcAddress(await anyNode(home)), "findPoints", query, findTimeoutMs).catch((error: unknown) =>
+        codeOf(error) === "rpc_protocol" ? [] : Promise.reject(error),
+      ),
+    async backupsOf(name) {
+      const [shard] = home.file.shards?.includes(name) === true ? await openShards(home, [name]) : [];
+      const answers = shard !== undefined && (await anyNode(shard).then(Boolean, () => false));
+      return answers ? backupsOf(shard) : undefined;
+    },
+  };
+}
+
+/** Those for which all their shards still have a backup. The newest comes last. */
+export async function restorablePoints(from: ShardBackups, query: PointQuery): Promise<Point[]> {
+  const [requested, listed] = await Promise.all([from.requested(), from.points(query)]);
+  const all = "name" in query ? query : { ...query, count: query.count + requested.length };
+  const points = pointsFor(all, [...requested, ...listed]);
+  const shards = new Map(
+    points.flatMap((point) => Object.keys(point.backups).map((shard) => [shard, point])),
+  );
+  const asked = [...shards].map(
+    async ([shard, point]) => [shard, await from.backupsOf(shard, point)] as const,
+  );
+  const kept = new Map(await Promise.all(asked));
+  return points.flatMap((point) => withKeptBackups(point, (shard) => kept.get(shard)) ?? []);
 }

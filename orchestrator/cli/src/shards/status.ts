@@ -17,7 +17,8 @@ async function lookAt(shard: OpenCluster): Promise<ShardPicture> {
   // Slow is not the same as down, and this process has just connected to all shards at once.
   const picture = isLeaderUnknown(first) && !isDown(first) ? await takePicture(shard) : first;
   const warnings = warningsOf(picture, described);
-  return { picture, inDoubt: await doubtsOf(shard, picture.leader), warnings };
+  const { restorePoint } = described.find(({ node }) => node === picture.leader) ?? {};
+  return { picture, inDoubt: await doubtsOf(shard, picture.leader), warnings, restorePoint };
 }
 
 export async function doubtsOf(shard: OpenCluster, leader: string | null): Promise<ShardPicture["inDoubt"]> {

@@ -1,4 +1,7 @@
 /** Pure: all shards on one page, for people and for --json. */
+
+import { ago } from "@quorate/backup/backup-report.ts";
+import type { PointState } from "@quorate/config/restore-points.ts";
 import type { Doubt } from "@quorate/proto/shards.ts";
 import { alarmsOn, isLeaderUnknown } from "../advice.ts";
 import { type ClusterPicture, formatTable, isWhole, pictureJson } from "../view.ts";
@@ -8,9 +11,13 @@ export type ShardPicture = {
   /** Null: its leader doesn't say. */
   readonly inDoubt: readonly Doubt[] | null;
   readonly warnings: readonly string[];
+  /** Only the leader of home knows it. */
+  readonly restorePoint?: PointState | undefined;
 };
 
 const mostShown = 20;
+/** As in the alert QuorateRestorePointOld. */
+const oldPointSeconds = 300;
 
 const answers = ({ picture }: ShardPicture): boolean => picture.nodes.some(({ problem }) => problem === null);
 
@@ -53,7 +60,27 @@ function doubtLines(shards: readonly ShardPicture[]): string[] {
     : ["Transactions in doubt keep their locks (docs/scale-out.md):", ...lines, ...more, ""];
 }
 
-export function formatShards(shards: readonly ShardPicture[]): string {
+function pointLines(home: ShardPicture | undefined, nowMs: number): string[] {
+  if (home?.restorePoint === undefined) {
+    return home?.picture.backup ? ["newest restore point: unknown until home's leader has looked", ""] : [];
+  }
+  const { newest, completeUntil, ageSeconds, problem } = home.restorePoint;
+  const idle =
+    newest !== null && completeUntil !== null && completeUntil > newest.at
+      ? `; it has all commits until ${ago(completeUntil, nowMs)}`
+      : "";
+  const lost = newest === null ? "only separate copies of the shards" : "no later commit";
+  return [
+    `newest restore point: ${newest === null ? "none yet" : `${newest.name}, ${ago(newest.at, nowMs)}${idle}`}`,
+    ...(problem === null ? [] : [`  the next one waits: ${problem}`]),
+    ...(ageSeconds > oldPointSeconds
+      ? [`ALARM restore_point_old: if the cluster is lost now, ${lost} can be restored`]
+      : []),
+    "",
+  ];
+}
+
+export function formatShards(shards: readonly ShardPicture[], nowMs = Date.now()): string {
   const named = (lines: (shard: ShardPicture) => readonly string[]): string[] => {
     const all = shards.flatMap((shard) => lines(shard).map((line) => `${shard.picture.cluster}: ${line}`));
     return all.length === 0 ? [] : [...all, ""];
@@ -68,6 +95,7 @@ export function formatShards(shards: readonly ShardPicture[]): string {
       ...shards.map(rowOf),
     ]),
     "",
+    ...pointLines(shards[0], nowMs),
     ...doubtLines(shards),
     ...named(({ warnings }) => warnings),
     '"quorate status --shard NAME" shows the nodes and backups of a shard.',
@@ -76,8 +104,12 @@ export function formatShards(shards: readonly ShardPicture[]): string {
 
 /** Each shard as `quorate status --json` shows a cluster. */
 export function shardsJson(shards: readonly ShardPicture[], indent?: number): string {
-  const each = shards.map(({ picture, ...more }): unknown =>
+  const each = shards.map(({ picture, restorePoint: _, ...more }): unknown =>
     JSON.parse(pictureJson(picture, undefined, more)),
   );
-  return JSON.stringify({ home: shards[0]?.picture.cluster, shards: each }, undefined, indent);
+  return JSON.stringify(
+    { home: shards[0]?.picture.cluster, restorePoint: shards[0]?.restorePoint ?? null, shards: each },
+    undefined,
+    indent,
+  );
 }

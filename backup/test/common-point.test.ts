@@ -1,13 +1,18 @@
 /** What must not be in the way of a restore point, on one real server. */
+
+import { spawnSync } from "node:child_process";
+import path from "node:path";
 import { poll } from "@quorate/common";
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";
 import { test } from "tap";
-import { tryPoint } from "../src/shards/points.ts";
+import { ensurePostgres } from "../../scripts/build-postgres.ts";
+import { makeCommonPoint } from "../src/common-point.ts";
 
 test("a restore point", async (t) => {
   const cluster = await makeCluster({ nodes: 1 });
   t.teardown(() => cluster.dispose());
   const server = cluster.node("n1");
+  const { bin } = await ensurePostgres();
   await server.configure("archive_mode = on\narchive_command = 'true'\nautovacuum_naptime = 1");
   await server.start();
   await cluster.lead("n1", 2, "n1");
@@ -15,7 +20,11 @@ test("a restore point", async (t) => {
   const app = await server.connect("", "app");
   await app.query(`create extension quorate;
     select quorate.init_shard('s1', 's1', '{s1}', array[system_identifier::text]) from pg_control_system()`);
-  const point = () => tryPoint([["s1", { socketDirectory: server.socketDirectory, port: 5432 }]], "point");
+  const leaderOf = async () => ({
+    server: { socketDirectory: server.socketDirectory, port: 5432 },
+    backup: "F",
+  });
+  const point = () => makeCommonPoint({ home: "s1", leaderOf, maxTries: 1, archiveWaitMs: 60_000 });
 
   await t.test("doesn't wait until autovacuum is done with the decisions", async (t) => {
     await app.query(`set local quorate.everywhere = on;
@@ -24,6 +33,20 @@ test("a restore point", async (t) => {
     const sql = "select from pg_stat_progress_vacuum where relid = 'quorate.decisions'::regclass";
     await poll(async () => (await app.query(sql)).rowCount === 1, { what: "autovacuum", timeoutMs: 60_000 });
     await t.resolves(point());
+  });
+
+  await t.test("holds the decisions for a bounded time, also if its maker hangs", async (t) => {
+    const holder = await server.connect("", "app");
+    await holder.query("begin; lock quorate.decisions in row exclusive mode");
+    const made = point();
+    const waits = "select from pg_locks where relation = 'quorate.decisions'::regclass and not granted";
+    await poll(async () => (await app.query(waits)).rowCount === 1, { what: "the point", timeoutMs: 60_000 });
+    // This process stands still until another one has got the lock that the point gets first.
+    const sql = "select pg_sleep(0.1); begin; lock quorate.decisions in row exclusive mode; commit";
+    void holder.query("commit");
+    const login = ["-h", server.socketDirectory, "-p", "5432", "-U", "postgres", "app"];
+    t.equal(spawnSync(path.join(bin, "psql"), [...login, "-c", sql], { timeout: 20_000 }).status, 0);
+    await t.rejects(made, { code: "no_restore_point" });
   });
 
   await t.test("doesn't need a database that is no shard and can't be entered", async (t) => {

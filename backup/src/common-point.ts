@@ -1,0 +1,266 @@
+/**
+ * A common restore point: one on each shard, all written while no shard can decide a transaction. So whatever is decided
+ * before it has been prepared everywhere before it, and nothing else has been committed anywhere (S3).
+ *
+ * Home's leader makes them by itself, and the command line on request. They differ only in how they reach the shards.
+ */
+import { randomBytes } from "node:crypto";
+import type { Socket } from "node:net";
+import { codeOf, messageOf, poll, sleep } from "@quorate/common";
+import { restoredTable } from "@quorate/config/cluster-record.ts";
+import type { Point } from "@quorate/config/restore-points.ts";
+import pg from "pg";
+import { backupErrors } from "./error-codes.ts";
+import { type LocalServer, ownSession } from "./local-sql.ts";
+
+export type Ask = (sql: string, database?: string) => Promise<Record<string, unknown>[]>;
+
+/** `backup`: the label of the shard's newest one. */
+export type ShardLeader = { readonly server: LocalServer; readonly backup: string };
+
+export type PointOptions = {
+  readonly home: string;
+  readonly leaderOf: (shard: string) => Promise<ShardLeader>;
+  /** While commits on several shards are in the way. Each attempt makes others wait, too. */
+  readonly maxTries: number;
+  readonly archiveWaitMs: number;
+  readonly signal?: AbortSignal | undefined;
+};
+
+/** `control` is in no application's database, so it may wait for the archive without holding up DROP DATABASE. */
+type Shard = ShardLeader & {
+  readonly name: string;
+  readonly control: pg.Client;
+  readonly snapshot: string;
+  readonly sessions: readonly Session[];
+};
+type Session = { readonly database: string; readonly client: pg.Client };
+type Written = { readonly shard: Shard; readonly lsn: string; readonly segment: string };
+
+/**
+ * Commits on several shards wait while the locks are held, and are aborted after 2 s. Each server gives its locks up
+ * before that, whatever becomes of the other shards or of this process. Autovacuum gives way only after deadlock_timeout.
+ */
+const maxHoldMs = 1_500;
+const lockOptions = `-c lock_timeout=500ms -c deadlock_timeout=50ms -c transaction_timeout=${maxHoldMs}`;
+const answerTimeoutMs = 10_000;
+const pauseMs = 500;
+
+export const snapshotSql = "select pg_current_snapshot()::text as snapshot";
+const preparedSql = `select gid from pg_prepared_xacts where gid like 'quorate:%' and database = current_database()`;
+const decisionsSql = `select gid, quorate.decision(split_part(gid, ':', 2), split_part(gid, ':', 3)::bigint, '') as outcome
+  from unnest($1::text[]) as gid where split_part(gid, ':', 4) = (select system_identifier::text from pg_control_system())`;
+/** A shard has UTF8. With another encoding a database may even refuse our connection. */
+const databasesSql = `select datname from pg_database
+  where datallowconn and datconnlimit <> -2 and datname <> 'template1' and encoding = pg_char_to_encoding('UTF8')`;
+const isShardedSql = "select from pg_extension where extname = 'quorate_sharding'";
+
+const refuse = (message: string): Error => backupErrors.error("no_restore_point", message);
+
+export async function shardedDatabases(ask: Ask): Promise<string[]> {
+  const sharded: string[] = [];
+  for (const database of (await ask(databasesSql)).map(({ datname }) => String(datname))) {
+    if ((await ask(isShardedSql, database)).length > 0) {
+      sharded.push(database);
+    }
+  }
+  return sharded;
+}
+
+/** The connections of one attempt. No wait for a server that hangs is without end. */
+export class Connections {
+  readonly #clients = new Set<pg.Client>();
+  #hasEnded = false;
+
+  async open({ socketDirectory, port }: LocalServer, database: string, more = ""): Promise<pg.Client> {
+    if (this.#hasEnded) {
+      throw new Error("the attempt has ended");
+    }
+    const client = new pg.Client({
+      host: socketDirectory,
+      port,
+      user: "postgres",
+      database,
+      application_name: "quorate restore point",
+      options: `${ownSession} -c statement_timeout=${answerTimeoutMs} ${more}`,
+      connectionTimeoutMillis: answerTimeoutMs,
+      query_timeout: answerTimeoutMs,
+    });
+    client.on("error", () => undefined);
+    this.#clients.add(client);
+    await client.connect();
+    return client;
+  }
+
+  close(client: pg.Client): void {
+    this.#clients.delete(client);
+    client.end().catch(() => undefined);
+    (client.connection.stream as Socket).unref(); // a server that hangs never closes its end
+  }
+
+  [Symbol.dispose](): void {
+    this.#hasEnded = true;
+    for (const client of this.#clients) {
+      this.close(client);
+    }
+  }
+}
+
+async function enter(connections: Connections, name: string, leader: ShardLeader): Promise<Shard> {
+  const control = await connections.open(leader.server, "postgres");
+  const [{ snapshot, restored }] = (
+    await control.query(`${snapshotSql}, to_regclass('${restoredTable}') as restored`)
+  ).rows;
+  if (restored !== null) {
+    throw refuse(`${name} has been restored, and waits for "quorate shard join"`);
+  }
+  const sessions: Session[] = [];
+  for (const { datname: database } of (await control.query(databasesSql)).rows) {
+    const client = await connections.open(leader.server, database, lockOptions);
+    if ((await client.query(isShardedSql)).rowCount === 1) {
+      sessions.push({ database, client });
+    } else {
+      connections.close(client);
+    }
+  }
+  if (sessions.length === 0) {
+    throw refuse(
+      `${name} has no sharded database, so it gets no restore point: see "quorate database create"`,
+    );
+  }
+  return { ...leader, name, control, snapshot, sessions };
+}
+
+async function namesIn(sessions: readonly Session[]): Promise<Set<string>> {
+  const maps = await Promise.all(
+    sessions.map(({ client }) => client.query("select name from quorate.shards")),
+  );
+  return new Set(maps.flatMap(({ rows }) => rows.map(({ name }) => String(name))));
+}
+
+async function decidedAmongPrepared(sessions: readonly Session[]): Promise<string[]> {
+  const prepared = await Promise.all(sessions.map(({ client }) => client.query(preparedSql)));
+  const answers = sessions.map(async ({ client, database }) => {
+    const own = prepared.filter((_, at) => sessions[at]?.database === database).flatMap(({ rows }) => rows);
+    return own.length === 0 ? [] : (await client.query(decisionsSql, [own.map(({ gid }) => gid)])).rows;
+  });
+  const rows = (await Promise.all(answers)).flat();
+  const open = rows.find(({ outcome }) => outcome === "unknown");
+  if (open !== undefined) {
+    throw refuse(`a person must decide ${open.gid} first: see "quorate status"`);
+  }
+  return rows.filter(({ outcome }) => outcome === "committed").map(({ gid }) => gid);
+}
+
+/** Home comes first in what it returns. */
+async function writePoint(
+  home: Shard,
+  others: readonly Shard[],
+  name: string,
+): Promise<{ decided: string[]; written: Written[] }> {
+  const shards = [home, ...others];
+  const sessions = shards.flatMap((shard) => shard.sessions);
+  const onAll = (sql: string) => Promise.all(sessions.map(({ client }) => client.query(sql)));
+  await onAll("begin; lock quorate.decisions in share mode");
+  if ([...(await namesIn(sessions))].some((known) => !shards.some((shard) => shard.name === known))) {
+    throw refuse("a shard has been added or removed meanwhile, so no restore point was made: try again");
+  }
+  const decided = await decidedAmongPrepared(sessions);
+  const write = async (shard: Shard): Promise<Written> => {
+    const { rows } = await (shard.sessions[0] as Session).client.query(
+      "select lsn::text, pg_walfile_name(lsn) as segment from pg_create_restore_point($1) as lsn",
+      [name],
+    );
+    return { shard, ...rows[0] };
+  };
+  const written = await Promise.all(others.map(write));
+  const last = await write(home); // so that its sequences are beyond all values that the others have used
+  await onAll("select from quorate.shard; commit"); // each has held its lock, and has led, until now
+  return { decided, written: [last, ...written] };
+}
+
+/** The server that wrote the point must archive it: the next leader's log may lack it. */
+async function archive({ shard, segment }: Written, { archiveWaitMs, signal }: PointOptions): Promise<void> {
+  const { control, name } = shard;
+  await control.query("select pg_switch_wal()");
+  const sql =
+    'select from pg_stat_archiver where last_archived_wal >= $1 collate "C" and left(last_archived_wal, 8) = left($1, 8)';
+  await poll(async () => (await control.query(sql, [segment])).rowCount === 1, {
+    what: `${name} to archive the restore point: see "quorate status --shard ${name}"`,
+    timeoutMs: archiveWaitMs,
+    ...(signal && { signal }),
+  });
+}
+
+const nameAt = (at: string): string =>
+  `shards-${at.slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}-${randomBytes(2).toString("hex")}`;
+
+/** When it was begun, in whole seconds. Undefined: it is not the name of a common restore point. */
+export function timeOfPoint(name: string): number | undefined {
+  const pattern = /^shards-(\d{4})(\d\d)(\d\d)-(\d\d)(\d\d)(\d\d)-[0-9a-f]{4}$/;
+  return (pattern.test(name) && Date.parse(name.replace(pattern, "$1-$2-$3T$4:$5:$6Z"))) || undefined;
+}
+
+/** No lock is taken before all shards have answered. The shards are those that home's databases know. */
+async function tryPoint(options: PointOptions): Promise<Point> {
+  using connections = new Connections();
+  const reach = async (name: string): Promise<Shard> => {
+    const leader = await options.leaderOf(name);
+    return enter(connections, name, leader).catch((error: unknown) =>
+      Promise.reject(codeOf(error) === "no_restore_point" ? error : refuse(`${name}: ${messageOf(error)}`)),
+    );
+  };
+  const home = await reach(options.home);
+  const names = [...(await namesIn(home.sessions))].filter((name) => name !== home.name);
+  const others = await Promise.all(
+    names.sort((a, b) => a.localeCompare(b, "en", { numeric: true })).map(reach),
+  );
+  options.signal?.throwIfAborted();
+  const name = nameAt(new Date().toISOString());
+  const { decided, written } = await writePoint(home, others, name).catch((error: unknown) => {
+    if (codeOf(error) === "no_restore_point") {
+      throw error;
+    }
+    throw new Hindered(
+      codeOf(error) === "55P03"
+        ? "a commit on several shards takes too long for a restore point"
+        : `a shard didn't write the restore point within ${maxHoldMs} ms (${messageOf(error)})`,
+    );
+  });
+  const at = new Date().toISOString(); // no later commit is in it
+  for (const { client } of [home, ...others].flatMap(({ sessions }) => sessions)) {
+    connections.close(client);
+  }
+  await Promise.all(written.map((each) => archive(each, options)));
+  const byShard = (value: (each: Written) => string): Record<string, string> =>
+    Object.fromEntries(written.map((each) => [each.shard.name, value(each)]));
+  return {
+    name,
+    at,
+    backups: byShard(({ shard }) => shard.backup),
+    decided,
+    lsns: byShard(({ lsn }) => lsn),
+    segments: byShard(({ segment }) => segment),
+    snapshots: byShard(({ shard }) => shard.snapshot),
+  };
+}
+
+/** Another attempt may succeed. */
+class Hindered extends Error {}
+
+/** Only a point that is returned is common to all shards: an attempt that has failed may leave its name on some. */
+export async function makeCommonPoint(options: PointOptions): Promise<Point> {
+  for (let tries = 1; ; tries++) {
+    try {
+      return await tryPoint(options);
+    } catch (error) {
+      if (!(error instanceof Hindered)) {
+        throw error;
+      }
+      if (tries >= options.maxTries) {
+        throw refuse(`${error.message}: try again`);
+      }
+      await sleep(pauseMs, options.signal);
+    }
+  }
+}

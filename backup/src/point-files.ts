@@ -1,0 +1,180 @@
+/**
+ * The lists of common restore points, in the archive of each shard. A restore reads home's. Each shard keeps the
+ * backup that its own newest point needs.
+ *
+ * pgBackRest has no command that stores any file. But `archive-push` takes every file whose name begins with a segment's,
+ * as it takes Postgres's `.backup` files: it is encrypted, lies beside that segment, and expires with it. So a list is
+ * named after its first point and that point's segment. Only the process that has begun a list writes it again.
+ */
+import { mkdir, rm, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { formats, parseStored, stamped } from "@quorate/common";
+import { type Point, type PointQuery, pointSchema } from "@quorate/config/restore-points.ts";
+import { z } from "zod";
+import { timeOfPoint } from "./common-point.ts";
+import { backupErrors } from "./error-codes.ts";
+import type { Pgbackrest } from "./pgbackrest.ts";
+import type { Backup } from "./repository-info.ts";
+import { lsnOf } from "./wal-archive.ts";
+
+export type PointRepository = {
+  readonly pgbackrest: Pick<Pgbackrest, "command" | "info">;
+  readonly stanza: string;
+};
+
+/** The oldest point comes first. */
+export type PointFile = { readonly name: string; readonly points: readonly Point[] };
+
+const fileSchema = z.object({ points: z.array(pointSchema) });
+const maxPoints = 60;
+/** Of the archive. One has up to 4 GB of WAL of one timeline. */
+const recentDirectories = 3;
+const limits = { timeoutMs: 120_000 };
+const filter = "--filter=[0-9A-F]{24}\\.shards-[-0-9a-f]+$";
+
+/**
+ * The list to write for a new point. All points of a list follow the same backup, so they expire together.
+ * They are in one directory of the archive, so the newest list is found near its end. Pure.
+ */
+export function withPoint(last: PointFile | undefined, point: Point, shard: string): PointFile {
+  const segment = point.segments?.[shard];
+  if (segment === undefined) {
+    throw backupErrors.error("no_restore_point", `${point.name} is not a restore point of ${shard}`);
+  }
+  const continues =
+    last !== undefined &&
+    last.points.length < maxPoints &&
+    last.points[0]?.backups[shard] === point.backups[shard] &&
+    last.name.startsWith(segment.slice(0, 16));
+  return continues
+    ? { name: last.name, points: [...last.points, point] }
+    : { name: `${segment}.${point.name}`, points: [point] };
+}
+
+/** `scratch`: a directory of this node that pgBackRest can read. */
+export async function pushPoints(
+  { pgbackrest }: PointRepository,
+  { name, points }: PointFile,
+  scratch: string,
+): Promise<void> {
+  await rm(scratch, { recursive: true, force: true });
+  // pgBackRest looks there for the length of its queue.
+  await mkdir(join(scratch, "archive_status"), { recursive: true });
+  await writeFile(join(scratch, name), JSON.stringify(stamped(formats.restorePoints, { points })));
+  await pgbackrest.command(
+    "listing a restore point in the repository",
+    ["--no-archive-async", "--log-level-file=off", "archive-push", join(scratch, name)],
+    limits,
+  );
+}
+
+async function list({ pgbackrest }: PointRepository, path: string, options: string[]): Promise<string[]> {
+  const { stdout } = await pgbackrest.command("finding restore points", ["repo-ls", ...options, path], {
+    timeoutMs: options.includes("--recurse") ? 3_600_000 : limits.timeoutMs,
+  });
+  return stdout.split("\n").flatMap((line) => (line === "" ? [] : `${path}/${line}`));
+}
+
+async function read({ pgbackrest }: PointRepository, path: string): Promise<Point[]> {
+  const { stdout } = await pgbackrest.command("reading restore points", ["repo-get", path], limits);
+  const parsed = parseStored(formats.restorePoints, fileSchema, jsonIn(stdout), path);
+  if (!parsed.success) {
+    const message = `${path} in the repository is damaged: choose an earlier restore point with --to-time`;
+    throw backupErrors.error("no_restore_point", message);
+  }
+  return parsed.data.points;
+}
+
+function jsonIn(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return undefined;
+  }
+}
+
+const beginOf = (path: string): number => timeOfPoint(path.slice(path.lastIndexOf(".") + 1)) ?? 0;
+
+/** The newest comes last. Pure. */
+export function pointsFor(query: PointQuery, points: readonly Point[]): Point[] {
+  const all = [...new Map(points.map((point) => [point.name, point])).values()];
+  if ("name" in query) {
+    return all.filter(({ name }) => name === query.name);
+  }
+  return all
+    .filter(({ at }) => Date.parse(at) <= (query.untilMs ?? Number.POSITIVE_INFINITY))
+    .sort((a, b) => Date.parse(a.at) - Date.parse(b.at))
+    .slice(-query.count);
+}
+
+/**
+ * The newest comes last. It reads only the lists that it needs, and walks the whole archive only for points that are
+ * not near its end. `onlyRecent`: not even then.
+ */
+export async function findPoints(
+  repository: PointRepository,
+  query: PointQuery,
+  onlyRecent = false,
+): Promise<Point[]> {
+  const untilMs = "name" in query ? timeOfPoint(query.name) : (query.untilMs ?? Number.POSITIVE_INFINITY);
+  const info = await repository.pgbackrest.info();
+  if (untilMs === undefined || info.kind !== "ok" || info.archiveId === null) {
+    return [];
+  }
+  const search = async (paths: readonly string[]): Promise<Point[]> => {
+    const fitting = paths.filter((path) => beginOf(path) <= untilMs).sort((a, b) => beginOf(b) - beginOf(a));
+    const points: Point[] = [];
+    for (const [at, path] of fitting.entries()) {
+      points.push(...(await read(repository, path)));
+      const found = pointsFor(query, points).length;
+      // Points that are made at the same time may be listed in either order, so a name may be in an earlier list.
+      if ("name" in query ? found > 0 || at >= 2 : found >= query.count) {
+        break;
+      }
+    }
+    return pointsFor(query, points);
+  };
+  const root = `archive/${repository.stanza}/${info.archiveId}`;
+  const directories = (await list(repository, root, ["--filter=^[0-9A-F]{16}$"])).sort();
+  const recent: string[] = [];
+  for (const directory of directories.slice(-recentDirectories)) {
+    recent.push(...(await list(repository, directory, [filter])));
+  }
+  const found = await search(recent);
+  const suffices = found.length >= ("name" in query ? 1 : query.count);
+  return suffices || onlyRecent || directories.length <= recentDirectories
+    ? found
+    : search(await list(repository, root, ["--recurse", filter]));
+}
+
+/** Where the newest point is in this shard's log. The backup before it must not expire. */
+export async function newestPointLsn(
+  repository: PointRepository,
+  shard: string,
+): Promise<string | undefined> {
+  return (await findPoints(repository, { count: 1 })).at(-1)?.lsns?.[shard];
+}
+
+/**
+ * The point with backups that its shards still have; undefined: it has expired. If a backup is gone or damaged, an
+ * earlier one serves. `backupsOf` gives undefined for a shard that can't be asked, whose label then stays. Pure.
+ */
+export function withKeptBackups(
+  point: Point,
+  backupsOf: (shard: string) => readonly Pick<Backup, "label" | "lsnStop" | "damaged">[] | undefined,
+): Point | undefined {
+  const backups: Record<string, string> = {};
+  for (const [shard, named] of Object.entries(point.backups)) {
+    const sound = backupsOf(shard)?.filter(({ damaged }) => !damaged);
+    const lsn = point.lsns?.[shard];
+    const label =
+      sound === undefined || sound.some(({ label }) => label === named)
+        ? named
+        : sound.findLast(({ lsnStop }) => lsn !== undefined && lsnOf(lsnStop) <= lsnOf(lsn))?.label;
+    if (label === undefined) {
+      return undefined;
+    }
+    backups[shard] = label;
+  }
+  return { ...point, backups };
+}

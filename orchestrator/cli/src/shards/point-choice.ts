@@ -1,0 +1,53 @@
+/** Which common restore point a restore of all shards uses. */
+import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import { parseTime } from "@quorate/backup/restore-plan.ts";
+import type { Point, PointQuery } from "@quorate/config/restore-points.ts";
+import { cliErrors } from "../error-codes.ts";
+import { restorablePoints, type ShardBackups } from "./point-list.ts";
+
+/** The very newest may have a shard whose backups are gone. */
+const candidates = 10;
+
+function queryFor(target: ReplayTarget): PointQuery | undefined {
+  switch (target.kind) {
+    case "name":
+      return { name: target.name };
+    case "time":
+      return { untilMs: parseTime(target.time) ?? 0, count: candidates };
+    case "lsn":
+      return undefined;
+    default:
+      return { count: candidates };
+  }
+}
+
+/** The named one, or the newest one up to the target. */
+export async function choosePoint(from: ShardBackups, target: ReplayTarget): Promise<Point> {
+  const query = queryFor(target);
+  const point = query && (await restorablePoints(from, query)).at(-1);
+  if (point !== undefined) {
+    if (target.kind !== "name") {
+      const which = target.kind === "time" ? `up to ${target.time}` : "of all shards";
+      console.error(
+        `The newest restore point ${which} is ${point.name}. Commits after ${point.at} are not in it.`,
+      );
+    }
+    return point;
+  }
+  const newest =
+    target.kind === "latest" ? undefined : (await restorablePoints(from, { count: candidates })).at(-1);
+  const problem =
+    newest === undefined
+      ? "the backups have no restore point of all shards"
+      : target.kind === "time"
+        ? `no restore point of all shards is as old as ${target.time}`
+        : "that is not a restore point of all shards, or its backups have expired";
+  const instead =
+    newest === undefined
+      ? 'While all shards run, "quorate backup now" makes one'
+      : `Use one from "quorate backup list". The newest is --to-name ${newest.name}`;
+  throw cliErrors.error(
+    "wrong_shard",
+    `${problem}, and any other copy could have half of a transaction. ${instead}. With --shard you get one shard's rows of any moment`,
+  );
+}

@@ -1,0 +1,127 @@
+/** While this node leads home: makes a common restore point whenever something was written, and lists all in the repository. */
+import {
+  Connections,
+  makeCommonPoint,
+  type ShardLeader,
+  snapshotSql,
+  timeOfPoint,
+} from "@quorate/backup/common-point.ts";
+import { findPoints } from "@quorate/backup/point-files.ts";
+import { messageOf } from "@quorate/common";
+import type { Point, PointState } from "@quorate/config/restore-points.ts";
+import type { PointLister } from "./point-lister.ts";
+
+export interface PointShards {
+  /** Throws unless the shard has a leader, a backup and a whole archive. */
+  leaderOf(shard: string): Promise<ShardLeader>;
+  /** Its `backup` section without secrets. */
+  placeOf(shard: string): Promise<Record<string, unknown>>;
+  list(shard: string, point: Point): Promise<unknown>;
+}
+
+export type PointKeeperOptions = {
+  readonly home: string;
+  readonly shards: PointShards;
+  readonly lister: PointLister;
+  readonly intervalMs: number;
+  readonly signal: AbortSignal;
+};
+
+export type SeenShard = { readonly shard: string; readonly snapshot: string; readonly backup: string };
+
+/** A new backup needs a point, too. Otherwise the last point of an idle cluster would expire with its backups. Pure. */
+export const isOutdated = ({ snapshots, backups }: Point, seen: readonly SeenShard[]): boolean =>
+  seen.some(
+    ({ shard, snapshot, backup }) => snapshot !== snapshots?.[shard] || backup > (backups[shard] ?? ""),
+  );
+
+/** An archive that lags still gets points, though fewer. */
+const archiveWaitMs = 600_000;
+const maxTries = 2;
+
+export class PointKeeper {
+  readonly #options: PointKeeperOptions;
+  readonly #beganMs = Date.now();
+  #hasRead = false;
+  #newest: Point | undefined;
+  #completeUntilMs = 0;
+  #problem: string | null = null;
+
+  constructor(options: PointKeeperOptions) {
+    this.#options = options;
+  }
+
+  get state(): PointState {
+    const newest = this.#newest;
+    return {
+      newest: newest === undefined ? null : { name: newest.name, at: newest.at },
+      completeUntil: newest === undefined ? null : new Date(this.#completeUntilMs).toISOString(),
+      ageSeconds: Math.max(0, Math.round((Date.now() - (this.#completeUntilMs || this.#beganMs)) / 1_000)),
+      problem: this.#problem,
+    };
+  }
+
+  /** Returns the pause before the next turn. */
+  async turn(): Promise<number> {
+    const { home, shards, lister, intervalMs, signal } = this.#options;
+    const startedMs = Date.now();
+    try {
+      if (!this.#hasRead) {
+        // A list that can't be read must not keep new points from being made.
+        const [newest] = await findPoints(lister.repository, { count: 1 }, true).catch(() => []);
+        this.#hasRead = true;
+        this.#note(newest);
+      }
+      if (await this.#isDue()) {
+        const leaderOf = (shard: string) => shards.leaderOf(shard);
+        await this.keep(await makeCommonPoint({ home, leaderOf, maxTries, archiveWaitMs, signal }));
+      } else {
+        this.#completeUntilMs = Math.max(this.#completeUntilMs, startedMs);
+      }
+      this.#problem = null;
+    } catch (error) {
+      this.#problem = messageOf(error);
+      throw error;
+    }
+    return Math.min(intervalMs, Math.max(intervalMs / 4, startedMs + intervalMs - Date.now()));
+  }
+
+  /** Also for points that a command has made. Home's list comes first, so no shard lets a backup go that it needs. */
+  async keep(made: Point): Promise<void> {
+    const { home, shards, lister } = this.#options;
+    const names = Object.keys(made.backups);
+    // A shard of an earlier release answers neither of the two questions.
+    const asked = names.map(async (shard) => [shard, await shards.placeOf(shard)] as const);
+    const places = (await Promise.allSettled(asked)).flatMap((each) => ("value" in each ? [each.value] : []));
+    const point = { ...made, places: Object.fromEntries(places) };
+    await lister.list(point);
+    this.#note(point);
+    await Promise.allSettled(
+      names.filter((shard) => shard !== home).map((shard) => shards.list(shard, made)),
+    );
+  }
+
+  #note(point: Point | undefined): void {
+    if (point !== undefined && point.at >= (this.#newest?.at ?? "")) {
+      this.#newest = point;
+      this.#completeUntilMs = Math.max(this.#completeUntilMs, timeOfPoint(point.name) ?? 0);
+    }
+  }
+
+  /** Home is asked first: a shard that comes or goes is a write there. */
+  async #isDue(): Promise<boolean> {
+    const { home, shards } = this.#options;
+    const newest = this.#newest;
+    using connections = new Connections();
+    const look = async (shard: string): Promise<SeenShard> => {
+      const { server, backup } = await shards.leaderOf(shard);
+      const { rows } = await (await connections.open(server, "postgres")).query(snapshotSql);
+      return { shard, backup, snapshot: rows[0].snapshot };
+    };
+    if (newest === undefined || isOutdated(newest, [await look(home)])) {
+      return true;
+    }
+    const others = Object.keys(newest.backups).filter((shard) => shard !== home);
+    return isOutdated(newest, await Promise.all(others.map(look)));
+  }
+}

@@ -1,0 +1,99 @@
+/** How home's leader reaches the Postgres of each shard's leader: by its socket on this machine, and else through its sidecar. */
+import { mkdirSync } from "node:fs";
+import path from "node:path";
+import type { BackupReport } from "@quorate/backup/backup-report.ts";
+import type { ShardLeader } from "@quorate/backup/common-point.ts";
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { readTlsFiles } from "@quorate/common";
+import { machineFiles, portableBackup } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import type { Point } from "@quorate/config/restore-points.ts";
+import { sidecarAddress } from "@quorate/config/shard-list.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { ShardReply } from "@quorate/proto/shards.ts";
+import { Tunnels } from "@quorate/proto/tunnels.ts";
+import type { Shards } from "./other-shards.ts";
+import type { PointShards } from "./point-keeper.ts";
+
+type Backups = ShardReply<"backups">;
+
+/** What the leader of a shard tells home. */
+export function answerBackups({ node, backup }: SidecarConfig, report: BackupReport | undefined): Backups {
+  return {
+    node: node.id,
+    newest: report?.repository?.newest?.label ?? "",
+    gap: report?.archive?.gap ?? "",
+    place: backup === undefined ? "" : JSON.stringify(portableBackup(backup).backup),
+  };
+}
+
+export class ShardLeaders implements PointShards {
+  readonly #config: SidecarConfig;
+  readonly #others: Shards;
+  readonly #own: () => Promise<Backups>;
+  #tunnels: { readonly cert: string; readonly tunnels: Tunnels } | undefined;
+
+  constructor(config: SidecarConfig, others: Shards, own: () => Promise<Backups>) {
+    this.#config = config;
+    this.#others = others;
+    this.#own = own;
+  }
+
+  async leaderOf(shard: string): Promise<ShardLeader> {
+    const { node, newest, gap, place } = await this.#ask(shard);
+    const see = `see "quorate status --shard ${shard}"`;
+    if (newest === "") {
+      throw new Error(`${shard} ${place === "" ? "makes no backups" : "has no backup yet"}: ${see}`);
+    }
+    if (gap !== "") {
+      throw new Error(`the archive of ${shard} lacks ${gap}: ${see}`);
+    }
+    return { server: await this.#serverOf(shard, node), backup: newest };
+  }
+
+  async placeOf(shard: string): Promise<Record<string, unknown>> {
+    return JSON.parse((await this.#ask(shard)).place);
+  }
+
+  list(shard: string, point: Point): Promise<unknown> {
+    // Only the shard's name is checked: a list decides nothing.
+    const asker = { shard: this.#config.cluster, identifier: "0" };
+    return this.#others.ask([shard], "listPoint", { asker, point: JSON.stringify(point) });
+  }
+
+  #ask(shard: string): Promise<Backups> {
+    return shard === this.#config.cluster ? this.#own() : this.#others.ask([shard], "backups", {});
+  }
+
+  async #serverOf(shard: string, node: string): Promise<LocalServer> {
+    const { cluster, dir, ports, shardsFile } = this.#config;
+    if (shard === cluster) {
+      return { socketDirectory: nodePaths(dir).run, port: ports.postgres };
+    }
+    const listed = this.#others.all().find(({ name }) => name === shard);
+    const sidecar = listed?.sidecars.find(({ id }) => id === node);
+    if (sidecar !== undefined && shardsFile !== undefined) {
+      return this.#presentTunnels().to(shard, sidecarAddress(sidecar));
+    }
+    if (sidecar?.postgres === undefined) {
+      throw new Error(`the list of shards doesn't say where the Postgres of ${node} is`);
+    }
+    return sidecar.postgres;
+  }
+
+  /** The certificate is renewed while this process runs. */
+  #presentTunnels(): Tunnels {
+    const { dir } = this.#config;
+    const pem = path.join(dir, machineFiles.operator);
+    const operator = readTlsFiles({ ca: pem, cert: pem, key: pem });
+    const cert = String(operator.cert);
+    if (this.#tunnels?.cert !== cert) {
+      // The materializer has its tunnels in the directory above. A socket's path must be short.
+      const directory = path.join(nodePaths(dir).run, "p");
+      mkdirSync(directory, { recursive: true, mode: 0o700 });
+      // The session in a tunnel that fails reports that itself.
+      this.#tunnels = { cert, tunnels: new Tunnels(directory, () => undefined, operator) };
+    }
+    return this.#tunnels.tunnels;
+  }
+}
