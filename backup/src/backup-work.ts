@@ -1,6 +1,5 @@
 /** The pieces of work: a backup, a restore test, a verification. Each ends with an outcome, never with an exception. */
-import { mkdir, rm } from "node:fs/promises";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import { libpqHost, messageOf, type PostgresOwner, run } from "@quorate/common";
 import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
@@ -10,7 +9,8 @@ import type { BackupFailure } from "./backup-failures.ts";
 import { ownSession } from "./local-sql.ts";
 import { BackupError, backgroundNiceness, type Pgbackrest } from "./pgbackrest.ts";
 import { type BackupPaths, otherNodeOptions, type RemotePostgres } from "./pgbackrest-conf.ts";
-import { lookForRestore, parsePercent, restoreData } from "./restore-data.ts";
+import { parsePercent } from "./restore-data.ts";
+import { testRestore } from "./restore-test.ts";
 
 export type BackupWork = {
   readonly pgbackrest: Pgbackrest;
@@ -179,40 +179,10 @@ export async function checkContents(
 }
 
 export function runRestoreTest(work: BackupWork): Promise<Outcome> {
-  const { paths, config, owner, signal, nodePaths } = work;
-  return attempt("restore test", async () => {
-    const source = await lookForRestore(work.pgbackrest, { kind: "latest" });
-    const data = join(paths.scratch, "data");
-    try {
-      await rm(paths.scratch, { recursive: true, force: true });
-      await mkdir(dirname(data), { recursive: true, mode: 0o711 });
-      await restoreData({
-        pgbackrest: work.pgbackrest,
-        config: config.backup,
-        stanza: work.stanza,
-        conf: paths.conf,
-        binDir: config.postgres.binDir,
-        osUser: config.postgres.osUser,
-        owner,
-        source,
-        data,
-        tablespaces: join(paths.scratch, "tablespaces"),
-        logFile: join(nodePaths.log, "restore-test.log"),
-        signal,
-        niceness: backgroundNiceness,
-        onProgress: (progress) => {
-          if (progress.kind === "files") {
-            work.onPercent(progress.totalBytes === 0 ? 0 : (100 * progress.doneBytes) / progress.totalBytes);
-          }
-        },
-        work: async (client) => {
-          await rollBackPrepared(client);
-          await checkContents(config.postgres.binDir, client, owner, signal);
-        },
-      });
-    } finally {
-      await rm(paths.scratch, { recursive: true, force: true });
-    }
-    return `${source.plan.backup.label} restored to the end of the archive, amcheck finds nothing`;
-  });
+  return attempt("restore test", () =>
+    testRestore(work, async (client, signal) => {
+      await rollBackPrepared(client);
+      await checkContents(work.config.postgres.binDir, client, work.owner, signal);
+    }),
+  );
 }

@@ -1,7 +1,7 @@
 /** A backup becomes a data directory: pgBackRest restores the files, then Postgres replays the archive. */
 import { chmod, chown, mkdir, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { messageOf, type PostgresOwner } from "@quorate/common";
+import { messageOf, type PlannedCopy, type PostgresOwner, withinRoom } from "@quorate/common";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import { lifeFile } from "@quorate/config/node-paths.ts";
 import { type ReplayClient, type ReplayOptions, type ReplayTarget, replayArchive } from "./archive-replay.ts";
@@ -10,6 +10,7 @@ import type { Pgbackrest } from "./pgbackrest.ts";
 import { getScript } from "./pgbackrest-conf.ts";
 import { type ArchiveListing, emptyListing, type RepositoryInfo } from "./repository-info.ts";
 import { generationFor, planRestore, type RestorePlan, type RunningCluster } from "./restore-plan.ts";
+import { stopInArchive } from "./stop-in-archive.ts";
 import {
   defaultSegmentBytes,
   historyFileName,
@@ -93,7 +94,9 @@ export type RestoreDataOptions = {
   readonly niceness?: number | undefined;
   readonly onProgress: (progress: RestoreProgress) => void;
   /** With the restored server, before it is stopped. */
-  readonly work?: (client: ReplayClient) => Promise<void>;
+  readonly work?: (client: ReplayClient, signal: AbortSignal) => Promise<void>;
+  /** What the copy is for, if it has no room. */
+  readonly room?: Omit<PlannedCopy, "directory" | "bytes">;
 };
 
 export type RestoreProgress =
@@ -189,42 +192,69 @@ export function replayFromArchive(
   return replayArchive(replay, work);
 }
 
-/** "archive": it ended before a commit showed that the asked moment had been reached. */
-export async function restoreData(options: RestoreDataOptions): Promise<"target" | "archive"> {
-  const { source, onProgress } = options;
-  const { plan, listing } = source;
-  await restoreFiles(options);
-  const onLsn = (lsn: string): void => onProgress({ kind: "replay", lsn });
+/** Besides the backup's files. Postgres keeps more until its next restartpoint, so the room is watched, too. */
+const walSegments = 2;
+
+/**
+ * "archive": it ended before a commit showed that the asked moment had been reached. Throws `no_room` before the disk
+ * is full. The caller removes the files.
+ */
+export function restoreData(options: RestoreDataOptions): Promise<"target" | "archive"> {
+  const { room = { what: "the restore" }, data: directory, source, work } = options;
+  const bytes = source.plan.backup.databaseBytes + walSegments * defaultSegmentBytes;
+  return withinRoom({ ...room, directory, bytes }, options.signal, async (signal) => {
+    await restoreFiles({ ...options, signal });
+    return replayPlan({ ...options, signal }, work && ((client) => work(client, signal)));
+  });
+}
+
+const isEarlyEnd = (error: unknown): boolean =>
+  /before configured recovery target was reached/.test(messageOf(error));
+
+async function replayPlan(
+  options: RestoreDataOptions,
+  work: ReplayFromArchiveOptions["work"],
+): Promise<"target" | "archive"> {
+  const { plan, listing } = options.source;
+  const { target, missing } = plan;
   let lastFetched: string | undefined;
   const onLastFetched = (segment: string | undefined): void => {
     lastFetched = segment;
   };
-  try {
-    await replayFromArchive({ ...options, onLsn, onLastFetched }, plan, listing, plan.target);
-    return "target";
-  } catch (error) {
-    const early = /before configured recovery target was reached/.test(messageOf(error));
-    if (early && plan.target.kind === "name") {
-      const untilGap = plan.missing.length === 0 ? "" : ` and before ${plan.missing[0]}, which it lacks`;
-      throw backupErrors.error(
-        "nothing_to_restore",
-        `the archive has no restore point "${plan.target.name}" after backup ${plan.backup.label}${untilGap}. ` +
-          'If the point is older, choose an older backup with --backup-set: "quorate backup list" shows them',
-      );
-    }
-    if (!early || plan.target.kind !== "time") {
-      throw error;
-    }
-    if (plan.missing.length > 0) {
-      throw backupErrors.error(
-        "archive_gap",
-        `the archive lacks ${plan.missing[0]}, and the WAL before it doesn't reach ${plan.target.time}: choose an earlier target, or one after a newer backup`,
-      );
-    }
-    // What the original has archived since then may hold commits after the moment.
-    await replayFromArchive({ ...options, onLsn, noLaterThan: lastFetched }, plan, listing, {
-      kind: "latest",
-    });
-    return "archive";
+  const onLsn = (lsn: string): void => options.onProgress({ kind: "replay", lsn });
+  const replay = (to: ReplayTarget, noLaterThan?: string): Promise<void> =>
+    replayFromArchive({ ...options, work, onLsn, onLastFetched, noLaterThan }, plan, listing, to);
+  /** False: the WAL ends before the target. Another replay continues from there. */
+  const reaches = (to: ReplayTarget, noLaterThan?: string): Promise<boolean> =>
+    replay(to, noLaterThan).then(
+      () => true,
+      (error: unknown) => (isEarlyEnd(error) ? false : Promise.reject(error)),
+    );
+  if (target.kind === "name" && !(await reaches(target))) {
+    const untilGap = missing.length === 0 ? "" : ` and before ${missing[0]}, which it lacks`;
+    throw backupErrors.error(
+      "nothing_to_restore",
+      `the archive has no restore point "${target.name}" after backup ${plan.backup.label}${untilGap}. ` +
+        'If the point is older, choose an older backup with --backup-set: "quorate backup list" shows them',
+    );
   }
+  if (target.kind !== "time") {
+    await (target.kind === "name" || replay(target));
+    return "target";
+  }
+  const { lsn, isPassed, segmentBefore } = await stopInArchive(options, target.time);
+  if (!isPassed && missing.length > 0) {
+    throw backupErrors.error(
+      "archive_gap",
+      `the archive lacks ${missing[0]}, and the WAL before it doesn't reach ${target.time}: choose an earlier target, or one after a newer backup`,
+    );
+  }
+  // The search trusts that times rise. If a clock was set back, Postgres meets a later commit on the way, and stops.
+  if (segmentBefore !== undefined && (await reaches(target, segmentBefore))) {
+    return "target";
+  }
+  if (!(await reaches({ kind: "lsn", lsn }, plan.lastSegment))) {
+    await replay({ kind: "latest" }, lastFetched); // no record follows the last commit
+  }
+  return isPassed ? "target" : "archive";
 }

@@ -7,15 +7,9 @@ import { backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
-import {
-  type ReplayClient,
-  type ReplayOptions,
-  type ReplayTarget,
-  replayArchive,
-} from "../src/archive-replay.ts";
+import { type ReplayOptions, type ReplayTarget, replayArchive } from "../src/archive-replay.ts";
 import { rollBackPrepared } from "../src/backup-work.ts";
 import { getScript } from "../src/pgbackrest-conf.ts";
-import { restoreData } from "../src/restore-data.ts";
 
 const server = await startPostgres({ wal_keep_size: "1GB", wal_init_zero: "off" });
 t.teardown(() => server.stop());
@@ -133,41 +127,6 @@ t.test("a segment that can't be fetched is not the end of the archive", async (t
   const once = `mkdir ${inside("failed")} && exit 49`;
   await test.resolves(replayArchive(await optionsFor({ kind: "latest" }, once)), "a failure that passes");
   test.ok(existsSync(inside("failed")));
-});
-
-/** To a moment after every commit. The repository listed only the backup's first segment. */
-async function restoreToFuture(
-  last: string,
-  missing: readonly unknown[],
-  work?: (client: ReplayClient) => Promise<void>,
-) {
-  const { data, getScript: _, ...options } = await optionsFor({ kind: "latest" }, last);
-  const target = { kind: "time", time: "2999-01-01 00:00:00+00" };
-  const plan = { backup: {}, timeline: 1, lastSegment: "0".repeat(24), missing, target };
-  const restoring = {
-    ...options,
-    data,
-    config: { pgbackrest: `${data}.pgbackrest` },
-    stanza: "main",
-    conf: "conf",
-    pgbackrest: { command: () => runAsPostgres("cp", ["-a", `${inside("backup")}/.`, data]) },
-    source: { plan, listing: { histories: [] } },
-    onProgress: () => undefined,
-    work,
-  };
-  return restoreData(restoring as never);
-}
-
-t.test("a moment beyond a gap is not reached", async (test) => {
-  await test.rejects(restoreToFuture("exit 1", [lastSegment]), { code: "archive_gap" });
-});
-
-t.test("a segment that is archived during a restore is not replayed without the target", async (test) => {
-  const secondPassOnly = `grep -qa "recovery_target_time=2999" /proc/$(head -1 postmaster.pid)/cmdline && exit 1`;
-  const ended = await restoreToFuture(secondPassOnly, [], async (client) => {
-    test.same(await client.query("select count(*)::int as rows from public.story"), [{ rows: 2 }]);
-  });
-  test.equal(ended, "archive");
 });
 
 t.test("the original has all its rows", async (test) => {

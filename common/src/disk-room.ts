@@ -3,6 +3,7 @@ import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
 import { commonErrors } from "./error-codes.ts";
 import { codeOf } from "./errors.ts";
+import { formatBytes } from "./input/size.ts";
 import { sleep } from "./waiting.ts";
 
 /** A segment of WAL. Postgres ends when it needs the next one and there is no room for it. */
@@ -45,6 +46,8 @@ export type PlannedCopy = {
   readonly bytes: number;
   /** The cluster can do without it. So it leaves more free, and never makes the operator grow volumes. */
   readonly isOptional?: boolean;
+  /** In a pod it begins whatever its size: the operator grows the volume as it fills. */
+  readonly growsVolume?: boolean;
   /** For the message, if there is a better way than more space. */
   readonly todo?: string;
 };
@@ -65,21 +68,21 @@ export function reserveBytes(totalBytes: number, isOptional: boolean, isPod: boo
   return Math.max(2 * leastBytes, isPod ? aboveMark : Math.min(aboveMark, 10 * gibibyte));
 }
 
-const size = (bytes: number): string =>
-  bytes < 10 * gibibyte ? `${Math.ceil(bytes / 2 ** 20)} MB` : `${(bytes / gibibyte).toFixed(1)} GB`;
+const inPod = (): boolean => process.env["QUORATE_POD"] !== undefined;
 
 const todoOf = ({ todo }: PlannedCopy): string => todo ?? "Free some space, or enlarge the disk";
 
-/** Why the copy doesn't fit, and what to do; null: it fits. Pure. */
-export function judgeRoom(copy: PlannedCopy, disk: DiskRoom, isPod = false): string | null {
+/** Why the copy doesn't fit, and what to do; null: it fits. */
+export function judgeRoom(copy: PlannedCopy, disk: DiskRoom, isPod = inPod()): string | null {
   const reserve = reserveBytes(disk.totalBytes, copy.isOptional === true, isPod);
+  const bytes = isPod && copy.growsVolume === true ? 0 : copy.bytes;
   // Some network file systems report no size.
-  if (disk.totalBytes === 0 || disk.freeBytes - copy.bytes >= reserve) {
+  if (disk.totalBytes === 0 || disk.freeBytes - bytes >= reserve) {
     return null;
   }
   return (
-    `no room for ${copy.what}: it needs ${size(copy.bytes)} in ${copy.directory}, and ${size(reserve)} must stay free, ` +
-    `but only ${size(disk.freeBytes)} are free. ${todoOf(copy)}`
+    `no room for ${copy.what}: it needs ${formatBytes(copy.bytes)} in ${copy.directory}, and ${formatBytes(reserve)} must stay free, ` +
+    `but only ${formatBytes(disk.freeBytes)} are free. ${todoOf(copy)}`
   );
 }
 
@@ -95,11 +98,9 @@ export async function roomAt(directory: string): Promise<DiskRoom> {
   }
 }
 
-const inPod = (): boolean => process.env["QUORATE_POD"] !== undefined;
-
 /** `judgeRoom` for a disk of this machine. */
 export async function lackOfRoom(copy: PlannedCopy): Promise<string | null> {
-  return judgeRoom(copy, await roomAt(copy.directory), inPod());
+  return judgeRoom(copy, await roomAt(copy.directory));
 }
 
 /**
@@ -112,7 +113,7 @@ export async function withinRoom<T>(
   work: (signal: AbortSignal) => Promise<T>,
   measure: (directory: string) => Promise<DiskRoom> = roomAt,
 ): Promise<T> {
-  const lack = judgeRoom(copy, await measure(copy.directory), inPod());
+  const lack = judgeRoom(copy, await measure(copy.directory));
   if (lack !== null) {
     throw commonErrors.error("no_room", lack);
   }
@@ -121,8 +122,8 @@ export async function withinRoom<T>(
     while (!full.signal.aborted) {
       await sleep(watchMs, ended.signal);
       const disk = await measure(copy.directory).catch(() => undefined);
-      if (disk !== undefined && judgeRoom({ ...copy, bytes: 0 }, disk, inPod()) !== null) {
-        const message = `no room for ${copy.what}: it was stopped when only ${size(disk.freeBytes)} were free in ${copy.directory}. ${todoOf(copy)}`;
+      if (disk !== undefined && judgeRoom({ ...copy, bytes: 0 }, disk) !== null) {
+        const message = `no room for ${copy.what}: it was stopped when only ${formatBytes(disk.freeBytes)} were free in ${copy.directory}. ${todoOf(copy)}`;
         full.abort(commonErrors.error("no_room", message));
       }
     }

@@ -13,7 +13,7 @@ t.test("a copy leaves a reserve, and an optional one a larger one", async (t) =>
     judgeRoom({ ...copy, isOptional: true, todo: "Go elsewhere" }, disk),
     "no room for the copy: it needs 100 MB in /data, and 250 MB must stay free, but only 300 MB are free. Go elsewhere",
   );
-  t.match(judgeRoom({ ...copy, bytes: 290 * mb }, disk), /50 MB must stay free/);
+  t.match(judgeRoom({ ...copy, bytes: 290 * mb }, disk), /50.0 MB must stay free/);
   t.equal(judgeRoom(copy, { totalBytes: 0, freeBytes: 0 }), null, "a file system without a size");
 });
 
@@ -28,6 +28,16 @@ t.test("in a pod, no optional copy reaches the mark at which volumes grow", asyn
     null,
     "a machine has no mark",
   );
+});
+
+t.test("in a pod, a copy that is needed makes the volume grow", async (t) => {
+  const [large, disk] = [
+    { ...copy, bytes: 10 * gb, growsVolume: true },
+    { totalBytes: gb, freeBytes: 500 * mb },
+  ];
+  t.equal(judgeRoom(large, disk, true), null);
+  t.match(judgeRoom(large, { ...disk, freeBytes: 40 * mb }, true), /^no room/);
+  t.match(judgeRoom(large, disk, false), /^no room/);
 });
 
 t.test("a directory that isn't there yet is measured where it would be", async (t) => {
@@ -51,6 +61,6 @@ t.test("work doesn't begin without room, and is stopped when the disk fills", as
   };
   await t.rejects(withinRoom(copy, undefined, fills, measure), {
     code: "no_room",
-    message: /stopped when only 40 MB/,
+    message: /stopped when only 40.0 MB/,
   });
 });

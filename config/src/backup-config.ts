@@ -99,6 +99,8 @@ const sectionSchema = z.strictObject({
     .prefault({}),
   /** Restore into a temporary directory and look for damage. */
   restoreTest: cronSchema.nullable().default("0 3 * * 6"),
+  /** Where it restores; by default on the node's own disk. */
+  restoreTestDirectory: pathSchema.optional(),
   /** Check the sums of everything in the repository. */
   verify: cronSchema.nullable().default("0 4 * * *"),
   /** If the node whose turn it is hasn't begun after this time, the next one takes over. */
@@ -146,6 +148,9 @@ export function absoluteBackupConfig(config: BackupConfig, at: (path: string) =>
   return {
     ...config,
     pgbackrest: at(config.pgbackrest),
+    ...(config.restoreTestDirectory !== undefined && {
+      restoreTestDirectory: at(config.restoreTestDirectory),
+    }),
     repository:
       repository.type === "s3"
         ? {

@@ -14,4 +14,8 @@ export type SlotQuestion = {
   /** Their addresses, if the cluster is neither ours nor a shard. */
   readonly sidecars?: readonly string[] | undefined;
 };
+/** How much room the nodes of that cluster have. Those that don't answer are left out. */
+export type DiskQuestion = { readonly id: number; readonly disksOf: string };
+export type NodeDisk = { readonly node: string; readonly totalBytes: number; readonly freeBytes: number };
+export type DiskAnswer = { readonly id: number; readonly disks: readonly NodeDisk[] };
 export type SlotAnswer = { readonly id: number; readonly isLacking: boolean };

@@ -3,7 +3,7 @@
 import { on } from "node:events";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { messageOf } from "@quorate/common";
-import type { SlotAnswer, SlotQuestion } from "@quorate/config/workflow-records.ts";
+import type { DiskAnswer, DiskQuestion, SlotAnswer, SlotQuestion } from "@quorate/config/workflow-records.ts";
 import type pg from "pg";
 import { type Server, withSession } from "./server.ts";
 
@@ -20,17 +20,23 @@ const askTimeoutMs = 5_000;
 
 let questions = 0;
 
-/** Our sidecar can reach the followers' sidecars. It always answers, or this process ends. */
-async function followerLacks(cluster: string, slot: string, sidecars?: readonly string[]): Promise<boolean> {
+/** Our sidecar can reach the other sidecars. It always answers, or this process ends. Undefined: there is none. */
+async function askSidecar<Answer extends { readonly id: number }>(
+  question: Omit<SlotQuestion, "id"> | Omit<DiskQuestion, "id">,
+): Promise<Answer | undefined> {
   const id = ++questions;
-  if (process.send?.({ id, cluster, slot, sidecars } satisfies SlotQuestion) !== undefined) {
-    for await (const [answer] of on(process, "message") as AsyncIterable<[SlotAnswer]>) {
+  if (process.send?.({ id, ...question }) !== undefined) {
+    for await (const [answer] of on(process, "message") as AsyncIterable<[Answer]>) {
       if (answer.id === id) {
-        return answer.isLacking;
+        return answer;
       }
     }
   }
-  return false;
+  return undefined;
+}
+
+async function followerLacks(cluster: string, slot: string, sidecars?: readonly string[]): Promise<boolean> {
+  return (await askSidecar<SlotAnswer>({ cluster, slot, sidecars }))?.isLacking ?? false;
 }
 
 /** `leader` is asked for each connection. */
@@ -39,6 +45,8 @@ export function leaderServer(cluster: string, database: string, leader: () => Pr
     name: `${cluster}/${database}`,
     isOurs: true,
     followerLacks: (slot) => followerLacks(cluster, slot),
+    // A sidecar of an earlier release answers without them.
+    disks: async () => (await askSidecar<DiskAnswer>({ disksOf: cluster }))?.disks ?? [],
     async address() {
       const { socketDirectory: host, port } = await leader();
       return { host, port, user: "postgres", database, options };

@@ -1,4 +1,5 @@
 /** A database that streams read or write, and sessions on it. */
+import type { NodeDisk } from "@quorate/config/workflow-records.ts";
 import pg from "pg";
 
 export type Server = {
@@ -14,6 +15,8 @@ export type Server = {
   readonly unreached?: () => void;
   /** Tells its followers to copy the slot, and says whether one has yet to. */
   readonly followerLacks?: (slot: string) => Promise<boolean>;
+  /** Of its nodes, if it is one of our clusters. */
+  readonly disks?: () => Promise<readonly NodeDisk[]>;
 };
 
 /** Every server must write and read values alike, whatever its roles and databases have set. */

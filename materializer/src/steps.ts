@@ -76,7 +76,7 @@ export class Steps {
       case "copy":
         return this.#copy(step.serving);
       case "index":
-        await mover.finishCopy(turn, () => this.#opened().drain());
+        await this.#opened().whileRoom(() => mover.finishCopy(turn, () => this.#opened().drain()));
         return done;
       case "compare": {
         this.#comparedStamp = await mover.stamp?.(turn);

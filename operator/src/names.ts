@@ -46,6 +46,7 @@ export const mounts = {
   addresses: "/etc/quorate/addresses",
   bucket: "/etc/quorate/bucket",
   restore: "/etc/quorate/restore",
+  restoreTest: "/var/backups/restore-test",
   tls: "/etc/quorate/tls",
   claim: (name: string): string => `/var/backups/claims/${name}`,
 } as const;

@@ -51,7 +51,8 @@ function backupOf({ backup, cluster, shard }: PodPlan): Pick<Shared, "backup" | 
     AWS_CA_BUNDLE: [path.join(mounts.bucket, "ca.crt")].find(existsSync),
   });
   const stanza = shard === undefined ? cluster : `${cluster}-${shard}`;
-  return { ...part, backup: { ...backup.settings, ...part.backup, stanza } };
+  const test = backup.restoreTestSize === undefined ? {} : { restoreTestDirectory: mounts.restoreTest };
+  return { ...part, backup: { ...backup.settings, ...test, ...part.backup, stanza } };
 }
 
 function welcomeOf(plan: PodPlan): Welcome {

@@ -62,6 +62,9 @@ const backup = z
         "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt.",
       ),
     claim: objectName.optional().describe("Instead of a bucket: a ReadWriteMany volume."),
+    restoreTestSize: size
+      .optional()
+      .describe("Each node gets a second volume of this size for restore tests."),
     settings: anything.optional().describe("schedule, retention, archive …, as in docs/backup.md."),
   })
   .meta(rules(["has(self.url) != has(self.claim)", "name either url or claim"]));

@@ -233,6 +233,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 30,
   },
   {
+    name: "room",
+    what: "second copies on disks that are too small",
+    needs: clusters,
+    files: ["tests/room.ts"],
+    timeoutMinutes: 15,
+  },
+  {
     name: "shards-bank",
     what: "a million sums over shards, with kills and wrong clocks",
     needs: clusters,

@@ -1,11 +1,12 @@
 /** A node without data gets its data directory: from backup and archive if it can, else from another node. */
-import type { Logger } from "@quorate/common";
+import { rm } from "node:fs/promises";
+import { codeOf, commonErrors, judgeRoom, type Logger, messageOf, roomAt, withinRoom } from "@quorate/common";
 import { type NodeId, nodeId } from "@quorate/consensus";
 import type { Clone } from "@quorate/proto";
 import type { BackupService } from "./backup/backup-service.ts";
 import type { CloneProgressHandler } from "./backup/node-restore.ts";
 import type { Peer } from "./conninfo.ts";
-import type { DataDirectory } from "./data-directory.ts";
+import type { CloneProgress, DataDirectory } from "./data-directory.ts";
 import type { Supervisor } from "./supervisor.ts";
 
 /** How often it is looked whether data that was missing is back. */
@@ -13,6 +14,8 @@ const lookIntervalMs = 500;
 
 type DataCopyOptions = {
   readonly data: DataDirectory;
+  /** Where the copy is made. */
+  readonly directory: string;
   readonly supervisor: Supervisor;
   readonly backup: BackupService | undefined;
   readonly shutdown: AbortSignal;
@@ -26,6 +29,7 @@ export class DataCopy {
   readonly #options: DataCopyOptions;
   #clone: Clone | null = null;
   #underWay: AbortController | null = null;
+  #lack: string | undefined;
 
   constructor(options: DataCopyOptions) {
     this.#options = options;
@@ -34,6 +38,11 @@ export class DataCopy {
   /** How far the one under way is. */
   get progress(): Clone | null {
     return this.#clone;
+  }
+
+  /** Why the last attempt had no room, while the node has no data. */
+  get lackOfRoom(): string | undefined {
+    return this.#lack === undefined || this.#options.data.exists() ? undefined : this.#lack;
   }
 
   /** Nothing more is made: the node has better data. A copy may take hours, and without a quorum it never ends. */
@@ -92,7 +101,10 @@ export class DataCopy {
     if (backup !== undefined) {
       const { nodeData } = backup;
       const cluster = await nodeData.clusterIdentifier(peer);
-      const tell: CloneProgressHandler = (source, progress) => show(nodeId(source), progress);
+      const tell: CloneProgressHandler = (source, progress) => {
+        this.#lack = undefined;
+        show(nodeId(source), progress);
+      };
       if (await data.renew((outdated) => nodeData.update(outdated, cluster, tell, signal))) {
         return;
       }
@@ -100,6 +112,42 @@ export class DataCopy {
         return;
       }
     }
-    await data.clone(peer, (progress) => show(from, progress), signal);
+    await this.#cloneWithinRoom(peer, (progress) => show(from, progress), signal);
+  }
+
+  /** Only the other node knows the size, and tells it with the first progress. */
+  async #cloneWithinRoom(
+    peer: Peer,
+    show: (progress: CloneProgress) => void,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { data, directory } = this.#options;
+    const todo =
+      data.aside().length === 0
+        ? "Free some space, or enlarge the disk"
+        : 'Enlarge the disk, or remove the data that was put aside: see "quorate node lives" and "quorate node clear"';
+    const copy = { what: "the node's data", directory, bytes: 0, growsVolume: true, todo };
+    const tooLarge = new AbortController();
+    await rm(directory, { recursive: true, force: true });
+    const disk = await roomAt(directory);
+    const onProgress = (progress: CloneProgress): void => {
+      const lack = judgeRoom({ ...copy, bytes: progress.totalBytes }, disk);
+      if (lack !== null) {
+        tooLarge.abort(commonErrors.error("no_room", lack));
+      }
+      this.#lack = lack ?? undefined;
+      show(progress);
+    };
+    try {
+      await withinRoom(copy, AbortSignal.any([signal, tooLarge.signal]), (signal) =>
+        data.clone(peer, onProgress, signal),
+      );
+    } catch (error) {
+      if (codeOf(error) === "no_room") {
+        this.#lack = messageOf(error);
+        await rm(directory, { recursive: true, force: true, maxRetries: 10 });
+      }
+      throw error;
+    }
   }
 }

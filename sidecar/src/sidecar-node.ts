@@ -154,6 +154,7 @@ export class SidecarNode {
     });
     this.#copy = new DataCopy({
       data,
+      directory: paths.dataNew,
       supervisor,
       backup: options.backup,
       shutdown,
@@ -243,6 +244,10 @@ export class SidecarNode {
     await this.supervisor
       .start()
       .catch((error: unknown) => logger.error({ err: error }, "could not start Postgres"));
+  }
+
+  get lackOfRoom(): string | undefined {
+    return this.#copy.lackOfRoom;
   }
 
   status(): NodeStatus {

@@ -13,6 +13,7 @@ import { type Chunk, Chunks, type Job, rowsOf } from "./chunks.ts";
 import { Follower } from "./follower.ts";
 import type { Copied } from "./ledger.ts";
 import { sqlName } from "./plan.ts";
+import { checkRoom, type Uncopied } from "./room.ts";
 import { commitTimeMs, mark, type Snapshot, takeSnapshot } from "./slots.ts";
 import { type Lane, type Stream, tablesOf } from "./stream.ts";
 import { nameList, type Table } from "./tables.ts";
@@ -96,21 +97,40 @@ export class Copier {
   }
 
   /** Estimates, in bytes of the source's files. Lanes with a filter are taken to share a table evenly. */
+  #progressOf(job: Job): { readonly done: number; readonly total: number } {
+    const { source, filter } = job.table;
+    const copied = job.lane.ledger.copied.get(source.name);
+    const bytes = source.bytes / (filter === undefined ? 1 : this.#stream.lanes.length);
+    const chunks = ((copied?.rows ?? 0) / Math.max(1, rowsOf(job.table))) * source.bytes;
+    const sending = [...this.#sending].reduce(
+      (sum, [{ table }, sent]) => sum + (table === job.table ? sent : 0),
+      0,
+    );
+    return { done: isComplete(copied) ? bytes : Math.min(0.99 * bytes, chunks + sending), total: bytes };
+  }
+
   get progress(): { readonly done: number; readonly total: number } {
-    const sums = { done: 0, total: 0 };
-    for (const job of this.#jobs) {
-      const { source, filter } = job.table;
-      const copied = job.lane.ledger.copied.get(source.name);
-      const bytes = source.bytes / (filter === undefined ? 1 : this.#stream.lanes.length);
-      const chunks = ((copied?.rows ?? 0) / Math.max(1, rowsOf(job.table))) * source.bytes;
-      const sending = [...this.#sending].reduce(
-        (sum, [{ table }, sent]) => sum + (table === job.table ? sent : 0),
-        0,
-      );
-      sums.done += isComplete(copied) ? bytes : Math.min(0.99 * bytes, chunks + sending);
-      sums.total += bytes;
-    }
-    return sums;
+    return this.#jobs
+      .map((job) => this.#progressOf(job))
+      .reduce((sum, { done, total }) => ({ done: sum.done + done, total: sum.total + total }), {
+        done: 0,
+        total: 0,
+      });
+  }
+
+  /** Every target is in it, also if it lacks nothing. */
+  get uncopied(): Uncopied[] {
+    return [
+      ...this.#stream.lanes.map(({ plan }) => ({ target: plan.target, bytes: 0, isDerived: false })),
+      ...this.#jobs.map((job) => {
+        const { done, total } = this.#progressOf(job);
+        return {
+          target: job.lane.plan.target,
+          bytes: total - done,
+          isDerived: job.table.derivation !== undefined,
+        };
+      }),
+    ];
   }
 
   async run(signal: AbortSignal, doing: (text: string) => void): Promise<void> {
@@ -122,6 +142,7 @@ export class Copier {
         this.#jobs = [...(await tablesOf(this.#stream))]
           .flatMap(([lane, tables]) => tables.map((table) => ({ lane, table })))
           .sort((a, b) => b.table.source.bytes - a.table.source.bytes);
+        await checkRoom(this.uncopied);
         const waiting = this.#jobs.filter(
           ({ lane, table }) => !isComplete(lane.ledger.copied.get(table.source.name)),
         );

@@ -9,6 +9,7 @@ import { Follower } from "./follower.ts";
 import { logPumps } from "./log-pump.ts";
 import type { Lsn } from "./lsn.ts";
 import { type StreamPlan, sqlName } from "./plan.ts";
+import { whileRoom } from "./room.ts";
 import { createSlot, dropSlot, mark, slotStart, spreadSlot, streamName } from "./slots.ts";
 import { endOfLog, openStream, positionOf, type Stream, tablesOf, whyLost } from "./stream.ts";
 import type { Throttle } from "./throttle.ts";
@@ -141,10 +142,21 @@ export class Streams {
   async copy(): Promise<void> {
     const { signal, doing } = this.#options.turn;
     await this.#each(async (stream) => positionOf(stream) === undefined && this.#createSlot(stream));
-    await Promise.all(
-      this.#copiers.map((copier, at) =>
-        this.#giveUpIfLost(this.#streams[at] as Stream, copier.run(signal, doing)),
+    await this.whileRoom(() =>
+      Promise.all(
+        this.#copiers.map((copier, at) =>
+          this.#giveUpIfLost(this.#streams[at] as Stream, copier.run(signal, doing)),
+        ),
       ),
+    );
+  }
+
+  /** For work that makes the targets larger. */
+  whileRoom<T>(work: () => Promise<T>): Promise<T> {
+    return whileRoom(
+      () => this.#copiers.flatMap(({ uncopied }) => uncopied),
+      this.#options.turn.signal,
+      work,
     );
   }
 

@@ -99,8 +99,25 @@ function affinityOf(owner: Owner, spec: ClusterSpec, shard: Shard, { zone, seat 
   };
 }
 
+/** It lives as long as its pod. */
+const scratchVolume = (storage: string, storageClassName: string | undefined): Volumes[string] => ({
+  ephemeral: {
+    volumeClaimTemplate: {
+      spec: {
+        accessModes: ["ReadWriteOnce"],
+        ...(storageClassName && { storageClassName }),
+        resources: { requests: { storage } },
+      },
+    },
+  },
+});
+
 /** A node that has its files starts without its secrets. */
-function volumesOf(owner: Owner, { node, backup, founding }: PodPlan): Volumes {
+function volumesOf(
+  owner: Owner,
+  { node, backup, founding }: PodPlan,
+  className: string | undefined,
+): Volumes {
   const claims = [backup?.claim, founding?.restore?.claim].filter((name) => name !== undefined);
   return {
     [mounts.data]: { persistentVolumeClaim: { claimName: nameOf(owner, node.id) } },
@@ -108,6 +125,9 @@ function volumesOf(owner: Owner, { node, backup, founding }: PodPlan): Volumes {
     [mounts.keys]: secretVolume(nameOf(owner, suffixes.keys), true),
     [mounts.addresses]: { configMap: { name: nameOf(owner, suffixes.addresses) } },
     ...(backup?.secret && { [mounts.bucket]: secretVolume(backup.secret, true) }),
+    ...(backup?.restoreTestSize && {
+      [mounts.restoreTest]: scratchVolume(backup.restoreTestSize, className),
+    }),
     ...(founding?.restore && { [mounts.restore]: secretVolume(founding.restore.secret) }),
     ...Object.fromEntries(
       claims.map((claimName) => [mounts.claim(claimName), { persistentVolumeClaim: { claimName } }]),
@@ -161,7 +181,7 @@ export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: Roster
       ports: nodePortList.map(({ name, port }) => ({ name, containerPort: port })),
       resources: { requests: { cpu: "250m", memory: "512Mi" } },
       ...(!founds && { readinessProbe, livenessProbe }),
-      volumes: volumesOf(owner, plan),
+      volumes: volumesOf(owner, plan, spec.storage.className),
     }),
     affinity: affinityOf(owner, spec, shard, node),
     restartPolicy: founds ? "OnFailure" : "Always",

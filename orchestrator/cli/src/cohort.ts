@@ -46,6 +46,7 @@ import {
 import { livePid } from "./cluster/processes.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
+import { RoomWatch } from "./room-watch.ts";
 import { grpcAddress, isLeaderKnown, notRunning } from "./sightings.ts";
 import { say } from "./voice.ts";
 
@@ -96,8 +97,9 @@ export function goalOf({ policy: text, nodes, observers = [], leaving = [] }: Wi
 type GoalNow = (observation: Observation) => CohortGoal;
 
 /** Performs step after step until the goal is reached. */
-async function reach(session: CohortSession, goal: GoalNow): Promise<void> {
+async function reach(session: CohortSession, goal: GoalNow, cluster: OpenCluster): Promise<void> {
   const deadlineMs = performance.now() + reachTimeoutMs;
+  const room = new RoomWatch(cluster);
   let last = "";
   const tell = (line: string): void => {
     if (line !== last) {
@@ -121,6 +123,7 @@ async function reach(session: CohortSession, goal: GoalNow): Promise<void> {
     }
     if (!isAction(step)) {
       tell(`waiting: ${step.reason}`);
+      await room.check(step.reason);
       await session.nextEvent(lookAgainMs);
       continue;
     }
@@ -261,7 +264,7 @@ async function join(dir: string, node: ClusterNode, options: ChangeOptions, goes
     if (session.status(id)?.operatorStopped === true) {
       await session.client(id)?.control({ action: "start" });
     }
-    await reach(session, () => goal);
+    await reach(session, () => goal, openCluster(dir));
   });
   markAdded(openCluster(dir), node.id);
 }
@@ -283,7 +286,7 @@ export async function reached(
       throw cliErrors.error("refused", plan.end.reason);
     }
     await begin();
-    await reach(session, goal);
+    await reach(session, goal, cluster);
   });
   return !dryRun;
 }

@@ -5,7 +5,7 @@ import path from "node:path";
 import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { checkContents } from "@quorate/backup/backup-work.ts";
-import { type RestoreSource, restoreData } from "@quorate/backup/restore-data.ts";
+import { type RestoreDataOptions, type RestoreSource, restoreData } from "@quorate/backup/restore-data.ts";
 import { run, syncDirectory } from "@quorate/common";
 import { clusterRecordSchema, emptyRecord, recordTable } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
@@ -25,12 +25,19 @@ export type FirstNodeRestore = {
   /** In the replayed copy, before it gets its own passwords. */
   readonly prepare?: ((client: ReplayClient) => Promise<void>) | undefined;
   readonly say: (line: string) => void;
+  readonly room?: RestoreDataOptions["room"];
+  readonly warn?: (line: string) => void;
   /** If all shards are restored: what its system identifier is made of, and what makes it one of the new shards. */
   readonly shard?: {
     readonly born: { readonly nowMs: number; readonly random: number };
     readonly join: (client: ReplayClient) => Promise<void>;
   };
 };
+
+/** Other transactions may commit while a DROP waits for its checkpoint. */
+const halfDroppedSql = `select 'database ' || quote_ident(datname) as what from pg_database where datconnlimit = -2
+  union all select 'tablespace ' || quote_ident(spcname) from pg_tablespace
+  where spcname not in ('pg_default', 'pg_global') and pg_stat_file('pg_tblspc/' || oid, true) is null`;
 
 /** Returns the new identity, and the settings that the old cluster had at that moment. */
 export async function restoreFirstNode({
@@ -41,6 +48,8 @@ export async function restoreFirstNode({
   say,
   shard,
   prepare,
+  warn = console.error,
+  room = { what: "the restore" },
 }: FirstNodeRestore) {
   const { config, owner } = source;
   const node = into.dir;
@@ -67,6 +76,7 @@ export async function restoreFirstNode({
     tablespaces: path.join(node, "tablespaces"),
     logFile: path.join(node, "log/restore.log"),
     signal: new AbortController().signal,
+    room,
     onProgress: (progress) => {
       if (progress.kind !== "files" || Date.now() - shown < 1000) {
         return;
@@ -77,6 +87,11 @@ export async function restoreFirstNode({
     work: async (client) => {
       const [row] = await client.query("select pg_last_xact_replay_timestamp() as at");
       lastCommit = row?.["at"] instanceof Date ? row["at"].toISOString() : lastCommit;
+      for (const { what } of found.plan.target.kind === "time" ? await client.query(halfDroppedSql) : []) {
+        warn(
+          `The ${what} can't be used: its DROP had begun at that moment. To get it back, restore to a moment before that statement began.`,
+        );
+      }
       await shard?.join(client);
       if (into.machine !== undefined && into.cluster === config.cluster) {
         const { closeRestored } = await import("./shards/copies.ts");
@@ -95,7 +110,7 @@ export async function restoreFirstNode({
   });
   if (endedAt === "archive") {
     console.error(
-      `The archive has no commit after the asked moment, so all of it was restored. Its last commit: ${lastCommit}. Later ones, if any, were never archived.`,
+      `The archive has no commit after the asked moment, so all its commits were restored. Its last commit: ${lastCommit}. Later ones, if any, were never archived.`,
     );
   } else if (lastCommit !== "unknown") {
     say(`the last restored commit: ${lastCommit}`);

@@ -10,6 +10,7 @@ import { copyCertificates, prepareBackup, serveRepository } from "@quorate/backu
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import { BackupError, Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { type BackupPaths, backupPaths, type LocalPostgres } from "@quorate/backup/pgbackrest-conf.ts";
+import { removeScratch, scratchOf } from "@quorate/backup/restore-test.ts";
 import type { Logger, PostgresOwner } from "@quorate/common";
 import { libpqHost } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
@@ -147,6 +148,9 @@ export class BackupService {
 
   start(host: BackupHost): void {
     this.#host = host;
+    // A restore test that was killed has left its copy.
+    const scratch = scratchOf({ config: this.#options.config, paths: this.#paths, stanza: this.#stanza });
+    removeScratch(scratch).catch((error: unknown) => this.#trouble(error));
     this.#ticker = new Ticker(tickMs, () => this.#tick(host.status()).catch((error) => this.#trouble(error)));
     this.#ticker.start(0);
     this.#server?.start();

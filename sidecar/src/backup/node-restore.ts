@@ -81,6 +81,7 @@ export async function restoreNode(
       data: directory,
       tablespaces,
       signal,
+      room: { what: "the node's data", growsVolume: true },
       onProgress: (progress) => {
         if (progress.kind === "files") {
           return onProgress("backup", progress);

@@ -152,6 +152,7 @@ function describer({
         ...(shards?.problem === undefined ? [] : [shards.problem]),
         ...(twin.state?.plan.founder === config.node.id ? [underWay(twin.state)] : []),
         ...(node.hold === undefined ? [] : [node.hold]),
+        ...(node.lackOfRoom === undefined ? [] : [node.lackOfRoom]),
         ...(keeper.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
         ...(failure === undefined ? [] : [`Postgres can't start with the new settings: ${failure}`]),
         ...(pending === null

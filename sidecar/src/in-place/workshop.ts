@@ -4,13 +4,13 @@
  */
 import { once } from "node:events";
 import { existsSync, globSync, lstatSync, readdirSync, readFileSync, statSync } from "node:fs";
-import { rm, statfs } from "node:fs/promises";
+import { rm } from "node:fs/promises";
 import { basename, join } from "node:path";
 import { modestMemory } from "@quorate/backup/archive-replay.ts";
-import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { limitsIn } from "@quorate/backup/control-file.ts";
 import { type LocalServer, ownSession } from "@quorate/backup/local-sql.ts";
 import {
+  lackOfRoom,
   libpqHost,
   messageOf,
   type PostgresOwner,
@@ -85,13 +85,9 @@ export class Workshop {
     const found = [data, join(data, "pg_wal")]
       .filter((each) => lstatSync(each).isSymbolicLink() || statSync(each).dev !== statSync(root).dev)
       .map((each) => `${each} on ${id} is a link or a volume of its own, so it can't be exchanged.`);
-    const { bavail, bsize } = await statfs(root);
-    const neededBytes = (await sizeOf(data)) - (await sizeOf(join(data, "pg_wal"))) + spareBytes;
-    if (bavail * bsize < neededBytes) {
-      found.push(
-        `${id} needs ${formatBytes(neededBytes)} of free space in ${root}, but has ${formatBytes(bavail * bsize)}.`,
-      );
-    }
+    const bytes = (await sizeOf(data)) - (await sizeOf(join(data, "pg_wal"))) + spareBytes;
+    const lack = await lackOfRoom({ what: "the upgraded data", directory: root, bytes });
+    found.push(...(lack === null ? [] : [`${id} has ${lack}.`]));
     const note = (error: unknown) => found.push(messageOf(error));
     await this.#readSettings(data, "port").catch(note);
     const running = { socketDirectory, port: this.#config.ports.postgres };

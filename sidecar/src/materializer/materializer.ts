@@ -6,13 +6,16 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
-import { type Logger, restartPauseMs, run } from "@quorate/common";
+import { diskRoom, type Logger, restartPauseMs, run } from "@quorate/common";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import { type ImportReport, type ImportWish, importReportSchema } from "@quorate/config/import-wish.ts";
 import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isTooNewSql } from "@quorate/config/sql-versions.ts";
 import {
+  type DiskAnswer,
+  type DiskQuestion,
+  type NodeDisk,
   type SlotAnswer,
   type SlotQuestion,
   unfinishedWorkflowsSql,
@@ -108,17 +111,38 @@ export class Materializer {
     }
   }
 
-  /** A node that doesn't answer can't lead next. */
-  async #isLacking({ cluster, slot, sidecars }: SlotQuestion): Promise<boolean> {
+  /** Undefined: it is our own cluster. */
+  #sidecarsOf(cluster: string): string[] | undefined {
     const config = loadSidecarConfig(this.#options.file);
     const shard = new ShardList(this.#options.file, config).others().find(({ name }) => name === cluster);
     const ofShard = shard?.sidecars.map(sidecarAddress);
     if (ofShard !== undefined) {
       useClientAccess({ ...config, cluster }, ofShard);
     }
+    return ofShard;
+  }
+
+  /** A node that doesn't answer can't lead next. */
+  async #isLacking({ cluster, slot, sidecars }: SlotQuestion): Promise<boolean> {
     const ask = (address: string) =>
       manage(address, "lacksSlot", { name: slot }, askTimeoutMs).catch(() => false);
-    return (await Promise.all((sidecars ?? ofShard ?? this.#options.peers()).map(ask))).includes(true);
+    const addresses = sidecars ?? this.#sidecarsOf(cluster) ?? this.#options.peers();
+    return (await Promise.all(addresses.map(ask))).includes(true);
+  }
+
+  async #disksOf(cluster: string): Promise<NodeDisk[]> {
+    const ask = (address: string): Promise<NodeDisk[]> =>
+      manage(address, "describe", {}, askTimeoutMs).then(
+        ({ node, disk }) => (disk === undefined ? [] : [{ node, ...disk }]),
+        () => [],
+      );
+    const ofShard = this.#sidecarsOf(cluster);
+    const own = async (): Promise<NodeDisk> => ({
+      node: this.#options.status().node,
+      ...(await diskRoom(loadSidecarConfig(this.#options.file).dir)),
+    });
+    const others = (await Promise.all((ofShard ?? this.#options.peers()).map(ask))).flat();
+    return ofShard === undefined ? [await own(), ...others] : others;
   }
 
   #start(): void {
@@ -134,7 +158,12 @@ export class Materializer {
       createInterface(child.stdout).on("line", wrote);
     }
     logger.info({ childPid: child.pid }, "the materializer runs");
-    child.on("message", async (question: SlotQuestion) => {
+    child.on("message", async (question: SlotQuestion | DiskQuestion) => {
+      if ("disksOf" in question) {
+        const disks = await this.#disksOf(question.disksOf).catch(() => []);
+        child.send({ id: question.id, disks } satisfies DiskAnswer, () => undefined);
+        return;
+      }
       const isLacking = await this.#isLacking(question).catch(() => false);
       child.send({ id: question.id, isLacking } satisfies SlotAnswer, () => undefined);
     });

@@ -1,8 +1,9 @@
 /** Whether this machine has room for a twin. It changes nothing. */
 import { once } from "node:events";
-import { existsSync, lstatSync, statfsSync, statSync } from "node:fs";
+import { existsSync, lstatSync, statSync } from "node:fs";
 import { createServer } from "node:net";
 import path from "node:path";
+import { lackOfRoom } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { twinConfig } from "@quorate/config/twin.ts";
@@ -10,8 +11,6 @@ import type { RequestOf } from "@quorate/proto/management.ts";
 import { checkSettings } from "../cluster/cluster-settings.ts";
 import { refuse } from "../cluster/record-keeper.ts";
 import { movingNames } from "./twin-files.ts";
-
-const megabytes = (bytes: number): string => `${Math.ceil(bytes / 2 ** 20)} MB`;
 
 export async function checkTwin(config: SidecarConfig, request: RequestOf<"beginTwin">): Promise<void> {
   const { dir, node } = config;
@@ -33,9 +32,9 @@ export async function checkTwin(config: SidecarConfig, request: RequestOf<"begin
       `${dir}/${mounted} is a link or a mount point, so it can't be exchanged. Mount the disk at ${dir}`,
     );
   }
-  const { bavail, bsize } = statfsSync(dir);
-  if (bavail * bsize < request.bytes) {
-    throw cannot(`it needs ${megabytes(request.bytes)} in ${dir}, and ${megabytes(bavail * bsize)} are free`);
+  const lack = await lackOfRoom({ what: "the new cluster", directory: dir, bytes: request.bytes });
+  if (lack !== null) {
+    throw cannot(lack);
   }
   for (const port of [...Object.values(twin.ports), twin.backup?.tls?.port].filter(
     (each) => each !== undefined,

@@ -116,6 +116,11 @@ spec:
                       type: string
                       maxLength: 253
                       pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                    restoreTestSize:
+                      description: Each node gets a second volume of this size for restore tests.
+                      type: string
+                      maxLength: 12
+                      pattern: ^[1-9][0-9]*[MGT]i$
                     settings:
                       description: schedule, retention, archive …, as in docs/backup.md.
                       type: object

@@ -29,14 +29,26 @@ export function backupSection(file: string | undefined, pgbackrest: string): Bac
   return { ...usual, ...given };
 }
 
-function pathsOf({ pgbackrest, repository, cipherKeyFile, tls }: Partial<BackupConfigInput>): string[] {
+function pathsOf({
+  pgbackrest,
+  repository,
+  cipherKeyFile,
+  tls,
+  restoreTestDirectory,
+}: Partial<BackupConfigInput>): string[] {
   const files =
     repository?.type === "s3"
       ? [repository.keyFile, repository.keySecretFile, repository.caFile]
       : [repository?.path];
-  return [pgbackrest, cipherKeyFile, tls?.certFile, tls?.keyFile, tls?.caFile, ...files].filter(
-    (each) => typeof each === "string",
-  );
+  return [
+    pgbackrest,
+    cipherKeyFile,
+    restoreTestDirectory,
+    tls?.certFile,
+    tls?.keyFile,
+    tls?.caFile,
+    ...files,
+  ].filter((each) => typeof each === "string");
 }
 
 /** Whether they are encrypted with the key that is generated. */

@@ -33,7 +33,7 @@ import {
 import { z } from "zod";
 import { withRepository } from "../cluster/backup-source.ts";
 import { isPortFree } from "../cluster/processes.ts";
-import { restoreFirstNode } from "../restore-node.ts";
+import { type FirstNodeRestore, restoreFirstNode } from "../restore-node.ts";
 import { copyLeader, forgetPasswords } from "./live-copy.ts";
 import type { Inventory, Order, Sleep } from "./orders.ts";
 
@@ -113,7 +113,7 @@ export async function rehearse(host: Host, order: Order<"rehearse">): Promise<vo
   try {
     const into = await writeNodeFiles(host, { ...order, slot: 0, settings: {} }, trial.cluster);
     const origin = { kind: "backup", cluster, repository, cipherKey: secrets.cipherKey } as const;
-    await fromBackup(host, origin, into, () => undefined);
+    await fromBackup(host, origin, into, () => undefined, { what: "the trial restore", isOptional: true });
   } finally {
     await removeNode(host, trial);
   }
@@ -153,6 +153,7 @@ async function fromBackup(
   { cluster, repository, cipherKey, time, isBranch }: Order<"make">["origin"] & { kind: "backup" },
   into: SidecarConfig,
   say: (line: string) => void,
+  room?: FirstNodeRestore["room"],
 ): Promise<Settings> {
   const keyFile = path.join(into.dir, "secrets/original.key");
   const backup = backupOf(host, repository, keyFile);
@@ -166,7 +167,8 @@ async function fromBackup(
       time === undefined ? { kind: "latest" } : { kind: "time", time },
     );
     const prepare = isBranch === true ? forgetPasswords : undefined;
-    return (await restoreFirstNode({ source, found, into, check: false, say, prepare })).settings;
+    return (await restoreFirstNode({ source, found, into, check: false, say, warn: say, room, prepare }))
+      .settings;
   }).finally(() => rm(keyFile));
 }
 

@@ -8,7 +8,7 @@ import { type ReplayClient, replayArchive } from "@quorate/backup/archive-replay
 import { ownSession } from "@quorate/backup/local-sql.ts";
 import { shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import { lsnOf, timelineOf } from "@quorate/backup/wal-archive.ts";
-import { postgresUser, run, writeDurable } from "@quorate/common";
+import { postgresUser, run, withinRoom, writeDurable } from "@quorate/common";
 import { lifeFile, nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -37,11 +37,36 @@ export async function forgetPasswords(client: ReplayClient): Promise<void> {
   await client.query("update pg_authid set rolpassword = null where rolpassword is not null");
 }
 
+/** Nothing, where the file system shares the blocks. */
+async function bytesOfCopy(from: SidecarConfig, into: SidecarConfig): Promise<number> {
+  const [{ data }, probe] = [nodePaths(from.dir), path.join(into.dir, "probe")];
+  const { code } = await run("cp", ["--reflink=always", path.join(data, "PG_VERSION"), probe], {
+    okCodes: [0, 1],
+  });
+  await rm(probe, { force: true });
+  if (code === 0) {
+    return 0;
+  }
+  // Files may vanish meanwhile.
+  const { stdout } = await run("du", ["-s", "-B1", "--exclude=pg_wal", data], { okCodes: [0, 1], timeoutMs });
+  return Number.parseInt(stdout, 10);
+}
+
+/** Other clusters run on that disk. */
 export async function copyLeader(from: SidecarConfig, into: SidecarConfig): Promise<Settings> {
+  const copy = { what: "the branch", directory: into.dir, bytes: await bytesOfCopy(from, into) };
+  return withinRoom(copy, AbortSignal.timeout(timeoutMs), (signal) => copyAndReplay(from, into, signal));
+}
+
+async function copyAndReplay(
+  from: SidecarConfig,
+  into: SidecarConfig,
+  signal: AbortSignal,
+): Promise<Settings> {
   const owner = postgresUser(into.postgres.osUser);
   const { dataNew, log } = nodePaths(into.dir);
   const wal = path.join(into.dir, "wal.new");
-  const end = await copyFiles(from, dataNew, wal);
+  const end = await copyFiles(from, dataNew, wal, signal);
   let settings: Settings = {};
   await replayArchive(
     {
@@ -53,7 +78,7 @@ export async function copyLeader(from: SidecarConfig, into: SidecarConfig): Prom
       target: { kind: "latest" },
       tablespaces: path.join(into.dir, "tablespaces"),
       logFile: path.join(log, "restore.log"),
-      signal: AbortSignal.timeout(timeoutMs),
+      signal,
     },
     async (client) => {
       await forgetPasswords(client);
@@ -65,13 +90,13 @@ export async function copyLeader(from: SidecarConfig, into: SidecarConfig): Prom
   return settings;
 }
 
-async function copyFiles(from: SidecarConfig, data: string, wal: string) {
+async function copyFiles(from: SidecarConfig, data: string, wal: string, signal: AbortSignal) {
   const source = nodePaths(from.dir);
   const owner = postgresUser(from.postgres.osUser);
   const copy = (cwd: string, names: readonly string[], to: string) =>
     run("sh", ["-c", tolerant, "cp", "-a", "--reflink=auto", "--", ...names, to], {
       cwd,
-      timeoutMs,
+      signal,
       env: { LC_ALL: "C" },
       ...(owner && { user: owner }),
     });

@@ -1,0 +1,160 @@
+/** A restore to a moment, from the WAL of a real server. It has nothing that was done later, also not before its commit. */
+import { readFileSync, writeFileSync } from "node:fs";
+import { appendFile } from "node:fs/promises";
+import path from "node:path";
+import { postgresUser, runAsPostgres } from "@quorate/common";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import t from "tap";
+import { ensurePostgres } from "../../scripts/build-postgres.ts";
+import type { ReplayClient } from "../src/archive-replay.ts";
+import { restoreData } from "../src/restore-data.ts";
+import { findStop } from "../src/stop-position.ts";
+import { defaultSegmentBytes, lsnOf, segmentName, segmentNumber } from "../src/wal-archive.ts";
+import { timedRecords } from "../src/wal-times.ts";
+
+const server = await startPostgres({ wal_keep_size: "1GB", autovacuum: "off" });
+t.teardown(() => server.stop());
+const { bin } = await ensurePostgres();
+const inside = (name: string): string => path.join(server.socket, name);
+const wal = inside("data/pg_wal");
+const now = (): Promise<string> => server.sql("select (clock_timestamp() at time zone 'UTC') || '+00'");
+const closeSegment = (): Promise<string> => server.sql("select pg_walfile_name(pg_switch_wal() - 1)");
+
+await appendFile(inside("data/pg_hba.conf"), "local replication postgres trust\n");
+await server.sql("select pg_reload_conf()");
+await server.sql("create database shop");
+await server.sql("create table story (n int); create sequence numbers start 1000; select nextval('numbers')");
+const login = ["-h", server.socket, "-p", String(server.port), "-U", "postgres"];
+const copy = ["-D", inside("backup"), "--checkpoint=fast", "--no-sync", "--wal-method=none"];
+await runAsPostgres(path.join(bin, "pg_basebackup"), [...login, ...copy]);
+const [{ "Start-LSN": lsnStart, "End-LSN": lsnStop }] = JSON.parse(
+  readFileSync(inside("backup/backup_manifest"), "utf8"),
+)["WAL-Ranges"];
+const first = lsnOf(lsnStart) / BigInt(defaultSegmentBytes);
+
+const beforeSetval = await now();
+await server.sql("select setval('numbers', 1)");
+await runAsPostgres("mkdir", [inside("space")]);
+await server.sql(`create tablespace space location '${inside("space")}'`);
+// Commits of many lengths lie across the ends of pages, and of a segment.
+await server.sql(`select pg_logical_emit_message(false, '', repeat('x', 16000000))`);
+await server.sql(`do $$ begin for n in 1..6000 loop
+  insert into story values (n); perform pg_logical_emit_message(true, '', repeat('x', n % 97));
+  if n % 10 = 0 then rollback; else commit; end if; end loop; end $$`);
+await server.sql("begin; insert into story values (0); prepare transaction 'open'");
+const beforeDrop = await now();
+await closeSegment();
+await server.sql("drop database shop");
+await server.sql("commit prepared 'open'");
+const beforeDropOfSpace = await now();
+await server.sql("drop tablespace space");
+const beforeLast = await closeSegment();
+await server.sql("insert into story values (-1)");
+const lastSegment = await closeSegment();
+const last = segmentNumber(lastSegment, defaultSegmentBytes);
+
+let made = 0;
+
+/** The repository has listed the segments up to `listed`. It has later ones by now. */
+async function restoreTo(
+  time: string,
+  work: (client: ReplayClient) => Promise<unknown>,
+  { listed = lastSegment, missing = [] as string[] } = {},
+): Promise<string> {
+  const data = inside(`restored${made++}`);
+  const script = `${data}.pgbackrest`;
+  writeFileSync(script, `#!/bin/bash\nexec cp ${wal}/"\${@: -2:1}" "\${@: -1}"`, { mode: 0o755 });
+  const command = (_: string, args: string[]) =>
+    args.includes("restore")
+      ? runAsPostgres("cp", ["-a", `${inside("backup")}/.`, data])
+      : runAsPostgres(script, args);
+  const plan = {
+    backup: { databaseBytes: 0, lsnStop },
+    timeline: 1,
+    firstSegment: segmentName(1, first, defaultSegmentBytes),
+    lastSegment: listed,
+    missing,
+    target: { kind: "time", time },
+  };
+  const options = {
+    binDir: bin,
+    data,
+    owner: postgresUser(),
+    osUser: "postgres",
+    tablespaces: `${data}.spaces`,
+    logFile: `${data}.log`,
+    signal: AbortSignal.timeout(240_000),
+    config: { pgbackrest: script },
+    stanza: "main",
+    conf: "conf",
+    pgbackrest: { command },
+    source: { plan, listing: { histories: [] } },
+    onProgress: () => undefined,
+    work,
+  };
+  return restoreData(options as never);
+}
+
+const countSql = "select count(*)::int from public.story";
+
+t.test("before DROP DATABASE", async (t) => {
+  const ended = await restoreTo(beforeDrop, async ({ query }) => {
+    t.same(await query("select 1 as one", "shop"), [{ one: 1 }]);
+    t.same(await query(countSql), [{ count: 5_400 }]);
+    t.same(await query("select gid from pg_prepared_xacts"), [{ gid: "open" }]);
+  });
+  t.equal(ended, "target");
+});
+
+t.test("before DROP TABLESPACE", async (t) => {
+  await restoreTo(beforeDropOfSpace, async ({ query }) => {
+    await t.resolves(query("create table public.there () tablespace space"));
+    t.same(await query(countSql), [{ count: 5_401 }]);
+  });
+});
+
+t.test("before setval(), with no commit since the backup", async (t) => {
+  await restoreTo(beforeSetval, async ({ query }) => {
+    t.same(await query("select nextval('public.numbers') > 1000 as fresh"), [{ fresh: true }]);
+  });
+});
+
+t.test("after the last commit that the repository has listed", async (t) => {
+  const [future, listed] = ["2999-01-01 00:00:00+00", beforeLast];
+  const count = async ({ query }: ReplayClient) => t.same(await query(countSql), [{ count: 5_401 }]);
+  t.equal(await restoreTo(future, count, { listed }), "archive");
+  await t.rejects(restoreTo(future, count, { listed, missing: [lastSegment] }), { code: "archive_gap" });
+});
+
+t.test("the times are those that pg_waldump shows, and the search finds each", async (t) => {
+  const segments = new Map<bigint, Buffer>();
+  for (let number = first; number <= last; number++) {
+    segments.set(number, readFileSync(path.join(wal, segmentName(1, number, defaultSegmentBytes))));
+  }
+  const all = [...segments].flatMap(
+    ([number, segment]) => timedRecords(segment, number << 24n, segments.get(number + 1n)).records,
+  );
+  const range = [segmentName(1, first, defaultSegmentBytes), lastSegment];
+  const { stdout } = await runAsPostgres(
+    path.join(bin, "pg_waldump"),
+    ["-p", wal, "-r", "Transaction", ...range],
+    {
+      env: { TZ: "UTC" },
+    },
+  );
+  const shown = stdout.matchAll(
+    /lsn: (\S+), .*desc: (?:COMMIT|ABORT|PREPARE).*? (\d{4}-\S+) (\S{8})\.(\d{6}) UTC/g,
+  );
+  t.equal(
+    all.map(({ lsn, micros }) => `${lsn} ${micros}`).join(),
+    [...shown]
+      .map(([, lsn = "", day, time, rest]) => `${lsnOf(lsn)} ${Date.parse(`${day}T${time}Z`) / 1_000}${rest}`)
+      .join(),
+  );
+  t.ok(all.length > 6_000);
+  const read = async (number: bigint): Promise<Buffer> => segments.get(number) as Buffer;
+  for (const { lsn, micros } of all.filter((_, at) => at % 1_000 === 0 || at >= all.length - 6)) {
+    const stop = await findStop({ micros, first, last, minLsn: 0n, read });
+    t.same([stop.lsn, stop.isPassed], [lsn + 1n, lsn !== all.at(-1)?.lsn]);
+  }
+});

@@ -1,0 +1,34 @@
+import { sleep } from "@quorate/common";
+import t from "tap";
+import type { Server } from "../src/server.ts";
+import { checkRoom, whileRoom } from "../src/stream/room.ts";
+
+const gb = 2 ** 30;
+const free = { n1: 50 * gb, n2: 20 * gb };
+const target: Server = {
+  name: "s2/app",
+  isOurs: true,
+  address: async () => ({}),
+  disks: async () =>
+    Object.entries(free).map(([node, freeBytes]) => ({ node, freeBytes, totalBytes: 100 * gb })),
+};
+const table = { target, bytes: 30 * gb, isDerived: false };
+
+t.test("all tables must fit on every node of their target", async (t) => {
+  await t.resolves(checkRoom([table]), "half of it may be dead space");
+  await t.rejects(checkRoom([table, table]), { code: "no_room", message: /directory of n2/ });
+  await t.resolves(checkRoom([{ ...table, bytes: 900 * gb, isDerived: true }]), "sums may be small");
+});
+
+t.test("a copy stops when a disk fills", async (t) => {
+  const turn = new AbortController();
+  t.teardown(() => turn.abort());
+  const fills = async (): Promise<void> => {
+    free.n1 = gb;
+    await sleep(60_000, turn.signal);
+  };
+  await t.rejects(
+    whileRoom(() => [{ ...table, bytes: 0 }], turn.signal, fills),
+    { code: "no_room", message: /n1/ },
+  );
+});
