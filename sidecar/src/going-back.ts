@@ -21,6 +21,19 @@ function lastTermIn(data: string): number {
   return histories.reduce((last, name) => Math.max(last, Number.parseInt(name, 16)), 1);
 }
 
+type Seen = {
+  readonly promisedTerm: number;
+  readonly dataTerm: number;
+  readonly lifeBornAtMs: number;
+  readonly stateBornAtMs: number;
+};
+
+/** Pure. False: the promises are behind the data, or their directory was made after the data's life. */
+export function isOwnPromises({ promisedTerm, dataTerm, lifeBornAtMs, stateBornAtMs }: Seen): boolean {
+  const isStateYounger = lifeBornAtMs > 0 && stateBornAtMs > lifeBornAtMs + firstCheckWithinMs;
+  return promisedTerm >= dataTerm && !isStateYounger;
+}
+
 /**
  * The name that a promise.json without one has had. Undefined: it never had one, or it may be a new file in the place of
  * a lost one, and then the data must not count.
@@ -36,8 +49,11 @@ export async function droppedPromisesName(
   if (life.kind !== "ok" || life.value.node !== node || madeUp.kind !== "ok" || !madeUp.value.admitted) {
     return undefined;
   }
-  const lifeBornAtMs = bornAtMs(join(paths.data, lifeFile));
-  const isStateNewer = lifeBornAtMs > 0 && bornAtMs(paths.diskCheck) > lifeBornAtMs + firstCheckWithinMs;
-  const isBehindData = (promise?.term ?? 0) < lastTermIn(paths.data);
-  return isStateNewer || isBehindData ? undefined : life.value.promises;
+  const isOwn = isOwnPromises({
+    promisedTerm: promise?.term ?? 0,
+    dataTerm: lastTermIn(paths.data),
+    lifeBornAtMs: bornAtMs(join(paths.data, lifeFile)),
+    stateBornAtMs: bornAtMs(paths.diskCheck),
+  });
+  return isOwn ? life.value.promises : undefined;
 }

@@ -1,11 +1,12 @@
 /** The command line and the files of other releases (docs/formats.md). */
 
-import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { chmodSync, cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { readJsonFile } from "@quorate/common";
 import { clusterRecordSchema, emptyRecord } from "@quorate/config/cluster-record.ts";
 import { parseMapChanges } from "@quorate/config/fleet-map.ts";
+import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { nextHostConfig, sentHostConfigSchema } from "@quorate/config/host-config.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { loadOrchestratorConfig } from "@quorate/orchestrator/orchestrator-config.ts";
@@ -28,6 +29,18 @@ function edit(file: string, from: RegExp, to: string): void {
   const text = JSON.stringify(readJsonFile(file), undefined, 2).replace(from, to);
   writeFileSync(file, `\ufeff${text.replaceAll("\n", "\r\n")}`, "utf16le");
 }
+
+t.test("the configuration that released versions wrote", async (t) => {
+  const dir = mkdtempSync(path.join(tmpdir(), "qf-"));
+  t.teardown(() => rmSync(dir, { recursive: true }));
+  for (const release of ["ea0cdf8", "c1ecebb3"]) {
+    cpSync(path.join(import.meta.dirname, "fixtures", release), dir, { recursive: true });
+    t.equal(openCluster(dir).file.nodes.length, 3);
+    t.match(loadSidecarConfig(path.join(dir, "sidecar.json")), { node: { id: "n1" }, backup: Object });
+    t.equal(loadOrchestratorConfig(path.join(dir, "orchestrator.json")).nodes.length, 3);
+    t.equal(gatewayConfigSchema.parse(readJsonFile(path.join(dir, "gateway.json"))).sidecars.length, 3);
+  }
+});
 
 t.test("a rewritten file keeps the fields of a newer release, which stay out of other files", async (t) => {
   const dir = newCluster(t);
