@@ -4,17 +4,13 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { paths } from "@quorate/cli/cluster/files.ts";
 import { descendants, freePortRange, livePid, type OsUser, type RunResult, run } from "@quorate/common";
+import { machinePath } from "@quorate/lab/machines/npm-package.ts";
 import type { Test } from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { cacheRoot } from "../../scripts/lib/cache.ts";
-import { repoRoot } from "../../scripts/lib/repo.ts";
 import { ensurePgbackrest } from "../../scripts/pgbackrest.ts";
 
 const timeoutMs = 300_000;
-const machinePath = (process.env["PATH"] ?? "")
-  .split(":")
-  .filter((directory) => !directory.startsWith(repoRoot))
-  .join(":");
 
 export type Place = {
   readonly top: string;

@@ -7,6 +7,12 @@ import { repoRoot } from "../../../scripts/lib/repo.ts";
 
 const timeoutMs = 900_000;
 
+/** Without the clone's Node and tools. */
+export const machinePath: string = (process.env["PATH"] ?? "")
+  .split(":")
+  .filter((directory) => !directory.startsWith(repoRoot))
+  .join(":");
+
 /** The files that git would commit. `version` replaces that of package.json. */
 export async function copyClone(copy: string, version?: string): Promise<void> {
   const listing = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
@@ -43,6 +49,10 @@ export async function installPackage(
 ): Promise<string> {
   await mkdir(prefix, { recursive: true });
   const quiet = ["--prefer-offline", "--no-audit", "--no-fund"];
-  await run("npm", ["install", "--prefix", prefix, ...quiet, ...options, spec], { cwd: prefix, timeoutMs });
+  await run("npm", ["install", "--prefix", prefix, ...quiet, ...options, spec], {
+    cwd: prefix,
+    env: { PATH: machinePath },
+    timeoutMs,
+  });
   return path.join(prefix, options.includes("--global") ? "bin" : "node_modules/.bin", "quorate");
 }
