@@ -7,7 +7,7 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import type { ReplayClient } from "../src/archive-replay.ts";
-import { restoreData } from "../src/restore-data.ts";
+import { replayFromArchive, restoreData, restoreFiles } from "../src/restore-data.ts";
 import { findStop } from "../src/stop-position.ts";
 import { defaultSegmentBytes, lsnOf, segmentName, segmentNumber } from "../src/wal-archive.ts";
 import { timedRecords } from "../src/wal-times.ts";
@@ -59,7 +59,7 @@ let made = 0;
 async function restoreTo(
   time: string,
   work: (client: ReplayClient) => Promise<unknown>,
-  { listed = lastSegment, missing = [] as string[] } = {},
+  { listed = lastSegment, missing = [] as string[], restore = restoreData } = {},
 ): Promise<string> {
   const data = inside(`restored${made++}`);
   const script = `${data}.pgbackrest`;
@@ -92,7 +92,7 @@ async function restoreTo(
     onProgress: () => undefined,
     work,
   };
-  return restoreData(options as never);
+  return restore(options as never);
 }
 
 const countSql = "select count(*)::int from public.story";
@@ -104,6 +104,17 @@ t.test("before DROP DATABASE", async (t) => {
     t.same(await query("select gid from pg_prepared_xacts"), [{ gid: "open" }]);
   });
   t.equal(ended, "target");
+});
+
+t.test("control: with its own target, Postgres drops the database", async (t) => {
+  const restore: typeof restoreData = async (options) => {
+    const { plan, listing } = options.source;
+    const work = ({ query }: ReplayClient) => t.rejects(query("select 1", "shop")).then(() => undefined);
+    await restoreFiles(options);
+    await replayFromArchive({ ...options, work, onLsn: () => undefined }, plan, listing, plan.target);
+    return "target";
+  };
+  await restoreTo(beforeDrop, async () => undefined, { restore });
 });
 
 t.test("before DROP TABLESPACE", async (t) => {
