@@ -1,3 +1,4 @@
+/** What the configuration files have in common: the forms of names, ports and paths, how they are read, how they fail. */
 import {
   codeOf,
   type Format,

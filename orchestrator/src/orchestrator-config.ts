@@ -1,3 +1,4 @@
+/** orchestrator.json: what one orchestrator needs to know. One node's address is enough; the others are found. */
 import path from "node:path";
 import { formats, messageOf, parseStored, readJsonFile } from "@quorate/common";
 import { isLoopback, tlsSchema } from "@quorate/config/config-file.ts";

@@ -1,3 +1,4 @@
+/** The backup section of a new cluster's sidecar.json: the local default, or what a file of the operator's says. */
 import path from "node:path";
 import { messageOf, readJsonFile } from "@quorate/common";
 import { type BackupConfigInput, backupConfigSchema } from "@quorate/config/backup-config.ts";

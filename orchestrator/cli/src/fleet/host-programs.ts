@@ -1,3 +1,4 @@
+/** A package replaces PostgreSQL in its place. In a clone, each build has a directory of its own. */
 import path from "node:path";
 import { formats, type Logger, readToEdit, run, writeDurable } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
