@@ -1,12 +1,19 @@
-/** Finds a pgBackRest that knows PostgreSQL 18: the system's own, or one in a private root in the cache. */
+/** Finds a pgBackRest of a version that Quorate knows: the system's own, or one in a private root in the cache. */
 import { existsSync, readFileSync } from "node:fs";
 import { mkdir, mkdtemp, readdir, rename, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { commonErrors, messageOf, run } from "@quorate/common";
+import {
+  commonErrors,
+  messageOf,
+  parsePgbackrestVersion,
+  pgbackrestRange,
+  pgbackrestVersion,
+  pgbackrestVersionProblem,
+  run,
+} from "@quorate/common";
 import { Command } from "commander";
 import { cacheRoot, makeCacheDirectory, withLock } from "./lib/cache.ts";
-import { isAtLeast, minimumVersion, parseVersion } from "./lib/pgbackrest.ts";
 import { makeWrapper, newerDebs, unpack } from "./lib/private-root.ts";
 import { type Progress, terminalProgress } from "./lib/progress.ts";
 
@@ -26,24 +33,28 @@ export type EnsurePgbackrestOptions = {
 
 const suites = ["trixie-backports", "sid"];
 
-async function versionOf(command: string): Promise<string | undefined> {
-  try {
-    return parseVersion((await run(command, ["version"], { timeoutMs: 20_000 })).stdout);
-  } catch {
-    return undefined;
-  }
+/** Null: it will do. */
+function refusalOf(version: string): string | null {
+  const problem = pgbackrestVersionProblem(version);
+  return problem === null ? null : `${problem.message}: ${problem.todo}`;
 }
 
-async function findSystem(): Promise<Pgbackrest | undefined> {
+/** `refusals` gets the reason for each one that won't do. */
+async function findSystem(refusals: string[]): Promise<Pgbackrest | undefined> {
   for (const directory of (process.env["PATH"] ?? "").split(":")) {
     const command = path.resolve(directory, "pgbackrest");
     if (directory === "" || !existsSync(command)) {
       continue;
     }
-    const version = await versionOf(command);
-    if (version !== undefined && isAtLeast(version, minimumVersion)) {
+    const version = await pgbackrestVersion(command);
+    if (version === undefined) {
+      continue;
+    }
+    const refusal = refusalOf(version);
+    if (refusal === null) {
       return { command, version, origin: "system" };
     }
+    refusals.push(`${command}: ${refusal}`);
   }
   return undefined;
 }
@@ -60,7 +71,7 @@ async function debsFromFolder(folder: string): Promise<string[]> {
   return debs.map((name) => path.join(directory, name));
 }
 
-async function install(progress: Progress): Promise<void> {
+async function install(progress: Progress, refusals: string[]): Promise<void> {
   const cache = makeCacheDirectory("pgbackrest");
   const folder = process.env["QUORATE_SOURCE_DIR"];
   const origins = [
@@ -72,7 +83,6 @@ async function install(progress: Progress): Promise<void> {
       debs: (directory: string) => newerDebs("pgbackrest", suites, directory),
     },
   ];
-  const refusals: string[] = [];
   for (const origin of origins) {
     const downloads = await mkdtemp(path.join(tmpdir(), "quorate-debs-"));
     const fresh = path.join(cache, "root.new");
@@ -88,9 +98,10 @@ async function install(progress: Progress): Promise<void> {
       const command = path.join(cache, "bin/pgbackrest");
       await makeWrapper(root, command, "usr/bin/pgbackrest");
       const { stdout } = await run(command, ["version"], { timeoutMs: 20_000 });
-      const version = parseVersion(stdout);
-      if (version === undefined || !isAtLeast(version, minimumVersion)) {
-        throw new Error(`${stdout.trim()} is too old: ${minimumVersion} or newer is needed`);
+      const version = parsePgbackrestVersion(stdout);
+      const refusal = version === undefined ? `"${stdout.trim()}" is no version` : refusalOf(version);
+      if (version === undefined || refusal !== null) {
+        throw new Error(refusal ?? "");
       }
       const facts: Pgbackrest = { command, version, origin: "private" };
       await writeFile(path.join(cache, "complete.json"), `${JSON.stringify(facts, null, 2)}\n`, {
@@ -106,7 +117,7 @@ async function install(progress: Progress): Promise<void> {
   throw commonErrors.error(
     "no_pgbackrest",
     [
-      `No pgBackRest ${minimumVersion} or newer was found, neither on the system nor in:`,
+      `No pgBackRest ${pgbackrestRange} was found, neither on the system nor in:`,
       ...refusals.map((refusal) => `  - ${refusal}`),
       "Install one. Or put its .deb and those of its libraries into /that/folder/pgbackrest-debs, and set",
       "QUORATE_SOURCE_DIR=/that/folder",
@@ -116,7 +127,8 @@ async function install(progress: Progress): Promise<void> {
 
 /** Finds pgBackRest or fetches it into the cache. Callers at the same time wait. */
 export async function ensurePgbackrest(options: EnsurePgbackrestOptions = {}): Promise<Pgbackrest> {
-  const system = options.privateOnly === true ? undefined : await findSystem();
+  const refusals: string[] = [];
+  const system = options.privateOnly === true ? undefined : await findSystem(refusals);
   if (system !== undefined) {
     return system;
   }
@@ -132,7 +144,7 @@ export async function ensurePgbackrest(options: EnsurePgbackrestOptions = {}): P
     path.join(cacheRoot(), "locks/pgbackrest"),
     async () => {
       if (cached() === undefined) {
-        await install(progress);
+        await install(progress, refusals);
       }
     },
     () => progress("waiting for another process that is fetching it"),
@@ -146,7 +158,9 @@ export async function ensurePgbackrest(options: EnsurePgbackrestOptions = {}): P
 
 async function main(): Promise<void> {
   const command = new Command("pgbackrest")
-    .description("find a pgBackRest that supports PostgreSQL 18, or fetch it into the cache; print its path")
+    .description(
+      "find a pgBackRest of a version that Quorate knows, or fetch it into the cache; print its path",
+    )
     .option("--private", "don't use the system's own")
     .option("--json", "print path, version and origin as JSON")
     .parse();

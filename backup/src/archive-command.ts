@@ -8,6 +8,7 @@
 // biome-ignore-all lint/suspicious/noTemplateCurlyInString: they are the shell's
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { BackupPaths } from "./pgbackrest-conf.ts";
+import { processesFor } from "./processes.ts";
 import { defaultSegmentBytes } from "./wal-archive.ts";
 
 export function shellQuote(text: string): string {
@@ -90,6 +91,21 @@ const waitLines: readonly string[] = [
   "}",
 ];
 
+/** So many segments make a backlog. Below, one process is quicker than several that have to be started first. */
+const backlogSegments = 4;
+
+/** Several processes work off a backlog. What they have pushed ahead is asked for in the same way, or it is pushed twice. */
+function backlogLines(config: BackupConfig): string[] {
+  if (config.archive.async !== undefined || processesFor(config).archive === 1) {
+    return ["backlog="];
+  }
+  return [
+    "backlog=",
+    "set -- pg_wal/checked/archive_status/*.ready",
+    `[ $# -lt ${backlogSegments} ] && [ ! -e "$pushed" ] || backlog=--archive-async`,
+  ];
+}
+
 /** Until the repository has a place for us, a failure is no news: Postgres comes back. */
 export function pushScript(config: BackupConfig, stanza: string, paths: BackupPaths): string {
   const options = `--config=${shellQuote(paths.conf)} --stanza=${shellQuote(stanza)}`;
@@ -121,7 +137,9 @@ export function pushScript(config: BackupConfig, stanza: string, paths: BackupPa
     'true 2>/dev/null > "$said" || said=/dev/null',
     "# An asynchronous push reads ahead beside its segment. Only in pg_wal/checked is all of that committed and sound.",
     'checked="pg_wal/checked/${wal##*/}"',
-    'if [ -e "$checked" ]; then set -- "$checked"; else set -- --no-archive-async "$wal"; fi',
+    `pushed=${shellQuote(`${paths.spool}/archive/${stanza}/out/`)}"\${wal##*/}.ok"`,
+    ...backlogLines(config),
+    'if [ -e "$checked" ]; then set -- $backlog "$checked"; else set -- --no-archive-async "$wal"; fi',
     `env "$mark" ${shellQuote(config.pgbackrest)} ${options} archive-push "$@" > "$said" 2>&1 &`,
     "push=$!",
     "while kill -0 $push 2>/dev/null; do pause; done",
@@ -130,6 +148,8 @@ export function pushScript(config: BackupConfig, stanza: string, paths: BackupPa
     '[ $code -eq 0 ] || [ -e "$ready" ] || exit 1',
     '[ ! -s "$said" ] || cat "$said" >&2',
     "if [ $code -eq 0 ]; then",
+    "  # Or the segment would count as pushed when it is archived again after a loss.",
+    '  [ ! -e "$pushed" ] || rm -f "$pushed"',
     '  [ ! -e "$error" ] || rm -f "$error"',
     "else",
     '  { echo "$code"; cat "$said"; } > "$error"',

@@ -6,8 +6,17 @@
  */
 
 import { type ChildProcess, spawn } from "node:child_process";
-import { closeSync, createReadStream, mkdirSync, openSync, readFileSync, rmSync, statSync } from "node:fs";
-import { chmod, chown, mkdir, rm, writeFile } from "node:fs/promises";
+import {
+  closeSync,
+  createReadStream,
+  existsSync,
+  mkdirSync,
+  openSync,
+  readFileSync,
+  rmSync,
+  statSync,
+} from "node:fs";
+import { chmod, chown, mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { text } from "node:stream/consumers";
 import { isDeepStrictEqual } from "node:util";
@@ -20,6 +29,7 @@ import {
   poll,
   runAsPostgres,
   socketDirectorySetting,
+  sendSignal,
 } from "@quorate/common";
 import pg from "pg";
 import { commandWord } from "./archive-command.ts";
@@ -65,7 +75,9 @@ const scriptName = "pgbackrest-archive-get";
 const fetchedName = "fetched";
 const logEndBytes = 16_384;
 const pollIntervalMs = 100;
-const startTimeoutMs = 24 * 3_600_000;
+/** A replay takes as long as it advances. One record may copy a whole database. */
+const stallTimeoutMs = 6 * 3_600_000;
+const prefetchEndMs = 5_000;
 const stopTimeoutMs = 600_000;
 const controlTimeoutMs = 60_000;
 
@@ -166,7 +178,30 @@ export async function replayArchive(
   } finally {
     options.onLastFetched?.(fetchedSegments(scratch).at(-1));
     await rm(signalFile, { force: true });
-    rmSync(scratch, { recursive: true, force: true });
+    await endPrefetch(scratch);
+    rmSync(scratch, { recursive: true, force: true, maxRetries: 5 });
+  }
+}
+
+/** The processes that fetch ahead have left Postgres, and would make the directory again. Their arguments name it. */
+async function endPrefetch(scratch: string): Promise<void> {
+  const spool = path.join(scratch, "spool");
+  const mark = `\0--spool-path=${spool}\0`;
+  const lock = `\0--lock-path=${path.join(scratch, "lock")}\0`;
+  const areGone = async (): Promise<boolean> => {
+    let found = false;
+    for (const pid of (await readdir("/proc")).filter((name) => /^\d+$/.test(name))) {
+      const args = await readFile(`/proc/${pid}/cmdline`, "utf8").catch(() => "");
+      if (args.includes(mark) || args.includes(lock)) {
+        found = true;
+        sendSignal(Number(pid), "SIGKILL");
+      }
+    }
+    return !found;
+  };
+  if (existsSync(spool)) {
+    // One that hangs in the kernel does nothing more.
+    await poll(areGone, { what: "prefetch to end", timeoutMs: prefetchEndMs }).catch(() => undefined);
   }
 }
 
@@ -315,7 +350,7 @@ function replayClient(socketDirectory: string): ReplayClient {
 function fetchedSegments(scratch: string): string[] {
   const names = readFileSync(path.join(scratch, fetchedName), { encoding: "utf8", flag: "a+" });
   return [...(names.match(/^[0-9A-F]{24}$/gm) ?? [])].sort((a, b) =>
-    a.slice(8).localeCompare(b.slice(8), "en"),
+    a.slice(8) < b.slice(8) ? -1 : Number(a.slice(8) > b.slice(8)),
   );
 }
 
@@ -366,6 +401,9 @@ async function reachEnd(
   client: ReplayClient,
 ): Promise<string | null> {
   const { signal, target, endLsn, onProgress } = options;
+  // Until the server opens, only the segments that it fetches show that it advances.
+  const fetched = path.join(client.socketDirectory, fetchedName);
+  let last = { place: "", atMs: performance.now() };
   const end = await poll<string | true>(
     async () => {
       signal.throwIfAborted();
@@ -374,6 +412,12 @@ async function reachEnd(
         return problem;
       }
       const row = await positionOf(client);
+      const place = `${row?.["lsn"]} ${statSync(fetched, { throwIfNoEntry: false })?.size}`;
+      if (place !== last.place) {
+        last = { place, atMs: performance.now() };
+      } else if (performance.now() - last.atMs > stallTimeoutMs) {
+        return `it has not advanced for ${stallTimeoutMs / 3_600_000} hours`;
+      }
       if (row === undefined) {
         // A transaction with many subtransactions keeps a standby closed until its end has been replayed.
         const closed =
@@ -390,7 +434,7 @@ async function reachEnd(
         ? BigInt(String(row["bytes"])) >= endLsn || row["starved"] === true
         : row["recovering"] === false;
     },
-    { what: "the archive to be replayed", timeoutMs: startTimeoutMs, intervalMs: pollIntervalMs },
+    { what: "the archive to be replayed", timeoutMs: Number.POSITIVE_INFINITY, intervalMs: pollIntervalMs },
   );
   return end === true ? null : end;
 }

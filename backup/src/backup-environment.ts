@@ -11,7 +11,7 @@ import {
   statSync,
   writeFileSync,
 } from "node:fs";
-import { hasText, messageOf, type PostgresOwner } from "@quorate/common";
+import { hasText, messageOf, type PostgresOwner, pgbackrestRange } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import { ConfigError, readSecret } from "@quorate/config/config-file.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -58,7 +58,7 @@ export function prepareBackup(options: PrepareOptions): void {
     accessSync(backup.pgbackrest, constants.X_OK);
   } catch {
     throw new ConfigError(
-      `${backup.pgbackrest} is not an executable: set backup.pgbackrest to pgBackRest 2.57 or newer`,
+      `${backup.pgbackrest} is not an executable: set backup.pgbackrest to pgBackRest ${pgbackrestRange}`,
     );
   }
   const secrets = readBackupSecrets(backup, config.host);

@@ -41,9 +41,12 @@ export const backupReportSchema = z.object({
   repository: z
     .object({
       seenAt: z.string(),
+      /** These three are of the sound backups. */
       count: z.number(),
       oldest: backupSchema.nullable(),
       newest: backupSchema.nullable(),
+      /** How many are damaged or broken. */
+      damaged: z.number().optional(),
     })
     .nullable(),
   /** Only on the leader. */
@@ -59,6 +62,8 @@ export const backupReportSchema = z.object({
       /** The first segment that is lost between the oldest and the newest backup. */
       oldGap: z.string().nullish(),
       restorable: restorableSchema.nullish(),
+      /** The end of the oldest sound backup whose own WAL is there; null: there is none. Absent: not checked yet. */
+      restorableFrom: z.string().nullish(),
     })
     .nullable(),
   restoreTest: runSchema.nullable(),
@@ -96,6 +101,8 @@ export function readReport(text: string | undefined): BackupReport | null {
 export type BackupPicture = {
   readonly last: NonNullable<BackupReport["repository"]>["newest"];
   readonly count: number;
+  /** Backups that are damaged or broken, and not counted. */
+  readonly damaged?: number;
   readonly running: { readonly node: string; readonly what: string; readonly percent: number | null } | null;
   readonly archive: BackupReport["archive"];
   /** From the end of the oldest backup to the newest restorable commit. Only a leader knows `to` and `lsn`. */
@@ -126,18 +133,21 @@ export function backupPicture(reported: readonly Reported[]): BackupPicture | nu
   const archive = heard.map(({ report }) => report.archive).find((each) => each !== null) ?? null;
   const run = heard.find(({ report }) => report.running !== null);
   const oldest = repository?.oldest ?? null;
+  const whole = archive?.restorableFrom;
+  const from = oldest === null || whole === null ? null : [oldest.stoppedAt, whole ?? ""].sort().at(-1);
   const { at: to = null, lsn = null } = archive?.restorable ?? {};
   const tests = heard.flatMap(({ report }) => (report.restoreTest === null ? [] : [report.restoreTest]));
   const verifications = heard.flatMap(({ report }) => (report.verify === null ? [] : [report.verify]));
   return {
     last: repository?.newest ?? null,
     count: repository?.count ?? 0,
+    damaged: repository?.damaged ?? 0,
     running:
       run === undefined || run.report.running === null
         ? null
         : { node: run.node, what: run.report.running.what, percent: run.report.running.percent },
     archive,
-    restorable: oldest === null ? null : { from: oldest.stoppedAt, to, lsn },
+    restorable: typeof from === "string" ? { from, to, lsn } : null,
     restoreTest: newest(tests, ({ at }) => at),
     verify: newest(verifications, ({ at }) => at),
     alarms: heard.flatMap(({ node, report }) => report.alarms.map((alarm) => ({ ...alarm, node }))),
@@ -164,16 +174,17 @@ const shortTime = (at: string): string => at.slice(0, 19).replace("T", " ");
 
 /** Lines for people. */
 export function formatBackupPicture(picture: BackupPicture, nowMs: number): string[] {
-  const { last, running, archive, restorable, restoreTest, verify, alarms } = picture;
+  const { last, running, archive, restorable, restoreTest, verify, alarms, damaged = 0 } = picture;
+  const uncounted = damaged === 0 ? "" : `; ${damaged} damaged (see "quorate backup list")`;
   const now =
     running === null
       ? ""
       : `; ${running.node}: ${running.what}${running.percent === null ? "" : ` ${Math.round(running.percent)} %`}`;
   const lines = [
     last === null
-      ? `backup: none yet${now}`
+      ? `backup: ${damaged === 0 ? "none yet" : "no sound one"}${uncounted}${now}`
       : `backup: ${last.type} ${last.label}, ${ago(last.stoppedAt, nowMs)}, ` +
-        `${formatBytes(last.databaseBytes)} (${formatBytes(last.repositoryBytes)} in the repository)${now}`,
+        `${formatBytes(last.databaseBytes)} (${formatBytes(last.repositoryBytes)} in the repository)${uncounted}${now}`,
   ];
   if (archive !== null) {
     lines.push(
@@ -192,6 +203,10 @@ export function formatBackupPicture(picture: BackupPicture, nowMs: number): stri
       to === null
         ? "newest restorable commit: unknown until a leader has checked the archive"
         : `newest restorable commit: LSN ${lsn}, all commits until ${shortTime(to)} UTC (${ago(to, nowMs)})`,
+    );
+  } else if (last !== null || damaged > 0) {
+    lines.push(
+      `NOTHING CAN BE RESTORED: ${last === null ? "every backup is damaged" : "the archive lacks WAL of every backup"}`,
     );
   }
   for (const [name, run] of [

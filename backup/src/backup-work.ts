@@ -6,11 +6,17 @@ import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ReplayClient } from "./archive-replay.ts";
 import type { BackupFailure } from "./backup-failures.ts";
+import { noteOptions } from "./backup-notes.ts";
+import { damageFailure, nameBadFiles, PageWarnings } from "./bad-pages.ts";
+import { expireBackups } from "./expiry.ts";
 import { ownSession } from "./local-sql.ts";
 import { BackupError, backgroundNiceness, type Pgbackrest } from "./pgbackrest.ts";
 import { type BackupPaths, otherNodeOptions, type RemotePostgres } from "./pgbackrest-conf.ts";
 import { parsePercent } from "./restore-data.ts";
 import { testRestore } from "./restore-test.ts";
+import type { Backup } from "./repository-info.ts";
+import { damagedAttempts, typeToMake } from "./retention.ts";
+import { verifyScheduled, verifyWhole } from "./verification.ts";
 
 export type BackupWork = {
   readonly pgbackrest: Pgbackrest;
@@ -23,8 +29,17 @@ export type BackupWork = {
   readonly onPercent: (percent: number) => void;
 };
 
-/** `reason`: why it is made now, for the log. */
-export type WantedBackup = { readonly type: BackupType; readonly reason: string };
+export { judgeVerify } from "./verification.ts";
+
+export type WantedBackup = {
+  readonly type: BackupType;
+  /** Why it is made now, for the log. */
+  readonly reason: string;
+  /** The node whose files are copied. Default: this one. */
+  readonly from?: string;
+  /** The leader's files are copied, although a follower takes part. */
+  readonly fromLeader?: boolean;
+};
 
 export type Outcome = {
   readonly run: {
@@ -76,21 +91,75 @@ async function attempt(what: string, work: () => Promise<string>): Promise<Outco
   }
 }
 
-/** `other`: the leader, or a follower if this is the leader; "self": only this one, which leads. */
+/** What the log of a backup says last is enough for a failure's message. */
+const logEndBytes = 1 << 20;
+
+async function backupsIn({ pgbackrest }: BackupWork): Promise<readonly Backup[]> {
+  const info = await pgbackrest.info();
+  return info.kind === "ok" ? info.backups : [];
+}
+
+/** Into the repository, where every node sees it. If that fails, the backup is known to be damaged all the same. */
+async function noteBadFiles(work: BackupWork, backup: Backup, warnings: PageWarnings): Promise<Backup> {
+  const { pgbackrest, nodePaths, config, signal } = work;
+  const paths = await pgbackrest.damagedFiles(backup.label).catch(() => []);
+  const server = { socketDirectory: nodePaths.run, port: config.ports.postgres };
+  const badFiles = await nameBadFiles(server, paths, warnings.pages);
+  await pgbackrest
+    .command("noting the damage", [`--set=${backup.label}`, ...noteOptions({ badFiles }), "annotate"], {
+      signal,
+    })
+    .catch(() => undefined);
+  return { ...backup, badFiles };
+}
+
+/** Words for the outcome. Throws BackupError. */
+async function expireAfter(work: BackupWork, { label }: Backup): Promise<string> {
+  const unknown = await work.pgbackrest.versionFailure();
+  if (unknown !== null) {
+    return `; ${unknown.message}`;
+  }
+  try {
+    const { length } = await expireBackups(work, label);
+    return length === 0 ? "" : `; ${length} expired`;
+  } catch (error) {
+    const { code, message, todo } = failureOf(error);
+    // The backup that holds the lock will do it.
+    if (code === "backup_running") {
+      return "";
+    }
+    const words = `backup ${label} was made, but old ones could not be removed: ${message}`;
+    throw new BackupError({ code: "expiry_failed", message: words, todo }, "removing old backups");
+  }
+}
+
+/**
+ * Makes a backup, accepts it or not, and removes what it replaces.
+ * `other`: the leader, or a follower if this is the leader; "self": only this one, which leads.
+ */
 export function runBackup(
   work: BackupWork,
   wanted: WantedBackup,
   other: RemotePostgres | "self",
 ): Promise<Outcome> {
   return attempt(`${wanted.type} backup`, async () => {
-    const place = other === "self" ? [] : otherNodeOptions(work.paths, other);
+    const what = "making a backup";
+    const before = await backupsIn(work);
+    const type = typeToMake(wanted.type, before);
+    const node = wanted.from ?? work.config.node.id;
+    const damagedBefore = damagedAttempts(before);
+    const notes = noteOptions({ node, ...(damagedBefore.length === 0 ? {} : { damagedBefore }) });
+    const place = other === "self" ? [] : otherNodeOptions(work.paths, other, wanted.fromLeader);
+    const warnings = new PageWarnings();
     await work.pgbackrest.command(
-      "making a backup",
-      [...place, `--type=${wanted.type}`, "--log-level-console=detail", "backup"],
+      what,
+      [...place, ...notes, `--type=${type}`, "--log-level-console=detail", "backup"],
       {
         signal: work.signal,
         niceness: backgroundNiceness,
+        maxOutputBytes: logEndBytes,
         onOutput: (chunk) => {
+          warnings.read(chunk);
           const percent = parsePercent(chunk);
           if (percent !== null) {
             work.onPercent(percent);
@@ -98,46 +167,37 @@ export function runBackup(
         },
       },
     );
-    return `${wanted.type} backup made: ${wanted.reason}`;
+    const known = new Set(before.map(({ label }) => label));
+    const made = (await backupsIn(work)).findLast((each) => !known.has(each.label) && each.node === node);
+    if (made === undefined) {
+      throw new Error("pgBackRest has ended well, but the repository doesn't list the backup");
+    }
+    if (made.damaged) {
+      const failure = damageFailure(await noteBadFiles(work, made, warnings));
+      // The damage is what somebody must hear of. The next backup tries to expire again.
+      await expireAfter(work, made).catch(() => undefined);
+      throw new BackupError(failure, what);
+    }
+    const expired = await expireAfter(work, made);
+    const read = (await backupsIn(work)).find(({ label }) => label === made.label);
+    if (read?.damaged === true) {
+      throw new BackupError(damageFailure(read), what);
+    }
+    return `${type} backup made: ${wanted.reason}${expired}`;
   });
 }
 
+/** All of the repository. */
 export function runVerify(work: BackupWork): Promise<Outcome> {
-  return attempt("verify", async () => {
-    const { stdout } = await work.pgbackrest.command(
-      "verifying the repository",
-      ["--output=text", "--verbose", "verify"],
-      { signal: work.signal, niceness: backgroundNiceness },
-    );
-    return judgeVerify(stdout);
-  });
+  return attempt("verify", () => verifyWhole(work));
 }
 
-/** pgBackRest's report as one line; throws when something is wrong with the repository. */
-export function judgeVerify(report: string): string {
-  const count = (pattern: RegExp): number =>
-    [...report.matchAll(pattern)].reduce((sum, match) => sum + Number(match[1]), 0);
-  const bad = [
-    ...report.matchAll(
-      /^.*\b(?:status: (?!valid|ok)\S+|missing: [1-9]|checksum invalid: [1-9]|size invalid: [1-9]|other: [1-9]).*$/gm,
-    ),
-  ];
-  const sizes = `${count(/total WAL checked: (\d+)/g)} WAL segments, ${count(/total files checked: (\d+)/g)} files`;
-  const failed = /^status: error/m.test(report) || bad.length > 0;
-  if (!failed) {
-    return `${sizes}: all checksums are right`;
-  }
-  throw new BackupError(
-    {
-      code: "verify_failed",
-      message: `${bad.map(([line]) => line.trim()).join("; ") || report.trim()}`,
-      todo: "make a new full backup and check the disk of the repository",
-    },
-    "verifying the repository",
-  );
+/** What is new, and from time to time all. */
+export function runScheduledVerify(work: BackupWork, nowMs: number): Promise<Outcome> {
+  return attempt("verify", () => verifyScheduled(work, nowMs));
 }
 
-/** A function in an index may never return. */
+/** For one table. A function in an index may never return. */
 const checkTimeoutMs = 24 * 3_600_000;
 
 /** In a copy, nobody ends prepared transactions, so their locks would block the check. */
@@ -172,7 +232,8 @@ export async function checkContents(
       niceness: backgroundNiceness,
       cwd: "/",
       env: { PGOPTIONS: `${ownSession} -c lock_timeout=1min` },
-      timeoutMs: checkTimeoutMs,
+      idleTimeoutMs: checkTimeoutMs,
+      maxOutputBytes: logEndBytes,
       ...(owner === undefined ? {} : { user: owner }),
     },
   );

@@ -14,6 +14,16 @@ export const backupErrors = defineErrors({
     means: "WAL waits to be archived. Beyond backup.archive.limitBytes it is dropped.",
     todo: '"quorate status" shows the failure. Fix it, and archiving continues by itself.',
   },
+  backup_check_failed: {
+    means:
+      "A node can't check the backups or the archive, so what it says of them may be old. Backups are still made.",
+    todo: "Read the message, and the sidecar's log. Quorate keeps trying.",
+  },
+  backup_damaged: {
+    means:
+      "A backup found pages with wrong checksums on a node. It doesn't count, and no sound backup is removed for it.",
+    todo: 'The message names node and table. Check that disk, and give the node new data with "quorate node replace".',
+  },
   backup_failed: {
     means: "pgBackRest failed, and Quorate doesn't know the reason.",
     todo: "Read its message, and the logs in the node's backup/log directory.",
@@ -34,9 +44,18 @@ export const backupErrors = defineErrors({
     means: "A common restore point of all shards could not be made, or none could be found.",
     todo: '"quorate status" shows the newest point, and what is in the way of the next one.',
   },
+  expiry_failed: {
+    means: "A backup was made, but old ones could not be removed. The repository grows.",
+    todo: "Read the message. Quorate tries again after the next backup.",
+  },
   nothing_to_restore: {
     means: "No backup can be restored to this target.",
     todo: 'Choose a target in the range that "quorate status" shows as restorable.',
+  },
+  pgbackrest_version: {
+    means:
+      "Quorate doesn't know the output of this version of pgBackRest. Backups and archiving go on, but nothing expires.",
+    todo: "Install a version that the message names, or upgrade Quorate.",
   },
   replay_failed: {
     means: "A restored backup could not replay the archive to the target.",

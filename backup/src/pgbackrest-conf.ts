@@ -2,6 +2,7 @@
 import { libpqHost } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import { shellQuote } from "./archive-command.ts";
+import { type Machine, processesFor } from "./processes.ts";
 
 export { pushScript, shellQuote } from "./archive-command.ts";
 
@@ -138,14 +139,11 @@ function repositoryLines({ config, secrets, host, paths }: ConfInput): Lines {
   return [["repo1-path", repositoryPath(config)]];
 }
 
-function retentionLines({ retention }: BackupConfig): Lines {
-  const { full, days, diff } = retention;
-  return [
-    ["repo1-retention-full-type", days === undefined ? "count" : "time"],
-    ["repo1-retention-full", days ?? full],
-    ...(diff === undefined ? [] : ([["repo1-retention-diff", diff]] as const)),
-  ];
-}
+/** pgBackRest would count damaged backups, so expiry.ts says what goes. The largest number means "for ever". */
+const retentionLines: Lines = [
+  ["expire-auto", "n"],
+  ["repo1-retention-full", 9_999_999],
+];
 
 function serverLines({ config, host, listen = host, paths }: ConfInput): Lines {
   const { tls } = config;
@@ -170,12 +168,15 @@ export type ConfInput = {
   readonly secrets: BackupSecrets;
   readonly host: string;
   readonly listen?: string | undefined;
+  /** Default: this one. */
+  readonly machine?: Machine;
 };
 
 export function pgbackrestConf(input: ConfInput): string {
   const { config, stanza, paths, postgres, secrets, host } = input;
   const here = remoteRepository(config, host) === null;
   const archiveAsync = config.archive.async ?? config.repository.type === "s3";
+  const processes = processesFor(config, input.machine);
   const cipher: Lines =
     secrets.cipherKey === null || !here
       ? []
@@ -186,7 +187,7 @@ export function pgbackrestConf(input: ConfInput): string {
   const global: Lines = [
     ...repositoryLines(input),
     ...cipher,
-    ...retentionLines(config),
+    ...retentionLines,
     // One file for many small ones, and only the changed parts of big ones.
     ...(here
       ? ([
@@ -201,7 +202,7 @@ export function pgbackrestConf(input: ConfInput): string {
     ["log-level-console", "warn"],
     ["compress-type", "zst"],
     ["compress-level", 1],
-    ["process-max", config.processes],
+    ["process-max", processes.backup],
     ["start-fast", "y"],
     ["archive-async", archiveAsync ? "y" : "n"],
     ["archive-timeout", 60],
@@ -222,12 +223,28 @@ export function pgbackrestConf(input: ConfInput): string {
     ...["archive-push", "archive-get", "restore"].flatMap((command) => [
       `[global:${command}]`,
       `lock-path=${paths.localLock}`,
+      `process-max=${command === "restore" ? processes.restore : processes.archive}`,
       "",
     ]),
     `[${stanza}]`,
     ...local.map(([name, value]) => `${name}=${value}`),
     "",
   ].join("\n");
+}
+
+/** Of WAL that is fetched ahead. It waits beside the data directory. */
+const prefetchBytes = 256 * 1024 ** 2;
+
+/**
+ * Spool and lock are in the script's own directory, so two replays on a node don't meet. Only a segment that arrives
+ * counts: every other answer is asked for again without prefetch.
+ */
+function prefetchLines(program: string): string[] {
+  const place = '--spool-path="$here/spool" --lock-path="$here/lock" --log-level-file=off';
+  return [
+    'here=$(cd "$(dirname "$0")" && pwd)',
+    `${program} ${place} --archive-async=y --archive-get-queue-max=${prefetchBytes} archive-get "$1" "$2" >/dev/null 2>&1 && exit 0`,
+  ];
 }
 
 /** restore_command of a server that replays the archive: fetches segments, and only the histories that exist. */
@@ -237,6 +254,7 @@ export function getScript(
   conf: string,
   dataDirectory: string,
   histories: readonly string[],
+  prefetches = false,
 ): string {
   const options = `--config=${shellQuote(conf)} --stanza=${shellQuote(stanza)} --pg1-path=${shellQuote(dataDirectory)}`;
   const known = histories.length === 0 ? "none" : histories.join("|");
@@ -247,6 +265,7 @@ export function getScript(
     `  ${known}) ;;`,
     "  *.history) exit 1 ;;",
     "esac",
+    ...(prefetches ? prefetchLines(`${shellQuote(config.pgbackrest)} ${options}`) : []),
     "for pause in 0 1 2; do",
     "  [ $pause -eq 0 ] || sleep $pause",
     `  ${shellQuote(config.pgbackrest)} ${options} --archive-async=n archive-get "$1" "$2"`,
@@ -266,9 +285,10 @@ export type RemotePostgres = LocalPostgres & {
 
 /**
  * Another node that a backup needs. For a backup by a follower that is the leader. For a leader that has the
- * repository, it is the follower whose files are copied. Nothing secret: this is on the command line.
+ * repository, it is the follower whose files are copied. `fromLeader`: the leader's files are copied after all.
+ * Nothing secret: this is on the command line.
  */
-export function otherNodeOptions(paths: BackupPaths, other: RemotePostgres): string[] {
+export function otherNodeOptions(paths: BackupPaths, other: RemotePostgres, fromLeader = false): string[] {
   const { tls } = other;
   const host = tls === undefined ? [] : hostLines("pg2", tls, tls.conf, paths.tls);
   return [
@@ -277,7 +297,7 @@ export function otherNodeOptions(paths: BackupPaths, other: RemotePostgres): str
     `--pg2-socket-path=${libpqHost(other.socketDirectory)}`,
     "--pg2-user=postgres",
     "--pg2-database=postgres",
-    "--backup-standby=y",
+    `--backup-standby=${fromLeader ? "n" : "y"}`,
     ...host.map(([name, value]) => `--${name}=${value}`),
   ];
 }

@@ -2,24 +2,24 @@
 import {
   codeOf,
   type commonErrors,
+  messageOf,
   type PostgresOwner,
+  pgbackrestRange,
+  pgbackrestVersion,
+  pgbackrestVersionProblem,
   QuorateError,
   type RunOptions,
   type RunResult,
 } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import { noAnswerExitCode } from "./archive-command.ts";
+import { type ArchiveListing, type ListedEntry, ListingBuilder, ListingReader } from "./archive-listing.ts";
 import { type BackupFailure, explainFailure } from "./backup-failures.ts";
 import { ownSession, readsWithoutProof } from "./local-sql.ts";
 import { type BackupPaths, repositoryPath } from "./pgbackrest-conf.ts";
+import { inParallel } from "./processes.ts";
 import { probeTimeoutMs, RepositoryHangs, repositoryAccess } from "./repository-access.ts";
-import {
-  type ArchiveListing,
-  emptyListing,
-  parseInfo,
-  parseListing,
-  type RepositoryInfo,
-} from "./repository-info.ts";
+import { parseDamagedFiles, parseInfo, type RepositoryInfo } from "./repository-info.ts";
 
 export class BackupError extends QuorateError {
   readonly failure: BackupFailure;
@@ -41,18 +41,27 @@ export type PgbackrestOptions = {
   readonly signal?: AbortSignal;
 };
 
-export type CommandOptions = Pick<RunOptions, "timeoutMs" | "signal" | "onOutput" | "niceness">;
+export type CommandOptions = Pick<
+  RunOptions,
+  "timeoutMs" | "idleTimeoutMs" | "signal" | "onOutput" | "onStdout" | "maxOutputBytes" | "niceness"
+>;
 
 /** Of work that may take its time: queries come first. */
 export const backgroundNiceness = 10;
+
+/** For commands whose output is data. */
+export const logToStderr = ["--log-level-console=off", "--log-level-stderr=warn"] as const;
 
 const shortTimeoutMs = 120_000;
 /** A shorter wait for commands that only read. pgBackRest's default is a minute. */
 const shortIo = "--io-timeout=15";
 /** pgBackRest's own for a path that isn't there. */
 const missingExitCode = 73;
-/** Several gigabytes take minutes, some terabytes a day. */
-const longTimeoutMs = 48 * 3_600_000;
+/** Work takes as long as it makes progress. One step is a file of 1 GB, or a checkpoint. */
+const stallTimeoutMs = 2 * 3_600_000;
+const parallelListings = 4;
+/** One process lists the whole archive if at least this part of its directories is wanted. */
+const recursiveShare = 1 / 8;
 
 export class Pgbackrest {
   readonly #options: PgbackrestOptions;
@@ -87,7 +96,7 @@ export class Pgbackrest {
     try {
       return await repositoryAccess(paths.root).run(program, args, {
         cwd: paths.root,
-        timeoutMs: longTimeoutMs,
+        idleTimeoutMs: stallTimeoutMs,
         env: pgbackrestEnvironment(),
         okCodes: Array.from({ length: 256 }, (_, code) => code),
         ...options,
@@ -151,14 +160,73 @@ export class Pgbackrest {
     return blocks * blockBytes;
   }
 
-  async listArchive(archiveId: string): Promise<ArchiveListing> {
-    const path = `archive/${this.#options.stanza}/${archiveId}`;
-    const { stdout } = await this.command(
-      "listing the archive",
-      ["repo-ls", "--recurse", "--output=json", shortIo, path],
-      { timeoutMs: shortTimeoutMs },
-    );
-    return stdout.trim() === "" ? emptyListing : parseListing(stdout);
+  /** `path`: below the stanza's archive. Nothing of the listing is kept here. */
+  async listFiles(path: string, take: (entry: ListedEntry) => void, recurse = false): Promise<void> {
+    const what = "listing the archive";
+    const reader = new ListingReader(take);
+    const args = ["repo-ls", ...(recurse ? ["--recurse"] : []), "--output=json", shortIo, ...logToStderr];
+    let unreadable: unknown;
+    const read = (step: () => void): void => {
+      try {
+        step();
+      } catch (error) {
+        unreadable = error;
+      }
+    };
+    await this.command(what, [...args, `archive/${this.#options.stanza}/${path}`], {
+      idleTimeoutMs: shortTimeoutMs,
+      // The names that count are ASCII, and this decoding can't cut a character in two.
+      onStdout: (chunk) => unreadable ?? read(() => reader.read(chunk.toString("latin1"))),
+    });
+    read(() => unreadable ?? reader.end());
+    if (unreadable !== undefined) {
+      const todo = `check the repository, and that pgBackRest is of version ${pgbackrestRange}`;
+      throw new BackupError({ code: "backup_check_failed", message: messageOf(unreadable), todo }, what);
+    }
+  }
+
+  async listDirectories(archiveId: string): Promise<string[]> {
+    const builder = new ListingBuilder();
+    await this.listFiles(archiveId, (entry) => builder.add(entry));
+    return builder.directories.sort();
+  }
+
+  /** All histories, and the segments of the directories that `choose` picks from the sorted list. Default: of all. */
+  async listArchive(
+    archiveId: string,
+    choose?: (directories: readonly string[]) => readonly string[],
+  ): Promise<ArchiveListing> {
+    const builder = new ListingBuilder();
+    await this.listFiles(archiveId, (entry) => builder.add(entry), choose === undefined);
+    const all = builder.directories.toSorted();
+    const chosen = choose?.(all) ?? [];
+    if (chosen.length > 1 && chosen.length >= all.length * recursiveShare) {
+      const wanted = new Set(chosen);
+      await this.listFiles(archiveId, (entry) => builder.add(entry, wanted), true);
+    } else {
+      await inParallel(chosen, parallelListings, (directory) =>
+        this.listFiles(`${archiveId}/${directory}`, (entry) => builder.add(entry)),
+      );
+    }
+    return builder.listing();
+  }
+
+  async damagedFiles(label: string): Promise<string[]> {
+    const args = ["info", `--set=${label}`, "--output=json", shortIo];
+    return parseDamagedFiles((await this.command("reading a backup's list of files", args)).stdout);
+  }
+
+  /** Null also if the program doesn't say its version: then every other command fails, too. */
+  async versionFailure(): Promise<BackupFailure | null> {
+    const version = await pgbackrestVersion(this.#options.config.pgbackrest);
+    const problem = version === undefined ? null : pgbackrestVersionProblem(version);
+    return problem === null
+      ? null
+      : {
+          code: "pgbackrest_version",
+          message: `${problem.message}, so no backup expires`,
+          todo: problem.todo,
+        };
   }
 
   async readHistory(archiveId: string, file: string): Promise<string> {

@@ -1,8 +1,11 @@
-/** What `pgbackrest info` and `repo-ls` say, in our words. Pure. */
+/** What `pgbackrest info` says, in our words. Pure. */
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import { z } from "zod";
+import { type BackupNotes, readNotes, type Verified } from "./backup-notes.ts";
 
-export type Backup = {
+export { type ArchivedSegment, type ArchiveListing, emptyListing, parseListing } from "./archive-listing.ts";
+
+export type Backup = Omit<BackupNotes, "verified"> & {
   readonly label: string;
   readonly type: BackupType;
   readonly startedAtMs: number;
@@ -15,7 +18,9 @@ export type Backup = {
   readonly databaseBytes: number;
   /** What this backup itself takes in the repository. */
   readonly repositoryBytes: number;
-  /** pgBackRest found damaged pages. */
+  /** The backup that it builds on. */
+  readonly prior?: string;
+  /** It has damaged pages, or is `broken`. It counts for nothing, and is restored only on request. */
   readonly damaged: boolean;
   readonly systemIdentifier: string | null;
   /** Of PostgreSQL. */
@@ -40,6 +45,7 @@ export type RepositoryInfo =
       readonly locked: boolean;
       /** Those before the present one, oldest first. */
       readonly former?: readonly Generation[];
+      readonly verified?: Verified;
     });
 
 export const allBackups = (info: RepositoryInfo): Backup[] =>
@@ -69,6 +75,8 @@ const infoSchema = z.array(
           label: z.string(),
           type: z.enum(["full", "diff", "incr"]),
           error: z.boolean().nullish(),
+          prior: z.string().nullish(),
+          annotation: z.record(z.string(), z.unknown()).nullish(),
           archive: z.object({ start: z.string().nullable(), stop: z.string().nullable() }),
           lsn: z.object({ start: z.string(), stop: z.string() }).optional(),
           timestamp: z.object({ start: z.number(), stop: z.number() }),
@@ -113,6 +121,14 @@ export function parseInfo(text: string, stanza: string): RepositoryInfo {
     const db = found.db.find((each) => each.id === id);
     return db === undefined ? null : String(db["system-id"]);
   };
+  const notes = new Map<string, BackupNotes>();
+  let verified: Verified | undefined;
+  for (const { label, prior, annotation } of found.backup) {
+    const { verified: progress, ...own } = readNotes(annotation ?? {});
+    const inherits = notes.get(prior ?? "")?.broken !== undefined;
+    notes.set(label, inherits ? { broken: `it builds on ${prior}, which is broken`, ...own } : own);
+    verified = progress !== undefined && progress.atMs >= (verified?.atMs ?? 0) ? progress : verified;
+  }
   const generation = (db: (typeof found.db)[number] | undefined): Generation => ({
     systemIdentifier: systemOf(db?.id),
     archiveId: found.archive.find(({ database }) => database.id === db?.id)?.id ?? null,
@@ -129,9 +145,11 @@ export function parseInfo(text: string, stanza: string): RepositoryInfo {
         lsnStop: each.lsn?.stop ?? "0/0",
         databaseBytes: each.info.size,
         repositoryBytes: each.info.repository.delta ?? each.info.repository.size ?? 0,
-        damaged: each.error === true,
+        damaged: each.error === true || notes.get(each.label)?.broken !== undefined,
         systemIdentifier: systemOf(each.database.id),
         major: db?.version,
+        ...(typeof each.prior === "string" ? { prior: each.prior } : {}),
+        ...notes.get(each.label),
       })),
   });
   return {
@@ -139,45 +157,17 @@ export function parseInfo(text: string, stanza: string): RepositoryInfo {
     locked: found.status.lock?.backup.held === true,
     ...generation(found.db.at(-1)),
     former: found.db.slice(0, -1).map(generation),
+    ...(verified === undefined ? {} : { verified }),
   };
 }
 
-export type ArchivedSegment = {
-  /** 24 hex digits. */
-  readonly name: string;
-  readonly archivedAtMs: number;
-};
-
-export type ArchiveListing = {
-  readonly segments: readonly ArchivedSegment[];
-  /** 0000000A.history, … */
-  readonly histories: readonly string[];
-};
-
-export const emptyListing: ArchiveListing = { segments: [], histories: [] };
-
-const listingSchema = z.record(
-  z.string(),
-  z.object({ type: z.string(), time: z.number().optional(), size: z.number().optional() }),
+const errorListSchema = z.array(
+  z.object({ backup: z.array(z.object({ "error-list": z.array(z.string()).optional() })).default([]) }),
 );
 
-/** Of `repo-ls --recurse archive/<stanza>/<archiveId>`. */
-export function parseListing(text: string): ArchiveListing {
-  const entries = Object.entries(listingSchema.parse(JSON.parse(text)));
-  const segments: ArchivedSegment[] = [];
-  const histories: string[] = [];
-  for (const [path, { type, time }] of entries) {
-    if (type !== "file") {
-      continue;
-    }
-    const name = path.slice(path.lastIndexOf("/") + 1);
-    const segment = /^([0-9A-F]{24})-[0-9a-f]{40}(\.[a-z0-9]+)?$/.exec(name)?.[1];
-    if (segment !== undefined) {
-      segments.push({ name: segment, archivedAtMs: (time ?? 0) * 1000 });
-    } else if (/^[0-9A-F]{8}\.history$/.test(name)) {
-      histories.push(name);
-    }
-  }
-  segments.sort((a, b) => (a.name < b.name ? -1 : a.name > b.name ? 1 : 0));
-  return { segments, histories: histories.sort() };
+/** Of `info --set`: the files with damaged pages. */
+export function parseDamagedFiles(text: string): string[] {
+  return errorListSchema
+    .parse(parseInfoJson(text))
+    .flatMap(({ backup }) => backup.flatMap((each) => each["error-list"] ?? []));
 }

@@ -8,73 +8,16 @@ import { type ReplayClient, type ReplayOptions, type ReplayTarget, replayArchive
 import { backupErrors } from "./error-codes.ts";
 import type { Pgbackrest } from "./pgbackrest.ts";
 import { getScript } from "./pgbackrest-conf.ts";
-import { type ArchiveListing, emptyListing, type RepositoryInfo } from "./repository-info.ts";
-import { generationFor, planRestore, type RestorePlan, type RunningCluster } from "./restore-plan.ts";
+import type { ArchiveListing } from "./repository-info.ts";
+import type { RestorePlan } from "./restore-plan.ts";
+import type { RestoreSource } from "./restore-source.ts";
+import { defaultSegmentBytes, segmentNumber } from "./wal-archive.ts";
 import { stopInArchive } from "./stop-in-archive.ts";
-import {
-  defaultSegmentBytes,
-  historyFileName,
-  newestTimeline,
-  parseHistory,
-  segmentNumber,
-  type Timeline,
-} from "./wal-archive.ts";
 
-export type RestoreSource = {
-  readonly plan: RestorePlan;
-  readonly listing: ArchiveListing;
-  /** The backup is from before an upgrade in place. */
-  readonly isFormer?: boolean;
-};
+export { lookForRestore, lookIntoArchive, type RestoreSource } from "./restore-source.ts";
 
-/** What is archived, and the history of its newest timeline. */
-export async function lookIntoArchive(
-  pgbackrest: Pgbackrest,
-  info: RepositoryInfo,
-): Promise<{ readonly listing: ArchiveListing; readonly history: readonly Timeline[] }> {
-  const archiveId = info.kind === "ok" ? info.archiveId : null;
-  const listing = archiveId === null ? emptyListing : await pgbackrest.listArchive(archiveId);
-  const timeline = newestTimeline(listing) ?? 1;
-  const file = historyFileName(timeline);
-  const text =
-    archiveId !== null && listing.histories.includes(file)
-      ? await pgbackrest.readHistory(archiveId, file)
-      : "";
-  return { listing, history: parseHistory(timeline, text) };
-}
-
-/** Looks into the repository; changes nothing. `label`: this backup and no other. */
-export async function lookForRestore(
-  pgbackrest: Pgbackrest,
-  target: ReplayTarget,
-  label?: string,
-  running?: RunningCluster,
-): Promise<RestoreSource> {
-  const all = await pgbackrest.info();
-  const former = all.kind === "ok" ? (all.former ?? []) : [];
-  const info = all.kind === "ok" ? { ...all, ...generationFor(all, former, target, label) } : all;
-  const lastBefore = former.at(-1)?.backups.at(-1);
-  if (info.kind !== "ok" || info.backups.length === 0) {
-    throw backupErrors.error(
-      "nothing_to_restore",
-      lastBefore !== undefined
-        ? `there is no backup since the major upgrade yet: --backup-set ${lastBefore.label} restores the data from before it`
-        : 'the repository has no backup of this cluster: "quorate status" shows the reason; or use another repository',
-    );
-  }
-  const { listing, history } = await lookIntoArchive(pgbackrest, info);
-  const isFormer = former.some(({ backups }) => backups === info.backups);
-  const plan = planRestore({
-    backups: info.backups,
-    listing,
-    history,
-    target,
-    segmentBytes: defaultSegmentBytes,
-    running: isFormer ? undefined : running,
-    ...(label === undefined ? {} : { label }),
-  });
-  return { plan, listing, isFormer };
-}
+/** Fewer segments are fetched sooner one by one. */
+const minPrefetchSegments = 16;
 
 export type RestoreDataOptions = {
   readonly pgbackrest: Pgbackrest;
@@ -140,6 +83,7 @@ export async function restoreFiles(
     ],
     {
       signal,
+      maxOutputBytes: 1 << 20,
       ...(niceness === undefined ? {} : { niceness }),
       onOutput: (chunk) => {
         const percent = parsePercent(chunk);
@@ -167,7 +111,11 @@ export type ReplayFromArchiveOptions = Pick<
 /** Up to the target, or the end of the plan's last segment. */
 export function replayFromArchive(
   options: ReplayFromArchiveOptions,
-  { timeline, lastSegment }: Pick<RestorePlan, "timeline" | "lastSegment">,
+  {
+    timeline,
+    lastSegment,
+    segments = 0,
+  }: Pick<RestorePlan, "timeline" | "lastSegment"> & { segments?: number },
   listing: ArchiveListing,
   target: ReplayTarget,
 ): Promise<void> {
@@ -177,7 +125,7 @@ export function replayFromArchive(
     data,
     owner: options.owner,
     osUser: options.osUser,
-    getScript: getScript(config, stanza, conf, data, listing.histories),
+    getScript: getScript(config, stanza, conf, data, listing.histories, segments >= minPrefetchSegments),
     timeline,
     target,
     endLsn: (segmentNumber(lastSegment, defaultSegmentBytes) + 1n) * BigInt(defaultSegmentBytes),

@@ -1,6 +1,7 @@
 /** Which backup and which WAL a restore uses. Pure. */
 import { parseMoment } from "@quorate/common";
 import type { ReplayTarget } from "./archive-replay.ts";
+import { describeDamage } from "./bad-pages.ts";
 import { backupErrors } from "./error-codes.ts";
 import type { ArchiveListing, Backup, Generation } from "./repository-info.ts";
 import {
@@ -35,7 +36,7 @@ export type PlanInput = {
   readonly history: readonly Timeline[];
   readonly target: ReplayTarget;
   readonly segmentBytes: number;
-  /** Only this one may be used. */
+  /** Only this one may be used, even if it is damaged. */
   readonly label?: string;
   readonly running?: RunningCluster | undefined;
 };
@@ -71,7 +72,7 @@ export function generationFor(
 ): Generation {
   const isDated = target.kind === "time" || target.kind === "lsn";
   const fits = (backup: Backup): boolean =>
-    label === undefined ? isDated && reaches(backup, target) : backup.label === label;
+    label === undefined ? isDated && !backup.damaged && reaches(backup, target) : backup.label === label;
   return [...former, present].findLast(({ backups }) => backups.some(fits)) ?? present;
 }
 
@@ -83,30 +84,59 @@ function inHistory(backup: Backup, history: readonly Timeline[]): boolean {
 
 const when = (ms: number): string => `${new Date(ms).toISOString().slice(0, 19).replace("T", " ")} UTC`;
 
-export function planRestore(input: PlanInput): RestorePlan {
-  const { listing, history, target, segmentBytes, label } = input;
-  const timeline = newestTimeline(listing);
-  const backups = input.backups.filter(
-    (each) => !each.damaged && (label === undefined || each.label === label),
+type Wish = Pick<PlanInput, "backups" | "history" | "target" | "label">;
+
+function nothingUsable({ backups, history, label }: Wish): Error {
+  const damaged = backups.findLast((each) => each.damaged && inHistory(each, history));
+  const otherwise =
+    damaged === undefined
+      ? '"quorate status" shows when the next one is made'
+      : `${damaged.label} ${describeDamage(damaged)}; --backup-set ${damaged.label} restores it all the same`;
+  return backupErrors.error(
+    "nothing_to_restore",
+    label === undefined
+      ? `the repository has no backup that can be restored: ${otherwise}`
+      : `there is no backup ${label} that can be restored: "quorate backup list" shows all backups`,
   );
-  const usable = backups.filter((each) => inHistory(each, history));
-  if (timeline === undefined || usable.length === 0) {
-    throw backupErrors.error(
-      "nothing_to_restore",
-      label === undefined
-        ? 'the repository has no backup that can be restored: "quorate status" shows when the next one is made'
-        : `there is no backup ${label} that can be restored: "quorate backup list" shows all backups`,
-    );
+}
+
+/** A damaged one only if it is asked for by its label. */
+function chooseBackup(wish: Wish): Backup {
+  const { history, target, label } = wish;
+  const usable = wish.backups.filter(
+    (each) => (label === undefined ? !each.damaged : each.label === label) && inHistory(each, history),
+  );
+  const [oldest, backup] = [usable[0], usable.findLast((each) => reaches(each, target))];
+  if (oldest === undefined) {
+    throw nothingUsable(wish);
   }
-  const fitting = usable.filter((each) => reaches(each, target));
-  const backup = fitting.at(-1);
-  const oldest = usable[0] as Backup;
   if (backup === undefined) {
     throw backupErrors.error(
       "nothing_to_restore",
       `the oldest backup ends at ${when(oldest.stoppedAtMs)} (${oldest.lsnStop}), which is after the target: choose a later target`,
     );
   }
+  return backup;
+}
+
+/** The segments that a plan must know of. A backup that began after the target bounds them. */
+export function neededWal(wish: Wish): { readonly first: string; readonly last: string | undefined } {
+  const { backups, history, target } = wish;
+  const later = backups.find(
+    (each) =>
+      !reaches({ ...each, stoppedAtMs: each.startedAtMs, lsnStop: each.lsnStart }, target) &&
+      inHistory(each, history),
+  );
+  return { first: chooseBackup(wish).walStart, last: later?.walStop };
+}
+
+export function planRestore(input: PlanInput): RestorePlan {
+  const { listing, history, target, segmentBytes } = input;
+  const timeline = history.at(-1)?.id;
+  if (timeline === undefined || newestTimeline(listing) === undefined) {
+    throw nothingUsable({ ...input, backups: [] });
+  }
+  const backup = chooseBackup(input);
   const range = checkRange(listing, history, backup.walStart, segmentBytes);
   const lastSegment = lastNeeded(range, backup, input);
   const archivedUntilMs = Math.max(
@@ -161,9 +191,9 @@ function lastNeeded(range: ArchiveRange, backup: Backup, input: PlanInput): stri
     return segmentName(id ?? timelineOf(range.lastWhole), needed, segmentBytes);
   }
   if (target.kind === "time") {
-    const untilMs = Math.max(
+    const untilMs = listing.segments.reduce(
+      (latest, { name, archivedAtMs }) => (archivedAtMs > latest && inRange(name) ? archivedAtMs : latest),
       backup.stoppedAtMs,
-      ...listing.segments.filter(({ name }) => inRange(name)).map(({ archivedAtMs }) => archivedAtMs),
     );
     const askedMs = parseTime(target.time) ?? 0;
     if (askedMs <= untilMs) {

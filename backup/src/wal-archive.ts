@@ -67,9 +67,14 @@ export function newestTimeline({ segments }: ArchiveListing): number | undefined
  */
 export function segmentInHistory(history: readonly Timeline[], number: bigint, segmentBytes: number): string {
   const endOfSegment = (number + 1n) * BigInt(segmentBytes);
-  // From the end: a cluster that is often suspended has thousands of timelines before its oldest backup.
-  const ended = history.findLastIndex(({ endLsn }) => endLsn !== null && endLsn < endOfSegment);
-  const id = (history[ended + 1] ?? history.at(-1))?.id;
+  // A binary search: a cluster that is often suspended has thousands of timelines.
+  let [low, high] = [0, history.length - 1];
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    const endLsn = history[middle]?.endLsn ?? null;
+    [low, high] = endLsn !== null && endLsn < endOfSegment ? [middle + 1, high] : [low, middle];
+  }
+  const id = history[low]?.id;
   if (id === undefined) {
     throw new RangeError("a history has at least one timeline");
   }

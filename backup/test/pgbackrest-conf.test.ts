@@ -26,7 +26,7 @@ test("pgBackRest's configuration", async (t) => {
   const simple = conf(config());
   t.match(simple, /repo1-path=\/srv\/backup\/repository\n/);
   t.match(simple, /repo1-cipher-type=aes-256-cbc\nrepo1-cipher-pass=K\n/);
-  t.match(simple, /repo1-retention-full-type=count\nrepo1-retention-full=2\n/);
+  t.match(simple, /expire-auto=n\nrepo1-retention-full=9999999\n/, "pgBackRest expires nothing by itself");
   t.match(simple, /archive-async=n\n/);
   t.match(simple, "[global:archive-push]\nlock-path=/n/backup/lock\n", "no repository is needed to lock");
   t.match(simple, /\[main\]\npg1-path=\/n\/data\npg1-port=5501\n/);
@@ -59,8 +59,7 @@ test("pgBackRest's configuration", async (t) => {
     "repo1-storage-verify-tls=n",
     "repo1-path=/quorate",
     "archive-async=y",
-    "repo1-retention-full-type=time",
-    "repo1-retention-full=30",
+    "repo1-retention-full=9999999",
     "lock-path=/n/backup/lock",
   ]) {
     t.ok(s3.split("\n").includes(line), line);

@@ -22,6 +22,7 @@ export { defaultLogBounds, keepLogsBounded, type LogBounds, rotateLog } from "./
 export * from "./log-tail.ts";
 export { createLogger, createLoggerTo, type Logger, type LoggerOptions, logDestination } from "./logging.ts";
 export * from "./os-user.ts";
+export * from "./pgbackrest-version.ts";
 export * from "./pid-files.ts";
 export { freePort, freePortRange, freePorts } from "./ports.ts";
 export * from "./processes.ts";

@@ -1,5 +1,6 @@
 /** Runs a program to its end, with bounds on time and output. */
 import { spawn } from "node:child_process";
+import { readFileSync } from "node:fs";
 import { getPriority, setPriority } from "node:os";
 import { commonErrors } from "./error-codes.ts";
 import { messageOf } from "./errors.ts";
@@ -12,7 +13,7 @@ export type RunOptions = {
   readonly env?: Readonly<Record<string, string | undefined>>;
   readonly input?: string;
   readonly timeoutMs?: number;
-  /** A deadline that follows progress: it begins again with each piece of output. */
+  /** A deadline that follows progress: it ends a program that neither prints nor reads anything for so long. */
   readonly idleTimeoutMs?: number;
   readonly signal?: AbortSignal;
   /** Run as this user (only root can). */
@@ -64,6 +65,15 @@ function tailOf(maxBytes: number) {
     },
     text: () => Buffer.concat(chunks).subarray(-maxBytes).toString("utf8"),
   };
+}
+
+/** From files, pipes and sockets. Undefined: the kernel doesn't tell us. */
+function bytesReadBy(pid: number | undefined): string | undefined {
+  try {
+    return /^rchar: (\d+)/.exec(readFileSync(`/proc/${pid}/io`, "utf8"))?.[1];
+  } catch {
+    return undefined;
+  }
 }
 
 function lastLines(text: string, count: number): string {
@@ -163,7 +173,16 @@ export function run(command: string, args: readonly string[], options: RunOption
       });
     };
     after(timeoutMs, () => kill(`not done after ${timeoutMs} ms`));
-    const idle = after(idleTimeoutMs, () => kill(`not done after ${idleTimeoutMs} ms without progress`));
+    let bytesRead: string | undefined;
+    const idle = after(idleTimeoutMs, () => {
+      const before = bytesRead;
+      bytesRead = bytesReadBy(child.pid);
+      if (bytesRead === before) {
+        kill(`not done after ${idleTimeoutMs} ms without progress`);
+      } else {
+        idle?.refresh();
+      }
+    });
     const listen = (
       keep: ReturnType<typeof tailOf>,
       mustBeWhole: boolean,

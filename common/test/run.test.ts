@@ -62,6 +62,8 @@ test("output is whole, or the call fails", async (t) => {
 test("a deadline follows progress", async (t) => {
   const steps = "for i in $(seq 30); do echo $i; sleep 0.1; done";
   t.match((await run("sh", ["-c", steps], { idleTimeoutMs: 2_500 })).stdout, /30\n$/);
+  const quiet = "for i in $(seq 30); do read -r x < /proc/uptime; sleep 0.1; done";
+  await t.resolves(run("sh", ["-c", quiet], { idleTimeoutMs: 1_000 }), "reading is progress, too");
   await t.rejects(run("sleep", ["60"], { idleTimeoutMs: 50 }), { message: /50 ms without progress/ });
 });
 

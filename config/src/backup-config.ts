@@ -51,7 +51,7 @@ const s3Schema = z.strictObject({
 });
 
 const sectionSchema = z.strictObject({
-  /** pgBackRest 2.57 or newer. */
+  /** The program. */
   pgbackrest: pathSchema,
   /** Name of this cluster's part of the repository; by default the cluster's name. */
   stanza: nameSchema.optional(),
@@ -93,7 +93,7 @@ const sectionSchema = z.strictObject({
         .int()
         .min(64 * 1024 ** 2)
         .default(4 * 1024 ** 3),
-      /** Push several segments at once, in the background; for repositories with a long round trip. */
+      /** Push several segments at once, in the background. Default: always to S3, otherwise when several wait. */
       async: z.boolean().optional(),
     })
     .prefault({}),
@@ -101,11 +101,12 @@ const sectionSchema = z.strictObject({
   restoreTest: cronSchema.nullable().default("0 3 * * 6"),
   /** Where it restores; by default on the node's own disk. */
   restoreTestDirectory: pathSchema.optional(),
-  /** Check the sums of everything in the repository. */
+  /** Check the sums of what is new in the repository, and every 30 days of everything. */
   verify: cronSchema.nullable().default("0 4 * * *"),
   /** If the node whose turn it is hasn't begun after this time, the next one takes over. */
   takeoverSeconds: z.number().int().min(1).max(86_400).default(300),
-  processes: z.number().int().min(1).max(64).default(1),
+  /** Of each backup, restore, verification and backlog of WAL. Default: by the cores and the memory of the machine. */
+  processes: z.number().int().min(1).max(64).optional(),
   /** Where pgBackRest's server listens on this node, so that other nodes can reach its data. */
   tls: tlsSchema
     .extend({

@@ -153,6 +153,15 @@ tests:
 
   - interval: 30s
     input_series:
+      - { series: 'quorate_backup_alarm{cluster="well",instance="well",code="archive_gap"}', values: 1x60 }
+      - { series: 'quorate_backup_alarm{cluster="ill",instance="ill",code="backup_damaged"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateBackupDamaged",alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
       - { series: 'quorate_backups{cluster="well",instance="well"}', values: 1x300 }
       - { series: 'quorate_backups{cluster="ill",instance="ill"}', values: 0x300 }
     promql_expr_test:

@@ -125,7 +125,7 @@ groups:
           action: Move other work off that host, or use a larger one. Until then failovers take longer.
 
       - alert: QuorateBackupAlarm
-        expr: max by (cluster, code) (quorate_backup_alarm) == 1
+        expr: max by (cluster, code) (quorate_backup_alarm{code!="backup_damaged"}) == 1
         for: 5m
         labels:
           severity: warning
@@ -133,13 +133,21 @@ groups:
           summary: "The backups of {{ $labels.cluster }} report {{ $labels.code }}."
           action: Run "quorate status". Its line ALARM says what to do.
 
+      - alert: QuorateBackupDamaged
+        expr: quorate_backup_alarm{code="backup_damaged"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "A backup of {{ $labels.cluster }} has found damaged pages, says {{ $labels.instance }}."
+          action: Run "quorate status". Its line ALARM names node and table. The sound backups are kept.
+
       - alert: QuorateNoBackup
         expr: max by (cluster) (quorate_backups) == 0 unless max by (cluster) (quorate_suspended) == 1
         for: 2h
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.cluster }} sees no backup in its repository."
+          summary: "{{ $labels.cluster }} sees no sound backup in its repository."
           action: Run "quorate status". If no backup is running, run "quorate backup now" and read its error.
 
       - alert: QuorateCommitsNotRestorable

@@ -51,7 +51,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.database }} sees no backup in its repository."
+          summary: "{{ $labels.database }} sees no sound backup in its repository."
           action: Run "quorate backup now --tenant {{ $labels.database }}", and read its error.
 
       - alert: QuorateFleetCommitsNotRestorable

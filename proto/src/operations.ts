@@ -79,6 +79,7 @@ const backup = z.looseObject({
   repositoryBytes: z.number(),
   lsnStop: text,
   damaged: z.boolean(),
+  broken: text.optional(),
   major: z.int().optional(),
 });
 

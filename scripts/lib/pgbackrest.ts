@@ -1,24 +1,10 @@
 /** Pure parts of finding pgBackRest: versions, and the packages of a private root. */
 
-/** The first version that knows PostgreSQL 18. */
-export const minimumVersion = "2.57.0";
-
-/** The version in `pgBackRest 2.60.0`; a development version counts as the release that it leads to. */
-export function parseVersion(output: string): string | undefined {
-  return /^pgBackRest (\d+\.\d+(?:\.\d+)?)/m.exec(output)?.[1];
-}
-
-export function isAtLeast(version: string, minimum: string): boolean {
-  const parts = (text: string) => text.split(".").map(Number);
-  const [have, want] = [parts(version), parts(minimum)];
-  for (let at = 0; at < want.length; at++) {
-    const difference = (have[at] ?? 0) - (want[at] ?? 0);
-    if (difference !== 0) {
-      return difference > 0;
-    }
-  }
-  return true;
-}
+export {
+  isVersionAtLeast as isAtLeast,
+  oldestPgbackrest as minimumVersion,
+  parsePgbackrestVersion as parseVersion,
+} from "@quorate/common";
 
 /** A dependency that holds libraries; scripts, servers and data of pgBackRest's dependencies aren't needed to run it. */
 const libraryPackage = /^(lib|zlib1g$)/;

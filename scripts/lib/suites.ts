@@ -116,6 +116,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 30,
   },
   {
+    name: "old-archive",
+    what: "restore, new nodes and expiry with 500,000 archived segments",
+    needs: clusters,
+    files: ["tests/long/old-archive.ts"],
+    timeoutMinutes: 20,
+  },
+  {
     name: "extensions",
     what: "other projects' extensions",
     needs: clusters,

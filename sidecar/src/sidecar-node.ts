@@ -311,7 +311,7 @@ export class SidecarNode {
   /** A line of the audit trail, from a coordinator or another node. */
   async record(event: string): Promise<void> {
     await this.events.append(event);
-    if ((JSON.parse(event) as { row?: unknown }).row === "backup") {
+    if (["backup", "verify"].includes((JSON.parse(event) as { row: string }).row)) {
       this.#options.backup?.madeElsewhere();
     }
   }

@@ -3,6 +3,7 @@
 import path from "node:path";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
+import { describeDamage } from "@quorate/backup/bad-pages.ts";
 import { type LocalServer, nameTimeline } from "@quorate/backup/local-sql.ts";
 import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
@@ -24,7 +25,8 @@ export type JsonOption = {
 
 type Outcome = ReplyOf<"backUp">;
 
-const workTimeoutMs = 48 * 3_600_000;
+/** As long as a timer can run. The node ends work that makes no progress. */
+const workTimeoutMs = 24 * 86_400_000;
 
 /** A local cluster's backups can be read while it is stopped. */
 export async function backupsOf(cluster: OpenCluster): Promise<Readonly<ReplyOf<"listBackups">>> {
@@ -45,22 +47,17 @@ export async function backupList(cluster: OpenCluster, { json }: JsonOption): Pr
     console.log("no backup yet");
   }
   const areMixed = new Set(backups.map(({ major }) => major)).size > 1;
-  for (const {
-    label,
-    major,
-    type,
-    stoppedAtMs,
-    databaseBytes,
-    repositoryBytes,
-    lsnStop,
-    damaged,
-  } of backups) {
+  for (const backup of backups) {
+    const { label, major, type, stoppedAtMs, databaseBytes, repositoryBytes, lsnStop, damaged } = backup;
     console.log(
       `${label.padEnd(34)} ${type.padEnd(4)} ${new Date(stoppedAtMs).toISOString().slice(0, 19)}Z ` +
         `${formatBytes(databaseBytes).padStart(8)} ${formatBytes(repositoryBytes).padStart(8)} ${lsnStop}` +
         (areMixed ? ` PostgreSQL ${major}` : "") +
-        (damaged ? " DAMAGED PAGES" : ""),
+        (damaged ? (backup.broken === undefined ? " DAMAGED PAGES" : " BROKEN") : ""),
     );
+    if (damaged) {
+      console.log(`  it ${describeDamage(backup)}`);
+    }
   }
 }
 
@@ -125,16 +122,21 @@ export async function backupNow(
   report(await makeBackup(cluster, options.type), options.json === true);
 }
 
-/** Taken from a follower that streams, else from the leader; by the node that has the repository, if only one has. */
+/**
+ * Taken from a follower that streams, else from the leader, and from a node with damaged pages only if all have some;
+ * by the node that has the repository, if only one has.
+ */
 export async function makeBackup(cluster: OpenCluster, type: BackupType = "incr"): Promise<Outcome["run"]> {
-  const { leader, nodes, term } = await takeAwakePicture(cluster);
+  const { leader, nodes, term, backup: picture } = await takeAwakePicture(cluster);
   if (leader === null) {
     throw cliErrors.error("no_leader", 'a backup needs a leader: see "quorate status" for the reason');
   }
+  const isSound = (id: string): boolean =>
+    picture?.alarms.some(({ code, node }) => code === "backup_damaged" && node === id) !== true;
   // The hosts of a fleet don't serve their files to each other.
-  const follower = cluster.inFleet
-    ? undefined
-    : nodes.find(({ id, streaming }) => id !== leader && streaming)?.id;
+  const followers = cluster.inFleet ? [] : nodes.filter(({ id, streaming }) => id !== leader && streaming);
+  const follower =
+    followers.find(({ id }) => isSound(id))?.id ?? (isSound(leader) ? undefined : followers[0]?.id);
   if (cluster.remote === true) {
     const maker = findNode(cluster, follower ?? leader);
     await withSocketOf(findNode(cluster, leader), (server) => nameTimeline(server, term));
@@ -146,13 +148,15 @@ export async function makeBackup(cluster: OpenCluster, type: BackupType = "incr"
   }
   const { backup, host, node } = backupConfigOf(cluster);
   const exclusive = backup.repository.type === "posix" && backup.repository.host !== undefined;
-  const from = exclusive ? node.id : (follower ?? leader);
-  const other = from === leader ? (exclusive ? follower : undefined) : leader;
+  const maker = exclusive ? node.id : (follower ?? leader);
+  const other = maker === leader ? (exclusive ? follower : undefined) : leader;
+  const fromLeader = maker !== leader && !isSound(maker) && isSound(leader);
+  const from = maker === leader ? (other ?? leader) : fromLeader ? leader : maker;
   const reach = { host, tls: backup.tls !== undefined };
   await nameTimeline(localServer(cluster, leader), term);
-  return withBackupSource(reordered(cluster, from), async (source) => {
+  return withBackupSource(reordered(cluster, maker), async (source) => {
     const place = other === undefined ? "self" : await placeIn(cluster, other, reach);
-    const due = { type, sinceMs: 0, reason: `requested by an operator, taken from ${from}` };
+    const due = { type, from, fromLeader, reason: `requested by an operator, taken from ${from}` };
     return runOf(await tell(cluster, "backup", () => runBackup(workOf(source), due, place)));
   });
 }

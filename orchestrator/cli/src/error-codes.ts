@@ -25,7 +25,7 @@ export const cliErrors = defineErrors({
   },
   no_backup_program: {
     means: "No pgBackRest that supports PostgreSQL 18 is available. Nothing was started or changed.",
-    todo: "Install pgBackRest 2.57 or newer, or start the cluster with --no-backup.",
+    todo: "Install a version of pgBackRest that the message names, or start the cluster with --no-backup.",
   },
   no_workflow: {
     means: "The cluster has no workflow of that name, or it isn't clear which one is meant.",

@@ -1,10 +1,12 @@
 /** A backup becomes the data of the first node of another cluster. */
+
 import { randomInt } from "node:crypto";
 import { mkdirSync, renameSync } from "node:fs";
 import path from "node:path";
 import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { checkContents } from "@quorate/backup/backup-work.ts";
+import { describeDamage } from "@quorate/backup/bad-pages.ts";
 import { type RestoreDataOptions, type RestoreSource, restoreData } from "@quorate/backup/restore-data.ts";
 import { run, syncDirectory } from "@quorate/common";
 import { clusterRecordSchema, emptyRecord, recordTable } from "@quorate/config/cluster-record.ts";
@@ -58,6 +60,11 @@ export async function restoreFirstNode({
   let settings: Settings = {};
   let shown = 0;
   let lastCommit = "unknown";
+  if (found.plan.backup.damaged) {
+    console.error(
+      `WARNING: backup ${found.plan.backup.label} ${describeDamage(found.plan.backup)}. It is restored as it is.`,
+    );
+  }
   if (found.isFormer === true) {
     console.error(
       `This backup is from before a major upgrade. The new cluster has PostgreSQL ${found.plan.backup.major}, and no commit from after the upgrade.`,

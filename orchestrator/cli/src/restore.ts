@@ -301,7 +301,7 @@ function showPlan({ plan }: RestoreSource, request: RestoreRequest, say: (line: 
     );
   }
   say(
-    `backup ${backup.label} (${backup.type}, ${formatBytes(backup.databaseBytes)}) of ${new Date(backup.stoppedAtMs).toISOString()}`,
+    `backup ${backup.label} (${backup.type}, ${formatBytes(backup.databaseBytes)}) of ${new Date(backup.stoppedAtMs).toISOString()}${backup.damaged ? ", DAMAGED" : ""}`,
   );
   say(
     `WAL ${plan.firstSegment} … ${plan.lastSegment} (${plan.segments} segments), timeline ${plan.timeline}`,

@@ -9,6 +9,8 @@ export type AlarmSource =
   | "gap"
   | "age"
   | "backup"
+  | "damage"
+  | "version"
   | "restoreTest"
   | "verify";
 

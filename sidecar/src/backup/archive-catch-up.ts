@@ -154,7 +154,9 @@ export async function catchUpFromArchive(
     if (systemIdentifier === null || control.systemIdentifier !== systemIdentifier) {
       return { kind: "impossible", reason: "it is unknown whether the data belongs to this cluster" };
     }
-    const { listing, history } = await lookIntoArchive(pgbackrest, await pgbackrest.info());
+    const { listing, history } = await lookIntoArchive(pgbackrest, await pgbackrest.info(), (timelines) => ({
+      first: segmentInHistory(timelines, control.redoLsn / BigInt(defaultSegmentBytes), defaultSegmentBytes),
+    }));
     const plan = planCatchUp({ control, endLsn, listing, history, segmentBytes: defaultSegmentBytes });
     if (plan.kind === "impossible") {
       return plan;

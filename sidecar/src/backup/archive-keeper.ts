@@ -9,6 +9,7 @@ import { localQuery } from "@quorate/backup/local-sql.ts";
 import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { BackupPaths, LocalPostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { emptyListing, type RepositoryInfo } from "@quorate/backup/repository-info.ts";
+import { isSound } from "@quorate/backup/retention.ts";
 import { defaultSegmentBytes } from "@quorate/backup/wal-archive.ts";
 import { type Logger, type PostgresOwner, sendSignal, writeDurable } from "@quorate/common";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
@@ -23,14 +24,8 @@ import {
   planAfterCheck,
   planAgain,
 } from "./archive-gap.ts";
-import {
-  type ArchiveState,
-  localHistory,
-  missingHistory,
-  missingSegments,
-  readArchiveState,
-  repairArchive,
-} from "./archive-watch.ts";
+import { ArchiveSurvey, withoutBad } from "./archive-survey.ts";
+import { type ArchiveState, localHistory, readArchiveState, repairArchive } from "./archive-watch.ts";
 import { notWoken, wakeStep } from "./archiver-wake.ts";
 import { lacksUpgrade } from "./repository-view.ts";
 import { Restorable } from "./restorable.ts";
@@ -71,8 +66,11 @@ export class ArchiveKeeper {
   #state: ArchiveState | null = null;
   #plan: CheckPlan = noPlan;
   #restorable: Restorable | null = null;
-  /** The newest backup when the archive was checked last. */
-  #checkedLabel: string | undefined;
+  #survey = new ArchiveSurvey();
+  /** The newest backup and the bad segments when the archive was checked last. */
+  #checkedFor = "";
+  #failed: { readonly error: unknown; readonly atMs: number } | null = null;
+  #restorableFrom: string | null | undefined;
   #oldGap: string | null = null;
   #closing = false;
   #ledTerm = 0;
@@ -108,6 +106,7 @@ export class ArchiveKeeper {
       oldestWaitingAt: iso(oldestWaitingAtMs),
       gap: this.#plan.gap?.segment ?? null,
       oldGap: this.#oldGap,
+      restorableFrom: this.#restorableFrom,
       restorable: this.#restorable?.newest ?? null,
     };
   }
@@ -118,6 +117,9 @@ export class ArchiveKeeper {
     this.#plan = noPlan;
     this.#restorable = null;
     this.#oldGap = null;
+    this.#restorableFrom = undefined;
+    this.#survey = new ArchiveSurvey();
+    this.#failed = null;
     this.#ledTerm = 0;
     this.#options.alarms.clear("archiver", "lag", "gap");
   }
@@ -188,16 +190,21 @@ export class ArchiveKeeper {
     await this.prepareRepository(info);
     const plan = this.#plan;
     const waitingSegments = this.#state?.waitingSegments ?? 0;
-    const newest = info.kind === "ok" ? info.backups.at(-1) : undefined;
+    const newest = info.kind === "ok" ? info.backups.findLast(isSound) : undefined;
     const settled = nowMs - this.#ledSinceMs > settleMs;
-    const isNew = newest?.label !== this.#checkedLabel;
+    const bad = (info.kind === "ok" ? info.verified?.badSegments : undefined) ?? [];
+    const checkFor = [newest?.label ?? "", ...bad].join(" ");
+    const isNew = checkFor !== this.#checkedFor;
+    if (this.#failed !== null && Math.abs(nowMs - this.#failed.atMs) < settleMs) {
+      throw this.#failed.error;
+    }
     const archiveId = info.kind === "ok" ? info.archiveId : null;
     if (settled && (isNew || isCheckDue({ plan, waitingSegments, newest, nowMs }))) {
-      await this.#repair(status, archiveId, nowMs);
-      this.#checkedLabel = newest?.label;
+      await this.#repair(status, info, nowMs);
+      this.#checkedFor = checkFor;
     }
-    await this.#restorable?.follow(this.#state?.lastArchivedAtMs ?? null, (directory) =>
-      this.#options.pgbackrest.listArchive(`${archiveId}/${directory}`),
+    await this.#restorable?.follow(this.#state?.lastArchivedAtMs ?? null, async (directory) =>
+      withoutBad(await this.#options.pgbackrest.listArchive(`${archiveId}/${directory}`), bad),
     );
     this.#readable = true;
     if (this.#state === null) {
@@ -245,27 +252,39 @@ export class ArchiveKeeper {
     logger.info({ stanza }, "the repository is ready for this cluster");
   }
 
-  async #repair(status: NodeStatus, archiveId: string | null, nowMs: number): Promise<void> {
+  async #repair(status: NodeStatus, info: RepositoryInfo, nowMs: number): Promise<void> {
     const { pgbackrest, postgres, owner, config, alarms, logger } = this.#options;
-    // In this order: WAL that expires in between must not count as missing.
-    const listing = archiveId === null ? emptyListing : await pgbackrest.listArchive(archiveId);
-    const info = await pgbackrest.info();
-    const all = info.kind === "ok" && info.archiveId === archiveId ? info.backups : [];
-    const backups = all.filter(({ walStart }) => walStart !== "");
     const history = await localHistory(postgres.dataDirectory, status.term);
-    this.#restorable?.checked(backups, listing, history);
-    const [oldest, newest] = [backups[0], backups.at(-1)];
+    const found = await this.#survey
+      .check(pgbackrest, info, history, status.commitLsn)
+      .catch((error: unknown) => {
+        this.#failed = { error, atMs: nowMs };
+        throw error;
+      });
     const before = this.#plan;
-    if (oldest === undefined || newest === undefined || status.commitLsn === null) {
+    this.#restorable?.checked(
+      found === null ? [] : [found.newest],
+      found?.listing ?? emptyListing,
+      history,
+      found?.seenUntil,
+    );
+    if (found === null) {
+      this.#restorableFrom = undefined;
       this.#plan = planAgain(before, nowMs);
       return;
     }
-    const absent = [
-      ...missingHistory(listing, history),
-      ...missingSegments(listing, history, oldest.walStart, status.commitLsn),
-    ];
+    const { newest, oldestWhole, absent, bad } = found;
+    this.#restorableFrom = oldestWhole === undefined ? null : new Date(oldestWhole.stoppedAtMs).toISOString();
     const room = roomForRepair(config.archive.limitBytes, this.#state?.waitingSegments ?? 0);
-    const { marked, waiting, lost: gone } = await repairArchive(postgres.dataDirectory, owner, absent, room);
+    // pgBackRest wouldn't take a segment again that it has already, however bad its copy is.
+    const pushable = absent.filter((name) => !bad.has(name));
+    const {
+      marked,
+      waiting,
+      lost: notHere,
+    } = await repairArchive(postgres.dataDirectory, owner, pushable, room);
+    const unrepairable = new Set([...bad, ...notHere]);
+    const gone = absent.filter((name) => unrepairable.has(name));
     // Nothing brings back what is lost before the newest backup, so it asks for no further backup or check.
     const old = new Set(gone.filter((segment) => closesGap(newest, { segment })));
     const missing = absent.filter((name) => !old.has(name));

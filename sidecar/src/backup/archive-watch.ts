@@ -14,11 +14,10 @@ import {
   historyFileName,
   lsnOf,
   parseHistory,
-  segmentInHistory,
-  segmentNumber,
   type Timeline,
 } from "@quorate/backup/wal-archive.ts";
 import { codeOf, type PostgresOwner } from "@quorate/common";
+import { ArchiveIndex, numberOf, stretchesOf } from "./archive-index.ts";
 import type { CommitSample } from "./commit-marks.ts";
 
 export type ArchiveState = {
@@ -133,23 +132,16 @@ export function missingHistory(listing: ArchiveListing, history: readonly Timeli
   return names.slice(-1).filter((name) => !listing.histories.includes(name));
 }
 
-/** From `firstSegment` on: complete, committed, and not in the archive. Pure. */
+/** From `firstSegment` on: complete, committed, and not in a listing of the whole archive. Pure. */
 export function missingSegments(
   listing: ArchiveListing,
   history: readonly Timeline[],
   firstSegment: string,
   commitLsn: bigint,
 ): string[] {
-  const have = new Set(listing.segments.map(({ name }) => name));
-  const end = commitLsn / BigInt(defaultSegmentBytes);
-  const missing: string[] = [];
-  for (let number = segmentNumber(firstSegment, defaultSegmentBytes); number < end; number++) {
-    const name = segmentInHistory(history, number, defaultSegmentBytes);
-    if (!have.has(name)) {
-      missing.push(name);
-    }
-  }
-  return missing;
+  const index = new ArchiveIndex();
+  index.take([], listing);
+  return index.missing(stretchesOf(history, numberOf(firstSegment), commitLsn / BigInt(defaultSegmentBytes)));
 }
 
 export type RepairOutcome = {
@@ -172,9 +164,10 @@ export async function repairArchive(
   const marked: string[] = [];
   const waiting: string[] = [];
   const lost: string[] = [];
+  const onDisk = new Set(missing.length === 0 ? [] : await readdir(wal));
   for (const name of missing) {
     const ready = path.join(wal, "archive_status", `${name}.ready`);
-    if ((await unlessMissing(stat(path.join(wal, name)))) === null) {
+    if (!onDisk.has(name)) {
       lost.push(name);
     } else if ((await unlessMissing(stat(ready))) !== null) {
       waiting.push(name);

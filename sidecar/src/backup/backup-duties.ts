@@ -1,16 +1,31 @@
 /** Begins the backups and checks that are due when it is this node's turn (backup-schedule.ts, backup-turn.ts). */
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
-import { type BackupWork, runBackup, runRestoreTest, runVerify } from "@quorate/backup/backup-work.ts";
+import {
+  type BackupWork,
+  runBackup,
+  runRestoreTest,
+  runScheduledVerify,
+} from "@quorate/backup/backup-work.ts";
+import { isBeingNoted } from "@quorate/backup/bad-pages.ts";
 import { nameTimeline } from "@quorate/backup/local-sql.ts";
 import type { LocalPostgres, RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
+import { damagedAttempts, typeToMake } from "@quorate/backup/retention.ts";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Alarms } from "./alarms.ts";
 import type { ArchiveKeeper } from "./archive-keeper.ts";
 import type { BackupRunner } from "./backup-runner.ts";
 import { ageAlarm, type Due, dueBackup, isMadeGood, isTaskDue, nextRunMs } from "./backup-schedule.ts";
-import { backupTurn, FirstSeen, type Turn } from "./backup-turn.ts";
+import {
+  type Attempts,
+  backupTurn,
+  byDamage,
+  FirstSeen,
+  noAttempts,
+  retryAtMs,
+  type Turn,
+} from "./backup-turn.ts";
 import type { Peers } from "./peers.ts";
 import type { RepositoryView } from "./repository-view.ts";
 import { gapOfLeader, newestRun, seenNodes, streamsFrom, takesTurns } from "./seen-nodes.ts";
@@ -27,6 +42,13 @@ type Options = {
 };
 
 type Task = "restoreTest" | "verify";
+
+/** Whose files a backup copies, and the other node that takes part. */
+type Source = {
+  readonly from: string;
+  readonly other: RemotePostgres | "self";
+  readonly fromLeader?: boolean;
+};
 
 export class BackupDuties {
   readonly #options: Options;
@@ -53,20 +75,20 @@ export class BackupDuties {
   isDue(nowMs: number): boolean {
     const { startedAtMs } = this.#options;
     const isDue = (task: Task) => isTaskDue(this.#backup[task], this.#lastMs(task), startedAtMs, nowMs);
-    return this.#due(nowMs) !== null || isDue("restoreTest") || isDue("verify");
+    return this.#wantsBackup(nowMs) || isDue("restoreTest") || isDue("verify");
   }
 
   /** Checks count from each sidecar's own start. So one may be due only here, where it can never get its turn. */
   keepsAwake(own: NodeStatus | undefined, nowMs: number): boolean {
     const checks = own !== undefined && takesTurns(own, this.#seen, this.#exclusive);
-    return checks ? this.isDue(nowMs) : this.#due(nowMs) !== null;
+    return checks ? this.isDue(nowMs) : this.#wantsBackup(nowMs);
   }
 
   /** How old the newest backup is; and what others have done since this node failed at it. */
   judge(nowMs: number): void {
     const { repository, alarms } = this.#options;
-    const newest = repository.backups.at(-1);
-    alarms.set("age", ageAlarm(this.#backup.schedule, repository.backups, nowMs));
+    const newest = repository.sound.at(-1);
+    alarms.set("age", ageAlarm(this.#backup.schedule, repository.sound, nowMs));
     if (newest !== undefined && isMadeGood(this.#lastRun, newest)) {
       alarms.clear("backup");
     }
@@ -92,8 +114,8 @@ export class BackupDuties {
       await nameTimeline(postgres, status.term);
     }
     if (due !== null && turn.kind === "run") {
-      this.#beginBackup(due, turn.leader, status);
-    } else if (due === null && repository.backups.length > 0) {
+      this.#beginBackup(due, status);
+    } else if (!this.#wantsBackup(nowMs) && repository.sound.length > 0) {
       this.#decideTasks(status, nowMs);
     }
   }
@@ -106,8 +128,25 @@ export class BackupDuties {
 
   #due(nowMs: number): Due | null {
     const { archive, repository } = this.#options;
+    const newest = repository.backups.at(-1);
+    if (newest !== undefined && isBeingNoted(newest, nowMs)) {
+      return null;
+    }
     const gap = archive.gap ?? gapOfLeader(this.#seen);
     return dueBackup({ schedule: this.#backup.schedule, backups: repository.backups, nowMs, gap });
+  }
+
+  get #attempts(): Attempts {
+    const { backups } = this.#options.repository;
+    const nodes = damagedAttempts(backups);
+    return nodes.length === 0 ? noAttempts : { nodes, endedAtMs: backups.at(-1)?.stoppedAtMs ?? 0 };
+  }
+
+  /** The wait after damaged backups may last a day. The cluster may check its backups meanwhile, rest and sleep. */
+  #wantsBackup(nowMs: number): boolean {
+    return (
+      this.#due(nowMs) !== null && nowMs >= retryAtMs(this.#attempts, this.#backup.takeoverSeconds * 1000)
+    );
   }
 
   #lastOf(task: Task): BackupReport[Task] {
@@ -119,19 +158,23 @@ export class BackupDuties {
     return at === undefined ? null : Date.parse(at);
   }
 
-  #beginBackup(due: Due, leader: string, status: NodeStatus): void {
-    const other = leader === status.node ? this.#helper(status) : this.#placeOf(leader);
-    if (other === null) {
+  #beginBackup(due: Due, status: NodeStatus): void {
+    const { runner, repository, alarms } = this.#options;
+    const source = this.#source(status);
+    if (source === undefined) {
       return;
     }
-    this.#options.runner.begin({
-      what: `${due.type} backup`,
+    const { other, ...from } = source;
+    const type = typeToMake(due.type, repository.backups);
+    runner.begin({
+      what: `${type} backup`,
       row: "backup",
       reason: due.reason,
-      run: (work) => runBackup(work, due, other),
+      run: (work) => runBackup(work, { type, reason: due.reason, ...from }, other),
       done: ({ run, problem }) => {
         this.#lastRun = { ...run, problem };
-        this.#options.alarms.set("backup", problem);
+        // Damage has an alarm of its own, on the node that has it.
+        alarms.set("backup", problem?.code === "backup_damaged" ? null : problem);
       },
     });
   }
@@ -154,7 +197,7 @@ export class BackupDuties {
         what,
         row,
         reason: `scheduled (${cron})`,
-        run: task === "verify" ? runVerify : runRestoreTest,
+        run: task === "verify" ? (work) => runScheduledVerify(work, nowMs) : runRestoreTest,
         done: ({ run, problem }) => {
           this.#tasks[task] = run;
           alarms.set(task, problem === null ? null : { ...problem, code });
@@ -172,6 +215,9 @@ export class BackupDuties {
       dueSeenAtMs: this.#firstSeen.atMs(kind, due, nowMs),
       nowMs,
       takeoverMs: this.#backup.takeoverSeconds * 1000,
+      ...(kind === "backup" && due !== null
+        ? { attempts: this.#attempts, source: this.#source(status)?.from }
+        : {}),
     });
   }
 
@@ -183,17 +229,33 @@ export class BackupDuties {
     return placeOf(status, { host: this.#options.config.host, tls: this.#backup.tls !== undefined });
   }
 
-  /** A leader that alone can make backups copies the files of a follower, if it reaches one. */
-  #helper(own: NodeStatus): RemotePostgres | "self" {
+  /**
+   * A node copies its own files. One that alone can make backups has a choice: a follower's files before the leader's,
+   * and sound ones before damaged ones.
+   */
+  #source(own: NodeStatus): Source | undefined {
+    const nodes = seenNodes(own, this.#seen, this.#exclusive);
+    const leader = nodes.find(({ role }) => role === "leader")?.id;
+    const reach = (node: string, source: Omit<Source, "other">): Source[] => {
+      const other = this.#placeOf(node);
+      return other === null ? [] : [{ ...source, other }];
+    };
+    if (leader === undefined) {
+      return undefined;
+    }
+    const leads = leader === own.node;
+    const itself: Source[] = leads ? [{ from: leader, other: "self" }] : reach(leader, { from: own.node });
     if (!this.#exclusive) {
-      return "self";
+      return itself[0];
     }
-    for (const status of this.#seen) {
-      const place = streamsFrom(status, own) ? this.#placeOf(status.node) : null;
-      if (place !== null) {
-        return place;
-      }
-    }
-    return "self";
+    const followers = this.#seen.filter((each) => streamsFrom(each, own));
+    const sources = leads
+      ? [...followers.flatMap(({ node }) => reach(node, { from: node })), ...itself]
+      : [...itself, ...reach(leader, { from: leader, fromLeader: true })];
+    const compare = byDamage(this.#attempts);
+    const ranked = sources.flatMap((source) =>
+      nodes.filter(({ id }) => id === source.from).map((node) => ({ source, node })),
+    );
+    return ranked.sort((a, b) => compare(a.node, b.node))[0]?.source;
   }
 }

@@ -5,6 +5,7 @@
 import type { Logger } from "@quorate/common";
 import type { NodeStatus } from "@quorate/proto";
 import type { AlarmChange } from "./alarms.ts";
+import type { BackupDamage } from "./damage-watch.ts";
 import type { Peers } from "./peers.ts";
 
 /** What backups need of the node that they belong to. */
@@ -13,6 +14,8 @@ export type BackupHost = {
   readonly changed: () => void;
   /** Keeps a line of the audit trail. */
   readonly record: (event: string) => Promise<void>;
+  /** Once for each backup that found damaged pages on this node, and again after a restart. */
+  readonly foundDamage?: (damage: BackupDamage) => void;
 };
 
 export type BackupEvent = {

@@ -9,10 +9,15 @@ const seconds = (at: string | null | undefined): number =>
 export function registerBackupMetrics(registry: Registry, report: () => BackupReport): void {
   const registers = [registry];
   const values: readonly (readonly [string, string, (report: BackupReport) => number])[] = [
-    ["quorate_backups", "Backups in the repository", (r) => r.repository?.count ?? 0],
+    ["quorate_backups", "Sound backups in the repository", (r) => r.repository?.count ?? 0],
+    [
+      "quorate_backups_damaged",
+      "Backups in the repository that have damaged pages or have failed a verification",
+      (r) => r.repository?.damaged ?? 0,
+    ],
     [
       "quorate_backup_newest_timestamp_seconds",
-      "When the newest backup ended; 0: there is none",
+      "When the newest sound backup ended; 0: there is none",
       (r) => seconds(r.repository?.newest?.stoppedAt),
     ],
     [

@@ -25,6 +25,9 @@ const satisfiedBy: Readonly<Record<BackupType, readonly BackupType[]>> = {
   incr: ["full", "diff", "incr"],
 };
 
+const newestStartMs = (backups: readonly Backup[]): number =>
+  backups.reduce((newest, { startedAtMs }) => Math.max(newest, startedAtMs), Number.NEGATIVE_INFINITY);
+
 export type ScheduleInput = {
   readonly schedule: BackupConfig["schedule"];
   readonly backups: readonly Backup[];
@@ -37,7 +40,8 @@ export type ScheduleInput = {
 export function dueBackup({ schedule, backups, nowMs, gap }: ScheduleInput): Due | null {
   const good = backups.filter(({ damaged }) => !damaged);
   if (!good.some(({ type }) => type === "full")) {
-    return { type: "full", sinceMs: 0, reason: "there is no backup yet" };
+    const reason = backups.length === 0 ? "there is no backup yet" : "there is no sound full backup";
+    return { type: "full", sinceMs: 0, reason };
   }
   if (gap !== null && !good.some((each) => closesGap(each, gap))) {
     return { type: "diff", sinceMs: gap.sinceMs, reason: "the archive has a gap after the last backup" };
@@ -47,15 +51,20 @@ export function dueBackup({ schedule, backups, nowMs, gap }: ScheduleInput): Due
     if (cron === null) {
       continue;
     }
-    const last = Math.max(
-      ...good.filter((each) => satisfiedBy[type].includes(each.type)).map(({ startedAtMs }) => startedAtMs),
-    );
+    const last = newestStartMs(good.filter((each) => satisfiedBy[type].includes(each.type)));
     const due = nextRunMs(cron, last);
     if (due !== null && due <= nowMs) {
       return { type, sinceMs: due, reason: `scheduled (${cron})` };
     }
   }
-  return null;
+  const newest = backups.at(-1);
+  return newest?.damaged === true
+    ? {
+        type: newest.type,
+        sinceMs: newest.startedAtMs,
+        reason: `it replaces ${newest.label}, which is damaged`,
+      }
+    : null;
 }
 
 /** Of a task that isn't a backup, like a restore test: due once per run of its schedule. */
@@ -78,7 +87,7 @@ export function isTooOld(
   backups: readonly Backup[],
   nowMs: number,
 ): boolean {
-  const newest = Math.max(...backups.map(({ startedAtMs }) => startedAtMs));
+  const newest = newestStartMs(backups);
   if (!Number.isFinite(newest)) {
     return false;
   }
@@ -102,7 +111,10 @@ export function isMadeGood(failed: BackupReport["lastRun"], newest: Pick<Backup,
   if (failed === null || failed.ok) {
     return false;
   }
-  const beganMs = Date.parse(failed.began ?? failed.at);
+  // The backup after which expiry failed is itself in the repository.
+  const beganMs = Date.parse(
+    failed.problem?.code === "expiry_failed" ? failed.at : (failed.began ?? failed.at),
+  );
   return newest.startedAtMs >= Math.floor(beganMs / 1000) * 1000;
 }
 

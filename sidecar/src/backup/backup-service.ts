@@ -11,8 +11,7 @@ import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import { BackupError, Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { type BackupPaths, backupPaths, type LocalPostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { removeScratch, scratchOf } from "@quorate/backup/restore-test.ts";
-import type { Logger, PostgresOwner } from "@quorate/common";
-import { libpqHost } from "@quorate/common";
+import { type Logger, libpqHost, messageOf, type PostgresOwner } from "@quorate/common";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -23,6 +22,7 @@ import { ArchiveKeeper } from "./archive-keeper.ts";
 import { BackupDuties } from "./backup-duties.ts";
 import { alarmEvent, type BackupEvent, type BackupHost, BackupTrail } from "./backup-events.ts";
 import { BackupRunner } from "./backup-runner.ts";
+import { DamageWatch } from "./damage-watch.ts";
 import { NodeData } from "./node-data.ts";
 import { Peers } from "./peers.ts";
 import { lacksUpgrade, RepositoryView } from "./repository-view.ts";
@@ -40,6 +40,8 @@ export type BackupServiceOptions = {
 };
 
 const tickMs = 2_000;
+/** In a row, before an alarm: a look also fails when Postgres has just stopped. */
+const toleratedFailures = 5;
 
 export class BackupService {
   readonly #options: BackupServiceOptions;
@@ -58,8 +60,10 @@ export class BackupService {
   readonly #shutdown = new AbortController();
   readonly #runner: BackupRunner;
   readonly #duties: BackupDuties;
+  readonly #damage: DamageWatch;
   #host: BackupHost | null = null;
   #ticker: Ticker | undefined;
+  #failedLooks = 0;
 
   constructor(options: BackupServiceOptions) {
     this.#options = options;
@@ -113,7 +117,10 @@ export class BackupService {
       logger,
       clock: this.#clock,
       changed: () => this.#host?.changed(),
-      ended: () => this.#repository.outdate(),
+      ended: () => {
+        this.#repository.outdate();
+        this.#checkVersion();
+      },
       tell: (event) => this.#tell(event),
     });
     this.#duties = new BackupDuties({
@@ -125,6 +132,11 @@ export class BackupService {
       alarms: this.#alarms,
       runner: this.#runner,
       startedAtMs: this.#clock(),
+    });
+    this.#damage = new DamageWatch({
+      self: config.node.id,
+      isPageBad: async () => true,
+      found: (damage) => this.#host?.foundDamage?.(damage),
     });
     this.#server =
       config.backup.tls === undefined
@@ -153,6 +165,7 @@ export class BackupService {
     removeScratch(scratch).catch((error: unknown) => this.#trouble(error));
     this.#ticker = new Ticker(tickMs, () => this.#tick(host.status()).catch((error) => this.#trouble(error)));
     this.#ticker.start(0);
+    this.#checkVersion();
     this.#server?.start();
   }
 
@@ -249,23 +262,9 @@ export class BackupService {
       return;
     }
     try {
-      if (leads) {
-        await this.#archive.look(status, nowMs);
+      if (!(await this.#look(status, leads, nowMs))) {
+        return;
       }
-      const seen = await this.#duties.askPeers(status);
-      if (this.#repository.isOutdated(nowMs, seen)) {
-        await this.#repository.look();
-      }
-      await this.#repository.mustBeThePlace(status.node, seen);
-      if (leads) {
-        await this.#archive.tend(status, this.#repository.info, nowMs);
-      } else if (this.#backup.tls !== undefined && this.#holdsRepository) {
-        await this.#archive.prepareRepository(this.#repository.info);
-      }
-      this.#alarms.clear("repository");
-    } catch (error) {
-      this.#trouble(error);
-      return;
     } finally {
       this.#host?.changed();
     }
@@ -276,6 +275,40 @@ export class BackupService {
     if (this.#runner.isFree(nowMs)) {
       await this.#duties.decide(status, nowMs);
     }
+  }
+
+  /** False: nothing can be decided. A failed check of the archive must not keep backups from being made. */
+  async #look(status: NodeStatus, leads: boolean, nowMs: number): Promise<boolean> {
+    const failures: unknown[] = [];
+    const note = (error: unknown): void => void failures.push(error);
+    if (leads) {
+      await this.#archive.look(status, nowMs).catch(note);
+    }
+    const seen = await this.#duties.askPeers(status);
+    if (this.#repository.isOutdated(nowMs, seen)) {
+      await this.#repository.look();
+    }
+    await this.#repository.mustBeThePlace(status.node, seen);
+    const { info, backups } = this.#repository;
+    const answering = seen.map(({ node }) => node);
+    this.#alarms.set("damage", await this.#damage.alarm(backups, status, answering, nowMs));
+    if (leads && failures.length === 0) {
+      await this.#archive.tend(status, info, nowMs).catch(note);
+    } else if (!leads && this.#backup.tls !== undefined && this.#holdsRepository) {
+      await this.#archive.prepareRepository(info).catch(note);
+    }
+    if (failures.length > 0) {
+      this.#trouble(failures[0]);
+      return info.kind === "ok";
+    }
+    this.#failedLooks = 0;
+    this.#alarms.clear("repository");
+    return true;
+  }
+
+  /** At the start, and after each piece of work: the program may have been upgraded meanwhile. */
+  #checkVersion(): void {
+    void this.#pgbackrest.versionFailure().then((failure) => this.#alarms.set("version", failure));
   }
 
   #renewCertificates(): void {
@@ -296,9 +329,21 @@ export class BackupService {
       return;
     }
     if (error instanceof BackupError) {
-      this.#alarms.set("repository", error.failure);
-    } else {
-      this.#options.logger.warn({ err: error }, "backups: could not check the state of backups");
+      const { failure } = error;
+      this.#alarms.set(
+        "repository",
+        failure.code === "backup_failed" ? { ...failure, code: "backup_check_failed" } : failure,
+      );
+      return;
+    }
+    this.#options.logger.warn({ err: error }, "backups: could not check the state of backups");
+    if (++this.#failedLooks >= toleratedFailures) {
+      const message = `the state of backups can't be checked: ${messageOf(error).slice(0, 1_000)}`;
+      this.#alarms.set("repository", {
+        code: "backup_check_failed",
+        message,
+        todo: "read the sidecar's log",
+      });
     }
   }
 

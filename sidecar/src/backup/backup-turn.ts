@@ -4,7 +4,8 @@
  * All nodes that stream from the leader are sorted: observers, then followers, then the leader. Equal ones are sorted
  * by id, starting at another one each day, so that they take turns. The first node begins when a backup is due. If no
  * node is making one and the repository has none after `takeoverMs`, the second node begins, and so on. A node that
- * has failed at this backup counts as the last one.
+ * has failed at this backup comes after the others, and one with damaged pages comes last. Where its last backup was
+ * damaged, a node also waits, twice as long after each attempt.
  *
  * Two sidecars that see different things may both begin. pgBackRest's lock, which a backup holds on the leader,
  * admits only one of them.
@@ -24,7 +25,14 @@ export type SeenNode = {
   readonly checks?: string | undefined;
   /** When its last attempt failed; null: it succeeded, or there was none. */
   readonly failedAtMs: number | null;
+  /** A backup has found them, and they are still there. */
+  readonly hasBadPages?: boolean;
 };
+
+/** The damaged backups since the last sound one. `nodes`: whose files each of them copied, oldest first. */
+export type Attempts = { readonly nodes: readonly string[]; readonly endedAtMs: number };
+
+export const noAttempts: Attempts = { nodes: [], endedAtMs: 0 };
 
 export type TurnInput = {
   readonly self: string;
@@ -34,6 +42,9 @@ export type TurnInput = {
   readonly dueSeenAtMs: number;
   readonly nowMs: number;
   readonly takeoverMs: number;
+  readonly attempts?: Attempts;
+  /** The node whose files this one would copy. Default: its own. */
+  readonly source?: string | undefined;
 };
 
 export type Turn =
@@ -57,8 +68,20 @@ export class FirstSeen {
 const roleOrder = { observer: 0, follower: 1, leader: 2 } as const;
 const dayMs = 86_400_000;
 
+/** Before this, no node is tried again whose backup was damaged. */
+export function retryAtMs({ nodes, endedAtMs }: Attempts, takeoverMs: number): number {
+  return nodes.length === 0 ? 0 : endedAtMs + Math.min(dayMs, takeoverMs * 2 ** (nodes.length - 1));
+}
+
+/** Untried nodes first, then the one that was tried longest ago. */
+export function byDamage({ nodes }: Attempts): (a: SeenNode, b: SeenNode) => number {
+  return (a, b) =>
+    nodes.lastIndexOf(a.id) - nodes.lastIndexOf(b.id) ||
+    Number(a.hasBadPages === true) - Number(b.hasBadPages === true);
+}
+
 /** The order in which nodes try, best first. */
-export function turnOrder(nodes: readonly SeenNode[], due: Due): string[] {
+export function turnOrder(nodes: readonly SeenNode[], due: Due, attempts = noAttempts): string[] {
   const healthy = nodes.filter((node) => node.healthy && node.able);
   const ids = healthy.map(({ id }) => id).sort();
   const shift = ids.length === 0 ? 0 : Math.floor(due.sinceMs / dayMs) % ids.length;
@@ -67,6 +90,7 @@ export function turnOrder(nodes: readonly SeenNode[], due: Due): string[] {
   return [...healthy]
     .sort(
       (a, b) =>
+        byDamage(attempts)(a, b) ||
         Number(failed(a)) - Number(failed(b)) ||
         roleOrder[a.role] - roleOrder[b.role] ||
         place(a.id) - place(b.id),
@@ -75,7 +99,7 @@ export function turnOrder(nodes: readonly SeenNode[], due: Due): string[] {
 }
 
 export function backupTurn(input: TurnInput): Turn {
-  const { self, nodes, due, dueSeenAtMs, nowMs, takeoverMs } = input;
+  const { self, nodes, due, dueSeenAtMs, nowMs, takeoverMs, attempts = noAttempts, source = self } = input;
   if (due === null) {
     return { kind: "idle" };
   }
@@ -87,7 +111,7 @@ export function backupTurn(input: TurnInput): Turn {
   if (leader === undefined) {
     return { kind: "wait", why: "no leader", untilMs: null };
   }
-  const order = turnOrder(nodes, due);
+  const order = turnOrder(nodes, due, attempts);
   const rank = order.indexOf(self);
   if (rank < 0) {
     return {
@@ -99,7 +123,11 @@ export function backupTurn(input: TurnInput): Turn {
   const own = nodes.find(({ id }) => id === self);
   const failedAtMs = own?.failedAtMs ?? null;
   const failedThis = failedAtMs !== null && failedAtMs >= due.sinceMs;
-  const beginMs = (failedThis ? failedAtMs + takeoverMs : dueSeenAtMs) + rank * takeoverMs;
+  const afterDamageMs = attempts.nodes.includes(source)
+    ? retryAtMs(attempts, takeoverMs)
+    : attempts.endedAtMs;
+  const beginMs =
+    Math.max(failedThis ? failedAtMs + takeoverMs : dueSeenAtMs, afterDamageMs) + rank * takeoverMs;
   if (nowMs >= beginMs) {
     return { kind: "run", leader: leader.id };
   }

@@ -2,9 +2,10 @@
 import { existsSync, readFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import { type BackupReport, shownBackup } from "@quorate/backup/backup-report.ts";
+import { type BackupReport, readReport, shownBackup } from "@quorate/backup/backup-report.ts";
 import { BackupError, type Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { Backup, RepositoryInfo } from "@quorate/backup/repository-info.ts";
+import { isSound } from "@quorate/backup/retention.ts";
 import { writeDurable } from "@quorate/common";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import { upgradedFromFile } from "@quorate/config/node-paths.ts";
@@ -12,6 +13,8 @@ import type { NodeStatus } from "@quorate/proto";
 import { newestSeenMs, whoSeesBackups } from "./seen-nodes.ts";
 
 const infoIntervalMs = 30_000;
+/** The list of backups can only be read whole. A long one is read less often: 10,000 every five minutes. */
+const intervalPerBackupMs = 30;
 
 type Options = {
   readonly pgbackrest: Pgbackrest;
@@ -46,16 +49,21 @@ export class RepositoryView {
     return this.#info.kind === "ok" ? this.#info.backups : [];
   }
 
+  get sound(): readonly Backup[] {
+    return this.backups.filter(isSound);
+  }
+
   report(): BackupReport["repository"] {
     if (this.#info.kind !== "ok" || this.#seenAtMs === null) {
       return null;
     }
-    const { backups } = this.#info;
+    const backups = this.sound;
     return {
       seenAt: new Date(this.#seenAtMs).toISOString(),
       count: backups.length,
       oldest: shownBackup(backups[0]),
       newest: shownBackup(backups.at(-1)),
+      damaged: this.backups.length - backups.length,
     };
   }
 
@@ -72,10 +80,22 @@ export class RepositoryView {
   /** By age, or because another node has seen a newer backup. */
   isOutdated(nowMs: number, seen: readonly NodeStatus[]): boolean {
     const newest = this.backups.at(-1);
-    if (this.#seenAtMs === null || nowMs - this.#seenAtMs >= infoIntervalMs || newest === undefined) {
+    const intervalMs = Math.max(infoIntervalMs, this.backups.length * intervalPerBackupMs);
+    if (this.#seenAtMs === null || nowMs - this.#seenAtMs >= intervalMs || newest === undefined) {
       return true;
     }
-    return this.#expired || newestSeenMs(seen) > newest.stoppedAtMs;
+    return this.#expired || newestSeenMs(seen) > newest.stoppedAtMs || this.#isBehind(seen);
+  }
+
+  /** Another node has looked later, and has seen more or fewer damaged backups. */
+  #isBehind(seen: readonly NodeStatus[]): boolean {
+    const own = this.report();
+    return seen.some(({ backup }) => {
+      const other = readReport(backup)?.repository;
+      return (
+        other?.damaged !== undefined && other.damaged !== own?.damaged && other.seenAt > (own?.seenAt ?? "")
+      );
+    });
   }
 
   async look(): Promise<void> {

@@ -64,8 +64,16 @@ export class Restorable {
     this.#commitLsn = sample.lsn;
   }
 
-  /** The whole archive was listed. This replaces all that was known of it. */
-  checked(backups: readonly Backup[], listing: ArchiveListing, history: readonly Timeline[]): void {
+  /**
+   * The archive was checked. This replaces all that was known of it. `seenUntil`: the archive has every segment from
+   * the newest sound backup to just before this number, so `listing` need not name them.
+   */
+  checked(
+    backups: readonly Backup[],
+    listing: ArchiveListing,
+    history: readonly Timeline[],
+    seenUntil?: bigint,
+  ): void {
     const backup = backups.findLast(({ damaged }) => !damaged);
     // Without its history file this timeline doesn't count. If it has segments, no restore can begin at all.
     const lacksFile = missingHistory(listing, history).length > 0;
@@ -73,7 +81,7 @@ export class Restorable {
     if (backup === undefined || (lacksFile && newestTimeline(listing) === history.at(-1)?.id)) {
       this.#chain = null;
     } else {
-      const next = segmentNumber(backup.walStart, defaultSegmentBytes);
+      const next = seenUntil ?? segmentNumber(backup.walStart, defaultSegmentBytes);
       this.#chain = extended({ backup, history: known, next }, listing);
     }
     this.#newest = this.#claim();

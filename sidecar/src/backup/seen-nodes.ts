@@ -38,7 +38,8 @@ export function seenNodes(
             placeOf(leader, { host: each.host, tls: report.place.tlsPort !== null }) !== null)),
       busy,
       checks: busy ? undefined : report?.running?.what,
-      failedAtMs: report?.lastRun?.ok === false ? Date.parse(report.lastRun.at) : null,
+      failedAtMs: failedAtMsOf(report?.lastRun ?? null),
+      hasBadPages: report?.alarms.some(({ code }) => code === "backup_damaged") === true,
     };
   });
   const strangers = leader.followers
@@ -56,6 +57,11 @@ export function seenNodes(
   return [...known, ...strangers];
 }
 
+/** A damaged backup is in the repository, where it tells whose files it has, and when to try again. */
+function failedAtMsOf(run: BackupReport["lastRun"]): number | null {
+  return run === null || run.ok || run.problem?.code === "backup_damaged" ? null : Date.parse(run.at);
+}
+
 export function takesTurns(own: NodeStatus, others: readonly NodeStatus[], exclusive: boolean): boolean {
   return seenNodes(own, others, exclusive).some(
     ({ id, healthy, able }) => id === own.node && healthy && able,
@@ -64,9 +70,10 @@ export function takesTurns(own: NodeStatus, others: readonly NodeStatus[], exclu
 
 /** Another node that sees backups in its repository: one that is empty here is then another place, or not mounted. */
 export function whoSeesBackups(own: string, others: readonly NodeStatus[]): string | null {
-  const seer = others.find(
-    ({ node, backup }) => node !== own && (readReport(backup)?.repository?.count ?? 0) > 0,
-  );
+  const seer = others.find(({ node, backup }) => {
+    const { count = 0, damaged = 0 } = readReport(backup)?.repository ?? {};
+    return node !== own && count + damaged > 0;
+  });
   return seer?.node ?? null;
 }
 

@@ -65,7 +65,7 @@ function backupOf(
     restoreTest: at(2, "6"),
     verify: at(3, "*"),
   };
-  const section = backupConfigSchema.parse({ ...times, ...backup, pgbackrest, cipherKeyFile });
+  const section = backupConfigSchema.parse({ ...times, processes: 1, ...backup, pgbackrest, cipherKeyFile });
   const repository = { ...section.repository, path: path.join(section.repository.path, cluster) };
   return absoluteBackupConfig({ ...section, repository }, (name) => path.resolve(dir, name));
 }

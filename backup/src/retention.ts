@@ -1,0 +1,109 @@
+/** Which backups a new one may build on, and which ones are removed. Lists are oldest first. Pure. */
+import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
+import type { Backup } from "./repository-info.ts";
+
+const dayMs = 86_400_000;
+/** So one can be restored on request while the next attempt replaces the other. */
+const keptDamaged = 2;
+const maxAttempts = 32;
+
+export const isSound = ({ damaged }: Backup): boolean => !damaged;
+const isFull = ({ type }: Backup): boolean => type === "full";
+
+/** pgBackRest builds on the newest backup of the fitting type, even on a damaged one, and would pass its damage on. */
+export function typeToMake(wanted: BackupType, backups: readonly Backup[]): BackupType {
+  if (backups.findLast(isFull)?.damaged === true) {
+    return "full";
+  }
+  return wanted === "incr" && backups.at(-1)?.damaged === true ? "diff" : wanted;
+}
+
+/** The nodes whose backups were damaged since the last sound one, once for each attempt. */
+export function damagedAttempts(backups: readonly Backup[]): string[] {
+  const newest = backups.at(-1);
+  if (newest?.damaged !== true) {
+    return [];
+  }
+  const own = newest.node === undefined ? [] : [newest.node];
+  return [...(newest.damagedBefore ?? []), ...own].slice(-maxAttempts);
+}
+
+export type ExpiryInput = {
+  /** Of all generations. */
+  readonly backups: readonly Backup[];
+  readonly retention: BackupConfig["retention"];
+  readonly nowMs: number;
+  /** The newest backup has just been accepted. Otherwise only surplus damaged ones go. */
+  readonly accepted: boolean;
+  /** Labels that stay, with what they build on and all WAL since. */
+  readonly keep?: readonly string[];
+};
+
+export type ExpiryPlan = {
+  /** Newest first: a backup goes before the one that it builds on. */
+  readonly expired: readonly Backup[];
+  /** The oldest sound full backup that stays. Undefined: retention doesn't remove a full one yet. */
+  readonly oldestFull: Backup | undefined;
+};
+
+/** The oldest of these full backups that retention keeps; undefined: there aren't enough of them yet. */
+function oldestKept(fulls: readonly Backup[], { retention, nowMs }: ExpiryInput): Backup | undefined {
+  const { days, full } = retention;
+  return days === undefined
+    ? fulls.at(-full)
+    : fulls.findLast(({ stoppedAtMs }) => stoppedAtMs < nowMs - days * dayMs);
+}
+
+const before = (backups: readonly Backup[], first: Backup | undefined): Backup[] =>
+  first === undefined ? [] : backups.slice(0, backups.indexOf(first));
+
+/** As in pgBackRest, a full backup counts as a differential one here. */
+function surplusDifferentials({ backups, retention }: ExpiryInput): Backup[] {
+  const counted = backups.filter((each) => isSound(each) && each.type !== "incr");
+  return retention.diff === undefined
+    ? []
+    : counted.slice(0, -retention.diff).filter((each) => !isFull(each));
+}
+
+/** Without a sound backup the oldest one stays, too: the damage may have grown since. */
+function surplusDamaged({ backups }: ExpiryInput): Backup[] {
+  const damaged = backups.filter(({ damaged, broken }) => damaged && broken === undefined);
+  return damaged.slice(backups.some(isSound) ? 0 : 1, -keptDamaged);
+}
+
+/**
+ * One hour of bad storage can make a verification call every backup broken. So full ones get a retention of their own,
+ * and a later verification may clear them. Those made in a row as replacements go at once.
+ */
+function surplusBroken(input: ExpiryInput): Backup[] {
+  const broken = input.backups.filter((each) => each.broken !== undefined);
+  const fulls = broken.filter(isFull);
+  const old = new Set(before(fulls, oldestKept(fulls, input)));
+  const young = new Set(broken.slice(-keptDamaged));
+  return broken.filter((each) => !young.has(each) && (old.has(each) || each.damagedBefore !== undefined));
+}
+
+export function planExpiry(input: ExpiryInput): ExpiryPlan {
+  const { backups, accepted, keep = [] } = input;
+  const byLabel = new Map(backups.map((each) => [each.label, each]));
+  const soundFulls = backups.filter((each) => isSound(each) && isFull(each));
+  const oldestFull = accepted ? oldestKept(soundFulls, input) : undefined;
+  const retired = new Set([...before(backups, oldestFull), ...(accepted ? surplusDifferentials(input) : [])]);
+  for (const backup of backups) {
+    const prior = byLabel.get(backup.prior ?? "");
+    if (prior !== undefined && retired.has(prior)) {
+      retired.add(backup);
+    }
+  }
+  const going = new Set([...retired, ...surplusDamaged(input), ...surplusBroken(input)]);
+  for (const backup of backups.toReversed()) {
+    const prior = byLabel.get(backup.prior ?? "");
+    if (keep.includes(backup.label)) {
+      going.delete(backup);
+    }
+    if (prior !== undefined && !going.has(backup)) {
+      going.delete(prior);
+    }
+  }
+  return { expired: backups.filter((each) => going.has(each)).reverse(), oldestFull };
+}

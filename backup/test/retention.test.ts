@@ -1,0 +1,117 @@
+/** What expires, and what a new backup may build on. */
+import { Random } from "@quorate/lab/random.ts";
+import { testBackup } from "@quorate/lab/samples/backups.ts";
+import { test } from "tap";
+import type { Backup } from "../src/repository-info.ts";
+import { damagedAttempts, type ExpiryInput, isSound, planExpiry, typeToMake } from "../src/retention.ts";
+
+const dayMs = 86_400_000;
+const types = { F: "full", D: "diff", I: "incr" } as const;
+
+function appended(backups: readonly Backup[], day: number, change: Partial<Backup>): Backup[] {
+  const base = change.type === "diff" ? backups.findLast(({ type }) => type === "full") : backups.at(-1);
+  const prior = change.type === "full" || base === undefined ? {} : { prior: base.label };
+  return [...backups, testBackup({ startedAtMs: day * dayMs, ...prior, ...change })];
+}
+
+/** One a day. "F2!" has damaged pages, "F2?" is broken. */
+function backupsOf(text: string): Backup[] {
+  return text.split(" ").reduce<Backup[]>(
+    (backups, label, day) =>
+      appended(backups, day, {
+        label,
+        type: types[label[0] as keyof typeof types],
+        damaged: /[!?]/.test(label),
+        ...(label.endsWith("?") ? { broken: "missing: 1" } : {}),
+      }),
+    [],
+  );
+}
+
+function expired(text: string, change: Partial<ExpiryInput> = {}): string {
+  const backups = backupsOf(text);
+  const accepted = backups.at(-1)?.damaged === false;
+  const plan = planExpiry({
+    backups,
+    retention: { full: 2 },
+    nowMs: backups.length * dayMs,
+    accepted,
+    ...change,
+  });
+  return plan.expired
+    .map(({ label }) => label)
+    .reverse()
+    .join(" ");
+}
+
+test("only sound backups count", async (t) => {
+  t.equal(expired("F1 D1 F2 F3"), "F1 D1");
+  t.equal(expired("F1 F2 F3! F4!"), "");
+  t.equal(expired("F1 F2! F3"), "");
+  t.equal(expired("F1 F2? F3"), "");
+  t.equal(expired("F1 F2! F3 F4"), "F1 F2!");
+  t.equal(expired("F1 F2 F3 F4!"), "", "nothing sound goes after a backup that isn't accepted");
+  t.equal(expired("F1 F2 F3! F4 F5", { retention: { full: 2, days: 2 } }), "F1");
+  t.equal(expired("F1 D1 I1 D2 D3! D4", { retention: { full: 2, diff: 2 } }), "D1 I1");
+});
+
+test("damaged ones don't pile up", async (t) => {
+  t.equal(expired("F1 F2! F3! F4! F5!"), "F2! F3!");
+  t.equal(expired("F1! F2! F3! F4!"), "F2!", "without a sound one the oldest stays");
+  t.equal(expired("F1 F2? F3? F4? F5?"), "F2? F3?");
+  t.equal(expired("F1 F2! D2 F3! F4! F5!"), "F3!", "a sound one keeps what it builds on");
+  t.equal(
+    expired("F1? F2? F3? F4? F5", { retention: { full: 4 } }),
+    "",
+    "all may be called broken by mistake",
+  );
+});
+
+test("a backup that a restore point needs stays", async (t) => {
+  t.equal(expired("F0 F1 D1 D2 F2", { retention: { full: 1 }, keep: ["D2"] }), "F0 D1");
+});
+
+test("no backup builds on a damaged one", async (t) => {
+  t.equal(typeToMake("incr", backupsOf("F1 D1")), "incr");
+  t.equal(typeToMake("incr", backupsOf("F1 I1!")), "diff");
+  t.equal(typeToMake("diff", backupsOf("F1 F2?")), "full");
+  t.equal(typeToMake("incr", backupsOf("F1 F2! D2")), "full");
+});
+
+test("a year of backups, with spells of damage", async (t) => {
+  for (let seed = 1; seed <= 30; seed++) {
+    const random = new Random(seed);
+    const retention = { full: random.whole(1, 4) };
+    let backups: Backup[] = [];
+    let [soundFulls, fault, most] = [0, "none", 0];
+    for (let day = 0; day < 365; day++) {
+      fault = random.chance(0.05) ? random.pick(["none", "pages", "broken"]) : fault;
+      const type = typeToMake(day % 7 === 0 || backups.length === 0 ? "full" : "diff", backups);
+      const damagedBefore = damagedAttempts(backups);
+      backups = appended(backups, day, {
+        label: String(day),
+        type,
+        node: "n2",
+        damaged: fault !== "none",
+        ...(fault === "broken" ? { broken: "missing: 1" } : {}),
+        ...(damagedBefore.length === 0 ? {} : { damagedBefore }),
+      });
+      soundFulls += Number(type === "full" && fault === "none");
+      const plan = planExpiry({ backups, retention, nowMs: day * dayMs, accepted: fault === "none" });
+      backups = backups.filter((each) => !plan.expired.includes(each));
+      const kept = backups.filter((each) => isSound(each) && each.type === "full").length;
+      const orphan = backups.some(
+        ({ prior }) => prior !== undefined && !backups.some(({ label }) => label === prior),
+      );
+      if (
+        kept !== Math.min(soundFulls, retention.full) ||
+        orphan ||
+        (fault !== "none" && plan.expired.some(isSound))
+      ) {
+        return void t.fail(`seed ${seed}, day ${day}`);
+      }
+      most = Math.max(most, backups.filter(({ damaged }) => damaged).length);
+    }
+    t.ok(most <= 6 + retention.full, `seed ${seed}: at most ${most} damaged ones`);
+  }
+});

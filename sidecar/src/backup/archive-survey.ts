@@ -1,0 +1,93 @@
+/** One check of the archive by the leader: what is there since the oldest sound backup, and what is missing. */
+import type { ArchiveListing } from "@quorate/backup/archive-listing.ts";
+import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
+import type { Backup, RepositoryInfo } from "@quorate/backup/repository-info.ts";
+import { defaultSegmentBytes, type Timeline } from "@quorate/backup/wal-archive.ts";
+import { ArchiveIndex, numberOf, stretchesOf } from "./archive-index.ts";
+import { missingHistory } from "./archive-watch.ts";
+
+export type Survey = {
+  /** Of the sound backups. */
+  readonly newest: Backup;
+  /** The oldest one whose own WAL is not known to be missing. */
+  readonly oldestWhole: Backup | undefined;
+  /** Of the directories that were listed this time, which include the last. */
+  readonly listing: ArchiveListing;
+  /** The archive has every segment from the newest backup to just before this number. */
+  readonly seenUntil: bigint;
+  /** Complete, committed, and not usable in the archive; oldest first. Of a long gap only its ends. */
+  readonly absent: readonly string[];
+  /** Those that are there, but have failed a verification. */
+  readonly bad: ReadonlySet<string>;
+};
+
+/** Only the newest segments can still be on the leader's disk. These directories hold up to 256 GB of them. */
+const repairableDirectories = 64;
+
+export function withoutBad(listing: ArchiveListing, bad: readonly string[]): ArchiveListing {
+  const names = new Set(bad);
+  return { ...listing, segments: listing.segments.filter(({ name }) => !names.has(name)) };
+}
+
+function soundBackups(info: RepositoryInfo): Backup[] {
+  return info.kind === "ok"
+    ? info.backups.filter(({ damaged, walStart }) => !damaged && walStart !== "")
+    : [];
+}
+
+export class ArchiveSurvey {
+  readonly #index = new ArchiveIndex();
+
+  /** Null: there is no sound backup to check for. */
+  async check(
+    pgbackrest: Pick<Pgbackrest, "info" | "listArchive">,
+    info: RepositoryInfo,
+    history: readonly Timeline[],
+    commitLsn: bigint | null,
+  ): Promise<Survey | null> {
+    const listed = soundBackups(info);
+    const [first, newest] = [listed[0], listed.at(-1)];
+    if (
+      info.kind !== "ok" ||
+      info.archiveId === null ||
+      first === undefined ||
+      newest === undefined ||
+      commitLsn === null
+    ) {
+      return null;
+    }
+    const index = this.#index;
+    const start = numberOf(newest.walStart);
+    const end = commitLsn / BigInt(defaultSegmentBytes);
+    const recent = stretchesOf(history, start, end);
+    const bad = info.verified?.badSegments ?? [];
+    let chosen: readonly string[] = [];
+    const all = await pgbackrest.listArchive(info.archiveId, (existing) => {
+      const old = stretchesOf(history, numberOf(first.walStart), start);
+      const withBad = existing.filter((directory) => bad.some((name) => name.startsWith(directory)));
+      chosen = [...new Set([...index.choose(existing, recent, old), ...withBad])];
+      return chosen;
+    });
+    const listing = withoutBad(all, bad);
+    index.take(chosen, listing);
+    // After the listing: WAL that has expired meanwhile must not count as missing.
+    const kept = soundBackups(await pgbackrest.info()).filter(({ walStart }) => numberOf(walStart) <= start);
+    if (kept.at(-1)?.label !== newest.label) {
+      return null;
+    }
+    const oldGaps = index.withGaps(stretchesOf(history, numberOf((kept[0] ?? newest).walStart), start));
+    const ends = <T>(gaps: readonly T[]): T[] =>
+      gaps.filter((_, at) => at === 0 || at >= gaps.length - repairableDirectories);
+    const lacking = index.missing(ends(recent.filter((each) => index.lacks(each))));
+    const own = ({ walStart, walStop }: Backup) =>
+      stretchesOf(history, numberOf(walStart), numberOf(walStop) + 1n);
+    return {
+      newest,
+      oldestWhole: kept.find((each) => index.withGaps(own(each)).length === 0),
+      listing,
+      seenUntil: lacking[0] !== undefined ? numberOf(lacking[0]) : end > start ? end : start,
+      absent: [...missingHistory(listing, history), ...index.missing(ends(oldGaps)), ...lacking],
+      bad: new Set(bad),
+    };
+  }
+}
