@@ -390,6 +390,11 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     status,
     changed: () => node.watchers.publish(),
     record: (event) => node.events.append(event),
+    foundDamage: ({ files }) => {
+      for (const { path } of files) {
+        node.pages.suspect({ file: path });
+      }
+    },
   });
   node.sleep.subscribe((isSuspended) => {
     backup?.suspend(isSuspended);

@@ -16,6 +16,7 @@ import { type BackupConfig, remoteRepository } from "@quorate/config/backup-conf
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { isPageBad } from "../pages/page-file.ts";
 import { Ticker } from "../ticker.ts";
 import { Alarms } from "./alarms.ts";
 import { ArchiveKeeper } from "./archive-keeper.ts";
@@ -135,7 +136,7 @@ export class BackupService {
     });
     this.#damage = new DamageWatch({
       self: config.node.id,
-      isPageBad: async () => true,
+      isPageBad: (path, page) => isPageBad(paths.data, path, page),
       found: (damage) => this.#host?.foundDamage?.(damage),
     });
     this.#server =
