@@ -60,7 +60,7 @@ test("damaged backups", async (t) => {
 async function badPage(t: Test, cluster: TestCluster): Promise<void> {
   const leader = await cluster.leader();
   const file = await withClient(cluster.superuser(leader, "postgres"), async (client) => {
-    await client.query("create table cold as select g from generate_series(1, 5000) g");
+    await client.query("create table cold with (autovacuum_enabled = off) as select g from generate_series(1, 5000) g");
     await client.query("vacuum freeze analyze cold");
     return (await client.query("select pg_relation_filepath('cold') as file")).rows[0].file as string;
   });
@@ -68,8 +68,19 @@ async function badPage(t: Test, cluster: TestCluster): Promise<void> {
   t.match(await full(), { code: 0 });
   const [, sound] = await listOf(cluster);
   const node = sound?.node ?? "";
-  await withClient(cluster.superuser(node, "postgres"), (client) => client.query("checkpoint"));
-  spoil(path.join(paths.node(cluster.dir, node), "data", file), 20_000);
+  const fileOn = (id: string): string => path.join(paths.node(cluster.dir, id), "data", file);
+  // Postgres would overwrite the damage if it had yet to write the page.
+  await poll(
+    async () => {
+      for (const id of [leader, node]) {
+        await withClient(cluster.superuser(id, "postgres"), (client) => client.query("checkpoint"));
+      }
+      const [own, leaders] = [node, leader].map((id) => readFileSync(fileOn(id)).subarray(16_384, 16_392));
+      return own?.some((byte) => byte !== 0) === true && leaders?.equals(own);
+    },
+    { what: "the page to be written", timeoutMs: 60_000, intervalMs: 500 },
+  );
+  spoil(fileOn(node), 20_000);
 
   const named = new RegExp(
     `damaged pages from ${node}: public\\.cold in database postgres \\(${file}, page 2\\)`,

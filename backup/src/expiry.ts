@@ -1,9 +1,22 @@
 /** Removes what retention.ts says. pgBackRest removes nothing by itself, because it counts damaged backups, too. */
+import { isShard } from "@quorate/config/shard-list.ts";
 import type { BackupWork } from "./backup-work.ts";
 import { backgroundNiceness } from "./pgbackrest.ts";
-import { allBackups, type Backup } from "./repository-info.ts";
+import { newestPointLsn } from "./point-files.ts";
+import { allBackups, type Backup, type RepositoryInfo } from "./repository-info.ts";
 import { type ExpiryPlan, isSound, planExpiry } from "./retention.ts";
 import { verifyBackups } from "./verification.ts";
+import { lsnOf } from "./wal-archive.ts";
+
+/** The backup that the newest restore point of all shards needs. */
+async function neededByShards(work: BackupWork, info: RepositoryInfo): Promise<string[]> {
+  const lsn = isShard(work.config) ? await newestPointLsn(work, work.config.cluster) : undefined;
+  const needed =
+    lsn === undefined || info.kind !== "ok"
+      ? undefined
+      : info.backups.findLast((each) => isSound(each) && lsnOf(each.lsnStop) <= lsnOf(lsn));
+  return needed === undefined ? [] : [needed.label];
+}
 
 /**
  * Before a sound full backup goes, its replacements are read back: the new backup, and the full one that will be the
@@ -20,7 +33,8 @@ async function provenPlan(
     const made = backups.find((each) => each.label === label);
     const accepted = made !== undefined && isSound(made);
     const input = { backups, retention: work.config.backup.retention, nowMs: Date.now(), accepted };
-    const plan = planExpiry(input);
+    const keep = planExpiry(input).expired.some(isSound) ? await neededByShards(work, info) : [];
+    const plan = planExpiry({ ...input, keep });
     const { expired, oldestFull } = plan;
     if (
       made === undefined ||
