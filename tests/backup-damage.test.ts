@@ -60,7 +60,9 @@ test("damaged backups", async (t) => {
 async function badPage(t: Test, cluster: TestCluster): Promise<void> {
   const leader = await cluster.leader();
   const file = await withClient(cluster.superuser(leader, "postgres"), async (client) => {
-    await client.query("create table cold with (autovacuum_enabled = off) as select g from generate_series(1, 5000) g");
+    await client.query(
+      "create table cold with (autovacuum_enabled = off) as select g from generate_series(1, 5000) g",
+    );
     await client.query("vacuum freeze analyze cold");
     return (await client.query("select pg_relation_filepath('cold') as file")).rows[0].file as string;
   });

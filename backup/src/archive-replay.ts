@@ -28,8 +28,8 @@ import {
   type PostgresOwner,
   poll,
   runAsPostgres,
-  socketDirectorySetting,
   sendSignal,
+  socketDirectorySetting,
 } from "@quorate/common";
 import pg from "pg";
 import { commandWord } from "./archive-command.ts";

@@ -12,9 +12,9 @@ import { expireBackups } from "./expiry.ts";
 import { ownSession } from "./local-sql.ts";
 import { BackupError, backgroundNiceness, type Pgbackrest } from "./pgbackrest.ts";
 import { type BackupPaths, otherNodeOptions, type RemotePostgres } from "./pgbackrest-conf.ts";
+import type { Backup } from "./repository-info.ts";
 import { parsePercent } from "./restore-data.ts";
 import { testRestore } from "./restore-test.ts";
-import type { Backup } from "./repository-info.ts";
 import { damagedAttempts, typeToMake } from "./retention.ts";
 import { verifyScheduled, verifyWhole } from "./verification.ts";
 

@@ -11,8 +11,8 @@ import { getScript } from "./pgbackrest-conf.ts";
 import type { ArchiveListing } from "./repository-info.ts";
 import type { RestorePlan } from "./restore-plan.ts";
 import type { RestoreSource } from "./restore-source.ts";
-import { defaultSegmentBytes, segmentNumber } from "./wal-archive.ts";
 import { stopInArchive } from "./stop-in-archive.ts";
+import { defaultSegmentBytes, segmentNumber } from "./wal-archive.ts";
 
 export { lookForRestore, lookIntoArchive, type RestoreSource } from "./restore-source.ts";
 
