@@ -2,6 +2,7 @@
 import {
   codeOf,
   type commonErrors,
+  isVersionAtLeast,
   messageOf,
   type PostgresOwner,
   pgbackrestRange,
@@ -214,6 +215,12 @@ export class Pgbackrest {
   async damagedFiles(label: string): Promise<string[]> {
     const args = ["info", `--set=${label}`, "--output=json", shortIo];
     return parseDamagedFiles((await this.command("reading a backup's list of files", args)).stdout);
+  }
+
+  /** For `restore`. From 2.60 on it refuses a backup with damaged pages; earlier versions refuse the option. */
+  async optionsForDamage(): Promise<string[]> {
+    const version = await pgbackrestVersion(this.#options.config.pgbackrest);
+    return isVersionAtLeast(version ?? "0", "2.60") ? ["--no-checksum-page-error"] : [];
   }
 
   /** Null also if the program doesn't say its version: then every other command fails, too. */

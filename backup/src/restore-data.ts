@@ -77,6 +77,7 @@ export async function restoreFiles(
       `--pg1-path=${data}`,
       `--set=${backup.label}`,
       "--type=none",
+      ...(backup.damaged ? await pgbackrest.optionsForDamage() : []),
       `--tablespace-map-all=${tablespaces}`,
       "--log-level-console=detail",
       "restore",

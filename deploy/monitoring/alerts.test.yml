@@ -153,8 +153,8 @@ tests:
 
   - interval: 30s
     input_series:
-      - { series: 'quorate_backup_alarm{cluster="well",instance="well",code="archive_gap"}', values: 1x60 }
-      - { series: 'quorate_backup_alarm{cluster="ill",instance="ill",code="backup_damaged"}', values: 1x60 }
+      - { series: 'quorate_backup_found_damage{cluster="well",instance="well"}', values: 0x60 }
+      - { series: 'quorate_backup_found_damage{cluster="ill",instance="ill"}', values: 1x60 }
     promql_expr_test:
       - expr: count by (cluster) (ALERTS{alertname="QuorateBackupDamaged",alertstate="firing"})
         eval_time: 2m

@@ -125,7 +125,7 @@ groups:
           action: Move other work off that host, or use a larger one. Until then failovers take longer.
 
       - alert: QuorateBackupAlarm
-        expr: max by (cluster, code) (quorate_backup_alarm{code!="backup_damaged"}) == 1
+        expr: max by (cluster, code) (quorate_backup_alarm) == 1
         for: 5m
         labels:
           severity: warning
@@ -134,11 +134,11 @@ groups:
           action: Run "quorate status". Its line ALARM says what to do.
 
       - alert: QuorateBackupDamaged
-        expr: quorate_backup_alarm{code="backup_damaged"} == 1
+        expr: quorate_backup_found_damage == 1
         labels:
           severity: critical
         annotations:
-          summary: "A backup of {{ $labels.cluster }} has found damaged pages, says {{ $labels.instance }}."
+          summary: "A backup of {{ $labels.cluster }} has found damaged pages, says {{ $labels.node }}."
           action: Run "quorate status". Its line ALARM names node and table. The sound backups are kept.
 
       - alert: QuorateNoBackup

@@ -16,6 +16,11 @@ export function registerBackupMetrics(registry: Registry, report: () => BackupRe
       (r) => r.repository?.damaged ?? 0,
     ],
     [
+      "quorate_backup_found_damage",
+      "1 while this node raises the alarm backup_damaged",
+      (r) => Number(r.alarms.some(({ code }) => code === "backup_damaged")),
+    ],
+    [
       "quorate_backup_newest_timestamp_seconds",
       "When the newest sound backup ended; 0: there is none",
       (r) => seconds(r.repository?.newest?.stoppedAt),
