@@ -284,7 +284,7 @@ test("the papers are there", async (t) => {
 });
 
 test("each patch has its page", async (t) => {
-  const patches = files.filter((file) => /^extension\/patches\/\d+\/\d{4}-.*\.patch$/.test(file));
+  const patches = files.filter((file) => /^extension\/patches\/[\d.]+\/\d{4}-.*\.patch$/.test(file));
   for (const patch of patches) {
     const number = path.join(path.dirname(patch), path.basename(patch).slice(0, 4));
     const page = files.find((file) => file.startsWith(`${number}-`) && file.endsWith(".md"));

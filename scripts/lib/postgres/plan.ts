@@ -5,7 +5,7 @@ import { arch } from "node:os";
 import path from "node:path";
 import { commonErrors } from "@quorate/common";
 import { type PatchText, replaceHunks } from "./hunks.ts";
-import { defaultRelease, type PostgresRelease } from "./release.ts";
+import { defaultRelease, type PostgresRelease, pinnedReleases } from "./release.ts";
 
 export type Variant = "release" | "assert";
 
@@ -37,9 +37,13 @@ const coreDirectories: Readonly<Record<string, string>> = {
   "xlogquorum.c": "src/backend/access/transam",
 };
 
-/** Of a major version; without a series for that there is nothing that needs the core files. */
-export function readChanges(root: string, major: number): Changes {
-  const patches = readPatches(root, major);
+/** Of a major's pinned minor, unless another is named. Without a series nothing needs the core files. */
+export function readChanges(
+  root: string,
+  major: number,
+  version = pinnedReleases.find((release) => release.major === major)?.version,
+): Changes {
+  const patches = readPatches(root, major, version);
   const directory = path.join(root, "extension/core");
   if (patches.length === 0 || !existsSync(directory)) {
     return { core: [], patches };
@@ -64,15 +68,16 @@ function patchesIn(directory: string): PatchText[] {
   return names.sort().map((name) => ({ name, text: readFileSync(path.join(directory, name), "utf8") }));
 }
 
-/** In order: what a major version takes from the default release's series, then its own patches. */
-function readPatches(root: string, major: number): Patch[] {
-  const seriesOf = (version: number) => patchesIn(path.join(root, "extension/patches", String(version)));
+/** In order: what a major version takes from the default release's series, its own patches, the minor's fixes. */
+function readPatches(root: string, major: number, version: string | undefined): Patch[] {
+  const seriesOf = (of: number | string) => patchesIn(path.join(root, "extension/patches", String(of)));
   const name = `extension/patches/${major}/replaced.diff`;
   const file = path.join(root, name);
   const shared = existsSync(file)
     ? replaceHunks(seriesOf(defaultRelease.major), { name, text: readFileSync(file, "utf8") })
     : [];
-  return [...shared, ...seriesOf(major)].map((patch) => ({
+  const fixes = version === undefined ? [] : seriesOf(version);
+  return [...shared, ...seriesOf(major), ...fixes].map((patch) => ({
     name: patch.name,
     content: Buffer.from(patch.text),
   }));

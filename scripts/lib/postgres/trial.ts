@@ -46,13 +46,13 @@ export async function tryChanges({ core, patches }: Changes, tree: string): Prom
 
 /** A major without a series gets that of the one before it. `tree` is an empty directory. */
 export async function tryNewest(root: string, major: number, offers: Offers, tree: string): Promise<Trial> {
-  const own = readChanges(root, major);
-  const changes = own.patches.length > 0 ? own : readChanges(root, major - 1);
+  const series = readChanges(root, major).patches.length > 0 ? major : major - 1;
   const unserved: string[] = [];
   for (const release of offers.releases.filter((each) => each.major === major)) {
     const tarball = await ensureSource(release, silent).catch(() => undefined);
     if (tarball !== undefined) {
       await unpackSource(tarball, tree, path.join(tree, "trial.log"));
+      const changes = readChanges(root, series, release.version);
       return { major, version: release.version, unserved, misfits: await tryChanges(changes, tree) };
     }
     unserved.push(release.version);
