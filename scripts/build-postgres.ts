@@ -5,8 +5,9 @@ import { commonErrors, messageOf } from "@quorate/common";
 import { Command, Option } from "commander";
 import { cacheRoot, makeCacheDirectory, noBuildVariable, withLock } from "./lib/cache.ts";
 import { buildExtension, buildPostgres, isComplete, prefixFor, pruneBuilds } from "./lib/postgres/build.ts";
-import { chooseRelease } from "./lib/postgres/minors.ts";
+import { type Builds, ensureMinor } from "./lib/postgres/minors.ts";
 import {
+  type BuildPlan,
   configureOptions,
   noChanges,
   planBuild,
@@ -14,7 +15,7 @@ import {
   systemHas,
   type Variant,
 } from "./lib/postgres/plan.ts";
-import { chosenMajor, pinnedRelease, pinnedReleases } from "./lib/postgres/release.ts";
+import { chosenMajor, type PostgresRelease, pinnedRelease, pinnedReleases } from "./lib/postgres/release.ts";
 import { type Progress, terminalProgress } from "./lib/progress.ts";
 import { repoRoot } from "./lib/repo.ts";
 import { installSystemPackages } from "./lib/system.js";
@@ -53,12 +54,29 @@ export async function ensurePostgres(options: EnsureOptions = {}): Promise<Postg
   const root = options.root ?? repoRoot;
   const flavour = options.flavour ?? "quorate";
   const pin = pinnedRelease(options.major ?? chosenMajor());
-  const changes = flavour === "stock" ? noChanges : readChanges(root, pin.major);
-  const variant = options.variant ?? "release";
-  const pinned = planBuild(changes, pin, variant);
-  const isPinnedBuilt = isComplete(path.join(cacheRoot(), "postgres", pinned.key));
-  const release = await chooseRelease(pin, isPinnedBuilt, options.progress ?? terminalProgress("PostgreSQL"));
-  const plan = release === pin ? pinned : planBuild(changes, release, variant);
+  const plans = new Map<PostgresRelease, BuildPlan>();
+  const planFor = (release: PostgresRelease): BuildPlan => {
+    const changes = () =>
+      flavour === "stock" ? noChanges : readChanges(root, release.major, release.version);
+    const plan = plans.get(release) ?? planBuild(changes(), release, options.variant ?? "release");
+    plans.set(release, plan);
+    return plan;
+  };
+  const builds: Builds<PostgresBuild> = {
+    keyOf: (release) => planFor(release).key,
+    isFinished: (release) => isComplete(path.join(cacheRoot(), "postgres", planFor(release).key)),
+    ensure: (release) => ensurePlanned(planFor(release), root, flavour, options),
+  };
+  return ensureMinor(pin, builds, options.progress ?? terminalProgress("PostgreSQL"));
+}
+
+async function ensurePlanned(
+  plan: BuildPlan,
+  root: string,
+  flavour: Flavour,
+  options: EnsureOptions,
+): Promise<PostgresBuild> {
+  const { release, variant } = plan;
   const directory = path.join(cacheRoot(), "postgres", plan.key);
   const plainPrefix = path.join(directory, "install");
   const prefix = flavour === "quorate" ? prefixFor(root, directory) : plainPrefix;
@@ -68,7 +86,7 @@ export async function ensurePostgres(options: EnsureOptions = {}): Promise<Postg
     plainPrefix,
     sourceTree: path.join(directory, "src"),
     version: plan.release.version,
-    major: pin.major,
+    major: release.major,
   };
   const isReady = () => isComplete(directory) && existsSync(build.bin);
   if (isReady()) {
@@ -80,7 +98,7 @@ export async function ensurePostgres(options: EnsureOptions = {}): Promise<Postg
       "build_failed",
       `PostgreSQL ${plan.key} is not in ${cacheRoot()}, and a test doesn't compile it (${noBuildVariable} is set). ` +
         "Name it in the needs of the test's suite (scripts/lib/suites.ts), or run: " +
-        `npm run build:postgres -- --major ${pin.major} --variant ${variant} --flavour ${flavour}`,
+        `npm run build:postgres -- --major ${release.major} --variant ${variant} --flavour ${flavour}`,
     );
   }
   if (!process.env[noBuildVariable]) {

@@ -77,6 +77,7 @@ export async function withPrivateApt<T>(
   kind: "deb" | "deb-src",
   suites: readonly string[],
   work: (apt: PrivateApt) => Promise<T>,
+  timeoutMs = 300_000,
 ): Promise<T> {
   const target = await systemTarget();
   const directory = await mkdtemp(path.join(tmpdir(), "quorate-apt-"));
@@ -99,7 +100,7 @@ export async function withPrivateApt<T>(
     ].flatMap((setting) => ["-o", setting]);
     const env = { LC_ALL: "C.UTF-8", DEBIAN_FRONTEND: "noninteractive" };
     const call = (program: string, args: readonly string[], cwd = directory, okCodes = [0]) => {
-      const options = { env, cwd, okCodes, timeoutMs: 300_000 };
+      const options = { env, cwd, okCodes, timeoutMs };
       return run(program, ["-q", ...settings, ...args], options);
     };
     // 100: some suite is missing in this archive. Whether what we want is there shows below.

@@ -1,9 +1,11 @@
 import { chmod, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import { commonErrors } from "@quorate/common";
 import { type Test, test } from "tap";
-import { chooseRelease } from "../lib/postgres/minors.ts";
+import { type Builds, ensureMinor } from "../lib/postgres/minors.ts";
 import { findOffers, isFinal, ofFolder, ofUpstream, parseReleases, rankOf } from "../lib/postgres/offers.ts";
+import { readChanges } from "../lib/postgres/plan.ts";
 import { chosenMajor, defaultRelease, pinnedRelease } from "../lib/postgres/release.ts";
 import { majorsToTry, nextMajor, trialText, tryNewest } from "../lib/postgres/trial.ts";
 import { silent } from "../lib/progress.ts";
@@ -12,11 +14,32 @@ import { repoRoot } from "../lib/repo.ts";
 const sha256 = "a".repeat(64);
 const release = (version: string) => ({ major: 18, version, sha256 });
 const fail = () => Promise.reject(new Error("not in reach"));
-const offline = { findOffers: fail, ensureSource: fail };
-const offering = (...versions: string[]) => ({
-  ...offline,
-  findOffers: async () => ({ releases: versions.map(release), failures: [] }),
-});
+const offline = async () => ({ releases: [], failures: ["upstream: not in reach"] });
+const offering =
+  (...versions: string[]) =>
+  async () => ({ releases: versions.map(release), failures: [] });
+
+/** `failing`: the code of the error with which a version's build ends. */
+function fakeBuilds(failing: Record<string, "build_failed" | "no_postgres_source"> = {}, patches = "a") {
+  const finished = new Set<string>();
+  const tried: string[] = [];
+  const builds: Builds<string> = {
+    keyOf: ({ version }) => `${version}-${patches}`,
+    isFinished: ({ version }) => finished.has(version),
+    ensure: async ({ version }) => {
+      tried.push(version);
+      const code = failing[version];
+      if (code !== undefined) {
+        throw commonErrors.error(code, "it failed");
+      }
+      finished.add(version);
+      return version;
+    },
+  };
+  const choose = (find: typeof findOffers, pinned = defaultRelease) =>
+    ensureMinor(pinned, builds, silent, find);
+  return { choose, tried };
+}
 
 async function temporary(t: Test): Promise<string> {
   const directory = await mkdtemp(path.join(tmpdir(), "quorate-test-"));
@@ -29,6 +52,7 @@ async function withEmptyCache(t: Test, wanted: string): Promise<void> {
   const own = {
     QUORATE_CACHE_DIR: await temporary(t),
     QUORATE_SOURCE_DIR: "",
+    QUORATE_NO_BUILD: "",
     QUORATE_POSTGRES_VERSION: wanted,
     QUORATE_NEWEST_POSTGRES_18: undefined,
   };
@@ -59,48 +83,76 @@ test("the offers of all places are sorted, and have the most trusted checksum", 
 
 test("the variable chooses the major, and its minor holds for no other", async (t) => {
   await withEmptyCache(t, "17");
-  t.equal(await chooseRelease(pinnedRelease(chosenMajor()), true, silent, offline), pinnedRelease(17));
+  const { choose } = fakeBuilds();
+  t.equal(await choose(offline, pinnedRelease(chosenMajor())), pinnedRelease(17).version);
   process.env["QUORATE_POSTGRES_VERSION"] = "17.99";
   t.equal(chosenMajor(), 17);
-  t.equal(await chooseRelease(defaultRelease, true, silent, offline), defaultRelease);
+  t.equal(await choose(offline), defaultRelease.version);
   process.env["QUORATE_POSTGRES_VERSION"] = "17x";
   t.throws(chosenMajor, /17x is no version/);
   t.throws(() => pinnedRelease(16), /no patches for PostgreSQL 16\. Choose 17 or 18/);
 });
 
-test("a newer minor stands in only when the pinned one is gone", async (t) => {
+test("a first build takes the newest minor that can be had and built", async (t) => {
   await withEmptyCache(t, "");
-  const newer = offering("18.99");
-  t.equal(await chooseRelease(defaultRelease, true, silent, newer), defaultRelease);
-  t.equal(
-    await chooseRelease(defaultRelease, false, silent, { ...newer, ensureSource: async () => "" }),
-    defaultRelease,
-  );
-  await t.rejects(
-    chooseRelease(defaultRelease, false, silent, offering("18.0")),
-    /not in reach/,
-    "never an older one",
-  );
-  await t.rejects(
-    chooseRelease(defaultRelease, false, silent, offering("18.98")),
-    /not in reach/,
-    "nor one that is only listed",
-  );
-  const ensureSource = async ({ version }: { version: string }) => (version === "18.99" ? "" : fail());
-  t.same(await chooseRelease(defaultRelease, false, silent, { ...newer, ensureSource }), release("18.99"));
-  t.same(await chooseRelease(defaultRelease, false, silent, offline), release("18.99"), "it is remembered");
+  const { choose, tried } = fakeBuilds({ "18.100": "no_postgres_source", "18.99": "build_failed" });
+  t.equal(await choose(offering("18.97", "18.100", "18.98", "18.99")), "18.98");
+  t.same(tried, ["18.100", "18.99", "18.98"]);
+  t.equal(await choose(fail), "18.98", "a finished build is found without asking");
+  t.equal(await fakeBuilds({}, "b").choose(offline), "18.100", "other patches try all again, also offline");
 });
 
-test("the newest minor can be asked for", async (t) => {
-  await withEmptyCache(t, "newest");
-  t.same(await chooseRelease(defaultRelease, true, silent, offering("18.99", "18.98")), release("18.99"));
-  t.same(await chooseRelease(defaultRelease, true, silent, offline), release("18.99"));
+test("else it takes the pinned one", async (t) => {
+  await withEmptyCache(t, "");
+  t.equal(await fakeBuilds().choose(offline), defaultRelease.version);
+  t.equal(await fakeBuilds().choose(offering("18.0", "18rc1")), defaultRelease.version, "never an older one");
+  const { choose, tried } = fakeBuilds({ "18.99": "build_failed" });
+  await choose(offering("18.99"));
+  await choose(fail);
+  t.same(tried, ["18.99", defaultRelease.version, defaultRelease.version]);
+  await t.rejects(fakeBuilds({ [defaultRelease.version]: "build_failed" }).choose(offline), /it failed/);
+});
+
+test("a newer source in QUORATE_SOURCE_DIR replaces a finished build, and is tried once", async (t) => {
+  await withEmptyCache(t, "");
+  const folder = await temporary(t);
+  process.env["QUORATE_SOURCE_DIR"] = folder;
+  const { choose, tried } = fakeBuilds({ "18.99": "build_failed" });
+  const withSource = async (version: string): Promise<string> => {
+    await writeFile(path.join(folder, `postgresql-${version}.tar.bz2`), "");
+    return choose(fail);
+  };
+  t.equal(await withSource(defaultRelease.version), defaultRelease.version);
+  t.equal(await withSource("18.99"), defaultRelease.version);
+  process.env["QUORATE_NO_BUILD"] = "1";
+  t.equal(await withSource("18.98"), defaultRelease.version, "not where nothing may be built");
+  process.env["QUORATE_NO_BUILD"] = "";
+  t.equal(await choose(fail), "18.98");
+  t.equal(tried.filter((version) => version === "18.99").length, 1);
+});
+
+test("the newest minor can be asked for, and stays", async (t) => {
+  await withEmptyCache(t, "");
+  const { choose } = fakeBuilds();
+  await choose(offline);
+  process.env["QUORATE_POSTGRES_VERSION"] = "newest";
+  t.equal(await choose(offering("18.99", "18.98")), "18.99");
+  t.equal(await choose(fail), "18.99");
+  process.env["QUORATE_POSTGRES_VERSION"] = "";
+  t.equal(await choose(fail), "18.99");
 });
 
 test("nothing stands in for a minor that was named", async (t) => {
   await withEmptyCache(t, "18.98");
-  await t.rejects(chooseRelease(defaultRelease, true, silent, offering("18.99")), /found 18\.99/);
-  t.same(await chooseRelease(defaultRelease, true, silent, offering("18.99", "18.98")), release("18.98"));
+  await t.rejects(fakeBuilds().choose(offering("18.99")), /found 18\.99/);
+  await t.rejects(fakeBuilds({ "18.98": "build_failed" }).choose(offering("18.99", "18.98")), /it failed/);
+  t.equal(await fakeBuilds().choose(offering("18.99", "18.98")), "18.98");
+});
+
+test("only 18.6 gets the patches for its own faults", async (t) => {
+  const fixes = (major: number, version: string) =>
+    readChanges(repoRoot, major, version).patches.filter(({ name }) => name.startsWith("186")).length;
+  t.same([fixes(18, "18.6"), fixes(18, "18.7"), fixes(17, "17.12")], [5, 0, 0]);
 });
 
 test("the patches apply to minors after the pinned ones, and the next major is tried", {

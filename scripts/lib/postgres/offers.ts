@@ -8,6 +8,8 @@ import { debianSuites, sha256Of, upstreamUrl } from "./source.ts";
 
 const versionPattern = String.raw`\d+(?:\.|beta|rc)\d+`;
 const upstreamTimeoutMs = 10_000;
+/** A network that drops all packets must not hold up a build for long. */
+const aptTimeoutMs = 30_000;
 
 export const isFinal = ({ version }: PostgresRelease): boolean => version.includes(".");
 
@@ -46,10 +48,14 @@ export function parseReleases(showsrc: string): PostgresRelease[] {
 export type Lister = (majors: readonly number[]) => Promise<PostgresRelease[]>;
 
 const ofDistribution: Lister = (majors) =>
-  withPrivateApt("deb-src", debianSuites, async (apt) =>
-    parseReleases(
-      await apt.aptCache(["showsrc", "--only-source", ...majors.map((major) => `postgresql-${major}`)]),
-    ),
+  withPrivateApt(
+    "deb-src",
+    debianSuites,
+    async (apt) =>
+      parseReleases(
+        await apt.aptCache(["showsrc", "--only-source", ...majors.map((major) => `postgresql-${major}`)]),
+      ),
+    aptTimeoutMs,
   );
 
 async function textAt(url: string): Promise<string> {
@@ -74,20 +80,19 @@ export async function ofUpstream(majors: readonly number[], read = textAt): Prom
   );
 }
 
-export const ofFolder: Lister = async (majors) => {
-  const folder = process.env["QUORATE_SOURCE_DIR"] ?? "";
-  const names = folder === "" ? [] : await readdir(folder);
-  const versions = versionsIn(
-    names.join("\n"),
-    String.raw`^postgresql-(${versionPattern})\.tar\.bz2$`,
-    majors,
-  );
-  return Promise.all(
-    versions.map(async (version) =>
-      releaseOf(version, await sha256Of(path.join(folder, tarballName({ version })))),
+const sourceFolder = (): string => process.env["QUORATE_SOURCE_DIR"] ?? "";
+
+export async function versionsInFolder(majors: readonly number[]): Promise<string[]> {
+  const names = sourceFolder() === "" ? [] : await readdir(sourceFolder());
+  return versionsIn(names.join("\n"), String.raw`^postgresql-(${versionPattern})\.tar\.bz2$`, majors);
+}
+
+export const ofFolder: Lister = async (majors) =>
+  Promise.all(
+    (await versionsInFolder(majors)).map(async (version) =>
+      releaseOf(version, await sha256Of(path.join(sourceFolder(), tarballName({ version })))),
     ),
   );
-};
 
 /** The most trusted first: apt has verified the signature of its list. */
 const places: Readonly<Record<string, Lister>> = {
