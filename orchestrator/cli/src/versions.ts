@@ -1,5 +1,6 @@
 /** Pure: the lines of `quorate status` that come from the nodes' descriptions of themselves. */
 import type { Description } from "@quorate/proto/management.ts";
+import { securityWarnings } from "./postgres-security.ts";
 import type { ClusterPicture } from "./view.ts";
 
 export function versionLines(described: readonly Description[]): string[] {
@@ -48,6 +49,7 @@ export function warningsOf(
       ({ node, versions }) =>
         `${node} has ${versions.installed} installed: "quorate ${upgraded} upgrade" starts it.`,
     ),
+    ...securityWarnings(described.map(({ versions }) => versions.postgres)),
     ...described.flatMap(({ node, warnings }) => warnings.map((warning) => `${node}: ${warning}`)),
   ].filter((line) => line !== false);
 }

@@ -6,6 +6,7 @@ import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import type { OpenCluster } from "../cluster/files.ts";
 import { postgresPrograms } from "../cluster/installation.ts";
 import { cliErrors } from "../error-codes.ts";
+import { securityWarning, securityWarnings } from "../postgres-security.ts";
 import { grpcAddress } from "../sightings.ts";
 import { say } from "../voice.ts";
 import { askHome, askLeader } from "../workflows/records.ts";
@@ -73,6 +74,13 @@ export function judgeVersions(from: string, to: readonly string[]): Finding[] {
   return from.startsWith("17.") ? [{ level: "warns", topic: "text search", text, mend }] : [];
 }
 
+/** Pure. */
+export function judgeSecurity(from: string, to: readonly string[]): Finding[] {
+  const mend =
+    securityWarning(from) === undefined ? [`Until then you can stay on ${from}, which has them.`] : [];
+  return securityWarnings(to).map((text) => ({ level: "warns", topic: "security", text, mend }));
+}
+
 /** Says them, and throws if one blocks. */
 export function heed(findings: readonly Finding[]): void {
   for (const { level, text, mend } of findings) {
@@ -107,6 +115,10 @@ export async function checkMajor(cluster: OpenCluster, options: MajorOptions) {
     needs.push(...(await askHome<Need>(cluster, database, databaseNeedsSql)));
   }
   const versions = [...programs.values()].map(({ version }) => version);
-  const findings = [...judgeNeeds(needs, programs, options.major), ...judgeVersions(from, versions)];
+  const findings = [
+    ...judgeNeeds(needs, programs, options.major),
+    ...judgeVersions(from, versions),
+    ...judgeSecurity(from, versions),
+  ];
   return { from, databases, programs, findings };
 }
