@@ -8,6 +8,8 @@ import { z } from "zod";
 import type { BackupConfig } from "./backup-config.ts";
 import { labelSchema, readSecret, sqlNameSchema } from "./config-file.ts";
 import { majorOfNode } from "./majors.ts";
+import { nodePaths } from "./node-paths.ts";
+import { resourceManagerIdSchema, resourceManagerLike } from "./resource-manager.ts";
 import type { SidecarConfig } from "./sidecar-config.ts";
 
 /** Below the node's directory. */
@@ -42,6 +44,7 @@ export const sharedSchema = z.object({
   cluster: labelSchema,
   /** Of PostgreSQL. */
   major: z.int().optional(),
+  resourceManagerId: resourceManagerIdSchema.optional(),
   app: z.object({ user: sqlNameSchema, database: sqlNameSchema }),
   secrets: z.record(z.string(), z.string()).transform((secrets): Secrets => secrets),
   /** Sections of sidecar.json. */
@@ -100,6 +103,7 @@ export function sharedOf(config: SidecarConfig): Shared {
   return {
     cluster,
     major: majorOfNode(config.dir),
+    ...resourceManagerLike(nodePaths(config.dir).data),
     app: { user: app.user, database: app.database },
     ...backup,
     secrets,

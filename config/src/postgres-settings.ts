@@ -82,6 +82,9 @@ export async function whyNotForAll(
   if (protectedSettings.has(name) || alsoProtected.includes(name)) {
     return `${name} can't be changed, because the cluster's safety depends on it`;
   }
+  if (name === "quorate.resource_manager_id") {
+    return `${name} can't be changed: --resource-manager-id chooses it when a cluster is made`;
+  }
   if (forOneNodeOnly.test(name)) {
     return `a wrong ${name} could stop all nodes: change it in postgres.settings of one sidecar.json after the other, and restart that node`;
   }

@@ -19,6 +19,7 @@ import {
 } from "./config-file.ts";
 import { poolerSettingsSchema } from "./pooler-settings.ts";
 import { protectedSettings } from "./postgres-settings.ts";
+import { resourceManagerIdSchema } from "./resource-manager.ts";
 export const sidecarConfigSchema = z.strictObject({
   /** Name of the cluster; Bootstrap with another name is refused. */
   cluster: labelSchema,
@@ -67,6 +68,8 @@ export const sidecarConfigSchema = z.strictObject({
     settings: settingsSchema.default({}),
     /** These win over the cluster's settings: for a smaller machine, or if no node can start. */
     overrides: settingsSchema.optional(),
+    /** Of Quorate's WAL records, for a cluster that this node founds. Data that exists keeps its id. */
+    resourceManagerId: resourceManagerIdSchema.optional(),
   }),
   replication: z.strictObject({
     user: sqlNameSchema.default("quorate_replication"),

@@ -136,7 +136,7 @@ scan_portion(void)
 	if (scanned.scan == NULL)
 	{
 		context = MemoryContextSwitchTo(TopMemoryContext);
-		scanned.scan = QuorumBeginScan(RM_QUORATE_ID);
+		scanned.scan = QuorumBeginScan(quorate_rmgr_id);
 		MemoryContextSwitchTo(context);
 	}
 	if (!QuorumScanLog(scanned.scan, SCAN_PORTION))

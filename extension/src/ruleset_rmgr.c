@@ -9,8 +9,8 @@
  * beyond the replay limit are read, too (command_stream.c).  Redo never goes
  * beyond that limit, so it sees only committed ones, and applies them.
  *
- * The id is the experimental one until one is reserved for us.  A server
- * cannot recover such a log without this library.
+ * rmgr_id.c knows the id.  A server cannot recover such a log without this
+ * library.
  *
  * Processes: insert in the control worker, redo in the startup process, desc
  * and identify anywhere.
@@ -50,7 +50,7 @@ quorate_ruleset_decode(XLogReaderState *record, RulesetId *id,
 	xl_quorate_ruleset xlrec;
 	uint32		len = XLogRecGetDataLen(record);
 
-	if (XLogRecGetRmid(record) != RM_QUORATE_ID ||
+	if (XLogRecGetRmid(record) != quorate_rmgr_id ||
 		(XLogRecGetInfo(record) & ~XLR_INFO_MASK) != XLOG_QUORATE_RULESET)
 		return false;
 
@@ -92,7 +92,7 @@ quorate_ruleset_insert(const Ruleset *ruleset)
 		XLogRegisterData(ruleset->rule, xlrec.rulelen);
 	if (xlrec.textlen > 0)
 		XLogRegisterData(ruleset->text, xlrec.textlen);
-	return XLogInsert(RM_QUORATE_ID, XLOG_QUORATE_RULESET);
+	return XLogInsert(quorate_rmgr_id, XLOG_QUORATE_RULESET);
 }
 
 static void
@@ -142,5 +142,5 @@ static const RmgrData quorate_rmgr = {
 void
 quorate_register_rmgr(void)
 {
-	RegisterCustomRmgr(RM_QUORATE_ID, &quorate_rmgr);
+	RegisterCustomRmgr(quorate_rmgr_id, &quorate_rmgr);
 }

@@ -19,6 +19,11 @@ import {
 } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
+import {
+  defaultResourceManagerId,
+  resourceManagerFile,
+  resourceManagerIn,
+} from "@quorate/config/resource-manager.ts";
 import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
@@ -79,6 +84,14 @@ export class DataDirectory {
 
   /** Files that decide how Postgres starts: always as a follower without a grant. */
   async configure(directory = this.#paths.data): Promise<void> {
+    const { resourceManagerId: wanted } = this.#config.postgres;
+    const has = resourceManagerIn(directory) ?? defaultResourceManagerId;
+    if (wanted !== undefined && wanted !== has) {
+      throw new Error(
+        `postgres.resourceManagerId in sidecar.json is ${wanted}, but the data has ${has} (${join(directory, resourceManagerFile)}). ` +
+          "A cluster keeps its id: undo the change",
+      );
+    }
     const main = join(directory, "postgresql.conf");
     await this.#put(main, withInclude(await readFile(main, "utf8")));
     await this.writeSettings(directory);
@@ -125,6 +138,10 @@ export class DataDirectory {
       ],
       { timeoutMs: initTimeoutMs, signal },
     );
+    const { resourceManagerId } = this.#config.postgres;
+    if (resourceManagerId !== undefined) {
+      await this.#put(join(dataNew, resourceManagerFile), `${resourceManagerId}\n`);
+    }
     await this.#singleUser("postgres", this.#rolesAndDatabase(), signal);
     // A shard's database gets it later. Here its id would be like a built-in one, and the dump for a new shard would lack it.
     const { app } = this.#config;

@@ -9,6 +9,7 @@ import {
   jsonOption,
   localVerb,
   positiveInteger,
+  resourceManagerOption,
   setting,
   verb,
   withAddress,
@@ -54,6 +55,7 @@ export function addMachines(node: Command): void {
     .option("--single", "one node for now: make no tokens for other machines")
     .option("--cluster <name>", "the cluster's name (default: main)")
     .option("--major <version>", `the major version of PostgreSQL (default: ${defaultMajor})`)
+    .addOption(resourceManagerOption())
     .option("--backup <place>", "s3://bucket/path, a directory that all machines share, or a .json file")
     .addOption(
       new Option("--set <name=value>", "a Postgres setting for every node, repeatable").argParser(setting),

@@ -20,6 +20,19 @@ export function parseMajor(text: string): number {
   return Number(text);
 }
 
+export function parseResourceManagerId(text: string): number {
+  if (!/^\d+$/.test(text) || Number(text) < 128 || Number(text) > 255) {
+    throw new InvalidArgumentError("The id of a WAL resource manager is a whole number from 128 to 255.");
+  }
+  return Number(text);
+}
+
+export const resourceManagerOption = (): Option =>
+  new Option(
+    "--resource-manager-id <id>",
+    "the id of Quorate's WAL records, if another extension uses 128 (new cluster)",
+  );
+
 export function hostNames(text: string): string[] {
   const names = text.split(",");
   if (!names.every((name) => isIP(name) !== 0 || /^(\*\.)?[a-z\d]([a-z\d.-]*[a-z\d])?$/i.test(name))) {

@@ -28,7 +28,9 @@ import {
   jsonOption,
   localVerb,
   parseMajor,
+  parseResourceManagerId,
   positiveInteger,
+  resourceManagerOption,
   setting,
   verb,
   withAddress,
@@ -148,6 +150,7 @@ function addRunning(program: Command): void {
       `the major version of PostgreSQL (new cluster; default: ${defaultMajor})`,
       parseMajor,
     )
+    .addOption(resourceManagerOption().argParser(parseResourceManagerId))
     .option("--no-backup", "without backups and WAL archive (new cluster)")
     .option("--no-gateway", "without a gateway (new cluster)")
     .addOption(

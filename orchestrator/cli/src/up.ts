@@ -43,10 +43,12 @@ import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "./
 import { allPorts, contradiction, defaultPolicy, planCluster, type UpOptions } from "./cluster/plan.ts";
 import { isPortFree, livePid } from "./cluster/processes.ts";
 import { supervisorMain } from "./cluster/programs.ts";
+import { chooseResourceManager, resourceManagerDifference } from "./cluster/resource-manager.ts";
 import { purge, supervisorPid } from "./down.ts";
 import { cliErrors } from "./error-codes.ts";
 import { initLocally, joinLocally } from "./machine/local.ts";
 import { changePolicy } from "./machine/members.ts";
+import { securityWarnings } from "./postgres-security.ts";
 import { describeAll, takeSightings } from "./sightings.ts";
 import { watchUntilSignal } from "./status.ts";
 import { answer, counted, say } from "./voice.ts";
@@ -56,6 +58,7 @@ export type UpRequest = UpOptions & {
   readonly dir: string;
   readonly detach: boolean;
   readonly major?: number;
+  readonly resourceManagerId?: number;
   /** False: without backups; a file: with this section instead of the usual one. */
   readonly backup?: boolean | string;
   readonly settings?: Readonly<Record<string, string>>;
@@ -91,7 +94,8 @@ async function checkRequest(request: UpRequest): Promise<void> {
     const has = majorIn(dir) ?? request.major;
     const difference =
       has === (request.major ?? has)
-        ? contradiction(file, request)
+        ? (contradiction(file, request) ??
+          resourceManagerDifference({ dir, file }, request.resourceManagerId))
         : `it has PostgreSQL ${has}, but --major says ${request.major} (see "quorate cluster upgrade")`;
     if (difference === undefined) {
       return;
@@ -199,6 +203,9 @@ async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
     request.shards === undefined
       ? writeCluster(dir, plan, settings, backup)
       : (await withShards()).writeShards(request, binDir, backup);
+  if (request.resourceManagerId !== undefined) {
+    chooseResourceManager(cluster, request.resourceManagerId);
+  }
   openDirToPostgres(dir);
   if (backup !== undefined && hasOwnKey(backup)) {
     showRepositoryKey(cluster, backup);
@@ -295,6 +302,11 @@ export async function up(request: UpRequest): Promise<void> {
       ? '"quorate web login NAME" prints a link to the web page.'
       : `The web page (this link logs you in for a day):\n\n  ${webUrl}\n`;
   announce(cluster, outcome.leader, page);
+  const described = (await Promise.all(shards.map(describeAll))).flat();
+  const warnings = securityWarnings(described.map(({ versions }) => versions.postgres));
+  for (const warning of warnings) {
+    progress(warning);
+  }
   answer({
     dir: request.dir,
     leader: outcome.leader,
@@ -302,6 +314,7 @@ export async function up(request: UpRequest): Promise<void> {
     readUrl: gatewayUrl(cluster, "read") ?? null,
     webUrl,
     ranAlready,
+    warnings,
     ...(sharded && { shards: cluster.file.shards }),
   });
   if (!foreground) {

@@ -30,6 +30,7 @@ import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
 import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quorate/config/machine-files.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
 import { ShardList } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
@@ -205,6 +206,7 @@ function secretOf(config: SidecarConfig, { name }: RequestOf<"secret">): string 
     const shared = {
       cluster,
       major: majorOfNode(config.dir),
+      ...resourceManagerLike(nodePaths(config.dir).data),
       app: { user: app.user, database: app.database },
       ...portableBackup(backup),
     };

@@ -21,6 +21,7 @@ import {
 } from "@quorate/common";
 import { lifeFile, type NodePaths, nodePaths, upgradedFromFile } from "@quorate/config/node-paths.ts";
 import { defaultSettings } from "@quorate/config/postgres-settings.ts";
+import { resourceManagerFile, resourceManagerIn } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { sizeOf } from "../aside.ts";
 import { refuse } from "../cluster/record-keeper.ts";
@@ -208,6 +209,10 @@ export class Workshop {
       "--no-sync",
     ];
     await this.#run(join(this.#binDir, "initdb"), ["-D", upgraded, ...args]);
+    const id = resourceManagerIn(this.#paths.data);
+    if (id !== undefined) {
+      await this.#write(join(upgraded, resourceManagerFile), `${id}\n`);
+    }
     await this.#configure(upgraded, control);
   }
 

@@ -5,6 +5,7 @@ import path from "node:path";
 import { killLeftover, type Logger, removeDurable, Supervised, writeDurable } from "@quorate/common";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { mayFollow, type TwinStage, type TwinState, twinConfig, twinDir } from "@quorate/config/twin.ts";
 import type { RequestOf } from "@quorate/proto/management.ts";
@@ -141,7 +142,9 @@ export class Twin {
       return;
     }
     const file = path.join(root, machineFiles.config);
-    await writeDurable(file, JSON.stringify(twinConfig(config(), state), undefined, 2), { mode: 0o644 });
+    const twin = twinConfig(config(), state);
+    const postgres = { ...twin.postgres, ...resourceManagerLike(nodePaths(this.#dir).data) };
+    await writeDurable(file, JSON.stringify({ ...twin, postgres }, undefined, 2), { mode: 0o644 });
     await killLeftover(pidFile, file, (pid) =>
       logger.info({ pid }, "the twin's sidecar restarts; its Postgres continues"),
     );

@@ -102,6 +102,7 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
       ...shared,
       cluster,
       major: majorOf(request),
+      resourceManagerId: origin === undefined ? shared.resourceManagerId : origin.resourceManagerId,
       app: origin?.app ?? { user: "app", database: "app" },
       secrets,
     },
@@ -134,6 +135,9 @@ async function checkRequest(request: InitRequest): Promise<void> {
   const { settings, tokens, peers, shared, fromBackup, toTime, toLsn, toName, backupSet } = request;
   if (fromBackup === undefined && (toTime ?? toLsn ?? toName ?? backupSet) !== undefined) {
     throw bad("--to-time, --to-lsn, --to-name and --backup-set need --from-backup");
+  }
+  if (fromBackup !== undefined && shared.resourceManagerId !== undefined) {
+    throw bad("a restored cluster keeps the id that its WAL has: leave out --resource-manager-id");
   }
   if (tokens.some((token) => token.length < shortestToken) || new Set(tokens).size < tokens.length) {
     throw bad(

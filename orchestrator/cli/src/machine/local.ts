@@ -32,7 +32,7 @@ function placeOf(dir: string, { id, zone, region, observer, host, ports }: Clust
 
 /** The first node, and what the command line needs. */
 export async function initLocally(
-  { dir, backup, major, settings = {} }: UpRequest,
+  { dir, backup, major, resourceManagerId, settings = {} }: UpRequest,
   plan: ClusterFile,
 ): Promise<OpenCluster> {
   const repository = paths.repository(dir);
@@ -43,6 +43,7 @@ export async function initLocally(
       ...(backup !== false &&
         backupOption(typeof backup === "string" ? backup : repository, process.env, repository)),
       major,
+      resourceManagerId,
       orchestrator: { policies: [plan.policy] },
     },
     settings,

@@ -130,7 +130,11 @@ export async function configText(machine: Machine, { shared, node }: Welcome): P
     ports: node.ports,
     tls,
     tokenFile: secretFiles.monitoring,
-    postgres: { binDir: await postgresPrograms(shared.major), settings: {} },
+    postgres: {
+      binDir: await postgresPrograms(shared.major),
+      settings: {},
+      resourceManagerId: shared.resourceManagerId,
+    },
     app: { ...shared.app, passwordFile: secretFiles.app },
     replication: { passwordFile: secretFiles.replication },
     monitor: { passwordFile: secretFiles.monitor },

@@ -11,7 +11,7 @@ import { findNode, isRoot } from "../cluster/files.ts";
 import { findCluster, leaveContext, type Target } from "../cluster/target.ts";
 import { cliErrors } from "../error-codes.ts";
 import { followInstallation } from "../prepare.ts";
-import { hostNames, parseMajor } from "../program-parts.ts";
+import { hostNames, parseMajor, parseResourceManagerId } from "../program-parts.ts";
 import { anyNode, grpcAddress } from "../sightings.ts";
 import { answer, say } from "../voice.ts";
 import { backupOption } from "./backup-option.ts";
@@ -43,6 +43,7 @@ const variables = [
   "region",
   "cluster",
   "major",
+  "resourceManagerId",
   "backup",
   "token",
   "tokens",
@@ -122,7 +123,7 @@ async function start(
 export async function init(given: MachineOptions): Promise<void> {
   const options = withVariables(given);
   const { address, ...rest } = await machineFor(options);
-  const { backup, appPassword, single } = options;
+  const { backup, appPassword, single, resourceManagerId: id } = options;
   if (address === undefined) {
     throw bad(
       "the address at which other machines reach this one is missing: add --address, or set QUORATE_ADDRESS",
@@ -137,6 +138,8 @@ export async function init(given: MachineOptions): Promise<void> {
     shared: {
       ...part,
       major: options.major === undefined ? undefined : parseOption("--major", options.major, parseMajor),
+      resourceManagerId:
+        id === undefined ? undefined : parseOption("--resource-manager-id", id, parseResourceManagerId),
       secrets: { ...part?.secrets, ...(appPassword && { app: appPassword }) },
     },
     settings: options.set ?? {},

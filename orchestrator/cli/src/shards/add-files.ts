@@ -5,6 +5,7 @@ import path from "node:path";
 import { formats, readToEdit } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { defaultDays, giveCertificates } from "../certs.ts";
@@ -71,12 +72,16 @@ export async function writeAdded(home: OpenCluster, name: string): Promise<void>
   const { settings } = await manage(grpcAddress(leader), "record", {});
   const model = readConfig(paths.sidecarConfig(home.dir, leader.id));
   const { backup } = model;
+  const postgres = {
+    ...model.postgres,
+    ...resourceManagerLike(nodePaths(paths.node(home.dir, leader.id)).data),
+  };
   const stanza = backup?.stanza?.replace(new RegExp(`-${home.file.cluster}$`), "");
   const plan = await planAdded(home, name);
   purge(dir);
   const added = writeShard(dir, plan, home.dir, {}, backup && { ...backup, ...(stanza && { stanza }) });
   for (const file of plan.nodes.map(({ id }) => paths.sidecarConfig(dir, id))) {
-    writeJson(file, { ...model, ...readConfig(file), postgres: model.postgres });
+    writeJson(file, { ...model, ...readConfig(file), postgres });
   }
   await writeRecords(dir, plan, settings);
   writeFileSync(paths.adding(dir), "");
