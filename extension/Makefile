@@ -14,6 +14,9 @@ OBJS = \
 	src/lives.o \
 	src/ruleset.o \
 	src/ruleset_rmgr.o \
+	src/rmgr_id.o \
+	src/archive.o \
+	src/wal_check.o \
 	src/quiesce.o \
 	src/act_as.o \
 	src/materialized.o \

@@ -101,7 +101,7 @@ function backlogLines(config: BackupConfig): string[] {
   }
   return [
     "backlog=",
-    "set -- pg_wal/checked/archive_status/*.ready",
+    "set -- pg_wal/archive_status/checked/archive_status/*.ready",
     `[ $# -lt ${backlogSegments} ] && [ ! -e "$pushed" ] || backlog=--archive-async`,
   ];
 }
@@ -135,8 +135,8 @@ export function pushScript(config: BackupConfig, stanza: string, paths: BackupPa
     "# A full disk must not keep WAL from being archived.",
     'rm -f "$said"',
     'true 2>/dev/null > "$said" || said=/dev/null',
-    "# An asynchronous push reads ahead beside its segment. Only in pg_wal/checked is all of that committed and sound.",
-    'checked="pg_wal/checked/${wal##*/}"',
+    "# An asynchronous push reads ahead beside its segment. Only in this directory is all of that committed and sound.",
+    'checked="pg_wal/archive_status/checked/${wal##*/}"',
     `pushed=${shellQuote(`${paths.spool}/archive/${stanza}/out/`)}"\${wal##*/}.ok"`,
     ...backlogLines(config),
     'if [ -e "$checked" ]; then set -- $backlog "$checked"; else set -- --no-archive-async "$wal"; fi',

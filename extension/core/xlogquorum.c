@@ -763,7 +763,8 @@ QuorumStreamStart(List *target, TimeLineID haveTLI, XLogRecPtr haveEnd,
 /*
  * End of the record that begins before "boundary", where a segment begins, and
  * goes on behind it; "boundary" if none does.  The page there is on disk, since
- * something behind it is committed; if not, nothing is, for the archiver.
+ * something behind it is committed.  If it is damaged or gone, waiting would
+ * never end: the module's check of the segment decides (archive_batch_hook).
  */
 static XLogRecPtr
 crossing_record_end(XLogRecPtr boundary, TimeLineID tli)
@@ -780,21 +781,11 @@ crossing_record_end(XLogRecPtr boundary, TimeLineID tli)
 	XLogFilePath(path, tli, segno, wal_segment_size);
 	fd = OpenTransientFile(path, O_RDONLY | PG_BINARY);
 	if (fd < 0)
-	{
-		ereport(LOG,
-				(errcode_for_file_access(),
-				 errmsg("could not open file \"%s\": %m", path)));
-		return PG_UINT64_MAX;
-	}
+		return boundary;
 	got = pg_pread(fd, &header, sizeof(header), 0);
 	CloseTransientFile(fd);
 	if (got != sizeof(header) || header.std.xlp_pageaddr != boundary)
-	{
-		ereport(LOG,
-				(errcode(ERRCODE_DATA_CORRUPTED),
-				 errmsg("could not read the first page of file \"%s\"", path)));
-		return PG_UINT64_MAX;
-	}
+		return boundary;
 
 	if ((header.std.xlp_info & XLP_FIRST_IS_CONTRECORD) == 0)
 		return boundary;

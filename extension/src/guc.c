@@ -119,6 +119,12 @@ quorate_define_settings(void)
 							 &QuorumCommitOrder, true,
 							 PGC_POSTMASTER, GUC_NOT_IN_SAMPLE | GUC_NO_SHOW_ALL,
 							 NULL, NULL, NULL);
+	DefineCustomBoolVariable("quorate.debug_wal_check",
+							 "The records of a WAL segment are checked before it is archived.",
+							 "For tests that show what happens without it.",
+							 &quorate_check_wal, true,
+							 PGC_SIGHUP, GUC_NOT_IN_SAMPLE | GUC_NO_SHOW_ALL,
+							 NULL, NULL, NULL);
 	quorate_install_reads();
 	DefineCustomBoolVariable("quorate.control",
 							 "This session continues while the server is quiesced.",

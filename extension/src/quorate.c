@@ -133,6 +133,7 @@ _PG_init(void)
 	shard_define_settings();
 	quorate_define_act_as();
 	quorate_define_sql_version();
+	quorate_claim_rmgr_id();
 	quorate_define_settings();
 	quorate_register_rmgr();
 
@@ -156,6 +157,7 @@ _PG_init(void)
 	quorate_install_read_hooks();
 	quorate_install_refused();
 	quorate_install_outcome();
+	quorate_install_archive_check();
 	quorate_install_materialized_guards();
 	shard_install_stamps();
 	shard_install_guards();

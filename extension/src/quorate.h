@@ -175,8 +175,15 @@ extern void quorate_forget_troubles(void);
 extern const char *quorate_life_trouble(int identity);
 extern void quorate_warn_lives(void);
 
-/* rulesets (ruleset.c, ruleset_rmgr.c); the id is the experimental one */
-#define RM_QUORATE_ID			RM_EXPERIMENTAL_ID
+/* archive.c */
+extern bool quorate_check_wal;
+extern void quorate_install_archive_check(void);
+
+/* rmgr_id.c */
+extern int	quorate_rmgr_id;
+extern void quorate_claim_rmgr_id(void);
+
+/* rulesets (ruleset.c, ruleset_rmgr.c) */
 extern void quorate_ruleset_load(void);
 extern bool quorate_ruleset_is_news(const RulesetId *id);
 extern bool quorate_ruleset_apply(const RulesetId *id, const char *rule, const char *text);

@@ -10,11 +10,13 @@ import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { BackupPaths, LocalPostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { emptyListing, type RepositoryInfo } from "@quorate/backup/repository-info.ts";
 import { isSound } from "@quorate/backup/retention.ts";
-import { defaultSegmentBytes } from "@quorate/backup/wal-archive.ts";
+import { defaultSegmentBytes, lsnOf } from "@quorate/backup/wal-archive.ts";
 import { type Logger, type PostgresOwner, sendSignal, writeDurable } from "@quorate/common";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Alarms } from "./alarms.ts";
+import type { WalSource } from "./archive-copies.ts";
+import { DamagedSegments } from "./archive-damage.ts";
 import {
   type CheckPlan,
   closesGap,
@@ -25,7 +27,13 @@ import {
   planAgain,
 } from "./archive-gap.ts";
 import { ArchiveSurvey, withoutBad } from "./archive-survey.ts";
-import { type ArchiveState, localHistory, readArchiveState, repairArchive } from "./archive-watch.ts";
+import {
+  type ArchiveState,
+  localHistory,
+  markReady,
+  readArchiveState,
+  repairArchive,
+} from "./archive-watch.ts";
 import { notWoken, wakeStep } from "./archiver-wake.ts";
 import { lacksUpgrade } from "./repository-view.ts";
 import { Restorable } from "./restorable.ts";
@@ -39,6 +47,8 @@ export type ArchiveKeeperOptions = {
   readonly pgbackrest: Pgbackrest;
   /** Whether the repository is within this node's own reach: only there a place in it can be made. */
   readonly holdsRepository: boolean;
+  /** The other nodes, for copies of damaged segments. */
+  readonly walSources: () => Promise<WalSource[]>;
   readonly alarms: Alarms;
   readonly logger: Logger;
   readonly signal: AbortSignal;
@@ -63,6 +73,7 @@ export function roomForRepair(limitBytes: number, waitingSegments: number): numb
 
 export class ArchiveKeeper {
   readonly #options: ArchiveKeeperOptions;
+  readonly #damage: DamagedSegments;
   #state: ArchiveState | null = null;
   #plan: CheckPlan = noPlan;
   #restorable: Restorable | null = null;
@@ -81,15 +92,32 @@ export class ArchiveKeeper {
 
   constructor(options: ArchiveKeeperOptions) {
     this.#options = options;
+    const { postgres, owner, logger, walSources } = options;
+    this.#damage = new DamagedSegments({
+      dataDirectory: postgres.dataDirectory,
+      logger,
+      surroundings: async () => {
+        const [row] = await localQuery(postgres, "select pg_current_wal_flush_lsn()::text as lsn");
+        const history = await localHistory(postgres.dataDirectory, this.#ledTerm);
+        return { sources: await walSources(), history, endLsn: lsnOf(String(row?.["lsn"])) };
+      },
+      offer: async (segment) => {
+        await markReady(postgres.dataDirectory, owner, segment);
+        await this.#wakeArchiver();
+      },
+      changed: () => {
+        this.#plan = { ...this.#plan, atMs: 0 };
+      },
+    });
   }
 
   get gap(): Gap | null {
     return this.#plan.gap;
   }
 
-  /** Commits wait in the segment that is being written. */
+  /** Commits wait in the segment that is being written, or in a damaged one. */
   get waits(): boolean {
-    return (this.#restorable?.closeAtMs ?? null) !== null;
+    return (this.#restorable?.closeAtMs ?? null) !== null || this.#damage.isSearching;
   }
 
   report(): BackupReport["archive"] {
@@ -121,6 +149,7 @@ export class ArchiveKeeper {
     this.#survey = new ArchiveSurvey();
     this.#failed = null;
     this.#ledTerm = 0;
+    this.#damage.forget();
     this.#options.alarms.clear("archiver", "lag", "gap");
   }
 
@@ -139,6 +168,7 @@ export class ArchiveKeeper {
     }
     const state = await readArchiveState(postgres, paths, () => pgbackrest.freeBytes());
     this.#state = state;
+    void this.#damage.tend(nowMs);
     if (state.commits?.term === status.term) {
       this.#restorable?.sampled(state.commits);
       if (!status.quiesced && state.commits.atMs >= (this.#restorable?.closeAtMs ?? Infinity)) {
@@ -277,14 +307,14 @@ export class ArchiveKeeper {
     this.#restorableFrom = oldestWhole === undefined ? null : new Date(oldestWhole.stoppedAtMs).toISOString();
     const room = roomForRepair(config.archive.limitBytes, this.#state?.waitingSegments ?? 0);
     // pgBackRest wouldn't take a segment again that it has already, however bad its copy is.
-    const pushable = absent.filter((name) => !bad.has(name));
+    const pushable = absent.filter((name) => !bad.has(name) && this.#damage.stateOf(name) === undefined);
     const {
       marked,
       waiting,
       lost: notHere,
     } = await repairArchive(postgres.dataDirectory, owner, pushable, room);
     const unrepairable = new Set([...bad, ...notHere]);
-    const gone = absent.filter((name) => unrepairable.has(name));
+    const gone = absent.filter((name) => unrepairable.has(name) || this.#damage.stateOf(name) === "lost");
     // Nothing brings back what is lost before the newest backup, so it asks for no further backup or check.
     const old = new Set(gone.filter((segment) => closesGap(newest, { segment })));
     const missing = absent.filter((name) => !old.has(name));
@@ -303,9 +333,12 @@ export class ArchiveKeeper {
       alarms.clear("gap");
       return;
     }
+    const more = lost.length > 1 ? ` and ${lost.length - 1} more segments` : "";
+    const why =
+      this.#damage.stateOf(first) === "lost" ? ": it is damaged, and no node has given a sound copy" : "";
     alarms.set("gap", {
       code: "archive_gap",
-      message: `the archive lacks ${first}${lost.length > 1 ? ` and ${lost.length - 1} more segments` : ""}`,
+      message: `the archive lacks ${first}${more}${why}`,
       todo: "a new backup is being made; you can't restore to moments between the gap and the end of that backup",
     });
   }

@@ -89,6 +89,19 @@ export async function waitingSegmentsIn(dataDirectory: string): Promise<string[]
     .sort();
 }
 
+/** Those that the archiver has left out in the last minute. Later they are mended, or have their alarm. */
+export async function justDamagedIn(dataDirectory: string): Promise<string[]> {
+  const notes = path.join(dataDirectory, "pg_wal/archive_status/damaged");
+  const found: string[] = [];
+  for (const name of (await unlessMissing(readdir(notes))) ?? []) {
+    const note = await unlessMissing(stat(path.join(notes, name)));
+    if (segmentPattern.test(name) && note !== null && Date.now() - note.mtimeMs < 60_000) {
+      found.push(name);
+    }
+  }
+  return found.sort();
+}
+
 export async function readArchiveState(
   postgres: LocalPostgres,
   paths: BackupPaths,
@@ -144,6 +157,17 @@ export function missingSegments(
   return index.missing(stretchesOf(history, numberOf(firstSegment), commitLsn / BigInt(defaultSegmentBytes)));
 }
 
+/** The archiver takes the file at its next look. */
+export async function markReady(dataDirectory: string, owner: PostgresOwner, name: string): Promise<void> {
+  const mark = path.join(dataDirectory, statusDirectory, name);
+  if ((await unlessMissing(rename(`${mark}.done`, `${mark}.ready`).then(() => true))) === null) {
+    await writeFile(`${mark}.ready`, "", { mode: 0o600 });
+    if (owner !== undefined) {
+      await chown(`${mark}.ready`, owner.uid, owner.gid);
+    }
+  }
+}
+
 export type RepairOutcome = {
   /** Marked, to be pushed. */
   readonly marked: readonly string[];
@@ -172,14 +196,7 @@ export async function repairArchive(
     } else if ((await unlessMissing(stat(ready))) !== null) {
       waiting.push(name);
     } else if (marked.length < room) {
-      const done = path.join(wal, "archive_status", `${name}.done`);
-      const renamed = await unlessMissing(rename(done, ready).then(() => true));
-      if (renamed === null) {
-        await writeFile(ready, "", { mode: 0o600 });
-        if (owner !== undefined) {
-          await chown(ready, owner.uid, owner.gid);
-        }
-      }
+      await markReady(dataDirectory, owner, name);
       marked.push(name);
     }
   }

@@ -19,6 +19,7 @@ import type { NodeStatus } from "@quorate/proto";
 import { isPageBad } from "../pages/page-file.ts";
 import { Ticker } from "../ticker.ts";
 import { Alarms } from "./alarms.ts";
+import { walSources } from "./archive-copies.ts";
 import { ArchiveKeeper } from "./archive-keeper.ts";
 import { BackupDuties } from "./backup-duties.ts";
 import { alarmEvent, type BackupEvent, type BackupHost, BackupTrail } from "./backup-events.ts";
@@ -107,6 +108,10 @@ export class BackupService {
       owner,
       pgbackrest: this.#pgbackrest,
       holdsRepository: this.#holdsRepository,
+      walSources: async () => {
+        const own = this.#host?.status();
+        return own === undefined ? [] : walSources(config, own, await this.#peers.ask(own));
+      },
       alarms: this.#alarms,
       logger,
       signal: this.#shutdown.signal,

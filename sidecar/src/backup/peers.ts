@@ -85,13 +85,13 @@ export class Peers {
   }
 }
 
-/** By a replication connection, as any node may make it; null: no answer. */
-export async function remoteSystemIdentifier(
+/** For a replication connection, as any node may make it. */
+export function replicationClient(
   { host, port }: Peer,
   user: string,
   password: string,
   tls?: TlsFiles,
-): Promise<string | null> {
+): pg.Client {
   const client = new pg.Client({
     ...(tls === undefined ? {} : { ssl: readTlsFiles(tls) }),
     host,
@@ -102,7 +102,17 @@ export async function remoteSystemIdentifier(
     replication: "true",
     connectionTimeoutMillis: askTimeoutMs,
   });
-  client.on("error", () => undefined);
+  return client.on("error", () => undefined);
+}
+
+/** Null: no answer. */
+export async function remoteSystemIdentifier(
+  peer: Peer,
+  user: string,
+  password: string,
+  tls?: TlsFiles,
+): Promise<string | null> {
+  const client = replicationClient(peer, user, password, tls);
   try {
     await client.connect();
     const { rows } = await client.query<{ systemid: string }>("IDENTIFY_SYSTEM");

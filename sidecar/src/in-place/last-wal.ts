@@ -2,7 +2,7 @@
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { isShutDown } from "@quorate/backup/control-file.ts";
-import { waitingSegmentsIn } from "../backup/archive-watch.ts";
+import { justDamagedIn, waitingSegmentsIn } from "../backup/archive-watch.ts";
 import { refuse } from "../cluster/record-keeper.ts";
 
 const lookMs = 500;
@@ -27,7 +27,7 @@ export function limitLingering(data: string, hurry: () => void): () => void {
 
 /** After the stop. */
 export async function mustBeArchived(data: string, node: string): Promise<void> {
-  const [first] = await waitingSegmentsIn(data);
+  const [first] = [...(await justDamagedIn(data)), ...(await waitingSegmentsIn(data))];
   if (first !== undefined) {
     throw refuse(
       `${node} couldn't archive its WAL from ${first} on, so a restore of the old version would lack commits. ` +

@@ -24,8 +24,13 @@ const unloggedSql = `select format('the unlogged %s %s in database %I would be %
     when relkind = 'S' then pg_sequence_last_value(oid) is not null
     else relkind = 'r' and pg_relation_size(oid) > 0 end limit 5`;
 
+/** Within a minute a damaged segment is mended, or has its alarm. */
 const unarchivedSql = `select format('%s is not archived yet', min(replace(name, '.ready', ''))) as what
-  from pg_ls_archive_statusdir() where name like '%.ready' having count(*) > 0`;
+  from (select name from pg_ls_archive_statusdir() where name like '%.ready'
+    union all select name from pg_ls_dir('pg_wal/archive_status/damaged', true, false) name
+    where (pg_stat_file('pg_wal/archive_status/damaged/' || name, true)).modification
+      > now() - interval '1 min') waiting
+  having count(*) > 0`;
 
 export class Questions {
   readonly #postgres: LocalServer;
