@@ -2,7 +2,8 @@
 import { chmodSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { poll, sendSignal } from "@quorate/common";
+import { paths } from "@quorate/cli/cluster/files.ts";
+import { isAlive, livePid, poll, sendSignal } from "@quorate/common";
 import type { PointState } from "@quorate/config/restore-points.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
@@ -114,4 +115,9 @@ test("shards stay restorable by themselves", async (t) => {
     client.query("select count(*)::int from t"),
   );
   t.same(counted, [{ count: rows }], "with the last commit before down, and a secret that is older than s3");
+
+  const supervisor = livePid(paths.supervisorPid(copy.shard("s3").dir)) as number;
+  sendSignal(supervisor, "SIGTERM");
+  await poll(() => !isAlive(supervisor), { what: "s3 to stop", ...limits });
+  t.match(await copy.try("down"), { code: 0, stderr: /no restore point of all shards has the last commits/ });
 });

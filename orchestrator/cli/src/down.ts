@@ -2,7 +2,7 @@
 
 import { existsSync, readdirSync, rmdirSync, rmSync } from "node:fs";
 import path from "node:path";
-import { livePids } from "@quorate/common";
+import { livePids, readLog } from "@quorate/common";
 import { twinDir } from "@quorate/config/twin.ts";
 import { type OpenCluster, openWhole, paths, shardsOf } from "./cluster/files.ts";
 import { type Running, running, stopProcess } from "./cluster/processes.ts";
@@ -110,9 +110,17 @@ export async function down(dir: string, options: { purge?: boolean }): Promise<v
   const [, ...others] = shardsOf(home);
   const stopShard = (cluster: OpenCluster): Promise<boolean> =>
     stopCluster(cluster, (line) => say(others.length === 0 ? line : `${cluster.file.cluster}: ${line}`));
+  const log = others.length === 0 ? undefined : await readLog(paths.supervisorLog(dir), null);
   // Home has the gateway, whose last transactions need all shards.
   const stopped = [await stopShard(home), ...(await Promise.all(others.map(stopShard)))].includes(true);
   say(stopped ? "The cluster has stopped." : "The cluster did not run.");
+  if (log !== undefined) {
+    const { lines } = await readLog(paths.supervisorLog(dir), log.offset);
+    const warning = (await import("./shards/last-point.ts")).lastPointWarning(lines);
+    if (warning !== undefined) {
+      console.error(warning);
+    }
+  }
   const purged = options.purge === true;
   if (purged) {
     purge(dir);

@@ -3,14 +3,12 @@
  * stops them all on SIGTERM, or when its lifeline (standard input) ends. If it is killed, its children continue, and
  * the next supervisor takes over. (A sidecar's death doesn't touch Postgres.)
  */
-import { once } from "node:events";
 import { existsSync, mkdirSync, statSync } from "node:fs";
 import { connect } from "node:net";
 import { parseArgs } from "node:util";
 import {
   asOwnerOf,
   type ChildSpec,
-  codeOf,
   createLogger,
   keepLogsBounded,
   killLeftover,
@@ -33,7 +31,6 @@ const gatewayStopTimeoutMs = 10_000;
 /** For transactions that are open when the cluster is stopped. */
 const gatewayPatienceMs = 3_000;
 const handoverTimeoutMs = 2_000;
-const lastPointTimeoutMs = 20_000;
 
 async function leaderOf(cluster: OpenCluster): Promise<string | undefined> {
   const answers = await Promise.all(
@@ -242,7 +239,13 @@ class Supervisor {
         stopGateway(child),
       ]),
     );
-    await this.#makeLastPoint();
+    const { dir, file } = this.#cluster;
+    if (file.shards?.[0] === file.cluster) {
+      // Its files may be gone, or be those of another release by now.
+      await import("./shards/last-point.ts")
+        .then(({ makeLastPoint }) => makeLastPoint(openCluster(dir), this.#log))
+        .catch((error: unknown) => this.#log.warn({ err: error }, "could not make a restore point"));
+    }
     // Nodes with their own orchestrators stop together. Otherwise they would elect another leader.
     const leader = this.#cluster.file.joined === true ? undefined : await leaderOf(this.#cluster);
     if (leader !== undefined) {
@@ -251,25 +254,6 @@ class Supervisor {
     const rest = [...this.#sidecars].filter(([id]) => id !== leader);
     await Promise.all(rest.map(([, child]) => child.stop(sidecarStopTimeoutMs, "SIGUSR2")));
     this.#log.info("stopped");
-  }
-
-  /** Home stops before the other shards, and its gateway has stopped. So this point has the last commits. */
-  async #makeLastPoint(): Promise<void> {
-    const { dir, file } = this.#cluster;
-    if (file.shards?.[0] !== file.cluster) {
-      return;
-    }
-    try {
-      const { makeUnrequestedPoint } = await import("./shards/points.ts");
-      const signal = AbortSignal.timeout(lastPointTimeoutMs);
-      const late = once(signal, "abort").then(() => Promise.reject(signal.reason));
-      const { name } = await Promise.race([makeUnrequestedPoint(openCluster(dir), signal), late]);
-      this.#log.info({ name }, "made a restore point of all shards");
-    } catch (error) {
-      if (codeOf(error) !== "no_backups") {
-        this.#log.warn({ problem: messageOf(error) }, "no restore point of all shards has the last commits");
-      }
-    }
   }
 }
 

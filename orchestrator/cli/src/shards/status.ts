@@ -62,10 +62,16 @@ export async function watchShards(home: OpenCluster, json: boolean, footer = "")
   while (!ended.signal.aborted) {
     const shards = await lookAtAll(await openShard(home, home.file.cluster)); // shards come and go
     const page = json ? shardsJson(shards) : `${formatShards(shards)}\n`;
-    if (page !== shown) {
+    // That a restore point gets older is no change, except on a screen.
+    const ageless = shards.map((shard) => ({
+      ...shard,
+      restorePoint: shard.restorePoint && { ...shard.restorePoint, ageSeconds: 0 },
+    }));
+    const news = json ? shardsJson(ageless) : process.stdout.isTTY ? page : formatShards(ageless, 0);
+    if (news !== shown) {
       console.log(process.stdout.isTTY && !json ? `\x1b[H\x1b[2J${page}${footer}` : page);
     }
-    shown = page;
+    shown = news;
     await sleep(watchMs, ended.signal).catch(() => undefined);
   }
 }
