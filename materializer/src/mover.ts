@@ -25,6 +25,8 @@ export interface Fence {
 }
 
 export interface Mover {
+  /** A completion deletes the rows of the old side. */
+  readonly deletesOldSide?: boolean;
   /** Checks, and makes the empty targets, their ledgers and the publications. Nothing in it is the application's yet. */
   prepare(turn: Turn): Promise<void>;
   /** Says which side serves. From now on no lower turn can change that (M4). It needs only our own cluster. */

@@ -147,6 +147,10 @@ class OneTurn {
         kind: order.kind,
         isLate: order.isLate,
         uncompared: order.options.uncompared === true,
+        needsEqualSides:
+          order.kind === "complete" &&
+          order.options.force !== true &&
+          this.#options.mover().deletesOldSide === true,
         failure: this.#failure?.order === order.number ? this.#failure.text : undefined,
       }
     );

@@ -85,6 +85,14 @@ test("the database's owner can't make the import's schema first", async (t) => {
   t.equal((await bench.untilFollowing("squatted"))["compared"], "equal");
 });
 
+test("a cancellation keeps a table that the old server has lost", async (t) => {
+  const schema = "create table t (k int primary key); insert into t values (1)";
+  const { there, here, bench } = await importing(t, "only_copy", schema);
+  await there.query("drop table t");
+  t.match((await bench.order("only_copy", "cancel"))["notes"], [/only_copy stays here.*no longer has .*"t"/]);
+  t.same(await rowsOf(here), ["(1)"]);
+});
+
 test("a cancellation keeps rows that have come another way", async (t) => {
   const { there, here, settled, bench } = await interrupted(t, "by_hand");
   await here.query("create table t (k int primary key); insert into t values (1)");

@@ -126,5 +126,7 @@ test("a generated value that comes out differently today is a difference", async
     compared: "different",
     comparison: { differences: [{ examples: [{ key: "(100)", is: "different" }] }] },
   });
-  await bench.order("move-invoices", "cancel");
+  await bench.order("move-invoices", "switch", { uncompared: true });
+  await t.rejects(bench.order("move-invoices", "complete"), /old side's rows would be deleted/);
+  t.match(await bench.order("move-invoices", "complete", { force: true }), { state: "complete" });
 });

@@ -28,6 +28,8 @@ export type Order = {
   /** A switch that comes much later than it was asked for is a surprise. */
   readonly isLate: boolean;
   readonly uncompared: boolean;
+  /** A completion that would delete the old side's rows, and isn't forced. */
+  readonly needsEqualSides?: boolean;
   /** Why an earlier turn of this process failed while the order stood. A switch may have happened all the same. */
   readonly failure?: string | undefined;
 };
@@ -118,6 +120,9 @@ function whyNoSwitch({ compared }: WorkflowRecord, order: Order): string | undef
     : "the last comparison found differences: compare again, or switch with --uncompared";
 }
 
+const whyNoCompletion =
+  "the last comparison found differences, and the old side's rows would be deleted: compare again, or complete with --force";
+
 /** Everything is copied and indexed. */
 function whileFollowing(record: WorkflowRecord, serving: Serving, order: Order | undefined): Next {
   const follow = { kind: "follow", serving } as const;
@@ -165,7 +170,9 @@ export function nextStep(
   switch (step.kind) {
     case "open":
       if (order?.kind === "complete" && serving.side === "new") {
-        return ending(record, "new");
+        return order.needsEqualSides === true && record.compared === "different"
+          ? { ...to("copy"), answer: { done: false, text: whyNoCompletion } }
+          : ending(record, "new");
       }
       if (hasArrived) {
         return { ...to("copy"), answer: arrived };

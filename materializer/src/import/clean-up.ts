@@ -93,8 +93,17 @@ export function complete(it: Import, force: boolean, turn: Turn): Promise<string
   });
 }
 
+/** The old server may have been made anew or restored, or somebody has dropped tables there. */
+const missingSql = `select name from unnest($1::text[]) name
+  where name not in (select format('"%s"."%s"', replace(nspname, '"', '""'), replace(relname, '"', '""'))
+    from pg_class c join pg_namespace n on n.oid = relnamespace where relkind in ('r', 'p'))`;
+
 /** Undefined: all in it is a copy of what the old server has. */
-async function whyCopyStays(it: Import, postgres: pg.Client, here: pg.Client): Promise<string | undefined> {
+async function whyCopyStays(
+  it: Import,
+  postgres: pg.Client,
+  { old, new: here }: Sessions,
+): Promise<string | undefined> {
   if (!(await madeDatabase(it, postgres))) {
     return "it was there before the import";
   }
@@ -104,6 +113,10 @@ async function whyCopyStays(it: Import, postgres: pg.Client, here: pg.Client): P
   if (others.length > 0) {
     return `the import hasn't made ${listed(others)}`;
   }
+  const missing = await column(old, missingSql, [[...imported]]);
+  if (missing.length > 0) {
+    return `${it.old.server.name} no longer has ${listed(missing)}`;
+  }
   // Each table gets its trigger before its first row.
   const filled = await namesWhere(
     here,
@@ -112,13 +125,19 @@ async function whyCopyStays(it: Import, postgres: pg.Client, here: pg.Client): P
   return filled.length > 0 ? `others may have written into ${listed(filled)}` : undefined;
 }
 
-async function removeCopy(it: Import, postgres: pg.Client, hasOld: boolean, turn: Turn): Promise<string[]> {
+async function removeCopy(
+  it: Import,
+  postgres: pg.Client,
+  old: pg.Client | undefined,
+  turn: Turn,
+): Promise<string[]> {
   const { database } = it.wish;
   if (!(await hasDatabase(postgres, database))) {
     return [];
   }
   const reason = await withSession(it.new.server, turn.signal, async (here) => {
-    const why = hasOld ? await whyCopyStays(it, postgres, here) : "it may be all that is left";
+    const why =
+      old === undefined ? "it may be all that is left" : await whyCopyStays(it, postgres, { old, new: here });
     if (why !== undefined) {
       await release(it, "new", here, turn);
     }
@@ -149,10 +168,7 @@ export function cancel(it: Import, force: boolean, turn: Turn): Promise<string[]
       } else {
         await release(it, "old", there, turn);
       }
-      notes.push(
-        ...(await removeCopy(it, postgres, there !== undefined, turn)),
-        ...(await dropRoles(it, postgres)),
-      );
+      notes.push(...(await removeCopy(it, postgres, there, turn)), ...(await dropRoles(it, postgres)));
     }
     await forgetAccounts(it, postgres);
     return notes;

@@ -32,6 +32,7 @@ function asRefusal(error: unknown): unknown {
 }
 
 class ShardMover implements Mover {
+  readonly deletesOldSide = true;
   readonly #around: Surroundings;
   readonly #database: string;
   readonly #planner: Planner;

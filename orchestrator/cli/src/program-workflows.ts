@@ -139,6 +139,9 @@ export function addWorkflows(program: Command, exit: (code: number) => void): vo
     order("complete", "give up the way back, and clean up"),
     order("cancel", "stay on the old side, and clean up"),
   ]) {
-    command.option("--force", "although a foreign server can't be reached");
+    command.option(
+      "--force",
+      "although a foreign server can't be reached, or the sides were found to differ",
+    );
   }
 }
