@@ -74,4 +74,12 @@ await t.test("a database is made, suspended, woken by a client, branched and dro
   await test.rejects(query(shop, "select"));
   test.same(await query(branch, "table t"), [1, 2]);
   test.same(readdirSync(paths("h1").node("")).sort(), [branch.cluster, "fleet"]);
+
+  const back = await run("fleet restore shop");
+  test.same(await query(back, "table t"), [1], "it had no leader and no backups, but its data was kept");
+  await test.rejects(run("fleet purge shop"), /no backup is known to have all of it: add --yes/);
+  await run("fleet purge shop --yes");
+  test.same(readdirSync(`${fleet.dir}/hosts/h1/dropped`), []);
+  test.same(await query(back, "table t"), [1], "the name means the dropped one");
+  await test.rejects(run("fleet restore shop again"), /no host has its data any more/);
 });

@@ -37,6 +37,7 @@ export const formats = {
   marker: { version: 1, writer: "quorate" },
   fleetMap: { version: 1, writer: "quorate" },
   fleetTables: { version: 1, writer: "quorate" },
+  keptData: { version: 1, writer: "quorate" },
   workflow: { version: 1, writer: "quorate" },
 } as const satisfies Record<string, Format>;
 

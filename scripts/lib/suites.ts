@@ -162,7 +162,12 @@ export const longSuites: readonly FileSuite[] = [
     name: "fleet-verbs",
     what: "the commands on a fleet of three hosts",
     needs: clusters,
-    files: ["tests/fleet/verbs.ts", "tests/fleet/upkeep.ts", "tests/fleet/mishaps.ts"],
+    files: [
+      "tests/fleet/verbs.ts",
+      "tests/fleet/upkeep.ts",
+      "tests/fleet/mishaps.ts",
+      "tests/fleet/drops.ts",
+    ],
     timeoutMinutes: 60,
   },
   {

@@ -71,9 +71,9 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
   verb("upgrade", "start the installed release, host by host and database by database")
     .option("--dry-run", "only check it, and change nothing")
     .action(async (options) => (await import("./fleet/upgrade.ts")).upgrade(options));
-  named("restore", `bring a dropped database back from its backups; "fleet": the fleet's own cluster`)
+  named("restore", `bring a dropped database back; "fleet": the fleet's own cluster`)
     .argument("[name]", "its new name (default: the old one)")
-    .option("--at <moment>", "as for branch (default: all that was archived)")
+    .option("--at <moment>", "as for branch (default: as it was dropped)")
     .option("--nodes <count>", "how many nodes it has (default: as before)", positiveInteger)
     .option("--yes", "really replace the fleet's own cluster")
     .action(async (from: string, name: string | undefined, options) =>
@@ -119,9 +119,12 @@ export function addFleet(program: Command, exit: (code: number) => void): void {
   named("resume", "wake a database").action(async (name: string, options) =>
     (await databases()).change("wake", name, options),
   );
-  named("drop", "remove a database with its data", " --yes")
+  named("drop", "stop a database for good; its data is kept for a week", " --yes")
     .option("--yes", "really")
     .action(async (name: string, options) => (await databases()).drop(name, options));
+  named("purge", "delete the data that is kept of a dropped database", " --yes")
+    .option("--yes", "really")
+    .action(async (name: string, options) => (await import("./fleet/dropped.ts")).purge(name, options));
 
   withRecipe(
     localVerb(

@@ -39,6 +39,7 @@ import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts"
 import { gatewayMain } from "../cluster/programs.ts";
 import { digestOf } from "./digest.ts";
 import { takeKeys } from "./host-bucket.ts";
+import { keptData, purgeKept } from "./host-kept.ts";
 import { type Host, inventoryOf, makeNode, rehearse, removeNode, servedOn, sleepOn } from "./host-nodes.ts";
 import { givePrograms } from "./host-programs.ts";
 import { editionOf, followsFrom, outOfDateAdvice } from "./lineage.ts";
@@ -244,6 +245,8 @@ const server = await startGuardedHttp({
     "/make": route(orders.make, (order) => makeNode(host, order)),
     "/rehearse": route(orders.rehearse, (order) => rehearse(host, order)),
     "/remove": route(orders.remove, (order) => removeNode(host, order)),
+    "/kept": route(orders.kept, async ({ cluster }) => keptData(dir, cluster)),
+    "/purge": route(orders.purge, ({ cluster }) => purgeKept(dir, cluster)),
     "/configure": route(orders.configure, configure),
   },
   onError: (error) => log.warn({ err: error }, "an order failed"),

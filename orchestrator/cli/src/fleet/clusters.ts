@@ -15,10 +15,12 @@ import { askLeader, grpcAddress, leaderNode } from "../sightings.ts";
 import { say } from "../voice.ts";
 import { titleOf } from "./chores.ts";
 import { clusterIn, type Fleet, openFleet, type Seated, secretsOf } from "./fleet-file.ts";
+import type { Kept } from "./kept.ts";
 import { momentOf } from "./moment.ts";
 import { callHosts, complaintsOf, type Order, order } from "./orders.ts";
 import { place, type Wish } from "./placement.ts";
 import type { Entry, Register } from "./register.ts";
+import { seal, stopSingleNode } from "./seal.ts";
 
 /** Says why, if such a host is alive. */
 async function unfitHosts(fleet: Fleet, ids?: readonly string[]) {
@@ -85,8 +87,13 @@ export async function makeNodeAt(
 }
 
 /** A host that is drained may fail at it: its slots are never used again. */
-export async function removeNodeAt(fleet: Fleet, cluster: string, host: string): Promise<void> {
-  await order(fleet, host, "remove", { cluster }).catch((error: unknown) => {
+export async function removeNodeAt(
+  fleet: Fleet,
+  cluster: string,
+  host: string,
+  keepsData = false,
+): Promise<void> {
+  await order(fleet, host, "remove", { cluster, keepsData, isDropped: keepsData }).catch((error: unknown) => {
     if (!fleet.draining.includes(host)) {
       throw error;
     }
@@ -116,16 +123,25 @@ export async function found(fleet: Fleet, seated: Seated, { origin, ...rest }: C
   betweenSteps();
 }
 
-/** A dropped original has no seats. */
-async function originOf(fleet: Fleet, original: Seated, at: string | undefined) {
-  const { cluster } = original;
+/** A dropped one has no seats. `copy`: the data that a host keeps of it, instead of its backups. */
+export type Original = Seated & {
+  /** The asked moment lies behind its drop, where its archive ends. */
+  readonly hasEnded?: boolean;
+  readonly copy?: { readonly host: string; readonly lsn?: string | undefined };
+};
+
+async function originOf(fleet: Fleet, original: Original, at: string | undefined) {
+  const { cluster, copy } = original;
+  if (copy !== undefined) {
+    return { first: copy.host, origin: { kind: "kept", cluster, lsn: copy.lsn } as const };
+  }
   const open = clusterIn(fleet, original);
   const exists = original.seats.length > 0;
   if (at === undefined && exists) {
     await wake(open);
     return { first: (await leaderNode(open)).id, origin: { kind: "leader", cluster } as const };
   }
-  const time = at === undefined ? undefined : momentOf(at, Date.now());
+  const time = at === undefined || original.hasEnded === true ? undefined : momentOf(at, Date.now());
   if (exists) {
     await wake(open).catch(() => undefined); // a broken original is a good reason for a branch
     await archiveNow(open);
@@ -159,7 +175,7 @@ export async function seatsFor(register: Register, wish: Wish): Promise<Seat[]> 
 export async function makeCluster(
   register: Register,
   wanted: Pick<Entry, "name" | "recipe" | "digest"> & Partial<Pick<Entry, "limits">>,
-  original?: Seated,
+  original?: Original,
 ): Promise<Entry> {
   const { recipe } = wanted;
   const { fleet } = register;
@@ -199,6 +215,18 @@ export async function makeCluster(
   return register.write<Entry>(() => ({ ...entry, stage: "ready" }));
 }
 
+/** Whoever finishes a drop does this first. Undefined: no client has ever had the cluster. */
+async function sealIfUsed(register: Register, entry: Entry): Promise<Kept | undefined> {
+  const dropped = await register.droppedCluster(entry.cluster);
+  if (dropped === undefined) {
+    return undefined;
+  }
+  const kept = await seal(register.fleet, entry, dropped.kept);
+  await register.putKept(entry.cluster, kept);
+  await stopSingleNode(register.fleet, entry);
+  return kept;
+}
+
 /** First it leaves the map. Its seats are free only when every host has removed its node, or has been given up. */
 export async function removeCluster(register: Register, { cluster }: Entry): Promise<void> {
   const { fleet } = register;
@@ -207,13 +235,18 @@ export async function removeCluster(register: Register, { cluster }: Entry): Pro
     return;
   }
   await register.write(() => ({ ...entry, stage: "dropping" }));
+  const kept = await sealIfUsed(register, entry);
   const hosts = entry.seats.map(({ host }) => host);
   const { away } = await unfitHosts(fleet, hosts);
-  const removals = hosts
-    .filter((host) => !away.includes(host))
-    .map((host) => removeNodeAt(fleet, cluster, host));
-  await Promise.allSettled(removals);
-  await Promise.all(removals);
+  // The leader holds transactions, and goes last. Otherwise another node could take over, and commit.
+  const last = kept?.hosts[0];
+  for (const group of [hosts.filter((host) => host !== last), hosts.filter((host) => host === last)]) {
+    const removals = group
+      .filter((host) => !away.includes(host))
+      .map((host) => removeNodeAt(fleet, cluster, host, kept?.hosts.includes(host)));
+    await Promise.allSettled(removals);
+    await Promise.all(removals);
+  }
   const awaited = away.find((host) => !fleet.draining.includes(host));
   if (awaited !== undefined) {
     throw cliErrors.error(

@@ -1,6 +1,7 @@
 /** The verbs about a fleet's databases. Each may be interrupted, and run again. */
 
 import { isDeepStrictEqual } from "node:util";
+import { messageOf, parseMoment } from "@quorate/common";
 import { tenantLimits } from "@quorate/config/fleet-map.ts";
 import { hostPorts, keeperCluster } from "@quorate/config/host-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
@@ -10,6 +11,7 @@ import { bad } from "../machine/places.ts";
 import { grpcAddress, takePicture } from "../sightings.ts";
 import { formatPicture, formatTable, pictureJson } from "../view.ts";
 import { answer, counted, say } from "../voice.ts";
+import type { Original } from "./clusters.ts";
 import {
   alone,
   authorityFile,
@@ -17,11 +19,18 @@ import {
   type Fleet,
   type FleetOption,
   openFleet,
-  type Seated,
   secretsOf,
 } from "./fleet-file.ts";
+import { dropLines, keptText } from "./kept.ts";
 import { momentOf } from "./moment.ts";
-import { type Entry, type Recipe, type Register, sparesLock, withRegister } from "./register.ts";
+import {
+  type Dropped,
+  type Entry,
+  type Recipe,
+  type Register,
+  sparesLock,
+  withRegister,
+} from "./register.ts";
 import { findTenant } from "./tenant.ts";
 
 /** Taking a spare needs none of it. */
@@ -65,7 +74,9 @@ export type Described = ReturnType<typeof describe>;
 
 type Plan = {
   readonly recipe: Recipe;
-  readonly original: Seated | undefined;
+  readonly original: Original | undefined;
+  /** Used if the original can't be copied. */
+  readonly fallback?: Original;
   readonly limits?: Entry["limits"];
 };
 
@@ -87,7 +98,7 @@ export async function create(
   const fleet = openFleet(options);
   const entry = await withRegister(fleet, async (register) => {
     await register.lock(name);
-    const { recipe, original, limits = {} } = await plan(register, options);
+    const { recipe, original, fallback, limits = {} } = await plan(register, options);
     const before = await register.find(name);
     if (before?.stage === "ready") {
       if (!isDeepStrictEqual(before.recipe, recipe)) {
@@ -106,7 +117,18 @@ export async function create(
       const [first] = fresh ? [] : await register.spares(recipe);
       return first && { ...first, name };
     });
-    return spare ?? (await clusters()).makeCluster(register, { name, recipe, limits }, original);
+    const make = async (from: Original | undefined): Promise<Entry> =>
+      (await clusters()).makeCluster(register, { name, recipe, limits }, from);
+    return (
+      spare ??
+      make(original).catch(async (error: unknown) => {
+        if (fallback === undefined || (await register.find(name)) !== undefined) {
+          throw error;
+        }
+        say(`The kept data can't be used (${messageOf(error)}). The backups have the same commits.`);
+        return make(fallback);
+      })
+    );
   });
   const described = describe(fleet, entry);
   say(
@@ -133,6 +155,48 @@ export function branch(original: string, name: string | undefined, options: Crea
   return create(name ?? `${original}-branch`, { nodes: 1, ...options, template: original }, true);
 }
 
+const noBackups = (): Error =>
+  cliErrors.error(
+    "no_backups",
+    "this fleet was made with --no-backup, so nothing can be restored from backups",
+  );
+
+/** It holds the dropped cluster, so its kept data stays until the command ends. */
+async function originalsOf(
+  register: Register,
+  { cluster, at: droppedAt }: Dropped,
+  at: string | undefined,
+): Promise<Pick<Plan, "original" | "fallback">> {
+  const { fleet } = register;
+  const unfinished = await register.hold(cluster);
+  if (unfinished?.stage === "dropping") {
+    // A host that is away doesn't keep the others from archiving.
+    await (await clusters())
+      .removeCluster(register, unfinished)
+      .catch((error: unknown) => say(messageOf(error)));
+  }
+  const kept = await register.kept(cluster);
+  const backups = { cluster, seats: [] };
+  if (kept === undefined || at !== undefined) {
+    if (fleet.backup === undefined) {
+      throw noBackups();
+    }
+    const moment = at === undefined ? undefined : parseMoment(at, Date.now());
+    const hasEnded = at === "now" || (moment !== undefined && moment >= droppedAt.getTime() * 1000);
+    return { original: { ...backups, hasEnded } };
+  }
+  const source = await (await import("./dropped.ts")).findSource(fleet, cluster, kept);
+  if (source.kind === "refused") {
+    throw cliErrors.error(fleet.backup === undefined ? "no_backups" : "refused", source.why);
+  }
+  if (source.warning !== undefined) {
+    console.error(source.warning);
+  }
+  return source.kind === "backups"
+    ? { original: backups }
+    : { original: { ...backups, copy: source }, ...(kept.segment !== undefined && { fallback: backups }) };
+}
+
 /** A dropped database comes back as a new cluster. `from`: its name, or that of its cluster. */
 export async function restore(
   from: string,
@@ -140,11 +204,14 @@ export async function restore(
   options: CreateOptions & { readonly yes?: boolean },
 ): Promise<void> {
   const { at, nodes } = options;
-  const fleet = openFleet(options);
-  if (fleet.backup === undefined) {
-    throw cliErrors.error("no_backups", "this fleet was made with --no-backup, so nothing can be restored");
+  if (at !== undefined) {
+    momentOf(at, Date.now());
   }
+  const fleet = openFleet(options);
   if (from === keeperCluster) {
+    if (fleet.backup === undefined) {
+      throw noBackups();
+    }
     if ((name ?? at ?? nodes) !== undefined) {
       throw bad("the fleet's own cluster is restored as it last was: leave out the name, --at and --nodes");
     }
@@ -166,10 +233,10 @@ export async function restore(
     recipe: { at: _, ...kept },
   } = old;
   const recipe = { ...kept, nodes: nodes ?? kept.nodes, from: cluster, ...(at !== undefined && { at }) };
-  return create(name ?? old.name, options, true, async () => ({
+  return create(name ?? old.name, options, true, async (register) => ({
     recipe,
     limits,
-    original: { cluster, seats: [] },
+    ...(await originalsOf(register, old, at)),
   }));
 }
 
@@ -191,17 +258,9 @@ export function spares(count: number, options: CreateOptions): Promise<void> {
   });
 }
 
-/** For a restore. A cluster that is suspended has archived everything. */
-async function archiveLast(fleet: Fleet, entry: Entry): Promise<void> {
-  const cluster = clusterIn(fleet, entry);
-  if (fleet.backup !== undefined && entry.stage === "ready" && (await takePicture(cluster)).leader !== null) {
-    await (await import("../restore.ts")).archiveNow(cluster);
-  }
-}
-
 export function drop(name: string, options: FleetOption & { readonly yes?: boolean }): Promise<void> {
   if (options.yes !== true) {
-    throw bad(`this removes the data of ${name} from all its hosts: add --yes`);
+    throw bad(`this ends all sessions of ${name}, and stops its nodes for good: add --yes`);
   }
   return withRegister(openFleet(options), async (register) => {
     await register.lock(name);
@@ -216,16 +275,14 @@ export function drop(name: string, options: FleetOption & { readonly yes?: boole
         await register.lock(sparesLock);
         await (await import("./spares.ts")).removeSpares(register, itsSpare);
       }
-      await archiveLast(register.fleet, entry);
       await (await clusters()).removeCluster(register, entry);
     }
     say(entry === undefined ? `${name} was dropped before.` : `${name} is dropped.`);
-    if (entry !== undefined && register.fleet.backup !== undefined) {
-      say(
-        `Its backups stay in the repository, below ${entry.cluster}/, until you remove them. "quorate fleet restore ${name}" uses them.`,
-      );
+    const kept = entry && (await register.kept(entry.cluster));
+    if (entry !== undefined && kept !== undefined) {
+      dropLines(name, entry.cluster, kept, register.fleet.backup !== undefined).forEach(say);
     }
-    answer({ dropped: entry?.cluster ?? null });
+    answer({ dropped: entry?.cluster ?? null, kept: kept ?? null });
   });
 }
 
@@ -254,8 +311,13 @@ export function limit(
 
 export async function listDropped(options: FleetOption): Promise<void> {
   const dropped = await withRegister(openFleet(options), (register) => register.dropped());
-  const rows = dropped.map(({ name, cluster, at }) => [name, cluster, at.toISOString()]);
-  say(formatTable([["DATABASE", "CLUSTER", "DROPPED"], ...rows]).join("\n"));
+  const rows = dropped.map(({ name, cluster, at, kept }) => [
+    name,
+    cluster,
+    at.toISOString(),
+    kept === undefined ? "no" : keptText(kept),
+  ]);
+  say(formatTable([["DATABASE", "CLUSTER", "DROPPED", "DATA KEPT"], ...rows]).join("\n"));
   answer({ dropped });
 }
 

@@ -14,6 +14,7 @@ import { leaderNode } from "../sightings.ts";
 import { answerDone, say } from "../voice.ts";
 import { Chores, titleOf } from "./chores.ts";
 import { makeNodeAt, removeCluster, removeNodeAt, seatsFor, whileAwake } from "./clusters.ts";
+import { onlyKeptOn } from "./dropped.ts";
 import {
   alone,
   changeFleet,
@@ -103,7 +104,7 @@ async function moveTenant(register: Register, cluster: string, away: readonly st
     }
     throw cliErrors.error(
       "no_leader",
-      `it has no leader: see "quorate status --tenant ${entry.name ?? cluster}". If most of its nodes are lost for good, drop it, and use "quorate fleet restore". That loses commits which were never archived`,
+      `it has no leader: see "quorate status --tenant ${entry.name ?? cluster}". If most of its nodes are lost for good, drop it, and use "quorate fleet restore". That may lose the newest commits`,
     );
   }
   // Its name and its limits may change meanwhile.
@@ -171,6 +172,14 @@ async function empty(fleet: Fleet, id: string): Promise<void> {
   const chores = new Chores();
   await moveNodes(openFleet(fleet), hindrances, chores);
   chores.finish();
+  for (const { name, cluster } of onlyKeptOn(
+    await withRegister(openFleet(fleet), (register) => register.dropped()),
+    id,
+  )) {
+    console.error(
+      `WARNING: ${id} keeps data of the dropped ${name} (${cluster}) that no backup is known to have. Save it before you erase the host.`,
+    );
+  }
 }
 
 export function drain(id: string, options: FleetOption): Promise<void> {

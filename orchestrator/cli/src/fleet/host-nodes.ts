@@ -1,6 +1,6 @@
 /** On a host: makes and removes the directories of nodes. The shared sidecar serves a node only when it is complete. */
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
-import { rename, rm } from "node:fs/promises";
+import { rm } from "node:fs/promises";
 import path from "node:path";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import {
@@ -34,6 +34,8 @@ import { z } from "zod";
 import { withRepository } from "../cluster/backup-source.ts";
 import { isPortFree } from "../cluster/processes.ts";
 import { type FirstNodeRestore, restoreFirstNode } from "../restore-node.ts";
+import { keepNode, keptData, putNodeAside } from "./host-kept.ts";
+import { copyKept } from "./kept-copy.ts";
 import { copyLeader, forgetPasswords } from "./live-copy.ts";
 import type { Inventory, Order, Sleep } from "./orders.ts";
 
@@ -107,13 +109,14 @@ async function writeNodeFiles(host: Host, order: Order<"make">, directory: strin
 
 /** Only a whole restore reads every file and segment. It uses no port, and no sidecar serves it. */
 export async function rehearse(host: Host, order: Order<"rehearse">): Promise<void> {
-  const { cluster, repository, secrets } = order;
+  const { cluster, repository, secrets, segment, onlyPlans } = order;
   const trial = { cluster: `${cluster}.trial` };
   await removeNode(host, trial);
   try {
     const into = await writeNodeFiles(host, { ...order, slot: 0, settings: {} }, trial.cluster);
     const origin = { kind: "backup", cluster, repository, cipherKey: secrets.cipherKey } as const;
-    await fromBackup(host, origin, into, () => undefined, { what: "the trial restore", isOptional: true });
+    const room = { what: "the trial restore", isOptional: true };
+    await fromBackup(host, origin, into, () => undefined, { room, segment, onlyPlans });
   } finally {
     await removeNode(host, trial);
   }
@@ -138,22 +141,37 @@ export async function makeNode(host: Host, order: Order<"make">): Promise<string
   }
   const lines: string[] = [];
   if (origin !== undefined) {
-    const settings =
-      origin.kind === "leader"
-        ? await copyLeader(loadSidecarConfig(paths.nodeConfig(origin.cluster)), into)
-        : await fromBackup(host, origin, into, (line) => lines.push(line));
+    const settings = await fill(host, origin, into, (line) => lines.push(line));
     await writeCheckedJson(node.record, { ...emptyRecord, version: 1, settings });
   }
   await writeDurable(mark, "");
   return lines.filter((line) => !line.startsWith("restored ")).join("\n");
 }
 
+function fill(
+  host: Host,
+  origin: NonNullable<Order<"make">["origin"]>,
+  into: SidecarConfig,
+  say: (line: string) => void,
+): Promise<Settings> {
+  switch (origin.kind) {
+    case "leader":
+      return copyLeader(loadSidecarConfig(hostPaths(host.dir).nodeConfig(origin.cluster)), into);
+    case "kept":
+      return copyKept(keptData(host.dir, origin.cluster), origin.lsn, into);
+    case "backup":
+      return fromBackup(host, origin, into, say);
+  }
+}
+
+type Trial = Pick<Order<"rehearse">, "segment" | "onlyPlans"> & Pick<FirstNodeRestore, "room">;
+
 async function fromBackup(
   host: Host,
   { cluster, repository, cipherKey, time, isBranch }: Order<"make">["origin"] & { kind: "backup" },
   into: SidecarConfig,
   say: (line: string) => void,
-  room?: FirstNodeRestore["room"],
+  { room, segment = "", onlyPlans }: Trial = {},
 ): Promise<Settings> {
   const keyFile = path.join(into.dir, "secrets/original.key");
   const backup = backupOf(host, repository, keyFile);
@@ -166,13 +184,22 @@ async function fromBackup(
       source.pgbackrest,
       time === undefined ? { kind: "latest" } : { kind: "time", time },
     );
+    if (found.plan.lastSegment < segment) {
+      throw new Error(`a restore would end with the segment ${found.plan.lastSegment}, before ${segment}`);
+    }
+    if (onlyPlans === true) {
+      return {};
+    }
     const prepare = isBranch === true ? forgetPasswords : undefined;
     return (await restoreFirstNode({ source, found, into, check: false, say, warn: say, room, prepare }))
       .settings;
   }).finally(() => rm(keyFile));
 }
 
-export async function removeNode({ dir }: Host, { cluster, keepsData }: Order<"remove">): Promise<void> {
+export async function removeNode(
+  { dir }: Host,
+  { cluster, keepsData, isDropped }: Order<"remove">,
+): Promise<void> {
   const paths = hostPaths(dir);
   const node = nodePaths(paths.node(cluster));
   await removeDurable(path.join(paths.served, cluster));
@@ -191,9 +218,11 @@ export async function removeNode({ dir }: Host, { cluster, keepsData }: Order<"r
         await waitForExit(pid, { timeoutMs });
       }
     }
-    await (keepsData === true
-      ? rename(node.root, `${node.root}.aside-${Date.now()}`)
-      : rm(node.root, { recursive: true, force: true, maxRetries: 5 }));
+    if (keepsData === true) {
+      await (isDropped === true ? keepNode : putNodeAside)(dir, cluster);
+    } else {
+      await rm(node.root, { recursive: true, force: true, maxRetries: 5 });
+    }
   } finally {
     unlock();
   }

@@ -37,6 +37,8 @@ export const orders = {
     origin: z
       .discriminatedUnion("kind", [
         z.object({ kind: z.literal("leader"), cluster: tenantNameSchema }),
+        /** What this host keeps of a dropped database. Its log must reach `lsn`. */
+        z.object({ kind: z.literal("kept"), cluster: tenantNameSchema, lsn: z.string().optional() }),
         z.object({
           kind: z.literal("backup"),
           cluster: tenantNameSchema,
@@ -51,8 +53,24 @@ export const orders = {
       .optional(),
   }),
   /** Restores the newest backup beside the nodes, and removes the result. */
-  rehearse: z.object({ cluster: tenantNameSchema, repository: tenantNameSchema, secrets }),
-  remove: z.object({ cluster: tenantNameSchema, keepsData: z.boolean().optional() }),
+  rehearse: z.object({
+    cluster: tenantNameSchema,
+    repository: tenantNameSchema,
+    secrets,
+    /** The archive must reach this one. */
+    segment: z.string().optional(),
+    /** Only look whether the repository lists all that is needed. */
+    onlyPlans: z.boolean().optional(),
+  }),
+  /** An agent that doesn't know `isDropped` still keeps the data, where newer ones find it. */
+  remove: z.object({
+    cluster: tenantNameSchema,
+    keepsData: z.boolean().optional(),
+    isDropped: z.boolean().optional(),
+  }),
+  /** Answers with the directory of a dropped database's data, if it has one. */
+  kept: z.object({ cluster: tenantNameSchema }),
+  purge: z.object({ cluster: tenantNameSchema }),
   digest: z.object({ cluster: tenantNameSchema }),
   sleep: z.object({}),
   inventory: z.object({}),
@@ -108,6 +126,8 @@ const timeoutsMs = {
   make: 86_400_000,
   rehearse: 86_400_000,
   remove: 86_400_000,
+  kept: 30_000,
+  purge: 86_400_000,
 };
 
 function checkOperator(fleet: Fleet): void {

@@ -35,7 +35,7 @@ export function place(hosts: readonly FleetHost[], taken: Taken, wish: Wish): Se
     if (best === undefined) {
       return only === undefined
         ? `there is room for ${chosen.length} of ${nodes} nodes, with one per host and at most ${perZone} per zone`
-        : `there is no room on ${only}, which has the original's leader`;
+        : `there is no room on ${only}, which has the data to copy`;
     }
     chosen.push(best);
   }

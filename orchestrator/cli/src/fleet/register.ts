@@ -1,7 +1,7 @@
 /** The register of a fleet: each cluster's seats, and how far its making or dropping has come. It lies beside the map. */
 
 import { ownSession } from "@quorate/backup/local-sql.ts";
-import { checkFormat, formats, messageOf, poll } from "@quorate/common";
+import { checkFormat, formats, messageOf, parseStored, poll, stamped } from "@quorate/common";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
 import {
   fleetFormatSql,
@@ -17,6 +17,7 @@ import { betweenSteps } from "../interrupt.ts";
 import { leaderNode } from "../sightings.ts";
 import { withSocketOf } from "../superuser.ts";
 import { clusterIn, type Fleet, keeperOf, openFleet, type Seated } from "./fleet-file.ts";
+import { type Kept, keptSchema } from "./kept.ts";
 import { type Taken, takenBy } from "./placement.ts";
 
 /** A spare serves whoever asks for the same recipe. */
@@ -46,6 +47,8 @@ export type Stock = { readonly recipe: Recipe; readonly count: number };
 export type Dropped = Pick<Entry, "cluster" | "recipe" | "limits"> & {
   readonly name: string;
   readonly at: Date;
+  /** Absent: an earlier release has dropped it, or its nodes haven't been asked yet. */
+  readonly kept?: Kept;
 };
 
 export const sparesLock = "(spares)";
@@ -61,6 +64,22 @@ CREATE TABLE IF NOT EXISTS fleet.stocks (recipe jsonb NOT NULL, count int NOT NU
 CREATE TABLE IF NOT EXISTS fleet.dropped (
   cluster text PRIMARY KEY, name text NOT NULL, recipe jsonb NOT NULL, limits jsonb NOT NULL,
   at timestamptz NOT NULL DEFAULT now())`;
+
+/** Older registers lack the column. Earlier releases leave it alone. */
+const hasKeptSql = "select from pg_attribute where attrelid = 'fleet.dropped'::regclass and attname = 'kept'";
+
+type DroppedRow = Omit<Dropped, "kept"> & { readonly kept?: unknown };
+
+function droppedOf({ kept, ...rest }: DroppedRow): Dropped {
+  if (kept === undefined || kept === null) {
+    return rest;
+  }
+  const parsed = parseStored(formats.keptData, keptSchema, kept, "the table fleet.dropped");
+  if (!parsed.success) {
+    throw parsed.error;
+  }
+  return { ...rest, kept: parsed.data };
+}
 
 export class Register {
   readonly fleet: Fleet;
@@ -117,7 +136,29 @@ export class Register {
 
   /** The newest first. */
   async dropped(): Promise<Dropped[]> {
-    return (await this.#client.query<Dropped>("select * from fleet.dropped order by at desc")).rows;
+    return (await this.#client.query<DroppedRow>("select * from fleet.dropped order by at desc")).rows.map(
+      droppedOf,
+    );
+  }
+
+  /** Undefined: no client has ever had it, or it still exists. */
+  async droppedCluster(cluster: string): Promise<Dropped | undefined> {
+    const { rows } = await this.#client.query<DroppedRow>("select * from fleet.dropped where cluster = $1", [
+      cluster,
+    ]);
+    return rows.map(droppedOf)[0];
+  }
+
+  async kept(cluster: string): Promise<Kept | undefined> {
+    return (await this.droppedCluster(cluster))?.kept;
+  }
+
+  async putKept(cluster: string, kept: Kept): Promise<void> {
+    if ((await this.#client.query(hasKeptSql)).rowCount === 0) {
+      await this.#client.query("alter table fleet.dropped add if not exists kept jsonb");
+    }
+    const values = [cluster, stamped(formats.keptData, kept)];
+    await this.#client.query("update fleet.dropped set kept = $2 where cluster = $1", values);
   }
 
   /** Whether the map has had this change. */

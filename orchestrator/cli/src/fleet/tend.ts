@@ -5,6 +5,7 @@ import { answerDone, say } from "../voice.ts";
 import { Chores, titleOf } from "./chores.ts";
 import { makeNodeAt, removeUnfinished } from "./clusters.ts";
 import { moveNodes } from "./drain.ts";
+import { expireKept } from "./dropped.ts";
 import { alone, type Fleet, type FleetOption, keeperOf, openFleet } from "./fleet-file.ts";
 import { configureHosts, giveBucket, prepare } from "./hosts.ts";
 import { greetHosts, type Inventory, order } from "./orders.ts";
@@ -111,6 +112,7 @@ export function tend(options: FleetOption): Promise<void> {
         await chores.attempt("spares", () => refill(register, stock));
       }
     });
+    await expireKept(fleet, chores);
     chores.finish();
     await Promise.allSettled(fleet.hosts.map(({ id }) => order(fleet, id, "tended", {})));
     say("Nothing is left to do.");
