@@ -52,7 +52,7 @@ test("only sound backups count", async (t) => {
   t.equal(expired("F1 F2! F3 F4"), "F1 F2!");
   t.equal(expired("F1 F2 F3 F4!"), "", "nothing sound goes after a backup that isn't accepted");
   t.equal(expired("F1 F2 F3! F4 F5", { retention: { full: 2, days: 2 } }), "F1");
-  t.equal(expired("F1 D1 I1 D2 D3! D4", { retention: { full: 2, diff: 2 } }), "D1 I1");
+  t.equal(expired("F1 D1 Ia D2 D3! D4", { retention: { full: 2, diff: 2 } }), "D1 Ia");
 });
 
 test("damaged ones don't pile up", async (t) => {
@@ -73,7 +73,7 @@ test("a backup that a restore point needs stays", async (t) => {
 
 test("no backup builds on a damaged one", async (t) => {
   t.equal(typeToMake("incr", backupsOf("F1 D1")), "incr");
-  t.equal(typeToMake("incr", backupsOf("F1 I1!")), "diff");
+  t.equal(typeToMake("incr", backupsOf("F1 Ia!")), "diff");
   t.equal(typeToMake("diff", backupsOf("F1 F2?")), "full");
   t.equal(typeToMake("incr", backupsOf("F1 F2! D2")), "full");
 });

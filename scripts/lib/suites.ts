@@ -117,9 +117,9 @@ export const longSuites: readonly FileSuite[] = [
   },
   {
     name: "old-archive",
-    what: "restore, new nodes and expiry with 500,000 archived segments",
+    what: "restore, new nodes and expiry with 500,000 archived segments; a check that fails",
     needs: clusters,
-    files: ["tests/long/old-archive.ts"],
+    files: ["tests/long/{old-archive,failed-check}.ts"],
     timeoutMinutes: 20,
   },
   {

@@ -45,14 +45,26 @@ function info(startedAtMs: number): string {
 }
 
 type Peer = () => Partial<ReturnType<BackupService["report"]>>;
-type Others = { repository?: string; peer?: Peer; observers?: string[]; leaderHost?: string };
+type Others = {
+  repository?: string;
+  peer?: Peer;
+  observers?: string[];
+  leaderHost?: string;
+  version?: string;
+};
 
 async function service(
   t: Test,
   startedAtMs: number,
   clock: () => number,
   schedule: object,
-  { repository = info(startedAtMs), peer = () => ({}), observers = [], leaderHost }: Others = {},
+  {
+    repository = info(startedAtMs),
+    peer = () => ({}),
+    observers = [],
+    leaderHost,
+    version = "2.60.0",
+  }: Others = {},
 ) {
   const root = await makePostgresTempDirectory("quorate-service-");
   t.teardown(() => rm(root, { recursive: true, force: true }));
@@ -62,6 +74,7 @@ async function service(
   const script = [
     "#!/bin/sh",
     'case " $* " in',
+    `  " version ") echo pgBackRest ${version} ;;`,
     `  *" info "*) cat ${at("info.json")} ;;`,
     '  *" verify "*) echo "status: error"; echo "  backup: 20261115-010005F, status: invalid, checksum invalid: 1" ;;',
     "  *) echo 'P00  ERROR: [055]: unable to open missing file for read' >&2; exit 55 ;;",
@@ -257,4 +270,12 @@ test("a repository that is empty everywhere at once, and was not before", async 
   await answer(info(startedAtMs));
   nowMs += dayMs / 24;
   t.ok(await over("repository_unreachable"), "it is mounted again");
+});
+
+test("a pgBackRest of an unknown version", async (t) => {
+  const { alarm } = await service(t, 0, () => 0, {}, { version: "9.0.0" });
+  t.match(await alarm("pgbackrest_version"), {
+    message: /9\.0\.0 is newer/,
+    todo: /^install pgBackRest 2\.57 to/,
+  });
 });
