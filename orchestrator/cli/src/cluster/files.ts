@@ -283,7 +283,7 @@ export function localBackup(pgbackrest: string): BackupConfigInput {
 }
 
 /** It belongs to the user that Postgres runs as, which writes into it. */
-export function makeRepository(directory: string): void {
+function makeRepository(directory: string): void {
   mkdirSync(directory, { recursive: true, mode: 0o700 });
   const owner = postgresOwner();
   if (owner !== undefined) {

@@ -31,7 +31,7 @@ import {
   slotPorts,
 } from "@quorate/config/host-config.ts";
 import { secretFiles } from "@quorate/config/machine-files.ts";
-import { checkPostgresUser, checkReachable, makeRepository } from "../cluster/files.ts";
+import { checkPostgresUser, checkReachable } from "../cluster/files.ts";
 import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts";
 import { sidecarMain } from "../cluster/programs.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -288,8 +288,12 @@ export function runHost(directory: string): void {
 /** Returns the hosts that it has started. */
 async function startLocal(fleet: Fleet): Promise<string[]> {
   const started: string[] = [];
+  if (localHosts(fleet).length > 0) {
+    // It may be a mount that hangs, so nothing waits for this.
+    const script = 'mkdir -p -m 700 -- "$0" && [ "$(id -u)" = 0 ] && chown postgres: -- "$0"';
+    spawn("/bin/sh", ["-c", script, path.join(fleet.dir, "backup")], { stdio: "ignore" }).unref();
+  }
   for (const { id } of localHosts(fleet)) {
-    makeRepository(path.join(fleet.dir, "backup"));
     const paths = hostPaths(hostDir(fleet, id));
     if (livePid(paths.pidFile("agent")) === undefined) {
       // A first build takes longer than an agent is waited for.
