@@ -1,7 +1,7 @@
 /** One cluster, many faults: strikes, waits, heals, waits, judges. */
 import { loadavg } from "node:os";
 import { setTimeout as delay } from "node:timers/promises";
-import type { ClusterPicture } from "@quorate/cli/view.ts";
+import { type ClusterPicture, formatPicture } from "@quorate/cli/view.ts";
 import { poll } from "@quorate/common";
 import { parseLsn } from "@quorate/consensus/types.ts";
 import { amcheck, contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
@@ -262,16 +262,22 @@ export class TortureRun {
   async #equalPositions(ids: readonly string[]): Promise<void> {
     const leader = await this.#lab.leader();
     const target = await withClient(this.#lab.superuser(leader), async (client) => {
-      const { rows } = await client.query<{ lsn: string }>("select pg_current_wal_insert_lsn()::text as lsn");
+      // After a switch of segments, the insert position lies beyond the last record.
+      const sql = "select pg_logical_emit_message(true, 'torture', 'end')::text as lsn";
+      const { rows } = await client.query<{ lsn: string }>(sql);
       return parseLsn(rows[0]?.lsn ?? "") ?? 0n;
     });
+    let seen = "";
     await poll(
-      async () =>
-        (await this.#lab.picture()).nodes.every(
+      async () => {
+        const picture = await this.#lab.picture();
+        seen = `\n${formatPicture(picture)}`;
+        return picture.nodes.every(
           ({ id, appliedLsn }) =>
             !ids.includes(id) || id === leader || (parseLsn(appliedLsn ?? "") ?? 0n) >= target,
-        ),
-      { what: "all nodes to apply the leader's log", timeoutMs: 60_000 },
+        );
+      },
+      { what: "all nodes to apply the leader's log", timeoutMs: 60_000, seen: () => seen },
     );
   }
 
