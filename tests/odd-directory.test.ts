@@ -3,7 +3,7 @@ import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { freePortRange, run } from "@quorate/common";
-import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { done, quorate, quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { test } from "tap";
 
 test("it runs, is backed up, and is restored to a microsecond", async (t) => {
@@ -45,7 +45,7 @@ test("it runs, is backed up, and is restored to a microsecond", async (t) => {
     "begin; insert into kept values (1); commit; set timezone = 'Asia/Kolkata'; select clock_timestamp()",
   );
   await psql(url, "insert into kept values (2)");
-  await done(
+  const said = await done(
     t,
     cluster,
     "restore",
@@ -58,6 +58,11 @@ test("it runs, is backed up, and is restored to a microsecond", async (t) => {
     "--base-port",
     `${copy.basePort}`,
   );
+  await done(t, cluster, "down");
+  const [printed = ""] = /quorate up .*/.exec(said) ?? [];
+  await run("sh", ["-c", `quorate() { "$node" "$bin" "$@"; }; ${printed} --detach`], {
+    env: { node: process.execPath, bin: quorateBin },
+  });
   const asSuperuser = ["psql", "--superuser", "--dir", copy.dir, "--", "-Atc", "table kept"];
   t.equal((await quorate(...asSuperuser)).stdout, "1\n");
 });

@@ -1,6 +1,6 @@
 /**
- * REST through a real gateway, judged by what others wrote: `npm test -- --suite judge-rest`. Prints the tables of
- * docs/evidence/rest.md, and fails if a test fails for a reason that known.ts doesn't give.
+ * REST through a real gateway, judged by what others wrote: `npm test -- --suite judge-rest`. Prints each failure with its reason,
+ * and fails on one that known.ts does not give.
  */
 import { existsSync } from "node:fs";
 import { chmod, rm } from "node:fs/promises";

@@ -12,7 +12,7 @@ import { listedShards } from "./cluster/shard-set.ts";
 import { bad, formatAddress } from "./machine/places.ts";
 import { anyNode, grpcAddress, leaderNode } from "./sightings.ts";
 import { withSocketOf } from "./superuser.ts";
-import { answer, say } from "./voice.ts";
+import { answer, say, shellWord } from "./voice.ts";
 
 const withShards = () => import("./shards/accounts.ts");
 
@@ -128,7 +128,7 @@ export async function issueOperator(
   say(
     `${out} gives full control of the cluster for ${days} days. Move it to the operator's machine, and run there:`,
   );
-  say(`  quorate context --at ${formatAddress(node)} --cert ${out}`);
+  say(`  quorate context --at ${formatAddress(node)} --cert ${shellWord(out)}`);
   answer({ file: out, days });
 }
 

@@ -43,6 +43,7 @@ import { betweenSteps } from "./interrupt.ts";
 import { restoreFirstNode } from "./restore-node.ts";
 import { anyNode, grpcAddress, needsWake, takeAwakePicture, takePicture } from "./sightings.ts";
 import { withSocketOf } from "./superuser.ts";
+import { shellWord } from "./voice.ts";
 
 export type RestoreRequest = {
   readonly into?: string;
@@ -375,7 +376,7 @@ async function restoreInto(
   say(
     `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
   );
-  say(`  quorate up --dir ${dir}`);
+  say(`  quorate up --dir ${shellWord(dir)}`);
   if (original.file.shards !== undefined) {
     say(
       `It has only the rows of ${original.file.cluster}, and can't take that shard's place. Without --shard, all shards are restored.`,

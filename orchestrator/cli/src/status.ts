@@ -1,4 +1,5 @@
 /** quorate status [--json] [--watch] */
+
 import { codeOf, messageOf } from "@quorate/common";
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import { shareConnections } from "@quorate/proto";
@@ -7,6 +8,7 @@ import { findShardOrHome, type Target } from "./cluster/target.ts";
 import { describeAll, grpcAddress, isDown, sightingOf, takePicture } from "./sightings.ts";
 import { versionLines, warningsOf } from "./versions.ts";
 import { type ClusterPicture, formatPicture, pictureJson, pictureOf, type Sighting } from "./view.ts";
+import { shellWord } from "./voice.ts";
 
 /** Like a service manager's: nothing of it runs. */
 export const exitNotRunning = 3;
@@ -42,7 +44,7 @@ export async function status(options: Target & { json?: boolean; watch?: boolean
     picture.nodes.every(({ diskFull }) => diskFull === null)
   ) {
     console.log(
-      `cluster ${picture.cluster}: not running. Start it with: quorate up --dir ${homeDirOf(cluster)}`,
+      `cluster ${picture.cluster}: not running. Start it with: quorate up --dir ${shellWord(homeDirOf(cluster))}`,
     );
     return exitNotRunning;
   }

@@ -51,7 +51,7 @@ import { changePolicy } from "./machine/members.ts";
 import { securityWarnings } from "./postgres-security.ts";
 import { describeAll, takeSightings } from "./sightings.ts";
 import { watchUntilSignal } from "./status.ts";
-import { answer, counted, say } from "./voice.ts";
+import { answer, counted, say, shellWord } from "./voice.ts";
 import { localLink } from "./web/logins.ts";
 
 export type UpRequest = UpOptions & {
@@ -319,7 +319,7 @@ export async function up(request: UpRequest): Promise<void> {
   });
   if (!foreground) {
     if (ranAlready) {
-      progress(`It was already running. Stop it with: quorate down --dir ${request.dir}`);
+      progress(`It was already running. Stop it with: quorate down --dir ${shellWord(request.dir)}`);
       await tellOtherRelease(cluster);
     }
     return;

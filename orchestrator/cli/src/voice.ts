@@ -2,6 +2,7 @@
  * What a verb says: to people line by line while it works; to programs (--json) one object when it is done, the lines
  * on the error output meanwhile.
  */
+import { shellQuote } from "@quorate/backup/archive-command.ts";
 
 let forPrograms = false;
 let lines: string[] = [];
@@ -40,4 +41,9 @@ export function addToAnswer(fields: object): void {
 /** Of a change that consists of steps: what was done and waited for. */
 export function answerDone(): void {
   answer({ done: true, ...more, steps: lines.map((line) => line.trim()) });
+}
+
+/** A path in a command that people copy into their shell. */
+export function shellWord(text: string): string {
+  return /^[\p{L}\p{N}_@%+=:,./-]+$/u.test(text) ? text : shellQuote(text);
 }

@@ -1,4 +1,5 @@
 /** The directory of a local cluster (docs/data-root.md): where it is, what the CLI writes into it. */
+
 import { spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { chmodSync, chownSync, existsSync, mkdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
@@ -11,6 +12,7 @@ import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";
 import { type ClientAccess, useClientAccess } from "@quorate/proto";
 import { cliErrors } from "../error-codes.ts";
+import { shellWord } from "../voice.ts";
 import { packaged } from "./installation.ts";
 import { sidecarConfigFor } from "./plan.ts";
 export type OpenCluster = {
@@ -125,7 +127,7 @@ export function openWhole(dir: string): OpenCluster {
   if (homeDirOf(cluster) !== dir) {
     throw cliErrors.error(
       "wrong_shard",
-      `${dir} is only the shard ${cluster.file.cluster}, but this command is for all: use --dir ${homeDirOf(cluster)}`,
+      `${dir} is only the shard ${cluster.file.cluster}, but this command is for all: use --dir ${shellWord(homeDirOf(cluster))}`,
     );
   }
   return cluster;

@@ -25,7 +25,7 @@ import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";
 import { nodeDir, parseAddresses, systemNodeDir } from "../machine/places.ts";
 import { askLeader, grpcAddress } from "../sightings.ts";
-import { answer, say } from "../voice.ts";
+import { answer, say, shellWord } from "../voice.ts";
 import { clusterExists, type OpenCluster, openCluster, paths, resolveDir, writeJson } from "./files.ts";
 import { describedCluster, describeTimeoutMs, openShard } from "./shard-set.ts";
 
@@ -155,7 +155,7 @@ function refuseToGuess({ at, dir }: Target): void {
   ) {
     throw orchestratorErrors.error(
       "bad_option",
-      `a local cluster runs, but ${contextFile()} names another one. Say which you mean: --dir ${local}, or --at`,
+      `a local cluster runs, but ${contextFile()} names another one. Say which you mean: --dir ${shellWord(local)}, or --at`,
     );
   }
 }

@@ -39,7 +39,7 @@ import { betweenSteps } from "../interrupt.ts";
 import { backupOption } from "../machine/backup-option.ts";
 import { bad } from "../machine/places.ts";
 import { formatTable } from "../view.ts";
-import { answer, answerDone, counted, say } from "../voice.ts";
+import { answer, answerDone, counted, say, shellWord } from "../voice.ts";
 import { Chores } from "./chores.ts";
 import { found, wake } from "./clusters.ts";
 import {
@@ -267,7 +267,7 @@ export async function init(options: InitOptions): Promise<void> {
   say(`Copy ${hostDir(fleet, "NAME")} to /var/lib/quorate/host on each new machine, and run there:`);
   say("  chown -R postgres: /var/lib/quorate/host && systemctl enable --now quorate-host");
   say("  or, without systemd: quorate fleet run DIRECTORY");
-  say(`Then run here: quorate fleet up --dir ${fleet.dir}`);
+  say(`Then run here: quorate fleet up --dir ${shellWord(fleet.dir)}`);
   if (fleet.isFounded) {
     say("If it replaces a dead host, run this instead: quorate fleet remove DEAD_HOST");
   }

@@ -13,7 +13,7 @@ import { cliErrors } from "../error-codes.ts";
 import { followInstallation } from "../prepare.ts";
 import { hostNames, parseMajor, parseResourceManagerId } from "../program-parts.ts";
 import { anyNode, grpcAddress } from "../sightings.ts";
-import { answer, say } from "../voice.ts";
+import { answer, say, shellWord } from "../voice.ts";
 import { backupOption } from "./backup-option.ts";
 import { type InitRequest, initNode, planFirstNode } from "./init.ts";
 import { joinNode, planJoin } from "./join.ts";
@@ -114,7 +114,7 @@ async function start(
   }
   answer({ cluster: shared.cluster, node: node.id, address: formatAddress(node), dir, tokens });
   if (options.start === false) {
-    say(`Start it with: quorate node run --dir ${dir}`);
+    say(`Start it with: quorate node run --dir ${shellWord(dir)}`);
   } else if (options.systemd !== true) {
     await runInForeground(dir);
   }

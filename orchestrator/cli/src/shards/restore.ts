@@ -29,6 +29,7 @@ import {
 } from "../restore.ts";
 import { restoreFirstNode } from "../restore-node.ts";
 import { takePicture } from "../sightings.ts";
+import { shellWord } from "../voice.ts";
 import { howToRestore, shown, speaker } from "./backup.ts";
 import { finishPrepared, leaveOriginal } from "./copies.ts";
 import { dirOf, writeShards } from "./files.ts";
@@ -131,7 +132,9 @@ async function restoreAll(original: Original, point: Point, request: RestoreRequ
       });
     }
   });
-  say(`\nAll ${names.length} shards are restored to ${point.at}. Start them with\n  quorate up --dir ${dir}`);
+  say(
+    `\nAll ${names.length} shards are restored to ${point.at}. Start them with\n  quorate up --dir ${shellWord(dir)}`,
+  );
   if (request.json === true) {
     console.log(JSON.stringify({ dir, ...shown(point) }, undefined, 2));
   }

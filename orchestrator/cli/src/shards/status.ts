@@ -1,4 +1,5 @@
 /** quorate status, if the cluster has shards. */
+
 import { sleep } from "@quorate/common";
 import { ShardsClient } from "@quorate/proto/shards.ts";
 import { isLeaderUnknown } from "../advice.ts";
@@ -7,6 +8,7 @@ import { listedShards, openShard } from "../cluster/shard-set.ts";
 import { describeAll, grpcAddress, isDown, takePicture } from "../sightings.ts";
 import { exitNotRunning } from "../status.ts";
 import { warningsOf } from "../versions.ts";
+import { shellWord } from "../voice.ts";
 import { formatShards, type ShardPicture, shardsJson } from "./view.ts";
 
 const askTimeoutMs = 3_000;
@@ -43,7 +45,7 @@ export async function showShards(home: OpenCluster, json: boolean): Promise<numb
   } else {
     console.log(
       down
-        ? `${shards.length} shards: not running. Start them with: quorate up --dir ${home.dir}`
+        ? `${shards.length} shards: not running. Start them with: quorate up --dir ${shellWord(home.dir)}`
         : formatShards(shards),
     );
   }
