@@ -5,10 +5,12 @@ import { catchUpFromArchive, type OutdatedData } from "./archive-catch-up.ts";
 import type { BackupEvent } from "./backup-events.ts";
 import { type CloneProgressHandler, type NodeRestoreOptions, restoreNode } from "./node-restore.ts";
 import { remoteSystemIdentifier } from "./peers.ts";
+import { whileAnswering } from "./while-answering.ts";
 
 export class NodeData {
   readonly #options: NodeRestoreOptions;
   readonly #tell: (event: BackupEvent) => void;
+  readonly #look = (): Promise<unknown> => this.#options.pgbackrest.info();
 
   constructor(options: NodeRestoreOptions, tell: (event: BackupEvent) => void) {
     this.#options = options;
@@ -26,7 +28,9 @@ export class NodeData {
     signal: AbortSignal,
   ): Promise<boolean> {
     const startedMs = performance.now();
-    const outcome = await restoreNode(this.#options, directory, systemIdentifier, onProgress, signal);
+    const outcome = await whileAnswering(this.#look, signal, (until) =>
+      restoreNode(this.#options, directory, systemIdentifier, onProgress, until),
+    );
     const restored = outcome.kind === "restored";
     if (!restored) {
       this.#options.logger.info(
@@ -54,7 +58,9 @@ export class NodeData {
     signal: AbortSignal,
   ): Promise<boolean> {
     const startedMs = performance.now();
-    const outcome = await catchUpFromArchive(this.#options, outdated, systemIdentifier, onProgress, signal);
+    const outcome = await whileAnswering(this.#look, signal, (until) =>
+      catchUpFromArchive(this.#options, outdated, systemIdentifier, onProgress, until),
+    );
     const done = outcome.kind === "caughtUp";
     if (!done) {
       this.#options.logger.info({ reason: outcome.reason }, "the archive can't bring the data up to date");
