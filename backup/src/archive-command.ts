@@ -43,6 +43,7 @@ function limitLines({ archive }: BackupConfig): string[] {
     "}",
     "drop() {",
     "  end_pushes",
+    "  unlist",
     '  true > "$dropping"',
     `  printf '%s\\n' "$wal" > "$dropped"`,
     `  echo "dropped WAL file '\${wal##*/}': more than archive.limitBytes (${archive.limitBytes}) waited for the repository" >&2`,
@@ -101,8 +102,10 @@ function backlogLines(config: BackupConfig): string[] {
   }
   return [
     "backlog=",
-    "set -- pg_wal/archive_status/checked/archive_status/*.ready",
-    `[ $# -lt ${backlogSegments} ] && [ ! -e "$pushed" ] || backlog=--archive-async`,
+    'set -- "$view"/archive_status/*.ready',
+    "# The mark lasts until the next batch: the last segments of this one may be under way already.",
+    `[ $# -lt ${backlogSegments} ] || true 2>/dev/null > "$view/async"`,
+    '[ ! -e "$view/async" ] && [ ! -e "$pushed" ] || backlog=--archive-async',
   ];
 }
 
@@ -124,6 +127,11 @@ export function pushScript(config: BackupConfig, stanza: string, paths: BackupPa
     "wal=$1",
     ...Object.entries(values).map(([name, value]) => `${name}=${shellQuote(value)}`),
     "ticks=0",
+    "# An asynchronous push reads ahead beside its segment. Only in this directory is all of that committed and sound.",
+    "view=pg_wal/archive_status/checked",
+    'checked="$view/${wal##*/}"',
+    "# Postgres may overwrite a segment that we are done with, so no push must find it any more.",
+    'unlist() { rm -f "$view/archive_status/${wal##*/}.ready" "$checked"; }',
     "postmaster=",
     "[ ! -e postmaster.pid ] || read -r postmaster < postmaster.pid",
     ...limitLines(config),
@@ -135,8 +143,6 @@ export function pushScript(config: BackupConfig, stanza: string, paths: BackupPa
     "# A full disk must not keep WAL from being archived.",
     'rm -f "$said"',
     'true 2>/dev/null > "$said" || said=/dev/null',
-    "# An asynchronous push reads ahead beside its segment. Only in this directory is all of that committed and sound.",
-    'checked="pg_wal/archive_status/checked/${wal##*/}"',
     `pushed=${shellQuote(`${paths.spool}/archive/${stanza}/out/`)}"\${wal##*/}.ok"`,
     ...backlogLines(config),
     'if [ -e "$checked" ]; then set -- $backlog "$checked"; else set -- --no-archive-async "$wal"; fi',
@@ -148,6 +154,7 @@ export function pushScript(config: BackupConfig, stanza: string, paths: BackupPa
     '[ $code -eq 0 ] || [ -e "$ready" ] || exit 1',
     '[ ! -s "$said" ] || cat "$said" >&2',
     "if [ $code -eq 0 ]; then",
+    "  unlist",
     "  # Or the segment would count as pushed when it is archived again after a loss.",
     '  [ ! -e "$pushed" ] || rm -f "$pushed"',
     '  [ ! -e "$error" ] || rm -f "$error"',

@@ -7,9 +7,11 @@
  * The results are in pg_wal/archive_status, which backups leave out:
  *
  *	  checked/NAME, checked/archive_status/NAME.ready
- *		Links to the files of the batch that have passed.  An archive command
- *		that reads ahead must be pointed here: PostgreSQL's own marks also name
- *		segments that are not checked, or not even committed.
+ *		Hard links to the files of the batch that have passed.  An archive
+ *		command that reads ahead must be pointed here: PostgreSQL's own marks
+ *		also name segments that are not checked, or not even committed.  The
+ *		command removes both entries when it is done with a file, for then
+ *		PostgreSQL may overwrite it.  (pgBackRest refuses symbolic links.)
  *	  damaged/NAME
  *		What is wrong with a segment.  The segment is marked as done, so it
  *		holds up no other one and fills no disk.
@@ -18,14 +20,15 @@
  *		node's segment and its neighbours.  If it passes, it replaces ours and
  *		the note goes.  Otherwise the directory goes.
  *
- * Processes: the archiver.  No locks.  Nothing here raises an error: a full
- * disk must not stop archiving.
+ * Processes: the archiver; the postmaster tidies up at its start.  No locks.
+ * Nothing here raises an error: a full disk must not stop archiving.
  *
  *-------------------------------------------------------------------------
  */
 #include "quorate.h"
 
 #include <fcntl.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "access/timeline.h"
@@ -113,8 +116,7 @@ keep_only(const char *directory, const char *suffix, char **files, int nfiles)
 
 	while ((entry = ReadDirExtended(dir, directory, LOG)) != NULL)
 	{
-		bool		keep = !isxdigit((unsigned char) entry->d_name[0]) ||
-			strcmp(entry->d_name, "archive_status") == 0;
+		bool		keep = entry->d_name[0] == '.' || strcmp(entry->d_name, "archive_status") == 0;
 
 		for (int i = 0; i < nfiles && !keep; i++)
 			keep = strcmp(entry->d_name, psprintf("%s%s", files[i], suffix)) == 0;
@@ -135,11 +137,18 @@ show_checked(char **files, int nfiles)
 	for (int i = 0; i < nfiles; i++)
 	{
 		char	   *mark = psprintf(STATUS_DIR "/%s.ready", files[i]);
+		char	   *own = psprintf(XLOGDIR "/%s", files[i]);
+		char	   *shown = psprintf(CHECKED_DIR "/%s", files[i]);
+		struct stat st;
 
-		if (put_file(mark, "") &&
-			symlink(psprintf("../../%s", files[i]), psprintf(CHECKED_DIR "/%s", files[i])) != 0 &&
-			errno != EEXIST)
+		/* A link of an earlier batch, to a file that was replaced since. */
+		if (stat(shown, &st) == 0 && st.st_nlink == 1)
+			(void) unlink(shown);
+		if ((link(own, shown) != 0 && errno != EEXIST) || !put_file(mark, ""))
+		{
 			(void) unlink(mark);
+			(void) unlink(shown);
+		}
 	}
 }
 
@@ -184,5 +193,8 @@ check_batch(char **files, int nfiles)
 void
 quorate_install_archive_check(void)
 {
+	/* Links of a former leader would keep segments on its disk. */
+	if (access(CHECKED_DIR, F_OK) == 0)
+		(void) rmtree(CHECKED_DIR, true);
 	archive_batch_hook = check_batch;
 }
