@@ -1,9 +1,11 @@
 /** Whether this release can read all files of a node. It is asked before any of them is written (docs/formats.md). */
+
 import { readFileSync } from "node:fs";
 import { endianness } from "node:os";
 import { join } from "node:path";
 import { checkFileFormat, checkFormat, formats } from "@quorate/common";
 import { lifeFile, nodePaths, upgradedFromFile } from "./node-paths.ts";
+import { resourceManagerFile } from "./resource-manager.ts";
 
 const rulesetMagic = 0x51525354;
 
@@ -45,6 +47,7 @@ export function checkNodeFormats(dir: string): void {
     [formats.inPlaceUpgrade, paths.upgrade],
     [formats.twin, paths.twin],
     [formats.marker, join(paths.data, upgradedFromFile)],
+    [formats.marker, join(paths.data, resourceManagerFile)],
   ] as const) {
     checkFileFormat(format, file);
   }

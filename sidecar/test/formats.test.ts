@@ -22,7 +22,12 @@ async function put(file: string, value: object): Promise<void> {
 t.test("each file of a node is checked for a newer format", async (t) => {
   const root = t.testdir();
   const inState = ["promise", "node", "outdated", "founding", "record", "leases", "upgrade"];
-  const others = ["twin.json", "data/quorate.life", "data/quorate.upgraded-from"];
+  const others = [
+    "twin.json",
+    "data/quorate.life",
+    "data/quorate.upgraded-from",
+    "data/quorate_resource_manager",
+  ];
   for (const name of [...inState.map((each) => `state/${each}.json`), ...others]) {
     await put(join(root, name), { format: 2 });
     t.throws(() => checkNodeFormats(root), { code: "newer_format", message: name });
