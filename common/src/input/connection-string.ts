@@ -26,20 +26,29 @@ function ofUrl(url: string): string[][] {
     return { host: found[1] ?? found[2], port: found[3] };
   });
   const [host, port] = [places.map((each) => each.host).join(), places.map((each) => each.port).join()];
-  const given = query.split("&").map((pair) => /^([^=]*)=?(.*)$/s.exec(pair)?.slice(1) ?? []);
+  const given = query.split("&").map((pair) => /^([^=]*)(?:=(.*))?$/s.exec(pair)?.slice(1) ?? []);
   return [...Object.entries({ user, password, host, port, dbname }), ...given]
-    .map((pair) => pair.map(decoded))
+    .map((pair) => pair.map((each = "") => decoded(each)))
     .map(([name = "", value = ""]) =>
       name === "ssl" && value === "true" ? ["sslmode", "require"] : [name, value],
     );
 }
 
 function ofKeywords(text: string): string[][] {
-  const pairs = [...text.matchAll(/(\w+)\s*=\s*(?:'((?:[^\\']|\\.)*)'|(?!')((?:[^\\\s]|\\.)*))\s*/gsy)];
-  if (pairs.length === 0 || pairs.map(([read]) => read).join("") !== text) {
-    throw unreadable();
-  }
-  return pairs.map(([, name = "", quoted, bare = ""]) => [name, (quoted ?? bare).replace(/\\(.)/gs, "$1")]);
+  const pairs: string[][] = [];
+  let rest = text;
+  do {
+    const [key, name = ""] = /^(\w+)\s*=/.exec(rest) ?? [];
+    rest = rest.slice(key?.length).trimStart();
+    const [read, value = ""] =
+      (rest.startsWith("'") ? /^'((?:[^\\']|\\.)*)'/s : /^((?:[^\\\s]|\\.)*)/s).exec(rest) ?? [];
+    if (key === undefined || read === undefined) {
+      throw unreadable();
+    }
+    pairs.push([name, value.replace(/\\(.)/gs, "$1")]);
+    rest = rest.slice(read.length).trimStart();
+  } while (rest !== "");
+  return pairs;
 }
 
 /** By libpq's keywords; empty values are left out. Several hosts and their ports are lists with commas. */

@@ -12,7 +12,8 @@ const unitsMs: readonly (readonly [names: RegExp, ms: number])[] = [
   [/^(w|weeks?)$/, 7 * day],
 ];
 const maxLength = 100;
-const part = /(?:(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)|(\d+(?:\.\d+)?|\.\d+) ?([a-zµ]+)),? ?/gy;
+const part =
+  /(?:(\d{1,9}):([0-5]\d):([0-5]\d(?:\.\d{1,9})?)|(\d{1,15}(?:\.\d{1,9})?|\.\d{1,9}) ?([a-zµ]{1,12})),? ?/gy;
 
 /** In milliseconds: 500ms, 5m, 5min, "1.5 hours", 1h30m, "1 day 02:00:00", PT5M, 0. Undefined: no such length. */
 export function parseDuration(text: string): number | undefined {
