@@ -1,6 +1,17 @@
 // npm runs this when it packs a clone. Plain JavaScript for any Node >= 20, in a clone without node_modules too.
 import { spawnSync } from "node:child_process";
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, realpathSync, rmSync, unlinkSync } from "node:fs";
+import {
+  chmodSync,
+  existsSync,
+  mkdtempSync,
+  readFileSync,
+  realpathSync,
+  renameSync,
+  rmSync,
+  statSync,
+  unlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
@@ -19,56 +30,65 @@ function runAgainWith(node) {
   process.exitCode = spawnSync(node, args, { stdio: "inherit" }).status ?? 1;
 }
 
-function runAgainWithFetchedNode(version) {
-  const prefix = mkdtempSync(path.join(tmpdir(), "quorate-node-"));
+/** Installs packages into a new directory, whose name begins with `prefix`. */
+function fetchPackages(prefix, manifest) {
+  const directory = mkdtempSync(prefix);
+  writeFileSync(path.join(directory, "package.json"), JSON.stringify(manifest));
   // The options of the npm that runs us are in the environment.
-  const options = [
+  const plain = [
     "--global=false",
     "--location=project",
     "--dry-run=false",
-    "--no-save",
-    "--loglevel=error",
+    "--no-package-lock",
+    "--ignore-scripts",
   ];
-  const { status } = spawnSync(
-    "npm",
-    ["install", "--prefix", prefix, ...options, `${nodePackage}@${version}`],
-    {
-      cwd: prefix,
-      stdio: ["ignore", "ignore", "inherit"],
-    },
-  );
-  if (status === 0) {
-    runAgainWith(path.join(prefix, "node_modules", nodePackage, "bin/node"));
-  }
-  rmSync(prefix, { recursive: true, force: true });
-  if (status !== 0) {
-    giveUp(`npm could not fetch ${nodePackage}@${version}, which turns the sources into JavaScript`);
-  }
+  const { status } = spawnSync("npm", ["install", "--prefix", directory, ...plain, "--loglevel=error"], {
+    cwd: directory,
+    stdio: ["ignore", "ignore", "inherit"],
+  });
+  rmSync(status === 0 ? path.join(directory, "package.json") : directory, { recursive: true });
+  return status === 0
+    ? directory
+    : giveUp(`npm could not fetch ${Object.keys(manifest.dependencies).join(", ")}`);
 }
 
+const nodeIn = (directory) => path.join(directory, "node_modules", nodePackage, "bin/node");
+
 /**
- * To install from git, npm runs a second npm in its temporary clone. That inherits --global, and links the clone to
- * where the package belongs. The first npm would unpack through the link, and then delete the clone.
+ * To install from git, npm runs a second npm in its temporary clone. That inherits --global, and replaces the package's
+ * directory, with the dependencies that are there already, by a link to the clone. This puts them back, before the
+ * first npm unpacks the package there. Returns the directory, if that was necessary.
  */
-function removeLinkToClone() {
-  const place = path.join(process.env.npm_config_global_prefix ?? "/", "lib/node_modules/quorate");
-  if (existsSync(place) && realpathSync(place) === root) {
-    unlinkSync(place);
-    mkdirSync(place);
+function repairGlobalPlace({ name, dependencies, optionalDependencies }) {
+  const place = path.join(process.env.npm_config_global_prefix ?? "/", "lib/node_modules", name);
+  if (!existsSync(place) || realpathSync(place) !== root) {
+    return undefined;
   }
+  const fresh = fetchPackages(path.join(place, "..", `.${name}-new-`), {
+    dependencies,
+    optionalDependencies,
+  });
+  chmodSync(fresh, statSync(path.dirname(place)).mode);
+  unlinkSync(place);
+  renameSync(fresh, place);
+  return place;
 }
 
 async function main(option) {
   if (option === "--help") {
     return process.stdout.write(help);
   }
+  const manifest = JSON.parse(readFileSync(path.join(root, "package.json"), "utf8"));
   // npm runs "prepare" after every install in a clone, and no other script when it installs from git.
   if (option === "--from-git") {
     const isSecondNpm = process.env._PACOTE_NO_PREPARE_ !== undefined;
     if (isSecondNpm || !path.basename(root).startsWith("git-clone")) {
       return;
     }
-    removeLinkToClone();
+    const place = repairGlobalPlace(manifest);
+    if (place !== undefined && existsSync(nodeIn(place))) {
+      return runAgainWith(nodeIn(place));
+    }
   }
   if (isClone) {
     rmSync(path.join(root, "dist"), { recursive: true, force: true });
@@ -81,10 +101,14 @@ async function main(option) {
     return (await import("./lib/dist.js")).makeDist(root);
   }
   const node = pinnedNode();
-  const { devDependencies } = JSON.parse(readFileSync(path.join(root, "package.json"), "utf8"));
   // One in a directory above a clone is somebody else's.
-  const isOurs = node !== undefined && (!isClone || node.startsWith(`${root}/`));
-  return isOurs ? runAgainWith(node) : runAgainWithFetchedNode(devDependencies.node);
+  if (node !== undefined && (!isClone || node.startsWith(`${root}/`))) {
+    return runAgainWith(node);
+  }
+  const dependencies = { [nodePackage]: manifest.devDependencies.node };
+  const fetched = fetchPackages(path.join(tmpdir(), "quorate-node-"), { dependencies });
+  runAgainWith(nodeIn(fetched));
+  rmSync(fetched, { recursive: true });
 }
 
 await main(process.argv[2]);
