@@ -1,10 +1,13 @@
 /** Builds that are interrupted, fail, or may not happen, and what a person sees of them. */
 import { spawn } from "node:child_process";
-import { existsSync, readFileSync } from "node:fs";
+import { hash } from "node:crypto";
+import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
 import path from "node:path";
 import { isAlive, poll, run, sendSignal } from "@quorate/common";
 import { test } from "tap";
-import { execute } from "../lib/postgres/build.ts";
+import { buildPostgres, execute, isComplete } from "../lib/postgres/build.ts";
+import { noChanges, planBuild } from "../lib/postgres/plan.ts";
 import { terminalProgress, timeLeft } from "../lib/progress.ts";
 import { repoRoot } from "../lib/repo.ts";
 import { planTests } from "../lib/test-plan.ts";
@@ -23,6 +26,33 @@ test("the processes of a build end with it, even after SIGKILL", async (t) => {
   t.ok(isAlive(compiler), "control");
   builder.kill("SIGKILL");
   await t.resolves(poll(() => !isAlive(compiler), { what: "the compiler to end", timeoutMs: 20_000 }));
+});
+
+test("a build starts afresh in the rubble of an interrupted one", async (t) => {
+  const key = "18.0-release-0";
+  const makefile =
+    "world-bin:\n\techo $(COPT) > made\ninstall-world-bin:\n\tmkdir ../install && cp made ../install\n";
+  const top = t.testdir({
+    source: { configure: "#!/bin/sh\n", Makefile: makefile },
+    [key]: { src: { "half.o": "" } },
+  });
+  chmodSync(path.join(top, "source/configure"), 0o755);
+  const tarball = path.join(top, "postgresql-18.0.tar.bz2");
+  await run("tar", ["--create", "--bzip2", "--file", tarball, "source"], { cwd: top });
+  const cache = mkdtempSync(path.join(tmpdir(), "quorate-cache-"));
+  chmodSync(cache, 0o755);
+  t.teardown(() => rmSync(cache, { recursive: true }));
+  t.intercept(process, "env", {
+    value: { ...process.env, QUORATE_CACHE_DIR: cache, QUORATE_SOURCE_DIR: top },
+  });
+  const release = { major: 18, version: "18.0", sha256: hash("sha256", readFileSync(tarball)) };
+  const directory = path.join(top, key);
+  const stages: string[] = [];
+  await buildPostgres(planBuild(noChanges, release, "release"), directory, (stage) => stages.push(stage));
+  t.ok(isComplete(directory));
+  t.notOk(existsSync(path.join(directory, "src/half.o")));
+  t.equal(readFileSync(path.join(directory, "install/made"), "utf8"), "-g1\n");
+  t.match([...new Set(stages)], { length: 4, 1: /build\.log/ }, "a few steps, and where the rest is");
 });
 
 test("a step is quiet, and its failure shows the end of the log", async (t) => {

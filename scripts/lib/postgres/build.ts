@@ -142,12 +142,16 @@ export async function buildPostgres(plan: BuildPlan, directory: string, progress
   await applyChanges(plan, tree, log, silent);
   const prefix = path.join(directory, "install");
   await command("configuring", "./configure", [`--prefix=${prefix}`, ...plan.configure, "--quiet"]);
-  const make = [`-j${availableParallelism()}`, "--no-print-directory", "-s"];
+  const make = ["--no-print-directory", "-s"];
+  if (plan.variant === "release") {
+    // Backtraces keep their functions and lines. Describing the variables, too, takes a third of the compiler's time.
+    make.push("COPT=-g1");
+  }
   progress("compiling", 0);
   await counting(
     tree,
     (done) => progress("compiling", done),
-    command("compiling", "make", [...make, "world-bin"]),
+    command("compiling", "make", [`-j${availableParallelism()}`, ...make, "world-bin"]),
   );
   progress("installing");
   await command("installing", "make", [...make, "install-world-bin"]);
