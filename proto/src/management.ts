@@ -19,6 +19,14 @@ import { ManagementService } from "./wire.ts";
 export type * from "./operations.ts";
 export { secretNames } from "./operations.ts";
 
+const firstRelease =
+  'this node runs the first release, which lacks this command and can\'t be upgraded while it runs. Nothing was changed. Run "quorate down" and then "quorate up" of this release; ' +
+  "on separate machines, stop all sidecars and start those of this release (docs/upgrade.md)";
+
+/** Only the first release lacks the service. */
+const withAdvice = (error: ServiceError): ServiceError =>
+  error.code === status.UNIMPLEMENTED ? Object.assign(error, { details: firstRelease }) : error;
+
 /** `signal`: the caller has given up. */
 export type OperationHandlers = {
   readonly [Name in Operation]: (request: RequestOf<Name>, signal: AbortSignal) => Promise<ReplyOf<Name>>;
@@ -117,7 +125,7 @@ export async function manage<Name extends Operation>(
   const asked: Asked = { operation, json: JSON.stringify(request) };
   const { json, code, problem } = await new Promise<Required<Answered>>((resolve, reject) => {
     const answered = (error: ServiceError | null, reply: Required<Answered>): void =>
-      error === null ? resolve(reply) : reject(toRpcError(error, address, operation));
+      error === null ? resolve(reply) : reject(toRpcError(withAdvice(error), address, operation));
     stub["perform"]?.(asked, metadata(), { deadline: Date.now() + timeoutMs }, answered);
   }).finally(() => stub.close());
   if (code !== "") {
