@@ -103,6 +103,13 @@ export function addMachines(node: Command): void {
     "run this machine's node: Postgres, gateway and orchestrator",
     "quorate node run",
   ).action(async (options) => (await verbs()).runNode(options));
+  node
+    .command("install-over")
+    .description("make the clone that this machine's node runs from start this installation; restart nothing")
+    .argument("<clone>", "its directory")
+    .addOption(jsonOption())
+    .addHelpText("after", "\nExample:\n  $ quorate node install-over /srv/quorate")
+    .action(async (clone: string) => (await import("./machine/install-over.ts")).installOver(clone));
 }
 
 export function addAccess(program: Command, certs: Command): void {
