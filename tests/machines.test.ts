@@ -6,61 +6,14 @@ import { poll } from "@quorate/common";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
 import t, { type Test } from "tap";
+import { ack, nothingLost, unnoticed } from "./lib/machine-load.ts";
 import { limits, OnMachines } from "./lib/on-machines.ts";
-import { nextAck } from "./lib/scenario.ts";
 
 const everything = process.env["QUORATE_EVERY_STEP"] !== undefined;
 
 type Step = (test: Test, on: OnMachines, append: AppendClient) => Promise<void>;
 
-const ack = (append: AppendClient) => nextAck(append, limits.timeoutMs);
 const joinLine = (said: string): string => /quorate node join .*/.exec(said)?.[0] ?? said;
-
-async function nothingLost(
-  test: Test,
-  on: OnMachines,
-  acks: AppendClient["acks"],
-  table = "append_log",
-): Promise<void> {
-  const wanted = acks.map(({ id }) => id);
-  const found = new Set(await on.query(on.running[0] ?? "", `select id from ${table}`));
-  test.ok(wanted.length > 0);
-  test.same(
-    wanted.filter((id) => !found.has(id)),
-    [],
-    `all ${wanted.length} acknowledged rows are there`,
-  );
-}
-
-/** One client on each of these gateways, each on one connection. */
-async function unnoticed(
-  test: Test,
-  on: OnMachines,
-  machines: string[],
-  work: () => Promise<unknown>,
-): Promise<void> {
-  const clients = new Map<string, AppendClient>();
-  for (const machine of machines) {
-    const table = `${machine}_${Date.now()}`;
-    await on.query(machine, `create table ${table} (id int primary key)`);
-    const client = new AppendClient(() => [on.url(machine)], { table, pauseMs: 50 });
-    test.teardown(() => client.stop());
-    client.start();
-    await ack(client);
-    clients.set(table, client);
-  }
-  await work();
-  for (const [table, client] of clients) {
-    await ack(client);
-    await client.stop();
-    test.same(
-      [...client.errors],
-      [],
-      `no error; the longest pause was ${Math.round(client.longestGapSince(0).gapMs)} ms`,
-    );
-    await nothingLost(test, on, client.acks, table);
-  }
-}
 
 const firstLook: Step = async (test, on) => {
   const status = await on.whole();
@@ -200,23 +153,6 @@ const twoAtOnce: Step = async (test, on, append) => {
   await on.whole();
 };
 
-const upgrade: Step = async (test, on) => {
-  const before = await on.whole();
-  const [first = "", ...others] = on.running;
-  const version = await on.site.install(first);
-  test.not(before.versions["n1"]?.["sidecar"], version);
-  if (everything) {
-    test.match(await on.refused("quorate cluster upgrade"), /first install the same release/);
-  }
-  await Promise.all(others.map((machine) => on.site.install(machine)));
-  await unnoticed(test, on, on.running, () => on.done("quorate cluster upgrade"));
-  const after = await on.whole();
-  for (const [at, { id, pid }] of after.nodes.entries()) {
-    test.has(after.versions[id], { sidecar: version, gateway: version, orchestrator: version });
-    test.not(pid, before.nodes[at]?.pid, `Postgres of ${id} has restarted`);
-  }
-};
-
 const restore: Step = async (test, on, append) => {
   await ack(append);
   await append.stop();
@@ -285,7 +221,6 @@ const steps: readonly (readonly [string, Step, boolean])[] = [
   ["an empty machine replaces the dead leader", deadMachine, everything],
   ["every verb works from the laptop", everyVerb, everything],
   ["two operators replace both followers at once", twoAtOnce, everything],
-  ["an upgrade under load", upgrade, true],
   ["a restore onto three new machines", restore, everything],
   ["two of them are lost for good", majorityLost, everything],
 ];

@@ -11,8 +11,8 @@ export const otherMajors = (): number[] =>
   pinnedReleases.map(({ major }) => major).filter((major) => major !== chosenMajor());
 
 /** For builders in packages that scripts/ doesn't import. */
-const runProgram = (file: string) =>
-  run(process.execPath, [path.join(repoRoot, file)], { timeoutMs: 3_600_000 });
+const runProgram = (file: string, ...args: string[]) =>
+  run(process.execPath, [path.join(repoRoot, file), ...args], { timeoutMs: 3_600_000 });
 
 const builders = {
   postgres: () => ensurePostgres(),
@@ -30,6 +30,7 @@ const builders = {
     }
   },
   "earlier-release": () => runProgram("lab/src/machines/releases.ts"),
+  "earlier-releases": () => runProgram("lab/src/machines/releases.ts", "--all"),
 } satisfies Record<string, () => Promise<unknown>>;
 
 export type Need = keyof typeof builders;

@@ -42,6 +42,12 @@ export const ciSuites: readonly FileSuite[] = [
     files: ["tests/{in-place,major-upgrade}.test.ts", "sidecar/test/in-place-workshop.test.ts"],
   },
   {
+    name: "upgrade",
+    what: "three machines of the last release get this one from npm, under load",
+    needs: [...clusters, "earlier-release"],
+    files: ["tests/upgrade.test.ts"],
+  },
+  {
     name: "repository",
     what: "the rules of this repository",
     needs: [],
@@ -293,6 +299,14 @@ export const longSuites: readonly FileSuite[] = [
     what: "six drivers wake a cluster",
     needs: clusters,
     files: ["tests/suspend/drivers.ts"],
+    timeoutMinutes: 60,
+  },
+  {
+    name: "upgrade-long",
+    what: "an upgrade, back and forward again; and one from the first release",
+    needs: [...clusters, "earlier-releases"],
+    files: ["tests/upgrade.test.ts"],
+    env: { QUORATE_EVERY_STEP: "1" },
     timeoutMinutes: 60,
   },
   {

@@ -9,6 +9,7 @@ import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { startBucket } from "@quorate/lab/machines/bucket.ts";
 import { containerSite } from "@quorate/lab/machines/containers.ts";
 import { namespaceSite } from "@quorate/lab/machines/namespaces.ts";
+import type { BuiltRelease } from "@quorate/lab/machines/releases.ts";
 import type { Service, Site, Variables } from "@quorate/lab/machines/site.ts";
 import { tellIfFailed } from "@quorate/lab/told.ts";
 import type { Test } from "tap";
@@ -35,11 +36,14 @@ export class OnMachines {
     this.site = site;
   }
 
-  /** On containers if QUORATE_TEST_IMAGE names an image, and QUORATE_TEST_DEB a package of the next version. */
-  static async make(test: Test): Promise<OnMachines> {
+  /**
+   * On containers if QUORATE_TEST_IMAGE names an image, and QUORATE_TEST_DEB a package of the next version. Otherwise
+   * with this clone, or with an `earlier` release and its README.
+   */
+  static async make(test: Test, earlier?: BuiltRelease): Promise<OnMachines> {
     const { QUORATE_TEST_IMAGE: image, QUORATE_TEST_DEB: deb = "" } = process.env;
     const made = new OnMachines(
-      await (image ? containerSite(test, names, image, deb) : namespaceSite(test, names)),
+      await (image ? containerSite(test, names, image, deb) : namespaceSite(test, names, earlier)),
     );
     test.teardown(async () => {
       rmSync(made.#caFile, { force: true });
@@ -47,15 +51,15 @@ export class OnMachines {
         [...made.services].map(([name, { output }]) => `${name}:\n${output.slice(-12_000)}`).join("\n"),
       );
     });
-    await made.#typeReadme(test);
+    await made.#typeReadme(test, earlier?.root ?? repoRoot);
     return made;
   }
 
-  async #typeReadme(test: Test): Promise<void> {
+  async #typeReadme(test: Test, root: string): Promise<void> {
     const { site } = this;
     const { authority, variables } = await startBucket(test, site.address("host"), "bucket");
     await site.type("m1", "cat > storage.pem", authority);
-    const lines = [...readFileSync(path.join(repoRoot, "README.md"), "utf8").matchAll(/^(\w+)\$ (.+)$/gm)];
+    const lines = [...readFileSync(path.join(root, "README.md"), "utf8").matchAll(/^(\w+)\$ (.+)$/gm)];
     let used = 0;
     for (const [, machine = "", text = ""] of lines) {
       const line = text.replace("10.0.1.1", site.address("m1"));

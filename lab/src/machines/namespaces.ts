@@ -1,12 +1,12 @@
 /**
  * A site without a container engine: each machine has namespaces for network, processes and mounts, and a file system in
  * a file. These files are in memory: on the host's one disk, whatever else writes there would stall all machines at once.
- * The site begins with the last release, whose files are mounted over the clone's.
+ * The machines run this clone. Or each has a clone of an earlier release, and later gets this one from npm's tarball.
  */
-import { chmodSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { chmodSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { descendants, run, runningRelease, sendSignal } from "@quorate/common";
+import { descendants, run, sendSignal } from "@quorate/common";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import { cacheRoot } from "../../../scripts/lib/cache.ts";
 import { repoRoot } from "../../../scripts/lib/repo.ts";
@@ -14,27 +14,24 @@ import { ensurePgbackrest } from "../../../scripts/pgbackrest.ts";
 import { NetLab } from "../clusters/netlab.ts";
 import { shutDown } from "../servers/disk.ts";
 import type { Teardown } from "../told.ts";
+import { installPackage, packClone } from "./npm-package.ts";
+import type { BuiltRelease } from "./releases.ts";
 import { Service, type Site, typing } from "./site.ts";
 
 const volume = "/var/lib/quorate";
-const released = "package.json backup common config consensus gateway orchestrator proto sidecar wire";
 
-/** $QUORATE_UPGRADE_FROM, or the newest tag. Before the first release: these sources under an older number. */
-async function lastRelease(into: string): Promise<void> {
-  const tags = await run("git", ["tag", "--list", "v*", "--sort=-version:refname", "--no-contains"], {
-    cwd: repoRoot,
-  });
-  const from = process.env["QUORATE_UPGRADE_FROM"] || tags.stdout.split("\n")[0];
-  mkdirSync(into);
-  const copy = from ? `git archive "$1" ${released} | tar -x -C "$0"` : 'cp package.json "$0"';
-  await run("sh", ["-c", copy, into, from ?? ""], { cwd: repoRoot });
-  const file = path.join(into, "package.json");
-  const [major, minor] = runningRelease.split(".");
-  const older = `"version": "${major}.${Math.max(0, Number(minor) - 1)}.0-old"`;
-  writeFileSync(file, readFileSync(file, "utf8").replace(`"version": "${runningRelease}"`, older));
+/** QUORATE_TEST_COMMAND names an installation that is there already. */
+async function npmCommand(root: string): Promise<string> {
+  return (
+    process.env["QUORATE_TEST_COMMAND"] ?? installPackage(await packClone(root), `${root}/npm`, ["--global"])
+  );
 }
 
-export async function namespaceSite(test: Teardown, names: readonly string[]): Promise<Site> {
+export async function namespaceSite(
+  test: Teardown,
+  names: readonly string[],
+  earlier?: BuiltRelease,
+): Promise<Site> {
   const { bin } = await ensurePostgres();
   await ensurePgbackrest();
   const lab = await NetLab.create(
@@ -52,6 +49,7 @@ export async function namespaceSite(test: Teardown, names: readonly string[]): P
     `mkdir ${disks}`,
     `mount -t tmpfs disks ${disks}`,
     ...names.map((name) => `mkfs.ext4 -q ${disks}/${name} 4G`),
+    ...names.map((name) => `mkdir ${disks}/${name}.changes ${disks}/${name}.work`),
     "echo ready",
     "exec sleep 7200",
   ];
@@ -63,37 +61,47 @@ export async function namespaceSite(test: Teardown, names: readonly string[]): P
     const service = services.get(machine);
     return service?.runs === true ? descendants(service.child.pid ?? 0)[0]?.pid : undefined;
   };
+  // It is installed while the first nodes start.
+  const fromNpm = earlier && npmCommand(root);
+  fromNpm?.catch(() => undefined);
   test.teardown(async () => {
     for (const service of [...services.values(), mounts]) {
       service.child.kill("SIGKILL");
       await service.ended;
     }
+    await fromNpm?.catch(() => undefined);
     rmSync(root, { recursive: true, force: true });
   });
   await mounts.says(/ready/);
-  await lastRelease(path.join(root, "old"));
-  const old = readdirSync(path.join(root, "old"));
-  const main = path.join(repoRoot, "orchestrator/cli/src/main.ts");
-  writeFileSync(path.join(root, "quorate"), `#!/bin/sh\nexec '${process.execPath}' '${main}' "$@"\n`, {
-    mode: 0o755,
-  });
+  const clone = path.join(root, "clone");
+  const first =
+    earlier === undefined
+      ? `'${process.execPath}' '${repoRoot}/orchestrator/cli/src/main.ts'`
+      : `${clone}/${path.relative(earlier.root, earlier.node)} ${clone}/${earlier.launcher}`;
+  const setCommand = (machine: string, command: string): void =>
+    writeFileSync(path.join(root, machine, "bin/quorate"), `#!/bin/sh\nexec ${command} "$@"\n`, {
+      mode: 0o755,
+    });
+  mkdirSync(clone);
   for (const name of names) {
-    mkdirSync(path.join(root, name));
+    mkdirSync(path.join(root, name, "bin"), { recursive: true });
+    setCommand(name, first);
   }
-  const upgraded = new Set<string>();
   const envOf = (machine: string) => ({
     HOME: path.join(root, machine),
-    PATH: `${root}:${process.env["PATH"]}`,
-    QUORATE_BIN_DIR: bin,
+    PATH: `${root}/${machine}/bin:${process.env["PATH"]}`,
     QUORATE_CACHE_DIR: cacheRoot(),
     QUORATE_DIR: undefined,
     XDG_CONFIG_HOME: undefined,
+    // Each release must find its own programs.
+    ...(earlier === undefined
+      ? { QUORATE_BIN_DIR: bin }
+      : { QUORATE_BIN_DIR: undefined, NODE_COMPILE_CACHE: undefined }),
   });
   const switchOn = (machine: string, line: string): string[] => {
-    const binds = upgraded.has(machine)
-      ? []
-      : old.map((name) => `mount --bind ${root}/old/${name} '${repoRoot}/${name}'`);
-    const steps = [`mount -o loop ${disks}/${machine} ${volume}`, ...binds, "cd", line];
+    const layers = `upperdir=${disks}/${machine}.changes,workdir=${disks}/${machine}.work`;
+    const programs = earlier && `mount -t overlay -o 'lowerdir=${earlier.root},${layers}' clone ${clone}`;
+    const steps = [`mount -o loop ${disks}/${machine} ${volume}`, programs ?? "true", "cd", line];
     const inside = [
       "unshare",
       "--ipc",
@@ -112,11 +120,12 @@ export async function namespaceSite(test: Teardown, names: readonly string[]): P
       ...inside,
     ];
   };
-  const must = async (machine: string, line: string): Promise<void> => {
-    const { code, stderr } = await site.type(machine, line);
+  const must = async (machine: string, line: string): Promise<string> => {
+    const { code, stdout, stderr } = await site.type(machine, line);
     if (code !== 0) {
       throw new Error(`${line}: ${stderr}`);
     }
+    return stdout.trim();
   };
   const site: Site = {
     address: (machine) => lab.address(machine),
@@ -140,11 +149,21 @@ export async function namespaceSite(test: Teardown, names: readonly string[]): P
     async signal(machine, signal) {
       sendSignal(firstPid(machine) ?? 0, signal);
     },
-    cutDisk: (machine) => must(machine, `perl -e '${shutDown}' ${volume}`),
+    async cutDisk(machine) {
+      await must(machine, `perl -e '${shutDown}' ${volume}`);
+    },
     async install(machine) {
-      await must(machine, `umount -l ${old.map((name) => `'${repoRoot}/${name}'`).join(" ")}`);
-      upgraded.add(machine);
-      return runningRelease;
+      setCommand(machine, await (fromNpm ?? Promise.reject(new Error("this site has no earlier release"))));
+      return must(
+        machine,
+        `{ quorate prepare && quorate node install-over ${clone}; } >&2 && quorate --version`,
+      );
+    },
+    async uninstall(machine) {
+      // As "git checkout ." does.
+      const changed = `package.json sidecar/src/main.ts ${earlier?.launcher}`;
+      await must(machine, `cd '${earlier?.root}' && cp --parents ${changed} ${clone}`);
+      setCommand(machine, first);
     },
   };
   return site;

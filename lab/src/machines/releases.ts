@@ -75,6 +75,10 @@ export async function ensureRelease(release: Release): Promise<BuiltRelease> {
     env: { QUORATE_POSTGRES_VERSION: release === firstRelease ? undefined : major },
     timeoutMs: buildTimeoutMs,
   });
+  if (release !== firstRelease) {
+    const addon = 'require("./gateway/src/transport/native-build.ts").buildNative()';
+    await run(node, ["--input-type=commonjs", "--eval", addon], { cwd: root, timeoutMs: buildTimeoutMs });
+  }
   return { ...release, root, node, bin: path.join(stdout.trim(), "bin") };
 }
 

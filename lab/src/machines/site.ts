@@ -14,8 +14,10 @@ export interface Site {
   signal(machine: string, signal: "SIGTERM" | "SIGKILL"): Promise<void>;
   /** Nothing reaches the disk any more, where the site can do that. */
   cutDisk(machine: string): Promise<void>;
-  /** Replaces the older release's files under the running service. Returns the new version. */
+  /** Installs the next release under the running service. Returns its version. */
   install(machine: string): Promise<string>;
+  /** Undoes that, where the site can. */
+  uninstall?(machine: string): Promise<void>;
 }
 
 export class Service {

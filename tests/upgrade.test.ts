@@ -1,0 +1,195 @@
+/**
+ * Three machines that the last release has made, with its own PostgreSQL and SQL, get this one from npm's tarball.
+ * The suite "upgrade-long" also goes back and forward again, and begins with the first release.
+ */
+import path from "node:path";
+import { poll, run } from "@quorate/common";
+import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
+import { AppendClient } from "@quorate/lab/load/append-client.ts";
+import { ensureRelease, firstRelease, lastRelease, whyNoRelease } from "@quorate/lab/machines/releases.ts";
+import t, { type Test } from "tap";
+import { ensurePostgres } from "../scripts/build-postgres.ts";
+import { chosenMajor } from "../scripts/lib/postgres/release.ts";
+import { ack, nothingLost, unnoticed } from "./lib/machine-load.ts";
+import { limits, OnMachines } from "./lib/on-machines.ts";
+
+const everything = process.env["QUORATE_EVERY_STEP"] !== undefined;
+const onContainers = process.env["QUORATE_TEST_IMAGE"] !== undefined;
+
+type Step = (test: Test, on: OnMachines, append: AppendClient) => Promise<void>;
+
+/** Such as "quorate 1.0 of 1.1": the version of each extension in this database, and the one that Postgres brings. */
+const extensionsSql = `select format('%s %s of %s', name, installed_version, default_version)
+  from pg_available_extensions where name like 'quorate%' and installed_version is not null order by name`;
+const isCurrent = (line: unknown): boolean => /^\S+ (\S+) of \1$/.test(String(line));
+
+const inDatabase = async (on: OnMachines, database: string, sql: string): Promise<string[]> =>
+  (await on.done(`quorate psql --superuser -- -qAt -c '\\c ${database}' -c "${sql}"`)).split("\n");
+
+/** The directory of the programs that each node's Postgres runs. */
+const programsOf = (on: OnMachines): Promise<string[]> =>
+  Promise.all(
+    on.running.map(async (machine) => {
+      const pid = "$(head -n 1 /var/lib/quorate/node/data/postmaster.pid)";
+      return path.dirname(await on.done(`readlink /proc/${pid}/exe`, machine));
+    }),
+  );
+
+/** `cluster upgrade`, with a client on each machine's gateway. */
+async function upgradeTo(test: Test, on: OnMachines, version: string): Promise<void> {
+  const before = await on.whole();
+  await unnoticed(test, on, on.running, async () => test.comment(await on.done("quorate cluster upgrade")));
+  const after = await on.whole();
+  for (const [at, { id, pid }] of after.nodes.entries()) {
+    test.not(before.versions[id]?.["sidecar"], version, "control: it ran another release");
+    test.has(after.versions[id], { sidecar: version, gateway: version, orchestrator: version });
+    test.not(pid, before.nodes[at]?.pid, `Postgres of ${id} has restarted`);
+  }
+}
+
+const forward: Step = async (test, on) => {
+  const [first = "", ...others] = on.running;
+  const [version = ""] = await Promise.all([first, "laptop"].map((machine) => on.site.install(machine)));
+  if (everything) {
+    test.match(await on.refused("quorate cluster upgrade"), /first install the same release/);
+  }
+  await Promise.all(others.map((machine) => on.site.install(machine)));
+  await upgradeTo(test, on, version);
+  if (!onContainers) {
+    const { bin } = await ensurePostgres();
+    test.same(await programsOf(on), [bin, bin, bin], "with this release's PostgreSQL");
+    const sidecar = await on.done("ps -ww -o user=,args= -p $(cat /var/lib/quorate/node/sidecar.pid)", first);
+    test.match(
+      sidecar,
+      /^postgres .*\/dist\/sidecar\/src\/main\.js /,
+      "the package's sidecar runs, without root",
+    );
+  }
+};
+
+const updated: Step = async (test, on) => {
+  for (const database of ["app", "postgres"]) {
+    let lines: string[] = [];
+    const look = async (): Promise<boolean> => {
+      lines = await inDatabase(on, database, extensionsSql);
+      return lines.every(isCurrent);
+    };
+    await poll(look, { what: `the extensions of ${database}`, ...limits, seen: () => lines.join() });
+    test.match(lines, [/^quorate /], `${database}: ${lines.join(", ")}`);
+    test.notMatch(lines.join(), / 1\.0 of/);
+  }
+};
+
+const leaderLost: Step = async (test, on, append) => {
+  const before = await on.whole();
+  const machine = on.machineOf(before, before.leader);
+  await on.site.cutDisk(machine);
+  await on.end(machine, "SIGKILL");
+  await ack(append);
+  test.not((await on.whole()).leader, before.leader);
+  await nothingLost(test, on, append.acks);
+  on.boot(machine);
+  await on.whole();
+};
+
+const backUp: Step = async (test, on) => {
+  test.match(await on.done("quorate backup now"), /backup made/);
+  test.match(await on.done("quorate backup verify"), /all checksums are right/);
+};
+
+const back: Step = async (test, on) => {
+  await Promise.all([...on.running, "laptop"].map((machine) => on.site.uninstall?.(machine)));
+  await upgradeTo(test, on, await on.done("quorate --version"));
+  const { bin } = await ensureRelease(lastRelease);
+  await unnoticed(test, on, on.running, () => on.done(`quorate cluster upgrade --bin-dir ${bin}`));
+  test.same(await programsOf(on), [bin, bin, bin]);
+};
+
+const mayGoBack = everything && !onContainers;
+const steps: readonly (readonly [string, Step, boolean])[] = [
+  ["an upgrade under load", forward, true],
+  ["the extensions are updated", updated, true],
+  ["the leader's machine loses its power", leaderLost, true],
+  ["the earlier release's backups go on", backUp, everything],
+  ["back to the earlier release", back, mayGoBack],
+  ["that loses its leader, too", leaderLost, mayGoBack],
+  ["forward again", forward, mayGoBack],
+  ["and once more without its leader", leaderLost, mayGoBack],
+];
+
+const whyNot = (await whyNoLab()) ?? (onContainers ? undefined : await whyNoRelease(lastRelease));
+t.test("from the last release", { skip: whyNot ?? false }, async (test) => {
+  const earlier = onContainers ? undefined : await ensureRelease(lastRelease);
+  const on = await OnMachines.make(test, earlier);
+  if (earlier !== undefined) {
+    test.same(await programsOf(on), [earlier.bin, earlier.bin, earlier.bin], "control: its own PostgreSQL");
+    test.same(await on.query("m1", extensionsSql), ["quorate 1.0 of 1.0"], "control: its own SQL");
+  }
+  await on.query("m2", "create table append_log (id int primary key)");
+  const append = new AppendClient(() => on.running.map((machine) => on.url(machine)), { pauseMs: 20 });
+  test.teardown(() => append.stop());
+  append.start();
+  await ack(append);
+  for (const [title, step, wanted] of steps) {
+    if (wanted && test.passing()) {
+      await test.test(title, async (sub) => {
+        await step(sub, on, append);
+        await nothingLost(sub, on, append.acks);
+      });
+    }
+  }
+});
+
+// It has only local clusters, and only PostgreSQL 18.
+const whyNotFirst =
+  (!everything && 'only in the suite "upgrade-long"') ||
+  (chosenMajor() !== 18 && "it has only PostgreSQL 18") ||
+  (await whyNoRelease(firstRelease));
+t.test("from the first release", { skip: whyNotFirst ?? false }, async (test) => {
+  const { node, root, launcher, bin } = await ensureRelease(firstRelease);
+  const cluster = await TestCluster.prepare(test);
+  const there = ["--dir", cluster.dir];
+  const up = ["up", ...there, "--base-port", String(cluster.basePort), "--detach"];
+  await run(node, [path.join(root, launcher), ...up], {
+    env: { QUORATE_BIN_DIR: bin },
+    timeoutMs: 600_000,
+  });
+  cluster.reopen();
+  const query = async (text: string): Promise<unknown[]> => {
+    const connectionString = (await quorate("url", ...there)).stdout.trim();
+    return withClient({ connectionString }, async (client) =>
+      (await client.query({ text, rowMode: "array" })).rows.map(([first]) => first),
+    );
+  };
+  await query("create table append_log (id int primary key)");
+  const append = new AppendClient(() => cluster.urls, { pauseMs: 20 });
+  test.teardown(() => append.stop());
+  append.start();
+  await ack(append);
+
+  for (const verb of [["upgrade"], ["upgrade", "--dry-run"], ["set", "work_mem=9MB"]]) {
+    const advice = /runs the first release.*Nothing was changed.*"quorate down" and then "quorate up"/;
+    test.match(await quorate("cluster", ...verb, ...there), { code: 1, stderr: advice }, verb.join(" "));
+  }
+  test.has(await quorate("down", ...there), { code: 0 });
+  test.has(await quorate("up", ...there, "--detach"), { code: 0 });
+  await ack(append);
+  await poll(async () => (await query(extensionsSql)).every(isCurrent), {
+    what: "the extensions",
+    ...limits,
+  });
+  test.notMatch((await query(extensionsSql)).join(), /^$| 1\.0 of/);
+
+  const { leader } = JSON.parse((await quorate("status", ...there, "--json")).stdout);
+  test.has(await quorate("node", "kill", leader, ...there), { code: 0 });
+  await ack(append);
+  await append.stop();
+  const found = new Set(await query("select id from append_log"));
+  test.same(
+    append.acks.filter(({ id }) => !found.has(id)),
+    [],
+    `all ${append.acks.length} acknowledged rows are there`,
+  );
+});
