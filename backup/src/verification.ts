@@ -15,7 +15,7 @@ import { inParallel, processesFor } from "./processes.ts";
 import { allBackups, type Backup, type RepositoryInfo } from "./repository-info.ts";
 import { isSound } from "./retention.ts";
 import { parseVerify, type VerifyReport } from "./verify-report.ts";
-import { defaultSegmentBytes, segmentNumber } from "./wal-archive.ts";
+import { defaultSegmentBytes, segmentName, segmentNumber, timelineOf } from "./wal-archive.ts";
 
 const wholeIntervalMs = 30 * 86_400_000;
 /** pgBackRest says nothing while all is well. Where its reading can't be watched, this is its only deadline. */
@@ -175,27 +175,56 @@ function archiveOf(info: RepositoryInfo, backup: Backup): string {
 const holds = ({ walStart, walStop }: Backup, segment: string): boolean =>
   walStart <= segment && segment <= walStop;
 
-/** pgBackRest doesn't notice if WAL is missing that a backup needs, and gives up if the first segment is unreadable. */
-async function checkBackup(work: BackupWork, findings: Findings, info: RepositoryInfo, backup: Backup) {
-  const { label, walStart, walStop } = backup;
-  const archiveId = archiveOf(info, backup);
-  const failure = await askPgbackrest(work, findings, label).then(
-    () => null,
-    (error: unknown) => ({ error }),
+/** pgBackRest doesn't notice if WAL is missing that a backup needs. Returns what the archive has of that WAL. */
+async function checkOwnWal(
+  work: BackupWork,
+  findings: Findings,
+  info: RepositoryInfo,
+  backups: readonly Backup[],
+): Promise<string[]> {
+  const unsuspected = backups.filter(
+    ({ label, walStart }) => walStart !== "" && typeof findings.backups.get(label) !== "string",
   );
-  if (typeof findings.backups.get(label) === "string" || walStart === "") {
-    return;
+  const found: string[][] = [];
+  for (const [archiveId, group] of Map.groupBy(unsuspected, (backup) => archiveOf(info, backup))) {
+    const { segments } = await work.pgbackrest.listArchive(archiveId, (directories) =>
+      directories.filter((each) =>
+        group.some(({ walStart, walStop }) => directoryOf(walStart) <= each && each <= directoryOf(walStop)),
+      ),
+    );
+    const have = new Set(segments.map(({ name }) => name));
+    for (const { label, walStart, walStop } of group) {
+      const needed = segmentsBetween(walStart, walStop);
+      if (!needed.every((name) => have.has(name))) {
+        findings.backups.set(label, `the archive lacks some of its WAL (${walStart} to ${walStop})`);
+      }
+      found.push(needed.filter((name) => have.has(name)));
+    }
   }
-  const listing = await work.pgbackrest.listArchive(archiveId, (directories) =>
-    directories.filter((each) => directoryOf(walStart) <= each && each <= directoryOf(walStop)),
+  return found.flat();
+}
+
+/** A backup is made on one timeline. */
+function segmentsBetween(first: string, last: string): string[] {
+  const start = segmentNumber(first, defaultSegmentBytes);
+  const length = Number(segmentNumber(last, defaultSegmentBytes) - start) + 1;
+  return Array.from({ length }, (_, at) =>
+    segmentName(timelineOf(first), start + BigInt(at), defaultSegmentBytes),
   );
-  const own = [...new Set(listing.segments.map(({ name }) => name).filter((name) => holds(backup, name)))];
-  const needed =
-    segmentNumber(walStop, defaultSegmentBytes) - segmentNumber(walStart, defaultSegmentBytes) + 1n;
-  if (own.length < needed) {
-    findings.backups.set(label, `the archive lacks some of its WAL (${walStart} to ${walStop})`);
-  } else if (failure !== null) {
-    await checkNamed(work, findings, archiveId, own);
+}
+
+/** Its files may have been read with a backup that builds on it. pgBackRest gives up if the first segment is unreadable. */
+async function checkBackup(work: BackupWork, findings: Findings, info: RepositoryInfo, backup: Backup) {
+  const { label, walStart } = backup;
+  const failure = findings.backups.has(label)
+    ? null
+    : await askPgbackrest(work, findings, label).then(
+        () => null,
+        (error: unknown) => ({ error }),
+      );
+  const own = await checkOwnWal(work, findings, info, [backup]);
+  if (failure !== null && walStart !== "" && typeof findings.backups.get(label) !== "string") {
+    await checkNamed(work, findings, archiveOf(info, backup), own);
     if (!own.some((name) => findings.segments.get(name) === false)) {
       throw failure.error;
     }
@@ -241,9 +270,7 @@ async function noteBroken(work: BackupWork, findings: Findings, backups: readonl
 export async function verifyBackups(work: BackupWork, info: RepositoryInfo, backups: readonly Backup[]) {
   const findings = new Findings();
   for (const backup of backups) {
-    if (!findings.backups.has(backup.label)) {
-      await checkBackup(work, findings, info, backup);
-    }
+    await checkBackup(work, findings, info, backup);
   }
   settle(findings, allBackups(info));
   await noteBroken(work, findings, allBackups(info), false);
@@ -329,6 +356,7 @@ export async function verifyWhole(work: BackupWork): Promise<string> {
   const findings = new Findings();
   await askPgbackrest(work, findings);
   const info = await work.pgbackrest.info();
+  await checkOwnWal(work, findings, info, allBackups(info));
   // What was archived while this ran is left to the next run.
   const start = info.kind === "ok" ? info.backups.findLast((each) => each.stoppedAtMs <= atMs)?.walStart : "";
   const segment = [start ?? "", (info.kind === "ok" && info.verified?.segment) || ""].sort().at(-1) ?? "";
@@ -346,9 +374,7 @@ export async function verifyScheduled(work: BackupWork, nowMs: number): Promise<
   const archiveId = info.archiveId ?? "";
   const read = async (): Promise<void> => {
     for (const backup of plan.backups) {
-      if (!findings.backups.has(backup.label)) {
-        await checkBackup(work, findings, info, backup);
-      }
+      await checkBackup(work, findings, info, backup);
     }
     const all = await work.pgbackrest.listDirectories(archiveId);
     const directories = all.filter((each) => each >= directoryOf(plan.segment));
