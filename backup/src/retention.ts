@@ -77,7 +77,7 @@ function surplusDamaged({ backups }: ExpiryInput): Backup[] {
  */
 function surplusBroken(input: ExpiryInput): Backup[] {
   const broken = input.backups.filter((each) => each.broken !== undefined);
-  const fulls = broken.filter(isFull);
+  const fulls = broken.filter((each) => isFull(each) && each.damagedBefore === undefined);
   const old = new Set(before(fulls, oldestKept(fulls, input)));
   const young = new Set(broken.slice(-keptDamaged));
   return broken.filter((each) => !young.has(each) && (old.has(each) || each.damagedBefore !== undefined));

@@ -67,6 +67,17 @@ test("damaged ones don't pile up", async (t) => {
   );
 });
 
+test("broken replacements don't push out those that may be called broken by mistake", async (t) => {
+  const backups = backupsOf("F1? F2? F3? F4? F5? F6").map((each, at) =>
+    at < 2 ? each : { ...each, damagedBefore: ["n2"] },
+  );
+  const { expired } = planExpiry({ backups, retention: { full: 2 }, nowMs: 6 * dayMs, accepted: true });
+  t.same(
+    expired.map(({ label }) => label),
+    ["F3?"],
+  );
+});
+
 test("a backup that a restore point needs stays", async (t) => {
   t.equal(expired("F0 F1 D1 D2 F2", { retention: { full: 1 }, keep: ["D2"] }), "F0 D1");
 });
