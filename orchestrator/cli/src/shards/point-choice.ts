@@ -1,5 +1,6 @@
 /** Which common restore point a restore of all shards uses. */
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { parseTime } from "@quorate/backup/restore-plan.ts";
 import type { Point, PointQuery } from "@quorate/config/restore-points.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -21,10 +22,36 @@ function queryFor(target: ReplayTarget): PointQuery | undefined {
   }
 }
 
+async function shardWithoutWal(from: ShardBackups, point: Point): Promise<string | undefined> {
+  for (const shard of Object.keys(point.backups)) {
+    if ((await from.hasWal?.(shard, point)) === false) {
+      return shard;
+    }
+  }
+  return undefined;
+}
+
+/** Points are listed until a shard's leader notices that a segment is damaged or lost. */
+async function newestWithWal(from: ShardBackups, points: readonly Point[]): Promise<Point | undefined> {
+  for (const point of points.toReversed()) {
+    const shard = await shardWithoutWal(from, point);
+    if (shard === undefined) {
+      return point;
+    }
+    const lack = `the archive of ${shard} lacks WAL before ${point.name}`;
+    if (point === points[0]) {
+      throw backupErrors.error("archive_gap", `${lack}: choose a moment before ${point.at} with --to-time`);
+    }
+    console.error(`Warning: ${lack}, so that restore point can't be used.`);
+  }
+  return undefined;
+}
+
 /** The named one, or the newest one up to the target. */
 export async function choosePoint(from: ShardBackups, target: ReplayTarget): Promise<Point> {
   const query = queryFor(target);
-  const point = query && (await restorablePoints(from, query)).at(-1);
+  const points = query === undefined ? [] : await restorablePoints(from, query);
+  const point = target.kind === "name" ? points.at(-1) : await newestWithWal(from, points);
   if (point !== undefined) {
     if (target.kind !== "name") {
       const which = target.kind === "time" ? `up to ${target.time}` : "of all shards";

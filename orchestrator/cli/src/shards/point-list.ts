@@ -4,7 +4,10 @@
  */
 import { existsSync } from "node:fs";
 import path from "node:path";
+import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { findPoints, pointsFor, withKeptBackups } from "@quorate/backup/point-files.ts";
+import { lookForRestore } from "@quorate/backup/restore-data.ts";
+import { defaultSegmentBytes, segmentNumber } from "@quorate/backup/wal-archive.ts";
 import { codeOf, formats, parseStored, stamped } from "@quorate/common";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { type Point, type PointQuery, pointSchema } from "@quorate/config/restore-points.ts";
@@ -25,6 +28,21 @@ export interface ShardBackups {
   requested(): Promise<readonly Point[]>;
   /** Undefined: that shard can't be asked. `point` has it. */
   backupsOf(shard: string, point: Point): Promise<Awaited<ReturnType<typeof backupsOf>> | undefined>;
+  /** Absent: the repositories are out of this command's reach. */
+  hasWal?(shard: string, point: Point): Promise<boolean>;
+}
+
+/** Whether the WAL from the point's backup to the point is there. Of a point of an earlier release only a replay tells. */
+export async function archiveReaches(pgbackrest: Pgbackrest, shard: string, point: Point): Promise<boolean> {
+  const segment = point.segments?.[shard];
+  if (segment === undefined) {
+    return true;
+  }
+  return await lookForRestore(pgbackrest, { kind: "name", name: point.name }, point.backups[shard]).then(
+    ({ plan }) =>
+      segmentNumber(plan.lastSegment, defaultSegmentBytes) >= segmentNumber(segment, defaultSegmentBytes),
+    (error: unknown) => (codeOf(error) === "archive_gap" ? false : Promise.reject(error)),
+  );
 }
 
 const maxRequested = 1_000;
@@ -73,6 +91,10 @@ export function backupsOfShards(home: OpenCluster): ShardBackups {
       points: (query) => withBackupSource(home, (source) => findPoints(source, query)),
       backupsOf: async (shard) =>
         clusterExists(dirOf(home, shard)) ? backupsOf(openCluster(dirOf(home, shard))) : [],
+      hasWal: (shard, point) =>
+        withBackupSource(openCluster(dirOf(home, shard)), ({ pgbackrest }) =>
+          archiveReaches(pgbackrest, shard, point),
+        ),
     };
   }
   return {

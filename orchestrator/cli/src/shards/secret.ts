@@ -13,7 +13,7 @@ import type { OpenCluster } from "../cluster/files.ts";
 import { listedShards } from "../cluster/shard-set.ts";
 import { bad } from "../machine/places.ts";
 import { anyNode, grpcAddress } from "../sightings.ts";
-import type { ShardBackups } from "./point-list.ts";
+import { archiveReaches, type ShardBackups } from "./point-list.ts";
 
 /** Home's, with those of the other shards. */
 const secretSchema = sharedSchema.extend({ shards: z.record(z.string(), sharedSchema).optional() });
@@ -62,6 +62,10 @@ export function backupsInSecret(secret: ShardsSecret, config: SidecarConfig): Sh
     backupsOf: (shard, point) =>
       withOrigin(originOfShard(secret, shard, point), config, async ({ pgbackrest }) =>
         allBackups(await pgbackrest.info()),
+      ),
+    hasWal: (shard, point) =>
+      withOrigin(originOfShard(secret, shard, point), config, ({ pgbackrest }) =>
+        archiveReaches(pgbackrest, shard, point),
       ),
   };
 }
