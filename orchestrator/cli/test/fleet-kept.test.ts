@@ -1,7 +1,7 @@
 /** What is kept of a dropped database, and where its restore comes from. */
 import { lsn, term } from "@quorate/consensus";
 import { test } from "tap";
-import { type CopyState, dropLines, type Kept, sourceOf } from "../src/fleet/kept.ts";
+import { type CopyState, dropLines, type Kept, sourceOf, warningAtEnd } from "../src/fleet/kept.ts";
 import { keptWithoutSeal } from "../src/fleet/seal.ts";
 
 const hosts = ["h1", "h2", "h3"];
@@ -38,4 +38,10 @@ test("a restore never leaves commits behind in silence", async (t) => {
   });
   t.match(sourceOf(unarchived, copies("gone", "gone", "gone"), false), { kind: "refused" });
   t.same(sourceOf(archived, copies("unusable"), true), { kind: "backups" });
+});
+
+test("nor does a restore from the backups to a moment behind the drop", async (t) => {
+  t.match(warningAtEnd(unarchived), /may lack commits: no leader.*Without --at/);
+  t.notMatch(warningAtEnd({ ...unarchived, hosts: [] }), /Without --at/);
+  t.equal(warningAtEnd(archived), undefined);
 });

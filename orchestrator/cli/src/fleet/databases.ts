@@ -21,7 +21,7 @@ import {
   openFleet,
   secretsOf,
 } from "./fleet-file.ts";
-import { dropLines, keptText } from "./kept.ts";
+import { dropLines, keptText, warningAtEnd } from "./kept.ts";
 import { momentOf } from "./moment.ts";
 import {
   type Dropped,
@@ -183,6 +183,10 @@ async function originalsOf(
     }
     const moment = at === undefined ? undefined : parseMoment(at, Date.now());
     const hasEnded = at === "now" || (moment !== undefined && moment >= droppedAt.getTime() * 1000);
+    const warning = hasEnded && kept !== undefined ? warningAtEnd(kept) : undefined;
+    if (warning !== undefined) {
+      console.error(warning);
+    }
     return { original: { ...backups, hasEnded } };
   }
   const source = await (await import("./dropped.ts")).findSource(fleet, cluster, kept);

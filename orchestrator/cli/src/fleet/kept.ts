@@ -78,3 +78,9 @@ export function sourceOf(kept: Kept, copies: ReadonlyMap<string, CopyState>, has
       }
     : { kind: "refused", why: "no host has its data any more, and this fleet was made with --no-backup" };
 }
+
+/** For a restore from the backups to a moment behind the drop, which ends where the archive does. */
+export function warningAtEnd({ segment, problem, hosts }: Kept): string | undefined {
+  const instead = hosts.length === 0 ? "" : " Without --at, the data that is kept is used.";
+  return segment === undefined ? `WARNING: its backups may lack commits: ${problem}.${instead}` : undefined;
+}
