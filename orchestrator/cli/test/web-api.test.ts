@@ -35,7 +35,6 @@ let warning = "host=a password=hunter2";
 const server = createServer(
   routes({
     server: "n1",
-    isPod: false,
     news,
     log,
     guard: makeGuard(

@@ -29,11 +29,10 @@ export const requestSchema = z.strictObject({
   fingerprint: z.string().optional(),
 });
 
-/** On Kubernetes the resource decides about nodes and policy. */
-export const verbsOf = (role: Role, isPod: boolean): Action["verb"][] =>
+export const verbsOf = (role: Role, areNodesFixed: boolean): Action["verb"][] =>
   role === "look"
     ? []
-    : ["switchover", "restart", "start", ...(isPod ? [] : (["add", "remove", "policy"] as const))];
+    : ["switchover", "restart", "start", ...(areNodesFixed ? [] : (["add", "remove", "policy"] as const))];
 
 export function wordsOf(action: Action): string[] {
   switch (action.verb) {

@@ -3,15 +3,14 @@ import { EventEmitter, once } from "node:events";
 import { rmSync } from "node:fs";
 import { writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
-import path from "node:path";
 import { createLogger, keepHeapSmall } from "@quorate/common";
-import { clusterExists, paths } from "../cluster/files.ts";
 import { listedShards } from "../cluster/shard-set.ts";
 import { findShardOrHome } from "../cluster/target.ts";
 import { makeGuard } from "./guard.ts";
 import { Jobs } from "./jobs.ts";
 import { askKey, askRevocations } from "./logins.ts";
 import { Lookout } from "./lookout.ts";
+import { placeOfServer } from "./place.ts";
 import { recent } from "./recent.ts";
 import { routes } from "./routes.ts";
 
@@ -22,9 +21,7 @@ const tellAgainMs = 250;
 const findAgainMs = 5_000;
 
 const [ownDir = "", id = "", socketFile = ""] = process.argv.slice(2);
-const above = path.resolve(ownDir, "../..");
-const isLocal = [paths.node(above, id), paths.orchestrator(above, id)].includes(ownDir);
-const dir = isLocal && clusterExists(above) ? above : ownDir;
+const { dir, whyNodesAreFixed } = placeOfServer(ownDir, id);
 const log = createLogger({ name: "web" });
 const news = new EventEmitter();
 let toldAtMs = 0;
@@ -44,16 +41,15 @@ function changed(): void {
 
 const shards = recent(async () => listedShards(await findShardOrHome({ dir })));
 /** Files are cheap to read, and nodes are not. */
-const find = () => shards(dir === above ? 0 : findAgainMs);
+const find = () => shards(dir === ownDir ? findAgainMs : 0);
 const lookout = new Lookout(find, changed, log);
 const jobs = new Jobs({ dir, server: id, find: () => shards(0), changed, log });
 const guard = makeGuard(
   async () => askKey(await find()),
   async () => askRevocations(await find()),
 );
-const isPod = process.env["QUORATE_POD"] !== undefined;
 const server = createServer(
-  routes({ server: id, isPod, guard, look: () => lookout.look(), jobs, news, log }),
+  routes({ server: id, whyNodesAreFixed, guard, look: () => lookout.look(), jobs, news, log }),
 );
 
 let requests = 0;

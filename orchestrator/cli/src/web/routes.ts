@@ -15,7 +15,7 @@ import type { Login } from "./token.ts";
 
 export type Parts = {
   readonly server: string;
-  readonly isPod: boolean;
+  readonly whyNodesAreFixed?: string | undefined;
   readonly guard: Guard;
   readonly look: () => Partial<Topics>;
   readonly jobs: Pick<Jobs, "all" | "preview" | "start">;
@@ -80,7 +80,7 @@ function send(response: ServerResponse, status: number, value: object): void {
 
 function topicsFor(
   { name, role, expiresAtMs }: Login,
-  { server, isPod, look, jobs }: Parts,
+  { server, whyNodesAreFixed, look, jobs }: Parts,
 ): Partial<Topics> {
   const seen = look();
   const policies = builtInPolicies.map((policy) => ({ name: policy.name, summary: policy.summary }));
@@ -90,7 +90,7 @@ function topicsFor(
       role,
       expiresAt: new Date(expiresAtMs).toISOString(),
       server,
-      verbs: verbsOf(role, isPod),
+      verbs: verbsOf(role, whyNodesAreFixed !== undefined),
       policies,
     },
     ...seen,
@@ -144,7 +144,7 @@ function stream(response: ServerResponse, login: Login, parts: Parts, open: Set<
   tell();
 }
 
-async function wishOf(request: IncomingMessage, { role }: Login, isPod: boolean) {
+async function wishOf(request: IncomingMessage, { role }: Login, whyNodesAreFixed: string | undefined) {
   if (role !== "operate") {
     throw cliErrors.error(
       "web_forbidden",
@@ -161,11 +161,8 @@ async function wishOf(request: IncomingMessage, { role }: Login, isPod: boolean)
         .join("; "),
     );
   }
-  if (!verbsOf(role, isPod).includes(parsed.data.action.verb)) {
-    throw cliErrors.error(
-      "web_forbidden",
-      "on Kubernetes the cluster's resource decides about nodes and policy: change that",
-    );
+  if (!verbsOf(role, whyNodesAreFixed !== undefined).includes(parsed.data.action.verb)) {
+    throw cliErrors.error("web_forbidden", whyNodesAreFixed ?? "this login may only look");
   }
   return parsed.data;
 }
@@ -199,10 +196,10 @@ async function api(route: string, response: ServerResponse, parts: Parts, open: 
       return send(
         response,
         200,
-        await parts.jobs.preview((await wishOf(request, login, parts.isPod)).action),
+        await parts.jobs.preview((await wishOf(request, login, parts.whyNodesAreFixed)).action),
       );
     case "POST /api/v1/jobs": {
-      const { action, fingerprint } = await wishOf(request, login, parts.isPod);
+      const { action, fingerprint } = await wishOf(request, login, parts.whyNodesAreFixed);
       if (fingerprint === undefined) {
         throw bad("the fingerprint is missing: get it from POST /api/v1/previews");
       }
