@@ -1,6 +1,7 @@
 /** Secrets that lie in files: read when they are needed, read again when the file has changed. */
 import { createHash, timingSafeEqual } from "node:crypto";
-import { readFileSync, statSync } from "node:fs";
+import { statSync } from "node:fs";
+import { readTextFile } from "./json-file.ts";
 
 /** One line; a trailing newline isn't part of it. */
 export class SecretFile {
@@ -19,7 +20,7 @@ export class SecretFile {
     if (version === this.#version) {
       return this.#value;
     }
-    const value = readFileSync(this.file, "utf8").trim();
+    const value = readTextFile(this.file).trim();
     if (value === "") {
       throw new Error(`${this.file} is empty: it must hold one line, the secret`);
     }

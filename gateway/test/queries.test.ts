@@ -275,6 +275,8 @@ t.test("what BAN understands", (t) => {
   t.equal(until("ban query 0000abcd"), Number.POSITIVE_INFINITY);
   t.equal(until("BAN QUERY 0000abcd FOR 10min"), 600_000);
   t.equal(until("BAN QUERY 0000abcd FOR '2 h'"), 7_200_000);
+  t.equal(until("BAN QUERY 0000abcd FOR 5m"), 300_000);
+  t.equal(until("BAN QUERY 0000abcd FOR '1 hour 30 minutes'"), 5_400_000);
   for (const bad of [
     "ban 0000abcd",
     "ban query x",

@@ -1,4 +1,5 @@
 /** Queries that an operator has banned. Each worker has all bans; the main thread keeps them for workers that start later. */
+import { parseDuration } from "@quorate/common";
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import { fingerprintName, readFingerprint } from "./query.ts";
 
@@ -15,7 +16,6 @@ export type Ban = {
 };
 
 const mostBans = 1_000;
-const units = { s: 1_000, min: 60_000, h: 3_600_000, d: 86_400_000 } as const;
 const usage = "BAN QUERY fingerprint, or BAN QUERY fingerprint FOR 10min (s, min, h, d)";
 
 export class Bans {
@@ -103,11 +103,11 @@ export function completeBan(words: readonly string[], by: string): string[] {
   if (preposition === undefined) {
     return ["BAN", "QUERY", fingerprint, by, String(nowMs), "Infinity"];
   }
-  const [, count, unit] = /^'?([0-9]{1,6})(s|min|h|d)'?$/.exec(time.join("").toLowerCase()) ?? [];
-  if (preposition.toUpperCase() !== "FOR" || unit === undefined) {
+  const ms = parseDuration(time.join(" ").replace(/^'|'$/g, ""));
+  if (preposition.toUpperCase() !== "FOR" || ms === undefined) {
     throw new Error(usage);
   }
-  const untilMs = nowMs + Number(count) * units[unit as keyof typeof units];
+  const untilMs = nowMs + Math.round(ms);
   return ["BAN", "QUERY", fingerprint, by, String(nowMs), String(untilMs)];
 }
 

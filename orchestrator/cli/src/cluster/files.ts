@@ -2,10 +2,18 @@
 
 import { spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { chmodSync, chownSync, existsSync, mkdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
+import { chmodSync, chownSync, existsSync, mkdirSync, statSync, writeFileSync } from "node:fs";
 import { homedir } from "node:os";
 import path from "node:path";
-import { findOsUser, formats, type OsUser, readJsonFile, readToEdit, writeAsOwnerOf } from "@quorate/common";
+import {
+  findOsUser,
+  formats,
+  type OsUser,
+  readJsonFile,
+  readPasswordFile,
+  readToEdit,
+  writeAsOwnerOf,
+} from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
@@ -399,6 +407,6 @@ export function gatewayUrl(cluster: OpenCluster, port: "any" | "read" = "any"): 
 
 function appUrlAt(cluster: OpenCluster, host: string, port: number): string {
   const { user, database, passwordFile } = cluster.file.app;
-  const password = readFileSync(path.resolve(cluster.dir, passwordFile), "utf8").trimEnd();
+  const password = readPasswordFile(path.resolve(cluster.dir, passwordFile));
   return `postgresql://${user}:${encodeURIComponent(password)}@${host}:${port}/${database}`;
 }
