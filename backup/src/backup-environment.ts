@@ -32,6 +32,8 @@ export type PrepareOptions = {
   readonly stanza: string;
   readonly postgres: LocalPostgres;
   readonly owner: PostgresOwner;
+  /** `owner` may have written the configuration, so root makes no directory that it names. */
+  readonly isOwnersConfig?: boolean;
 };
 
 /** A node that reaches the repository through another one needs none: that one encrypts. */
@@ -75,7 +77,8 @@ export function prepareBackup(options: PrepareOptions): void {
   const { repository } = backup;
   if (repository.type === "posix" && remoteRepository(backup, config.host) === null) {
     const directories = [repository.path, repositoryPath(backup), paths.lock];
-    repositoryAccess(paths.root).prepare(makeMissing, [chownArgument(owner), ...directories]);
+    const maker = options.isOwnersConfig === true ? owner : undefined;
+    repositoryAccess(paths.root).prepare(makeMissing, [chownArgument(owner), ...directories], "", maker);
   }
 }
 

@@ -7,6 +7,7 @@ import {
   codeOf,
   type commonErrors,
   isAlive,
+  type PostgresOwner,
   type ProcessFacts,
   poll,
   type RunOptions,
@@ -24,7 +25,12 @@ const exitTimeoutMs = 1_000;
 
 const commandFailed: keyof typeof commonErrors.table = "command_failed";
 
-type Script = { readonly text: string; readonly args: readonly string[]; readonly input: string };
+type Script = {
+  readonly text: string;
+  readonly args: readonly string[];
+  readonly input: string;
+  readonly user: PostgresOwner;
+};
 
 const accesses = new Map<string, RepositoryAccess>();
 
@@ -55,8 +61,8 @@ export class RepositoryAccess {
   }
 
   /** The script runs before the next child. If it fails, pgBackRest will say why; if it hangs, it is run again. */
-  prepare(text: string, args: readonly string[], input = ""): void {
-    this.#preparations = [...this.#preparations, { text, args, input }];
+  prepare(text: string, args: readonly string[], input = "", user?: PostgresOwner): void {
+    this.#preparations = [...this.#preparations, { text, args, input, user }];
   }
 
   /** Like run(); also throws RepositoryHangs. */
@@ -75,6 +81,7 @@ export class RepositoryAccess {
       await this.#start("sh", ["-c", script.text, "sh", ...script.args], {
         cwd: "/",
         input: script.input,
+        ...(script.user === undefined ? {} : { user: script.user }),
         timeoutMs: probeTimeoutMs,
         okCodes: [0, 1, 2],
         ...(signal === undefined ? {} : { signal }),

@@ -1,8 +1,12 @@
 /** Reads stored JSON: refuses a newer format, tells typos from the fields of a newer release, and keeps the latter. */
+import { closeSync, constants, fstatSync, openSync, readFileSync } from "node:fs";
+import { dirname } from "node:path";
 import type { z } from "zod";
+import { asUser, foreignOwner } from "./as-user.ts";
 import { type CheckedRead, readCheckedJson } from "./durable-file.ts";
+import { codeOf } from "./errors.ts";
 import { checkFormat, type Format, isJsonObject } from "./formats.ts";
-import { readJsonFile } from "./json-file.ts";
+import { decodeText, parseJsonText, readJsonFile } from "./json-file.ts";
 
 /** `parsed`, with all that the schema has dropped from `raw`, at any depth. */
 function withUnknown(parsed: unknown, raw: unknown): unknown {
@@ -99,9 +103,34 @@ export async function readStored<T>(
     : { kind: "damaged", reason: "its fields are not the expected ones" };
 }
 
+/** Undefined: it is a link, symbolic or hard. */
+function readUnlessLink(file: string): Buffer | undefined {
+  let fd: number;
+  try {
+    fd = openSync(file, constants.O_RDONLY | constants.O_NOFOLLOW);
+  } catch (error) {
+    if (codeOf(error) === "ELOOP") {
+      return undefined;
+    }
+    throw error;
+  }
+  try {
+    return fstatSync(fd).nlink > 1 ? undefined : readFileSync(fd);
+  } finally {
+    closeSync(fd);
+  }
+}
+
+/** The directory's owner will see what is written back, so root follows a link there with that user's rights. */
+export function readJsonToEdit<T>(file: string): T {
+  const owner = foreignOwner(dirname(file));
+  const bytes = (owner && readUnlessLink(file)) ?? asUser(owner, () => readFileSync(file));
+  return parseJsonText(decodeText(bytes, file), file) as T;
+}
+
 /** As it was saved, without defaults: to change a part, and write it again. */
 export function readToEdit<T = Record<string, unknown>>(format: Format, file: string): T {
-  const value = readJsonFile<T>(file);
+  const value = readJsonToEdit<T>(file);
   checkFormat(format, value, file);
   return value;
 }

@@ -354,7 +354,8 @@ async function restoreInto(
 ): Promise<RestoredCluster> {
   const dir = path.resolve(request.into ?? "");
   const { config } = source;
-  const binDir = await programsForBackup(config.postgres.binDir, found.plan.backup.major);
+  // Not the node's binDir: root would run what that node's user has chosen.
+  const binDir = await programsForBackup(original.file.binDir, found.plan.backup.major);
   const plan = { ...newPlan(original, request), binDir };
   const identity = await fillDirectory(dir, async () => {
     writeCluster(dir, plan, config.postgres.settings, localBackup(config.backup.pgbackrest));

@@ -46,13 +46,16 @@ export async function withBackupSource<T>(
   work: (source: BackupSource) => Promise<T>,
 ): Promise<T> {
   const config = backupConfigOf(cluster);
-  return withRepository({ ...config, backup: await withInstalledPgbackrest(config.backup) }, work);
+  return withRepository({ ...config, backup: await withInstalledPgbackrest(config.backup) }, work, {
+    isOwnersConfig: true,
+  });
 }
 
 /** `work` may use the repository; its temporary directory is gone afterwards. */
 export async function withRepository<T>(
   config: BackupSource["config"],
   work: (source: BackupSource) => Promise<T>,
+  { isOwnersConfig = false } = {},
 ): Promise<T> {
   const owner = postgresUser(config.postgres.osUser);
   const temporary = mkdtempSync(path.join(tmpdir(), "quorate-backup-"));
@@ -69,7 +72,7 @@ export async function withRepository<T>(
       socketDirectory: path.join(config.dir, "run"),
       port: config.ports.postgres,
     };
-    prepareBackup({ config, paths: at, stanza, postgres, owner });
+    prepareBackup({ config, paths: at, stanza, postgres, owner, isOwnersConfig });
     // Only now: until here root has written where that user could have put links.
     if (owner !== undefined) {
       await chown(temporary, owner.uid, owner.gid);

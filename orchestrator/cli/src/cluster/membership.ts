@@ -20,6 +20,7 @@ import {
 } from "./files.ts";
 import { allPorts } from "./plan.ts";
 import { livePid } from "./processes.ts";
+import { handOverLike } from "./root.ts";
 
 export type NewNode = {
   readonly id?: string | undefined;
@@ -113,6 +114,7 @@ export function addNodeFiles(cluster: OpenCluster, node: ClusterNode): OpenClust
     host,
     ports: knownPorts(ports),
   });
+  handOverLike(paths.node(dir, model.id), dir, [id]);
   return rewrite(cluster, [...file.nodes, { ...node, adding: true }]);
 }
 

@@ -2,9 +2,10 @@
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { twinOf } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
-import { type OpenCluster, openCluster, paths, writeClusterFile } from "../cluster/files.ts";
+import { type OpenCluster, openCluster, paths } from "../cluster/files.ts";
 import { tellSupervisor } from "../cluster/membership.ts";
 import { livePid } from "../cluster/processes.ts";
+import { adoptBinDir } from "../cluster/root.ts";
 import { withSession } from "../cohort.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { leave } from "../rolling.ts";
@@ -83,7 +84,7 @@ export async function takePlaces(upgrade: Upgrade, force: boolean): Promise<void
   await persist("the upgrade's role to go", () => askLeader(next, `drop role if exists ${upgradeRole}`));
   const binDir = [...states.values()].find((state) => state !== null)?.binDir;
   if (old.remote !== true && binDir !== undefined) {
-    writeClusterFile(old.dir, { ...openCluster(old.dir).file, binDir });
+    adoptBinDir(openCluster(old.dir), binDir);
   }
   tellOwnGateways(old, undefined);
   await endTwins(nodes, false);

@@ -8,7 +8,8 @@ import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { backupsOf, makeBackup } from "../backup.ts";
 import { leaderAmong } from "../cluster/bring-up-step.ts";
-import { findNode, type OpenCluster, paths, writeClusterFile } from "../cluster/files.ts";
+import { findNode, type OpenCluster, paths } from "../cluster/files.ts";
+import { adoptBinDir } from "../cluster/root.ts";
 import { withSession } from "../cohort.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
@@ -148,7 +149,7 @@ async function awaitBackup(cluster: OpenCluster, major: number): Promise<void> {
 async function finish(cluster: OpenCluster, leader: NodeStatus, major: number): Promise<void> {
   if (cluster.remote !== true) {
     const { binDir } = loadSidecarConfig(paths.sidecarConfig(cluster.dir, leader.node)).postgres;
-    writeClusterFile(cluster.dir, { ...cluster.file, binDir });
+    adoptBinDir(cluster, binDir);
   }
   say("collecting statistics");
   await withSocketOf(findNode(cluster, leader.node), async (server) => {

@@ -12,6 +12,7 @@ import { defaultDays, giveCertificates } from "../certs.ts";
 import { type OpenCluster, openCluster, paths, shardsOf, writeJson } from "../cluster/files.ts";
 import { allPorts, basePortOf, maxShards } from "../cluster/plan.ts";
 import { isPortFree } from "../cluster/processes.ts";
+import { handOverLike } from "../cluster/root.ts";
 import { purge } from "../down.ts";
 import { bad } from "../machine/places.ts";
 import { writeRecords } from "../restore.ts";
@@ -84,6 +85,11 @@ export async function writeAdded(home: OpenCluster, name: string): Promise<void>
     writeJson(file, { ...model, ...readConfig(file), postgres });
   }
   await writeRecords(dir, plan, settings);
+  handOverLike(
+    paths.node(home.dir, leader.id),
+    dir,
+    plan.nodes.map(({ id }) => id),
+  );
   writeFileSync(paths.adding(dir), "");
   if (home.file.tls !== undefined) {
     await giveCertificates(added, path.join(home.dir, "tls"), defaultDays);

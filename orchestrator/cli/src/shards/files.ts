@@ -2,7 +2,7 @@
 import { copyFileSync, mkdirSync, readdirSync } from "node:fs";
 import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
-import { livePid, readJsonFile, sendSignal } from "@quorate/common";
+import { livePid, readJsonToEdit, sendSignal } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
@@ -69,7 +69,7 @@ function copySecrets(from: string, to: string): void {
 }
 
 function putShards(file: string, shards: readonly object[]): void {
-  const before = readJsonFile<{ shards?: unknown }>(file);
+  const before = readJsonToEdit<{ shards?: unknown }>(file);
   if (!isDeepStrictEqual(before.shards, shards)) {
     writeJson(file, { ...before, shards });
   }
