@@ -55,6 +55,7 @@ import {
 import { findPostgres, programsOfRelease } from "./find-postgres.ts";
 import type { Membership } from "./membership.ts";
 import { type RecordKeeper, refuse } from "./record-keeper.ts";
+import { checkRewritable } from "./rewritable.ts";
 
 export type OperationParts = {
   /** sidecar.json, and what it said at the start. */
@@ -270,6 +271,9 @@ async function usePostgres(file: string, request: RequestOf<"usePostgres">): Pro
   if (!existsSync(path.join(await askProgram(next, "pg_config", ["--pkglibdir"]), "quorate.so"))) {
     throw bad("it lacks the extension");
   }
+  if (binDir !== config.postgres.binDir) {
+    checkRewritable(file, config.node.id);
+  }
   if (!dryRun && binDir !== config.postgres.binDir) {
     const written = readToEdit<{ postgres: object }>(formats.sidecarConfig, file);
     const text = JSON.stringify({ ...written, postgres: { ...written.postgres, binDir } }, undefined, 2);
@@ -430,6 +434,10 @@ function allHandlers(parts: OperationParts): OperationHandlers {
     log: ({ of, offset }) => readLog(of === "postgres" ? paths.postgresLog : paths.sidecarLog, offset),
 
     ...parts.inPlace.handlers,
+    async inPlaceCheck(request, signal) {
+      checkRewritable(file, config.node.id);
+      return parts.inPlace.handlers.inPlaceCheck(request, signal);
+    },
 
     async listBackups(_, signal) {
       const info = await backupWork(config, signal).pgbackrest.info();
@@ -456,7 +464,10 @@ function allHandlers(parts: OperationParts): OperationHandlers {
     },
 
     twin: async () => ({ state: twin.state ?? null, gateways: parts.gateways() }),
-    beginTwin: (request) => twin.begin(request).then(done),
+    async beginTwin(request) {
+      checkRewritable(file, config.node.id);
+      return twin.begin(request).then(done);
+    },
     stageTwin: (stage) => twin.goTo(stage).then(done),
     endTwin: ({ keep }) => twin.end(keep).then(done),
     putNodes: ({ nodes }) =>

@@ -1,0 +1,14 @@
+/** An upgrade rewrites sidecar.json, a major one after the data has moved. So this is asked before it begins. */
+import { accessSync, constants } from "node:fs";
+import path from "node:path";
+import { refuse } from "./record-keeper.ts";
+
+export function checkRewritable(file: string, node: string): void {
+  try {
+    accessSync(path.dirname(path.resolve(file)), constants.W_OK);
+  } catch {
+    throw refuse(
+      `the upgrade must change ${file} on ${node}, but the node's user can't write there: move the file into the node's directory`,
+    );
+  }
+}
