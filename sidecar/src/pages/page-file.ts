@@ -2,6 +2,7 @@
 import { existsSync } from "node:fs";
 import { type FileHandle, open, readdir } from "node:fs/promises";
 import { join } from "node:path";
+import { isDeepStrictEqual } from "node:util";
 import { codeOf, sleep } from "@quorate/common";
 
 export const pageBytes = 8192;
@@ -55,13 +56,32 @@ const unlessMissing = (error: unknown): undefined => {
   }
 };
 
-/** A read that meets a write may see half of each version. So a page is bad only if it stays as it is. */
-async function staysBad(handle: FileHandle, seen: Buffer, position: number): Promise<boolean> {
-  const again = Buffer.alloc(pageBytes);
+/** How many bytes were read; null: the disk can't read them. */
+function readAt(handle: FileHandle, into: Buffer, position: number): Promise<number | null> {
+  return handle.read(into, 0, into.length, position).then(
+    ({ bytesRead }) => bytesRead,
+    (error: unknown) => (codeOf(error) === "EIO" ? null : Promise.reject(error)),
+  );
+}
+
+/** A read that ends within the page may have stopped before a bad sector: the next one tells. */
+async function readPage(handle: FileHandle, position: number): Promise<Buffer | "unreadable" | "absent"> {
+  const page = Buffer.alloc(pageBytes);
+  for (let filled = 0; filled < pageBytes; ) {
+    const bytes = await readAt(handle, page.subarray(filled), position + filled);
+    if (bytes === null || bytes === 0) {
+      return bytes === null ? "unreadable" : "absent";
+    }
+    filled += bytes;
+  }
+  return page;
+}
+
+/** A read that meets a write may see half of each version, and an error may pass. So a page is bad only if it stays as it is. */
+async function staysBad(handle: FileHandle, seen: Buffer | "unreadable", position: number): Promise<boolean> {
   for (let look = 0; look < 2; look++) {
     await sleep(rereadMs);
-    const { bytesRead } = await handle.read(again, 0, pageBytes, position);
-    if (bytesRead < pageBytes || !again.equals(seen)) {
+    if (!isDeepStrictEqual(await readPage(handle, position), seen)) {
       return false;
     }
   }
@@ -72,8 +92,8 @@ async function staysBad(handle: FileHandle, seen: Buffer, position: number): Pro
 const isUnlogged = (path: string): boolean => existsSync(path.replace(/(_fsm|_vm)?(\.\d+)?$/, "_init"));
 
 /**
- * The first bad block in this file; null: there is none, or no such file. Throws if the file can't be read.
- * `pause` is awaited between reads.
+ * The first bad block in this file; null: there is none, or no such file. A block that the disk can't read is bad.
+ * Other errors are thrown. `pause` is awaited between reads.
  */
 export async function firstBadBlock(
   data: string,
@@ -91,10 +111,18 @@ export async function firstBadBlock(
     const end = Math.min(Math.floor((await handle.stat()).size / pageBytes), blocks.last - base + 1);
     for (let at = Math.max(0, blocks.first - base); at < end; at += pagesPerRead) {
       const buffer = Buffer.alloc(Math.min(pagesPerRead, end - at) * pageBytes);
-      const { bytesRead } = await handle.read(buffer, 0, buffer.length, at * pageBytes);
-      for (let i = 0; (i + 1) * pageBytes <= bytesRead; i++) {
-        const page = buffer.subarray(i * pageBytes, (i + 1) * pageBytes);
-        if (!isSoundPage(page, base + at + i) && (await staysBad(handle, page, (at + i) * pageBytes))) {
+      const bytesRead = (await readAt(handle, buffer, at * pageBytes)) ?? 0;
+      for (let i = 0; i * pageBytes < buffer.length; i++) {
+        const position = (at + i) * pageBytes;
+        const page =
+          (i + 1) * pageBytes <= bytesRead
+            ? buffer.subarray(i * pageBytes, (i + 1) * pageBytes)
+            : await readPage(handle, position);
+        if (page === "absent") {
+          return null;
+        }
+        const seemsBad = page === "unreadable" || !isSoundPage(page, base + at + i);
+        if (seemsBad && (await staysBad(handle, page, position))) {
           return isUnlogged(path) ? null : base + at + i;
         }
       }

@@ -1,6 +1,6 @@
 /**
- * The bad pages of this node. Postgres's log, its statistics and backups give signs. Only a page that is read from the
- * disk and fails its checksum counts, and only for as long as it does. Orchestrators decide what follows.
+ * The bad pages of this node. Postgres's log, its statistics and backups give signs. Only a page that the disk can't
+ * read, or that fails its checksum, counts, and only for as long as it does. Orchestrators decide what follows.
  */
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
 import { type Logger, messageOf, readLog } from "@quorate/common";
