@@ -2,20 +2,27 @@
 import { isShard } from "@quorate/config/shard-list.ts";
 import type { BackupWork } from "./backup-work.ts";
 import { backgroundNiceness } from "./pgbackrest.ts";
-import { newestPointLsn } from "./point-files.ts";
+import { findPoints } from "./point-files.ts";
 import { allBackups, type Backup, type RepositoryInfo } from "./repository-info.ts";
 import { type ExpiryPlan, isSound, planExpiry } from "./retention.ts";
 import { verifyBackups } from "./verification.ts";
 import { lsnOf } from "./wal-archive.ts";
 
-/** The backup that the newest restore point of all shards needs. */
-async function neededByShards(work: BackupWork, info: RepositoryInfo): Promise<string[]> {
-  const lsn = isShard(work.config) ? await newestPointLsn(work, work.config.cluster) : undefined;
-  const needed =
+const listTimeoutMs = 120_000;
+
+/**
+ * The backups that the newest restore point of all shards needs: the last sound one before it, and the one that it
+ * names. Its list lies in the archive behind the named one, and may be older than the other.
+ */
+export async function neededByShards(work: BackupWork, info: RepositoryInfo): Promise<string[]> {
+  const { cluster } = work.config;
+  const point = isShard(work.config) ? (await findPoints(work, { count: 1 })).at(-1) : undefined;
+  const lsn = point?.lsns?.[cluster];
+  const last =
     lsn === undefined || info.kind !== "ok"
       ? undefined
       : info.backups.findLast((each) => isSound(each) && lsnOf(each.lsnStop) <= lsnOf(lsn));
-  return needed === undefined ? [] : [needed.label];
+  return [point?.backups[cluster], last?.label].filter((label) => label !== undefined);
 }
 
 /**
@@ -55,6 +62,20 @@ async function provenPlan(
   }
 }
 
+/**
+ * With those that are under way, which have a directory already: one may finish before pgBackRest counts. If it doesn't,
+ * the number is too high, and no WAL goes until the next backup.
+ */
+async function countFulls({ pgbackrest, stanza, signal }: BackupWork): Promise<number> {
+  const listed = allBackups(await pgbackrest.info()).filter(({ type }) => type === "full");
+  const { stdout } = await pgbackrest.command("counting backups", ["repo-ls", `backup/${stanza}`], {
+    signal,
+    timeoutMs: listTimeoutMs,
+  });
+  const begun = stdout.match(/^\d{8}-\d{6}F$/gm) ?? [];
+  return new Set([...listed.map(({ label }) => label), ...begun]).size;
+}
+
 /** After backup `label` was made, sound or not. Returns what was removed. */
 export async function expireBackups(work: BackupWork, label: string): Promise<readonly Backup[]> {
   const { expired, accepted } = await provenPlan(work, label);
@@ -71,8 +92,7 @@ export async function expireBackups(work: BackupWork, label: string): Promise<re
   }
   if (accepted) {
     // WAL is kept for so many full backups, whatever their state: for all that are left.
-    const fulls = allBackups(await work.pgbackrest.info()).filter(({ type }) => type === "full");
-    await expire(`--repo1-retention-archive=${fulls.length}`);
+    await expire(`--repo1-retention-archive=${await countFulls(work)}`);
   }
   return expired;
 }

@@ -18,7 +18,7 @@ import type { Backup } from "./repository-info.ts";
 import { lsnOf } from "./wal-archive.ts";
 
 export type PointRepository = {
-  readonly pgbackrest: Pick<Pgbackrest, "command" | "info">;
+  readonly pgbackrest: Pick<Pgbackrest, "command" | "info" | "listArchive">;
   readonly stanza: string;
 };
 
@@ -145,14 +145,6 @@ export async function findPoints(
   return suffices || onlyRecent || directories.length <= recentDirectories
     ? found
     : search(await list(repository, root, ["--recurse", filter]));
-}
-
-/** Where the newest point is in this shard's log. The backup before it must not expire. */
-export async function newestPointLsn(
-  repository: PointRepository,
-  shard: string,
-): Promise<string | undefined> {
-  return (await findPoints(repository, { count: 1 })).at(-1)?.lsns?.[shard];
 }
 
 /**
