@@ -6,16 +6,7 @@
  */
 
 import { type ChildProcess, spawn } from "node:child_process";
-import {
-  closeSync,
-  createReadStream,
-  existsSync,
-  mkdirSync,
-  openSync,
-  readFileSync,
-  rmSync,
-  statSync,
-} from "node:fs";
+import { closeSync, createReadStream, mkdirSync, openSync, readFileSync, rmSync, statSync } from "node:fs";
 import { chmod, chown, mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { text } from "node:stream/consumers";
@@ -77,7 +68,7 @@ const logEndBytes = 16_384;
 const pollIntervalMs = 100;
 /** A replay takes as long as it advances. One record may copy a whole database. */
 const stallTimeoutMs = 6 * 3_600_000;
-const prefetchEndMs = 5_000;
+const fetchEndMs = 5_000;
 const stopTimeoutMs = 600_000;
 const controlTimeoutMs = 60_000;
 
@@ -176,33 +167,36 @@ export async function replayArchive(
   try {
     await replayWithinLimits(options, scratch, work);
   } finally {
+    await endFetches(data, scratch);
     options.onLastFetched?.(fetchedSegments(scratch).at(-1));
     await rm(signalFile, { force: true });
-    await endPrefetch(scratch);
     rmSync(scratch, { recursive: true, force: true, maxRetries: 5 });
   }
 }
 
-/** The processes that fetch ahead have left Postgres, and would make the directory again. Their arguments name it. */
-async function endPrefetch(scratch: string): Promise<void> {
-  const spool = path.join(scratch, "spool");
-  const mark = `\0--spool-path=${spool}\0`;
-  const lock = `\0--lock-path=${path.join(scratch, "lock")}\0`;
+/**
+ * Those that fetch ahead have left Postgres, and would make the directory again. Any pgBackRest may hang in its handler
+ * of the signal that Postgres sends when it stops. They have their own process groups, so their arguments tell whose they are.
+ */
+async function endFetches(data: string, scratch: string): Promise<void> {
+  const marks = [`--spool-path=${path.join(scratch, "spool")}`, `--lock-path=${path.join(scratch, "lock")}`];
+  const isOurs = (args: readonly string[]): boolean =>
+    marks.some((mark) => args.includes(mark)) ||
+    (args[0] === "/bin/sh" && args[1] === path.join(scratch, scriptName)) ||
+    (args.includes(`--pg1-path=${data}`) && args.includes("archive-get"));
   const areGone = async (): Promise<boolean> => {
     let found = false;
     for (const pid of (await readdir("/proc")).filter((name) => /^\d+$/.test(name))) {
       const args = await readFile(`/proc/${pid}/cmdline`, "utf8").catch(() => "");
-      if (args.includes(mark) || args.includes(lock)) {
+      if (isOurs(args.split("\0"))) {
         found = true;
         sendSignal(Number(pid), "SIGKILL");
       }
     }
     return !found;
   };
-  if (existsSync(spool)) {
-    // One that hangs in the kernel does nothing more.
-    await poll(areGone, { what: "prefetch to end", timeoutMs: prefetchEndMs }).catch(() => undefined);
-  }
+  // One that hangs in the kernel does nothing more.
+  await poll(areGone, { what: "fetches to end", timeoutMs: fetchEndMs }).catch(() => undefined);
 }
 
 /**
