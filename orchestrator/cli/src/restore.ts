@@ -8,7 +8,7 @@ import { localQuery } from "@quorate/backup/local-sql.ts";
 import { shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import { lookForRestore, type RestoreSource } from "@quorate/backup/restore-data.ts";
 import type { RunningCluster } from "@quorate/backup/restore-plan.ts";
-import { lsnOf } from "@quorate/backup/wal-archive.ts";
+import { defaultSegmentBytes, lsnOf, segmentNumber } from "@quorate/backup/wal-archive.ts";
 import {
   formatMoment,
   messageOf,
@@ -132,11 +132,14 @@ export async function restore(
     await checkInto(request, [newPlan(original, request)]);
   }
   await withBackupSource(original, async (source) => {
-    if (request.dryRun !== true) {
-      await archiveNow(original);
-    }
+    const closed = request.dryRun === true ? undefined : await archiveNow(original);
     const running = request.dryRun === true ? await runningCluster(original) : undefined;
     const found = await lookForRestore(source.pgbackrest, target, request.backupSet, running);
+    if (target.kind === "latest" && endsBefore(found.plan.lastSegment, closed)) {
+      console.error(
+        `The archive ends before the cluster's last WAL (${closed}), so the newest commits may be missing: see "quorate status".`,
+      );
+    }
     showPlan(found, request, say);
     if (request.dryRun === true) {
       if (running !== undefined) {
@@ -247,17 +250,22 @@ async function runningCluster(original: OpenCluster): Promise<RunningCluster | u
   return leader === null || commitLsn === null ? undefined : { nowMs: Date.now(), lsn: commitLsn };
 }
 
-/** If the original runs, its last WAL is archived first, so that "latest" is what it says. */
-export async function archiveNow(original: OpenCluster): Promise<void> {
+/** Postgres also calls a segment archived that was damaged or dropped. Pure. */
+export const endsBefore = (lastSegment: string, closed: string | undefined): boolean =>
+  closed !== undefined &&
+  segmentNumber(lastSegment, defaultSegmentBytes) < segmentNumber(closed, defaultSegmentBytes);
+
+/** If the original runs, its last WAL is archived first, so that "latest" is what it says. Returns that segment. */
+export async function archiveNow(original: OpenCluster): Promise<string | undefined> {
   const picture = await pictureAfterWake(original);
   const leader = original.file.nodes.find(({ id }) => id === picture.leader);
   if (leader === undefined) {
     console.error(
       "The cluster has no leader that could archive its last WAL, so the newest commits may be missing.",
     );
-    return;
+    return undefined;
   }
-  await withSocketOf(leader, async (postgres) => {
+  return await withSocketOf(leader, async (postgres) => {
     const [row] = await localQuery(
       postgres,
       // A switch right behind another one does nothing and names a segment that is never complete.
@@ -272,10 +280,12 @@ export async function archiveNow(original: OpenCluster): Promise<void> {
       },
       { what: `${file} to be archived`, timeoutMs: archiveWaitMs, intervalMs: 200 },
     );
+    return file;
   }).catch((error: unknown) => {
     console.error(
       `The cluster could not archive its last WAL (${messageOf(error)}), so the newest commits may be missing.`,
     );
+    return undefined;
   });
 }
 
