@@ -1,6 +1,6 @@
 /**
  * Every verb of the command line, by walking the tree of commands: it explains itself with an example, speaks JSON, and
- * docs/cli.md shows it with options that exist.
+ * docs/cli.md lists it. Examples use options that exist.
  */
 import { spawnSync } from "node:child_process";
 import { readFileSync } from "node:fs";
@@ -42,8 +42,9 @@ function helpOf(command: Command): string {
 
 const program = buildProgram(() => undefined);
 const { verbs, groups } = verbsOf(program);
-/** Lines of the page that are commands, without what psql gets. */
-const examples = [...documentation.matchAll(/^ {4}quorate (.+)$/gm)].map(([, line = ""]) => line);
+const examples = verbs.flatMap(({ command }) =>
+  [...helpOf(command).matchAll(/^ {2}\$ quorate (.+)$/gm)].map(([, line = ""]) => line),
+);
 
 t.ok(verbs.length >= 29, `${verbs.length} verbs were found`);
 
@@ -70,15 +71,12 @@ for (const { words, command } of verbs) {
     } else {
       t.match(json?.description, /^for programs: /);
     }
-    t.ok(
-      examples.some((line) => `${line} `.startsWith(`${words} `)),
-      "docs/cli.md shows it",
-    );
+    t.match(documentation, new RegExp(`^- \\*\\*\`${words}(\`| [A-Z[])`, "m"), "docs/cli.md lists it");
     t.end();
   });
 }
 
-t.test("what docs/cli.md shows exists", (t) => {
+t.test("what the examples show exists", (t) => {
   for (const line of examples) {
     const [own = ""] = line.split(" -- ");
     const found = verbs.filter(({ words }) => `${own} `.startsWith(`${words} `));
