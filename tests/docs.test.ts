@@ -1,8 +1,10 @@
-/** The documentation as a whole: its links lead somewhere, and the changelog stays readable. */
+/** The documentation as a whole: its links lead somewhere, its references agree with the code, and the changelog stays readable. */
 import { execFileSync } from "node:child_process";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { test } from "tap";
+import { buildProgram } from "../orchestrator/cli/src/program.ts";
+import { withCommands } from "../scripts/docs-cli.ts";
 import { repoRoot } from "../scripts/lib/repo.ts";
 
 const pages = execFileSync("git", ["ls-files", "-z", "*.md"], { cwd: repoRoot, encoding: "utf8" })
@@ -71,4 +73,30 @@ test("an entry of the changelog has at most two lines of 120 characters", async 
     entries.filter((entry) => entry.length > 240),
     [],
   );
+});
+
+test("docs/cli.md has the present commands", async (t) => {
+  const page = read("docs/cli.md");
+  t.equal(page, withCommands(page), "run npm run docs");
+  const changed = buildProgram(() => undefined);
+  changed.commands[0]?.option("--novel", "an option that the page lacks");
+  t.match(withCommands(page, changed), "`--novel`: an option that the page lacks", "control");
+});
+
+/** The names that the extension gives to DefineCustom…Variable, directly or by a macro. */
+function settingsOfExtension(): string[] {
+  const source = readdirSync(path.join(repoRoot, "extension/src"), { recursive: true, encoding: "utf8" })
+    .filter((file) => /\.[ch]$/.test(file))
+    .map((file) => read(`extension/src/${file}`))
+    .join("\n");
+  return [...source.matchAll(/DefineCustom\w+Variable\(\s*(?:"([^"]+)"|(\w+))/g)].map(
+    ([call, name, macro]) => name ?? new RegExp(`#define ${macro}\\s+"([^"]+)"`).exec(source)?.[1] ?? call,
+  );
+}
+
+test("each setting of the extension has one row, and no other has", async (t) => {
+  const rows = `${read("docs/settings.md")}${read("sql/README.md")}`.matchAll(/^\| `(quorate\w*\.\w+)` \|/gm);
+  const settings = settingsOfExtension();
+  t.ok(settings.length > 40);
+  t.same([...rows].map(([, name]) => name).sort(), settings.sort());
 });
