@@ -1,8 +1,9 @@
-/** Renders docs/errors.md from the tables of error codes of all workspaces. */
-import { existsSync, readFileSync } from "node:fs";
+/** Writes docs/errors.md from the tables of error codes of all workspaces; `--check` only compares. */
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { pathToFileURL } from "node:url";
 import type { ErrorTable } from "@quorate/common";
+import { Command } from "commander";
 import { repoRoot } from "./lib/repo.ts";
 
 export const errorsPage = path.join(repoRoot, "docs/errors.md");
@@ -48,4 +49,27 @@ export function renderErrorsPage(tables: readonly PackageTable[]): string {
     }
   }
   return `${lines.join("\n")}\n`;
+}
+
+async function main(): Promise<void> {
+  const command = new Command("docs-errors")
+    .description("write docs/errors.md from the tables of error codes")
+    .option("--check", "change nothing, fail if the page is not up to date")
+    .parse();
+  const page = renderErrorsPage(await loadTables());
+  const current = existsSync(errorsPage) ? readFileSync(errorsPage, "utf8") : "";
+  if (command.opts<{ check?: boolean }>().check === true) {
+    if (page === current) {
+      return;
+    }
+    console.error("docs/errors.md is not up to date: run npm run docs:errors");
+    process.exitCode = 1;
+  } else if (page !== current) {
+    writeFileSync(errorsPage, page);
+    console.log("docs/errors.md written");
+  }
+}
+
+if (import.meta.main) {
+  await main();
 }

@@ -2,10 +2,15 @@
 import { execFileSync } from "node:child_process";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
+import { buildProgram } from "@quorate/cli/program.ts";
+import { backupConfigSchema } from "@quorate/config/backup-config.ts";
+import { sidecarConfigSchema } from "@quorate/config/sidecar-config.ts";
+import { orchestratorConfigSchema } from "@quorate/orchestrator/orchestrator-config.ts";
 import { test } from "tap";
-import { buildProgram } from "../orchestrator/cli/src/program.ts";
-import { withCommands } from "../scripts/docs-cli.ts";
+import { z } from "zod";
 import { repoRoot } from "../scripts/lib/repo.ts";
+import { withCommands } from "./references/commands.ts";
+import { fieldsOf, withSidecarSettings } from "./references/sidecar-settings.ts";
 
 const pages = execFileSync("git", ["ls-files", "-z", "*.md"], { cwd: repoRoot, encoding: "utf8" })
   .split("\0")
@@ -99,4 +104,19 @@ test("each setting of the extension has one row, and no other has", async (t) =>
   const settings = settingsOfExtension();
   t.ok(settings.length > 40);
   t.same([...rows].map(([, name]) => name).sort(), settings.sort());
+});
+
+test("docs/settings.md has the present fields of sidecar.json", async (t) => {
+  const page = read("docs/settings.md");
+  t.equal(page, withSidecarSettings(page), "run npm run docs");
+  const changed = sidecarConfigSchema.extend({ novel: z.int().default(7) });
+  t.match(withSidecarSettings(page, changed), "- `novel` (7)", "control");
+});
+
+test("the pages name each field of orchestrator.json and of the section backup", async (t) => {
+  const lacking = (file: string, schema: z.ZodType): string[] =>
+    Object.keys(fieldsOf(schema)).filter((name) => !new RegExp(`[\`"]${name}[\`"]`).test(read(file)));
+  t.same(lacking("docs/data-root.md", orchestratorConfigSchema), []);
+  t.same(lacking("docs/backup.md", backupConfigSchema), []);
+  t.same(lacking("docs/backup.md", z.object({ novel: z.int() })), ["novel"], "control");
 });

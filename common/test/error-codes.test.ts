@@ -5,7 +5,7 @@ import { errorsPage, loadTables, renderErrorsPage } from "../../scripts/docs-err
 test("docs/errors.md is the tables of all workspaces", async (t) => {
   const tables = await loadTables();
   t.ok(tables.some(({ workspace }) => workspace === "common"));
-  t.equal(readFileSync(errorsPage, "utf8"), renderErrorsPage(tables), "run npm run docs");
+  t.equal(readFileSync(errorsPage, "utf8"), renderErrorsPage(tables), "run npm run docs:errors");
 });
 
 test("a code belongs to one workspace", async (t) => {

@@ -2,12 +2,13 @@
 import { readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { Command } from "commander";
-import { withCommands } from "./docs-cli.ts";
-import { loadTables, renderErrorsPage } from "./docs-errors.ts";
-import { repoRoot } from "./lib/repo.ts";
+import { loadTables, renderErrorsPage } from "../../scripts/docs-errors.ts";
+import { repoRoot } from "../../scripts/lib/repo.ts";
+import { withCommands } from "./commands.ts";
+import { withSidecarSettings } from "./sidecar-settings.ts";
 
 const { check } = new Command("docs")
-  .description("write docs/cli.md and docs/errors.md from the code")
+  .description("write the references of commands, settings and errors from the code")
   .option("--check", "change nothing, fail if a page is not up to date")
   .parse()
   .opts<{ check?: boolean }>();
@@ -15,6 +16,7 @@ const { check } = new Command("docs")
 const tables = await loadTables();
 const references: Readonly<Record<string, (current: string) => string>> = {
   "docs/cli.md": withCommands,
+  "docs/settings.md": withSidecarSettings,
   "docs/errors.md": () => renderErrorsPage(tables),
 };
 

@@ -1,8 +1,9 @@
 /** Renders the part of docs/cli.md that follows from the commands: what `--help` says, with shared options once. */
-import type { Command, Option } from "commander";
-import { buildProgram } from "../orchestrator/cli/src/program.ts";
 
-const [from, to] = ["<!-- commands -->", "<!-- /commands -->"];
+import { buildProgram } from "@quorate/cli/program.ts";
+import type { Command, Option } from "commander";
+import { withPart } from "./marks.ts";
+
 /** Most commands take all of these, so they are listed once, first. */
 const whichCluster = ["--dir", "--at", "--cert", "--shard", "--tenant", "--twin"];
 
@@ -104,8 +105,5 @@ function renderCommands(program: Command): string {
 
 /** The page with the present commands between its two marks. */
 export function withCommands(page: string, program = buildProgram(() => undefined)): string {
-  if (!page.includes(from) || !page.includes(to)) {
-    throw new Error(`docs/cli.md lacks ${from} or ${to}`);
-  }
-  return `${page.slice(0, page.indexOf(from))}${from}\n\n${renderCommands(program)}\n${page.slice(page.indexOf(to))}`;
+  return withPart(page, "commands", renderCommands(program));
 }
