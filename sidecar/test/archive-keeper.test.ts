@@ -40,6 +40,7 @@ function leader(t: Test, archived: number[], onDisk: number[]) {
     owner: undefined,
     pgbackrest: pgbackrest as Pgbackrest,
     holdsRepository: true,
+    walSources: async () => [],
     alarms,
     logger: createLogger({ name: "test", level: "silent" }),
     signal: new AbortController().signal,
