@@ -3,7 +3,7 @@ import { strainOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { Counter, collectDefaultMetrics, Gauge, Histogram, Registry } from "prom-client";
 import { measureLoopLag } from "./loop-lag.ts";
-import { registerPageMetrics } from "./pages/node-pages.ts";
+import { registerPageMetrics } from "./pages/page-metrics.ts";
 import type { SidecarEvent } from "./sidecar-node-types.ts";
 
 export class SidecarMetrics {

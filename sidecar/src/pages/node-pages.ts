@@ -1,6 +1,5 @@
 /** Connects the watch over pages with its node, and with the node's metrics. */
-import { hasReplacedOldData, type Pages, parseRuleset } from "@quorate/consensus";
-import { Gauge, type Registry } from "prom-client";
+import { hasReplacedOldData, parseRuleset } from "@quorate/consensus";
 import type { SidecarNode } from "../sidecar-node.ts";
 import type { SidecarNodeOptions } from "../sidecar-node-types.ts";
 import { PageWatch } from "./page-watch.ts";
@@ -28,24 +27,5 @@ export function pageWatchOf(node: SidecarNode, { config, paths, logger }: Sideca
     },
     changed: () => node.watchers.publish(),
     logger,
-  });
-}
-
-export function registerPageMetrics(registry: Registry, pages: () => Pages | undefined): void {
-  new Gauge({
-    name: "quorate_bad_pages",
-    help: "Files of a table that have a bad page. 0, without names, if there is none",
-    labelNames: ["database", "table"],
-    registers: [registry],
-    collect() {
-      this.reset();
-      const bad = pages()?.bad ?? [];
-      if (bad.length === 0) {
-        this.set({ database: "", table: "" }, 0);
-      }
-      for (const { database, table, file } of bad) {
-        this.inc({ database: database ?? "", table: table ?? file });
-      }
-    },
   });
 }
