@@ -179,7 +179,7 @@ async function writePoint(
   return { decided, written: [last, ...written] };
 }
 
-/** The server that wrote the point must archive it: the next leader's log may lack it. */
+/** The server that wrote the point must archive it: the next leader's log may lack it. Whether the repository has it is checked before it is listed. */
 async function archive({ shard, segment }: Written, { archiveWaitMs, signal }: PointOptions): Promise<void> {
   const { control, name } = shard;
   await control.query("select pg_switch_wal()");

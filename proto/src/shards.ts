@@ -28,7 +28,10 @@ const calls = {
     z.object({ low: bigint, high: bigint }),
   ],
   doubts: [z.object({}), z.object({ doubts: z.array(doubt), neededSinceMs: z.int().min(0) })],
-  backups: [z.object({}), z.object({ node: name, newest: z.string(), gap: z.string(), place: z.string() })],
+  backups: [
+    z.object({ point: z.string() }),
+    z.object({ node: name, newest: z.string(), gap: z.string(), place: z.string(), missing: z.string() }),
+  ],
   listPoint: [z.object({ asker, point: z.string() }), z.object({})],
 } as const;
 

@@ -1,4 +1,5 @@
 /** The way to the leaders of the other shards. All nodes of a shard are asked at once, and only its leader answers. */
+import { messageOf } from "@quorate/common";
 import { ShardList, type ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { useClientAccess } from "@quorate/proto";
@@ -17,11 +18,18 @@ export interface Shards {
     shards: readonly string[],
     call: Call,
     request: ShardRequest<Call>,
+    timeoutMs?: number,
   ): Promise<ShardReply<Call> & { readonly shard: string }>;
 }
 
 /** Longer than a leader waits for a lock. */
 const askTimeoutMs = 2_000;
+
+/** Of an error of `ask`: a node of that shard runs a release that doesn't have the call. Pure. */
+export const isUnknownCall = (error: unknown): boolean =>
+  error instanceof Error &&
+  Array.isArray(error.cause) &&
+  error.cause.some((each) => messageOf(each).includes("does not implement the method"));
 
 export class OtherShards implements Shards {
   readonly #list: ShardList;
@@ -44,18 +52,23 @@ export class OtherShards implements Shards {
     return places.filter(({ name }) => name !== this.#config.cluster);
   }
 
-  async ask<Call extends ShardCall>(shards: readonly string[], call: Call, request: ShardRequest<Call>) {
+  async ask<Call extends ShardCall>(
+    shards: readonly string[],
+    call: Call,
+    request: ShardRequest<Call>,
+    timeoutMs = askTimeoutMs,
+  ) {
     const asked = this.all()
       .filter(({ name }) => shards.includes(name))
       .flatMap(({ name: shard, sidecars }) =>
         sidecars.map(async ({ host, grpcPort }) => {
-          const reply = await this.#client(shard, `${host}:${grpcPort}`).call(call, request, askTimeoutMs);
+          const reply = await this.#client(shard, `${host}:${grpcPort}`).call(call, request, timeoutMs);
           return { ...reply, shard };
         }),
       );
     return Promise.any(asked).catch(({ errors }: AggregateError) => {
       const refusal = errors.find((error) => error instanceof ShardRefusal && !error.elsewhere);
-      throw refusal ?? new Error(`no leader of ${shards.join(" or ")} answers for it`);
+      throw refusal ?? new Error(`no leader of ${shards.join(" or ")} answers for it`, { cause: errors });
     });
   }
 

@@ -6,16 +6,22 @@ import {
   snapshotSql,
   timeOfPoint,
 } from "@quorate/backup/common-point.ts";
+import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
-import { messageOf } from "@quorate/common";
+import { messageOf, sleep } from "@quorate/common";
 import type { Point, PointState } from "@quorate/config/restore-points.ts";
 import type { PointLister } from "./point-lister.ts";
+
+/** `lasts`: the shard's leader has given the WAL up. */
+export type Lack = { readonly problem: string; readonly lasts: boolean };
 
 export interface PointShards {
   /** Throws unless the shard has a leader, a backup and a whole archive. */
   leaderOf(shard: string): Promise<ShardLeader>;
   /** Its `backup` section without secrets. */
   placeOf(shard: string): Promise<Record<string, unknown>>;
+  /** Undefined: its archive reaches the point, or it runs a release that can't tell. */
+  lackOf(shard: string, point: Point): Promise<Lack | undefined>;
   list(shard: string, point: Point): Promise<unknown>;
 }
 
@@ -38,6 +44,9 @@ export const isOutdated = ({ snapshots, backups }: Point, seen: readonly SeenSha
 /** An archive that lags still gets points, though fewer. */
 const archiveWaitMs = 600_000;
 const maxTries = 2;
+/** A new leader archives what the last one has left out after 10 s. */
+const repairWaitMs = 15_000;
+const repairLookMs = 1_000;
 
 export class PointKeeper {
   readonly #options: PointKeeperOptions;
@@ -90,6 +99,7 @@ export class PointKeeper {
   async keep(made: Point): Promise<void> {
     const { home, shards, lister } = this.#options;
     const names = Object.keys(made.backups);
+    await Promise.all(names.map((shard) => this.#needWal(shard, made)));
     // A shard of an earlier release answers neither of the two questions.
     const asked = names.map(async (shard) => [shard, await shards.placeOf(shard)] as const);
     const places = (await Promise.allSettled(asked)).flatMap((each) => ("value" in each ? [each.value] : []));
@@ -99,6 +109,21 @@ export class PointKeeper {
     await Promise.allSettled(
       names.filter((shard) => shard !== home).map((shard) => shards.list(shard, made)),
     );
+  }
+
+  async #needWal(shard: string, point: Point): Promise<void> {
+    const { shards, signal } = this.#options;
+    const deadlineMs = performance.now() + repairWaitMs;
+    for (;;) {
+      const lack = await shards.lackOf(shard, point);
+      if (lack === undefined) {
+        return;
+      }
+      if (lack.lasts || performance.now() >= deadlineMs) {
+        throw backupErrors.error("no_restore_point", `no restore point was made, because ${lack.problem}`);
+      }
+      await sleep(repairLookMs, signal);
+    }
   }
 
   #note(point: Point | undefined): void {

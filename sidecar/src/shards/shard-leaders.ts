@@ -4,7 +4,7 @@ import path from "node:path";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { ShardLeader } from "@quorate/backup/common-point.ts";
 import type { LocalServer } from "@quorate/backup/local-sql.ts";
-import { readTlsFiles } from "@quorate/common";
+import { messageOf, readTlsFiles } from "@quorate/common";
 import { machineFiles, portableBackup } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
@@ -12,28 +12,36 @@ import { sidecarAddress } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ShardReply } from "@quorate/proto/shards.ts";
 import { Tunnels } from "@quorate/proto/tunnels.ts";
-import type { Shards } from "./other-shards.ts";
-import type { PointShards } from "./point-keeper.ts";
+import { isUnknownCall, type Shards } from "./other-shards.ts";
+import type { Lack, PointShards } from "./point-keeper.ts";
 
 type Backups = ShardReply<"backups">;
 
+/** The leader reads its repository for the answer. */
+const reachTimeoutMs = 20_000;
+
 /** What the leader of a shard tells home. */
-export function answerBackups({ node, backup }: SidecarConfig, report: BackupReport | undefined): Backups {
+export function answerBackups(
+  { node, backup }: SidecarConfig,
+  report: BackupReport | undefined,
+  missing = "",
+): Backups {
   return {
     node: node.id,
     newest: report?.repository?.newest?.label ?? "",
     gap: report?.archive?.gap ?? "",
     place: backup === undefined ? "" : JSON.stringify(portableBackup(backup).backup),
+    missing,
   };
 }
 
 export class ShardLeaders implements PointShards {
   readonly #config: SidecarConfig;
   readonly #others: Shards;
-  readonly #own: () => Promise<Backups>;
+  readonly #own: (point: string) => Promise<Backups>;
   #tunnels: { readonly cert: string; readonly tunnels: Tunnels } | undefined;
 
-  constructor(config: SidecarConfig, others: Shards, own: () => Promise<Backups>) {
+  constructor(config: SidecarConfig, others: Shards, own: (point: string) => Promise<Backups>) {
     this.#config = config;
     this.#others = others;
     this.#own = own;
@@ -55,14 +63,27 @@ export class ShardLeaders implements PointShards {
     return JSON.parse((await this.#ask(shard)).place);
   }
 
+  async lackOf(shard: string, point: Point): Promise<Lack | undefined> {
+    try {
+      const { missing, gap } = await this.#ask(shard, JSON.stringify(point), reachTimeoutMs);
+      const problem = `the archive of ${shard} lacks ${missing}: see "quorate status --shard ${shard}"`;
+      return missing === "" ? undefined : { problem, lasts: gap !== "" };
+    } catch (error) {
+      const problem = `the archive of ${shard} can't be checked: ${messageOf(error)}`;
+      return isUnknownCall(error) ? undefined : { problem, lasts: false };
+    }
+  }
+
   list(shard: string, point: Point): Promise<unknown> {
     // Only the shard's name is checked: a list decides nothing.
     const asker = { shard: this.#config.cluster, identifier: "0" };
     return this.#others.ask([shard], "listPoint", { asker, point: JSON.stringify(point) });
   }
 
-  #ask(shard: string): Promise<Backups> {
-    return shard === this.#config.cluster ? this.#own() : this.#others.ask([shard], "backups", {});
+  #ask(shard: string, point = "", timeoutMs?: number): Promise<Backups> {
+    return shard === this.#config.cluster
+      ? this.#own(point)
+      : this.#others.ask([shard], "backups", { point }, timeoutMs);
   }
 
   async #serverOf(shard: string, node: string): Promise<LocalServer> {

@@ -9,6 +9,7 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { addShards, type ShardHandlers, ShardRefusal, type ShardReply } from "@quorate/proto/shards.ts";
 import type { Registry } from "prom-client";
+import { localHistory } from "../backup/archive-watch.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import { answerOutcome, answerTakeBlock, checkAsker } from "./answers.ts";
 import { Blocks } from "./blocks.ts";
@@ -16,6 +17,7 @@ import { forgetOldDecisions, neededSinceMs } from "./old-decisions.ts";
 import { OtherShards } from "./other-shards.ts";
 import { PointKeeper } from "./point-keeper.ts";
 import { PointLister } from "./point-lister.ts";
+import { missingBefore } from "./point-reach.ts";
 import { Resolver } from "./resolver.ts";
 import { databasesKept, isHome, Sessions } from "./sessions.ts";
 import { answerBackups, ShardLeaders } from "./shard-leaders.ts";
@@ -69,7 +71,7 @@ export class ShardService {
   constructor(options: ShardServiceOptions) {
     this.#options = options;
     this.#others = new OtherShards(options.file, options.config);
-    this.#leaders = new ShardLeaders(options.config, this.#others, () => this.#backups());
+    this.#leaders = new ShardLeaders(options.config, this.#others, (point) => this.#backups(point));
     this.#resolved = registerShardMetrics(
       options.registry,
       () => this.#leadership?.resolver.doubts.length ?? 0,
@@ -96,7 +98,7 @@ export class ShardService {
     const handlers: ShardHandlers = {
       outcome: (request, certified) => answerOutcome(request, answering(certified, "decisions")),
       takeBlock: (request, certified) => answerTakeBlock(request, answering(certified, "blocks")),
-      backups: () => this.#backups(),
+      backups: ({ point }) => this.#backups(point),
       listPoint: async ({ asker, point }, certified) => {
         checkAsker(asker, answering(certified, "blocks"));
         await this.#leading().lister?.list(pointSchema.parse(JSON.parse(point)));
@@ -129,9 +131,17 @@ export class ShardService {
     return leadership;
   }
 
-  async #backups(): Promise<ShardReply<"backups">> {
-    this.#leadingWithQuorum();
-    return answerBackups(this.#options.config, this.#options.backups());
+  /** `point`: as JSON, or empty. */
+  async #backups(point: string): Promise<ShardReply<"backups">> {
+    const { lister } = this.#leadingWithQuorum();
+    const { config, paths, status, backups } = this.#options;
+    const report = backups();
+    if (point === "" || lister === undefined) {
+      return answerBackups(config, report);
+    }
+    const history = await localHistory(paths.data, status().term);
+    const archive = { shard: config.cluster, pgbackrest: lister.repository.pgbackrest, history, report };
+    return answerBackups(config, report, await missingBefore(pointSchema.parse(JSON.parse(point)), archive));
   }
 
   /** Called at each event of this node. */
