@@ -17,6 +17,8 @@ export type FileSuite = Described & {
   readonly files: readonly string[];
   /** Patterns of its files that plain `npm test` runs. Together they must fit into ten minutes on two cores. */
   readonly short?: readonly string[];
+  /** CI always runs it, first, and with nothing beside it. */
+  readonly isAlone?: boolean;
   /** Defaults: the caller's own variables win. */
   readonly env?: Readonly<Record<string, string>>;
   /** For each file. */
@@ -33,7 +35,7 @@ const clusters: readonly Need[] = [...servers, "pgbackrest"];
 const bothMajors: readonly Need[] = [...clusters, "other-majors"];
 const day = 24 * 60;
 
-/** `npm test -- --all` runs these, four files at a time. The longest come first, so no processor is idle in the end. */
+/** `npm test -- --all` runs these, three files at a time. The longest come first, so no processor is idle in the end. */
 export const ciSuites: readonly FileSuite[] = [
   {
     name: "major",
@@ -46,6 +48,7 @@ export const ciSuites: readonly FileSuite[] = [
     what: "three machines of the last release get this one from npm, under load",
     needs: [...clusters, "earlier-release"],
     files: ["tests/upgrade.test.ts"],
+    isAlone: true,
   },
   {
     name: "repository",

@@ -15,6 +15,10 @@ export type TestFile = {
   readonly timeoutMs?: number;
   /** A command that starts Node. */
   readonly under?: readonly string[];
+  /** It runs before the others, and nothing runs beside it. */
+  readonly isAlone?: boolean;
+  /** It isn't started when this process is older. */
+  readonly startWithinMs?: number;
 };
 
 export type FileResult = Outcome & {
@@ -26,11 +30,15 @@ export type FileResult = Outcome & {
 type Limits = { readonly jobs: number; readonly timeoutMs: number };
 
 /** Tests of servers often wait. The timeout is for what hangs: on a busy machine a file of two minutes can take ten. */
-const defaultLimits: Limits = { jobs: 4, timeoutMs: 1_200_000 };
+const defaultLimits: Limits = { jobs: 3, timeoutMs: 1_200_000 };
 /** After the timeout, tap has this long to say what hangs, and to stop what the test has started. */
 const graceMs = 30_000;
 
-type Options = Limits & { readonly onOutput?: (text: string) => void };
+type Options = Limits & {
+  readonly onOutput?: (text: string) => void;
+  /** It came too late for its `startWithinMs`. */
+  readonly onLate?: (file: TestFile) => void;
+};
 
 function runFile(test: TestFile, options: Options): Promise<FileResult> {
   const startMs = performance.now();
@@ -78,16 +86,21 @@ export async function runTestFiles(
   options: Partial<Options> = {},
 ): Promise<Totals> {
   const chosen = { ...defaultLimits, ...options };
-  const waiting = files.values();
   let totals = nothing;
-  const work = async (): Promise<void> => {
+  const work = async (waiting: Iterable<TestFile>): Promise<void> => {
     for (const file of waiting) {
+      if (performance.now() > (file.startWithinMs ?? Infinity)) {
+        chosen.onLate?.(file);
+        continue;
+      }
       const result = await runFile(file, chosen);
       totals = add(totals, result.totals);
       ended(result);
     }
   };
-  await Promise.all(Array.from({ length: chosen.jobs }, work));
+  await work(files.filter(({ isAlone }) => isAlone));
+  const pooled = files.filter(({ isAlone }) => !isAlone).values();
+  await Promise.all(Array.from({ length: chosen.jobs }, () => work(pooled)));
   return totals;
 }
 

@@ -32,7 +32,7 @@ export type TestPlan =
       readonly kind: "tests";
       readonly needs: readonly Need[];
       readonly checks: readonly Check[];
-      /** Four at a time, with a line for each. */
+      /** Three at a time, with a line for each. */
       readonly files: readonly TestFile[];
       /** One at a time, with all their output. */
       readonly longFiles: readonly TestFile[];
@@ -63,8 +63,27 @@ function testFile(file: string, suite: FileSuite | undefined): TestFile {
     file,
     env: Object.fromEntries(defaults),
     under: suite?.under ?? [],
+    isAlone: suite?.isAlone === true,
     ...(suite?.timeoutMinutes === undefined ? {} : { timeoutMs: suite.timeoutMinutes * 60_000 }),
   };
+}
+
+/** The short forms always run, and come first. */
+function withinMinutes(files: readonly TestFile[], minutes: string | undefined): readonly TestFile[] {
+  if (minutes === undefined) {
+    return files;
+  }
+  if (!(Number(minutes) > 0)) {
+    throw new Error(`--minutes ${minutes}: use a number above 0`);
+  }
+  const short = new Set(ciSuites.flatMap(shortFilesOf));
+  const isRequired = ({ file, title = file, isAlone }: TestFile): boolean =>
+    isAlone === true || short.has(title);
+  const others = files.filter((file) => !isRequired(file));
+  return [
+    ...files.filter(isRequired),
+    ...others.map((file) => ({ ...file, startWithinMs: Number(minutes) * 60_000 })),
+  ];
 }
 
 type Choice = { readonly suite: FileSuite | undefined; readonly files: readonly string[] };
@@ -84,12 +103,19 @@ export function planTests(argv: readonly string[]): TestPlan {
     .description("run the short tests, or all of CI, or some suites, or some files")
     .option("--all", "all that CI runs")
     .option("--long", "the files that --all adds")
+    .option("--minutes <count>", "start no long form after this time, and name those that were left out")
     .option("--suite <names>", "comma-separated, from the table below")
     .option("--only <names>", "the same; tap stands for the test files of npm test, or of --all")
     .argument("[files...]", "test files")
     .addHelpText("after", table())
     .parse(argv, { from: "user" });
-  const options = command.opts<{ suite?: string; only?: string; all?: boolean; long?: boolean }>();
+  const options = command.opts<{
+    suite?: string;
+    only?: string;
+    all?: boolean;
+    long?: boolean;
+    minutes?: string;
+  }>();
   const usual = options.long ? ["tap"] : [...checkNames, "tap", ...(options.all ? [majorsSuite.name] : [])];
   const names = (options.suite ?? options.only)?.split(",") ?? (command.args.length > 0 ? [] : usual);
   const known = [...checkNames, "tap", ...[...ciSuites, majorsSuite, ...longSuites].map(({ name }) => name)];
@@ -136,7 +162,7 @@ export function planTests(argv: readonly string[]): TestPlan {
     kind: "tests",
     needs: [...new Set(needs)],
     checks: checkNames.filter((name) => names.includes(name)),
-    files: [...asFiles(pooled), ...repeated],
+    files: withinMinutes([...asFiles(pooled), ...repeated], options.minutes),
     longFiles: asFiles(long),
     leftOut: isPlain ? ciSuites.flatMap(filesOf).length - asFiles(inCi).length : 0,
   };

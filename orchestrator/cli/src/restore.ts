@@ -86,7 +86,9 @@ export function targetOf(
   if (toTime !== undefined) {
     const moment = parseMoment(toTime, nowMs);
     if (moment === undefined) {
-      throw bad(`--to-time ${toTime} is no moment: write it like ${momentExamples}`);
+      throw bad(
+        `--to-time ${toTime} is no moment: check that the day exists, and write it like ${momentExamples}`,
+      );
     }
     return { kind: "time", time: formatMoment(moment) };
   }
