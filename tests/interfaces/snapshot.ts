@@ -1,10 +1,23 @@
 /** Writes the snapshots of a release's interfaces, from that release's own files and programs. */
 import { mkdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { ensureSources, releases } from "@quorate/lab/machines/releases.ts";
+import { TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { ensureRelease, ensureSources, type Release, releases } from "@quorate/lab/machines/releases.ts";
 import { Argument, Command } from "commander";
+import { LiveLook } from "./live.ts";
 import { staticSurface } from "./static.ts";
-import { formatSurface, type Part, snapshotFile } from "./surface.ts";
+import { formatSurface, type Part, type Surface, snapshotFile } from "./surface.ts";
+
+async function liveSurface(release: Release): Promise<Surface> {
+  const cluster = await TestCluster.prepare({ teardown: () => undefined });
+  const look = new LiveLook(await ensureRelease(release), cluster);
+  try {
+    return await look.take();
+  } finally {
+    console.error(look.complaints.join("\n"));
+    await cluster.clean();
+  }
+}
 
 const command = new Command("snapshot")
   .description("write the interfaces of a release into tests/interfaces/snapshots/")
@@ -14,7 +27,8 @@ const command = new Command("snapshot")
 const [commit, part] = command.args as [string, Part];
 
 for (const release of releases.filter((each) => each.commit === commit)) {
-  const surface = await staticSurface(await ensureSources(release));
+  const surface =
+    part === "static" ? await staticSurface(await ensureSources(release)) : await liveSurface(release);
   const file = snapshotFile(commit, part);
   mkdirSync(path.dirname(file), { recursive: true });
   writeFileSync(file, formatSurface(surface));

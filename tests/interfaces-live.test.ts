@@ -1,0 +1,17 @@
+/** What earlier releases offered to programs is still there, as far as a running cluster shows it. Additions pass. */
+import { TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { releases } from "@quorate/lab/machines/releases.ts";
+import { test } from "tap";
+import { repoRoot } from "../scripts/lib/repo.ts";
+import { LiveLook } from "./interfaces/live.ts";
+import { missingFrom, readSnapshot } from "./interfaces/surface.ts";
+
+test("nothing has disappeared", async (t) => {
+  const programs = { root: repoRoot, node: process.execPath, launcher: "orchestrator/cli/bin/quorate.js" };
+  const look = new LiveLook(programs, await TestCluster.prepare(t));
+  const present = await look.take();
+  t.comment(look.complaints.join("\n"));
+  for (const { commit } of releases) {
+    t.same(missingFrom(present, readSnapshot(commit, "live")), [], `of ${commit}`);
+  }
+});
