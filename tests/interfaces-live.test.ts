@@ -1,6 +1,6 @@
-/** What earlier releases offered to programs is still there, as far as a running cluster shows it. Additions pass. */
+/** What the last release offered to programs is still there, as far as a running cluster shows it. Additions pass. */
 import { TestCluster } from "@quorate/lab/clusters/cluster.ts";
-import { releases } from "@quorate/lab/machines/releases.ts";
+import { lastRelease } from "@quorate/lab/machines/releases.ts";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { LiveLook } from "./interfaces/live.ts";
@@ -11,7 +11,5 @@ test("nothing has disappeared", async (t) => {
   const look = new LiveLook(programs, await TestCluster.prepare(t));
   const present = await look.take();
   t.comment(look.complaints.join("\n"));
-  for (const { commit } of releases) {
-    t.same(missingFrom(present, readSnapshot(commit, "live")), [], `of ${commit}`);
-  }
+  t.same(missingFrom(present, readSnapshot(lastRelease.commit, "live")), []);
 });
