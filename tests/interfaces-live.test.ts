@@ -9,7 +9,8 @@ import { missingFrom, readSnapshot } from "./interfaces/surface.ts";
 test("nothing has disappeared", async (t) => {
   const programs = { root: repoRoot, node: process.execPath, launcher: "orchestrator/cli/bin/quorate.js" };
   const look = new LiveLook(programs, await TestCluster.prepare(t));
-  const present = await look.take();
+  const released = readSnapshot(lastRelease.commit, "live");
+  const present = await look.take(released);
   t.comment(look.complaints.join("\n"));
-  t.same(missingFrom(present, readSnapshot(lastRelease.commit, "live")), []);
+  t.same(missingFrom(present, released), []);
 });

@@ -1,6 +1,6 @@
 /** The interfaces that only a running cluster shows: JSON fields, exit codes, HTTP routes, metrics and SQL objects. */
 import path from "node:path";
-import { run } from "@quorate/common";
+import { poll, run } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import type { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { sourcesOf } from "./static.ts";
@@ -48,7 +48,6 @@ const looks = [
   "workflow list",
   "rest show",
   "tracing show",
-  "web status",
   "switchover --dry-run",
   "failover --dry-run",
   "node add --dry-run",
@@ -114,8 +113,8 @@ export class LiveLook {
     this.#cluster = cluster;
   }
 
-  /** Starts a cluster, uses it, and stops it. */
-  async take(): Promise<Surface> {
+  /** Starts a cluster, uses it, and stops it. Some fields show only after a while: it looks again for those `wanted`. */
+  async take(wanted: Surface = new Map()): Promise<Surface> {
     const cluster = this.#cluster;
     await this.#json("up --detach --base-port PORT");
     await cluster.waitUntilWhole();
@@ -137,7 +136,20 @@ export class LiveLook {
       this.#add(`exit ${line}`, [String((await this.#quorate(line)).code)]);
     }
     await this.#sql();
-    await this.#http();
+    const lacks = (subject: string): boolean =>
+      wanted.get(subject)?.some((name) => !this.surface.get(subject)?.includes(name)) === true;
+    const lookAgain = async (): Promise<boolean> => {
+      for (const line of looks.filter((each) => lacks(`json ${each}`))) {
+        await this.#json(line);
+      }
+      await this.#http();
+      const again = [...wanted.keys()].filter((subject) => subject.startsWith("http "));
+      return ![...again, ...looks.map((line) => `json ${line}`)].some(lacks);
+    };
+    // The caller says what is still missing.
+    await poll(lookAgain, { what: "all fields", timeoutMs: 120_000, intervalMs: 2_000 }).catch(
+      () => undefined,
+    );
     await this.#json("down");
     this.#add("exit status, after down", [String((await this.#quorate("status")).code)]);
     return this.surface;
@@ -172,7 +184,7 @@ export class LiveLook {
 
   async #sql(): Promise<void> {
     const cluster = this.#cluster;
-    await withClient(cluster.superuser(await cluster.leader()), async (client) => {
+    await withClient(cluster.superuser(await cluster.leader(), "postgres"), async (client) => {
       await client.query("begin");
       const available = await client.query(
         "select name from pg_available_extensions where name like 'quorate%'",
