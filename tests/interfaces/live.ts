@@ -15,7 +15,6 @@ export type Programs = {
 
 /** Each gets --json. Those that a release lacks or refuses are not in its snapshot. */
 const changes = [
-  "backup now --type full",
   "cluster set --value work_mem=9MB",
   "role create shop",
   "role password shop",
@@ -82,7 +81,8 @@ function metricsIn(text: string): string[] {
   const labels = [...text.matchAll(/^(\w+)\{(.*)\}/gm)].flatMap(([, name, list = ""]) =>
     [...list.matchAll(/(\w+)="/g)].map(([, label]) => `${name}{${label}}`),
   );
-  return [...types, ...labels];
+  // Node has a row for a kind of request or handle only while one is open.
+  return [...types, ...labels.filter((label) => !label.includes("_nodejs_active_"))];
 }
 
 const sqlObjects = `
@@ -118,6 +118,12 @@ export class LiveLook {
     const cluster = this.#cluster;
     await this.#json("up --detach --base-port PORT");
     await cluster.waitUntilWhole();
+    // The cluster's own first backup may still hold the lock.
+    await poll(() => this.#json("backup now --type full"), {
+      what: "a backup",
+      timeoutMs: 300_000,
+      intervalMs: 2_000,
+    });
     for (const line of changes) {
       await this.#json(line);
     }
@@ -173,13 +179,14 @@ export class LiveLook {
     });
   }
 
-  async #json(line: string): Promise<void> {
+  async #json(line: string): Promise<boolean> {
     const { code, stdout, stderr } = await this.#quorate(`${line} --json`);
     if (code === 0) {
       this.#add(`json ${line}`, outputFields(stdout));
     } else {
       this.complaints.push(`${line}: ${stderr.trim()}`);
     }
+    return code === 0;
   }
 
   async #sql(): Promise<void> {

@@ -11,9 +11,10 @@ test("all nodes need the same new version, and stored text search gets a warning
 });
 
 test("a backup is restored with the programs of its version", async (t) => {
-  const dir = t.testdir({ old: { postgres: "" } });
+  const dir = t.testdir({ old: { postgres: "" }, installed: { postgres: "" } });
   writeFileSync(join(dir, "postgres"), "#!/bin/sh\necho 'postgres (PostgreSQL) 18.6'\n", { mode: 0o755 });
   process.env["QUORATE_BIN_DIR_17"] = join(dir, "old");
-  t.equal(await programsForBackup(dir, 18), dir);
+  process.env["QUORATE_BIN_DIR"] = join(dir, "installed");
+  t.equal(await programsForBackup(dir, 18), join(dir, "installed"), "not those that the cluster names");
   t.equal(await programsForBackup(dir, 17), join(dir, "old"));
 });
