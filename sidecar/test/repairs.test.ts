@@ -1,6 +1,6 @@
 /** What a sidecar does with data that goes and comes, that is put aside and wanted back; over fake programs. */
 import { once } from "node:events";
-import { existsSync, mkdirSync, readFileSync, renameSync, rmSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { poll, writeCheckedJson } from "@quorate/common";
 import { coordinatorId, nodeId, term } from "@quorate/consensus";
@@ -165,7 +165,7 @@ t.test("data that took the place of other data is not taken for that", async (t)
   await sidecar.client.control({ action: "stop" });
   const file = join(sidecar.data, "quorate.life");
   const { data } = JSON.parse(readFileSync(file, "utf8"));
-  await writeCheckedJson(file, { ...data, incarnation: "of-another-disk" });
+  await writeCheckedJson(file, { ...data, incarnation: "of-another-disk" }, { owner: statSync(file) });
   await sidecar.client.control({ action: "start" });
   const { incarnation } = await sidecar.until("running", runs);
   t.not(incarnation, life);

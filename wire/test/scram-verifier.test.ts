@@ -17,6 +17,7 @@ t.test("a SCRAM verifier is what Postgres would have stored", async (t) => {
     keys,
     `${createHash("sha256").update(key("Client Key")).digest("base64")}:${key("Server Key").toString("base64")}`,
   );
-  t.throws(() => scramVerifier("ümlaut"), RangeError);
+  t.equal(scramVerifier("u\u0308m\u00adlaut", salt), scramVerifier("ümlaut", salt), "SASLprep");
+  t.throws(() => scramVerifier("two\nlines"), RangeError);
   t.throws(() => scramVerifier(""), RangeError);
 });
