@@ -111,12 +111,12 @@ const mayGoBack = everything && !onContainers;
 const steps: readonly (readonly [string, Step, boolean])[] = [
   ["an upgrade under load", forward, true],
   ["the extensions are updated", updated, true],
-  ["the leader's machine loses its power", leaderLost, true],
   ["the earlier release's backups go on", backUp, everything],
   ["back to the earlier release", back, mayGoBack],
   ["that loses its leader, too", leaderLost, mayGoBack],
   ["forward again", forward, mayGoBack],
-  ["and once more without its leader", leaderLost, mayGoBack],
+  // Last: the machine boots from the package, and no longer follows its clone back.
+  ["the leader's machine loses its power", leaderLost, true],
 ];
 
 const whyNot = (await whyNoLab()) ?? (onContainers ? undefined : await whyNoRelease(lastRelease));
