@@ -102,6 +102,9 @@ const backUp: Step = async (test, on) => {
 const back: Step = async (test, on) => {
   await Promise.all([...on.running, "laptop"].map((machine) => on.site.uninstall?.(machine)));
   await upgradeTo(test, on, await on.done("quorate --version"));
+  for (const machine of on.running) {
+    await on.done("cd /var/lib/quorate/node && chown root: . sidecar.json", machine);
+  }
   const { bin } = await ensureRelease(lastRelease);
   await unnoticed(test, on, on.running, () => on.done(`quorate cluster upgrade --bin-dir ${bin}`));
   test.same(await programsOf(on), [bin, bin, bin]);
