@@ -3,10 +3,11 @@
  * is preferred, as long as that costs little time. One without bad pages comes before that. Safety never depends on it.
  */
 
+import type { Checked } from "./checks.ts";
 import { hasBadPages, type Pages } from "./node-status.ts";
 import type { Lsn, Term } from "./types.ts";
 
-export type SlotHolder = {
+export type SlotHolder = Checked & {
   /** The failover slots that it could serve as the leader. Absent: not known, as with a sidecar of an older release. */
   readonly slots?: readonly string[] | undefined;
   readonly appliedLsn?: Lsn | null | undefined;

@@ -79,6 +79,7 @@ export function viewOf(status: NodeStatus, ruleset: Ruleset | null, pending: Rul
     controlAgeMs: status.controlAgeMs,
     damage: status.damage,
     pages: status.pages,
+    checks: status.checks,
     incarnation: status.incarnation,
   };
 }

@@ -3,6 +3,7 @@
  * loader's objects into these and back, so nothing of the wire passes beyond the adapters.
  */
 
+import type { Check } from "@quorate/consensus/checks.ts";
 import type { Delays, Pages, SleepPhase } from "@quorate/consensus/node-status.ts";
 import {
   type Follower as CoreFollower,
@@ -267,6 +268,8 @@ export type NodeStatus = {
   readonly damage: string | null;
   /** Absent from sidecars of older releases. */
   readonly pages?: Pages;
+  /** Absent from sidecars of older releases. */
+  readonly checks?: readonly Check[];
   /** Nodes that asked for log which this one has removed. */
   readonly refused: readonly RefusedNode[];
   readonly aside: readonly Aside[];

@@ -6,6 +6,7 @@
 import { fileURLToPath } from "node:url";
 import { loadPackageDefinition, type ServiceClientConstructor } from "@grpc/grpc-js";
 import { loadSync } from "@grpc/proto-loader";
+import { abilities, checkStates } from "@quorate/consensus/checks.ts";
 import { sleepPhases } from "@quorate/consensus/node-status.ts";
 import {
   coordinatorId,
@@ -93,6 +94,15 @@ const pages = z.object({
   hindrance: optionalText,
 });
 
+/** A newer release may know more states and abilities. */
+const check = z.object({
+  name: text,
+  state: z.enum(checkStates).catch("unknown"),
+  stops: z.array(text).transform((all) => abilities.filter((each) => all.includes(each))),
+  reason: text,
+  mend: text,
+});
+
 const nodeStatusFields = z.object({
   node: nodeId,
   zone: text,
@@ -144,19 +154,31 @@ const nodeStatusFields = z.object({
   incarnation: optionalText,
   damage: optionalText,
   pages: pages.nullish(),
+  checks: z.object({ list: z.array(check) }).nullish(),
   refused: z.array(z.object({ node: nodeId, ageMs: uint32 })),
   aside: z.array(z.object({ directory: text, incarnation: optionalText, bytes: uint53 })),
   backup: z.string(),
 });
 
 const nodeStatus = nodeStatusFields.transform(
-  ({ controlAgeMsPlusOne, backup, delays, restsMs, sleep, slots, pages, ...fields }): t.NodeStatus => ({
+  ({
+    controlAgeMsPlusOne,
+    backup,
+    delays,
+    restsMs,
+    sleep,
+    slots,
+    pages,
+    checks,
+    ...fields
+  }): t.NodeStatus => ({
     ...fields,
     controlAgeMs: controlAgeMsPlusOne === 0 ? null : controlAgeMsPlusOne - 1,
     ...(backup === "" ? {} : { backup }),
     ...(delays ? { delays } : {}),
     ...(sleep ? { sleep } : {}),
     ...(pages ? { pages } : {}),
+    ...(checks ? { checks: checks.list } : {}),
     ...(restsMs === 0 ? {} : { restsMs }),
     ...(slots ? { slots: slots.names } : {}),
   }),
@@ -202,6 +224,7 @@ function putStatus(status: t.NodeStatus): Wire {
     incarnation: s.incarnation ?? "",
     damage: s.damage ?? "",
     pages: s.pages === undefined ? null : putPages(s.pages),
+    checks: s.checks === undefined ? null : { list: s.checks },
     diskFull: s.diskFull ?? "",
     aside: s.aside.map((each) => ({ ...each, incarnation: each.incarnation ?? "" })),
     ruleset: s.ruleset === null ? null : putRuleset(s.ruleset),

@@ -4,7 +4,7 @@ import type { Logger, PostgresOwner } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { NodeAnswer, NodeRequest } from "@quorate/consensus";
+import type { Check, NodeAnswer, NodeRequest } from "@quorate/consensus";
 import type { BackupService } from "./backup/backup-service.ts";
 import type { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import type { Sending } from "./command-sender.ts";
@@ -25,6 +25,7 @@ export type SidecarNodeOptions = {
   readonly backup?: BackupService;
   /** See NodeStatus. */
   readonly slots?: () => readonly string[] | undefined;
+  readonly checks?: () => readonly Check[] | undefined;
   /** During an upgrade in place: why the node starts no Postgres, and refuses coordinators. */
   readonly hold?: () => string | undefined;
   readonly wakeTurn?: WakeTurn | undefined;

@@ -280,6 +280,7 @@ export class SidecarNode {
       clone: this.#copy.progress,
       damage: this.dataWatch.damage,
       pages: this.pages.report,
+      checks: this.#options.checks?.(),
       aside: this.dataWatch.aside,
       backup: this.#options.backup?.report(),
       slots: this.#options.slots?.(),

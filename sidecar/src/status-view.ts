@@ -30,6 +30,7 @@ export type StatusParts = {
   readonly clone: Clone | null;
   readonly damage: string | null;
   readonly pages?: NodeStatus["pages"];
+  readonly checks?: NodeStatus["checks"];
   readonly aside: readonly Aside[];
   readonly backup?: BackupReport | undefined;
   readonly slots?: readonly string[] | undefined;
@@ -103,6 +104,7 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
     diskFull: parts.diskFull,
     ...(parts.sleep === undefined ? {} : { sleep: parts.sleep }),
     ...(parts.pages === undefined ? {} : { pages: parts.pages }),
+    ...(parts.checks === undefined ? {} : { checks: parts.checks }),
     ...(parts.slots === undefined ? {} : { slots: parts.slots }),
     ...(parts.backup === undefined ? {} : { backup: JSON.stringify(parts.backup) }),
   };
