@@ -13,11 +13,11 @@ import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   archiveNow,
   changeSidecarConfig,
-  eventsOf,
   loseDisk,
   prepareBackupCluster,
   start,
   waitForBackups,
+  waitForEvent,
 } from "@quorate/lab/clusters/backup-cluster.ts";
 import { quorate, type TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { type Test, test } from "tap";
@@ -57,9 +57,8 @@ test("a repository on one node's disk, reached over TLS", async (t) => {
 async function story(t: Test, cluster: TestCluster, port: number): Promise<void> {
   await start(cluster);
   await waitForBackups(cluster, "the first backup", ({ last }) => last !== null);
-  const [first] = await eventsOf(cluster, "backup");
   t.match(
-    first,
+    await waitForEvent(cluster, "backup"),
     { by: holder, ok: true, reason: "there is no backup yet" },
     "by the node that has the repository",
   );
@@ -102,15 +101,10 @@ async function story(t: Test, cluster: TestCluster, port: number): Promise<void>
   const asked = await quorate("backup", "now", "--dir", cluster.dir);
   t.equal(asked.code, 0, asked.stderr);
   t.equal((await quorate("backup", "verify", "--dir", cluster.dir)).code, 0, "verified over there");
-  const told = [...(await eventsOf(cluster, "backup")), ...(await eventsOf(cluster, "verify"))];
-  t.match(
-    told.filter(({ by }) => by === "operator").map(({ row, ok }) => ({ row, ok })),
-    [
-      { row: "backup", ok: true },
-      { row: "verify", ok: true },
-    ],
-    "what an operator asked for is in the audit trail, too",
-  );
+  for (const row of ["backup", "verify"]) {
+    const told = await waitForEvent(cluster, row, ({ by }) => by === "operator");
+    t.match(told, { ok: true }, `the operator's ${row} is in the audit trail, too`);
+  }
 }
 
 /** With another certificate than a node's, or with none, pgBackRest's server tells nothing. */

@@ -9,13 +9,13 @@ import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   archiveNow,
-  eventsOf,
   metricsOf,
   prepareBackupCluster,
   reportsOf,
   start,
   switchWal,
   waitForBackups,
+  waitForEvent,
 } from "@quorate/lab/clusters/backup-cluster.ts";
 import { quorate, type TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { type Test, test } from "tap";
@@ -130,11 +130,11 @@ async function dropped(t: Test, cluster: TestCluster): Promise<void> {
   );
   const reports = await reportsOf(cluster);
   t.equal(reports.get(leader)?.archive?.gap, null, "what was dropped was made up for: no gap");
-  const codes = (await eventsOf(cluster, "backup_alarm")).map((event) => event.code);
   for (const code of ["archive_lagging", "repository_unreachable"]) {
-    t.ok(codes.includes(code), `event: ${code}`);
+    for (const row of ["backup_alarm", "backup_alarm_over"]) {
+      t.ok(await waitForEvent(cluster, row, (event) => event.code === code), `${row}: ${code}`);
+    }
   }
-  t.ok((await eventsOf(cluster, "backup_alarm_over")).length >= 2, "and that it is over");
 }
 
 /** A dropped segment that the leader doesn't have any more. */
@@ -165,8 +165,8 @@ async function lost(t: Test, cluster: TestCluster): Promise<void> {
   );
   const old = await waitForBackups(cluster, "the old gap", ({ archive }) => archive?.oldGap ?? undefined);
   t.equal(old, first, "status still names what is lost");
-  const [event] = (await eventsOf(cluster, "backup")).slice(-1);
-  t.match(event, { ok: true, reason: /gap/ }, "the backup was made by itself, because of the gap");
+  const event = await waitForEvent(cluster, "backup", ({ ok, reason }) => ok && /gap/.test(reason));
+  t.ok(event, "the backup was made by itself, because of the gap");
   const latest = await quorate("restore", "latest", "--dry-run", "--dir", cluster.dir);
   t.equal(latest.code, 0, "a restore to the end works again");
   const within = await quorate("restore", "--to-time", between, "--dry-run", "--dir", cluster.dir);

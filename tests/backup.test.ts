@@ -7,7 +7,7 @@ import path from "node:path";
 import { paths } from "@quorate/cli/cluster/files.ts";
 import { freePortRange, poll } from "@quorate/common";
 import { contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
-import { eventsOf, metricsOf, restored, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
+import { metricsOf, restored, waitForBackups, waitForEvent } from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { type Test, test } from "tap";
 import { dieWithTail } from "./lib/dead-tail.ts";
@@ -177,8 +177,10 @@ async function lostDisk(t: Test, cluster: TestCluster, id: string): Promise<void
   t.match(log, /restoring from the backup/, "the node is back from backup, archive and stream");
   const story = log.slice(log.lastIndexOf("restoring from the backup"));
   t.notMatch(story, /copying another node instead/);
-  const made = (await eventsOf(cluster, "new_node")).filter((event) => event.by === id && event.ok);
-  t.ok(made.length > 0, "the audit trail tells of it");
+  t.ok(
+    await waitForEvent(cluster, "new_node", ({ by, ok }) => by === id && ok),
+    "the audit trail tells of it",
+  );
 }
 
 /** Looks at all processes again and again; `end` tells which of them had a secret where others can see it. */

@@ -95,6 +95,20 @@ export async function eventsOf(cluster: TestCluster, row: string): Promise<Audit
   return (await collectEvents(cluster.open)).all.filter((event) => event.row === row);
 }
 
+/** An event is written after `status` shows what it tells of. Returns the first one that fits. */
+export function waitForEvent(
+  cluster: TestCluster,
+  row: string,
+  fits: (event: AuditEvent) => boolean = () => true,
+): Promise<AuditEvent> {
+  let events: AuditEvent[] = [];
+  const look = async (): Promise<AuditEvent | undefined> => {
+    events = await eventsOf(cluster, row);
+    return events.find(fits);
+  };
+  return poll(look, { what: `an event ${row}`, timeoutMs: 120_000, seen: () => JSON.stringify(events) });
+}
+
 export function changeSidecarConfig(
   cluster: TestCluster,
   id: string,

@@ -65,6 +65,10 @@ export async function namespaceSite(
   const fromNpm = earlier && npmCommand(root);
   fromNpm?.catch(() => undefined);
   test.teardown(async () => {
+    // `--kill-child` doesn't reach a process that has changed its user meanwhile, as root's `quorate node run` does.
+    for (const pid of names.flatMap((name) => firstPid(name) ?? [])) {
+      sendSignal(pid, "SIGKILL");
+    }
     for (const service of [...services.values(), mounts]) {
       service.child.kill("SIGKILL");
       await service.ended;
