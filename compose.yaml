@@ -5,7 +5,7 @@
 #   docker compose up --detach --wait
 #   docker compose exec n1 quorate status
 #
-# A node reads its variables only when its volume is empty.
+# A node reads its variables only when its volume is empty, except for its share of the memory.
 
 x-node: &node
   image: ${QUORATE_IMAGE:-quorate}
@@ -23,6 +23,7 @@ services:
       QUORATE_ADDRESS: n1
       QUORATE_ZONE: a
       QUORATE_NAMES: localhost
+      QUORATE_NODE_MEMORY: ${QUORATE_NODE_MEMORY:-1GB}
       QUORATE_INIT: cluster
       # If n1 loses its volume, it makes no second cluster while one of these runs.
       QUORATE_PEERS: n2,n3
@@ -43,6 +44,7 @@ services:
       QUORATE_ADDRESS: n2
       QUORATE_ZONE: b
       QUORATE_NAMES: localhost
+      QUORATE_NODE_MEMORY: ${QUORATE_NODE_MEMORY:-1GB}
       QUORATE_JOIN: n1,n3
       QUORATE_TOKEN: ${QUORATE_TOKEN_N2:?see the top of compose.yaml}
     ports: ["127.0.0.1:${QUORATE_PORT_N2:-5442}:5432"]
@@ -56,6 +58,7 @@ services:
       QUORATE_ADDRESS: n3
       QUORATE_ZONE: c
       QUORATE_NAMES: localhost
+      QUORATE_NODE_MEMORY: ${QUORATE_NODE_MEMORY:-1GB}
       QUORATE_JOIN: n1,n2
       QUORATE_TOKEN: ${QUORATE_TOKEN_N3:?see the top of compose.yaml}
     ports: ["127.0.0.1:${QUORATE_PORT_N3:-5443}:5432"]

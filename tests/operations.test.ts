@@ -163,7 +163,7 @@ t.test("policy, settings and restarts of a running cluster", async (test) => {
     test.not(unsafe.code, 0);
     test.match(unsafe.stderr, /safety/);
     const lower = await quorate("cluster", "set", "--value", "max_connections=10", "--dir", cluster.dir);
-    test.match(lower.stderr, /only be raised/);
+    test.match(lower.stderr, /must be at least 15/);
 
     const before = (await cluster.picture()).term;
     const binDir = await otherRelease(test, cluster.bin);

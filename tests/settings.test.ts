@@ -34,7 +34,7 @@ t.test("wrong settings are refused, taken back, or repaired", async (test) => {
       ["log_directory=/nope", /could stop all nodes/],
       ["min_wal_size=16", /min_wal_size must be at least 32MB/],
       ["log_min_messages=FATAL", /must be error or a lower level/],
-      ["max_connections=10", /max_connections is 100 and can only be raised/],
+      ["max_connections=10", /max_connections must be at least 15: 13 are reserved/],
     ] as const) {
       const run = await set("--value", "maintenance_work_mem=70MB", "--value", value);
       sub.equal(run.code, 1, value);

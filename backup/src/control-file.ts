@@ -1,5 +1,5 @@
 /**
- * The system identifier in pg_control. It shows that nodes belong to one cluster. A restored cluster gets a new one,
+ * The system identifier and the limits in pg_control. The identifier shows that nodes belong to one cluster. A restored cluster gets a new one,
  * so that it can never be taken for the old one. Pure: works on the file's bytes.
  *
  * The identifier is the first field. The checksum (CRC-32C of everything before it) follows the last field. Its place
@@ -83,4 +83,41 @@ export function limitsIn(report: string): Limits {
       return value === undefined ? [] : [[name, Number(value)]];
     }),
   );
+}
+
+/** In the order of pg_control. */
+export const limitNames: readonly string[] = [
+  "max_connections",
+  "max_worker_processes",
+  "max_wal_senders",
+  "max_prepared_transactions",
+  "max_locks_per_transaction",
+];
+
+/** They end two fields before the constant by which Postgres checks the format of floats. */
+function limitsOffset(control: Buffer): number {
+  const end = checksumOffset(control);
+  for (let at = 128; at + 8 <= end; at += 8) {
+    if (control.readDoubleLE(at) === 1234567) {
+      return at - 4 * (limitNames.length + 2);
+    }
+  }
+  throw new Error("pg_control has an unknown format");
+}
+
+/** The same as `limitsIn`, from the file's bytes. */
+export function limitsOf(control: Buffer): Limits {
+  const first = limitsOffset(control);
+  return Object.fromEntries(limitNames.map((name, at) => [name, control.readInt32LE(first + 4 * at)]));
+}
+
+/** A copy with these limits and the right checksum. */
+export function withLimits(control: Buffer, limits: Limits): Buffer {
+  const [first, end] = [limitsOffset(control), checksumOffset(control)];
+  const changed = Buffer.from(control);
+  for (const [name, value] of Object.entries(limits)) {
+    changed.writeInt32LE(value, first + 4 * limitNames.indexOf(name));
+  }
+  changed.writeUInt32LE(crc32c(changed.subarray(0, end)), end);
+  return changed;
 }

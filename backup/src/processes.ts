@@ -1,5 +1,5 @@
 /** How many processes pgBackRest uses. */
-import { availableParallelism, totalmem } from "node:os";
+import { measureMachine } from "@quorate/common";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 
 export type Machine = { readonly cores: number; readonly memoryBytes: number };
@@ -18,10 +18,7 @@ const bytesPerProcess = 512 * 1024 ** 2;
 
 /** Within the limits of a container. */
 export function thisMachine(): Machine {
-  return {
-    cores: availableParallelism(),
-    memoryBytes: Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY),
-  };
+  return measureMachine();
 }
 
 /** At least two where there is memory: a process mostly waits for the disk or the network. */

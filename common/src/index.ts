@@ -21,6 +21,7 @@ export * from "./json-file.ts";
 export { defaultLogBounds, keepLogsBounded, type LogBounds, rotateLog } from "./log-rotation.ts";
 export * from "./log-tail.ts";
 export { createLogger, createLoggerTo, type Logger, type LoggerOptions, logDestination } from "./logging.ts";
+export * from "./machine.ts";
 export * from "./os-user.ts";
 export * from "./pgbackrest-version.ts";
 export * from "./pid-files.ts";

@@ -7,6 +7,7 @@ import { type Authority, certify, newKey, operatorCredential, writeDurable } fro
 import { z } from "zod";
 import type { BackupConfig } from "./backup-config.ts";
 import { labelSchema, readSecret, sqlNameSchema } from "./config-file.ts";
+import { localeSchema } from "./locale.ts";
 import { majorOfNode } from "./majors.ts";
 import { nodePaths } from "./node-paths.ts";
 import { resourceManagerIdSchema, resourceManagerLike } from "./resource-manager.ts";
@@ -45,6 +46,7 @@ export const sharedSchema = z.object({
   /** Of PostgreSQL. */
   major: z.int().optional(),
   resourceManagerId: resourceManagerIdSchema.optional(),
+  locale: localeSchema.optional(),
   app: z.object({ user: sqlNameSchema, database: sqlNameSchema }),
   secrets: z.record(z.string(), z.string()).transform((secrets): Secrets => secrets),
   /** Sections of sidecar.json. */
@@ -104,6 +106,7 @@ export function sharedOf(config: SidecarConfig): Shared {
     cluster,
     major: majorOfNode(config.dir),
     ...resourceManagerLike(nodePaths(config.dir).data),
+    locale: config.postgres.locale,
     app: { user: app.user, database: app.database },
     ...backup,
     secrets,

@@ -3,7 +3,7 @@
 export type Setting = string | number | boolean;
 export type Settings = Readonly<Record<string, Setting>>;
 
-/** Sensible on a small machine; sidecar.json may change them. */
+/** Those of a small machine (sizing.ts); operators may change them. */
 export const defaultSettings: Settings = {
   shared_buffers: "64MB",
   max_connections: 100,

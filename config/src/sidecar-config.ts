@@ -17,6 +17,7 @@ import {
   sqlNameSchema,
   tlsSchema,
 } from "./config-file.ts";
+import { localeSchema } from "./locale.ts";
 import { poolerSettingsSchema } from "./pooler-settings.ts";
 import { protectedSettings } from "./postgres-settings.ts";
 import { resourceManagerIdSchema } from "./resource-manager.ts";
@@ -70,6 +71,8 @@ export const sidecarConfigSchema = z.strictObject({
     overrides: settingsSchema.optional(),
     /** Of Quorate's WAL records, for a cluster that this node founds. Data that exists keeps its id. */
     resourceManagerId: resourceManagerIdSchema.optional(),
+    /** Of a cluster that this node founds. Data that exists keeps its locales. */
+    locale: localeSchema.optional(),
   }),
   replication: z.strictObject({
     user: sqlNameSchema.default("quorate_replication"),

@@ -64,6 +64,7 @@ function welcomeOf(plan: PodPlan): Welcome {
     shared: {
       cluster,
       major: plan.major,
+      locale: plan.founding?.restore === undefined ? plan.founding?.locale : undefined,
       app: { user: "app", database: "app" },
       backup,
       secrets: { ...Object.fromEntries(keys), ...secrets },

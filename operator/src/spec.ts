@@ -1,4 +1,5 @@
 /** What users write: Cluster, Backup and Restore. The definitions for the API server are made from these schemas. */
+import { localeSchema } from "@quorate/config/locale.ts";
 import { majors } from "@quorate/config/majors.ts";
 import { z } from "zod";
 
@@ -24,6 +25,11 @@ const size = z
   .string()
   .regex(/^[1-9][0-9]*[MGT]i$/)
   .max(12);
+const locale = localeSchema.describe("Like en_US.UTF-8 or icu:de-DE. Only at first.");
+const sameLocale: [string, string] = [
+  "has(self.locale) == has(oldSelf.locale) && (!has(self.locale) || self.locale == oldSelf.locale)",
+  "the locale is only set at first: import into a new database",
+];
 const texts = z.record(z.string(), z.string());
 const anything = z.record(z.string(), z.unknown());
 
@@ -134,8 +140,10 @@ const role = z.object({
 });
 
 const database = z
-  .object({ name: sqlName, owner: sqlName.default("app") })
-  .meta(rules(["self.owner == oldSelf.owner", "the owner is only set at first: use ALTER DATABASE"]));
+  .object({ name: sqlName, owner: sqlName.default("app"), locale: locale.optional() })
+  .meta(
+    rules(["self.owner == oldSelf.owner", "the owner is only set at first: use ALTER DATABASE"], sameLocale),
+  );
 
 export const clusterSpecSchema = z
   .object({
@@ -170,8 +178,10 @@ export const clusterSpecSchema = z
           .meta(rules(["self >= oldSelf", "can't be lowered: restore a backup"]))
           .optional()
           .describe("A higher one STOPS the cluster for pg_upgrade."),
+        locale: locale.optional(),
         settings: anything.default({}),
       })
+      .meta(rules(sameLocale))
       .prefault({}),
     roles: named(role).default([]),
     databases: named(database).default([]),

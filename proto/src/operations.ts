@@ -52,6 +52,8 @@ const description = z.object({
   disk: z.object({ totalBytes: z.number(), freeBytes: z.number() }).optional(),
   policies: texts,
   warnings: texts,
+  /** On the leader: databases whose text search knows only ASCII. */
+  asciiDatabases: texts.optional(),
   record: clusterRecordSchema,
   /** What its `shardsFile` lists. */
   shards: shardListSchema.optional(),
@@ -117,8 +119,37 @@ export const operations = {
   /** What a new session sees, after the node has loaded the record of this version. */
   showSettings: [
     z.object({ version: z.number(), names: texts }),
-    z.array(z.object({ name: text, value: text.nullable(), needsRestart: z.boolean() })),
+    // `isHigh`: a limit that is above its setting, because the log has it so. A restart alone doesn't lower it.
+    z.array(
+      z.object({
+        name: text,
+        value: text.nullable(),
+        needsRestart: z.boolean(),
+        isHigh: z.boolean().optional(),
+      }),
+    ),
   ],
+  /** `basis`: what a value of the machine follows from. `running`: the value until the next restart. */
+  settingSources: [
+    nothing,
+    z.array(
+      z.object({ name: text, value: text, source: text, basis: text.optional(), running: text.optional() }),
+    ),
+  ],
+  /** On the leader. Returns its LSN. */
+  checkpoint: [nothing, text],
+  /**
+   * A restartpoint at the leader's checkpoint `after`. `ahead`: limits that the next start lowers before the leader has.
+   * True if the leader's lower limits wait for a restart.
+   */
+  prepareLowering: [
+    z.object({ after: text.regex(/^[\dA-F]+\/[\dA-F]+$/).optional(), ahead: texts }),
+    z.boolean(),
+  ],
+  /** On the leader: whether this follower may restart now. `insists`: even if commits must wait for it. */
+  restartTurn: [z.object({ node: text, insists: z.boolean() }), z.boolean()],
+  /** Refused if this node's machine lacks it. */
+  checkLocale: [z.object({ locale: text }), nothing],
 
   /** On the leader. Returns a token. `replaces`: a node's id. */
   invite: [z.object({ wish: nodeWishSchema, replaces: text.optional() }), text],
@@ -209,6 +240,8 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "record",
   "refreshRecord",
   "lacksSlot",
+  "checkpoint",
+  "restartTurn",
   "use",
   "shedWal",
   // These need the secret id that an operator has given to the nodes.

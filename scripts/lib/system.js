@@ -79,15 +79,17 @@ function maySudo(why) {
 export async function installSystemPackages({ forTests = false, sudo = false }) {
   const lists = JSON.parse(readFileSync(path.join(root, "scripts", "system-packages.json"), "utf8"));
   // The tests that need these need root, too.
-  const missing = missingOf([...lists.system, ...(forTests && isRoot ? lists.tests : [])]);
-  if (missing === undefined) {
+  const needed = missingOf([...lists.system, ...(forTests && isRoot ? lists.tests : [])]);
+  if (needed === undefined) {
     say("This is not a Debian-like system. Install these yourself: a C compiler, make, bison, flex, perl,");
     say("and the headers of readline, zlib, OpenSSL, ICU, lz4 and zstd.");
     return;
   }
-  if (missing.length === 0) {
+  if (needed.length === 0) {
     return;
   }
+  // They come with the others. For them alone nobody needs root or a network.
+  const missing = [...needed, ...(lists.optional === undefined ? [] : missingOf(lists.optional))];
   const install = ["apt-get", "install", "--yes", "--no-install-recommends", ...missing];
   if (!isRoot && !(sudo && maySudo(`Building PostgreSQL needs these packages: ${missing.join(" ")}`))) {
     throw new Error(

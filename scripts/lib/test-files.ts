@@ -2,6 +2,7 @@
  * Runs test files, each in a plain Node process. `tap run` would put its module loader into every program that a test
  * starts. These would no longer run as they do for users, and each start would cost 0.3 s more.
  */
+import "./small-nodes.ts";
 import { spawn } from "node:child_process";
 import { noBuildVariable } from "./cache.ts";
 import { repoRoot } from "./repo.ts";

@@ -1,4 +1,5 @@
 /** The data directory: made by initdb (first node) or by base backup (every other), configured before each start. */
+
 import { existsSync, statSync } from "node:fs";
 import { chmod, chown, mkdir, readFile, rename, rm, rmdir } from "node:fs/promises";
 import { join } from "node:path";
@@ -18,6 +19,7 @@ import {
   writeDurable,
 } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
+import { checkLocale, initdbLocale } from "@quorate/config/locale.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import {
   defaultResourceManagerId,
@@ -34,7 +36,7 @@ import { tablespacesOf } from "./backup/tablespaces.ts";
 import { formatConninfo, type Peer, tlsFields } from "./conninfo.ts";
 import { builtInRoles } from "./extensions/built-in-roles.ts";
 import type { LifeStore } from "./life-store.ts";
-import { pgHba, quorateConf, withInclude } from "./settings.ts";
+import { pgHba, quorateConf, type Tuned, withInclude } from "./settings.ts";
 
 export type CloneProgress = { readonly doneBytes: number; readonly totalBytes: number };
 
@@ -61,6 +63,7 @@ export class DataDirectory {
   readonly #lives: LifeStore;
   /** The settings of Postgres may have been changed since this process started. */
   readonly #fresh: () => SidecarConfig;
+  readonly #tuned: (() => Promise<Tuned>) | undefined;
   readonly #paths: NodePaths;
   readonly #owner: PostgresOwner;
 
@@ -70,7 +73,9 @@ export class DataDirectory {
     owner: PostgresOwner,
     lives: LifeStore,
     fresh: () => SidecarConfig = () => config,
+    tuned?: () => Promise<Tuned>,
   ) {
+    this.#tuned = tuned;
     this.#config = config;
     this.#lives = lives;
     this.#fresh = fresh;
@@ -100,8 +105,9 @@ export class DataDirectory {
     await this.#put(join(directory, "standby.signal"), "");
   }
 
-  writeSettings(directory = this.#paths.data): Promise<void> {
-    return this.#put(join(directory, "quorate.conf"), quorateConf(this.#fresh(), this.#paths));
+  async writeSettings(directory = this.#paths.data): Promise<void> {
+    const tuned = await this.#tuned?.();
+    await this.#put(join(directory, "quorate.conf"), quorateConf(this.#fresh(), this.#paths, tuned));
   }
 
   /** What is there already need not be made durable again: a restart should be quick. */
@@ -121,6 +127,8 @@ export class DataDirectory {
   /** initdb, roles and database in single-user mode: no socket, no other process, nothing half-open. */
   async initialize(signal: AbortSignal): Promise<void> {
     const { dataNew } = this.#paths;
+    const { locale } = this.#config.postgres;
+    await checkLocale(locale);
     await this.#makeNew();
     await this.#run(
       "initdb",
@@ -130,9 +138,7 @@ export class DataDirectory {
         "--auth=scram-sha-256",
         "--auth-local=trust",
         "--encoding=UTF8",
-        "--locale=C",
-        "--locale-provider=builtin",
-        "--builtin-locale=C.UTF-8",
+        ...initdbLocale(locale),
         "--data-checksums",
         "--no-sync",
       ],

@@ -180,6 +180,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       : new Pooler({
           config,
           root: paths.root,
+          workers: node.tuning.gatewayWorkers(),
           status,
           recorded: () => keeper.record.nodes,
           rest: () => keeper.record.rest,

@@ -89,10 +89,15 @@ function shardSettings(config: SidecarConfig): Settings {
       };
 }
 
-export function quorateConf(config: SidecarConfig, paths: NodePaths): string {
+/** What the sidecar has decided (tuning/). An operator's settings win over `sizes`, and are considered in `limits`. */
+export type Tuned = { readonly note: string; readonly sizes: Settings; readonly limits: Settings };
+
+export function quorateConf(config: SidecarConfig, paths: NodePaths, tuned?: Tuned): string {
   const settings: Settings = {
     ...defaultSettings,
+    ...tuned?.sizes,
     ...config.postgres.settings,
+    ...tuned?.limits,
     ...safetySettings(config, paths),
     ...shardSettings(config),
     shared_preload_libraries: preloadLibraries(config.postgres.settings["shared_preload_libraries"]),
@@ -100,6 +105,7 @@ export function quorateConf(config: SidecarConfig, paths: NodePaths): string {
   const lines = Object.entries(settings).map(([name, value]) => `${name} = ${quoteSetting(value)}`);
   return [
     '# Written by the sidecar: use "quorate cluster set" instead.',
+    ...(tuned === undefined ? [] : [`# ${tuned.note}`]),
     ...lines,
     `include_if_exists '${leaderConfFile}'`,
     "",
@@ -107,8 +113,9 @@ export function quorateConf(config: SidecarConfig, paths: NodePaths): string {
 }
 
 /** Arguments for `postgres`. */
-export function postgresArguments(config: SidecarConfig, paths: NodePaths): string[] {
+export function postgresArguments(config: SidecarConfig, paths: NodePaths, limits: Settings = {}): string[] {
   const settings: Settings = {
+    ...limits,
     ...safetySettings(config, paths),
     shared_preload_libraries: preloadLibraries(config.postgres.settings["shared_preload_libraries"]),
   };

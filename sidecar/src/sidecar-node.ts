@@ -37,6 +37,7 @@ import { NodeSleep } from "./sleep/node-sleep.ts";
 import { overdueMs } from "./status-news.ts";
 import { nodeStatus } from "./status-view.ts";
 import { Supervisor } from "./supervisor.ts";
+import { NodeTuning } from "./tuning/node-tuning.ts";
 import { Watchers } from "./watchers.ts";
 
 const watchIntervalMs = 250;
@@ -58,6 +59,7 @@ export class SidecarNode {
   readonly #shutdown = new AbortController();
   readonly #begun: Promise<void>;
   #markBegun: () => void = () => {};
+  readonly tuning: NodeTuning;
   readonly data: DataDirectory;
   readonly #copy: DataCopy;
   readonly dataWatch: DataWatch;
@@ -96,7 +98,13 @@ export class SidecarNode {
       logger,
     });
     const fresh = (): SidecarConfig => freshConfig(options, this.sleep.settings);
-    this.data = new DataDirectory(config, paths, owner, stores.lives, fresh);
+    const tuning = new NodeTuning({
+      config: () => this.config,
+      record: () => options.settings?.record,
+      owner,
+    });
+    this.tuning = tuning;
+    this.data = new DataDirectory(config, paths, owner, stores.lives, fresh, () => tuning.tuned());
     const hasData = (): boolean => this.data.exists();
     this.watchers = new Watchers(() => this.status());
     this.sleep = new NodeSleep(this, {
@@ -110,7 +118,7 @@ export class SidecarNode {
           return fresh().postgres.binDir;
         },
         get arguments() {
-          return postgresArguments(fresh(), paths);
+          return postgresArguments(fresh(), paths, tuning.starting);
         },
         paths,
         owner,
@@ -365,6 +373,7 @@ export class SidecarNode {
       await this.takeLife();
     }
     this.#options.settings?.beforeStart(this.supervisor.lastExit);
+    await this.tuning.beforeStart(this.supervisor.lastExit);
     await this.data.configure();
   }
 

@@ -1,4 +1,5 @@
 /** A fleet of three hosts for a test, each on a loopback address of its own. */
+import "../../scripts/lib/small-nodes.ts";
 import { execFile, execFileSync } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from "node:fs";

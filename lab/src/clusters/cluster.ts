@@ -2,6 +2,7 @@
  * A real cluster in a temporary directory, started and stopped through the CLI like a user would, and always cleaned up
  * by process id, also after a failure.
  */
+import "../../../scripts/lib/small-nodes.ts";
 import { execFile } from "node:child_process";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";

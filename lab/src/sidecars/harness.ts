@@ -1,4 +1,5 @@
 /** A sidecar process with its own directory, over fake programs of Postgres. */
+import "../../../scripts/lib/small-nodes.ts";
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import {

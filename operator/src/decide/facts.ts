@@ -58,7 +58,7 @@ export type Action =
   /** An eviction respects the budget, so it can't meet a drain. */
   | { readonly kind: "evict" | "delete"; readonly node: string }
   | { readonly kind: "role"; readonly name: string }
-  | { readonly kind: "database"; readonly name: string; readonly owner: string }
+  | { readonly kind: "database"; readonly name: string; readonly owner: string; readonly locale?: string }
   | { readonly kind: "saveBackupAccess" };
 
 /** First the action, then the note in the roster. With neither, it only says what the operator waits for. */

@@ -113,13 +113,13 @@ function* accounts({ roster: { spec, done }, passwords }: Facts): Steps {
       };
     }
   }
-  for (const { name, owner } of spec.databases.filter(
+  for (const { name, owner, locale } of spec.databases.filter(
     (each) => done[`database ${each.name}`] === undefined,
   )) {
     yield {
       reason: "Database",
       text: `Making the database ${name}`,
-      action: { kind: "database", name, owner },
+      action: { kind: "database", name, owner, ...(locale && { locale }) },
       note: (roster) => withDone(roster, `database ${name}`, owner),
     };
   }

@@ -2,9 +2,11 @@
 import { isIPv4 } from "node:net";
 import type {
   V1Affinity,
+  V1EnvVar,
   V1PersistentVolumeClaim,
   V1Pod,
   V1PodDisruptionBudget,
+  V1ResourceRequirements,
   V1Service,
 } from "@kubernetes/client-node";
 import type { Ruleset } from "@quorate/consensus";
@@ -36,6 +38,7 @@ export type PodPlan = {
   readonly backup: ClusterSpec["backup"];
   readonly founding?: {
     readonly settings: Record<string, string>;
+    readonly locale?: string | undefined;
     readonly restore: ClusterSpec["restore"];
     /** How many are restored, if the pod has to find their restore point. */
     readonly shards?: number | undefined;
@@ -135,6 +138,21 @@ function volumesOf(
   };
 }
 
+const usualResources = { requests: { cpu: "250m", memory: "512Mi" } };
+
+/** Without a limit a node would size itself for the whole machine, which it shares. Then its request counts. */
+function budgetVariables({ limits, requests }: V1ResourceRequirements): V1EnvVar[] {
+  const variable = (name: string, resource: string, least: string): V1EnvVar[] => {
+    const requested = { name, valueFrom: { resourceFieldRef: { resource: `requests.${resource}` } } };
+    const hasRequest = Number.parseFloat(requests?.[resource] ?? "0") > 0;
+    return limits?.[resource] === undefined ? [hasRequest ? requested : { name, value: least }] : [];
+  };
+  return [
+    ...variable("QUORATE_NODE_MEMORY", "memory", "512MB"),
+    ...variable("QUORATE_NODE_CORES", "cpu", "1"),
+  ];
+}
+
 /** While its shard is being founded: the pod that prepares the volume, and ends. */
 export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: RosterNode): V1Pod {
   const { spec, major, isOpen, bucketPrint } = roster;
@@ -150,6 +168,7 @@ export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: Roster
     ...(founds && {
       founding: {
         settings: settingsOf(spec),
+        locale: spec.postgres.locale,
         restore: isOpen ? undefined : spec.restore,
         ...(!isOpen && findsPoint(spec) && { shards: spec.shards }),
       },
@@ -177,9 +196,10 @@ export function nodePod(owner: Owner, roster: Roster, shard: Shard, node: Roster
         { name: "QUORATE_POD", value: JSON.stringify(plan) },
         { name: "QUORATE_GATEWAY", value: `${serviceHost(owner)}:${ports.clients}` },
         { name: "NODE_COMPILE_CACHE", value: `${mounts.data}/compiled` },
+        ...budgetVariables(pods.resources ?? usualResources),
       ],
       ports: nodePortList.map(({ name, port }) => ({ name, containerPort: port })),
-      resources: { requests: { cpu: "250m", memory: "512Mi" } },
+      resources: usualResources,
       ...(!founds && { readinessProbe, livenessProbe }),
       volumes: volumesOf(owner, plan, spec.storage.className),
     }),

@@ -55,7 +55,16 @@ export async function perform(
     case "database":
       return (
         (await exists("database", action.name)) ||
-        database.command(["database", "create", action.name, `--owner=${action.owner}`], { timeoutMs })
+        database.command(
+          [
+            "database",
+            "create",
+            action.name,
+            `--owner=${action.owner}`,
+            ...(action.locale ? [`--locale=${action.locale}`] : []),
+          ],
+          { timeoutMs },
+        )
       );
     case "saveBackupAccess": {
       const { shards, spec } = look.facts.roster;

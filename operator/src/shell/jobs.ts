@@ -127,7 +127,10 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
         size: quantityOf(bytes),
         maxSize: quantityOf(Math.max(bytes, bytesOf(spec.storage.maxSize ?? "0"))),
       },
-      postgres: { settings: spec.postgres.settings },
+      postgres: {
+        settings: spec.postgres.settings,
+        ...(spec.postgres.locale && { locale: spec.postgres.locale }),
+      },
       gateways: { ...spec.gateways, serviceType: "ClusterIP", serviceAnnotations: undefined },
       tls: { required: spec.tls.required },
       paused: false,

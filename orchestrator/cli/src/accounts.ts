@@ -4,6 +4,7 @@ import { randomBytes } from "node:crypto";
 import { existsSync, writeFileSync } from "node:fs";
 import { localQuery } from "@quorate/backup/local-sql.ts";
 import { isPassword, passwordRule, readPasswordFile } from "@quorate/common";
+import { checkLocaleName, createDatabaseLocale } from "@quorate/config/locale.ts";
 import { manage, type RequestOf } from "@quorate/proto/management.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
@@ -60,8 +61,16 @@ export async function createDatabase(
   cluster: OpenCluster,
   name: string,
   owner = cluster.file.app.user,
+  locale?: string,
 ): Promise<void> {
-  const sql = `create database ${quoted(name)} owner ${quoted(owner)}`;
+  if (locale !== undefined) {
+    checkLocaleName(locale);
+    // A node that lacks it couldn't open the database, whether it leads or follows.
+    for (const node of (await listedShards(cluster)).flatMap(({ file }) => file.nodes)) {
+      await manage(grpcAddress(node), "checkLocale", { locale });
+    }
+  }
+  const sql = `create database ${quoted(name)} owner ${quoted(owner)} ${locale === undefined ? "" : createDatabaseLocale(locale)}`;
   await (cluster.file.shards === undefined
     ? onLeader(cluster, sql)
     : (await withShards()).createDatabase(cluster, name, owner, sql));

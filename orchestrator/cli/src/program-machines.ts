@@ -7,6 +7,7 @@ import { systemNodeDir } from "./machine/places.ts";
 import {
   group,
   jsonOption,
+  localeOption,
   localVerb,
   positiveInteger,
   resourceManagerOption,
@@ -56,6 +57,7 @@ export function addMachines(node: Command): void {
     .option("--cluster <name>", "the cluster's name (default: main)")
     .option("--major <version>", `the major version of PostgreSQL (default: ${defaultMajor})`)
     .addOption(resourceManagerOption())
+    .addOption(localeOption("default: C.UTF-8"))
     .option("--backup <place>", "s3://bucket/path, a directory that all machines share, or a .json file")
     .addOption(
       new Option("--set <name=value>", "a Postgres setting for every node, repeatable").argParser(setting),
@@ -172,9 +174,21 @@ export function addAccess(program: Command, certs: Command): void {
   verb(groups.database, "create", "make a database", "quorate database create shop --owner shop")
     .argument("<name>", "the database")
     .option("--owner <role>", "its owner (default: app)")
+    .addOption(localeOption("default: the cluster's"))
     .addOption(jsonOption())
     .action(async (name: string, options) =>
-      (await accounts()).createDatabase(await findInFront(options), name, options.owner),
+      (await accounts()).createDatabase(await findInFront(options), name, options.owner, options.locale),
+    );
+  verb(
+    groups.database,
+    "fix-ctype",
+    "teach text search all letters; ends the database's sessions, and rebuilds indexes",
+    "quorate database fix-ctype app",
+  )
+    .argument("<name>", "a database from release 0.1")
+    .addOption(jsonOption())
+    .action(async (name: string, options) =>
+      (await import("./fix-ctype.ts")).fixCtype(await findInFront(options), name),
     );
   for (const [word, how, summary] of [
     ["create", "create", "make a role that logs in with a password"],

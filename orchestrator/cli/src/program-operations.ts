@@ -206,11 +206,14 @@ function addClusterOperations(cluster: Command): void {
   verb(
     cluster,
     "settings",
-    "list the Postgres settings that the cluster has stored",
+    "list the Postgres settings, and where each value comes from",
     "quorate cluster settings",
   )
+    .option("--sources", "with --json: also each node's values and their sources")
     .addOption(jsonOption())
-    .action(async (options) => (await import("./settings.ts")).listSettings(await findShardOrHome(options)));
+    .action(async (options) =>
+      (await import("./settings.ts")).listSettings(await findShardOrHome(options), options),
+    );
   addSleep(cluster);
   addUpgrade(cluster);
   planned(

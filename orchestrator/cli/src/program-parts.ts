@@ -33,6 +33,9 @@ export const resourceManagerOption = (): Option =>
     "the id of Quorate's WAL records, if another extension uses 128 (new cluster)",
   );
 
+export const localeOption = (when: string): Option =>
+  new Option("--locale <name>", `like en_US.UTF-8 or icu:de-DE (${when})`);
+
 export function hostNames(text: string): string[] {
   const names = text.split(",");
   if (!names.every((name) => isIP(name) !== 0 || /^(\*\.)?[a-z\d]([a-z\d.-]*[a-z\d])?$/i.test(name))) {

@@ -26,6 +26,7 @@ import { addMachines } from "./program-machines.ts";
 import { addOperations } from "./program-operations.ts";
 import {
   jsonOption,
+  localeOption,
   localVerb,
   parseMajor,
   parseResourceManagerId,
@@ -151,6 +152,7 @@ function addRunning(program: Command): void {
       parseMajor,
     )
     .addOption(resourceManagerOption().argParser(parseResourceManagerId))
+    .addOption(localeOption("new cluster; default: C.UTF-8"))
     .option("--no-backup", "without backups and WAL archive (new cluster)")
     .option("--no-gateway", "without a gateway (new cluster)")
     .addOption(

@@ -2,13 +2,14 @@
  * quorate cluster set: PostgreSQL reads the new values on each node, then the leader commits them to the cluster's
  * record. Each node loads them, restarts if it must, and shows them. If one can't, the old values come back everywhere.
  */
+
 import { isDeepStrictEqual } from "node:util";
 import { messageOf } from "@quorate/common";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { manage } from "@quorate/proto/management.ts";
+import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
 import type { OpenCluster } from "./cluster/files.ts";
 import { unsetInFiles } from "./cluster/membership.ts";
@@ -16,9 +17,11 @@ import { joinedShards, listedShards, openShards } from "./cluster/shard-set.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
+import { lowerLimits } from "./lower-limits.ts";
 import { bad } from "./machine/places.ts";
 import { restartAll, startAgain, whole } from "./rolling.ts";
 import { askLeader, leaderNode } from "./sightings.ts";
+import { formatTable } from "./view.ts";
 import { answer, say } from "./voice.ts";
 
 export type SettingsChange = { readonly value: Settings; readonly unset: readonly string[] };
@@ -53,19 +56,39 @@ async function rollOut(
   const running = session
     .statuses()
     .filter(({ postgres, consistent }) => postgres === "running" && consistent);
+  const show = (status: NodeStatus) => manage(addressOf(status), "showSettings", { version, names });
+  const tell = (node: NodeId, shown: ReplyOf<"showSettings">): void =>
+    say(`${node} shows ${shown.map(({ name, value }) => `${name} = ${value ?? "nothing"}`).join(", ")}`);
+  const high = new Map<NodeId, string[]>();
   for (const status of running.sort((a, b) => Number(a.node === leader) - Number(b.node === leader))) {
-    const show = () => manage(addressOf(status), "showSettings", { version, names });
-    let shown = await show();
+    let shown = await show(status);
     if (shown.some(({ needsRestart }) => needsRestart)) {
       await restartAll(session, cluster, [status.node], {});
-      shown = await show();
+      shown = await show(status);
     }
     if (shown.some(({ needsRestart }) => needsRestart)) {
       throw cliErrors.error("refused", `${status.node} has restarted, but still has an old value`);
     }
-    say(
-      `${status.node} shows ${shown.map(({ name, value }) => `${name} = ${value ?? "nothing"}`).join(", ")}`,
-    );
+    const limits = shown.filter(({ isHigh }) => isHigh).map(({ name }) => name);
+    if (limits.length > 0) {
+      high.set(status.node, limits);
+    } else {
+      tell(status.node, shown);
+    }
+  }
+  if (high.size > 0) {
+    await lowerLimits(session, cluster, high);
+  }
+  for (const status of running.filter(({ node }) => high.has(node))) {
+    const shown = await show(status);
+    const stays = shown.find(({ isHigh }) => isHigh);
+    if (stays !== undefined) {
+      throw cliErrors.error(
+        "refused",
+        `${status.node} still needs ${stays.name} = ${stays.value}. "quorate cluster settings" shows whether the leader has a value of its own`,
+      );
+    }
+    tell(status.node, shown);
   }
   const missed = cluster.file.nodes
     .map(({ id }) => id)
@@ -171,10 +194,40 @@ export async function changeSettings(
   }
 }
 
-/** quorate cluster settings */
-export async function listSettings(cluster: OpenCluster): Promise<void> {
-  const { settings } = await withSession(cluster, recordOf);
+type Sources = Readonly<Record<string, ReplyOf<"settingSources">>>;
+
+/** One row for the nodes that agree. */
+function sourceLines(sources: Sources): string[] {
+  const cells = Object.entries(sources).flatMap(([node, all]) =>
+    all.map(({ name, value, source, basis, running }) => {
+      const shown = running === undefined ? value : `${value} (${running} until a restart)`;
+      return { node, row: [name, shown, source], basis };
+    }),
+  );
+  const rows = [...Map.groupBy(cells, ({ row }) => row.join("\n"))]
+    .sort(([a], [b]) => (a < b ? -1 : 1))
+    .map(([, same]) => {
+      const [name = "", value = "", source = ""] = same[0]?.row ?? [];
+      const basis = same[0]?.basis;
+      return [name, value, same.map(({ node }) => node).join(","), basis ? `${source}: ${basis}` : source];
+    });
+  return rows.length === 0 ? [] : ["", ...formatTable([["SETTING", "VALUE", "NODES", "FROM"], ...rows])];
+}
+
+/** quorate cluster settings. A node of an earlier release tells no sources. */
+export async function listSettings(cluster: OpenCluster, options: { sources?: boolean } = {}): Promise<void> {
+  const { settings, nodes } = await withSession(cluster, async (session) => {
+    const asked = session.statuses().map((status) =>
+      manage(addressOf(status), "settingSources", {}).then(
+        (all) => [[status.node, all] as const],
+        () => [],
+      ),
+    );
+    const sources = (await Promise.all(asked)).flat().sort(([a], [b]) => (a < b ? -1 : 1));
+    return { settings: (await recordOf(session)).settings, nodes: Object.fromEntries(sources) };
+  });
   const lines = Object.entries(settings).map(([name, value]) => `${name} = ${value}`);
-  say(lines.sort().join("\n") || 'Nothing has been set with "quorate cluster set".');
-  answer(settings);
+  const stored = lines.sort().join("\n") || 'Nothing has been set with "quorate cluster set".';
+  say([stored, ...sourceLines(nodes)].join("\n"));
+  answer(options.sources === true ? { settings, nodes } : settings);
 }

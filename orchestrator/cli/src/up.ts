@@ -14,9 +14,11 @@ import {
   sendSignal,
 } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
+import { checkLocale } from "@quorate/config/locale.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
+import { budgetIn } from "@quorate/config/sizing.ts";
 import { twinDir } from "@quorate/config/twin.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { type BroughtUp, bringUp, cohortNodes } from "./bring-up.ts";
@@ -43,7 +45,7 @@ import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "./
 import { allPorts, contradiction, defaultPolicy, planCluster, type UpOptions } from "./cluster/plan.ts";
 import { isPortFree, livePid } from "./cluster/processes.ts";
 import { supervisorMain } from "./cluster/programs.ts";
-import { chooseResourceManager, resourceManagerDifference } from "./cluster/resource-manager.ts";
+import { chooseForGood, localeDifference, resourceManagerDifference } from "./cluster/resource-manager.ts";
 import { purge, supervisorPid } from "./down.ts";
 import { cliErrors } from "./error-codes.ts";
 import { initLocally, joinLocally } from "./machine/local.ts";
@@ -59,6 +61,7 @@ export type UpRequest = UpOptions & {
   readonly detach: boolean;
   readonly major?: number;
   readonly resourceManagerId?: number;
+  readonly locale?: string;
   /** False: without backups; a file: with this section instead of the usual one. */
   readonly backup?: boolean | string;
   readonly settings?: Readonly<Record<string, string>>;
@@ -83,6 +86,8 @@ function majorIn(dir: string): number | undefined {
 async function checkRequest(request: UpRequest): Promise<void> {
   const { dir } = request;
   checkPostgresUser();
+  budgetIn(process.env);
+  await checkLocale(request.locale);
   if (existsSync(paths.restoring(dir))) {
     throw cliErrors.error(
       "restore_unfinished",
@@ -95,6 +100,7 @@ async function checkRequest(request: UpRequest): Promise<void> {
     const difference =
       has === (request.major ?? has)
         ? (contradiction(file, request) ??
+          localeDifference({ dir, file }, request.locale) ??
           resourceManagerDifference({ dir, file }, request.resourceManagerId))
         : `it has PostgreSQL ${has}, but --major says ${request.major} (see "quorate cluster upgrade")`;
     if (difference === undefined) {
@@ -203,9 +209,7 @@ async function prepareFiles(request: UpRequest): Promise<OpenCluster> {
     request.shards === undefined
       ? writeCluster(dir, plan, settings, backup)
       : (await withShards()).writeShards(request, binDir, backup);
-  if (request.resourceManagerId !== undefined) {
-    chooseResourceManager(cluster, request.resourceManagerId);
-  }
+  chooseForGood(cluster, request);
   openDirToPostgres(dir);
   if (backup !== undefined && hasOwnKey(backup)) {
     showRepositoryKey(cluster, backup);

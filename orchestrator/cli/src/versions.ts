@@ -1,7 +1,9 @@
 /** Pure: the lines of `quorate status` that come from the nodes' descriptions of themselves. */
+
 import type { Description } from "@quorate/proto/management.ts";
 import { securityWarnings } from "./postgres-security.ts";
 import type { ClusterPicture } from "./view.ts";
+import { shellWord } from "./voice.ts";
 
 export function versionLines(described: readonly Description[]): string[] {
   const parts = (["sidecar", "gateway", "orchestrator", "postgres"] as const).flatMap((part) => {
@@ -49,6 +51,12 @@ export function warningsOf(
       ({ node, versions }) =>
         `${node} has ${versions.installed} installed: "quorate ${upgraded} upgrade" starts it.`,
     ),
+    ...described
+      .flatMap(({ asciiDatabases = [] }) => asciiDatabases)
+      .map(
+        (name) =>
+          `In the database ${name}, text search and pg_trgm know only ASCII letters. To change that: quorate database fix-ctype ${shellWord(name)}`,
+      ),
     ...securityWarnings(described.map(({ versions }) => versions.postgres)),
     ...described.flatMap(({ node, warnings }) => warnings.map((warning) => `${node}: ${warning}`)),
   ].filter((line) => line !== false);

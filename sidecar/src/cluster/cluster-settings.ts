@@ -1,16 +1,19 @@
 /** The cluster's settings on one node: checked, loaded, shown, and left out if Postgres can't start with them. */
+
 import { stat } from "node:fs/promises";
 import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
-import { limitsIn } from "@quorate/backup/control-file.ts";
+import { limitNames, limitsIn } from "@quorate/backup/control-file.ts";
 import { localQuery } from "@quorate/backup/local-sql.ts";
 import { messageOf, poll, runAsPostgres } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { defaultSettings, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
+import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
 import { safetySettings } from "../settings.ts";
+import { endedOverLimits, whyTooLow } from "../tuning/limits.ts";
 import { refuse } from "./record-keeper.ts";
 
 const timeoutMs = 20_000;
@@ -27,6 +30,10 @@ export class SettingsOnTrial {
 
   constructor(record: () => ClusterRecord) {
     this.#record = record;
+  }
+
+  get record(): ClusterRecord {
+    return this.#record();
   }
 
   /** Why the record's settings are not in use. */
@@ -46,7 +53,7 @@ export class SettingsOnTrial {
   beforeStart(lastExit: string | null): void {
     const { settings, previousSettings } = this.#record();
     const onTrial = !isDeepStrictEqual(previousSettings ?? settings, settings);
-    const refused = onTrial && lastExit?.startsWith("exit code") === true;
+    const refused = onTrial && lastExit?.startsWith("exit code") === true && !endedOverLimits(lastExit);
     this.#failed =
       this.#starting !== undefined && refused ? { settings: this.#starting, why: lastExit } : undefined;
     this.#starting = this.current;
@@ -72,6 +79,7 @@ export async function askProgram(
 export async function checkSettings(
   config: SidecarConfig,
   { settings, without }: RequestOf<"checkSettings">,
+  nodes = 1,
 ): Promise<void> {
   const paths = nodePaths(config.dir);
   const own = Object.entries(config.postgres.settings).filter(([name]) => !without.includes(name));
@@ -90,13 +98,30 @@ export async function checkSettings(
       throw refuse(why);
     }
   }
-  const control = await askProgram(config, "pg_controldata", ["-D", paths.data]).catch(() => "");
-  for (const [name, used] of Object.entries(limitsIn(control))) {
-    if (Number(await show(name)) < used) {
-      throw refuse(
-        `${name} is ${used} and can only be raised, because followers can't replay the log of a server with a higher value`,
-      );
-    }
+  const given = limitNames.filter((name) => Object.hasOwn(settings, name));
+  if (given.length === 0) {
+    return;
+  }
+  const logged = limitsIn(await askProgram(config, "pg_controldata", ["-D", paths.data]).catch(() => ""));
+  const limits: Record<string, number> = {};
+  for (const name of new Set([...given, "max_connections"])) {
+    limits[name] = Number(await show(name));
+  }
+  const lowered = given.filter((name) => (limits[name] ?? 0) < (logged[name] ?? 0));
+  if (lowered.length === 0) {
+    return;
+  }
+  const ofPostgres =
+    Number(await show("superuser_reserved_connections")) + Number(await show("reserved_connections"));
+  const needs = {
+    nodes,
+    reservedConnections: ofPostgres + config.connections.reserved,
+    preparedTransactions: (await askPostgres(config, "select from pg_prepared_xacts").catch(() => [])).length,
+    isShard: isShard(config),
+  };
+  const [why] = lowered.flatMap((name) => whyTooLow(name, limits, needs) ?? []);
+  if (why !== undefined) {
+    throw refuse(why);
   }
 }
 
@@ -117,10 +142,11 @@ const shownSql = `
   left join pg_settings s on lower(s.name) = n.name
   left join lateral (select * from pg_file_settings where lower(name) = n.name order by seqno desc limit 1) f on true`;
 
-/** Waits until Postgres has read quorate.conf as it is now. */
+/** Waits until Postgres has read quorate.conf as it is now. `adopted`: the limits that are above their settings. */
 export async function showSettings(
   config: SidecarConfig,
   names: readonly string[],
+  adopted: readonly string[] = [],
 ): Promise<ReplyOf<"showSettings">> {
   const { mtimeMs } = await stat(path.join(nodePaths(config.dir).data, "quorate.conf"));
   const loaded = "select 1 where extract(epoch from pg_conf_load_time()) * 1000 >= $1";
@@ -139,10 +165,12 @@ export async function showSettings(
       throw refuse(`Postgres of ${config.node.id} refuses ${name}: ${error}`);
     }
     const own = Object.hasOwn(config.postgres.overrides ?? {}, String(name));
+    const isHigh = adopted.includes(String(name));
     return {
       name: String(name),
       value: own ? `${value} (its own override)` : (value as string | null),
-      needsRestart: pending === true,
+      needsRestart: pending === true && !isHigh,
+      isHigh: isHigh && !own,
     };
   });
 }

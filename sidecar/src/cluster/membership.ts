@@ -2,6 +2,7 @@
  * The node as a member of its cluster: it keeps the record up to date, and does what the record asks for. One look every
  * second, which costs nothing while nothing changes.
  */
+
 import { existsSync } from "node:fs";
 import { type Logger, messageOf, readCheckedJson, removeDurable } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
@@ -18,6 +19,7 @@ import type { NodeStatus } from "@quorate/proto";
 import { z } from "zod";
 import { followsLeader } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import { LimitKeeper } from "../tuning/limit-keeper.ts";
 import { orchestrating } from "./admission.ts";
 import { askPostgres, showSettings } from "./cluster-settings.ts";
 import { awaited, enrol, found, openSession, rulesetOf } from "./errands.ts";
@@ -33,6 +35,8 @@ export type MembershipOptions = {
 
 const lookMs = 1_000;
 const refreshMs = 60_000;
+/** The sizes of WAL follow the free space. */
+const resizeMs = 3_600_000;
 const renewMs = 3_600_000;
 
 export class Membership {
@@ -41,6 +45,7 @@ export class Membership {
   /** For each duty: the situation in which it was last done. */
   readonly #done = new Map<string, string>();
   readonly #failures = new Map<string, string>();
+  readonly #limits: LimitKeeper;
   #joining: readonly string[] = [];
   #session: CohortSession | undefined;
   #running: ReturnType<typeof makeOrchestrator> | undefined;
@@ -50,6 +55,7 @@ export class Membership {
 
   constructor(options: MembershipOptions) {
     this.#options = options;
+    this.#limits = new LimitKeeper(options.node);
     this.policies = knownPolicies(options.config.orchestrator?.policies ?? []);
     this.#founding = existsSync(options.paths.founding);
   }
@@ -97,6 +103,7 @@ export class Membership {
 
   end(): void {
     this.#ended = true;
+    this.#limits.end();
     this.orchestrate();
   }
 
@@ -180,6 +187,7 @@ export class Membership {
     const { config, keeper, node } = this.#options;
     const { term, state, ruleset, receiver, pid } = status;
     const every = (ms: number): number => Math.floor(performance.now() / ms);
+    this.#limits.look(status, keeper.record);
     await this.#duty("found the cluster", [], () => this.#found());
     await this.#duty(
       "read the cluster's record",
@@ -187,8 +195,8 @@ export class Membership {
       async () => node.sleep.isSuspended || keeper.fetch(),
     );
     const { version, missed } = keeper.record;
-    if (version > 0 && status.consistent) {
-      await this.#duty("load the settings", [version, pid], () => node.loadSettings());
+    if ((version > 0 || every(resizeMs) > 0) && status.consistent) {
+      await this.#duty("load the settings", [version, pid, every(resizeMs)], () => node.loadSettings());
     }
     if (missed.includes(status.node) && followsLeader(status)) {
       await this.#duty("restart with the settings that it missed", [version], () => this.#restartIfNeeded());

@@ -15,7 +15,6 @@ import {
   formats,
   installedRelease,
   operatorCredential,
-  poll,
   postgresUser,
   readLog,
   readToEdit,
@@ -27,6 +26,7 @@ import {
 import { generationOf } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
+import { hasAsciiCtypeSql } from "@quorate/config/locale.ts";
 import { authorityOf, portableBackup, renewCertificates, sharedOf } from "@quorate/config/machine-files.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
@@ -43,15 +43,10 @@ import { seal, unseal } from "../pooler/sealed.ts";
 import type { ShardService } from "../shards/shard-service.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import type { Suspender } from "../sleep/suspender.ts";
+import { settingHandlers } from "../tuning/setting-handlers.ts";
 import type { Twin } from "../twin/twin.ts";
 import { checkWish, markNode } from "./admission.ts";
-import {
-  askPostgres,
-  askProgram,
-  checkSettings,
-  type SettingsOnTrial,
-  showSettings,
-} from "./cluster-settings.ts";
+import { askPostgres, askProgram, type SettingsOnTrial } from "./cluster-settings.ts";
 import { findPostgres, programsOfRelease } from "./find-postgres.ts";
 import type { Membership } from "./membership.ts";
 import { type RecordKeeper, refuse } from "./record-keeper.ts";
@@ -82,7 +77,9 @@ const thisRun = randomUUID();
 const describeMs = 1_000;
 const factsSql = `select current_setting('server_version') as version,
   current_setting('quorate.sql_version', true) as sql,
-  (select string_agg(name, ', ') from pg_settings where pending_restart) as pending`;
+  array(select name from pg_settings where pending_restart) as pending,
+  array(select datname::text from pg_database where ${hasAsciiCtypeSql}
+    and not (datistemplate or datname = 'postgres' or pg_is_in_recovery()) order by 1) as ascii`;
 
 /** `quorate node run` leaves the variable only where no other one guards against that. */
 const wouldFoundAgain = (): boolean => Boolean(process.env["QUORATE_INIT"]);
@@ -120,10 +117,14 @@ function describer({
         asking = undefined;
       });
     const late = new Promise<[]>((resolve) => setTimeout(resolve, describeMs, []).unref());
-    const [[{ version = null, sql = null, pending = null } = {}], [disk]] = await Promise.all([
+    const [[{ version = null, sql = null, pending = [], ascii } = {}], [disk]] = await Promise.all([
       Promise.race([asking, late]),
       Promise.race([measuring, late]),
     ]);
+    // ALTER SYSTEM may name a lower limit than the log allows. No restart changes that.
+    const adopted =
+      (pending as string[]).length > 0 ? await node.tuning.adopted().catch((): string[] => []) : [];
+    const waiting = (pending as string[]).filter((name) => !adopted.includes(name)).join(", ");
     const { running } = membership;
     const { failure } = settings;
     const { updates, warnings } = extensions.describe();
@@ -157,10 +158,11 @@ function describer({
         ...(node.lackOfRoom === undefined ? [] : [node.lackOfRoom]),
         ...(keeper.record.nodes.length > 1 && wouldFoundAgain() ? [foundsAgain] : []),
         ...(failure === undefined ? [] : [`Postgres can't start with the new settings: ${failure}`]),
-        ...(pending === null
+        ...(waiting === ""
           ? []
-          : [`${pending} takes effect after "quorate cluster restart ${node.status().node}"`]),
+          : [`${waiting} takes effect after "quorate cluster restart ${node.status().node}"`]),
       ],
+      asciiDatabases: ascii as string[] | undefined,
       record: keeper.record,
       shards: shards && [...shards.places],
       restorePoint: shardService?.points?.state,
@@ -208,6 +210,7 @@ function secretOf(config: SidecarConfig, { name }: RequestOf<"secret">): string 
       cluster,
       major: majorOfNode(config.dir),
       ...resourceManagerLike(nodePaths(config.dir).data),
+      locale: config.postgres.locale,
       app: { user: app.user, database: app.database },
       ...portableBackup(backup),
     };
@@ -347,34 +350,16 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
 }
 
 function allHandlers(parts: OperationParts): OperationHandlers {
-  const { file, config, node, keeper, settings, twin } = parts;
+  const { file, config, node, keeper, twin } = parts;
   const paths = nodePaths(config.dir);
   const done = () => ({});
   return {
     ...parts.suspender.handlers,
+    ...settingHandlers(parts),
     describe: describer(parts),
     // A new leader may have a newer one in its database.
     record: async () => (node.status().state === "leader" ? keeper.refresh() : keeper.record),
     refreshRecord: () => keeper.refresh(),
-
-    checkSettings: async (request) => checkSettings(loadSidecarConfig(file), request).then(done),
-    putSettings: ({ from, to, missed }) =>
-      keeper.change(({ record, invitations }) => {
-        if (!isDeepStrictEqual(record.settings, from)) {
-          throw refuse("somebody else has changed the settings meanwhile");
-        }
-        const previousSettings = missed === undefined ? (record.previousSettings ?? from) : null;
-        return { invitations, record: { ...record, settings: to, previousSettings, missed: missed ?? [] } };
-      }),
-    async showSettings({ version, names }, signal) {
-      const has = async () => keeper.record.version >= version || (await keeper.refresh()).version >= version;
-      await poll(has, { what: `${config.node.id} to get the settings`, timeoutMs: 20_000, signal });
-      if (settings.failure !== undefined) {
-        throw refuse(`Postgres of ${config.node.id} can't start: ${settings.failure}`);
-      }
-      await node.loadSettings();
-      return showSettings(loadSidecarConfig(file), names);
-    },
 
     async rest() {
       const { settings = null, sealed } = (await keeper.refresh()).rest ?? {};

@@ -1,5 +1,7 @@
 /** SQL around pg_upgrade: what it would lose without a word, and what it needs to see our extension. */
+
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+import { computedIndexesSql } from "@quorate/config/locale.ts";
 import { unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
 
 export const longTimeoutMs = 24 * 3_600_000;
@@ -75,14 +77,9 @@ const dropVersionsSql = `
   where attoptions::text ~ 'pg_attver='`;
 
 /**
- * Text search and pg_trgm of 18 lower letters by the database's provider, and those of 17 by its LC_CTYPE, which is C here.
+ * Text search and pg_trgm of 18 lower letters by the database's provider, and those of 17 by its LC_CTYPE.
  * Each major version also has another Unicode. Any function may depend on these, and its index would then miss rows.
  */
-const computedIndexesSql = `
-  select indexrelid::regclass as text from pg_index join pg_class c on c.oid = indexrelid
-  where relkind = 'i' and indisvalid and (indexprs is not null or indpred is not null
-    or exists (select from pg_opclass o where o.oid = any (indclass) and o.oid >= 16384))`;
-
 const rebuildSql = `do $$
 declare
   stale regclass;

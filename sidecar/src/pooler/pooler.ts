@@ -31,6 +31,8 @@ export type PoolerOptions = {
   readonly config: SidecarConfig;
   /** The node's directory. */
   readonly root: string;
+  /** Unless the configuration says how many. */
+  readonly workers?: number;
   readonly status: () => NodeStatus;
   readonly recorded: () => readonly RecordedNode[];
   readonly rest: () => ClusterRecord["rest"];
@@ -131,6 +133,7 @@ export class Pooler {
     const { rest, hasNewSecrets } = this.#writeRest();
     const tracing = tracingSchema.strip().safeParse(this.#options.tracing()).data;
     const wanted = {
+      ...(this.workers > 1 && { workers: this.workers }),
       ...poolerConfig(config, this.#sidecars),
       upgrade: this.#upgrade,
       rest,
@@ -174,6 +177,10 @@ export class Pooler {
       this.#complained = String(error);
       return false;
     }
+  }
+
+  get workers(): number {
+    return this.#options.config.pooler.workers ?? this.#options.workers ?? 1;
   }
 
   get pid(): number | undefined {

@@ -1,5 +1,7 @@
-/** --resource-manager-id: for a cluster that needs an extension with the same id as Quorate's usual one. */
+/** What a local cluster keeps for good: its locale, and the id of its WAL resource manager. */
+
 import { formats, readToEdit } from "@quorate/common";
+import { defaultLocale } from "@quorate/config/locale.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { defaultResourceManagerId, resourceManagerIn } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
@@ -7,12 +9,17 @@ import { type OpenCluster, paths, shardsOf, writeJson } from "./files.ts";
 
 const readConfig = (file: string): SidecarConfigInput => readToEdit(formats.sidecarConfig, file);
 
+type Founding = Pick<SidecarConfigInput["postgres"], "resourceManagerId" | "locale">;
+
 /** Before any node of a local cluster has data. */
-export function chooseResourceManager(cluster: OpenCluster, resourceManagerId: number): void {
+export function chooseForGood(cluster: OpenCluster, { resourceManagerId, locale }: Founding): void {
+  if ((resourceManagerId ?? locale) === undefined) {
+    return;
+  }
   for (const { dir, file } of shardsOf(cluster)) {
     for (const name of file.nodes.map(({ id }) => paths.sidecarConfig(dir, id))) {
       const config = readConfig(name);
-      writeJson(name, { ...config, postgres: { ...config.postgres, resourceManagerId } });
+      writeJson(name, { ...config, postgres: { ...config.postgres, resourceManagerId, locale } });
     }
   }
 }
@@ -31,4 +38,13 @@ export function resourceManagerDifference({ dir, file }: OpenCluster, wanted?: n
   return has === wanted
     ? undefined
     : `its WAL resource manager has the id ${has} for good, but --resource-manager-id says ${wanted}`;
+}
+
+export function localeDifference({ dir, file }: OpenCluster, wanted?: string): string | undefined {
+  const [first] = file.nodes;
+  if (wanted === undefined || first === undefined) {
+    return undefined;
+  }
+  const has = readConfig(paths.sidecarConfig(dir, first.id)).postgres.locale ?? defaultLocale;
+  return has === wanted ? undefined : `its locale is ${has}, but --locale says ${wanted}`;
 }

@@ -41,12 +41,6 @@ import type { Inventory, Order, Sleep } from "./orders.ts";
 
 export type Host = { readonly dir: string; readonly binDir: string; readonly pgbackrest: string | undefined };
 
-const small: Settings = {
-  shared_buffers: "16MB",
-  wal_keep_size: "64MB",
-  min_wal_size: "32MB",
-  max_wal_size: "256MB",
-};
 const timeoutMs = 120_000;
 
 /** Each cluster has its own repository and key, and its own minute, so that not all backups begin at once. */
@@ -84,7 +78,7 @@ export function configOf(
     host: own.address,
     ports: slotPorts(own, slot),
     tls: paths.tls,
-    postgres: { binDir: host.binDir, settings: { ...small, ...settings } },
+    postgres: { binDir: host.binDir, settings },
     app: { passwordFile: secretFiles.app },
     replication: { passwordFile: secretFiles.replication },
     monitor: { passwordFile: secretFiles.monitor },

@@ -30,6 +30,7 @@ import {
   tokenLifeMs,
   type Welcome,
 } from "@quorate/config/joining.ts";
+import { checkLocale } from "@quorate/config/locale.ts";
 import { type Secrets, type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { type Setting, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
@@ -103,6 +104,7 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
       cluster,
       major: majorOf(request),
       resourceManagerId: origin === undefined ? shared.resourceManagerId : origin.resourceManagerId,
+      locale: origin === undefined ? shared.locale : origin.locale,
       app: origin?.app ?? { user: "app", database: "app" },
       secrets,
     },
@@ -139,6 +141,14 @@ async function checkRequest(request: InitRequest): Promise<void> {
   if (fromBackup !== undefined && shared.resourceManagerId !== undefined) {
     throw bad("a restored cluster keeps the id that its WAL has: leave out --resource-manager-id");
   }
+  if (
+    fromBackup !== undefined &&
+    shared.locale !== undefined &&
+    shared.locale !== originOf(request)?.locale
+  ) {
+    throw bad("restored databases keep their locales: leave out --locale");
+  }
+  await checkLocale(shared.locale);
   if (tokens.some((token) => token.length < shortestToken) || new Set(tokens).size < tokens.length) {
     throw bad(
       `tokens must differ, and have at least ${shortestToken} characters: "openssl rand -hex 16" makes one`,

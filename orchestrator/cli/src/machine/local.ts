@@ -32,7 +32,7 @@ function placeOf(dir: string, { id, zone, region, observer, host, ports }: Clust
 
 /** The first node, and what the command line needs. */
 export async function initLocally(
-  { dir, backup, major, resourceManagerId, settings = {} }: UpRequest,
+  { dir, backup, major, resourceManagerId, locale, settings = {} }: UpRequest,
   plan: ClusterFile,
 ): Promise<OpenCluster> {
   const repository = paths.repository(dir);
@@ -44,6 +44,7 @@ export async function initLocally(
         backupOption(typeof backup === "string" ? backup : repository, process.env, repository)),
       major,
       resourceManagerId,
+      locale,
       orchestrator: { policies: [plan.policy] },
     },
     settings,

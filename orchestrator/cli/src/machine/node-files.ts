@@ -1,4 +1,5 @@
 /** What `node init` and `node join` have in common: the checks of the machine, and the node's files. */
+
 import { once } from "node:events";
 import { chmodSync, chownSync, existsSync, lstatSync, readdirSync } from "node:fs";
 import { rename } from "node:fs/promises";
@@ -16,6 +17,7 @@ import {
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import type { Welcome } from "@quorate/config/joining.ts";
+import { checkLocale } from "@quorate/config/locale.ts";
 import {
   backupClient,
   machineFiles,
@@ -25,6 +27,7 @@ import {
 } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { budgetIn } from "@quorate/config/sizing.ts";
 import { checkPostgresUser, checkReachable, isRoot } from "../cluster/files.ts";
 import { pgbackrestProgram, postgresPrograms } from "../cluster/installation.ts";
 import { isPortFree } from "../cluster/processes.ts";
@@ -97,6 +100,7 @@ async function checkAddress(machine: Machine): Promise<void> {
 
 export async function checkMachine(machine: Machine): Promise<void> {
   checkPostgresUser();
+  budgetIn(process.env);
   checkEmpty(machine.dir);
   checkReachable(path.dirname(machine.dir));
   const [listen, last] = [listenOf(machine), backupPortFrom(machine.port)];
@@ -134,6 +138,7 @@ export async function configText(machine: Machine, { shared, node }: Welcome): P
       binDir: await postgresPrograms(shared.major),
       settings: {},
       resourceManagerId: shared.resourceManagerId,
+      locale: shared.locale,
     },
     app: { ...shared.app, passwordFile: secretFiles.app },
     replication: { passwordFile: secretFiles.replication },
@@ -199,6 +204,7 @@ export async function writeNode(
 ): Promise<void> {
   const { dir } = machine;
   const draft = path.join(dir, draftName);
+  await checkLocale(welcome.shared.locale);
   await writeSecrets(dir, welcome.shared.secrets);
   const withMajor: WithMajor = async (major = welcome.shared.major) => {
     const text = await configText(machine, { ...welcome, shared: { ...welcome.shared, major } });

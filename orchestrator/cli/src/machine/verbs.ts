@@ -44,6 +44,7 @@ const variables = [
   "cluster",
   "major",
   "resourceManagerId",
+  "locale",
   "backup",
   "token",
   "tokens",
@@ -140,6 +141,7 @@ export async function init(given: MachineOptions): Promise<void> {
       major: options.major === undefined ? undefined : parseOption("--major", options.major, parseMajor),
       resourceManagerId:
         id === undefined ? undefined : parseOption("--resource-manager-id", id, parseResourceManagerId),
+      locale: options.locale,
       secrets: { ...part?.secrets, ...(appPassword && { app: appPassword }) },
     },
     settings: options.set ?? {},

@@ -83,12 +83,28 @@ async function isUnfinished([home]: readonly Leader[], database: string): Promis
   );
 }
 
+const localeSql = `select concat_ws(' ', pg_encoding_to_char(encoding), datlocprovider, datcollate, datctype, datlocale, daticurules)
+  from pg_database where datname = $1`;
+
+/** Shards that sorted differently would give wrong answers together. */
+async function checkSameLocale(leaders: readonly Leader[], database: string): Promise<void> {
+  const locales = await Promise.all(leaders.map((leader) => oneValue(leader, localeSql, [database])));
+  const at = locales.findIndex((locale) => locale !== locales[0]);
+  if (at >= 0) {
+    throw cliErrors.error(
+      "shards_differ",
+      `the database ${database} has the locale "${locales[at]}" on ${leaders[at]?.shard}, but "${locales[0]}" at home: make it again on all shards, with the same --locale`,
+    );
+  }
+}
+
 /** Does nothing where it was done before. */
 async function finishDatabase(
   leaders: readonly Leader[],
   database: string,
   identifiers: readonly unknown[],
 ): Promise<void> {
+  await checkSameLocale(leaders, database);
   const names = leaders.map(({ shard }) => shard);
   for (const leader of leaders.toReversed()) {
     if (!(await isShard(leader, database))) {

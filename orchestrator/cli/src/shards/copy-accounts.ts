@@ -94,8 +94,38 @@ export async function dropDatabases(added: pg.Client, stays: (name: string) => b
   }
 }
 
+const ownLocalesSql = `select json_agg(d)::text from (
+  select datname, encoding, datlocprovider, datcollate, datctype, datlocale, daticurules from pg_database
+  where datname in ('postgres', 'template0', 'template1')) d`;
+
+/**
+ * CREATE DATABASE must give the same locale everywhere, whichever release or option has made home. Like pg_upgrade, this
+ * changes the catalog: new templates have no index that depends on it. The database postgres has, so it keeps its order.
+ */
+async function copyTemplateLocales({ home, added }: Both): Promise<void> {
+  // set_config() fails if this machine lacks the locale.
+  const changed = await column(
+    added,
+    `update pg_database d set (datlocprovider, datcollate, datctype, datlocale, daticurules, datcollversion) =
+       (h.datlocprovider, h.datcollate, h.datctype, h.datlocale, h.daticurules, null)
+     from json_populate_recordset(null::pg_database, $1) h
+     where (d.datname, d.encoding) = (h.datname, h.encoding)
+       and (d.datlocprovider, d.datcollate, d.datctype, d.datlocale, d.daticurules)
+         is distinct from (h.datlocprovider, h.datcollate, h.datctype, h.datlocale, h.daticurules)
+       and (d.datname <> 'postgres' or d.datlocprovider = 'b' and h.datlocprovider = 'b')
+       and set_config('lc_time', h.datcollate, true) || set_config('lc_time', h.datctype, true) is not null
+     returning d.datname`,
+    await column(home, ownLocalesSql),
+  );
+  if (changed.includes("template1") || changed.includes("postgres")) {
+    await added.query(`update pg_database set datcollversion = pg_database_collation_actual_version(oid)
+      where datname in ('postgres', 'template1') and datcollversion is null`);
+  }
+}
+
 /** Empty ones, where they are missing. Also those without shards: a gateway alters and drops them on all shards. */
 export async function createDatabases({ home, added }: Both): Promise<void> {
+  await copyTemplateLocales({ home, added });
   const present = await column(added, databasesSql);
   for (const name of (await column(home, databasesSql)).filter((each) => !present.includes(each))) {
     await added.query((await column(home, createSql, [name])).join());

@@ -1,0 +1,109 @@
+/** What a node does for the rows of proto/src/operations.ts that are about settings and locales. */
+import { isDeepStrictEqual } from "node:util";
+import { limitNames } from "@quorate/backup/control-file.ts";
+import { poll } from "@quorate/common";
+import { checkLocale } from "@quorate/config/locale.ts";
+import { defaultSettings, type Settings } from "@quorate/config/postgres-settings.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { OperationHandlers, ReplyOf } from "@quorate/proto/management.ts";
+import { askPostgres, checkSettings, showSettings } from "../cluster/cluster-settings.ts";
+import type { OperationParts } from "../cluster/operations.ts";
+import { refuse } from "../cluster/record-keeper.ts";
+import { checkpoint } from "./limit-keeper.ts";
+import { higherThan, stockLimits } from "./limits.ts";
+import { RestartTurns } from "./restart-turns.ts";
+
+type Source = ReplyOf<"settingSources">[number];
+
+/** The five limits, what follows the machine, and whatever somebody has set. */
+async function sourcesOf({ file, config, node, settings, pooler }: OperationParts): Promise<Source[]> {
+  const { tuning } = node;
+  const { postgres } = loadSidecarConfig(file);
+  const from = (source: string, given: Settings, isShown = (_name: string) => true): Source[] =>
+    Object.entries(given).flatMap(([name, value]) =>
+      isShown(name) ? { name, value: String(value), source } : [],
+    );
+  const isLimit = (name: string): boolean => limitNames.includes(name);
+  const runs = node.supervisor.phase === "running";
+  const limits = await (runs ? tuning.running() : tuning.next());
+  const adopted = higherThan(limits, await tuning.wanted());
+  // Later ones win. A connection string may have a password.
+  const layers = [
+    ...from("default", { ...stockLimits, ...defaultSettings }, isLimit),
+    ...from("postgresql.conf", await tuning.edited(), (name) =>
+      /^(max_|effective_|maintenance_|autovacuum_max)/.test(name),
+    ),
+    ...Object.entries(await tuning.sized()).map(([name, { value, basis }]) => ({
+      name,
+      value: String(value),
+      source: "machine",
+      basis,
+    })),
+    ...from("postgres.settings", postgres.settings),
+    ...from("cluster set", settings.current),
+    ...from("postgres.overrides", postgres.overrides ?? {}),
+    ...from("ALTER SYSTEM", await tuning.altered(), (name) => !name.startsWith("primary_")),
+    ...from("a leader's log", limits, (name) => adopted.includes(name)),
+    ...(pooler === undefined
+      ? []
+      : from(config.pooler.workers === undefined ? "machine" : "sidecar.json", {
+          "pooler.workers": pooler.workers,
+        })),
+  ];
+  const sql = "select name, current_setting(name) as value from pg_settings where pending_restart";
+  const pending = runs ? await askPostgres(config, sql).catch(() => []) : [];
+  return [...new Map(layers.map((each) => [each.name, each])).values()].map((each) => {
+    const old = isLimit(each.name)
+      ? limits[each.name]
+      : pending.find(({ name }) => name === each.name)?.["value"];
+    return old === undefined || String(old) === each.value ? each : { ...each, running: String(old) };
+  });
+}
+
+export function settingHandlers(parts: OperationParts) {
+  const { file, config, node, keeper, settings } = parts;
+  const turns = new RestartTurns();
+  return {
+    async checkSettings(request) {
+      await checkSettings(loadSidecarConfig(file), request, keeper.peers.length + 1);
+      return {};
+    },
+    putSettings: ({ from, to, missed }) =>
+      keeper.change(({ record, invitations }) => {
+        if (!isDeepStrictEqual(record.settings, from)) {
+          throw refuse("somebody else has changed the settings meanwhile");
+        }
+        const previousSettings = missed === undefined ? (record.previousSettings ?? from) : null;
+        return { invitations, record: { ...record, settings: to, previousSettings, missed: missed ?? [] } };
+      }),
+    async showSettings({ version, names }, signal) {
+      const has = async () => keeper.record.version >= version || (await keeper.refresh()).version >= version;
+      await poll(has, { what: `${config.node.id} to get the settings`, timeoutMs: 20_000, signal });
+      if (settings.failure !== undefined) {
+        throw refuse(`Postgres of ${config.node.id} can't start: ${settings.failure}`);
+      }
+      await node.loadSettings();
+      return showSettings(loadSidecarConfig(file), names, await node.tuning.adopted());
+    },
+    settingSources: () => sourcesOf(parts),
+    checkpoint: () => checkpoint(node),
+    async prepareLowering({ after, ahead }, signal) {
+      await checkpoint(node, after, signal);
+      if (ahead.length > 0) {
+        node.tuning.lowerAtNextStart(ahead);
+      }
+      return higherThan(await node.tuning.running(), await node.tuning.next()).length > 0;
+    },
+    async restartTurn({ node: asker, insists }) {
+      const status = node.status();
+      if (status.state !== "leader") {
+        throw refuse(`${status.node} doesn't lead`);
+      }
+      return turns.take(status, asker, insists, performance.now());
+    },
+    async checkLocale({ locale }) {
+      await checkLocale(locale, `the machine of ${config.node.id}`);
+      return {};
+    },
+  } satisfies Partial<OperationHandlers>;
+}
