@@ -186,7 +186,7 @@ t.test("followers restart in turn", async (test) => {
   const leader = (pids: Record<string, number>) =>
     ({
       node: "n1",
-      rule: "all(n1,any(1,n2,n3))",
+      rule: "2(n1,n2,n3)",
       ruleset: { text: JSON.stringify({ cohort }) },
       followers: Object.entries(pids).map(([node, pid]) => ({
         node,

@@ -76,7 +76,7 @@ export function limitsForStart({ wanted, logged, previous = {}, lastExit = null 
 }
 
 /**
- * For pg_control of the node that goes below its leader, and will lead next (docs/decisions). A new leader logs its limits
+ * For pg_control of the node that goes below its leader, and will lead next. A new leader logs its limits
  * only if they differ from pg_control, and the others need that record. So one value is lower than the node will have.
  */
 export function loweredLog({ wanted, logged }: StartFacts, names: readonly string[]): Limits {

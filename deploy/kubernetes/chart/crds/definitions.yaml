@@ -140,10 +140,18 @@ spec:
                       x-kubernetes-validations:
                         - rule: self >= oldSelf
                           message: "can't be lowered: restore a backup"
+                    locale:
+                      type: string
+                      maxLength: 100
+                      pattern: ^(C|POSIX|icu:[A-Za-z]{2,3}(-[A-Za-z0-9]{1,8})*|[A-Za-z][A-Za-z0-9_]*\.(UTF|utf)-?8(@[a-z]+)?)$
+                      description: Like en_US.UTF-8 or icu:de-DE. Only at first.
                     settings:
                       default: {}
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
+                  x-kubernetes-validations:
+                    - rule: has(self.locale) == has(oldSelf.locale) && (!has(self.locale) || self.locale == oldSelf.locale)
+                      message: "the locale is only set at first: import into a new database"
                 roles:
                   default: []
                   maxItems: 200
@@ -184,11 +192,18 @@ spec:
                         type: string
                         maxLength: 63
                         pattern: ^[a-z]([a-z0-9_]*[a-z0-9])?$
+                      locale:
+                        type: string
+                        maxLength: 100
+                        pattern: ^(C|POSIX|icu:[A-Za-z]{2,3}(-[A-Za-z0-9]{1,8})*|[A-Za-z][A-Za-z0-9_]*\.(UTF|utf)-?8(@[a-z]+)?)$
+                        description: Like en_US.UTF-8 or icu:de-DE. Only at first.
                     required:
                       - name
                     x-kubernetes-validations:
                       - rule: self.owner == oldSelf.owner
                         message: "the owner is only set at first: use ALTER DATABASE"
+                      - rule: has(self.locale) == has(oldSelf.locale) && (!has(self.locale) || self.locale == oldSelf.locale)
+                        message: "the locale is only set at first: import into a new database"
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys:
                     - name
