@@ -11,13 +11,12 @@ export const stockLimits: Limits = {
 
 /** What a file of PostgreSQL sets itself, without those that it includes. */
 export function settingsIn(conf: string): Settings {
-  const lines = conf.matchAll(/^[ \t]*([\w.]+)[ \t=]+(?:'((?:[^'\\\n]|\\.|'')*)'|([^\s#']+))/gm);
-  return Object.fromEntries(
-    [...lines].map(([, name = "", quoted, plain = ""]) => [
-      name.toLowerCase(),
-      quoted?.replaceAll("''", "'") ?? plain,
-    ]),
-  );
+  const entries = conf.split("\n").flatMap((line) => {
+    const [, name, quoted, plain = ""] =
+      /^([\w.]+)[ \t=]+(?:'((?:[^']|'')*)'|([^\s#'=]+))/.exec(line.trim()) ?? [];
+    return name === undefined ? [] : [[name.toLowerCase(), quoted?.replaceAll("''", "'") ?? plain]];
+  });
+  return Object.fromEntries(entries);
 }
 
 /** A value that is no number is left out, so that PostgreSQL reads it, and says what is wrong. */
