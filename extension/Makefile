@@ -12,6 +12,7 @@ OBJS = \
 	src/rule.o \
 	src/cohort.o \
 	src/lives.o \
+	src/lost_peers.o \
 	src/ruleset.o \
 	src/ruleset_rmgr.o \
 	src/rmgr_id.o \

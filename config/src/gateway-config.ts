@@ -201,6 +201,10 @@ export const gatewayConfigSchema = z.strictObject({
       resultBytes: count.default(0),
       /** How long a request may continue after its client has left. */
       abandonedMs: ms.default(30_000),
+      /** A client or server whose machine answers nothing for so long is given up. 0: the system decides. */
+      silentPeerMs: ms
+        .refine((value) => value === 0 || value >= 2_000, "must be 0, or at least 2000")
+        .default(20_000),
     })
     .prefault({}),
   /** Other limits for a user, a database, or a user in a database; of all that fit the last one wins. */

@@ -202,6 +202,9 @@ extern int	quorate_in_flight(void);
 extern bool quorate_seal(void);
 extern void quorate_end_if_fenced(const char *detail);
 
+/* lost_peers.c */
+extern void quorate_install_lost_peers(void);
+
 /* outcome.c */
 extern LocalTransactionId quorate_held;
 extern void quorate_install_outcome(void);

@@ -146,6 +146,8 @@ extern int32_t uring_wait(Batch *b, int timeout_ms, struct epoll_event *ready, i
 /* sockets.c */
 extern int	socket_listen(const char *host, int port, int backlog, bool reuse_port);
 extern int	socket_connect(const char *host, int port);
+extern void socket_keep_alive(int fd, int silent_ms);
+extern bool socket_abort_if_lost(int fd, int silent_ms);
 extern int	socket_port(int fd);
 extern void socket_peer(int fd, char *text, size_t size);
 

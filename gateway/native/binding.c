@@ -163,7 +163,7 @@ js_adopt(napi_env env, napi_callback_info info)
 	return number(env, id);
 }
 
-/* The descriptor of a listener, which stays ours. */
+/* The descriptor of a listener or connection, which stays ours. */
 static napi_value
 js_descriptor(napi_env env, napi_callback_info info)
 {

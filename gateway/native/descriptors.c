@@ -1,6 +1,7 @@
 /*
  * descriptors.c
  *		Descriptors for another process, over a Unix socket: Node passes them only to its own children.
+ *		Also the options of a socket that Node can't set.
  *
  * These functions belong to no instance, and don't wait for longer than they are told to.
  * Those that can fail for reasons that lie elsewhere give -errno.
@@ -77,6 +78,27 @@ js_duplicate(napi_env env, napi_callback_info info)
 	get_arguments(env, info, 1, args);
 	fd = fcntl(integer(env, args[0]), F_DUPFD_CLOEXEC, 3);
 	return number(env, fd < 0 ? -errno : fd);
+}
+
+/* keepAlive(descriptor, how long its peer may be silent) */
+static napi_value
+js_keep_alive(napi_env env, napi_callback_info info)
+{
+	napi_value	args[2];
+
+	get_arguments(env, info, 2, args);
+	socket_keep_alive(integer(env, args[0]), integer(env, args[1]));
+	return NULL;
+}
+
+/* abortIfLost(descriptor, the same) -> 1 if its owner must close it */
+static napi_value
+js_abort_if_lost(napi_env env, napi_callback_info info)
+{
+	napi_value	args[2];
+
+	get_arguments(env, info, 2, args);
+	return number(env, socket_abort_if_lost(integer(env, args[0]), integer(env, args[1])));
 }
 
 static bool
@@ -163,6 +185,7 @@ descriptors_export(napi_env env, napi_value exports)
 	static const Function functions[] = {
 		{"listenAt", js_listen_at}, {"connectTo", js_connect_to}, {"pair", js_pair},
 		{"duplicate", js_duplicate}, {"pass", js_pass}, {"take", js_take},
+		{"keepAlive", js_keep_alive}, {"abortIfLost", js_abort_if_lost},
 	};
 
 	add_functions(env, exports, functions, sizeof functions / sizeof functions[0], NULL);

@@ -17,6 +17,11 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+/* Since Linux 6.15.  Before, probes of a closed window come ever more rarely, up to two minutes apart. */
+#ifndef TCP_RTO_MAX_MS
+#define TCP_RTO_MAX_MS 44
+#endif
+
 static int
 address_of(const char *host, int port, struct sockaddr_storage *address, socklen_t *size)
 {
@@ -102,13 +107,53 @@ socket_connect(const char *host, int port)
 	if (fd < 0)
 		return fd;
 	if (address.ss_family != AF_UNIX)
-	{
 		turn_on(fd, IPPROTO_TCP, TCP_NODELAY);
-		turn_on(fd, SOL_SOCKET, SO_KEEPALIVE);
-	}
 	if (connect(fd, (struct sockaddr *) &address, size) != 0 && errno != EINPROGRESS)
 		return failed(fd);
 	return fd;
+}
+
+static void
+set_within(int fd, int option, int value, int least, int most)
+{
+	value = value < least ? least : value > most ? most : value;
+	setsockopt(fd, IPPROTO_TCP, option, &value, sizeof value);
+}
+
+/* Probes begin after half of the time.  0: the system's own times. */
+void
+socket_keep_alive(int fd, int silent_ms)
+{
+	int			seconds = silent_ms / 1000;
+	int			interval = seconds < 10 ? 1 : seconds / 10;
+
+	turn_on(fd, SOL_SOCKET, SO_KEEPALIVE);
+	if (silent_ms == 0)
+		return;
+	set_within(fd, TCP_KEEPIDLE, seconds / 2, 1, 32767);
+	set_within(fd, TCP_KEEPINTVL, interval, 1, 32767);
+	set_within(fd, TCP_KEEPCNT, (seconds - seconds / 2) / interval, 2, 127);
+	set_within(fd, TCP_RTO_MAX_MS, silent_ms / 5, 1000, 120000);
+}
+
+/*
+ * True: the peer has been asked and has answered nothing for this time, and close() will drop what is unsent.
+ * One unanswered probe may have been sent a moment ago, so it takes two.  A peer that doesn't read still answers.
+ * The kernel may have given up already, unnoticed by an owner that doesn't read.
+ */
+bool
+socket_abort_if_lost(int fd, int silent_ms)
+{
+	struct tcp_info info;
+	socklen_t	size = sizeof info;
+	struct linger at_once = {.l_onoff = 1};
+
+	if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &size) != 0 || info.tcpi_state == TCP_SYN_SENT ||
+		info.tcpi_last_ack_recv < (uint32_t) silent_ms || info.tcpi_last_data_recv < (uint32_t) silent_ms ||
+		(info.tcpi_retransmits < 2 && info.tcpi_probes < 2 && info.tcpi_state != TCP_CLOSE))
+		return false;
+	setsockopt(fd, SOL_SOCKET, SO_LINGER, &at_once, sizeof at_once);
+	return true;
 }
 
 /* The port of this end. */

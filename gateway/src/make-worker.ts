@@ -42,9 +42,11 @@ export async function makeWorker(parts: WorkerParts): Promise<MadeWorker> {
   let tls = tlsOf(parts.files);
   let serverTls = serverTlsOf(parts.files);
   const tracing = new Tracing();
+  const transport = chooseTransport(parts.config, parts.log);
+  transport.allowSilence(parts.config.limits.silentPeerMs);
   const worker = new Worker({
     ...parts,
-    transport: chooseTransport(parts.config, parts.log),
+    transport,
     facts: await Facts.load(parts.config.fleet && fleetLimits),
     tracing,
     tls: () => tls,
@@ -56,6 +58,7 @@ export async function makeWorker(parts: WorkerParts): Promise<MadeWorker> {
     worker,
     reconfigure(config, files) {
       [tls, serverTls, password] = [tlsOf(files, tls), serverTlsOf(files), files.password];
+      transport.allowSilence(config.limits.silentPeerMs);
       worker.reconfigure(config);
       tracing.follow(worker).catch((error) => parts.log.error({ error }, "traces can't be switched on"));
     },

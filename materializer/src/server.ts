@@ -42,8 +42,8 @@ export const sessionSettings = Object.entries({
   client_connection_check_interval: "'1s'",
   // If our machine dies, its transactions would keep their locks there for two hours.
   tcp_keepalives_idle: "10",
-  tcp_keepalives_interval: "5",
-  tcp_keepalives_count: "6",
+  tcp_keepalives_interval: "2",
+  tcp_keepalives_count: "5",
   synchronous_commit: "on",
   row_security: "off",
   jit: "off",
@@ -51,6 +51,11 @@ export const sessionSettings = Object.entries({
   .map(([name, value]) => `set ${name} = ${value};`)
   .concat("select set_config(name, '0', false) from pg_settings where name = 'transaction_timeout';")
   .join(" ");
+
+/** Not for the others: a stock server would also end a copy that is read slowly. */
+const writerSettings = `${sessionSettings} set tcp_user_timeout = '15s';`;
+
+type SessionKind = "sql" | "writer" | "replication";
 
 export async function clientConfig(server: Server): Promise<pg.ClientConfig> {
   return {
@@ -74,7 +79,7 @@ function hangUp({ connection: { stream } }: pg.Client): void {
 export async function connect(
   server: Server,
   signal: AbortSignal,
-  kind: "sql" | "replication" = "sql",
+  kind: SessionKind = "sql",
 ): Promise<pg.Client> {
   const config = await clientConfig(server);
   try {
@@ -93,7 +98,7 @@ async function connectAt(
   server: Server,
   config: pg.ClientConfig,
   signal: AbortSignal,
-  kind: "sql" | "replication",
+  kind: SessionKind,
 ): Promise<pg.Client> {
   signal.throwIfAborted();
   const client = new pg.Client({ ...config, ...(kind === "replication" && { replication: "database" }) });
@@ -103,7 +108,7 @@ async function connectAt(
   signal.addEventListener("abort", end, { once: true });
   try {
     await client.connect();
-    await client.query(sessionSettings);
+    await client.query(kind === "writer" ? writerSettings : sessionSettings);
     return client;
   } catch (error) {
     end();

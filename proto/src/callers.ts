@@ -17,6 +17,21 @@ export const unknownLimits: UnknownLimits = { fromOne: 200, inAll: 500 };
 /** Of a host with several addresses some may be of a kind that this machine doesn't have. */
 const foreign: ReadonlySet<string | undefined> = new Set(["EADDRNOTAVAIL", "EAFNOSUPPORT"]);
 
+/** A caller with a tunnel pings every ten seconds. Looks are counted, because this process may stand still, too. */
+const [lookMs, mostSilentLooks] = [2_000, 11];
+
+/** Keepalives don't find a lost machine while something is on its way there. */
+function endWhenSilent(socket: Socket): void {
+  let [heard, looks] = [socket.bytesRead, 0];
+  const timer = setInterval(() => {
+    [heard, looks] = [socket.bytesRead, socket.bytesRead === heard ? looks + 1 : 0];
+    if (looks >= mostSilentLooks) {
+      socket.destroy();
+    }
+  }, lookMs).unref();
+  socket.once("close", () => clearInterval(timer));
+}
+
 export class Callers {
   readonly #limits: UnknownLimits;
   readonly #take: (socket: Socket) => void;
@@ -82,8 +97,12 @@ export class Callers {
     this.#take(socket);
   }
 
-  /** `peer`: address and port, as calls name them. */
-  admitted(peer: string): void {
+  /** `peer`: address and port, as calls name them. `pings`: the connection is one for tunnels. */
+  admitted(peer: string, pings = false): void {
+    const socket = this.#unknown.get(peer);
+    if (socket !== undefined && pings) {
+      endWhenSilent(socket);
+    }
     this.#unknown.delete(peer);
   }
 

@@ -135,7 +135,7 @@ export async function manage<Name extends Operation>(
 }
 
 /** A machine that dies closes no connection. */
-const pings = { "grpc.keepalive_time_ms": 10_000, "grpc.keepalive_timeout_ms": 20_000 };
+const pings = { "grpc.keepalive_time_ms": 10_000, "grpc.keepalive_timeout_ms": 15_000 };
 
 /** Connects `socket` to the local socket of that node's Postgres. If that fails, `socket` ends with the error. */
 export function tunnel(

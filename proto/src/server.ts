@@ -86,7 +86,7 @@ export async function startSidecarServer(
   const server = new Server({
     "grpc.max_receive_message_length": 16 * 1024 * 1024,
     "grpc.max_concurrent_streams": mostCalls,
-    interceptors: [doorkeeper(options, (peer) => callers.admitted(peer))],
+    interceptors: [doorkeeper(options, (peer, path) => callers.admitted(peer, /\/tunnel$/i.test(path)))],
   });
 
   function unary<Request, Result>(
@@ -151,14 +151,17 @@ const denied = {
 type Refusal = { readonly code: status; readonly details: string };
 
 /** Who is refused is refused for the headers of the call: its message, which may be large, is never read. */
-function doorkeeper(options: SidecarServerOptions, admitted: (peer: string) => void): ServerInterceptor {
+function doorkeeper(
+  options: SidecarServerOptions,
+  admitted: (peer: string, path: string) => void,
+): ServerInterceptor {
   return (method, call) =>
     new ServerInterceptingCall(call, {
       start: (next) => {
         const listener = new ServerListenerBuilder().withOnReceiveMetadata((metadata, pass) => {
           const refusal = refusalOf(metadata, options) ?? absence(method.path, options);
           if (refusal === undefined) {
-            admitted(call.getPeer());
+            admitted(call.getPeer(), method.path);
             pass(metadata);
           } else {
             call.sendStatus(refusal);

@@ -132,6 +132,12 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 20,
   },
   {
+    name: "lost-peers",
+    what: "machines leave the network, and their locks go; needs root",
+    needs: servers,
+    files: ["tests/long/lost-peers.ts"],
+  },
+  {
     name: "extensions",
     what: "other projects' extensions",
     needs: clusters,

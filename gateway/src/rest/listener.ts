@@ -6,6 +6,7 @@ import * as net from "node:net";
 import { stopFloods } from "@quorate/common";
 import { revisionOf, revisionPath } from "@quorate/config/rest-config.ts";
 import type { Answer, Request } from "@quorate/rest";
+import { PeerWatch } from "../transport/peer-watch.ts";
 import type { Api } from "./api.ts";
 import { corsHeaders, preflight } from "./cors.ts";
 import type { Counts } from "./counts.ts";
@@ -47,6 +48,9 @@ export class Listener {
     this.#server = setup.https
       ? https.createServer({ ...options, ...setup.https, handshakeTimeout: headersMs })
       : http.createServer(options);
+    const peers = new PeerWatch();
+    peers.allowSilence(setup.silentPeerMs);
+    this.#server.on("connection", (socket: net.Socket) => peers.addSocket(socket));
     this.#server.maxConnections = setup.config.connections;
     this.#server.timeout = setup.config.requestMs + headersMs;
     this.#server.on(setup.https ? "secureConnection" : "connection", (socket: net.Socket) => {

@@ -13,7 +13,7 @@ import type { Config } from "../config.ts";
 import type { ConfigFiles } from "../config-files.ts";
 import type { OpenPort } from "../succession/ports.ts";
 import { Descriptors } from "../transport/descriptors.ts";
-import { descriptorOf } from "../transport/net-transport.ts";
+import { descriptorOf } from "../transport/peer-watch.ts";
 import { Counts } from "./counts.ts";
 import type { FromThread, Setup, ThreadData } from "./setup.ts";
 
@@ -28,6 +28,7 @@ function setupOf(config: Config, files: ConfigFiles, port: number): Setup | unde
       config: rest,
       host: rest.host ?? listen.host,
       threads: config.workers,
+      silentPeerMs: config.limits.silentPeerMs,
       password: files.rest?.password,
       jwtSecret: files.rest?.jwtSecret,
       https: rest.plainHttp ? undefined : files.tls,

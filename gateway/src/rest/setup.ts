@@ -7,6 +7,7 @@ export type Setup = {
   readonly config: RestConfig;
   readonly host: string;
   readonly threads: number;
+  readonly silentPeerMs: number;
   readonly password: string | undefined;
   readonly jwtSecret: string | undefined;
   readonly https: ConfigFiles["tls"];

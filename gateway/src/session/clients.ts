@@ -336,6 +336,12 @@ export class Clients implements SessionHost {
     this.shared.tally.latency.add(ms);
   }
 
+  clientVanished({ branch: { server } }: Session): void {
+    if (server !== undefined && !server.ledger.onlyInternal && this.shared.config.limits.abandonedMs > 0) {
+      this.cancelAndClose(server, "its client has vanished");
+    }
+  }
+
   clientGone(session: Session): void {
     const { id, branch } = session;
     if (!this.#sessions.delete(id)) {

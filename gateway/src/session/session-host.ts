@@ -11,6 +11,8 @@ export type SessionHost = {
   readonly tracer?: Tracer | undefined;
   nowMs(): number;
   clientGone(session: Session): void;
+  /** Its machine is lost. Its request has kept its locks for long enough. */
+  clientVanished(session: Session): void;
   /** It can go to another process now, before it begins something new here. */
   leaves(session: Session): boolean;
   /** Of the client that was told this number in the place of a process id, if it is one of this worker's. */

@@ -4,6 +4,7 @@ import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Scale } from "../backend/scale.ts";
 import type { SessionTrace } from "../tracing/session-trace.ts";
+import { hasVanished } from "../transport/peer-watch.ts";
 import { deadLink, type Link, type LinkOwner } from "../transport/transport.ts";
 import { Activity } from "./activity.ts";
 import { Branch } from "./branch.ts";
@@ -175,7 +176,7 @@ export class Session implements LinkOwner {
     this.branch.server?.resumeReading();
   }
 
-  closed(): void {
+  closed(reason?: string): void {
     const { kind } = this.#phase;
     if (kind === "gone") {
       return;
@@ -184,6 +185,9 @@ export class Session implements LinkOwner {
     this.#link = deadLink;
     this.input.clear();
     this.branch.clientLeft(kind === "waiting" || kind === "greeting");
+    if (hasVanished(reason)) {
+      this.host.clientVanished(this);
+    }
   }
 
   weigh(scale: Scale): void {

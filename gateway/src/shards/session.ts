@@ -9,6 +9,7 @@ import type { Pool } from "../backend/pool.ts";
 import type { Wish } from "../session/clients.ts";
 import { leftoversStatus, takeLeftovers } from "../session/leftovers.ts";
 import { nothingReported, type Reported, settingsOf } from "../session/settings.ts";
+import { hasVanished } from "../transport/peer-watch.ts";
 import type { Link, LinkOwner } from "../transport/transport.ts";
 import { ask } from "./ask.ts";
 import type { Catalog } from "./catalog.ts";
@@ -450,13 +451,13 @@ export class ShardedSession implements LinkOwner, LegOwner {
   }
 
   /** What the client has sent may still run, as in PostgreSQL, but not for ever. */
-  closed(): void {
+  closed(reason?: string): void {
     const { shared } = this.#shards.home;
     const { abandonedMs } = shared.config.limits;
     this.client.closed();
     this.drained();
     if (!this.#ended && this.client.waitsSinceMs === undefined && abandonedMs > 0) {
-      shared.later(abandonedMs, () => this.#end());
+      shared.later(hasVanished(reason) ? 0 : abandonedMs, () => this.#end());
     }
   }
 }

@@ -11,7 +11,7 @@ import type { Orders } from "../admin/orders.ts";
 import type { Parcel, Pass } from "../session/departures.ts";
 import { movingVersion } from "../session/moving.ts";
 import { Descriptors } from "../transport/descriptors.ts";
-import { descriptorOf } from "../transport/net-transport.ts";
+import { descriptorOf } from "../transport/peer-watch.ts";
 import { Channel, type Question } from "./channel.ts";
 import type { OpenPort } from "./ports.ts";
 import type { Address } from "./reach-leader.ts";

@@ -74,7 +74,11 @@ export class NativeTransport implements Transport {
   /** Events from the addon, ranges for it, and whether something asynchronous may have begun. */
   readonly #counts: Int32Array;
   readonly queued: Uint32Array;
-  readonly #links = new NativeLinks((on) => this.#addon.hold(on ? 1 : 0));
+  readonly #links = new NativeLinks((on) => this.#addon.hold(on ? 1 : 0), {
+    descriptor: (id) => this.#addon.descriptor(id),
+    turn: (action) => this.turn(action),
+    peers: () => this.#net.peers,
+  });
   readonly #turn = new NativeTurn();
   readonly #listeners = new Map<number, (link: NativeLink) => LinkOwner>();
   readonly #contexts = new WeakMap<SecureContext, number>();
@@ -108,6 +112,10 @@ export class NativeTransport implements Transport {
     const wake = () => this.#wake();
     const { bytes: output, ranges } = this.#output;
     this.#addon = addon.start(wake, input, output, ranges, events, queued, counts, uring ? 1 : 0);
+  }
+
+  allowSilence(silentMs: number): void {
+    this.#net.allowSilence(silentMs);
   }
 
   /** Whether the kernel's io_uring is used. */
@@ -399,6 +407,7 @@ export class NativeTransport implements Transport {
     const socket = new net.Socket({ fd, readable: true, writable: true });
     socket.setNoDelay(true);
     moved.hold(socket, { data() {}, drained() {}, closed: (reason) => link.ended(reason) });
+    this.#net.peers.addSocket(socket, moved);
     return moved;
   }
 }

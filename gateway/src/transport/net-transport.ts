@@ -7,6 +7,7 @@ import * as tls from "node:tls";
 import { sslRequestCode } from "@quorate/wire/codec.ts";
 import { Descriptors } from "./descriptors.ts";
 import { Outbox, type Writable } from "./outbox.ts";
+import { descriptorOf, PeerWatch, type Watched } from "./peer-watch.ts";
 import type {
   ConnectOptions,
   LinkOwner,
@@ -27,17 +28,18 @@ type RawServer = net.Server & {
   _handle?: { onconnection?: (status: number, handle: unknown) => void } | null;
 };
 
-/** What Node has and its types hide: the descriptor of a socket; -1 where there is none. */
-export const descriptorOf = (socket: net.Socket | net.Server): number =>
-  (socket as { _handle?: { fd?: number } | null })._handle?.fd ?? -1;
-
 export class NetTransport implements Transport {
   readonly outbox = new Outbox();
+  readonly peers = new PeerWatch();
   readonly #readBuffer: Buffer = Buffer.allocUnsafeSlow(readBytes);
   readonly #onBug: (error: unknown) => void;
 
   constructor(onBug: (error: unknown) => void) {
     this.#onBug = onBug;
+  }
+
+  allowSilence(silentMs: number): void {
+    this.peers.allowSilence(silentMs);
   }
 
   /** Starts to listen; `accept` gives the owner of each new link. */
@@ -86,7 +88,10 @@ export class NetTransport implements Transport {
   }
 
   #adopt(link: NetLink, socket: net.Socket, accept: (link: NetLink) => LinkOwner): void {
-    this.turn(() => link.start(socket, accept(link)));
+    this.turn(() => {
+      link.start(socket, accept(link));
+      this.peers.addSocket(socket, link);
+    });
   }
 
   connect(options: ConnectOptions, owner: LinkOwner & { connected(): void }): NetLink {
@@ -95,7 +100,7 @@ export class NetTransport implements Transport {
     const socket = net.connect({
       ...(options.host.startsWith("/")
         ? { path: `${options.host}/.s.PGSQL.${options.port}` }
-        : { host: options.host, port: options.port, noDelay: true, keepAlive: true }),
+        : { host: options.host, port: options.port, noDelay: true }),
       ...(secure ? {} : { onread: this.#onread(link) }),
     } as net.NetConnectOpts);
     const timer = setTimeout(() => {
@@ -109,6 +114,7 @@ export class NetTransport implements Transport {
       link.giveTo(owner);
       owner.connected();
     };
+    socket.once("connect", () => this.peers.addSocket(socket, link));
     if (secure) {
       socket.once("connect", () => socket.write(sslRequest));
     } else {
@@ -184,7 +190,7 @@ export class NetTransport implements Transport {
   }
 }
 
-export class NetLink implements ServerSideLink, Writable {
+export class NetLink implements ServerSideLink, Writable, Watched {
   readonly #transport: NetTransport;
   #socket: net.Socket | undefined;
   #owner: LinkOwner | undefined;
@@ -231,6 +237,7 @@ export class NetLink implements ServerSideLink, Writable {
       this.#reason = error.message;
     });
     socket.on("close", () => {
+      this.#transport.peers.remove(this);
       if (this.#socket !== socket) {
         return;
       }
@@ -345,6 +352,10 @@ export class NetLink implements ServerSideLink, Writable {
       socket.destroy(); // closes no more than its own descriptor
     }
     return fd;
+  }
+
+  get fd(): number {
+    return this.#socket === undefined ? -1 : descriptorOf(this.#socket);
   }
 
   fail(reason: string): void {

@@ -107,6 +107,8 @@ export type Listener = {
 };
 
 export interface Transport {
+  /** A link whose peer answers nothing for so long ends, see peer-watch.ts. */
+  allowSilence(silentMs: number): void;
   listen(options: ListenOptions, accept: (link: ServerSideLink) => LinkOwner): Promise<Listener>;
   connect(options: ConnectOptions, owner: LinkOwner & { connected(): void }): Link;
   /** A connection that was detached, here or in another process; false: there is no room for it, and it is closed. */

@@ -39,7 +39,7 @@ export class Writer {
   }
 
   static async connect(server: Server, signal: AbortSignal): Promise<Writer> {
-    const client = await connect(server, signal);
+    const client = await connect(server, signal, "writer");
     await client.query(`set session_replication_role = replica; set ${applyingSetting} = on`);
     return new Writer(client, server);
   }

@@ -101,6 +101,8 @@ export function replicationClient(
     // @ts-expect-error: pg passes it on in the startup packet; its types don't know it
     replication: "true",
     connectionTimeoutMillis: askTimeoutMs,
+    keepAlive: true,
+    keepAliveInitialDelayMillis: 10_000,
   });
   return client.on("error", () => undefined);
 }

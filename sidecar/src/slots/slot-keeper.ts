@@ -186,6 +186,8 @@ export class SlotKeeper {
       password: readSecret(replication.passwordFile, "replication.passwordFile"),
       database: slotsDatabase,
       connectionTimeoutMillis: timeoutMs,
+      keepAlive: true,
+      keepAliveInitialDelayMillis: 10_000,
       statement_timeout: timeoutMs,
     });
     client.on("error", () => undefined);
