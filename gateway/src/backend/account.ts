@@ -1,6 +1,16 @@
 /** The role and the database that a pool belongs to, and how many clients have logged in as this role. */
+import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
 import { hashOf } from "../facts/words.ts";
+
+export const replaced: WireError = wireError(
+  "FATAL",
+  "57P01",
+  "the role or database of this session has been replaced",
+  {
+    hint: "Another one has taken its name. Connect again.",
+  },
+);
 
 export class Account {
   readonly database: string;

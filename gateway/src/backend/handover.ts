@@ -3,6 +3,7 @@
 import type { WireError } from "@quorate/wire/errors.ts";
 import { noSettings, type Settings, settingsChangeSql } from "../session/settings.ts";
 import type { Connection } from "./connection.ts";
+import { secondLoss } from "./losses.ts";
 import type { Queues } from "./queues.ts";
 import type { Place, Waiter } from "./waiters.ts";
 
@@ -12,6 +13,8 @@ export interface HandoverHost {
   release(server: Connection): void;
   /** The client needs another connection. */
   waitAgain(place: Place): void;
+  /** This server was lost over its settings. True: it gets no other. */
+  givesUp(place: Place, server: Connection): boolean;
 }
 
 export class Handover {
@@ -48,7 +51,9 @@ export class Handover {
     server.internal(sql, (result) => {
       const waits = this.#queues.served(place);
       if (server.phase === "closed") {
-        if (waits) {
+        if (waits && this.#host.givesUp(place, server)) {
+          client.refused(secondLoss, undefined);
+        } else if (waits) {
           this.#host.waitAgain(place);
         }
       } else if (result.error !== undefined) {

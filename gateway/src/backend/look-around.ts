@@ -21,8 +21,10 @@ export type Surroundings = {
   readonly guide?: string | undefined;
 };
 
-/** `done` isn't called if the connection is lost over it. */
-export function lookAround(server: Connection, pool: Pool, done: (found: Surroundings) => void): void {
+/** Undefined: the connection was lost over it. */
+type Done = (found: Surroundings | undefined) => void;
+
+export function lookAround(server: Connection, pool: Pool, done: Done): void {
   const { facts, isTenant, imports } = pool.host;
   const sql = imports.lacksGuide(pool.account.database)
     ? `${aboutDatabaseSql}; ${guideSql}`
@@ -35,7 +37,7 @@ export function lookAround(server: Connection, pool: Pool, done: (found: Surroun
     };
     lookAtDatabase(
       server,
-      (found) => (found.isImport ? refuse() : done({ ...found, guide: undefined })),
+      (found) => (found?.isImport ? refuse() : done(found && { ...found, guide: undefined })),
       sql,
     );
     return;
@@ -46,6 +48,7 @@ export function lookAround(server: Connection, pool: Pool, done: (found: Surroun
   }
   server.internal(functionNamesSql, (result) => {
     if (server.phase === "closed") {
+      done(undefined);
       return;
     }
     if (result.error === undefined) {
@@ -58,9 +61,10 @@ export function lookAround(server: Connection, pool: Pool, done: (found: Surroun
 /** A role's own limits may be too short for it. */
 const patientSql = "SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; ";
 
-function lookAtDatabase(server: Connection, done: (found: Surroundings) => void, sql: string): void {
+function lookAtDatabase(server: Connection, done: Done, sql: string): void {
   server.internal(sql, (result) => {
     if (server.phase === "closed") {
+      done(undefined);
       return;
     }
     const isOurs = server.endpoint.foreign === undefined;

@@ -5,7 +5,8 @@
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import { refusedByOld } from "../imports/old-logins.ts";
 import type { View } from "../route/leader-source.ts";
-import { Account } from "./account.ts";
+import { Account, replaced } from "./account.ts";
+import { Asker } from "./asker.ts";
 import { Connection } from "./connection.ts";
 import { type Endpoint, sameEndpoint } from "./endpoint.ts";
 import { Gate } from "./gate.ts";
@@ -14,9 +15,10 @@ import type { ConnectionOwner } from "./holder.ts";
 import { whileHolding } from "./holding.ts";
 import { Known } from "./known.ts";
 import { lookAround } from "./look-around.ts";
+import { losesServer, secondLoss } from "./losses.ts";
 import type { PoolHost, PoolLimits, PoolStart } from "./pool-host.ts";
 import { Queues } from "./queues.ts";
-import { hopelessLogin, ServerLogin } from "./server-login.ts";
+import { hopelessLogin, poolStartup, ServerLogin } from "./server-login.ts";
 import { Stock } from "./stock.ts";
 import { Target } from "./target.ts";
 import { waitedTooLong } from "./waited-too-long.ts";
@@ -25,9 +27,6 @@ import type { Place, Waiter } from "./waiters.ts";
 /** A node that has lost the leadership has this time to finish earlier requests: answers may be on their way. */
 const lastWordsMs = 1_000;
 
-/** For this time, waiters get only connections that others return. A timer for each waiter would cost more. */
-const askAfterMs = 5;
-
 /**
  * A connection keeps its database from being dropped, renamed or copied (template1 is, by CREATE DATABASE). PostgreSQL
  * waits 5 s for others to leave.
@@ -35,13 +34,11 @@ const askAfterMs = 5;
 const lonelyMs = 2_000;
 
 const retryMs = 100;
+/** With refused keys, a longer wait ends the session: its next login brings new ones. */
+const lockedOutWaitMs = 10_000;
 
 /** A pool without clients and connections is forgotten after this time. */
 const forsakenMs = 60_000;
-
-const replaced = wireError("FATAL", "57P01", "the role or database of this session has been replaced", {
-  hint: "Another one has taken its name. Connect again.",
-});
 
 const wantedNew = "a session needs its own connection";
 
@@ -52,12 +49,12 @@ export class Pool implements ConnectionOwner {
   readonly known = new Known();
   readonly #stock = new Stock();
   readonly #queues = new Queues();
+  readonly #asker = new Asker(this.#stock, this.#queues);
   readonly #handover: Handover;
   readonly gate = new Gate();
   #target = new Target(undefined);
   #limits: PoolLimits;
   #usedAtMs: number;
-  #asking = false;
 
   constructor({ host, database, user, keys, limits, node, identity }: PoolStart) {
     this.host = host;
@@ -72,6 +69,7 @@ export class Pool implements ConnectionOwner {
         this.#queues.addFirst(place);
         this.serve();
       },
+      givesUp: (place, server) => this.#givesUp(place, server),
     });
   }
 
@@ -202,11 +200,17 @@ export class Pool implements ConnectionOwner {
   #whyUsedUp({ tenancy }: Connection, nowMs: number): string | undefined {
     const { size, serverLifetimeMs } = this.#limits;
     const tooMany = this.servers.size > size && !this.#queues.overdue(nowMs);
-    if (tooMany || nowMs - tenancy.connectedAtMs > serverLifetimeMs) {
+    const isOld = nowMs - tenancy.connectedAtMs > serverLifetimeMs && this.#refusal === undefined;
+    if (tooMany || isOld || tenancy.isExpired) {
       return "lifetime over";
     }
     const makesRoom = tenancy.turns > 0 && this.#lacksNew && this.#queues.newIsFirst(nowMs);
     return makesRoom ? wantedNew : undefined;
+  }
+
+  /** The role's password has changed, and nobody has logged in since. So open connections can't be replaced. */
+  get #refusal(): WireError | undefined {
+    return this.#target.refusalOf(this.account.keys);
   }
 
   /** More want a new connection than there are on their way, and there is no place for another one. */
@@ -222,11 +226,13 @@ export class Pool implements ConnectionOwner {
     if (this.admittedCount === 0 || endpoint === undefined || this.#target.retryAtMs > host.nowMs()) {
       return;
     }
-    const used = this.#lacksNew ? this.idle[0] : undefined;
+    const mayTry = this.servers.size === 0 || !this.#target.justRefused(this.account.keys, host.nowMs());
+    const used = this.#lacksNew && this.#refusal === undefined ? this.idle[0] : undefined;
     if (used !== undefined) {
       this.#endServer(used, wantedNew);
     }
     while (
+      mayTry &&
       this.#stock.connecting < this.admittedCount &&
       (this.servers.size < this.#limits.size ||
         (this.#stock.connecting === 0 && this.#queues.overdue(host.nowMs()))) &&
@@ -238,31 +244,7 @@ export class Pool implements ConnectionOwner {
       this.#stock.add(server);
       server.begins(host.connect(server));
     }
-    if (this.waitingCount > this.#stock.connecting) {
-      this.#askForOne();
-    }
-  }
-
-  /**
-   * No more connections can be opened. So clients that keep one for a minor reason give it up, but not before we
-   * return to the waiter.
-   */
-  #askForOne(): void {
-    if (this.#asking) {
-      return;
-    }
-    this.#asking = true;
-    this.host.later(askAfterMs, () => {
-      this.#asking = false;
-      if (this.waitingCount <= this.#stock.connecting) {
-        return;
-      }
-      for (const server of this.servers) {
-        if (server.holder?.yieldServer() === true) {
-          return;
-        }
-      }
-    });
+    this.#asker.askIfNeeded(host);
   }
 
   /** Closes all idle connections, and makes the others end with their transaction (RECONNECT). */
@@ -321,13 +303,7 @@ export class Pool implements ConnectionOwner {
   // --- for its connections
 
   startup(): Buffer {
-    const { user } = this.account;
-    const foreign = this.endpoint?.foreign;
-    const database = foreign?.database ?? this.account.database;
-    const key = foreign === undefined ? this.host.gatewayKey() : undefined;
-    const timed = this.host.traces ? " -c quorate_trace.commits=on" : "";
-    const options = `-c quorate.report_settings=on${timed}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
-    return ServerLogin.startup(new Map(Object.entries({ user, database, options })));
+    return poolStartup(this.host, this.account, this.endpoint);
   }
 
   clientOf(processId: number): number {
@@ -341,6 +317,10 @@ export class Pool implements ConnectionOwner {
     this.#stock.connected();
     this.#target.reached();
     lookAround(server, this, (found) => {
+      if (found === undefined) {
+        this.#queues.refuseIf((place) => this.#givesUp(place, server), secondLoss);
+        return;
+      }
       this.known.found(found);
       if (!this.belongsTo(found.identity)) {
         this.end();
@@ -353,12 +333,26 @@ export class Pool implements ConnectionOwner {
     });
   }
 
+  /** A query of our own was lost with this server. Planned changes of the leader don't count. */
+  #givesUp(place: Place, server: Connection): boolean {
+    const counts = !server.reader && !sameEndpoint(server.endpoint, this.gate.handedOver);
+    return counts && losesServer(place, server, this.host.nowMs());
+  }
+
   serverFailed(server: Connection, error: WireError, raw: Buffer | undefined): void {
     this.#stock.connected();
     this.#stock.remove(server);
     if (hopelessLogin.test(error.code)) {
       const old = server.endpoint.foreign && refusedByOld(error, server.endpoint, this.account.user);
-      this.#queues.refuseAll(old ?? error, old === undefined ? raw : undefined);
+      const isPassword = error.code === "28P01" && this.node === undefined;
+      if (isPassword) {
+        this.#target.refuses(server.login.keys, old ?? error, this.host.nowMs());
+      }
+      if (isPassword && (this.servers.size > 0 || this.#refusal === undefined)) {
+        this.openMore(); // waiters share the connections that are open, or newer keys have come
+      } else {
+        this.#queues.refuseAll(old ?? error, old === undefined ? raw : undefined);
+      }
       return;
     }
     this.#target.failed(error, this.host.nowMs() + retryMs);
@@ -488,8 +482,13 @@ export class Pool implements ConnectionOwner {
     const { serverIdleMs, serverLifetimeMs, waitMs } = this.#limits;
     const idleMs = lonely ? Math.min(lonelyMs, serverIdleMs) : serverIdleMs;
     const mostWaitMs = this.node === undefined ? waitMs : this.host.readWaitMs;
-    this.#queues.refuseSince(now - mostWaitMs, () => waitedTooLong(waitMs, this.gate, this.#target));
-    this.#endAll(this.#stock.idleSince(now - idleMs, now - serverLifetimeMs), "idle");
+    const refusal = lonely || !this.gate.open ? undefined : this.#refusal;
+    if (refusal === undefined) {
+      this.#queues.refuseSince(now - mostWaitMs, () => waitedTooLong(waitMs, this.gate, this.#target));
+      this.#endAll(this.#stock.idleSince(now - idleMs, now - serverLifetimeMs), "idle");
+    } else {
+      this.#queues.refuseSince(now - Math.min(waitMs, lockedOutWaitMs), () => refusal);
+    }
     if (this.gate.paused) {
       this.pause();
     }

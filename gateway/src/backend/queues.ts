@@ -113,6 +113,15 @@ export class Queues {
     }
   }
 
+  refuseIf(fits: (place: Place) => boolean, error: WireError): void {
+    for (const queue of [this.#urgent, this.#forAny, this.#forNew]) {
+      for (const { client } of queue.filter(fits)) {
+        queue.remove(client);
+        client.refused(error, undefined);
+      }
+    }
+  }
+
   /** Refuses all waiters since that time. */
   refuseSince(sinceMs: number, error: () => WireError): void {
     for (const queue of [this.#urgent, this.#forAny, this.#forNew]) {

@@ -5,6 +5,9 @@ import { be, int32 } from "@quorate/wire/codec.ts";
 import { readError, type WireError, wireError } from "@quorate/wire/errors.ts";
 import { ScramClient, type Secret } from "@quorate/wire/scram.ts";
 import { nothingReported, type Reported } from "../session/settings.ts";
+import type { Account } from "./account.ts";
+import type { Endpoint } from "./endpoint.ts";
+import type { PoolHost } from "./pool-host.ts";
 
 export type LoginStep =
   | { readonly kind: "wait" }
@@ -20,6 +23,10 @@ const reports = { settings: 1, draws: 2 } as const;
 
 /** Codes of errors that no other attempt can heal. */
 export const hopelessLogin = /^(28|3D|42|0A|08P01|P0)/;
+
+/** The login of this session holds no longer, or its database is gone. Only a new login can help. */
+export const endsSession = ({ severity, code }: WireError): boolean =>
+  severity === "FATAL" && /^(28|3D|57P01)/.test(code);
 
 /** As its sidecar has said. A leader may have restarted as a standby since. */
 type ServerRole = "leader" | "follower" | "any";
@@ -39,6 +46,10 @@ export class ServerLogin {
   constructor(keys: Secret | undefined, role: ServerRole = "any") {
     this.#keys = keys;
     this.#role = role;
+  }
+
+  get keys(): Secret | undefined {
+    return this.#keys;
   }
 
   /** On a follower, for reads. */
@@ -178,6 +189,21 @@ export class ServerLogin {
         );
     }
   }
+}
+
+/** The first message of a pool's connection. */
+export function poolStartup(
+  host: Pick<PoolHost, "gatewayKey" | "traces">,
+  account: Account,
+  endpoint: Endpoint | undefined,
+): Buffer {
+  const { user } = account;
+  const foreign = endpoint?.foreign;
+  const database = foreign?.database ?? account.database;
+  const key = foreign === undefined ? host.gatewayKey() : undefined;
+  const timed = host.traces ? " -c quorate_trace.commits=on" : "";
+  const options = `-c quorate.report_settings=on${timed}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
+  return startup(new Map(Object.entries({ user, database, options })));
 }
 
 function failed(code: string, text: string, more: { hint?: string } = {}): LoginStep {

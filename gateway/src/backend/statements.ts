@@ -21,6 +21,9 @@ function lacksType(body: Buffer): boolean {
   return false;
 }
 
+/** Searching and comparing a longer text would hold up other clients. */
+const longestShared = 1024 * 1024;
+
 export class Statement {
   /** What follows the name in Parse: text, zero, parameter types. */
   readonly body: Buffer;
@@ -33,7 +36,7 @@ export class Statement {
   #seen = 0;
   /** The settings that its text depends on. */
   readonly parseKey: string;
-  /** False: its text means something else each time that it is parsed. */
+  /** False: its text means something else each time that it is parsed, or is very long. */
   readonly shared: boolean;
   /** The server chooses the type of a parameter. */
   readonly infersTypes: boolean;
@@ -47,8 +50,8 @@ export class Statement {
     this.serverName = Buffer.from(`${serverNamePrefix}${id}`);
     this.facts = facts;
     this.fingerprint = fingerprintOf(body, 0, body.indexOf(0));
-    this.shared = !namesMoment(key);
-    this.infersTypes = lacksType(body);
+    this.shared = body.length <= longestShared && !namesMoment(key);
+    this.infersTypes = body.length > longestShared || lacksType(body);
   }
 
   /** How often it was parsed; a text that comes only once isn't worth a name. */
@@ -128,7 +131,11 @@ export class Statements {
     facts: (body: Buffer) => StatementFacts,
   ): Statement {
     const key =
-      parseKey === "" ? bytes.latin1Slice(start, end) : `${bytes.latin1Slice(start, end)}\0${parseKey}`;
+      end - start > longestShared
+        ? `\0\0${this.#nextId}`
+        : parseKey === ""
+          ? bytes.latin1Slice(start, end)
+          : `${bytes.latin1Slice(start, end)}\0${parseKey}`;
     let statement = this.#known.get(key);
     if (statement === undefined) {
       statement = this.#older.get(key);

@@ -20,7 +20,9 @@ export class Stock {
 
   /** Idle ones that were last used, or made, before these times. */
   idleSince(usedMs: number, madeMs: number): Connection[] {
-    return this.#idle.filter(({ tenancy }) => tenancy.usedAtMs < usedMs || tenancy.connectedAtMs < madeMs);
+    return this.#idle.filter(
+      ({ tenancy }) => tenancy.isExpired || tenancy.usedAtMs < usedMs || tenancy.connectedAtMs < madeMs,
+    );
   }
 
   get connecting(): number {

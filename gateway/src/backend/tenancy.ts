@@ -2,7 +2,8 @@
 import type { Holder } from "./holder.ts";
 
 export class Tenancy {
-  #connectedAtMs: number;
+  readonly #connectedAtMs: number;
+  #isExpired = false;
   #last: Holder | undefined;
   #turns = 0;
   #drawer: Holder | "gone" | undefined;
@@ -19,7 +20,11 @@ export class Tenancy {
 
   /** The connection ends as soon as no client holds it. */
   expire(): void {
-    this.#connectedAtMs = Number.NEGATIVE_INFINITY;
+    this.#isExpired = true;
+  }
+
+  get isExpired(): boolean {
+    return this.#isExpired;
   }
 
   get last(): Holder | undefined {

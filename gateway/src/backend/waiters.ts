@@ -14,6 +14,8 @@ export interface Waiter extends Holder {
   readonly urgent: boolean;
   /** It is urgent, and a transaction that PAUSE waits for needs its answer. */
   readonly passesPause?: true;
+  /** Counts a server that was lost before it got its request. True: it is the second. Undefined: there is no request. */
+  losesServer?(server: Connection): boolean | undefined;
   granted(server: Connection): void;
   /** No connection can be had. `raw`: the server's own words. */
   refused(error: WireError, raw: Buffer | undefined): void;

@@ -22,7 +22,7 @@ import { WordSet } from "./words.ts";
 
 const cacheBytes = 16 * 1024 * 1024;
 /** Longer texts are not analysed: their client is pinned. */
-const longestAnalysed = 4 * 1024 * 1024;
+export const longestAnalysed = 4 * 1024 * 1024;
 
 /** What the gateway sends to shards in a transaction on several. Each has other strings, which change no fact. */
 const ownStatement =

@@ -9,7 +9,7 @@ import { hashStart, hashStep, WordSet } from "./words.ts";
 
 /** What comes later in a text doesn't count: words, signs and constants, and how long all of them may be. */
 const mostParts = 1_000;
-const lookedAt = 16 * 1024;
+export const lookedAt = 16 * 1024;
 const longestShown = 500;
 
 const space = 1;

@@ -227,7 +227,7 @@ export function meteredTransport(inner: Transport, meter: Meter): Transport {
       meter.servers(1);
       return link;
     },
-    allowSilence: (silentMs) => transport.allowSilence(silentMs),
+    allowSilence: (silentMs) => inner.allowSilence(silentMs),
     began: () => inner.began(),
     nowMs: () => inner.nowMs(),
     turn: (action) => inner.turn(action),

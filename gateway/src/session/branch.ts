@@ -5,6 +5,7 @@ import type { Connection } from "../backend/connection.ts";
 import type { Trouble } from "../backend/holder.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Ended, Result, ResultLimits } from "../backend/result.ts";
+import { endsSession } from "../backend/server-login.ts";
 import type { Statement } from "../backend/statements.ts";
 import type { Waiter } from "../backend/waiters.ts";
 import { type Effect, pins } from "../facts/statement-facts.ts";
@@ -14,12 +15,13 @@ import { serverLost } from "./loss.ts";
 import { withOwnSequences } from "./own-sequences.ts";
 import { catchingUp, draining, leaving, open, waiting } from "./phase.ts";
 import { waitForLsnSql } from "./position.ts";
+import { ran } from "./ran.ts";
 import { afterReady, awaitsReady, beforeReady } from "./ready.ts";
-import { repeatWaiting, takeBack, takesCareOf } from "./repeats.ts";
+import { losesServerBefore, repeatWaiting, takeBack, takesCareOf } from "./repeats.ts";
 import type { Session } from "./session.ts";
 import { type Change, mayBeMisread, type Reported, type Settings } from "./settings.ts";
 import { Ties } from "./ties.ts";
-import { noteParts, tooLarge } from "./too-large.ts";
+import { tooLarge } from "./too-large.ts";
 import { waitedInVain } from "./writers.ts";
 
 export class Branch implements Waiter {
@@ -216,10 +218,16 @@ export class Branch implements Waiter {
     const { phase } = this.session;
     if (phase.kind === "greeting") {
       phase.greeted(error, raw);
-      return;
+    } else if (endsSession(error)) {
+      this.session.fatal(waitedInVain(this.session, error));
+    } else {
+      this.session.failRequest(waitedInVain(this.session, error));
+      this.goOn();
     }
-    this.session.failRequest(waitedInVain(this.session, error));
-    this.goOn();
+  }
+
+  losesServer(server: Connection): boolean | undefined {
+    return this.session.phase.kind === "greeting" ? undefined : losesServerBefore(this, server);
   }
 
   /** The client doesn't want what it waits for any more. */
@@ -388,17 +396,7 @@ export class Branch implements Waiter {
   }
 
   ran(fingerprint: number, result: Result, ended: Ended): void {
-    const { session, pool } = this;
-    if (fingerprint === 0) {
-      return;
-    }
-    const { limits, account, host } = pool;
-    const ms = session.activity.executed(session.host.nowMs());
-    host.queries.ran(fingerprint, account, ms, result, ended === "failed");
-    session.trace?.ran(fingerprint, ms);
-    if (limits.resultRows > 0 || limits.resultBytes > 0) {
-      noteParts(result, fingerprint, account.mark, ended);
-    }
+    ran(this, fingerprint, result, ended);
   }
 
   tooLarge(limit: keyof ResultLimits): boolean {

@@ -2,6 +2,9 @@
 import { copyBytes, giveBuffer, takeBuffer } from "@quorate/wire/buffer.ts";
 import { nothing } from "./session-host.ts";
 
+/** What follows a long message may come with its last piece. */
+const behindBytes = 64 * 1024;
+
 export class Inbox {
   #bytes: Buffer = nothing;
   #length = 0;
@@ -10,10 +13,12 @@ export class Inbox {
 
   add(bytes: Buffer, start: number, end: number, needs: number): void {
     const length = this.#length + end - start;
+    if (needs > 0) {
+      this.#needs = needs;
+    }
     if (this.#bytes.length < length) {
       // Not the announced length: a client that sends only the head of a long message gets no memory for the rest.
-      const ahead =
-        needs > 0 ? Math.min(needs, Math.max(length * 2, 1 << 16)) : Math.min(length * 2, 1 << 20);
+      const ahead = Math.min(length * 2, Math.max(this.#needs + behindBytes, 1 << 20));
       const larger = takeBuffer(Math.max(length, ahead));
       copyBytes(this.#bytes, 0, this.#length, larger, 0);
       giveBuffer(this.#bytes);
@@ -21,9 +26,6 @@ export class Inbox {
     }
     copyBytes(bytes, start, end, this.#bytes, this.#length);
     this.#length = length;
-    if (needs > 0) {
-      this.#needs = needs;
-    }
   }
 
   get length(): number {

@@ -72,7 +72,7 @@ function outcomeUnknown(reason: string, detail: string | undefined): WireError {
   });
 }
 
-function lostAgain(reason: string): WireError {
+export function lostAgain(reason: string): WireError {
   const text = `a second server was lost during this request (${reason}): the gateway does not try a third one`;
   return wireError("ERROR", "57P02", text, {
     detail:
@@ -90,7 +90,7 @@ export const lossRows: readonly LossRow[] = [
   },
   {
     client: "waiting for a connection, or for a follower to catch up",
-    gets: "no error: the request goes to another server, after a wait of up to `pool.waitMs`",
+    gets: "no error: the request goes to another server, after a wait of up to `pool.waitMs`. `57P02` if a second server is lost during the gateway's own queries for it",
     fits: ({ request }) => request === "untouched",
     remedy: "another server",
   },

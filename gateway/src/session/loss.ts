@@ -4,12 +4,13 @@ import { readyForQuery } from "@quorate/wire/build.ts";
 import { txFailed, txIdle } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
+import { secondLoss } from "../backend/losses.ts";
 import { nature } from "../facts/nature.ts";
 import { terminated } from "./aim.ts";
 import type { Branch } from "./branch.ts";
 import { type Fate, type Loss, type LossRow, lossRowOf } from "./loss-rows.ts";
 import { lost, skipping } from "./phase.ts";
-import { noteLoss, repeat, repeatable, repeatIfItStops } from "./repeats.ts";
+import { losesServerBefore, noteLoss, repeat, repeatable, repeatIfItStops } from "./repeats.ts";
 import type { Session } from "./session.ts";
 
 export function pinnedSessionLost(reason: string, inFlight: boolean): WireError {
@@ -54,6 +55,12 @@ export function serverLost(
   }
   const loss = lossOf(branch, server, lastError !== undefined);
   const row = lossRowOf(loss);
+  // It was asked for a description, or what a request that waits to be repeated may have written.
+  const wasAsked = row.remedy === "another server" || (session.request?.waiting !== undefined && !loss.tied);
+  if (wasAsked && !server.reader && losesServerBefore(branch, server)) {
+    branch.cancelWaiting(secondLoss);
+    return;
+  }
   switch (row.remedy) {
     case "another server":
       session.request?.unask();
@@ -106,7 +113,7 @@ function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
     // A Sync that came while the server copied in was ignored: another has to come.
     unsynced: session.unsynced || server.ledger.copiesUnsynced,
     worst,
-    serversLost: request?.isSecondServer(server.tenancy.connectedAtMs) === true ? 2 : 1,
+    serversLost: request?.isSecondServer(server.tenancy.connectedAtMs, server.endpoint.term) === true ? 2 : 1,
   };
 }
 

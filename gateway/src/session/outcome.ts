@@ -8,7 +8,7 @@ import { owed } from "../backend/ledger.ts";
 import { serverNamePrefix } from "../backend/statements.ts";
 import type { Session } from "./session.ts";
 
-/** Longer statements are passed on in parts and pin their client: they can't be looked at. */
+/** Of the messages that must be kept until they are complete: Parse and FunctionCall. */
 export const longestWhole = 64 * 1024 * 1024;
 
 export const readyIdle = readyForQuery(txIdle);

@@ -6,6 +6,7 @@ import type { Connection } from "../backend/connection.ts";
 import { type Endpoint, sameEndpoint } from "../backend/endpoint.ts";
 import type { Trouble } from "../backend/holder.ts";
 import { owed } from "../backend/ledger.ts";
+import { isAnotherServer } from "../backend/losses.ts";
 import type { Statement } from "../backend/statements.ts";
 import { nature } from "../facts/nature.ts";
 import { noSuchProcess } from "./aim.ts";
@@ -33,7 +34,7 @@ export function repeatable({ session, ties }: Branch, server: Connection, cut: C
     mayRepeat(
       cut,
       request.nature,
-      request.isSecondServer(server.tenancy.connectedAtMs),
+      request.isSecondServer(server.tenancy.connectedAtMs, server.endpoint.term),
       leftOf(server.lastWords),
     ) &&
     request.isKept &&
@@ -261,8 +262,16 @@ export function repeatIfItStops(branch: Branch, { endpoint }: Connection): void 
 /** Planned changes of the leader don't count. */
 export function noteLoss({ session, from }: Branch, endpoint: Endpoint | undefined): void {
   if (!sameEndpoint(endpoint, from.gate.handedOver)) {
-    session.ensureRequest().serverLost(session.host.nowMs());
+    session.ensureRequest().serverLost(session.host.nowMs(), endpoint);
   }
+}
+
+/** The server was lost over what comes before the request. True: it is the second one. */
+export function losesServerBefore(branch: Branch, server: Connection): boolean {
+  const isPlanned = sameEndpoint(server.endpoint, branch.from.gate.handedOver);
+  const isSecond = !isPlanned && isAnotherServer(branch.session.request?.firstLoss, server);
+  noteLoss(branch, server.endpoint);
+  return isSecond;
 }
 
 /** A request that waits is sent, or waits on. True: the next message's turn has come. */

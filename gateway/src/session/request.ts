@@ -3,6 +3,7 @@
 import { fe, int32, zeroAt } from "@quorate/wire/codec.ts";
 import { nothingSeen, type Seen } from "../backend/answers.ts";
 import type { Endpoint } from "../backend/endpoint.ts";
+import type { FirstLoss } from "../backend/losses.ts";
 import type { Statement } from "../backend/statements.ts";
 import { nature } from "../facts/nature.ts";
 import type { StatementFacts } from "../facts/statement-facts.ts";
@@ -40,7 +41,7 @@ export class Request {
   #nature: number = nature.reads;
   /** The last one of these that it executes. */
   #border: "begin" | "rollback" | undefined;
-  #lost: { readonly firstMs: number; readonly lastMs: number } | undefined;
+  #lost: (FirstLoss & { readonly lastMs: number }) | undefined;
   #copy: RequestCopy | undefined;
   /** -1: it can't be made again. */
   #copied = 0;
@@ -95,13 +96,18 @@ export class Request {
     return this.#lost?.lastMs ?? Number.POSITIVE_INFINITY;
   }
 
-  serverLost(nowMs: number): void {
-    this.#lost = { firstMs: this.#lost?.firstMs ?? nowMs, lastMs: nowMs };
+  get firstLoss(): FirstLoss | undefined {
+    return this.#lost;
   }
 
-  /** Connections that are older than the first loss went down with the same server. */
-  isSecondServer(connectedAtMs: number): boolean {
-    return this.#lost !== undefined && connectedAtMs >= this.#lost.firstMs;
+  serverLost(nowMs: number, endpoint?: Endpoint): void {
+    this.#lost = { ...(this.#lost ?? { firstMs: nowMs, endpoint }), lastMs: nowMs };
+  }
+
+  /** Connections that are older than the first loss went down with the same server, unless they are of a later term. */
+  isSecondServer(connectedAtMs: number, term = 0): boolean {
+    const lost = this.#lost;
+    return lost !== undefined && (connectedAtMs >= lost.firstMs || term > (lost.endpoint?.term ?? term));
   }
 
   // --- its messages

@@ -6,6 +6,8 @@
 import { fe, int32, maxMessageBytes, maxSmallMessageBytes, txIdle } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import { owed } from "../backend/ledger.ts";
+import { longestAnalysed } from "../facts/facts.ts";
+import { fingerprintOf, lookedAt } from "../facts/fingerprint.ts";
 import type { Known } from "../facts/patterns.ts";
 import { opaque, plainWrite } from "../facts/statement-facts.ts";
 import { admit, doubt, noteOther, wantsFreshTemp } from "./admission.ts";
@@ -82,7 +84,7 @@ function handleAll(session: Session, bytes: Buffer, start: number, end: number):
       return at;
     }
     if (outcome === incomplete) {
-      input.wants(next - at);
+      input.wants(bytes[at] === fe.query ? neededOf(next - at) : next - at);
       return at;
     }
     if (outcome === ended) {
@@ -187,19 +189,21 @@ function handleFunctionCall(session: Session, bytes: Buffer, at: number, next: n
   return done;
 }
 
-/** Its end isn't here yet, so it isn't looked at. */
-const tooLong: Known = { facts: opaque, fingerprint: 0 };
+/** Of a query that is too long to be analysed, only what makes its fingerprint. The rest is passed on as it comes. */
+const neededOf = (length: number): number => (length - 6 > longestAnalysed ? 6 + lookedAt : length);
 
 function handleQuery(session: Session, bytes: Buffer, at: number, next: number, end: number): Outcome {
-  if (next > end && next - at <= longestWhole) {
+  if (next > end && end - at < neededOf(next - at)) {
     return incomplete;
   }
   const { branch } = session;
   const { host, account } = branch.pool;
-  const known = next > end ? tooLong : host.facts.query(bytes, at + 5, next - 1);
+  const known: Known =
+    next > end
+      ? { facts: opaque, fingerprint: fingerprintOf(bytes, at + 5, end) }
+      : host.facts.query(bytes, at + 5, next - 1);
   const { facts } = known;
-  const fingerprint =
-    known === tooLong ? 0 : host.queries.begins(account, known.fingerprint, bytes, at + 5, next - 1);
+  const fingerprint = host.queries.begins(account, known.fingerprint, bytes, at + 5, Math.min(next - 1, end));
   session.trace?.own?.reads(bytes, at, Math.min(next, end));
   if (!host.queries.bans.none) {
     const outcome = refuseBanned(session, fingerprint ^ account.mark, facts, true);

@@ -6,8 +6,10 @@
 import { fe, int32, zeroAt } from "@quorate/wire/codec.ts";
 import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
+import { secondLoss } from "../backend/losses.ts";
 import { writersSql } from "../backend/probe.ts";
 import type { Branch } from "./branch.ts";
+import { lostAgain } from "./loss-rows.ts";
 import { preparing } from "./phase.ts";
 import type { Session } from "./session.ts";
 
@@ -29,6 +31,9 @@ export function mayHaveWritten(name: string): WireError {
 export function waitedInVain({ request }: Session, error: WireError): WireError {
   if (request?.mayHaveRun !== true || request.begins) {
     return { ...error, severity: "ERROR" };
+  }
+  if (error === secondLoss) {
+    return lostAgain("in a query of the gateway");
   }
   const unknown = mayHaveWritten(unknownWriter);
   return { ...unknown, message: `${unknown.message}, and the request was not repeated (${error.message})` };
