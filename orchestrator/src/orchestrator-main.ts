@@ -2,14 +2,18 @@
 
 import path from "node:path";
 import { parseArgs } from "node:util";
-import { codeOf, createLogger, keepHeapSmall, messageOf, SecretFile, takePidFile } from "@quorate/common";
-import { useClientAccess } from "@quorate/proto";
-import { withDamagedFlags } from "./compat/damage.ts";
-import { orchestratorErrors } from "./error-codes.ts";
-import { healthOf, startHttp } from "./http.ts";
-import { loadOrchestratorConfig } from "./orchestrator-config.ts";
-import { makeOrchestrator } from "./run.ts";
-import { webDoor } from "./web-door.ts";
+import { quickly } from "@quorate/common/quick-imports.ts";
+
+const { makeOrchestrator } = await quickly(() => import("./run.ts"));
+const { codeOf, createLogger, keepHeapSmall, messageOf, SecretFile, takePidFile } = await import(
+  "@quorate/common"
+);
+const { useClientAccess } = await import("@quorate/proto");
+const { withDamagedFlags } = await import("./compat/damage.ts");
+const { orchestratorErrors } = await import("./error-codes.ts");
+const { healthOf, startHttp } = await import("./http.ts");
+const { loadOrchestratorConfig } = await import("./orchestrator-config.ts");
+const { webDoor } = await import("./web-door.ts");
 
 const exitWrongConfig = 2;
 

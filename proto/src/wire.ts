@@ -3,9 +3,7 @@
  * separate processes, perhaps of different versions. `encode` is its inverse.
  */
 
-import { fileURLToPath } from "node:url";
-import { loadPackageDefinition, type ServiceClientConstructor } from "@grpc/grpc-js";
-import { loadSync } from "@grpc/proto-loader";
+import type { ServiceClientConstructor } from "@grpc/grpc-js";
 import { abilities, checkStates } from "@quorate/consensus/checks.ts";
 import { sleepPhases } from "@quorate/consensus/node-status.ts";
 import {
@@ -18,6 +16,7 @@ import {
   term as toTerm,
 } from "@quorate/consensus/types.ts";
 import { z } from "zod";
+import { loadService } from "./services.ts";
 import * as t from "./types.ts";
 
 type Wire = Record<string, unknown>;
@@ -430,27 +429,8 @@ export const codecs = {
   },
 } as const;
 
-export const protoFile: string = fileURLToPath(new URL("../quorate.proto", import.meta.url));
+export { protoFile } from "./services.ts";
 
-type Services = Record<"Sidecar" | "Management" | "Shards", ServiceClientConstructor>;
-
-function loadServices(): Services {
-  const definition = loadSync(protoFile, {
-    keepCase: false,
-    longs: Number,
-    defaults: true,
-    arrays: true,
-    objects: false,
-  });
-  const root = loadPackageDefinition(definition) as unknown as {
-    quorate: { v1: Services };
-  };
-  return root.quorate.v1;
-}
-
-/** The loader's client classes and service definitions; for this package only. */
-export const {
-  Sidecar: SidecarService,
-  Management: ManagementService,
-  Shards: ShardsService,
-} = loadServices();
+export const SidecarService: ServiceClientConstructor = loadService("Sidecar");
+export const ManagementService: ServiceClientConstructor = loadService("Management");
+export const ShardsService: ServiceClientConstructor = loadService("Shards");

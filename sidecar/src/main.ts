@@ -41,7 +41,8 @@ if (!startedWithCache && serves) {
   enableCompileCache();
 }
 
-const { runSidecar } = await import("./run.ts");
+const { quickly } = await import("@quorate/common/quick-imports.ts");
+const { runSidecar } = await quickly(() => import("./run.ts"));
 const { startAgainIfCold } = await import("./warm-start.ts");
 const { keepHeapSmall } = await import("@quorate/common");
 // Now, not at the exit: there may be none.

@@ -1,6 +1,12 @@
 /** The CLI. Only this file ends the process. */
-import { codeOf, messageOf, QuorateError } from "@quorate/common";
-import { buildProgram } from "./program.ts";
+import { quickly } from "@quorate/common/quick-imports.ts";
+
+const { buildProgram } = await quickly(async () => {
+  // To compile a schema pays only for a program that uses it often.
+  (await import("zod")).config({ jitless: true });
+  return import("./program.ts");
+});
+const { codeOf, messageOf, QuorateError } = await import("@quorate/common");
 
 function report(error: unknown): void {
   if (error instanceof QuorateError) {
