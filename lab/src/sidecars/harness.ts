@@ -13,6 +13,7 @@ import {
   rmSync,
   writeFileSync,
 } from "node:fs";
+import { stripTypeScriptTypes } from "node:module";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { freePorts, makePostgresTempDirectory, poll, postgresUser } from "@quorate/common";
@@ -41,13 +42,15 @@ function nodeForPostgres(): string {
 
 export function writeFakePrograms(directory: string): void {
   mkdirSync(directory, { recursive: true });
-  for (const source of ["fake-postgres.ts", "fake-control.ts"]) {
-    copyFileSync(here(source), join(directory, source));
+  // As JavaScript: otherwise each of their many starts would load Node's compiler of TypeScript.
+  for (const name of ["fake-postgres", "fake-control"]) {
+    const code = stripTypeScriptTypes(readFileSync(here(`${name}.ts`), "utf8"));
+    writeFileSync(join(directory, `${name}.mjs`), code.replace("./fake-control.ts", "./fake-control.mjs"));
   }
   const node = nodeForPostgres();
   for (const program of programNames) {
     const file = join(directory, program);
-    const script = `#!/bin/sh\nexec "${node}" "${join(directory, "fake-postgres.ts")}" ${program} "$@"\n`;
+    const script = `#!/bin/sh\nexec "${node}" "${join(directory, "fake-postgres.mjs")}" ${program} "$@"\n`;
     writeFileSync(file, script);
     chmodSync(file, 0o755);
   }
