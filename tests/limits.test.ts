@@ -84,6 +84,43 @@ t.test("one limit is lowered and another raised, also for a node that is away", 
   await allHave("40,128");
 });
 
+t.test("a candidate has higher limits in the tail of its log", async (test) => {
+  const leader = await cluster.leader();
+  const [high = "", other = ""] = cluster.ids.filter((id) => id !== leader);
+  const delay = async (value: string): Promise<void> => {
+    for (const id of [leader, other]) {
+      const set = async (): Promise<boolean> => {
+        await ask(id, `alter system set recovery_min_apply_delay = '${value}'`);
+        await ask(id, "select pg_reload_conf()");
+        return (await ask(id, "show recovery_min_apply_delay")) === value;
+      };
+      await poll(() => set().catch(() => false), {
+        what: `the delay of ${id}`,
+        timeoutMs: 120_000,
+        intervalMs: 200,
+      });
+    }
+  };
+  await ask(high, "alter system set max_connections = 60");
+  await done(test, cluster, "node", "restart", high);
+  await cluster.waitUntilWhole();
+  // Replay waits before the new leader's record. It goes on when the node is elected.
+  await delay("1h");
+  await ask(leader, "insert into marks values (0)");
+  await done(test, cluster, "switchover", "--to", high);
+  await ask(high, "insert into marks values (0)");
+  test.equal(await ask(other, limitsSql), "40,128");
+  await done(test, cluster, "node", "stop", high);
+  await poll(async () => ![high, null].includes((await cluster.picture()).leader), {
+    what: "a leader",
+    timeoutMs: 120_000,
+    intervalMs: 300,
+  });
+  await delay("0");
+  await done(test, cluster, "node", "start", high);
+  await allHave("60,128");
+});
+
 t.test("text outside ASCII", async (test) => {
   const leader = await cluster.leader();
   const lettersSql = `create extension if not exists pg_trgm;

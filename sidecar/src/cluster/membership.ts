@@ -80,12 +80,17 @@ export class Membership {
 
   start(): void {
     this.orchestrate();
-    const { sleep } = this.#options.node;
+    const { node, keeper } = this.#options;
+    const { sleep } = node;
     let resting: NodeJS.Timeout | undefined;
     const next = async (): Promise<void> => {
       resting = undefined;
       if (!this.#ended) {
-        await this.#look(this.#options.node.status());
+        const status = node.status();
+        this.#limits.look(status, keeper.record);
+        // A duty may wait for a dead leader, whose successor needs its limits now.
+        const meanwhile = setInterval(() => this.#limits.look(node.status(), keeper.record), lookMs / 4);
+        await this.#look(status).finally(() => clearInterval(meanwhile));
         resting = sleep.isSuspended ? setTimeout(next, refreshMs).unref() : undefined;
         if (resting === undefined) {
           setTimeout(next, lookMs).unref();
@@ -187,7 +192,6 @@ export class Membership {
     const { config, keeper, node } = this.#options;
     const { term, state, ruleset, receiver, pid } = status;
     const every = (ms: number): number => Math.floor(performance.now() / ms);
-    this.#limits.look(status, keeper.record);
     await this.#duty("found the cluster", [], () => this.#found());
     await this.#duty(
       "read the cluster's record",

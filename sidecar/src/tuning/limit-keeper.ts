@@ -66,7 +66,8 @@ export class LimitKeeper {
   /** About every second. While replay advances or has nothing to do, it reads nothing. */
   look(status: NodeStatus, { version, previousSettings }: ClusterRecord): void {
     const { postgres, inRecovery, appliedLsn, flushedLsn, term, ruleset } = status;
-    const stands = appliedLsn === this.#applied && (appliedLsn ?? 0n) < (flushedLsn ?? 0n);
+    const stands =
+      (appliedLsn === this.#applied || status.state === "elected") && (appliedLsn ?? 0n) < (flushedLsn ?? 0n);
     this.#applied = appliedLsn;
     if (this.#isBusy || postgres !== "running" || !inRecovery) {
       return;
