@@ -98,13 +98,14 @@ export async function checkSettings(
       throw refuse(why);
     }
   }
+  // For any one value, PostgreSQL reads them all.
+  const limits: Record<string, number> = { max_connections: Number(await show("max_connections")) };
   const given = limitNames.filter((name) => Object.hasOwn(settings, name));
   if (given.length === 0) {
     return;
   }
   const logged = limitsIn(await askProgram(config, "pg_controldata", ["-D", paths.data]).catch(() => ""));
-  const limits: Record<string, number> = {};
-  for (const name of new Set([...given, "max_connections"])) {
+  for (const name of given) {
     limits[name] = Number(await show(name));
   }
   const lowered = given.filter((name) => (limits[name] ?? 0) < (logged[name] ?? 0));
