@@ -28,6 +28,7 @@ OBJS = \
 	src/report.o \
 	src/reads.o \
 	src/refused.o \
+	src/revoked.o \
 	src/restoring.o \
 	src/outcome.o \
 	src/status.o \

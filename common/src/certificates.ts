@@ -1,11 +1,13 @@
 /** Keys and certificates of a cluster's own authority, made by openssl. All of them are PEM texts. */
-import { generateKeyPairSync } from "node:crypto";
+import { createPrivateKey, generateKeyPairSync, X509Certificate } from "node:crypto";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { isIP } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "./run.ts";
+import { certificatesIn, parseTrust, validGeneration } from "./trust.ts";
 
+/** The texts of ca.pem (trust.ts) and ca.key. After a rotation, the bridges follow the key (rotation.ts). */
 export type Authority = { readonly cert: string; readonly key: string };
 
 export type Subject = {
@@ -15,9 +17,11 @@ export type Subject = {
   /** Names and addresses by which it is reached. Without any, it can only be a client. */
   readonly hosts: readonly string[];
   readonly days: number;
+  /** Default: the lowest one that the authority accepts for this name. */
+  readonly generation?: number;
 };
 
-const authorityDays = 30 * 365;
+export const authorityDays = 30 * 365;
 /** Other machines' clocks may be behind. */
 const backdateMs = 24 * 3_600_000;
 
@@ -40,18 +44,38 @@ function extensionsOf({ unit, hosts }: Subject): string[] {
     : ["extendedKeyUsage=serverAuth,clientAuth", `subjectAltName=${names.join(",")}`];
 }
 
-/** A certificate for `key`. Without an authority it signs itself. */
+/** The certificate that belongs to the authority's key. */
+export function signerOf({ cert, key }: Authority): string {
+  const own = createPrivateKey(key);
+  const signer = certificatesIn(cert).find((root) => new X509Certificate(root).checkPrivateKey(own));
+  if (signer === undefined) {
+    throw new Error("the authority's certificate and key don't belong together");
+  }
+  return signer;
+}
+
+/** Certificates that lead from this authority to the ones before it, newest first. */
+export const bridgesOf = ({ key }: Authority): string[] => certificatesIn(key);
+
+/** What follows an operator's own certificate. Its file also says whom he trusts, so it has no retired authority. */
+export function operatorChain(authority: Authority): string[] {
+  const { roots } = parseTrust(authority.cert);
+  return [...bridgesOf(authority).slice(0, roots.length - 1), ...roots];
+}
+
+/** A certificate for `key`; a node's with its chain. Without an authority it signs itself. */
 export async function certify(subject: Subject, key: string, authority?: Authority): Promise<string> {
   const { name, unit, hosts, days } = subject;
   const bad = [name, ...hosts].find((each) => !isHostName(each));
   if (bad !== undefined) {
     throw new RangeError(`"${bad}" can't be a name in a certificate`);
   }
+  const { generation = validGeneration(name, parseTrust(authority?.cert ?? "").revoked) } = subject;
   const configuration = [
     ["[ca]", "default_ca=own"],
     ["[own]", "database=index", "new_certs_dir=.", "rand_serial=yes", "default_md=sha256"],
     ["policy=names", "x509_extensions=extensions"],
-    ["[names]", "organizationalUnitName=supplied", "commonName=supplied"],
+    ["[names]", "dnQualifier=optional", "organizationalUnitName=supplied", "commonName=supplied"],
     ["[extensions]", ...extensionsOf(subject), ""],
   ];
   const files = {
@@ -59,7 +83,7 @@ export async function certify(subject: Subject, key: string, authority?: Authori
     index: "",
     key,
     "ca.key": authority?.key ?? key,
-    "ca.pem": authority?.cert ?? "",
+    "ca.pem": authority === undefined ? "" : signerOf(authority),
   };
   const cwd = await mkdtemp(path.join(tmpdir(), "quorate-certificate-"));
   const openssl = (line: string) => run("openssl", line.split(" "), { cwd, timeoutMs: 60_000 });
@@ -67,13 +91,14 @@ export async function certify(subject: Subject, key: string, authority?: Authori
     for (const [file, text] of Object.entries(files)) {
       await writeFile(path.join(cwd, file), text, { mode: 0o600 });
     }
-    await openssl(`req -new -key key -out request -subj /OU=${unit}/CN=${name}`);
+    const qualifier = generation === 0 ? "" : `/dnQualifier=${generation}`;
+    await openssl(`req -new -key key -out request -subj ${qualifier}/OU=${unit}/CN=${name}`);
     const start = new Date(Date.now() - backdateMs).toISOString().replace(/\D/g, "").slice(0, 14);
     const signer = authority === undefined ? "-selfsign" : "-cert ca.pem";
     const { stdout } = await openssl(
       `ca -batch -notext -config configuration -in request -keyfile ca.key ${signer} -startdate ${start}Z -days ${days}`,
     );
-    return stdout;
+    return unit === "node" && authority !== undefined ? stdout + bridgesOf(authority).join("") : stdout;
   } finally {
     await rm(cwd, { recursive: true, force: true });
   }
@@ -85,7 +110,19 @@ export async function newAuthority(name: string): Promise<Authority> {
 }
 
 /** One text with all that an operator needs: certificate, authority, key. */
-export async function operatorCredential(authority: Authority, name: string, days: number): Promise<string> {
+export async function operatorCredential(
+  authority: Authority,
+  name: string,
+  days: number,
+  generation?: number,
+): Promise<string> {
   const key = newKey();
-  return (await certify({ name, unit: "operator", hosts: [], days }, key, authority)) + authority.cert + key;
+  const subject: Subject = {
+    name,
+    unit: "operator",
+    hosts: [],
+    days,
+    ...(generation !== undefined && { generation }),
+  };
+  return (await certify(subject, key, authority)) + operatorChain(authority).join("") + key;
 }

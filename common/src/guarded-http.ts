@@ -9,6 +9,7 @@ import { TLSSocket } from "node:tls";
 import { messageOf } from "./errors.ts";
 import { hasToken } from "./secret-file.ts";
 import { readTlsFiles, type TlsFiles, type TlsTexts, watchTlsFiles } from "./tls-files.ts";
+import { TrustedConnections } from "./trusted-connections.ts";
 
 // An import would also load Node's whole HTTP client, at the start of every program.
 const { createServer } = process.getBuiltinModule("node:http");
@@ -96,7 +97,18 @@ export function stopFloods(
 
 export async function startGuardedHttp(options: GuardedHttpOptions): Promise<GuardedHttp> {
   const { host, port, tls, page, onError = () => undefined } = options;
+  const first = tls && readTlsFiles(tls);
+  const trusted = new TrustedConnections(first?.ca ?? "");
   const handle = (request: IncomingMessage, response: ServerResponse): void => {
+    const { socket } = request;
+    const distrusted =
+      socket instanceof TLSSocket && socket.authorized
+        ? trusted.whyRefused(socket, () => socket.getPeerCertificate().raw)
+        : undefined;
+    if (distrusted !== undefined) {
+      send(response.setHeader("connection", "close"), text(403, `${distrusted}\n`));
+      return;
+    }
     if (page !== undefined && isForPage(request)) {
       page(request, response);
       return;
@@ -110,19 +122,23 @@ export async function startGuardedHttp(options: GuardedHttpOptions): Promise<Gua
     );
   };
   const secure =
-    tls === undefined
+    first === undefined
       ? undefined
-      : https.createServer(
-          { ...contextOf(readTlsFiles(tls)), ...limits, handshakeTimeout: requestTimeoutMs },
-          handle,
-        );
+      : https.createServer({ ...contextOf(first), ...limits, handshakeTimeout: requestTimeoutMs }, handle);
   const server =
     secure?.on("secureConnection", stopFloods) ?? createServer(limits, handle).on("connection", stopFloods);
   const clear = secure && page && alsoInTheClear(secure, page);
   const unwatch =
     tls === undefined || secure === undefined
       ? () => undefined
-      : watchTlsFiles(tls, (texts) => secure.setSecureContext(contextOf(texts)), onError);
+      : watchTlsFiles(
+          tls,
+          (texts) => {
+            secure.setSecureContext(contextOf(texts));
+            trusted.update(texts.ca);
+          },
+          onError,
+        );
   const open = new Set<Socket>();
   server.on("connection", (socket: Socket) => {
     open.add(socket.once("close", () => open.delete(socket)));

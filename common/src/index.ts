@@ -31,6 +31,7 @@ export { refreshProgramCopy } from "./program-copy.ts";
 export { ProcessorWait, RecentPeak } from "./recent-delays.ts";
 export { redact, redactText } from "./redaction.ts";
 export * from "./release.ts";
+export * from "./rotation.ts";
 export { lowerPriority, type RunOptions, type RunResult, run } from "./run.ts";
 export { hasToken, SecretFile } from "./secret-file.ts";
 export { dropSharedMemory } from "./shared-memory.ts";
@@ -38,5 +39,14 @@ export { keepHeapSmall } from "./small-heap.ts";
 export * from "./socket-directory.ts";
 export * from "./stored.ts";
 export { type ChildSpec, restartPauseMs, Supervised, type SupervisedOptions } from "./supervised.ts";
-export { latestOfTlsFiles, readTlsFiles, type TlsFiles, type TlsTexts, watchTlsFiles } from "./tls-files.ts";
+export {
+  latestOfTlsFiles,
+  lookAtTlsFiles,
+  readTlsFiles,
+  type TlsFiles,
+  type TlsTexts,
+  watchTlsFiles,
+} from "./tls-files.ts";
+export * from "./trust.ts";
+export { TrustedConnections } from "./trusted-connections.ts";
 export { type PollOptions, poll, sleep } from "./waiting.ts";

@@ -57,7 +57,8 @@ let timer: NodeJS.Timeout | undefined;
 const sliceMs = 10;
 let isLooking = false;
 
-async function lookAll(): Promise<void> {
+/** Call it after writing such files: then the watchers of this process needn't wait for their timer. */
+export async function lookAtTlsFiles(): Promise<void> {
   if (isLooking) {
     return;
   }
@@ -112,7 +113,7 @@ export function watchTlsFiles(
     readTlsFiles(files);
   }
   looks.add(look);
-  timer ??= setInterval(lookAll, lookIntervalMs).unref();
+  timer ??= setInterval(lookAtTlsFiles, lookIntervalMs).unref();
   return () => {
     looks.delete(look);
     if (looks.size === 0) {

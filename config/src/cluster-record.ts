@@ -50,6 +50,23 @@ export const sleepWishSchema = z.looseObject({
 });
 export type SleepWish = z.infer<typeof sleepWishSchema>;
 
+/** The last time that an operator went on without a quorum (docs/decisions/0033). */
+export const recoverySchema = z.looseObject({
+  /** The node that holds the election. */
+  by: z.string(),
+  /** The terms of the new era are above it. */
+  term: z.int(),
+  /** The text of the era's first ruleset. */
+  ruleset: z.string(),
+  empty: z.array(z.string()),
+  lost: z.array(z.string()),
+  /** Until then. */
+  policy: z.string(),
+  /** A leader of the era has committed this record. */
+  isDone: z.boolean(),
+});
+export type RecordedRecovery = z.infer<typeof recoverySchema>;
+
 export const clusterRecordSchema = z.looseObject({
   version: z.int().min(0),
   settings: settingsSchema,
@@ -65,6 +82,11 @@ export const clusterRecordSchema = z.looseObject({
   shards: joinedShardsSchema.optional(),
   sleep: sleepWishSchema.optional(),
   revokedLogins: z.array(revocationSchema).optional(),
+  /** Each node copies them into its ca.pem (common/src/trust.ts). */
+  revokedCertificates: z.array(revocationSchema).optional(),
+  /** A node whose authority is older fetches it from another node. The record has no keys. */
+  authorityVersion: z.int().optional(),
+  recovery: recoverySchema.optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
   rest: z.looseObject({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
   /** The same for traces. */

@@ -52,6 +52,8 @@ export const joinRequestSchema = z.object({
   ports: portsSchema.strip(),
   /** The token stays valid, and the answer has no secrets. */
   dryRun: z.boolean(),
+  /** Absent: its certificates would look like those of the machine that it replaces, so these can't be revoked. */
+  hasGenerations: z.boolean().optional(),
 });
 
 export const welcomeSchema = z.object({

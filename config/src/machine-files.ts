@@ -3,9 +3,26 @@
 import { X509Certificate } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { type Authority, certify, newKey, operatorCredential, writeDurable } from "@quorate/common";
+import {
+  type Authority,
+  bridgesOf,
+  certificatesIn,
+  certify,
+  holderOf,
+  isSignedBy,
+  mergeRevoked,
+  newKey,
+  operatorChain,
+  operatorCredential,
+  parseTrust,
+  settled,
+  signerOf,
+  validGeneration,
+  writeDurable,
+} from "@quorate/common";
 import { z } from "zod";
 import type { BackupConfig } from "./backup-config.ts";
+import type { ClusterRecord } from "./cluster-record.ts";
 import { labelSchema, readSecret, sqlNameSchema } from "./config-file.ts";
 import { localeSchema } from "./locale.ts";
 import { majorOfNode } from "./majors.ts";
@@ -88,7 +105,7 @@ export function portableBackup(config: BackupConfig): Pick<Shared, "backup" | "s
 
 export function authorityOf({ dir }: SidecarConfig): Authority {
   const read = (file: string): string => readFileSync(path.join(dir, file), "utf8");
-  return { cert: read(secretFiles.authority), key: read(secretFiles.authorityKey) };
+  return settled({ cert: read(secretFiles.authority), key: read(secretFiles.authorityKey) });
 }
 
 export function sharedOf(config: SidecarConfig): Shared {
@@ -127,8 +144,30 @@ export function isCertificateGood(pem: string | Buffer, hosts: readonly string[]
   return isValid && hosts.every((host) => named.includes(host));
 }
 
-/** Makes the node's certificates that are missing, end soon, or lack one of its names. Returns how many. */
-export async function renewCertificates(config: SidecarConfig, nowMs: number): Promise<number> {
+/** Only a machine that the record lists moves on to a new generation of its name. */
+function generationOfNode(config: SidecarConfig, authority: Authority, record?: ClusterRecord): number {
+  const { id } = config.node;
+  const file = path.join(config.dir, machineFiles.tls.cert);
+  const valid = validGeneration(
+    id,
+    mergeRevoked(parseTrust(authority.cert).revoked, record?.revokedCertificates),
+  );
+  const own = existsSync(file) ? holderOf(new X509Certificate(readFileSync(file)).subject).generation : valid;
+  if (own < valid && record?.nodes.some(({ machine }) => machine === config.machine?.id) !== true) {
+    throw new Error(`the certificate of ${id} is revoked`);
+  }
+  return Math.max(own, valid);
+}
+
+/**
+ * Makes the node's certificates that are missing, end soon, lack one of its names, or are of an earlier authority.
+ * Returns how many.
+ */
+export async function renewCertificates(
+  config: SidecarConfig,
+  nowMs: number,
+  record?: ClusterRecord,
+): Promise<number> {
   const at = (file: string): string => path.join(config.dir, file);
   const { tls, operator, backupCert } = machineFiles;
   if (!existsSync(at(tls.key))) {
@@ -138,17 +177,40 @@ export async function renewCertificates(config: SidecarConfig, nowMs: number): P
   const key = readFileSync(at(tls.key), "utf8");
   const authority = authorityOf(config);
   const { id } = config.node;
+  const own = generationOfNode(config, authority, record);
   const hosts = [config.host, "localhost", "127.0.0.1", ...(config.machine?.names ?? [])];
-  const issue = (name: string) =>
-    certify({ name, unit: "node", hosts, days: certificateDays }, key, authority);
+  const ofNode = (file: string, name: string, generation: number) => ({
+    file,
+    hosts,
+    generation,
+    chain: bridgesOf(authority),
+    make: () => certify({ name, unit: "node", hosts, days: certificateDays, generation }, key, authority),
+  });
+  const signer = signerOf(authority);
   const due = [
-    { file: tls.cert, hosts, make: () => issue(id) },
-    { file: backupCert, hosts, make: () => issue(backupClient) },
-    { file: operator, hosts: [], make: () => operatorCredential(authority, id, certificateDays) },
-  ].filter(
-    (each) =>
-      !(existsSync(at(each.file)) && isCertificateGood(readFileSync(at(each.file)), each.hosts, nowMs)),
-  );
+    ofNode(tls.cert, id, own),
+    ofNode(backupCert, backupClient, 0),
+    {
+      file: operator,
+      hosts: [],
+      generation: own,
+      chain: operatorChain(authority),
+      make: () => operatorCredential(authority, id, certificateDays, own),
+    },
+  ].filter((each) => {
+    const [leaf, ...chain] = certificatesIn(
+      existsSync(at(each.file)) ? readFileSync(at(each.file), "utf8") : "",
+    );
+    if (leaf === undefined || !isCertificateGood(leaf, each.hosts, nowMs)) {
+      return true;
+    }
+    const certificate = new X509Certificate(leaf);
+    // Until the first rotation, the chain may be one that a person has put there.
+    const isOfAuthority =
+      parseTrust(authority.cert).version === 0 ||
+      (isSignedBy(certificate, signer) && chain.join() === each.chain.join());
+    return !isOfAuthority || holderOf(certificate.subject).generation !== each.generation;
+  });
   for (const { file, make } of due) {
     await writeDurable(at(file), await make());
   }

@@ -42,6 +42,7 @@ export function checkNodeFormats(dir: string): void {
     [formats.pages, paths.pages],
     [formats.outdated, paths.outdated],
     [formats.founding, paths.founding],
+    [formats.marker, paths.removed],
     [formats.record, paths.record],
     [formats.leases, paths.leases],
     [formats.inPlaceUpgrade, paths.upgrade],

@@ -22,6 +22,8 @@ export type NodePaths = {
   readonly record: string;
   /** Exists on the first node, until it leads a cluster that others can join. */
   readonly founding: string;
+  /** Exists once the node knows that its cluster goes on without it. */
+  readonly removed: string;
   /** How far a major upgrade has come: in place, or with a twin. */
   readonly upgrade: string;
   readonly twin: string;
@@ -66,6 +68,7 @@ export function nodePaths(root: string): NodePaths {
     events: join(state, "events.jsonl"),
     record: join(state, "record.json"),
     founding: join(state, "founding.json"),
+    removed: join(state, "removed.json"),
     upgrade: join(state, "upgrade.json"),
     twin: join(root, "twin.json"),
     leases: join(state, "leases.json"),

@@ -43,6 +43,8 @@ export type ChangeRequest = {
   readonly newRuleset?: Ruleset;
   /** First leader of a new cluster: a node without any ruleset is acceptable, `newRuleset` alone counts. */
   readonly bootstrap?: boolean;
+  /** The first ruleset of an era that an operator has begun: older ones don't count (era.ts). */
+  readonly era?: Ruleset;
   /**
    * Wait at least this long, unless every node that may hold a read lease was recruited. The leases in the reports
    * always count.

@@ -33,6 +33,7 @@ export {
   initialDetector,
   type RowName,
 } from "./detector-types.ts";
+export { type EraPlan, eraOf, isOfLaterEra, nextEra, planEra, type Remnant, withinEra } from "./era.ts";
 export { explainRuleset, formatExplanation, marginOf } from "./explain.ts";
 export { failureTable } from "./failure-rows.ts";
 export { leaseLeftMs } from "./lease.ts";

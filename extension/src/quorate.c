@@ -157,6 +157,7 @@ _PG_init(void)
 	quorate_install_read_hooks();
 	quorate_install_refused();
 	quorate_install_lost_peers();
+	quorate_install_revoked();
 	quorate_install_outcome();
 	quorate_install_archive_check();
 	quorate_install_materialized_guards();

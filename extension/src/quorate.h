@@ -260,6 +260,9 @@ extern void quorate_note_write(PlannedStmt *plan);
 /* restoring.c */
 extern void quorate_install_restoring(void);
 
+/* revoked.c */
+extern void quorate_install_revoked(void);
+
 /* refused.c */
 extern void quorate_install_refused(void);
 extern void quorate_json_refused(StringInfo buf);

@@ -43,6 +43,7 @@ export const nodePorts = { postgres: ports.postgres, grpc: ports.grpc, http: por
 export const mounts = {
   data: "/var/lib/quorate",
   keys: "/etc/quorate/keys",
+  authority: "/etc/quorate/authority",
   addresses: "/etc/quorate/addresses",
   bucket: "/etc/quorate/bucket",
   restore: "/etc/quorate/restore",
@@ -55,6 +56,7 @@ export const mounts = {
 export const suffixes = {
   roster: "roster",
   keys: "keys",
+  authority: "authority",
   addresses: "addresses",
   gateway: "gateway",
   backup: "backup",

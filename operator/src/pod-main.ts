@@ -14,7 +14,15 @@ import {
 } from "@quorate/cli/machine/node-files.ts";
 import { runInForeground } from "@quorate/cli/machine/service.ts";
 import { readShardsSecret } from "@quorate/cli/shards/secret.ts";
-import { diskRoom, formats, messageOf, readToEdit, removeDurable, writeDurable } from "@quorate/common";
+import {
+  diskRoom,
+  formats,
+  messageOf,
+  parseTrust,
+  readToEdit,
+  removeDurable,
+  writeDurable,
+} from "@quorate/common";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import type { Welcome } from "@quorate/config/joining.ts";
 import { machineFiles, type Shared, secretFiles } from "@quorate/config/machine-files.ts";
@@ -34,6 +42,12 @@ const leastBytes = 2 ** 20;
 
 const textOf = (file: string): string | undefined =>
   existsSync(file) ? readFileSync(file, "utf8") : undefined;
+const newAuthorityFile = path.join(mounts.authority, "newAuthority");
+/** After a rotation, or a revocation. */
+const newAuthority = existsSync(newAuthorityFile) && {
+  authority: readFileSync(newAuthorityFile, "utf8"),
+  authorityKey: readFileSync(`${newAuthorityFile}Key`, "utf8"),
+};
 const own = (name: keyof typeof secretFiles): string => path.join(dir, secretFiles[name]);
 
 const bucketVariables = (existsSync(mounts.bucket) ? readdirSync(mounts.bucket) : []).filter((name) =>
@@ -67,7 +81,7 @@ function welcomeOf(plan: PodPlan): Welcome {
       locale: plan.founding?.restore === undefined ? plan.founding?.locale : undefined,
       app: { user: "app", database: "app" },
       backup,
-      secrets: { ...Object.fromEntries(keys), ...secrets },
+      secrets: { ...Object.fromEntries(keys), ...newAuthority, ...secrets },
     },
     node: recorded(plan.node),
     // Version 0: only addresses, at which the node asks for the real record.
@@ -127,8 +141,13 @@ async function makeNode(
 async function refresh(machine: Machine, welcome: Welcome, { shard }: PodPlan): Promise<void> {
   const { secrets } = welcome.shared;
   const before = readToEdit<SidecarConfigInput>(formats.sidecarConfig, configFile);
-  const authority = textOf(own("authority"));
-  if (before.node.id !== welcome.node.id || (secrets.authority ?? authority) !== authority) {
+  const [ours, theirs] = [parseTrust(textOf(own("authority")) ?? ""), parseTrust(secrets.authority ?? "")];
+  // One step of a rotation keeps an authority. Without its secret, a rotated volume can't be checked.
+  const isForeign =
+    secrets.authority !== undefined &&
+    (ours.version === 0 || newAuthority !== false) &&
+    !ours.roots.some((root) => theirs.roots.includes(root));
+  if (before.node.id !== welcome.node.id || isForeign) {
     throw new Error(
       `this volume has the data of another node, ${before.node.id} of ${before.cluster}: give this pod an empty one`,
     );
@@ -173,6 +192,7 @@ try {
   }
   await refresh(machine, welcome, plan);
   if (plan.founding === undefined) {
+    process.env["QUORATE_AUTHORITY_COPY"] = newAuthorityFile;
     flushCompileCache();
     await runInForeground(dir);
   }

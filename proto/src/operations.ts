@@ -20,6 +20,7 @@ import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
 import { inPlaceOperations } from "./in-place.ts";
+import { trustOperations } from "./trust-operations.ts";
 
 const nothing = z.object({});
 const text = z.string();
@@ -193,6 +194,7 @@ export const operations = {
   shedWal: [nothing, nothing],
 
   ...inPlaceOperations,
+  ...trustOperations,
 
   listBackups: [nothing, z.array(backup)],
   backUp: [z.object({ type: z.enum(["full", "diff", "incr"]), other: otherPostgres.nullable() }), outcome],

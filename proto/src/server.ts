@@ -1,5 +1,6 @@
 /** The sidecar's end: typed handlers behind a gRPC server. */
 
+import type { Socket } from "node:net";
 import {
   type Metadata,
   Server,
@@ -12,7 +13,7 @@ import {
   type sendUnaryData,
   status,
 } from "@grpc/grpc-js";
-import { hasToken } from "@quorate/common";
+import { hasToken, readTlsFiles, type TlsFiles, TrustedConnections, watchTlsFiles } from "@quorate/common";
 import { ZodError } from "zod";
 import { Callers, type UnknownLimits } from "./callers.ts";
 import { clusterHeader } from "./tls.ts";
@@ -57,6 +58,8 @@ export type SidecarServerOptions = {
   /** 0: any free port. */
   readonly port: number;
   readonly credentials?: ServerCredentials;
+  /** The files of `credentials`. Callers whose certificates they revoke are refused, and their connections end. */
+  readonly tls?: TlsFiles | undefined;
   /** Every caller must show it. */
   readonly token?: (() => string) | undefined;
   /** Our own cluster: callers that name another one are refused. */
@@ -83,10 +86,26 @@ export async function startSidecarServer(
   options: SidecarServerOptions,
   handlers: SidecarHandlers,
 ): Promise<SidecarServer> {
+  const trusted = new TrustedConnections(options.tls === undefined ? "" : readTlsFiles(options.tls).ca);
+  /** By address and port, as calls name them. */
+  const sockets = new Map<string, Socket>();
+  const distrust = (call: Caller): Refusal | undefined => {
+    if (options.tls === undefined) {
+      return undefined;
+    }
+    const socket = sockets.get(call.getPeer());
+    if (socket === undefined) {
+      return { code: status.UNAVAILABLE, details: "the connection has ended" };
+    }
+    const details = trusted.whyRefused(socket, () => call.getAuthContext().sslPeerCertificate?.raw);
+    return details === undefined ? undefined : { code: status.UNAUTHENTICATED, details };
+  };
   const server = new Server({
     "grpc.max_receive_message_length": 16 * 1024 * 1024,
     "grpc.max_concurrent_streams": mostCalls,
-    interceptors: [doorkeeper(options, (peer, path) => callers.admitted(peer, /\/tunnel$/i.test(path)))],
+    interceptors: [
+      doorkeeper(options, distrust, (peer, path) => callers.admitted(peer, /\/tunnel$/i.test(path))),
+    ],
   });
 
   function unary<Request, Result>(
@@ -138,9 +157,22 @@ export async function startSidecarServer(
   options.more?.(server);
 
   const injector = server.createConnectionInjector(options.credentials ?? ServerCredentials.createInsecure());
-  const callers = new Callers((socket) => injector.injectConnection(socket), options.unknownCallers);
+  const callers = new Callers((socket) => {
+    const peer = `${socket.remoteAddress}:${socket.remotePort}`;
+    sockets.set(
+      peer,
+      socket.once("close", () => sockets.get(peer) === socket && sockets.delete(peer)),
+    );
+    injector.injectConnection(socket);
+  }, options.unknownCallers);
   const port = await callers.listen(options.host, options.port);
-  return { port, stop: () => stopServer(server, callers) };
+  const unwatch =
+    options.tls && watchTlsFiles(options.tls, ({ ca }) => trusted.update(ca), undefined, { atOnce: true });
+  const stop = (): Promise<void> => {
+    unwatch?.();
+    return stopServer(server, callers);
+  };
+  return { port, stop };
 }
 
 const denied = {
@@ -149,17 +181,19 @@ const denied = {
 };
 
 type Refusal = { readonly code: status; readonly details: string };
+type Caller = Pick<ServerInterceptingCall, "getPeer" | "getAuthContext">;
 
 /** Who is refused is refused for the headers of the call: its message, which may be large, is never read. */
 function doorkeeper(
   options: SidecarServerOptions,
+  distrust: (call: Caller) => Refusal | undefined,
   admitted: (peer: string, path: string) => void,
 ): ServerInterceptor {
   return (method, call) =>
     new ServerInterceptingCall(call, {
       start: (next) => {
         const listener = new ServerListenerBuilder().withOnReceiveMetadata((metadata, pass) => {
-          const refusal = refusalOf(metadata, options) ?? absence(method.path, options);
+          const refusal = distrust(call) ?? refusalOf(metadata, options) ?? absence(method.path, options);
           if (refusal === undefined) {
             admitted(call.getPeer(), method.path);
             pass(metadata);

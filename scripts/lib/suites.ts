@@ -125,6 +125,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 30,
   },
   {
+    name: "recover",
+    what: "one machine of three goes on alone, and the lost ones come back",
+    needs: clusters,
+    files: ["tests/long/recover.ts"],
+    timeoutMinutes: 20,
+  },
+  {
     name: "old-archive",
     what: "restore, new nodes and expiry with 500,000 archived segments; a check that fails",
     needs: clusters,

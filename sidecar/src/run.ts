@@ -7,7 +7,7 @@ import { ConfigError } from "@quorate/config/config-file.ts";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { isShard } from "@quorate/config/shard-list.ts";
+import { isShard, ShardList } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { webDoor } from "@quorate/orchestrator/web-door.ts";
 import { type NodeStatus, serverCredentials, startSidecarServer, useClientAccess } from "@quorate/proto";
@@ -33,6 +33,7 @@ import { SidecarMetrics } from "./metrics.ts";
 import { openNodeLog, openOwnLog } from "./node-log.ts";
 import { stopAsPlanned } from "./planned-stop.ts";
 import { Pooler } from "./pooler/pooler.ts";
+import { Standing } from "./recovery/standing.ts";
 import { sidecarHandlers } from "./service.ts";
 import { copiesSlots } from "./settings.ts";
 import type { ShardService } from "./shards/shard-service.ts";
@@ -109,6 +110,12 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     logger,
   });
   await keeper.load();
+  const standing: Standing = new Standing({
+    config,
+    keeper,
+    node: () => node,
+    changed: () => membership.orchestrate(),
+  });
   const settings = new SettingsOnTrial(() => keeper.record);
   const shutdown = new AbortController();
   let metrics: SidecarMetrics | undefined;
@@ -124,7 +131,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       ? undefined
       : new BackupService({ config: { ...config, backup: backupConfig }, paths, owner, logger });
   backup?.prepare();
-  const node = await SidecarNode.load({
+  const node: SidecarNode = await SidecarNode.load({
     config,
     paths,
     owner,
@@ -134,7 +141,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     logger,
     ...(backup === undefined ? {} : { backup }),
     slots: () => held?.names,
-    hold: () => inPlace.hold,
+    hold: () => inPlace.hold ?? standing.hold,
     wakeTurn: home.wakeTurn,
     postgresNiceness: home.postgresNiceness,
     onEvent: (event) => {
@@ -189,7 +196,17 @@ export async function serveNode(file: string, home: Home): Promise<void> {
           wrote,
           logger,
         });
-  const membership = new Membership({ config, paths, node, keeper, loggerOf });
+  const otherShards = () => (isShard(config) ? shardList.others() : []);
+  const shardList = new ShardList(file, config);
+  const membership: Membership = new Membership({
+    config,
+    paths,
+    node,
+    keeper,
+    standing,
+    otherShards,
+    loggerOf,
+  });
   materializer = new Materializer({ file, postgres, status, peers: () => keeper.peers, wrote, logger });
   extensions = new ExtensionUpdater({ config, postgres, node, keeper, logger });
   const endDuties = async (): Promise<void> => {
@@ -284,6 +301,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
             : undefined,
         port: config.ports.grpc,
         credentials: serverCredentials(config.tls),
+        tls: config.tls,
         // With certificates, other callers don't get this far.
         token: config.tls === undefined ? token : undefined,
         cluster: config.cluster,
@@ -375,6 +393,10 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   if (twin.hasRetired) {
     membership.end();
     return pooler?.start();
+  }
+  await standing.atStart();
+  if (stopping !== undefined) {
+    return;
   }
   await node.begin();
   if (stopping !== undefined) {

@@ -126,6 +126,7 @@ function volumesOf(
     [mounts.data]: { persistentVolumeClaim: { claimName: nameOf(owner, node.id) } },
     "/dev/shm": { emptyDir: { medium: "Memory" } },
     [mounts.keys]: secretVolume(nameOf(owner, suffixes.keys), true),
+    [mounts.authority]: secretVolume(nameOf(owner, suffixes.authority), true),
     [mounts.addresses]: { configMap: { name: nameOf(owner, suffixes.addresses) } },
     ...(backup?.secret && { [mounts.bucket]: secretVolume(backup.secret, true) }),
     ...(backup?.restoreTestSize && {

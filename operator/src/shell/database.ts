@@ -4,7 +4,16 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { type ClusterPicture, pictureOf } from "@quorate/cli/view.ts";
-import { type Authority, operatorCredential, type RunResult, run, writeDurable } from "@quorate/common";
+import {
+  type Authority,
+  compareAuthorities,
+  coversRevoked,
+  operatorCredential,
+  parseTrust,
+  type RunResult,
+  run,
+  writeDurable,
+} from "@quorate/common";
 import { parseRuleset } from "@quorate/consensus";
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import { type ConnectOptions, clientCredentials, connectSidecar, type NodeStatus } from "@quorate/proto";
@@ -108,7 +117,10 @@ export class Database {
   readonly #watchers = new Map<string, CohortWatcher>();
   readonly #ended = new AbortController();
   readonly #changed: () => void;
-  #certifiedOnDay = 0;
+  /** The day, and the authority. */
+  #certifiedFor = "";
+  /** As the nodes have last described it, by host. */
+  #records = new Map<string, Description["record"]>();
   #roster: Roster | undefined;
 
   constructor(changed: () => void) {
@@ -162,17 +174,49 @@ export class Database {
 
   /** By shard. */
   async look(roster: Roster, authority: Authority): Promise<Map<string, ShardSight>> {
-    const day = Math.floor(Date.now() / dayMs);
-    if (this.#certifiedOnDay !== day) {
+    const occasion = `${Math.floor(Date.now() / dayMs)} ${authority.cert}`;
+    if (this.#certifiedFor !== occasion) {
       await writeDurable(this.#cert, await operatorCredential(authority, "kubernetes", 30));
-      this.#certifiedOnDay = day;
+      this.#certifiedFor = occasion;
     }
     this.#roster = roster;
     this.#watch(this.#hosts());
     const sights = roster.shards
       .filter(runs)
       .map(async (shard) => [shard.name, await this.#sight(shard)] as const);
-    return new Map(await Promise.all(sights));
+    const seen = new Map(await Promise.all(sights));
+    this.#records = new Map(
+      [...seen.values()].flatMap(({ picture, descriptions }) =>
+        picture.nodes.flatMap(({ id, host }) => {
+          const record = descriptions.get(id)?.record;
+          return record === undefined ? [] : [[host, record] as const];
+        }),
+      ),
+    );
+    return seen;
+  }
+
+  /** After "quorate certs rotate", or a revocation. Undefined: no node has a newer one, or none gives it now. */
+  async newerAuthority(own: Authority): Promise<Authority | undefined> {
+    const ours = parseTrust(own.cert);
+    const isNews = (version = 0, revoked: Description["record"]["revokedCertificates"] = []): boolean =>
+      version > ours.version || !coversRevoked(ours.revoked, revoked);
+    for (const [host, record] of this.#records) {
+      const found = isNews(record.authorityVersion, record.revokedCertificates)
+        ? await manage(`${host}:${ports.grpc}`, "authority", {}, describeMs, this.#access).catch(
+            () => undefined,
+          )
+        : undefined;
+      const theirs = parseTrust(found?.cert ?? "");
+      if (
+        found !== undefined &&
+        compareAuthorities(theirs, ours) >= 0 &&
+        isNews(theirs.version, [...theirs.revoked])
+      ) {
+        return found;
+      }
+    }
+    return undefined;
   }
 
   async #sight(shard: Shard): Promise<ShardSight> {

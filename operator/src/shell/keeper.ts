@@ -125,7 +125,9 @@ export class Keeper {
       return { problems, work: [] };
     }
     const { paused } = cluster.spec as { paused: boolean };
-    const keys = await this.#papers.keys(accepted);
+    const first = await this.#papers.keys(accepted);
+    const keys =
+      first && (await this.#papers.withAuthority(first, (own) => this.database.newerAuthority(own)));
     const roster = paused ? accepted : await this.#papers.write(await upkeep.addresses(accepted));
     const passwords = paused || keys === undefined ? new Map() : await upkeep.secrets(roster, keys);
     const look = await takeLook(this.estate, this.database, { roster, keys, passwords });

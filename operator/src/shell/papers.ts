@@ -2,7 +2,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { backupOption } from "@quorate/cli/machine/backup-option.ts";
 import { newSecrets } from "@quorate/cli/machine/init.ts";
-import { messageOf } from "@quorate/common";
+import { type Authority, messageOf } from "@quorate/common";
 import { defaultMajor } from "@quorate/config/majors.ts";
 import {
   whyNotBackupClaim,
@@ -20,6 +20,7 @@ import { type Roster, rosterSchema, type Shard } from "../roster.ts";
 import { type ClusterSpec, clusterSpecSchema } from "../spec.ts";
 import { type Objects, unless } from "./api.ts";
 import { type Estate, secretOf, type Texts, textsOf } from "./estate.ts";
+import { authorityIn } from "./secrets.ts";
 
 export const rosterIn = ({ data }: Objects["ConfigMap"]): Roster =>
   rosterSchema.parse(JSON.parse(data?.["roster.json"] ?? ""));
@@ -35,6 +36,7 @@ export class Papers {
   #stored: Objects["ConfigMap"] | undefined;
   #copy: string | undefined;
   #keys: Texts | undefined;
+  #authority: Texts | undefined;
 
   constructor(estate: Estate) {
     this.#estate = estate;
@@ -95,6 +97,21 @@ export class Papers {
     }
     this.#keys = keys;
     return keys;
+  }
+
+  /** The keys never change. What the nodes have made of the authority since then is in a secret of its own. */
+  async withAuthority(
+    keys: Texts,
+    newerThan: (own: Authority) => Promise<Authority | undefined>,
+  ): Promise<Texts> {
+    const estate = this.#estate;
+    const known = this.#authority ?? textsOf(estate.cached("Secret", suffixes.authority));
+    const newer = await newerThan(authorityIn({ ...keys, ...known }));
+    this.#authority = newer === undefined ? known : { newAuthority: newer.cert, newAuthorityKey: newer.key };
+    if (this.#authority !== undefined) {
+      await estate.keep("Secret", secretOf(kept(estate.owner, suffixes.authority), this.#authority));
+    }
+    return { ...keys, ...this.#authority };
   }
 
   async #first(spec: ClusterSpec): Promise<Roster> {

@@ -16,8 +16,8 @@ import { unless } from "./api.ts";
 import { type Estate, secretOf, type Texts, textsOf } from "./estate.ts";
 
 export const authorityIn = (keys: Texts): Authority => ({
-  cert: keys["authority"] ?? "",
-  key: keys["authorityKey"] ?? "",
+  cert: keys["newAuthority"] ?? keys["authority"] ?? "",
+  key: keys["newAuthorityKey"] ?? keys["authorityKey"] ?? "",
 });
 
 /** Gateways face the clients, so they don't get the authority's key. */

@@ -130,18 +130,20 @@ function missingNodes(picture: ClusterPicture): string[] {
   const who = leader === null ? "no node leads, and the next leader" : leader;
   return [
     `NO WRITE IS POSSIBLE: ${who} needs ${sayRule(first.rule)}. Missing: ${missing.map(({ id }) => id).join(", ")}.`,
-    ...missing.map(howToBringBack),
+    ...missing.map((node) => howToBringBack(node, picture.remote === true)),
     ...(missing.some(({ problem }) => problem !== null)
-      ? ['If machines are lost for good, see "Too many machines are gone" in docs/recover.md.']
+      ? [
+          'If machines are lost for good: "quorate cluster recover". See "Too many machines are gone" in docs/recover.md.',
+        ]
       : []),
   ];
 }
 
 export const localHint = `In a local cluster, "quorate up" starts what isn't running.`;
 
-function howToBringBack({ id, operatorStopped, postgres, problem }: NodePicture): string {
+function howToBringBack({ id, operatorStopped, postgres, problem }: NodePicture, isRemote: boolean): string {
   if (problem !== null) {
-    return `  ${id}: its sidecar doesn't answer. Check its machine and the network. ${localHint}`;
+    return `  ${id}: its sidecar doesn't answer. Check its machine${isRemote ? ", its service," : ""} and the network.${isRemote ? "" : ` ${localHint}`}`;
   }
   if (operatorStopped) {
     return `  ${id} was stopped by an operator: "quorate node start ${id}"`;

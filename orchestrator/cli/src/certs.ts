@@ -1,7 +1,9 @@
 /**
- * quorate certs init, quorate certs renew: an authority of the cluster's own, and a certificate for each node,
+ * quorate certs init | renew | rotate | revoke, for a cluster in a directory: an authority of the cluster's own, and a certificate for each node,
  * orchestrator and the CLI. Keys never leave their files (0600; a gateway's may be read by its user) and are no argument of any program.
  */
+
+import { X509Certificate } from "node:crypto";
 import {
   chmodSync,
   existsSync,
@@ -15,7 +17,27 @@ import {
 import { isIP } from "node:net";
 import path from "node:path";
 
-import { asOwnerOf, formats, readJsonFile, readToEdit, run } from "@quorate/common";
+import {
+  type Authority,
+  asOwnerOf,
+  bridgesOf,
+  formats,
+  formatTrust,
+  holderOf,
+  isRotating,
+  parseTrust,
+  readJsonFile,
+  readToEdit,
+  retired,
+  rotated,
+  run,
+  settled,
+  signerOf,
+  sleep,
+  validGeneration,
+  withRevoked,
+  writeDurable,
+} from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { backupHolders, useBackupCertificates } from "./backup-certs.ts";
@@ -99,10 +121,18 @@ function install(holder: Holder, texts: readonly (readonly [file: string, text: 
   }
 }
 
+function readAuthority(directory: string): Authority {
+  const read = (name: string): string => readFileSync(path.join(directory, name), "utf8");
+  return settled({ cert: read("ca.pem"), key: read("ca.key") });
+}
+
 async function issue(authority: string, holder: Holder, days: number): Promise<void> {
   const work = mkdtempSync(path.join(authority, "new-"));
   const at = (name: string): string => path.join(work, name);
   try {
+    const signing = readAuthority(authority);
+    const generation = validGeneration(holder.name, parseTrust(signing.cert).revoked);
+    writeFileSync(at("signer.pem"), signerOf(signing));
     writeFileSync(at("key.pem"), "", { mode: 0o600 });
     await openssl(
       "req",
@@ -112,7 +142,7 @@ async function issue(authority: string, holder: Holder, days: number): Promise<v
       "-out",
       at("csr.pem"),
       "-subj",
-      `/CN=${holder.name}`,
+      `${generation === 0 ? "" : `/dnQualifier=${generation}`}/CN=${holder.name}`,
     );
     const reached = [
       holder.name,
@@ -122,15 +152,10 @@ async function issue(authority: string, holder: Holder, days: number): Promise<v
     const names = [...new Set(reached)].map((name) => `${isIP(name) === 0 ? "DNS" : "IP"}:${name}`);
     const extensions = ["extendedKeyUsage=serverAuth,clientAuth", `subjectAltName=${names.join(",")}`, ""];
     writeFileSync(at("extensions"), extensions.join("\n"));
-    const ca = [
-      "-CA",
-      path.join(authority, "ca.pem"),
-      "-CAkey",
-      path.join(authority, "ca.key"),
-      "-CAcreateserial",
-    ];
+    const ca = ["-CA", at("signer.pem"), "-CAkey", path.join(authority, "ca.key"), "-CAcreateserial"];
     const out = ["-days", String(days), "-extfile", at("extensions"), "-out", at("cert.pem")];
     await openssl("x509", "-req", "-in", at("csr.pem"), ...ca, ...out);
+    writeFileSync(at("cert.pem"), bridgesOf(signing).join(""), { flag: "a" });
     const texts = [path.join(authority, "ca.pem"), at("key.pem"), at("cert.pem")].map(
       (file) => [path.join(holder.dir, path.basename(file)), readFileSync(file)] as const,
     );
@@ -239,8 +264,16 @@ export async function giveCertificates(cluster: OpenCluster, authority: string, 
 
 /** True also in a cluster without certificates: it needs none. */
 export function hasCerts(cluster: OpenCluster, id: string): boolean {
+  if (cluster.file.tls === undefined) {
+    return true;
+  }
+  const file = path.join(paths.node(cluster.dir, id), "tls", "cert.pem");
+  const trusted = path.resolve(cluster.dir, cluster.file.tls.ca);
+  // A node that was removed without its directory has left a revoked one.
   return (
-    cluster.file.tls === undefined || existsSync(path.join(paths.node(cluster.dir, id), "tls", "key.pem"))
+    existsSync(file) &&
+    holderOf(new X509Certificate(readFileSync(file)).subject).generation >=
+      validGeneration(id, parseTrust(readFileSync(trusted, "utf8")).revoked)
   );
 }
 
@@ -262,13 +295,7 @@ export async function certsRenew(
   { days = defaultDays, gatewayNames }: CertsOptions = {},
 ): Promise<void> {
   const cluster = withNames(openWhole(dir), gatewayNames);
-  const authority = path.join(dir, "tls");
-  if (!existsSync(path.join(authority, "ca.key"))) {
-    throw orchestratorErrors.error(
-      "bad_option",
-      `there is no authority in ${authority}: run "quorate certs init" first`,
-    );
-  }
+  const authority = needAuthority(dir);
   for (const holder of [cluster, ...shardsOf(cluster).slice(1)].flatMap(holders)) {
     await issue(authority, holder, days);
   }
@@ -277,4 +304,100 @@ export async function certsRenew(
   }
   say(`made new certificates for ${days} days; running processes use them within seconds`);
   answer({ authority, days });
+}
+
+function needAuthority(dir: string): string {
+  const authority = path.join(dir, "tls");
+  if (!existsSync(path.join(authority, "ca.key"))) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `there is no authority in ${authority}: run "quorate certs init" first`,
+    );
+  }
+  return authority;
+}
+
+/** Every part of every shard gets this ca.pem. The authority's own copy comes first, so a repeated command finds it. */
+function spreadTrust(cluster: OpenCluster, text: string): void {
+  const own: Holder = { name: "", host: undefined, dir: path.join(homeDirOf(cluster), "tls") };
+  for (const holder of [own, ...shardsOf(cluster).flatMap(holders)].filter(({ dir }) => existsSync(dir))) {
+    asOwnerOf(holder.nodeDir ?? holder.dir, () =>
+      install(holder, [[path.join(holder.dir, "ca.pem"), Buffer.from(text)]]),
+    );
+  }
+}
+
+/** Nothing to do without certificates, or where the nodes keep the authority. */
+export function revokeInFiles(cluster: OpenCluster, name: string): void {
+  const authority = path.join(homeDirOf(cluster), "tls");
+  if (cluster.file.joined !== true && existsSync(path.join(authority, "ca.key"))) {
+    const trust = parseTrust(readAuthority(authority).cert);
+    spreadTrust(cluster, formatTrust({ ...trust, revoked: withRevoked(trust.revoked, name) }));
+  }
+}
+
+export function certsRevoke(cluster: OpenCluster, name: string): void {
+  needAuthority(cluster.dir);
+  if (
+    shardsOf(cluster)
+      .flatMap(holders)
+      .some((holder) => holder.name === name)
+  ) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `${name} is a part of this cluster. "quorate node remove" revokes a node's certificate, and "quorate certs rotate" replaces all`,
+    );
+  }
+  revokeInFiles(cluster, name);
+  say(`All present certificates of ${name} are revoked. Running processes refuse them within seconds.`);
+  answer({ name });
+}
+
+/** `source`: where clients get the authority. */
+export function sayRotated(isRetired: boolean, source: string, ...more: readonly string[]): void {
+  const lines = isRetired
+    ? [
+        "The old authority is retired: the cluster refuses its certificates.",
+        `Clients that know only the old one still connect, but also trust whoever has its key. Give them ${source}.`,
+      ]
+    : [
+        "A new authority signs now, and both are trusted. Clients that know only the old one still connect.",
+        ...more,
+        'Then run "quorate certs rotate --retire".',
+      ];
+  say(lines.join("\n"));
+}
+
+/** Longer than running processes take to read new files. */
+const readAgainMs = 5_000;
+
+export async function certsRotate(dir: string, retire: boolean): Promise<void> {
+  const cluster = openWhole(dir);
+  const authority = needAuthority(dir);
+  const before = readAuthority(authority);
+  const trust = parseTrust(before.cert);
+  if (retire && trust.version === 0) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      'there is no old authority: begin with "quorate certs rotate"',
+    );
+  }
+  if (!retire || isRotating(trust)) {
+    const { cert, key } = await rotated(before, cluster.file.cluster);
+    await writeDurable(path.join(authority, "ca.pem"), cert, { mode: 0o644 });
+    await writeDurable(path.join(authority, "ca.key"), key);
+    const signer = new X509Certificate(signerOf({ cert, key })).publicKey;
+    const isOld = (holder: Holder): boolean =>
+      !existsSync(path.join(holder.dir, "cert.pem")) ||
+      !new X509Certificate(readFileSync(path.join(holder.dir, "cert.pem"))).verify(signer);
+    for (const holder of shardsOf(cluster).flatMap(holders).filter(isOld)) {
+      await issue(authority, holder, defaultDays);
+    }
+  }
+  if (retire) {
+    await sleep(isRotating(trust) && supervisorPid(dir) !== undefined ? readAgainMs : 0);
+    spreadTrust(cluster, retired(readAuthority(authority)).cert);
+  }
+  sayRotated(retire, path.join(authority, "ca.pem"));
+  answer({ version: parseTrust(readAuthority(authority).cert).version, retired: retire });
 }

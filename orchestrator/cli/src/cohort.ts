@@ -24,7 +24,7 @@ import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { describeStep, isAction, performStep } from "@quorate/orchestrator/shell/cohort-steps.ts";
 import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
 import { cohortNodes } from "./bring-up.ts";
-import { certsFor, hasCerts } from "./certs.ts";
+import { certsFor, hasCerts, revokeInFiles } from "./certs.ts";
 import { handOver } from "./change-leader.ts";
 import { begunNode, type Seen } from "./cluster/begun-node.ts";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
@@ -225,7 +225,7 @@ export async function addNode(before: OpenCluster, options: NewNode & ChangeOpti
   }
 }
 
-async function tellOtherShards(cluster: OpenCluster): Promise<void> {
+export async function tellOtherShards(cluster: OpenCluster): Promise<void> {
   if (cluster.file.shards !== undefined) {
     (await import("./shards/files.ts")).nodesHaveChanged(cluster);
   }
@@ -319,6 +319,7 @@ function isLeftOver(cluster: OpenCluster, id: string): boolean {
 
 export async function clearAway(cluster: OpenCluster, id: string, purge: boolean): Promise<void> {
   betweenSteps();
+  revokeInFiles(cluster, id);
   await tellOtherShards(cluster);
   tellSupervisor(cluster.dir);
   betweenSteps();

@@ -7,6 +7,7 @@ import { findCluster, findShardOrHome, findWhole, type Target } from "./cluster/
 import { addAccess } from "./program-machines.ts";
 import { group, hostNames, jsonOption, localVerb, positiveInteger, setting, verb } from "./program-parts.ts";
 import { addSleep } from "./program-sleep.ts";
+import { addTrust } from "./program-trust.ts";
 import { addUpgrade } from "./program-upgrade.ts";
 import { answerDone } from "./voice.ts";
 
@@ -74,6 +75,7 @@ function addCertificates(program: Command): void {
       "names and addresses by which clients reach the gateway, for its certificate",
     ).argParser(hostNames);
   addAccess(program, certs);
+  addTrust(program, certs);
   localVerb(
     certs,
     "init",

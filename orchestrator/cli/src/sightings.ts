@@ -50,7 +50,7 @@ export async function takeSightings(cluster: OpenCluster): Promise<Sighting[]> {
 }
 
 export async function takePicture(cluster: OpenCluster): Promise<ClusterPicture> {
-  return pictureOf(cluster.file.cluster, await takeSightings(cluster));
+  return pictureOf(cluster.file.cluster, await takeSightings(cluster), cluster.remote);
 }
 
 /** No program listens there, or it refuses us. Asking again changes nothing. */

@@ -77,7 +77,7 @@ export function followPicture(
         const view = views.get(grpcAddress(node));
         return sightingOf(node, view?.reachable ? view.status : undefined, view?.lastEnd?.message);
       });
-      show(pictureOf(cluster.file.cluster, sightings), sightings);
+      show(pictureOf(cluster.file.cluster, sightings, cluster.remote), sightings);
     }, pauseMs);
   };
   const watcher = new CohortWatcher({ watcher: "cli", nowMs: () => performance.now(), onEvent: soon });

@@ -89,11 +89,13 @@ export type ClusterPicture = {
   readonly nodes: readonly NodePicture[];
   /** Null: the cluster makes no backups, or no node answers. */
   readonly backup: BackupPicture | null;
+  /** It was found at an address, so "quorate up" can't start its nodes. */
+  readonly remote?: true;
 };
 
 const lsn = (value: NodeStatus["commitLsn"]): string | null => (value === null ? null : formatLsn(value));
 
-export function pictureOf(cluster: string, sightings: readonly Sighting[]): ClusterPicture {
+export function pictureOf(cluster: string, sightings: readonly Sighting[], remote?: true): ClusterPicture {
   const heard = sightings.flatMap(({ status }) => (status === undefined ? [] : [status]));
   const leader = highest(
     heard.filter((status) => status.state === "leader" && status.sleep !== "suspended"),
@@ -105,6 +107,7 @@ export function pictureOf(cluster: string, sightings: readonly Sighting[]): Clus
   const commitLsn = leader?.commitLsn ?? commits.reduce<bigint | null>(max, null);
   return {
     cluster,
+    ...(remote && { remote }),
     leader: leader?.node ?? null,
     term: leader?.term ?? heard.reduce((term, status) => Math.max(term, status.term), 0),
     commitLsn: lsn(commitLsn as NodeStatus["commitLsn"]),

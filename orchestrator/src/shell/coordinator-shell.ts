@@ -22,6 +22,7 @@ import {
   reportFrom,
   stepCoordinator,
   type Term,
+  withinEra,
 } from "@quorate/consensus";
 import type { NodeStatus, Recruited, Refusal, Reply, RulesetText, SidecarClient } from "@quorate/proto";
 
@@ -194,7 +195,7 @@ export class CoordinatorShell {
           await client.recruit({ term, coordinator, reason: call.reason }, limits),
           (reply) => ({
             kind: "recruited",
-            report: reportOf(call.node, reply),
+            report: withinEra(reportOf(call.node, reply), this.#state.attempt?.request.era),
           }),
         );
       case "fetch": {

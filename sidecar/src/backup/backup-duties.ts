@@ -56,6 +56,7 @@ export class BackupDuties {
   readonly #firstSeen = new FirstSeen();
   readonly #tasks: Record<Task, BackupReport[Task]> = { restoreTest: null, verify: null };
   #seen: readonly NodeStatus[] = [];
+  #term = 0;
   #lastRun: BackupReport["lastRun"] = null;
 
   constructor(options: Options) {
@@ -101,6 +102,7 @@ export class BackupDuties {
 
   async decide(status: NodeStatus, nowMs: number): Promise<void> {
     const { repository, postgres } = this.#options;
+    this.#term = status.term;
     let due = this.#due(nowMs);
     let turn = this.#turn(status, due, nowMs);
     if (turn.kind === "run") {
@@ -133,7 +135,13 @@ export class BackupDuties {
       return null;
     }
     const gap = archive.gap ?? gapOfLeader(this.#seen);
-    return dueBackup({ schedule: this.#backup.schedule, backups: repository.backups, nowMs, gap });
+    return dueBackup({
+      schedule: this.#backup.schedule,
+      backups: repository.backups,
+      nowMs,
+      gap,
+      term: this.#term,
+    });
   }
 
   get #attempts(): Attempts {

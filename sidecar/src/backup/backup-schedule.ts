@@ -2,7 +2,9 @@
 import type { BackupFailure } from "@quorate/backup/backup-failures.ts";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { Backup } from "@quorate/backup/repository-info.ts";
+import { timelineOf } from "@quorate/backup/wal-archive.ts";
 import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
+import { eraOf } from "@quorate/consensus";
 import { Cron } from "croner";
 import { closesGap, type Gap } from "./archive-gap.ts";
 
@@ -34,14 +36,22 @@ export type ScheduleInput = {
   readonly nowMs: number;
   /** The archive has a hole after the newest backup: one can't restore to a later moment until there is a new one. */
   readonly gap: Gap | null;
+  /** Backups from before a recovery may lie beyond the log from which the cluster went on. */
+  readonly term?: number;
 };
 
 /** The most complete backup that is due; null: none. A missed run is made up for once. */
-export function dueBackup({ schedule, backups, nowMs, gap }: ScheduleInput): Due | null {
+export function dueBackup({ schedule, backups, nowMs, gap, term = 0 }: ScheduleInput): Due | null {
   const good = backups.filter(({ damaged }) => !damaged);
   if (!good.some(({ type }) => type === "full")) {
     const reason = backups.length === 0 ? "there is no backup yet" : "there is no sound full backup";
     return { type: "full", sinceMs: 0, reason };
+  }
+  if (
+    eraOf(term) > 0 &&
+    !good.some(({ type, walStart }) => type === "full" && eraOf(timelineOf(walStart)) >= eraOf(term))
+  ) {
+    return { type: "full", sinceMs: 0, reason: "there is no full backup since the recovery" };
   }
   if (gap !== null && !good.some((each) => closesGap(each, gap))) {
     return { type: "diff", sinceMs: gap.sinceMs, reason: "the archive has a gap after the last backup" };

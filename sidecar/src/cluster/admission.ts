@@ -1,4 +1,5 @@
 /** Who may join, under which name, and which nodes run an orchestrator. Pure. */
+import { withRevoked } from "@quorate/common";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import {
   type Invitation,
@@ -117,8 +118,14 @@ export function admit(
     );
   }
   const nodes = [...others, node].sort((a, b) => a.id.localeCompare(b.id, "en", { numeric: true }));
+  const replaces =
+    known === undefined && invitation.replaces !== undefined && request.hasGenerations === true;
   return {
-    record: { ...record, nodes },
+    record: {
+      ...record,
+      nodes,
+      ...(replaces && { revokedCertificates: withRevoked(record.revokedCertificates, node.id) }),
+    },
     invitations: invitations.map((each) => (each === invitation ? { ...each, usedBy: machine } : each)),
   };
 }
@@ -130,7 +137,13 @@ export function markNode(
 ): ClusterRecord {
   if (as === "gone") {
     const formerIds = [...new Set([...record.formerIds, id])];
-    return { ...record, formerIds, nodes: record.nodes.filter((node) => node.id !== id) };
+    const revokedCertificates = withRevoked(record.revokedCertificates, id);
+    return {
+      ...record,
+      formerIds,
+      revokedCertificates,
+      nodes: record.nodes.filter((node) => node.id !== id),
+    };
   }
   const marked = ({ leaving: _, ...node }: RecordedNode): RecordedNode =>
     as === "leaving" ? { ...node, leaving: true } : node;

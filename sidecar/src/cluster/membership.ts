@@ -4,11 +4,11 @@
  */
 
 import { existsSync } from "node:fs";
-import { type Logger, messageOf, readCheckedJson, removeDurable } from "@quorate/common";
+import { type Logger, messageOf, readCheckedJson, removeDurable, watchTlsFiles } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tokenLifeMs } from "@quorate/config/joining.ts";
-import { renewCertificates } from "@quorate/config/machine-files.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
+import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { memberOf, type Policy } from "@quorate/consensus";
 import { orchestratorConfigSchema } from "@quorate/orchestrator/orchestrator-config.ts";
@@ -17,8 +17,12 @@ import { makeOrchestrator } from "@quorate/orchestrator/run.ts";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { z } from "zod";
-import { followsLeader } from "../roles.ts";
+import { Recovery } from "../recovery/recovery.ts";
+import type { Standing } from "../recovery/standing.ts";
+import { followsLeader, leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
+import { endDistrustedSessions } from "../trust/distrusted-sessions.ts";
+import { TrustKeeper } from "../trust/trust-keeper.ts";
 import { LimitKeeper } from "../tuning/limit-keeper.ts";
 import { orchestrating } from "./admission.ts";
 import { askPostgres, showSettings } from "./cluster-settings.ts";
@@ -30,6 +34,8 @@ export type MembershipOptions = {
   readonly paths: NodePaths;
   readonly node: SidecarNode;
   readonly keeper: RecordKeeper;
+  readonly standing: Standing;
+  readonly otherShards: () => readonly ShardPlace[];
   readonly loggerOf: (component: string) => Logger;
 };
 
@@ -42,6 +48,11 @@ const renewMs = 3_600_000;
 export class Membership {
   readonly #options: MembershipOptions;
   readonly policies: readonly Policy[];
+  readonly trust: TrustKeeper;
+  readonly recovery: Recovery;
+  /** How often the certificates have changed. */
+  #renewals = 0;
+  #unwatch: (() => void) | undefined;
   /** For each duty: the situation in which it was last done. */
   readonly #done = new Map<string, string>();
   readonly #failures = new Map<string, string>();
@@ -58,6 +69,15 @@ export class Membership {
     this.#limits = new LimitKeeper(options.node);
     this.policies = knownPolicies(options.config.orchestrator?.policies ?? []);
     this.#founding = existsSync(options.paths.founding);
+    this.trust = new TrustKeeper(options.config, options.keeper);
+    const shutOut = async () => (this.#hasAuthority ? this.trust.update() : undefined);
+    this.recovery = new Recovery({ ...options, shutOut });
+  }
+
+  /** A twin uses the files of its node. */
+  get #hasAuthority(): boolean {
+    const { machine, isTwin } = this.#options.config;
+    return machine !== undefined && isTwin !== true;
   }
 
   get isFounding(): boolean {
@@ -75,13 +95,15 @@ export class Membership {
 
   /** For `quorate status`. */
   get warnings(): string[] {
-    return [...this.#joining, ...this.#failures.values()];
+    return [...this.#joining, ...this.recovery.warnings, ...this.#failures.values()];
   }
 
   start(): void {
     this.orchestrate();
     const { node, keeper } = this.#options;
     const { sleep } = node;
+    const { tls } = this.#options.config;
+    this.#unwatch = tls && watchTlsFiles(tls, () => this.#renewals++);
     let resting: NodeJS.Timeout | undefined;
     const next = async (): Promise<void> => {
       resting = undefined;
@@ -109,6 +131,7 @@ export class Membership {
   end(): void {
     this.#ended = true;
     this.#limits.end();
+    this.#unwatch?.();
     this.orchestrate();
   }
 
@@ -133,7 +156,7 @@ export class Membership {
     // A machine that never completes its join must not take the place of one that works.
     const members = nodes.filter(({ id }) => ruleset === undefined || memberOf(ruleset, id) !== undefined);
     const place =
-      this.#ended || this.#founding
+      this.#ended || this.#founding || this.#options.standing.hold !== undefined
         ? undefined
         : orchestrating(members).find(({ id }) => id === this.#own?.id);
     const plan = JSON.stringify([place, keeper.peers]);
@@ -192,6 +215,8 @@ export class Membership {
     const { config, keeper, node } = this.#options;
     const { term, state, ruleset, receiver, pid } = status;
     const every = (ms: number): number => Math.floor(performance.now() / ms);
+    this.#options.standing.look();
+    this.recovery.look();
     await this.#duty("found the cluster", [], () => this.#found());
     await this.#duty(
       "read the cluster's record",
@@ -209,11 +234,36 @@ export class Membership {
       await this.#duty("run its orchestrator", [ruleset?.version], async () => this.orchestrate());
       await this.#duty("admit nodes", [version, state, ruleset?.version], () => this.#enrol(status));
     }
-    if (config.machine !== undefined && config.isTwin !== true) {
+    await this.#keepTrust(status);
+  }
+
+  async #keepTrust(status: NodeStatus): Promise<void> {
+    const { config, keeper, node, otherShards } = this.#options;
+    const { version, revokedCertificates } = keeper.record;
+    if (this.#hasAuthority) {
       // By the wall clock, so that it also happens at once when that clock is corrected.
-      await this.#duty("renew its certificates", [Math.floor(Date.now() / renewMs)], () =>
-        renewCertificates(config, Date.now()),
+      const hour = Math.floor(Date.now() / renewMs);
+      await this.#duty("renew its certificates", [hour, version], () => this.trust.update());
+      await this.#duty("get the new authority", [version], () => this.trust.catchUp());
+    }
+    if (this.#hasAuthority && !this.#founding) {
+      const leads = status.state === "leader" && leadsWithQuorum(status);
+      await this.#duty("record its authority", [leads, status.term], async () =>
+        leads ? this.trust.publish() : undefined,
       );
+      const shards = leads && revokedCertificates !== undefined ? otherShards() : [];
+      await this.#duty(
+        "tell other shards of revoked certificates",
+        [JSON.stringify([shards, revokedCertificates])],
+        () => this.trust.tellShards(shards),
+      );
+    }
+    if (config.tls !== undefined && status.postgres === "running" && status.consistent) {
+      await this.#duty("end sessions with revoked certificates", [this.#renewals], async () => {
+        for (const subject of await endDistrustedSessions(config)) {
+          node.logger.info({ subject }, "ended a session whose certificate is no longer trusted");
+        }
+      });
     }
   }
 

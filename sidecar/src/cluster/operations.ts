@@ -14,7 +14,7 @@ import {
   diskRoom,
   formats,
   installedRelease,
-  operatorCredential,
+  parseTrust,
   postgresUser,
   readLog,
   readToEdit,
@@ -43,6 +43,7 @@ import { seal, unseal } from "../pooler/sealed.ts";
 import type { ShardService } from "../shards/shard-service.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import type { Suspender } from "../sleep/suspender.ts";
+import { ofMachine } from "../trust/trust-keeper.ts";
 import { settingHandlers } from "../tuning/setting-handlers.ts";
 import type { Twin } from "../twin/twin.ts";
 import { checkWish, markNode } from "./admission.ts";
@@ -170,15 +171,6 @@ function describer({
   };
 }
 
-function ofMachine(config: SidecarConfig): SidecarConfig {
-  if (config.machine === undefined) {
-    throw refuse(
-      'this needs a cluster that was made by "quorate node init", or by "quorate up --as-machines"',
-    );
-  }
-  return config;
-}
-
 function backupWork(config: SidecarConfig, signal: AbortSignal): BackupWork {
   const { backup, host, dir } = config;
   if (backup === undefined) {
@@ -227,7 +219,9 @@ function secretOf(config: SidecarConfig, { name }: RequestOf<"secret">): string 
   if (file === undefined) {
     throw refuse(`this cluster has no ${name}`);
   }
-  return name === "authority" ? readFileSync(file, "utf8").trimEnd() : readSecret(file, name);
+  return name === "authority"
+    ? parseTrust(readFileSync(file, "utf8")).roots.join("").trimEnd()
+    : readSecret(file, name);
 }
 
 /** From a secret that all nodes have, and that neither monitoring nor applications get. */
@@ -333,6 +327,8 @@ const notWithTwin = [
   "restartSidecar",
   "inPlaceCheck",
   "inPlaceHold",
+  "changeAuthority",
+  "beginRecovery",
 ] as const;
 
 export function operationHandlers(parts: OperationParts): OperationHandlers {
@@ -413,7 +409,8 @@ function allHandlers(parts: OperationParts): OperationHandlers {
     putAside: () => putAside(parts).then(done),
 
     secret: async (request) => secretOf(config, request),
-    issueOperator: async ({ name, days }) => operatorCredential(authorityOf(ofMachine(config)), name, days),
+    ...parts.membership.trust.handlers,
+    ...parts.membership.recovery.handlers,
     renewCertificates: async () =>
       renewCertificates(ofMachine(loadSidecarConfig(file)), Number.POSITIVE_INFINITY).then(done),
     log: ({ of, offset }) => readLog(of === "postgres" ? paths.postgresLog : paths.sidecarLog, offset),

@@ -126,6 +126,11 @@ export class RecordKeeper {
     return done;
   }
 
+  /** Without a leader, for a record whose version outranks the one in the database. */
+  adopt(record: ClusterRecord): Promise<void> {
+    return this.#copy(record);
+  }
+
   async #change(edit: (stored: Stored) => Stored): Promise<ClusterRecord> {
     const before = await this.#select();
     const edited = edit(before);

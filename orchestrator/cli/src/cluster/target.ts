@@ -109,7 +109,12 @@ async function discover(sidecars: readonly string[], cert: string): Promise<Open
   const tls = credentialAt(cert);
   useClientAccess({ tls });
   const asked = sidecars.map((address) => manage(address, "describe", {}, describeTimeoutMs));
-  const described = await Promise.any(asked).catch(({ errors }: AggregateError) => {
+  const described = await Promise.any(asked).catch(async ({ errors }: AggregateError) => {
+    const { whyNotAccepted } = await import("../trust/diagnosis.ts");
+    const why = await whyNotAccepted(cert, sidecars, errors.map(messageOf));
+    if (why !== undefined) {
+      throw cliErrors.error("node_unreachable", why);
+    }
     throw cliErrors.error(
       "node_unreachable",
       "no node answers, so nothing is known about the cluster. Check the address, the network, " +

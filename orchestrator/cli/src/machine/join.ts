@@ -107,6 +107,7 @@ async function askAt(
     wish,
     host: machine.address ?? ownAddress,
     ports: portsFrom(machine.port),
+    hasGenerations: true,
   };
   const answered = await post(trusted, asked);
   if (answered.refusal !== undefined) {

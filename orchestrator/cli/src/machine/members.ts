@@ -139,6 +139,7 @@ export async function removeNode(cluster: OpenCluster, name: string, options: Me
   }
   say(`${id} is no longer part of the cluster${purge ? "; its data is removed" : ""}.`);
   say(`On ${host}, stop its service and remove its directory: that still has the cluster's secrets.`);
+  say('Its certificates are revoked. If its disk may get into other hands, also run "quorate certs rotate".');
 }
 
 /** The data goes only after a commit without this node: another operator may have stopped a second one meanwhile. */

@@ -212,7 +212,7 @@ export async function writeNode(
     return loadSidecarConfig(draft);
   };
   const config = await withMajor();
-  await renewCertificates(config, Number.POSITIVE_INFINITY);
+  await renewCertificates(config, Number.POSITIVE_INFINITY, welcome.record);
   await writeCheckedJson(nodePaths(dir).record, await prepare(config, withMajor));
   await rename(draft, path.join(dir, machineFiles.config));
   await syncDirectory(dir);

@@ -2,9 +2,10 @@
 
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { messageOf } from "@quorate/common";
+import { formats, messageOf, stamped, writeCheckedJson } from "@quorate/common";
 import { type NodeWish, newToken, nodeWishSchema, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { findNode, isRoot } from "../cluster/files.ts";
@@ -196,7 +197,17 @@ export async function rebuild(id: string, options: MachineOptions & Target): Pro
   const machine = { ...(await machineFor(options)), address, port: ports.pooler ?? defaultPort };
   await checkMachine(machine);
   const welcome = await manage(grpcAddress(await anyNode(cluster)), "welcome", { id });
-  await inNewDirectory(machine.dir, () => writeNode(machine, welcome, async () => welcome.record));
+  await inNewDirectory(machine.dir, async () => {
+    // As at a sidecar's first start. Data that is put here before that start is then a new life, like later.
+    const { promise } = nodePaths(machine.dir);
+    if (!existsSync(promise)) {
+      await writeCheckedJson(
+        promise,
+        stamped(formats.promise, { term: 0, coordinator: null, name: newToken() }),
+      );
+    }
+    await writeNode(machine, welcome, async () => welcome.record);
+  });
   say(
     `This machine is node ${id} again, without data. It copies the data as soon as the cluster can commit.`,
   );

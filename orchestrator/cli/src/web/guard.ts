@@ -1,4 +1,4 @@
-/** Who is asking? Only a token with the right signature makes the server ask the nodes for revocations. */
+/** Who is asking? However many ask, the nodes are asked for the key and for revocations only every few seconds. */
 import { generationOf, type Revocation } from "@quorate/config/cluster-record.ts";
 import { cliErrors } from "../error-codes.ts";
 import { recent } from "./recent.ts";
@@ -37,7 +37,15 @@ export function makeGuard(
         'no node answers, so logins can\'t be checked: see "quorate status"',
       );
     });
-    const login = loginOf(authorization.slice("Bearer ".length), key);
+    // The key changes with the authority.
+    const renewed = recentKey(recheckMs).then(
+      (fresh) => {
+        key = fresh;
+      },
+      () => undefined,
+    );
+    const token = authorization.slice("Bearer ".length);
+    const login = loginOf(token, key) ?? (await renewed.then(() => loginOf(token, key ?? "")));
     if (login === undefined) {
       throw refused("this is no login of this cluster");
     }

@@ -1,0 +1,80 @@
+import t from "tap";
+import {
+  isOfLaterEra,
+  judge,
+  lsn,
+  nextEra,
+  nodeId,
+  parseRuleset,
+  planEra,
+  type Remnant,
+  type Report,
+  type Ruleset,
+  term,
+  withinEra,
+} from "../src/index.ts";
+
+function majority(version: number, count: number): Ruleset {
+  const ids = Array.from({ length: count }, (_, at) => `n${at + 1}`);
+  const rule = count === 1 ? "n1" : `${Math.floor(count / 2) + 1}(${ids.join()})`;
+  const cohort = ids.map((id) => ({ id, zone: id, incarnation: "life" }));
+  const leaders = Object.fromEntries(ids.map((id) => [id, rule]));
+  const parsed = parseRuleset(JSON.stringify({ version, name: "majority", cohort, leaders }));
+  if (!parsed.ok) {
+    throw new Error(JSON.stringify(parsed.refusals));
+  }
+  return parsed.ruleset;
+}
+
+const well = { incarnation: "life", aside: [], commits: false };
+const kinds = {
+  ready: { ...well, kind: "ready" },
+  leader: { ...well, kind: "ready", commits: true },
+  other: { ...well, kind: "ready", incarnation: "other" },
+  down: { ...well, kind: "down" },
+  empty: { ...well, kind: "empty", incarnation: null },
+  aside: { ...well, kind: "empty", incarnation: null, aside: ["life"] },
+  silent: { kind: "silent" },
+  alive: { kind: "alive", address: "db:5434" },
+} as const;
+
+for (const [names, expected] of [
+  [["ready", "silent", "silent"], { survivors: ["n1"], lost: ["n2", "n3"], isLossless: false }],
+  [["ready", "silent"], { lost: ["n2"], isLossless: true }],
+  [["ready", "empty", "silent"], { empty: ["n2"], lost: ["n3"], isLossless: false }],
+  [["other", "silent"], { survivors: ["n1"], isLossless: false }],
+  [["ready", "ready", "silent", "silent", "silent"], { survivors: ["n1", "n2"] }],
+  [["leader", "ready", "silent"], { reason: /n1 leads/ }],
+  [["ready", "down", "silent"], { reason: /are a quorum/ }],
+  [["ready", "aside", "silent"], { reason: /put aside/ }],
+  [["ready", "alive", "silent"], { reason: /n2 isn't gone/ }],
+  [["ready", "down", "silent", "silent", "silent"], { reason: /n2 has data/ }],
+  [["empty", "silent", "silent"], { reason: /Restore a backup/ }],
+] as const) {
+  t.test(names.join(" "), async (test) => {
+    const nodes = names.map((name, at): Remnant => ({ id: nodeId(`n${at + 1}`), ...kinds[name] }));
+    test.match(planEra([majority(3, nodes.length)], nodes), expected);
+  });
+}
+
+t.test("an election of the era ignores older rulesets, and only those", async (test) => {
+  const [id, first] = [nodeId("n1"), majority(nextEra(4), 1)];
+  const position = { term: term(7), lsn: lsn(100) };
+  const report: Report = {
+    node: id,
+    position,
+    commitLsn: lsn(90),
+    incarnation: "life",
+    ruleset: majority(3, 3),
+    tailRulesets: [majority(4, 4)],
+  };
+  const elects = (each: Report): boolean => judge({ reports: new Map([[id, each]]) }).ok;
+  test.equal(elects(withinEra(report, undefined)), false);
+  test.equal(elects(withinEra(report, first)), true);
+  test.equal(elects(withinEra({ ...report, tailRulesets: [majority(first.version + 1, 2)] }, first)), false);
+});
+
+t.test("an era begins far above all that is known", async (test) => {
+  test.same([7, 99_999, 100_001].map(nextEra), [100_000, 200_000, 200_000]);
+  test.same([isOfLaterEra(100_001, 7), isOfLaterEra(100_001, 99_990)], [true, false]);
+});

@@ -1,0 +1,55 @@
+/** The rows of operations.ts for the authority, for revocations, and for going on without a quorum. */
+import { revocationSchema } from "@quorate/config/cluster-record.ts";
+import { z } from "zod";
+
+const nothing = z.object({});
+const texts = z.array(z.string());
+
+/** What the node's ca.pem says. `waitsFor`: why the old authority can't be retired yet. */
+const trust = z.object({
+  roots: texts,
+  version: z.int(),
+  revoked: z.array(revocationSchema),
+  waitsFor: z.string().optional(),
+});
+
+const recoveryPlan = z.object({
+  /** `begun`: the decision is on disk, and the nodes carry it out by themselves. */
+  stage: z.enum(["possible", "begun", "done"]),
+  survivors: texts,
+  empty: texts,
+  lost: texts,
+  /** Until then. */
+  policy: z.string(),
+  /** Only before it has begun. */
+  loss: z
+    .object({
+      isNone: z.boolean(),
+      /** Of the longest log among the survivors. */
+      endLsn: z.string(),
+      /** A survivor still believes that it leads. */
+      hasLed: z.boolean(),
+      lastCommitAt: z.string().nullable(),
+      archive: z.enum(["none", "unknown", "behind", "ahead"]),
+      archivedAt: z.string().nullable(),
+    })
+    .optional(),
+});
+
+export const trustOperations = {
+  /** After the node has asked for the newest record. */
+  trust: [nothing, trust],
+  /** With its key. */
+  authority: [nothing, z.object({ cert: z.string(), key: z.string() })],
+  /** Only if the node's authority still has this version. */
+  changeAuthority: [z.object({ step: z.enum(["rotate", "retire"]), version: z.int() }), trust],
+  /** The node takes the authority of the sidecar at this address, if that is newer. */
+  fetchAuthority: [z.object({ from: z.string() }), trust],
+  /** On the leader. */
+  revokeCertificates: [z.object({ revoked: z.array(revocationSchema) }), nothing],
+
+  /** It only looks. Refused while a quorum can be had. */
+  planRecovery: [nothing, recoveryPlan],
+  /** Refused unless these are still the nodes that don't answer. */
+  beginRecovery: [z.object({ lost: texts }), recoveryPlan],
+} as const;

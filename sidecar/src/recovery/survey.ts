@@ -1,0 +1,103 @@
+/** What is left of a cluster, as this node sees it, and what would be lost without the rest. It changes nothing. */
+import { once } from "node:events";
+import { connect } from "node:net";
+import { defaultSegmentBytes, segmentNumber, timelineOf } from "@quorate/backup/wal-archive.ts";
+import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { formatLsn, lsn, type NodeId, type Remnant, type Ruleset } from "@quorate/consensus";
+import { addressesOf, type NodeAddress } from "@quorate/orchestrator/addresses.ts";
+import { connectSidecar, type NodeStatus } from "@quorate/proto";
+import type { ReplyOf } from "@quorate/proto/management.ts";
+import { askPostgres } from "../cluster/cluster-settings.ts";
+import { leadsWithQuorum } from "../roles.ts";
+import type { ArchiveEnd } from "./archive-end.ts";
+
+export type Sighted = { readonly remnant: Remnant; readonly status?: NodeStatus };
+
+const askTimeoutMs = 4_000;
+
+/** The record also has observers, and machines that are joining. */
+export function placesOf(record: ClusterRecord, rulesets: readonly Ruleset[]): NodeAddress[] {
+  const recorded = record.nodes.map(({ id, host, ports }) => ({
+    id,
+    host,
+    port: ports.postgres,
+    grpc: `${host}:${ports.grpc}`,
+  }));
+  const byId = new Map<NodeId, NodeAddress>(
+    [...addressesOf(rulesets), ...recorded].map((each) => [each.id, each]),
+  );
+  return [...byId.values()];
+}
+
+async function takesConnections(host: string, port: number): Promise<boolean> {
+  const socket = connect(port, host);
+  const takes = await once(socket, "connect", { signal: AbortSignal.timeout(askTimeoutMs) }).then(
+    () => true,
+    () => false,
+  );
+  socket.on("error", () => undefined).destroy();
+  return takes;
+}
+
+export function sightedBy(status: NodeStatus): Sighted {
+  const { node: id, postgres, consistent, state, incarnation, aside } = status;
+  const isReady = postgres === "running" && (consistent || state === "leader");
+  const kind = postgres === "absent" || postgres === "cloning" ? "empty" : isReady ? "ready" : "down";
+  const lives = aside.map((each) => each.incarnation);
+  return { status, remnant: { id, kind, incarnation, aside: lives, commits: leadsWithQuorum(status) } };
+}
+
+export async function sight({ id, host, port, grpc }: NodeAddress): Promise<Sighted> {
+  const client = connectSidecar(grpc);
+  const ports = [port, Number(grpc.slice(grpc.lastIndexOf(":") + 1))];
+  const [status, ...open] = await Promise.all([
+    client.getStatus({ deadlineMs: askTimeoutMs }).catch(() => undefined),
+    ...ports.map((each) => takesConnections(host, each)),
+  ]);
+  client.close();
+  if (status?.node === id) {
+    return sightedBy(status);
+  }
+  const taken = ports.find((_, at) => open[at]);
+  return {
+    remnant:
+      taken === undefined ? { id, kind: "silent" } : { id, kind: "alive", address: `${host}:${taken}` },
+  };
+}
+
+/** Of this node. Null: it has replayed none since its start, or doesn't say. */
+async function lastCommitAt(config: SidecarConfig): Promise<string | null> {
+  const sql = "select pg_last_xact_replay_timestamp() as at where pg_is_in_recovery()";
+  const late = new Promise<[]>((resolve) => setTimeout(resolve, askTimeoutMs, []).unref());
+  const [row] = await Promise.race([askPostgres(config, sql).catch(() => []), late]);
+  return row?.["at"] instanceof Date ? row["at"].toISOString() : null;
+}
+
+export async function lossOf(
+  config: SidecarConfig,
+  survivors: readonly NodeStatus[],
+  archive: ArchiveEnd | "none" | "unknown",
+  isNone: boolean,
+): Promise<NonNullable<ReplyOf<"planRecovery">["loss"]>> {
+  const term = Math.max(...survivors.map((each) => each.term));
+  const newest = survivors.filter((each) => each.term === term);
+  const end = newest.reduce(
+    (most, { flushedLsn }) => (flushedLsn !== null && flushedLsn > most ? flushedLsn : most),
+    lsn(0),
+  );
+  const last = typeof archive === "object" ? archive.last : undefined;
+  const isAhead =
+    last !== undefined &&
+    (timelineOf(last.name) > Math.max(...survivors.map((each) => each.promisedTerm)) ||
+      (segmentNumber(last.name, defaultSegmentBytes) + 1n) * BigInt(defaultSegmentBytes) > end);
+  const hasLed = newest.some(({ state }) => state === "leader");
+  return {
+    isNone,
+    endLsn: formatLsn(end),
+    hasLed,
+    lastCommitAt: hasLed ? null : await lastCommitAt(config),
+    archive: typeof archive === "string" ? archive : isAhead ? "ahead" : "behind",
+    archivedAt: last === undefined ? null : new Date(last.archivedAtMs).toISOString(),
+  };
+}
