@@ -2,7 +2,7 @@
  * npm run bench:failover — kills the leader's Postgres again and again under load, and measures the write gap (last
  * acknowledged to next acknowledged row of one appending client), the time until the killed node streams again, and
  * acknowledged rows lost. With --planned it hands leadership over instead, and the client goes through the gateway, as
- * users' do, and counts its errors.
+ * users' do, and counts its errors. With --case, each change comes after --megabytes of WAL (failover-cases.ts).
  */
 import { setTimeout as delay } from "node:timers/promises";
 import { gatewayUrl } from "@quorate/cli/cluster/files.ts";
@@ -14,7 +14,8 @@ import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
 import { Pgbench } from "@quorate/lab/load/pgbench.ts";
 import { formatRow, summarize } from "@quorate/lab/statistics.ts";
-import { Command } from "commander";
+import { Command, Option } from "commander";
+import { type FailoverCase, failoverCases, prepareCase } from "./failover-cases.ts";
 
 type Options = {
   readonly kills: number;
@@ -25,6 +26,8 @@ type Options = {
   readonly stories: boolean;
   readonly planned: boolean;
   readonly json: boolean;
+  readonly case?: FailoverCase;
+  readonly megabytes: number;
 };
 
 type Kill = {
@@ -34,7 +37,7 @@ type Kill = {
   readonly rejoinMs: number;
 };
 
-const killTimeoutMs = 60_000;
+const killTimeoutMs = 600_000;
 const storyLines = 250;
 
 /** Event by event, so that no polling interval blurs the figures. */
@@ -96,16 +99,19 @@ async function handOver(cluster: TestCluster, append: AppendClient, eye: Eye): P
   const from = await cluster.leader();
   const to = cluster.ids[(cluster.ids.indexOf(from) + 1) % cluster.ids.length] ?? from;
   const fromMs = performance.now();
+  // What comes before the pause, such as a checkpoint, leaves the old leader at work.
+  const left = eye.seen(`${from} to stop leading`, ({ leader }) => leader !== from);
+  const rejoined = eye.seen(
+    `${from} to stream`,
+    ({ leader, nodes }) => leader === to && nodes.find(({ id }) => id === from)?.streaming === true,
+  );
   const { code, stderr } = await quorate("switchover", "--to", to, "--dir", cluster.dir);
   if (code !== 0) {
     throw new Error(stderr);
   }
   await append.ackAfter();
-  const rejoinedMs = await eye.seen(
-    `${from} to stream`,
-    ({ leader, nodes }) => leader === to && nodes.find(({ id }) => id === from)?.streaming === true,
-  );
-  return { from, to, gapMs: append.longestGapSince(fromMs).gapMs, rejoinMs: rejoinedMs - fromMs };
+  const rejoinMs = (await rejoined) - (await left);
+  return { from, to, gapMs: append.longestGapSince(fromMs).gapMs, rejoinMs };
 }
 
 async function run(options: Options): Promise<void> {
@@ -143,7 +149,12 @@ async function run(options: Options): Promise<void> {
     });
     for (let i = 1; i <= options.kills; i++) {
       await delay(options.settleMs); // let the load run
+      const prepared = options.case && (await prepareCase(options.case, cluster, options.megabytes));
+      if (prepared !== undefined) {
+        say(prepared.what);
+      }
       const kill = await (options.planned ? handOver : killOnce)(cluster, append, eye);
+      await prepared?.undo();
       kills.push(kill);
       const gap = Math.round(kill.gapMs);
       say(
@@ -183,6 +194,7 @@ function report(
     console.log(
       JSON.stringify({
         kills: kills.length,
+        ...(options.case && { case: options.case, megabytes: options.megabytes }),
         gap,
         rejoin,
         acked: append.acks.length,
@@ -219,11 +231,19 @@ const command = new Command("bench:failover")
   .option("--scale <count>", "scale of pgbench", Number, 2)
   .option("--settle-ms <ms>", "load between two kills", Number, 2_000)
   .option("--planned", "hand leadership over; the client goes through the gateway", false)
+  .addOption(
+    new Option(
+      "--case <name>",
+      "one follower far behind at each kill, or much WAL before each handover",
+    ).choices(failoverCases),
+  )
+  .option("--megabytes <count>", "of WAL, for --case", Number, 1_024)
   .option("--stories", "what all components said about each kill", false)
   .option("--json", "one line for programs", false)
   .parse();
 
-await run(command.opts<Options>()).catch((error: unknown) => {
+const given = command.opts<Options>();
+await run({ ...given, planned: given.planned || given.case === "much-wal" }).catch((error: unknown) => {
   console.error(`bench:failover: ${messageOf(error)}`);
   process.exitCode = 1;
 });

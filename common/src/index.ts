@@ -5,6 +5,7 @@ export * from "./as-user.ts";
 export { assert, assertNever } from "./assert.ts";
 export { cacheRoot } from "./cache-root.ts";
 export * from "./certificates.ts";
+export * from "./checkpoint-watch.ts";
 export * from "./disk-room.ts";
 export * from "./durable-file.ts";
 export { commonErrors } from "./error-codes.ts";

@@ -4,6 +4,7 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, constants, openSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { asOwnerOf } from "./as-user.ts";
+import { watchCheckpoint } from "./checkpoint-watch.ts";
 import type { Logger } from "./logging.ts";
 
 export type ChildSpec = {
@@ -137,7 +138,12 @@ export class Supervised {
     }
     const gone = new Promise<void>((resolve) => this.#gone.push(resolve));
     child.kill(signal);
+    const advances = child.pid === undefined ? undefined : watchCheckpoint(child.pid);
     const force = setTimeout(() => {
+      if (advances?.() === true) {
+        force.refresh();
+        return;
+      }
       this.#options.log.warn({ child: this.spec.name, timeoutMs }, "did not stop in time and was killed");
       child.kill("SIGKILL");
     }, timeoutMs);

@@ -121,7 +121,7 @@ export const sidecarConfigSchema = z.strictObject({
   onTerminate: z.enum(["stop", "leave"]).default("stop"),
   /** The leader suspends the cluster after this idle time (docs/suspend.md). */
   suspendAfterSeconds: z.int().min(1).optional(),
-  /** How long a fast stop may take before it becomes an immediate one. */
+  /** How long a fast stop may write nothing before it becomes an immediate one. */
   stopTimeoutMs: z.number().int().min(100).max(600_000).default(20_000),
   logLevel: z.enum(["trace", "debug", "info", "warn", "error"]).default("info"),
 });

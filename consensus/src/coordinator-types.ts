@@ -12,10 +12,12 @@ export type CoordinatorOptions = {
   readonly fetchTimeoutMs: number;
   readonly electTimeoutMs: number;
   readonly followTimeoutMs: number;
-  /** From the candidate's term record on its own disk until it admits writes. */
+  /** From the candidate's term record on its own disk until it admits writes, if no node advances. */
   readonly establishTimeoutMs: number;
   readonly backoffMinMs: number;
   readonly backoffMaxMs: number;
+  /** A candidate gives way to one that has so much less to replay. Absent: negligibleBytes. */
+  readonly replaySlackBytes?: bigint;
 };
 
 export const defaultCoordinatorOptions: CoordinatorOptions = {
@@ -111,7 +113,7 @@ export type CoordinatorEvent =
   | { readonly kind: "begin"; readonly request: ChangeRequest }
   | { readonly kind: "reply"; readonly callId: string; readonly result: CallResult }
   | { readonly kind: "timer"; readonly timerId: string }
-  /** From the candidate's status stream. */
+  /** From the nodes' status streams. */
   | {
       readonly kind: "status";
       readonly node: NodeId;
@@ -119,6 +121,8 @@ export type CoordinatorEvent =
       readonly term: Term;
       readonly promisedTerm: Term;
       readonly running: boolean;
+      /** progressOf() */
+      readonly progress?: bigint | null;
     }
   | { readonly kind: "abandon"; readonly reason: string };
 
@@ -147,7 +151,13 @@ export type Phase =
   | { readonly kind: "leaseWait"; readonly plan: Plan }
   | { readonly kind: "fetching"; readonly plan: Plan }
   | { readonly kind: "electing"; readonly plan: Plan }
-  | { readonly kind: "establishing"; readonly plan: Plan };
+  | {
+      readonly kind: "establishing";
+      readonly plan: Plan;
+      /** The highest progress of each node in this term, and whether one has risen since the timer began. */
+      readonly progress?: ReadonlyMap<NodeId, bigint>;
+      readonly advanced?: boolean;
+    };
 
 /** Fixed once the recruited set was judged sufficient. */
 export type Plan = {
@@ -181,6 +191,8 @@ export type CoordinatorState = {
   /** The highest term seen or used: an own term is never used twice. */
   readonly highestTerm: Term;
   readonly failedAttempts: number;
+  /** How often each candidate has failed since the leader of that term. */
+  readonly candidates?: { readonly sinceTerm: number; readonly failures: ReadonlyMap<NodeId, number> };
   readonly attempt: Attempt | null;
 };
 

@@ -4,6 +4,7 @@
  * and hands every answer back with the id of the call that it answers.
  */
 
+import { fail, failForShortages, failuresOfCandidates } from "./coordinator-failures.ts";
 import {
   type Attempt,
   type Call,
@@ -18,18 +19,13 @@ import {
   type Plan,
   type TimerName,
 } from "./coordinator-types.ts";
-import { backoffMs, describe } from "./coordinator-words.ts";
+import { describe } from "./coordinator-words.ts";
 import { Work } from "./coordinator-work.ts";
+import { backlogOf } from "./fitness.ts";
 import { leaseWaitMs } from "./lease.ts";
 import { hasBadPages } from "./node-status.ts";
-import {
-  candidateFor,
-  explainShortage,
-  furtherNodes,
-  judge,
-  type Shortage,
-  type Verdict,
-} from "./recruitment.ts";
+import { timeToReadMs } from "./progress.ts";
+import { candidateFor, furtherNodes, judge, type Verdict } from "./recruitment.ts";
 import { formatRule, type Rule } from "./rule.ts";
 import { allNodes, formatRuleset, memberOf, type Ruleset, ruleFor } from "./ruleset.ts";
 import { preferredFetchTimeoutMs } from "./slot-preference.ts";
@@ -65,7 +61,7 @@ export function isStale(state: CoordinatorState, event: CoordinatorEvent): boole
       return (
         attempt === null ||
         attempt.phase.kind !== "establishing" ||
-        attempt.phase.plan.candidate !== event.node
+        (attempt.phase.plan.candidate !== event.node && typeof event.progress !== "bigint")
       );
     case "abandon":
       return attempt === null;
@@ -203,13 +199,15 @@ function hasLeft(work: Work, node: NodeId, { incarnation = null }: { incarnation
   work.change({ left: new Map(work.attempt.left).set(node, incarnation) });
 }
 
-function verdictOf(attempt: Attempt): Verdict {
+function verdictOf({ attempt, state }: Work): Verdict {
   const { request, reports } = attempt;
   const wish = {
     ...(request.candidate === undefined ? {} : { only: request.candidate }),
     ...(request.preferZone === undefined ? {} : { zone: request.preferZone }),
   };
-  const verdict = judge({ reports, newRuleset: request.newRuleset, wish });
+  const failures = failuresOfCandidates(state, attempt);
+  const { replaySlackBytes } = state.options;
+  const verdict = judge({ reports, newRuleset: request.newRuleset, wish, failures, replaySlackBytes });
   if (
     verdict.newest !== null &&
     verdict.newest.ruleset === null &&
@@ -226,7 +224,7 @@ function considerRecruits(work: Work): void {
   assert(attempt.phase.kind === "recruiting", "recruits are considered while recruiting");
   const missing = [...attempt.pendingCalls.values()].filter((call) => call.method === "recruit");
   const allAnswered = missing.length === 0;
-  const verdict = verdictOf(attempt);
+  const verdict = verdictOf(work);
   if (verdict.ok) {
     // The others' logs are worth a short wait; the dead leader's tail isn't.
     const { leader } = attempt.request;
@@ -245,7 +243,7 @@ function considerRecruits(work: Work): void {
 /** The recruited set is fixed now; from here on only the candidate's answers matter. */
 function proceed(work: Work): void {
   const { attempt } = work;
-  const verdict = verdictOf(attempt);
+  const verdict = verdictOf(work);
   if (!verdict.ok) {
     failForShortages(work, verdict.shortages);
     return;
@@ -271,7 +269,7 @@ function proceed(work: Work): void {
   };
   const why = hasBadPages(verdict.candidate) ? "fewer bad pages" : "more logical slots";
   work.note(
-    `term ${attempt.term}: recruited ${[...attempt.reports.keys()].join(", ")}; newest log on ${newest.node}; candidate ${candidate.node}${forSlots ? `, which has ${why} than ${verdict.candidate.node}` : ""}`,
+    `term ${attempt.term}: recruited ${[...attempt.reports.keys()].join(", ")}; newest log on ${newest.node}; candidate ${candidate.node}${forSlots ? `, which has ${why} than ${verdict.candidate.node}` : ""}${verdict.passedOver === undefined ? "" : `; ${verdict.passedOver}`}`,
   );
   const waitMs = leaseWaitMs(plan, attempt);
   if (waitMs > 0) {
@@ -373,7 +371,9 @@ function elect(work: Work, plan: Plan): void {
     joint: [...joint],
     ruleset: { version: plan.ruleset.version, text: formatRuleset(plan.ruleset) },
   });
-  work.call("elect", plan.candidate, make, work.allowed(work.state.options.electTimeoutMs));
+  // Before it begins the term, the candidate reads what it hasn't replayed.
+  const readMs = timeToReadMs(backlogOf(work.attempt.reports.get(plan.candidate) ?? {}, plan.target.lsn));
+  work.call("elect", plan.candidate, make, work.allowed(work.state.options.electTimeoutMs) + readMs);
 }
 
 function onElectReply(work: Work, result: CallResult): void {
@@ -442,7 +442,13 @@ function onTimer(work: Work, timerId: string): void {
       }
       return;
     case "establish":
-      if (phase.kind === "establishing") {
+      if (phase.kind === "establishing" && phase.advanced === true) {
+        work.note(
+          `term ${work.attempt.term}: ${phase.plan.candidate} or its followers are still catching up`,
+        );
+        work.change({ phase: { ...phase, advanced: false } });
+        work.timer("establish", work.allowed(work.state.options.establishTimeoutMs));
+      } else if (phase.kind === "establishing") {
         fail(work, `${phase.plan.candidate} was not confirmed by its quorum in time`, []);
       }
       return;
@@ -455,6 +461,14 @@ function onStatus(work: Work, event: Extract<CoordinatorEvent, { kind: "status" 
   const { phase } = work.attempt;
   const attemptTerm = work.attempt.term;
   assert(phase.kind === "establishing", "statuses count while establishing");
+  const before = phase.progress?.get(event.node);
+  if (typeof event.progress === "bigint" && event.term === attemptTerm && event.progress > (before ?? -1n)) {
+    const progress = new Map(phase.progress).set(event.node, event.progress);
+    work.change({ phase: { ...phase, progress, advanced: phase.advanced === true || before !== undefined } });
+  }
+  if (event.node !== phase.plan.candidate) {
+    return;
+  }
   work.sawTerm(event.promisedTerm);
   if (event.promisedTerm > attemptTerm) {
     fail(work, `${event.node} left term ${attemptTerm} for term ${event.promisedTerm}`, []);
@@ -462,7 +476,8 @@ function onStatus(work: Work, event: Extract<CoordinatorEvent, { kind: "status" 
     // I6: Postgres calls itself leader only when the quorum has the record of its term.
     const { candidate, ruleset } = phase.plan;
     work.note(`term ${attemptTerm}: ${candidate} leads`);
-    work.state = { ...work.state, attempt: null, failedAttempts: 0 };
+    const candidates = { sinceTerm: attemptTerm, failures: new Map() };
+    work.state = { ...work.state, attempt: null, failedAttempts: 0, candidates };
     work.effects.push({
       kind: "finished",
       outcome: { kind: "established", term: attemptTerm, leader: candidate, ruleset },
@@ -470,31 +485,4 @@ function onStatus(work: Work, event: Extract<CoordinatorEvent, { kind: "status" 
   } else if (!event.running) {
     fail(work, `Postgres of ${event.node} stopped before it led`, []);
   }
-}
-
-function failForShortages(work: Work, shortages: readonly Shortage[]): void {
-  const unanswered = [...work.attempt.asked].filter(
-    (id) => !work.attempt.reports.has(id) && !work.attempt.failures.has(id),
-  );
-  const reasons = shortages.map(explainShortage);
-  for (const [id, failure] of work.attempt.failures) {
-    reasons.push(`${id}: ${failure}`);
-  }
-  for (const id of unanswered) {
-    reasons.push(`${id}: no answer within ${work.recruitTimeoutMs} ms`);
-  }
-  fail(work, reasons.join(". "), shortages);
-}
-
-function fail(work: Work, reason: string, shortages: readonly Shortage[], more?: { logGrew?: true }): void {
-  const { attempt } = work;
-  const failedAttempts = work.state.failedAttempts + 1;
-  const retryAfterMs = backoffMs(failedAttempts, attempt.request.jitter, work.state.options);
-  work.note(`term ${attempt.term} failed: ${reason}`);
-  work.state = { ...work.state, attempt: null, failedAttempts };
-  const { highestTerm } = work.state;
-  work.effects.push({
-    kind: "finished",
-    outcome: { kind: "failed", term: attempt.term, reason, shortages, retryAfterMs, highestTerm, ...more },
-  });
 }

@@ -13,7 +13,7 @@ export type DetectorOptions = {
   readonly unheardLeaderMs?: number;
   /** After a higher promise was seen, another coordinator has this time to change the leader. */
   readonly attemptMs: number;
-  /** A candidate's quorum must confirm it within this time. */
+  /** A candidate's quorum must confirm it within this time after the last progress. */
   readonly establishMs: number;
   /** A node has promised a term that failed: after this time, a new leader change frees it. */
   readonly deadPromiseMs: number;
@@ -23,7 +23,7 @@ export type DetectorOptions = {
   readonly diskFullMs: number;
   /** Only a node that has had room for so long takes over from a leader whose disk is full. */
   readonly diskRoomMs: number;
-  /** A node streams, but has made no progress for this time, or still hasn't applied the ruleset in force. */
+  /** A node streams, but has made no progress for this time, or has replayed all without the ruleset in force. */
   readonly stuckMs: number;
   /** A volume may be mounted late; until a copy is complete, data that is back is taken as it is. */
   readonly lostDataMs: number;
@@ -120,9 +120,13 @@ export type Decision =
       readonly reason: string;
     };
 
+export type Mark = { readonly value: bigint | null; readonly roseAtMs: number };
+
 /** Since when each situation has lasted; carried from one look to the next. */
 export type DetectorState = {
   readonly since: ReadonlyMap<string, number>;
+  /** The highest value of each position that is watched, and when it last rose. */
+  readonly marks?: ReadonlyMap<string, Mark>;
   /** The newest leader's term, and when it rose lately. */
   readonly term: Term;
   readonly changesAtMs: readonly number[];
@@ -136,6 +140,8 @@ export type Facts = {
   readonly leader: LeaderFact | null;
   /** When it began. That is remembered as long as every look asks for it. */
   readonly since: (situation: string, startedAtMs?: number) => number;
+  /** When this position last rose above all its earlier values; -Infinity: never. It is remembered in the same way. */
+  readonly roseAt: (position: string, value: bigint | null) => number;
   /** Nodes that stood still or were out of reach a moment ago. What they have missed may wait in their sockets. */
   readonly justBack: NodeSet;
 };

@@ -12,6 +12,7 @@ import {
   type Finding,
   initialDetector,
   type LedFacts,
+  type Mark,
   type RepairAction,
   type RepairRow,
   type RowName,
@@ -59,7 +60,8 @@ export function detect(
       justBack.add(node.id);
     }
   }
-  const facts: Facts = { observation, options, leader, since, justBack };
+  const roseAt: Facts["roseAt"] = (position, value) => clock.roseAt(position, value);
+  const facts: Facts = { observation, options, leader, since, roseAt, justBack };
   const first = aboutLeader(facts, clock.damping(options), usual);
   const decisions = [
     first.row === changeImpossible.name ? (whileWaking(observation) ?? first) : first,
@@ -124,12 +126,15 @@ function mayBeFollowed(facts: Facts, leader: LeaderFact): boolean {
 class Since {
   readonly #old: ReadonlyMap<string, number>;
   readonly #kept = new Map<string, number>();
+  readonly #oldMarks: DetectorState["marks"];
+  readonly #marks = new Map<string, Mark>();
   readonly #nowMs: number;
   readonly #term: Term;
   readonly #changesAtMs: readonly number[];
 
   constructor(state: DetectorState, nowMs: number, leader: LeaderFact | null, windowMs: number) {
     this.#old = state.since;
+    this.#oldMarks = state.marks;
     this.#nowMs = nowMs;
     this.#term = leader !== null && leader.term > state.term ? leader.term : state.term;
     const changed = state.term > noTerm && this.#term > state.term;
@@ -149,6 +154,14 @@ class Since {
     return since;
   }
 
+  roseAt(position: string, value: bigint | null): number {
+    const old = this.#oldMarks?.get(position) ?? { value: null, roseAtMs: -Infinity };
+    const rises = value !== null && old.value !== null && value > old.value;
+    const mark = rises ? { value, roseAtMs: this.#nowMs } : { ...old, value: old.value ?? value };
+    this.#marks.set(position, mark);
+    return mark.roseAtMs;
+  }
+
   /** Has it ended within this time? Its end is the first look at which it doesn't apply. */
   hasJustEnded(situation: string, applies: boolean, withinMs: number): boolean {
     if (applies) {
@@ -164,7 +177,7 @@ class Since {
   }
 
   state(): DetectorState {
-    return { since: this.#kept, term: this.#term, changesAtMs: this.#changesAtMs };
+    return { since: this.#kept, marks: this.#marks, term: this.#term, changesAtMs: this.#changesAtMs };
   }
 }
 

@@ -36,7 +36,20 @@ export {
 export { type EraPlan, eraOf, isOfLaterEra, nextEra, planEra, type Remnant, withinEra } from "./era.ts";
 export { explainRuleset, formatExplanation, marginOf } from "./explain.ts";
 export { failureTable } from "./failure-rows.ts";
+export { backlogOf } from "./fitness.ts";
+export {
+  afterFailedDrain,
+  defaultReadinessOptions,
+  describeTransactions,
+  type HandOverFacts,
+  harmlessWalBytes,
+  initialReadiness,
+  megabytes,
+  type ReadinessOptions,
+  stepReadiness,
+} from "./hand-over-readiness.ts";
 export { leaseLeftMs } from "./lease.ts";
+export { whyNoLeader } from "./no-leader.ts";
 export {
   attachRequestId,
   initialNode,
@@ -93,6 +106,7 @@ export {
   type PolicyOptions,
   policyFromModule,
 } from "./policy.ts";
+export { progressOf } from "./progress.ts";
 export { rankOf } from "./rank.ts";
 export { explainShortage, judge, type RecordedRuleset, type Report, reportFrom } from "./recruitment.ts";
 export {

@@ -1,6 +1,7 @@
 /** About the leader: the first row whose time has come decides. Each looks at facts, and says when it applies. */
 
 import type { Facts, LeaderRow, LedFacts, RepairRow } from "./detector-types.ts";
+import { backlogOf } from "./fitness.ts";
 import {
   changeProblem,
   diskHangs,
@@ -16,6 +17,7 @@ import {
   successors,
 } from "./observation.ts";
 import { leaderHandsOver, leaderStays } from "./page-rows.ts";
+import { progressOf, timeToReadMs } from "./progress.ts";
 import { cohortIds } from "./ruleset.ts";
 import {
   describeHearing,
@@ -90,6 +92,17 @@ export function establishingSince({ since }: Facts, leader: LeaderFact): number 
   return since(`leader_establishing ${leader.id} ${leader.term}`);
 }
 
+/** When a node last advanced in the term. A candidate shows nothing while it reads its tail, so it gets time for that. */
+function lastProgressMs(facts: Facts, leader: LeaderFact): number {
+  const { observation, roseAt } = facts;
+  const rose = [...observation.nodes.values()].map(({ id, view }) =>
+    roseAt(`progress ${id} ${leader.term}`, view?.term === leader.term ? progressOf(view) : null),
+  );
+  const { state, flushedLsn } = leader.view;
+  const readMs = state === "candidate" ? timeToReadMs(backlogOf(leader.view, flushedLsn ?? noLsn)) : 0;
+  return Math.max(facts.since(`${state} ${leader.id} ${leader.term}`) + readMs, ...rose);
+}
+
 /** In the order in which they are looked at. Those that only guess wait for their time, and let the next ones look. */
 export const leaderRows: readonly LeaderRow[] = [
   {
@@ -132,7 +145,8 @@ export const leaderRows: readonly LeaderRow[] = [
     name: "leader_establishing",
     situation: "a candidate has begun its term and waits for its quorum",
     decision: "wait",
-    patience: "attemptMs, then tell the nodes to follow it; establishMs, then change the leader",
+    patience:
+      "attemptMs, then tell the nodes to follow it; establishMs in which no node catches up, then change the leader",
     look: (facts) => {
       const { leader, observation, options } = facts;
       if (leader?.standing !== "establishing") {
@@ -140,7 +154,7 @@ export const leaderRows: readonly LeaderRow[] = [
       }
       const { nowMs, rank } = observation;
       const since = establishingSince(facts, leader);
-      const deadlineMs = since + options.establishMs + rank * options.staggerMs;
+      const deadlineMs = lastProgressMs(facts, leader) + options.establishMs + rank * options.staggerMs;
       if (nowMs >= deadlineMs || leader.observed.link !== "connected") {
         return { reason: `${leader.id} did not establish term ${leader.term}`, untilMs: nowMs };
       }

@@ -1,6 +1,7 @@
 /** About a node that isn't the leader: the first row that applies decides. */
 
 import type { LedFacts, NodeFacts, RepairRow } from "./detector-types.ts";
+import { backlogOf } from "./fitness.ts";
 import type { Follower } from "./node-status.ts";
 import { hearingLeader, isFrozen, type Observed } from "./observation.ts";
 import { nodeBadPages, pagesUnchecked } from "./page-rows.ts";
@@ -63,6 +64,20 @@ function missingBytes({ leader, view }: NodeFacts): bigint {
   const end = leader.view.flushedLsn ?? noLsn;
   const flushed = view.flushedLsn ?? end;
   return end > flushed ? end - flushed : 0n;
+}
+
+/** Its replay is slow, or waits: for a reader, a delay or an operator. A restart would only lose ground. */
+function unreplayedBytes({ view }: NodeFacts): bigint {
+  return backlogOf(view, view.flushedLsn ?? noLsn) ?? 0n;
+}
+
+/** After a start it asks for no WAL until it has replayed its own. */
+function recovers({ node, observation, options, since, view }: NodeFacts): boolean {
+  return (
+    view.receiver === null &&
+    typeof view.appliedLsn === "bigint" &&
+    since(`recovers ${node.id} ${view.appliedLsn}`) + options.stuckMs > observation.nowMs
+  );
 }
 
 const claimsToLead: ReadonlySet<string> = new Set(["leader", "elected", "candidate"]);
@@ -246,11 +261,12 @@ const rowsAboutStreaming: readonly RepairRow<NodeFacts>[] = [
     name: "node_not_streaming",
     situation: "a follower of the current leader doesn't stream",
     decision: "repair: follow",
-    patience: "repairHoldMs",
+    patience: "repairHoldMs; not while it replays its own log",
     look: (facts) =>
       facts.view.state === "follower" && !streams(facts)
         ? {
             reason: `${facts.node.id} doesn't stream from ${facts.leader.id}`,
+            hindered: recovers(facts) ? "it replays its own log first" : null,
             holdMs: facts.options.repairHoldMs,
           }
         : null,
@@ -284,7 +300,7 @@ const rowsAboutStreaming: readonly RepairRow<NodeFacts>[] = [
   },
   {
     name: "node_stuck",
-    situation: "a node streams but makes no progress, although the leader has more WAL",
+    situation: "a node streams, but neither receives nor replays anything, although the leader has more WAL",
     decision: "repair: restart",
     patience: "stuckMs",
     look: (facts) => {
@@ -293,11 +309,11 @@ const rowsAboutStreaming: readonly RepairRow<NodeFacts>[] = [
       if (view.state !== "follower" || missing === 0n) {
         return null;
       }
-      // The clock runs as long as this very position is seen while the leader has more.
+      // The clock runs as long as these very positions are seen while the leader has more.
       const stuck = `${node.id} is stuck at ${formatLsn(view.flushedLsn ?? noLsn)}`;
       return {
         reason: `${stuck}, ${missing} bytes behind ${leader.id}`,
-        situation: `${stuck} ${leader.id} ${leader.term}`,
+        situation: `${stuck} ${view.appliedLsn} ${leader.id} ${leader.term}`,
         holdMs: options.stuckMs,
         meanwhileBelow: true,
       };
@@ -305,17 +321,21 @@ const rowsAboutStreaming: readonly RepairRow<NodeFacts>[] = [
   },
   {
     name: "node_wrong_ruleset",
-    situation: "a node streams, but has not applied the ruleset that is in force on the leader",
+    situation:
+      "a node streams and has nothing to replay, but lacks the ruleset that is in force on the leader",
     decision: "repair: restart",
-    patience: "stuckMs",
-    look: ({ leader, node, options, view }) => {
+    patience: "stuckMs without progress",
+    look: (facts) => {
+      const { leader, node, options, view } = facts;
       const inForce = leader.view.ruleset;
       return view.state === "follower" &&
         inForce !== null &&
         view.ruleset !== null &&
-        view.ruleset.version < inForce.version
+        view.ruleset.version < inForce.version &&
+        unreplayedBytes(facts) === 0n
         ? {
             reason: `${node.id} has applied ruleset ${view.ruleset.version}, ${inForce.version} is in force`,
+            situation: `${node.id} ${view.appliedLsn} ${leader.id} ${leader.term}`,
             holdMs: options.stuckMs,
           }
         : null;
@@ -325,13 +345,16 @@ const rowsAboutStreaming: readonly RepairRow<NodeFacts>[] = [
   pagesUnchecked,
   {
     name: "node_lagging",
-    situation: "a node or observer streams, but is more than lagBytes behind",
+    situation: "a node or observer streams, but has more than lagBytes to receive and replay",
     decision: "nothing",
     patience: "",
     look: (facts) => {
-      const missing = missingBytes(facts);
-      return facts.view.state === "follower" && missing > BigInt(facts.options.lagBytes)
-        ? { reason: `${facts.node.id} is ${missing} bytes behind ${facts.leader.id}` }
+      const unreplayed = unreplayedBytes(facts);
+      const behind = missingBytes(facts) + unreplayed;
+      const inReplay =
+        unreplayed === 0n ? "" : `; it has received ${unreplayed} of them, but not replayed them`;
+      return facts.view.state === "follower" && behind > BigInt(facts.options.lagBytes)
+        ? { reason: `${facts.node.id} is ${behind} bytes behind ${facts.leader.id}${inReplay}` }
         : null;
     },
   },

@@ -91,6 +91,8 @@ export type FenceReport = {
   readonly leaseMs?: number;
   /** For how long its Postgres has been running; 0 while it isn't consistent. Absent: long. */
   readonly upMs?: number;
+  /** How far it has replayed. Absent: not known, or told by its status. */
+  readonly appliedLsn?: Lsn;
 };
 
 export type ControlResult =

@@ -1,5 +1,6 @@
 /** What an orchestrator sees of the nodes, and the facts that follow from it. Ages and times are data. */
 
+import { isUnable, lowest, negligibleBytes, soonestReady } from "./fitness.ts";
 import type {
   Delays,
   ExtensionState,
@@ -288,8 +289,8 @@ export function seenBefore(observation: Observation): {
 }
 
 /**
- * The nodes that may lead under every ruleset in force and can be recruited, the most advanced first. One that has more
- * failover slots, or no bad pages, comes before it, unless only the other one streams.
+ * The nodes that may lead under every ruleset in force and can be recruited, in the order in which a failover would
+ * choose them (fitness.ts, slot-preference.ts). Those that stream come first.
  */
 export function successors(
   { nodes, rulesets }: Observation,
@@ -297,24 +298,34 @@ export function successors(
   flushed: ReadonlyMap<NodeId, bigint>,
 ): NodeId[] {
   const may = (id: NodeId): boolean => rulesets.every((ruleset) => ruleset.leaders.has(id));
-  const streams = ({ view }: Observed): number =>
-    view?.leader === leader && view?.receiver?.state === "streaming" ? 1 : 0;
-  const ranked = [...nodes.values()]
-    .filter((observed) => observed.id !== leader && may(observed.id) && canBeRecruited(observed))
-    .sort(
-      (a, b) =>
-        streams(b) - streams(a) ||
-        Number((flushed.get(b.id) ?? 0n) - (flushed.get(a.id) ?? 0n)) ||
-        compareIds(a.id, b.id),
-    )
-    .map((observed) => ({ ...observed.view, id: observed.id, streams: streams(observed) }));
-  const [best] = ranked;
-  if (best === undefined) {
-    return [];
+  const able = [...nodes.values()].filter(
+    (each) => each.id !== leader && may(each.id) && canBeRecruited(each),
+  );
+  const end = able.reduce(
+    (most, { id }) => ((flushed.get(id) ?? 0n) > most ? (flushed.get(id) ?? 0n) : most),
+    0n,
+  );
+  let left = able
+    .map(({ id, view }) => {
+      const streams = view?.leader === leader && view?.receiver?.state === "streaming";
+      // Which of two current followers is ahead changes from moment to moment, and a dry run must name the same one.
+      const [own, applied] = [flushed.get(id) ?? 0n, view?.appliedLsn ?? null];
+      const isCurrent = streams && applied !== null && applied <= own && end - applied <= negligibleBytes;
+      const has = isCurrent ? end : own;
+      const priority = rulesets.map((ruleset) => memberOf(ruleset, id)?.priority).at(-1) ?? 0;
+      return { ...view, id, streams, has, priority };
+    })
+    .sort((a, b) => Number(b.has - a.has) || b.priority - a.priority || compareIds(a.id, b.id));
+  const order: NodeId[] = [];
+  for (;;) {
+    const [first, ...others] = lowest(left, (each) => 2 * Number(!each.streams) + Number(isUnable(each)));
+    if (first === undefined) {
+      return order;
+    }
+    const next = withMostSlots(soonestReady(first, others, end), [first, ...others], end);
+    order.push(next.id);
+    left = left.filter((each) => each !== next);
   }
-  const others = ranked.filter((each) => each.streams === best.streams);
-  const first = withMostSlots(best, others, flushed.get(best.id) ?? 0n);
-  return [first, ...ranked.filter((each) => each !== first)].map(({ id }) => id);
 }
 
 /**

@@ -5,16 +5,20 @@
  */
 
 import type { Outcome } from "./coordinator-types.ts";
+import { harmlessWalBytes } from "./hand-over-readiness.ts";
 import { assertNever, formatLsn, type Lsn, type NodeId, type Term } from "./types.ts";
 
 export type PlannedChangeOptions = {
   readonly quiesceTimeoutMs: number;
   readonly catchUpTimeoutMs: number;
+  /** What the next leader may have left to replay when the old one is fenced. Absent: anything. */
+  readonly mostUnreplayedBytes?: number | undefined;
 };
 
 export const defaultPlannedChangeOptions: PlannedChangeOptions = {
   quiesceTimeoutMs: 5_000,
   catchUpTimeoutMs: 5_000,
+  mostUnreplayedBytes: harmlessWalBytes,
 };
 
 const mostAttempts = 3;
@@ -48,6 +52,7 @@ export type PlannedChangeEvent =
       readonly leader: NodeId | null;
       readonly term: Term;
       readonly flushedLsn: Lsn;
+      readonly appliedLsn?: Lsn | null | undefined;
     }
   | { readonly kind: "timer" }
   | { readonly kind: "changed"; readonly outcome: Outcome };
@@ -117,14 +122,18 @@ function onCatchUp(
 ): PlannedChangeStep {
   const { request, target } = state;
   if (event.kind === "timer") {
-    return giveUp(request, `${request.to} did not reach ${formatLsn(target)} in time`);
+    return giveUp(
+      request,
+      `${request.to} did not receive and replay the log up to ${formatLsn(target)} in time`,
+    );
   }
   const caughtUp =
     event.kind === "progress" &&
     event.node === request.to &&
     event.leader === request.leader &&
     event.term === request.term &&
-    event.flushedLsn >= target;
+    event.flushedLsn >= target &&
+    target - (event.appliedLsn ?? target) <= (request.options.mostUnreplayedBytes ?? Infinity);
   return caughtUp ? change(request, 1) : keep(state);
 }
 

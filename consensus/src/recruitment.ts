@@ -3,6 +3,7 @@
  * (one of them can lead), discovery (the newest log), and the choice of the candidate.
  */
 
+import { isUnable, lowest, soonestReady } from "./fitness.ts";
 import type { FenceReport, RulesetText } from "./node-types.ts";
 import { canBlock, canFulfil, formatRule, type Rule, ruleNodes } from "./rule.ts";
 import {
@@ -13,7 +14,7 @@ import {
   eligibleLeaders,
   type Ruleset,
 } from "./ruleset.ts";
-import { prefersSlots, type SlotHolder, withMostSlots } from "./slot-preference.ts";
+import { mostBehindBytes, prefersSlots, type SlotHolder, withMostSlots } from "./slot-preference.ts";
 import {
   assert,
   compareIds,
@@ -85,6 +86,10 @@ export type Verdict =
       readonly candidate: Report;
       /** Valid candidates that need no restart and are steady, best first. */
       readonly fit: readonly Report[];
+      /** All valid candidates, best first by their logs. */
+      readonly valid: readonly Report[];
+      /** The choice by the logs alone, and why it wasn't taken. */
+      readonly passedOver?: string;
     }
   | {
       readonly ok: false;
@@ -112,7 +117,7 @@ export function reportFrom(
   read: (text: RulesetText) => RecordedRuleset,
 ): Report {
   const { position, commitLsn, ruleset, tailRulesets, inRecovery = true, leaseMs = 0 } = fence;
-  const { incarnation, namesLife = false, upMs } = fence;
+  const { incarnation, namesLife = false, upMs, appliedLsn } = fence;
   return {
     node,
     position,
@@ -123,6 +128,7 @@ export function reportFrom(
     leaseMs,
     ...(incarnation === undefined ? {} : { incarnation, namesLife }),
     ...(upMs === undefined ? {} : { upMs }),
+    ...(appliedLsn === undefined ? {} : { appliedLsn }),
   };
 }
 
@@ -160,15 +166,67 @@ export type JudgeInput = {
   /** The ruleset that this leader change introduces. It is checked like those that were found. */
   readonly newRuleset?: Ruleset | undefined;
   readonly wish?: CandidateWish | undefined;
+  /** How often each node has failed as a candidate lately. */
+  readonly failures?: ReadonlyMap<NodeId, number> | undefined;
+  readonly replaySlackBytes?: bigint | undefined;
 };
 
+/** After so many failures of a candidate, the others get their turn. */
+const attemptsInTurn = 2;
+
 /**
- * The validation of a leader change. When the candidate would have to fetch what only some of the recruited nodes hold,
- * a smaller set is looked for that is valid without them, as if they had not answered: what they hold beyond it was
- * never durable, and they may be out of the candidate's reach (a leader whose replication is cut off answers us, too).
- * Where there is none, the newest log comes before steadiness: the candidate rather waits for itself than for another.
+ * The validation of a leader change, and its candidate. The logs decide on the set. Among its valid candidates, the first
+ * choice gives way if it keeps failing, fails a check, or has much more to replay (fitness.ts).
  */
 export function judge(input: JudgeInput): Verdict {
+  const byLogs = judgeLogs(input);
+  if (!byLogs.ok) {
+    return byLogs;
+  }
+  const turn = ({ node }: Report): number => Math.floor((input.failures?.get(node) ?? 0) / attemptsInTurn);
+  const handicap = (report: Report): number => 2 * turn(report) + Number(isUnable(report));
+  const least = ({ valid }: Verdict & { ok: true }): number => Math.min(...valid.map(handicap));
+  // The smaller set may have left out the only candidate that is well.
+  const all = judgeSet(input);
+  const verdict = all.ok && least(all) < least(byLogs) ? all : byLogs;
+  const { newest } = verdict;
+  const best = lowest(verdict.valid, handicap);
+  // Release 0.1 always reports 0, so that says something only beside another value.
+  const recovers = ({ upMs }: Report): boolean => upMs === 0 && verdict.valid.some((each) => each.upMs !== 0);
+  // A node that isn't consistent serves no fetch, and an ex-leader replays all since its last checkpoint.
+  const startsAtOnce = (report: Report): boolean =>
+    report.inRecovery !== false &&
+    !recovers(report) &&
+    (!recovers(newest) || comparePositions(report.position, newest.position) === 0);
+  const candidate = soonestReady(
+    best[0] ?? verdict.candidate,
+    best.filter(startsAtOnce),
+    newest.position.lsn,
+    (report) => (verdict.fit.includes(report) ? 0n : mostBehindBytes),
+    input.replaySlackBytes,
+  );
+  const first = byLogs.candidate;
+  const why = best.includes(first)
+    ? "has more to replay"
+    : turn(first) > turn(candidate)
+      ? "has failed repeatedly"
+      : "fails a check";
+  const fit = verdict.fit.filter((report) => best.includes(report));
+  return {
+    ...verdict,
+    candidate,
+    fit,
+    ...(candidate === first ? {} : { passedOver: `${first.node} ${why}` }),
+  };
+}
+
+/**
+ * When the candidate would have to fetch what only some of the recruited nodes hold, a smaller set is looked for that is
+ * valid without them, as if they had not answered: what they hold beyond it was never durable, and they may be out of
+ * the candidate's reach (a leader whose replication is cut off answers us, too). Where there is none, the newest log
+ * comes before steadiness: the candidate rather waits for itself than for another.
+ */
+function judgeLogs(input: JudgeInput): Verdict {
   const all = judgeSet(input);
   if (!all.ok || comparePositions(all.candidate.position, all.newest.position) === 0) {
     return all;
@@ -210,7 +268,7 @@ function judgeSet({ reports, newRuleset, wish = {} }: JudgeInput, order: RankOrd
   }
   const steadies = steadyOnes(reports);
   const fit = candidates.filter((report) => report.inRecovery !== false && steadies.has(report));
-  return { ok: true, rulesets, newest, candidate, fit };
+  return { ok: true, rulesets, newest, candidate, fit, valid: candidates };
 }
 
 /** The candidate of this attempt: the verdict's, or another valid one of the same set that slot-preference.ts prefers. */

@@ -11,11 +11,14 @@
  */
 #include "operation.h"
 
+#include "access/twophase.h"
 #include "access/xlog.h"
 #include "access/xlogrecovery.h"
 #include "catalog/pg_control.h"
 #include "common/controldata_utils.h"
 #include "miscadmin.h"
+#include "replication/walsender.h"
+#include "storage/lock.h"
 #include "utils/timestamp.h"
 
 #define CONSISTENCY_TIMEOUT_MS	10000
@@ -44,18 +47,52 @@ is_consistent(void)
 		GetXLogReplayRecPtr(NULL) >= control->minRecoveryPoint;
 }
 
+/* The setting that is lower here than the log demands, or NULL */
+static const char *
+setting_too_low(int *needed)
+{
+	ControlFileData *control;
+	bool		crc_ok;
+
+	LWLockAcquire(ControlFileLock, LW_SHARED);
+	control = get_controlfile(DataDir, &crc_ok);
+	LWLockRelease(ControlFileLock);
+	if ((*needed = control->MaxConnections) > MaxConnections)
+		return "max_connections";
+	if ((*needed = control->max_worker_processes) > max_worker_processes)
+		return "max_worker_processes";
+	if ((*needed = control->max_wal_senders) > max_wal_senders)
+		return "max_wal_senders";
+	if ((*needed = control->max_prepared_xacts) > max_prepared_xacts)
+		return "max_prepared_transactions";
+	if ((*needed = control->max_locks_per_xact) > max_locks_per_xact)
+		return "max_locks_per_transaction";
+	return NULL;
+}
+
 /*
- * I8: paused recovery never replays the tail, so it never ends.  The coordinator
- * must hear that and take another node.  An administrator has paused it, or a
- * setting is lower than the leader's was.
+ * I8: paused recovery never replays the tail, so it never ends.  An
+ * administrator's pause ends here, as it does at a promotion.  A pause for a
+ * setting can't: the server would stop.  The coordinator must hear that.
  */
 static bool
 refused_while_paused(Operation *op)
 {
-	if (GetRecoveryPauseState() != RECOVERY_PAUSED)
+	const char *setting;
+	int			needed;
+
+	if (GetRecoveryPauseState() == RECOVERY_NOT_PAUSED)
 		return false;
+	setting = setting_too_low(&needed);
+	if (setting == NULL)
+	{
+		ereport(LOG, (errmsg("resumes paused recovery to begin term %u", op->term)));
+		SetRecoveryPause(false);
+		return false;
+	}
 	respond_error(op->client, op->id, "not_consistent",
-				  "recovery is paused on this node: by pg_wal_replay_pause(), or because a setting is too low (the server log says which)");
+				  "recovery is paused on this node until it restarts with %s = %d or more",
+				  setting, needed);
 	return true;
 }
 
@@ -78,6 +115,8 @@ begin_election(Operation *op)
 					  "this node has not reached a consistent state yet");
 		return true;
 	}
+	if (!log_is_as_reported())
+		return false;
 	op->begun = true;
 	forget_scanned_log();
 	return !check_result(op->client, op->id, op->term, QuorumElect(op->term));

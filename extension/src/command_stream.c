@@ -6,6 +6,10 @@
  *	  fence		waits until no walreceiver runs, then finds the end of the log
  *	  fetch		waits until the wanted position is on this disk
  *
+ * To find the end, every record that isn't replayed must be read.  A follower
+ * whose replay is behind does most of that while it streams ("reading ahead"),
+ * so that the time of a fence doesn't depend on replay.
+ *
  *-------------------------------------------------------------------------
  */
 #include "operation.h"
@@ -38,10 +42,33 @@ static struct
 	TimeLineID	tli;
 	XLogRecPtr	end;
 	char	   *tail;			/* NULL: nothing is known */
+	bool		ahead;			/* "scan" began while the log still grew */
+	XLogRecPtr	barrier;		/* reading ahead stops here, ... */
+	XLogRecPtr	barrier_until;	/* ... until so much is flushed */
 }			scanned;
+
+/*
+ * An end that was reported after reading ahead.  The disk may have damaged a
+ * record since it was read, and a term begins before the first bad one.  So a
+ * candidate reads its log again.
+ */
+static struct
+{
+	TimeLineID	tli;
+	XLogRecPtr	end;			/* invalid: nothing is to be checked */
+	QuorumLogScan *scan;		/* under way */
+	bool		lost;			/* the log no longer reaches "end" */
+}			recheck;
 
 /* So much is read before others have their turn: takes some milliseconds. */
 #define SCAN_PORTION	(8 * 1024 * 1024)
+
+/* Reading ahead: so much at a time, if so much is flushed beyond the scan. */
+#define AHEAD_PORTION	(2 * 1024 * 1024)
+#define AHEAD_DISTANCE	(6 * 1024 * 1024)
+
+/* A scan has buffered far less than this beyond its last record. */
+#define AHEAD_BUFFERED	(1024 * 1024)
 
 static void
 collect_ruleset(XLogReaderState *record, TimeLineID tli, void *arg)
@@ -126,35 +153,184 @@ log_stands_still(void)
 		!WalRcvRunning() && redo_is_known();
 }
 
+static QuorumLogScan *
+begin_scan(int rmid)
+{
+	MemoryContext context = MemoryContextSwitchTo(TopMemoryContext);
+	QuorumLogScan *scan = QuorumBeginScan(rmid);
+
+	MemoryContextSwitchTo(context);
+	return scan;
+}
+
+static void
+drop_scan(void)
+{
+	if (scanned.scan != NULL)
+		QuorumEndScan(scanned.scan);
+	scanned.scan = NULL;
+	scanned.ahead = false;
+}
+
+static void
+end_recheck(void)
+{
+	if (recheck.scan != NULL)
+		QuorumEndScan(recheck.scan);
+	recheck.scan = NULL;
+}
+
+/* Where does reading go on?  A scan that replay has overtaken is of no use. */
+static XLogRecPtr
+scan_position(void)
+{
+	XLogRecPtr	replayed = GetXLogReplayRecPtr(NULL);
+	TimeLineID	tli;
+	XLogRecPtr	last;
+	XLogRecPtr	end;
+
+	if (!scanned.ahead)
+		return replayed;
+	QuorumScanResult(scanned.scan, &tli, &last, &end);
+	if (end > replayed)
+		return end;
+	drop_scan();
+	return replayed;
+}
+
+/*
+ * How much may be read ahead now?  Only under a grant to follow, and on the
+ * timeline of its term: then the walreceiver only appends, and no newer
+ * timeline appears.  Every other grant drops the scan.
+ */
+static uint64
+bytes_to_read_ahead(TimeLineID *tli, XLogRecPtr *from, XLogRecPtr *flushed)
+{
+	QuorumInfo	info;
+
+	QuorumGetInfo(&info);
+	if (info.state != QUORUM_FOLLOWER)
+		return 0;
+	*from = scan_position();
+	*flushed = GetWalRcvFlushRecPtr(NULL, tli);
+	if (*tli != info.term || *from == InvalidXLogRecPtr ||
+		*flushed < *from + AHEAD_DISTANCE)
+		return 0;
+	if (*flushed >= scanned.barrier_until)
+		return AHEAD_PORTION;
+	return *from < scanned.barrier ? Min(AHEAD_PORTION, scanned.barrier - *from) : 0;
+}
+
+/*
+ * I4: the scan is kept only if all that it has seen was flushed before, and so
+ * is final.  Then it is just where a scan that began after the fence would come
+ * by.  Its buffer ends with the segment at the latest.
+ */
+static void
+read_ahead(void)
+{
+	TimeLineID	term;
+	TimeLineID	tli;
+	XLogRecPtr	from;
+	XLogRecPtr	flushed;
+	XLogRecPtr	replayed;
+	XLogRecPtr	last;
+	XLogRecPtr	end;
+	uint64		bytes = bytes_to_read_ahead(&term, &from, &flushed);
+	bool		ended;
+
+	if (bytes == 0)
+		return;
+	if (scanned.scan == NULL)
+		scanned.scan = begin_scan(quorate_rmgr_id);
+	scanned.ahead = true;
+	ended = QuorumScanLog(scanned.scan, bytes);
+	QuorumScanResult(scanned.scan, &tli, &last, &end);
+	if (!ended && tli == term &&
+		end + (XLogSegmentOffset(end, wal_segment_size) == 0 ? 0 : AHEAD_BUFFERED) <= flushed)
+		return;
+
+	/* A record of megabytes, or a bad one: begin again, and stop before it. */
+	drop_scan();
+	replayed = GetXLogReplayRecPtr(NULL);
+	scanned.barrier = from;
+	scanned.barrier_until = flushed + (flushed - Min(from, replayed)) / 4;
+}
+
 static void
 scan_portion(void)
 {
 	TailRulesets tail = {.n = 0};
 	XLogRecPtr	last;
-	MemoryContext context;
 
+	(void) scan_position();
 	if (scanned.scan == NULL)
-	{
-		context = MemoryContextSwitchTo(TopMemoryContext);
-		scanned.scan = QuorumBeginScan(quorate_rmgr_id);
-		MemoryContextSwitchTo(context);
-	}
+		scanned.scan = begin_scan(quorate_rmgr_id);
 	if (!QuorumScanLog(scanned.scan, SCAN_PORTION))
 		return;
 	QuorumScanResult(scanned.scan, &scanned.tli, &last, &scanned.end);
 	initStringInfo(&tail.json);
 	QuorumScanRecords(scanned.scan, collect_ruleset, &tail);
-	QuorumEndScan(scanned.scan);
-	scanned.scan = NULL;
+	end_recheck();
+	recheck.tli = scanned.tli;
+	recheck.end = scanned.ahead ? scanned.end : InvalidXLogRecPtr;
+	drop_scan();
 	scanned.tail = MemoryContextStrdup(TopMemoryContext, tail.json.data);
 	QuorumSetLogEnd(scanned.tli, scanned.end);
+}
+
+static void
+recheck_portion(void)
+{
+	TimeLineID	tli;
+	XLogRecPtr	last;
+	XLogRecPtr	end;
+
+	if (!QuorumScanLog(recheck.scan, SCAN_PORTION))
+		return;
+	QuorumScanResult(recheck.scan, &tli, &last, &end);
+	end_recheck();
+	recheck.lost = tli < recheck.tli || (tli == recheck.tli && end < recheck.end);
+	recheck.end = InvalidXLogRecPtr;
+	if (recheck.lost)
+		forget_scanned_log();
+}
+
+/*
+ * I2: may a term begin at the end of this log?  False: ask again.  The check
+ * goes on when a higher term comes, because the log stays the same.
+ */
+bool
+log_is_as_reported(void)
+{
+	if (recheck.lost)
+		ereport(ERROR,
+				(errcode(ERRCODE_DATA_CORRUPTED),
+				 errmsg("the log of this node is damaged: it no longer reaches the position that was reported")));
+	if (recheck.end == InvalidXLogRecPtr)
+		return true;
+	if (recheck.scan == NULL)
+		recheck.scan = begin_scan(-1);
+	return false;
+}
+
+static bool
+end_is_wanted(void)
+{
+	return scanned.tail == NULL && log_stands_still();
 }
 
 /* Is there a log to be read?  Then there's no time to sleep. */
 bool
 log_scan_wanted(void)
 {
-	return scanned.tail == NULL && scanned.failure == NULL && log_stands_still();
+	TimeLineID	tli;
+	XLogRecPtr	from;
+	XLogRecPtr	flushed;
+
+	return recheck.scan != NULL ||
+		(scanned.failure == NULL &&
+		 (end_is_wanted() || bytes_to_read_ahead(&tli, &from, &flushed) > 0));
 }
 
 void
@@ -169,13 +345,20 @@ log_scan_step(void)
 	MemoryContextSwitchTo(context);
 	PG_TRY();
 	{
-		scan_portion();
+		if (recheck.scan != NULL)
+			recheck_portion();
+		else if (end_is_wanted())
+			scan_portion();
+		else
+			read_ahead();
 	}
 	PG_CATCH();
 	{
 		bool		is_bad_request;
 		char	   *message = recover_from_error(context, &is_bad_request, true);
 
+		recheck.lost |= recheck.scan != NULL;
+		end_recheck();
 		forget_scanned_log();
 		scanned.failure = MemoryContextStrdup(TopMemoryContext, message);
 	}
@@ -215,6 +398,7 @@ step_fence(Operation *op, const QuorumInfo *info)
 	if (scanned.tail == NULL)
 		return false;
 	QuorumSetLogEnd(scanned.tli, scanned.end);
+	recheck.lost = false;		/* this report is from after the damage */
 	answer_fence(op, scanned.tli, scanned.end, scanned.tail);
 	return true;
 }
@@ -222,9 +406,8 @@ step_fence(Operation *op, const QuorumInfo *info)
 void
 forget_scanned_log(void)
 {
-	if (scanned.scan != NULL)
-		QuorumEndScan(scanned.scan);
-	scanned.scan = NULL;
+	drop_scan();
+	scanned.barrier_until = InvalidXLogRecPtr;
 	if (scanned.failure != NULL)
 		pfree(scanned.failure);
 	scanned.failure = NULL;
@@ -264,8 +447,17 @@ grant_stream(Request *request, uint32 term, const char *from,
 			 const char *conninfo, TimeLineID fetch)
 {
 	QuorumResult result = quorate_fence(term);
+	QuorumInfo	info;
 
-	forget_scanned_log();
+	/* What was read ahead holds while the same leader is followed. */
+	QuorumGetInfo(&info);
+	if (info.state != QUORUM_FOLLOWER || fetch != 0)
+		forget_scanned_log();
+	if (result == QUORUM_OK && fetch == 0)
+	{
+		end_recheck();
+		recheck.end = InvalidXLogRecPtr;
+	}
 	if (result == QUORUM_OK)
 		result = QuorumFollow(term, from, conninfo, fetch);
 	return check_result(request->client, request->id, term, result);

@@ -28,6 +28,7 @@ import {
 import type { NodeStatus } from "@quorate/proto";
 import { addressesOf } from "./addresses.ts";
 import { AuditTrail, inputsOf } from "./events.ts";
+import { withReasons } from "./no-leader.ts";
 import { look, type Memory, noMemory } from "./observe.ts";
 import { type Repair, type RepairResult, repair } from "./repairs.ts";
 import { type CohortEvent, CohortWatcher, type WatcherOptions } from "./shell/cohort-watcher.ts";
@@ -105,6 +106,7 @@ export class Orchestrator {
   #notBeforeMs = 0;
   /** The term of our last failed attempt: no coordinator is at work behind promises to it. */
   #endedTerm: Term | undefined;
+  #failure = "";
   /** The leader of this term was asked to drain; the change may begin at this time. */
   #drain: { readonly term: Term; readonly overAtMs: number } | undefined;
   #stopped = false;
@@ -260,7 +262,7 @@ export class Orchestrator {
       this.#options.detector ?? defaultDetectorOptions,
     );
     this.#detector = state;
-    this.#decisions = decisions;
+    this.#decisions = withReasons(decisions, seen.observation, this.#failure);
     this.#options.listener?.decisions(decisions);
     const wakeAtMs = decisions.map((decision) => this.#act(decision, seen.observation, nowMs));
     for (const { untilMs } of this.#busy.values()) {
@@ -392,6 +394,7 @@ export class Orchestrator {
       log.warn({ term, durationMs, retryAfterMs }, `term ${term} failed: ${reason}`);
       this.#notBeforeMs = this.#nowMs() + retryAfterMs;
       this.#endedTerm = term;
+      this.#failure = reason;
     }
     this.#consider();
   }

@@ -183,6 +183,25 @@ export const operations = {
 
   /** On a follower: it looks for the leader's new slots at once. True while it has yet to get this one. */
   lacksSlot: [z.object({ name: text }), z.boolean()],
+  /** On the leader, before a planned change. `checkpoint` begins one; it continues after the answer. */
+  prepareHandOver: [
+    z.object({ checkpoint: z.boolean() }),
+    z.object({
+      transactions: z.array(
+        z.object({
+          pid: z.number(),
+          user: z.string(),
+          database: z.string(),
+          application: z.string(),
+          state: z.string(),
+          ageMs: z.number(),
+          excused: z.boolean(),
+        }),
+      ),
+      sinceCheckpointBytes: z.number(),
+      checkpointing: z.boolean(),
+    }),
+  ],
 
   /** On the leader. Refused, with the reasons, if something would be lost. `force` accepts that. */
   suspend: [z.object({ force: z.boolean() }), nothing],
@@ -244,6 +263,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "lacksSlot",
   "checkpoint",
   "restartTurn",
+  "prepareHandOver",
   "use",
   "shedWal",
   // These need the secret id that an operator has given to the nodes.

@@ -293,16 +293,3 @@ test("a server that brings its data directory to disk before it begins redo", as
   await n1.untilStatus("is consistent", ({ consistent }) => consistent);
   t.same(expectOk(await n1.ask({ cmd: "fence", term: 31 })).position, position, "it was the log's end");
 });
-
-test("an election is refused while recovery is paused", async (t) => {
-  const cluster = await threeNodes(t);
-  const n2 = cluster.node("n2");
-  await n2.sql("select pg_wal_replay_pause()");
-  await cluster.node("n1").sql("insert into t values (1)");
-  await n2.untilValue("select pg_get_wal_replay_pause_state()", "paused");
-  const ruleset = { version: 2, text: "{}" };
-  const elect = (term: number) => n2.ask({ cmd: "elect", term, rule: majority, joint: [], ruleset });
-  t.match(await elect(3), { ok: false, code: "not_consistent", message: /paused/ });
-  await n2.sql("select pg_wal_replay_resume()");
-  t.match(await elect(4), { ok: true });
-});

@@ -43,7 +43,8 @@ export type CloneProgress = { readonly doneBytes: number; readonly totalBytes: n
 const outdatedSchema = z.object({ endLsn: z.string() });
 
 const initTimeoutMs = 110_000;
-const cloneTimeoutMs = 24 * 3_600_000;
+/** A copy shows nothing during the leader's checkpoint, and while it is brought to disk. */
+const silentCopyMs = 3_600_000;
 
 /** data/ appears by rename only when it is complete. Throws when it can't be looked at: that isn't the same as none. */
 export function dataExists(data: string): boolean {
@@ -203,7 +204,7 @@ export class DataDirectory {
         "--no-password",
       ],
       {
-        timeoutMs: cloneTimeoutMs,
+        idleTimeoutMs: silentCopyMs,
         signal,
         onOutput: (chunk) => {
           const progress = parseCloneProgress(chunk);
@@ -282,7 +283,7 @@ export class DataDirectory {
     await this.configure(dataNew);
     await this.#lives.begin(dataNew, !copied);
     await this.#run("initdb", ["--sync-only", "--sync-method=syncfs", `--pgdata=${dataNew}`], {
-      timeoutMs: initTimeoutMs,
+      timeoutMs: silentCopyMs,
     });
     await makeDirectoryDurable(root);
     if (this.exists()) {

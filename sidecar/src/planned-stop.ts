@@ -1,8 +1,15 @@
 /** A node that is asked to stop: a leader hands over first, and Postgres never waits for a quorum that is gone. */
 import { sleep } from "@quorate/common";
-import { changeProblem, type NodeId, noLsn, strainOf, successors } from "@quorate/consensus";
+import {
+  changeProblem,
+  harmlessWalBytes,
+  type NodeId,
+  noLsn,
+  strainOf,
+  successors,
+} from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
-import { changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
+import { askLeader, changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { openSession } from "./cluster/errands.ts";
 import { meetsRule } from "./roles.ts";
@@ -11,6 +18,8 @@ import type { SidecarNode } from "./sidecar-node.ts";
 /** `docker stop` waits for ten seconds. A busy host gets more. */
 const hearMs = 1_000;
 const handOverMs = 6_000;
+/** For the checkpoint, which shortens this node's next start. One that takes longer continues meanwhile. */
+const checkpointMs = 1_500;
 const options = { quiesceTimeoutMs: 1_000, catchUpTimeoutMs: 1_000 };
 /** The followers' streams also end when the last checkpoint has got its quorum. Then Postgres ends within this time. */
 const lastStepsMs = 500;
@@ -37,6 +46,9 @@ async function handOver(session: CohortSession, node: SidecarNode, own: NodeStat
   const [to] = successors(session.observation(), own.node, flushed);
   if (to === undefined || !isDispensable(session, own)) {
     return node.logger.warn("stopping without a successor: no other node can lead");
+  }
+  if (((await askLeader(own, false, checkpointMs / 3))?.sinceCheckpointBytes ?? 0) > harmlessWalBytes) {
+    await askLeader(own, true, checkpointMs);
   }
   const reason = `${own.node} is asked to stop`;
   const request = { leader: own.node, term: own.term, to, reason, options };
@@ -76,7 +88,7 @@ export async function stopAsPlanned(
   await clientsGone();
   const ended = node.end("stop");
   const watch = async (): Promise<void> => {
-    if (await session.waitFor(() => !meetsRule(own, followersOf(session, own)) || undefined, 600_000)) {
+    if (await session.waitFor(() => !meetsRule(own, followersOf(session, own)) || undefined, 86_400_000)) {
       await sleep(node.status().promisedTerm > own.term ? 0 : lastStepsMs);
       node.supervisor.hurry();
     }

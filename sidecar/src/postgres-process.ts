@@ -31,6 +31,7 @@ import {
   poll,
   processFacts,
   sendSignal,
+  watchCheckpoint,
 } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { endHangingPrograms, isPostgres } from "./postgres-programs.ts";
@@ -154,14 +155,20 @@ export class PostgresProcess {
     }
   }
 
-  /** Fast, after a bound immediate, after another bound SIGKILL. Returns how it ended. */
+  /** Fast, after a time without progress immediate, after another bound SIGKILL. Returns how it ended. */
   async stop(mode: "fast" | "immediate", timeoutMs: number): Promise<string> {
     if (mode === "fast") {
       this.signal("SIGINT");
+      const advances = watchCheckpoint(this.pid);
       const patient = endHangingPrograms(this.pid, programPatienceMs);
-      const ended = await this.endsWithin(timeoutMs).finally(patient);
-      if (ended) {
-        return "stopped (fast)";
+      try {
+        do {
+          if (await this.endsWithin(timeoutMs)) {
+            return "stopped (fast)";
+          }
+        } while (advances());
+      } finally {
+        patient();
       }
     }
     this.signal("SIGQUIT");

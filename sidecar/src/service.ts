@@ -16,7 +16,8 @@ import type { SidecarNode } from "./sidecar-node.ts";
 import type { SubmitOptions } from "./sidecar-node-types.ts";
 
 const recruitTimeoutMs = 10_000;
-const electTimeoutMs = 30_000;
+/** The coordinator's own deadline ends the request sooner. It grows with the WAL that the candidate must read. */
+const electTimeoutMs = 86_400_000;
 const followTimeoutMs = 20_000;
 /** Postgres answers "timeout" itself; this is for one that doesn't answer at all. */
 const controlGraceMs = 1_000;

@@ -405,6 +405,7 @@ export const mutations: readonly Mutation[] = [
         find: "(report.inRecovery === false ? 0 : 1)",
         put: "(report.inRecovery === null ? 0 : 1)",
       },
+      { file: recruitment, find: "const attemptsInTurn = 2;", put: "const attemptsInTurn = 1e9;" },
       {
         file: node,
         find: 'request.kind === "follow" || request.kind === "elect" || request.kind === "fetch";',

@@ -29,6 +29,7 @@ import {
   type Observation,
   type Observed,
   type Outcome,
+  progressOf,
   type Ruleset,
   rankOf,
   rulesetsInForce,
@@ -218,7 +219,15 @@ export class Orchestrator {
       this.#learnRuleset(status.view.ruleset);
       const { state, term, promisedTerm, postgres } = status.view;
       const running = postgres === "running" || postgres === "starting";
-      this.#feed({ kind: "status", node, state, term, promisedTerm, running });
+      this.#feed({
+        kind: "status",
+        node,
+        state,
+        term,
+        promisedTerm,
+        running,
+        progress: progressOf(status.view),
+      });
       const { leader } = status.view;
       this.#desk.feed({ kind: "progress", node, leader, term, flushedLsn: lsn(status.flushedLsn) });
       this.#lookAt(nowMs + 10);

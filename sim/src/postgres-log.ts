@@ -11,6 +11,10 @@ import {
 import { type Body, countUpTo, type LogRecord, lastLsn } from "./log.ts";
 import type { Disk, Follower, Leading, PostgresHost, Receiver } from "./postgres-types.ts";
 
+/** A backlog is replayed in steps. All of them take longer than a term may take without progress. */
+const replayStepMs = 100;
+const mostReplaySteps = 20;
+
 export abstract class PostgresLog {
   readonly host: PostgresHost;
   readonly disk: Disk;
@@ -27,6 +31,8 @@ export abstract class PostgresLog {
   replaying: boolean;
   /** Somebody reads, sits idle, and holds up the replay. */
   protected held = false;
+  /** In so many more steps it replays what has piled up meanwhile. */
+  protected replaySteps = 0;
   readonly #startedAtMs: number;
   #flushing = false;
   /** A leader's records whose flush has begun. It must restart before its log can be cut. */
@@ -116,15 +122,29 @@ export abstract class PostgresLog {
 
   /** An idle reader: the next record that conflicts with it waits. */
   hold(ms: number): void {
-    if (this.receiver?.streaming === true && !this.held) {
+    if (this.receiver?.streaming === true && !this.held && this.replaySteps === 0) {
       this.held = true;
       this.host.after(ms, () => this.release());
     }
   }
 
   protected release(): void {
-    this.held = false;
-    this.apply();
+    if (this.held) {
+      this.held = false;
+      this.replaySteps = Math.min(mostReplaySteps, this.disk.flushed - this.applied) + 1;
+      this.#replayStep();
+    }
+  }
+
+  #replayStep(): void {
+    this.#applyUpTo(this.applied + Math.ceil((this.disk.flushed - this.applied) / this.replaySteps));
+    this.replaySteps -= 1;
+    if (this.replaySteps > 0) {
+      this.host.after(replayStepMs, () => this.#replayStep());
+    } else {
+      this.caughtUp();
+    }
+    this.host.changed();
   }
 
   /**
@@ -139,10 +159,14 @@ export abstract class PostgresLog {
   }
 
   protected apply(): void {
-    if (this.held) {
-      return;
+    if (!this.held && this.replaySteps === 0) {
+      this.#applyUpTo(this.disk.flushed);
     }
-    const { records, flushed } = this.disk;
+  }
+
+  #applyUpTo(most: number): void {
+    const { records } = this.disk;
+    const flushed = Math.min(most, this.disk.flushed);
     const count = Math.min(countUpTo(records, this.limitLsn), flushed);
     if (count > this.applied) {
       this.applied = count;
@@ -200,6 +224,9 @@ export abstract class PostgresLog {
 
   /** Its own log is replayed. */
   protected abstract replayed(): void;
+
+  /** What had piled up is replayed. */
+  protected abstract caughtUp(): void;
 
   /** More of the log can be read. */
   protected abstract appliedMore(): void;

@@ -133,7 +133,7 @@ export abstract class PostgresQuorum extends PostgresLog {
     // In bytes, it may lie inside a record; what is applied ends with a whole one.
     this.limitLsn = durable;
     this.apply();
-    if (this.state === "elected") {
+    if (this.state === "elected" && this.replaySteps === 0) {
       this.becomeLeader(leading);
     }
     this.settlePending(leading);
@@ -147,6 +147,12 @@ export abstract class PostgresQuorum extends PostgresLog {
     this.answerReads(leading);
     if (this.leading === leading && this.limitLsn < durable) {
       this.evaluate();
+    }
+  }
+
+  protected override caughtUp(): void {
+    if (this.leading !== null && this.state === "elected" && this.limitLsn >= this.leading.begin.lsn) {
+      this.becomeLeader(this.leading);
     }
   }
 

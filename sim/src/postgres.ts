@@ -110,6 +110,7 @@ export class Postgres extends PostgresReads {
           inRecovery: this.inRecovery,
           leaseMs: leaseLeftMs(this.host.timing.leaseMs, this.heardAgeMs()),
           upMs: this.upMs(),
+          appliedLsn: lsn(this.appliedLsn),
         },
       });
     }
@@ -396,6 +397,7 @@ export class Postgres extends PostgresReads {
       oldestLsn: leading === null ? null : lsn(lastLsn(this.disk.records, this.disk.oldest)),
       ruleset: this.appliedRuleset,
       pending: leading?.pending?.requestId != null ? pendingRuleset(leading.pending.record) : null,
+      appliedLsn: lsn(this.appliedLsn),
       // Not known before all that it held is replayed.
       flushedLsn: this.replaying ? null : lsn(lastLsn(this.disk.records, this.disk.flushed)),
     };

@@ -11,6 +11,7 @@ export const simCoordinatorOptions: CoordinatorOptions = {
   establishTimeoutMs: 1_200,
   backoffMinMs: 30,
   backoffMaxMs: 1_000,
+  replaySlackBytes: 8n,
 };
 
 /** For the storms: attempts come and go quickly. */
@@ -23,6 +24,7 @@ export const hastyCoordinatorOptions: CoordinatorOptions = {
   establishTimeoutMs: 150,
   backoffMinMs: 10,
   backoffMaxMs: 500,
+  replaySlackBytes: 2n,
 };
 
 /** For coordinators that a long pause overtakes: what they were told early counts late. */

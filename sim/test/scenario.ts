@@ -208,13 +208,19 @@ export class ScenarioRun {
     ];
   }
 
-  /** change c6 reach=n3,n4,n5 [seen=5] [knows=1] [candidate=n4] [new=2] [dies=elect] */
+  /** change c6 reach=n3,n4,n5 [seen=5] [knows=1] [candidate=n4] [new=2] [dies=elect] [slack=2] */
   #change([name = "", ...options]: readonly string[]): string[] {
     const option = (key: string): string | undefined =>
       options.find((each) => each.startsWith(`${key}=`))?.slice(key.length + 1);
     const candidate = option("candidate");
     const fresh = option("new");
     const knows = (option("knows") ?? "1").split(",").map((version) => this.lab.ruleset(Number(version)));
+    const slack = option("slack");
+    if (slack !== undefined) {
+      const coordinator = this.lab.coordinator(name);
+      const options = { ...coordinator.state.options, replaySlackBytes: BigInt(slack) };
+      coordinator.state = { ...coordinator.state, options };
+    }
     return this.lab.change(name, (option("reach") ?? "").split(","), option("dies") ?? null, {
       reason: "scenario",
       rulesets: knows,

@@ -2,6 +2,7 @@
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { canFulfil, parseRule, type Rule, ruleNodes, sayRule, strainOf } from "@quorate/consensus";
 import { type NodeId, nodeId, parseLsn } from "@quorate/consensus/types.ts";
+import { contenders } from "./no-leader.ts";
 import { badPages } from "./page-advice.ts";
 import type { ClusterPicture, NodePicture } from "./view.ts";
 
@@ -252,5 +253,5 @@ export function adviceOn(picture: ClusterPicture): string[] {
         `${node.id} keeps ${directory} (${formatBytes(bytes)}), which was put aside${verbs === "" ? "" : `: ${verbs}`}`,
     );
   });
-  return [...busyHosts(picture), ...(kept.length === 0 ? [] : ["", ...kept])];
+  return [...contenders(picture), ...busyHosts(picture), ...(kept.length === 0 ? [] : ["", ...kept])];
 }

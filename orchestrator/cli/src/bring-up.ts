@@ -98,7 +98,7 @@ class BringUp {
   }
 
   async run(): Promise<BroughtUp> {
-    const deadlineMs = performance.now() + bringUpTimeoutMs;
+    const idleMs = this.#session.watchAdvance((line) => this.#say(line));
     let stragglersSinceMs: number | undefined;
     for (;;) {
       await wakeIfAsleep(this.#session);
@@ -123,7 +123,7 @@ class BringUp {
         this.#say(`the cluster works, but is still waiting for ${step.what}; see "quorate status"`);
         return { leader: leader.node };
       }
-      if (nowMs > deadlineMs) {
+      if (idleMs() > bringUpTimeoutMs) {
         const what = step.kind === "wait" ? step.what : step.kind;
         throw cliErrors.error(
           "bootstrap_failed",

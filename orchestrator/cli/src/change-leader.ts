@@ -3,9 +3,15 @@
  */
 
 import { createLogger } from "@quorate/common";
-import { defaultPlannedChangeOptions, type NodeId, noLsn } from "@quorate/consensus";
+import {
+  backlogOf,
+  defaultPlannedChangeOptions,
+  defaultReadinessOptions,
+  type NodeId,
+  noLsn,
+} from "@quorate/consensus";
 import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
-import { changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
+import { askLeader, changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
 import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
@@ -14,7 +20,7 @@ import { cliErrors } from "./error-codes.ts";
 import { waitForSlots, warnOfSlots } from "./lacking-slots.ts";
 import { type LeaderPlanInput, leaderPlan } from "./leader-plan.ts";
 import { grpcAddress, notRunning } from "./sightings.ts";
-import { chooseSuccessor } from "./successor.ts";
+import { chooseSuccessor, unfitness } from "./successor.ts";
 import { isStreaming } from "./view.ts";
 import { answer, say } from "./voice.ts";
 
@@ -89,13 +95,26 @@ async function regroup({ session, to, startedMs }: Situation): Promise<void> {
   }
 }
 
-export type LeaderOptions = {
+export type HandOverOptions = {
+  /** In seconds. */
+  readonly wait?: number;
+  readonly force?: boolean;
+};
+
+export type LeaderOptions = HandOverOptions & {
   readonly to?: string;
   readonly dryRun?: boolean;
 };
 
+function warnOfChecks(session: CohortSession, to: NodeId): void {
+  const why = unfitness(session.observation(), to);
+  if (why !== undefined) {
+    say(`warning: ${why}`);
+  }
+}
+
 /** Changes nothing. */
-function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: Situation): void {
+async function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: Situation): Promise<void> {
   const end = leader?.flushedLsn ?? noLsn;
   const has = session.status(to)?.flushedLsn ?? noLsn;
   const steps = leaderPlan({
@@ -104,10 +123,13 @@ function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: Situat
     to,
     others: session.statuses().flatMap(({ node }) => (node === to ? [] : [node])),
     lacksBytes: end > has ? end - has : 0n,
+    unreplayedBytes: backlogOf({ appliedLsn: session.status(to)?.appliedLsn }, has) ?? 0n,
+    facts: verb === "switchover" && leader !== undefined ? await askLeader(leader, false) : null,
   });
   for (const [index, { what }] of steps.entries()) {
     say(`${index + 1}. ${what}`);
   }
+  warnOfChecks(session, to);
   warnOfSlots(session, leader, to);
   say("Then it is done. Nothing has been changed.");
   answer({ steps });
@@ -120,6 +142,7 @@ export async function failover(cluster: OpenCluster, options: LeaderOptions): Pr
       return showPlan("failover", situation);
     }
     say(`failing over ${leader === undefined ? "" : `from ${leader.node} `}to ${to}`);
+    warnOfChecks(session, to);
     warnOfSlots(session, leader, to);
     const outcome = await session.changeLeader(
       { reason: "failover requested by an operator", candidate: to },
@@ -150,11 +173,18 @@ export async function switchover(cluster: OpenCluster, options: LeaderOptions): 
         'no node leads at the moment, so there is nothing to hand over; use "quorate failover"',
       );
     }
+    const unfit = unfitness(session.observation(), to);
+    if (unfit !== undefined && options.to !== undefined && options.force !== true) {
+      throw cliErrors.error(
+        "leader_change_failed",
+        `${unfit}\nNothing was changed. To hand over to ${to} all the same, add --force`,
+      );
+    }
     if (options.dryRun === true) {
       return showPlan("switchover", situation);
     }
     say(`handing the leadership over from ${leader.node} to ${to}`);
-    const problem = await handOver(session, leader, to);
+    const problem = await handOver(session, leader, to, options);
     if (problem !== undefined) {
       throw cliErrors.error("leader_change_failed", problem);
     }
@@ -167,7 +197,9 @@ export async function handOver(
   session: CohortSession,
   leader: NodeStatus,
   to: NodeId,
+  { wait = defaultReadinessOptions.waitMs / 1_000, force = false }: HandOverOptions = {},
 ): Promise<string | undefined> {
+  warnOfChecks(session, to);
   await waitForSlots(session, leader, to);
   const reason = `an operator hands the leadership over from ${leader.node}`;
   const request = {
@@ -175,7 +207,7 @@ export async function handOver(
     term: leader.term,
     to,
     reason,
-    options: defaultPlannedChangeOptions,
+    options: { ...defaultPlannedChangeOptions, ...(force && { mostUnreplayedBytes: undefined }) },
   };
-  return changeAsPlanned(session, request, (line) => say(`  ${line}`));
+  return changeAsPlanned(session, request, (line) => say(`  ${line}`), { waitMs: wait * 1_000, force });
 }

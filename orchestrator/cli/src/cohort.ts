@@ -50,6 +50,7 @@ import { RoomWatch } from "./room-watch.ts";
 import { grpcAddress, isLeaderKnown, notRunning } from "./sightings.ts";
 import { say } from "./voice.ts";
 
+/** Of time in which no node advances. */
 const reachTimeoutMs = 600_000;
 const lookAgainMs = 1_000;
 const afterStepMs = 300;
@@ -98,7 +99,7 @@ type GoalNow = (observation: Observation) => CohortGoal;
 
 /** Performs step after step until the goal is reached. */
 async function reach(session: CohortSession, goal: GoalNow, cluster: OpenCluster): Promise<void> {
-  const deadlineMs = performance.now() + reachTimeoutMs;
+  const idleMs = session.watchAdvance((line) => say(`  ${line}`));
   const room = new RoomWatch(cluster);
   let last = "";
   const tell = (line: string): void => {
@@ -115,10 +116,10 @@ async function reach(session: CohortSession, goal: GoalNow, cluster: OpenCluster
     if (step.kind === "refused") {
       throw cliErrors.error("refused", step.reason);
     }
-    if (performance.now() > deadlineMs) {
+    if (idleMs() > reachTimeoutMs) {
       throw cliErrors.error(
         "refused",
-        `stopped after ${reachTimeoutMs / 1_000} s: ${step.reason}; run the same command again to continue`,
+        `stopped after ${reachTimeoutMs / 1_000} s without progress: ${step.reason}; run the same command again to continue`,
       );
     }
     if (!isAction(step)) {

@@ -10,8 +10,9 @@ import { failureOf } from "./rolling.ts";
 import { grpcAddress } from "./sightings.ts";
 import { answer, say } from "./voice.ts";
 
-/** A little more than the request itself may take. */
-const startTimeoutMs = 62_000;
+/** Of time in which no node advances: a stop may take as long as its checkpoint. */
+const idleTimeoutMs = 60_000;
+const requestDeadlineMs = 86_400_000;
 
 export type OperatorAction = Extract<ControlAction, "start" | "stop" | "restart" | "kill">;
 
@@ -23,15 +24,17 @@ const done: Record<OperatorAction, string> = {
 };
 
 /** Returns the process that runs then. */
-async function ask(node: ClusterNode, action: OperatorAction): Promise<number | null> {
+async function ask(node: ClusterNode, action: OperatorAction, signal: AbortSignal): Promise<number | null> {
   const client = connectSidecar(grpcAddress(node));
   try {
-    const reply = await client.control({ action }).catch((error: unknown) => {
-      throw cliErrors.error(
-        "node_unreachable",
-        `the sidecar of ${node.id} doesn't answer (${messageOf(error)}): start its service, or a local cluster with "quorate up"`,
-      );
-    });
+    const reply = await client
+      .control({ action }, { deadlineMs: requestDeadlineMs, signal })
+      .catch((error: unknown) => {
+        throw cliErrors.error(
+          "node_unreachable",
+          `the sidecar of ${node.id} doesn't answer (${messageOf(error)}): start its service, or a local cluster with "quorate up"`,
+        );
+      });
     if (!reply.ok) {
       throw cliErrors.error("refused", `${node.id} refused to ${action}: ${reply.refusal.message}`);
     }
@@ -46,18 +49,24 @@ async function ask(node: ClusterNode, action: OperatorAction): Promise<number | 
 }
 
 /** A Postgres that can't start is seen in its status, long before the request ends. */
-async function askToStart(
+async function askAndWatch(
   session: CohortSession,
   node: ClusterNode,
   action: OperatorAction,
 ): Promise<number | null> {
+  const giveUp = new AbortController();
+  const asked = ask(node, action, giveUp.signal);
+  const failure = action === "start" || action === "restart" ? failureOf(session, node.id) : () => undefined;
   let answered = false;
-  const asked = ask(node, action).finally(() => {
-    answered = true;
-  });
-  asked.catch(() => undefined);
-  const failure = failureOf(session, node.id);
-  const problem = await session.waitFor(() => (answered ? "" : failure()), startTimeoutMs);
+  const settled = asked
+    .catch(() => undefined)
+    .then(() => {
+      answered = true;
+      return "";
+    });
+  const watched = session.waitWhileAdvancing(() => (answered ? "" : failure()), idleTimeoutMs, say);
+  const problem = await Promise.race([settled, watched]);
+  giveUp.abort();
   if (problem) {
     throw cliErrors.error("refused", `${problem}. Its sidecar keeps trying`);
   }
@@ -97,8 +106,7 @@ export async function nodeControl(
         node: id,
       });
     try {
-      const starts = action === "start" || action === "restart";
-      const running = await (starts ? askToStart(session, node, action) : ask(node, action));
+      const running = await askAndWatch(session, node, action);
       await record(`${id}: ${done[action]}`, true);
       return running;
     } catch (error) {

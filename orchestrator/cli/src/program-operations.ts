@@ -5,7 +5,16 @@ import { Argument, type Command, Option } from "commander";
 import { resolveDir } from "./cluster/files.ts";
 import { findCluster, findShardOrHome, findWhole, type Target } from "./cluster/target.ts";
 import { addAccess } from "./program-machines.ts";
-import { group, hostNames, jsonOption, localVerb, positiveInteger, setting, verb } from "./program-parts.ts";
+import {
+  group,
+  hostNames,
+  jsonOption,
+  localVerb,
+  positiveInteger,
+  setting,
+  verb,
+  waitOption,
+} from "./program-parts.ts";
 import { addSleep } from "./program-sleep.ts";
 import { addTrust } from "./program-trust.ts";
 import { addUpgrade } from "./program-upgrade.ts";
@@ -227,6 +236,7 @@ function addClusterOperations(cluster: Command): void {
     ),
   )
     .argument("[ids...]", "only these nodes")
+    .addOption(waitOption())
     .action(async (ids: string[], options) => {
       const { rollingRestart } = await import("./rolling.ts");
       await perform(rollingRestart(await findCluster(options), ids, options), options);

@@ -53,6 +53,12 @@ export function setting(text: string, previous: Record<string, string> = {}): Re
 }
 
 /** What it says to people goes to the error output then. */
+export const waitOption = (): Option =>
+  new Option(
+    "--wait <seconds>",
+    "how long a handover waits for long transactions, while clients continue (default: 60)",
+  ).argParser(positiveInteger);
+
 export const jsonOption = (): Option => new Option("--json", "for programs: one JSON object when it is done");
 
 /** As the server reads it. The server checks it, too, but a dry run doesn't ask, and a reshard has added its shards by then. */

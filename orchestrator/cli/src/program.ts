@@ -34,6 +34,7 @@ import {
   resourceManagerOption,
   setting,
   verb,
+  waitOption,
   withAddress,
 } from "./program-parts.ts";
 import { addRest } from "./program-rest.ts";
@@ -296,7 +297,9 @@ function addLeaderVerbs(parent: Command, words: string): void {
     "hand the leadership to another node; the gateways hold requests meanwhile",
     `${words} switchover --to n2`,
   )
-    .option("--to <id>", "the new leader (default: the most advanced follower that has the logical slots)")
+    .option("--to <id>", "the new leader (default: the best candidate)")
+    .addOption(waitOption())
+    .option("--force", "even if that node fails a check, or is behind in replay")
     .option("--dry-run", "only show the steps")
     .addOption(jsonOption())
     .action(async (options) => {
@@ -309,7 +312,7 @@ function addLeaderVerbs(parent: Command, words: string): void {
     "make another node the leader now, without asking the present one",
     `${words} failover --to n3`,
   )
-    .option("--to <id>", "the new leader (default: the most advanced node that has the logical slots)")
+    .option("--to <id>", "the new leader (default: the best candidate)")
     .option("--dry-run", "only show the steps")
     .addOption(jsonOption())
     .action(async (options) => {

@@ -12,7 +12,7 @@ import {
   whyNotStopped,
 } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
-import { handOver } from "./change-leader.ts";
+import { type HandOverOptions, handOver } from "./change-leader.ts";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
 import { findNode, type OpenCluster } from "./cluster/files.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
@@ -22,7 +22,10 @@ import { chooseSuccessor } from "./successor.ts";
 import { isStreaming } from "./view.ts";
 import { say } from "./voice.ts";
 
+/** Of time in which no node advances. */
 const streamTimeoutMs = 120_000;
+const restartDeadlineMs = 86_400_000;
+const tell = (line: string): void => say(`  ${line}`);
 
 /** Everybody streams: only then may one go down. */
 export async function whole(session: CohortSession, why: string): Promise<void> {
@@ -41,7 +44,11 @@ export async function whole(session: CohortSession, why: string): Promise<void> 
       )
       .map(({ node }) => node);
   };
-  const done = await session.waitFor(() => missing().length === 0 || undefined, streamTimeoutMs);
+  const done = await session.waitWhileAdvancing(
+    () => missing().length === 0 || undefined,
+    streamTimeoutMs,
+    tell,
+  );
   if (done === undefined) {
     throw cliErrors.error(
       "refused",
@@ -53,7 +60,7 @@ export async function whole(session: CohortSession, why: string): Promise<void> 
 export async function rollingRestart(
   cluster: OpenCluster,
   names: readonly string[],
-  options: ChangeOptions,
+  options: ChangeOptions & HandOverOptions,
 ): Promise<void> {
   for (const name of names) {
     findNode(cluster, name);
@@ -82,7 +89,7 @@ export async function restartAll(
   session: CohortSession,
   { file }: OpenCluster,
   names: readonly string[],
-  options: ChangeOptions,
+  options: ChangeOptions & HandOverOptions,
 ): Promise<void> {
   const leader = leaderAmong(session.statuses());
   if (leader === undefined) {
@@ -95,7 +102,7 @@ export async function restartAll(
   }
   await whole(session, "a restart needs a complete cluster");
   for (const id of order) {
-    await leave(session, id);
+    await leave(session, id, options);
     betweenSteps();
     await restart(session, id);
     betweenSteps();
@@ -117,7 +124,11 @@ function tellPlan(order: readonly NodeId[], leader: NodeId, json: boolean): void
 }
 
 /** If it leads, and another node may. A single node restarts as it is, and its gateway holds the requests. */
-export async function leave(session: CohortSession, id: NodeId): Promise<void> {
+export async function leave(
+  session: CohortSession,
+  id: NodeId,
+  options: HandOverOptions = {},
+): Promise<void> {
   const leader = leaderAmong(session.statuses());
   if (leader === undefined) {
     throw cliErrors.error("no_leader", "no node leads now");
@@ -128,7 +139,7 @@ export async function leave(session: CohortSession, id: NodeId): Promise<void> {
   const flushed = new Map(session.statuses().map((status) => [status.node, status.flushedLsn ?? noLsn]));
   const to = chooseSuccessor({ observation: session.observation(), leader: id, flushed });
   say(`handing the leadership over from ${id} to ${to}`);
-  const problem = await handOver(session, leader, to);
+  const problem = await handOver(session, leader, to, options);
   if (problem !== undefined) {
     throw cliErrors.error("leader_change_failed", problem);
   }
@@ -166,7 +177,7 @@ export async function startAgain(session: CohortSession, id: NodeId): Promise<vo
     throw cliErrors.error("node_unreachable", `${id}: no connection`);
   }
   let refusal: string | undefined;
-  void client.control({ action: "restart" }).then(
+  void client.control({ action: "restart" }, { deadlineMs: restartDeadlineMs }).then(
     (reply) => {
       refusal = reply.ok ? undefined : reply.refusal.message;
     },
@@ -175,15 +186,22 @@ export async function startAgain(session: CohortSession, id: NodeId): Promise<vo
     },
   );
   const failure = failureOf(session, id, "restart");
-  const problem = await session.waitFor(() => {
-    const status = session.status(id);
-    if (status?.postgres === "running" && status.pid !== before?.pid) {
-      return "";
-    }
-    return failure() ?? (refusal === undefined ? undefined : `${id} didn't restart: ${refusal}`);
-  }, streamTimeoutMs);
+  const problem = await session.waitWhileAdvancing(
+    () => {
+      const status = session.status(id);
+      if (status?.postgres === "running" && status.pid !== before?.pid) {
+        return "";
+      }
+      return failure() ?? (refusal === undefined ? undefined : `${id} didn't restart: ${refusal}`);
+    },
+    streamTimeoutMs,
+    tell,
+  );
   if (problem !== "") {
-    throw cliErrors.error("refused", problem ?? `${id} didn't restart in ${streamTimeoutMs / 1_000} s`);
+    throw cliErrors.error(
+      "refused",
+      problem ?? `${id} didn't restart, and did nothing for ${streamTimeoutMs / 1_000} s`,
+    );
   }
 }
 

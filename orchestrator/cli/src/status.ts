@@ -5,6 +5,7 @@ import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import { shareConnections } from "@quorate/proto";
 import { homeDirOf, type OpenCluster } from "./cluster/files.ts";
 import { findShardOrHome, type Target } from "./cluster/target.ts";
+import { lastFailedChange } from "./no-leader.ts";
 import { describeAll, grpcAddress, isDown, sightingOf, takePicture } from "./sightings.ts";
 import { versionLines, warningsOf } from "./versions.ts";
 import { type ClusterPicture, formatPicture, pictureJson, pictureOf, type Sighting } from "./view.ts";
@@ -48,7 +49,10 @@ export async function status(options: Target & { json?: boolean; watch?: boolean
     );
     return exitNotRunning;
   }
-  const warnings = warningsOf(picture, described, cluster.inFleet && "fleet");
+  const warnings = [
+    ...(await lastFailedChange(cluster, picture)),
+    ...warningsOf(picture, described, cluster.inFleet && "fleet"),
+  ];
   if (json) {
     const versions = Object.fromEntries(described.map((each) => [each.node, each.versions]));
     console.log(pictureJson(picture, 2, { versions, warnings }));

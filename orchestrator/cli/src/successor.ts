@@ -1,5 +1,6 @@
 /** Pure: which node an operator's leader change should choose, and what to say if that node can't lead. */
 import { type NodeId, type Observation, successors } from "@quorate/consensus";
+import { describeCheck, whyUnable } from "@quorate/consensus/checks.ts";
 import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
 import { cliErrors } from "./error-codes.ts";
 
@@ -11,6 +12,12 @@ export type SuccessorInput = {
   /** How far each node has the log. */
   readonly flushed: ReadonlyMap<NodeId, bigint>;
 };
+
+/** The failed check by which this node would be a bad leader, and how to mend it. */
+export function unfitness({ nodes }: Observation, id: NodeId): string | undefined {
+  const check = whyUnable(nodes.get(id)?.view, "lead");
+  return check && `${id} fails a check (${describeCheck(check)}). ${check.mend}`.trim();
+}
 
 export function chooseSuccessor(input: SuccessorInput): NodeId {
   const { observation, leader, to, flushed } = input;

@@ -17,6 +17,7 @@ import {
 } from "@quorate/consensus";
 import type { NodeStatus, SidecarClient, WatchEnd } from "@quorate/proto";
 import { addressesOf } from "../addresses.ts";
+import { Advance } from "../advance.ts";
 import { AuditTrail, inputsOf } from "../events.ts";
 import { look, type Memory, noMemory } from "../observe.ts";
 import { CohortWatcher, type WatchedNode } from "./cohort-watcher.ts";
@@ -24,6 +25,7 @@ import { CoordinatorShell, type NodeDirectory } from "./coordinator-shell.ts";
 
 const hearTimeoutMs = 3_000;
 const slowTimeoutMs = 20_000;
+const tellEveryMs = 10_000;
 /** A command is in no hurry to give a node up. On a busy host it is often the command that is late. */
 const silenceMs = 5_000;
 /** No program listens there, or it refuses us. */
@@ -44,6 +46,7 @@ export class CohortSession {
   readonly #waiters = new Set<() => void>();
   #memory: Memory = noMemory;
   #events = 0;
+  #closed = false;
   readonly #by: string;
 
   constructor(options: SessionOptions) {
@@ -154,8 +157,8 @@ export class CohortSession {
       };
       const wake = (): void => {
         try {
-          const value = probe();
-          if (value !== undefined) {
+          const value = this.#closed ? undefined : probe();
+          if (value !== undefined || this.#closed) {
             end(() => resolve(value));
           }
         } catch (error) {
@@ -167,8 +170,50 @@ export class CohortSession {
     });
   }
 
+  /**
+   * The function says for how long no node has copied, recovered, caught up or been stopping. Call it at every event.
+   * Now and then it tells what takes the time.
+   */
+  watchAdvance(tell?: (line: string) => void): () => number {
+    const advance = new Advance();
+    let advancedAtMs = performance.now();
+    let toldAtMs = advancedAtMs;
+    return () => {
+      const nowMs = performance.now();
+      const what = advance.look(this.statuses());
+      if (what !== undefined) {
+        advancedAtMs = nowMs;
+        if (nowMs - toldAtMs >= tellEveryMs) {
+          toldAtMs = nowMs;
+          tell?.(what);
+        }
+      }
+      return nowMs - advancedAtMs;
+    };
+  }
+
+  /** Like waitFor(), but only time in which no node advances counts. */
+  async waitWhileAdvancing<T>(
+    probe: () => T | undefined,
+    idleTimeoutMs: number,
+    tell?: (line: string) => void,
+  ): Promise<T | undefined> {
+    const idleMs = this.watchAdvance(tell);
+    const look = (): T | undefined => {
+      idleMs();
+      return probe();
+    };
+    for (let leftMs = idleTimeoutMs; leftMs > 0 && !this.#closed; leftMs = idleTimeoutMs - idleMs()) {
+      const value = await this.waitFor(look, leftMs);
+      if (value !== undefined) {
+        return value;
+      }
+    }
+    return undefined;
+  }
+
   async require<T>(what: string, probe: () => T | undefined, timeoutMs: number): Promise<T> {
-    const value = await this.waitFor(probe, timeoutMs);
+    const value = await this.waitWhileAdvancing(probe, timeoutMs);
     if (value !== undefined) {
       return value;
     }
@@ -210,7 +255,12 @@ export class CohortSession {
     }
   }
 
+  /** Waits that are left end as if their time were over. */
   close(): void {
+    this.#closed = true;
+    for (const wake of this.#waiters) {
+      wake();
+    }
     this.#watcher.close();
   }
 }

@@ -17,6 +17,7 @@ import {
   noLsn,
   type Outcome,
   parseRuleset,
+  progressOf,
   type RecordedRuleset,
   type Report,
   reportFrom,
@@ -98,6 +99,7 @@ export class CoordinatorShell {
       term: status.term,
       promisedTerm: status.promisedTerm,
       running: status.postgres === "running" || status.postgres === "starting",
+      progress: progressOf({ ...status, state: status.state ?? "" }),
     });
   }
 

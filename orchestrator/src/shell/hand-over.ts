@@ -7,22 +7,32 @@ import {
   type PlannedChangeEvent,
   type PlannedChangeRequest,
   type PlannedChangeState,
+  type ReadinessOptions,
   stepPlannedChange,
 } from "@quorate/consensus";
 import type { CohortSession } from "./cohort-session.ts";
+import { prepareHandOver } from "./hand-over-preparation.ts";
+
+export { askLeader } from "./hand-over-preparation.ts";
 
 const progressDeadlineMs = 500;
 const progressIntervalMs = 5;
 
-/** Undefined if it worked, otherwise the reason (then the old leader continues). */
+/**
+ * Undefined if it worked, otherwise the reason (then the old leader continues). Without `readiness` the pause begins at
+ * once.
+ */
 export async function changeAsPlanned(
   session: CohortSession,
   request: PlannedChangeRequest,
   say: (line: string) => void,
+  readiness?: ReadinessOptions,
 ): Promise<string | undefined> {
   const { to, reason } = request;
   const startedMs = performance.now();
-  const problem = await new PlannedChange(session, request, say).run();
+  const problem =
+    (readiness && (await prepareHandOver(session, request, readiness, say))) ??
+    (await new PlannedChange(session, request, say).run());
   await session.record({
     kind: "planned",
     row: "switchover",
@@ -136,8 +146,8 @@ class PlannedChange {
         ?.getStatus({ deadlineMs: progressDeadlineMs })
         .catch(() => undefined);
       if (status !== undefined && status.flushedLsn !== null) {
-        const { node, leader, term, flushedLsn } = status;
-        this.#dispatch({ kind: "progress", node, leader, term, flushedLsn });
+        const { node, leader, term, flushedLsn, appliedLsn } = status;
+        this.#dispatch({ kind: "progress", node, leader, term, flushedLsn, appliedLsn });
       }
       if (this.#state.kind === "catchingUp") {
         await delay(progressIntervalMs);

@@ -36,6 +36,7 @@ import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-c
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
 import type { ExtensionUpdater } from "../extensions/extension-updater.ts";
+import { handOverPreparer } from "../hand-over-facts.ts";
 import type { Participant } from "../in-place/participant.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
@@ -406,6 +407,10 @@ function allHandlers(parts: OperationParts): OperationHandlers {
       return done();
     },
     lacksSlot: ({ name }) => parts.lacksSlot(name),
+    prepareHandOver: handOverPreparer(
+      { socketDirectory: paths.run, port: config.ports.postgres },
+      node.logger,
+    ),
     putAside: () => putAside(parts).then(done),
 
     secret: async (request) => secretOf(config, request),

@@ -1,7 +1,7 @@
 /** Processes and ports of this machine. */
 
 import { createServer } from "node:net";
-import { codeOf, isAlive, livePids, poll, sendSignal } from "@quorate/common";
+import { codeOf, isAlive, livePids, poll, sendSignal, watchCheckpoint } from "@quorate/common";
 import { cliErrors } from "../error-codes.ts";
 
 export { commandLine, livePid } from "@quorate/common";
@@ -11,7 +11,7 @@ export type Running = { readonly name: string; readonly pid: number };
 export const running = (name: string, pidFile: string, mark?: string): Running[] =>
   livePids(pidFile, mark).map((pid) => ({ name, pid }));
 
-/** Each signal follows when the one before it hasn't ended the process in time. */
+/** Each signal follows when the one before it hasn't ended the process in time. A checkpoint gets the time it takes. */
 export async function stopProcess(
   { name, pid }: Running,
   [signal, ...harder]: readonly [NodeJS.Signals, ...NodeJS.Signals[]],
@@ -27,12 +27,20 @@ export async function stopProcess(
         )
       : error;
   }
-  await poll(() => !isAlive(pid), { what: `${name} to stop`, timeoutMs }).catch((error: unknown) => {
-    const [next, ...rest] = harder;
-    return next === undefined
-      ? Promise.reject(error)
-      : stopProcess({ name, pid }, [next, ...rest], timeoutMs);
-  });
+  const advances = watchCheckpoint(pid);
+  for (;;) {
+    try {
+      await poll(() => !isAlive(pid), { what: `${name} to stop`, timeoutMs });
+      return;
+    } catch (error) {
+      const [next, ...rest] = harder;
+      if (!advances()) {
+        return next === undefined
+          ? Promise.reject(error)
+          : stopProcess({ name, pid }, [next, ...rest], timeoutMs);
+      }
+    }
+  }
 }
 
 export function isPortFree(host: string, port: number): Promise<boolean> {
