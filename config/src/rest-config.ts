@@ -1,6 +1,7 @@
 /** The section `rest` of gateway.json (docs/rest.md explains it). */
-import { createPublicKey, hash, type webcrypto } from "node:crypto";
+import { createPublicKey, generateKeyPairSync, hash, type webcrypto } from "node:crypto";
 import { z } from "zod";
+import { isLoopback } from "./config-file.ts";
 
 const name = z.string().regex(/^[^\0]{1,63}$/, "must be a name of 1 to 63 characters");
 const bytes = z
@@ -70,8 +71,46 @@ function isUsable(key: JwtKey): boolean {
     : key.d === undefined && createPublicKey({ key: { ...key }, format: "jwk" }).type === "public";
 }
 
-/** Of a secret, a JWK or a JWK set. */
+/** Also in quotes, behind a name, or without its scheme. */
+const looksLikeUrl = /[a-z]:\/\/|^\W*[\w-]{1,63}(\.[\w-]{1,63})+(:\d+)?\//i;
+
+function addressIn(text: string): unknown {
+  if (!/^[{[]/.test(text)) {
+    return looksLikeUrl.test(text) ? text : undefined;
+  }
+  try {
+    return JSON.parse(text).jwks_uri;
+  } catch {
+    return undefined; // jwtKeysOf refuses it
+  }
+}
+
+/** Where the keys are fetched, if the text is a URL or has a `jwks_uri`. A URL is public, so it is never a secret. */
+export function jwksUrlOf(text: string): URL | undefined {
+  const address = addressIn(text);
+  if (address === undefined) {
+    return undefined;
+  }
+  const url = typeof address === "string" && !/\s/.test(address) ? URL.parse(address) : null;
+  const isLocal = url?.protocol === "http:" && isLoopback(url.hostname.replace(/^\[|\]$/g, ""));
+  if (url === null || !(url.protocol === "https:" || isLocal) || url.username + url.password !== "") {
+    throw new Error("a URL is no secret: give only the https:// URL of a JWK set, without a password");
+  }
+  return url;
+}
+
+/** Gateways of 0.1 would take a bare URL for a secret. This way they find a key with which nobody can sign. */
+export function storedJwtSecret(text: string): string {
+  const url = text.startsWith("{") ? undefined : jwksUrlOf(text);
+  const key = url && generateKeyPairSync("ed25519").publicKey.export({ format: "jwk" });
+  return url === undefined ? text : JSON.stringify({ jwks_uri: url.href, keys: [key] });
+}
+
+/** Of a secret, a JWK or a JWK set. None, if they are fetched. */
 export function jwtKeysOf(text: string): JwtKey[] {
+  if (jwksUrlOf(text) !== undefined) {
+    return [];
+  }
   try {
     const read = /^[{[]/.test(text)
       ? JSON.parse(text)

@@ -102,6 +102,23 @@ test("only the named origins may read", async (t) => {
   }
 });
 
+test("the server stops building an answer at its limit", async (t) => {
+  await direct.query(`create table lines (customer int references customers, n int); insert into lines select 1, generate_series(1, 5000);
+    create function told(lines) returns text stable language plpgsql as $$ begin
+      if $1.n > 500 then raise 'built too far'; end if; return repeat('x', 100); end $$;
+    grant select on lines to anon`);
+  await until("the schema", async () => (await get("/lines?select=told&limit=1")).status === 200);
+  for (const [target, accept] of [
+    ["/lines?select=told", "application/json"],
+    ["/lines?select=told", "text/csv"],
+    ["/customers?select=lines(told)", "application/json"],
+  ] as const) {
+    t.has(await get(target, { accept }), { status: 413, body: { code: "54000" } }, `${target} as ${accept}`);
+  }
+  t.has(await get("/lines?select=told&n=eq.501"), { body: { message: "built too far" } }, "control");
+  await direct.query("drop table lines cascade");
+});
+
 test("a write that meets a bound, or loses its client, is not committed", async (t) => {
   t.has(await ask(url, "POST /notes", { body: "x".repeat(1_000) }), { status: 413 });
   const chunked = await fetch(`${url}/notes`, {

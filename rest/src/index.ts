@@ -1,4 +1,5 @@
 /** REST as PostgREST speaks it: from a request to statements, and from their rows to an answer. */
+export { isTooLarge } from "./bounded.ts";
 export { catalogStatement } from "./catalog.ts";
 export { databaseErrorAnswer, errorAnswer } from "./errors.ts";
 export { plan } from "./plan.ts";

@@ -1,4 +1,5 @@
 /** Chooses the media type of an answer, and the aggregate that makes its body. */
+import { boundedItems, rowsJson } from "./bounded.ts";
 import type { Context } from "./context.ts";
 import { jsonType, Refusal } from "./errors.ts";
 import type { Routine, Table } from "./schema.ts";
@@ -124,8 +125,11 @@ export function negotiate(
 export const isBinary = (media: Media): boolean =>
   media.kind === "handler" && media.routine.returns.base === "bytea";
 
+const collectionOf = (feature: string): string =>
+  `json_build_object('type', 'FeatureCollection', 'features', coalesce(json_agg(${feature}), '[]'))`;
+
 /** The body, as an aggregate over the rows of `page`. */
-export function bodySql(media: Media, table: Table, called: Routine | undefined): string {
+function bodySql(media: Media, table: Table, called: Routine | undefined): string {
   const item = called && !called.row ? `page.${valueColumn}` : "page.*";
   switch (media.kind) {
     case "array":
@@ -139,7 +143,7 @@ export function bodySql(media: Media, table: Table, called: Routine | undefined)
     case "csv":
       return "string_agg(left(substr(page.*::text, 2), -1), chr(10))";
     case "geo":
-      return "json_build_object('type', 'FeatureCollection', 'features', coalesce(json_agg(st_asgeojson(page.*)::json), '[]'))";
+      return collectionOf("st_asgeojson(page.*)::json");
     case "handler": {
       const { routine } = media;
       const value = routine.isAggregate
@@ -150,4 +154,43 @@ export function bodySql(media: Media, table: Table, called: Routine | undefined)
     default:
       return media satisfies never;
   }
+}
+
+export type Body = {
+  readonly sql: string;
+  /** What it is an aggregate over, if not the item of `FROM` that is given. */
+  readonly over?: (page: string) => string;
+};
+
+/** The same within a number of bytes. What a handler makes of its rows may be small, so it has no bound. */
+export function boundedBody(
+  media: Media,
+  table: Table,
+  called: Routine | undefined,
+  mostBytes: number | undefined,
+): Body {
+  if (mostBytes === undefined || media.kind === "handler" || called?.returnsSet === false) {
+    return { sql: bodySql(media, table, called) };
+  }
+  const of = (item: string, sql: string, text?: string): Body => ({
+    sql,
+    over: (page) => `${boundedItems(item, page, mostBytes, text)} page`,
+  });
+  if (!("stripsNulls" in media)) {
+    return media.kind === "csv"
+      ? of("left(substr(page.*::text, 2), -1)", "string_agg(item, chr(10))")
+      : of("st_asgeojson(page.*)::json", collectionOf("item"));
+  }
+  const value = called && !called.row ? `page.${valueColumn}` : "page.*";
+  const stripped = (json: string): string => (media.stripsNulls ? `json_strip_nulls(${json})` : json);
+  if (media.kind === "object") {
+    // Further rows are only counted, for the refusal.
+    return {
+      sql: stripped("coalesce(json_agg(item) FILTER (WHERE nth = 1) -> 0, 'null')"),
+      over: (page) =>
+        `(SELECT to_json(${value}) AS item, row_number() OVER (ROWS UNBOUNDED PRECEDING) AS nth FROM ${page}) page`,
+    };
+  }
+  const all = value === "page.*" ? rowsJson : "coalesce(json_agg(item), '[]')";
+  return of(stripped(`to_json(${value})`), stripped(all));
 }

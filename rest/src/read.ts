@@ -1,8 +1,8 @@
 /** Reads a page of a table, or of what a function returns, and counts the rest. */
 import type { Context } from "./context.ts";
-import { bodySql, negotiate, valueColumn } from "./media.ts";
+import { boundedBody, negotiate, valueColumn } from "./media.ts";
 import type { Routine, Table } from "./schema.ts";
-import { formOf, selectOf } from "./select.ts";
+import { embeddedBytes, formOf, selectOf } from "./select.ts";
 import { Parameters, quote } from "./sql.ts";
 import { badRange, limitRows, type Resource, treeOf } from "./tree.ts";
 import type { Rows, Statement, Work } from "./types.ts";
@@ -58,7 +58,7 @@ function outcomeOf(
 }
 
 export function planRead(context: Context, table: Table, from: From, called?: Routine): Work {
-  const { maxRows } = context.options;
+  const { maxRows, answerBytes } = context.options;
   const root = treeOf(context, table);
   limitRows(root, maxRows, called?.returnsSet === false);
   const media = negotiate(context, table, called);
@@ -72,17 +72,19 @@ export function planRead(context: Context, table: Table, from: From, called?: Ro
   const prefix =
     called && countsApart ? `WITH called AS (SELECT * FROM ${from(quote(called.name), parameters)}) ` : "";
   const source = { from: prefix === "" ? from(root.alias, parameters) : `called ${root.alias}`, ties: [] };
-  const page = selectOf(root, source, formOf(media, "open"), parameters);
+  const page = selectOf(root, source, formOf(media, "open"), parameters, embeddedBytes(context, media));
   const bound = counting === "estimated" ? ` LIMIT ${(maxRows ?? 0) + 1}` : "";
   const body =
-    called?.returns.shown === "void" ? `count(page.${valueColumn})` : bodySql(media, table, called);
+    called?.returns.shown === "void"
+      ? { sql: `count(page.${valueColumn})` }
+      : boundedBody(media, table, called, answerBytes);
   return workOf(context, {
     media,
     parameters,
     prefix,
     page,
     called,
-    body: context.request.method === "HEAD" && !called && media.kind !== "handler" ? "NULL" : body,
+    body: context.request.method === "HEAD" && !called && media.kind !== "handler" ? { sql: "NULL" } : body,
     extras: countsApart
       ? [`(SELECT count(*) FROM (${matchingSql(root, source, parameters)}${bound}) matching)`]
       : [],

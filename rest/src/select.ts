@@ -1,4 +1,6 @@
 /** The `SELECT` of a resource. Each embedding is a lateral subquery. */
+import { boundedItems, rowsJson } from "./bounded.ts";
+import type { Context } from "./context.ts";
 import { Refusal } from "./errors.ts";
 import type { Ordering, Selected } from "./grammar.ts";
 import type { Media } from "./media.ts";
@@ -73,13 +75,20 @@ export const hasAggregate = (resource: Resource): boolean =>
 const isEmpty = (resource: Resource): boolean =>
   resource.items.every((item) => item.kind === "embedding" && isEmpty(item.resource));
 
-function joinedOf(parent: Resource, child: Child, alias: string, parameters: Parameters): Joined {
+function joinedOf(
+  parent: Resource,
+  child: Child,
+  alias: string,
+  parameters: Parameters,
+  mostBytes: number | undefined,
+): Joined {
   const { isToOne } = child.relationship;
   const inner = selectOf(
     child.resource,
     sourceOf(parent, child),
     child.isSpread ? "spread" : "open",
     parameters,
+    mostBytes,
   );
   const lateral = (sql: string): string => ` LEFT JOIN LATERAL (${sql}) ${alias} ON true`;
   const gathered = (values: string[]): string =>
@@ -87,8 +96,10 @@ function joinedOf(parent: Resource, child: Child, alias: string, parameters: Par
       `SELECT ${values.map((value, at) => `coalesce(json_agg(r.${value}), '[]') AS c${at}`).join(", ")} FROM (${inner.sql}) r`,
     );
   if (!child.isSpread) {
+    const bounded = mostBytes && boundedItems("to_json(r.*)", `(${inner.sql}) r`, mostBytes);
+    const all = bounded ? lateral(`SELECT ${rowsJson} AS c0 FROM ${bounded} r`) : gathered(["*"]);
     return {
-      join: isToOne ? lateral(inner.sql) : gathered(["*"]),
+      join: isToOne ? lateral(inner.sql) : all,
       outputs: [
         {
           name: child.alias ?? child.name,
@@ -150,6 +161,7 @@ export function selectOf(
   source: Source,
   form: Form,
   parameters: Parameters,
+  mostBytes?: number,
 ): { sql: string; outputs: Output[] } {
   const joins = new Map<Child, Joined>();
   const outputs = resource.items.flatMap((item) => {
@@ -159,7 +171,7 @@ export function selectOf(
     if (isEmpty(item.resource)) {
       return [];
     }
-    const joined = joinedOf(resource, item, quote(`embedding ${joins.size + 1}`), parameters);
+    const joined = joinedOf(resource, item, quote(`embedding ${joins.size + 1}`), parameters, mostBytes);
     joins.set(item, joined);
     return joined.outputs;
   });
@@ -200,3 +212,7 @@ export function formOf(media: Media, usual: Form): Form {
   }
   return media.kind === "csv" ? "named" : usual;
 }
+
+/** The bound for the rows of one embedding, if all of them are in the answer. */
+export const embeddedBytes = ({ options }: Context, media: Media): number | undefined =>
+  media.kind === "handler" || ("stripsNulls" in media && media.stripsNulls) ? undefined : options.answerBytes;

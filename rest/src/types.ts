@@ -13,6 +13,8 @@ export type Options = {
   /** The exposed schemas. The first is the default. */
   schemas: readonly string[];
   maxRows?: number | undefined;
+  /** The database stops building an answer with more bytes, see `isTooLarge`. */
+  answerBytes?: number | undefined;
   aggregates?: boolean | undefined;
   /** Whether clients may ask for `application/vnd.pgrst.plan`. */
   plans?: boolean | undefined;

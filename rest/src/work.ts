@@ -10,7 +10,7 @@ import {
   withHeaders,
 } from "./errors.ts";
 import { fromHex } from "./hex.ts";
-import { isBinary, type Media } from "./media.ts";
+import { type Body, isBinary, type Media } from "./media.ts";
 import { appliedOf, type Preference } from "./preferences.ts";
 import type { Routine } from "./schema.ts";
 import type { Parameters } from "./sql.ts";
@@ -25,7 +25,7 @@ export type Job = {
   prefix: string;
   /** The rows of the answer. */
   page: { sql: string; outputs: { name: string | undefined }[] };
-  body: string;
+  body: Body;
   /** Further expressions and statements, whose values go to `conclude()`. */
   extras: string[];
   further: Statement[];
@@ -116,13 +116,14 @@ export function workOf(context: Context, job: Job): Work {
   const { preferences, options } = context;
   const columns = [
     "count(*)",
-    job.body,
+    job.body.sql,
     "current_setting('response.headers', true)",
     "current_setting('response.status', true)",
     ...job.extras,
   ];
+  const page = `(${job.page.sql}) page`;
   const explain = job.media.explain === undefined ? "" : `EXPLAIN (${job.media.explain}) `;
-  const text = `${explain}${job.prefix}SELECT ${columns.join(", ")} FROM (${job.page.sql}) page`;
+  const text = `${explain}${job.prefix}SELECT ${columns.join(", ")} FROM ${job.body.over?.(page) ?? page}`;
   const own = (job.called?.settings ?? []).map((each): [string, string] => [
     each.slice(0, each.indexOf("=")),
     each.slice(each.indexOf("=") + 1),

@@ -3,10 +3,10 @@ import { conflictSql, insertSql, payloadOf, updateSql } from "./change.ts";
 import type { Context } from "./context.ts";
 import { Refusal } from "./errors.ts";
 import type { Condition } from "./grammar.ts";
-import { bodySql, negotiate } from "./media.ts";
+import { boundedBody, negotiate } from "./media.ts";
 import type { Preference } from "./preferences.ts";
 import type { Table } from "./schema.ts";
-import { formOf, selectOf } from "./select.ts";
+import { embeddedBytes, formOf, selectOf } from "./select.ts";
 import { clause, Parameters, qualified, quote } from "./sql.ts";
 import { childrenOf, type Resource, treeOf } from "./tree.ts";
 import type { Work } from "./types.ts";
@@ -236,9 +236,15 @@ export function planWrite(context: Context, method: Method, table: Table): Work 
     applies,
     prefix: `WITH written AS (${sql === undefined ? `SELECT ${returned} FROM ${qualified(table)} WHERE false` : `${sql} RETURNING ${returned}`}) `,
     page: hasBody
-      ? selectOf(shown, { from: `written ${root.alias}`, ties: [] }, formOf(media, "named"), parameters)
+      ? selectOf(
+          shown,
+          { from: `written ${root.alias}`, ties: [] },
+          formOf(media, "named"),
+          parameters,
+          embeddedBytes(context, media),
+        )
       : { sql: "SELECT 1 FROM written", outputs: [] },
-    body: hasBody ? bodySql(media, table, undefined) : "NULL",
+    body: hasBody ? boundedBody(media, table, undefined, context.options.answerBytes) : { sql: "NULL" },
     extras: ["count(*)", ...facts.map(([fact]) => `${summaries[fact]}("the ${fact}")`)].map(
       (each) => `(SELECT ${each} FROM written)`,
     ),

@@ -2,6 +2,7 @@
 import {
   type Answer,
   databaseErrorAnswer,
+  isTooLarge,
   plan,
   type Request,
   type Rows,
@@ -107,6 +108,9 @@ export class Api {
       return { answer: refusals.lost().answer, remedy: readOnly ? "other server" : undefined };
     }
     const { code = "", message, detail, hint } = error;
+    if (isTooLarge({ code, message })) {
+      return { answer: refusals.answer(this.#config.answerBytes).answer };
+    }
     if (code === "57P03") {
       this.#warn("a request of REST got no server", error);
       return { answer: refusals.unavailable().answer, remedy: onFollower ? "other server" : undefined };

@@ -39,7 +39,7 @@ export class Listener {
     this.#api = api;
     this.#counts = counts;
     this.#warn = warn;
-    this.#tokens = new Tokens(setup.config, setup.jwtSecret);
+    this.#tokens = new Tokens(setup.config, setup.jwtSecret, warn);
     const options = {
       headersTimeout: headersMs,
       keepAliveTimeout: keepAliveMs,

@@ -1,7 +1,9 @@
 /** Who asks: the role and the claims of a request's JWT. */
-import { type JwtKey, jwtKeysOf, type RestConfig } from "@quorate/config/rest-config.ts";
+import { type JwtKey, jwksUrlOf, jwtKeysOf, type RestConfig } from "@quorate/config/rest-config.ts";
 import { compactVerify, decodeProtectedHeader, type JWK } from "jose";
+import { ProviderKeys } from "./provider-keys.ts";
 import { Refused } from "./refusals.ts";
+import type { Warn } from "./setup.ts";
 
 export type Caller = { readonly role: string; readonly claims: string; readonly authenticated: boolean };
 type Claims = Readonly<Record<string, unknown>>;
@@ -59,11 +61,14 @@ function keyIdOf(token: string): string | undefined {
 
 export class Tokens {
   readonly #rules: Rules;
-  readonly #keys: readonly JwtKey[];
+  readonly #provider: ProviderKeys | undefined;
+  #keys: readonly JwtKey[];
   /** Only the signature's check is saved. Times are checked for each request. */
   readonly #cache = new Map<string, Verified>();
 
-  constructor(rules: Rules, secret: string | undefined) {
+  constructor(rules: Rules, secret: string | undefined, warn: Warn = () => {}) {
+    const url = secret === undefined ? undefined : jwksUrlOf(secret);
+    this.#provider = url && new ProviderKeys(url, warn);
     this.#rules = rules;
     this.#keys = secret === undefined ? [] : jwtKeysOf(secret);
   }
@@ -71,6 +76,13 @@ export class Tokens {
   async callerOf(authorization: string | undefined, nowMs: number): Promise<Caller> {
     const { anonRole, jwtAudience, jwtRoleClaim } = this.#rules;
     const token = /^bearer( |$)/i.test(authorization ?? "") ? authorization?.slice(6).trim() : undefined;
+    if (token !== undefined && this.#provider !== undefined) {
+      const keys = await this.#provider.for(keyIdOf(token), nowMs);
+      if (keys !== this.#keys) {
+        this.#keys = keys;
+        this.#cache.clear();
+      }
+    }
     const { claims, text } =
       token === undefined ? nobody : (this.#cache.get(token) ?? (await this.#verify(token)));
     if (token !== undefined) {
@@ -97,18 +109,21 @@ export class Tokens {
   }
 
   async #verify(token: string): Promise<Verified> {
-    if (this.#keys.length === 0) {
+    const keys = this.#keys;
+    if (keys.length === 0 && this.#provider === undefined) {
       throw new Refused(500, "PGRST300", "Server lacks JWT secret");
     }
     const id = keyIdOf(token);
-    for (const key of this.#keys.filter(({ kid }) => id === undefined || kid === undefined || kid === id)) {
+    for (const key of keys.filter(({ kid }) => id === undefined || kid === undefined || kid === id)) {
       const signed = await compactVerify(token, key as JWK).catch(() => undefined);
       if (signed !== undefined) {
         const verified = readClaims(signed.payload);
         if (this.#cache.size >= mostCached) {
           this.#cache.delete(this.#cache.keys().next().value as string);
         }
-        this.#cache.set(token, verified);
+        if (keys === this.#keys) {
+          this.#cache.set(token, verified);
+        }
         return verified;
       }
     }

@@ -28,7 +28,7 @@ export function addRest(program: Command): void {
     .option("--role <name>", "a role that tokens may name; made if it is missing (repeatable)", several)
     .option("--set <name=value>", "a setting, such as port=3000 or schemas=api,v2 (repeatable)", pairs)
     .option("--unset <name>", "give a setting its default (repeatable)", several)
-    .option("--jwt-secret-file <file>", "a secret, a JWK or a JWK set (default: make a secret)")
+    .option("--jwt-secret-file <file>", "a secret, a JWK, a JWK set or its URL (default: make a secret)")
     .option("--password-file <file>", "of the authenticator (default: make one)")
     .addOption(jsonOption())
     .action(async (options) => (await verbs()).switchOn(options));

@@ -41,6 +41,7 @@ import {
   writeCluster,
   writeJson,
 } from "./cluster/files.ts";
+import { nodesWithoutGateway } from "./cluster/gateway-ports.ts";
 import { pgbackrestProgram, postgresPrograms, withInstalledPgbackrest } from "./cluster/installation.ts";
 import { allPorts, contradiction, defaultPolicy, planCluster, type UpOptions } from "./cluster/plan.ts";
 import { isPortFree, livePid } from "./cluster/processes.ts";
@@ -300,6 +301,12 @@ export async function up(request: UpRequest): Promise<void> {
     return;
   }
   await gatewayListens(cluster);
+  for (const id of await nodesWithoutGateway(
+    cluster,
+    ranAlready ? healthTimeoutMs : supervisorStartTimeoutMs,
+  )) {
+    progress(`The gateway of ${id} does not listen yet, see ${paths.sidecarLog(cluster.dir, id)}`);
+  }
   const webUrl = await localLink(cluster).catch(() => null);
   const page =
     webUrl === null

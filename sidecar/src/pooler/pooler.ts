@@ -13,7 +13,7 @@ import { fileURLToPath } from "node:url";
 import { killLeftover, type Logger, Supervised, watchTlsFiles } from "@quorate/common";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
-import { restConfigSchema, restFiles } from "@quorate/config/rest-config.ts";
+import { jwksUrlOf, type RestSecrets, restConfigSchema, restFiles } from "@quorate/config/rest-config.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { NodeStatus } from "@quorate/proto";
@@ -42,6 +42,16 @@ export type PoolerOptions = {
   readonly wrote: ((line: string) => void) | undefined;
   readonly logger: Logger;
 };
+
+/** 0.1 took any URL for a secret. With one that is refused now, the gateway wouldn't start at all. */
+function usable(secrets: RestSecrets | undefined): RestSecrets | undefined {
+  try {
+    jwksUrlOf(secrets?.jwtSecret ?? "");
+    return secrets;
+  } catch {
+    return undefined;
+  }
+}
 
 export class Pooler {
   readonly #options: PoolerOptions;
@@ -150,7 +160,7 @@ export class Pooler {
     if (!settings || config.isTwin === true) {
       return { hasNewSecrets: false };
     }
-    const secrets = restConfigSchema.safeParse(settings).success ? unseal(config, sealed) : undefined;
+    const secrets = restConfigSchema.safeParse(settings).success ? usable(unseal(config, sealed)) : undefined;
     if (secrets === undefined && !this.#restIsUnusable) {
       logger.error(`REST is off: this node can't read its settings or secrets. Run "quorate rest on" again`);
     }

@@ -11,6 +11,7 @@ import {
   restFiles,
   revisionOf,
   revisionPath,
+  storedJwtSecret,
 } from "@quorate/config/rest-config.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import { SignJWT } from "jose";
@@ -190,6 +191,7 @@ export async function switchOn(options: Where & Wishes): Promise<void> {
   };
   try {
     jwtKeysOf(secrets.jwtSecret);
+    secrets.jwtSecret = storedJwtSecret(secrets.jwtSecret);
   } catch (error) {
     throw bad(`--jwt-secret-file: ${messageOf(error)}`);
   }

@@ -1,0 +1,30 @@
+/** Waits until the ports for clients accept connections. */
+import { connect } from "node:net";
+import { poll } from "@quorate/common";
+import type { OpenCluster } from "./files.ts";
+
+function accepts(host: string, port: number): Promise<boolean> {
+  return new Promise((resolve) => {
+    const socket = connect({ host, port, timeout: 2_000 });
+    const end = (accepted: boolean): void => {
+      socket.destroy();
+      resolve(accepted);
+    };
+    socket.once("connect", () => end(true));
+    socket.once("error", () => end(false)).once("timeout", () => end(false));
+  });
+}
+
+/** Gives the nodes whose own gateway doesn't listen in time. */
+export async function nodesWithoutGateway({ file }: OpenCluster, timeoutMs: number): Promise<string[]> {
+  const asked = file.nodes.map(({ id, host, ports }) => {
+    const wanted = [ports.pooler ?? [], ports.poolerRead ?? []].flat();
+    const isDone = async (): Promise<boolean> =>
+      (await Promise.all(wanted.map((port) => accepts(host, port)))).every(Boolean);
+    return poll(isDone, { what: `the gateway of ${id}`, timeoutMs }).then(
+      () => [],
+      () => [id],
+    );
+  });
+  return (await Promise.all(asked)).flat();
+}
