@@ -11,6 +11,7 @@ const benchmarks = new Map([
   ["fleet-orchestrator", "one orchestrator with many clusters"],
   ["gateway", "the gateway, beside PgBouncer and a direct connection"],
   ["idle", "what an idle node costs"],
+  ["large-texts", "large statements, and another client's wait beside them"],
   ["materializer", "an import, beside pg_dump and a subscription"],
   ["rest", "REST, beside a server written for the purpose"],
   ["shards", "what shards cost"],

@@ -72,7 +72,7 @@ function isUsable(key: JwtKey): boolean {
 }
 
 /** Also in quotes, behind a name, or without its scheme. */
-const looksLikeUrl = /[a-z]:\/\/|^\W*[\w-]{1,63}(\.[\w-]{1,63})+(:\d+)?\//i;
+const looksLikeUrl = /[a-z]:\/\/|^["'<]?[\w-]{1,63}\.[\w.:-]{2,255}\//i;
 
 function addressIn(text: string): unknown {
   if (!/^[{[]/.test(text)) {

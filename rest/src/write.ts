@@ -230,6 +230,8 @@ export function planWrite(context: Context, method: Method, table: Table): Work 
       ...(hasBody ? returnedFor(shown) : []),
       ...facts.map(([fact, value]) => `${value} AS "the ${fact}"`),
     ].join(", ") || "1";
+  // The bound needs a window, and shards refuse those in a write of a reference table.
+  const answerBytes = context.options.sharded ? undefined : context.options.answerBytes;
   const work = workOf(context, {
     media,
     parameters,
@@ -241,10 +243,10 @@ export function planWrite(context: Context, method: Method, table: Table): Work 
           { from: `written ${root.alias}`, ties: [] },
           formOf(media, "named"),
           parameters,
-          embeddedBytes(context, media),
+          answerBytes && embeddedBytes(context, media),
         )
       : { sql: "SELECT 1 FROM written", outputs: [] },
-    body: hasBody ? boundedBody(media, table, undefined, context.options.answerBytes) : { sql: "NULL" },
+    body: hasBody ? boundedBody(media, table, undefined, answerBytes) : { sql: "NULL" },
     extras: ["count(*)", ...facts.map(([fact]) => `${summaries[fact]}("the ${fact}")`)].map(
       (each) => `(SELECT ${each} FROM written)`,
     ),

@@ -22,8 +22,16 @@ const shardedSql =
 export const mapSql =
   "SELECT pg_catalog.encode(pg_catalog.convert_to(quorate.map()::pg_catalog.text, 'UTF8'), 'base64')";
 
-export const readMap = (answer: string): LoadedMap =>
-  mapFromJson(JSON.parse(Buffer.from(answer, "base64").toString()), statementsOf);
+const answers = new WeakMap<LoadedMap, string>();
+
+export function readMap(answer: string): LoadedMap {
+  const map = mapFromJson(JSON.parse(Buffer.from(answer, "base64").toString()), statementsOf);
+  answers.set(map, answer);
+  return map;
+}
+
+/** For another thread, which reads it again. */
+export const answerOfMap = (map: LoadedMap): string => answers.get(map) ?? "";
 
 type Reading = { readonly now: Promise<void>; next?: Promise<void> };
 

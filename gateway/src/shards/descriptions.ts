@@ -4,6 +4,7 @@ import { rowDescription, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import { type Context, type Prepared, portalOf } from "./context.ts";
+import { plannedSoon } from "./large.ts";
 import type { Leg } from "./leg.ts";
 import { describe, failure, noData, otherRows, parse, unsupported, withoutPosition } from "./messages.ts";
 import {
@@ -14,7 +15,6 @@ import {
   kindOf,
   type Parsed,
   type Planned,
-  planned,
 } from "./statements.ts";
 
 const queries = /^(Select|Insert|Update|Delete|Merge|Explain|DeclareCursor|Call|CreateTableAs)Stmt$/;
@@ -74,7 +74,7 @@ export async function describeAny(context: Context, prepared: Prepared, fresh = 
   }
   if (statement !== undefined && isQuery(statement)) {
     transactions.noteQuery();
-    return describeQuery(context, prepared, planned(statement, await names.scope(true)), fresh);
+    return describeQuery(context, prepared, await plannedSoon(statement, await names.scope(true)), fresh);
   }
   const [show, fetch] = [as(statement?.node, "VariableShowStmt"), as(statement?.node, "FetchStmt")];
   if (show?.name === aimSetting) {

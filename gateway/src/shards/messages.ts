@@ -2,7 +2,7 @@
 import { messageOf } from "@quorate/common";
 import type { ClientError, Parameter } from "@quorate/sharding";
 import { int32Bytes, message } from "@quorate/wire/build.ts";
-import { be, fe, int32, zeroAt } from "@quorate/wire/codec.ts";
+import { be, fe, int32, maxMessageBytes, zeroAt } from "@quorate/wire/codec.ts";
 import { errorBytes, readErrorFields, type WireError } from "@quorate/wire/errors.ts";
 
 export const bindComplete = message(be.bindComplete);
@@ -113,10 +113,14 @@ export class Fields {
   }
 }
 
+const mostInPieces = 1024 * 1024;
+
 /** Gathers pieces of a stream, and gives whole messages. */
 export class Frames {
   #pieces: Buffer[] = [];
   #size = 0;
+  /** Of a long message that is coming. Joining its pieces at the end would hold up other clients. */
+  #room: Buffer | undefined;
 
   get size(): number {
     return this.#size;
@@ -128,14 +132,33 @@ export class Frames {
 
   /** Takes a copy. */
   add(bytes: Uint8Array, start: number, end: number): void {
-    if (end > start) {
-      this.#pieces.push(Buffer.from(bytes.subarray(start, end)));
-      this.#size += end - start;
+    const at = this.#room === undefined ? start : this.#fill(this.#room, bytes, start, end);
+    if (end > at) {
+      this.#pieces.push(Buffer.from(bytes.subarray(at, end)));
+      this.#size += end - at;
     }
+    const total = this.#room === undefined && this.#size > mostInPieces ? (this.length ?? 0) + 1 : 0;
+    if (total > this.#size && total <= maxMessageBytes) {
+      const had = this.all;
+      this.#room = Buffer.allocUnsafeSlow(total);
+      this.#size = 0;
+      this.#fill(this.#room, had, 0, had.length);
+    }
+  }
+
+  /** Gives where it has stopped. */
+  #fill(room: Buffer, bytes: Uint8Array, start: number, end: number): number {
+    const stop = Math.min(end, start + room.length - this.#size);
+    room.set(bytes.subarray(start, stop), this.#size);
+    this.#size += stop - start;
+    this.#pieces = [room.subarray(0, this.#size)];
+    this.#room = this.#size < room.length ? room : undefined;
+    return stop;
   }
 
   /** They come before all others. */
   putBack(bytes: Buffer): void {
+    this.#room = undefined;
     this.#pieces.unshift(bytes);
     this.#size += bytes.length;
   }
@@ -147,6 +170,7 @@ export class Frames {
 
   /** No more than were looked at. */
   skip(length: number): void {
+    this.#room = undefined;
     const rest = (this.#pieces[0] as Buffer).subarray(length);
     if (rest.length === 0) {
       this.#pieces.shift();

@@ -1,12 +1,28 @@
 /** Sends one statement to shards, and gives the client what it is owed of their answers, each part once. */
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { query, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import type { Context, End, Work } from "./context.ts";
-import type { Hear, Leg } from "./leg.ts";
+import type { Answer, Hear, Leg } from "./leg.ts";
 import { bind, bindComplete, describe, execute, noData, parse, unsupported } from "./messages.ts";
 
 /** What a shard gets in the place of the client's own statement. */
 export type Instead = { readonly text: string; readonly types?: Buffer; readonly values?: Buffer };
+
+const longestCopied = 1024 * 1024;
+
+/** Others are served in between. Only the last part has a Sync, so an earlier answer means that the leg is over. */
+async function requestInParts(leg: Leg, [first, ...rest]: readonly Buffer[], hear: Hear): Promise<Answer> {
+  const answer = leg.request(first as Buffer, { hear });
+  answer.catch(() => {}); // it is awaited below
+  for (const part of rest) {
+    for (let at = 0; at < part.length && leg.works; at += longestCopied) {
+      await leg.feed(part.subarray(at, at + longestCopied));
+      await nextTurn();
+    }
+  }
+  return answer;
+}
 
 export class Reply {
   readonly context: Context;
@@ -39,10 +55,36 @@ export class Reply {
     ]);
   }
 
+  /** `request(true)`, without copies of large parameters. */
+  inParts(instead?: Instead): Buffer | readonly Buffer[] {
+    const { binding, text } = this.work;
+    if (binding === undefined || instead !== undefined || binding.values.length <= longestCopied) {
+      return this.request(true, instead);
+    }
+    const { portal, limit, values } = binding;
+    const head = bind(portal, Buffer.alloc(0));
+    head.writeInt32BE(head.length - 1 + values.length, 1);
+    return [
+      Buffer.concat([parse(text, binding.prepared.types), head]),
+      values,
+      Buffer.concat([
+        ...(binding.describes ? [describe("P", portal)] : []),
+        ...(limit === undefined ? [] : [execute(portal, limit)]),
+        syncBytes,
+      ]),
+    ];
+  }
+
   /** Throws the shard's error. */
-  async run(leg: Leg, bytes: Buffer, hear: Hear = (message) => this.hear(message)): Promise<End> {
+  async run(
+    leg: Leg,
+    bytes: Buffer | readonly Buffer[],
+    hear: Hear = (message) => this.hear(message),
+  ): Promise<End> {
     this.context.checkCancel();
-    const { end, error } = await leg.request(bytes, { hear });
+    const { end, error } = await (Buffer.isBuffer(bytes)
+      ? leg.request(bytes, { hear })
+      : requestInParts(leg, bytes, hear));
     // Only a server names its routine. A leg that got none still reports the settings of its last use.
     if (error === undefined || error.field("R") !== undefined || leg.session.branch.server !== undefined) {
       this.context.legs.used(leg);

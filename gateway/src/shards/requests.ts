@@ -34,7 +34,7 @@ import { guardsFor } from "./transactions.ts";
 
 type Text = { readonly text: string; readonly statements: readonly Parsed[] };
 
-/** Each is parsed, and nobody else is served meanwhile. */
+/** Each is parsed, and its tree takes a hundred times as much memory. */
 const longestText = 4 * 1024 * 1024;
 
 /** The gateway must read a text, and the keys that come with it, as the shards will. */

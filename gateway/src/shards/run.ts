@@ -8,7 +8,6 @@ import {
   type LoadedMap,
   type Parameter,
   type Route,
-  route,
   type ShardName,
 } from "@quorate/sharding";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
@@ -30,6 +29,7 @@ import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.
 import { runFilled } from "./filled.ts";
 import { copyFilled } from "./filled-copy.ts";
 import { gather, onlyExplains, writeGathered } from "./gather.ts";
+import { plannedSoon, routeOf } from "./large.ts";
 import { LostRead } from "./lost-reads.ts";
 import {
   Failure,
@@ -48,7 +48,7 @@ import { type Instead, Reply } from "./reply.ts";
 import { hasKeys } from "./rivals.ts";
 import { signalledShard } from "./signals.ts";
 import { OtherShardsNow, type Routed, runEach, runEverywhere, runRows, runSteps } from "./spread.ts";
-import { as, type Description, executedBy, kindOf, type Planned, planned } from "./statements.ts";
+import { as, type Description, executedBy, kindOf, type Planned } from "./statements.ts";
 import { everywhere, guardsFor, type Readers } from "./transactions.ts";
 
 export const aborted = failure({
@@ -158,16 +158,16 @@ async function attempt(reply: Reply): Promise<End> {
     refuseWithoutBlock(reply, node);
   }
   let scope = await names.scope(isQuery(statement) || /^(Copy|RefreshMatView)Stmt$/.test(kindOf(node)));
-  let plan = planned(statement, scope);
+  let plan = await plannedSoon(statement, scope);
   if (plan.doubtful || (plan.rivals.length > 0 && transactions.current?.marks.has("sets") === true)) {
     scope = await names.confirm(scope);
-    plan = planned(statement, scope);
+    plan = await plannedSoon(statement, scope);
   }
   const description =
     binding && isQuery(statement) ? await describeQuery(context, binding.prepared, plan) : undefined;
   const values = binding && description && valuesFor(binding, description);
   const { aim } = names;
-  const found = route(plan.plan, values?.parameters ?? []);
+  const found = await routeOf(statement, scope, plan, values && binding?.values, values?.parameters ?? []);
   const explains = explainedByShards(statement) !== undefined;
   const way =
     aim === undefined || found.kind === "session"
@@ -354,7 +354,7 @@ async function runOne(reply: Reply, shard: ShardName, { guards }: Routed, instea
       transaction.marks.add("notifies");
     }
   }
-  const end = await reply.run(leg, reply.request(true, instead));
+  const end = await reply.run(leg, reply.inParts(instead));
   if (cursor !== undefined) {
     const holds = ((cursor.options ?? 0) & withHold) !== 0;
     void (holds && transaction?.declaresHeld(leg));

@@ -6,10 +6,12 @@ import {
   type Deal,
   dealRows,
   errorOf,
+  type Insert,
   inOrderOfValues,
   type Parameter,
   passwordOf,
   prepareInsert,
+  type RefusedPlan,
   type Route,
   referenceLockSql,
   type ShardName,
@@ -19,8 +21,10 @@ import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
+import { askPlanner } from "./aside.ts";
 import type { End } from "./context.ts";
 import { copyIn, inOrder, totalOf } from "./copy.ts";
+import { aboutOf, isPlannedAside } from "./large.ts";
 import type { Row } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { Failure, failure, tagOf, typesOf, valuesOf, withoutPosition } from "./messages.ts";
@@ -77,29 +81,61 @@ export async function runEach(
 
 type RowShards = Extract<Route, { kind: "rows" }>["shards"];
 
-/** INSERT … VALUES. */
-export async function runRows(
+type Dealt = { readonly deal: Deal; readonly insteads: readonly Instead[] };
+
+/** The keys of the rows that have none. */
+async function keysFor(
   reply: Reply,
-  shards: RowShards,
-  { scope, guards, values }: Routed,
-): Promise<End> {
-  const { transactions } = reply.context;
-  const insert = prepareInsert(reply.work.statement, scope);
+  insert: RefusedPlan | Pick<Insert, "kind" | "draw">,
+  routed: Routed,
+): Promise<(string | null)[]> {
   if (insert.kind === "refused") {
     throw failure(errorOf(insert.refusal));
   }
-  const drawn = insert.draw && (await draw(reply, insert.draw.sql, { scope, guards, values }));
-  const deal = dealRows(insert, shards, drawn?.map(([key]) => key ?? null) ?? [], values?.parameters);
+  return insert.draw === undefined
+    ? []
+    : (await draw(reply, insert.draw.sql, routed)).map(([key]) => key ?? null);
+}
+
+async function dealHere(reply: Reply, shards: RowShards, routed: Routed): Promise<Dealt> {
+  const { scope, values } = routed;
+  const insert = prepareInsert(reply.work.statement, scope);
+  const keys = await keysFor(reply, insert, routed);
+  const deal = dealRows(insert as Insert, shards, keys, values?.parameters);
+  const insteads = deal.pieces.map(({ text, parameters }) => ({
+    text,
+    types: typesOf(parameters),
+    values: valuesOf(parameters, values?.results ?? []),
+  }));
+  return { deal, insteads };
+}
+
+async function dealAside(reply: Reply, routed: Routed): Promise<Dealt> {
+  const { statement, binding } = reply.work;
+  const { scope, values } = routed;
+  const keys = await keysFor(reply, await askPlanner("insert", aboutOf(statement, scope)), routed);
+  const about = aboutOf(statement, scope, values && binding?.values, values?.parameters);
+  const { pieces, order } = await askPlanner("deal", { ...about, keys });
+  return {
+    deal: { order, pieces: pieces.map(({ shard, text, rows }) => ({ shard, text, rows, parameters: [] })) },
+    insteads: pieces.map((each) => ({
+      text: each.text,
+      types: Buffer.from(each.types),
+      values: Buffer.from(each.values),
+    })),
+  };
+}
+
+/** INSERT … VALUES. */
+export async function runRows(reply: Reply, shards: RowShards, routed: Routed): Promise<End> {
+  const { deal, insteads } = await (isPlannedAside(reply.work.statement)
+    ? dealAside(reply, routed)
+    : dealHere(reply, shards, routed));
   // More rows than the limit fail the statement, so it must not have committed by then.
-  await ((deal.pieces.length > 1 || (reply.work.binding?.limit ?? 0) > 0) && transactions.ensure());
-  const requests = deal.pieces.map(({ text, parameters }) =>
-    reply.request(false, {
-      text,
-      types: typesOf(parameters),
-      values: valuesOf(parameters, values?.results ?? []),
-    }),
-  );
-  return runPieces(reply, deal, requests, { scope, guards, values }).catch(withoutPosition);
+  await ((deal.pieces.length > 1 || (reply.work.binding?.limit ?? 0) > 0) &&
+    reply.context.transactions.ensure());
+  const requests = insteads.map((instead) => reply.request(false, instead));
+  return runPieces(reply, deal, requests, routed).catch(withoutPosition);
 }
 
 const mostReturnedBytes = 32 * 1024 * 1024;
@@ -138,7 +174,7 @@ export async function runPieces(
       throw returnsTooMuch;
     }
   }
-  for (const row of inOrderOfValues(deal, returned)) {
+  for (const row of bytes === 0 ? [] : inOrderOfValues(deal, returned)) {
     reply.hear(row);
   }
   return totalOf(ends);

@@ -10,6 +10,8 @@ import {
 } from "@quorate/sharding";
 import type { CreateTableAsStmt, ExecuteStmt, FuncCall, Node } from "libpg-query";
 import { canParse, loadParser, statementsOf } from "../facts/parser.ts";
+import { askPlanner, notPlanned } from "./aside.ts";
+import { type Outline, treeOf } from "./outline.ts";
 import type { Outcome } from "./pieces.ts";
 import { hasKeys, rivalsOf } from "./rivals.ts";
 
@@ -102,6 +104,38 @@ export function planned(statement: Parsed, scope: Scope): Planned {
 /** Of texts in one generation. Their trees take about thirty times as much. */
 const keptCharacters = 256 * 1024;
 
+/** Parsing, planning or dealing out more would hold up other clients. */
+export const isLarge = ({ length }: { readonly length: number }): boolean => length > 12 * 1024;
+
+/** Another thread has parsed it. This one does only if somebody reads beyond the outline. */
+function lazily({
+  text,
+  offset,
+  outline,
+}: {
+  text: string;
+  offset: number;
+  outline: Outline | undefined;
+}): Parsed {
+  let parsed: Node | undefined;
+  const whole = (): Node => {
+    parsed ??= read(text)?.[0]?.node;
+    if (parsed === undefined) {
+      throw notPlanned("it can't be parsed");
+    }
+    return parsed;
+  };
+  const top = outline && treeOf(outline, whole);
+  return {
+    text,
+    offset,
+    get node() {
+      return top ?? whole();
+    },
+    plans: new WeakMap(),
+  };
+}
+
 export class Texts {
   #known = new Map<string, readonly Parsed[]>();
   #older = new Map<string, readonly Parsed[]>();
@@ -114,7 +148,10 @@ export class Texts {
     if (!canParse(text.length)) {
       await loadParser();
     }
-    return this.statementsNow(text);
+    if (!isLarge(text) || this.#known.has(text) || this.#older.has(text)) {
+      return this.statementsNow(text);
+    }
+    return this.#keep(text, (await askPlanner("read", text))?.map(lazily));
   }
 
   /** Also undefined while the parser is being replaced. */
@@ -128,7 +165,10 @@ export class Texts {
       this.#traced = { text, statements: last ?? read(text) };
       return this.#traced.statements;
     }
-    const statements = this.#older.get(text) ?? read(text);
+    return this.#keep(text, this.#older.get(text) ?? read(text));
+  }
+
+  #keep(text: string, statements: readonly Parsed[] | undefined): readonly Parsed[] | undefined {
     if (statements !== undefined && text.length < keptCharacters / 4) {
       this.#characters += text.length + 50;
       if (this.#characters > keptCharacters) {
@@ -140,7 +180,7 @@ export class Texts {
   }
 }
 
-function read(text: string): Parsed[] | undefined {
+export function read(text: string): Parsed[] | undefined {
   try {
     const parsed = /^[ \t\n\r\f;]*$/.test(text) ? [] : (statementsOf(text) ?? []);
     return splitStatements(text, parsed).map((statement) => ({ ...statement, plans: new WeakMap() }));
