@@ -2,7 +2,9 @@
  * The processes of a local cluster, over fake programs of Postgres: whoever dies, the rest goes on and is taken over.
  */
 import { execFile } from "node:child_process";
-import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { once } from "node:events";
+import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
@@ -107,6 +109,21 @@ t.test("a killed Postgres leads again in a new term", async (test) => {
     timeoutMs: 20_000,
   });
   test.pass();
+});
+
+t.test("after up of a stopped cluster a node's gateway listens, also if it starts slowly", async (test) => {
+  await quorate("down");
+  const slow = path.join(dir, "slow.mjs");
+  const delay = "await new Promise((resolve) => setTimeout(resolve, 4000))";
+  writeFileSync(slow, `if (process.argv.some((each) => each.includes("/pooler/"))) ${delay};`);
+  test.intercept(process, "env", { value: { ...process.env, NODE_OPTIONS: `--import=${slow}` } });
+  await quorate("up", "--detach");
+  const { pooler, poolerRead } = openCluster(at).file.nodes[0]?.ports ?? {};
+  for (const port of [pooler, poolerRead]) {
+    const socket = connect(port ?? 0, "127.0.0.1");
+    await test.resolves(once(socket, "connect"));
+    socket.destroy();
+  }
 });
 
 t.test("down stops all of it, also what has lost its supervisor, and --purge removes it", async (test) => {
