@@ -6,6 +6,12 @@ export const unfinishedWorkflowsSql = (
 ): string => `select ${columns} from quorate.workflow_records
   where state not in ('complete', 'cancelled') and (identifier = (pg_control_system()).system_identifier or kind = 'materialize')`;
 
+/** So begins the problem that the sidecar gives all unfinished workflows when their process has died. */
+export const crashPrefix = "the materializer has crashed";
+
+/** The materializer tells its sidecar why it is about to end. */
+export type ExitNotice = { readonly endsFor: string };
+
 /** The materializer asks its sidecar whether a follower of that cluster or shard lacks a slot. */
 export type SlotQuestion = {
   readonly id: number;

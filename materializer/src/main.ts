@@ -7,12 +7,18 @@ import { createLogger, giveUpRoot, messageOf, postgresUser } from "@quorate/comm
 import { importWishSchema } from "@quorate/config/import-wish.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { ExitNotice } from "@quorate/config/workflow-records.ts";
 import { checkImport } from "./import/check.ts";
 import { leaderAmong, leaderServer } from "./leaders.ts";
 import { moverOf } from "./movers.ts";
 import type { Server } from "./server.ts";
 import { shardNodes } from "./shard-nodes.ts";
 import { runWorkflows } from "./workflows.ts";
+
+function tellEnd(error: unknown): void {
+  process.send?.({ endsFor: messageOf(error).slice(0, 1_000) } satisfies ExitNotice, () => undefined);
+}
+process.on("uncaughtExceptionMonitor", tellEnd);
 
 const { values } = parseArgs({
   options: { config: { type: "string", default: "" }, "check-import": { type: "boolean" } },
@@ -25,7 +31,7 @@ const logger = createLogger({
 });
 const nodesOf = await shardNodes(values.config, config, logger, () => {
   logger.info("the materializer ends to read its renewed certificate");
-  process.exit(1);
+  process.exit(0);
 });
 // Later it may no longer write there. Clients wait for the next start, if this process dies in a switch.
 flushCompileCache();
@@ -71,5 +77,6 @@ try {
   process.exit(0);
 } catch (error) {
   logger.warn({ problem: messageOf(error) }, "the materializer ends; the leader's sidecar starts it again");
+  tellEnd(error);
   process.exit(1);
 }

@@ -1,5 +1,5 @@
 /** The workflows' records in the database "postgres" (sql/quorate_workflows/). */
-import { unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
+import { crashPrefix, unfinishedWorkflowsSql } from "@quorate/config/workflow-records.ts";
 import type { Answer, OrderKind, Side, WorkflowRecord } from "@quorate/sharding/workflow.ts";
 import { materializerErrors } from "./error-codes.ts";
 import type { Session } from "./server.ts";
@@ -55,6 +55,7 @@ type Begun = WorkflowRecord & {
   readonly turn: number;
   readonly stamp: string | null;
   readonly lost: string | null;
+  readonly problem: string | null;
 };
 
 /** A record as one turn has it. */
@@ -65,21 +66,24 @@ export class TurnRecord {
   readonly atFirst: WorkflowRecord;
   readonly comparedStamp: string | undefined;
   readonly lost: string | undefined;
+  /** Its problem is that an earlier process has died. */
+  readonly followsCrash: boolean;
 
-  private constructor(session: Session, id: string, { turn, stamp, lost, ...atFirst }: Begun) {
+  private constructor(session: Session, id: string, { turn, stamp, lost, problem, ...atFirst }: Begun) {
     this.#session = session;
     this.#id = id;
     this.turn = turn;
     this.atFirst = atFirst;
     this.comparedStamp = stamp ?? undefined;
     this.lost = lost ?? undefined;
+    this.followsCrash = problem?.startsWith(crashPrefix) === true;
   }
 
   /** Earlier turns can't change it any more. Undefined: it is gone. */
   static async begin(session: Session, id: string): Promise<TurnRecord | undefined> {
     const sql = `update ${table} set turn = turn + 1,
       behind_since = coalesce(behind_since, now() - coalesce((progress->'lagSeconds')::int, 0) * interval '1 s')
-      where id = $1 returning turn, state, compared, lost, comparison->>'stamp' as stamp`;
+      where id = $1 returning turn, state, compared, lost, problem, comparison->>'stamp' as stamp`;
     const [row] = (await session.query(sql, [id])).rows;
     return row && new TurnRecord(session, id, row);
   }

@@ -41,6 +41,8 @@ const lookMs = 1_000;
 const explainMs = 200;
 const rateOverLooks = 10;
 const mostPauseBetweenTurnsMs = 10_000;
+/** A copy that flows may yet come to the row at which the last process died. */
+const crashShownMs = 60_000;
 
 /** Thrown to end a turn that hasn't failed. */
 const newOrder = new Error("there is a new order");
@@ -222,6 +224,7 @@ class OneTurn {
   /** An idle workflow writes nothing. */
   async #tellProgress(steps: Steps): Promise<never> {
     let looks: Look[] = [];
+    const wellFromMs = performance.now() + (this.#stored.followsCrash ? crashShownMs : 0);
     for (let told = ""; ; ) {
       await sleep(lookMs, this.#signal);
       await this.#readOrder();
@@ -237,7 +240,7 @@ class OneTurn {
         told = news;
         await this.#stored.write({ progress });
       }
-      if (progress.bytesPerSecond !== undefined) {
+      if (progress.bytesPerSecond !== undefined && performance.now() > wellFromMs) {
         await this.#recover();
       }
     }

@@ -125,6 +125,14 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 30,
   },
   {
+    name: "large-values",
+    what: "values of 270 and 540 MB in a stream",
+    needs: servers,
+    files: ["materializer/test/large-values.test.ts"],
+    env: { QUORATE_LARGE_VALUES: "1" },
+    timeoutMinutes: 10,
+  },
+  {
     name: "recover",
     what: "one machine of three goes on alone, and the lost ones come back",
     needs: clusters,

@@ -5,7 +5,7 @@
  * 1. It confirms what has merely arrived, unless both its ways to do so are switched off. Then it answers no keepalive.
  * 2. It confirms one byte more than it is told. That loses a transaction whose commit record comes next.
  */
-import type { Duplex } from "node:stream";
+import type { Socket } from "node:net";
 import pg from "pg";
 import { LogicalReplicationService } from "pg-logical-replication";
 import { clientConfig, sessionSettings } from "../server.ts";
@@ -23,11 +23,12 @@ const mostQueuedBytes = 4 << 20;
 
 export class Changes {
   #service: LogicalReplicationService | undefined;
-  #socket: Duplex | undefined;
+  #socket: Socket | undefined;
   #queue: News[] = [];
   #queuedBytes = 0;
   #confirmed: Lsn;
   #heardMs = performance.now();
+  #heardBytes = 0;
   #failure: unknown;
   #wake: (() => void) | undefined;
 
@@ -65,7 +66,7 @@ export class Changes {
     service.on("data", (_, message: Message) => this.#hear(message));
     service.on("heartbeat", (lsn) => this.#hear({ kind: "passed", lsn: parseLsn(lsn) }));
     const start = async (client: pg.Client): Promise<unknown> => {
-      this.#socket = client.connection.stream;
+      this.#socket = client.connection.stream as Socket;
       signal.throwIfAborted();
       await client.query(sessionSettings);
       const names = pg.escapeLiteral(pg.escapeIdentifier(publication));
@@ -73,7 +74,16 @@ export class Changes {
         `START_REPLICATION SLOT ${slot} LOGICAL ${formatLsn(this.#confirmed)} (proto_version '1', publication_names ${names}, messages 'on')`,
       );
     };
-    await service.subscribe({ name: "pgoutput", options: {}, start, parse: decode }, slot);
+    // It is called by the socket, where an error would end the process with all its workflows.
+    const parse = (bytes: Buffer): Message => {
+      try {
+        return decode(bytes);
+      } catch (cause) {
+        this.#failure ??= new Error(`can't read a change from ${source.name}`, { cause });
+        return { kind: "other" };
+      }
+    };
+    await service.subscribe({ name: "pgoutput", options: {}, start, parse }, slot);
   }
 
   #hear(news: News): void {
@@ -86,6 +96,10 @@ export class Changes {
   }
 
   #report(): void {
+    // One message can take minutes.
+    const bytes = this.#socket?.bytesRead ?? 0;
+    this.#heardMs = bytes > this.#heardBytes ? performance.now() : this.#heardMs;
+    this.#heardBytes = bytes;
     if (this.#queue.length === 0 && performance.now() - this.#heardMs > silenceMs) {
       this.#socket?.destroy(new Error(`it was silent for ${silenceMs / 1000} s`));
     }

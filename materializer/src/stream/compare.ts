@@ -8,6 +8,7 @@ import { materializerErrors } from "../error-codes.ts";
 import { connect, type Server } from "../server.ts";
 import { asStored } from "./conversion.ts";
 import { followToSnapshot } from "./copier.ts";
+import { describeLargeRow, isTooLarge } from "./large-rows.ts";
 import { type Stream, tablesOf } from "./stream.ts";
 import { actAs, isRewritten, nameList, type Table } from "./tables.ts";
 
@@ -44,6 +45,7 @@ export type Pairing = { readonly table: Table; readonly target: Part; readonly s
 
 const buckets = 4096;
 const mostExamples = 10;
+const mostPlainBytes = 1 << 20;
 /** The planner expects a bucket for each row. It would sort the whole table in files, and hash it in one process. */
 const sumWhileReading = "set local enable_sort = off; set local parallel_tuple_cost = 0;";
 
@@ -80,6 +82,14 @@ export async function takePairings(streams: readonly Stream[], signal: AbortSign
   return [...pairings.values()];
 }
 
+/** Large values count by their hashes. The text of their row could exceed 1 GB. */
+function shortened(value: string, type: string | undefined, isSameEncoding: boolean): string {
+  const hash = type === "bytea" ? `sha256(${value})` : `sha256(convert_to(${value}, 'UTF8'))::text`;
+  return type === "bytea" || (type === "text" && isSameEncoding)
+    ? `case when octet_length(${value}) > ${mostPlainBytes} then ${hash} else ${value} end`
+    : value;
+}
+
 /** Expressions for a row and its key. Both sides write them with the target's types. */
 function textsOf(
   { source, target, conversions }: Table,
@@ -94,7 +104,10 @@ function textsOf(
       const [own, wanted] = [part.table, target].map(({ columns }) =>
         columns.find(({ name }) => name === column.name),
       );
-      return nameList([column]) + (own?.type === wanted?.type ? "" : `::text::${wanted?.type}`);
+      const value = nameList([column]) + (own?.type === wanted?.type ? "" : `::text::${wanted?.type}`);
+      return conversions?.has(column.name)
+        ? value
+        : shortened(value, wanted?.type, source.encoding === target.encoding);
     });
     return `row(${values})::text collate "C"`;
   };
@@ -198,13 +211,22 @@ const labelOf = ({ source, target, derivation }: Table): string =>
 export async function compare(
   pairings: readonly Pairing[],
   doing: (text: string) => void,
+  signal: AbortSignal,
 ): Promise<Comparison> {
   const differences: Difference[] = [];
   let rows = 0;
   for (const [at, pairing] of pairings.entries()) {
     const name = labelOf(pairing.table);
     doing(`comparing ${name} (${at + 1} of ${pairings.length})`);
-    const { sourceRows, targetRows, open } = await balance(pairing, sumsBy("bucket", "true"));
+    const { sourceRows, targetRows, open } = await balance(pairing, sumsBy("bucket", "true")).catch(
+      async (cause: unknown) => {
+        if (!isTooLarge(cause)) {
+          throw cause;
+        }
+        const { server, table } = pairing.target;
+        throw new Error(`can't compare ${name}: ${await describeLargeRow(server, [table], signal)}`);
+      },
+    );
     rows += sourceRows;
     if (open.length > 0) {
       // Few enough of a large table's buckets to hold their keys in memory.
@@ -213,7 +235,9 @@ export async function compare(
         Math.min(mostExamples, Math.floor((1e6 * buckets) / (sourceRows + targetRows))),
       );
       const some = open.slice(0, looked).map(([bucket]) => bucket);
-      const keys = await balance(pairing, sumsBy("key", `bucket in (${some})`));
+      // Without a key it is the whole row.
+      const shortKey = `(case when length(key) > 200 then left(key, 200) || sha256(convert_to(key, 'UTF8'))::text else key end)`;
+      const keys = await balance(pairing, sumsBy(shortKey, `bucket in (${some})`));
       const examples = keys.open.slice(0, mostExamples).map(([key, { rows }]) => ({
         key: key.slice(0, 200),
         is: rows > 0 ? ("missing" as const) : rows < 0 ? ("extra" as const) : ("different" as const),

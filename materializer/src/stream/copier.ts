@@ -11,6 +11,7 @@ import { scoped } from "../server.ts";
 import { Brake } from "./brake.ts";
 import { type Chunk, Chunks, type Job, rowsOf } from "./chunks.ts";
 import { Follower } from "./follower.ts";
+import { describeLargeRow, isTooLarge } from "./large-rows.ts";
 import type { Copied } from "./ledger.ts";
 import { sqlName } from "./plan.ts";
 import { checkRoom, type Uncopied } from "./room.ts";
@@ -188,13 +189,13 @@ export class Copier {
       }
       this.#sending.set(chunk, 0);
       tell();
-      await this.#copy(reader, chunk);
+      await this.#copy(reader, chunk, signal);
       this.#sending.delete(chunk);
       tell();
     } while (performance.now() <= untilMs);
   }
 
-  async #copy(reader: pg.Client, chunk: Chunk): Promise<void> {
+  async #copy(reader: pg.Client, chunk: Chunk, signal: AbortSignal): Promise<void> {
     const { lane, table, writer, upTo } = chunk;
     const { name, label } = table.source;
     const { from, to } = copyOf(table, chunk.rows);
@@ -208,8 +209,10 @@ export class Copier {
       { client: reader, sql: from },
       { client: writer.client, sql: to },
       sent,
-    ).catch((cause: unknown) => {
-      throw new Error(`can't copy ${label}`, { cause });
+    ).catch(async (cause: unknown) => {
+      const row =
+        isTooLarge(cause) && (await describeLargeRow(this.#stream.plan.source, [table.source], signal));
+      throw new Error(`can't copy ${label}`, { cause: row || cause });
     });
     await reader.query("rollback to unlocked");
     await chunk.afterPrevious();

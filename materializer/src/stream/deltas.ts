@@ -2,7 +2,7 @@
 import pg from "pg";
 import { type Derivation, timesColumn } from "./derivation.ts";
 import type { Copied } from "./ledger.ts";
-import type { Change, Relation, Row } from "./pgoutput.ts";
+import { type Change, identityOf, type Relation, type Row } from "./pgoutput.ts";
 import { identifying, laneTest } from "./receiver.ts";
 import { Given, type Statement } from "./statements.ts";
 import { carried, type Table } from "./tables.ts";
@@ -25,7 +25,7 @@ export class Deltas {
   #count(row: Row, times: number): void {
     if (this.#has(row)) {
       const values = this.#read.map((at) => row[at]);
-      const key = JSON.stringify(values);
+      const key = values.map(identityOf).join("\0");
       this.#rows.set(key, { values, times: times + (this.#rows.get(key)?.times ?? 0) });
     }
   }

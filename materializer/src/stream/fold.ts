@@ -1,5 +1,5 @@
 /** Many changes of one table, folded into their net effect. A row that changed a thousand times is written once. Pure. */
-import type { Row } from "./pgoutput.ts";
+import { identityOf, type Row } from "./pgoutput.ts";
 
 /** To be applied in this order. */
 export type NetEffect = {
@@ -25,14 +25,13 @@ export class Fold {
     this.#key = key;
   }
 
-  /** No text has a zero byte. */
   #keyOf(row: Row): string {
     if (this.#key.length === 0) {
-      return row.map((value) => (value === null ? "" : `=${value}`)).join("\0");
+      return row.map(identityOf).join("\0");
     }
     return this.#key.length === 1
-      ? (row[this.#key[0] as number] as string)
-      : this.#key.map((at) => row[at]).join("\0");
+      ? identityOf(row[this.#key[0] as number])
+      : this.#key.map((at) => identityOf(row[at])).join("\0");
   }
 
   #put(entry: Entry): void {
@@ -86,7 +85,9 @@ export class Fold {
         }
       }
     }
-    const movesKeys = updated.some(({ old, row }) => this.#key.some((at) => old[at] !== row[at]));
+    const movesKeys = updated.some(({ old, row }) =>
+      this.#key.some((at) => identityOf(old[at]) !== identityOf(row[at])),
+    );
     return { deleted: this.#deleted, updated, inserted, movesKeys };
   }
 }

@@ -4,6 +4,7 @@ import { materializerErrors } from "../error-codes.ts";
 import { scoped } from "../server.ts";
 import { Changes, type News } from "./changes.ts";
 import { Deltas } from "./deltas.ts";
+import { describeLargeRow, isTooLarge } from "./large-rows.ts";
 import type { Lsn } from "./lsn.ts";
 import type { Change, Relation } from "./pgoutput.ts";
 import { sqlName } from "./plan.ts";
@@ -24,6 +25,7 @@ type Following = {
   readonly lane: Lane;
   /** By the source's name. */
   readonly tables: ReadonlyMap<string, Table>;
+  readonly byId: ReadonlyMap<number, Table>;
   /** By the source's id. None for a table that the copy has yet to reach. */
   readonly receivers: Map<number, Receiver | Deltas>;
   /** Those that hold changes. */
@@ -78,6 +80,14 @@ export class Follower {
       }
       this.#taken = this.#stopAt !== undefined && this.#stopAt > this.#taken ? this.#stopAt : this.#taken;
       await this.#commit(true);
+    }).catch(async (error: unknown) => {
+      if (!isTooLarge(error)) {
+        throw error;
+      }
+      // The change would come for ever, even if its row is deleted. A copy can carry more.
+      const tables = this.#lanes.flatMap(({ tables }) => [...tables.values()].map(({ source }) => source));
+      const row = await describeLargeRow(this.#stream.plan.source, tables, signal);
+      throw materializerErrors.error("stream_lost", `a change can't be followed: ${row}`);
     });
   }
 
@@ -86,6 +96,7 @@ export class Follower {
     this.#lanes = [...(await tablesOf(this.#stream))].map(([lane, tables]) => ({
       lane,
       tables: new Map(tables.map((table) => [table.source.name, table])),
+      byId: new Map(tables.map((table) => [table.source.id, table])),
       receivers: new Map(),
       holding: new Set(),
     }));
@@ -147,6 +158,10 @@ export class Follower {
       case "other":
         return undefined;
       default:
+        // With others, a large row could exceed the size of a statement.
+        if (news.bytes > mostHeldBytes) {
+          return this.#writeAll().then(() => this.#change(news));
+        }
         this.#change(news);
         return undefined;
     }
@@ -169,9 +184,9 @@ export class Follower {
       await this.#writeAll();
     }
     this.#relations.set(relation.id, JSON.stringify(relation));
-    for (const { lane, tables, receivers } of this.#lanes) {
+    for (const { lane, tables, byId, receivers } of this.#lanes) {
       // By its id, because it may have had another name for a while.
-      const table = [...tables.values()].find(({ source }) => source.id === relation.id);
+      const table = byId.get(relation.id);
       const copied = lane.ledger.copied.get(table?.source.name ?? "");
       if (table === undefined && tables.has(sqlName(relation))) {
         throw materializerErrors.error(

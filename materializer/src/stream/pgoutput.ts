@@ -1,9 +1,16 @@
 /** The messages of PostgreSQL's plugin pgoutput, version 1. Values stay the text that the source wrote. */
+import { hash } from "node:crypto";
 import type { Lsn } from "./lsn.ts";
 import type { TableName } from "./plan.ts";
 
-/** One character for each byte of UTF-8. Undefined: a large value that the change left as it was, and didn't send. */
-export type Value = string | null | undefined;
+/** A value can have 1 GB, and a string only half of that. Even the most columns of this size fit into one string. */
+const mostStringBytes = 32 << 10;
+
+/**
+ * A string has one character for each byte of UTF-8. Longer values, and only they, are buffers. Undefined: a large value
+ * that the change left as it was, and didn't send.
+ */
+export type Value = string | Buffer | null | undefined;
 export type Row = Value[];
 
 export type Relation = TableName & {
@@ -37,16 +44,17 @@ export type Message =
 
 class Reader {
   readonly #bytes: Buffer;
-  readonly #text: string;
+  /** One string for a short message is faster than one for each value. */
+  readonly #text: string | undefined;
   at = 1;
 
   constructor(bytes: Buffer) {
     this.#bytes = bytes;
-    this.#text = bytes.toString("latin1");
+    this.#text = bytes.length > mostStringBytes ? undefined : bytes.toString("latin1");
   }
 
   letter(): string {
-    return this.#text.charAt(this.at++);
+    return String.fromCharCode(this.#bytes[this.at++] ?? 0);
   }
 
   number(size: 1 | 2 | 4): number {
@@ -60,14 +68,20 @@ class Reader {
     return this.#bytes.toString("utf8", from, this.at - 1);
   }
 
+  #value(length: number): Value {
+    const from = this.at;
+    this.at += length;
+    return length > mostStringBytes
+      ? Buffer.copyBytesFrom(this.#bytes, from, length)
+      : (this.#text?.slice(from, this.at) ?? this.#bytes.toString("latin1", from, this.at));
+  }
+
   row(): Row {
     const row: Row = [];
     for (let left = this.number(2); left > 0; left--) {
       const form = this.letter();
       if (form === "t") {
-        const length = this.number(4);
-        row.push(this.#text.slice(this.at, this.at + length));
-        this.at += length;
+        row.push(this.#value(this.number(4)));
       } else {
         row.push(form === "n" ? null : undefined);
       }
@@ -124,5 +138,17 @@ export function decode(bytes: Buffer): Message {
   }
 }
 
-export const readable = (value: string): string =>
-  /^[\0-\x7f]*$/.test(value) ? value : Buffer.from(value, "latin1").toString();
+export function readable(value: string | Buffer): string {
+  if (typeof value !== "string") {
+    return value.toString();
+  }
+  return /^[\0-\x7f]*$/.test(value) ? value : Buffer.from(value, "latin1").toString();
+}
+
+/** A short text without a zero byte, which is the same only for equal values. UTF-8 has no byte above 0xf4. */
+export function identityOf(value: Value): string {
+  if (typeof value === "string") {
+    return value;
+  }
+  return value === null || value === undefined ? "\xfe" : `\xff${hash("sha256", value)}`;
+}

@@ -41,7 +41,7 @@ export function laneTest(table: Table, relation: Relation, { upTo }: Copied): (r
   const { filter } = table;
   if (filter !== undefined) {
     const at = identifying(table, relation, filter.column);
-    tests.push((row) => row[at] !== null && filter.has(readable(row[at] as string)));
+    tests.push((row) => row[at] !== null && filter.has(readable(row[at] as string | Buffer)));
   }
   if (upTo !== undefined) {
     const chunked = chunkColumn(table);

@@ -14,7 +14,7 @@ function textArray(values: readonly Value[]): Buffer {
   let at = [1, 1, textType, values.length, 1].reduce((at, word) => bytes.writeInt32BE(word, at), 0);
   for (const value of values) {
     at = bytes.writeInt32BE(value?.length ?? -1, at);
-    at += bytes.write(value ?? "", at, "latin1");
+    at += typeof value === "string" ? bytes.write(value, at, "latin1") : (value?.copy(bytes, at) ?? 0);
   }
   return bytes;
 }

@@ -203,7 +203,7 @@ export class Streams {
       await this.drain();
       const pairings = await takePairings(this.#streams, signal);
       this.follow();
-      return compare(pairings, doing);
+      return compare(pairings, doing, signal);
     });
   }
 

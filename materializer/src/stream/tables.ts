@@ -91,7 +91,9 @@ const describeSql = `
       select to_json(array(select a.attname from unnest(i.indkey[:i.indnkeyatts - 1]) k left join pg_attribute a on (a.attrelid, a.attnum) = (c.oid, k)
         where not i.indisexclusion))
       from pg_index i where i.indrelid = c.oid and (i.indisunique or i.indisexclusion)) as uniques,
-    exists (select from pg_constraint f where f.confrelid = c.oid) as "isReferenced"
+    -- pg_constraint has no index for this.
+    exists (select from pg_depend d join pg_constraint f on f.oid = d.objid
+      where (d.refclassid, d.refobjid, d.classid) = ('pg_class'::regclass, c.oid, 'pg_constraint'::regclass) and f.confrelid = c.oid offset 0) as "isReferenced"
   from unnest($1::text[]) with ordinality n (name, place) left join pg_class c on c.oid = to_regclass(n.name) and c.relkind = 'r'
   order by n.place`;
 

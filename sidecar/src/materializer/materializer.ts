@@ -13,8 +13,10 @@ import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isTooNewSql } from "@quorate/config/sql-versions.ts";
 import {
+  crashPrefix,
   type DiskAnswer,
   type DiskQuestion,
+  type ExitNotice,
   type NodeDisk,
   type SlotAnswer,
   type SlotQuestion,
@@ -145,9 +147,29 @@ export class Materializer {
     return ofShard === undefined ? [await own(), ...others] : others;
   }
 
+  /** It can't say so itself. The next process takes the problem back when a workflow has caught up. */
+  async #showCrash(reason: string): Promise<void> {
+    const { postgres, status, logger } = this.#options;
+    const problem = `${crashPrefix} on ${status().node} at ${new Date().toISOString()}, and is started again: ${reason}`;
+    await localQuery(
+      postgres,
+      `update quorate.workflow_records set problem = $1 where id in (${unfinishedWorkflowsSql("id")})`,
+      {
+        values: [problem],
+        statementTimeoutMs: askTimeoutMs,
+        applicationName: "quorate sidecar",
+        options: ownSession,
+      },
+    ).catch((error: unknown) =>
+      logger.warn({ err: error, problem }, "the workflows can't be told of a crash"),
+    );
+  }
+
   #start(): void {
     const { file, wrote, logger } = this.#options;
     const sinceMs = performance.now();
+    const leadership = this.#leadership;
+    let reason: string | undefined;
     // It ends when the channel does, so also if this process is killed.
     const child = spawn(process.execPath, [main, "--config", file], {
       stdio: ["ignore", wrote === undefined ? "inherit" : "pipe", "inherit", "ipc"],
@@ -158,7 +180,11 @@ export class Materializer {
       createInterface(child.stdout).on("line", wrote);
     }
     logger.info({ childPid: child.pid }, "the materializer runs");
-    child.on("message", async (question: SlotQuestion | DiskQuestion) => {
+    child.on("message", async (question: SlotQuestion | DiskQuestion | ExitNotice) => {
+      if ("endsFor" in question) {
+        reason = question.endsFor;
+        return;
+      }
       if ("disksOf" in question) {
         const disks = await this.#disksOf(question.disksOf).catch(() => []);
         child.send({ id: question.id, disks } satisfies DiskAnswer, () => undefined);
@@ -168,8 +194,12 @@ export class Materializer {
       child.send({ id: question.id, isLacking } satisfies SlotAnswer, () => undefined);
     });
     child.on("error", (error) => logger.warn({ err: error }, "the materializer can't be started"));
-    child.once("close", (code, signal) => {
-      logger.info({ how: signal ?? `exit code ${code}` }, "the materializer has ended");
+    child.once("close", async (code, signal) => {
+      const how = signal ?? `exit code ${code}`;
+      logger.info({ how }, "the materializer has ended");
+      if (code !== 0 && leadership === this.#leadership) {
+        await this.#showCrash(reason ?? (signal === null ? how : `${how}, perhaps for lack of memory`));
+      }
       this.#child = undefined;
       this.#quickDeaths =
         code !== 0 && performance.now() - sinceMs < healthyAfterMs ? this.#quickDeaths + 1 : 0;
