@@ -149,6 +149,7 @@ async function leftOut(t: Test, cluster: TestCluster): Promise<void> {
   const last = await switchWal(cluster, leader);
   t.ok(existsSync(path.join(status, `${last}.ready`)), "the dead leader's segments wait");
   await withClient(cluster.url(leader), (client) => client.query("insert into left_out values (4)"));
+  const lastAcknowledged = new Date().toISOString();
   const next = await killUntilAnotherLeads(cluster, leader);
   const claimed = await waitForBackups(cluster, "a claim", ({ restorable }) => restorable?.to ?? undefined);
   t.ok(claimed <= (acknowledged[0] ?? ""), "the new leader doesn't claim commits that the archive lacks");
@@ -157,11 +158,11 @@ async function leftOut(t: Test, cluster: TestCluster): Promise<void> {
     async () => /archived segments that an earlier leader had left out/.test(cluster.log(next, "sidecar")),
     { what: "the new leader to find them", timeoutMs: 60_000 },
   );
-  const now = new Date().toISOString();
+  // Not "until now": the new leader's look at its extensions is a commit, which may wait for the timer.
   await waitForBackups(
     cluster,
-    "all commits to be restorable",
-    ({ restorable }) => (restorable?.to ?? "") > now,
+    "all commits of the dead leader to be restorable",
+    ({ restorable }) => (restorable?.to ?? "") > lastAcknowledged,
   );
   const all = await restored(t, cluster, ["latest"]);
   const rows = await withClient(all.url(await all.leader()), async (client) =>

@@ -1,5 +1,9 @@
 /** A node that is asked to stop: a leader hands over first, and Postgres never waits for a quorum that is gone. */
+import { readFile } from "node:fs/promises";
+import { join } from "node:path";
+import { isShutDown } from "@quorate/backup/control-file.ts";
 import { sleep } from "@quorate/common";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import {
   changeProblem,
   harmlessWalBytes,
@@ -11,6 +15,7 @@ import {
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { askLeader, changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { waitingSegmentsIn } from "./backup/archive-watch.ts";
 import { openSession } from "./cluster/errands.ts";
 import { meetsRule } from "./roles.ts";
 import type { SidecarNode } from "./sidecar-node.ts";
@@ -23,6 +28,25 @@ const checkpointMs = 1_500;
 const options = { quiesceTimeoutMs: 1_000, catchUpTimeoutMs: 1_000 };
 /** The followers' streams also end when the last checkpoint has got its quorum. Then Postgres ends within this time. */
 const lastStepsMs = 500;
+/** Unless it archives its last WAL. The archive command gives a repository that doesn't answer less than this. */
+const lastArchivingMs = 8_000;
+
+async function archivesLastWal(data: string): Promise<boolean> {
+  try {
+    const control = await readFile(join(data, "global/pg_control"));
+    return isShutDown(control) && (await waitingSegmentsIn(data)).length > 0;
+  } catch {
+    return false;
+  }
+}
+
+async function lastSteps(data: string): Promise<void> {
+  const untilMs = performance.now() + lastArchivingMs;
+  await sleep(lastStepsMs);
+  while (performance.now() < untilMs && (await archivesLastWal(data))) {
+    await sleep(lastStepsMs);
+  }
+}
 
 function followersOf(session: CohortSession, { node, term }: NodeStatus): NodeId[] {
   const follows = (each: NodeStatus): boolean =>
@@ -89,7 +113,9 @@ export async function stopAsPlanned(
   const ended = node.end("stop");
   const watch = async (): Promise<void> => {
     if (await session.waitFor(() => !meetsRule(own, followersOf(session, own)) || undefined, 86_400_000)) {
-      await sleep(node.status().promisedTerm > own.term ? 0 : lastStepsMs);
+      if (node.status().promisedTerm <= own.term) {
+        await lastSteps(nodePaths(node.config.dir).data);
+      }
       node.supervisor.hurry();
     }
   };

@@ -7,8 +7,10 @@ test("a major upgrade is refused before it begins", async (t) => {
   const handlersFor = (file: string) =>
     operationHandlers({
       file,
-      config: { dir, node: { id: "n1" } },
+      config: { dir, node: { id: "n1" }, ports: {} },
+      node: {},
       suspender: { handlers: {} },
+      membership: { trust: { handlers: {} }, recovery: { handlers: {} } },
       inPlace: { handlers: { inPlaceCheck: async () => ({}) } },
       twin: { begin: async () => undefined },
     } as unknown as OperationParts);

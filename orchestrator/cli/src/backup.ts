@@ -8,7 +8,7 @@ import { type LocalServer, nameTimeline } from "@quorate/backup/local-sql.ts";
 import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
 import { allBackups } from "@quorate/backup/repository-info.ts";
-import { QuorateError } from "@quorate/common";
+import { QuorateError, sleep } from "@quorate/common";
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
@@ -24,6 +24,9 @@ export type JsonOption = {
 };
 
 type Outcome = ReplyOf<"backUp">;
+
+const lockPatienceMs = 120_000;
+const lockRetryMs = 3_000;
 
 /** As long as a timer can run. The node ends work that makes no progress. */
 const workTimeoutMs = 24 * 86_400_000;
@@ -122,11 +125,29 @@ export async function backupNow(
   report(await makeBackup(cluster, options.type), options.json === true);
 }
 
+/** The schedule's backups, their expiry and their checks take pgBackRest's lock, too. */
+async function whenFree(make: () => Promise<Outcome>, patienceMs: number): Promise<Outcome> {
+  const untilMs = performance.now() + patienceMs;
+  let outcome = await make();
+  if (outcome.problem?.code === "backup_running") {
+    console.error("waiting for another backup to end");
+  }
+  while (outcome.problem?.code === "backup_running" && performance.now() < untilMs) {
+    await sleep(lockRetryMs);
+    outcome = await make();
+  }
+  return outcome;
+}
+
 /**
  * Taken from a follower that streams, else from the leader, and from a node with damaged pages only if all have some;
  * by the node that has the repository, if only one has.
  */
-export async function makeBackup(cluster: OpenCluster, type: BackupType = "incr"): Promise<Outcome["run"]> {
+export async function makeBackup(
+  cluster: OpenCluster,
+  type: BackupType = "incr",
+  patienceMs = lockPatienceMs,
+): Promise<Outcome["run"]> {
   const { leader, nodes, term, backup: picture } = await takeAwakePicture(cluster);
   if (leader === null) {
     throw cliErrors.error("no_leader", 'a backup needs a leader: see "quorate status" for the reason');
@@ -144,7 +165,7 @@ export async function makeBackup(cluster: OpenCluster, type: BackupType = "incr"
       follower === undefined ? null : await placeIn(cluster, leader, { host: maker.host, tls: true });
     console.error(`${maker.id} makes the backup`);
     const make = () => manage(grpcAddress(maker), "backUp", { type, other: place }, workTimeoutMs);
-    return runOf(await tell(cluster, "backup", make));
+    return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
   }
   const { backup, host, node } = backupConfigOf(cluster);
   const exclusive = backup.repository.type === "posix" && backup.repository.host !== undefined;
@@ -157,7 +178,8 @@ export async function makeBackup(cluster: OpenCluster, type: BackupType = "incr"
   return withBackupSource(reordered(cluster, maker), async (source) => {
     const place = other === undefined ? "self" : await placeIn(cluster, other, reach);
     const due = { type, from, fromLeader, reason: `requested by an operator, taken from ${from}` };
-    return runOf(await tell(cluster, "backup", () => runBackup(workOf(source), due, place)));
+    const make = () => runBackup(workOf(source), due, place);
+    return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
   });
 }
 

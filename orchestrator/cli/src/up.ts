@@ -389,9 +389,14 @@ async function gatewayListens(cluster: OpenCluster): Promise<void> {
 /** It ends with one connection string and one link. */
 function announce(cluster: OpenCluster, leader: string, page: string): void {
   const { shards } = cluster.file;
+  const poolers = cluster.file.nodes.flatMap(({ id, host, ports }) =>
+    ports.pooler === undefined ? [] : [`${id} ${host}:${ports.pooler}`],
+  );
   progress("");
   if (shards !== undefined) {
     progress("Shards are a preview: docs/scale-out.md says what works.");
+  } else if (poolers.length > 0) {
+    progress(`Each node also has its own gateway: ${poolers.join(", ")}`);
   }
   progress(
     `${shards === undefined ? `The cluster is up, and ${leader} leads` : `All ${shards.length} shards are up`}. Connect with`,

@@ -1,6 +1,6 @@
 /** quorate cluster upgrade --major N --in-place (docs/upgrade-in-place.md) */
 import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
-import { codeOf, messageOf, poll } from "@quorate/common";
+import { messageOf, poll } from "@quorate/common";
 import type { Finding } from "@quorate/config/import-wish.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { cohortIds } from "@quorate/consensus";
@@ -109,11 +109,7 @@ async function check(cluster: OpenCluster, options: InPlaceOptions) {
 
 async function backUpBefore(cluster: OpenCluster): Promise<void> {
   say("making a backup");
-  const make = () =>
-    makeBackup(cluster).catch((error: unknown) =>
-      codeOf(error) === "backup_running" ? undefined : Promise.reject(error),
-    );
-  await poll(make, { what: "another backup to end", timeoutMs: workTimeoutMs, intervalMs: 3_000 });
+  await makeBackup(cluster, "incr", workTimeoutMs);
   const label = (await backupsOf(cluster)).at(-1)?.label;
   say(`The backup from before the upgrade is ${label}.`);
   addToAnswer({ backupBefore: label });
