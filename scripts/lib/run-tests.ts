@@ -67,14 +67,7 @@ async function tap(files: readonly TestFile[], form: "pooled" | "long"): Promise
     appendFileSync(log, `# ${result.file}\n${result.output}`);
   };
   const live = { jobs: 1, onOutput: (text: string) => process.stdout.write(text) };
-  const late: string[] = [];
-  const onLate = ({ file, title = file }: TestFile): void => void late.push(title);
-  const totals = await runTestFiles(files, ended, form === "long" ? live : { onLate });
-  if (late.length > 0) {
-    console.log(late.map((title) => `  NOT RUN ${title}`).join("\n"));
-    console.log(`${late.length} files were not run, because the time of --minutes was over.`);
-  }
-  return totals;
+  return runTestFiles(files, ended, form === "long" ? live : {});
 }
 
 async function unitTestsInC(): Promise<Totals> {

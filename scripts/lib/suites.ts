@@ -17,7 +17,7 @@ export type FileSuite = Described & {
   readonly files: readonly string[];
   /** Patterns of its files that plain `npm test` runs. Together they must fit into ten minutes on two cores. */
   readonly short?: readonly string[];
-  /** CI always runs it, first, and with nothing beside it. */
+  /** It runs first, and with nothing beside it. */
   readonly isAlone?: boolean;
   /** Defaults: the caller's own variables win. */
   readonly env?: Readonly<Record<string, string>>;

@@ -18,8 +18,6 @@ export type TestFile = {
   readonly under?: readonly string[];
   /** It runs before the others, and nothing runs beside it. */
   readonly isAlone?: boolean;
-  /** It isn't started when this process is older. */
-  readonly startWithinMs?: number;
 };
 
 export type FileResult = Outcome & {
@@ -37,8 +35,6 @@ const graceMs = 30_000;
 
 type Options = Limits & {
   readonly onOutput?: (text: string) => void;
-  /** It came too late for its `startWithinMs`. */
-  readonly onLate?: (file: TestFile) => void;
 };
 
 function runFile(test: TestFile, options: Options): Promise<FileResult> {
@@ -90,10 +86,6 @@ export async function runTestFiles(
   let totals = nothing;
   const work = async (waiting: Iterable<TestFile>): Promise<void> => {
     for (const file of waiting) {
-      if (performance.now() > (file.startWithinMs ?? Infinity)) {
-        chosen.onLate?.(file);
-        continue;
-      }
       const result = await runFile(file, chosen);
       totals = add(totals, result.totals);
       ended(result);

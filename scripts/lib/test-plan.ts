@@ -68,24 +68,6 @@ function testFile(file: string, suite: FileSuite | undefined): TestFile {
   };
 }
 
-/** The short forms always run, and come first. */
-function withinMinutes(files: readonly TestFile[], minutes: string | undefined): readonly TestFile[] {
-  if (minutes === undefined) {
-    return files;
-  }
-  if (!(Number(minutes) > 0)) {
-    throw new Error(`--minutes ${minutes}: use a number above 0`);
-  }
-  const short = new Set(ciSuites.flatMap(shortFilesOf));
-  const isRequired = ({ file, title = file, isAlone }: TestFile): boolean =>
-    isAlone === true || short.has(title);
-  const others = files.filter((file) => !isRequired(file));
-  return [
-    ...files.filter(isRequired),
-    ...others.map((file) => ({ ...file, startWithinMs: Number(minutes) * 60_000 })),
-  ];
-}
-
 type Choice = { readonly suite: FileSuite | undefined; readonly files: readonly string[] };
 
 function choiceOfFile(given: string): Choice {
@@ -103,7 +85,6 @@ export function planTests(argv: readonly string[]): TestPlan {
     .description("run the short tests, or all of CI, or some suites, or some files")
     .option("--all", "all that CI runs")
     .option("--long", "the files that --all adds")
-    .option("--minutes <count>", "start no long form after this time, and name those that were left out")
     .option("--suite <names>", "comma-separated, from the table below")
     .option("--only <names>", "the same; tap stands for the test files of npm test, or of --all")
     .argument("[files...]", "test files")
@@ -114,7 +95,6 @@ export function planTests(argv: readonly string[]): TestPlan {
     only?: string;
     all?: boolean;
     long?: boolean;
-    minutes?: string;
   }>();
   const usual = options.long ? ["tap"] : [...checkNames, "tap", ...(options.all ? [majorsSuite.name] : [])];
   const names = (options.suite ?? options.only)?.split(",") ?? (command.args.length > 0 ? [] : usual);
@@ -162,7 +142,7 @@ export function planTests(argv: readonly string[]): TestPlan {
     kind: "tests",
     needs: [...new Set(needs)],
     checks: checkNames.filter((name) => names.includes(name)),
-    files: withinMinutes([...asFiles(pooled), ...repeated], options.minutes),
+    files: [...asFiles(pooled), ...repeated],
     longFiles: asFiles(long),
     leftOut: isPlain ? ciSuites.flatMap(filesOf).length - asFiles(inCi).length : 0,
   };

@@ -44,23 +44,19 @@ test("a file that never ends", async (t) => {
   t.same(totals, { passed: 0, failed: 1 });
 });
 
-test("when the time is over, only long forms are left out, and they are named", async (t) => {
-  const plan = planTests(["--all", "--minutes", "40"]);
-  const files = plan.kind === "tests" ? plan.files : [];
-  const limitOf = (file: string) => files.find((each) => each.file === file)?.startWithinMs;
-  const named = ["tests/upgrade.test.ts", "tests/backup.test.ts", "tests/away.test.ts"];
-  t.same(named.map(limitOf), [undefined, undefined, 2_400_000]);
+test("the upgrade runs first, and alone", async (t) => {
+  const plan = planTests(["--all"]);
+  const alone = (plan.kind === "tests" ? plan.files : []).filter(({ isAlone }) => isAlone);
+  t.match(alone, [{ file: "tests/upgrade.test.ts" }]);
 
   const file = path.join(t.testdir({ "good.mjs": withTap('t.pass("fine");') }), "good.mjs");
   const order: string[] = [];
   await runTestFiles(
     [
-      { file, title: "late", startWithinMs: 1 },
-      { file, title: "in time", startWithinMs: 3_600_000 },
+      { file, title: "beside others" },
       { file, title: "alone", isAlone: true },
     ],
     (result) => order.push(result.file),
-    { onLate: ({ title }) => order.push(`not ${title}`) },
   );
-  t.same(order, ["alone", "not late", "in time"]);
+  t.same(order, ["alone", "beside others"]);
 });
