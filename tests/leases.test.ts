@@ -225,7 +225,7 @@ class Load {
 
 async function open(): Promise<number> {
   const { rows } = await sampler.query<{ count: number }>(
-    "select count(*)::int as count from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()",
+    "select count(*)::int as count from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid() and application_name <> 'quorate checks'",
   );
   return rows[0]?.count ?? 0;
 }

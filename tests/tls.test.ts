@@ -175,14 +175,18 @@ async function postgresIsGuarded(test: Test, cluster: TestCluster, leader: strin
     }
   };
   const standbys =
-    "select distinct ssl, client_dn is not null as shown from pg_stat_ssl join pg_stat_replication using (pid)";
+    "select distinct ssl, client_dn is not null as shown from pg_stat_ssl join pg_stat_replication using (pid) where state <> 'startup'";
   test.same(await rows(cluster.superuser(leader), standbys), [{ ssl: true, shown: true }], "replication");
   const secure = "select ssl from pg_stat_ssl where pid = pg_backend_pid()";
   test.same(await rows({ connectionString: cluster.url(leader) }, secure), [{ ssl: true }], "the app's URL");
   await rows({ connectionString: cluster.url(leader) }, "create table private as select 1 as id");
 
   const monitor = { ...own, user: "quorate_monitor", password: password("monitor") };
-  test.equal((await rows(monitor, "select * from pg_stat_replication")).length, 2, "monitoring sees");
+  test.equal(
+    (await rows(monitor, "select * from pg_stat_replication where state <> 'startup'")).length,
+    2,
+    "monitoring sees",
+  );
   test.ok((await rows(monitor, "select * from quorate.status()")).length > 0);
   await test.rejects(rows(monitor, "select * from private"), { code: "42501" }, "but no data");
   await test.rejects(rows(monitor, "select pg_switch_wal()"), { code: "42501" });

@@ -52,5 +52,9 @@ export const importReportSchema = z.object({
   findings: z.array(findingSchema),
 });
 
+/** Of what the leader has, that which every other node must have, too. */
+export const importNeedsSchema = z.object({ locales: z.array(z.string()), extensions: z.array(z.string()) });
+
+export type ImportNeeds = z.output<typeof importNeedsSchema>;
 export type Finding = z.output<typeof findingSchema>;
 export type ImportReport = z.output<typeof importReportSchema>;

@@ -44,3 +44,9 @@ export function whyUnable(node: Node, ability: Ability): Check | undefined {
 export function describeCheck({ name, reason }: Check): string {
   return `${name.replaceAll("_", " ")}: ${reason}`;
 }
+
+/** All checks were made, whatever they have found. */
+export function isChecked(node: Node): boolean {
+  const checks = node?.checks ?? [];
+  return checks.length > 0 && checks.every(({ state }) => state === "ok" || state === "failed");
+}

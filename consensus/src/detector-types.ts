@@ -270,5 +270,6 @@ export type RowName =
   | "node_wrong_ruleset"
   | "node_bad_pages"
   | "pages_unchecked"
+  | "node_check_failed"
   | "node_lagging"
   | "node_well";

@@ -3,6 +3,7 @@
  * smallest sets of nodes whose loss stops each. Sizes up to a bound are searched completely.
  */
 
+import { type Checked, whyUnable } from "./checks.ts";
 import { changeProblem } from "./observation.ts";
 import { canFulfil, formatRule, type Rule, ruleNodes } from "./rule.ts";
 import { cohortIds, eligibleLeaders, type Ruleset } from "./ruleset.ts";
@@ -139,15 +140,35 @@ export function explainRuleset(ruleset: Ruleset): RulesetExplanation {
   return { ruleset, leaders, failover, zones, warnings: warningsFor(ruleset, leaders, failover, zones) };
 }
 
+/** One of these nodes is fit to lead, and enough of the others could follow it. */
+function hasFitLeader(
+  ruleset: Ruleset,
+  left: ReadonlySet<NodeId>,
+  checks: ReadonlyMap<string, Checked>,
+): boolean {
+  const following = [...left].filter((id) => whyUnable(checks.get(id), "follow") === undefined);
+  return [...ruleset.leaders].some(
+    ([id, rule]) =>
+      left.has(id) &&
+      whyUnable(checks.get(id), "lead") === undefined &&
+      canFulfil(rule, new Set([id, ...following])),
+  );
+}
+
 /** Which of the nodes that work now may still be lost, so that writes go on: under this leader, or under a new one. */
-export function marginOf(ruleset: Ruleset, leader: NodeId, working: ReadonlySet<NodeId>) {
+export function marginOf(
+  ruleset: Ruleset,
+  leader: NodeId,
+  working: ReadonlySet<NodeId>,
+  checks: ReadonlyMap<string, Checked> = new Map(),
+) {
   const members = ruleset.cohort.filter(({ id }) => working.has(id));
   const ids = members.map(({ id }) => id).sort(compareIds);
   const rule = ruleset.leaders.get(leader);
   const stops = (lost: ReadonlySet<NodeId>): boolean => {
     const left = without(ids, lost);
     const goesOn = left.has(leader) && rule !== undefined && canFulfil(rule, left);
-    return !goesOn && changeProblem([ruleset], left) !== null;
+    return !goesOn && (changeProblem([ruleset], left) !== null || !hasFitLeader(ruleset, left, checks));
   };
   const { any, smallest } = tolerance(ids, stops);
   const zones = [...Map.groupBy(members, ({ zone }) => zone)];

@@ -1,6 +1,14 @@
 /** What shells may use of the core: pure values and functions. No I/O, no clock, no randomness. */
 
-export { type Ability, type Check, type Checked, describeCheck, failedChecks, whyUnable } from "./checks.ts";
+export {
+  type Ability,
+  type Check,
+  type Checked,
+  describeCheck,
+  failedChecks,
+  isChecked,
+  whyUnable,
+} from "./checks.ts";
 export {
   type CohortChangeOptions,
   type CohortGoal,

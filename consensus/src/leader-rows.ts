@@ -1,5 +1,6 @@
 /** About the leader: the first row whose time has come decides. Each looks at facts, and says when it applies. */
 
+import { butChecksFail } from "./check-rows.ts";
 import type { Facts, LeaderRow, LedFacts, RepairRow } from "./detector-types.ts";
 import { backlogOf } from "./fitness.ts";
 import {
@@ -438,7 +439,10 @@ export const leaderRows: readonly LeaderRow[] = [
     decision: "nothing",
     patience: "",
     look: ({ leader }) => ({
-      reason: leader === null ? "nothing is known" : `${leader.id} leads term ${leader.term}`,
+      reason:
+        leader === null
+          ? "nothing is known"
+          : `${leader.id} leads term ${leader.term}${butChecksFail(leader.view)}`,
     }),
   },
 ];

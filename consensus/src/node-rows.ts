@@ -1,5 +1,6 @@
 /** About a node that isn't the leader: the first row that applies decides. */
 
+import { nodeCheckFailed } from "./check-rows.ts";
 import type { LedFacts, NodeFacts, RepairRow } from "./detector-types.ts";
 import { backlogOf } from "./fitness.ts";
 import type { Follower } from "./node-status.ts";
@@ -343,6 +344,7 @@ const rowsAboutStreaming: readonly RepairRow<NodeFacts>[] = [
   },
   nodeBadPages,
   pagesUnchecked,
+  nodeCheckFailed,
   {
     name: "node_lagging",
     situation: "a node or observer streams, but has more than lagBytes to receive and replay",

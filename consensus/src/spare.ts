@@ -4,6 +4,7 @@
  * isn't mounted.
  */
 
+import { describeCheck, whyUnable } from "./checks.ts";
 import { isCounted } from "./node-status.ts";
 import {
   changeProblem,
@@ -114,7 +115,16 @@ export function whyNotStopped(observation: Observation, id: NodeId, silentMs: nu
   }
   const others = recruitable(observation);
   others.delete(id);
-  return changeProblem(rulesetsOver(leader, observation), others);
+  const rulesets = rulesetsOver(leader, observation);
+  const cutOff = [...others].flatMap((node) => {
+    const check = whyUnable(observation.nodes.get(node)?.view, "follow");
+    return check === undefined ? [] : [{ node, why: `${node} fails a check (${describeCheck(check)})` }];
+  });
+  const able = new Set([...others].filter((node) => !cutOff.some((each) => each.node === node)));
+  return (
+    changeProblem(rulesets, others) ??
+    (changeProblem(rulesets, able) === null ? null : cutOff.map(({ why }) => why).join("; "))
+  );
 }
 
 /**

@@ -299,6 +299,9 @@ t.test("repairs", (t) => {
   t.equal(about({ ...broken, diskFull: true }), "node_disk_full nothing", "pointing it again doesn't help");
   t.equal(about({ diskFull: true }), "node_well nothing", "it still streams");
   t.equal(about({ state: "starting" }), "node_well nothing");
+  const check = { name: "replay", state: "failed", stops: [], reason: "paused", mend: "" } as const;
+  t.equal(about({ checks: [check] }), "node_check_failed nothing");
+  t.equal(about({ checks: [{ ...check, state: "unknown" }] }), "node_well nothing");
   const refused = [{ node: nodeId("n3"), ageMs: 10 }];
   const late = { n1: { view: { ...leads, refused } }, n2: {}, n3: { view: { receiver: null } } };
   t.equal(brief(decide(observation(late)))[2], "node_lacks_wal wait 5000", "what it needs is gone");

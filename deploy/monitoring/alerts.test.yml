@@ -80,6 +80,24 @@ tests:
 
   - interval: 30s
     input_series:
+      - { series: 'quorate_check_failed{cluster="well",instance="well",node="n1",check="replay"}', values: 0x38 1 0x20 }
+      - { series: 'quorate_check_failed{cluster="ill",instance="ill",node="n1",check="replay"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateCheckFailed",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
+      - { series: 'quorate_check_unknown{cluster="well",instance="well",node="n1",check="replay"}', values: 0x38 1 0x20 }
+      - { series: 'quorate_check_unknown{cluster="ill",instance="ill",node="n1",check="replay"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateCheckUnknown",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
       - { series: 'quorate_followers{cluster="well",instance="well"}', values: 1x60 }
       - { series: 'quorate_postgres_up{cluster="well",instance="well",node="n1"}', values: 1x60 }
       - { series: 'quorate_postgres_up{cluster="well",instance="well",node="n2"}', values: 1x60 }

@@ -71,6 +71,24 @@ groups:
           summary: "{{ $labels.node }} has a bad page in {{ $labels.table }} of database {{ $labels.database }}."
           action: Run "quorate status". It says whether the node heals by itself. Check the node's disk and memory.
 
+      - alert: QuorateCheckFailed
+        expr: quorate_check_failed == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.node }} fails the check {{ $labels.check }}, so the next leader change may fail."
+          action: Run "quorate status". It gives the reason and the command that mends it.
+
+      - alert: QuorateCheckUnknown
+        expr: max by (cluster, node) (quorate_check_unknown) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.node }} can't make its checks."
+          action: Run "quorate status". Its line NOT CHECKED says why.
+
       - alert: QuorateFollowerMissing
         expr: max by (cluster) (quorate_followers) < sum by (cluster) (quorate_postgres_up) - 1
         for: 5m

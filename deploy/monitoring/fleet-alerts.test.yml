@@ -42,6 +42,15 @@ tests:
 
   - interval: 30s
     input_series:
+      - { series: 'quorate_fleet_trouble{kind="check_failed",cluster="well",instance="well"}', values: 1 stale }
+      - { series: 'quorate_fleet_trouble{kind="check_failed",cluster="ill",instance="ill"}', values: 1x300 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateFleetCheckFailed",alertstate="firing"})
+        eval_time: 140m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
       - { series: 'quorate_fleet_trouble{kind="backup_alarm",cluster="well",instance="well"}', values: 1 stale }
       - { series: 'quorate_fleet_trouble{kind="backup_alarm",cluster="ill",instance="ill"}', values: 1x300 }
     promql_expr_test:

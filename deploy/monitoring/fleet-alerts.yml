@@ -36,6 +36,15 @@ groups:
           summary: "A node of {{ $labels.database }} has a bad page."
           action: Run "quorate status --tenant {{ $labels.database }}". It names the node and the table.
 
+      - alert: QuorateFleetCheckFailed
+        expr: max by (cluster, database) (quorate_fleet_trouble{kind="check_failed"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A node of {{ $labels.database }} fails a check."
+          action: Run "quorate status --tenant {{ $labels.database }}". It says what mends it.
+
       - alert: QuorateFleetBackupAlarm
         expr: max by (cluster, database) (quorate_fleet_trouble{kind="backup_alarm"})
         for: 5m

@@ -96,8 +96,8 @@ quorate_define_settings(void)
 							 PGC_POSTMASTER, GUC_NOT_IN_SAMPLE,
 							 NULL, NULL, NULL);
 	DefineCustomStringVariable("quorate.restoring_tablespaces",
-							   "Directory for the tablespaces that replaying an archive creates.",
-							   "Only with quorate.restoring. Empty: the places that the WAL names.",
+							   "Directory for the tablespaces that replay creates.",
+							   "All with quorate.restoring, otherwise those whose own directory can't be used. Empty: the places that the WAL names.",
 							   &quorate_restoring_tablespaces, "",
 							   PGC_POSTMASTER, GUC_NOT_IN_SAMPLE,
 							   NULL, NULL, NULL);

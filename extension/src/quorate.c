@@ -146,12 +146,11 @@ _PG_init(void)
 	next_shmem_startup = shmem_startup_hook;
 	shmem_startup_hook = start_shmem;
 
+	quorate_install_restoring();
+
 	/* A server that only replays an archive is part of no cohort. */
 	if (quorate_restoring)
-	{
-		quorate_install_restoring();
 		return;
-	}
 
 	quorate_install_quiesce_hooks();
 	quorate_install_read_hooks();

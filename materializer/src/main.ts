@@ -54,8 +54,8 @@ if (values["check-import"] === true) {
     const wish = importWishSchema.parse(await json(process.stdin));
     // Before an upgrade there is no new cluster, so the old one checks itself.
     const old = wish.upgradeOf && own(wish.database);
-    const { report } = await checkImport(wish, own, new AbortController().signal, old);
-    await new Promise((written) => process.stdout.write(JSON.stringify(report), written));
+    const { report, needs } = await checkImport(wish, own, new AbortController().signal, old);
+    await new Promise((written) => process.stdout.write(JSON.stringify({ ...report, needs }), written));
     process.exit(0);
   } catch (error) {
     console.error(messageOf(error));

@@ -94,7 +94,8 @@ const restoreTarget = z.union([
 ]);
 
 export const operations = {
-  describe: [nothing, description],
+  /** `recheck`: a person looks, so the node makes its checks again soon. */
+  describe: [z.object({ recheck: z.boolean().optional() }), description],
   record: [nothing, clusterRecordSchema],
   /** The node asks the others for a newer record. */
   refreshRecord: [nothing, clusterRecordSchema],
@@ -202,6 +203,11 @@ export const operations = {
       checkpointing: z.boolean(),
     }),
   ],
+  /** Which of these locales the node has, its extensions, and the libraries that it preloads. */
+  provisions: [
+    z.object({ locales: texts.max(1_000) }),
+    z.object({ node: text, locales: texts, extensions: texts, preloads: texts }),
+  ],
 
   /** On the leader. Refused, with the reasons, if something would be lost. `force` accepts that. */
   suspend: [z.object({ force: z.boolean() }), nothing],
@@ -264,6 +270,7 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "checkpoint",
   "restartTurn",
   "prepareHandOver",
+  "provisions",
   "use",
   "shedWal",
   // These need the secret id that an operator has given to the nodes.

@@ -8,7 +8,7 @@ import {
   jsonAnswer,
   startGuardedHttp,
 } from "@quorate/common";
-import { formatLsn } from "@quorate/consensus";
+import { formatLsn, whyUnable } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import type { Registry } from "prom-client";
 import { followsLeader, leadsWithQuorum } from "./roles.ts";
@@ -39,6 +39,8 @@ export function startHttp({
       return jsonAnswer(`${JSON.stringify({ ok })}\n`, ok ? 200 : 503);
     },
   });
+  const givesReads = (now: NodeStatus): boolean => followsLeader(now) && whyUnable(now, "read") === undefined;
+  const admits = (now: NodeStatus): boolean => serves() && whyUnable(now, "login") === undefined;
   return startGuardedHttp({
     ...options,
     routes: {
@@ -53,13 +55,13 @@ export function startHttp({
         },
       },
       "/leader": check(leadsWithQuorum),
-      "/follower": check(followsLeader),
+      "/follower": check(givesReads),
       "/ready": check(
         (now) =>
-          serves() &&
-          (now.sleep !== undefined || leadsWithQuorum(now) || followsLeader(now) || hasRetired?.() === true),
+          admits(now) &&
+          (now.sleep !== undefined || leadsWithQuorum(now) || givesReads(now) || hasRetired?.() === true),
       ),
-      "/gateway": check(serves),
+      "/gateway": check(admits),
       ...options.routes,
       "/status": { answer: () => jsonAnswer(statusJson(status())) },
       "/metrics": {

@@ -2,6 +2,7 @@
 import { strainOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { Counter, collectDefaultMetrics, Gauge, Histogram, Registry } from "prom-client";
+import { registerCheckMetrics } from "./checks/check-metrics.ts";
 import { measureLoopLag } from "./loop-lag.ts";
 import { registerPageMetrics } from "./pages/page-metrics.ts";
 import type { SidecarEvent } from "./sidecar-node-types.ts";
@@ -73,6 +74,7 @@ export class SidecarMetrics {
       gauge("quorate_in_doubt_seconds", "Age of the oldest transaction in doubt", () => inDoubtMs() / 1_000),
     ];
     registerPageMetrics(registry, () => status().pages);
+    registerCheckMetrics(registry, () => status().checks);
     const watching = new Gauge({
       name: "quorate_watchers",
       help: "Coordinators that watch this node",

@@ -17,6 +17,7 @@ import { BackupService } from "./backup/backup-service.ts";
 import { registerPointMetrics } from "./backup/point-metrics.ts";
 import { registerBudgetMetrics } from "./budget/budget-metrics.ts";
 import { nodeBudget } from "./budget/node-budget.ts";
+import { NodeChecks } from "./checks/node-checks.ts";
 import { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import { joinRoutes } from "./cluster/join-routes.ts";
 import { Membership } from "./cluster/membership.ts";
@@ -122,6 +123,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   let slots: SlotKeeper | undefined;
   let suspender: Suspender | undefined;
   let held: HeldSlots | undefined;
+  let checks: NodeChecks | undefined;
   let shards: ShardService | undefined;
   let materializer: Materializer | undefined;
   let extensions: ExtensionUpdater | undefined;
@@ -141,6 +143,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     logger,
     ...(backup === undefined ? {} : { backup }),
     slots: () => held?.names,
+    checks: () => checks?.list,
     hold: () => inPlace.hold ?? standing.hold,
     wakeTurn: home.wakeTurn,
     postgresNiceness: home.postgresNiceness,
@@ -152,6 +155,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
         home.exit(1);
       }
       metrics?.record(event);
+      checks?.noticed();
       slots?.noticed();
       shards?.noticed();
       materializer?.noticed();
@@ -160,6 +164,8 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     },
   });
   home.atEnd(() => node.abandon());
+  const nodeChecks = new NodeChecks(node, paths);
+  checks = nodeChecks;
   const restart = (): void => end("restart");
   const inPlace: Participant = new Participant({ config, owner, node, restart }, upgrade);
   metrics = new SidecarMetrics(
@@ -292,7 +298,10 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       {
         host: listen,
         more: (server) => {
-          addManagement(server, { ...management, handlers: atHome(home, management.handlers) });
+          addManagement(server, {
+            ...management,
+            handlers: atHome(home, nodeChecks.around(management.handlers)),
+          });
           shards?.addTo(server);
         },
         whyAway: () =>

@@ -118,6 +118,8 @@ export function postgresArguments(config: SidecarConfig, paths: NodePaths, limit
     ...limits,
     ...safetySettings(config, paths),
     shared_preload_libraries: preloadLibraries(config.postgres.settings["shared_preload_libraries"]),
+    // For those whose directory this machine lacks (extension/src/restoring.c).
+    "quorate.restoring_tablespaces": `${paths.root}/tablespaces`,
   };
   const pairs = Object.entries(settings).flatMap(([name, value]) => ["-c", `${name}=${settingText(value)}`]);
   return ["-D", paths.data, ...pairs];

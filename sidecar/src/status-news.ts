@@ -1,4 +1,5 @@
 /** Which statuses can wait for the next heartbeat. Pure. */
+import { whyUnable } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 
 /** Postgres reports every 250 ms, and a leader sends a heartbeat every 125 ms. */
@@ -20,7 +21,19 @@ export function isCalm({ controlAgeMs, diskStuckMs, followers, receiver, state }
 /** What decides where a gateway sends clients: its `SeenStatus`, without positions and without what never changes. */
 export function routeOf(status: NodeStatus): string {
   const { postgres, state, term, fenceTerm, promisedTerm, consistent, leader, quiesced, sleep } = status;
-  return [postgres, state, term, fenceTerm, promisedTerm, consistent, leader, quiesced, sleep].join();
+  const isStale = whyUnable(status, "read") !== undefined;
+  return [
+    postgres,
+    state,
+    term,
+    fenceTerm,
+    promisedTerm,
+    consistent,
+    leader,
+    quiesced,
+    sleep,
+    isStale,
+  ].join();
 }
 
 /** They differ from one status to the next. */

@@ -22,6 +22,8 @@ export type Margin = {
   /** The loss of any one of these stops writes. */
   readonly vitalNodes: readonly string[];
   readonly vitalZones: readonly string[];
+  /** Not all checks of these nodes were made, so the margin may be smaller. */
+  readonly unchecked?: readonly string[];
 };
 
 export type NodeView = {
@@ -31,6 +33,8 @@ export type NodeView = {
   readonly role: string;
   /** It leads, or it follows the leader and counts. */
   readonly works: boolean;
+  /** Their names. The shard's alarms say more. */
+  readonly failedChecks?: readonly string[];
   readonly mayLead: boolean;
   readonly stopped: boolean;
   /** Committed WAL that it has not applied. */

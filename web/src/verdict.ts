@@ -22,6 +22,12 @@ function marginText(shards: readonly ShardView[], spare: number): string {
       ? `No node to spare in ${namesOf(shards.filter(({ margin }) => !margin?.nodes))}.`
       : `No node to spare: writes stop if ${either(shards[0]?.margin?.vitalNodes ?? [])} fails.`;
   }
+  const unchecked = shards.flatMap(({ name, margin }) =>
+    (margin?.unchecked ?? []).map((id) => (many ? `${name}/${id}` : id)),
+  );
+  if (unchecked.length > 0) {
+    return `Enough nodes work for a failover, but the checks of ${unchecked.join(", ")} are not complete.`;
+  }
   const zones = [...new Set(shards.flatMap(({ margin }) => margin?.vitalZones ?? []))];
   const nodes = `Any ${spare === 1 ? "one node" : `${spare} nodes`}${many ? " of each shard" : ""} may still fail`;
   return `${nodes}, ${zones.length === 0 ? "or a whole zone" : `but not all of zone ${either(zones)}`}.`;

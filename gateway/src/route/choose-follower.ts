@@ -94,7 +94,7 @@ export function chooseFollower(
   let best: FollowerEndpoint | undefined;
   let bestCost = Number.POSITIVE_INFINITY;
   for (const each of followers) {
-    if (each.lagBytes > wish.mostLagBytes) {
+    if (each.isStale === true || each.lagBytes > wish.mostLagBytes) {
       continue;
     }
     let cost = busy(each);

@@ -9,6 +9,8 @@ export type FollowerEndpoint = Endpoint & {
   /** How far that is behind the highest commit LSN that any node knows. */
   readonly lagBytes: number;
   readonly seenAtMs: number;
+  /** Its replay stands still. Transactions that run there may end, but it gets no new reads. */
+  readonly isStale?: boolean;
 };
 
 export type View = {

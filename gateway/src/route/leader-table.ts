@@ -5,6 +5,7 @@
  * A leader whose sidecar has died keeps serving, and its connections show whether it lives. It stays the leader until
  * another node leads in a higher term. A follower that can't be asked gets no reads.
  */
+import type { Check } from "@quorate/consensus";
 import type { FollowerEndpoint, View } from "./leader-source.ts";
 
 /** The part of a sidecar's status that routing looks at. */
@@ -24,6 +25,7 @@ export type SeenStatus = {
   readonly appliedLsn: bigint | null;
   readonly quiesced: boolean;
   readonly sleep?: string;
+  readonly checks?: readonly Check[];
 };
 
 type Entry = { readonly status: SeenStatus; readonly seenAtMs: number; readonly lost: boolean };
@@ -87,6 +89,8 @@ function follows(table: LeaderTable, { status, lost }: Entry): boolean {
   );
 }
 
+const stopsReads = ({ state, stops }: Check): boolean => state === "failed" && stops.includes("read");
+
 export function viewOf(table: LeaderTable): View {
   const all = [...table.entries.values()];
   // A follower is suspended only after its leader, whose last words we may have missed.
@@ -109,6 +113,7 @@ export function viewOf(table: LeaderTable): View {
       appliedLsn: status.appliedLsn ?? 0n,
       lagBytes: Number(known - (status.appliedLsn ?? 0n)),
       seenAtMs,
+      ...(status.checks?.some(stopsReads) ? { isStale: true } : {}),
     }));
   // A leader whose sidecar has died stops draining, and can't say so.
   const drains = all.some(({ status, lost }) => status === leader && !lost && status.sleep === "draining");
@@ -131,7 +136,7 @@ export function sameView(a: View, b: View): boolean {
       view.leader,
       view.holding,
       view.suspended,
-      view.followers.map((each) => [each.node, each.term, each.host, each.port]),
+      view.followers.map((each) => [each.node, each.term, each.host, each.port, each.isStale]),
     ]);
   return text(a) === text(b);
 }

@@ -1,6 +1,7 @@
 /** Says beforehand what won't work. It changes nothing, on either side. */
 import { codeOf, messageOf } from "@quorate/common";
-import type { Finding, ImportReport, ImportWish } from "@quorate/config/import-wish.ts";
+import type { Finding, ImportNeeds, ImportReport, ImportWish } from "@quorate/config/import-wish.ts";
+import type pg from "pg";
 import type { Surroundings } from "../mover.ts";
 import { connect, scoped } from "../server.ts";
 import { type OldFacts, type OurFacts, readOldFacts, readOurFacts, readVersion } from "./facts.ts";
@@ -10,6 +11,8 @@ import { oldServer } from "./source.ts";
 export type Checked = {
   readonly report: ImportReport;
   readonly facts?: { readonly old: OldFacts; readonly ours: OurFacts };
+  /** The sidecar asks the other nodes for them. */
+  readonly needs?: ImportNeeds;
 };
 
 function notConnected({ source }: ImportWish, error: Error): Finding {
@@ -18,6 +21,20 @@ function notConnected({ source }: ImportWish, error: Error): Finding {
       ? `Check the name and the password of the role ${source.user}. The password comes from --password-file, or else from the URL, or else from PGPASSWORD.`
       : "Check the URL. Every node must be able to reach the old server, because any of them may lead.";
   return blocks("connection", `The leader ${messageOf(error)}`, mend);
+}
+
+/** What the leader lacks is reported already. */
+async function readNeeds(here: pg.Client, { locale, lists }: OldFacts, ours: OurFacts): Promise<ImportNeeds> {
+  const { rows } = await here.query<{ name: string }>(
+    "select collcollate as name from pg_collation where collprovider = 'c' and collname = any ($1)",
+    [lists.collations],
+  );
+  const { collate, ctype } = ours.target?.locale ?? locale;
+  const locales = new Set([collate, ctype, ...lists.collationLocales, ...rows.map(({ name }) => name)]);
+  return {
+    locales: [...locales].filter((name) => !ours.missingLocales.includes(name)),
+    extensions: lists.extensions.filter((name) => ours.extensions.includes(name)),
+  };
 }
 
 export function checkImport(
@@ -40,6 +57,7 @@ export function checkImport(
     const old = await readOldFacts(there, server, signal);
     const ours = await readOurFacts(here, { name: wish.database, server: own(wish.database) }, old, signal);
     const source = { version: old.version.text, tables: old.lists.tables.length, size: old.size };
-    return { report: { source, findings: judge(old, ours, wish) }, facts: { old, ours } };
+    const needs = await readNeeds(here, old, ours);
+    return { report: { source, findings: judge(old, ours, wish) }, facts: { old, ours }, needs };
   });
 }

@@ -2,6 +2,7 @@
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { canFulfil, parseRule, type Rule, ruleNodes, sayRule, strainOf } from "@quorate/consensus";
 import { type NodeId, nodeId, parseLsn } from "@quorate/consensus/types.ts";
+import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
 import { contenders } from "./no-leader.ts";
 import { badPages } from "./page-advice.ts";
 import type { ClusterPicture, NodePicture } from "./view.ts";
@@ -217,6 +218,7 @@ export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): st
       : []),
     ...full,
     ...badPages(picture),
+    ...failedCheckLines(picture),
     ...frozenNodes(picture),
     ...wrongSettings(picture),
   ];
@@ -253,5 +255,6 @@ export function adviceOn(picture: ClusterPicture): string[] {
         `${node.id} keeps ${directory} (${formatBytes(bytes)}), which was put aside${verbs === "" ? "" : `: ${verbs}`}`,
     );
   });
-  return [...contenders(picture), ...busyHosts(picture), ...(kept.length === 0 ? [] : ["", ...kept])];
+  const notes = [...unknownCheckLines(picture), ...kept];
+  return [...contenders(picture), ...busyHosts(picture), ...(notes.length === 0 ? [] : ["", ...notes])];
 }

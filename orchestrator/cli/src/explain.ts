@@ -17,11 +17,12 @@ import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import { cohortNodes } from "./bring-up.ts";
+import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
 import { accessOf, type ClusterOrchestrator, type OpenCluster } from "./cluster/files.ts";
 import { planCluster, type UpOptions } from "./cluster/plan.ts";
 import { findCluster, type Target } from "./cluster/target.ts";
 import { cliErrors } from "./error-codes.ts";
-import { describeAll, takeSightings } from "./sightings.ts";
+import { describeAll, takePicture, takeSightings } from "./sightings.ts";
 
 const askTimeoutMs = 5_000;
 
@@ -109,7 +110,12 @@ export async function explain(options: Target & { table?: boolean; json?: boolea
     }
     return;
   }
-  for (const { orchestrator, zone, problem, decisions } of await opinions(await findCluster(options))) {
+  const cluster = await findCluster(options);
+  const [all, picture] = await Promise.all([opinions(cluster), takePicture(cluster)]);
+  for (const line of [...failedCheckLines(picture), ...unknownCheckLines(picture)]) {
+    console.log(line);
+  }
+  for (const { orchestrator, zone, problem, decisions } of all) {
     console.log(
       `${orchestrator} (zone ${zone})${problem === undefined ? "" : `: doesn't answer: ${problem}`}`,
     );

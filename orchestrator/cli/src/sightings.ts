@@ -143,7 +143,7 @@ export async function askLeader<Name extends Operation>(
 /** Of the nodes that answer. */
 export async function describeAll({ file }: OpenCluster): Promise<Description[]> {
   const asked = file.nodes.map((node) =>
-    manage(grpcAddress(node), "describe", {}, askTimeoutMs).catch(() => []),
+    manage(grpcAddress(node), "describe", { recheck: true }, askTimeoutMs).catch(() => []),
   );
   return (await Promise.all(asked)).flat();
 }

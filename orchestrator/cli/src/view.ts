@@ -7,10 +7,11 @@ import {
   formatBytes,
   readReport,
 } from "@quorate/backup/backup-report.ts";
-import type { Delays } from "@quorate/consensus";
+import type { Check, Delays } from "@quorate/consensus";
 import { formatLsn } from "@quorate/consensus/types.ts";
 import type { Aside, NodeStatus } from "@quorate/proto";
 import { adviceOn, alarmsOn, isLeaderUnknown, isSuspended } from "./advice.ts";
+import { checkNote } from "./check-advice.ts";
 
 /** A node as the files know it, with what its sidecar answered (undefined: it didn't). */
 export type Sighting = {
@@ -63,6 +64,8 @@ export type NodePicture = {
   readonly diskFull: string | null;
   /** Its bad pages; absent: its sidecar doesn't tell. */
   readonly pages?: NonNullable<NodeStatus["pages"]>;
+  /** Absent: its sidecar makes none, or doesn't answer. */
+  readonly checks?: readonly Check[];
   /** Its Postgres runs, but has not answered its sidecar for seconds. */
   readonly frozen: boolean;
   /** Its longest recent waits for a processor and for its disk. */
@@ -187,6 +190,7 @@ function pictureOfNode(
     operatorStopped: status?.operatorStopped ?? false,
     diskFull: status?.diskFull ?? sighting.diskFull ?? null,
     ...(status?.pages && { pages: status.pages }),
+    ...(status?.checks && { checks: status.checks }),
     frozen: status?.postgres === "running" && (status.controlAgeMs ?? 0) >= frozenAfterMs,
     delays: status?.delays ?? null,
     clone: status?.clone ?? null,
@@ -300,6 +304,10 @@ const allColumns: readonly Column[] = [
 ];
 
 export function noteOf(node: NodePicture): string {
+  return [stateNote(node), checkNote(node)].filter((note) => note !== "").join(", ");
+}
+
+function stateNote(node: NodePicture): string {
   if (node.problem !== null) {
     // What gRPC says about its own workings helps nobody here. --json has it.
     return node.problem.replace(

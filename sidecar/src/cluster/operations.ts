@@ -332,7 +332,7 @@ const notWithTwin = [
   "beginRecovery",
 ] as const;
 
-export function operationHandlers(parts: OperationParts): OperationHandlers {
+export function operationHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions"> {
   const handlers = allHandlers(parts);
   const guarded = notWithTwin.map((name) => [
     name,
@@ -346,7 +346,7 @@ export function operationHandlers(parts: OperationParts): OperationHandlers {
   return { ...handlers, ...Object.fromEntries(guarded) };
 }
 
-function allHandlers(parts: OperationParts): OperationHandlers {
+function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions"> {
   const { file, config, node, keeper, twin } = parts;
   const paths = nodePaths(config.dir);
   const done = () => ({});

@@ -8,7 +8,12 @@ import { fileURLToPath } from "node:url";
 import { type LocalServer, localQuery, ownSession } from "@quorate/backup/local-sql.ts";
 import { diskRoom, type Logger, restartPauseMs, run } from "@quorate/common";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
-import { type ImportReport, type ImportWish, importReportSchema } from "@quorate/config/import-wish.ts";
+import {
+  type ImportReport,
+  type ImportWish,
+  importNeedsSchema,
+  importReportSchema,
+} from "@quorate/config/import-wish.ts";
 import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isTooNewSql } from "@quorate/config/sql-versions.ts";
@@ -24,6 +29,7 @@ import {
 } from "@quorate/config/workflow-records.ts";
 import { type NodeStatus, useClientAccess } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
+import { checkOtherNodes } from "../checks/provisions.ts";
 
 type MaterializerOptions = {
   /** sidecar.json */
@@ -86,7 +92,12 @@ export class Materializer {
   async checkImport(wish: ImportWish, signal: AbortSignal): Promise<ImportReport> {
     const args = [main, "--config", this.#options.file, "--check-import"];
     const { stdout } = await run(process.execPath, args, { input: JSON.stringify(wish), signal });
-    return importReportSchema.parse(JSON.parse(stdout));
+    const answer = importReportSchema.extend({ needs: importNeedsSchema.optional() });
+    const { source, findings, needs } = answer.parse(JSON.parse(stdout));
+    // Before an upgrade the old cluster checks itself, and its nodes say nothing about the new one.
+    const isAsked = needs !== undefined && wish.upgradeOf === undefined;
+    const ofOthers = isAsked ? await checkOtherNodes(needs, this.#options.peers()) : [];
+    return { source, findings: [...findings, ...ofOthers].sort((a, b) => a.level.localeCompare(b.level)) };
   }
 
   lookIn(afterMs: number): void {

@@ -151,7 +151,7 @@ export class Transfer implements Followed, Known {
   async withoutQuorum(shard: string, stopped: number[]): Promise<void> {
     for (const { pid } of await this.#watch.query<{ pid: number }>(
       shard,
-      "select pid from pg_stat_replication",
+      "select pid from pg_stat_replication where state <> 'startup'",
     )) {
       stopped.push(pid);
       sendSignal(pid, "SIGSTOP");

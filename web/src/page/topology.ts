@@ -12,6 +12,9 @@ type Props = {
 };
 
 function stateOf(node: NodeView, shard: ShardView, details: ShardDetails | undefined, at: string): string {
+  if (node.failedChecks?.length) {
+    return node.note;
+  }
   if (node.role === "leader") {
     const since = details?.leading?.term === shard.term ? details.leading.since : undefined;
     return since === undefined ? "leads" : `has led for ${span(Date.parse(at) - Date.parse(since))}`;
@@ -26,7 +29,8 @@ function nodeCard(node: NodeView, shard: ShardView, props: Props) {
   const details = props.details.find(({ name }) => name === shard.name);
   const sessions = node.works ? details?.sessions[node.id] : undefined;
   const isWell =
-    node.role === "suspended" || (node.works && (node.role !== "leader" || shard.writes === "yes"));
+    node.role === "suspended" ||
+    (node.works && !node.failedChecks?.length && (node.role !== "leader" || shard.writes === "yes"));
   const tone = node.role === "down" || node.role === "unknown" ? "bad" : isWell ? "good" : "warn";
   return h(
     "li",

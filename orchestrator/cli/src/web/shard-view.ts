@@ -1,6 +1,14 @@
 /** Pure: the picture of `quorate status`, as the page gets it. */
 import { type BackupPicture, formatBackupPicture } from "@quorate/backup/backup-report.ts";
-import { canFulfil, changeProblem, type NodeId, type Ruleset } from "@quorate/consensus";
+import {
+  canFulfil,
+  changeProblem,
+  failedChecks,
+  isChecked,
+  marginOf,
+  type NodeId,
+  type Ruleset,
+} from "@quorate/consensus";
 import { nodeId, parseLsn } from "@quorate/consensus/types.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Margin, ShardView, Writes } from "@quorate/web/api.ts";
@@ -50,6 +58,24 @@ export function workingOf(seen: Seen): Set<NodeId> {
   const { picture } = seen;
   const heard = new Set([picture.leader, ...acknowledging(seen)]);
   return new Set([...ableNodes(picture)].filter((id) => picture.leader !== null && heard.has(id)));
+}
+
+/** By the rules and by the nodes' checks. */
+export function provenMargin(seen: Seen): Margin | null {
+  const { picture, ruleset } = seen;
+  if (ruleset === undefined || picture.leader === null) {
+    return null;
+  }
+  const working = workingOf(seen);
+  const nodes = picture.nodes.filter(({ id }) => working.has(nodeId(id)));
+  const margin = marginOf(
+    ruleset,
+    nodeId(picture.leader),
+    working,
+    new Map(nodes.map((node) => [node.id, node])),
+  );
+  const unchecked = nodes.filter((node) => !isChecked(node)).map(({ id }) => id);
+  return unchecked.length === 0 ? margin : { ...margin, unchecked };
 }
 
 /** `stoppedForMs`: since the answer was last "yes". */
@@ -121,6 +147,7 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
         zone,
         role,
         works,
+        failedChecks: failedChecks(node).map(({ name }) => name),
         address: `${node.host}:${node.poolerPort ?? node.port}`,
         mayLead: ruleset?.leaders[id] !== undefined,
         stopped: node.operatorStopped,

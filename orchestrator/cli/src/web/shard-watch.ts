@@ -1,7 +1,6 @@
 /** One shard, while somebody looks and its nodes stay the same. */
 import { type Logger, messageOf } from "@quorate/common";
-import { marginOf } from "@quorate/consensus";
-import { nodeId } from "@quorate/consensus/types.ts";
+import { failedChecks, isChecked } from "@quorate/consensus";
 import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
 import type { ShardDetails, ShardView, Story } from "@quorate/web/api.ts";
 import type { OpenCluster } from "../cluster/files.ts";
@@ -10,7 +9,7 @@ import { followPicture } from "../status.ts";
 import type { ClusterPicture, Sighting } from "../view.ts";
 import { detailsOf } from "./details.ts";
 import { recent } from "./recent.ts";
-import { holdOf, shardView, workingOf, writesOf } from "./shard-view.ts";
+import { holdOf, provenMargin, shardView, workingOf, writesOf } from "./shard-view.ts";
 import { storiesOf } from "./stories.ts";
 
 export type Known = { view?: ShardView; details?: ShardDetails; stories?: readonly Story[] };
@@ -88,11 +87,19 @@ export class ShardWatch {
     };
     const writes = writesOf(seen, nowMs - this.#wroteAtMs);
     const working = workingOf(seen);
-    const shape = [writes, term, ruleset?.version, ...working, ...nodes.map(({ role }) => role)].join();
+    const fitness = nodes.map((node) => `${isChecked(node)} ${failedChecks(node).map(({ stops }) => stops)}`);
+    const shape = [
+      writes,
+      term,
+      ruleset?.version,
+      ...working,
+      ...nodes.map(({ role }) => role),
+      fitness,
+    ].join();
     const isNew = shape !== this.#shape;
     let margin = this.known.view?.margin ?? null;
     if (isNew) {
-      margin = writes === "yes" && ruleset && leader ? marginOf(ruleset, nodeId(leader), working) : null;
+      margin = writes === "yes" ? provenMargin(seen) : null;
       this.#changedAtMs = nowMs;
     }
     this.#wroteAtMs = writes === "yes" || writes === "suspended" ? nowMs : this.#wroteAtMs;

@@ -1,0 +1,198 @@
+/**
+ * Runs the probes of one run of Postgres. It has no timer: Postgres's status reports are its clock, so it rests while
+ * the node is down or suspended. A round begins when WAL was written, a watched file has changed, the node's role has
+ * changed, or somebody asks. An idle node only looks at the times of some files, and makes a round every few minutes.
+ */
+import { join } from "node:path";
+import { isDeepStrictEqual } from "node:util";
+import { type Logger, messageOf } from "@quorate/common";
+import type { NodePaths } from "@quorate/config/node-paths.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { Check } from "@quorate/consensus";
+import type { NodeStatus } from "@quorate/proto";
+import type { Peer } from "../conninfo.ts";
+import { followsLeader } from "../roles.ts";
+import { signatureOf } from "./file-watch.ts";
+import { type Facts, NotYet, type Probe } from "./probe.ts";
+import { firstResult, type Outcome, type Result, resultAfter } from "./results.ts";
+import { openSession, superuserConfig } from "./sessions.ts";
+import { noStall, patienceMs, stallAfter } from "./stall.ts";
+
+export type CheckerOptions = {
+  readonly probes: readonly Probe[];
+  /** With the settings for the next start of Postgres. */
+  readonly config: () => SidecarConfig;
+  readonly paths: NodePaths;
+  readonly status: () => NodeStatus;
+  /** The leader that this node was last told to follow. */
+  readonly followed: () => Peer | null;
+  readonly changed: () => void;
+  readonly logger: Logger;
+  readonly nowMs?: () => number;
+};
+
+/** A leader change isn't disturbed, unless one follows the other. */
+const settleMs = 2_000;
+const mostUnsettledMs = 10_000;
+/** Between two looks for a reason to make a round. */
+const lookMs = 12_000;
+/** Before a failure is confirmed, and while somebody waits for one to end. */
+const soonMs = 2_000;
+/** For causes that leave no trace here, such as a firewall. */
+const idleMs = 300_000;
+const askedMs = 15_000;
+const unknownAfterMs = 10_000;
+
+export class Checker {
+  readonly #options: CheckerOptions;
+  readonly #results = new Map<Probe, Result>();
+  readonly #kept = new Map<unknown, unknown>();
+  #list: readonly Check[];
+  #stall = noStall;
+  #role = { text: "", sinceMs: 0 };
+  #watched: ReadonlySet<string> = new Set();
+  /** What the last round began with. */
+  #last = { atMs: Number.NEGATIVE_INFINITY, lsn: null as bigint | null, files: "" };
+  #next = { atMs: Number.POSITIVE_INFINITY, isNeeded: true };
+  #work: Promise<void> | undefined;
+
+  constructor(options: CheckerOptions) {
+    this.#options = options;
+    const config = options.config();
+    for (const probe of options.probes.filter(({ applies }) => applies?.(config) ?? true)) {
+      this.#results.set(probe, firstResult(probe));
+    }
+    this.#list = [...this.#results.values()].map(({ check }) => check);
+  }
+
+  get list(): readonly Check[] {
+    return this.#list;
+  }
+
+  /** Fulfilled when what `noticed` has begun is done. */
+  get idle(): Promise<void> {
+    return this.#work ?? Promise.resolve();
+  }
+
+  /** An operator looks at the node. The next look has newer results. */
+  asked(): void {
+    const isWell = this.#list.every(({ state }) => state === "ok");
+    if (this.#nowMs() - this.#last.atMs > (isWell ? askedMs : soonMs)) {
+      this.#needIn(0);
+    }
+  }
+
+  /** Called at each status of Postgres. */
+  noticed(status: NodeStatus): void {
+    const nowMs = this.#nowMs();
+    const before = this.#stall;
+    this.#stall = stallAfter(before, status, nowMs);
+    if (this.#stall.isStalled !== before.isStalled) {
+      this.#needIn(0);
+    }
+    const role = `${status.state} ${status.term} ${status.consistent}`;
+    if (role !== this.#role.text) {
+      this.#role = { text: role, sinceMs: nowMs };
+      this.#needIn(settleMs);
+    }
+    const isSettled = nowMs - this.#role.sinceMs >= settleMs || nowMs - this.#next.atMs >= mostUnsettledMs;
+    const isOpen =
+      (status.consistent || this.#stall.isStalled) && status.sleep === undefined && !status.quiesced;
+    if (this.#work === undefined && nowMs >= this.#next.atMs && isSettled && isOpen) {
+      this.#work = this.#look(status)
+        .catch((error: unknown) => this.#options.logger.warn({ err: error }, "can't make the checks"))
+        .finally(() => {
+          this.#work = undefined;
+        });
+    }
+  }
+
+  #nowMs(): number {
+    return this.#options.nowMs?.() ?? performance.now();
+  }
+
+  #needIn(ms: number): void {
+    this.#next = { atMs: Math.min(this.#nowMs() + ms, this.#next.atMs), isNeeded: true };
+  }
+
+  async #look(status: NodeStatus): Promise<void> {
+    const atMs = this.#nowMs();
+    const { isNeeded } = this.#next;
+    this.#next = { atMs: atMs + lookMs, isNeeded: false };
+    const lsn = status.inRecovery ? status.appliedLsn : status.commitLsn;
+    const files = await signatureOf(this.#watched).catch(messageOf);
+    const last = this.#last;
+    if (!isNeeded && lsn === last.lsn && files === last.files && atMs - last.atMs < idleMs) {
+      return;
+    }
+    this.#last = { atMs, lsn, files };
+    await this.#round(status);
+    const results = [...this.#results.values()];
+    if (results.some(({ isSuspect }) => isSuspect)) {
+      this.#needIn(soonMs);
+    } else if (results.some(({ check, blindSinceMs }) => check.state === "failed" || blindSinceMs !== null)) {
+      this.#needIn(lookMs);
+    }
+  }
+
+  async #round(status: NodeStatus): Promise<void> {
+    const { paths, followed } = this.#options;
+    const config = this.#options.config();
+    const session = openSession(superuserConfig({ config, paths }));
+    // Postgres logs a pause of replay, and a reload of its files.
+    const inData = ["pg_hba.conf", "postgresql.auto.conf"].map((name) => join(paths.data, name));
+    const watched = new Set([paths.postgresLog, ...inData]);
+    const read = new Map<unknown, unknown>();
+    const facts: Facts = {
+      config,
+      paths,
+      status,
+      leader: () => (followsLeader(this.#options.status()) ? followed() : null),
+      isStalled: this.#stall.isStalled,
+      sql: session.sql,
+      watch: (path) => void watched.add(path),
+      again: () => this.#needIn(lookMs),
+      once: (make) => remembered(read, make, () => make(facts)),
+      kept: (make) => remembered(this.#kept, make, make),
+    };
+    for (const probe of this.#results.keys()) {
+      this.#note(probe, await outcomeOf(probe, facts), patienceMs(unknownAfterMs, status));
+    }
+    session.end();
+    this.#watched = watched;
+  }
+
+  #note(probe: Probe, outcome: Outcome, patience: number): void {
+    const before = this.#results.get(probe) ?? firstResult(probe);
+    const result = resultAfter(probe, before, outcome, this.#nowMs(), patience);
+    this.#results.set(probe, result);
+    if (isDeepStrictEqual(result.check, before.check)) {
+      return;
+    }
+    const { logger, changed } = this.#options;
+    const { name, state, reason, mend } = result.check;
+    if (state === "failed" && before.check.state !== "failed") {
+      logger.error({ check: name, reason, mend }, "a check has failed");
+    } else if (state === "ok" && before.check.state === "failed") {
+      logger.info({ check: name }, "a check passes again");
+    }
+    this.#list = [...this.#results.values()].map(({ check }) => check);
+    changed();
+  }
+}
+
+function remembered<T>(memory: Map<unknown, unknown>, key: unknown, make: () => T): T {
+  if (!memory.has(key)) {
+    memory.set(key, make());
+  }
+  return memory.get(key) as T;
+}
+
+async function outcomeOf(probe: Probe, facts: Facts): Promise<Outcome> {
+  try {
+    const failure = await probe.look(facts);
+    return failure === null ? { kind: "ok" } : { kind: "failed", failure };
+  } catch (error) {
+    return { kind: "notMade", reason: messageOf(error), isExpected: error instanceof NotYet };
+  }
+}

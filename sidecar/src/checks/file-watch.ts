@@ -1,0 +1,47 @@
+/** Looks at files that may be on a mount that hangs. Such a mount ties up one of Node's few file threads, and no more. */
+import type { Stats } from "node:fs";
+import { stat } from "node:fs/promises";
+import { codeOf } from "@quorate/common";
+
+const patienceMs = 3_000;
+
+/** For the whole process, which the nodes of a fleet's host share. */
+const hanging = new Set<string>();
+
+export function throwIfHanging(): void {
+  for (const path of hanging) {
+    throw new Error(`${path} doesn't answer: check its disk or mount`);
+  }
+}
+
+/** Or the code of the error. Throws if this file or an earlier one doesn't answer. */
+async function statOf(path: string): Promise<Stats | string> {
+  throwIfHanging();
+  return await new Promise((resolve, reject) => {
+    const timer = setTimeout(() => {
+      hanging.add(path);
+      reject(new Error(`${path} doesn't answer: check its disk or mount`));
+    }, patienceMs).unref();
+    void stat(path)
+      .catch((error: unknown) => codeOf(error) ?? "unreadable")
+      .then((found) => {
+        clearTimeout(timer);
+        hanging.delete(path);
+        resolve(found);
+      });
+  });
+}
+
+export async function exists(path: string): Promise<boolean> {
+  return typeof (await statOf(path)) !== "string";
+}
+
+/** It changes when one of the files does, or when a directory gains or loses an entry. */
+export async function signatureOf(paths: Iterable<string>): Promise<string> {
+  let signature = "";
+  for (const path of paths) {
+    const found = await statOf(path);
+    signature += typeof found === "string" ? `${found};` : `${found.ino} ${found.ctimeMs} ${found.size};`;
+  }
+  return signature;
+}

@@ -1,0 +1,56 @@
+/** What a probe is, and what it is given. probes.ts lists them; checker.ts runs them. */
+import type { NodePaths } from "@quorate/config/node-paths.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { Ability } from "@quorate/consensus";
+import type { NodeStatus } from "@quorate/proto";
+import type { Peer } from "../conninfo.ts";
+
+export type Failure = {
+  /** In PostgreSQL's own words, where it has any. */
+  readonly reason: string;
+  /** A sentence with the command that mends it. */
+  readonly mend: string;
+  /** In place of the probe's. */
+  readonly stops?: readonly Ability[];
+  /** It has lasted already. Any other failure counts only when the next round sees one, too. */
+  readonly isSure?: boolean;
+};
+
+export type Sql = <Row = Record<string, unknown>>(
+  text: string,
+  values?: readonly unknown[],
+) => Promise<Row[]>;
+
+/** Of one round. */
+export type Facts = {
+  readonly config: SidecarConfig;
+  readonly paths: NodePaths;
+  readonly status: NodeStatus;
+  /** Where its leader's Postgres is, while this node streams from it. */
+  readonly leader: () => Peer | null;
+  /** Replay has stood still for too long, although more is committed. */
+  readonly isStalled: boolean;
+  /** As the superuser, in the database "postgres". All probes share the session. */
+  readonly sql: Sql;
+  /** When this file or directory changes, a round begins. */
+  readonly watch: (path: string) => void;
+  /** There is work left: another round begins soon. */
+  readonly again: () => void;
+  /** Probes that need the same facts ask for them once in a round. */
+  readonly once: <T>(read: (facts: Facts) => Promise<T>) => Promise<T>;
+  /** The object that `make` has made for this run of Postgres. */
+  readonly kept: <T>(make: () => T) => T;
+};
+
+export type Probe = {
+  readonly name: string;
+  /** What the node can't do while it fails. */
+  readonly stops: readonly Ability[];
+  /** Default: on every node. */
+  readonly applies?: (config: SidecarConfig) => boolean;
+  /** Null: all is well. It throws if it can't tell, and it must end within seconds. */
+  readonly look: (facts: Facts) => Promise<Failure | null>;
+};
+
+/** The probe can't tell, and that is to be expected: a node of an older release can't answer, say. */
+export class NotYet extends Error {}

@@ -1,0 +1,28 @@
+/**
+ * The checks of a node (docs/monitoring.md, "Checks"), in the order in which they are made. One more entry here is all
+ * that a new check needs: status, explain, health routes, the web page, metrics and leader changes read the list.
+ */
+import { collations, extensions, locales } from "./database-probes.ts";
+import { gatewayLogin, replicationLogin, sidecarLogin } from "./login-probes.ts";
+import { preloadLibraries, tablespaces } from "./machine-probes.ts";
+import type { Probe } from "./probe.ts";
+import { limits, replay, replayDelay } from "./replay-probes.ts";
+
+export const probes: readonly Probe[] = [
+  { name: "replay", stops: ["lead", "read"], look: replay },
+  { name: "replay_delay", stops: ["read"], look: replayDelay },
+  { name: "limits", stops: ["lead"], look: limits },
+  { name: "sidecar_login", stops: ["lead"], look: sidecarLogin },
+  { name: "replication_login", stops: ["lead", "follow"], look: replicationLogin },
+  {
+    name: "gateway_login",
+    stops: ["lead", "login"],
+    applies: ({ gateway }) => gateway !== undefined,
+    look: gatewayLogin,
+  },
+  { name: "tablespaces", stops: ["lead"], look: tablespaces },
+  { name: "preload_libraries", stops: ["lead"], look: preloadLibraries },
+  { name: "locales", stops: ["lead"], look: locales },
+  { name: "collations", stops: ["lead"], look: collations },
+  { name: "extensions", stops: ["lead"], look: extensions },
+];

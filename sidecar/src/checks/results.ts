@@ -1,0 +1,65 @@
+/** From what a probe has seen, round after round, to the check that others are told. Pure. */
+import type { Check } from "@quorate/consensus";
+import type { Failure, Probe } from "./probe.ts";
+
+export type Outcome =
+  | { readonly kind: "ok" }
+  | { readonly kind: "failed"; readonly failure: Failure }
+  /** `isExpected`: as during an upgrade. */
+  | { readonly kind: "notMade"; readonly reason: string; readonly isExpected: boolean };
+
+export type Result = {
+  readonly check: Check;
+  /** The last round has seen a failure that doesn't count yet. */
+  readonly isSuspect: boolean;
+  /** Since when the probe can't tell; null: it could. */
+  readonly blindSinceMs: number | null;
+};
+
+const mostCharacters = 600;
+
+/** Users choose names, and these are printed on terminals. */
+const printable = (text: string): string => text.replace(/\p{Cc}/gu, " ").slice(0, mostCharacters);
+
+export function firstResult({ name, stops }: Pick<Probe, "name" | "stops">): Result {
+  const check: Check = { name, state: "pending", stops, reason: "not made yet", mend: "" };
+  return { check, isSuspect: false, blindSinceMs: null };
+}
+
+/** `patienceMs`: for so long the last result holds while the probe can't tell. A failure holds until it can. */
+export function resultAfter(
+  { name, stops }: Pick<Probe, "name" | "stops">,
+  before: Result,
+  outcome: Outcome,
+  nowMs: number,
+  patienceMs: number,
+): Result {
+  const settled = (check: Omit<Check, "name">): Result => ({
+    check: { name, ...check, reason: printable(check.reason), mend: printable(check.mend) },
+    isSuspect: false,
+    blindSinceMs: null,
+  });
+  const hasFailed = before.check.state === "failed";
+  switch (outcome.kind) {
+    case "ok":
+      return settled({ state: "ok", stops, reason: "", mend: "" });
+    case "failed": {
+      const { reason, mend, isSure = false, stops: stopped = stops } = outcome.failure;
+      return isSure || hasFailed || before.isSuspect
+        ? settled({ state: "failed", stops: stopped, reason, mend })
+        : { ...before, isSuspect: true, blindSinceMs: null };
+    }
+    case "notMade": {
+      const { reason, isExpected } = outcome;
+      if (isExpected && !hasFailed) {
+        return settled({ state: "pending", stops, reason, mend: "" });
+      }
+      const blindSinceMs = before.blindSinceMs ?? nowMs;
+      return hasFailed || nowMs - blindSinceMs < patienceMs
+        ? { check: before.check, isSuspect: false, blindSinceMs }
+        : { ...settled({ state: "unknown", stops, reason, mend: "" }), blindSinceMs };
+    }
+    default:
+      return outcome satisfies never;
+  }
+}

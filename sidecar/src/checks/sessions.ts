@@ -1,0 +1,76 @@
+/** The connections of the checks, each with time limits, and what their errors mean. */
+import { ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
+import { messageOf } from "@quorate/common";
+import pg from "pg";
+import type { Facts, Sql } from "./probe.ts";
+
+const timeoutMs = 5_000;
+
+export type Session = { readonly sql: Sql; readonly end: () => void };
+
+/** Connects at the first statement. After a lost connection or a timeout, all further statements fail at once. */
+export function openSession(config: pg.ClientConfig & { readonly replication?: string }): Session {
+  const client = new pg.Client({
+    application_name: "quorate checks",
+    connectionTimeoutMillis: timeoutMs,
+    query_timeout: timeoutMs + 1_000,
+    ...config,
+  });
+  client.on("error", () => undefined);
+  let ready: Promise<unknown> | undefined;
+  let broken: unknown;
+  return {
+    async sql<Row>(text: string, values: readonly unknown[] = []): Promise<Row[]> {
+      if (broken !== undefined) {
+        throw broken;
+      }
+      ready ??= client.connect();
+      await ready;
+      try {
+        return (await client.query(text, [...values])).rows;
+      } catch (error) {
+        broken = error instanceof pg.DatabaseError ? undefined : error;
+        throw error;
+      }
+    },
+    end: () => void (ready !== undefined && client.end().catch(() => undefined)),
+  };
+}
+
+export function superuserConfig({ config, paths }: Pick<Facts, "config" | "paths">): pg.ClientConfig {
+  return {
+    host: paths.run,
+    port: config.ports.postgres,
+    user: "postgres",
+    database: "postgres",
+    options: `${ownSession} ${readsWithoutProof} -c quorate.control=on -c statement_timeout=${timeoutMs}
+      -c event_triggers=off -c jit=off -c log_statement=none -c log_min_error_statement=panic`,
+  };
+}
+
+/** Connections that break, servers that stop, start or are full, conflicts with replay, and Quorate's own refusals. */
+const passing = /^(08|40|53|57|55P03|Q)/;
+
+/** Postgres has said no, and will say it again. */
+export function isRefusal(error: unknown): error is pg.DatabaseError {
+  return error instanceof pg.DatabaseError && !passing.test(error.code ?? "");
+}
+
+/** With its detail. */
+export function reasonOf(error: unknown): string {
+  const detail = error instanceof pg.DatabaseError ? error.detail : undefined;
+  return detail === undefined ? messageOf(error) : `${error instanceof Error && error.message}: ${detail}`;
+}
+
+/** Why Postgres refuses the statement; null if it doesn't. */
+export async function refusalOf(sql: Sql, text: string, values?: readonly unknown[]): Promise<string | null> {
+  try {
+    await sql(text, values);
+    return null;
+  } catch (error) {
+    if (isRefusal(error)) {
+      return reasonOf(error);
+    }
+    throw error;
+  }
+}
