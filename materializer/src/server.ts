@@ -19,15 +19,20 @@ export type Server = {
   readonly disks?: () => Promise<readonly NodeDisk[]>;
 };
 
-/** Every server must write and read values alike, whatever its roles and databases have set. */
-export const sessionSettings = Object.entries({
-  search_path: "pg_catalog, pg_temp",
-  DateStyle: "'ISO, YMD'",
-  IntervalStyle: "postgres",
-  TimeZone: "'UTC'",
+/** These decide the text of a value. */
+export const textSettings = {
+  datestyle: "ISO, YMD",
+  intervalstyle: "postgres",
+  timezone: "UTC",
   extra_float_digits: "3",
   bytea_output: "hex",
-  lc_monetary: "'C'",
+  lc_monetary: "C",
+} as const;
+
+/** Every server must write and read values alike, whatever its roles and databases have set. See also own-settings.ts. */
+export const sessionSettings = Object.entries({
+  ...Object.fromEntries(Object.entries(textSettings).map(([name, value]) => [name, `'${value}'`])),
+  search_path: "pg_catalog, pg_temp",
   xmloption: "content",
   array_nulls: "on",
   client_encoding: "'UTF8'",

@@ -80,7 +80,13 @@ export async function makeAccounts(
     ...plan.made.map(roleSql),
     ...plan.memberships.map(membershipSql),
     ...databaseSql(old, database),
-    ...plan.settings.map((each) => settingSql(each, database)),
+    ...[
+      ...plan.settings.filter(
+        ({ role, name }) =>
+          role !== null || !ours.settings.refused.some((each) => each.name === name.toLowerCase()),
+      ),
+      ...ours.settings.carried.map((each) => ({ ...each, role: null, inDatabase: true })),
+    ].map((each) => settingSql(each, database)),
     listSql,
     ...made.map((row) => `insert into ${listOf(it)}.list values ${row}`),
     ownersOnlySql(listOf(it), [`${listOf(it)}.list`]),

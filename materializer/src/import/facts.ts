@@ -1,7 +1,8 @@
 /** What the check of an import needs to know about the old server and about this cluster. It only reads. */
-import { codeOf, messageOf } from "@quorate/common";
-import type pg from "pg";
+import { messageOf } from "@quorate/common";
+import pg from "pg";
 import { connect, type Server, scoped, withSession } from "../server.ts";
+import { applyingSql } from "../stream/plan.ts";
 import {
   column,
   hasDatabase,
@@ -15,6 +16,13 @@ import {
   relations,
 } from "./catalog.ts";
 import type { Membership, OldRoles, OurRoles, Owner, Role, Setting } from "./role-plan.ts";
+import {
+  maySet,
+  planSettings,
+  type ResultSettings,
+  readResultSettings,
+  type SettingsPlan,
+} from "./settings.ts";
 
 const here = "(select oid from pg_database where datname = current_database())";
 const tablesWhere = (condition: string): string => `select c.name from ${relations} c where ${condition}`;
@@ -139,6 +147,7 @@ export type OldFacts = OldServer &
     readonly version: Version;
     readonly locale: Locale;
     readonly lists: Readonly<Record<ListName, readonly string[]>>;
+    readonly resultSettings: ResultSettings;
     readonly maySetReplicaRole: boolean;
     /** Why a replication connection fails. */
     readonly replicationProblem: string | null;
@@ -148,6 +157,7 @@ export type OurFacts = {
   readonly version: Version;
   readonly isSharded: boolean;
   readonly roles: OurRoles;
+  readonly settings: SettingsPlan;
   readonly extensions: readonly string[];
   readonly collations: readonly string[];
   /** Of those that the old server needs. */
@@ -159,19 +169,6 @@ export type OurFacts = {
     readonly locale: Locale;
   } | null;
 };
-
-/** It lasts for this one statement. */
-async function maySet(session: pg.Client, name: string, value: string): Promise<boolean> {
-  try {
-    await session.query("select set_config($1, $2, true)", [name, value]);
-    return true;
-  } catch (error) {
-    if (codeOf(error) === "42501" || codeOf(error) === "22023") {
-      return false;
-    }
-    throw error;
-  }
-}
 
 export async function readOwners(session: pg.Client): Promise<Owner[]> {
   const { rows } = await session.query<Owner>(
@@ -251,7 +248,8 @@ export async function readOldFacts(
     ...(await readRoles(session)),
     version: await readVersion(session),
     locale: await onlyRow<Locale>(session, localeSql),
-    maySetReplicaRole: await maySet(session, "session_replication_role", "replica"),
+    maySetReplicaRole: await maySet(session, applyingSql),
+    resultSettings: await readResultSettings(session),
     replicationProblem: await readLineage(server, signal).then(
       () => null,
       (error: Error) => messageOf(error.cause ?? error),
@@ -273,12 +271,12 @@ const objectsSql = `${tablesWhere("relkind not in ('i', 'I')")}
 export async function readOurFacts(
   session: pg.Client,
   target: { readonly name: string; readonly server: Server },
-  { locale, lists }: OldFacts,
+  { locale, lists, resultSettings }: OldFacts,
   signal: AbortSignal,
 ): Promise<OurFacts> {
   const missingLocales: string[] = [];
   for (const name of new Set([locale.collate, locale.ctype, ...lists.collationLocales])) {
-    if (!(await maySet(session, "lc_time", name))) {
+    if (!(await maySet(session, `set lc_time = ${pg.escapeLiteral(name)}`))) {
       missingLocales.push(name);
     }
   }
@@ -290,8 +288,11 @@ export async function readOurFacts(
       (await column(inTarget, "select from pg_extension where extname = 'quorate_sharding'")).length > 0,
     locale: await onlyRow<Locale>(inTarget, localeSql),
   });
+  const exists = await hasDatabase(session, target.name);
+  const plan = (ours: pg.Client): Promise<SettingsPlan> => planSettings(ours, target.name, resultSettings);
   return {
     version: await readVersion(session),
+    settings: await (exists ? withSession(target.server, signal, plan) : plan(session)),
     isSharded:
       (await column(session, "select where current_setting('quorate.gateway_key_hash', true) <> ''")).length >
       0,
@@ -303,8 +304,6 @@ export async function readOurFacts(
     extensions: await column(session, "select name from pg_available_extensions"),
     collations: await column(session, "select collname from pg_collation"),
     missingLocales,
-    target: (await hasDatabase(session, target.name))
-      ? await withSession(target.server, signal, readTarget)
-      : null,
+    target: exists ? await withSession(target.server, signal, readTarget) : null,
   };
 }

@@ -335,6 +335,29 @@ function ofTarget(old: OldFacts, ours: OurFacts, { database }: ImportWish): Mayb
   ];
 }
 
+function ofSettings(old: OldFacts, ours: OurFacts, { database, source }: ImportWish): Maybe[] {
+  const refused = ours.settings.refused.filter(({ isReplaced }) => !isReplaced);
+  return [
+    about(
+      blocks,
+      "setting_values",
+      refused.map(({ name, value }) => `${name} = ${value}`),
+      "These settings change results, and this cluster doesn't take their values",
+      [
+        "Install the locale or time zone on every node, and run: quorate cluster restart",
+        `Or choose other values: make the database here with "quorate database create ${database}", and ALTER DATABASE … SET them.`,
+      ],
+    ),
+    about(
+      warns,
+      "settings_hidden",
+      old.resultSettings.hidden,
+      `${source.user} or its connection has its own values of settings that change results, so the server's can't be read and aren't imported`,
+      (name) => `ALTER DATABASE ${quoted(source.database)} SET ${name} = …; -- to the server's value`,
+    ),
+  ];
+}
+
 /** Their views and functions would run with those rights. `owners`: by their names here. */
 export const judgeOwners = (owners: readonly string[], mighty: readonly string[]): Maybe =>
   about(
@@ -427,7 +450,7 @@ export function judge(old: OldFacts, ours: OurFacts, wish: ImportWish): Finding[
   const isUpgrade = wish.upgradeOf !== undefined;
   const ofBoth = isUpgrade
     ? [judgeMixedOwners(old.owners, old.lists.codeOwners, ours.roles.mighty)]
-    : [...ofTarget(old, ours, wish), ...ofRoles(old, ours, wish)];
+    : [...ofTarget(old, ours, wish), ...ofSettings(old, ours, wish), ...ofRoles(old, ours, wish)];
   return [...ofOld, ...ofBoth]
     .filter((each) => each !== false)
     .flatMap((each) => (isUpgrade ? forUpgrade(each) : each))

@@ -9,7 +9,7 @@ import { codeOf } from "@quorate/common";
 import pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { SwitchOptions, Turn } from "../mover.ts";
-import { applyingSetting } from "../stream/plan.ts";
+import { applyingSetting, applyingSql } from "../stream/plan.ts";
 import { column, namesWhere, onlyRow } from "./catalog.ts";
 import {
   cancel,
@@ -169,6 +169,18 @@ export class Gate {
           for each statement execute function ${this.#schema}.guard();
         alter table only ${table} enable always trigger ${this.#schema}`;
       await changePolitely(session, { table, sql, conflicts: "Exclusive|^ShareLock" }, turn, options);
+    }
+  }
+
+  /** While it is closed. No stream follows unlogged tables, so their rows are from when this side last served. */
+  async emptyUnlogged(session: pg.Client, turn: Turn, options: SwitchOptions): Promise<void> {
+    const isUnlogged = "c.relkind = 'r' and c.relpersistence = 'u'";
+    const [table] = await namesWhere(session, `${isUnlogged} and pg_relation_size(c.oid) > 0`);
+    if (table !== undefined) {
+      const all = (await namesWhere(session, isUnlogged)).map((name) => `only ${name}`);
+      const sql = `select ${this.#schema}.claim(${turn.number}); ${applyingSql}; truncate ${all};
+        reset session_replication_role; reset ${applyingSetting}`;
+      await changePolitely(session, { table, sql, conflicts: "" }, turn, options);
     }
   }
 

@@ -5,6 +5,7 @@ import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.t
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
 import type { Fence, Mover, SwitchOptions, Turn } from "../mover.ts";
+import { useOwnSettings } from "../own-settings.ts";
 import { connect, type Server, withSession } from "../server.ts";
 import type { StreamPlan } from "../stream/plan.ts";
 import { hasAccounts } from "./accounts.ts";
@@ -117,6 +118,7 @@ class ImportMover implements Mover {
       ledger: { schema: it.schema, name: "ledger" },
       tables: tables.map((table) => ({ source: table, target: table })),
       needsSameTypes: true,
+      comparesGenerated: true,
     };
     return [{ source: it[from].server, publication: it.schema, lanes: [lane] }];
   }
@@ -146,6 +148,7 @@ class ImportMover implements Mover {
       };
       await it.new.gate.inTurn(here, turn, changeRecordSql(it, { new_definitions, lineage }));
       turn.doing("analyzing the tables");
+      await useOwnSettings(here);
       await here.query("analyze");
     });
   }
@@ -193,6 +196,7 @@ class ImportMover implements Mover {
         turn.doing("putting triggers on the tables");
         await it[to].gate.guardTables(sessions[to], turn, options);
         await it[from].gate.guardTables(sessions[from], turn, options);
+        await it[to].gate.emptyUnlogged(sessions[to], turn, options);
         await awaitGateways(it, sessions[from], turn, options);
         await it[from].gate.awaitWriters(sessions[from], turn, options);
         this.#agreed = await checkCatalogs(it, sessions, from);

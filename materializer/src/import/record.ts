@@ -2,6 +2,7 @@
 import type { Serving } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
 import type { Turn } from "../mover.ts";
+import { useOwnSettings } from "../own-settings.ts";
 import type { TableName } from "../stream/plan.ts";
 import { onlyRow } from "./catalog.ts";
 import type { Definitions } from "./definitions.ts";
@@ -54,6 +55,7 @@ export async function runSteps(
 ): Promise<void> {
   // A step of a lower turn may be committing.
   await it.new.gate.inTurn(session, turn);
+  await useOwnSettings(session);
   const { rows } = await session.query<{ number: string; title: string; sql: string }>(
     `select number, title, sql from ${it.schema}.steps where is_before_copy = $1 order by number`,
     [isBeforeCopy],

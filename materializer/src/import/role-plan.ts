@@ -150,14 +150,20 @@ export const roleSql = (role: Role): string =>
 export const membershipSql = ({ member, group, options }: Membership): string =>
   `GRANT ${quoted(group)} TO ${quoted(member)} WITH ${options}`;
 
-export function settingSql({ role, inDatabase, name, value }: Setting, database: string): string {
+/** What follows SET. */
+export function assignmentSql(name: string, value: string): string {
   const elements = [...value.matchAll(/"((?:[^"]|"")*)"|[^,\s]+/g)].map(
-    ([plain, inQuotes]) => inQuotes?.replaceAll('""', '"') ?? plain,
+    ([plain, inQuotes]) =>
+      inQuotes?.replaceAll('""', '"') ?? plain.replace(/[A-Z]/g, (each) => each.toLowerCase()),
   );
   const values = name === "search_path" && elements.length > 0 ? elements : [value];
+  return `${quoted(name)} = ${values.map(literal).join(", ")}`;
+}
+
+export function settingSql({ role, inDatabase, name, value }: Setting, database: string): string {
   const whose =
     role === null
       ? `DATABASE ${quoted(database)}`
       : `ROLE ${quoted(role)}${inDatabase ? ` IN DATABASE ${quoted(database)}` : ""}`;
-  return `ALTER ${whose} SET ${quoted(name)} = ${values.map(literal).join(", ")}`;
+  return `ALTER ${whose} SET ${assignmentSql(name, value)}`;
 }

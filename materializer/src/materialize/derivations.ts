@@ -78,7 +78,7 @@ function groupShape(definition: Definition, { computed, given, stored, match }: 
   const added = terms.map((_, at) => `t.${tallyColumn}[${at + 1}] + n.tally[${at + 1}]`);
   return {
     gather,
-    chunk: (rows) => ({ select: gather(rows, "1"), into: gathered }),
+    chunk: (rows) => ({ select: gather(rows, "1"), into: `${gathered} (${given}, tally)` }),
     write: `
       merged as (
         merge into only ${sqlName(target)} t using net n on ${match}
@@ -101,10 +101,10 @@ export function derivationOf(definition: Definition, ledger: TableName): Derivat
     match: `t.${hashColumn} = n.hash and ${textOf(columns.map((column) => `t.${nameList([column])}`).join(", "))} = n.text`,
   };
   const { gather, write, ...reading } = (isGrouped(definition) ? groupShape : copyShape)(definition, values);
-  const sums = termsOf(definition).map((_, at) => `sum(tally[${at + 1}]) over (partition by text)`);
+  const sums = termsOf(definition).map((_, at) => `sum(tally[${at + 1}]) over (partition by hash, text)`);
   const net = `
     select * from (
-      select distinct on (text) ${values.given}, text, ${hashOf("text")} as hash, array[${sums}] as tally
+      select distinct on (hash, text) ${values.given}, text, hash, array[${sums}] as tally
       from (select *, ${textOf(values.given)} as text from ${gathered}) g) n
     where 0 <> any (tally)`;
   return {
@@ -113,13 +113,15 @@ export function derivationOf(definition: Definition, ledger: TableName): Derivat
     async setUp(target: Session, owner: string) {
       // A temporary table has no statistics, and the planner would read the whole target for each commit.
       await target.query(`
-        create table ${gathered} (${columns.map(({ type }, at) => `c${at + 1} ${type}`)}, tally numeric[]) on commit delete rows;
-        grant select, insert on ${gathered} to ${pg.escapeIdentifier(owner)};
+        create table ${gathered} (${columns.map(({ type }, at) => `c${at + 1} ${type}`)}, tally numeric[], hash int8) on commit delete rows;
+        grant select, insert, update on ${gathered} to ${pg.escapeIdentifier(owner)};
         set enable_seqscan = off; set enable_hashjoin = off; set enable_mergejoin = off`);
     },
     gather: (changes) => `insert into ${gathered} ${gather(changes, timesColumn)}`,
-    async settle(target: Session) {
-      await target.query(`lock ${sqlName(ledger)} in share update exclusive mode`);
+    async settle(target: Session, beforeWriting: () => Promise<void>) {
+      await target.query(`update ${gathered} set hash = ${hashOf(textOf(values.given))};
+        lock ${sqlName(ledger)} in share update exclusive mode`);
+      await beforeWriting();
       return (await target.query(`with net as materialized (${net}), ${write}`)).rows[0].fits;
     },
   };

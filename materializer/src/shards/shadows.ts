@@ -3,6 +3,7 @@ import type { ShardName } from "@quorate/sharding/map.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { revocationsSql } from "../grants.ts";
+import { useOwnSettings } from "../own-settings.ts";
 import { publicationOptions } from "../server.ts";
 import { ledgerColumns, sqlName } from "../stream/plan.ts";
 import { lanesOf, ledgerOf, type PlannedMove, publicationOf, rowsOf, shadowOf, sides } from "./move.ts";
@@ -63,6 +64,7 @@ export async function indexShadows(
   id: string,
   building: (index: string) => void,
 ): Promise<void> {
+  await useOwnSettings(session);
   const indexes = await session.query<{ index: string; shadow: string }>(
     "select i.indexrelid::regclass as index, h.shadow from quorate.held h join pg_index i on i.indrelid = h.relation " +
       "where h.move = $1 and h.shadow is not null and h.spare is null order by i.indexrelid",

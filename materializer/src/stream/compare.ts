@@ -38,6 +38,8 @@ type Part = {
   readonly where: string;
   /** The generated columns that count. */
   readonly generated: readonly { readonly name: string }[];
+  /** Statements for the settings under which conversions are computed. */
+  readonly settings: string;
 };
 
 /** A table of a target, and what it should be made of. */
@@ -55,7 +57,7 @@ export async function takePairings(streams: readonly Stream[], signal: AbortSign
   const readers = new Map<string, pg.Client>();
   const pairings = new Map<string, Pairing>();
   for (const [at, stream] of streams.entries()) {
-    for (const [{ plan }, tables] of await tablesOf(stream)) {
+    for (const [{ plan, writer }, tables] of await tablesOf(stream)) {
       const server = plan.target;
       const reader = readers.get(server.name) ?? (await connect(server, signal));
       if (!readers.has(server.name)) {
@@ -66,7 +68,8 @@ export async function takePairings(streams: readonly Stream[], signal: AbortSign
         const name = `${server.name} ${table.target.name}`;
         const generated =
           plan.comparesGenerated === true ? table.target.stored.map((name) => ({ name })) : [];
-        const target = { server, reader, table: table.target, where: "true", generated };
+        const settings = table.conversions === undefined ? "" : writer.computing.exact;
+        const target = { server, reader, table: table.target, where: "true", generated, settings };
         const pairing = pairings.get(name) ?? { table, target, sources: [] };
         pairing.sources.push({
           server: stream.plan.source,
@@ -74,6 +77,7 @@ export async function takePairings(streams: readonly Stream[], signal: AbortSign
           table: table.source,
           where: table.filter?.sql ?? "true",
           generated,
+          settings,
         });
         pairings.set(name, pairing);
       }
@@ -140,7 +144,9 @@ async function read<Row extends pg.QueryResultRow>(
   select: (rows: string) => string,
 ): Promise<Row[]> {
   const { reader } = part;
-  await reader.query(`savepoint unlocked; ${sumWhileReading} ${actAs(part.server, part.table.owner)}`);
+  await reader.query(
+    `savepoint unlocked; ${sumWhileReading} ${part.settings} ${actAs(part.server, part.table.owner)}`,
+  );
   if (await isRewritten(reader, part.table)) {
     throw materializerErrors.error(
       "tables_differ",

@@ -199,6 +199,8 @@ export class Copier {
     const { lane, table, writer, upTo } = chunk;
     const { name, label } = table.source;
     const { from, to } = copyOf(table, chunk.rows);
+    // Until the rollback below.
+    await (table.conversions && reader.query(writer.computing.exact));
     const sent = (bytes: number): number => {
       this.#sending.set(chunk, (this.#sending.get(chunk) ?? 0) + bytes);
       lane.pump.sent(bytes);

@@ -16,9 +16,9 @@ export interface Derivation {
   gather(changes: string): string;
   /**
    * Right before the commit, which waits for no other server. Only now may it lock rows that other streams write, too.
-   * False: somebody else has changed the target.
+   * It takes hashes of texts first, and `beforeWriting` may then change the settings. False: somebody else has changed the target.
    */
-  settle(target: Session): Promise<boolean>;
+  settle(target: Session, beforeWriting: () => Promise<void>): Promise<boolean>;
   /** Queries for (key, hash, weight). For each key, the sums of both numbers over all sources must equal the target's. */
   digestOfSource(rows: string): string;
   digestOfTarget(rows: string): string;

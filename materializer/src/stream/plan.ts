@@ -53,3 +53,4 @@ export const ledgerColumns =
 
 /** Sessions that write for a stream set this to "on", and `session_replication_role` to "replica". */
 export const applyingSetting = "quorate_stream.applying";
+export const applyingSql = `set session_replication_role = replica; set ${applyingSetting} = on`;

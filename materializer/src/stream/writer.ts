@@ -2,11 +2,12 @@
 import { codeOf, messageOf } from "@quorate/common";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
+import { type Computing, readComputing } from "../own-settings.ts";
 import { connect, type Server } from "../server.ts";
 import { Deltas } from "./deltas.ts";
 import type { Derivation } from "./derivation.ts";
 import type { NetEffect } from "./fold.ts";
-import { applyingSetting } from "./plan.ts";
+import { applyingSql } from "./plan.ts";
 import { lost, type Receiver } from "./receiver.ts";
 import type { Statement } from "./statements.ts";
 import { actAs, type Table } from "./tables.ts";
@@ -26,22 +27,35 @@ const changedByOthers = (found: string): Error =>
 
 export class Writer {
   readonly client: pg.Client;
+  readonly computing: Computing;
   readonly #server: Server;
+  /** One of `computing`. */
+  #settings: string;
   /** As whom the open transaction acts. Undefined: none is open. */
   #owner: string | undefined;
   readonly #setUp = new Set<Derivation>();
   /** Those that the open transaction has written for. */
   readonly #unsettled = new Map<Derivation, Table>();
 
-  private constructor(client: pg.Client, server: Server) {
+  private constructor(client: pg.Client, server: Server, computing: Computing) {
     this.client = client;
+    this.computing = computing;
+    this.#settings = computing.own;
     this.#server = server;
   }
 
   static async connect(server: Server, signal: AbortSignal): Promise<Writer> {
     const client = await connect(server, signal, "writer");
-    await client.query(`set session_replication_role = replica; set ${applyingSetting} = on`);
-    return new Writer(client, server);
+    const computing = await readComputing(client);
+    await client.query(`${applyingSql}; ${computing.own}`);
+    return new Writer(client, server, computing);
+  }
+
+  async #use(settings: string): Promise<void> {
+    if (settings !== this.#settings) {
+      await this.client.query(settings);
+      this.#settings = settings;
+    }
   }
 
   get isOpen(): boolean {
@@ -90,7 +104,8 @@ export class Writer {
   async finish(commit: (client: pg.Client) => Promise<void>): Promise<void> {
     for (const [derivation, table] of this.#unsettled) {
       await this.actAs(table.target.owner);
-      if (!(await derivation.settle(this.client))) {
+      await this.#use(this.computing.portable);
+      if (!(await derivation.settle(this.client, () => this.#use(this.computing.own)))) {
         throw changedByOthers(`${table.target.label} lacks rows that the source has taken back`);
       }
     }
@@ -127,6 +142,7 @@ export class Writer {
     const changes = deltas.net();
     if (changes !== undefined) {
       await this.enter(deltas.table);
+      await this.#use(this.computing.portable);
       await this.client.query(changes);
     }
   }
@@ -135,8 +151,11 @@ export class Writer {
     const { table, statements } = receiver;
     const net = receiver.net();
     if (net.deleted.length > 0) {
+      // Rows without a key are found by their text.
+      await this.#use(table.source.key.length === 0 ? this.computing.exact : this.computing.own);
       await this.#run(table, statements.delete(net.deleted), net.deleted.length);
     }
+    await this.#use(this.computing.own);
     if (net.updated.length > 0) {
       await this.#update(receiver, net);
     }

@@ -13,8 +13,8 @@ export type ImportOptions = Pick<WorkbenchOptions, "beforeStep"> & {
 export const rowsOf = async (client: pg.Client, relation = "t"): Promise<string[]> =>
   (await client.query(`select t::text from ${relation} t order by 1`)).rows.map((row) => row.t);
 
-export async function startImports(suite: Test) {
-  const [old, leader] = await Promise.all([startOldServer(), startLeader(suite)]);
+export async function startImports(suite: Test, oldSettings: Record<string, string> = {}) {
+  const [old, leader] = await Promise.all([startOldServer(oldSettings), startLeader(suite)]);
   suite.teardown(() => old.stop());
   await makeRoles(old);
 

@@ -1,0 +1,88 @@
+/** An imported database behaves as it did, and what it computes is computed under its own settings. */
+import type pg from "pg";
+import tap, { test } from "tap";
+import { checkImport } from "../src/import/check.ts";
+import { rowsOf, startImports } from "./lib/imports.ts";
+import { wishFor } from "./lib/shop.ts";
+import { ownServer } from "./lib/workbench.ts";
+
+const settings = {
+  timezone: "Asia/Kolkata",
+  datestyle: "SQL, DMY",
+  intervalstyle: "sql_standard",
+  bytea_output: "escape",
+  extra_float_digits: "-3",
+  default_transaction_isolation: "serializable",
+  default_text_search_config: "pg_catalog.german",
+  search_path: "Sales, public",
+  "shop.currency": "EUR",
+};
+const { old, leader, importing } = await startImports(
+  tap,
+  Object.fromEntries(Object.entries(settings).map(([name, value]) => [name, `'${value}'`])),
+);
+
+test("settings of the server arrive, and indexes, generated columns and views are computed under them", async (t) => {
+  const schema = `
+    create function day_of(timestamptz) returns date immutable language plpgsql as 'begin return $1::date; end';
+    create function shown(anyelement) returns text immutable language plpgsql as 'begin return $1::text; end';
+    create function currency() returns text language sql as $$ select current_setting('shop.currency') $$;
+    create table t (k int primary key, at timestamptz, i interval default '-1 day +2 hours', b bytea default '\\x00', f float8 default pi(),
+      texts text generated always as (shown(at) || shown(i) || shown(b) || shown(f)) stored);
+    create index on t (day_of(at));
+    insert into t select n, '2026-03-01'::timestamptz + n * interval '1 hour' from generate_series(0, 47) n;
+    create materialized view days as select at::date, count(*) from t group by 1;
+    create table keyless (f float8); alter table keyless replica identity full;
+    insert into keyless values (1.00000000000001), (1.00000000000002);
+    create unlogged table scratch as select 1 as n`;
+  const { there, compared, order, sessionHere } = await importing(t, "zoned", schema);
+  const here = await sessionHere();
+  await here.query("set search_path = public; set enable_seqscan = off");
+  const seen = async (side: pg.Client): Promise<string[][]> => [
+    await rowsOf(side, "(select '03/04/2027'::date - '2027-01-01'::date, currency(), to_tsvector('Häuser'))"),
+    await rowsOf(side, "(select count(*), sum(k) from t where day_of(at) = '2026-03-01')"),
+    await rowsOf(side, "t"),
+    await rowsOf(side, "days"),
+    await rowsOf(side, "(select f > 1.000000000000015 from keyless)"),
+  ];
+  const add = (k: number): string => `insert into t values (${k}, '2026-03-01 00:30')`;
+  t.equal(compared, "equal");
+  await there.query(`${add(100)}; delete from keyless where f > 1.000000000000015`);
+  await order("switch");
+  t.same(await seen(here), await seen(there));
+  t.same((await seen(here)).slice(0, 2), [["(92,EUR,'haus':1)"], ["(25,376)"]]);
+  t.match(await rowsOf(here, "current_setting('transaction_isolation')"), ["serializable"]);
+  t.match(
+    await leader.sql("select s.setconfig::text from pg_db_role_setting s"),
+    /search_path=sales, public/,
+  );
+
+  await here.query(`${add(200)}; insert into scratch values (2)`);
+  await order("reverse");
+  await there.query("set enable_seqscan = off");
+  t.same(await seen(there), await seen(here), "on the way back");
+  t.same(await rowsOf(there, "scratch"), [], "an unlogged table doesn't get its old rows again");
+});
+
+test("a generated column that comes out differently is a difference", async (t) => {
+  const vat = (rate: number): string =>
+    `create or replace function vat(numeric) returns numeric immutable return $1 * ${rate}`;
+  const schema = `${vat(1.16)}; create table t (k int primary key, gross numeric generated always as (vat(k)) stored);
+    insert into t values (100); ${vat(1.19)}`;
+  const { there, compared, order } = await importing(t, "taxed", schema);
+  t.equal(compared, "different");
+  await there.query("update t set k = k");
+  t.match(await order("compare"), { compared: "equal" });
+});
+
+test("the check says which settings it can't read", async (t) => {
+  await old.sql("create database hiding owner shopkeeper");
+  const hidden = async (sql: string): Promise<string | undefined> => {
+    await old.sql(sql);
+    const own = (name: string) => ownServer(leader, name);
+    const { report } = await checkImport(wishFor(old, "hiding"), own, new AbortController().signal);
+    return report.findings.find(({ topic }) => topic === "settings_hidden")?.text;
+  };
+  t.match(await hidden("alter role importer in database hiding set timezone = 'UTC'"), /: timezone\.$/);
+  t.equal(await hidden("alter database hiding set timezone = 'Asia/Kolkata'"), undefined);
+});
