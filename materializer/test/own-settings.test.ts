@@ -53,6 +53,7 @@ test("a move, and a change of a type", async (t) => {
 test("a materialised table", async (t) => {
   const wish = { table: "copy", query: "select id, at from facts" };
   await begin(bench, wish);
+  await bench.untilFollowing("materialize-copy");
   await untilEqual(app, wish);
   await app.query("create index on copy (day_of(at))");
   await add("facts", 100);
