@@ -172,7 +172,6 @@ t.test("clients that await another one's question go on when that one's server i
   await poll(() => allWait() && asker() !== undefined, { timeoutMs: 20_000, what: "the question" });
   asker()?.lose();
   locker.close();
-  for (const client of clients) {
-    t.equal(answerOf(await client.until(1)), "0");
-  }
+  const answers = await Promise.all(clients.map(async (client) => answerOf(await client.until(1))));
+  t.same(answers.sort(), ["0", "0", "E57P02"], "only the one that asked has lost a second server");
 });
