@@ -25,6 +25,8 @@ const recoveryPlan = z.object({
   loss: z
     .object({
       isNone: z.boolean(),
+      /** None is lost under the rules that were replayed. The rest of the log may have others. */
+      dependsOnRules: z.boolean().optional(),
       /** Of the longest log among the survivors. */
       endLsn: z.string(),
       /** A survivor still believes that it leads. */

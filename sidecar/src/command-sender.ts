@@ -2,7 +2,11 @@
 import { assert, type Logger } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { ControlCommand as CoreCommand, ControlResult as CoreResult } from "@quorate/consensus";
+import type {
+  ControlCommand as CoreCommand,
+  ControlResult as CoreResult,
+  FenceReport,
+} from "@quorate/consensus";
 import { type Peer, replicationConninfo } from "./conninfo.ts";
 import type { ControlConnection, RequestLimits } from "./control-client.ts";
 import { sendCommand } from "./control-commands.ts";
@@ -38,9 +42,15 @@ const harmlessAtAttach: ReadonlySet<string> = new Set(["disconnected", "supersed
 
 export class CommandSender {
   readonly #options: CommandSenderOptions;
+  #scanned: { readonly run: number; readonly report: FenceReport } | undefined;
 
   constructor(options: CommandSenderOptions) {
     this.#options = options;
+  }
+
+  /** What the last fence of this run of Postgres has found in the log. A fence that leaves a grant reads nothing. */
+  get scanned(): FenceReport | undefined {
+    return this.#scanned?.run === this.#options.supervisor.run ? this.#scanned.report : undefined;
   }
 
   /** The first command on a new connection. */
@@ -79,7 +89,11 @@ export class CommandSender {
     limits: RequestLimits,
   ): Promise<CoreResult> {
     const conninfo = (member: boolean): string => this.#conninfo(peer, member);
+    const { run } = this.#options.supervisor;
     const { result, status } = await sendCommand(connection, command, conninfo, limits);
+    if (result.ok && result.report !== undefined && /^(fenced|starting)$/.test(status?.state ?? "")) {
+      this.#scanned = { run, report: result.report };
+    }
     if (status !== undefined) {
       this.#options.onStatus(status);
     }

@@ -65,6 +65,7 @@ export class SidecarNode {
   readonly dataWatch: DataWatch;
   readonly pages: PageWatch;
   readonly #runner: CoreRunner;
+  readonly commands: Pick<CommandSender, "scanned">;
   readonly supervisor: Supervisor;
   readonly watchers: Watchers;
   readonly sleep: NodeSleep;
@@ -143,6 +144,7 @@ export class SidecarNode {
     const onStatus = (status: ControlStatus): void => this.#onStatus(status);
     const life = (): string | null => this.#runner.state.incarnation;
     const commands = new CommandSender({ config, paths, supervisor, life, shutdown, onStatus, logger });
+    this.commands = commands;
     const state = initialNode(nodeId(config.node.id), stored, hasData() ? "stopped" : "absent");
     this.#runner = new CoreRunner(state, {
       ...stores,

@@ -46,6 +46,11 @@ function lossLines({ survivors, loss }: Plan): string[] {
           "That log is the last known leader's. Commits are lost only if the others elected a leader without it.",
         ]
       : []),
+    ...(loss.dependsOnRules === true
+      ? [
+          `Commits are lost only if the nodes or the policy have changed in WAL that ${names} has not replayed.`,
+        ]
+      : []),
     archive[loss.archive],
   ];
 }
@@ -112,7 +117,8 @@ async function coordinatorOf(cluster: OpenCluster): Promise<ClusterNode> {
     (a, b) =>
       (b.ruleset?.version ?? 0) - (a.ruleset?.version ?? 0) ||
       Number(b.state === "leader") - Number(a.state === "leader") ||
-      b.term - a.term,
+      b.term - a.term ||
+      Number((b.flushedLsn ?? 0n) - (a.flushedLsn ?? 0n)),
   );
   if (best === undefined) {
     throw cliErrors.error("node_unreachable", 'no node answers: see "quorate status"');

@@ -25,7 +25,7 @@ import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { archiveEnd } from "./archive-end.ts";
-import { lossOf, placesOf, sight, sightedBy } from "./survey.ts";
+import { hasNoTail, lossOf, placesOf, sight, sightedBy, tailOf } from "./survey.ts";
 
 export type RecoveryOptions = {
   readonly config: SidecarConfig;
@@ -92,7 +92,9 @@ export class Recovery {
     const { record } = keeper;
     const [first] = rulesetsIn(record.recovery?.ruleset);
     const isInEra = first === undefined || (own.ruleset?.version ?? 0) >= first.version;
-    const known = isInEra ? rulesetsIn(own.ruleset?.text, own.pending?.text) : [first];
+    const tail = tailOf(own, node.commands.scanned);
+    // As in an election: a ruleset is durable if the log goes on to another one.
+    const known = isInEra ? rulesetsIn(own.ruleset?.text, ...(tail ?? [])).slice(-2) : [first];
     const sighted = await Promise.all(
       placesOf(record, known).map((place) => (place.id === own.node ? sightedBy(own) : sight(place))),
     );
@@ -146,7 +148,12 @@ export class Recovery {
       policy: known[0]?.name ?? "majority",
       isDone: false,
     };
-    const loss = await lossOf(config, survivors, archive, verdict.isLossless);
+    const knowsRules =
+      tail !== undefined && survivors.every((each) => hasNoTail(each) || each.flushedLsn === own.flushedLsn);
+    // Before an era has had a leader, its rules prove nothing about the commits before it.
+    const byRules =
+      !verdict.isLossless || !isInEra ? "some" : knowsRules ? "none" : "none unless they have changed";
+    const loss = await lossOf(config, survivors, archive, byRules);
     return {
       plan: { ...planOf("possible", recovery), loss },
       decision: recordAfter(keeper.record, recovery),

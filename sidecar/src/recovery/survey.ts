@@ -4,7 +4,14 @@ import { connect } from "node:net";
 import { defaultSegmentBytes, segmentNumber, timelineOf } from "@quorate/backup/wal-archive.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { formatLsn, lsn, type NodeId, type Remnant, type Ruleset } from "@quorate/consensus";
+import {
+  type FenceReport,
+  formatLsn,
+  lsn,
+  type NodeId,
+  type Remnant,
+  type Ruleset,
+} from "@quorate/consensus";
 import { addressesOf, type NodeAddress } from "@quorate/orchestrator/addresses.ts";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
 import type { ReplyOf } from "@quorate/proto/management.ts";
@@ -66,6 +73,19 @@ export async function sight({ id, host, port, grpc }: NodeAddress): Promise<Sigh
   };
 }
 
+/** It has replayed all of its log, so no other rules can wait there. */
+export const hasNoTail = ({ inRecovery, appliedLsn, flushedLsn }: NodeStatus): boolean =>
+  !inRecovery || (appliedLsn !== null && flushedLsn !== null && appliedLsn >= flushedLsn);
+
+/** The texts of the rulesets in this node's log beyond the applied one, oldest first. Undefined: not known. Pure. */
+export function tailOf(own: NodeStatus, scanned: FenceReport | undefined): string[] | undefined {
+  if (own.state === "fenced" && scanned !== undefined && scanned.position.lsn === own.flushedLsn) {
+    const applied = own.ruleset?.version ?? 0;
+    return scanned.tailRulesets.flatMap(({ version, text }) => (version > applied ? text : []));
+  }
+  return hasNoTail(own) ? (own.pending === null ? [] : [own.pending.text]) : undefined;
+}
+
 /** Of this node. Null: it has replayed none since its start, or doesn't say. */
 async function lastCommitAt(config: SidecarConfig): Promise<string | null> {
   const sql = "select pg_last_xact_replay_timestamp() as at where pg_is_in_recovery()";
@@ -78,7 +98,7 @@ export async function lossOf(
   config: SidecarConfig,
   survivors: readonly NodeStatus[],
   archive: ArchiveEnd | "none" | "unknown",
-  isNone: boolean,
+  byRules: "none" | "none unless they have changed" | "some",
 ): Promise<NonNullable<ReplyOf<"planRecovery">["loss"]>> {
   const term = Math.max(...survivors.map((each) => each.term));
   const newest = survivors.filter((each) => each.term === term);
@@ -93,7 +113,8 @@ export async function lossOf(
       (segmentNumber(last.name, defaultSegmentBytes) + 1n) * BigInt(defaultSegmentBytes) > end);
   const hasLed = newest.some(({ state }) => state === "leader");
   return {
-    isNone,
+    isNone: byRules === "none",
+    dependsOnRules: byRules === "none unless they have changed",
     endLsn: formatLsn(end),
     hasLed,
     lastCommitAt: hasLed ? null : await lastCommitAt(config),

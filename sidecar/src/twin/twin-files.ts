@@ -48,7 +48,8 @@ export const writeState = (dir: string, state: TwinState): Promise<void> =>
 /** Its record is newer than any of the old cluster, so none of those ever replaces it. */
 export async function makeTwinFiles({ dir, node }: SidecarConfig, plan: TwinPlan): Promise<void> {
   const paths = nodePaths(twinDir(dir));
-  const { record } = plan;
+  // The new cluster counts its terms and rulesets from the beginning.
+  const { recovery: _, ...record } = plan.record;
   await makeDirectoryDurable(paths.root, 0o755);
   await makeDirectoryDurable(paths.log, 0o755);
   await makeDirectoryDurable(paths.state);

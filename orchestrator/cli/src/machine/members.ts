@@ -133,13 +133,17 @@ export async function removeNode(cluster: OpenCluster, name: string, options: Me
     await manage(grpcAddress(node), "putAside", {});
     await control(grpcAddress(node), "clear");
   }
-  await askLeader(cluster, "markNode", { id, as: "gone" });
+  const { revokedCertificates } = await askLeader(cluster, "markNode", { id, as: "gone" });
   if (cluster.remote !== true) {
     return clearAway(removeNodeFiles(cluster, id), id, purge);
   }
   say(`${id} is no longer part of the cluster${purge ? "; its data is removed" : ""}.`);
   say(`On ${host}, stop its service and remove its directory: that still has the cluster's secrets.`);
-  say('Its certificates are revoked. If its disk may get into other hands, also run "quorate certs rotate".');
+  say(
+    revokedCertificates?.some((each) => each.name === id) === true
+      ? 'Its certificates are revoked. If its disk may get into other hands, also run "quorate certs rotate".'
+      : `Its certificates still work, because the leader has an older release. After the upgrade, run "quorate certs revoke ${id}".`,
+  );
 }
 
 /** The data goes only after a commit without this node: another operator may have stopped a second one meanwhile. */
