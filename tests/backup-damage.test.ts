@@ -103,6 +103,10 @@ async function badPage(t: Test, cluster: TestCluster): Promise<void> {
   t.match(await metricsOf(cluster, leader), /^quorate_backups_damaged(\{.*\})? 1$/m);
   const fromOldest = ["restore", "latest", "--dry-run", "--backup-set", sound?.label ?? ""];
   t.match(await quorate(...fromOldest, "--dir", cluster.dir), { code: 0 }, "the oldest has its WAL");
+  await t.rejects(
+    restoreCluster(t, cluster, ["latest", "--backup-set", label, "--check"]),
+    /fails its check, and is not kept.*leave out --check/,
+  );
   await t.resolves(
     restoreCluster(t, cluster, ["latest", "--backup-set", label], named),
     "restored on request",

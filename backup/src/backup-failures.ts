@@ -58,14 +58,16 @@ const patterns: readonly Pattern[] = [
   },
   {
     code: "backup_running",
-    match: /unable to acquire (?:lock|pgBackRest advisory lock)|LockAcquireError/i,
+    // The lock's file may be in the repository. pgBackRest has the same words if it can't be opened.
+    match:
+      /^(?!.*lock on file '[^\n]*': (?:Permission denied|Read-only|Input\/output|Stale file|Operation not permitted)).*(?:unable to acquire (?:lock|pgBackRest advisory lock)|LockAcquireError)/is,
     says: "another backup or restore holds the lock",
     todo: "wait until it ends; pgBackRest allows only one at a time",
   },
   {
     code: "repository_unreachable",
     match:
-      /HostConnectError|unable to connect|timeout connecting|Connection refused|unable to get address|ServiceError|unable to find a valid repository|FileMissingError|PathMissingError|unable to (?:open|create|list|sync|get info for) (?:missing )?(?:file|path)|Permission denied|Input\/output error|Stale file handle|Read-only file system/i,
+      /HostConnectError|unable to connect|timeout connecting|Connection refused|unable to get address|ServiceError|unable to find a valid repository|FileMissingError|PathMissingError|unable to (?:open|create|list|sync|get info for) (?:missing )?(?:file|path)|Permission denied|Operation not permitted|Input\/output error|Stale file handle|Read-only file system/i,
     says: "the repository can't be reached",
     todo: "check that the path, host or bucket of backup.repository exists and that Postgres's user may write there; Quorate keeps trying",
   },

@@ -188,7 +188,7 @@ export function formatBackupPicture(picture: BackupPicture, nowMs: number): stri
   ];
   if (archive !== null) {
     lines.push(
-      `archive: ${archive.lastArchived ?? "nothing yet"}` +
+      `archive: ${archive.lastArchived ?? "nothing from this leader yet"}` +
         (archive.lastArchivedAt === null ? "" : `, ${ago(archive.lastArchivedAt, nowMs)}`) +
         `, ${archive.waitingSegments} segments (${formatBytes(archive.waitingBytes)}) wait` +
         (archive.gap === null ? "" : `; GAP at ${archive.gap}`),

@@ -117,9 +117,8 @@ export function damageFailure(backup: Backup) {
     const todo = "check the disk of the repository; a new backup is made by itself";
     return { code: "verify_failed", message, todo } as const;
   }
-  const node = backup.node ?? "NODE";
   const todo =
     "it doesn't count, the sound backups stay, and the next one comes from another node if there is one; " +
-    `check the disk of ${backup.node ?? "the node that made it"}, and give it new data with "quorate node replace ${node}"`;
+    `check the disk of ${backup.node ?? "the node that made it"}, and see "Bad pages" in docs/repairs.md for how it gets new data`;
   return { code: "backup_damaged", message, todo } as const;
 }

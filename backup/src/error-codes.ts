@@ -70,7 +70,7 @@ export const backupErrors = defineErrors({
     todo: "Check its path, host or bucket, and the rights of the user that runs Postgres. Quorate keeps trying.",
   },
   restore_test_failed: {
-    means: "The scheduled restore of the newest backup failed, or amcheck found damage in it.",
+    means: "The scheduled restore of the newest backup failed, or amcheck found damage in a restored backup.",
     todo: "Make a new full backup, and read the node's log. Older backups may be good: verify them.",
   },
   verify_failed: {

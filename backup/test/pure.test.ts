@@ -236,6 +236,10 @@ test("what pgBackRest's failures mean", async (t) => {
     code(50, "unable to acquire lock on file '/x/main-backup-1.lock': Resource temporarily unavailable"),
     "backup_running",
   );
+  for (const why of ["Permission denied", "Read-only file system", "Operation not permitted"]) {
+    const output = `unable to acquire lock on file '/x/main-backup-1.lock': ${why}`;
+    t.equal(code(50, output), "repository_unreachable", why);
+  }
   t.equal(code(75, "no backup set found to restore"), "nothing_to_restore");
   t.match(explainFailure(1, "P00  ERROR: [001]: what is this"), {
     code: "backup_failed",

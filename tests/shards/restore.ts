@@ -80,6 +80,9 @@ test("a backup of all shards", async (t) => {
   await cluster.run("down");
   const last = await quorate("restore", "--from-backup", secret, "--json");
   t.ok(JSON.parse(last.stdout).name > name, "down has made a point, and the repository lists it");
+  const dry = await cluster.run("restore", "--to-name", name, "--dry-run", ...place);
+  t.match(dry, new RegExp(`s2: backup .*\nto the restore point ${name}`));
+  t.notOk(existsSync(path.join(copy.dir, "cluster.json")), "a dry run makes nothing");
   for (const which of [[], ["--shard", "s2"]]) {
     const words = ["restore", "--to-name", name, ...place, ...which, "--dir", cluster.dir];
     t.equal(await endedAt(1, words), "SIGKILL");

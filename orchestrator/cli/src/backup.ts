@@ -8,10 +8,11 @@ import { type LocalServer, nameTimeline } from "@quorate/backup/local-sql.ts";
 import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
 import { allBackups } from "@quorate/backup/repository-info.ts";
-import { QuorateError, sleep } from "@quorate/common";
+import { codeOf, messageOf, QuorateError, sleep } from "@quorate/common";
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { type BackupNodes, backupNodes } from "./backup-nodes.ts";
 import { type BackupSource, backupConfigOf, withBackupSource } from "./cluster/backup-source.ts";
 import { findNode, type OpenCluster, paths } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
@@ -25,6 +26,8 @@ export type JsonOption = {
 
 type Outcome = ReplyOf<"backUp">;
 
+/** Failures after which the backup is there. */
+const madeDespite: readonly unknown[] = ["backup_damaged", "verify_failed", "expiry_failed"];
 const lockPatienceMs = 120_000;
 const lockRetryMs = 3_000;
 
@@ -139,25 +142,33 @@ async function whenFree(make: () => Promise<Outcome>, patienceMs: number): Promi
   return outcome;
 }
 
-/**
- * Taken from a follower that streams, else from the leader, and from a node with damaged pages only if all have some;
- * by the node that has the repository, if only one has.
- */
+/** By the node that has the repository, if only one has. A node may stop meanwhile, or cease to lead: then others try once. */
 export async function makeBackup(
   cluster: OpenCluster,
   type: BackupType = "incr",
   patienceMs = lockPatienceMs,
 ): Promise<Outcome["run"]> {
-  const { leader, nodes, term, backup: picture } = await takeAwakePicture(cluster);
-  if (leader === null) {
-    throw cliErrors.error("no_leader", 'a backup needs a leader: see "quorate status" for the reason');
+  const choose = async () => backupNodes(await takeAwakePicture(cluster), cluster.inFleet === true);
+  const first = await choose();
+  try {
+    return await makeBackupWith(cluster, first, type, patienceMs);
+  } catch (error) {
+    const second = madeDespite.includes(codeOf(error)) ? first : await choose().catch(() => first);
+    if (second.term === first.term && second.follower === first.follower) {
+      throw error;
+    }
+    const [before, now] = [first, second].map(({ follower, leader }) => follower ?? leader);
+    console.error(`The backup from ${before} has failed (${messageOf(error)}). Trying ${now}.`);
+    return makeBackupWith(cluster, second, type, patienceMs);
   }
-  const isSound = (id: string): boolean =>
-    picture?.alarms.some(({ code, node }) => code === "backup_damaged" && node === id) !== true;
-  // The hosts of a fleet don't serve their files to each other.
-  const followers = cluster.inFleet ? [] : nodes.filter(({ id, streaming }) => id !== leader && streaming);
-  const follower =
-    followers.find(({ id }) => isSound(id))?.id ?? (isSound(leader) ? undefined : followers[0]?.id);
+}
+
+async function makeBackupWith(
+  cluster: OpenCluster,
+  { leader, follower, term, isSound }: BackupNodes,
+  type: BackupType,
+  patienceMs: number,
+): Promise<Outcome["run"]> {
   if (cluster.remote === true) {
     const maker = findNode(cluster, follower ?? leader);
     await withSocketOf(findNode(cluster, leader), (server) => nameTimeline(server, term));

@@ -367,9 +367,10 @@ function addBackups(program: Command): void {
     })
     .option("--name <cluster>", "name of the new cluster (default: <this one>-restored)")
     .addOption(
-      new Option("--nodes <count>", "number of nodes (default: as in this cluster)").argParser(
-        parseNodeCount,
-      ),
+      new Option(
+        "--nodes <count>",
+        "number of nodes (default: as in this cluster; 3 with --from-backup)",
+      ).argParser(parseNodeCount),
     )
     .addOption(
       new Option("--base-port <port>", "the first port (default: 100 above this cluster's)").argParser(

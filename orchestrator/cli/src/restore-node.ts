@@ -7,8 +7,9 @@ import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { checkContents } from "@quorate/backup/backup-work.ts";
 import { describeDamage } from "@quorate/backup/bad-pages.ts";
+import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { type RestoreDataOptions, type RestoreSource, restoreData } from "@quorate/backup/restore-data.ts";
-import { run, syncDirectory } from "@quorate/common";
+import { messageOf, run, syncDirectory } from "@quorate/common";
 import { clusterRecordSchema, emptyRecord, recordTable } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
@@ -40,6 +41,12 @@ export type FirstNodeRestore = {
 const halfDroppedSql = `select 'database ' || quote_ident(datname) as what from pg_database where datconnlimit = -2
   union all select 'tablespace ' || quote_ident(spcname) from pg_tablespace
   where spcname not in ('pg_default', 'pg_global') and pg_stat_file('pg_tblspc/' || oid, true) is null`;
+
+const checkFailure = (label: string, error: unknown): Error =>
+  backupErrors.error(
+    "restore_test_failed",
+    `the copy of backup ${label} fails its check, and is not kept. Choose another backup with --backup-set, or leave out --check to get this one as it is. ${messageOf(error)}`,
+  );
 
 /** Returns the new identity, and the settings that the old cluster had at that moment. */
 export async function restoreFirstNode({
@@ -110,7 +117,9 @@ export async function restoreFirstNode({
       await prepare?.(client);
       settings = await leaveOriginal(client, into);
       if (check) {
-        await checkContents(into.postgres.binDir, client, owner, new AbortController().signal);
+        await checkContents(into.postgres.binDir, client, owner, new AbortController().signal).catch(
+          (error: unknown) => Promise.reject(checkFailure(found.plan.backup.label, error)),
+        );
         say("amcheck finds nothing");
       }
     },

@@ -35,7 +35,7 @@ import { finishPrepared, leaveOriginal } from "./copies.ts";
 import { dirOf, writeShards } from "./files.ts";
 import { planShards, type ShardsOptions } from "./plan.ts";
 import { choosePoint } from "./point-choice.ts";
-import { backupsOfShards } from "./point-list.ts";
+import { backupsOfShards, type ShardBackups } from "./point-list.ts";
 import { makePoint } from "./points.ts";
 import { backupsInSecret, originOfShard, readShardsSecret } from "./secret.ts";
 
@@ -48,11 +48,11 @@ type Original = {
   readonly withSource: (shard: string, work: (source: BackupSource) => Promise<void>) => Promise<void>;
 };
 
-function checkRequest({ name, backupSet, dryRun }: RestoreRequest): void {
-  if ((name ?? backupSet ?? dryRun) !== undefined) {
+function checkRequest({ name, backupSet }: RestoreRequest): void {
+  if ((name ?? backupSet) !== undefined) {
     throw cliErrors.error(
       "wrong_shard",
-      "--name, --backup-set and --dry-run are for one shard: add --shard, or leave them out",
+      "--name and --backup-set are for one shard: add --shard, or leave them out",
     );
   }
 }
@@ -72,6 +72,17 @@ async function pointOf(home: OpenCluster, target: ReplayTarget): Promise<Point |
   return target.kind === "latest" && (await allLead(home))
     ? undefined
     : choosePoint(backupsOfShards(home), target);
+}
+
+/** A dry run makes no point, so it shows the newest one that is there. */
+async function showPoint(from: ShardBackups, target: ReplayTarget, request: RestoreRequest): Promise<void> {
+  const point = await choosePoint(from, target);
+  const lines = Object.entries(point.backups).map(([shard, label]) => `${shard}: backup ${label}`);
+  console.log(
+    request.json === true
+      ? JSON.stringify(shown(point), undefined, 2)
+      : [...lines, `to the restore point ${point.name} of ${point.at}`].join("\n"),
+  );
 }
 
 /** The data goes from the repository to the new machines. From here: the point, and the commands. */
@@ -146,6 +157,13 @@ export async function restoreShards(
   request: RestoreRequest,
 ): Promise<void> {
   checkRequest(request);
+  if (request.dryRun === true) {
+    const target = targetOf(word, request);
+    if (target.kind === "latest" && (await allLead(home))) {
+      console.error("All shards have a leader, so the restore itself would make a new point first.");
+    }
+    return showPoint(backupsOfShards(home), target, request);
+  }
   if (home.remote === true) {
     const why =
       "--into, --nodes, --base-port, --check and --to-lsn are not for all shards on machines: leave them out";
@@ -200,6 +218,9 @@ export async function restoreShardsFrom(
     throw bad(
       `--from-backup ${file} is of one cluster, not of all shards: restore it with "quorate node init --from-backup"`,
     );
+  }
+  if (request.dryRun === true) {
+    return showPoint(from, targetOf(word, request), request);
   }
   if (request.into === undefined) {
     const why = "--nodes, --base-port and --check are for a new cluster on this machine: add --into DIR";
