@@ -25,6 +25,8 @@ export const defaultSettings: Settings = {
   // Logical slots made with failover = true are copied to the followers (slots/slot-keeper.ts), which asks for feedback.
   sync_replication_slots: true,
   hot_standby_feedback: true,
+  // Each turn of VACUUM's ring of buffers waits for the quorum and syncs pg_control. At most an eighth of all is taken.
+  vacuum_buffer_usage_limit: "16MB",
   // After a crash: one call instead of one per file. A rejoin may not take seconds for that.
   recovery_init_sync_method: "syncfs",
   password_encryption: "scram-sha-256",

@@ -328,12 +328,16 @@ extern void QuorumRecoveryEnded(TimeLineID tli);
 extern bool QuorumServedLog(TimeLineID *tli, XLogRecPtr *end);
 extern void QuorumChanged(void);
 
+/* replication/walsender.c */
+extern XLogRecPtr WalSndOldestNeededLSN(void);
+
 /* access/transam/xlogquorum.c */
 extern XLogRecPtr XLogBeginTerm(TimeLineID oldTLI, XLogRecPtr lastRec,
 								XLogRecPtr end, TimeLineID newTLI);
 extern void XLogCopyAhead(int srcfd, XLogRecPtr replayed);
 extern int	XLogTakeCopyAhead(XLogSegNo segno, int upto, const char *path);
 extern XLogRecPtr XLogCheckpointRecordEnd(XLogRecPtr start);
+extern XLogRecPtr XLogLastCommittedEnd(XLogRecPtr known);
 extern TimeLineID XLogSegmentTimeLine(XLogSegNo segno, List *history);
 extern XLogRecPtr XLogForkPoint(List *history, TimeLineID tli);
 extern void XLogRemoveTailFiles(TimeLineID tli, XLogRecPtr lastRec);

@@ -1105,3 +1105,73 @@ XLogTakeCopyAhead(XLogSegNo segno, int upto, const char *path)
 	unlink(AHEAD_PATH);
 	return 0;
 }
+
+/* More than the images of all blocks that one record can have */
+#define SEARCHED_PAGES	64
+
+/* The end of the last record that ends on this page, up to "limit"; or 0 */
+static XLogRecPtr
+last_end_on_page(XLogRecPtr start, XLogRecPtr limit)
+{
+	PGAlignedXLogBlock page;
+	XLogPageHeader header = (XLogPageHeader) page.data;
+	XLogRecPtr	found = InvalidXLogRecPtr;
+	uint64		size = Min(limit - start, XLOG_BLCKSZ);
+	uint64		at;
+	char		path[MAXPGPATH];
+	XLogSegNo	segno;
+	ssize_t		got;
+	int			fd;
+
+	XLByteToSeg(start, segno, wal_segment_size);
+	XLogFilePath(path, GetWALInsertionTimeLine(), segno, wal_segment_size);
+	fd = open(path, O_RDONLY | PG_BINARY | O_CLOEXEC);
+	if (fd < 0)
+		return InvalidXLogRecPtr;
+	got = pg_pread(fd, page.data, XLOG_BLCKSZ, XLogSegmentOffset(start, wal_segment_size));
+	close(fd);
+	if (got != XLOG_BLCKSZ || header->xlp_magic != XLOG_PAGE_MAGIC ||
+		header->xlp_pageaddr != start)
+		return InvalidXLogRecPtr;
+
+	at = XLogPageHeaderSize(header);
+	if ((header->xlp_info & XLP_FIRST_IS_CONTRECORD) != 0)
+	{
+		at += MAXALIGN64(header->xlp_rem_len);
+		if (at <= size)
+			found = start + at;
+	}
+	/* A record's length comes first, so it is on the page where it begins. */
+	while (at < size && ((XLogRecord *) (page.data + at))->xl_tot_len >= SizeOfXLogRecord)
+	{
+		at += MAXALIGN64(((XLogRecord *) (page.data + at))->xl_tot_len);
+		if (at <= size)
+			found = start + at;
+	}
+	return found;
+}
+
+/*
+ * On a leader: the end of the last record that is committed as a whole, or else
+ * "known", the end of an earlier one.
+ *
+ * I3: minRecoveryPoint may go that far.  It can't be the commit LSN itself,
+ * which may lie within a record that no later leader completes.  What is
+ * committed is on our disk, and doesn't change.  May run in a critical section.
+ */
+XLogRecPtr
+XLogLastCommittedEnd(XLogRecPtr known)
+{
+	XLogRecPtr	committed = QuorumVisibleLSN();
+	XLogRecPtr	start = (committed - 1) - (committed - 1) % XLOG_BLCKSZ;
+
+	for (int i = 0; i < SEARCHED_PAGES && known < Min(committed, start + XLOG_BLCKSZ); i++)
+	{
+		XLogRecPtr	end = last_end_on_page(start, committed);
+
+		if (end != InvalidXLogRecPtr)
+			return Max(end, known);
+		start -= XLOG_BLCKSZ;
+	}
+	return known;
+}
