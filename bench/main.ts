@@ -5,6 +5,7 @@ import { runInForeground } from "../scripts/lib/foreground.ts";
 /** By the name of the file in this directory. */
 const benchmarks = new Map([
   ["backup", "backups and restores, beside plain pgBackRest"],
+  ["bulk", "COPY, VACUUM and the like, beside stock synchronous replication"],
   ["commit", "commits, beside stock synchronous replication"],
   ["failover", "the write gap when the leader is killed"],
   ["fleet", "one gateway with many tenants, beside PgBouncer"],

@@ -142,7 +142,7 @@ t.test("a logical slot with failover outlives a kill and a switchover", async (t
 
   await cluster.waitUntilWhole();
   await untilCopied(cluster, consumer, second);
-  t.match(cluster.log(first, "sidecar"), /dropped this node's own slot from when it led/);
+  t.match(cluster.log(first, "postgres"), /"cdc" is a copy of the leader's from now on/);
   await consumer.insert(second);
   const run = await quorate("switchover", "--to", first, "--dir", cluster.dir);
   t.equal(run.code, 0, run.stderr);
@@ -183,4 +183,27 @@ t.test("a follower without a copy of the slot is passed over", async (t) => {
   const next = await cluster.waitForLeader((id) => id !== leader);
   t.equal(next, holder, "a failover chooses it, too");
   t.same(await sql(next, copied), [{ good: true }], "the slot continues");
+
+  await cluster.waitUntilWhole();
+  await sql(next, `select pg_drop_replication_slot('${slot}')`);
+  await sql(next, "select pg_create_logical_replication_slot('plain', 'pgoutput')");
+  await sql(next, "select pg_create_physical_replication_slot('archiver', true)");
+  const named = /no physical slot archiver.*plain is no failover slot/s;
+  t.has(JSON.parse(await switchover("--to", lacking, "--dry-run", "--json")), {
+    lostSlots: [
+      { name: "archiver", why: "physical" },
+      { name: "plain", why: "no_failover" },
+    ],
+  });
+  t.match(await done(t, cluster, "cluster", "restart", "--dry-run"), named);
+  t.match(await switchover("--to", lacking), named, "a switchover names the slots that it loses");
+  t.equal(await cluster.leader(), lacking, "and goes on");
+  const leftOver = new RegExp(`^plain +${next} +logical, in app +idle .* only on this node`, "m");
+  const status = (...args: string[]) => quorate("status", ...args, "--dir", cluster.dir);
+  await until("status to show the slot that stayed", async () => leftOver.test((await status()).stdout));
+  const { nodes } = JSON.parse((await status("--json")).stdout) as { nodes: { id: string }[] };
+  t.has(
+    nodes.find(({ id }) => id === next),
+    { slots: [{ name: "archiver" }, { name: "plain", failover: false, active: false }] },
+  );
 });

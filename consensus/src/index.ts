@@ -144,6 +144,15 @@ export {
 } from "./ruleset.ts";
 export { planRulesetChange } from "./ruleset-change.ts";
 export { type SleepMark, sleepOf, suspendProblem, woken } from "./sleep.ts";
+export {
+  describeSlotLoss,
+  isOfWorkflow,
+  lostSlots,
+  type SlotLoss,
+  type SlotOfLeader,
+  type SlotReport,
+  slotsInStatus,
+} from "./slot-loss.ts";
 export { whyNotStopped } from "./spare.ts";
 export { strainMs, strainOf } from "./strain.ts";
 export {

@@ -122,6 +122,22 @@ tests:
 
   - interval: 30s
     input_series:
+      - { series: 'quorate_slot_idle_seconds{cluster="well",slot="a",copy="false"}', values: 0+30x60 }
+      - { series: 'quorate_slot_wal_bytes{cluster="well",slot="a",copy="true"}', values: 3000000000x60 }
+      - { series: 'quorate_slot_idle_seconds{cluster="ill",slot="a",copy="false"}', values: 3600+30x60 }
+      - { series: 'quorate_slot_wal_bytes{cluster="ill",slot="b",copy="false"}', values: 3000000000x60 }
+      - { series: 'quorate_slot_invalid{cluster="well",slot="a",copy="false"}', values: 0x60 }
+      - { series: 'quorate_slot_invalid{cluster="ill",slot="c",copy="false"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="QuorateSlotUnread",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 2 }]
+      - expr: count by (cluster) (ALERTS{alertname="QuorateSlotInvalid",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{cluster="ill"}', value: 1 }]
+
+  - interval: 30s
+    input_series:
       - { series: 'quorate_leader{cluster="well",instance="well"}', values: 0x20 1x10 0x30 }
       - { series: 'quorate_leader{cluster="ill",instance="ill"}', values: 0x20 1 0 1 0x40 }
     promql_expr_test:

@@ -107,6 +107,23 @@ groups:
           summary: "{{ $labels.node }} has more than 1 GB of WAL to replay."
           action: Look for a slow disk or long queries on that node.
 
+      - alert: QuorateSlotUnread
+        expr: quorate_slot_idle_seconds{copy="false"} > 3600 or quorate_slot_wal_bytes{copy="false"} > 2^30
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The slot {{ $labels.slot }} on {{ $labels.node }} has been idle for an hour, or keeps more than 1 GB of WAL."
+          action: Run "quorate status". See to the slot's consumer, or drop the slot.
+
+      - alert: QuorateSlotInvalid
+        expr: quorate_slot_invalid{copy="false"} == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "The slot {{ $labels.slot }} on {{ $labels.node }} has lost changes."
+          action: Drop the slot, and set up its consumer anew.
+
       - alert: QuorateLeaderChangesOften
         expr: max by (cluster) (changes(quorate_leader[30m])) > 3 unless max by (cluster) (max_over_time(quorate_suspended[30m])) == 1
         labels:

@@ -14,6 +14,7 @@ import {
   type Receiver,
   type RefusedNode,
 } from "@quorate/consensus/node-status.ts";
+import type { SlotReport } from "@quorate/consensus/slot-loss.ts";
 import type { CoordinatorId, Lsn, NodeId, Position, Term } from "@quorate/consensus/types.ts";
 
 export type { CoordinatorId, Lsn, NodeId, Position, Term };
@@ -258,6 +259,8 @@ export type NodeStatus = {
   readonly delays?: Delays;
   /** The failover slots that it could serve as the leader; absent: not known. */
   readonly slots?: readonly string[];
+  /** Its replication slots; absent: not known. */
+  readonly allSlots?: readonly SlotReport[];
   /** In a watch: unless something changes, the next status comes only after this time. */
   readonly restsMs?: number;
   /** The directory of this node whose disk is full; null: none. */

@@ -85,6 +85,19 @@ const follower = z.object({
   ignored: optionalText,
 });
 
+const slotReport = z.object({
+  name: text,
+  kind: z.enum(["logical", "physical"]),
+  database: z.string(),
+  failover: z.boolean(),
+  copy: z.boolean(),
+  temporary: z.boolean(),
+  active: z.boolean(),
+  invalid: z.string(),
+  walBytes: uint53,
+  xidAge: uint32,
+  idleSeconds: uint32,
+});
 const pages = z.object({
   bad: z.array(z.object({ file: text, block: uint32, database: optionalText, table: optionalText })),
   foundAt: optionalText,
@@ -149,6 +162,7 @@ const nodeStatusFields = z.object({
   restsMs: uint32.default(0),
   sleep: z.enum(sleepPhases).optional().catch(undefined),
   slots: z.object({ names: z.array(text) }).nullish(),
+  allSlots: z.object({ list: z.array(slotReport) }).nullish(),
   diskFull: optionalText,
   incarnation: optionalText,
   damage: optionalText,
@@ -167,6 +181,7 @@ const nodeStatus = nodeStatusFields.transform(
     restsMs,
     sleep,
     slots,
+    allSlots,
     pages,
     checks,
     ...fields
@@ -180,6 +195,7 @@ const nodeStatus = nodeStatusFields.transform(
     ...(checks ? { checks: checks.list } : {}),
     ...(restsMs === 0 ? {} : { restsMs }),
     ...(slots ? { slots: slots.names } : {}),
+    ...(allSlots ? { allSlots: allSlots.list } : {}),
   }),
 );
 
@@ -209,6 +225,7 @@ function putStatus(status: t.NodeStatus): Wire {
     controlAgeMsPlusOne: controlAgeMs === null ? 0 : controlAgeMs + 1,
     backup: backup ?? "",
     slots: slots === undefined ? null : { names: slots },
+    allSlots: s.allSlots === undefined ? null : { list: s.allSlots },
     state: s.state ?? "",
     promisedTo: s.promisedTo ?? "",
     pid: s.pid ?? 0,

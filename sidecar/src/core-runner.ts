@@ -206,7 +206,14 @@ export class CoreRunner {
     );
   }
 
+  #tellLeader(pending: Pending | undefined): void {
+    if (pending?.request.kind === "follow" && pending.peer !== undefined) {
+      this.#parts.onEvent({ kind: "follows", leader: pending.peer });
+    }
+  }
+
   #prepare(requestId: string, prepare: () => Promise<void>): void {
+    this.#tellLeader(this.#pending.get(requestId));
     prepare().then(
       () => this.step({ kind: "prepared", requestId, ok: true }),
       (error: unknown) => {
@@ -288,6 +295,7 @@ export class CoreRunner {
     const { request, peer } = pending;
     if (request.kind === "follow") {
       this.#rememberFollow(request, peer);
+      this.#tellLeader(pending);
     }
     return this.#parts.commands.send(command, pending);
   }

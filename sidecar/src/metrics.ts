@@ -6,6 +6,7 @@ import { registerCheckMetrics } from "./checks/check-metrics.ts";
 import { measureLoopLag } from "./loop-lag.ts";
 import { registerPageMetrics } from "./pages/page-metrics.ts";
 import type { SidecarEvent } from "./sidecar-node-types.ts";
+import { registerSlotMetrics } from "./slots/slot-metrics.ts";
 
 export class SidecarMetrics {
   readonly registry = new Registry();
@@ -75,6 +76,7 @@ export class SidecarMetrics {
     ];
     registerPageMetrics(registry, () => status().pages);
     registerCheckMetrics(registry, () => status().checks);
+    registerSlotMetrics(registry, () => status().allSlots);
     const watching = new Gauge({
       name: "quorate_watchers",
       help: "Coordinators that watch this node",

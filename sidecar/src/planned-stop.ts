@@ -6,7 +6,9 @@ import { sleep } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import {
   changeProblem,
+  describeSlotLoss,
   harmlessWalBytes,
+  lostSlots,
   type NodeId,
   noLsn,
   strainOf,
@@ -74,7 +76,13 @@ async function handOver(session: CohortSession, node: SidecarNode, own: NodeStat
   if (((await askLeader(own, false, checkpointMs / 3))?.sinceCheckpointBytes ?? 0) > harmlessWalBytes) {
     await askLeader(own, true, checkpointMs);
   }
-  const reason = `${own.node} is asked to stop`;
+  const losses = lostSlots(own.allSlots ?? [], session.status(to) ?? {});
+  for (const loss of losses) {
+    node.logger.warn({ slot: loss.name }, describeSlotLoss(loss, to));
+  }
+  const lost =
+    losses.length === 0 ? "" : `; ${to} lacks the slots ${losses.map(({ name }) => name).join(", ")}`;
+  const reason = `${own.node} is asked to stop${lost}`;
   const request = { leader: own.node, term: own.term, to, reason, options };
   const problem = await changeAsPlanned(session, request, (line) => node.logger.info(line));
   if (problem === undefined) {

@@ -43,6 +43,7 @@ import { Questions } from "./sleep/questions.ts";
 import { Suspender } from "./sleep/suspender.ts";
 import { HeldSlots } from "./slots/held-slots.ts";
 import { SlotKeeper } from "./slots/slot-keeper.ts";
+import { WalHold } from "./slots/wal-hold.ts";
 import { httpHostOf, listening, takeNode } from "./take-node.ts";
 import { Twin } from "./twin/twin.ts";
 import { finishMove, readState } from "./twin/twin-files.ts";
@@ -124,6 +125,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
   let suspender: Suspender | undefined;
   let held: HeldSlots | undefined;
   let checks: NodeChecks | undefined;
+  const walHold: WalHold = new WalHold({ config, status: () => node.status(), logger });
   let shards: ShardService | undefined;
   let materializer: Materializer | undefined;
   let extensions: ExtensionUpdater | undefined;
@@ -145,6 +147,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     slots: () => held?.names,
     checks: () => checks?.list,
     hold: () => inPlace.hold ?? standing.hold,
+    allSlots: () => held?.all,
     wakeTurn: home.wakeTurn,
     postgresNiceness: home.postgresNiceness,
     onEvent: (event) => {
@@ -153,6 +156,9 @@ export async function serveNode(file: string, home: Home): Promise<void> {
           "the data directory is back: the sidecar ends, so that it can start again with this data",
         );
         home.exit(1);
+      }
+      if (event.kind === "follows") {
+        return walHold.follows(event.leader);
       }
       metrics?.record(event);
       checks?.noticed();
@@ -220,6 +226,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     slots?.end();
     suspender?.end();
     held?.rest(true);
+    walHold.end();
     materializer.end();
     extensions.end();
     await backup?.end();
@@ -347,8 +354,8 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     }),
   );
   home.atEnd(http.close);
+  held = new HeldSlots({ config, paths, status, logger });
   if (copiesSlots(config)) {
-    held = new HeldSlots({ config, paths, status, logger });
     slots = new SlotKeeper({
       config,
       paths,

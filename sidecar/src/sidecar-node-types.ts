@@ -4,7 +4,7 @@ import type { Logger, PostgresOwner } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import type { Check, NodeAnswer, NodeRequest } from "@quorate/consensus";
+import type { Check, NodeAnswer, NodeRequest, SlotReport } from "@quorate/consensus";
 import type { BackupService } from "./backup/backup-service.ts";
 import type { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import type { Sending } from "./command-sender.ts";
@@ -25,6 +25,7 @@ export type SidecarNodeOptions = {
   readonly backup?: BackupService;
   /** See NodeStatus. */
   readonly slots?: () => readonly string[] | undefined;
+  readonly allSlots?: () => readonly SlotReport[] | undefined;
   readonly checks?: () => readonly Check[] | undefined;
   /** During an upgrade in place: why the node starts no Postgres, and refuses coordinators. */
   readonly hold?: () => string | undefined;
@@ -44,6 +45,8 @@ export type SidecarEvent =
     }
   /** A volume was mounted late: whatever this process has read or made meanwhile may be of another disk. */
   | { readonly kind: "dataFound" }
+  /** It has accepted to follow, and may have to recover first. */
+  | { readonly kind: "follows"; readonly leader: Peer }
   | { readonly kind: "status" };
 
 export type SubmitOptions = {

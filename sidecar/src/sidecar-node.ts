@@ -294,6 +294,7 @@ export class SidecarNode {
       aside: this.dataWatch.aside,
       backup: this.#options.backup?.report(),
       slots: this.#options.slots?.(),
+      allSlots: this.#options.allSlots?.(),
     });
   }
 

@@ -34,6 +34,7 @@ export type StatusParts = {
   readonly aside: readonly Aside[];
   readonly backup?: BackupReport | undefined;
   readonly slots?: readonly string[] | undefined;
+  readonly allSlots?: NodeStatus["allSlots"];
 };
 
 /** Postgres may be starting or running without having said anything yet. */
@@ -106,6 +107,7 @@ export function nodeStatus(parts: StatusParts): NodeStatus {
     ...(parts.pages === undefined ? {} : { pages: parts.pages }),
     ...(parts.checks === undefined ? {} : { checks: parts.checks }),
     ...(parts.slots === undefined ? {} : { slots: parts.slots }),
+    ...(parts.allSlots === undefined ? {} : { allSlots: parts.allSlots }),
     ...(parts.backup === undefined ? {} : { backup: JSON.stringify(parts.backup) }),
   };
 }

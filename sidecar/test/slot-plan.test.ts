@@ -20,7 +20,7 @@ t.test("the copier's slot is made once", (t) => {
   t.end();
 });
 
-t.test("only an own failover slot that nobody uses is in the way, and only if the leader has one", (t) => {
+t.test("of its own failover slots a follower drops only a workflow's that the leader lacks", (t) => {
   const slots = [
     copier,
     own("mine"),
@@ -32,9 +32,10 @@ t.test("only an own failover slot that nobody uses is in the way, and only if th
   ];
   const { blocking } = planSlots(slots);
   t.same(blocking, ["mine", "lonely"]);
-  t.same(slotsToDrop(blocking, new Set(["mine", "copy"])), ["mine"], "the only one of its name stays");
+  t.same(slotsToDrop(blocking, new Set(["mine", "copy"])), [], "one becomes a copy, and the other stays");
   const ofWorkflow = "quorate_0123456789ab_4_0";
-  t.same(slotsToDrop([ofWorkflow], new Set()), [ofWorkflow], "unless it is a workflow's");
+  t.same(slotsToDrop([ofWorkflow], new Set()), [ofWorkflow]);
+  t.same(slotsToDrop([ofWorkflow], new Set([ofWorkflow])), []);
   t.end();
 });
 

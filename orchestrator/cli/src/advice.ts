@@ -5,6 +5,7 @@ import { type NodeId, nodeId, parseLsn } from "@quorate/consensus/types.ts";
 import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
 import { contenders } from "./no-leader.ts";
 import { badPages } from "./page-advice.ts";
+import { slotAlarms } from "./slot-advice.ts";
 import type { ClusterPicture, NodePicture } from "./view.ts";
 
 /** Its leader counts nothing that comes from there; of an old machine beside the right one that isn't said. */
@@ -200,8 +201,13 @@ export function isLeaderUnknown(picture: ClusterPicture): boolean {
   return leader === null && (silent.size === nodes.length || mayWork);
 }
 
-/** What stops the cluster or a node, and the way out. It is shown first. */
+/** They are shown first. */
 export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
+  return [...hindrancesOf(picture, goesOn), ...slotAlarms(picture)];
+}
+
+/** What stops the cluster or a node, and the way out. */
+export function hindrancesOf(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
   const stuck = goesOn ? [] : wayOut(picture);
   const full = picture.nodes.flatMap((node) =>
     node.diskFull === null

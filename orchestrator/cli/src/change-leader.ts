@@ -17,7 +17,7 @@ import type { NodeStatus } from "@quorate/proto";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
 import { findNode, type OpenCluster } from "./cluster/files.ts";
 import { cliErrors } from "./error-codes.ts";
-import { waitForSlots, warnOfSlots } from "./lacking-slots.ts";
+import { waitForSlots, warnOfKnownSlots, warnOfSlots } from "./lacking-slots.ts";
 import { type LeaderPlanInput, leaderPlan } from "./leader-plan.ts";
 import { grpcAddress, notRunning } from "./sightings.ts";
 import { chooseSuccessor, unfitness } from "./successor.ts";
@@ -130,9 +130,12 @@ async function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: 
     say(`${index + 1}. ${what}`);
   }
   warnOfChecks(session, to);
-  warnOfSlots(session, leader, to);
+  const lostSlots =
+    verb === "switchover" && leader !== undefined
+      ? await warnOfSlots(session, leader, to)
+      : warnOfKnownSlots(session, leader, to);
   say("Then it is done. Nothing has been changed.");
-  answer({ steps });
+  answer({ steps, lostSlots });
 }
 
 export async function failover(cluster: OpenCluster, options: LeaderOptions): Promise<void> {
@@ -143,7 +146,7 @@ export async function failover(cluster: OpenCluster, options: LeaderOptions): Pr
     }
     say(`failing over ${leader === undefined ? "" : `from ${leader.node} `}to ${to}`);
     warnOfChecks(session, to);
-    warnOfSlots(session, leader, to);
+    warnOfKnownSlots(session, leader, to);
     const outcome = await session.changeLeader(
       { reason: "failover requested by an operator", candidate: to },
       changeTimeoutMs,

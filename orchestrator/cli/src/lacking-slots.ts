@@ -1,42 +1,84 @@
-/** Before an operator's leader change: a failover slot is lost if the next leader has no copy of it. */
+/** Before an operator's leader change: names the slots that the next leader lacks, and waits a little for copies. */
 import { sleep } from "@quorate/common";
-import type { NodeId } from "@quorate/consensus";
+import {
+  describeSlotLoss,
+  lostSlots,
+  type NodeId,
+  noLsn,
+  type SlotLoss,
+  type SlotOfLeader,
+  slotsInStatus,
+  successors,
+} from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { listSlots } from "@quorate/orchestrator/shell/slot-list.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
+import { leaderAmong } from "./cluster/bring-up-step.ts";
+import { withSocketOf } from "./superuser.ts";
 import { say } from "./voice.ts";
 
+const askMs = 3_000;
 const waitMs = 5_000;
 const againMs = 500;
 
-/** None if one of the two doesn't know its slots. */
-function lacking(session: CohortSession, leader: NodeStatus | undefined, to: NodeId): string[] {
-  const copies = session.status(to)?.slots;
-  const originals = leader === undefined ? undefined : session.status(leader.node)?.slots;
-  return copies === undefined || originals === undefined
-    ? []
-    : originals.filter((name) => !copies.includes(name));
+/** Its status lacks a slot that was made a moment ago, and that of an older release has only failover slots. */
+async function slotsOf(leader: NodeStatus): Promise<readonly SlotOfLeader[]> {
+  const place = { host: leader.host, ports: { grpc: leader.grpcPort, postgres: leader.pgPort } };
+  const asked = await withSocketOf(place, (server) => listSlots(server, askMs)).catch(() => undefined);
+  return asked ?? slotsInStatus(leader);
 }
 
-export function warnOfSlots(session: CohortSession, leader: NodeStatus | undefined, to: NodeId): void {
-  for (const name of lacking(session, leader, to)) {
-    say(`warning: ${to} has no copy of the logical slot ${name}. The slot is lost when ${to} leads`);
+function warn(losses: readonly SlotLoss[], to: NodeId): readonly SlotLoss[] {
+  for (const loss of losses) {
+    say(`warning: ${describeSlotLoss(loss, to)}`);
+  }
+  return losses;
+}
+
+/** For a failover, which doesn't ask the leader. */
+export function warnOfKnownSlots(
+  session: CohortSession,
+  leader: NodeStatus | undefined,
+  to: NodeId,
+): readonly SlotLoss[] {
+  return warn(lostSlots(slotsInStatus(leader ?? {}), session.status(to) ?? {}), to);
+}
+
+/** For a dry run. */
+export async function warnOfSlots(
+  session: CohortSession,
+  leader: NodeStatus,
+  to: NodeId,
+): Promise<readonly SlotLoss[]> {
+  return warn(lostSlots(await slotsOf(leader), session.status(to) ?? {}), to);
+}
+
+/** Before these nodes restart one after the other, and the leader among them hands over. */
+export async function warnBeforeRestarts(session: CohortSession, ids: readonly string[]): Promise<void> {
+  const leader = leaderAmong(session.statuses());
+  const flushed = new Map(session.statuses().map((status) => [status.node, status.flushedLsn ?? noLsn]));
+  const [to] = successors(session.observation(), leader?.node, flushed);
+  if (leader !== undefined && to !== undefined && ids.includes(leader.node)) {
+    await warnOfSlots(session, leader, to);
   }
 }
 
 /** Nothing is held meanwhile. The wait is short, because a copy may need traffic that never comes. */
 export async function waitForSlots(session: CohortSession, leader: NodeStatus, to: NodeId): Promise<void> {
-  const [name] = lacking(session, leader, to);
+  const slots = await slotsOf(leader);
+  const losses = (): SlotLoss[] => lostSlots(slots, session.status(to) ?? {});
+  const awaited = (): SlotLoss | undefined => losses().find(({ why }) => why === "not_copied");
   const next = session.status(to);
-  if (name === undefined || next === undefined) {
-    return;
+  if (awaited() !== undefined) {
+    say(`  waiting up to ${waitMs / 1_000} s until ${to} has copies of the logical slots`);
   }
-  say(`  waiting up to ${waitMs / 1_000} s until ${to} has copies of the logical slots`);
   const untilMs = performance.now() + waitMs;
-  while (lacking(session, leader, to).length > 0 && performance.now() < untilMs) {
+  for (let loss = awaited(); loss && next && performance.now() < untilMs; loss = awaited()) {
     // The question wakes PostgreSQL's copier, which may sleep for 30 s.
-    await manage(`${next.host}:${next.grpcPort}`, "lacksSlot", { name }, againMs).catch(() => undefined);
+    const asked = manage(`${next.host}:${next.grpcPort}`, "lacksSlot", { name: loss.name }, againMs);
+    await asked.catch(() => undefined);
     await sleep(againMs);
   }
-  warnOfSlots(session, leader, to);
+  warn(losses(), to);
 }

@@ -18,6 +18,7 @@ import { findNode, type OpenCluster } from "./cluster/files.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
+import { warnBeforeRestarts } from "./lacking-slots.ts";
 import { chooseSuccessor } from "./successor.ts";
 import { isStreaming } from "./view.ts";
 import { say } from "./voice.ts";
@@ -97,6 +98,7 @@ export async function restartAll(
   }
   const wanted = (names.length > 0 ? names : file.nodes.map(({ id }) => id)).map(nodeId);
   const order = [...wanted.filter((id) => id !== leader.node), ...wanted.filter((id) => id === leader.node)];
+  await warnBeforeRestarts(session, order);
   if (options.dryRun === true) {
     return tellPlan(order, leader.node, options.json === true);
   }

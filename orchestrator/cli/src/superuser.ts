@@ -12,14 +12,14 @@ import { grpcAddress } from "./sightings.ts";
 
 /** While `work` runs, a socket in a private directory of this machine leads there. */
 export async function withSocketOf<T>(
-  node: ClusterNode,
+  node: { readonly host: string; readonly ports: Pick<ClusterNode["ports"], "grpc" | "postgres"> },
   work: (server: LocalServer) => Promise<T>,
 ): Promise<T> {
   const socketDirectory = mkdtempSync(path.join(tmpdir(), "quorate-"));
   const port = node.ports.postgres;
   const server = createServer((socket) => {
     socket.on("error", (error) => console.error(`quorate: ${error.message}`));
-    tunnel(grpcAddress(node), socket);
+    tunnel(`${node.host}:${node.ports.grpc}`, socket);
   });
   try {
     await once(server.listen(path.join(socketDirectory, `.s.PGSQL.${port}`)), "listening");

@@ -11,6 +11,7 @@ import { type ClusterNode, type OpenCluster, writeClusterFile } from "./cluster/
 import { type ChangeOptions, withSession } from "./cohort.ts";
 import { cliErrors } from "./error-codes.ts";
 import { betweenSteps } from "./interrupt.ts";
+import { warnBeforeRestarts } from "./lacking-slots.ts";
 import { bad } from "./machine/places.ts";
 import { prepareMachine } from "./prepare.ts";
 import { leave, restartAll, startAgain, whole } from "./rolling.ts";
@@ -138,6 +139,10 @@ export async function upgrade(
       return `${node.id}: ${own}PostgreSQL ${versions.postgres} to ${postgres}`;
     });
     say(lines.join("\n"));
+    await warnBeforeRestarts(
+      session,
+      steps.map(({ node }) => node.id),
+    );
     if (options.dryRun === true) {
       say(aboutUpdates);
       say("One node after the other; the leader hands over first. Nothing has been changed.");

@@ -12,6 +12,7 @@ import { formatLsn } from "@quorate/consensus/types.ts";
 import type { Aside, NodeStatus } from "@quorate/proto";
 import { adviceOn, alarmsOn, isLeaderUnknown, isSuspended } from "./advice.ts";
 import { checkNote } from "./check-advice.ts";
+import { slotTable } from "./slot-advice.ts";
 
 /** A node as the files know it, with what its sidecar answered (undefined: it didn't). */
 export type Sighting = {
@@ -66,6 +67,8 @@ export type NodePicture = {
   readonly pages?: NonNullable<NodeStatus["pages"]>;
   /** Absent: its sidecar makes none, or doesn't answer. */
   readonly checks?: readonly Check[];
+  /** Its replication slots; absent: not known. */
+  readonly slots?: NonNullable<NodeStatus["allSlots"]>;
   /** Its Postgres runs, but has not answered its sidecar for seconds. */
   readonly frozen: boolean;
   /** Its longest recent waits for a processor and for its disk. */
@@ -191,6 +194,7 @@ function pictureOfNode(
     diskFull: status?.diskFull ?? sighting.diskFull ?? null,
     ...(status?.pages && { pages: status.pages }),
     ...(status?.checks && { checks: status.checks }),
+    ...(status?.allSlots && { slots: status.allSlots }),
     frozen: status?.postgres === "running" && (status.controlAgeMs ?? 0) >= frozenAfterMs,
     delays: status?.delays ?? null,
     clone: status?.clone ?? null,
@@ -365,6 +369,7 @@ export function formatPicture(picture: ClusterPicture): string {
     ...picture.nodes.map((node) => columns.map(([, value]) => value(node))),
   ];
   const alarms = alarmsOn(picture);
+  const slots = formatTable(slotTable(picture));
   const none = isSuspended(picture) ? "suspended" : isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
   const rules = ruleset === null ? "no ruleset" : `ruleset ${ruleset.version} (${ruleset.policy})`;
   return [
@@ -375,6 +380,7 @@ export function formatPicture(picture: ClusterPicture): string {
         `commit LSN ${commitLsn ?? "-"}, ${rules}`,
     "",
     ...formatTable(rows),
+    ...(slots.length === 0 ? [] : ["", ...slots]),
     ...adviceOn(picture),
     ...(picture.backup === null ? [] : ["", ...formatBackupPicture(picture.backup, Date.now())]),
   ].join("\n");

@@ -1,16 +1,16 @@
 /**
- * Which failover slots this node could serve as the leader. They are part of its status, so that a leader change knows
- * them without asking Postgres. Each slot is a directory: a node without slots only lists one, and runs no SQL.
+ * This node's replication slots. They are part of its status, so that a leader change knows them without asking
+ * Postgres. Each slot is a directory: a node without slots only lists one, and runs no SQL.
  */
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
-import { localQuery } from "@quorate/backup/local-sql.ts";
 import { type Logger, messageOf } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { SlotReport } from "@quorate/consensus";
+import { copierSlot, listSlots } from "@quorate/orchestrator/shell/slot-list.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { Ticker } from "../ticker.ts";
-import { copierSlot } from "./slot-plan.ts";
 
 type HeldSlotsOptions = {
   readonly config: SidecarConfig;
@@ -20,19 +20,14 @@ type HeldSlotsOptions = {
 };
 
 const listMs = 1_000;
-/** For what the list of directories doesn't show: a slot has become invalid, or its owner has set `failover`. */
-const askMs = 30_000;
+/** For what the list of directories doesn't show: a slot falls behind or is invalid, or its owner has set `failover`. */
+const askMs = 10_000;
 const timeoutMs = 5_000;
-
-/** A follower's own slots are from an earlier term. A copy is temporary until it can be used. */
-const allSlots = `select slot_name::text as name, synced and temporary as unfinished,
-    failover and not temporary and invalidation_reason is null and (synced or not pg_is_in_recovery()) as usable
-  from pg_replication_slots order by 1`;
 
 export class HeldSlots {
   readonly #options: HeldSlotsOptions;
   readonly #ticker: Ticker;
-  #names: readonly string[] | undefined;
+  #known: { readonly all: readonly SlotReport[]; readonly names: readonly string[] } | undefined;
   /** The last answer of Postgres counts until then, in the same situation. */
   #asked: { readonly situation: string; readonly untilMs: number } | undefined;
 
@@ -44,15 +39,19 @@ export class HeldSlots {
     this.#ticker.start();
   }
 
-  /** Undefined: not known. */
+  /** The failover slots that it could serve as the leader. Undefined: not known. */
   get names(): readonly string[] | undefined {
-    return this.#names;
+    return this.#known?.names;
+  }
+
+  get all(): readonly SlotReport[] | undefined {
+    return this.#known?.all;
   }
 
   /** While the node is suspended, and at its end. */
   rest(rests: boolean): void {
     if (rests) {
-      this.#names = undefined;
+      this.#known = undefined;
       void this.#ticker.stop();
     } else {
       this.#ticker.start();
@@ -63,7 +62,7 @@ export class HeldSlots {
     const { config, paths, status } = this.#options;
     const { postgres, consistent, state, term, pid } = status();
     if (postgres !== "running" || !consistent) {
-      this.#names = undefined;
+      this.#known = undefined;
       this.#asked = undefined;
       return;
     }
@@ -71,9 +70,11 @@ export class HeldSlots {
     if (state !== "leader" && state !== "follower") {
       return;
     }
-    const directories = await readdir(join(paths.data, "pg_replslot"));
-    if (directories.every((name) => name === copierSlot)) {
-      this.#names = [];
+    const directories = (await readdir(join(paths.data, "pg_replslot"))).filter(
+      (name) => name !== copierSlot,
+    );
+    if (directories.length === 0) {
+      this.#known = { all: [], names: [] };
       this.#asked = undefined;
       return;
     }
@@ -81,13 +82,17 @@ export class HeldSlots {
     if (situation === this.#asked?.situation && performance.now() < this.#asked.untilMs) {
       return;
     }
-    const rows = await localQuery({ socketDirectory: paths.run, port: config.ports.postgres }, allSlots, {
-      statementTimeoutMs: timeoutMs,
-      applicationName: "quorate slots",
-    });
-    this.#names = rows.filter(({ usable }) => usable).map(({ name }) => String(name));
+    const all = await listSlots({ socketDirectory: paths.run, port: config.ports.postgres }, timeoutMs);
+    // A follower's own slots are from an earlier term, until the copier takes them over.
+    const isLeftOver = ({ failover, copy }: SlotReport): boolean => failover && !copy && state === "follower";
+    const usable = all.filter(
+      (slot) => slot.failover && !slot.temporary && slot.invalid === "" && !isLeftOver(slot),
+    );
+    this.#known = { all, names: usable.map(({ name }) => name) };
     // A new slot has its directory before the view shows it.
-    const isChanging = rows.length !== directories.length || rows.some(({ unfinished }) => unfinished);
-    this.#asked = isChanging ? undefined : { situation, untilMs: performance.now() + askMs };
+    const isChanging =
+      all.length !== directories.length || all.some(({ copy, temporary }) => copy && temporary);
+    const pauseMs = all.some(isLeftOver) ? 2 * listMs : askMs;
+    this.#asked = isChanging ? undefined : { situation, untilMs: performance.now() + pauseMs };
   }
 }

@@ -1,6 +1,6 @@
 /**
  * Keeps a node ready for failover slots (docs/operating.md, "Logical slots"): tells Postgres where the leader is whose
- * slots it shall copy, keeps the slot that the copier asks for, and removes what would block the copying.
+ * slots it shall copy, keeps the slot that the copier asks for, and drops slots that workflows have left behind.
  */
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -10,18 +10,17 @@ import {
   type Logger,
   messageOf,
   type PostgresOwner,
-  readTlsFiles,
   sendSignal,
   writeDurable,
 } from "@quorate/common";
-import { readSecret } from "@quorate/config/config-file.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { isOfWorkflow } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import pg from "pg";
 import { formatConninfo, type Peer, tlsFields } from "../conninfo.ts";
 import { followsLeader } from "../roles.ts";
 import { leaderConfFile } from "../settings.ts";
+import { leaderClient } from "./leader-client.ts";
 import { copierSlot, planSlots, type Slot, slotsToDrop } from "./slot-plan.ts";
 
 type SlotKeeperOptions = {
@@ -46,7 +45,6 @@ const timeoutMs = 5_000;
 const slotsDatabase = "postgres";
 
 const ownSlots = `select slot_name::text as name, slot_type as kind, failover, synced, active from pg_replication_slots`;
-/** One that has lost its log is no reason to drop another of its name. */
 const leadersSlots =
   "select slot_name::text as name from pg_replication_slots where failover and not temporary and invalidation_reason is null";
 const copiedSlot = "select from pg_replication_slots where slot_name = $1 and synced and not temporary";
@@ -149,7 +147,7 @@ export class SlotKeeper {
     if (await this.#nameLeader(leader)) {
       this.#options.reload();
     }
-    if (blocking.length === 0) {
+    if (!blocking.some(isOfWorkflow)) {
       return true;
     }
     const dropped = slotsToDrop(blocking, await this.#ofLeader(leader));
@@ -157,10 +155,10 @@ export class SlotKeeper {
       await this.#query("select pg_drop_replication_slot($1)", [name]);
       this.#options.logger.info(
         { slot: name },
-        "dropped this node's own slot from when it led, because the leader's slot is copied",
+        "dropped a workflow's slot from when this node led, because the leader has none of that name",
       );
     }
-    return dropped.length === blocking.length;
+    return true;
   }
 
   async #own(): Promise<Slot[]> {
@@ -176,21 +174,11 @@ export class SlotKeeper {
     });
   }
 
-  async #ofLeader({ host, port }: Peer): Promise<Set<string>> {
-    const { replication, tls } = this.#options.config;
-    const client = new pg.Client({
-      ...(tls === undefined ? {} : { ssl: readTlsFiles(tls) }),
-      host,
-      port,
-      user: replication.user,
-      password: readSecret(replication.passwordFile, "replication.passwordFile"),
+  async #ofLeader(leader: Peer): Promise<Set<string>> {
+    const client = leaderClient(this.#options.config, leader, {
       database: slotsDatabase,
-      connectionTimeoutMillis: timeoutMs,
-      keepAlive: true,
-      keepAliveInitialDelayMillis: 10_000,
       statement_timeout: timeoutMs,
     });
-    client.on("error", () => undefined);
     await client.connect();
     try {
       const { rows } = await client.query<{ name: string }>(leadersSlots);

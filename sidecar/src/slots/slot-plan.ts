@@ -1,4 +1,8 @@
 /** What a node has to do so that PostgreSQL copies the leader's failover slots to it. Pure. */
+import { isOfWorkflow } from "@quorate/consensus";
+import { copierSlot } from "@quorate/orchestrator/shell/slot-list.ts";
+
+export { copierSlot };
 
 export type Slot = {
   readonly name: string;
@@ -10,15 +14,9 @@ export type Slot = {
   readonly active: boolean;
 };
 
-/**
- * PostgreSQL copies slots only from a server that has the physical slot that the copier names. Nothing streams
- * through this slot, and it reserves no WAL.
- */
-export const copierSlot = "quorate_slotsync";
-
 type SlotPlan = {
   readonly createCopierSlot: boolean;
-  /** Failover slots that this node made while it led: where the leader has one of that name, PostgreSQL's copier stops. */
+  /** Failover slots that this node made while it led: where the leader has one of that name, they become its copy. */
   readonly blocking: readonly string[];
 };
 
@@ -31,10 +29,7 @@ export function planSlots(own: readonly Slot[]): SlotPlan {
   };
 }
 
-/** The materializer never returns to a slot that the leader lacks. */
-const ofWorkflow = /^quorate_[0-9a-f]{12}_\d+_\d+$/;
-
-/** Another slot of which the leader knows nothing may be the only one left of its name: it stays. */
-export function slotsToDrop(blocking: readonly string[], ofLeader: ReadonlySet<string>): string[] {
-  return blocking.filter((name) => ofLeader.has(name) || ofWorkflow.test(name));
+/** The materializer never returns to a slot that the leader lacks. A user's may be the only one of its name: it stays. */
+export function slotsToDrop(own: readonly string[], ofLeader: ReadonlySet<string>): string[] {
+  return own.filter((name) => isOfWorkflow(name) && !ofLeader.has(name));
 }

@@ -7,7 +7,7 @@ import { exec, execAs } from "@quorate/common/drop-root.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { handOverNode } from "@quorate/config/node-owner.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { alarmsOn } from "../advice.ts";
+import { hindrancesOf } from "../advice.ts";
 import { isRoot } from "../cluster/files.ts";
 import { sidecarMain } from "../cluster/programs.ts";
 import { findCluster } from "../cluster/target.ts";
@@ -59,7 +59,10 @@ export async function startBySystemd(dir: string, id: string): Promise<void> {
   const working = async () => {
     const picture = await findCluster({ dir }).then(takePicture, () => undefined);
     const isStuck = ({ problem }: NodePicture): boolean =>
-      problem === null && picture !== undefined && alarmsOn(picture).length > 0 && picture.nodes.length > 1;
+      problem === null &&
+      picture !== undefined &&
+      hindrancesOf(picture).length > 0 &&
+      picture.nodes.length > 1;
     return picture?.nodes.find(
       (node) =>
         node.id === id && (node.role === "leader" || node.streaming || node.clone !== null || isStuck(node)),

@@ -12,7 +12,8 @@ import {
 import { nodeId, parseLsn } from "@quorate/consensus/types.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Margin, ShardView, Writes } from "@quorate/web/api.ts";
-import { ableNodes, adviceOn, alarmsOn, isLeaderUnknown, isSuspended } from "../advice.ts";
+import { ableNodes, adviceOn, hindrancesOf, isLeaderUnknown, isSuspended } from "../advice.ts";
+import { slotAlarms } from "../slot-advice.ts";
 import { type ClusterPicture, noteOf } from "../view.ts";
 
 export type Seen = {
@@ -127,7 +128,7 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
   const working = workingOf(seen);
   const end = parseLsn(picture.commitLsn ?? "");
   // The verdict knows more than the picture: the alarms must not contradict it.
-  const alarms = alarmsOn(picture, writes === "yes" || writes === "waiting" || undefined);
+  const alarms = hindrancesOf(picture, writes === "yes" || writes === "waiting" || undefined);
   return {
     name: cluster,
     writes,
@@ -135,7 +136,10 @@ export function shardView(seen: Seen, writes: Writes, margin: Margin | null, now
     leader,
     term,
     policy: ruleset?.policy ?? null,
-    alarms: writes === "no" && alarms.length === 0 ? [seen.hold ?? unexplained] : alarms,
+    alarms: [
+      ...(writes === "no" && alarms.length === 0 ? [seen.hold ?? unexplained] : alarms),
+      ...slotAlarms(picture),
+    ],
     advice: adviceOn(picture).filter((line) => line !== ""),
     nodes: picture.nodes.map((node) => {
       const { id, zone, role } = node;
