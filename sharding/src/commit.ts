@@ -89,7 +89,7 @@ function releasing(state: Commit, outcome: Outcome): CommitStep {
   );
 }
 
-/** The client hears of it afterwards, so that it finds its own rows. A shard that doesn't answer is the resolver's. */
+/** The client hears of it afterwards, so that it finds its own rows. A shard that doesn't answer gets the order again later. */
 function finishing(state: Commit, committed: boolean, open: readonly ShardName[] = []): CommitStep {
   const order = committed ? "commit prepared" : "rollback prepared";
   return sending(state, { kind: "finishing", outcome: committed ? "committed" : "rolled back" }, [

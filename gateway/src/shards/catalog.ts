@@ -8,6 +8,7 @@ import { statementsOf } from "../facts/parser.ts";
 import type { Transport } from "../transport/transport.ts";
 import { ask } from "./ask.ts";
 import type { Scope } from "./statements.ts";
+import { Unfinished } from "./unfinished.ts";
 
 const askEveryMs = 1_000;
 /** A database that isn't sharded after this time is no new one that is just being made a sharded one. */
@@ -41,6 +42,7 @@ export class Catalog {
   #oid: string | undefined;
   #scopes = new Map<string, Scope>();
   readonly #readings = new Map<Pool, Reading>();
+  readonly #unfinished = new WeakMap<Pool, Unfinished>();
   #askedAtMs = Number.NEGATIVE_INFINITY;
   /** Readings are numbered, so that a slow one doesn't bring back an older map. */
   #begun = 0;
@@ -68,6 +70,13 @@ export class Catalog {
   get staysUnsharded(): boolean {
     const { sinceMs = 0, lastMs = 0 } = this.#unsharded ?? {};
     return lastMs - sinceMs >= settledMs && this.#transport.nowMs() - lastMs < askEveryMs;
+  }
+
+  /** Of the sessions that have this pool at home. */
+  unfinishedOf(pool: Pool): Unfinished {
+    const unfinished = this.#unfinished.get(pool) ?? new Unfinished();
+    this.#unfinished.set(pool, unfinished);
+    return unfinished;
   }
 
   /** Of the present map. */

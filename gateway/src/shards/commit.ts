@@ -20,6 +20,7 @@ import { type Failure, failure, tagOf } from "./messages.ts";
 import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";
 import { confirmSql, guardsFor, rollBack } from "./transactions.ts";
+import { isFinished } from "./unfinished.ts";
 
 export const rolledBack = (message: string, detail?: string): Failure =>
   failure({
@@ -237,6 +238,9 @@ class DistributedCommit {
     let { end, error, told } = await send(this.#context, leg, sql);
     if (finishes && error !== undefined && isLoss(error)) {
       ({ end, error } = await send(this.#context, leg, sql)); // the next leader has it
+    }
+    if (order === "commit prepared" && !isFinished(error)) {
+      this.#context.legs.unfinished.add({ shard, sql });
     }
     if (told !== undefined && order === "decide") {
       this.#stamp = stampSuffix("at", told.clock);

@@ -14,6 +14,7 @@ import { quoteName, type Settings, settingsChangeSql, settingsOf } from "../sess
 import { type Hear, Leg, type LegOwner } from "./leg.ts";
 import { failure } from "./messages.ts";
 import { readingSettings } from "./reading.ts";
+import type { Unfinished } from "./unfinished.ts";
 
 /** Settings that only the gateway makes. */
 export const isGuard = (name: string): boolean =>
@@ -42,6 +43,7 @@ type Known = {
 export class Legs {
   readonly home: ShardName;
   readonly wish: Wish;
+  readonly unfinished: Unfinished;
   readonly #owner: LegOwner;
   readonly #clientsOf: (shard: ShardName) => Clients;
   readonly #legs = new Map<ShardName, Leg>();
@@ -55,7 +57,8 @@ export class Legs {
   #unsettled = false;
   #settlings = 0;
 
-  constructor(home: ShardName, wish: Wish, owner: LegOwner, clientsOf: (shard: ShardName) => Clients) {
+  constructor(home: ShardName, wish: Wish, owner: LegOwner, clientsOf: (shard: ShardName) => Clients, unfinished: Unfinished) {
+    this.unfinished = unfinished;
     this.home = home;
     this.wish = wish;
     this.#owner = owner;
@@ -190,7 +193,8 @@ export class Legs {
       return undefined;
     }
     const { from } = this.#about(leg);
-    return from?.shared === this.#settings && from.guards === guards ? leg : undefined;
+    const fits = from?.shared === this.#settings && from.guards === guards;
+    return fits && !this.unfinished.isOn(shard) ? leg : undefined;
   }
 
   /** Between transactions: what the last one has set becomes the whole session's. */
@@ -268,7 +272,7 @@ export class Legs {
     return branch.pool.gate.holding && branch.server !== undefined && state === "open" && !this.#owner.holds;
   }
 
-  /** A leg without a transaction, with the session's settings and role, and these guards. */
+  /** A leg without a transaction, with the session's settings and role, and these guards. It shows their commits. */
   async ready(shard: ShardName, guards: Guards): Promise<Leg> {
     const leg = await this.of(shard);
     if (leg.status !== txIdle) {
@@ -304,6 +308,11 @@ export class Legs {
       await leg.ask(this.#identity);
       await this.#rest(leg);
       known.identity = this.#identity;
+    }
+    // Only who can write has such commits, and only a leader can finish them.
+    if (this.unfinished.isOn(shard) && !this.wish.readOnly) {
+      await this.unfinished.finishOn(leg);
+      await this.#rest(leg);
     }
     return leg;
   }

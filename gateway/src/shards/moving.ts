@@ -13,6 +13,7 @@ import type { Relays } from "../succession/relays.ts";
 import { deadLink, type LinkOwner, type WholeSession } from "../transport/transport.ts";
 import type { Context, Prepared } from "./context.ts";
 import { failure } from "./messages.ts";
+import type { UnfinishedPart } from "./unfinished.ts";
 
 export type MovedWhole = Omit<MovedClient, "statements" | "seenLsn" | "idleMs"> & {
   readonly prepared: readonly (Omit<Prepared, "statement" | "known"> & { readonly name: string })[];
@@ -21,6 +22,8 @@ export type MovedWhole = Omit<MovedClient, "statements" | "seenLsn" | "idleMs"> 
   readonly role: string | undefined;
   /** It reads on followers what it has written. */
   readonly readsOwn: boolean;
+  /** Absent if an older release has packed it. */
+  readonly unfinished?: readonly UnfinishedPart[];
 };
 
 /** A sharded session, as far as it moves. */
@@ -194,6 +197,7 @@ function packUp({ context, wish, told }: Traveller, clients: Clients, peer: stri
     aim: names.aim,
     role: legs.identity,
     readsOwn: told.readLevel.kind === "session",
+    unfinished: legs.unfinished.all,
     kept: client.unread,
   };
 }
@@ -225,6 +229,9 @@ export async function unpack(
   moved: MovedWhole,
 ): Promise<Reported> {
   legs.goOn(settingsOf(moved.settings), moved.role);
+  for (const part of moved.unfinished ?? []) {
+    legs.unfinished.add(part);
+  }
   names.aimAt(moved.aim ?? "", false);
   for (const { name, ...statement } of moved.prepared) {
     const parsed = (await texts.statementsOf(statement.text)) ?? (await texts.statementsOf(statement.text));

@@ -106,6 +106,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
       { database, user, readOnly, own, minorVersion, settings, moved: wish.moved },
       this,
       (shard) => (shard === map.home ? clients : shards.reach(shard, pool).clients),
+      catalog.unfinishedOf(pool),
     );
     const transactions = new Transactions(
       legs,
