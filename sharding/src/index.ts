@@ -10,9 +10,11 @@ export {
   type Order,
   stepCommit,
 } from "./commit.ts";
+export { circumstancesSql, type Doubt, hashesSql } from "./copy/doubts.ts";
+export { keyOfCopy } from "./planner/commands.ts";
 export { type CopyFiller, copyFiller, type Filling } from "./copy/filler.ts";
 export { CopyJoiner } from "./copy/joiner.ts";
-export { type CopySplitter, copySplitter, type Split } from "./copy/splitter.ts";
+export { CopySplitter, type DataError, type Split } from "./copy/splitter.ts";
 export { explainedByShards, explainRows } from "./explain.ts";
 export { hashSql, type KeyHash, type KeyType } from "./key-hash.ts";
 export type { Parameter } from "./key-values.ts";

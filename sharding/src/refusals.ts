@@ -15,10 +15,6 @@ const refusals = {
     message: (name) => `the key for ${name} is not known before the statement runs`,
     hint: "Give the key as a literal or a parameter of the key's type.",
   },
-  key_in_doubt: {
-    message: (name) => `a key for ${name} is written in a way that can't be routed`,
-    hint: "Write integers as decimal digits, texts in UTF-8, and times as 2026-12-31 23:59:00, with an offset for timestamptz.",
-  },
   key_changes: {
     message: (name) => `this statement may move a row of ${name} to another shard`,
     hint: "Leave the key out of SET, or compare it with the same value in WHERE. To change it, delete the row and insert it.",

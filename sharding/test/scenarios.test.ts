@@ -69,8 +69,7 @@ t.test("each refusal has a scenario, and is in the README", async (test) => {
   const scenarios = files.map((file) => readFileSync(file, "utf8")).join("");
   const readme = readFileSync(path.join(directory, "../README.md"), "utf8");
   for (const id of refusalIds) {
-    // No plan has "key_in_doubt": copy.test.ts meets it in the data.
-    test.ok(id === "too_complex" || id === "key_in_doubt" || scenarios.includes(`refused: ${id}`), id);
+    test.ok(id === "too_complex" || scenarios.includes(`refused: ${id}`), id);
     const { code, message, hint } = errorOf({ id, name: "*x*" });
     test.match(readme, `| \`${id}\` | \`${code}\` | ${message} | ${hint} |`);
   }

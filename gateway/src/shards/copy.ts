@@ -1,19 +1,19 @@
 /** COPY in a sharded session. Shards get it as a simple query, whichever way the client has sent it. */
 import {
   CopyJoiner,
-  copySplitter,
-  errorOf,
+  CopySplitter,
+  keyOfCopy,
   type LoadedMap,
   type Route,
   type ShardName,
-  type Split,
   shardsOf,
 } from "@quorate/sharding";
 import { commandComplete, message, query } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import type { Client } from "./client.ts";
 import type { End } from "./context.ts";
-import type { Answer, Leg } from "./leg.ts";
+import { CopyDealer, earliest } from "./copy-dealer.ts";
+import type { Answer, Hear, Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { copyDone, type Failure, failure, tagOf } from "./messages.ts";
 import type { Reply } from "./reply.ts";
@@ -35,18 +35,16 @@ export function totalOf(ends: readonly End[]): End {
 }
 
 type Lines = Extract<Route, { kind: "lines" | "all lines" }>;
-type Splitter = { push(bytes: Uint8Array): Split; end(): Split };
+
+export const countOf = (end: End): number => Number(tagOf(end).split(" ").at(-1));
 
 export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): Promise<End> {
   const shards = inOrder(scope.map, shardsOf(way.group));
   if (way.kind === "all lines") {
     return copyOut(reply, shards, guards);
   }
-  const splitter = copySplitter(reply.work.statement, way, reply.context.legs.last.session.settings.told);
-  if (splitter.kind === "refused") {
-    throw failure(errorOf(splitter.refusal));
-  }
-  return copyIn(reply, shards, guards, splitter);
+  const splitter = new CopySplitter(reply.work.statement, way, reply.context.legs.last.session.settings.told);
+  return copyIn(reply, shards, guards, new CopyDealer(reply, splitter, keyOfCopy(reply.work.statement.node, scope)));
 }
 
 export async function copyOut(
@@ -86,7 +84,7 @@ type Stream = {
   readonly over: () => boolean;
 };
 
-async function start(reply: Reply, leg: Leg, heard: boolean): Promise<Stream> {
+async function start(reply: Reply, leg: Leg, heard: Hear | undefined): Promise<Stream> {
   const { client, legs } = reply.context;
   const { promise, resolve } = Promise.withResolvers<Buffer | undefined>();
   let over = false;
@@ -94,8 +92,8 @@ async function start(reply: Reply, leg: Leg, heard: boolean): Promise<Stream> {
     if (each[0] === be.copyIn) {
       leg.wake();
       resolve(each);
-    } else if (heard) {
-      reply.hear(each);
+    } else {
+      heard?.(each);
     }
   };
   const answer = leg.request(query(reply.work.text), { hear }).finally(() => {
@@ -108,12 +106,12 @@ async function start(reply: Reply, leg: Leg, heard: boolean): Promise<Stream> {
   return { leg, answer, response: await promise, over: () => over };
 }
 
-/** Without a splitter each shard gets all lines. */
+/** Without a dealer each shard gets all lines. */
 export async function copyIn(
   reply: Reply,
   shards: readonly ShardName[],
   guards: Guards,
-  splitter?: Splitter,
+  dealer?: CopyDealer,
 ): Promise<End> {
   const { context } = reply;
   const { transactions, client } = context;
@@ -123,11 +121,13 @@ export async function copyIn(
   for (const shard of shards) {
     legs.push(await transactions.enter(shard, guards));
   }
+  await dealer?.prepare(legs[0] as Leg);
   reply.opens();
   const streams: Stream[] = [];
   for (const leg of legs) {
     if (!streams.some(({ over }) => over())) {
-      streams.push(await start(reply, leg, splitter !== undefined || streams.length === 0));
+      const hear: Hear = (each) => (dealer === undefined ? reply.hear(each) : dealer.hear(leg.shard, each));
+      streams.push(await start(reply, leg, dealer !== undefined || streams.length === 0 ? hear : undefined));
     }
   }
   let ending: Buffer | Failure | undefined;
@@ -136,7 +136,7 @@ export async function copyIn(
     if (response !== undefined && !streams.some(({ over }) => over())) {
       client.send(response);
       client.flush(); // from here on the statement can't be made again
-      ending = await pump(reply, streams, splitter);
+      ending = await pump(reply, streams, dealer);
     }
   } finally {
     // The error of a shard that has ended by itself is the reason for the others'.
@@ -145,11 +145,23 @@ export async function copyIn(
     await Promise.all(streams.map(({ leg, answer }) => leg.feed(last).then(() => answer)));
   }
   const answers = await Promise.all(streams.map(({ answer }) => answer));
-  const error = ending instanceof Error ? ending : answers.find((each) => each.error !== undefined)?.error;
+  const errors = streams.flatMap(({ leg }, at) => {
+    const error = answers[at]?.error;
+    return error === undefined ? [] : [dealer?.errorFrom(leg.shard, error) ?? error];
+  });
+  const error = earliest(ending instanceof Error ? [ending, ...errors] : errors);
   if (error !== undefined) {
     throw error;
   }
-  return splitter === undefined ? answers[0]?.end : totalOf(answers.map(({ end }) => end));
+  if (dealer === undefined) {
+    return answers[0]?.end;
+  }
+  const end = totalOf(answers.map((each) => each.end));
+  if (shards.length > 1) {
+    dealer.checkLimit(countOf(end));
+  }
+  dealer.tellSkipped();
+  return end;
 }
 
 const duringCopy: ReadonlySet<number> = new Set([fe.copyData, fe.copyDone, fe.copyFail, fe.flush, fe.sync]);
@@ -170,7 +182,7 @@ export function isOutOfPlace(client: Client, [type = 0]: Buffer): boolean {
 async function pump(
   reply: Reply,
   streams: readonly Stream[],
-  splitter: Splitter | undefined,
+  dealer: CopyDealer | undefined,
 ): Promise<Buffer | Failure | undefined> {
   const { client } = reply.context;
   while (!streams.some(({ over }) => over())) {
@@ -184,20 +196,16 @@ async function pump(
       return undefined;
     }
     client.drop();
-    const split =
-      type === fe.copyData
-        ? splitter?.push(next.subarray(5))
-        : type === fe.copyDone
-          ? splitter?.end()
-          : undefined;
-    if (split?.error !== undefined) {
-      return failure(split.error);
-    }
+    const hasData = type === fe.copyData;
+    const dealt = hasData || type === fe.copyDone ? await dealer?.deal(hasData ? next.subarray(5) : undefined) : undefined;
     for (const { leg } of streams) {
-      const part = split?.data.get(leg.shard);
-      if (part !== undefined || (splitter === undefined && type === fe.copyData)) {
-        await leg.feed(part === undefined ? next : message(fe.copyData, part));
+      for (const part of dealt?.parts.flatMap((data) => data.get(leg.shard) ?? []) ?? []) {
+        await leg.feed(message(fe.copyData, part));
       }
+      await (dealer === undefined && hasData && leg.feed(next));
+    }
+    if (dealt?.error !== undefined) {
+      return dealt.error;
     }
     if (type === fe.copyDone || type === fe.copyFail) {
       return next;

@@ -5,7 +5,8 @@
 import {
   type CopyFiller,
   copyFiller,
-  copySplitter,
+  CopySplitter,
+  keyOfCopy,
   defaultSql,
   errorOf,
   type Filling,
@@ -14,10 +15,11 @@ import {
 } from "@quorate/sharding";
 import { message, query } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
-import { literal, quoteName } from "../session/settings.ts";
+import { literal } from "../session/settings.ts";
 import type { End } from "./context.ts";
-import { inOrder, isOutOfPlace, totalOf } from "./copy.ts";
-import { copyDone, failure, withoutPosition } from "./messages.ts";
+import { countOf, inOrder, isOutOfPlace, totalOf } from "./copy.ts";
+import { CopyDealer, dataFailure, earliest, tableOf } from "./copy-dealer.ts";
+import { copyDone, Failure, failure } from "./messages.ts";
 import type { Reply } from "./reply.ts";
 import { draw, lockReferences, type Routed } from "./spread.ts";
 import { as } from "./statements.ts";
@@ -37,11 +39,9 @@ const typeNames = new Map([
 /** The map doesn't tell the sizes of integers apart. */
 async function lengthsOf(reply: Reply, { columns }: CopyFiller, { guards }: Routed): Promise<number[]> {
   const { transactions, legs } = reply.context;
-  const { schemaname, relname } = as(reply.work.statement.node, "CopyStmt")?.relation ?? {};
-  const table = [schemaname ?? [], relname ?? []].flat().map(quoteName).join(".");
   const leg = await transactions.enter(legs.home, guards);
   const rows = await leg.ask(
-    `SELECT attname, attlen FROM pg_catalog.pg_attribute WHERE attrelid OPERATOR(pg_catalog.=) ${literal(table)}::pg_catalog.regclass`,
+    `SELECT attname, attlen FROM pg_catalog.pg_attribute WHERE attrelid OPERATOR(pg_catalog.=) ${literal(tableOf(reply).sql)}::pg_catalog.regclass`,
   );
   return columns.map(({ name }) => Number(rows.find(([own]) => own === name)?.[1]));
 }
@@ -78,28 +78,48 @@ async function gather({ context }: Reply): Promise<{ parts: Buffer[]; last: bool
   return { parts, last: false };
 }
 
-/** What each shard gets of the data. */
-function split(reply: Reply, { key }: Filled, data: Uint8Array): (shard: ShardName) => Uint8Array[] {
-  const splitter =
-    key && copySplitter(reply.work.statement, key, reply.context.legs.last.session.settings.told);
-  if (splitter === undefined) {
-    return () => [data];
+/** The rows of a reference table are all dealt to home. The other shards get what home gets. */
+const allAt = (shard: ShardName): NonNullable<Filled["key"]> => ({
+  group: { name: "", type: "uuid", ranges: [{ low: 0, shard }] },
+  field: 0,
+});
+
+/** One COPY on each shard. Gives the answers that count. */
+async function load(reply: Reply, dealer: CopyDealer, text: string, data: Uint8Array, toAll: boolean, routed: Routed): Promise<End[]> {
+  const { transactions, legs } = reply.context;
+  const first = await dealer.deal(data);
+  const dealt = first.error === undefined ? [first, await dealer.deal(undefined)] : [first];
+  const errors = dealt.flatMap(({ error }) => error ?? []);
+  const ends: End[] = [];
+  for (const shard of inOrder(routed.scope.map)) {
+    const source = toAll ? legs.home : shard;
+    const leg = await transactions.enter(shard, { ...routed.guards, ...(toAll && everywhere) });
+    const parts = dealt.flatMap((each) => each.parts).flatMap((part) => part.get(source) ?? []);
+    const request = Buffer.concat([query(text), ...parts.map((part) => message(fe.copyData, part)), copyDone]);
+    const hear = (each: Buffer) => void (shard === source && each[0] === be.notice && dealer.hear(shard, each));
+    try {
+      const end = await reply.run(leg, request, hear);
+      ends.push(...(shard === source ? [end] : []));
+    } catch (error) {
+      if (!(error instanceof Failure)) {
+        throw error;
+      }
+      errors.push(dealer.errorFrom(source, error).with({ P: undefined }));
+      break;
+    }
   }
-  if (splitter.kind === "refused") {
-    throw failure(errorOf(splitter.refusal));
-  }
-  const splits = [splitter.push(data), splitter.end()];
-  const { error } = splits[1] ?? {};
+  const error = earliest(errors);
   if (error !== undefined) {
-    throw failure(error);
+    throw error;
   }
-  return (shard) => splits.flatMap((each) => each.data.get(shard) ?? []);
+  return ends;
 }
 
 export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Promise<End> {
   const { transactions, client, legs } = reply.context;
   const { statement } = reply.work;
-  const filler = copyFiller(statement, way.columns, legs.last.session.settings.told);
+  const { told } = legs.last.session.settings;
+  const filler = copyFiller(statement, way.columns, told);
   if (filler.kind === "refused") {
     throw failure(errorOf(filler.refusal));
   }
@@ -107,6 +127,10 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   const toAll = way.key === undefined;
   await (toAll && lockReferences(reply, routed));
   const lengths = await lengthsOf(reply, filler, routed);
+  const split = (linesBefore: number) =>
+    new CopySplitter(statement, way.key ?? allAt(legs.home), told, linesBefore);
+  const dealer = new CopyDealer(reply, split(0), keyOfCopy(statement.node, routed.scope));
+  await dealer.prepare(await transactions.enter(legs.home, routed.guards));
   const [format, width] = [Number(filler.isBinary), as(statement.node, "CopyStmt")?.attlist?.length ?? 0];
   const formats = Array.from({ length: width }, () => Buffer.of(0, format));
   reply.opens();
@@ -117,7 +141,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     const batch = await gather(reply);
     const rows = filler.rowsOf(batch.parts, batch.last);
     if (!Array.isArray(rows)) {
-      throw failure(rows);
+      throw dataFailure(reply, rows);
     }
     const fillings: Filling[] = [];
     for (const [at, column] of filler.columns.entries()) {
@@ -133,18 +157,12 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
       }
       fillings.push({ bytes, values: drawn.map(([each]) => each ?? "") });
     }
-    const partsFor = split(reply, way, filler.dataOf(rows, fillings));
-    for (const shard of inOrder(routed.scope.map)) {
-      const counts = !toAll || shard === legs.home;
-      const leg = await transactions.enter(shard, { ...routed.guards, ...(toAll && everywhere) });
-      const data = partsFor(shard).map((part) => message(fe.copyData, part));
-      const hear = (each: Buffer) => void (counts && each[0] === be.notice && reply.hear(each));
-      const end = await reply
-        .run(leg, Buffer.concat([query(filler.text), ...data, copyDone]), hear)
-        .catch(withoutPosition);
-      ends.push(...(counts ? [end] : []));
-    }
+    ends.push(...(await load(reply, dealer, filler.text, filler.dataOf(rows, fillings), toAll, routed)));
+    dealer.goOnWith(split);
     last = batch.last;
   }
-  return totalOf(ends);
+  const end = totalOf(ends);
+  dealer.checkLimit(countOf(end));
+  dealer.tellSkipped();
+  return end;
 }

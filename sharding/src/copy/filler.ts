@@ -1,13 +1,13 @@
 /** COPY FROM that leaves out columns whose defaults home must compute. Their values are put in front of each row. */
 import type { TableColumn } from "../map.ts";
 import { as } from "../planner/tree.ts";
-import { type ClientError, type RefusedPlan, refused } from "../refusals.ts";
+import { type RefusedPlan, refused } from "../refusals.ts";
 import { defaultSql } from "../texts/insert.ts";
 import type { Statement } from "../texts/statements.ts";
 import { quotedName, tokensOf } from "../texts/tokens.ts";
-import { BadCopyData, type CopyFormat, formatOf, type Reported, type UnitReader } from "./format.ts";
+import { BadCopyData, type CopyFormat, formatOf, linesOf, type Reported, type UnitReader } from "./format.ts";
 import { LineReader } from "./lines.ts";
-import { joined, longestRowBytes, tooLong, whyUnreadable } from "./splitter.ts";
+import { type DataError, joined, longestRowBytes, tooLong } from "./splitter.ts";
 import { TupleReader } from "./tuples.ts";
 
 /** Integers or uuids, as text. `bytes`: the length of their type. */
@@ -33,13 +33,14 @@ export class CopyFiller {
   readonly #reader: UnitReader;
   #header: Uint8Array | undefined;
   #rest: Uint8Array = new Uint8Array(0);
+  #lines = 0;
 
   constructor({ text, node }: Statement, columns: readonly TableColumn[], reported: Reported) {
     const { end } = tokensOf(text).find(({ value }) => value === "(") ?? {};
     const names = columns.map(({ name }) => `${quotedName(name)}, `).join("");
     this.text = text.slice(0, end) + names + text.slice(end);
     this.columns = columns;
-    this.#format = formatOf(node);
+    this.#format = formatOf(node, reported);
     this.#reader = this.isBinary ? new TupleReader(0) : new LineReader(this.#format, 0, reported);
   }
 
@@ -48,7 +49,7 @@ export class CopyFiller {
   }
 
   /** The rows that are complete with these parts of the data. `last`: no more will come. */
-  rowsOf(parts: readonly Uint8Array[], last: boolean): Uint8Array[] | ClientError {
+  rowsOf(parts: readonly Uint8Array[], last: boolean): Uint8Array[] | DataError {
     const bytes = joined([this.#rest, ...parts]);
     const rows: Uint8Array[] = [];
     let start = 0;
@@ -63,16 +64,17 @@ export class CopyFiller {
         } else if (unit.kind === "row") {
           rows.push(bytes.subarray(start, unit.end));
         }
+        this.#lines += linesOf(unit, this.#lines === 0);
         start = unit.end;
       }
     } catch (error) {
       if (!(error instanceof BadCopyData)) {
         throw error;
       }
-      return { code: "22P04", message: error.message };
+      return { code: "22P04", message: error.message, line: this.#lines + 1 };
     }
     this.#rest = bytes.slice(start);
-    return this.#rest.length > longestRowBytes ? tooLong : rows;
+    return this.#rest.length > longestRowBytes ? { ...tooLong, line: this.#lines + 1 } : rows;
   }
 
   /** All data of one COPY with these rows. */
@@ -113,8 +115,5 @@ export function copyFiller(
   if (/[\w-]/.test(String.fromCharCode(format.delimiter, format.quote))) {
     return refused("unsupported", "COPY with this delimiter or quote");
   }
-  return (
-    whyUnreadable(format, reported.get("client_encoding") ?? "") ??
-    new CopyFiller(statement, columns, reported)
-  );
+  return new CopyFiller(statement, columns, reported);
 }

@@ -10,8 +10,15 @@ export type CopyFormat = {
   readonly escape: number;
   /** The option NULL. */
   readonly nullText: string | undefined;
-  readonly encoding: string | undefined;
-  readonly hasRejectLimit: boolean;
+  /** Of the data. Binary texts always have the client's. */
+  readonly encoding: string;
+  /** The server converts nothing. */
+  readonly isUtf8: boolean;
+  /** Whether this byte begins a pair whose second byte may look like a delimiter, a quote or a backslash. */
+  readonly leads: ((byte: number) => boolean) | undefined;
+  readonly rejectLimit: number | undefined;
+  /** LOG_VERBOSITY silent. */
+  readonly isSilent: boolean;
 };
 
 /** The settings that a server has reported to its client. */
@@ -33,7 +40,15 @@ function textOf(value: Node | undefined): string {
   return truth === undefined ? (text ?? "true") : String(truth.boolval === true);
 }
 
-export function formatOf(statement: Node): CopyFormat {
+/** By PostgreSQL's names and aliases (encnames.c). A character of four bytes in GB18030 is two such pairs. */
+function leadsIn(encoding: string): CopyFormat["leads"] {
+  if (/^(sjis|shiftjis(2004)?|mskanji|win(dows)?932)$/.test(encoding)) {
+    return (byte) => byte >= 0x80 && (byte < 0xa1 || byte > 0xdf);
+  }
+  return /^(big5|gbk|uhc|gb18030|johab|win(dows)?(936|949|950))$/.test(encoding) ? (byte) => byte >= 0x80 : undefined;
+}
+
+export function formatOf(statement: Node, reported?: Reported): CopyFormat {
   const options = new Map(
     as(statement, "CopyStmt")?.options?.map((node) => {
       const { defname, arg } = as(node, "DefElem") ?? {};
@@ -43,6 +58,9 @@ export function formatOf(statement: Node): CopyFormat {
   const format = options.get("format");
   const kind = format === "csv" || format === "binary" ? format : "text";
   const quote = options.get("quote") ?? '"';
+  const encoding = (kind === "binary" ? undefined : options.get("encoding")) ?? reported?.get("client_encoding") ?? "UTF8";
+  const plainName = encoding.toLowerCase().replace(/[^a-z0-9]/g, "");
+  const limit = options.get("reject_limit");
   return {
     kind,
     header: !/^(false|off|0)$/i.test(options.get("header") ?? "off"),
@@ -50,8 +68,11 @@ export function formatOf(statement: Node): CopyFormat {
     quote: quote.charCodeAt(0),
     escape: (options.get("escape") ?? quote).charCodeAt(0),
     nullText: options.get("null"),
-    encoding: options.get("encoding"),
-    hasRejectLimit: options.has("reject_limit"),
+    encoding,
+    isUtf8: /^(utf8|unicode|sqlascii)$/.test(plainName),
+    leads: leadsIn(plainName),
+    rejectLimit: limit === undefined ? undefined : Number(limit.replaceAll("_", "")),
+    isSilent: options.get("log_verbosity")?.toLowerCase() === "silent",
   };
 }
 
@@ -63,13 +84,23 @@ export const binaryTrailer = (): Uint8Array => Uint8Array.of(0xff, 0xff);
 export class BadCopyData extends Error {}
 
 /** What begins at some place of the data, and ends before `end`. */
-export type Unit = { readonly end: number } & (
+export type Unit = {
+  readonly end: number;
+  /**
+   * How many lines PostgreSQL counts for it. Line ends in quotes count, too. In the first line of its data it doesn't
+   * know yet how lines end, and counts carriage returns.
+   */
+  readonly lines?: { readonly first: number; readonly later: number };
+} & (
   | { readonly kind: "header" }
-  /** Without a key: PostgreSQL will refuse the row. */
-  | { readonly kind: "row"; readonly key: Uint8Array | undefined }
+  /** Without a key: PostgreSQL will refuse the row. `isUtf8`: the key is, in any encoding, because escapes have made it. */
+  | { readonly kind: "row"; readonly key: Uint8Array | undefined; readonly isUtf8?: boolean }
   /** It goes to no shard. */
   | { readonly kind: "nothing" }
 );
+
+export const linesOf = ({ kind, lines }: Unit, isFirst: boolean): number =>
+  lines === undefined ? Number(kind === "row") : isFirst ? lines.first : lines.later;
 
 export interface UnitReader {
   /**

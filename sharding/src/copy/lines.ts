@@ -8,12 +8,20 @@ const [newline, carriageReturn, backslash, dot] = [0x0a, 0x0d, 0x5c, 0x2e];
 
 const letterEscapes = new Map([..."bfnrtv"].map((letter, at) => [letter, "\b\f\n\r\t\v".charCodeAt(at)]));
 
-function unescaped(field: Uint8Array): Uint8Array {
+const oneLine = { first: 1, later: 1 };
+
+/** No second byte is below "0". PostgreSQL refuses such data, but its lines still end where they seem to. */
+const isPair = (bytes: Uint8Array, at: number, leads: CopyFormat["leads"]): boolean =>
+  leads?.(bytes[at] as number) === true && (bytes[at + 1] ?? 0) >= 0x30;
+
+function unescaped(field: Uint8Array, { leads }: CopyFormat): Uint8Array {
   const bytes: number[] = [];
   for (let at = 0; at < field.length; at++) {
-    if (field[at] !== backslash) {
+    if (isPair(field, at, leads)) {
+      bytes.push(field[at] as number, field[++at] as number);
+    } else if (field[at] !== backslash) {
       bytes.push(field[at] as number);
-    } else if (at + 1 < field.length) {
+    } else if (at + 1 < field.length && !isPair(field, at + 1, leads)) {
       const next = String.fromCharCode(...field.subarray(at + 1, at + 4));
       const [all = next.charAt(0), octal, hex] = /^(?:([0-7]{1,3})|x([0-9a-fA-F]{1,2}))/.exec(next) ?? [];
       const number = Number.parseInt(octal ?? hex ?? "", octal === undefined ? 16 : 8);
@@ -24,11 +32,14 @@ function unescaped(field: Uint8Array): Uint8Array {
   return Uint8Array.from(bytes);
 }
 
-function textField(line: Uint8Array, wanted: number, { delimiter }: CopyFormat): Uint8Array | undefined {
+/** With its escapes. */
+function textField(line: Uint8Array, wanted: number, { delimiter, leads }: CopyFormat): Uint8Array | undefined {
   let [start, field] = [0, 0];
   let at = 0;
   for (; at < line.length; at++) {
     if (line[at] === backslash) {
+      at += isPair(line, at + 1, leads) ? 2 : 1;
+    } else if (isPair(line, at, leads)) {
       at++;
     } else if (line[at] === delimiter) {
       if (field === wanted) {
@@ -38,14 +49,18 @@ function textField(line: Uint8Array, wanted: number, { delimiter }: CopyFormat):
       start = at + 1;
     }
   }
-  const value = line.subarray(start, at);
-  return field < wanted ? undefined : value.includes(backslash) ? unescaped(value) : value;
+  return field < wanted ? undefined : line.subarray(start, at);
 }
 
 function csvField(line: Uint8Array, wanted: number, format: CopyFormat): Uint8Array | undefined {
   const value: number[] = [];
   let [field, isQuoted] = [0, false];
   for (let at = 0; at < line.length && field <= wanted; at++) {
+    if (isPair(line, at, format.leads)) {
+      value.push(...(field === wanted ? line.subarray(at, at + 2) : []));
+      at++;
+      continue;
+    }
     const escapes =
       isQuoted &&
       line[at] === format.escape &&
@@ -75,6 +90,9 @@ export class LineReader implements UnitReader {
   /** How far the incomplete line has been read, and the state of CSV there. */
   #scanned = 0;
   #quoting: "outside" | "inside" | "escaped" = "outside";
+  /** In its quotes. */
+  #newlines = 0;
+  #returns = 0;
 
   constructor(format: CopyFormat, field: number, reported: Reported) {
     this.#csvHasMarker = Number.parseInt(reported.get("server_version") ?? "", 10) < 18;
@@ -89,7 +107,7 @@ export class LineReader implements UnitReader {
     }
     const from = start + this.#scanned;
     const at =
-      this.#format.kind === "csv" ? this.#scanCsv(bytes, from) : this.#scanText(bytes, start, from, last);
+      this.#format.kind === "csv" ? this.#scanCsv(bytes, from, last) : this.#scanText(bytes, start, from, last);
     const mayGoOn = bytes[at] === carriageReturn && at + 1 === bytes.length;
     if (!last && (mayGoOn || (bytes[at] !== newline && bytes[at] !== carriageReturn))) {
       this.#scanned = at - start;
@@ -111,13 +129,31 @@ export class LineReader implements UnitReader {
       return { kind: kind === "header" ? kind : "nothing", end };
     }
     this.#next = "row";
-    const fieldOf = this.#format.kind === "csv" ? csvField : textField;
-    return kind === "header" ? { kind, end } : { kind, end, key: fieldOf(line, this.#field, this.#format) };
+    const lines = this.#takeLines();
+    if (kind === "header") {
+      return { kind, end, lines };
+    }
+    if (this.#format.kind === "csv") {
+      return { kind, end, lines, key: csvField(line, this.#field, this.#format) };
+    }
+    const key = textField(line, this.#field, this.#format);
+    return key?.includes(backslash) === true
+      ? { kind, end, lines, key: unescaped(key, this.#format), isUtf8: key.every((byte) => byte < 0x80) }
+      : { kind, end, lines, key };
+  }
+
+  #takeLines(): NonNullable<Unit["lines"]> {
+    const [newlines, returns] = [this.#newlines, this.#returns];
+    this.#newlines = 0;
+    this.#returns = 0;
+    return newlines + returns === 0
+      ? oneLine
+      : { first: 1 + returns, later: 1 + (this.#lineEnd === "\n" ? newlines : returns) };
   }
 
   #lineEndAt(bytes: Uint8Array, at: number): LineEnd {
-    const isPair = this.#lineEnd !== "\r" && bytes[at + 1] === newline;
-    const found = bytes[at] === newline ? "\n" : isPair ? "\r\n" : "\r";
+    const hasBoth = this.#lineEnd !== "\r" && bytes[at + 1] === newline;
+    const found = bytes[at] === newline ? "\n" : hasBoth ? "\r\n" : "\r";
     this.#lineEnd ??= found;
     if (found !== this.#lineEnd) {
       const how = this.#format.kind === "csv" ? "unquoted" : "literal";
@@ -126,16 +162,21 @@ export class LineReader implements UnitReader {
     return found;
   }
 
-  /** Up to the line's end, the data's end, or a backslash whose next byte is yet to come. */
+  /** Up to the line's end, the data's end, or a backslash or a pair whose rest is yet to come. */
   #scanText(bytes: Uint8Array, start: number, from: number, last: boolean): number {
+    const { leads } = this.#format;
     for (let at = from; at < bytes.length; at++) {
-      const byte = bytes[at];
+      const byte = bytes[at] as number;
       if (
         byte === newline ||
         byte === carriageReturn ||
-        (byte === backslash && at + 1 === bytes.length && !last)
+        (at + 1 === bytes.length && !last && (byte === backslash || leads?.(byte) === true))
       ) {
         return at;
+      }
+      if (leads !== undefined && (leads(byte) || (byte === backslash && leads(bytes[at + 1] ?? 0)))) {
+        at += Number(isPair(bytes, at, leads)); // a backslash before a pair is looked at alone
+        continue;
       }
       if (byte === backslash && bytes[++at] === dot && at - 1 > start) {
         throw new BadCopyData("end-of-copy marker is not alone on its line");
@@ -144,11 +185,20 @@ export class LineReader implements UnitReader {
     return bytes.length;
   }
 
-  #scanCsv(bytes: Uint8Array, from: number): number {
-    const { quote, escape: escaper } = this.#format;
+  #scanCsv(bytes: Uint8Array, from: number, last: boolean): number {
+    const { quote, escape: escaper, leads } = this.#format;
     let [at, quoting] = [from, this.#quoting];
     for (; at < bytes.length; at++) {
-      const byte = bytes[at];
+      const byte = bytes[at] as number;
+      if (leads?.(byte) === true) {
+        if (at + 1 === bytes.length && !last) {
+          break;
+        }
+        at += Number(isPair(bytes, at, leads));
+      } else if (byte <= carriageReturn && quoting !== "outside") {
+        this.#newlines += Number(byte === newline);
+        this.#returns += Number(byte === carriageReturn);
+      }
       if (quoting === "escaped") {
         quoting = "inside";
       } else if (byte === quote) {

@@ -1,23 +1,32 @@
 /** COPY FROM: each row goes to the shard of its key, unchanged. */
-import { hashBytes } from "../key-hash.ts";
+import { hashBytes, type KeyHash, type KeyType } from "../key-hash.ts";
 import { isTimeType } from "../key-times.ts";
 import { hashOfBinary, hashOfText } from "../key-values.ts";
 import { type Group, type ShardName, shardOf, shardsOf } from "../map.ts";
-import { as } from "../planner/tree.ts";
-import { type ClientError, errorOf, type RefusedPlan, refused } from "../refusals.ts";
+import type { ClientError } from "../refusals.ts";
 import type { Statement } from "../texts/statements.ts";
-import { BadCopyData, type CopyFormat, formatOf, type Reported, type UnitReader } from "./format.ts";
+import { type Doubt, doubtOf } from "./doubts.ts";
+import { BadCopyData, type CopyFormat, formatOf, linesOf, type Reported, type Unit, type UnitReader } from "./format.ts";
+import { LineNumbers } from "./line-numbers.ts";
 import { LineReader } from "./lines.ts";
 import { TupleReader } from "./tuples.ts";
 
-/** After an error the COPY must fail on all shards. */
-export type Split = { readonly data: ReadonlyMap<ShardName, Uint8Array>; readonly error?: ClientError };
+/** What is wrong with the data at this line of the file. */
+export type DataError = ClientError & { readonly line: number };
 
-/** Undefined: the key's value is in doubt. */
-type Placer = (key: Uint8Array | undefined) => ShardName | undefined;
+export type Split = {
+  readonly data: ReadonlyMap<ShardName, Uint8Array>;
+  /** It comes behind `data`. The COPY must fail on all shards. */
+  readonly error?: DataError;
+  /** More rows wait for the hashes of these keys. The next call must be `resolve`. */
+  readonly doubts?: readonly Doubt[];
+};
 
 /** A row is held until it is complete. */
 export const longestRowBytes = 64 * 1024 * 1024;
+
+/** So much waits behind a key in doubt, so that one question is for many rows. */
+const waitingBytes = 512 * 1024;
 
 export const tooLong: ClientError = {
   code: "54000",
@@ -26,29 +35,22 @@ export const tooLong: ClientError = {
 };
 
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
+const space = 0x20;
 
 /** PostgreSQL also reads other spaces, other bases and underscores. */
 const mayBeInteger = (text: string): boolean => /\d/.test(text) && !/[^\s\d_+\-a-fox]/i.test(text);
 
-/** A row that PostgreSQL will refuse, or skip with ON_ERROR, goes to the first shard. */
-function placerOf(group: Group, binary: boolean, isUtf8: boolean): Placer {
-  const { type } = group;
-  return (key) => {
-    if (key === undefined) {
-      return shardOf(group, 0);
-    }
-    if (type === "text") {
-      return isUtf8 || key.every((byte) => byte < 0x80) ? shardOf(group, hashBytes(key)) : undefined;
-    }
-    if (binary) {
-      return shardOf(group, hashOfBinary(type, key) ?? 0);
-    }
-    const text = decoder.decode(key);
-    const hash = hashOfText(type, text);
-    return hash === undefined && (type === "integer" ? mayBeInteger(text) : isTimeType(type))
-      ? undefined
-      : shardOf(group, hash ?? 0);
-  };
+/** A row that PostgreSQL will refuse, or skip with ON_ERROR, gets 0. Undefined: the key is in doubt. */
+function hashOf(type: KeyType, key: Uint8Array, binary: boolean, isUtf8: boolean): KeyHash | undefined {
+  if (type === "text") {
+    const isSure = key.at(-1) !== space && (isUtf8 || key.every((byte) => byte < 0x80));
+    return isSure ? hashBytes(key) : undefined;
+  }
+  if (binary) {
+    return hashOfBinary(type, key) ?? 0;
+  }
+  const text = decoder.decode(key);
+  return hashOfText(type, text) ?? ((type === "integer" ? mayBeInteger(text) : isTimeType(type)) ? undefined : 0);
 }
 
 export function joined(parts: readonly Uint8Array[]): Uint8Array {
@@ -61,23 +63,61 @@ export function joined(parts: readonly Uint8Array[]): Uint8Array {
   return all;
 }
 
+/** `line`: of the file, where it ends. */
+type Row = { readonly unit: Unit; readonly bytes: Uint8Array; readonly line: number };
+type Parts = Map<ShardName, Uint8Array[]>;
+
 export class CopySplitter {
-  readonly kind = "splitter";
   /** Each of them runs the client's COPY, and gets the header. */
   readonly shards: readonly ShardName[];
-  readonly #table: string;
+  readonly format: CopyFormat;
+  readonly group: Group;
   readonly #reader: UnitReader;
-  readonly #place: Placer;
+  readonly #numbers: ReadonlyMap<ShardName, LineNumbers>;
   /** Its first bytes are the beginning of an incomplete row. */
   #buffer = new Uint8Array(0);
   #held = 0;
-  #error: ClientError | undefined;
+  #lines: number;
+  #rows = 0;
+  /** From the first row in doubt on, because each shard gets its rows in the order of the file. */
+  #waiting: { readonly row: Row; readonly key: KeyHash | Doubt }[] = [];
+  #waitingBytes = 0;
+  #error: DataError | undefined;
 
-  constructor(table: string, shards: readonly ShardName[], reader: UnitReader, place: Placer) {
-    this.#table = table;
-    this.shards = shards;
-    this.#reader = reader;
-    this.#place = place;
+  /** For a statement whose plan is "lines". `linesBefore`: earlier statements have taken so much of the file. */
+  constructor(
+    { node }: Statement,
+    { group, field }: { readonly group: Group; readonly field: number },
+    reported: Reported,
+    linesBefore = 0,
+  ) {
+    this.format = formatOf(node, reported);
+    this.group = group;
+    this.shards = shardsOf(group);
+    this.#reader =
+      this.format.kind === "binary" ? new TupleReader(field) : new LineReader(this.format, field, reported);
+    this.#numbers = new Map(this.shards.map((shard) => [shard, new LineNumbers()]));
+    this.#lines = linesBefore;
+  }
+
+  /** Of the file, so far. */
+  get lines(): number {
+    return this.#lines;
+  }
+
+  get rows(): number {
+    return this.#rows;
+  }
+
+  /** The file's number for a line that a shard has named. Undefined: it is too long ago. */
+  lineInFile(shard: ShardName, line: number): number | undefined {
+    const found = this.#numbers.get(shard)?.inFile(line);
+    return found === "next" ? this.#lines + 1 : found;
+  }
+
+  /** The first line that has this key, of those that wait. */
+  lineOfDoubt(doubt: Doubt): number {
+    return this.#waiting.find(({ key }) => key === doubt)?.row.line ?? this.#lines;
   }
 
   /** The data may be cut anywhere. Neither `bytes` nor the result shares memory with the splitter. */
@@ -99,23 +139,42 @@ export class CopySplitter {
     return this.#split(true);
   }
 
+  /** Gives the rows that have waited, up to the first whose key has no hash here. */
+  resolve(hashes: ReadonlyMap<Doubt, KeyHash>): Split {
+    const parts: Parts = new Map();
+    for (const { row, key } of this.#waiting) {
+      const hash = typeof key === "string" ? hashes.get(key) : key;
+      if (hash === undefined) {
+        break;
+      }
+      this.#give(parts, shardOf(this.group, hash), row);
+    }
+    this.#waiting = [];
+    this.#waitingBytes = 0;
+    return { data: dataOf(parts), ...(this.#error && { error: this.#error }) };
+  }
+
   #split(last: boolean): Split {
-    const parts = new Map<ShardName, Uint8Array[]>();
+    const parts: Parts = new Map();
     try {
-      this.#error ??= this.#dealInto(parts, last);
+      if (this.#error === undefined) {
+        this.#dealInto(parts, last);
+      }
     } catch (error) {
       if (!(error instanceof BadCopyData)) {
         throw error;
       }
-      this.#error = { code: "22P04", message: error.message };
+      this.#error = { code: "22P04", message: error.message, line: this.#lines + 1 };
     }
-    if (this.#error !== undefined) {
-      return { data: new Map(), error: this.#error };
+    const asks = last || this.#error !== undefined || this.#waitingBytes >= waitingBytes;
+    if (asks && this.#waiting.length > 0) {
+      const doubts = new Set(this.#waiting.map(({ key }) => key).filter((key) => typeof key === "string"));
+      return { data: dataOf(parts), doubts: [...doubts] };
     }
-    return { data: new Map([...parts].map(([shard, own]) => [shard, joined(own)])) };
+    return { data: dataOf(parts), ...(this.#error && { error: this.#error }) };
   }
 
-  #dealInto(parts: Map<ShardName, Uint8Array[]>, last: boolean): ClientError | undefined {
+  #dealInto(parts: Parts, last: boolean): void {
     const bytes = this.#buffer.subarray(0, this.#held);
     let start = 0;
     while (start < bytes.length) {
@@ -123,15 +182,16 @@ export class CopySplitter {
       if (unit === undefined) {
         break;
       }
-      const shards =
-        unit.kind === "row" ? [this.#place(unit.key)] : unit.kind === "header" ? this.shards : [];
-      for (const shard of shards) {
-        if (shard === undefined) {
-          return errorOf({ id: "key_in_doubt", name: this.#table });
+      // The data of a later statement repeats the header.
+      const counts = unit.kind === "row" || (unit.kind === "header" && this.#lines === 0);
+      this.#lines += counts ? linesOf(unit, this.#lines === 0) : 0;
+      const row = { unit, bytes: bytes.subarray(start, unit.end), line: this.#lines };
+      if (unit.kind === "row") {
+        this.#deal(parts, row, unit.key, this.format.isUtf8 || unit.isUtf8 === true);
+      } else if (unit.kind === "header") {
+        for (const shard of this.shards) {
+          this.#give(parts, shard, row);
         }
-        const own = parts.get(shard) ?? [];
-        own.push(bytes.subarray(start, unit.end));
-        parts.set(shard, own);
       }
       start = unit.end;
     }
@@ -139,46 +199,25 @@ export class CopySplitter {
       this.#buffer = bytes.slice(start);
       this.#held = this.#buffer.length;
     }
-    return this.#held > longestRowBytes ? tooLong : undefined;
+    this.#error = this.#held > longestRowBytes ? { ...tooLong, line: this.#lines + 1 } : undefined;
+  }
+
+  #deal(parts: Parts, row: Row, key: Uint8Array | undefined, isUtf8: boolean): void {
+    const hash = key === undefined ? 0 : hashOf(this.group.type, key, this.format.kind === "binary", isUtf8);
+    this.#rows++;
+    if (hash !== undefined && this.#waiting.length === 0) {
+      this.#give(parts, shardOf(this.group, hash), row);
+    } else {
+      this.#waiting.push({ row, key: hash ?? doubtOf(key as Uint8Array, isUtf8) });
+      this.#waitingBytes += row.bytes.length;
+    }
+  }
+
+  #give(parts: Parts, shard: ShardName, { unit, bytes, line }: Row): void {
+    const numbers = this.#numbers.get(shard) as LineNumbers;
+    numbers.add(linesOf(unit, numbers.isEmpty), line);
+    (parts.get(shard) ?? parts.set(shard, []).get(shard))?.push(bytes);
   }
 }
 
-/** In the others a byte of a character may look like a delimiter or a backslash. */
-const keepsAscii =
-  /^(utf8|unicode|sqlascii|latin\d+|iso8859\d+|win(dows)?(125\d|866|874)|koi8[ru]?|euc[a-z0-9]+)$/;
-
-/** Binary texts are always in the client's encoding. */
-const encodingOf = ({ kind, encoding }: CopyFormat, clientEncoding: string): string =>
-  kind === "binary" ? clientEncoding : (encoding ?? clientEncoding);
-
-const plainName = (encoding: string): string => encoding.toLowerCase().replace(/[^a-z0-9]/g, "");
-
-export function whyUnreadable(format: CopyFormat, clientEncoding: string): RefusedPlan | undefined {
-  const encoding = encodingOf(format, clientEncoding);
-  if (format.kind !== "binary" && !keepsAscii.test(plainName(encoding))) {
-    return refused("unsupported", `COPY in the encoding ${encoding}`);
-  }
-  return format.hasRejectLimit ? refused("unsupported", "REJECT_LIMIT") : undefined;
-}
-
-/** For a statement whose plan is "lines". */
-export function copySplitter(
-  { node }: Statement,
-  { group, field }: { readonly group: Group; readonly field: number },
-  reported: Reported,
-): CopySplitter | RefusedPlan {
-  const clientEncoding = reported.get("client_encoding") ?? "";
-  const format = formatOf(node);
-  const binary = format.kind === "binary";
-  const encoding = plainName(encodingOf(format, clientEncoding));
-  const refusal = whyUnreadable(format, clientEncoding);
-  if (refusal !== undefined) {
-    return refusal;
-  }
-  return new CopySplitter(
-    as(node, "CopyStmt")?.relation?.relname ?? "",
-    shardsOf(group),
-    binary ? new TupleReader(field) : new LineReader(format, field, reported),
-    placerOf(group, binary, /^(utf8|unicode|sqlascii)$/.test(encoding)),
-  );
-}
+const dataOf = (parts: Parts): Split["data"] => new Map([...parts].map(([shard, own]) => [shard, joined(own)]));

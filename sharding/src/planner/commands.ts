@@ -112,6 +112,12 @@ function planDefinition(node: Node, setting: Setting): ShardPlan {
   return concurrent || inSteps.has(tag) ? { kind: "steps" } : { kind: "everywhere", changes: "definitions" };
 }
 
+/** The name of the key of the table that this COPY fills. Empty: it isn't sharded. */
+export function keyOfCopy(node: Node, setting: Setting): string {
+  const table = new Needs(setting).relation(as(node, "CopyStmt")?.relation ?? {}, setting.searchPath)?.relation;
+  return table?.kind === "sharded" ? table.key : "";
+}
+
 /** `needs` has nothing yet. */
 export function planCopy(
   needs: Needs,
@@ -158,7 +164,8 @@ export function planCopy(
         column.name === relation.key ? column.default : column.identity,
       );
       const columns = canFill(wanted) ? wanted : [];
-      const field = [...columns.map((column) => column.name), ...(given ?? [])].indexOf(relation.key);
+      const fields = wanted.length === 0 ? listed : given;
+      const field = [...columns.map((column) => column.name), ...(fields ?? [])].indexOf(relation.key);
       if (field < 0) {
         return refused("key_unknown", name);
       }

@@ -1,0 +1,187 @@
+/**
+ * Makes several shards read one file of COPY FROM as one server would. It has a server hash the keys that the gateway
+ * can't read, gives errors and notices the file's own line numbers, and counts skipped rows over all shards.
+ */
+import {
+  type CopySplitter,
+  circumstancesSql,
+  type DataError,
+  type Doubt,
+  hashesSql,
+  type KeyHash,
+  type ShardName,
+  type Split,
+} from "@quorate/sharding";
+import { message } from "@quorate/wire/build.ts";
+import { be } from "@quorate/wire/codec.ts";
+import { quoteName } from "../session/settings.ts";
+import type { Leg, Row } from "./leg.ts";
+import { Failure, failure } from "./messages.ts";
+import type { Reply } from "./reply.ts";
+import { as } from "./statements.ts";
+
+/** The error of the data comes behind them. */
+export type Dealt = { readonly parts: readonly Split["data"][]; readonly error: Failure | undefined };
+
+/** In the context of an error or notice. The word for "line" depends on lc_messages. */
+const lineInContext = /^(COPY .*?, [^\s\d,]+ )(\d+)/m;
+/** The routines that report one skipped row, in PostgreSQL 18 and 17, and the one that reports how many there were. */
+const [skipsRow, countsSkipped] = [/^R(CopyFromTextLikeOneRow|NextCopyFrom)$/, "RCopyFrom"];
+
+/** One character for each byte. Each begins with its letter. */
+const fieldsOf = (bytes: Buffer): string[] => bytes.toString("latin1", 5).split("\0");
+const messageOf = (type: number, fields: readonly string[]): Buffer =>
+  message(type, Buffer.from(fields.join("\0"), "latin1"));
+
+function lineOf(error: Failure): number | undefined {
+  const line = lineInContext.exec(error.field("W") ?? "")?.[2];
+  return line === undefined ? undefined : Number(line);
+}
+
+/** One server would have stopped at the first faulty line. `errors`: the first one has ended the COPY. */
+export function earliest(errors: readonly Failure[]): Failure | undefined {
+  const isBefore = (one: Failure, other: Failure): boolean =>
+    one.code !== "57014" && (lineOf(one) ?? Number.POSITIVE_INFINITY) < (lineOf(other) ?? 0);
+  return errors.reduce<Failure | undefined>(
+    (first, each) => (first === undefined || isBefore(each, first) ? each : first),
+    undefined,
+  );
+}
+
+export function tableOf({ work }: Reply): { readonly name: string; readonly sql: string } {
+  const { schemaname, relname = "" } = as(work.statement.node, "CopyStmt")?.relation ?? {};
+  return { name: relname, sql: [schemaname ?? [], relname].flat().map(quoteName).join(".") };
+}
+
+export const atLine = (reply: Reply, error: Failure, line: number): Failure =>
+  error.with({ W: `COPY ${tableOf(reply).name}, line ${line}` });
+
+export const dataFailure = (reply: Reply, { line, ...error }: DataError): Failure =>
+  atLine(reply, failure(error), line);
+
+export class CopyDealer {
+  readonly #reply: Reply;
+  /** The name of the key's column. */
+  readonly #key: string;
+  #splitter: CopySplitter;
+  #circumstances: Row = [];
+  /** Whether shards say how many rows they have skipped. */
+  #tellsSkipped = true;
+  #skipped = 0;
+  #skippedNotice: string[] | undefined;
+  /** Of earlier splitters. */
+  #rowsBefore = 0;
+
+  constructor(reply: Reply, splitter: CopySplitter, key: string) {
+    this.#reply = reply;
+    this.#splitter = splitter;
+    this.#key = key;
+  }
+
+  /** Asks what it must know of the session, which can't answer during the COPY. */
+  async prepare(leg: Leg): Promise<void> {
+    const { group, format } = this.#splitter;
+    if (group.type !== "integer" && group.type !== "uuid") {
+      [this.#circumstances = []] = await leg.ask(circumstancesSql(tableOf(this.#reply).sql, this.#key));
+    }
+    if (format.rejectLimit !== undefined) {
+      const [[level] = []] = await leg.ask("SHOW client_min_messages");
+      this.#tellsSkipped = !format.isSilent && level !== "warning" && level !== "error";
+    }
+  }
+
+  /** The next part of the file goes into COPY statements of its own. */
+  goOnWith(next: (linesBefore: number) => CopySplitter): void {
+    this.#rowsBefore += this.#splitter.rows;
+    this.#splitter = next(this.#splitter.lines);
+  }
+
+  /** Undefined: the data has ended. */
+  async deal(bytes: Uint8Array | undefined): Promise<Dealt> {
+    const splitter = this.#splitter;
+    const first = bytes === undefined ? splitter.end() : splitter.push(bytes);
+    if (first.doubts === undefined) {
+      return { parts: [first.data], error: first.error && dataFailure(this.#reply, first.error) };
+    }
+    const hashes = new Map<Doubt, KeyHash>();
+    const unreadable = await this.#hashInto(hashes, first.doubts);
+    const { data, error } = splitter.resolve(hashes);
+    return { parts: [first.data, data], error: unreadable ?? (error && dataFailure(this.#reply, error)) };
+  }
+
+  /** One key with bytes that its encoding lacks fails the question. Halving finds the first such key. */
+  async #hashInto(hashes: Map<Doubt, KeyHash>, doubts: readonly Doubt[]): Promise<Failure | undefined> {
+    const { context } = this.#reply;
+    const { group, format, shards } = this.#splitter;
+    context.checkCancel();
+    try {
+      const sql = hashesSql(group.type, format.encoding, this.#circumstances, doubts);
+      const rows = await context.askShard(shards[0] as ShardName, sql);
+      doubts.forEach((doubt, at) => void hashes.set(doubt, Number(rows[at]?.[0] ?? 0)));
+      return undefined;
+    } catch (error) {
+      if (!(error instanceof Failure && error.code.startsWith("22"))) {
+        throw error;
+      }
+      const half = doubts.length >> 1;
+      return half === 0
+        ? atLine(this.#reply, error, this.#splitter.lineOfDoubt(doubts[0] as Doubt))
+        : ((await this.#hashInto(hashes, doubts.slice(0, half))) ?? this.#hashInto(hashes, doubts.slice(half)));
+    }
+  }
+
+  #renumbered(shard: ShardName, fields: readonly string[]): string[] {
+    const inFile = (line: string): string =>
+      String(this.#splitter.lineInFile(shard, Number(line)) ?? `${line} of those for shard ${shard}`);
+    const namesLine = fields.some((field) => skipsRow.test(field)) && fields.includes("C00000");
+    return fields.map((field) => {
+      if (field.startsWith("W")) {
+        return `W${field.slice(1).replace(lineInContext, (_, before, line) => before + inFile(line))}`;
+      }
+      return namesLine && field.startsWith("M") ? field.replace(/\d+/, inFile) : field;
+    });
+  }
+
+  errorFrom(shard: ShardName, error: Failure): Failure {
+    return new Failure(messageOf(be.error, this.#renumbered(shard, fieldsOf(error.bytes))));
+  }
+
+  /** Passes a shard's message on to the client. */
+  hear(shard: ShardName, bytes: Buffer): void {
+    const fields = bytes[0] === be.notice ? fieldsOf(bytes) : undefined;
+    if (fields?.includes(countsSkipped) === true && fields.includes("C00000")) {
+      this.#skipped += Number(/\d+/.exec(fields.find((field) => field.startsWith("M")) ?? "")?.[0] ?? 0);
+      this.#skippedNotice = fields;
+    } else {
+      this.#reply.hear(fields === undefined ? bytes : messageOf(be.notice, this.#renumbered(shard, fields)));
+    }
+  }
+
+  /**
+   * All shards have taken their rows. Each has applied REJECT_LIMIT only to its own. Where they don't say how many they
+   * have skipped, rows that WHERE or a trigger has left out count, too.
+   */
+  checkLimit(loaded: number): void {
+    const { format, rows } = this.#splitter;
+    const skipped = this.#tellsSkipped ? this.#skipped : this.#rowsBefore + rows - loaded;
+    if (format.rejectLimit !== undefined && skipped > format.rejectLimit) {
+      throw failure({
+        code: "22P02",
+        message: `skipped more than REJECT_LIMIT (${format.rejectLimit}) rows due to data type incompatibility`,
+        detail: this.#tellsSkipped
+          ? `${skipped} rows were skipped on all shards together.`
+          : `${skipped} rows were not loaded. With notices turned off, those that WHERE or a trigger leaves out count, too.`,
+      });
+    }
+  }
+
+  /** In one notice. */
+  tellSkipped(): void {
+    const counted = (text: string): string =>
+      text.replace(/\d+/, String(this.#skipped)).replace("row was", this.#skipped > 1 ? "rows were" : "$&");
+    const fields = this.#skippedNotice?.map((field) => (field.startsWith("M") ? counted(field) : field));
+    if (fields !== undefined) {
+      this.#reply.hear(messageOf(be.notice, fields));
+    }
+  }
+}
