@@ -14,6 +14,9 @@
  * is taken only in answer to wanted_blocks().  It belongs to the sequence's
  * file, which ALTER SEQUENCE and RESTART IDENTITY replace.
  *
+ * The ids of one key should rise.  So a shard drops its blocks when home has
+ * drawn for its rows (quorate.drop_blocks()), and when rows have moved.
+ *
  * The planner turns nextval() and identity columns into quorate.next_id().  COPY
  * has no plan, so check_definitions() changes the defaults of serial columns.
  * At home the planner puts a check in front of currval() and setval().
@@ -61,6 +64,7 @@
 /* The size of blocks doubles while one lasts less than this. */
 #define BLOCK_LIFE_US		(2 * 1000 * 1000)
 #define FIRST_BLOCK			1000
+#define SMALLEST_BLOCK		32
 #define LARGEST_BLOCK		128000
 
 #define BLOCK_POLL_MS		5
@@ -73,6 +77,8 @@ PG_FUNCTION_INFO_V1(quorate_sql_hold_sequence);
 PG_FUNCTION_INFO_V1(quorate_sql_setval);
 PG_FUNCTION_INFO_V1(quorate_sql_wanted_blocks);
 PG_FUNCTION_INFO_V1(quorate_sql_add_block);
+PG_FUNCTION_INFO_V1(quorate_sql_has_blocks);
+PG_FUNCTION_INFO_V1(quorate_sql_drop_blocks);
 
 typedef struct Block
 {
@@ -86,6 +92,7 @@ typedef struct Supply
 	Oid			database;		/* InvalidOid: free */
 	Oid			sequence;
 	RelFileNumber file;
+	int64		version;		/* of the map, at the last draw */
 	bool		asked;			/* wanted_blocks() has listed it */
 	Block		current;
 	Block		spare;
@@ -180,6 +187,15 @@ new_supply(Bucket *bucket, Oid sequence, const SequenceFacts *facts)
 	return oldest;
 }
 
+/* A block that is on its way is refused, too. */
+static void
+drop_blocks(Supply *supply)
+{
+	supply->asked = false;
+	supply->current.left = 0;
+	supply->spare.left = 0;
+}
+
 static bool
 try_to_draw(Oid sequence, const SequenceFacts *facts, int64 *value)
 {
@@ -192,6 +208,11 @@ try_to_draw(Oid sequence, const SequenceFacts *facts, int64 *value)
 	supply = find_supply(bucket, sequence, facts->file);
 	if (supply == NULL)
 		supply = new_supply(bucket, sequence, facts);
+	if (supply->version < this_shard.version)
+	{
+		drop_blocks(supply);
+		supply->version = this_shard.version;
+	}
 	supply->used_at = now;
 	if (supply->current.left == 0)
 	{
@@ -389,6 +410,57 @@ quorate_sql_add_block(PG_FUNCTION_ARGS)
 	}
 	SpinLockRelease(&bucket->mutex);
 	PG_RETURN_BOOL(taken);
+}
+
+/* Has this server drawn from the sequence? */
+static bool
+look_for_blocks(Oid sequence, bool drops)
+{
+	Bucket	   *bucket = bucket_of(sequence);
+	SequenceFacts facts;
+	Supply	   *supply;
+
+	if (!read_facts(sequence, &facts))
+		return false;
+	SpinLockAcquire(&bucket->mutex);
+	supply = find_supply(bucket, sequence, facts.file);
+	if (supply != NULL && drops)
+	{
+		drop_blocks(supply);
+		/* If this happens often, the gaps should be small. */
+		supply->size = Min(Max(supply->size / 4, SMALLEST_BLOCK), facts.largest_block);
+	}
+	SpinLockRelease(&bucket->mutex);
+	return supply != NULL;
+}
+
+Datum
+quorate_sql_has_blocks(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(look_for_blocks(PG_GETARG_OID(0), false));
+}
+
+static bool
+may_draw(Oid sequence)
+{
+	Oid			table;
+	int32		column;
+
+	return pg_class_aclcheck(sequence, GetUserId(), ACL_USAGE | ACL_UPDATE) == ACLCHECK_OK ||
+		(sequenceIsOwned(sequence, DEPENDENCY_INTERNAL, &table, &column) &&
+		 (pg_class_aclcheck(table, GetUserId(), ACL_INSERT) == ACLCHECK_OK ||
+		  pg_attribute_aclcheck(table, column, GetUserId(), ACL_INSERT) == ACLCHECK_OK));
+}
+
+/* (sequence): this shard's next value will be above all that home has given. */
+Datum
+quorate_sql_drop_blocks(PG_FUNCTION_ARGS)
+{
+	Oid			sequence = PG_GETARG_OID(0);
+
+	if (!may_draw(sequence))
+		aclcheck_error(ACLCHECK_NO_PRIV, OBJECT_SEQUENCE, get_rel_name(sequence));
+	PG_RETURN_BOOL(look_for_blocks(sequence, true));
 }
 
 static bool

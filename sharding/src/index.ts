@@ -11,7 +11,6 @@ export {
   stepCommit,
 } from "./commit.ts";
 export { circumstancesSql, type Doubt, hashesSql } from "./copy/doubts.ts";
-export { keyOfCopy } from "./planner/commands.ts";
 export { type CopyFiller, copyFiller, type Filling } from "./copy/filler.ts";
 export { CopyJoiner } from "./copy/joiner.ts";
 export { CopySplitter, type DataError, type Split } from "./copy/splitter.ts";
@@ -30,6 +29,7 @@ export {
   shardsOf,
 } from "./map.ts";
 export { type LoadedMap, mapFromJson } from "./map-json.ts";
+export { keyOfCopy } from "./planner/commands.ts";
 export type { Setting } from "./planner/needs.ts";
 export { planStatement } from "./planner/plan.ts";
 export { describePlan, type ShardPlan } from "./plans.ts";

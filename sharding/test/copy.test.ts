@@ -7,10 +7,11 @@ import { longestRowBytes } from "../src/copy/splitter.ts";
 import {
   type CopyFiller,
   CopyJoiner,
-  type CopySplitter,
+  CopySplitter,
   copyFiller,
-  copySplitter,
+  hashesSql,
   planStatement,
+  type Split,
 } from "../src/index.ts";
 import { mapOf } from "./lib/map-text.ts";
 import { isOn, shards, startSchemas, statementOf } from "./lib/schemas.ts";
@@ -32,10 +33,10 @@ for (const schema of ["whole", ...shards]) {
   }
 }
 
-function splitterOf(text: string, encoding = "UTF8"): ReturnType<typeof copySplitter> {
+function splitterOf(text: string, encoding = "UTF8"): CopySplitter {
   const statement = statementOf(text);
   const plan = planStatement(statement.node, { map, searchPath: ["public"] });
-  return copySplitter(statement, plan as typeof plan & { kind: "lines" }, reported(encoding));
+  return new CopySplitter(statement, plan as typeof plan & { kind: "lines" }, reported(encoding));
 }
 
 /** Each format with the options that only COPY FROM takes. */
@@ -105,28 +106,37 @@ async function copied(
 }
 
 async function copiedToShards(random: Random, text: string, table: string, data: Buffer): Promise<Outcome> {
-  const splitter = splitterOf(text) as CopySplitter;
-  const splits = [];
+  const splitter = splitterOf(text);
+  const splits: Split[] = [];
+  const take = async (split: Split): Promise<void> => {
+    splits.push(split);
+    if (split.doubts !== undefined) {
+      const { rows } = await ask("whole", hashesSql(splitter.group.type, "UTF8", [], split.doubts));
+      splits.push(
+        splitter.resolve(new Map(split.doubts.map((doubt, at) => [doubt, Number(rows[at]?.[0] ?? 0)]))),
+      );
+    }
+  };
   const longest = random.pick([1, 4, 200]);
   for (let at = 0, length = 0; at < data.length; at += length) {
     length = random.whole(0, longest);
-    splits.push(splitter.push(data.subarray(at, at + length)));
+    await take(splitter.push(data.subarray(at, at + length)));
   }
-  const last = splitter.end();
-  if (last.error !== undefined) {
+  await take(splitter.end());
+  const last = splits.at(-1);
+  if (last?.error !== undefined) {
     // PostgreSQL 17 also takes a marker at the end of a row.
     const isStricter =
       major < 18 && /not alone/.test(last.error.message) && /[^\n]\\\.[\r\n]|\\\n\\\./.test(data.toString());
-    return last.error.code === "0A000" || isStricter ? "in doubt" : "error";
+    return isStricter ? "in doubt" : "error";
   }
-  const all = [...splits, last];
   const outcomes = await Promise.all(
     shards.map((shard) =>
       copied(
         shard,
         text,
         table,
-        all.flatMap((split) => split.data.get(shard) ?? []),
+        splits.flatMap((split) => split.data.get(shard) ?? []),
       ),
     ),
   );
@@ -167,19 +177,18 @@ t.test("an end marker in CSV ends the data for all shards, or for none", async (
   test.equal(found.length, major < 18 ? 1 : 7);
 });
 
-t.test("what is in doubt is refused", async (test) => {
-  const errorFor = (text: string, data: string, encoding?: string): string | undefined =>
-    (splitterOf(text, encoding) as CopySplitter).push(Buffer.from(data, "latin1")).error?.code;
-  for (const key of ["0x1F", "1_000", "\\t5"]) {
-    test.equal(errorFor("COPY by_integer (k) FROM STDIN", `${key}\n`), "0A000", key);
-  }
-  test.equal(errorFor("COPY by_integer (k) FROM STDIN", " +31 \nnone\n"), undefined, "control");
-  test.equal(errorFor("COPY by_text (k) FROM STDIN (ENCODING 'Latin-1')", "\xe9\n"), "0A000");
-  test.equal(errorFor("COPY by_text (k) FROM STDIN", "\xe9\n", "WIN1252"), "0A000");
-  test.equal(errorFor("COPY by_text (k, a) FROM STDIN", "e\t\xe9\n", "WIN1252"), undefined, "control");
-  test.equal(splitterOf("COPY by_text FROM STDIN", "SJIS").kind, "refused");
-  test.equal(splitterOf("COPY by_text FROM STDIN (ON_ERROR ignore, REJECT_LIMIT 1)").kind, "refused");
-  const splitter = splitterOf("COPY by_text FROM STDIN") as CopySplitter;
+t.test("only a key in doubt is asked about, and a row has a bound", async (test) => {
+  const doubtsOf = (text: string, data: string, encoding?: string): number => {
+    const splitter = splitterOf(text, encoding);
+    splitter.push(Buffer.from(data, "latin1"));
+    return splitter.end().doubts?.length ?? 0;
+  };
+  test.equal(doubtsOf("COPY by_integer (k) FROM STDIN", "0x1F\n1_000\n\\t5\n0x1F\n"), 3);
+  test.equal(doubtsOf("COPY by_integer (k) FROM STDIN", " +31 \nnone\n"), 0, "control");
+  test.equal(doubtsOf("COPY by_text (k) FROM STDIN (ENCODING 'Latin-1')", "\xe9\n"), 1);
+  test.equal(doubtsOf("COPY by_text (k) FROM STDIN", "\xe9\n", "WIN1252"), 1);
+  test.equal(doubtsOf("COPY by_text (k, a) FROM STDIN", "e\t\xe9\n", "WIN1252"), 0, "control");
+  const splitter = splitterOf("COPY by_text FROM STDIN");
   test.equal(splitter.push(new Uint8Array(longestRowBytes)).error, undefined);
   test.equal(splitter.push(new Uint8Array(1)).error?.code, "54000", "a row without an end");
 });

@@ -47,6 +47,12 @@ LANGUAGE C STRICT ROWS 10 AS 'MODULE_PATHNAME', 'quorate_sql_wanted_blocks';
 CREATE FUNCTION quorate.add_block(sequence text, low bigint, high bigint) RETURNS boolean
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_add_block';
 
+CREATE FUNCTION quorate.has_blocks(regclass) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_has_blocks';
+
+CREATE FUNCTION quorate.drop_blocks(regclass) RETURNS boolean
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_drop_blocks';
+
 CREATE FUNCTION quorate.hold_sequence(regclass) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_hold_sequence';
 

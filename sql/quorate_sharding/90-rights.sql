@@ -25,6 +25,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.shard_table, quorate.reference_table, quorate.shard_function, quorate.place_schema,
 	quorate.here, quorate.next_id, quorate.next_identity, quorate.next_key, quorate.next_value,
 	quorate.checked_currval, quorate.checked_setval(regclass, bigint), quorate.checked_setval(regclass, bigint, boolean),
+	quorate.has_blocks, quorate.drop_blocks,
 	quorate.is_here, quorate.refuse_inexact, quorate.pieces, quorate.stage, quorate.deliver,
 	quorate.definitions_digest, quorate.lease_oids, quorate.transaction_settings, quorate.as_parameter,
 	quorate.confirm, quorate.read_clock, quorate.decide, quorate.decision, quorate.settle, quorate.waits

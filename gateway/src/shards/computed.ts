@@ -13,6 +13,7 @@ import { syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import type { End } from "./context.ts";
+import { inOrder } from "./copy.ts";
 import { askDescription } from "./descriptions.ts";
 import { gathererOf, stageFor } from "./gather.ts";
 import type { Leg, Row } from "./leg.ts";
@@ -30,6 +31,7 @@ import {
   withoutPosition,
 } from "./messages.ts";
 import type { Reply } from "./reply.ts";
+import { homeHasDrawn, shardsDrawFrom } from "./rising-ids.ts";
 import { draw, lockReferences, type Routed, runEverywhere, runPieces } from "./spread.ts";
 import { as, planned } from "./statements.ts";
 import { guardsFor } from "./transactions.ts";
@@ -179,8 +181,23 @@ export async function runComputed(reply: Reply, way: Computed, routed: Routed): 
       throw failure(errorOf(way.refusal));
     }
     const drawn = new Map<string, Values>();
-    for (const { name, expression, count: wanted } of draws) {
+    for (const { name, expression, count: wanted } of draws.filter((each) => each.sequence === undefined)) {
       drawn.set(name, await drawValues(reply, expression, wanted, routed));
+    }
+    const serials = draws.filter((each) => each.sequence !== undefined);
+    if (serials.length > 0) {
+      const shardFor = insert.placer(insert.filled(cells, drawn, keys), legs.home);
+      const shards = inOrder(routed.scope.map, [
+        ...new Set(Array.from({ length: count }, (_, row) => shardFor(row))),
+      ]);
+      await transactions.awaitLeaders(shards);
+      for (const { name, expression, count: wanted, sequence = "" } of serials) {
+        const needsHome = shards.length > 1 && insert.isOrdered;
+        if (needsHome || !(await shardsDrawFrom(reply.context, shards, routed.guards, sequence))) {
+          drawn.set(name, await drawValues(reply, expression, wanted, routed));
+          await homeHasDrawn(reply.context, shards, routed.guards, sequence);
+        }
+      }
     }
     const deal = insert.deal(
       insert.filled(cells, drawn, keys),

@@ -126,7 +126,8 @@ export class CopyDealer {
       const half = doubts.length >> 1;
       return half === 0
         ? atLine(this.#reply, error, this.#splitter.lineOfDoubt(doubts[0] as Doubt))
-        : ((await this.#hashInto(hashes, doubts.slice(0, half))) ?? this.#hashInto(hashes, doubts.slice(half)));
+        : ((await this.#hashInto(hashes, doubts.slice(0, half))) ??
+            this.#hashInto(hashes, doubts.slice(half)));
     }
   }
 

@@ -44,7 +44,12 @@ export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): 
     return copyOut(reply, shards, guards);
   }
   const splitter = new CopySplitter(reply.work.statement, way, reply.context.legs.last.session.settings.told);
-  return copyIn(reply, shards, guards, new CopyDealer(reply, splitter, keyOfCopy(reply.work.statement.node, scope)));
+  return copyIn(
+    reply,
+    shards,
+    guards,
+    new CopyDealer(reply, splitter, keyOfCopy(reply.work.statement.node, scope)),
+  );
 }
 
 export async function copyOut(
@@ -197,7 +202,10 @@ async function pump(
     }
     client.drop();
     const hasData = type === fe.copyData;
-    const dealt = hasData || type === fe.copyDone ? await dealer?.deal(hasData ? next.subarray(5) : undefined) : undefined;
+    const dealt =
+      hasData || type === fe.copyDone
+        ? await dealer?.deal(hasData ? next.subarray(5) : undefined)
+        : undefined;
     for (const { leg } of streams) {
       for (const part of dealt?.parts.flatMap((data) => data.get(leg.shard) ?? []) ?? []) {
         await leg.feed(message(fe.copyData, part));

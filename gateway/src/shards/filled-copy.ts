@@ -4,12 +4,12 @@
  */
 import {
   type CopyFiller,
-  copyFiller,
   CopySplitter,
-  keyOfCopy,
+  copyFiller,
   defaultSql,
   errorOf,
   type Filling,
+  keyOfCopy,
   type Route,
   type ShardName,
 } from "@quorate/sharding";
@@ -21,6 +21,7 @@ import { countOf, inOrder, isOutOfPlace, totalOf } from "./copy.ts";
 import { CopyDealer, dataFailure, earliest, tableOf } from "./copy-dealer.ts";
 import { copyDone, Failure, failure } from "./messages.ts";
 import type { Reply } from "./reply.ts";
+import { homeHasDrawn } from "./rising-ids.ts";
 import { draw, lockReferences, type Routed } from "./spread.ts";
 import { as } from "./statements.ts";
 import { everywhere } from "./transactions.ts";
@@ -85,7 +86,14 @@ const allAt = (shard: ShardName): NonNullable<Filled["key"]> => ({
 });
 
 /** One COPY on each shard. Gives the answers that count. */
-async function load(reply: Reply, dealer: CopyDealer, text: string, data: Uint8Array, toAll: boolean, routed: Routed): Promise<End[]> {
+async function load(
+  reply: Reply,
+  dealer: CopyDealer,
+  text: string,
+  data: Uint8Array,
+  toAll: boolean,
+  routed: Routed,
+): Promise<End[]> {
   const { transactions, legs } = reply.context;
   const first = await dealer.deal(data);
   const dealt = first.error === undefined ? [first, await dealer.deal(undefined)] : [first];
@@ -95,8 +103,13 @@ async function load(reply: Reply, dealer: CopyDealer, text: string, data: Uint8A
     const source = toAll ? legs.home : shard;
     const leg = await transactions.enter(shard, { ...routed.guards, ...(toAll && everywhere) });
     const parts = dealt.flatMap((each) => each.parts).flatMap((part) => part.get(source) ?? []);
-    const request = Buffer.concat([query(text), ...parts.map((part) => message(fe.copyData, part)), copyDone]);
-    const hear = (each: Buffer) => void (shard === source && each[0] === be.notice && dealer.hear(shard, each));
+    const request = Buffer.concat([
+      query(text),
+      ...parts.map((part) => message(fe.copyData, part)),
+      copyDone,
+    ]);
+    const hear = (each: Buffer) =>
+      void (shard === source && each[0] === be.notice && dealer.hear(shard, each));
     try {
       const end = await reply.run(leg, request, hear);
       ends.push(...(shard === source ? [end] : []));
@@ -129,7 +142,8 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   const lengths = await lengthsOf(reply, filler, routed);
   const split = (linesBefore: number) =>
     new CopySplitter(statement, way.key ?? allAt(legs.home), told, linesBefore);
-  const dealer = new CopyDealer(reply, split(0), keyOfCopy(statement.node, routed.scope));
+  const key = keyOfCopy(statement.node, routed.scope);
+  const dealer = new CopyDealer(reply, split(0), key);
   await dealer.prepare(await transactions.enter(legs.home, routed.guards));
   const [format, width] = [Number(filler.isBinary), as(statement.node, "CopyStmt")?.attlist?.length ?? 0];
   const formats = Array.from({ length: width }, () => Buffer.of(0, format));
@@ -160,6 +174,11 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
     ends.push(...(await load(reply, dealer, filler.text, filler.dataOf(rows, fillings), toAll, routed)));
     dealer.goOnWith(split);
     last = batch.last;
+  }
+  for (const { name, sequence } of filler.columns) {
+    if (!toAll && name !== key && sequence !== undefined) {
+      await homeHasDrawn(reply.context, inOrder(routed.scope.map), routed.guards, sequence);
+    }
   }
   const end = totalOf(ends);
   dealer.checkLimit(countOf(end));

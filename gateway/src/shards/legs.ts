@@ -57,7 +57,13 @@ export class Legs {
   #unsettled = false;
   #settlings = 0;
 
-  constructor(home: ShardName, wish: Wish, owner: LegOwner, clientsOf: (shard: ShardName) => Clients, unfinished: Unfinished) {
+  constructor(
+    home: ShardName,
+    wish: Wish,
+    owner: LegOwner,
+    clientsOf: (shard: ShardName) => Clients,
+    unfinished: Unfinished,
+  ) {
     this.unfinished = unfinished;
     this.home = home;
     this.wish = wish;

@@ -45,7 +45,9 @@ function leadsIn(encoding: string): CopyFormat["leads"] {
   if (/^(sjis|shiftjis(2004)?|mskanji|win(dows)?932)$/.test(encoding)) {
     return (byte) => byte >= 0x80 && (byte < 0xa1 || byte > 0xdf);
   }
-  return /^(big5|gbk|uhc|gb18030|johab|win(dows)?(936|949|950))$/.test(encoding) ? (byte) => byte >= 0x80 : undefined;
+  return /^(big5|gbk|uhc|gb18030|johab|win(dows)?(936|949|950))$/.test(encoding)
+    ? (byte) => byte >= 0x80
+    : undefined;
 }
 
 export function formatOf(statement: Node, reported?: Reported): CopyFormat {
@@ -58,7 +60,8 @@ export function formatOf(statement: Node, reported?: Reported): CopyFormat {
   const format = options.get("format");
   const kind = format === "csv" || format === "binary" ? format : "text";
   const quote = options.get("quote") ?? '"';
-  const encoding = (kind === "binary" ? undefined : options.get("encoding")) ?? reported?.get("client_encoding") ?? "UTF8";
+  const encoding =
+    (kind === "binary" ? undefined : options.get("encoding")) ?? reported?.get("client_encoding") ?? "UTF8";
   const plainName = encoding.toLowerCase().replace(/[^a-z0-9]/g, "");
   const limit = options.get("reject_limit");
   return {

@@ -33,7 +33,11 @@ function unescaped(field: Uint8Array, { leads }: CopyFormat): Uint8Array {
 }
 
 /** With its escapes. */
-function textField(line: Uint8Array, wanted: number, { delimiter, leads }: CopyFormat): Uint8Array | undefined {
+function textField(
+  line: Uint8Array,
+  wanted: number,
+  { delimiter, leads }: CopyFormat,
+): Uint8Array | undefined {
   let [start, field] = [0, 0];
   let at = 0;
   for (; at < line.length; at++) {
@@ -107,7 +111,9 @@ export class LineReader implements UnitReader {
     }
     const from = start + this.#scanned;
     const at =
-      this.#format.kind === "csv" ? this.#scanCsv(bytes, from, last) : this.#scanText(bytes, start, from, last);
+      this.#format.kind === "csv"
+        ? this.#scanCsv(bytes, from, last)
+        : this.#scanText(bytes, start, from, last);
     const mayGoOn = bytes[at] === carriageReturn && at + 1 === bytes.length;
     if (!last && (mayGoOn || (bytes[at] !== newline && bytes[at] !== carriageReturn))) {
       this.#scanned = at - start;

@@ -6,7 +6,15 @@ import { type Group, type ShardName, shardOf, shardsOf } from "../map.ts";
 import type { ClientError } from "../refusals.ts";
 import type { Statement } from "../texts/statements.ts";
 import { type Doubt, doubtOf } from "./doubts.ts";
-import { BadCopyData, type CopyFormat, formatOf, linesOf, type Reported, type Unit, type UnitReader } from "./format.ts";
+import {
+  BadCopyData,
+  type CopyFormat,
+  formatOf,
+  linesOf,
+  type Reported,
+  type Unit,
+  type UnitReader,
+} from "./format.ts";
 import { LineNumbers } from "./line-numbers.ts";
 import { LineReader } from "./lines.ts";
 import { TupleReader } from "./tuples.ts";
@@ -50,7 +58,9 @@ function hashOf(type: KeyType, key: Uint8Array, binary: boolean, isUtf8: boolean
     return hashOfBinary(type, key) ?? 0;
   }
   const text = decoder.decode(key);
-  return hashOfText(type, text) ?? ((type === "integer" ? mayBeInteger(text) : isTimeType(type)) ? undefined : 0);
+  return (
+    hashOfText(type, text) ?? ((type === "integer" ? mayBeInteger(text) : isTimeType(type)) ? undefined : 0)
+  );
 }
 
 export function joined(parts: readonly Uint8Array[]): Uint8Array {
@@ -220,4 +230,5 @@ export class CopySplitter {
   }
 }
 
-const dataOf = (parts: Parts): Split["data"] => new Map([...parts].map(([shard, own]) => [shard, joined(own)]));
+const dataOf = (parts: Parts): Split["data"] =>
+  new Map([...parts].map(([shard, own]) => [shard, joined(own)]));

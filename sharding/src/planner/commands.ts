@@ -114,7 +114,10 @@ function planDefinition(node: Node, setting: Setting): ShardPlan {
 
 /** The name of the key of the table that this COPY fills. Empty: it isn't sharded. */
 export function keyOfCopy(node: Node, setting: Setting): string {
-  const table = new Needs(setting).relation(as(node, "CopyStmt")?.relation ?? {}, setting.searchPath)?.relation;
+  const table = new Needs(setting).relation(
+    as(node, "CopyStmt")?.relation ?? {},
+    setting.searchPath,
+  )?.relation;
   return table?.kind === "sharded" ? table.key : "";
 }
 

@@ -3,7 +3,7 @@ import type { InsertStmt, Node } from "libpg-query";
 import { hashOfText, type Parameter } from "../key-values.ts";
 import { type Relation, type ShardName, shardOf, type TableColumn } from "../map.ts";
 import { Needs, type Setting } from "../planner/needs.ts";
-import { as, isStar } from "../planner/tree.ts";
+import { as, isStar, walk } from "../planner/tree.ts";
 import { isDefault, rowsOf } from "../planner/writes.ts";
 import type { Deal } from "./deal.ts";
 import { defaultSql, layoutOf, rowStarts, sqlTypes } from "./insert.ts";
@@ -21,7 +21,13 @@ export type Cells = { readonly name: string } & (
   | { readonly kind: "written"; readonly sql: readonly (string | undefined)[] }
 );
 
-export type Draw = { readonly name: string; readonly count: number; readonly expression: string };
+export type Draw = {
+  readonly name: string;
+  readonly count: number;
+  readonly expression: string;
+  /** Of a serial column beside the key. The row's shard could draw it, too. */
+  readonly sequence?: string;
+};
 
 const textArrayOid = 1009;
 const encoder = new TextEncoder();
@@ -188,8 +194,7 @@ export class ComputedInsert {
   }
 
   /**
-   * The defaults that home must compute. Also serial columns beside the key: clients rely on their values to rise with
-   * the rows of one statement. Undefined: the map lacks one of them.
+   * The defaults that home must compute, and the serial columns beside the key. Undefined: the map lacks one of them.
    */
   draws(cells: readonly Cells[], rows: number): Draw[] | undefined {
     const isDrawn = (column: TableColumn): boolean =>
@@ -208,17 +213,29 @@ export class ComputedInsert {
         return undefined;
       }
       if (count > 0) {
-        draws.push({ name, count, expression: type === undefined ? `(${sql})` : `(${sql})::${type}` });
+        const sequence = this.table.kind === "sharded" && type === undefined ? column.sequence : undefined;
+        const expression = type === undefined ? `(${sql})` : `(${sql})::${type}`;
+        draws.push({ name, count, expression, ...(sequence !== undefined && { sequence }) });
       }
     }
     return draws;
   }
 
-  /** A reference table has one piece, which is for all shards. Without rows one shard still runs the statement. */
-  deal(cells: readonly Cells[], count: number, home: ShardName, parameters: readonly Parameter[]): Deal {
+  /** Its query has ORDER BY. Clients such as SQLAlchemy then rely on serial values to rise with the rows. */
+  get isOrdered(): boolean {
+    let found = false;
+    walk([this.#insert.selectStmt, this.#insert.withClause], (field) => {
+      found ||= field === "sortClause";
+      return true;
+    });
+    return found;
+  }
+
+  /** The shard of each row. `cells` must have the keys. */
+  placer(cells: readonly Cells[], home: ShardName): (row: number) => ShardName {
     const { table } = this;
     const key = cells.find(({ name }) => this.#keyType(name) !== undefined);
-    const shardFor = (row: number): ShardName => {
+    return (row) => {
       if (table.kind !== "sharded") {
         return table.kind === "single" ? table.place : home;
       }
@@ -226,6 +243,11 @@ export class ComputedInsert {
       const value = key?.kind === "computed" ? key.values[row] : undefined;
       return shardOf(table.group, (typeof value === "string" ? hashOfText(table.group.type, value) : 0) ?? 0);
     };
+  }
+
+  /** A reference table has one piece, which is for all shards. Without rows one shard still runs the statement. */
+  deal(cells: readonly Cells[], count: number, home: ShardName, parameters: readonly Parameter[]): Deal {
+    const shardFor = this.placer(cells, home);
     const dealt = new Map<ShardName, number[]>(count === 0 ? [[shardFor(0), []]] : []);
     const shards = Array.from({ length: count }, (_, row) => {
       const shard = shardFor(row);
