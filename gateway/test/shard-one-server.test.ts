@@ -31,7 +31,7 @@ test("a session on shards", async (t) => {
   await same(t, [
     "create domain code as varchar(3); create table serials (k serial, n int, note text)",
     ...Object.entries(keys).map(
-      ([table, type]) => `create table ${table} (k ${type} not null, n int, note text)`,
+      ([table, type]) => `create table ${table} (k ${type} not null, n int, note text default 'none')`,
     ),
   ]);
   const placing = [...Object.keys(keys), "serials"].map((table) => `quorate.shard_table('${table}', 'k')`);

@@ -10,6 +10,7 @@ export {
   type Order,
   stepCommit,
 } from "./commit.ts";
+export { copySplitter } from "./compat/copy-splitter.ts";
 export { circumstancesSql, type Doubt, hashesSql } from "./copy/doubts.ts";
 export { type CopyFiller, copyFiller, type Filling } from "./copy/filler.ts";
 export { CopyJoiner } from "./copy/joiner.ts";

@@ -27,6 +27,11 @@ async function answer(to: RawClient, step: Step): Promise<string[]> {
   return readable(await to.until(1)).map((each) => each.replace(/:\d{5,}/g, ""));
 }
 
+const titleOf = (messages: readonly Buffer[]): string =>
+  Buffer.concat(messages)
+    .toString("latin1", 0, 300)
+    .replace(/[^ -~]+/g, " ");
+
 const isError = (line: string): boolean => line.startsWith("E");
 
 export async function startTwins(t: Test): Promise<Twins> {
@@ -46,7 +51,7 @@ export async function startTwins(t: Test): Promise<Twins> {
       const errors: string[] = [];
       for (const step of steps) {
         const [found, wanted] = await Promise.all([answer(sharded, step), answer(plain, step)]);
-        t.same(found, wanted, typeof step === "string" ? step : step.join("").replace(/[^ -~]+/g, " "));
+        t.same(found, wanted, typeof step === "string" ? step : titleOf(step));
         errors.push(...wanted.filter(isError));
       }
       t.equal(errors.length, fails, "errors", { errors });
