@@ -10,11 +10,11 @@ export {
   type Order,
   stepCommit,
 } from "./commit.ts";
-export { copySplitter } from "./compat/copy-splitter.ts";
+export { type CopySplitter, copySplitter } from "./compat/copy-splitter.ts";
 export { circumstancesSql, type Doubt, hashesSql } from "./copy/doubts.ts";
 export { type CopyFiller, copyFiller, type Filling } from "./copy/filler.ts";
 export { CopyJoiner } from "./copy/joiner.ts";
-export { CopySplitter, type DataError, type Split } from "./copy/splitter.ts";
+export { type DataError, RowSplitter, type Split } from "./copy/splitter.ts";
 export { explainedByShards, explainRows } from "./explain.ts";
 export { hashSql, type KeyHash, type KeyType } from "./key-hash.ts";
 export type { Parameter } from "./key-values.ts";

@@ -7,10 +7,10 @@ import { longestRowBytes } from "../src/copy/splitter.ts";
 import {
   type CopyFiller,
   CopyJoiner,
-  CopySplitter,
   copyFiller,
   hashesSql,
   planStatement,
+  RowSplitter,
   type Split,
 } from "../src/index.ts";
 import { mapOf } from "./lib/map-text.ts";
@@ -33,10 +33,10 @@ for (const schema of ["whole", ...shards]) {
   }
 }
 
-function splitterOf(text: string, encoding = "UTF8"): CopySplitter {
+function splitterOf(text: string, encoding = "UTF8"): RowSplitter {
   const statement = statementOf(text);
   const plan = planStatement(statement.node, { map, searchPath: ["public"] });
-  return new CopySplitter(statement, plan as typeof plan & { kind: "lines" }, reported(encoding));
+  return new RowSplitter(statement, plan as typeof plan & { kind: "lines" }, reported(encoding));
 }
 
 /** Each format with the options that only COPY FROM takes. */

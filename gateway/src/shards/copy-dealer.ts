@@ -3,12 +3,12 @@
  * can't read, gives errors and notices the file's own line numbers, and counts skipped rows over all shards.
  */
 import {
-  type CopySplitter,
   circumstancesSql,
   type DataError,
   type Doubt,
   hashesSql,
   type KeyHash,
+  type RowSplitter,
   type ShardName,
   type Split,
 } from "@quorate/sharding";
@@ -24,7 +24,7 @@ import { as } from "./statements.ts";
 export type Dealt = { readonly parts: readonly Split["data"][]; readonly error: Failure | undefined };
 
 /** In the context of an error or notice. The word for "line" depends on lc_messages. */
-const lineInContext = /^(COPY .*?, [^\s\d,]+ )(\d+)/m;
+const lineInContext = /^(COPY [^\n]{1,64}?, [^\s\d,]{1,32} )(\d{1,19})/m;
 /** The routines that report one skipped row, in PostgreSQL 18 and 17, and the one that reports how many there were. */
 const [skipsRow, countsSkipped] = [/^R(CopyFromTextLikeOneRow|NextCopyFrom)$/, "RCopyFrom"];
 
@@ -63,7 +63,7 @@ export class CopyDealer {
   readonly #reply: Reply;
   /** The name of the key's column. */
   readonly #key: string;
-  #splitter: CopySplitter;
+  #splitter: RowSplitter;
   #circumstances: Row = [];
   /** Whether shards say how many rows they have skipped. */
   #tellsSkipped = true;
@@ -72,7 +72,7 @@ export class CopyDealer {
   /** Of earlier splitters. */
   #rowsBefore = 0;
 
-  constructor(reply: Reply, splitter: CopySplitter, key: string) {
+  constructor(reply: Reply, splitter: RowSplitter, key: string) {
     this.#reply = reply;
     this.#splitter = splitter;
     this.#key = key;
@@ -91,7 +91,7 @@ export class CopyDealer {
   }
 
   /** The next part of the file goes into COPY statements of its own. */
-  goOnWith(next: (linesBefore: number) => CopySplitter): void {
+  goOnWith(next: (linesBefore: number) => RowSplitter): void {
     this.#rowsBefore += this.#splitter.rows;
     this.#splitter = next(this.#splitter.lines);
   }

@@ -1,10 +1,10 @@
 /** COPY in a sharded session. Shards get it as a simple query, whichever way the client has sent it. */
 import {
   CopyJoiner,
-  CopySplitter,
   keyOfCopy,
   type LoadedMap,
   type Route,
+  RowSplitter,
   type ShardName,
   shardsOf,
 } from "@quorate/sharding";
@@ -43,7 +43,7 @@ export function copyLines(reply: Reply, way: Lines, { scope, guards }: Routed): 
   if (way.kind === "all lines") {
     return copyOut(reply, shards, guards);
   }
-  const splitter = new CopySplitter(reply.work.statement, way, reply.context.legs.last.session.settings.told);
+  const splitter = new RowSplitter(reply.work.statement, way, reply.context.legs.last.session.settings.told);
   return copyIn(
     reply,
     shards,

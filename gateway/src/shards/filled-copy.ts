@@ -4,13 +4,13 @@
  */
 import {
   type CopyFiller,
-  CopySplitter,
   copyFiller,
   defaultSql,
   errorOf,
   type Filling,
   keyOfCopy,
   type Route,
+  RowSplitter,
   type ShardName,
 } from "@quorate/sharding";
 import { message, query } from "@quorate/wire/build.ts";
@@ -141,7 +141,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   await (toAll && lockReferences(reply, routed));
   const lengths = await lengthsOf(reply, filler, routed);
   const split = (linesBefore: number) =>
-    new CopySplitter(statement, way.key ?? allAt(legs.home), told, linesBefore);
+    new RowSplitter(statement, way.key ?? allAt(legs.home), told, linesBefore);
   const key = keyOfCopy(statement.node, routed.scope);
   const dealer = new CopyDealer(reply, split(0), key);
   await dealer.prepare(await transactions.enter(legs.home, routed.guards));

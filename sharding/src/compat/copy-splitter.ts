@@ -1,7 +1,7 @@
 /** `copySplitter` of release 0.1. Its callers can't ask a server, so a key in doubt is an error. */
-import { CopySplitter, type Split } from "../copy/splitter.ts";
+import { RowSplitter, type Split } from "../copy/splitter.ts";
 
-class SureSplitter extends CopySplitter {
+export class CopySplitter extends RowSplitter {
   readonly kind = "splitter";
 
   override push(bytes: Uint8Array): Split {
@@ -22,5 +22,5 @@ class SureSplitter extends CopySplitter {
   }
 }
 
-export const copySplitter = (...words: ConstructorParameters<typeof CopySplitter>): SureSplitter =>
-  new SureSplitter(...words);
+export const copySplitter = (...words: ConstructorParameters<typeof RowSplitter>): CopySplitter =>
+  new CopySplitter(...words);

@@ -77,7 +77,7 @@ export function joined(parts: readonly Uint8Array[]): Uint8Array {
 type Row = { readonly unit: Unit; readonly bytes: Uint8Array; readonly line: number };
 type Parts = Map<ShardName, Uint8Array[]>;
 
-export class CopySplitter {
+export class RowSplitter {
   /** Each of them runs the client's COPY, and gets the header. */
   readonly shards: readonly ShardName[];
   readonly format: CopyFormat;
