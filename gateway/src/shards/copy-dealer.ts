@@ -24,7 +24,7 @@ import { as } from "./statements.ts";
 export type Dealt = { readonly parts: readonly Split["data"][]; readonly error: Failure | undefined };
 
 /** In the context of an error or notice. The word for "line" depends on lc_messages. */
-const lineInContext = /^(COPY [^\n]{1,64}?, [^\s\d,]{1,32} )(\d{1,19})/m;
+const lineInContext = /((?:^|\n)COPY [^\n]+?, [^\s\d,]{1,20} )(\d+)/;
 /** The routines that report one skipped row, in PostgreSQL 18 and 17, and the one that reports how many there were. */
 const [skipsRow, countsSkipped] = [/^R(CopyFromTextLikeOneRow|NextCopyFrom)$/, "RCopyFrom"];
 
