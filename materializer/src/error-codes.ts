@@ -19,7 +19,8 @@ export const materializerErrors = defineErrors({
     todo: "Do what the message says, and start the workflow again.",
   },
   old_server_away: {
-    means: "An import can't remove its slots and triggers, because the old server doesn't answer.",
+    means:
+      "An import can't close the old server, or remove its slots and triggers, because it doesn't answer.",
     todo: "The workflow tries again. If the server is gone for good, add --force.",
   },
   pause_too_long: {

@@ -1,6 +1,6 @@
 /** What differs between the kinds of workflows. Each method may be cut off at any point, and is then called again. */
 import type { Logger } from "@quorate/common";
-import type { Serving, Side } from "@quorate/sharding/workflow.ts";
+import type { Outcome, Serving, Side } from "@quorate/sharding/workflow.ts";
 import type { Server } from "./server.ts";
 import type { StreamPlan } from "./stream/plan.ts";
 
@@ -24,17 +24,26 @@ export interface Fence {
   decide(): Promise<void>;
 }
 
+/** `notes`: what a person should know about how this side came to serve. */
+export type Settled = Serving & { readonly notes?: readonly string[] };
+
+export type Forced = Extract<Outcome, { kind: "done" | "needless" | "refused" }>;
+
 export interface Mover {
   /** A completion deletes the rows of the old side. */
   readonly deletesOldSide?: boolean;
   /** Checks, and makes the empty targets, their ledgers and the publications. Nothing in it is the application's yet. */
   prepare(turn: Turn): Promise<void>;
   /** Says which side serves. From now on no lower turn can change that (M4). It needs only our own cluster. */
-  settle(turn: Turn): Promise<Serving>;
+  settle(turn: Turn): Promise<Settled>;
   /** The serving side takes writes, and the other one doesn't. This undoes a fence. No lower turn can change it (M3). */
   open(serving: Side, turn: Turn): Promise<void>;
   /** The streams from that side, while it serves or is about to. Always in the same order. */
   streams(from: Side, turn: Turn): Promise<readonly StreamPlan[]>;
+  /** Keeps up to date what no stream carries, until the turn ends or its switch is ready. A failure ends the turn. */
+  accompany?(from: Side, turn: Turn): Promise<void>;
+  /** Makes the new side serve, if the old one doesn't answer. */
+  force?(turn: Turn): Promise<Forced>;
   /** May that side be emptied and filled again, if a stream to it is lost? */
   copiesAgain(to: Side): boolean;
   /** For a target that the application reads: false before it is emptied, and true after each copy. No lower turn can change it. */

@@ -34,11 +34,14 @@ export type RecordChanges = Partial<
     readonly behind_since: null;
     readonly lost: string | null;
     readonly copied_again: { readonly at: Date; readonly why: string };
-    readonly pause_ms: number;
+    readonly pause_ms: number | null;
     readonly notes: readonly string[];
     readonly wish: object;
   }
 >;
+
+/** `isOneWay` is for the SQL functions, and `oneWay` for an import's mover, also that of an earlier release. */
+const oneWayWish = { isOneWay: true, oneWay: true };
 
 const table = "quorate.workflow_records";
 const orderSql = `case when order_number > answer_number then json_build_object(
@@ -103,6 +106,11 @@ export class TurnRecord {
       mostBytesPerSecond: row.most ?? undefined,
       sparesSources: row.spares_sources,
     };
+  }
+
+  async goOneWay(): Promise<void> {
+    const sql = `update ${table} set wish = wish || $3 where id = $1 and turn = $2 and not wish @> $3`;
+    await this.#session.query(sql, [this.#id, this.turn, oneWayWish]);
   }
 
   async write(changes: RecordChanges, answer?: Answer & { readonly number: number }): Promise<void> {

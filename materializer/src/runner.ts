@@ -8,6 +8,7 @@ import {
   type Next,
   nextStep,
   type Order,
+  type Serving,
   type Step,
   type WorkflowRecord,
 } from "@quorate/sharding/workflow.ts";
@@ -102,7 +103,7 @@ class OneTurn {
     };
     const fail = (error: unknown): void => this.#over.abort(error);
     const turn = { number: this.#stored.turn, signal: this.#signal, doing };
-    const untilWork = (): Promise<void> => this.#untilWork();
+    const untilWork = (serving: Serving): Promise<void> => this.#untilWork(serving);
     const { comparedStamp, lost } = this.#stored;
     const steps = new Steps({
       id,
@@ -132,6 +133,9 @@ class OneTurn {
       order = this.#order;
       const { outcome, found = {} } = await steps.perform(step, order?.options ?? {});
       this.#signal.throwIfAborted();
+      if (outcome.kind === "settled" && outcome.serving.isFinal === true) {
+        await this.#stored.goOneWay();
+      }
       // An order that came during a comparison isn't answered by it.
       order = step.kind === "follow" ? this.#order : order;
       next = nextStep(this.#record, step, outcome, this.#asOrder(order));
@@ -143,12 +147,17 @@ class OneTurn {
     return true;
   }
 
+  #isForced({ kind, options }: StandingOrder): boolean {
+    return kind === "switch" && options.force === true && this.#options.mover().force !== undefined;
+  }
+
   #asOrder(order: StandingOrder | undefined): Order | undefined {
     return (
       order && {
         kind: order.kind,
         isLate: order.isLate,
         uncompared: order.options.uncompared === true,
+        isForced: this.#isForced(order),
         needsEqualSides:
           order.kind === "complete" &&
           order.options.force !== true &&
@@ -197,17 +206,17 @@ class OneTurn {
     if (order === undefined || order.number <= this.#answered) {
       return;
     }
-    if (order.number !== this.#order?.number && endsWorkflow(order.kind)) {
+    if (order.number !== this.#order?.number && (endsWorkflow(order.kind) || this.#isForced(order))) {
       throw newOrder;
     }
     this.#order = order;
     this.#hasWork?.();
   }
 
-  async #untilWork(): Promise<void> {
+  async #untilWork(serving: Serving): Promise<void> {
     await this.#stored.write({ behind_since: null });
     await this.#recover();
-    if (!hasWork(this.#record, this.#asOrder(this.#order))) {
+    if (!hasWork(this.#record, this.#asOrder(this.#order), serving)) {
       await new Promise<void>((resolve) => {
         this.#hasWork = resolve;
       });

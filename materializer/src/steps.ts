@@ -23,7 +23,7 @@ export type StepsOptions = {
   /** Ends the turn. */
   readonly fail: (error: unknown) => void;
   /** Resolves when "follow" is over. */
-  readonly untilWork: () => Promise<void>;
+  readonly untilWork: (serving: Serving) => Promise<void>;
   readonly logger: Logger;
 };
 
@@ -35,6 +35,8 @@ const done: Performed = { outcome: { kind: "done" } };
 const defaultMostPauseMs = 2_000;
 /** Only a server that hangs takes so long. The next turn then finds out which side serves. */
 const mostDecideMs = 10_000;
+/** For a server that may be given up, to drop its slots. */
+const mostForcedMs = 20_000;
 const mostCatchUps = 10;
 
 /** From "ready" to "decide". */
@@ -67,9 +69,13 @@ export class Steps {
         await mover.prepare(turn);
         return done;
       case "settle": {
-        const serving = await mover.settle(turn);
-        return { outcome: { kind: "settled", serving }, found: { serving: serving.side } };
+        const { notes, ...serving } = await mover.settle(turn);
+        const found = { serving: serving.side, ...(notes && { notes, pause_ms: null }) };
+        return { outcome: { kind: "settled", serving }, found };
       }
+      case "force":
+        assert(mover.force !== undefined, "only such a mover gets a forced order");
+        return { outcome: await mover.force(turn) };
       case "open":
         await mover.open(step.serving.side, turn);
         return done;
@@ -92,7 +98,7 @@ export class Steps {
       }
       case "follow":
         await this.#opened().catchUp();
-        await this.#options.untilWork();
+        await this.#options.untilWork(step.serving);
         return done;
       case "ready":
         await this.#ready(otherSide(step.serving.side), options);
@@ -137,9 +143,10 @@ export class Steps {
   }
 
   async #copy(serving: Serving): Promise<Performed> {
-    const { id, mover, turn, lost, logger } = this.#options;
+    const { id, mover, turn, lost, fail, logger } = this.#options;
     if (this.#streams === undefined) {
       this.#streams = await this.#open(serving);
+      mover.accompany?.(serving.side, turn).catch(fail);
       // A higher number may be a later turn's.
       const isOver = (since: number): boolean => since !== serving.since && since < turn.number;
       for (const server of await mover.sources(turn)) {
@@ -238,10 +245,13 @@ export class Steps {
     const notes: string[] = [];
     for (const server of await mover.sources(turn)) {
       turn.doing(`removing the slots on ${server.name}`);
+      const mayBeAway = force && (!server.isOurs || server.isFormer === true);
+      const late = mayBeAway ? AbortSignal.timeout(mostForcedMs) : undefined;
+      const signal = late === undefined ? turn.signal : AbortSignal.any([turn.signal, late]);
       try {
-        await withSession(server, turn.signal, (source) => dropSlots(source, id, () => true, turn.signal));
+        await withSession(server, signal, (source) => dropSlots(source, id, () => true, signal));
       } catch (error) {
-        if (!force || (server.isOurs && !server.isFormer) || turn.signal.aborted) {
+        if (late === undefined || turn.signal.aborted) {
           throw error;
         }
         notes.push(

@@ -5,7 +5,12 @@
 
 export type Side = "old" | "new";
 /** `since`: the turn that made it serve, or 0. */
-export type Serving = { readonly side: Side; readonly since: number };
+export type Serving = {
+  readonly side: Side;
+  readonly since: number;
+  /** The other side gets no changes, so there is nothing to compare and no way back. */
+  readonly isFinal?: true;
+};
 
 export const otherSide = (side: Side): Side => (side === "old" ? "new" : "old");
 
@@ -28,6 +33,8 @@ export type Order = {
   /** A switch that comes much later than it was asked for is a surprise. */
   readonly isLate: boolean;
   readonly uncompared: boolean;
+  /** A switch that does without the old side, if that doesn't answer. */
+  readonly isForced?: boolean;
   /** A completion that would delete the old side's rows, and isn't forced. */
   readonly needsEqualSides?: boolean;
   /** Why an earlier turn of this process failed while the order stood. A switch may have happened all the same. */
@@ -45,7 +52,7 @@ export type Step =
   | { readonly kind: "prepare" | "settle" | "end" }
   | { readonly kind: "cleanUp"; readonly keep: Side }
   | {
-      readonly kind: "open" | "copy" | "index" | "compare" | "follow" | SwitchStep;
+      readonly kind: "open" | "copy" | "index" | "compare" | "follow" | "force" | SwitchStep;
       readonly serving: Serving;
     };
 
@@ -57,7 +64,10 @@ export type Outcome =
   | { readonly kind: "settled"; readonly serving: Serving }
   | { readonly kind: "compared"; readonly equal: boolean }
   /** The targets were emptied, because a stream was lost. */
-  | { readonly kind: "emptied" };
+  | { readonly kind: "emptied" }
+  /** The old side answers, so the switch is an ordinary one. */
+  | { readonly kind: "needless" }
+  | { readonly kind: "refused"; readonly text: string };
 
 export type Answer = { readonly done: boolean; readonly text: string };
 
@@ -95,6 +105,13 @@ function afterSettle(before: WorkflowRecord, serving: Serving, order: Order | un
   const isFilled = before.state === "following" || before.state === "switched";
   const record = isFilled ? { ...before, state: stateWhile(serving) } : before;
   const step = { kind: "open", serving } as const;
+  // It comes before "open", which needs the old side.
+  if (order?.isForced === true && record.state === "following") {
+    const refusal = whyNoSwitch(record, order);
+    return refusal === undefined
+      ? { record, step: { kind: "force", serving } }
+      : { record, step, answer: { done: false, text: refusal } };
+  }
   if (order?.kind !== "cancel" && order?.kind !== "complete") {
     return { record, step };
   }
@@ -115,8 +132,11 @@ function whyNoSwitch({ compared }: WorkflowRecord, order: Order): string | undef
   if (order.isLate) {
     return "it couldn't begin in time, and nothing has changed: try again";
   }
-  return compared === "equal" || order.uncompared
-    ? undefined
+  if (compared === "equal" || order.uncompared) {
+    return undefined;
+  }
+  return compared === null
+    ? "the sides haven't been compared yet: wait for that, or switch with --uncompared"
     : "the last comparison found differences: compare again, or switch with --uncompared";
 }
 
@@ -128,6 +148,10 @@ function whileFollowing(record: WorkflowRecord, serving: Serving, order: Order |
   const follow = { kind: "follow", serving } as const;
   if (endsWorkflow(order?.kind)) {
     return { record, step: { kind: "settle" } };
+  }
+  if (serving.isFinal === true) {
+    const text = "it goes one way, so the old side gets no changes: complete it";
+    return { record, step: follow, ...(order && { answer: { done: false, text } }) };
   }
   if (order?.kind === "compare" || (record.compared === null && order?.uncompared !== true)) {
     return { record, step: { kind: "compare", serving } };
@@ -194,6 +218,11 @@ export function nextStep(
     }
     case "follow":
       return hasArrived ? { ...to("follow"), answer: arrived } : whileFollowing(record, serving, order);
+    case "force":
+      if (outcome.kind === "refused") {
+        return { ...to("open"), answer: { done: false, text: outcome.text } };
+      }
+      return outcome.kind === "needless" ? to("open") : { record, step: { kind: "settle" } };
     case "ready":
       return to("fence");
     case "fence":
@@ -220,5 +249,5 @@ export const endsWorkflow = (kind: OrderKind | undefined): boolean =>
   kind === "cancel" || kind === "complete";
 
 /** "follow" lasts while this is false. */
-export const hasWork = (record: WorkflowRecord, order: Order | undefined): boolean =>
-  order !== undefined || record.compared === null;
+export const hasWork = (record: WorkflowRecord, order: Order | undefined, serving?: Serving): boolean =>
+  order !== undefined || (record.compared === null && serving?.isFinal !== true);

@@ -9,9 +9,10 @@ import { sqlName } from "../stream/plan.ts";
 import { dropRoles, forgetAccounts, hasAccounts, madeDatabase } from "./accounts.ts";
 import type { Sessions } from "./agreement.ts";
 import { column, copiedTables, hasDatabase, hasSchema, isCopied, listed, namesWhere } from "./catalog.ts";
+import { whyOldIsAway } from "./force.ts";
 import { readRecord } from "./record.ts";
 import { endRouteSql, hasRoute } from "./route.ts";
-import { sequencesOf, sequenceValuesSql } from "./sequences.ts";
+import { catchUpSequences, sequencesOf, sequenceValuesSql } from "./sequences.ts";
 import type { Import } from "./sides.ts";
 
 /** The database is then as if it had never been part of an import. */
@@ -64,7 +65,15 @@ async function leaveClosed(it: Import, sessions: Sessions, turn: Turn): Promise<
 }
 
 /** Undefined: it is away, and `force` allows that. */
-async function reachOld(it: Import, force: boolean, signal: AbortSignal): Promise<pg.Client | undefined> {
+async function reachOld(
+  it: Import,
+  force: boolean,
+  turn: Turn,
+  signal: AbortSignal,
+): Promise<pg.Client | undefined> {
+  if (force && (await whyOldIsAway(it, turn)) !== undefined) {
+    return undefined;
+  }
   return connect(it.old.server, signal).catch((error: unknown) => {
     signal.throwIfAborted();
     if (!force) {
@@ -85,7 +94,7 @@ export function complete(it: Import, force: boolean, turn: Turn): Promise<string
     const here = await connect(it.new.server, signal);
     await release(it, "new", here, turn);
     await here.query(endRouteSql(it));
-    const there = await reachOld(it, force, signal);
+    const there = await reachOld(it, force, turn, signal);
     const notes =
       there === undefined ? [leftOnOld(it)] : await leaveClosed(it, { old: there, new: here }, turn);
     await forgetAccounts(it, await connect(it.own("postgres"), signal));
@@ -135,10 +144,15 @@ async function removeCopy(
   if (!(await hasDatabase(postgres, database))) {
     return [];
   }
+  const ofSequences: string[] = [];
   const reason = await withSession(it.new.server, turn.signal, async (here) => {
     const why =
       old === undefined ? "it may be all that is left" : await whyCopyStays(it, postgres, { old, new: here });
     if (why !== undefined) {
+      // Before anybody can draw from them.
+      if (old === undefined && (await hasSchema(here, it.schema)) && !(await it.new.gate.isOpen(here))) {
+        ofSequences.push(...(await catchUpSequences(here, turn)));
+      }
       await release(it, "new", here, turn);
     }
     return why;
@@ -150,6 +164,7 @@ async function removeCopy(
       ...((await hasRoute(it, postgres))
         ? [`Gateways still send its clients to ${it.old.server.name}. To end that: ${endRouteSql(it)}`]
         : []),
+      ...ofSequences,
     ];
   }
   await postgres.query(`drop database ${pg.escapeIdentifier(database)} with (force)`);
@@ -162,7 +177,7 @@ export function cancel(it: Import, force: boolean, turn: Turn): Promise<string[]
     const notes: string[] = [];
     // Nothing else is made before the accounts.
     if (await hasAccounts(it, postgres)) {
-      const there = await reachOld(it, force, signal);
+      const there = await reachOld(it, force, turn, signal);
       if (there === undefined) {
         notes.push(leftOnOld(it));
       } else {

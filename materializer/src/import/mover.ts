@@ -1,10 +1,10 @@
 /** Imports a database from any PostgreSQL while it is used (docs/import.md). Our side's record says which side serves. */
 import { codeOf, messageOf } from "@quorate/common";
 import { importWishSchema } from "@quorate/config/import-wish.ts";
-import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.ts";
+import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
-import type { Fence, Mover, SwitchOptions, Turn } from "../mover.ts";
+import type { Fence, Forced, Mover, Settled, SwitchOptions, Turn } from "../mover.ts";
 import { useOwnSettings } from "../own-settings.ts";
 import { connect, type Server, withSession } from "../server.ts";
 import type { StreamPlan } from "../stream/plan.ts";
@@ -20,12 +20,13 @@ import { hasDatabase, hasSchema } from "./catalog.ts";
 import { cancel, complete } from "./clean-up.ts";
 import { readColumnsStamp, readDefinitions } from "./definitions.ts";
 import { readLineage } from "./facts.ts";
+import { forceSwitch } from "./force.ts";
 import { awaitGateways, Hold } from "./hold.ts";
 import { prepare } from "./prepare.ts";
 import { publish } from "./publication.ts";
-import { changeRecordSql, readRecord, runSteps } from "./record.ts";
+import { changeRecordSql, type ImportRecord, readRecord, runSteps } from "./record.ts";
 import { closingSql, openedSql, routeSql } from "./route.ts";
-import { sequenceValuesSql } from "./sequences.ts";
+import { SequenceFollower, sequenceValuesSql } from "./sequences.ts";
 import { type Import, type ImportSurroundings, importOf } from "./sides.ts";
 
 /** While indexes are made, the old server keeps WAL for us. */
@@ -37,9 +38,16 @@ class ImportMover implements Mover {
   #hold: Hold | undefined;
   /** The stamp of the catalogs when they last agreed. */
   #agreed: string | undefined;
+  /** Of the last turn. */
+  #sequences: SequenceFollower | undefined;
+  /** An upgrade's old cluster gets a new leader by itself. */
+  readonly force?: (turn: Turn) => Promise<Forced>;
 
   constructor(it: Import) {
     this.#it = it;
+    if (it.wish.upgradeOf === undefined) {
+      this.force = (turn) => forceSwitch(this.#it, turn);
+    }
   }
 
   #on<T>(side: Side, turn: Turn, work: (session: pg.Client) => Promise<T>): Promise<T> {
@@ -51,7 +59,7 @@ class ImportMover implements Mover {
   }
 
   /** Undefined: somebody has dropped or renamed our database, and the record is gone with it. */
-  #serving(turn: Turn): Promise<Serving | undefined> {
+  #serving(turn: Turn): Promise<ImportRecord["serving"] | undefined> {
     return this.#on("new", turn, async (here) => {
       if (!(await hasSchema(here, this.#it.schema))) {
         return undefined;
@@ -62,8 +70,13 @@ class ImportMover implements Mover {
   }
 
   /** Without the record only the old side is left. It opens only by a cancellation then. */
-  async settle(turn: Turn): Promise<Serving> {
-    return (await this.#serving(turn)) ?? { side: "old", since: 0 };
+  async settle(turn: Turn): Promise<Settled> {
+    const { forced, ...serving } = (await this.#serving(turn)) ?? { side: "old", since: 0 };
+    if (forced !== undefined) {
+      this.renew({ ...this.#it.wish, oneWay: true });
+      return { ...serving, isFinal: true, notes: forced };
+    }
+    return serving.side === "new" && this.#it.wish.oneWay ? { ...serving, isFinal: true } : serving;
   }
 
   /** The other side was closed before `serving` was decided, so our side opens without the old server. */
@@ -76,43 +89,56 @@ class ImportMover implements Mover {
           `Otherwise cancel the workflow: ${it.old.server.name} then serves with what it has`,
       );
     }
-    await this.#on("new", turn, async (here) => {
+    const { forced } = await this.#on("new", turn, async (here) => {
       const open = (session: pg.Client): Promise<void> => it[serving].gate.open(session, turn);
       await (serving === "new" ? open(here) : this.#on("old", turn, open));
       await it.new.gate.inTurn(here, turn, openedSql);
+      return (await readRecord(it, here, "serving")).serving;
     });
     this.#hold?.end();
-    if (serving === "new") {
-      void this.#keepOldClosed(turn);
+    if (serving === "new" && forced === undefined) {
+      this.#keepOldClosed(turn).catch((error: unknown) => {
+        if (!turn.signal.aborted) {
+          it.logger.warn(`can't see whether ${it.old.server.name} is still closed: ${messageOf(error)}`);
+        }
+      });
     }
   }
 
-  /** A failover of the old server can lose the commits that have closed it. */
-  async #keepOldClosed(turn: Turn): Promise<void> {
+  /** A failover of the old server can lose the commits that have closed it. After a forced switch it has never had them. */
+  #keepOldClosed(turn: Turn): Promise<void> {
     const { old, logger } = this.#it;
-    try {
-      await this.#on("old", turn, async (there) => {
-        if (await old.gate.isOpen(there)) {
-          await old.gate.guardTables(there, turn);
-          await old.gate.close(there, turn);
-          logger.error(
-            `${old.server.name} took writes after the switch, and is closed again: compare the sides`,
-          );
-        }
-      });
-    } catch (error) {
-      if (!turn.signal.aborted) {
-        logger.warn(`can't see whether ${old.server.name} is still closed: ${messageOf(error)}`);
+    return this.#on("old", turn, async (there) => {
+      if (await old.gate.isOpen(there)) {
+        await old.gate.guardTables(there, turn);
+        await old.gate.close(there, turn);
+        logger.error(`${old.server.name} was open for writes after the switch, and is closed now`);
       }
+    });
+  }
+
+  async accompany(from: Side, turn: Turn): Promise<void> {
+    if (from === "old" || !this.#it.wish.oneWay) {
+      this.#sequences = new SequenceFollower(this.#it, from, turn);
+      await this.#sequences.run();
     }
   }
 
   async streams(from: Side, turn: Turn): Promise<readonly StreamPlan[]> {
     const it = this.#it;
+    const { tables, serving } = await this.#on("new", turn, (here) =>
+      readRecord(it, here, "tables", "serving"),
+    );
+    if (serving.forced !== undefined) {
+      // It is the workflow's problem, and so it is tried again and again.
+      await this.#keepOldClosed(turn).catch((cause: unknown) => {
+        const text = `the old server isn't closed, and would take writes if it came back. If it is gone for good, complete with --force`;
+        throw materializerErrors.error("old_server_away", text, { cause });
+      });
+    }
     if (from === "new" && it.wish.oneWay) {
       return [];
     }
-    const { tables } = await this.#on("new", turn, (here) => readRecord(it, here, "tables"));
     const lane = {
       target: it[otherSide(from)].server,
       ledger: { schema: it.schema, name: "ledger" },
@@ -202,6 +228,7 @@ class ImportMover implements Mover {
         this.#agreed = await checkCatalogs(it, sessions, from);
       }),
     );
+    await this.#sequences?.stop();
   }
 
   /** The sessions of the pause are made before it. They end with the turn. */

@@ -11,7 +11,8 @@ import type { Lineage } from "./facts.ts";
 import type { Import } from "./sides.ts";
 
 export type ImportRecord = {
-  readonly serving: Serving;
+  /** `forced`: the notes of a switch without the old server. */
+  readonly serving: Serving & { readonly forced?: readonly string[] };
   readonly tables: readonly TableName[];
   readonly lineage: Lineage;
   readonly old_definitions: Definitions;

@@ -1,9 +1,26 @@
-/** Sequences are in no stream. They are carried over during the pause, and at the completion. */
+/** Sequences are in no stream. They follow every second, and get their exact values in the pause and at the completion. */
+import { codeOf, sleep } from "@quorate/common";
+import { raiseSequences } from "@quorate/config/raise-sequences.ts";
+import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
-import { majorOf, type Server } from "../server.ts";
-import { namesWhere } from "./catalog.ts";
+import type { Turn } from "../mover.ts";
+import { connect, majorOf, type Server, scoped } from "../server.ts";
+import { column, listed, namesWhere, relations } from "./catalog.ts";
+import type { Import } from "./sides.ts";
+
+const followEveryMs = 1_000;
+/** Otherwise a server that hangs would look like one that has no changes. */
+const mostSilenceMs = 30_000;
+/** Each is locked until the statement ends. */
+const mostInStatement = 500;
+/** A migration has locked or dropped a sequence. The next round does the work. */
+const passingErrors = /^(55P03|40P01|42P01|XX000)$/;
+/** For what a sequence may have given out since it was last read. */
+const skippedValues = 10_000;
 
 type Value = { readonly name: string; readonly last_value: string; readonly is_called: boolean };
+
+type LastValue = { readonly oid: string; readonly name: string; readonly value: string | null };
 
 export const sequencesOf = (session: pg.Client): Promise<string[]> => namesWhere(session, "c.relkind = 'S'");
 
@@ -33,4 +50,110 @@ export async function sequenceValuesSql(
   const values = [await session.query<Value>(reads.join(";"))].flat().flatMap(({ rows }) => rows);
   return `select count(setval(name::regclass, last_value, is_called))
     from json_to_recordset(${pg.escapeLiteral(JSON.stringify(values))}) as (name text, last_value bigint, is_called boolean)`;
+}
+
+/** It changes nothing, unlike `readSql`, and has no value for a sequence that is unused since its restart. */
+const lastValuesSql = `select oid::text, name, pg_sequence_last_value(oid)::text as value from (
+  select oid, name from ${relations} c
+  where case when relkind = 'S' and oid > $1 then has_sequence_privilege(oid, 'select, usage') end
+  order by oid limit ${mostInStatement}) c order by c.oid`;
+
+/** Whatever doesn't fit is a changed definition, and stops a switch. */
+const followSql = (values: ReadonlyMap<string, string>): string =>
+  `set local lock_timeout = 100; select count(setval(seqrelid, value::bigint))
+   from json_each_text(${pg.escapeLiteral(JSON.stringify(Object.fromEntries(values)))})
+   join pg_sequence on seqrelid = to_regclass(key) where value::bigint between seqmin and seqmax`;
+
+/** Gives the closed side the values of the serving one, for one turn. */
+export class SequenceFollower {
+  readonly #it: Import;
+  readonly #from: Side;
+  readonly #turn: Turn;
+  readonly #written = new Map<string, string>();
+  #target: pg.Client | undefined;
+  #writing: Promise<unknown> = Promise.resolve();
+  #isStopped = false;
+
+  constructor(it: Import, from: Side, turn: Turn) {
+    this.#it = it;
+    this.#from = from;
+    this.#turn = turn;
+  }
+
+  run(): Promise<void> {
+    return scoped(this.#turn.signal, async (signal) => {
+      const source = await connect(this.#it[this.#from].server, signal);
+      await source.query("set lock_timeout = 100");
+      while (!this.#isStopped) {
+        await this.#round(source, signal).catch((error: unknown) =>
+          passingErrors.test(codeOf(error) ?? "") ? undefined : Promise.reject(error),
+        );
+        await sleep(followEveryMs, signal);
+      }
+      await this.#writing;
+    });
+  }
+
+  /** When it returns, no older value can overwrite those of the pause. */
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    await this.#writing;
+  }
+
+  async #round(source: pg.Client, signal: AbortSignal): Promise<void> {
+    const { server, gate } = this.#it[otherSide(this.#from)];
+    for (let after: string | undefined = "0"; after !== undefined; ) {
+      const rows: LastValue[] = await this.#read(source, after);
+      after = rows[mostInStatement - 1]?.oid;
+      const changed = new Map<string, string>(
+        rows.flatMap(({ name, value }) =>
+          value === null || value === this.#written.get(name) ? [] : [[name, value]],
+        ),
+      );
+      if (changed.size === 0) {
+        continue;
+      }
+      this.#target ??= await connect(server, signal);
+      if (this.#isStopped) {
+        return;
+      }
+      const write = gate.inTurn(this.#target, this.#turn, followSql(changed));
+      this.#writing = write.catch(() => undefined);
+      await write;
+      changed.forEach((value, name) => void this.#written.set(name, value));
+    }
+  }
+
+  async #read(source: pg.Client, after: string): Promise<LastValue[]> {
+    const query = { text: lastValuesSql, values: [after], query_timeout: mostSilenceMs };
+    try {
+      return (await source.query<LastValue>(query)).rows;
+    } catch (cause) {
+      throw cause instanceof pg.DatabaseError
+        ? cause
+        : new Error(`${this.#it[this.#from].server.name} doesn't answer`, { cause });
+    }
+  }
+}
+
+/** A small range keeps most of what it has left. */
+const skipSql = `select name from (
+    select name, seqrelid, seqincrement, case when seqincrement > 0 then seqmax else seqmin end::numeric as bound
+    from ${relations} c join pg_sequence on seqrelid = c.oid where not seqcycle and name <> all ($1) order by name) s,
+  lateral (select coalesce(pg_sequence_last_value(seqrelid), nextval(seqrelid)) as last offset 0) l
+  where setval(seqrelid, (last + seqincrement * least(${skippedValues}, div(bound - last, seqincrement::numeric * 10)))::bigint) is not null`;
+
+/** For our side, when the old server is lost. Its last rows may have come after its last values. Returns what a person should know. */
+export async function catchUpSequences(here: pg.Client, turn: Turn): Promise<string[]> {
+  turn.doing("putting the sequences behind the rows");
+  const { raised } = await raiseSequences(here);
+  const skipping = await column(here, skipSql, [raised]);
+  return [
+    ...(raised.length > 0 ? ["Sequences continue behind the integer columns that draw from them."] : []),
+    ...(skipping.length > 0
+      ? [
+          `No column tells how far these sequences had got in the last second, so they skip up to ${skippedValues} values: ${listed(skipping)}.`,
+        ]
+      : []),
+  ];
 }

@@ -1,4 +1,5 @@
 /** An old server and a leader of ours, and small imports between them, with the runner in this process. */
+import type { ImportWish } from "@quorate/config/import-wish.ts";
 import type pg from "pg";
 import type { Test } from "tap";
 import { importMover } from "../../src/import/mover.ts";
@@ -8,6 +9,7 @@ import { ownServer, startLeader, Workbench, type WorkbenchOptions } from "./work
 export type ImportOptions = Pick<WorkbenchOptions, "beforeStep"> & {
   /** For CREATE DATABASE on the old server. */
   readonly creation?: string;
+  readonly wish?: Partial<ImportWish>;
 };
 
 export const rowsOf = async (client: pg.Client, relation = "t"): Promise<string[]> =>
@@ -20,7 +22,7 @@ export async function startImports(suite: Test, oldSettings: Record<string, stri
 
   /** The role shopkeeper runs `schema`. The sessions are the superuser's. */
   async function begin(t: Test, name: string, schema: string, options: ImportOptions = {}) {
-    const { creation = "", ...more } = options;
+    const { creation = "", wish, ...more } = options;
     await old.sql(`create database ${name} owner shopkeeper ${creation}`);
     const there = await sessionOf(await serverOf(old, name).address());
     await there.query(`set client_encoding = 'UTF8'; set role shopkeeper; ${schema}; reset role`);
@@ -29,7 +31,7 @@ export async function startImports(suite: Test, oldSettings: Record<string, stri
       moverOf: ({ id, wish }, logger) =>
         importMover(wish, { id, own: (each) => ownServer(leader, each), binDir: old.build.bin, logger }),
     });
-    await bench.start(name, "import", wishFor(old, name));
+    await bench.start(name, "import", { ...wishFor(old, name), ...wish });
     const sessions = [there];
     t.after(async () => {
       await Promise.all(sessions.map((session) => session.end()));

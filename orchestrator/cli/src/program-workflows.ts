@@ -127,7 +127,10 @@ export function addWorkflows(program: Command, exit: (code: number) => void): vo
     );
   order("compare", "compare all rows of both sides, while they are in use");
   for (const command of [
-    order("switch", "let the new side serve, after a short pause"),
+    order("switch", "let the new side serve, after a short pause").option(
+      "--force",
+      "for an import whose old server doesn't answer: lose its last commits, and the way back",
+    ),
     order("reverse", "let the old side serve again, with all changes since the switch"),
   ]) {
     command

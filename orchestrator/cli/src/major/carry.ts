@@ -1,6 +1,6 @@
-/** What no import carries from one cluster of an upgrade to the other: rights outside of its dump, and lost sequences. */
-import { codeOf, messageOf } from "@quorate/common";
-import pg from "pg";
+/** What no import carries from one cluster of an upgrade to the other: rights outside of its dump. */
+import { codeOf } from "@quorate/common";
+import type pg from "pg";
 import { type Both, rightsSql } from "../shards/copy-accounts.ts";
 import { column } from "../shards/sessions.ts";
 
@@ -67,33 +67,4 @@ export async function copyDatabaseRights({ home, added }: Both): Promise<void> {
     const revokes = rights.length === 0 ? [] : await column(added, revokesSql, [name]);
     await added.query([...revokes, ...(await column(home, accessSql, [name])), ...rights].join(";"));
   }
-}
-
-const drawingSql = `
-  select seqrelid::regclass::text as sequence, sign(seqincrement)::int as direction, pg_get_userbyid(relowner) as owner,
-    format('select %s(%I)::text as last from %s where %2$I between %4$s and %5$s',
-      case when seqincrement > 0 then 'max' else 'min' end, attname, c.oid::regclass, seqmin, seqmax) as sql
-  from (select objid, refobjid, refobjsubid from pg_depend where classid = 'pg_class'::regclass and refclassid = classid
-    union select refobjid, adrelid, adnum from pg_depend join pg_attrdef d on (d.tableoid, d.oid) = (classid, objid)
-      where refclassid = 'pg_class'::regclass) uses (seqrelid, attrelid, attnum)
-  join pg_sequence using (seqrelid) join pg_attribute using (attrelid, attnum) join pg_class c on c.oid = attrelid
-  where atttypid = any ('{int2,int4,int8}'::regtype[]) and relkind in ('r', 'p') and relpersistence = 'p'`;
-
-/** Puts sequences behind the integer columns that draw from them. Returns those for which that has failed. */
-export async function raiseSequences(session: pg.Client): Promise<string[]> {
-  type Drawing = { sequence: string; direction: number; owner: string; sql: string };
-  const failed: string[] = [];
-  for (const { sequence, direction, owner, sql } of (await session.query<Drawing>(drawingSql)).rows) {
-    try {
-      // Planning may call the owner's functions.
-      const results = await session.query(`set local quorate.act_as = ${pg.escapeLiteral(owner)}; ${sql}`);
-      await session.query(
-        `select setval($1, $2::bigint) from ${sequence} where $2::bigint ${direction > 0 ? ">=" : "<="} last_value`,
-        [sequence, [results].flat().at(-1)?.rows[0].last],
-      );
-    } catch (error) {
-      failed.push(`${sequence} (${messageOf(error)})`);
-    }
-  }
-  return failed;
 }

@@ -1,5 +1,6 @@
 /** The two ends of a major upgrade: the twins take the places of their nodes, or they go. */
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
+import { raiseSequences } from "@quorate/config/raise-sequences.ts";
 import { twinOf } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { type OpenCluster, openCluster, paths } from "../cluster/files.ts";
@@ -14,7 +15,6 @@ import { askLeader as askSidecar, grpcAddress, leaderNode, takePicture } from ".
 import { withSocketOf } from "../superuser.ts";
 import { say } from "../voice.ts";
 import { askHome, askLeader } from "../workflows/records.ts";
-import { raiseSequences } from "./carry.ts";
 import { hasMoved, persist, presentNodes, type Upgrade, withNodes } from "./clusters.ts";
 import { databasesOf, upgradeRole } from "./contents.ts";
 import { identifierOf, tellOwnGateways } from "./gateways.ts";
@@ -111,7 +111,7 @@ async function mendSequences(old: OpenCluster, database: string): Promise<void> 
       "select oid::regclass::text from pg_class where relname = 'gate' and relowner = $1::regrole";
     const [gate] = await column(session, gateSql, [upgradeRole]);
     if (gate !== undefined && (await column(session, `select from ${gate} where not is_open`)).length > 0) {
-      const failed = await raiseSequences(session);
+      const { failed } = await raiseSequences(session);
       say(
         `warns   ${database}: the new cluster's last transactions may be missing. Sequences now continue behind their integer columns. ` +
           `Raise all others with setval()${failed.map((each) => `, and ${each}`).join("")}.`,

@@ -19,6 +19,7 @@ import {
   adviceOf,
   comparisonLines,
   describeWorkflow,
+  forceWarnings,
   hasCopyAhead,
   isForEver,
   listLines,
@@ -179,10 +180,20 @@ export async function order(
     return;
   }
   const { dryRun, uncompared } = options;
+  const isForced = kind === "switch" && options.force === true;
+  if (isForced && before.kind !== "import") {
+    throw cliErrors.error("refused", `${name} is no import, so its switch can't be forced`);
+  }
+  if (isForced && before.serving === "old") {
+    forceWarnings(before).forEach(say);
+  }
   if (dryRun === true) {
-    await askLeader(cluster, "select quorate.check_order($1, $2)", name, kind);
+    if (!isForced || before.state !== "following") {
+      await askLeader(cluster, "select quorate.check_order($1, $2)", name, kind);
+    }
+    const judged = isForced ? { ...before, problem: null, comparison: null } : before;
     const obstacle =
-      kind === "switch" || kind === "reverse" ? obstacleOf(before, uncompared === true) : undefined;
+      kind === "switch" || kind === "reverse" ? obstacleOf(judged, uncompared === true) : undefined;
     if (obstacle !== undefined) {
       throw cliErrors.error("refused", `${kind} ${name} would be refused: ${obstacle}`);
     }

@@ -68,6 +68,14 @@ export function obstacleOf(
   return problem ?? differs ?? found;
 }
 
+/** Before a forced switch. */
+export function forceWarnings({ lag_seconds: lag, comparison }: Workflow): string[] {
+  return [
+    `If the old server doesn't answer, the copy serves as it is${lag ? `, up to ${time(lag)} behind` : ""}, and there is no way back.`,
+    ...(comparison?.obstacle === undefined ? [] : [`The last comparison found that ${comparison.obstacle}`]),
+  ];
+}
+
 export function adviceOf(workflow: Workflow): string[] {
   const { name, state, compared, problem } = workflow;
   const verb = (kind: OrderKind, options = ""): string => `"quorate workflow ${kind} ${name}${options}"`;
@@ -75,6 +83,10 @@ export function adviceOf(workflow: Workflow): string[] {
     return [
       `if the old server is gone for good: ${verb(state === "completing" ? "complete" : "cancel", " --force")}`,
     ];
+  }
+  if (workflow.kind === "import" && /can't connect|doesn't answer/.test(problem ?? "")) {
+    const next = state === "following" ? "switch" : state === "switched" ? "complete" : "cancel";
+    return [`if the old server is gone for good: ${verb(next, " --force")}`];
   }
   if (problem !== null || compared === null) {
     return [];

@@ -1,0 +1,64 @@
+/** A switch without the old server, which is dead or hangs. What it hasn't sent is lost, and so is the way back. */
+import { messageOf } from "@quorate/common";
+import type pg from "pg";
+import type { Forced, Turn } from "../mover.ts";
+import { withSession } from "../server.ts";
+import { Ledger } from "../stream/ledger.ts";
+import { formatLsn } from "../stream/lsn.ts";
+import { sqlName } from "../stream/plan.ts";
+import { mark, streamName } from "../stream/slots.ts";
+import { changeRecordSql, readRecord } from "./record.ts";
+import { routeSql } from "./route.ts";
+import { catchUpSequences } from "./sequences.ts";
+import type { Import } from "./sides.ts";
+
+const mostAnswerMs = 10_000;
+
+/** Undefined: it commits. A server whose disk or synchronous standby hangs still answers reads. */
+export async function whyOldIsAway(it: Import, turn: Turn): Promise<string | undefined> {
+  const late = AbortSignal.timeout(mostAnswerMs);
+  try {
+    await withSession(it.old.server, AbortSignal.any([turn.signal, late]), mark);
+    return undefined;
+  } catch (error) {
+    turn.signal.throwIfAborted();
+    return late.aborted
+      ? `${it.old.server.name} hasn't answered in ${mostAnswerMs / 1000} s`
+      : messageOf(error);
+  }
+}
+
+/** The ledger knows better than the workflow's state: a turn may have ended right after it had emptied the copy. */
+async function positionOfWholeCopy(it: Import, here: pg.Client, turn: Turn): Promise<string | undefined> {
+  const { tables, serving } = await readRecord(it, here, "tables", "serving");
+  const claim = { id: it.id, stream: streamName(it.id, serving.since, 0), turn: turn.number };
+  const { position, copied } = await Ledger.claim(here, { schema: it.schema, name: "ledger" }, claim);
+  const isWhole = tables
+    .map((table) => copied.get(sqlName(table)))
+    .every((part) => part && part.upTo === undefined);
+  return position !== undefined && isWhole ? formatLsn(position) : undefined;
+}
+
+export async function forceSwitch(it: Import, turn: Turn): Promise<Forced> {
+  turn.doing(`asking whether ${it.old.server.name} answers`);
+  const why = await whyOldIsAway(it, turn);
+  if (why === undefined) {
+    return { kind: "needless" };
+  }
+  return withSession(it.new.server, turn.signal, async (here): Promise<Forced> => {
+    const position = await positionOfWholeCopy(it, here, turn);
+    if (position === undefined) {
+      return { kind: "refused", text: "the copy had to begin again, and is incomplete" };
+    }
+    await it.new.gate.emptyUnlogged(here, turn, {});
+    const notes = [
+      `The switch was forced, because ${why}. There is no way back.`,
+      `What it has committed after the WAL position ${position} is missing here. So are its unlogged rows, and changes of its definitions.`,
+      ...(await catchUpSequences(here, turn)),
+    ];
+    const serving = { side: "new", since: turn.number, forced: notes } as const;
+    await it.new.gate.inTurn(here, turn, `${changeRecordSql(it, { serving })}; ${routeSql(it, "new")}`);
+    it.logger.warn({ why, position }, "the switch was forced");
+    return { kind: "done" };
+  });
+}
