@@ -257,6 +257,16 @@ read_ahead(void)
 	scanned.barrier_until = flushed + (flushed - Min(from, replayed)) / 4;
 }
 
+/* A scan of the whole log has ended here.  Any such scan settles the check. */
+static void
+settle_recheck(TimeLineID tli, XLogRecPtr end)
+{
+	if (recheck.end != InvalidXLogRecPtr &&
+		(tli < recheck.tli || (tli == recheck.tli && end < recheck.end)))
+		recheck.lost = true;
+	recheck.end = InvalidXLogRecPtr;
+}
+
 static void
 scan_portion(void)
 {
@@ -271,9 +281,13 @@ scan_portion(void)
 	QuorumScanResult(scanned.scan, &scanned.tli, &last, &scanned.end);
 	initStringInfo(&tail.json);
 	QuorumScanRecords(scanned.scan, collect_ruleset, &tail);
-	end_recheck();
-	recheck.tli = scanned.tli;
-	recheck.end = scanned.ahead ? scanned.end : InvalidXLogRecPtr;
+	if (scanned.ahead)
+	{
+		recheck.tli = scanned.tli;
+		recheck.end = scanned.end;
+	}
+	else
+		settle_recheck(scanned.tli, scanned.end);
 	drop_scan();
 	scanned.tail = MemoryContextStrdup(TopMemoryContext, tail.json.data);
 	QuorumSetLogEnd(scanned.tli, scanned.end);
@@ -290,8 +304,7 @@ recheck_portion(void)
 		return;
 	QuorumScanResult(recheck.scan, &tli, &last, &end);
 	end_recheck();
-	recheck.lost = tli < recheck.tli || (tli == recheck.tli && end < recheck.end);
-	recheck.end = InvalidXLogRecPtr;
+	settle_recheck(tli, end);
 	if (recheck.lost)
 		forget_scanned_log();
 }

@@ -89,6 +89,27 @@ for (const damaged of [false, true]) {
   });
 }
 
+test("a scan between a fetch and the election doesn't hide the damage", async (t) => {
+  let place = "";
+  const { cluster, n3 } = await behind(t, async (n1) => {
+    await n1.sql(messages(10, 100_000));
+    const where = "select file_name || ' ' || file_offset from pg_walfile_name_offset(pg_current_wal_lsn())";
+    place = (await n1.value(where)) ?? "";
+    await n1.sql(messages(540, 100_000));
+  });
+  const { position } = expectOk(await n3.ask({ cmd: "fence", term: 3 }));
+  const [file = "", offset] = place.split(" ");
+  const segment = openSync(path.join(n3.data, "pg_wal", file), "r+");
+  writeSync(segment, "damage", Number(offset) + 1_000);
+  closeSync(segment);
+  // It makes the node forget its scan. The next one is short, and ends before the election is first looked at.
+  const conninfo = cluster.node("n1").conninfoFor("n3");
+  const target = { ...position, lsn: "1/0" };
+  t.match(await n3.ask({ cmd: "fetch", term: 3, from: "n1", conninfo, target, timeoutMs: 1 }), { ok: false });
+  const elect = { cmd: "elect", term: 3, rule: majority, ruleset: { version: 3, text: "{}" } };
+  t.match(await n3.ask(elect), { ok: false, message: /no longer reaches the position that was reported/ });
+});
+
 test("a node whose replay waits for a higher setting refuses to lead, and names it", async (t) => {
   const cluster = await threeNodes(t, majority, settings);
   const [n1, n2, n3] = ["n1", "n2", "n3"].map((id) => cluster.node(id)) as [Server, Server, Server];
