@@ -4,10 +4,11 @@
  * everything that was committed.
  */
 import { existsSync } from "node:fs";
-import { lstat, opendir, rename, rm } from "node:fs/promises";
+import { lstat, opendir, rename } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { codeOf, syncDirectory } from "@quorate/common";
 import type { Aside } from "@quorate/proto";
+import { removeData } from "./backup/tablespaces.ts";
 import type { LifeStore } from "./life-store.ts";
 
 const most = 9;
@@ -37,11 +38,11 @@ export async function putAside(directory: string, data: string, lives: LifeStore
   const life = await lives.read(directory).catch(() => "can't be read");
   if (there.length > 0 && typeof life === "object") {
     if (!life.admitted) {
-      await rm(directory, { recursive: true, force: true });
+      await removeData(directory, data);
       return null;
     }
     for (const old of there) {
-      await rm(old, { recursive: true, force: true });
+      await removeData(old, data);
     }
   }
   const free = freeAside(data);

@@ -32,7 +32,8 @@ import { scramVerifier } from "@quorate/wire/scram.ts";
 import { z } from "zod";
 import { asideDirectories, freeAside, putAside } from "./aside.ts";
 import { type OutdatedData, parseControlData } from "./backup/archive-catch-up.ts";
-import { tablespacesOf } from "./backup/tablespaces.ts";
+import { removeData } from "./backup/tablespaces.ts";
+import { mapTablespaces } from "./clone-tablespaces.ts";
 import { formatConninfo, type Peer, tlsFields } from "./conninfo.ts";
 import { builtInRoles } from "./extensions/built-in-roles.ts";
 import type { LifeStore } from "./life-store.ts";
@@ -97,6 +98,10 @@ export class DataDirectory {
         `postgres.resourceManagerId in sidecar.json is ${wanted}, but the data has ${has} (${join(directory, resourceManagerFile)}). ` +
           "A cluster keeps its id: undo the change",
       );
+    }
+    // Postgres refuses to start if others may enter it.
+    if ((statSync(directory).mode & 0o027) !== 0) {
+      await chmod(directory, 0o700);
     }
     const main = join(directory, "postgresql.conf");
     await this.#put(main, withInclude(await readFile(main, "utf8")));
@@ -192,6 +197,7 @@ export class DataDirectory {
       connect_timeout: "5",
       ...tlsFields(this.#config.tls === undefined ? undefined : this.#paths.tls),
     });
+    const { place, args } = await mapTablespaces(this.#config, this.#paths.root, from);
     await this.#run(
       "pg_basebackup",
       [
@@ -202,6 +208,7 @@ export class DataDirectory {
         "--progress",
         "--no-sync",
         "--no-password",
+        ...args,
       ],
       {
         idleTimeoutMs: silentCopyMs,
@@ -213,7 +220,10 @@ export class DataDirectory {
           }
         },
       },
-    );
+    ).catch(async (error: unknown) => {
+      await (place && rm(place, { recursive: true, force: true, maxRetries: 10 }));
+      throw error;
+    });
     await this.#finish({ copied: true });
   }
 
@@ -340,23 +350,14 @@ export class DataDirectory {
 
   /** All of it, or only the data of one incarnation. */
   async clearAside(incarnation?: string): Promise<void> {
-    const { data, root } = this.#paths;
     const all = this.aside();
     const lives = await Promise.all(all.map((each) => this.#lives.read(each).catch(() => "can't be read")));
     const aside = all.filter((_, at) => {
       const life = lives[at];
       return incarnation === undefined || (typeof life === "object" && life.incarnation === incarnation);
     });
-    const theirs = (await Promise.all(aside.map((each) => tablespacesOf(root, each)))).flat();
     for (const directory of aside) {
-      await rm(directory, { recursive: true, force: true });
-    }
-    // If the node has no data, it is unknown which ones it uses.
-    const inUse = this.exists() ? await tablespacesOf(root, data) : theirs;
-    for (const place of theirs) {
-      if (!inUse.includes(place)) {
-        await rm(place, { recursive: true, force: true });
-      }
+      await removeData(directory, this.#paths.data);
     }
   }
 

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { lifeFile } from "@quorate/config/node-paths.ts";
 import t, { type Test } from "tap";
 import { asideDirectories, putAside } from "../src/aside.ts";
-import { newTablespaces, tablespacesOf } from "../src/backup/tablespaces.ts";
+import { isNodesChoice, newTablespaces, removeData, tablespacesOf } from "../src/backup/tablespaces.ts";
 import { LifeStore } from "../src/life-store.ts";
 
 function node(t: Test) {
@@ -66,6 +66,38 @@ t.test("restored tablespaces get a place of their own", async (t) => {
   mkdirSync(join(data, "pg_tblspc"), { recursive: true });
   symlinkSync(join(first, "16384"), join(data, "pg_tblspc", "16384"));
   symlinkSync("/srv/elsewhere", join(data, "pg_tblspc", "16385"));
-  t.same(await tablespacesOf(root, data), [first]);
+  t.same(await tablespacesOf(root, data), [join(first, "16384")]);
   t.not(newTablespaces(root), first);
+});
+
+t.test("data that is removed takes along only the tablespaces that are its own", async (t) => {
+  const { root, data, make, aside } = node(t);
+  const link = (directory: string, oid: number, name: string): string => {
+    const place = join(root, "tablespaces", name);
+    mkdirSync(place, { recursive: true });
+    mkdirSync(join(directory, "pg_tblspc"), { recursive: true });
+    symlinkSync(place, join(directory, "pg_tblspc", `${oid}`));
+    return place;
+  };
+  await make("PG_VERSION", true);
+  const places = [link(`${data}.lost`, 1, "a"), link(`${data}.lost`, 2, "b"), link(`${data}.lost.2`, 1, "c")];
+  link(`${data}.lost.2`, 2, "b");
+  await removeData(`${data}.lost`, data);
+  t.same(places.map(existsSync), [false, true, true]);
+  places.push(link(data, 1, "d"));
+  await aside();
+  t.same(places.map(existsSync), [false, false, false, true], "also when newer data replaces it");
+});
+
+t.test("a copy moves only the tablespaces whose directory a node has chosen", async (t) => {
+  const chosen = [
+    "/q/n1/tablespaces/fast",
+    "/q/n2/tablespaces.2/fast",
+    "/other/root/tablespaces/pg_7_abcdef",
+  ];
+  const all = [...chosen, "", "/mnt/ssd/tablespaces/fast", "/q/n1/fast"];
+  t.same(
+    all.filter((each) => isNodesChoice(each, "/q/n1")),
+    chosen,
+  );
 });
