@@ -135,7 +135,7 @@ export const longSuites: readonly FileSuite[] = [
   {
     name: "recover",
     what: "one machine of three goes on alone, and the lost ones come back",
-    needs: clusters,
+    needs: [...clusters, "earlier-release"],
     files: ["tests/long/{recover,recover-rules}.ts"],
     timeoutMinutes: 20,
   },

@@ -3,15 +3,18 @@ import { spawn } from "node:child_process";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { dropSharedMemory, freePortRange, isAlive, killTree, livePid, poll } from "@quorate/common";
+import { dropSharedMemory, freePortRange, isAlive, killTree, livePid, poll, run } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, quorateBin, type Run } from "@quorate/lab/clusters/cluster.ts";
+import type { BuiltRelease } from "@quorate/lab/machines/releases.ts";
 import type { Test } from "tap";
 
 export const limits = { timeoutMs: 180_000, intervalMs: 300 };
 
 export class LoopbackMachines {
   readonly root = mkdtempSync(path.join(tmpdir(), "quorate-"));
+  /** The machines that are made or booted from now on run it. Default: this release. */
+  release: BuiltRelease | undefined;
   readonly #basePort: number;
   readonly #services = new Map<number, number>();
 
@@ -22,8 +25,14 @@ export class LoopbackMachines {
   }
 
   /** Machines 1 to `count`, once all are in the cohort. */
-  static async start(test: Test, count: number, withBackups: boolean): Promise<LoopbackMachines> {
+  static async start(
+    test: Test,
+    count: number,
+    withBackups: boolean,
+    release?: BuiltRelease,
+  ): Promise<LoopbackMachines> {
     const on = new LoopbackMachines(await freePortRange());
+    on.release = release;
     test.teardown(async () => {
       for (const machine of [...on.#services.keys()]) {
         if (!test.passing()) {
@@ -63,7 +72,21 @@ export class LoopbackMachines {
   }
 
   run(machine: number, line: string): Promise<Run> {
-    return quorate(...line.split(" "), "--dir", this.file(machine));
+    const args = [...line.split(" "), "--dir", this.file(machine)];
+    const [node, launcher] = this.#program;
+    return this.release === undefined
+      ? quorate(...args)
+      : run(node, [launcher, ...args], { timeoutMs: limits.timeoutMs }).then((said) => ({
+          ...said,
+          code: 0,
+        }));
+  }
+
+  get #program(): [string, string] {
+    const { release } = this;
+    return release
+      ? [release.node, path.join(release.root, release.launcher)]
+      : [process.execPath, quorateBin];
   }
 
   async done(machine: number, line: string): Promise<string> {
@@ -83,7 +106,8 @@ export class LoopbackMachines {
   }
 
   boot(machine: number): void {
-    const service = spawn(process.execPath, [quorateBin, "node", "run", "--dir", this.file(machine)], {
+    const [node, launcher] = this.#program;
+    const service = spawn(node, [launcher, "node", "run", "--dir", this.file(machine)], {
       stdio: "ignore",
     });
     this.#services.set(machine, service.pid ?? 0);

@@ -113,6 +113,15 @@ async function wake(cluster: OpenCluster): Promise<void> {
 /** The node with the newest rules. A leader comes first, because it takes no record from others. */
 async function coordinatorOf(cluster: OpenCluster): Promise<ClusterNode> {
   const heard = (await takeSightings(cluster)).flatMap(({ status }) => status ?? []);
+  // Such a node could win the election. It would never finish the recovery, nor shut the lost machines out.
+  const old = heard.filter(({ sidecarVersion }) => sidecarVersion.startsWith("0.1."));
+  if (old.length > 0) {
+    throw cliErrors.error(
+      "refused",
+      `Quorate 0.1 can't recover a cluster, and runs on ${old.map(({ node }) => node).join(", ")}. ` +
+        "Install this release there, restart the service, and run the command again. Nothing was changed",
+    );
+  }
   const [best] = heard.toSorted(
     (a, b) =>
       (b.ruleset?.version ?? 0) - (a.ruleset?.version ?? 0) ||
@@ -154,7 +163,7 @@ async function awaitLeader(address: string): Promise<void> {
   await poll(isDone, { what: 'a leader: see "quorate logs"', timeoutMs: leadTimeoutMs, intervalMs: 500 });
 }
 
-function nextSteps({ survivors, empty, policy }: Plan, isRemote: boolean): string[] {
+function nextSteps({ survivors, empty, lost, policy }: Plan, isRemote: boolean): string[] {
   const missing = 3 - survivors.length - empty.length;
   const add = `"quorate node add"${isRemote ? ", and the command that it prints on an empty machine" : ""}`;
   return [
@@ -164,6 +173,11 @@ function nextSteps({ survivors, empty, policy }: Plan, isRemote: boolean): strin
       ? `It can't lose a machine now. Add ${missing}: for each, run ${add}.`
       : `To add a machine, run ${add}.`,
     ...(policy === "majority" ? [] : [`Then go back to the policy ${policy}, with "quorate policy set".`]),
+    ...(isRemote && lost.length > 0
+      ? [
+          'Revocations and new machines that only the lost ones knew are forgotten. To shut all of those out, run "quorate certs rotate", then the same with --retire.',
+        ]
+      : []),
   ];
 }
 

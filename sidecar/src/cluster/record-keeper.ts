@@ -15,6 +15,7 @@ import { type NodeStatus, protoErrors } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { peerAddresses } from "../backup/peers.ts";
+import { withRevocationsOf } from "../recovery/given-up.ts";
 import { leadsWithQuorum } from "../roles.ts";
 
 /** Invitations stay in the database and on the leader. */
@@ -31,6 +32,7 @@ export type RecordKeeperOptions = {
 };
 
 const askTimeoutMs = 2_000;
+const ask = (address: string) => manage(address, "record", {}, askTimeoutMs).catch(() => undefined);
 
 /**
  * Whoever can write the row can invite a machine. Row security keeps pg_read_all_data and pg_write_all_data out, and the
@@ -94,13 +96,17 @@ export class RecordKeeper {
       await this.#copy((await this.stored()).record);
       return true;
     }
-    const ask = (address: string) => manage(address, "record", {}, askTimeoutMs).catch(() => undefined);
     const leading = peerAddresses(ruleset?.text).find(({ id }) => id === leader);
     const first = leading && (await ask(leading.grpc));
-    for (const record of first === undefined ? await Promise.all(this.peers.map(ask)) : [first]) {
+    await (first === undefined ? this.askPeers() : this.#copy(first));
+    return leader === null || first !== undefined;
+  }
+
+  /** Takes the newest record of the other nodes, even if this one believes that it leads. */
+  async askPeers(): Promise<void> {
+    for (const record of await Promise.all(this.peers.map(ask))) {
       await this.#copy(record ?? emptyRecord);
     }
-    return leader === null || first !== undefined;
   }
 
   /** On the leader. The database is read once in a term: nobody else writes the row. */
@@ -159,14 +165,18 @@ export class RecordKeeper {
     const [row] = table?.["name"] === null ? [] : await this.#sql(`select * from ${recordTable}`);
     checkFormat(formats.record, row?.["record"], recordTable);
     const found = storedSchema.parse(row ?? { record: emptyRecord, invitations: [] });
-    // The first record of a new or restored cluster is only in the file.
-    return found.record.version < this.#record.version ? { ...found, record: this.#record } : found;
+    const own = this.#record;
+    if (found.record.version >= own.version) {
+      return found;
+    }
+    // The first record of a new, restored or recovered cluster is only in the file.
+    return { ...found, record: own.recovery?.isDone === false ? withRevocationsOf(own, found.record) : own };
   }
 
   #sql(text: string, values: readonly string[] = []): ReturnType<typeof localQuery> {
     return localQuery(this.#options.postgres, text, {
       values,
-      options: ownSession,
+      options: `${ownSession} -c event_triggers=off`,
       applicationName: "quorate record",
     });
   }

@@ -3,7 +3,7 @@
  * are gone from it, their certificates are revoked, and it names the new era. From then on the sidecar holds the
  * election by itself, also after a restart, until a leader has committed that record.
  */
-import { formats, messageOf, sleep, stamped, withRevoked } from "@quorate/common";
+import { formats, messageOf, sleep, stamped } from "@quorate/common";
 import type { ClusterRecord, RecordedRecovery } from "@quorate/config/cluster-record.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
@@ -25,6 +25,7 @@ import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { archiveEnd } from "./archive-end.ts";
+import { withGivenUp } from "./given-up.ts";
 import { hasNoTail, lossOf, placesOf, sight, sightedBy, tailOf } from "./survey.ts";
 
 export type RecoveryOptions = {
@@ -52,20 +53,13 @@ function planOf(stage: Plan["stage"], { ruleset, empty, lost, policy }: Recorded
 
 /** Pure. Its version outranks all that the lost machines may still write. */
 export function recordAfter(record: ClusterRecord, recovery: RecordedRecovery): ClusterRecord {
-  const { lost } = recovery;
   const members: readonly string[] = rulesetsIn(recovery.ruleset).flatMap(cohortIds);
-  const nodes = record.nodes
-    .filter(({ id }) => !lost.includes(id))
-    .map((node) => {
-      const { observer: _, leaving: __, ...member } = node;
-      return members.includes(node.id) ? member : node;
-    });
-  const ofMachines = record.nodes.length > 0 && {
-    nodes,
-    formerIds: [...new Set([...record.formerIds, ...lost])],
-    revokedCertificates: withRevoked(record.revokedCertificates, ...lost),
-  };
-  return stamped(formats.record, { ...record, ...ofMachines, version: nextEra(record.version), recovery });
+  const nodes = record.nodes.map((node) => {
+    const { observer: _, leaving: __, ...member } = node;
+    return members.includes(node.id) ? member : node;
+  });
+  const left = nodes.length > 0 ? withGivenUp({ ...record, nodes }, recovery.lost) : record;
+  return stamped(formats.record, { ...left, version: nextEra(record.version), recovery });
 }
 
 export class Recovery {
@@ -88,6 +82,7 @@ export class Recovery {
     if (node.hold !== undefined) {
       throw refuse(node.hold);
     }
+    await keeper.askPeers();
     const own = node.status();
     const { record } = keeper;
     const [first] = rulesetsIn(record.recovery?.ruleset);
