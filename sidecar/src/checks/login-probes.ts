@@ -107,9 +107,16 @@ async function bothLogins(
   const name = status.leader ?? "the leader";
   try {
     const refused = await logIn(leader);
-    return refused === undefined
-      ? null
-      : { reason: `${name} says: ${reasonOf(refused)}`, mend: mendOfLogin(refused, login, name) };
+    if (refused === undefined) {
+      return null;
+    }
+    // If the leader alone is at fault, a leader change mends it, and this node must be allowed to take over.
+    const isLeadersFault = isOverLimit(refused) || /pg_hba/.test(messageOf(refused));
+    return {
+      reason: `${name} says: ${reasonOf(refused)}`,
+      mend: mendOfLogin(refused, login, name),
+      ...(isLeadersFault && { stops: [] }),
+    };
   } catch (error) {
     if (facts.leader() === null || !/^E(CONNREFUSED|HOSTUNREACH|NOTFOUND)$/.test(codeOf(error) ?? "")) {
       throw error;
