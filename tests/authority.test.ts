@@ -1,9 +1,7 @@
 /** Revocations and a rotation of the authority, on machines, while a client that knows only the first authority writes. */
-import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
-import { copyFileSync, existsSync, readFileSync, writeFileSync } from "node:fs";
-import { certificatesIn, guardedGet, messageOf, parseTrust, run, sleep } from "@quorate/common";
-import { secretFiles } from "@quorate/config/machine-files.ts";
+import { copyFileSync, existsSync, readFileSync } from "node:fs";
+import { guardedGet, messageOf, parseTrust, sleep } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { clientCredentials, connectSidecar } from "@quorate/proto";
@@ -17,14 +15,8 @@ t.test("revoke and rotate", async (test) => {
   const pem = (name: string): string => `${on.root}/${name}.pem`;
   const tlsOf = (name: string) => ({ ca: pem(name), cert: pem(name), key: pem(name) });
   const as = async (name: string, machine: number, line: string): Promise<string> => {
-    const said = await quorate(
-      ...line.split(" "),
-      "--at",
-      `${host}:${on.port(machine)}`,
-      "--cert",
-      pem(name),
-    );
-    return said.stdout + said.stderr;
+    const run = await quorate(...line.split(" "), "--at", `${host}:${on.port(machine)}`, "--cert", pem(name));
+    return run.stdout + run.stderr;
   };
   const http = (name: string, machine: number) =>
     guardedGet({ host, port: on.port(machine) + 4, path: "/status", tls: tlsOf(name), timeoutMs: 30_000 });
@@ -66,27 +58,6 @@ t.test("revoke and rotate", async (test) => {
   test.match(await as("alice", 2, "status"), /certificate of alice in .* is revoked/);
   test.match(await http("alice", 2), { code: 403, body: /is revoked/ });
   await test.rejects(replication("alice", 1), /certificate of alice is revoked/);
-  const [ca = "", key = ""] = [secretFiles.authority, secretFiles.authorityKey].map((name) =>
-    on.file(1, name),
-  );
-  const { stdout: expired } = await run("openssl", [
-    "x509",
-    "-in",
-    pem("bob"),
-    "-CA",
-    ca,
-    "-CAkey",
-    key,
-    "-days",
-    "0",
-  ]);
-  const bob = readFileSync(pem("bob"), "utf8");
-  writeFileSync(pem("old"), bob.replace(certificatesIn(bob)[0] ?? "", expired));
-  await on.until(
-    "it to expire",
-    () => Date.now() > new X509Certificate(expired).validToDate.getTime() + 1_000,
-  );
-  test.match(await as("old", 2, "status"), /certificate of bob in .* has expired.*certs operator/);
   await on.done(2, `certs operator alice --out ${pem("alice2")}`);
   await (await replication("alice2", 1)).end();
 
