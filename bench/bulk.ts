@@ -1,73 +1,147 @@
 /**
  * npm run bench -- bulk — bulk work while nobody else commits, against stock synchronous replication (`ANY 1`) with the
- * same followers: in turns, medians of the ratios of each round.
+ * same followers. Each work runs on both in turns. Beside the ratios of the times stand the leaders' syncs, which a busy
+ * machine doesn't change much. QUORATE_STOCK_BIN names the stock installation; without it, one is built.
  */
+import { watch } from "node:fs";
+import { rm } from "node:fs/promises";
+import path from "node:path";
+import { makePostgresTempDirectory, runAsPostgres } from "@quorate/common";
 import { defaultSettings } from "@quorate/config/postgres-settings.ts";
-import { binDirectory, type Server } from "@quorate/lab/servers/cluster.ts";
-import { median } from "@quorate/lab/statistics.ts";
+import type { Server } from "@quorate/lab/servers/cluster.ts";
+import { formatRatio, median } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";
-import { contestants } from "./commit-modes.ts";
+import { ensurePostgres } from "../scripts/build-postgres.ts";
+import { type Contestants, contestants } from "./commit-modes.ts";
+
+type Step = (server: Server) => Promise<unknown>;
+type Work = { readonly name: string; readonly prepare: readonly Step[]; readonly timed: Step };
+type Run = { readonly ms: number; readonly controlSyncs: number; readonly walSyncs: number };
+type Pair = { readonly ours: Run; readonly stock: Run };
 
 const options = new Command("bulk")
   .description("bulk work, beside stock synchronous replication")
   .option("--rows <n>", "of about 230 bytes each", Number, 2_000_000)
-  .option("--rounds <n>", "how many", Number, 3)
-  .option("--round-trips <ms,…>", "to the followers", "0,2")
-  .option("--stock <directory>", "programs of stock PostgreSQL (default: ours, without the extension)")
+  .option("--rounds <n>", "how many", Number, 5)
+  .option("--rtt <ms,…>", "round trips to the followers", "0,2")
   .parse()
-  .opts<{ rows: number; rounds: number; roundTrips: string; stock?: string }>();
+  .opts<{ rows: number; rounds: number; rtt: string }>();
 
-/** Only the last statement of each is timed. */
-const works: Readonly<Record<string, readonly string[]>> = {
-  COPY: [
-    "drop table if exists bulk, again",
-    "create table bulk (id int, pad text default repeat('x', 200)) with (autovacuum_enabled = off)",
-    `copy bulk (id) from program 'seq ${options.rows}'`,
-  ],
-  "CREATE TABLE AS": ["create table again with (autovacuum_enabled = off) as table bulk"],
-  VACUUM: [
-    "delete from bulk where id % 10 = 0",
-    "checkpoint",
-    `vacuum (buffer_usage_limit '${defaultSettings["vacuum_buffer_usage_limit"]}') bulk`,
-  ],
-  "CREATE INDEX": ["create index on bulk (id)"],
-};
+const timeoutMs = 3_600_000;
+const stockBin = process.env["QUORATE_STOCK_BIN"] ?? (await ensurePostgres({ flavour: "stock" })).bin;
+const directory = await makePostgresTempDirectory("quorate-bulk-");
+const dump = path.join(directory, "bulk.dump");
 
-async function timesMs(server: Server): Promise<number[]> {
-  const times: number[] = [];
-  for (const statements of Object.values(works)) {
-    let lastMs = 0;
-    for (const statement of statements) {
-      const startedMs = performance.now();
-      await server.sql(statement, 3_600_000);
-      lastMs = performance.now() - startedMs;
-    }
-    times.push(lastMs);
-  }
-  return times;
+function sql(statement: string): Step {
+  return (server) => server.sql(statement, timeoutMs);
 }
 
-for (const roundTripMs of options.roundTrips.split(",").map(Number)) {
-  const all = await contestants(options.stock ?? (await binDirectory()), {
-    scale: 1,
-    roundTripMs,
-    flush: undefined,
-  });
+function program(name: string, ...args: string[]): Step {
+  return ({ socketDirectory }) => {
+    const server = ["-h", socketDirectory, "-p", "5432", "-U", "postgres", "-d", "postgres"];
+    return runAsPostgres(path.join(stockBin, name), [...server, ...args], { timeoutMs });
+  };
+}
+
+/** Each goes on with the tables of the one before. */
+const works: readonly Work[] = [
+  {
+    name: "COPY",
+    prepare: [
+      sql("drop table if exists bulk"),
+      sql("create table bulk (id int, pad text default repeat('x', 200)) with (autovacuum_enabled = off)"),
+    ],
+    timed: sql(`copy bulk (id) from program 'seq ${options.rows}'`),
+  },
+  {
+    name: "CREATE TABLE AS",
+    prepare: [],
+    timed: sql("create table again with (autovacuum_enabled = off) as table bulk"),
+  },
+  {
+    name: "VACUUM",
+    prepare: [
+      sql("drop table again"),
+      sql("delete from bulk where id % 10 = 0"),
+      // Like a table that is larger than the buffers: VACUUM then writes the pages itself.
+      sql("create extension if not exists pg_buffercache"),
+      sql(
+        "select count(pg_buffercache_evict(bufferid)) from pg_buffercache where relfilenode = pg_relation_filenode('bulk')",
+      ),
+    ],
+    timed: sql(`vacuum (buffer_usage_limit '${defaultSettings["vacuum_buffer_usage_limit"]}') bulk`),
+  },
+  { name: "CREATE INDEX", prepare: [], timed: sql("create index on bulk (id)") },
+  {
+    name: "pg_restore",
+    prepare: [program("pg_dump", "-Fc", "-Z0", "-t", "bulk", "-f", dump), sql("drop table bulk")],
+    timed: program("pg_restore", "--exit-on-error", dump),
+  },
+];
+
+/** Since the server started. A session tells its own when it ends. */
+async function walSyncsOf(server: Server): Promise<number> {
+  await server.untilValue("select count(*) from pg_stat_activity where backend_type = 'client backend'", "1");
+  return Number(await server.value("select sum(fsyncs) from pg_stat_io where object = 'wal'"));
+}
+
+async function measure(server: Server, work: Step): Promise<Run> {
+  const walSyncsBefore = await walSyncsOf(server);
+  // Each write of pg_control is synced. inotify merges equal events in a row, so a second watch keeps them apart.
+  let controlSyncs = 0;
+  const control = path.join(server.data, "global", "pg_control");
+  const watchers = [watch(control, () => controlSyncs++), watch(path.dirname(control))];
   try {
-    const runs = { quorate: [] as number[][], on: [] as number[][] };
-    for (let round = 0; round < options.rounds; round++) {
-      for (const mode of round % 2 === 0 ? (["quorate", "on"] as const) : (["on", "quorate"] as const)) {
-        runs[mode].push(await timesMs(await all.use(mode)));
-      }
-    }
-    for (const [index, name] of Object.keys(works).entries()) {
-      const of = (mode: keyof typeof runs): number[] => runs[mode].map((times) => times[index] ?? Number.NaN);
-      const [ours, stock] = [of("quorate"), of("on")];
-      const ratio = median(ours.map((ms, round) => ms / (stock[round] ?? Number.NaN)));
-      const figures = `${median(ours).toFixed(0)} ms, stock ${median(stock).toFixed(0)} ms: ${ratio.toFixed(2)} ×`;
-      console.log(`${name.padEnd(16)} followers ${roundTripMs} ms away: ${figures}`);
-    }
+    const startedMs = performance.now();
+    await work(server);
+    const ms = performance.now() - startedMs;
+    const walSyncs = (await walSyncsOf(server)) - walSyncsBefore;
+    return { ms, controlSyncs, walSyncs };
   } finally {
-    await all.dispose();
+    for (const watcher of watchers) {
+      watcher.close();
+    }
   }
+}
+
+async function runOnBoth(all: Contestants, { prepare, timed }: Work, isOursFirst: boolean): Promise<Pair> {
+  for (const mode of prepare.length === 0 ? [] : (["quorate", "on"] as const)) {
+    const server = await all.use(mode);
+    for (const step of prepare) {
+      await step(server);
+    }
+  }
+  const first = await measure(await all.use(isOursFirst ? "quorate" : "on"), timed);
+  const second = await measure(await all.use(isOursFirst ? "on" : "quorate"), timed);
+  return isOursFirst ? { ours: first, stock: second } : { ours: second, stock: first };
+}
+
+function report(name: string, pairs: readonly Pair[]): string {
+  const both = (field: keyof Run): string =>
+    (["ours", "stock"] as const)
+      .map((side) => median(pairs.map((pair) => pair[side][field])).toFixed(0))
+      .join(" / ");
+  const ratio = formatRatio(pairs.map(({ ours, stock }) => ours.ms / stock.ms));
+  return `${name.padEnd(16)} ${ratio}; ${both("ms")} ms; syncs of pg_control ${both("controlSyncs")}, of WAL ${both("walSyncs")}`;
+}
+
+try {
+  for (const roundTripMs of options.rtt.split(",").map(Number)) {
+    console.log(`${options.rows} rows, followers ${roundTripMs} ms away; medians of Quorate / stock`);
+    const all = await contestants(stockBin, { scale: 1, roundTripMs, flush: undefined });
+    try {
+      const results = works.map((work) => ({ work, pairs: [] as Pair[] }));
+      for (let round = 0; round < options.rounds; round++) {
+        for (const { work, pairs } of results) {
+          pairs.push(await runOnBoth(all, work, round % 2 === 0));
+        }
+        console.error(`round ${round + 1} of ${options.rounds}`);
+      }
+      console.log(results.map(({ work, pairs }) => report(work.name, pairs)).join("\n"));
+    } finally {
+      await all.dispose();
+    }
+  }
+} finally {
+  await rm(directory, { recursive: true, force: true });
 }
