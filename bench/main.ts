@@ -13,6 +13,7 @@ const benchmarks = new Map([
   ["gateway", "the gateway, beside PgBouncer and a direct connection"],
   ["idle", "what an idle node costs"],
   ["large-texts", "large statements, and another client's wait beside them"],
+  ["many-tables", "a definition among 20 and among 2,000 sharded tables"],
   ["materializer", "an import, beside pg_dump and a subscription"],
   ["rest", "REST, beside a server written for the purpose"],
   ["shards", "what shards cost"],

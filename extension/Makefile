@@ -50,6 +50,7 @@ OBJS = \
 	src/shard_refusals.o \
 	src/shard_statements.o \
 	src/shard_definitions.o \
+	src/shard_touched.o \
 	src/shard_nested.o \
 	src/shard_filled.o \
 	src/shard_places.o \

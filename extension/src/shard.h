@@ -12,6 +12,7 @@
  *	  shard_clock.c			keeps the clock of stamps from going back
  *	  shard_statements.c	which statements change definitions
  *	  shard_definitions.c	keeps definitions the same on all shards
+ *	  shard_touched.c		what a definition may have changed
  *	  shard_nested.c		definitions that a DO block or a function makes
  *	  shard_filled.c		tables and materialized views that a query fills
  *	  shard_types.c			gives new types the same ids on all shards
@@ -215,6 +216,14 @@ extern void shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt,
 							  ProcessUtilityContext context, ParamListInfo params,
 							  QueryEnvironment *queryEnv, DestReceiver *dest,
 							  QueryCompletion *qc);
+
+/* shard_touched.c */
+extern void shard_begin_touching(void);
+extern void shard_touch_object(Oid catalog, Oid object);
+extern void shard_note_touched(ObjectAccessType access, Oid catalog, Oid object);
+extern void shard_note_written(Oid table);
+extern void shard_check_touched(List *created, bool with_foreign_keys);
+extern void shard_check_foreign_keys(void);
 
 /* shard_filled.c */
 extern bool shard_is_filling(Node *statement);

@@ -9,8 +9,8 @@
  *	1. raises the schema version, which waits for other changes,
  *	2. runs,
  *	3. gives its types the ids that they get on all shards (shard_types.c),
- *	4. calls quorate.check_definitions(), which updates the map and refuses
- *	   what one shard can't enforce.
+ *	4. calls quorate.check_changes() for what it has touched (shard_touched.c),
+ *	   which updates the map and refuses what one shard can't enforce.
  *
  * Step 4 looks at the catalogs, not at the statement.  So it doesn't matter by
  * which statement a forbidden state is reached.
@@ -39,7 +39,6 @@
 #include "nodes/makefuncs.h"
 #include "tcop/pquery.h"
 #include "utils/acl.h"
-#include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/fmgroids.h"
 #include "utils/lsyscache.h"
@@ -81,6 +80,9 @@ typedef struct Definition
 } Definition;
 
 static Definition *definition = NULL;
+
+/* Also counts those that a statement about temporary objects hides. */
+static int	definitions_running = 0;
 
 /* The transaction whose foreign keys are checked only when it ends */
 static bool keys_unchecked = false;
@@ -292,17 +294,9 @@ shard_note_created(Oid catalog, Oid object)
 }
 
 static void
-check_foreign_keys(void)
-{
-	shard_run_own("SELECT quorate.check_foreign_keys()", 0, NULL, NULL, NULL);
-}
-
-static void
 check_definitions(List *created)
 {
-	ArrayBuildState *relations = initArrayResult(OIDOID, CurrentMemoryContext, false);
-	Oid			type = OIDARRAYOID;
-	Datum		value;
+	List	   *relations = NIL;
 
 	CommandCounterIncrement();
 	if (!is_shard())
@@ -310,14 +304,9 @@ check_definitions(List *created)
 	foreach_ptr(ObjectAddress, object, created)
 	{
 		if (object->classId == RelationRelationId)
-			accumArrayResult(relations, ObjectIdGetDatum(object->objectId), false, OIDOID,
-							 CurrentMemoryContext);
+			relations = lappend_oid(relations, object->objectId);
 	}
-	value = makeArrayResult(relations, CurrentMemoryContext);
-	shard_run_own("SELECT quorate.check_definitions($1)", 1, &type, &value, NULL);
-	shard_announce_change();
-	if (!keys_unchecked)
-		check_foreign_keys();
+	shard_check_touched(relations, !keys_unchecked);
 }
 
 static void
@@ -335,6 +324,8 @@ run_definition(Utility *u)
 		PreventCommandIfReadOnly(CreateCommandName(node));
 		shard_raise_schema_version();
 	}
+	if (definitions_running == 0)
+		shard_begin_touching();
 	if (IsA(node, AlterTableStmt))
 	{
 		/* PostgreSQL takes the constraints out of the statement. */
@@ -355,6 +346,7 @@ run_definition(Utility *u)
 	}
 
 	definition = &own;
+	definitions_running++;
 	PG_TRY();
 	{
 		run(u);
@@ -362,6 +354,7 @@ run_definition(Utility *u)
 	PG_FINALLY();
 	{
 		definition = own.outer;
+		definitions_running--;
 		shard_is_after_writes = was_after_writes;
 		if (own.fills)
 			shard_everywhere = was_everywhere;
@@ -530,7 +523,7 @@ check_keys_at_end(XactEvent event, void *arg)
 {
 	if (keys_unchecked && (event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE) &&
 		is_shard())
-		check_foreign_keys();
+		shard_check_foreign_keys();
 	keys_unchecked = false;
 }
 
@@ -562,6 +555,9 @@ declare(const char *sql, Oid catalog, Oid object, NullableDatum *argument)
 		RegisterXactCallback(check_keys_at_end, NULL);
 	listens = true;
 	keys_unchecked = true;
+	if (definitions_running == 0)
+		shard_begin_touching();
+	shard_touch_object(catalog, object);
 	shard_run_own(sql, 2, types, values, argument && !argument->isnull ? "  " : " n");
 	check_definitions(NIL);
 	PG_RETURN_VOID();

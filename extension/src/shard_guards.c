@@ -357,6 +357,8 @@ shard_check_plan(QueryDesc *query, int eflags)
 			((table->requiredPerms & (ACL_INSERT | ACL_DELETE)) != 0 ||
 			 !bms_is_empty(table->updatedCols));
 		check_use(table->relid, use);
+		if (use.writes)
+			shard_note_written(table->relid);
 	}
 	if (use.nested && !shard_everywhere && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
 		check_row_locks(plan);
@@ -663,6 +665,7 @@ check_trusted(Oid function)
 void
 shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg)
 {
+	shard_note_touched(access, catalog, object);
 	if (!shard_in_own_code && shard_is_defining_temporary())
 		shard_check_temporary_change(access, catalog, object, arg);
 	if (!shard_in_own_code && access != OAT_FUNCTION_EXECUTE && access != OAT_NAMESPACE_SEARCH)

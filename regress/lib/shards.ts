@@ -41,6 +41,20 @@ export class Session {
 
 export const forAll = (text: string): string => `set local quorate.everywhere = on; ${text}`;
 
+/** What differs between the stored descriptions of relations and the catalogs. For a superuser. Null: nothing. */
+export const outdatedSql = `set search_path = pg_catalog;
+  with now as (
+    select d.relation, (select e.entry from quorate.map_entries e where e.oid = d.relation),
+      ('x' || encode(sha256(textsend(string_agg(d.line, ' ' order by d.line collate "C"))), 'hex'))::bit(256) as lines_hash
+    from quorate.definitions_of(quorate.all_relations()) d group by 1)
+  select string_agg(what, ', ') from (
+    select relation::regclass::text as what from now full join quorate.described was using (relation)
+    where (now.entry, now.lines_hash) is distinct from (was.entry, was.lines_hash)
+    union all
+    select 'the sums' from quorate.described_sums s
+    where (s.entry_hash, s.lines_hash) <> (select bit_xor(entry_hash), bit_xor(lines_hash) from quorate.described)) found
+  where exists (select from quorate.described_sums)`;
+
 export async function connectTo(server: Server, shard: string, user = "app"): Promise<Session> {
   const session = new Session(await server.connect("", shard));
   await session.run(`set session authorization ${user}`);
@@ -76,12 +90,17 @@ export async function startShards(t: Test): Promise<Shards> {
     return session;
   };
   const [s1, s2] = [await open("s1"), await open("s2")];
+  const inspector = await connectTo(server, "s1", "postgres");
   const everywhere = async (text: string): Promise<void> => {
     const lease = `set local quorate.next_oid = ${await s1.value("select quorate.lease_oids()")}`;
     const define = (session: Session) =>
       session.value(forAll(`${lease}; ${text}; select quorate.definitions_digest()`));
     if ((await define(s1)) !== (await define(s2))) {
       throw new Error(`the definitions differ after: ${text}`);
+    }
+    const outdated = await inspector.value(outdatedSql);
+    if (outdated !== null) {
+      throw new Error(`${outdated} should have been described again after: ${text}`);
     }
   };
   return { cluster, server, identifier, s1, s2, everywhere };

@@ -139,8 +139,12 @@ function routineOf(fields: Fields, known: Known, before: Routine | undefined): R
   return { volatile, key: { group: groupNamed(key, known), position: wholeOf(key, "position"), name } };
 }
 
-/** Throws a TypeError if it isn't a map. */
-export function mapFromJson(json: unknown, parse: Parser): LoadedMap {
+/** `from`: the JSON of the shards and groups, which each relation refers to. */
+type Read = { readonly from: string; readonly known: Known; readonly relations: WeakMap<Fields, Relation> };
+const reads = new WeakMap<LoadedMap, Read>();
+
+/** Throws a TypeError if it isn't a map. An object of `json` that `before` was read from, too, isn't read again. */
+export function mapFromJson(json: unknown, parse: Parser, before?: LoadedMap): LoadedMap {
   const fields = objectOf(json, "the map");
   if ((fields["keyHash"] ?? 1) !== keyHashFormat) {
     const message = `the shards' keys are hashed in format ${String(fields["keyHash"])}, but this release knows only ${keyHashFormat}: upgrade the gateway`;
@@ -152,7 +156,17 @@ export function mapFromJson(json: unknown, parse: Parser): LoadedMap {
   }));
   const names = shards.map(({ name }) => name);
   const groups = objectsOf(fields, "groups").map((group) => groupOf(group, names));
-  const known = { shards: names, groups: new Map(groups.map((group) => [group.name, group])), parse };
+  const from = JSON.stringify([names, fields["groups"]]);
+  const earlier = before && reads.get(before);
+  const read: Read =
+    earlier?.from === from
+      ? earlier
+      : {
+          from,
+          known: { shards: names, groups: new Map(groups.map((group) => [group.name, group])), parse },
+          relations: new WeakMap(),
+        };
+  const { known } = read;
   const schemas = new Map<string, { relations: Map<string, Relation>; routines: Map<string, Routine> }>();
   const schemaNamed = (name: string) => {
     const schema = schemas.get(name) ?? { relations: new Map(), routines: new Map() };
@@ -162,11 +176,13 @@ export function mapFromJson(json: unknown, parse: Parser): LoadedMap {
   for (const name of listOf(fields, "schemas")) {
     schemaNamed(String(name));
   }
-  for (const relation of objectsOf(fields, "relations")) {
-    schemaNamed(textOf(relation, "schema")).relations.set(
-      textOf(relation, "name"),
-      relationOf(relation, known),
-    );
+  for (const entry of objectsOf(fields, "relations")) {
+    let relation = read.relations.get(entry);
+    if (relation === undefined) {
+      relation = relationOf(entry, known);
+      read.relations.set(entry, relation);
+    }
+    schemaNamed(textOf(entry, "schema")).relations.set(textOf(entry, "name"), relation);
   }
   for (const routine of objectsOf(fields, "routines")) {
     const [{ routines }, name] = [schemaNamed(textOf(routine, "schema")), textOf(routine, "name")];
@@ -174,5 +190,7 @@ export function mapFromJson(json: unknown, parse: Parser): LoadedMap {
   }
   const version = `${wholeOf(fields, "version")}.${wholeOf(fields, "schemaVersion")}`;
   const defers = fields["defers"] === true;
-  return { version, home: oneOf(fields, "home", names), shards, schemas, defers };
+  const map = { version, home: oneOf(fields, "home", names), shards, schemas, defers };
+  reads.set(map, read);
+  return map;
 }

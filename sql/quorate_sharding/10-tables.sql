@@ -63,6 +63,20 @@ CREATE TABLE quorate.views (
 	source bytea NOT NULL,
 	definition text NOT NULL);
 
+-- Each relation's part of the map and of the digest, so that a definition costs only as much as it changes.
+-- "written_in": the sum of the map's two versions.  "entry" is null for a composite type.  A dropped relation has no "lines_hash".
+CREATE TABLE quorate.described (
+	relation oid PRIMARY KEY,
+	written_in bigint NOT NULL,
+	entry jsonb,
+	entry_hash integer NOT NULL,
+	lines_hash bit(256));
+CREATE INDEX ON quorate.described (written_in);
+CREATE INDEX described_dropped ON quorate.described (written_in) WHERE lines_hash IS NULL;
+
+-- One row: the XOR of those hashes.  Without it "described" is out of date, and the next definition fills it again.
+CREATE TABLE quorate.described_sums (entry_hash integer PRIMARY KEY, lines_hash bit(256) NOT NULL);
+
 CREATE TABLE quorate.schemas (
 	schema regnamespace PRIMARY KEY,
 	place name NOT NULL);

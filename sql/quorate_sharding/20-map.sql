@@ -123,6 +123,22 @@ CREATE VIEW quorate.user_relations AS
 	LEFT JOIN pg_attribute k ON k.attrelid = c.oid AND k.attnum = t.key AND NOT k.attisdropped
 	WHERE c.relkind IN ('r', 'p', 'f', 'm', 'v', 'S');
 
+-- For joins that must look each relation up, whatever the planner believes about the catalogs' sizes.
+CREATE FUNCTION quorate.user_relation(id oid) RETURNS SETOF quorate.user_relations
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT * FROM quorate.user_relations u WHERE u.oid = id OFFSET 0;
+END;
+
+-- The widest scope of a check: all relations and composite types of users, and those that our tables still list.
+CREATE FUNCTION quorate.all_relations() RETURNS oid[]
+LANGUAGE SQL STABLE
+RETURN ARRAY(
+	SELECT c.oid FROM pg_class c JOIN quorate.user_schemas n ON n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'f', 'm', 'v', 'S', 'c')
+	UNION SELECT t.relation::oid FROM quorate.tables t
+	UNION SELECT v.view::oid FROM quorate.views v
+	UNION SELECT d.relation FROM quorate.described d WHERE d.lines_hash IS NOT NULL);
+
 -- The sequence of a default that is nothing but its next value.
 CREATE FUNCTION quorate.serial_sequence(d pg_attrdef) RETURNS regclass
 LANGUAGE SQL STABLE STRICT
@@ -193,12 +209,18 @@ RETURN (
 		WHERE n.nspname !~ '^(pg_|information_schema$)' OR (n.nspname = 'pg_catalog' AND quorate.varies(p.provolatile, p.pronamespace, p.proname))
 		GROUP BY 1, 2) r);
 
--- All that sharding/src/map.ts needs.  Names are written for an empty search path, and constants for any session.
-CREATE FUNCTION quorate.describe_map() RETURNS jsonb
-LANGUAGE SQL STABLE
-SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET standard_conforming_strings = on
-SET DateStyle = ISO SET IntervalStyle = postgres SET extra_float_digits = 3
-SET jit = off SET plan_cache_mode = force_generic_plan
+-- Read it with the settings of quorate.describe_map().
+CREATE VIEW quorate.map_entries AS
+	SELECT r.oid, r.nspname, r.relname, jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
+		jsonb_strip_nulls(jsonb_build_object(
+			'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
+			'definition', CASE WHEN r.relkind IN ('v', 'm') THEN
+				coalesce((SELECT v.definition FROM quorate.views v WHERE v.view = r.oid), pg_get_viewdef(r.oid), '') END)) AS entry
+	FROM quorate.user_relations r;
+
+-- The map without its relations.
+CREATE FUNCTION quorate.describe_database() RETURNS jsonb
+LANGUAGE SQL STABLE SET enable_seqscan = on
 RETURN (
 	SELECT jsonb_build_object(
 		'version', s.version,
@@ -206,22 +228,24 @@ RETURN (
 		'home', s.home,
 		'shards', (SELECT jsonb_agg(jsonb_build_object('name', name, 'identifier', identifier) ORDER BY low, name) FROM quorate.shards),
 		'groups', (
+			WITH domains AS MATERIALIZED (
+				SELECT t.oid FROM pg_type t JOIN quorate.user_schemas n ON n.oid = t.typnamespace WHERE t.typtype = 'd')
 			SELECT jsonb_agg(jsonb_build_object('name', g.type, 'type', g.type, 'domains', (
 				SELECT coalesce(jsonb_agg(jsonb_build_object('id', t.oid::bigint, 'base',
 					(SELECT CASE b.modifier WHEN -1 THEN b.type::bigint ELSE 0 END FROM quorate.base_of(t.oid) b)) ORDER BY t.oid), '[]')
-				FROM pg_type t JOIN quorate.user_schemas n ON n.oid = t.typnamespace
-				WHERE CASE WHEN t.typtype = 'd' THEN quorate.key_type(t.oid, 0) = g.type END), 'ranges',
+				FROM domains t WHERE quorate.key_type(t.oid, 0) = g.type), 'ranges',
 				(SELECT jsonb_agg(jsonb_build_object('low', low, 'shard', name) ORDER BY low) FROM quorate.shards WHERE low IS NOT NULL)))
 			FROM unnest(ARRAY['integer', 'text', 'uuid', 'date', 'timestamp', 'timestamptz']) g (type)),
-		'relations', (
-			SELECT coalesce(jsonb_agg(jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
-				jsonb_strip_nulls(jsonb_build_object(
-					'schema', r.nspname, 'name', r.relname, 'kind', r.kind, 'place', r.place, 'group', r.key_type, 'key', r.key_name,
-					'definition', CASE WHEN r.relkind IN ('v', 'm') THEN
-						coalesce((SELECT v.definition FROM quorate.views v WHERE v.view = r.oid), pg_get_viewdef(r.oid), '') END))
-				ORDER BY r.nspname, r.relname), '[]')
-			FROM quorate.user_relations r),
 		'routines', quorate.describe_routines(),
 		'defers', EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable),
 		'schemas', (SELECT jsonb_agg(nspname ORDER BY nspname) FROM pg_namespace WHERE nspname !~ '^pg_(toast|temp)'))
 	FROM quorate.shard s);
+
+-- All that sharding/src/map.ts needs.  Names are written for an empty search path, and constants for any session.
+CREATE FUNCTION quorate.describe_map() RETURNS jsonb
+LANGUAGE SQL STABLE
+SET search_path = pg_catalog, pg_temp SET quote_all_identifiers = off SET standard_conforming_strings = on
+SET DateStyle = ISO SET IntervalStyle = postgres SET extra_float_digits = 3
+SET jit = off SET plan_cache_mode = force_generic_plan
+RETURN quorate.describe_database() || jsonb_build_object('relations', (
+	SELECT coalesce(jsonb_agg(e.entry ORDER BY e.nspname, e.relname), '[]') FROM quorate.map_entries e));

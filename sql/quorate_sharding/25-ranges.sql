@@ -48,7 +48,7 @@ DECLARE
 BEGIN
 	FOR found_table IN
 		SELECT g.tgrelid FROM pg_trigger g JOIN pg_class l ON l.relname = 'ledger_' || substr(g.tgname, length('quorate_') + 1)
-		WHERE g.tgrelid = coalesce(relation, g.tgrelid) AND l.relnamespace = 'quorate'::regnamespace
+		WHERE g.tgrelid BETWEEN coalesce(relation::oid, 0) AND coalesce(relation::oid, '4294967295') AND l.relnamespace = 'quorate'::regnamespace
 			AND g.tgfoid IN (SELECT p.oid FROM pg_proc p WHERE (p.pronamespace, p.proname) = (l.relnamespace, 'guard_materialized'))
 	LOOP
 		RAISE object_in_use USING MESSAGE = format('%s is a materialised table, or the source of one', found_table),

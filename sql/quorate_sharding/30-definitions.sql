@@ -1,6 +1,7 @@
 /*
  * Definitions.  extension/src/shard_definitions.c calls these as a superuser,
- * with a safe search path, after it has checked who asks.
+ * with a safe search path, after it has checked who asks.  A function with a
+ * "scope" looks only at those relations: see 42-changes.sql.
  */
 
 CREATE FUNCTION quorate.require_empty(relation regclass) RETURNS void
@@ -50,7 +51,7 @@ BEGIN
 		PERFORM quorate.run_as_owner(target, format('ALTER TABLE %s ALTER %I SET NOT NULL', target, key_name));
 	END IF;
 	IF NOT quorate.has_guard(target, k.attnum) THEN
-		IF EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.conname = 'quorate_here') THEN
+		IF EXISTS (SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.contypid = 0 AND c.conname = 'quorate_here') THEN
 			EXECUTE format('ALTER TABLE %s DROP CONSTRAINT quorate_here', target);
 		END IF;
 		-- Not on a partitioned table: ATTACH PARTITION would demand it of the new partition.
@@ -117,7 +118,7 @@ END
 $$;
 
 -- For COPY.  See extension/src/shard_sequences.c.
-CREATE FUNCTION quorate.update_defaults() RETURNS void
+CREATE FUNCTION quorate.update_defaults(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -128,7 +129,8 @@ BEGIN
 		FROM quorate.tables t
 		JOIN pg_attrdef d ON d.adrelid = t.relation
 		JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum
-		WHERE t.kind <> 'reference' AND strpos(d.adbin::text, ':funcid ' || 'nextval(regclass)'::regprocedure::oid || ' ') > 0
+		WHERE t.relation = ANY (scope) AND t.kind <> 'reference'
+			AND strpos(d.adbin::text, ':funcid ' || 'nextval(regclass)'::regprocedure::oid || ' ') > 0
 	LOOP
 		CONTINUE WHEN r.sequence IS NULL;
 		EXECUTE format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT quorate.next_id(%L::regclass)', r.relation, r.attname, r.sequence);
@@ -136,13 +138,13 @@ BEGIN
 END
 $$;
 
-CREATE FUNCTION quorate.update_map(created oid[]) RETURNS void
+CREATE FUNCTION quorate.update_map(created oid[], scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
 	r record;
 BEGIN
-	DELETE FROM quorate.tables t WHERE NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = t.relation);
+	DELETE FROM quorate.tables t WHERE t.relation = ANY (scope) AND NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = t.relation);
 	DELETE FROM quorate.functions f WHERE NOT EXISTS (SELECT FROM pg_proc p WHERE p.oid = f.function);
 	DELETE FROM quorate.schemas s WHERE NOT EXISTS (SELECT FROM pg_namespace n WHERE n.oid = s.schema);
 
@@ -158,12 +160,12 @@ BEGIN
 	END LOOP;
 
 	PERFORM quorate.set_kind(i.inhrelid, p.kind, p.key_name)
-	FROM pg_inherits i JOIN quorate.user_relations p ON p.oid = i.inhparent JOIN quorate.user_relations c ON c.oid = i.inhrelid
-	WHERE p.kind <> 'single' AND c.kind = 'single';
+	FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
+	WHERE i.inhrelid = ANY (scope) AND p.kind <> 'single' AND c.kind = 'single';
 
 	FOR r IN
-		SELECT u.oid, coalesce(m.place, s.place, h.home) AS place, h.home, m.moved_by
-		FROM quorate.shard h, quorate.user_relations u LEFT JOIN quorate.schemas s ON s.schema = u.schema
+		SELECT DISTINCT u.oid, coalesce(m.place, s.place, h.home) AS place, h.home, m.moved_by
+		FROM quorate.shard h, unnest(scope) id CROSS JOIN quorate.user_relation(id) u LEFT JOIN quorate.schemas s ON s.schema = u.schema
 		-- A new child follows a table that was moved.
 		LEFT JOIN LATERAL (
 			SELECT t.place, t.moved_by FROM quorate.tables t
@@ -178,14 +180,16 @@ BEGIN
 		WHERE r.place <> r.home OR r.moved_by IS NOT NULL;
 	END LOOP;
 
-	PERFORM quorate.update_defaults();
+	PERFORM quorate.update_defaults(scope);
 END
 $$;
 
 -- Only a view whose query has changed, or a name or column of what it uses, is written again.
-CREATE FUNCTION quorate.update_views() RETURNS void
+CREATE FUNCTION quorate.update_views(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE SQL SET standard_conforming_strings = on
 BEGIN ATOMIC
+	DELETE FROM quorate.views v
+	WHERE v.view = ANY (scope) AND NOT EXISTS (SELECT FROM quorate.user_relations u WHERE u.oid = v.view AND u.relkind IN ('v', 'm'));
 	MERGE INTO quorate.views v
 	USING (
 		SELECT w.ev_class AS view, sha256(textsend(w.ev_action::text || (
@@ -196,8 +200,7 @@ BEGIN ATOMIC
 			FROM (SELECT DISTINCT d.refclassid, d.refobjid FROM pg_depend d
 				WHERE d.classid = 'pg_rewrite'::regclass AND d.objid = w.oid) u))) AS source
 		FROM pg_rewrite w JOIN pg_class c ON c.oid = w.ev_class JOIN quorate.user_schemas n ON n.oid = c.relnamespace
-		WHERE c.relkind IN ('v', 'm') AND w.ev_type = '1') now ON now.view = v.view
+		WHERE w.ev_class = ANY (scope) AND c.relkind IN ('v', 'm') AND w.ev_type = '1') now ON now.view = v.view
 	WHEN MATCHED AND now.source <> v.source THEN UPDATE SET source = now.source, definition = pg_get_viewdef(now.view)
-	WHEN NOT MATCHED THEN INSERT VALUES (now.view, now.source, pg_get_viewdef(now.view))
-	WHEN NOT MATCHED BY SOURCE THEN DELETE;
+	WHEN NOT MATCHED THEN INSERT VALUES (now.view, now.source, pg_get_viewdef(now.view));
 END;

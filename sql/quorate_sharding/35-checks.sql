@@ -1,4 +1,4 @@
-CREATE FUNCTION quorate.check_keys() RETURNS void
+CREATE FUNCTION quorate.check_keys(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -6,7 +6,7 @@ DECLARE
 BEGIN
 	FOR r IN
 		SELECT t.relation FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.key
-		WHERE (a.attnotnull AND a.attgenerated = ''
+		WHERE t.relation = ANY (scope) AND (a.attnotnull AND a.attgenerated = ''
 			AND quorate.key_type(a.atttypid, a.attcollation) = t.key_type
 			-- A gateway would hash the value before it is rounded.
 			AND (t.key_type NOT LIKE 'timestamp%' OR greatest(a.atttypmod, (quorate.base_of(a.atttypid)).modifier) IN (-1, 6))) IS NOT TRUE
@@ -18,7 +18,7 @@ BEGIN
 
 	FOR r IN
 		SELECT t.relation FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation
-		WHERE t.kind = 'reference' AND c.relpersistence <> 'p'
+		WHERE t.relation = ANY (scope) AND t.kind = 'reference' AND c.relpersistence <> 'p'
 	LOOP
 		RAISE feature_not_supported USING MESSAGE = format('the reference table %s cannot be unlogged', r.relation),
 			DETAIL = 'A failover would empty the copy of one shard.',
@@ -42,7 +42,7 @@ BEGIN
 			(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = u.relation AND a.attnum = u.key) AS key_name
 		FROM quorate.tables u
 		JOIN pg_index i ON i.indrelid = u.relation AND (i.indisunique OR i.indisexclusion)
-		WHERE u.kind = 'sharded' AND NOT EXISTS (
+		WHERE u.relation = ANY (scope) AND u.kind = 'sharded' AND NOT EXISTS (
 			SELECT FROM generate_series(0, i.indnkeyatts - 1) n
 			WHERE i.indkey[n] = u.key AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
 				AND CASE WHEN i.indisexclusion
@@ -59,8 +59,8 @@ BEGIN
 
 	FOR r IN
 		SELECT c.oid::regclass AS child, p.oid::regclass AS parent
-		FROM pg_inherits i JOIN quorate.user_relations p ON p.oid = i.inhparent JOIN quorate.user_relations c ON c.oid = i.inhrelid
-		WHERE (p.kind, p.place, p.key_name) IS DISTINCT FROM (c.kind, c.place, c.key_name)
+		FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
+		WHERE i.inhrelid = ANY (scope) AND (p.kind, p.place, p.key_name) IS DISTINCT FROM (c.kind, c.place, c.key_name)
 	LOOP
 		RAISE invalid_table_definition USING MESSAGE = format('the rows of %s must be placed like those of %s', r.child, r.parent),
 			HINT = 'Declare the parent table. Its partitions follow it.';
@@ -68,7 +68,7 @@ BEGIN
 END
 $$;
 
-CREATE FUNCTION quorate.check_guards() RETURNS void
+CREATE FUNCTION quorate.check_guards(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -76,7 +76,7 @@ DECLARE
 BEGIN
 	FOR r IN
 		SELECT t.relation FROM quorate.tables t
-		WHERE t.kind = 'sharded' AND NOT quorate.has_guard(t.relation, t.key)
+		WHERE t.relation = ANY (scope) AND t.kind = 'sharded' AND NOT quorate.has_guard(t.relation, t.key)
 			AND (SELECT c.relkind = 'r' FROM pg_class c WHERE c.oid = t.relation)
 	LOOP
 		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s needs its constraint quorate_here', r.relation),
@@ -85,7 +85,7 @@ BEGIN
 END
 $$;
 
-CREATE FUNCTION quorate.check_foreign_keys() RETURNS void
+CREATE FUNCTION quorate.check_foreign_keys(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -93,10 +93,10 @@ DECLARE
 BEGIN
 	FOR r IN
 		SELECT c.conname, f.oid::regclass AS source, f.kind AS source_kind, t.oid::regclass AS target, t.kind AS target_kind
-		FROM pg_constraint c JOIN quorate.user_relations f ON f.oid = c.conrelid JOIN quorate.user_relations t ON t.oid = c.confrelid
-		WHERE c.contype = 'f' AND t.kind <> 'reference'
+		FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
+		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference'
 			AND (f.place = t.place OR (f.key_type = t.key_type AND array_position(c.conkey, f.key) = array_position(c.confkey, t.key))) IS NOT TRUE
-		ORDER BY c.conparentid
+		ORDER BY c.conparentid <> 0
 	LOOP
 		RAISE invalid_table_definition
 		USING MESSAGE = format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
@@ -108,7 +108,7 @@ END
 $$;
 
 -- What the server adds to a statement after the gateway has planned it.
-CREATE FUNCTION quorate.check_hidden_queries() RETURNS void
+CREATE FUNCTION quorate.check_hidden_queries(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -118,17 +118,18 @@ BEGIN
 		WITH RECURSIVE uses (what, owner, relation) AS (
 			SELECT format('policy "%s"', p.polname), p.polrelid, x
 			FROM pg_policy p, quorate.ids_in(concat(p.polqual, p.polwithcheck), 'relid') x
+			WHERE p.polrelid = ANY (scope)
 			UNION
 			SELECT format('rule "%s"', w.rulename), w.ev_class, x
-			FROM pg_rewrite w JOIN quorate.user_relations u ON u.oid = w.ev_class,
+			FROM pg_rewrite w, quorate.user_relation(w.ev_class) u,
 				quorate.ids_in(concat(w.ev_qual, w.ev_action, ':relid ', w.ev_class), 'relid') x
-			WHERE w.ev_type <> '1'
+			WHERE w.ev_class = ANY (scope) AND w.ev_type <> '1'
 			UNION
 			SELECT u.what, u.owner, x
 			FROM uses u JOIN pg_rewrite w ON w.ev_class = u.relation AND w.ev_type = '1', quorate.ids_in(w.ev_action::text, 'relid') x
 			WHERE (SELECT c.relkind = 'v' FROM pg_class c WHERE c.oid = u.relation))
-		SELECT u.what, u.owner::regclass, t.relation, t.kind
-		FROM uses u JOIN quorate.tables t ON t.relation = u.relation JOIN quorate.user_relations o ON o.oid = u.owner
+		SELECT u.what, u.owner::regclass, u.relation::regclass, t.kind
+		FROM uses u, quorate.user_relation(u.relation) t, quorate.user_relation(u.owner) o
 		WHERE t.kind = 'sharded' OR (t.kind = 'reference' AND u.what LIKE 'rule%' AND u.relation = u.owner)
 	LOOP
 		RAISE feature_not_supported USING MESSAGE = format('%s on %s cannot use the %s table %s', r.what, r.owner, r.kind, r.relation),
@@ -138,9 +139,9 @@ BEGIN
 
 	FOR r IN
 		SELECT g.tgname, u.oid::regclass AS relation, u.kind
-		FROM pg_trigger g JOIN quorate.user_relations u ON u.oid = g.tgrelid JOIN pg_proc p ON p.oid = g.tgfoid
+		FROM pg_trigger g CROSS JOIN quorate.user_relation(g.tgrelid) u JOIN pg_proc p ON p.oid = g.tgfoid
 		LEFT JOIN quorate.functions f ON f.function = g.tgfoid
-		WHERE NOT g.tgisinternal AND CASE u.kind
+		WHERE g.tgrelid = ANY (scope) AND NOT g.tgisinternal AND CASE u.kind
 			WHEN 'sharded' THEN false
 			WHEN 'reference' THEN p.provolatile <> 'i' AND f.function IS NULL
 			ELSE f.function IS NOT NULL END
@@ -158,7 +159,7 @@ END
 $$;
 
 -- The switch of a reshard changes the ranges of all sharded tables, but moves the rows only of those that it has begun with.
-CREATE FUNCTION quorate.check_resharded_tables() RETURNS void
+CREATE FUNCTION quorate.check_resharded_tables(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -166,7 +167,7 @@ DECLARE
 BEGIN
 	FOR stranger IN
 		SELECT t.relation FROM quorate.moves m, quorate.tables t
-		WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new' AND t.kind = 'sharded'
+		WHERE t.relation = ANY (scope) AND m.plan->'ranges'->'old' <> m.plan->'ranges'->'new' AND t.kind = 'sharded'
 			AND NOT EXISTS (SELECT FROM quorate.held h WHERE h.relation = t.relation)
 	LOOP
 		RAISE object_in_use USING MESSAGE = format('cannot shard %s while a workflow changes the ranges of the shards', stranger),
@@ -225,16 +226,3 @@ BEGIN
 	END LOOP;
 END
 $$;
-
--- After each statement that changes definitions.  "created": its new relations.
-CREATE FUNCTION quorate.check_definitions(created oid[]) RETURNS void
-LANGUAGE SQL SET jit = off SET plan_cache_mode = force_generic_plan
-BEGIN ATOMIC
-	SELECT quorate.update_map(created);
-	SELECT quorate.update_views();
-	SELECT quorate.check_keys();
-	SELECT quorate.check_guards();
-	SELECT quorate.check_hidden_queries();
-	SELECT quorate.check_resharded_tables();
-	SELECT quorate.check_premises();
-END;

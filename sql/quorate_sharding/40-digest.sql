@@ -1,5 +1,21 @@
--- Equal on all shards.  Indexes are left out: each shard builds them CONCURRENTLY by itself.
-CREATE FUNCTION quorate.definitions() RETURNS SETOF text
+-- The lines of the digest that belong to these relations.  Indexes are left out: each shard builds them CONCURRENTLY by itself.
+CREATE FUNCTION quorate.definitions_of(scope oid[]) RETURNS TABLE (relation oid, line text)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT c.oid, l.line FROM pg_class c JOIN quorate.user_schemas n ON n.oid = c.relnamespace, LATERAL (
+		SELECT (nspname, relname, relkind, kind, place, key)::text FROM quorate.user_relations u WHERE u.oid = c.oid
+		UNION ALL SELECT (n.nspname, t.typname, t.oid, t.typtype, t.typelem, t.typbasetype)::text
+			FROM pg_type t WHERE t.oid = ANY (ARRAY[c.reltype, (SELECT e.typarray FROM pg_type e WHERE e.oid = c.reltype)])
+		UNION ALL SELECT (c.reltype, a.attnum, a.attname, a.atttypid, a.atttypmod, a.attnotnull, a.atthasdef, a.attidentity)::text
+			FROM pg_attribute a WHERE a.attrelid = c.oid AND c.reltype <> 0 AND a.attnum > 0 AND NOT a.attisdropped
+		UNION ALL SELECT (k.conrelid::regclass, k.contypid, k.conname, k.contype, k.conkey)::text
+			FROM pg_constraint k WHERE k.conrelid = c.oid
+		OFFSET 0) l (line)
+	WHERE c.oid = ANY (scope);
+END;
+
+-- Those that belong to no relation.  An array's type goes with its element's.
+CREATE FUNCTION quorate.other_definitions() RETURNS SETOF text
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
 	SELECT (version, schema_version, next_type_id, home, quorate.nested_definitions())::text FROM quorate.shard
@@ -7,18 +23,23 @@ BEGIN ATOMIC
 	UNION ALL SELECT nspname::text FROM quorate.user_schemas
 	UNION ALL SELECT (schema, place)::text FROM quorate.schemas
 	UNION ALL SELECT (function, position, key_type)::text FROM quorate.functions
-	UNION ALL SELECT (nspname, relname, relkind, kind, place, key)::text FROM quorate.user_relations
 	UNION ALL SELECT (n.nspname, t.typname, t.oid, t.typtype, t.typelem, t.typbasetype)::text
-		FROM pg_type t JOIN quorate.user_schemas n ON n.oid = t.typnamespace
+		FROM (SELECT * FROM pg_type WHERE typrelid = 0 AND (typarray <> 0 OR typelem = 0) OFFSET 0) e
+		JOIN quorate.user_schemas n ON n.oid = e.typnamespace,
+			LATERAL (SELECT * FROM pg_type t WHERE t.oid = ANY (ARRAY[e.oid, e.typarray]) OFFSET 0) t
 	UNION ALL SELECT (enumtypid, enumlabel, rank() OVER (PARTITION BY enumtypid ORDER BY enumsortorder))::text
-		FROM pg_enum JOIN pg_type t ON t.oid = enumtypid JOIN quorate.user_schemas n ON n.oid = t.typnamespace
-	UNION ALL SELECT (c.reltype, a.attnum, a.attname, a.atttypid, a.atttypmod, a.attnotnull, a.atthasdef, a.attidentity)::text
-		FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid JOIN quorate.user_schemas n ON n.oid = c.relnamespace
-		WHERE c.reltype <> 0 AND a.attnum > 0 AND NOT a.attisdropped
+		FROM pg_enum JOIN quorate.user_schemas n ON n.oid = (SELECT t.typnamespace FROM pg_type t WHERE t.oid = enumtypid)
 	UNION ALL SELECT (c.conrelid::regclass, c.contypid, c.conname, c.contype, c.conkey)::text
-		FROM pg_constraint c JOIN quorate.user_schemas n ON n.oid = c.connamespace
+		FROM (SELECT * FROM pg_constraint WHERE conrelid = 0 OFFSET 0) c JOIN quorate.user_schemas n ON n.oid = c.connamespace
 	UNION ALL SELECT (n.nspname, p.proname, p.proargtypes, p.prorettype, p.provolatile, hashtextextended(p.prosrc, 0))::text
 		FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace;
+END;
+
+-- Equal on all shards, also if some have version 1.0.
+CREATE FUNCTION quorate.definitions() RETURNS SETOF text
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT quorate.other_definitions() UNION ALL SELECT d.line FROM quorate.definitions_of(quorate.all_relations()) d;
 END;
 
 CREATE FUNCTION quorate.definitions_digest() RETURNS text

@@ -148,23 +148,32 @@ LANGUAGE plpgsql
 AS $$
 DECLARE
 	r record;
+	-- A reshard changes only ranges.
+	changed oid[] := ARRAY(
+		SELECT h.relation FROM quorate.held h WHERE h.move = id AND (h.places->'old') - 'rows' <> (h.places->'new') - 'rows');
+	-- Writing to the catalogs removes this row.
+	sums quorate.described_sums := (SELECT s FROM quorate.described_sums s);
 BEGIN
 	PERFORM quorate.check_not_replicated(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
 	PERFORM quorate.alter_tables(id, side);
 	PERFORM quorate.replace_guards(id, side);
+	UPDATE quorate.tables t SET moved_by = pg_current_xact_id() FROM quorate.held h WHERE h.move = id AND h.relation = t.relation;
+	PERFORM quorate.set_table_place(h.relation, h.places->side) FROM quorate.held h WHERE h.relation = ANY (changed);
 	FOR r IN
-		SELECT h.relation, h.shadow, h.places->side AS place, h.places->CASE side WHEN 'old' THEN 'new' ELSE 'old' END AS other
-		FROM quorate.held h WHERE h.move = id
+		SELECT h.relation, h.shadow, h.places->CASE side WHEN 'old' THEN 'new' ELSE 'old' END AS other
+		FROM quorate.held h WHERE h.move = id AND h.shadow IS NOT NULL
 	LOOP
-		PERFORM quorate.set_table_place(r.relation, r.place);
-		IF r.shadow IS NOT NULL THEN
-			PERFORM quorate.exchange(r.relation, r.shadow);
-			PERFORM quorate.guard_shadow(r.shadow, r.other);
-		END IF;
+		PERFORM quorate.exchange(r.relation, r.shadow);
+		PERFORM quorate.guard_shadow(r.shadow, r.other);
 	END LOOP;
 	UPDATE quorate.held h SET shadow = h.spare, spare = h.shadow WHERE h.move = id AND h.spare IS NOT NULL;
 	UPDATE quorate.shard SET version = version + 1;
-	PERFORM quorate.unguarded('SELECT quorate.update_defaults()');
+	PERFORM quorate.unguarded(format('SELECT quorate.update_defaults(%L)', changed));
+	IF sums IS NOT NULL THEN
+		INSERT INTO quorate.described_sums SELECT sums.* ON CONFLICT DO NOTHING;
+		PERFORM quorate.describe_relations(changed ||
+			quorate.users_of(array_fill('pg_class'::regclass::oid, ARRAY[cardinality(changed)]), changed, true));
+	END IF;
 	PERFORM quorate.announce_shard();
 END
 $$;

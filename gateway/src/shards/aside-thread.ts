@@ -10,7 +10,7 @@ import {
   type ShardPlan,
 } from "@quorate/sharding";
 import { loadParser } from "../facts/parser.ts";
-import { readMap } from "./catalog.ts";
+import { mapOfText } from "./map-reading.ts";
 import { Failure, readValues, typesOf, valuesOf } from "./messages.ts";
 import { outlineOf } from "./outline.ts";
 import { isLarge, type Parsed, planned, read, type Scope } from "./statements.ts";
@@ -41,7 +41,7 @@ const asBuffer = (bytes: Uint8Array): Buffer => Buffer.from(bytes.buffer, bytes.
 function open({ text, scope: given, bound }: About) {
   const key = JSON.stringify([given.searchPath, given.madeOf, [...(given.temporary ?? [])]]);
   if (last?.key !== key || last.answer !== given.map) {
-    const map: LoadedMap = last?.answer === given.map ? last.scope.map : readMap(given.map);
+    const map: LoadedMap = last?.answer === given.map ? last.scope.map : mapOfText(given.map);
     last = { key, answer: given.map, scope: { ...given, map } };
   }
   const { scope } = last;

@@ -2,11 +2,11 @@
  * The map of one database, as a worker knows it. It is read from home through the pool of the session that needs it.
  * Shards refuse statements that were planned with another map, so asking now and then only spares such refusals.
  */
-import { type LoadedMap, mapFromJson } from "@quorate/sharding";
+import type { LoadedMap } from "@quorate/sharding";
 import type { Pool } from "../backend/pool.ts";
-import { statementsOf } from "../facts/parser.ts";
 import type { Transport } from "../transport/transport.ts";
 import { ask } from "./ask.ts";
+import { askMap } from "./map-reading.ts";
 import type { Scope } from "./statements.ts";
 import { Unfinished } from "./unfinished.ts";
 
@@ -19,20 +19,6 @@ const mostScopes = 1_000;
 const shardedSql =
   "SELECT d.oid FROM pg_catalog.pg_database d, pg_catalog.pg_extension e WHERE e.extname OPERATOR(pg_catalog.=) 'quorate_sharding' " +
   "AND d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()";
-/** All roles share the map, and the one that reads it may have any client_encoding. */
-export const mapSql =
-  "SELECT pg_catalog.encode(pg_catalog.convert_to(quorate.map()::pg_catalog.text, 'UTF8'), 'base64')";
-
-const answers = new WeakMap<LoadedMap, string>();
-
-export function readMap(answer: string): LoadedMap {
-  const map = mapFromJson(JSON.parse(Buffer.from(answer, "base64").toString()), statementsOf);
-  answers.set(map, answer);
-  return map;
-}
-
-/** For another thread, which reads it again. */
-export const answerOfMap = (map: LoadedMap): string => answers.get(map) ?? "";
 
 type Reading = { readonly now: Promise<void>; next?: Promise<void> };
 
@@ -120,12 +106,14 @@ export class Catalog {
     const oid = await this.#ask(pool, shardedSql);
     const version = oid && (await this.#ask(pool, "SELECT quorate.map_version()"));
     const same = oid === this.#oid && version === this.#map?.version;
-    const answer = same || version === undefined ? undefined : await this.#ask(pool, mapSql);
+    const before = oid === this.#oid ? this.#map : undefined;
+    const map =
+      same || version === undefined ? undefined : await askMap((sql) => this.#ask(pool, sql), before);
     if (number < this.#taken) {
       return;
     }
     if (!same) {
-      this.#map = answer === undefined ? undefined : readMap(answer);
+      this.#map = map;
       this.#oid = oid;
       this.#scopes = new Map();
     }

@@ -16,6 +16,7 @@ import { be } from "@quorate/wire/codec.ts";
 import { quoteName } from "../session/settings.ts";
 import type { Context } from "./context.ts";
 import type { Answer, Leg } from "./leg.ts";
+import { knowsChangesSql } from "./map-reading.ts";
 import { type Failure, failure, tagOf } from "./messages.ts";
 import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";
@@ -84,6 +85,24 @@ export async function commit(context: Context): Promise<void> {
 const send = ({ client }: Context, leg: Leg, sql: string, firm = true): Promise<Answer> =>
   leg.request(query(sql), { firm, hear: (each) => void (each[0] === be.notice && client.send(each)) });
 
+/** The whole digest costs as much as the schema is large. It decides only if the quick ones aren't equal. */
+async function compareDefinitions(members: readonly Leg[], allHaveQuick: boolean): Promise<void> {
+  const digests = (name: string) =>
+    allOf(members.map(async (leg) => (await leg.ask(`SELECT quorate.${name}()`, true))[0]?.[0]));
+  const quick = allHaveQuick ? await digests("quick_digest") : [];
+  if (typeof quick[0] === "string" && quick.every((digest) => digest === quick[0])) {
+    return;
+  }
+  const whole = await digests("definitions_digest");
+  const other = members.find((_, at) => whole[at] !== whole[0]);
+  if (other !== undefined) {
+    throw rolledBack(
+      `definitions would differ between shards ${members[0]?.shard} and ${other.shard}`,
+      "The next attempt takes other object ids. If that fails too, the shards differed before.",
+    );
+  }
+}
+
 class DistributedCommit {
   readonly #context: Context;
   readonly #transaction: Transaction;
@@ -140,7 +159,7 @@ class DistributedCommit {
   async #askMembers(members: readonly Leg[]): Promise<{ shard: ShardName; hasId: boolean }[]> {
     const { transactions, legs } = this.#context;
     const { marks, spreadGuards } = this.#transaction;
-    const digest = marks.has("defines") ? "quorate.definitions_digest()" : "NULL";
+    const isQuick = marks.has("defines") ? knowsChangesSql : "NULL";
     const states = await allOf(
       members.map(async (leg) => {
         const { shard } = leg;
@@ -148,10 +167,10 @@ class DistributedCommit {
         await transactions.join(this.#transaction, shard, spreadGuards); // deferred triggers wait for locks, too
         await ((this.#map.defers || marks.has("defines")) && this.#fireDeferred(leg));
         if (leg.wrote && !marks.has("defines")) {
-          return { shard, hasId: true, digest: null };
+          return { shard, hasId: true, isQuick: false };
         }
-        const [row = []] = await leg.ask(`SELECT pg_catalog.pg_current_xact_${id}(), ${digest}`, true);
-        return { shard, hasId: row[0] !== null, digest: row[1] };
+        const [row = []] = await leg.ask(`SELECT pg_catalog.pg_current_xact_${id}(), ${isQuick}`, true);
+        return { shard, hasId: row[0] !== null, isQuick: row[1] === "t" };
       }),
     );
     // The query of a cursor WITH HOLD runs in the commit, and may fail. So it must not come after the decision.
@@ -159,13 +178,10 @@ class DistributedCommit {
     for (const state of states.filter(({ shard }) => writes && this.#transaction.holdsCursorOn(shard))) {
       state.hasId = true;
     }
-    const other = states.find((each) => each.digest !== states[0]?.digest);
-    if (other !== undefined) {
-      const detail =
-        "The next attempt takes other object ids. If that fails too, the shards differed before.";
-      throw rolledBack(
-        `definitions would differ between shards ${states[0]?.shard} and ${other.shard}`,
-        detail,
+    if (marks.has("defines")) {
+      await compareDefinitions(
+        members,
+        states.every((each) => each.isQuick),
       );
     }
     return states;

@@ -2,7 +2,7 @@
 import { type Parameter, type Route, route } from "@quorate/sharding";
 import { askPlanner } from "./aside.ts";
 import type { About } from "./aside-thread.ts";
-import { answerOfMap } from "./catalog.ts";
+import { textOfMap } from "./map-reading.ts";
 import { typesOf } from "./messages.ts";
 import { isLarge, kindOf, type Parsed, type Planned, planned, type Scope } from "./statements.ts";
 
@@ -21,7 +21,7 @@ export function aboutOf(
 ): About {
   return {
     text,
-    scope: { ...scope, map: answerOfMap(scope.map) },
+    scope: { ...scope, map: textOfMap(scope.map) },
     bound: values && { values: new Uint8Array(values), types: typesOf(parameters) },
   };
 }

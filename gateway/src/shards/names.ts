@@ -3,8 +3,9 @@ import type { LoadedMap, ShardName } from "@quorate/sharding";
 import type { Pool } from "../backend/pool.ts";
 import { pins } from "../facts/statement-facts.ts";
 import type { Reported } from "../session/settings.ts";
-import { type Catalog, mapSql, readMap } from "./catalog.ts";
+import type { Catalog } from "./catalog.ts";
 import type { Legs } from "./legs.ts";
+import { askMap } from "./map-reading.ts";
 import { failure } from "./messages.ts";
 import type { Scope } from "./statements.ts";
 import type { Transaction } from "./transaction.ts";
@@ -106,8 +107,9 @@ export class Names {
     catalog.poll(pool);
     const own = this.#own?.transaction === transaction ? this.#own : undefined;
     if (own?.outdated === true && usesRows) {
-      const [[answer] = []] = await (await transactions.visit(legs.home)).ask(mapSql);
-      own.map = readMap(answer ?? "");
+      const home = await transactions.visit(legs.home);
+      // Not since its own map: all definitions of a transaction have one version.
+      own.map = await askMap(async (sql) => (await home.ask(sql))[0]?.[0], catalog.map);
       own.outdated = false;
     }
     const map = own?.map ?? this.map;

@@ -1,0 +1,151 @@
+/** A definition is checked only for what it changes. That must miss nothing, and cost the same among many tables. */
+import tap, { test } from "tap";
+import { connectTo, forAll, outdatedSql, startShards } from "../lib/shards.ts";
+
+const { server, s1, everywhere } = await startShards(tap);
+const admin = await connectTo(server, "s1", "postgres");
+
+// `everywhere` compares the stored descriptions with the catalogs after each step.
+test("a change reaches all that uses the changed object", async (t) => {
+  await everywhere(`
+    create schema lib;
+    create type lib.mood as enum ('good', 'bad');
+    create type lib.pair as (a int, b int);
+    create function lib.pick() returns int language sql immutable return 1;
+    create domain lib.inner as int; create domain lib.outer as lib.inner;
+    create sequence lib.numbers;
+    create table lib.moods (mood lib.mood default 'good', n int default lib.pick(), d lib.outer, s int default nextval('lib.numbers'));
+    create index by_n on lib.moods (n);
+    create table parts (k int not null, id int generated always as identity, n serial, primary key (k)) partition by hash (k);
+    create table part0 partition of parts for values with (modulus 2, remainder 0) partition by hash (k);
+    create table part00 partition of part0 for values with (modulus 1, remainder 0);
+    create table refers (k int not null references parts);
+    create table loose (k int not null, id int not null, n int not null default nextval('lib.numbers')) partition by hash (k);
+    create table loose0 partition of loose for values with (modulus 1, remainder 0);
+    create table typed of lib.pair;
+    create view near as select n, lib.pick(), (null::lib.pair).a, 'lib.by_n'::regclass from lib.moods;
+    create view far as select * from near;
+    select quorate.reference_table('lib.moods')`);
+  for (const step of [
+    "select quorate.shard_table('parts', 'k'), quorate.shard_table('refers', 'k')",
+    "alter table parts attach partition loose for values with (modulus 2, remainder 1)",
+    "alter sequence parts_id_seq rename to identities",
+    "alter sequence lib.numbers rename to counted",
+    "alter type lib.mood rename value 'good' to 'fine'",
+    "alter type lib.mood rename to temper",
+    "alter function lib.pick() volatile",
+    "create or replace function lib.pick() returns int language sql immutable return 2",
+    "alter function lib.pick() rename to choose",
+    "alter domain lib.outer set default random()",
+    "alter type lib.pair rename attribute a to c cascade",
+    "alter table lib.moods rename n to m",
+    "alter table near rename n to o",
+    "alter index parts_pkey rename to parts_key",
+    "alter table refers rename constraint refers_k_fkey to points",
+    "create table _refers ()",
+    "alter schema lib rename to library",
+    "alter table parts detach partition part0",
+    "alter table typed set schema library",
+    "drop function library.choose() cascade",
+    "do $$ begin create table kept (); begin create table lost (); raise 'no'; exception when others then end; end $$",
+    "drop schema library cascade",
+    "drop table parts cascade",
+  ]) {
+    await t.resolves(everywhere(step), step);
+  }
+  await admin.run("begin; update quorate.described set entry = '{}' where relation = 'refers'::regclass");
+  t.equal(await admin.value(outdatedSql), "public.refers", "control");
+  await admin.run("rollback");
+});
+
+test("a change is refused for what it does to other relations", async (t) => {
+  await everywhere(`
+    create table target (k int primary key); create table source (k int references target);
+    create table hidden (k int not null); create table plain (k int not null); create table guarded (k int);
+    create view lower as select k from plain; create view upper as select k from lower;
+    create policy only_known on guarded using (k in (select k from upper));
+    create table copied (k int);
+    create function stamp() returns trigger language plpgsql immutable as 'begin return new; end';
+    create trigger stamp before insert on copied for each row execute function stamp();
+    create trigger stamp before insert on guarded for each row execute function stamp();
+    select quorate.shard_table('hidden', 'k'), quorate.reference_table('copied')`);
+  for (const [step, message] of [
+    ["select quorate.shard_table('target', 'k')", /foreign key "source_k_fkey"/],
+    ["select quorate.shard_table('plain', 'k')", /policy "only_known"/],
+    ["create or replace view lower as select k from hidden", /policy "only_known"/],
+    ["alter function stamp() volatile", /could make the copies/],
+    ["select quorate.shard_function('stamp()', null)", /guarded has no key/],
+  ] as const) {
+    await t.rejects(s1.run(forAll(step)), { message }, step);
+  }
+});
+
+test("a superuser's write to the catalogs shows after the next definition", async (t) => {
+  await admin.run(
+    "update pg_attribute set attname = 'j' where attrelid = 'public.plain'::regclass and attnum = 1",
+  );
+  t.equal(await admin.value("select quorate.quick_digest()"), null);
+  await s1.run(forAll("create table later ()"));
+  t.not(await admin.value("select quorate.quick_digest()"), null);
+  t.equal(await admin.value(outdatedSql), null);
+});
+
+test("the rows that a definition reads don't grow with the tables", async (t) => {
+  await s1.run(`set quorate.shard_by = 'k'`);
+  await s1.run(
+    forAll(`create table tenants (k int primary key); create type level as enum ('low');
+      create table events (k int not null, at int) partition by list (at)`),
+  );
+  const columns = "(k int primary key references tenants, id serial, v text)";
+  const add = (from: number, to: number) =>
+    s1.run(
+      forAll(`do $$ begin for n in ${from}..${to} loop
+        execute format('create table many%1$s ${columns}; create policy p on many%1$s using (k > 0);
+          create view view%1$s as select k from many%1$s', n);
+      end loop; end $$`),
+    );
+  // These two are scanned for domains and deferrable triggers, which takes about 0.1 µs for each row.
+  const counted = await admin.value(`select array_agg(c.oid) from pg_class c
+    where relnamespace::regnamespace::text in ('pg_catalog', 'quorate') and relname !~ '^pg_(type|trigger)'`);
+  const readSql = `select sum(pg_stat_get_xact_tuples_returned(id)) from unnest('${counted}'::oid[]) id`;
+  const rowsRead = async (step: string): Promise<number> => {
+    const since = await admin.value("select quorate.change_number()");
+    const work = forAll(`${step}; select quorate.quick_digest(), quorate.map_since(${since})`);
+    await s1.attempt(work); // fills the caches
+    await s1.run("begin");
+    const before = Number(await s1.value(readSql));
+    await s1.run(work);
+    const after = Number(await s1.value(readSql));
+    await s1.run("rollback");
+    return after - before;
+  };
+  const steps = [
+    "create table one (k int primary key, id serial)",
+    "create table one (id int not null); select quorate.shard_table('one', 'id')",
+    "create table events1 partition of events for values in (1)",
+    "alter table many1 add w int",
+    "alter table many1 rename to other",
+    "create index on many1 (v)",
+    "create view one as select * from many1",
+    "create function one() returns int return 1",
+    "alter type level add value 'high'",
+    "create schema one",
+    "grant select on many1 to stranger",
+    "select quorate.definitions_digest()",
+  ];
+  const measure = async (): Promise<number[]> => {
+    const counts: number[] = [];
+    for (const step of steps) {
+      counts.push(await rowsRead(step));
+    }
+    return counts;
+  };
+  const added = 60;
+  await add(1, 5);
+  const few = await measure();
+  await add(6, 5 + added);
+  for (const [at, count] of (await measure()).entries()) {
+    const isControl = at === steps.length - 1;
+    t.equal(count - (few[at] ?? 0) > added, isControl, `${steps[at]}: ${few[at]} rows, then ${count}`);
+  }
+});
