@@ -20,6 +20,8 @@ OBJS = \
 	src/wal_check.o \
 	src/quiesce.o \
 	src/act_as.o \
+	src/own_logins.o \
+	src/own_roles.o \
 	src/materialized.o \
 	src/materialized_guards.o \
 	src/run_script.o \

@@ -114,7 +114,8 @@ t.test("what a machine lacks, and logins that would fail", async (t) => {
      create collation aged (provider = icu, locale = 'de', version = '0.1');
      create table words (w text collate aged)`,
   );
-  const hba = join(dataOf(one), "pg_hba.conf");
+  // The lines for the own roles come before those of pg_hba.conf.
+  const hba = join(cluster.dir, "nodes", one, "run", "own", "hba.conf");
   const rules = readFileSync(hba, "utf8");
   writeFileSync(hba, `host replication all all reject\nhost all quorate_gateway all reject\n${rules}`);
   await sql(one, "select pg_reload_conf()");

@@ -17,6 +17,7 @@ export const readsWithoutProof = "-c quorate.read_proof=none";
 
 /** Settings for applications must not stop a backup, a restore or a repair. These options override them. */
 export const ownSession = [
+  "quorate_own.session=on",
   "role=none",
   "session_preload_libraries=",
   "local_preload_libraries=",

@@ -32,6 +32,7 @@ export const formats = {
   inPlaceUpgrade: { version: 1, writer: "quorate" },
   twin: { version: 1, writer: "quorate" },
   record: { version: 1, writer: "quorate" },
+  rotation: { version: 1, writer: "quorate" },
   leases: { version: 1, writer: "quorate" },
   event: { version: 1, writer: "quorate" },
   marker: { version: 1, writer: "quorate" },

@@ -38,7 +38,7 @@ export type GuardedHttpOptions = {
   /** With it HTTPS is spoken, and a certificate of this authority suffices. */
   readonly tls?: TlsFiles | undefined;
   /** Read at each request. With neither this nor TLS, everybody gets an answer. */
-  readonly token?: (() => string) | undefined;
+  readonly token?: (() => string | readonly string[]) | undefined;
   /** Gets the requests for the web page and its API, which have their own logins. */
   readonly page?: RequestListener | undefined;
   readonly onError?: (error: unknown) => void;

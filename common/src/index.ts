@@ -34,7 +34,7 @@ export { redact, redactText } from "./redaction.ts";
 export * from "./release.ts";
 export * from "./rotation.ts";
 export { lowerPriority, type RunOptions, type RunResult, run } from "./run.ts";
-export { hasToken, SecretFile } from "./secret-file.ts";
+export { hasToken, readRotation, rotationFileOf, SecretFile } from "./secret-file.ts";
 export { dropSharedMemory } from "./shared-memory.ts";
 export { keepHeapSmall } from "./small-heap.ts";
 export * from "./socket-directory.ts";

@@ -81,6 +81,8 @@ export const clusterRecordSchema = z.looseObject({
   /** Only at the home of shards on machines. */
   shards: joinedShardsSchema.optional(),
   sleep: sleepWishSchema.optional(),
+  /** Of those that were rotated. `stage`: "next" or "former", while that value counts, too. */
+  secrets: z.record(z.string(), z.looseObject({ version: z.int(), stage: z.string().optional() })).optional(),
   revokedLogins: z.array(revocationSchema).optional(),
   /** Each node copies them into its ca.pem (common/src/trust.ts). */
   revokedCertificates: z.array(revocationSchema).optional(),

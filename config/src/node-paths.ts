@@ -33,6 +33,8 @@ export type NodePaths = {
   readonly diskCheck: string;
   readonly compileCache: string;
   readonly passFile: string;
+  /** What Postgres knows of the cluster's own roles, outside its catalog. */
+  readonly own: string;
   /** What Postgres shows to clients and other nodes: copies that belong to its user. */
   readonly tls: TlsFiles & { readonly directory: string };
   readonly run: string;
@@ -74,6 +76,7 @@ export function nodePaths(root: string): NodePaths {
     leases: join(state, "leases.json"),
     diskCheck: join(state, "disk-check"),
     compileCache: join(state, "compile-cache"),
+    own: join(run, "own"),
     passFile: join(run, "replication.pgpass"),
     tls: {
       directory: join(run, "tls"),

@@ -24,6 +24,7 @@
 #include "storage/shmem.h"
 #include "storage/spin.h"
 
+#include "own.h"
 #include "shard.h"
 
 PG_MODULE_MAGIC_EXT(.name = "quorate", .version = QUORATE_SQL_VERSION);
@@ -160,6 +161,7 @@ _PG_init(void)
 	quorate_install_outcome();
 	quorate_install_archive_check();
 	quorate_install_materialized_guards();
+	quorate_install_own_logins();
 	shard_install_stamps();
 	shard_install_guards();
 	shard_install_refusals();

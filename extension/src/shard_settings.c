@@ -87,7 +87,8 @@ check_gateway_key(char **newval, void **extra, GucSource source)
 		char		hex[2 * PG_SHA256_DIGEST_LENGTH + 1] = {0};
 
 		hex_encode(VARDATA_ANY(hash), PG_SHA256_DIGEST_LENGTH, hex);
-		shard_has_shown_key = strcmp(hex, shard_gateway_key_hash) == 0;
+		/* While the gateways' password is rotated, there are several. */
+		shard_has_shown_key = strstr(shard_gateway_key_hash, hex) != NULL;
 	}
 	(*newval)[0] = '\0';
 	return true;

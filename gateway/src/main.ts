@@ -173,6 +173,11 @@ if (given.watch === true) {
   }
   void gateway.reload(); // they may have changed during the start
 }
+const { passwordFile } = config.authentication;
+// A sidecar tells its own gateway when the password has changed.
+if (passwordFile !== undefined && config.home === undefined) {
+  watchFile(passwordFile, { interval: 1_000, persistent: false }, () => void gateway.reload());
+}
 pidFile?.write();
 answerParent(gateway, door !== undefined, () => process.exit(0));
 process.on("SIGTERM", shutdown);

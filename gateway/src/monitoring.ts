@@ -83,7 +83,7 @@ function optionsOf(config: Config, { metrics, healthy, log }: Monitored): Guarde
   return {
     ...config.metrics,
     tls,
-    token: secret && (() => secret.value),
+    token: secret && (() => secret.accepted),
     onError: (error) => log.warn({ error }, "a request over HTTP failed"),
     routes: {
       "/metrics": {

@@ -46,7 +46,7 @@ async function main(): Promise<void> {
     host: config.host,
     port: config.httpPort,
     tls: config.tls,
-    token: secret === undefined ? undefined : () => secret.value,
+    token: secret === undefined ? undefined : () => secret.accepted,
     page: config.web ? webDoor({ dir: path.dirname(file), id: config.id, log }) : undefined,
     onError: (error: unknown) => log.warn({ err: error }, "a request over HTTP failed"),
   };

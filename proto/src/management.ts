@@ -37,6 +37,8 @@ export type ManagementOptions = {
   readonly openSocket: () => Duplex;
   /** False: there are no certificates, and the cluster's token has admitted the caller. */
   readonly hasCertificates: boolean;
+  /** Whether the certificate of this name is that of a present node. */
+  readonly isPeer?: (name: string) => boolean;
   /** For the log: an operator has asked for this. */
   readonly asked: (operator: string, what: string) => void;
 };
@@ -65,7 +67,10 @@ async function perform(call: ServerUnaryCall<Asked, Answered>, options: Manageme
   if (!Object.hasOwn(operations, name)) {
     throw protoErrors.error("rpc_protocol", `this node's release has no operation ${name}: upgrade the node`);
   }
-  const operator = openOperations.has(name) ? undefined : admit(call, options);
+  const isPeer = (): boolean =>
+    options.isPeer?.(String(call.getAuthContext().sslPeerCertificate?.subject.CN)) === true;
+  const operator =
+    openOperations.has(name) || (name === "secrets" && isPeer()) ? undefined : admit(call, options);
   const abort = new AbortController();
   call.on("cancelled", () => abort.abort());
   const request = operations[name][0].parse(JSON.parse(call.request.json));

@@ -16,6 +16,7 @@ import { importReportSchema, importWishSchema } from "@quorate/config/import-wis
 import { nodeWishSchema, welcomeSchema } from "@quorate/config/joining.ts";
 import { restSecretsSchema } from "@quorate/config/rest-config.ts";
 import { pointQuerySchema, pointSchema, pointStateSchema } from "@quorate/config/restore-points.ts";
+import { rotatable, secretStateSchema, secretStatesSchema } from "@quorate/config/secret-rotation.ts";
 import { shardListSchema } from "@quorate/config/shard-list.ts";
 import { twinPlanSchema, twinStageSchema, twinStateSchema } from "@quorate/config/twin.ts";
 import { z } from "zod";
@@ -166,6 +167,13 @@ export const operations = {
   putShards: [z.object({ from: joinedShardsSchema.optional(), to: joinedShardsSchema }), nothing],
 
   secret: [z.object({ name: z.enum(secretNames) }), text],
+  /** Also for the cluster's other nodes. */
+  secrets: [nothing, z.object({ states: secretStatesSchema })],
+  /** On the leader, if the record still has the version `from`. */
+  noteSecret: [z.object({ name: z.enum(rotatable), from: z.int(), state: secretStateSchema }), nothing],
+  putSecret: [z.object({ name: z.enum(rotatable), state: secretStateSchema }), nothing],
+  /** `script` mends the built-in roles. `needsRestart`: its Postgres still takes their passwords from the catalog. */
+  ownRoles: [nothing, z.object({ script: text, needsRestart: z.boolean() })],
   issueOperator: [z.object({ name: labelSchema, days: z.int().min(1).max(3_650) }), text],
   /** It signs the logins of the web page. All nodes have the same one. */
   loginKey: [nothing, text],

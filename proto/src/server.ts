@@ -61,7 +61,7 @@ export type SidecarServerOptions = {
   /** The files of `credentials`. Callers whose certificates they revoke are refused, and their connections end. */
   readonly tls?: TlsFiles | undefined;
   /** Every caller must show it. */
-  readonly token?: (() => string) | undefined;
+  readonly token?: (() => string | readonly string[]) | undefined;
   /** Our own cluster: callers that name another one are refused. */
   readonly cluster?: string;
   /** Why the node takes no part in its cluster. Only the other services answer then. */
@@ -226,7 +226,7 @@ function refusalOf(metadata: Metadata, { token, cluster }: SidecarServerOptions)
       };
 }
 
-function mayCall(metadata: Metadata, token: (() => string) | undefined): boolean {
+function mayCall(metadata: Metadata, token: SidecarServerOptions["token"]): boolean {
   if (token === undefined) {
     return true;
   }

@@ -5,9 +5,8 @@ import { messageOf, type PostgresOwner, postgresUser } from "@quorate/common";
 import { ConfigError, readSecret } from "@quorate/config/config-file.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { passFileText } from "./conninfo.ts";
+import { writeLoginFiles } from "./logins/login-files.ts";
 import { installTls } from "./postgres-tls.ts";
-import { putPrivateFile } from "./private-file.ts";
 
 const neededPrograms = ["postgres", "initdb", "pg_basebackup", "pg_controldata"];
 
@@ -24,13 +23,14 @@ export function prepareEnvironment(config: SidecarConfig, paths: NodePaths): Pos
       );
     }
   }
-  const replicationPassword = readSecret(config.replication.passwordFile, "replication.passwordFile");
+  readSecret(config.replication.passwordFile, "replication.passwordFile");
   try {
     mkdirSync(paths.root, { recursive: true });
     makeDirectory(paths.state, 0o700, undefined);
     makeDirectory(paths.run, 0o700, owner);
     makeDirectory(paths.log, 0o755, undefined);
-    putPrivateFile(paths.passFile, passFileText(config.replication.user, replicationPassword), owner);
+    makeDirectory(paths.own, 0o700, owner);
+    writeLoginFiles(config, paths, owner);
     if (config.tls !== undefined) {
       installTls(config.tls, paths, owner);
     }

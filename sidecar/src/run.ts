@@ -29,6 +29,7 @@ import { atHome, type Home } from "./home.ts";
 import { startHttp } from "./http.ts";
 import { settleUpgrade } from "./in-place/files.ts";
 import { Participant } from "./in-place/participant.ts";
+import { NodeSecrets } from "./logins/node-secrets.ts";
 import { Materializer } from "./materializer/materializer.ts";
 import { SidecarMetrics } from "./metrics.ts";
 import { openNodeLog, openOwnLog } from "./node-log.ts";
@@ -66,7 +67,7 @@ function readArguments(): { readonly file: string; readonly check: boolean } {
 }
 
 /** Read now, so that a file that can't be used stops the start. */
-function tokenOf({ tokenFile }: SidecarConfig): (() => string) | undefined {
+function tokenOf({ tokenFile }: SidecarConfig): (() => string[]) | undefined {
   if (tokenFile === undefined) {
     return undefined;
   }
@@ -76,7 +77,7 @@ function tokenOf({ tokenFile }: SidecarConfig): (() => string) | undefined {
   } catch (error) {
     throw new ConfigError(`can't use the file in tokenFile: ${messageOf(error)}`);
   }
-  return () => secret.value;
+  return () => secret.accepted;
 }
 
 /** Returns when the node is served. */
@@ -208,6 +209,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
           wrote,
           logger,
         });
+  const secrets = new NodeSecrets({ config, paths, owner, node, keeper });
   const otherShards = () => (isShard(config) ? shardList.others() : []);
   const shardList = new ShardList(file, config);
   const membership: Membership = new Membership({
@@ -215,6 +217,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     paths,
     node,
     keeper,
+    secrets,
     standing,
     otherShards,
     loggerOf,
@@ -281,6 +284,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
       materializer,
       extensions,
       inPlace,
+      secrets,
       suspender,
       lacksSlot: async (name) => (await slots?.lacks(name)) ?? false,
       twin,
@@ -290,6 +294,7 @@ export async function serveNode(file: string, home: Home): Promise<void> {
     }),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
     hasCertificates: config.tls !== undefined,
+    isPeer: (name: string) => secrets.isPeer(name),
     asked: (operator: string, what: string) => {
       suspender.touched();
       logger[what === "log" || what === "twin" ? "debug" : "info"](

@@ -3,10 +3,10 @@
 import { commandWord } from "@quorate/backup/archive-command.ts";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
 import { socketDirectorySetting } from "@quorate/common";
-import { readSecret } from "@quorate/config/config-file.ts";
 import { gatewayKeyHash } from "@quorate/config/gateway-key.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { defaultSettings, type Setting, type Settings } from "@quorate/config/postgres-settings.ts";
+import { acceptedOf, readSecretState } from "@quorate/config/secret-rotation.ts";
 import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { copierSlot } from "./slots/slot-plan.ts";
@@ -85,7 +85,9 @@ function shardSettings(config: SidecarConfig): Settings {
   return !isShard(config) || gateway === undefined
     ? {}
     : {
-        "quorate.gateway_key_hash": gatewayKeyHash(readSecret(gateway.passwordFile, "gateway.passwordFile")),
+        "quorate.gateway_key_hash": acceptedOf(readSecretState(gateway.passwordFile, "gateway.passwordFile"))
+          .map(gatewayKeyHash)
+          .join(),
       };
 }
 
@@ -120,6 +122,8 @@ export function postgresArguments(config: SidecarConfig, paths: NodePaths, limit
     shared_preload_libraries: preloadLibraries(config.postgres.settings["shared_preload_libraries"]),
     // For those whose directory this machine lacks (extension/src/restoring.c).
     "quorate.restoring_tablespaces": `${paths.root}/tablespaces`,
+    // Not in a file: a copy of the data is no node.
+    "quorate_own.directory": paths.own,
   };
   const pairs = Object.entries(settings).flatMap(([name, value]) => ["-c", `${name}=${settingText(value)}`]);
   return ["-D", paths.data, ...pairs];

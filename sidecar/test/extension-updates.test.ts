@@ -43,6 +43,7 @@ test("a leader updates its databases", async (t) => {
   const rounds = new UpdateRounds({
     roles: () =>
       builtInRoles({
+        cluster: "test",
         replication: { user: "copier", passwordFile },
         gateway: { user: "quorate_gateway", passwordFile },
       }),

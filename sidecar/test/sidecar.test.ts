@@ -52,7 +52,9 @@ t.test("a new node waits; bootstrap makes its data and leaves a fenced follower"
   t.match(await sidecar.client.getStatus(), { postgres: "running", state: "fenced", inRecovery: true });
   t.match(await sidecar.client.bootstrap({ cluster: "main" }), { refusal: { code: "has_data" } });
   const sql = sidecar.file("data/fake-sql.txt");
-  t.match(sql, /CREATE ROLE quorate_replication LOGIN REPLICATION PASSWORD 'SCRAM-SHA-256\$/);
+  t.match(sql, /ALTER ROLE quorate_replication LOGIN/);
+  t.match(sql, /ALTER ROLE quorate_replication REPLICATION/);
+  t.match(sql, /ALTER ROLE quorate_replication PASSWORD 'SCRAM-SHA-256\$/);
   t.match(sql, /CREATE DATABASE app OWNER app/);
   t.notMatch(sql, /secret/);
 });

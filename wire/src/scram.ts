@@ -50,13 +50,17 @@ export function readVerifier(text: string): Verifier | undefined {
 const iterationsOfOurs = 4096;
 
 /** What a role's password is stored as, so that no statement (and so no log) ever holds the password. */
-export function scramVerifier(password: string, salt: Buffer = randomBytes(16)): string {
+export function scramVerifier(
+  password: string,
+  salt: Buffer = randomBytes(16),
+  iterations = iterationsOfOurs,
+): string {
   if (!/^\P{Cc}+$/u.test(password)) {
     throw new RangeError("a password must not be empty, or have control characters");
   }
-  const { storedKey, serverKey } = derive(password, salt, iterationsOfOurs).verifier;
+  const { storedKey, serverKey } = derive(password, salt, iterations).verifier;
   const [saltText, stored, server] = [salt, storedKey, serverKey].map((bytes) => bytes.toString("base64"));
-  return `SCRAM-SHA-256$${iterationsOfOurs}:${saltText}$${stored}:${server}`;
+  return `SCRAM-SHA-256$${iterations}:${saltText}$${stored}:${server}`;
 }
 
 /** For a user that doesn't exist: the same dialogue, which can't succeed. The salt must not change between attempts. */
@@ -74,6 +78,7 @@ export type ScramServerResult =
 /** The server's side of one dialogue with a client. */
 export class ScramServer {
   readonly #verifier: Verifier;
+  readonly #former: Verifier | undefined;
   /** The certificate's hash when the client chose SCRAM-SHA-256-PLUS. */
   readonly #binding: Buffer | undefined;
   readonly #offeredPlus: boolean;
@@ -82,7 +87,9 @@ export class ScramServer {
   #serverFirst = "";
   #nonce = "";
 
-  constructor(verifier: Verifier, binding: Buffer | undefined, offeredPlus: boolean) {
+  /** `former`: of a password that still counts. It needs the same salt. */
+  constructor(verifier: Verifier, binding: Buffer | undefined, offeredPlus: boolean, former?: Verifier) {
+    this.#former = former;
     this.#verifier = verifier;
     this.#binding = binding;
     this.#offeredPlus = offeredPlus;
@@ -143,12 +150,17 @@ export class ScramServer {
       return { kind: "malformed", reason: "malformed SCRAM message: malformed proof" };
     }
     const authMessage = `${this.#firstBare},${this.#serverFirst},${withoutProof}`;
-    const clientKey = xor(proof, hmac(this.#verifier.storedKey, authMessage));
-    if (!timingSafeEqual(sha256(clientKey), this.#verifier.storedKey)) {
-      return { kind: "wrong" };
+    for (const verifier of [
+      this.#verifier,
+      ...(this.#former?.salt.equals(this.#verifier.salt) ? [this.#former] : []),
+    ]) {
+      const clientKey = xor(proof, hmac(verifier.storedKey, authMessage));
+      if (timingSafeEqual(sha256(clientKey), verifier.storedKey)) {
+        const signature = hmac(verifier.serverKey, authMessage).toString("base64");
+        return { kind: "ok", text: `v=${signature}`, keys: { clientKey, verifier } };
+      }
     }
-    const signature = hmac(this.#verifier.serverKey, authMessage).toString("base64");
-    return { kind: "ok", text: `v=${signature}`, keys: { clientKey, verifier: this.#verifier } };
+    return { kind: "wrong" };
   }
 }
 

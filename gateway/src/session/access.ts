@@ -5,6 +5,8 @@ import { type WireError, wireError } from "@quorate/wire/errors.ts";
 export type UserEntry = {
   /** As in pg_authid, null without a password. */
   readonly verifier: string | null;
+  /** Of the password before, while "quorate secret rotate" lets both count. */
+  readonly formerVerifier?: string | undefined;
   readonly mayLogin: boolean;
   /** VALID UNTIL is over. */
   readonly expired: boolean;

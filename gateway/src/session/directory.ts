@@ -1,4 +1,5 @@
 /** What the server knows about roles that log in. The gateway asks with its own account. */
+import { formerRoleOf } from "@quorate/config/former-role.ts";
 import { type Answer, Lookups, quoted } from "../backend/lookups.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { UserEntry } from "./access.ts";
@@ -25,6 +26,7 @@ function readEntry(row: readonly (string | null)[]): UserEntry {
     row;
   return {
     verifier: verifier ?? null,
+    formerVerifier: row.at(-1) ?? undefined,
     mayLogin: mayLogin === "t",
     expired: expired === "t",
     oid: oid ?? "",
@@ -49,6 +51,8 @@ function lookupSql(user: string, database: string): string {
     "SELECT a.rolpassword, a.rolcanlogin, " +
     "COALESCE(a.rolvaliduntil OPERATOR(pg_catalog.<) pg_catalog.now(), false), r.oid, r.rolsuper, r.rolconnlimit, " +
     "d.oid, d.datallowconn, pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), d.datconnlimit " +
+    ", (SELECT f.rolpassword FROM pg_catalog.pg_authid f JOIN pg_catalog.pg_roles s ON s.rolname OPERATOR(pg_catalog.=) f.rolname " +
+    `WHERE f.rolname OPERATOR(pg_catalog.=) ${quoted(formerRoleOf(user))} AND s.rolsuper) ` +
     "FROM pg_catalog.pg_authid a JOIN pg_catalog.pg_roles r ON r.rolname OPERATOR(pg_catalog.=) a.rolname " +
     `LEFT JOIN pg_catalog.pg_database d ON d.datname OPERATOR(pg_catalog.=) ${quoted(database)} ` +
     `WHERE a.rolname OPERATOR(pg_catalog.=) ${quoted(user)}`

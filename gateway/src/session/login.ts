@@ -371,6 +371,7 @@ export class Login implements LinkOwner {
       verifier ?? mockVerifier(this.#host.mockSecret, this.#scramUser),
       binding,
       plus,
+      readVerifier(this.#entry?.formerVerifier ?? ""),
     );
     this.#phase = "sasl-response";
     this.#saslResult(this.#scram.first(body.toString("utf8", zero + 5)));

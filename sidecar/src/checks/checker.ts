@@ -141,7 +141,7 @@ export class Checker {
     const session = openSession(superuserConfig({ config, paths }));
     // Postgres logs a pause of replay, and a reload of its files.
     const inData = ["pg_hba.conf", "postgresql.auto.conf"].map((name) => join(paths.data, name));
-    const watched = new Set([paths.postgresLog, ...inData]);
+    const watched = new Set([paths.postgresLog, join(paths.own, "hba.conf"), ...inData]);
     const read = new Map<unknown, unknown>();
     const facts: Facts = {
       config,

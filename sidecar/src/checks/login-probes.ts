@@ -53,10 +53,11 @@ export function mendOfLogin(error: unknown, { user, passwordFile }: Login, node:
     return `Run "quorate certs renew".`;
   }
   if (/pg_hba/.test(message)) {
-    return `Run "quorate node restart ${node}", which writes pg_hba.conf again.`;
+    return `Run "quorate node restart ${node}", which writes pg_hba.conf and run/own/hba.conf again.`;
   }
   if (code === "28P01") {
-    return `${passwordFile} must be the same on all nodes. If it is: ${run(`ALTER ROLE ${role} VALID UNTIL 'infinity' PASSWORD '<its text>';`)}`;
+    // ALTER ROLE doesn't change this password. Only a Postgres of an earlier release takes it from the catalog.
+    return `${passwordFile} must be the same on all nodes: copy the leader's. If it is the same, run "quorate cluster upgrade".`;
   }
   if (/max_wal_senders/.test(message)) {
     return `End some of those in pg_stat_replication on ${node}, or raise max_wal_senders with "quorate cluster set".`;

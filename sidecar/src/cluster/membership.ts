@@ -17,6 +17,7 @@ import { makeOrchestrator } from "@quorate/orchestrator/run.ts";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { z } from "zod";
+import type { NodeSecrets } from "../logins/node-secrets.ts";
 import { Recovery } from "../recovery/recovery.ts";
 import type { Standing } from "../recovery/standing.ts";
 import { followsLeader, leadsWithQuorum } from "../roles.ts";
@@ -36,6 +37,7 @@ export type MembershipOptions = {
   readonly keeper: RecordKeeper;
   readonly standing: Standing;
   readonly otherShards: () => readonly ShardPlace[];
+  readonly secrets: NodeSecrets;
   readonly loggerOf: (component: string) => Logger;
 };
 
@@ -95,7 +97,12 @@ export class Membership {
 
   /** For `quorate status`. */
   get warnings(): string[] {
-    return [...this.#joining, ...this.recovery.warnings, ...this.#failures.values()];
+    return [
+      ...this.#joining,
+      ...this.recovery.warnings,
+      ...this.#failures.values(),
+      ...this.#options.secrets.warnings,
+    ];
   }
 
   start(): void {
@@ -223,6 +230,8 @@ export class Membership {
       [term, state, receiver?.state, every(refreshMs)],
       async () => node.sleep.isSuspended || keeper.fetch(),
     );
+    const { secrets } = this.#options;
+    await this.#duty("update its secrets", [secrets.situation], () => secrets.catchUp());
     const { version, missed } = keeper.record;
     if ((version > 0 || every(resizeMs) > 0) && status.consistent) {
       await this.#duty("load the settings", [version, pid, every(resizeMs)], () => node.loadSettings());

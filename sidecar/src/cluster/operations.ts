@@ -38,6 +38,7 @@ import type { Description, OperationHandlers, RequestOf } from "@quorate/proto/m
 import type { ExtensionUpdater } from "../extensions/extension-updater.ts";
 import { handOverPreparer } from "../hand-over-facts.ts";
 import type { Participant } from "../in-place/participant.ts";
+import type { NodeSecrets } from "../logins/node-secrets.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import type { Pooler } from "../pooler/pooler.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
@@ -66,6 +67,7 @@ export type OperationParts = {
   readonly materializer: Materializer;
   readonly extensions: ExtensionUpdater;
   readonly inPlace: Participant;
+  readonly secrets: NodeSecrets;
   readonly lacksSlot: (name: string) => Promise<boolean>;
   readonly twin: Twin;
   readonly shardService: ShardService | undefined;
@@ -321,6 +323,7 @@ const notWithTwin = [
   "checkSettings",
   "putSettings",
   "putRest",
+  "noteSecret",
   "tracing",
   "invite",
   "markNode",
@@ -353,6 +356,7 @@ function allHandlers(parts: OperationParts): Omit<OperationHandlers, "provisions
   return {
     ...parts.suspender.handlers,
     ...settingHandlers(parts),
+    ...parts.secrets.handlers,
     describe: describer(parts),
     // A new leader may have a newer one in its database.
     record: async () => (node.status().state === "leader" ? keeper.refresh() : keeper.record),

@@ -1,8 +1,10 @@
 /** The leader's session for updates. It stays in "postgres"; workers of extension/src/updates.c visit the databases. */
-import { type LocalServer, ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
+
+import { type LocalServer, localQuery, ownSession, readsWithoutProof } from "@quorate/backup/local-sql.ts";
+import { codeOf } from "@quorate/common";
 import { ownExtensions, type Versions } from "@quorate/config/sql-versions.ts";
 import pg from "pg";
-import type { RoleStep } from "./built-in-roles.ts";
+import { asScript, type RoleStep } from "./built-in-roles.ts";
 
 /** `writes` changes when something is inserted there, also into a catalog. */
 export type Database = { readonly oid: number; readonly name: string; readonly writes: string };
@@ -35,6 +37,12 @@ const declareSql = `create function pg_temp.run_in_database(oid, text) returns t
 const versionsSql = `select coalesce(json_object_agg(extname, extversion), '{}') from pg_extension
   where extname in (${ownExtensions.map(pg.escapeLiteral).join(", ")})`;
 
+/** By SQLSTATE. An earlier release let a superuser close the database, or drop it. */
+const reopening: Readonly<Record<string, string>> = {
+  "55000": "alter database postgres allow_connections true",
+  "3D000": "create database postgres template template0",
+};
+
 /** It has no time limit: a worker that waits for the quorum would stay, and the next attempt would add another one. */
 export async function openCatalog({ socketDirectory, port }: LocalServer): Promise<Catalog> {
   const client = new pg.Client({
@@ -47,7 +55,11 @@ export async function openCatalog({ socketDirectory, port }: LocalServer): Promi
     options,
   });
   client.on("error", () => undefined);
-  await client.connect();
+  await client.connect().catch(async (error: unknown) => {
+    const mend = reopening[codeOf(error) ?? ""];
+    await (mend && localQuery({ socketDirectory, port }, mend, { database: "template1", options }));
+    throw error;
+  });
   let declared: Promise<unknown> | undefined;
   const runIn = async ({ oid }: Database, sql: string): Promise<string> => {
     declared ??= client.query(declareSql);
@@ -68,7 +80,7 @@ export async function openCatalog({ socketDirectory, port }: LocalServer): Promi
       const { rows } = await client.query(`select array[${steps.map(({ has }) => has).join(", ")}] as has`);
       const missing = steps.filter((_, at) => rows[0].has[at] !== true);
       if (missing.length > 0) {
-        await client.query(missing.map(({ statement }) => statement()).join("; "));
+        await client.query(asScript(steps));
       }
       return missing.length;
     },

@@ -114,9 +114,6 @@ export class UpdateRounds {
   }
 
   async #completeRoles(catalog: Catalog): Promise<void> {
-    if (this.#roles !== undefined && this.#roles.problem === undefined) {
-      return;
-    }
     try {
       const added = await catalog.complete(this.#options.roles());
       this.#roles = {};

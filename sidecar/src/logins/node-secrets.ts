@@ -1,0 +1,173 @@
+/**
+ * One node's part in the rotation of secrets. The cluster's record has only their versions. A node that is behind gets
+ * the values from any other node, so it needs no leader to come back.
+ */
+import { statSync } from "node:fs";
+import { join } from "node:path";
+import type { PostgresOwner } from "@quorate/common";
+import type { NodePaths } from "@quorate/config/node-paths.ts";
+import {
+  fileOfSecret,
+  type Rotatable,
+  readSecretState,
+  rotatable,
+  type SecretState,
+  type SecretStates,
+  writeSecretState,
+} from "@quorate/config/secret-rotation.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { manage, type OperationHandlers, type RequestOf } from "@quorate/proto/management.ts";
+import { peerAddresses } from "../backup/peers.ts";
+import { askPostgres } from "../cluster/cluster-settings.ts";
+import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
+import { asScript, builtInRoles } from "../extensions/built-in-roles.ts";
+import { seal, unseal } from "../pooler/sealed.ts";
+import type { SidecarNode } from "../sidecar-node.ts";
+import { writeLoginFiles } from "./login-files.ts";
+
+export type NodeSecretsOptions = {
+  readonly config: SidecarConfig;
+  readonly paths: NodePaths;
+  readonly owner: PostgresOwner;
+  readonly node: SidecarNode;
+  readonly keeper: RecordKeeper;
+};
+
+type Handlers = Pick<OperationHandlers, "secrets" | "noteSecret" | "putSecret" | "ownRoles">;
+
+const askTimeoutMs = 2_000;
+/** The record is ahead for a moment in each rotation. */
+const patienceMs = 15_000;
+
+export class NodeSecrets {
+  readonly #options: NodeSecretsOptions;
+  #writes: Promise<unknown> = Promise.resolve();
+  #behindSinceMs: number | undefined;
+
+  constructor(options: NodeSecretsOptions) {
+    this.#options = options;
+  }
+
+  /** Changes when there may be something to do. A person may edit the files, too. */
+  get situation(): string {
+    const { config, keeper } = this.#options;
+    try {
+      const stamps = [config.replication, config.gateway].map(
+        (each) => each && statSync(each.passwordFile).ctimeMs,
+      );
+      return [keeper.record.version, ...stamps].join();
+    } catch {
+      return "unreadable";
+    }
+  }
+
+  /** Only the cluster's present nodes and operators get its secrets. */
+  isPeer(name: string): boolean {
+    const { keeper, node } = this.#options;
+    return [...keeper.record.nodes, ...peerAddresses(node.status().ruleset?.text)].some(
+      ({ id }) => id === name,
+    );
+  }
+
+  /** For `quorate status`. */
+  get warnings(): string[] {
+    const { keeper, node } = this.#options;
+    return Object.entries(node.status().state === "leader" ? (keeper.record.secrets ?? {}) : {}).flatMap(
+      ([name, { stage }]) =>
+        ({
+          next: [`the rotation of the secret ${name} isn't finished: run "quorate secret rotate ${name}"`],
+          former: [`the old secret ${name} still works: end it with "quorate secret retire ${name}"`],
+        })[stage ?? ""] ?? [],
+    );
+  }
+
+  /** False: no other node has the newest ones yet. */
+  async catchUp(): Promise<boolean> {
+    const { config, paths, owner, keeper, node } = this.#options;
+    if (this.#behind().length > 0) {
+      const take = async (address: string): Promise<void> => {
+        const reply = await manage(address, "secrets", {}, askTimeoutMs).catch(() => undefined);
+        for (const name of this.#behind()) {
+          const state = reply?.states[name];
+          await (state && this.#put(name, state));
+          // Not only at the end: another node may be silent.
+          writeLoginFiles(config, paths, owner);
+        }
+      };
+      await Promise.all(keeper.peers.map(take));
+      await node.loadSettings();
+    }
+    writeLoginFiles(config, paths, owner);
+    const [name] = this.#behind();
+    this.#behindSinceMs = name === undefined ? undefined : (this.#behindSinceMs ?? performance.now());
+    if (performance.now() - (this.#behindSinceMs ?? Number.POSITIVE_INFINITY) > patienceMs) {
+      throw new Error(
+        `no node that answers has the newest secret ${name}: run "quorate secret rotate ${name}"`,
+      );
+    }
+    return name === undefined;
+  }
+
+  get handlers(): Handlers {
+    const { config, paths, owner, node } = this.#options;
+    return {
+      secrets: async () => ({ states: this.#states() }),
+      noteSecret: (request) => this.#note(request).then(() => ({})),
+      putSecret: async ({ name, state }) => {
+        await this.#put(name, state);
+        // The nodes of a local cluster share their files, which the command line has written.
+        writeLoginFiles(config, paths, owner);
+        await node.loadSettings();
+        return {};
+      },
+      ownRoles: async () => {
+        const [row] = await askPostgres(config, "show hba_file").catch(() => []);
+        const needsRestart = row !== undefined && row["hba_file"] !== join(paths.own, "hba.conf");
+        return { needsRestart, script: asScript(builtInRoles(config)) };
+      },
+    };
+  }
+
+  #states(): SecretStates {
+    return Object.fromEntries(
+      rotatable.flatMap((name) => {
+        const file = fileOfSecret(this.#options.config, name);
+        return file === undefined ? [] : [[name, readSecretState(file, name)]];
+      }),
+    );
+  }
+
+  #behind(): Rotatable[] {
+    const { secrets: wanted } = this.#options.keeper.record;
+    const states = wanted === undefined ? {} : this.#states();
+    return rotatable.filter((name) => (states[name]?.version ?? Number.NaN) < (wanted?.[name]?.version ?? 0));
+  }
+
+  #put(name: Rotatable, state: SecretState): Promise<void> {
+    const { config, node } = this.#options;
+    const done = this.#writes.then(async () => {
+      const file = fileOfSecret(config, name);
+      if (file !== undefined && readSecretState(file, name).version < state.version) {
+        await writeSecretState(file, state);
+        node.logger.info({ name, version: state.version }, "a secret has changed");
+      }
+    });
+    this.#writes = done.catch(() => undefined);
+    return done;
+  }
+
+  /** REST's secrets are sealed with the gateways' password. */
+  #note({ name, from, state: { version, value, next, former } }: RequestOf<"noteSecret">): Promise<unknown> {
+    const { config, keeper } = this.#options;
+    return keeper.change(({ record, invitations }) => {
+      if (![from, version].includes(record.secrets?.[name]?.version ?? 0)) {
+        throw refuse(`somebody else has changed the secret ${name} meanwhile`);
+      }
+      const stage = (next && "next") ?? (former && "former");
+      const secrets = { ...record.secrets, [name]: { version, stage } };
+      const open = name === "gateway" ? unseal(config, record.rest?.sealed) : undefined;
+      const rest = record.rest && open && { rest: { ...record.rest, sealed: seal(config, open, value) } };
+      return { invitations, record: { ...record, ...rest, secrets } };
+    });
+  }
+}
