@@ -147,6 +147,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 20,
   },
   {
+    name: "own-roles",
+    what: "a superuser's acts and the rotation of secrets, across leader changes",
+    needs: clusters,
+    files: ["tests/long/{superuser,secrets}.ts"],
+    timeoutMinutes: 20,
+  },
+  {
     name: "lost-peers",
     what: "machines leave the network, and their locks go; needs root",
     needs: servers,

@@ -122,6 +122,7 @@ export class Database {
   /** As the nodes have last described it, by host. */
   #records = new Map<string, Description["record"]>();
   #roster: Roster | undefined;
+  #rotated: { readonly versions: string; readonly values: Record<string, string> } | undefined;
 
   constructor(changed: () => void) {
     this.#changed = changed;
@@ -193,7 +194,37 @@ export class Database {
         }),
       ),
     );
+    await this.#readRotated();
     return seen;
+  }
+
+  /** By name, after "quorate secret rotate". Undefined: no node has told them yet. */
+  get rotatedSecrets(): Readonly<Record<string, string>> | undefined {
+    return this.#rotated?.values;
+  }
+
+  /** Only home's leader is asked: another node may have missed a rotation. */
+  async #readRotated(): Promise<void> {
+    const host = this.#hosts(this.#roster?.shards[0]?.name).find((each) => {
+      const status = this.#status(each);
+      return status !== undefined && leadsWithQuorum(status);
+    });
+    const wanted = this.#records.get(host ?? "")?.secrets;
+    const versions = JSON.stringify(wanted);
+    if (wanted === undefined || versions === this.#rotated?.versions) {
+      return;
+    }
+    const reply = await manage(`${host}:${ports.grpc}`, "secrets", {}, describeMs, this.#access).catch(
+      () => undefined,
+    );
+    const values = Object.entries(wanted).flatMap(([name, { version }]) => {
+      const state = reply?.states[name];
+      return state !== undefined && state.version >= version ? [[name, state.value]] : [];
+    });
+    if (values.length === Object.keys(wanted).length) {
+      this.#rotated = { versions, values: Object.fromEntries(values) };
+      this.#changed();
+    }
   }
 
   /** After "quorate certs rotate", or a revocation. Undefined: no node has a newer one, or none gives it now. */

@@ -15,6 +15,7 @@ import { Database } from "./database.ts";
 import type { Estate } from "./estate.ts";
 import { type Look, takeLook } from "./look.ts";
 import { Papers } from "./papers.ts";
+import { withRotated } from "./secrets.ts";
 import { Upkeep } from "./upkeep.ts";
 
 /** Changes wake the keeper. The timer is for disks that fill, and for users' secrets. */
@@ -129,7 +130,10 @@ export class Keeper {
     const keys =
       first && (await this.#papers.withAuthority(first, (own) => this.database.newerAuthority(own)));
     const roster = paused ? accepted : await this.#papers.write(await upkeep.addresses(accepted));
-    const passwords = paused || keys === undefined ? new Map() : await upkeep.secrets(roster, keys);
+    const passwords =
+      paused || keys === undefined
+        ? new Map()
+        : await upkeep.secrets(roster, withRotated(this.estate, keys, this.database.rotatedSecrets));
     const look = await takeLook(this.estate, this.database, { roster, keys, passwords });
     if (!paused) {
       await upkeep.objects(look);

@@ -20,6 +20,20 @@ export const authorityIn = (keys: Texts): Authority => ({
   key: keys["newAuthorityKey"] ?? keys["authorityKey"] ?? "",
 });
 
+/** The keys have the first values. While it is unknown which were rotated, what is published stays. */
+export function withRotated(estate: Estate, keys: Texts, rotated: Texts | undefined): Texts {
+  const ofGateways = textsOf(estate.cached("Secret", suffixes.gateway));
+  const published = {
+    app: textsOf(estate.cached("Secret", suffixes.account("app")))?.["password"],
+    gateway: ofGateways?.["password"],
+    monitoring: ofGateways?.["monitoring"],
+  };
+  const known = Object.entries(rotated ?? published).flatMap(([name, value]) =>
+    value ? [[name, value]] : [],
+  );
+  return { ...keys, ...Object.fromEntries(known) };
+}
+
 /** Gateways face the clients, so they don't get the authority's key. */
 export async function keepGatewaySecret(estate: Estate, spec: ClusterSpec, keys: Texts): Promise<Texts> {
   const metadata = owned(estate.owner, suffixes.gateway);

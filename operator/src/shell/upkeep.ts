@@ -79,7 +79,7 @@ export class Upkeep {
         ? made
         : await this.#try("use the certificate", () => givenCertificate(estate, ownTls));
     this.#hasCertificate = shown !== undefined;
-    this.#files.push(made?.["tls.crt"], shown?.["tls.crt"]);
+    this.#files.push(made?.["password"], made?.["monitoring"], made?.["tls.crt"], shown?.["tls.crt"]);
     const authority = authoritiesOf(estate, spec, shown);
     const passwords = new Map<string, string>();
     for (const role of [{ name: "app" }, ...spec.roles]) {

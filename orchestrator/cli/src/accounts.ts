@@ -21,12 +21,13 @@ export async function onLeader(
   cluster: OpenCluster,
   sql: string,
   database = "postgres",
+  more = "",
 ): ReturnType<typeof localQuery> {
   return withSocketOf(await leaderNode(cluster), (server) =>
     localQuery(server, sql, {
       database,
       applicationName: "quorate",
-      options: "-c log_min_error_statement=panic -c log_statement=none",
+      options: `-c log_min_error_statement=panic -c log_statement=none ${more}`,
     }),
   );
 }
@@ -79,18 +80,12 @@ export async function createDatabase(
 }
 
 /** The password never leaves this process: the server gets its verifier. */
-export async function setRole(
+async function setPassword(
   cluster: OpenCluster,
   how: "create" | "alter",
   name: string,
-  options: { passwordFile?: string; json?: boolean },
-): Promise<void> {
-  const { passwordFile: file } = options;
-  if (/^(postgres$|quorate_)/.test(name) || name === cluster.file.app.user) {
-    throw bad(
-      `${name} is one of the cluster's own roles, whose passwords are in the nodes' files: choose another name`,
-    );
-  }
+  file: string | undefined,
+): Promise<string> {
   const password = file === undefined ? randomBytes(24).toString("base64url") : readPasswordFile(file);
   if (!isPassword(password)) {
     throw bad(`the password ${passwordRule}`);
@@ -101,6 +96,30 @@ export async function setRole(
   await (cluster.file.shards === undefined
     ? onLeader(cluster, sqlTo(how))
     : (await withShards()).setRole(cluster, how, name, sqlTo));
+  return password;
+}
+
+export async function setRole(
+  cluster: OpenCluster,
+  how: "create" | "alter",
+  name: string,
+  options: { passwordFile?: string; json?: boolean },
+): Promise<void> {
+  const { passwordFile: file } = options;
+  const own = { [cluster.file.app.user]: "app", quorate_monitor: "monitor" };
+  const secret = how === "alter" && Object.hasOwn(own, name) ? own[name] : undefined;
+  if (secret === undefined && (/^(postgres$|quorate_)/.test(name) || name === cluster.file.app.user)) {
+    const todo = how === "create" ? "choose another name" : 'see "quorate secret rotate --help"';
+    throw bad(`${name} is one of the cluster's own roles, whose passwords are in the nodes' files: ${todo}`);
+  }
+  const password =
+    secret === undefined
+      ? await setPassword(cluster, how, name, file)
+      : (
+          await (
+            await import("./secrets/rotate.ts")
+          ).rotateSecret(cluster, secret, { passwordFile: file, now: true })
+        ).value;
   const shown = file === undefined && options.json !== true ? `. It is shown only now: ${password}` : "";
   say(`${how === "create" ? `made the role ${name} with` : `the role ${name} has`} a new password${shown}`);
   answer({ role: name, ...(file === undefined && { password }) });

@@ -136,7 +136,7 @@ export function addAccess(program: Command, certs: Command): void {
     .action(async (name: string, options) =>
       (await accounts()).issueOperator(await findShardOrHome(options), name, options),
     );
-  verb(
+  const secret = verb(
     program,
     "secret",
     "print a password, the monitoring token, the authority, or the access to the backups",
@@ -157,6 +157,25 @@ export function addAccess(program: Command, certs: Command): void {
         isForAllShards(cluster, options),
       );
     });
+  const rotation = () => import("./secrets/rotate.ts");
+  const which = "app, monitor, monitoring (the token), replication or gateway";
+  verb(
+    secret,
+    "rotate",
+    "make a new secret; the old one works until it is retired",
+    "quorate secret rotate app",
+  )
+    .argument("<name>", which)
+    .option("--password-file <file>", "- is standard input (default: make one)")
+    .option("--now", "retire the old one at once")
+    .addOption(jsonOption())
+    .action(async (name: string, options) =>
+      (await rotation()).rotate(await findInFront(options), name, options),
+    );
+  verb(secret, "retire", "refuse the old value of a rotated secret", "quorate secret retire app")
+    .argument("<name>", "as for rotate")
+    .addOption(jsonOption())
+    .action(async (name: string, options) => (await rotation()).retire(await findInFront(options), name));
   const groups = {
     database: group(
       program,

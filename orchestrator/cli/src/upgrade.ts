@@ -1,11 +1,13 @@
 /** quorate cluster upgrade: one node after the other changes to the programs that are installed on its machine. */
 
 import path from "node:path";
-import { poll, refreshProgramCopy } from "@quorate/common";
+import { ownSession } from "@quorate/backup/local-sql.ts";
+import { messageOf, poll, refreshProgramCopy } from "@quorate/common";
 import { cachedBuild } from "@quorate/config/builds.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
+import { onLeader } from "./accounts.ts";
 import { leaderAmong } from "./cluster/bring-up-step.ts";
 import { type ClusterNode, type OpenCluster, writeClusterFile } from "./cluster/files.ts";
 import { type ChangeOptions, withSession } from "./cohort.ts";
@@ -93,6 +95,19 @@ async function restartSidecar(session: CohortSession, { node, before }: Step): P
   });
 }
 
+/** An earlier release let SQL break the replication login. A node that restarts would then lose its leader. */
+async function mendOwnRoles(cluster: OpenCluster, { node }: Step): Promise<void> {
+  const own = await manage(grpcAddress(node), "ownRoles", {}).catch(() => undefined);
+  if (own?.needsRestart === true) {
+    await onLeader(
+      cluster,
+      own.script,
+      "postgres",
+      `${ownSession} -c event_triggers=off -c quorate.control=on`,
+    ).catch((error: unknown) => say(`the built-in roles can't be checked: ${messageOf(error)}`));
+  }
+}
+
 const aboutUpdates =
   "When all nodes run the release, the leader updates Quorate's extensions in every database. Going back one release leaves them as they are, and works with them.";
 
@@ -161,6 +176,7 @@ export async function upgrade(
       }
       if (binDir === undefined) {
         await restartSidecar(session, step);
+        await mendOwnRoles(cluster, step);
       }
       await manage(grpcAddress(step.node), "usePostgres", { binDir, dryRun: false });
       betweenSteps();

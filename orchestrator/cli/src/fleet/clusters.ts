@@ -11,6 +11,7 @@ import type { OpenCluster } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { archiveNow } from "../restore.ts";
+import { newestSecrets } from "../secrets/spread.ts";
 import { askLeader, grpcAddress, leaderNode } from "../sightings.ts";
 import { say } from "../voice.ts";
 import { titleOf } from "./chores.ts";
@@ -66,12 +67,26 @@ export async function whileAwake<T>(cluster: OpenCluster, work: () => Promise<T>
 
 type Contents = Pick<Order<"make">, "origin" | "settings">;
 
-/** A node that is there stays as it is. */
+/** A cluster begins with those that follow from the fleet's secret. Only its nodes know those that were rotated. */
+export async function presentSecrets(fleet: Fleet, seated: Seated) {
+  const first = secretsOf(fleet, seated.cluster);
+  const { app, monitor, replication } = await newestSecrets(clusterIn(fleet, seated));
+  const secrets = {
+    ...first,
+    app: app?.value ?? first.app,
+    monitor: monitor?.value ?? first.monitor,
+    replication: replication?.value ?? first.replication,
+  };
+  return { secrets, isKnown: app !== undefined };
+}
+
+/** A node that is there stays as it is. `others`: the seats of a cluster that runs already. */
 export async function makeNodeAt(
   fleet: Fleet,
   cluster: string,
   { host, slot }: Seat,
   contents: Contents,
+  others: readonly Seat[] = [],
 ): Promise<void> {
   const repository = cluster === keeperCluster ? fleet.keeperRepository : cluster;
   const said = await order(fleet, host, "make", {
@@ -79,7 +94,10 @@ export async function makeNodeAt(
     cluster,
     slot,
     repository,
-    secrets: secretsOf(fleet, cluster),
+    secrets:
+      others.length === 0
+        ? secretsOf(fleet, cluster)
+        : (await presentSecrets(fleet, { cluster, seats: others })).secrets,
   });
   if (said !== "") {
     say(said);

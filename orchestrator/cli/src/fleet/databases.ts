@@ -59,9 +59,9 @@ async function recipeOf(register: Register, { template, nodes, idle, set, at }: 
 }
 
 /** `all`: with every gateway. Only some drivers understand that. */
-function describe(fleet: Fleet, entry: Entry, all = false) {
+function describe(fleet: Fleet, entry: Entry, all = false, password = secretsOf(fleet, entry.cluster).app) {
   const query = `sslmode=verify-full&sslrootcert=${encodeURIComponent(authorityFile(fleet))}`;
-  const login = `app:${secretsOf(fleet, entry.cluster).app}`;
+  const login = `app:${encodeURIComponent(password)}`;
   const name = all ? undefined : fleet.names.find((each) => !each.startsWith("*"));
   const gateways = fleet.hosts
     .filter(({ id }) => !fleet.draining.includes(id))
@@ -352,7 +352,12 @@ export async function url(
   options: FleetOption & { readonly all?: boolean; readonly json?: boolean },
 ): Promise<void> {
   const fleet = openFleet(options);
-  const described = describe(fleet, await find(fleet, name), options.all);
+  const entry = await find(fleet, name);
+  const { secrets, isKnown } = await (await clusters()).presentSecrets(fleet, entry);
+  if (!isKnown) {
+    console.error("No node has told the password. This is the first one, which is wrong if it was changed.");
+  }
+  const described = describe(fleet, entry, options.all, secrets.app);
   console.log(options.json === true ? JSON.stringify(described, undefined, 2) : described.url);
 }
 

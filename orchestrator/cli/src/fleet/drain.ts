@@ -60,7 +60,13 @@ async function changeCohort(
     );
   }
   for (const seat of seats.filter(({ host }) => !away.includes(host))) {
-    await makeNodeAt(fleet, cluster, seat, { settings });
+    await makeNodeAt(
+      fleet,
+      cluster,
+      seat,
+      { settings },
+      seated.seats.filter(({ host }) => !away.includes(host)),
+    );
   }
   const { file } = clusterIn(fleet, { cluster, seats });
   const goal = goalOf({ policy: file.policy, nodes: cohortNodes(file), leaving });

@@ -1,6 +1,6 @@
 /** Pure: which commands for a single cluster take --tenant. A new command doesn't, until it is listed here. */
 const fitting =
-  /^(status|logs|events|explain|psql|(leader )?(switchover|failover)|(backup|role) .+|database (list|fix-ctype)|policy (list|explain)|node (stop|start|restart|kill|lives|accept|put-back|clear)|cluster (settings|set|restart|suspend|resume))$/;
+  /^(status|logs|events|explain|psql|(leader )?(switchover|failover)|(backup|role|secret) .+|database (list|fix-ctype)|policy (list|explain)|node (stop|start|restart|kill|lives|accept|put-back|clear)|cluster (settings|set|restart|suspend|resume))$/;
 
 const instead: readonly (readonly [RegExp, string])[] = [
   [/^(url|secret)$/, 'use "quorate fleet url"'],

@@ -83,7 +83,7 @@ async function replaceMissing(fleet: Fleet, chores: Chores): Promise<void> {
         withRegister(fleet, async (register) => {
           const entry = await register.hold(cluster);
           if (entry?.stage === "ready" || seats === fleet.keeper) {
-            await makeNodeAt(fleet, cluster, seat, { settings: entry?.recipe.settings ?? {} });
+            await makeNodeAt(fleet, cluster, seat, { settings: entry?.recipe.settings ?? {} }, seats);
             say(`${seat.host} had lost its node of ${titleOf({ name, cluster })}, and has an empty one now`);
           }
         }),

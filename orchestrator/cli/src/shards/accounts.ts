@@ -9,6 +9,7 @@ import pg from "pg";
 import type { OpenCluster } from "../cluster/files.ts";
 import { memberShards, needJoined } from "../cluster/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
+import { shareSecrets } from "../secrets/spread.ts";
 import { leaderNode } from "../sightings.ts";
 import { withSocketOf } from "../superuser.ts";
 import { addVerb } from "./layout.ts";
@@ -144,6 +145,7 @@ export async function joinShards(home: OpenCluster): Promise<void> {
       }
     }
   }
+  await shareSecrets(home, (await memberShards(home)).slice(1));
   // The first database may have been dropped or renamed since.
   if ((await isUnfinished(leaders, database)) && !(await ownersOf(leaders, database)).includes(undefined)) {
     await finishDatabase(leaders, database, identifiers);
