@@ -50,7 +50,7 @@ function whyIgnored({ ignored }: Follower): string | null {
     case "two_machines":
       return "two machines stream with its data, one of them from a copied disk";
     case "set_back":
-      return "it lacks what it has acknowledged, so its disk was set back to an older state";
+      return "it lacks what it has acknowledged, so its disk was set back to an older state, or has damaged its WAL";
     default:
       return null;
   }

@@ -3,6 +3,7 @@ import path from "node:path";
 import { paths } from "@quorate/cli/cluster/files.ts";
 import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
+import { replaceSetBack } from "@quorate/lab/clusters/disks.ts";
 import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { flipBytes, hangDirectory, spoilPage } from "@quorate/lab/clusters/spoil.ts";
 import { type Fault, first, type Heal, nothing } from "./fault.ts";
@@ -91,6 +92,7 @@ export const storageFaults: readonly Fault[] = [
     survivable: true,
     weight: 1,
     strike: async ({ lab, leader, followers }) => {
+      await replaceSetBack(lab); // this follower won't count until the term ends
       await spoilWal(lab, leader, first(followers));
       lab.signal(lab.postgresPids(first(followers)), "SIGKILL");
       return nothing;

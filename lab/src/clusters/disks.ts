@@ -7,6 +7,7 @@ import { existsSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
 import { promisify } from "node:util";
 import { paths } from "@quorate/cli/cluster/files.ts";
+import { poll } from "@quorate/common";
 import { mountImage } from "../servers/disk.ts";
 import type { LabCluster } from "./lab-cluster.ts";
 
@@ -28,6 +29,7 @@ export async function setBack(
   id: string,
   meanwhile: () => Promise<void>,
 ): Promise<() => Promise<void>> {
+  await replaceSetBack(lab); // two of three would stop all writes
   const copy = `${lab.image(id)}.copy`;
   await copyDisk(lab, id, copy);
   await meanwhile();
@@ -36,20 +38,36 @@ export async function setBack(
   return powerOn;
 }
 
+/** While the machine is off. */
+async function emptyDisk(lab: LabCluster, id: string): Promise<void> {
+  const node = paths.node(lab.open.dir, id);
+  await mountImage(lab.image(id), node);
+  for (const lost of ["data", "state"]) {
+    rmSync(path.join(node, lost), { recursive: true, force: true });
+  }
+  await runFile("umount", [node]);
+}
+
+/** What the manual tells an operator to do with nodes that lack what they have acknowledged. */
+export async function replaceSetBack(lab: LabCluster): Promise<void> {
+  for (const { id } of (await lab.waitUntilWhole()).nodes.filter(({ ignored }) => ignored === "set_back")) {
+    const powerOn = await lab.powerOff(id);
+    await emptyDisk(lab, id);
+    await powerOn();
+    const counts = async () => (await lab.waitUntilWhole()).nodes.every((node) => node.counts);
+    await poll(counts, { what: `the new data of ${id} to count`, timeoutMs: 90_000, intervalMs: 200 });
+  }
+}
+
 /**
  * A new machine with an empty disk takes its place, and is whole; then the old one is switched on instead. Returns what
  * powers it on.
  */
 export async function bringBackOld(lab: LabCluster, id: string): Promise<() => Promise<void>> {
   const old = `${lab.image(id)}.old`;
-  const node = paths.node(lab.open.dir, id);
   const powerOnNew = await lab.powerOff(id);
   await runFile("cp", ["--sparse=always", lab.image(id), old]);
-  await mountImage(lab.image(id), node);
-  for (const lost of ["data", "state"]) {
-    rmSync(path.join(node, lost), { recursive: true, force: true });
-  }
-  await runFile("umount", [node]);
+  await emptyDisk(lab, id);
   await powerOnNew();
   await lab.waitUntilWhole();
   const powerOn = await lab.powerOff(id);
