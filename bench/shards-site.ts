@@ -59,7 +59,12 @@ export class Site {
 
   /** `spans`: the numbers of shards that databases are made for. */
   async start(spans: readonly number[], nodes: number): Promise<void> {
-    const settings = ["shared_buffers = 128MB", "max_prepared_transactions = 50", "autovacuum = off"];
+    const settings = [
+      "shared_buffers = 128MB",
+      "max_prepared_transactions = 50",
+      "autovacuum = off",
+      "quorate_sharding.one_shard = on",
+    ];
     while (this.#cohorts.length < Math.max(...spans)) {
       this.#cohorts.push(await makeCluster({ nodes, settings }));
     }

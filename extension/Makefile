@@ -49,6 +49,8 @@ OBJS = \
 	src/shard_session.o \
 	src/shard_settings.o \
 	src/shard_guards.o \
+	src/shard_direct.o \
+	src/shard_replication.o \
 	src/shard_refusals.o \
 	src/shard_statements.o \
 	src/shard_definitions.o \

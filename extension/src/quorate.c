@@ -132,6 +132,7 @@ _PG_init(void)
 	quorate_install_report();
 	quorate_install_timing();
 	shard_define_settings();
+	shard_define_one_shard();
 	quorate_define_act_as();
 	quorate_define_sql_version();
 	quorate_claim_rmgr_id();
@@ -165,6 +166,7 @@ _PG_init(void)
 	shard_install_stamps();
 	shard_install_guards();
 	shard_install_refusals();
+	shard_install_replication();
 	shard_install_planner();
 	shard_install_staging();
 	shard_install_functions();

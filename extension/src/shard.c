@@ -295,6 +295,13 @@ shard_refresh(void)
 	return shard_known;
 }
 
+/* It grows when the map or a definition may have changed, once is_shard() has been asked. */
+uint64
+shard_map_invalidations(void)
+{
+	return invalidations;
+}
+
 void
 shard_require_shard(void)
 {

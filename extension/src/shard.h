@@ -6,6 +6,8 @@
  *	  shard.c				what this backend knows of the map
  *	  shard_settings.c		what a gateway tells a shard
  *	  shard_guards.c		refuses statements whose answer would be wrong here
+ *	  shard_direct.c		refuses sessions that bypass the gateways
+ *	  shard_replication.c	the guards of logical decoding and subscriptions
  *	  shard_refusals.c		lets no EXCEPTION block hide a refusal
  *	  shard_session.c		helps a gateway to keep one session on all shards
  *	  shard_stamps.c		one snapshot over all shards
@@ -112,6 +114,7 @@ extern bool shard_possible;		/* false: known to be no shard */
 extern bool shard_in_own_code;
 extern bool shard_refresh(void);
 extern void shard_require_shard(void);
+extern uint64 shard_map_invalidations(void);
 extern Rows shard_rows_of(Oid relation);
 extern Oid	shard_relation_of(Oid catalog, Oid object);
 extern Oid	shard_table_of(Oid relation);
@@ -169,6 +172,17 @@ extern bool shard_function_varies(Oid function);
 extern void shard_require_home(const char *what);
 extern void shard_note_access(ObjectAccessType access, Oid catalog, Oid object, int part, void *arg);
 extern void shard_require_everywhere(const char *what);
+
+/* shard_direct.c */
+extern void shard_define_one_shard(void);
+extern bool shard_wants_a_part(void);
+extern bool shard_has_all_keys(void);
+extern void shard_check_direct_use(Oid relation);
+extern void shard_check_unlink(void);
+
+/* shard_replication.c */
+extern void shard_install_replication(void);
+extern void shard_check_subscription(Node *statement);
 
 /* shard_refusals.c */
 extern void shard_install_refusals(void);

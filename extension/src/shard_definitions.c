@@ -471,6 +471,8 @@ run_other(Utility *u)
 	if (has_snapshot)
 		PopActiveSnapshot();
 
+	shard_check_subscription(node);
+
 	/* Now they have their locks. */
 	if (shard_everywhere && (IsA(node, TruncateStmt) || IsA(node, LockStmt)))
 		shard_compare_map();

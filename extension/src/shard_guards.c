@@ -9,7 +9,7 @@
  *
  *	QR010	the gateway has another map (shard.c)
  *	QR011	the rows of a table are on another shard
- *	QR012	a function would take this shard's rows for the whole table
+ *	QR012	a function or a session would take this shard's rows for the whole table
  *	0A000	a reference table would be written only here
  *
  * A row in the wrong place is refused by the table's constraint.
@@ -259,6 +259,8 @@ check_use(Oid relation, Use use)
 				 errdetail("Its gateway does not know that the database has shards."),
 				 errhint("Connect again, through a gateway whose configuration names the shards."),
 				 shard_note_refusal()));
+	if (rows.kind == ROWS_SHARDED && !has_gateway())
+		shard_check_direct_use(relation);
 	if (rows.kind == ROWS_SHARDED && (Transform_null_equals || !Array_nulls) && has_gateway())
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
@@ -624,6 +626,8 @@ check_call(Oid function)
 	}
 	else if (function == F_SET_CONFIG)
 		shard_note_set_config();
+	else if (function == F_LO_UNLINK && unseen == NIL)
+		shard_check_unlink();
 	else if (function == F_PG_NOTIFY)
 		shard_check_notify();
 	else if (takes_advisory_lock(function) && !shard_everywhere)

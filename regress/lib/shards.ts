@@ -1,5 +1,7 @@
 /** Two shards without a gateway: the databases s1 (home) and s2 of one raw server. They belong to the user "app". */
+
 import { type Cluster, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
+import { oneShard } from "@quorate/lab/servers/shards.ts";
 import type pg from "pg";
 import type { Test } from "tap";
 
@@ -56,7 +58,7 @@ export const outdatedSql = `set search_path = pg_catalog;
   where exists (select from quorate.described_sums)`;
 
 export async function connectTo(server: Server, shard: string, user = "app"): Promise<Session> {
-  const session = new Session(await server.connect("", shard));
+  const session = new Session(await server.connect(oneShard, shard));
   await session.run(`set session authorization ${user}`);
   return session;
 }

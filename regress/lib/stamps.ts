@@ -1,5 +1,7 @@
 /** The test is the gateway: it gives the orders of extension/src/shard_stamps.c to one shard, and hears its answers. */
+
 import type { Server } from "@quorate/lab/servers/cluster.ts";
+import { oneShard } from "@quorate/lab/servers/shards.ts";
 import { Session } from "./shards.ts";
 
 export type Told = { readonly late: boolean; readonly clock: bigint };
@@ -10,7 +12,7 @@ export class Branch extends Session {
   #pid = "";
 
   static async open(server: Server, options = "", database = "s1"): Promise<Branch> {
-    const branch = new Branch(await server.connect(options, database));
+    const branch = new Branch(await server.connect(`${oneShard} ${options}`, database));
     branch.client.on("notice", ({ routine, message }) => {
       const [word, clock = ""] = (message ?? "").split(" ");
       if (routine === "tell_stamps" && word !== "wish") {

@@ -1,8 +1,10 @@
 /** What shards must agree on: the map, ids of types, the time, sequence values, and decisions. */
+
 import { createHash, randomBytes } from "node:crypto";
 import path from "node:path";
 import { poll, runAsPostgres } from "@quorate/common";
 import { expectOk } from "@quorate/lab/servers/cluster.ts";
+import { oneShard } from "@quorate/lab/servers/shards.ts";
 import { test } from "tap";
 import { connectTo, forAll, keyOn, startShards } from "../lib/shards.ts";
 
@@ -250,7 +252,12 @@ test("the state of a shard", async (t) => {
   await t.test("pg_dump writes a database without shards", async (t) => {
     const connection = ["--host", server.socketDirectory, "--username", "postgres"];
     const file = path.join(cluster.dir, "dump.sql");
-    await runAsPostgres(path.join(cluster.bin, "pg_dump"), [...connection, "--file", file, "s1"]);
+    await runAsPostgres(path.join(cluster.bin, "pg_dump"), [
+      ...connection,
+      "--file",
+      file,
+      `dbname=s1 options='${oneShard}'`,
+    ]);
     await server.sql("create database restored");
     await runAsPostgres(path.join(cluster.bin, "psql"), [
       ...connection,

@@ -34,13 +34,55 @@ test("two shards", async (t) => {
     t.match(await cluster.run("status"), /^s1 +s1n1 .* home.*\ns2 +s2n1 /m);
     t.match(await cluster.run("status", "--shard", "s2"), "cluster s2: leader s2n1");
     t.equal((await cluster.run("url")).trim(), cluster.url);
-    t.equal((await cluster.run("url", "--shard", "s1")).trim(), cluster.shard("s1").url("s1n1"));
+    t.match(await cluster.run("url", "--shard", "s1"), `${cluster.shard("s1").url("s1n1")}?options=`);
     t.equal(await cluster.run("psql", "--", "-Atc", "select current_user"), "app\n");
     t.match(await cluster.run("logs", "--lines", "1000"), /^(?=.* s1n1 )(?=.* s2n1 )/s);
     t.match(await cluster.run("logs", "s2n1"), "s2n1/pg");
     for (const words of [["switchover"], ["psql", "--superuser"], ["backup", "verify"]]) {
       t.match(await cluster.try(...words), { code: 1, stderr: /add --shard with one of s1, s2/ });
     }
+  });
+
+  await t.test("--shard asks for one shard's rows", async (t) => {
+    await cluster.sql(`create table halves (id int); select quorate.shard_table('halves', 'id');
+      insert into halves values (1), (2)`);
+    const sql = "select id from halves";
+    const rowsAt = (url: string) => withClient(url.trim(), async (client) => (await client.query(sql)).rows);
+    await t.rejects(rowsAt(cluster.shard("s2").url("s2n1")), { code: "QR012" }, "control");
+    t.same(await rowsAt(await cluster.run("url", "--shard", "s2")), [{ id: 2 }]);
+    const all = (await cluster.run("url", "--shard", "s2", "--all")).trim();
+    t.equal(await cluster.run("psql", "--", "-Atc", sql, all), "2\n", "libpq reads it, too");
+    t.equal(await cluster.run("psql", "--shard", "s1", "--", "-Atc", sql), "1\n");
+    t.equal(await cluster.run("psql", "--shard", "s2", "--superuser", "--", "-Atc", sql), "2\n");
+  });
+
+  await t.test("shard compare finds copies that differ, and none while they are written", async (t) => {
+    await cluster.sql(`create table rates (id int, rate int); create table "Odd, name" (t text);
+      select quorate.reference_table('rates'), quorate.reference_table('"Odd, name"');
+      insert into rates values (1, 0), (2, 0)`);
+    let writes = true;
+    const writer = withClient(cluster.url, async (client) => {
+      while (writes) {
+        await client.query("update rates set rate = rate + 1");
+      }
+    });
+    const busy = await cluster.try("shard", "compare");
+    writes = false;
+    await writer;
+    t.match(busy, { code: 0, stdout: /rates: 2 rows, the same.*no differences in 2 reference tables/s });
+    await cluster.query("s2", "set local quorate.everywhere = on; update rates set rate = -1 where id = 2");
+    const { code, stdout } = await cluster.try("shard", "compare", "--database", "app", "--json");
+    t.equal(code, 1);
+    t.same(JSON.parse(stdout), {
+      same: false,
+      tables: [
+        { database: "app", table: 'public."Odd, name"', rows: { s1: 0, s2: 0 }, differing: [] },
+        { database: "app", table: "public.rates", rows: { s1: 2, s2: 2 }, differing: ["s2"] },
+      ],
+    });
+    t.match(await cluster.try("shard", "compare", "--database", "none"), { code: 1, stderr: /no sharded/ });
+    await cluster.sql("truncate rates");
+    t.match(await cluster.try("shard", "compare"), { code: 0 });
   });
 
   // Before there are more databases than a sidecar keeps connections to.

@@ -122,6 +122,7 @@ test("shards of one node", async (t) => {
       t.ok((await untilResolved(cluster)) < mostInDoubtMs);
       t.same(await shardsWithMark(cluster, 6), ["s1", "s2"]);
       t.same(await inCopy("select gid from pg_prepared_xacts"), [{ gid: steps.name }]);
+      t.same(await inCopy("select current_setting('quorate_sharding.one_shard') as asks"), [{ asks: "on" }]);
     },
   );
 

@@ -311,9 +311,6 @@ export async function handleClose(context: Context, bytes: Buffer): Promise<void
 export async function handleFunctionCall(context: Context, bytes: Buffer): Promise<void> {
   const { transactions, legs, names } = context;
   refuseIfFailed(context, undefined);
-  await passOn(
-    context,
-    await transactions.enter(names.aim ?? legs.home, guardsFor(names.map.version)),
-    bytes,
-  );
+  const guards = guardsFor(names.map.version, names.aim === undefined ? "refuse" : "allow");
+  await passOn(context, await transactions.enter(names.aim ?? legs.home, guards), bytes);
 }

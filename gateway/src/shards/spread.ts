@@ -267,7 +267,7 @@ export async function runEverywhere(
       throw failure({
         code: "XX001",
         message: `the copies of a reference table differ: "${tagOf(end)}" at home, "${tagOf(own)}" on shard ${shard}`,
-        hint: "Compare them with SET quorate.shard. Then truncate the table, and fill it again.",
+        hint: "See which with quorate shard compare. Then truncate the table, and fill it again.",
       });
     }
   }

@@ -7,6 +7,7 @@ import { shardStride } from "@quorate/cli/cluster/plan.ts";
 import { freePortRange } from "@quorate/common";
 import { loadClusterFile } from "@quorate/config/cluster-file.ts";
 import { withClient } from "../checkers/contents.ts";
+import { oneShard } from "../servers/shards.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";
 import { quorate, type Run, TestCluster } from "./cluster.ts";
 
@@ -99,7 +100,7 @@ export class ShardedCluster {
   async query<Row = Record<string, unknown>>(name: string, sql: string, database = "app"): Promise<Row[]> {
     const shard = this.shard(name);
     const results = await withClient(
-      { ...shard.superuser(await shard.leader(), database), options: "-c quorate.control=on" },
+      { ...shard.superuser(await shard.leader(), database), options: `-c quorate.control=on ${oneShard}` },
       (client) => client.query(sql),
     );
     return [results].flat().at(-1)?.rows ?? [];

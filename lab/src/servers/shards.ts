@@ -1,8 +1,12 @@
 /**
  * Shards s1 (home), s2, … that are raw single servers. Their database "app" is sharded and belongs to the user "app". No
- * sidecar runs: nobody resolves transactions, or fetches blocks of sequences.
+ * sidecar runs: nobody resolves transactions, or fetches blocks of sequences. Direct sessions get their shard's rows,
+ * unless `settings` turns that off.
  */
 import { makeCluster, type Server } from "./cluster.ts";
+
+/** Options of a direct session that uses sharded tables. */
+export const oneShard = "-c quorate_sharding.one_shard=on";
 
 type Teardown = { readonly teardown: (fn: () => Promise<void>) => void };
 
@@ -17,7 +21,12 @@ export type RawShards = {
 async function startServer(t: Teardown, settings: readonly string[]): Promise<Server> {
   const cluster = await makeCluster({
     nodes: 1,
-    settings: ["fsync = off", "max_prepared_transactions = 50", ...settings],
+    settings: [
+      "fsync = off",
+      "max_prepared_transactions = 50",
+      "quorate_sharding.one_shard = on",
+      ...settings,
+    ],
   });
   t.teardown(() => cluster.dispose());
   const server = cluster.node("n1");

@@ -29,6 +29,9 @@ export type TargetOptions = {
   readonly shard?: string;
 };
 
+/** Without it a shard refuses its sharded tables to all but gateways. */
+const oneShard = "-c quorate_sharding.one_shard=on";
+
 /** Only the gateway reaches all shards. What can't go through it must name its shard. */
 function isForAllShards(
   { file }: OpenCluster,
@@ -153,7 +156,11 @@ export async function url(
   cluster: OpenCluster,
   options: TargetOptions & { all?: boolean; json?: boolean },
 ): Promise<void> {
-  const wanted = await wantedUrl(cluster, options);
+  const plain = await wantedUrl(cluster, options);
+  const wanted =
+    options.shard === undefined
+      ? plain
+      : `${plain}${plain.includes("?") ? "&" : "?"}options=${encodeURIComponent(oneShard)}`;
   if (options.json === true) {
     answer({ url: wanted });
   } else {
@@ -192,6 +199,7 @@ export async function psql(
   }
   const node = await chooseNode(cluster, options);
   const port = { PGPORT: String(node.ports.postgres) };
+  const settings = `${options.shard === undefined ? "" : oneShard} ${process.env["PGOPTIONS"] ?? ""}`.trim();
   if (options.superuser === true) {
     // Not the search path of the database's owner, whose functions could hide PostgreSQL's own.
     // In `public` they still win where their types fit better, and a fleet's superuser reaches other tenants.
@@ -201,14 +209,14 @@ export async function psql(
         ...port,
         PGHOST: libpqHost(sockets),
         PGUSER: "postgres",
-        PGOPTIONS: `-c search_path=${searchPath} ${process.env["PGOPTIONS"] ?? ""}`,
+        PGOPTIONS: `-c search_path=${searchPath} ${settings}`,
       });
     const here = path.join(paths.node(cluster.dir, node.id), "run");
     return cluster.remote !== true && existsSync(here)
       ? at(here)
       : withSocketOf(node, ({ socketDirectory }) => at(socketDirectory));
   }
-  return psqlAsApp(cluster, args, { ...port, PGHOST: node.host });
+  return psqlAsApp(cluster, args, { ...port, PGHOST: node.host, PGOPTIONS: settings });
 }
 
 async function psqlAsApp(

@@ -11,8 +11,8 @@ const names = (text: string): string[] => text.split(",").map((name) => name.tri
 /** About all shards, so it has no --shard. */
 const wholeVerb: typeof localVerb = (...what) => withAddress(localVerb(...what));
 
-export function addShards(program: Command): void {
-  addMembers(program);
+export function addShards(program: Command, exit: (code: number) => void): void {
+  addMembers(program, exit);
   addResharding(program);
 }
 
@@ -46,13 +46,25 @@ function addResharding(program: Command): void {
     .action((options) => start({ action: "balance", into: options.into }, options));
 }
 
-function addMembers(program: Command): void {
-  const shard = group(program, "shard", "preview: list, add or remove shards", "quorate shard list");
+function addMembers(program: Command, exit: (code: number) => void): void {
+  const shard = group(program, "shard", "preview: list, compare, add or remove shards", "quorate shard list");
   wholeVerb(shard, "list", "list the shards and their ranges of keys", "quorate shard list --json")
     .addOption(jsonOption())
     .action(async (target: Target) => {
       const { listShards } = await import("./shards/layout.ts");
       await listShards(await findWhole(target));
+    });
+  wholeVerb(
+    shard,
+    "compare",
+    "compare the copies of reference tables; exit code 1 if they differ",
+    "quorate shard compare",
+  )
+    .option("--database <name>", "default: all sharded ones")
+    .addOption(jsonOption())
+    .action(async (target: Target & { database?: string }) => {
+      const { compareShards } = await import("./shards/compare.ts");
+      exit(await compareShards(await findWhole(target), target.database));
     });
   wholeVerb(shard, "add", 'start another shard; "quorate reshard" gives it rows', "quorate shard add")
     .argument("[name]", "s and a number (default: an unfinished shard, or the next free name)")

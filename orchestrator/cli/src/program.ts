@@ -88,7 +88,7 @@ export function buildProgram(exit: Exit): Command {
   addBackups(program);
   addRest(program);
   addTracing(program);
-  addShards(program);
+  addShards(program, exit);
   addImport(program, exit);
   addWorkflows(program, exit);
   addWeb(program);

@@ -382,7 +382,9 @@ async function restoreInto(
       check: request.check === true,
       say,
     });
-    await writeRecords(dir, plan, settings);
+    // Who restores one shard has asked for its rows.
+    const ofShard = original.file.shards === undefined ? {} : { "quorate_sharding.one_shard": "on" };
+    await writeRecords(dir, plan, { ...settings, ...ofShard });
     return identity;
   });
   say("");

@@ -1,7 +1,9 @@
 /** Follows the leaders of all shards, and measures how long transactions stay prepared while all shards are up. */
+
 import { poll, sleep } from "@quorate/common";
 import { SidecarWatch } from "@quorate/gateway/route/sidecar-watch.ts";
 import type { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import { oneShard } from "@quorate/lab/servers/shards.ts";
 import { parseName } from "@quorate/sharding/resolve.ts";
 import pg from "pg";
 
@@ -99,7 +101,7 @@ export class Watch {
     }
     let pool = this.#pools.get(node);
     if (pool === undefined) {
-      const options = "-c quorate.control=on -c quorate.read_proof=none";
+      const options = `-c quorate.control=on -c quorate.read_proof=none ${oneShard}`;
       pool = new pg.Pool({ ...this.#cluster.shard(shard).superuser(node), options, idleTimeoutMillis: 0 });
       pool.on("error", () => undefined);
       pool.on("connect", (client) => client.on("error", () => undefined));

@@ -1,7 +1,9 @@
 /** The test is the gateway: it prepares and decides over direct connections, and stops wherever it likes. */
+
 import { hash, randomBytes } from "node:crypto";
 import { poll } from "@quorate/common";
 import type { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
+import { oneShard } from "@quorate/lab/servers/shards.ts";
 import { nameOf } from "@quorate/sharding/resolve.ts";
 import pg from "pg";
 
@@ -55,7 +57,7 @@ export async function stepsOf(
 
 export async function connect(cluster: ShardedCluster, name: string, database = "app"): Promise<pg.Client> {
   const shard = cluster.shard(name);
-  const client = new pg.Client(shard.superuser(await shard.leader(), database));
+  const client = new pg.Client({ ...shard.superuser(await shard.leader(), database), options: oneShard });
   client.on("error", () => undefined);
   await client.connect();
   return client;

@@ -33,6 +33,7 @@ export type RawShards = {
 const settings = [
   "fsync = off",
   "jit = off",
+  "quorate_sharding.one_shard = on",
   "log_min_error_statement = fatal",
   "wal_keep_size = 0",
   "max_wal_size = 128MB",

@@ -1,4 +1,5 @@
 /** Shards of one machine each, on loopback addresses, behind a gateway of their own. Commands get only --at and --cert. */
+
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import {
@@ -21,6 +22,7 @@ import { nodePaths } from "@quorate/config/node-paths.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, quorateBin, type Run } from "@quorate/lab/clusters/cluster.ts";
 import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
+import { oneShard } from "@quorate/lab/servers/shards.ts";
 import { type Teardown, tellIfFailed } from "@quorate/lab/told.ts";
 import type pg from "pg";
 
@@ -142,6 +144,7 @@ export class ShardMachines {
       port: this.#port + 2,
       user: "postgres",
       database,
+      options: oneShard,
     };
   }
 
