@@ -3,6 +3,7 @@
  * acknowledged to next acknowledged row of one appending client), the time until the killed node streams again, and
  * acknowledged rows lost. With --planned it hands leadership over instead, and the client goes through the gateway, as
  * users' do, and counts its errors. With --case, each change comes after --megabytes of WAL (failover-cases.ts).
+ * With --patroni the same kills follow for Patroni.
  */
 import { setTimeout as delay } from "node:timers/promises";
 import { gatewayUrl } from "@quorate/cli/cluster/files.ts";
@@ -16,6 +17,8 @@ import { Pgbench } from "@quorate/lab/load/pgbench.ts";
 import { formatRow, summarize } from "@quorate/lab/statistics.ts";
 import { Command, Option } from "commander";
 import { type FailoverCase, failoverCases, prepareCase } from "./failover-cases.ts";
+import { measurePatroni, type PatroniResult } from "./failover-patroni.ts";
+import { patroniPrograms } from "./lib/patroni-programs.ts";
 
 type Options = {
   readonly kills: number;
@@ -28,6 +31,7 @@ type Options = {
   readonly json: boolean;
   readonly case?: FailoverCase;
   readonly megabytes: number;
+  readonly patroni: boolean;
 };
 
 type Kill = {
@@ -124,7 +128,7 @@ async function run(options: Options): Promise<void> {
   try {
     const cluster = await TestCluster.start(
       { teardown: (clean) => cleanups.push(clean) },
-      { nodes: options.nodes, gateway: options.planned },
+      { nodes: options.nodes, asMachines: true },
     );
     await cluster.waitUntilWhole();
     await createAppendLog(cluster);
@@ -170,7 +174,9 @@ async function run(options: Options): Promise<void> {
     await append.stop();
     await pgbench.stop();
     const verdict = await judgeCluster(cluster, [append]);
-    report(options, kills, append, verdict);
+    await cluster.down();
+    const peers = options.patroni ? await patroniBeside(options, cluster.bin, say) : [];
+    report(options, kills, append, verdict, peers);
   } finally {
     for (const clean of cleanups) {
       await clean();
@@ -178,11 +184,26 @@ async function run(options: Options): Promise<void> {
   }
 }
 
+async function patroniBeside(
+  options: Options,
+  bin: string,
+  say: (line: string) => void,
+): Promise<PatroniResult[]> {
+  const programs = await patroniPrograms();
+  say(programs.versions);
+  const results: PatroniResult[] = [];
+  for (const profile of ["defaults", "fastest"] as const) {
+    results.push(await measurePatroni({ programs, bin, nodes: options.nodes, profile }, options, say));
+  }
+  return results;
+}
+
 function report(
   options: Options,
   kills: readonly Kill[],
   append: AppendClient,
   verdict: Awaited<ReturnType<typeof judgeCluster>>,
+  patroni: readonly PatroniResult[],
 ): void {
   const gap = summarize(kills.map(({ gapMs }) => gapMs));
   const rejoin = summarize(kills.map(({ rejoinMs }) => rejoinMs));
@@ -202,6 +223,7 @@ function report(
         lost,
         different,
         damaged,
+        ...(options.patroni && { patroni }),
       }),
     );
   } else {
@@ -217,6 +239,11 @@ function report(
     console.log(
       `contents of the nodes ${different ? "DIFFER" : "equal"}; amcheck: ${damaged.join("; ") || "clean"}`,
     );
+    for (const { profile, gap: theirs, leaderChanges, acked, lost } of patroni) {
+      console.log(formatRow(`Patroni, ${profile}`, [theirs.min, theirs.p50, theirs.p99, theirs.max]));
+      const ratio = (theirs.p50 / gap.p50).toFixed(1);
+      console.log(`  ${ratio} × our gap; ${leaderChanges} leader changes; ${lost} of ${acked} rows lost`);
+    }
   }
   if (lost > 0 || different || damaged.length > 0) {
     process.exitCode = 1;
@@ -238,6 +265,11 @@ const command = new Command("bench:failover")
     ).choices(failoverCases),
   )
   .option("--megabytes <count>", "of WAL, for --case", Number, 1_024)
+  .addOption(
+    new Option("--patroni", "then the same for Patroni, with its defaults and its fastest settings")
+      .default(false)
+      .conflicts(["planned", "case"]),
+  )
   .option("--stories", "what all components said about each kill", false)
   .option("--json", "one line for programs", false)
   .parse();

@@ -7,7 +7,7 @@ const benchmarks = new Map([
   ["backup", "backups and restores, beside plain pgBackRest"],
   ["bulk", "COPY, VACUUM and the like, beside stock synchronous replication"],
   ["commit", "commits, beside stock synchronous replication"],
-  ["failover", "the write gap when the leader is killed"],
+  ["failover", "the write gap when the leader is killed, beside Patroni"],
   ["fleet", "one gateway with many tenants, beside PgBouncer"],
   ["fleet-orchestrator", "one orchestrator with many clusters"],
   ["gateway", "the gateway, beside PgBouncer and a direct connection"],

@@ -71,6 +71,8 @@ export type TestClusterOptions = {
   readonly backup?: boolean;
   /** With a gateway, as users have it; only tests of the gateway have it. */
   readonly gateway?: boolean;
+  /** The processes of `node init` and `node join`, as in production. */
+  readonly asMachines?: boolean;
 };
 
 /** A verb that must succeed; it may have changed which nodes there are. Returns what it said. */
@@ -125,6 +127,7 @@ export class TestCluster {
       backup = false,
       gateway = false,
       major,
+      asMachines = false,
     } = this.#options;
     const sets = Object.entries(settings).flatMap(([name, value]) => ["--set", `${name}=${value}`]);
     const size = ["--nodes", String(nodes), "--zones", zones, "--policy", policy];
@@ -139,7 +142,7 @@ export class TestCluster {
       ...sets,
       ...(major === undefined ? [] : ["--major", String(major)]),
       ...(backup ? [] : ["--no-backup"]),
-      ...(gateway ? [] : ["--no-gateway"]),
+      ...(asMachines ? ["--as-machines"] : gateway ? [] : ["--no-gateway"]),
     ];
   }
 

@@ -8,13 +8,15 @@ import type { TestCluster } from "../clusters/cluster.ts";
 
 const initTimeoutMs = 120_000;
 
+type Target = Pick<TestCluster, "bin" | "urlOfAll">;
+
 export type PgbenchOptions = {
   readonly scale?: number;
   readonly clients?: number;
 };
 
 export class Pgbench {
-  readonly #cluster: TestCluster;
+  readonly #cluster: Target;
   readonly #clients: number;
   readonly #scale: number;
   #child: ChildProcess | undefined;
@@ -22,7 +24,7 @@ export class Pgbench {
   #ended: Promise<void> | undefined;
   runs = 0;
 
-  constructor(cluster: TestCluster, { scale = 2, clients = 4 }: PgbenchOptions = {}) {
+  constructor(cluster: Target, { scale = 2, clients = 4 }: PgbenchOptions = {}) {
     this.#cluster = cluster;
     this.#clients = clients;
     this.#scale = scale;
