@@ -47,6 +47,8 @@ OBJS = \
 	src/shard_clock.o \
 	src/shard_stamps.o \
 	src/shard_session.o \
+	src/shard_errands.o \
+	src/shard_copies.o \
 	src/shard_settings.o \
 	src/shard_guards.o \
 	src/shard_direct.o \

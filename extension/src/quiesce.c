@@ -167,7 +167,10 @@ hold_ExecutorStart(QueryDesc *queryDesc, int eflags)
 	else
 		standard_ExecutorStart(queryDesc, eflags);
 	if (is_shard())
+	{
 		shard_prepare_constraints(queryDesc->estate);
+		shard_watch_copies(queryDesc);
+	}
 }
 
 static bool

@@ -10,6 +10,8 @@
  *	  shard_replication.c	the guards of logical decoding and subscriptions
  *	  shard_refusals.c		lets no EXCEPTION block hide a refusal
  *	  shard_session.c		helps a gateway to keep one session on all shards
+ *	  shard_errands.c		tells a gateway what only a shard sees of a statement
+ *	  shard_copies.c		makes the copies of a reference table behave like one
  *	  shard_stamps.c		one snapshot over all shards
  *	  shard_clock.c			keeps the clock of stamps from going back
  *	  shard_statements.c	which statements change definitions
@@ -47,6 +49,9 @@ is_branch_name(const char *gid)
 }
 
 #define UNIX_EPOCH_US	((int64) (POSTGRES_EPOCH_JDATE - UNIX_EPOCH_JDATE) * USECS_PER_DAY)
+
+/* See ask() in gateway/src/shards/leg.ts */
+#define OWN_QUESTION		"/* gateway */"
 
 #define MAP_VERSION_LEN		48
 
@@ -153,6 +158,7 @@ extern char *shard_gateway_key_hash;
 extern bool shard_has_shown_key;
 extern void shard_define_settings(void);
 extern bool shard_is_gateways_session(void);
+extern bool shard_is_spread(void);
 extern void shard_set_now(int64 unix_us);
 extern void shard_check_branch(TransactionStmt *statement);
 extern Size shard_branches_size(void);
@@ -194,7 +200,22 @@ extern void shard_raise_caught_refusal(void);
 extern void shard_note_set_config(void);
 extern void shard_note_nested_utility(Node *statement, bool is_temporary);
 
+/* shard_errands.c */
+extern void shard_report(const char *text);
+extern bool shard_takes_errands(void);
+extern void shard_add_lock_errand(const char *table, const char *condition, const char *clause);
+extern void shard_add_constraints_errand(ConstraintsSetStmt *statement);
+extern void shard_send_errands(const char *text);
+extern void shard_report_triggers(Oid relation, int events, List **told);
+
+/* shard_copies.c */
+extern void shard_note_copy(Oid relation);
+extern void shard_watch_copies(QueryDesc *query);
+extern void shard_tell_copies(void);
+
 /* shard_stamps.c */
+extern void shard_see_commits(Snapshot snapshot);
+extern void shard_see_commits_in_plan(QueryDesc *query);
 extern Snapshot shard_snapshot_as_of(int64 stamp, int64 *clock);
 extern Snapshot shard_take_held_snapshot(void);
 extern void shard_check_unchanged(Snapshot snapshot, Oid relation);
@@ -260,6 +281,7 @@ extern void shard_install_staging(void);
 
 /* shard_gate.c */
 extern void shard_enter(void);
+extern bool shard_is_preparation(QueryDesc *query);
 extern void shard_enter_block(const char *text, QueryDesc *query);
 extern Size shard_gates_size(void);
 extern void shard_attach_gates(void);

@@ -335,6 +335,7 @@ run_definition(Utility *u)
 		/* Some of its commands, such as REPLICA IDENTITY, call no hook. */
 		shard_check_shadow(own.altered);
 		shard_check_not_held(own.altered);
+		shard_note_copy(own.altered);
 	}
 
 	if (own.fills)
@@ -419,6 +420,9 @@ run_other(Utility *u)
 
 	if (IsA(node, NotifyStmt) || shard_changes_definitions(node))
 		shard_enter_block(u->text, NULL);
+	if (u->context == PROCESS_UTILITY_TOPLEVEL && ActiveSnapshotSet() &&
+		(IsA(node, CallStmt) || IsA(node, DoStmt) || IsA(node, CopyStmt)))
+		shard_see_commits(GetActiveSnapshot());
 	if (IsA(node, CopyStmt) && ((CopyStmt *) node)->relation != NULL)
 	{
 		Oid			table = shard_check_copy((CopyStmt *) node, u->text);
@@ -470,6 +474,8 @@ run_other(Utility *u)
 	PG_END_TRY();
 	if (has_snapshot)
 		PopActiveSnapshot();
+	if (IsA(node, ConstraintsSetStmt) && u->context != PROCESS_UTILITY_TOPLEVEL)
+		shard_add_constraints_errand((ConstraintsSetStmt *) node);
 
 	shard_check_subscription(node);
 
@@ -517,7 +523,10 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 		}
 	}
 	if (context == PROCESS_UTILITY_TOPLEVEL)
+	{
 		shard_raise_caught_refusal();
+		shard_send_errands(text);
+	}
 }
 
 static void

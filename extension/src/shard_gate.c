@@ -43,9 +43,6 @@
 
 #include "shard.h"
 
-/* See ask() in gateway/src/shards/leg.ts */
-#define OWN_QUESTION		"/* gateway */"
-
 PG_FUNCTION_INFO_V1(quorate_sql_close_gate);
 PG_FUNCTION_INFO_V1(quorate_sql_open_gate);
 PG_FUNCTION_INFO_V1(quorate_sql_entered);
@@ -132,8 +129,8 @@ shard_enter(void)
 }
 
 /* A gateway sends these before it has said which transaction they belong to, or where it can't repeat them. */
-static bool
-is_preparation(QueryDesc *query)
+bool
+shard_is_preparation(QueryDesc *query)
 {
 	List	   *targets = query->plannedstmt->planTree->targetlist;
 	Expr	   *first = targets == NIL ? NULL : linitial_node(TargetEntry, targets)->expr;
@@ -151,7 +148,7 @@ void
 shard_enter_block(const char *text, QueryDesc *query)
 {
 	if (entered == MyProc->vxid.lxid || shard_gateway_map[0] == '\0' || !IsTransactionBlock() ||
-		IsParallelWorker() || !shard_is_clients_text(text) || (query != NULL && is_preparation(query)))
+		IsParallelWorker() || !shard_is_clients_text(text) || (query != NULL && shard_is_preparation(query)))
 		return;
 	shard_enter();
 	AcceptInvalidationMessages();

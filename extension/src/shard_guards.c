@@ -33,11 +33,13 @@
 #include "catalog/pg_largeobject.h"
 #include "catalog/pg_namespace.h"
 #include "catalog/pg_proc.h"
+#include "catalog/pg_trigger.h"
 #include "catalog/pg_type.h"
 #include "commands/copy.h"
 #include "commands/extension.h"
 #include "common/string.h"
 #include "executor/executor.h"
+#include "executor/spi.h"
 #include "miscadmin.h"
 #include "parser/parse_expr.h"
 #include "parser/parsetree.h"
@@ -91,10 +93,19 @@ same_text(const char *one, const char *other)
 	return one != NULL && other != NULL && (one == other || strcmp(one, other) == 0);
 }
 
+/* SPI has no other way to ask.  No relation has this name. */
+static bool
+is_in_spi(void)
+{
+	return SPI_unregister_relation("") != SPI_ERROR_UNCONNECTED;
+}
+
+/* A function may run the same text, with other parameters. */
 bool
 shard_is_clients_text(const char *text)
 {
-	return same_text(text, debug_query_string) || same_text(text, shard_executed_text);
+	return (same_text(text, debug_query_string) && (text == debug_query_string || !is_in_spi())) ||
+		same_text(text, shard_executed_text);
 }
 
 static bool
@@ -343,6 +354,7 @@ shard_check_plan(QueryDesc *query, int eflags)
 	PlannedStmt *plan = query->plannedstmt;
 	bool		only_inserts = plan->commandType == CMD_INSERT && !plan->hasModifyingCTE;
 	Use			use;
+	List	   *told = NIL;
 
 	if (shard_in_own_code || plan->permInfos == NIL)
 		return;
@@ -361,6 +373,11 @@ shard_check_plan(QueryDesc *query, int eflags)
 		check_use(table->relid, use);
 		if (use.writes)
 			shard_note_written(table->relid);
+		if (use.writes && !use.nested)
+			shard_report_triggers(table->relid,
+								  ((table->requiredPerms & ACL_INSERT) != 0 ? TRIGGER_TYPE_INSERT : 0) |
+								  ((table->requiredPerms & ACL_DELETE) != 0 ? TRIGGER_TYPE_DELETE : 0) |
+								  (bms_is_empty(table->updatedCols) ? 0 : TRIGGER_TYPE_UPDATE), &told);
 	}
 	if (use.nested && !shard_everywhere && (eflags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
 		check_row_locks(plan);
@@ -463,6 +480,10 @@ shard_check_copy(CopyStmt *copy, const char *text)
 	RowsKind	kind = shard_rows_of(relation).kind;
 
 	check_use(relation, use);
+	if (copy->is_from)
+		shard_note_copy(relation);
+	if (copy->is_from && !use.nested)
+		shard_report_triggers(relation, TRIGGER_TYPE_INSERT, &(List *) {NIL});
 	if (!copy->is_from)
 		shard_check_not_moved(GetActiveSnapshot(), relation);
 	if (copy->is_from && kind != ROWS_LOCAL && (kind != ROWS_SINGLE || !this_shard.is_home))
@@ -480,6 +501,7 @@ check_truncate(Oid relation)
 	if (rows.kind == ROWS_LOCAL)
 		return;
 	shard_compare_map();
+	shard_report_triggers(relation, TRIGGER_TYPE_TRUNCATE, &(List *) {NIL});
 	/* Each shard must hear of it, or it goes on with its blocks. */
 	if (shard_restarts_identity && getOwnedSequences(relation) != NIL)
 		require_same_on_all("restart the sequences of", relation, shard_truncates_nested);

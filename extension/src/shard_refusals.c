@@ -133,6 +133,7 @@ end_query(QueryDesc *query)
 {
 	if (unlikely(refusal != NULL) && shard_is_clients_text(query->sourceText))
 		shard_raise_caught_refusal();
+	shard_send_errands(query->sourceText);
 }
 
 static void

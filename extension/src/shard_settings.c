@@ -106,6 +106,13 @@ shard_is_gateways_session(void)
 	return is_trusted() && shard_gateway_map[0] != '\0';
 }
 
+/* The gateway's transaction has reached a second shard. */
+bool
+shard_is_spread(void)
+{
+	return branch_name[0] != '\0' && shard_gateway_map[0] != '\0';
+}
+
 /* Streams, ANALYZE and autovacuum run the functions of a table's owner in a superuser's session. */
 Datum
 quorate_sql_superuser_asks(PG_FUNCTION_ARGS)

@@ -439,6 +439,8 @@ start_rest(QueryDesc *query, int eflags)
 	staging = waiting;
 	if (likely(staging == NULL) || (held == NULL && !is_awaited(query->sourceText)))
 	{
+		if (unlikely(shard_known))
+			shard_see_commits_in_plan(query);
 		next(query, eflags);
 		return;
 	}

@@ -23,7 +23,7 @@
  *	hold T		keep a snapshot for shard_take_held_snapshot()
  *	copy T		keep one for the next COPY TO
  *	open T		make it the snapshot of this REPEATABLE READ transaction
- *	fire 0		run the deferred triggers now, as the commit would
+ *	fire 0		run the deferred triggers now, as the commit would; tell the copies' digests
  *	decide B	this commit draws a stamp above B
  *
  * The name in COMMIT PREPARED ends with ":at:" and the stamp, or with ":by:" and
@@ -728,6 +728,50 @@ overwrite(Snapshot snapshot, Snapshot newer)
 	snapshot->xmax = newer->xmax;
 }
 
+/*
+ * A transaction becomes visible on one shard after the other.  One that has been
+ * on another shard may have seen it there, or have got a lock that it has held.
+ * So in READ COMMITTED it waits for those in flight, and its statement's snapshot
+ * is taken again.
+ */
+void
+shard_see_commits(Snapshot snapshot)
+{
+	Stamp	   *awaited;
+	int			count = 0;
+	Snapshot	newer;
+
+	if (!shard_is_spread() || IsolationUsesXactSnapshot() || shard_snapshot == SHARD_SNAPSHOT_LOCAL ||
+		RecoveryInProgress() || IsInParallelMode() || !is_shard())
+		return;
+	lock_and_raise(0, 0);
+	awaited = palloc_array(Stamp, stamps->nflights);
+	for (int i = 0; i < stamps->nflights; i++)
+	{
+		/* A decider commits before all others. */
+		if (stamps->flights[i].database == MyDatabaseId && stamps->flights[i].gid[0] != '\0')
+			awaited[count++] = stamps->flights[i].stamp;
+	}
+	LWLockRelease(stamps->lock);
+	wait_for_flights(awaited, count);
+	pfree(awaited);
+	newer = GetLatestSnapshot();
+	if (snapshot != NULL && (newer->xmax != snapshot->xmax || newer->xcnt != snapshot->xcnt))
+		overwrite(snapshot, newer);
+}
+
+/* Not for pieces, which have their snapshot.  Nor for the gateway's calls: two deciders would wait for each other. */
+void
+shard_see_commits_in_plan(QueryDesc *query)
+{
+	PlannedStmt *plan = query->plannedstmt;
+
+	if (shard_is_spread() && (plan->permInfos != NIL || plan->invalItems != NIL) && !shard_in_own_code &&
+		query->snapshot != NULL && query->snapshot->copied && shard_is_clients_text(query->sourceText) &&
+		shard_executed_text == NULL && !shard_is_preparation(query))
+		shard_see_commits(query->snapshot);
+}
+
 /* The order "open".  The gateway knows that its client has seen nothing of the old snapshot. */
 static void
 open_as_of(int64 stamp)
@@ -847,6 +891,7 @@ fire_deferred(void)
 		elog(ERROR, "cannot run deferred triggers in a subtransaction");
 	AfterTriggerFireDeferred();
 	shard_raise_caught_refusal();
+	shard_tell_copies();
 }
 
 /* The setting's check has made sure that a gateway has sent it. */

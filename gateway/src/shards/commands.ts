@@ -245,7 +245,7 @@ async function runSet(
 }
 
 /** A SELECT that calls set_config, and uses no table. */
-export function runSetConfig(reply: Reply): Promise<End> {
+export async function runSetConfig(reply: Reply): Promise<End> {
   for (const { name: called, args } of callsIn(reply.work.statement.node)) {
     if (called === "set_config") {
       const name = as(args[0], "A_Const")?.sval?.sval?.toLowerCase();
@@ -257,7 +257,20 @@ export function runSetConfig(reply: Reply): Promise<End> {
       noteSet(reply.context, name ?? "role", local);
     }
   }
-  return runOnMembers(reply, "call");
+  const end = await runOnMembers(reply, "call");
+  await takeSnapshot(reply.context);
+  return end;
+}
+
+/** Like any first query of a REPEATABLE READ transaction. Nothing says yet which shards it will read. */
+async function takeSnapshot(context: Context): Promise<void> {
+  const { transactions, names } = context;
+  const transaction = transactions.current;
+  const leg = transaction?.memberAt(transactions.atHand);
+  if (transaction !== undefined && leg !== undefined && leg.sharing !== "never" && !transaction.hasRead) {
+    transaction.needs(names.aim === undefined ? names.map.shards.map(({ name }) => name) : []);
+    await enter(context, names.aim ?? leg.shard);
+  }
 }
 
 /** On one leg for the client, then on the other members, and later on those that join. */

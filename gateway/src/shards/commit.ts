@@ -15,6 +15,7 @@ import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { quoteName } from "../session/settings.ts";
 import type { Context } from "./context.ts";
+import { checkCopies } from "./errands.ts";
 import type { Answer, Leg } from "./leg.ts";
 import { knowsChangesSql } from "./map-reading.ts";
 import { type Failure, failure, tagOf } from "./messages.ts";
@@ -165,7 +166,7 @@ class DistributedCommit {
         const { shard } = leg;
         const id = marks.has("notifies") && shard === legs.home ? "id" : "id_if_assigned";
         await transactions.join(this.#transaction, shard, spreadGuards); // deferred triggers wait for locks, too
-        await ((this.#map.defers || marks.has("defines")) && this.#fireDeferred(leg));
+        await ((this.#map.defers || marks.has("defines") || marks.has("copies")) && this.#fireDeferred(leg));
         if (leg.wrote && !marks.has("defines")) {
           return { shard, hasId: true, isQuick: false };
         }
@@ -173,6 +174,7 @@ class DistributedCommit {
         return { shard, hasId: row[0] !== null, isQuick: row[1] === "t" };
       }),
     );
+    checkCopies(this.#transaction);
     // The query of a cursor WITH HOLD runs in the commit, and may fail. So it must not come after the decision.
     const writes = states.some(({ hasId }) => hasId);
     for (const state of states.filter(({ shard }) => writes && this.#transaction.holdsCursorOn(shard))) {

@@ -268,7 +268,8 @@ export class Express implements TripOwner {
     if (kept !== undefined) {
       giveBuffer(kept.bytes);
     }
-    if (leg.session.settings.told === this.#plainTold && !trip.heardStatus) {
+    const hasErrands = transactions.current?.reports.hasErrands === true;
+    if (leg.session.settings.told === this.#plainTold && !trip.heardStatus && !hasErrands) {
       client.pass(transactions.current === undefined ? readyIdle : readyOpen, 0, readyIdle.length);
       client.giveBack();
     } else {

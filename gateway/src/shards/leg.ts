@@ -40,6 +40,8 @@ export interface LegOwner extends WholeSession {
   legEnded(words: Buffer | undefined): void;
   /** A shard says what a function or trigger has touched: "settings" or "temporary". */
   codeHasRun(leg: Leg, touched: string): void;
+  /** A shard has sent one of the messages of extension/src/shard_errands.c. */
+  reported(leg: Leg, text: string): void;
   /** A function there needs rows of other shards. It never fails. */
   answerFunction(leg: Leg, question: string, failed: Promise<void>): Promise<void>;
   /** A snapshot over several shards has to be taken again. */
@@ -56,6 +58,7 @@ const codeHasRun = "QR014";
 /** Any function can raise such a notice, but not in the name of these routines. */
 const stampsRoutine = "tell_stamps";
 const questionRoutine = "ask_gateway";
+const reportRoutine = "shard_report";
 
 type Options = {
   readonly hear?: Hear | undefined;
@@ -314,6 +317,7 @@ export class Leg implements Link {
       answered: nothing,
       legEnded: nothing,
       codeHasRun: nothing,
+      reported: nothing,
       wasLate: nothing,
       answerFunction: async () => {},
       unlessDeadlocked: (_, pending) => pending,
@@ -330,6 +334,8 @@ export class Leg implements Link {
     const [word, number = ""] = text.split(" ");
     if (routine === questionRoutine) {
       void this.#answer(text);
+    } else if (routine === reportRoutine) {
+      this.whole.reported(this, text);
     } else if (routine !== stampsRoutine) {
       this.whole.codeHasRun(this, text);
     } else if (word === "wish") {

@@ -26,6 +26,7 @@ import { runComputed } from "./computed.ts";
 import { type Binding, type Context, type End, portalOf, type Work } from "./context.ts";
 import { copyIn, copyLines, copyOut } from "./copy.ts";
 import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
+import { checkTriggers, runErrands } from "./errands.ts";
 import { runFilled } from "./filled.ts";
 import { copyFilled } from "./filled-copy.ts";
 import { gather, onlyExplains, writeGathered } from "./gather.ts";
@@ -73,6 +74,7 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
   for (let tries = 0; ; tries++) {
     const [mark, before, { map }] = [client.mark, transactions.current, catalog];
     before?.touched.clear();
+    before?.reports.statementBegins();
     try {
       context.checkCancel();
       end = await attempt(new Reply(context, work));
@@ -110,8 +112,11 @@ export async function runStatement(context: Context, work: Work): Promise<void> 
       await catalog.refresh(pool);
     }
   }
+  checkTriggers(transactions.current);
   if (work.last && transactions.current?.explicit === false) {
     await commit(context);
+  } else if (transactions.current?.reports.hasErrands === true) {
+    await runErrands(context);
   }
   if (end !== undefined) {
     client.send(end);

@@ -19,6 +19,7 @@ import { commit } from "./commit.ts";
 import type { Context } from "./context.ts";
 import { unlessDeadlocked } from "./deadlocks.ts";
 import { aimSetting } from "./descriptions.ts";
+import { runErrands } from "./errands.ts";
 import { Express } from "./express.ts";
 import { answerFunction } from "./functions.ts";
 import { type Answer, Leg, type LegOwner } from "./leg.ts";
@@ -238,6 +239,9 @@ export class ShardedSession implements LinkOwner, LegOwner {
     try {
       this.#express.throwFailure();
       await handler(this.#context, bytes);
+      if (transactions.current?.reports.hasErrands === true) {
+        await runErrands(this.#context);
+      }
       if (ends && transactions.current?.explicit === false) {
         await commit(this.#context);
       }
@@ -409,6 +413,10 @@ export class ShardedSession implements LinkOwner, LegOwner {
     } else {
       transactions.current?.setsInCode(leg);
     }
+  }
+
+  reported(leg: Leg, text: string): void {
+    this.#context.transactions.current?.reports.hear(leg.shard, text);
   }
 
   wasLate(): void {

@@ -203,6 +203,7 @@ export async function lockReferences(reply: Reply, { scope, guards }: Routed): P
   await reply.context.transactions.awaitLeaders(inOrder(scope.map));
   for (const shard of inOrder(scope.map)) {
     const leg = await reply.context.transactions.enter(shard, { ...guards, ...everywhere });
+    reply.context.transactions.current?.marks.add("copies");
     let version = "";
     await reply.run(leg, referenceLock, (message) => {
       version = message[0] === be.dataRow ? (readRow(message, 0)[0] ?? "") : version;

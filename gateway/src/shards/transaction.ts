@@ -2,6 +2,7 @@
 import type { ShardName } from "@quorate/sharding";
 import type { Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
+import { Reports } from "./reports.ts";
 
 export type Entry =
   /** BEGIN, and SET TRANSACTION: they also count for a chained transaction, which has them `inherited`. */
@@ -34,6 +35,8 @@ export type Mark =
   /** It has changed the search path or the role. */
   | "names"
   | "notifies"
+  /** It has written a reference table. */
+  | "copies"
   /** A function or trigger has changed settings. */
   | "sets"
   /** A function has made a temporary table away from home, which ends with the transaction. */
@@ -60,6 +63,7 @@ export class Transaction {
   /** The members that the present statement has worked on, and whether they had worked before it. */
   readonly touched = new Map<Leg, boolean>();
   readonly marks = new Set<Mark>();
+  readonly reports = new Reports();
   /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
   #hasQueried = false;
   #isWide = false;
@@ -246,6 +250,7 @@ export class Transaction {
     this.#log.length = at + 1;
     this.#phase = "open";
     this.#setter = undefined; // settings are shared before each savepoint
+    this.reports.dropErrands();
     this.forgetGuards();
   }
 

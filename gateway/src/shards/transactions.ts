@@ -407,10 +407,12 @@ export class Transactions {
 /** For a transaction that has worked on another shard. */
 function checkSnapshotOn(transaction: Transaction, shard: ShardName): void {
   const leg = transaction.memberAt(shard);
-  if (
-    transaction.spread?.oneSnapshot === true &&
-    (leg && transaction.members.get(leg))?.snapshot !== "shared"
-  ) {
+  const own = leg && transaction.members.get(leg);
+  // The others have only taken locks, or changed definitions.
+  const readsAlone = [...transaction.members.values()].every(
+    (each) => (each.snapshot === "own") === (each === own),
+  );
+  if (transaction.spread?.oneSnapshot === true && own?.snapshot !== "shared" && !(own && readsAlone)) {
     throw unsupported(
       "a second shard in this REPEATABLE READ or SERIALIZABLE transaction",
       "Keep the transaction to one key. Or use REPEATABLE READ on the leaders, and make it READ ONLY or " +

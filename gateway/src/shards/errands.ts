@@ -1,0 +1,65 @@
+/**
+ * What only a shard can see of a statement, and tells the gateway: see extension/src/shard_errands.c. Some of it is
+ * repeated on the other shards. The rest shows that a statement or a transaction did not do what one server does.
+ */
+import type { ShardName } from "@quorate/sharding";
+import type { Context } from "./context.ts";
+import { inOrder } from "./copy.ts";
+import { failure } from "./messages.ts";
+import type { Transaction } from "./transaction.ts";
+import { guardsFor } from "./transactions.ts";
+
+/** After a statement of the client, before it hears that the statement is done. */
+export async function runErrands({ transactions, names }: Context): Promise<void> {
+  const transaction = transactions.current;
+  if (transaction?.phase !== "open") {
+    return;
+  }
+  for (const { kind, from, sql } of transaction.reports.takeErrands()) {
+    if (kind === "set") {
+      for (const leg of [...transaction.members.keys()].filter(({ shard }) => shard !== from)) {
+        await leg.ask(sql);
+      }
+      transaction.add({ kind, sql });
+    } else if (names.aim === undefined) {
+      for (const shard of inOrder(names.map).filter((each) => each !== from)) {
+        await (await transactions.enter(shard, guardsFor(names.map.version), true)).ask(sql);
+      }
+    }
+  }
+}
+
+/** One server fires a statement trigger once, with all rows in its transition tables. */
+export function checkTriggers(transaction: Transaction | undefined): void {
+  const trigger = transaction?.reports.repeatedTrigger;
+  if (trigger !== undefined) {
+    throw failure({
+      code: "0A000",
+      message: `the statement trigger ${trigger} would fire more than once, each time for a part of the rows`,
+      hint: "If that does no harm, declare it with quorate.shard_function(function, NULL). Or write the rows of one key at a time.",
+    });
+  }
+}
+
+/** Before the commit, when all members have told their digests. */
+export function checkCopies({ reports }: Transaction): void {
+  const all = [...reports.copies];
+  const differs = ([one, lines]: [ShardName, string[]], [other, others]: [ShardName, string[]]): void => {
+    const line = lines.find((each) => !others.includes(each));
+    if (line !== undefined) {
+      throw failure({
+        code: "0A000",
+        message: `the copies of the reference table "${line.replace(/^\d+ /, "")}" would differ between shards ${one} and ${other}`,
+        detail:
+          "The transaction was rolled back. It has used something that each shard has of its own, such as the order of " +
+          "rows, a sequence, the clock or a setting of the server. Or the copies differed before.",
+        hint: "Compute the values first, and pass them as parameters.",
+      });
+    }
+  };
+  for (const one of all) {
+    for (const other of all) {
+      differs(one, other);
+    }
+  }
+}
