@@ -49,6 +49,7 @@ OBJS = \
 	src/shard_session.o \
 	src/shard_errands.o \
 	src/shard_copies.o \
+	src/shard_own_locks.o \
 	src/shard_settings.o \
 	src/shard_guards.o \
 	src/shard_direct.o \

@@ -53,6 +53,11 @@ const decisionsSql = `select gid, quorate.decision(split_part(gid, ':', 2), spli
 /** A shard has UTF8. With another encoding a database may even refuse our connection. */
 const databasesSql = `select datname from pg_database
   where datallowconn and datconnlimit <> -2 and datname <> 'template1' and encoding = pg_char_to_encoding('UTF8')`;
+/** Its gateways may still commit on the connections that they have. */
+const closedInUseSql = `select datname from pg_database d where not datallowconn
+  and exists (select from pg_db_role_setting where setdatabase = d.oid and 'quorate.sharded=on' = any (setconfig))
+  and (exists (select from pg_stat_activity where datid = d.oid and backend_type = 'client backend' and usename <> 'postgres')
+    or exists (select from pg_prepared_xacts where database = d.datname))`;
 const isShardedSql = "select from pg_extension where extname = 'quorate_sharding'";
 
 const refuse = (message: string): Error => backupErrors.error("no_restore_point", message);
@@ -113,6 +118,12 @@ async function enter(connections: Connections, name: string, leader: ShardLeader
   ).rows;
   if (restored !== null) {
     throw refuse(`${name} has been restored, and waits for "quorate shard join"`);
+  }
+  for (const { datname } of (await control.query(closedInUseSql)).rows) {
+    throw refuse(
+      `the sharded database ${datname} is in use on ${name}, but takes no connections, so no restore point can include it: ` +
+        "set ALLOW_CONNECTIONS true, or end its sessions",
+    );
   }
   const sessions: Session[] = [];
   for (const { datname: database } of (await control.query(databasesSql)).rows) {

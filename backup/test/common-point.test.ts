@@ -4,6 +4,7 @@ import { spawnSync } from "node:child_process";
 import path from "node:path";
 import { poll } from "@quorate/common";
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";
+import pg from "pg";
 import { test } from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { makeCommonPoint } from "../src/common-point.ts";
@@ -47,6 +48,27 @@ test("a restore point", async (t) => {
     const login = ["-h", server.socketDirectory, "-p", "5432", "-U", "postgres", "app"];
     t.equal(spawnSync(path.join(bin, "psql"), [...login, "-c", sql], { timeout: 20_000 }).status, 0);
     await t.rejects(made, { code: "no_restore_point" });
+  });
+
+  await t.test("doesn't leave out a sharded database that is closed, but still in use", async (t) => {
+    await server.sql("create role client login");
+    await server.sql("create database closed");
+    const admin = await server.connect("", "closed");
+    await admin.query(`create extension quorate;
+      select quorate.init_shard('s1', 's1', '{s1}', array[system_identifier::text]) from pg_control_system()`);
+    await admin.end();
+    const client = new pg.Client({
+      host: server.socketDirectory,
+      port: 5432,
+      user: "client",
+      database: "closed",
+    });
+    await client.connect();
+    await server.sql("alter database closed allow_connections false");
+    await t.rejects(point(), { code: "no_restore_point", message: /closed is in use/ });
+    await client.end();
+    await server.untilValue("select count(*) from pg_stat_activity where usename = 'client'", "0");
+    await t.resolves(point());
   });
 
   await t.test("doesn't need a database that is no shard and can't be entered", async (t) => {

@@ -219,6 +219,8 @@ hold_ProcessUtility(PlannedStmt *pstmt, const char *queryString,
 	else
 		next(pstmt, queryString, readOnlyTree, context,
 			 params, queryEnv, dest, qc);
+	if (IsA(pstmt->utilityStmt, CreatedbStmt))
+		shard_mark_copy((CreatedbStmt *) pstmt->utilityStmt);
 	quorate_note_utility_done(pstmt->utilityStmt);
 	if (is_control && context == PROCESS_UTILITY_TOPLEVEL)
 		shard_after_utility(pstmt->utilityStmt);

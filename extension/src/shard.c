@@ -88,6 +88,10 @@ enum
 {
 	BLOCKS_FILE = 2
 };
+enum
+{
+	FUNCTIONS_POSITION = 2
+};
 
 PG_FUNCTION_INFO_V1(quorate_sql_map_version);
 PG_FUNCTION_INFO_V1(quorate_sql_here);
@@ -483,8 +487,9 @@ FunctionUse
 shard_use_of(Oid function)
 {
 	KnownFunction *known;
-	FunctionUse use = {false, false};
+	FunctionUse use = {.key = -1};
 	TupleDesc	columns;
+	HeapTuple	row;
 
 	if (function < FirstNormalObjectId || !is_shard())
 		return use;
@@ -492,7 +497,11 @@ shard_use_of(Oid function)
 	if (known != NULL)
 		return known->use;
 
-	use.declared = read_row("functions", function, &columns) != NULL;
+	row = read_row("functions", function, &columns);
+	use.declared = row != NULL;
+	/* A procedure's position also counts its outputs. */
+	if (row != NULL && !heap_attisnull(row, FUNCTIONS_POSITION, columns) && get_func_prokind(function) == PROKIND_FUNCTION)
+		use.key = DatumGetInt32(column(row, columns, FUNCTIONS_POSITION));
 	use.in_policy = is_in_policy(function);
 	known = hash_search(functions, &function, HASH_ENTER, NULL);
 	known->use = use;
@@ -816,6 +825,14 @@ hash_of_key(Datum key, Oid type)
 												  Int64GetDatum(KEY_HASH_SEED))) >> 32;
 }
 
+bool
+shard_key_is_here(Datum key, Oid type)
+{
+	int64		hash = hash_of_key(key, type);
+
+	return hash >= this_shard.low && hash < this_shard.high;
+}
+
 /*
  * (table, key): the constraint of a sharded table.  LIKE and pg_dump copy it to
  * tables that aren't sharded, and there it must hold for all rows.  Logical
@@ -840,12 +857,8 @@ quorate_sql_here(PG_FUNCTION_ARGS)
 Datum
 quorate_sql_is_here(PG_FUNCTION_ARGS)
 {
-	int64		hash;
-
-	if (PG_ARGISNULL(0) || !is_shard())
-		PG_RETURN_BOOL(true);
-	hash = hash_of_key(PG_GETARG_DATUM(0), get_fn_expr_argtype(fcinfo->flinfo, 0));
-	PG_RETURN_BOOL(hash >= this_shard.low && hash < this_shard.high);
+	PG_RETURN_BOOL(PG_ARGISNULL(0) || !is_shard() ||
+				   shard_key_is_here(PG_GETARG_DATUM(0), get_fn_expr_argtype(fcinfo->flinfo, 0)));
 }
 
 /* Backends that know the database as no shard listen to nothing else. */

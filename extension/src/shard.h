@@ -12,6 +12,7 @@
  *	  shard_session.c		helps a gateway to keep one session on all shards
  *	  shard_errands.c		tells a gateway what only a shard sees of a statement
  *	  shard_copies.c		makes the copies of a reference table behave like one
+ *	  shard_own_locks.c		keeps users from holding locks on our tables
  *	  shard_stamps.c		one snapshot over all shards
  *	  shard_clock.c			keeps the clock of stamps from going back
  *	  shard_statements.c	which statements change definitions
@@ -92,6 +93,7 @@ typedef struct FunctionUse
 {
 	bool		declared;		/* by quorate.shard_function() */
 	bool		in_policy;
+	int			key;			/* the argument that it is declared for, from 0; or -1 */
 } FunctionUse;
 
 /* "quorate.nested": who may read sharded tables */
@@ -128,6 +130,7 @@ extern FunctionUse shard_use_of(Oid function);
 extern bool shard_has_given_blocks(Oid sequence, RelFileNumber file);
 extern bool shard_is_held(Oid relation);
 extern bool shard_is_marked(Oid database);
+extern bool shard_key_is_here(Datum key, Oid type);
 extern bool shard_is_empty(Oid relation);
 extern bool shard_has_changed_definitions(void);
 extern void shard_compare_map(void);
@@ -213,6 +216,11 @@ extern void shard_note_copy(Oid relation);
 extern void shard_watch_copies(QueryDesc *query);
 extern void shard_tell_copies(void);
 
+/* shard_own_locks.c */
+extern void shard_check_lock(LockStmt *statement);
+extern void shard_check_own_locks(Node *statement);
+extern void shard_install_own_locks(void);
+
 /* shard_stamps.c */
 extern void shard_see_commits(Snapshot snapshot);
 extern void shard_see_commits_in_plan(QueryDesc *query);
@@ -238,6 +246,10 @@ extern bool shard_changes_definitions(Node *node);
 extern bool shard_is_about_temporary(Node *node, const char *text);
 extern void shard_check_temporary_change(ObjectAccessType access, Oid catalog, Oid object, void *arg);
 extern void shard_check_shared_objects(Node *statement);
+extern void shard_check_still_temporary(Node *statement, const char *text);
+extern void shard_check_temporary_names(void);
+extern void shard_check_temporary_uses(void);
+extern void shard_mark_copy(CreatedbStmt *statement);
 
 /* shard_definitions.c */
 extern bool shard_is_defining(void);

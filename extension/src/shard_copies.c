@@ -208,6 +208,9 @@ digest_of(const Written *changed)
 {
 	uint64		digest = 0;
 
+	/* It may have been dropped, or the change rolled back. */
+	if (!CheckRelationOidLockedByMe(changed->relation, RowExclusiveLock, true) || get_rel_relkind(changed->relation) == '\0')
+		return 0;
 	foreach_oid(member, find_all_inheritors(changed->relation, NoLock, NULL))
 	{
 		Relation	table;

@@ -375,6 +375,8 @@ run_definition(Utility *u)
 			shard_run_own("UPDATE quorate.shard SET next_type_id = $1", 1, &type, &value, NULL);
 		}
 		check_definitions(own.created);
+		shard_check_temporary_names();
+		shard_check_temporary_uses();
 		return;
 	}
 	foreach_ptr(ObjectAddress, object, own.created)
@@ -433,6 +435,8 @@ run_other(Utility *u)
 		shard_check_notify();
 	else if (IsA(node, RefreshMatViewStmt))
 		shard_check_refresh((RefreshMatViewStmt *) node);
+	else if (IsA(node, LockStmt))
+		shard_check_lock((LockStmt *) node);
 	else if (IsA(node, DoStmt))
 		shard_compare_map_for(InvalidOid);
 	else if (IsA(node, ExplainStmt))
@@ -474,6 +478,11 @@ run_other(Utility *u)
 	PG_END_TRY();
 	if (has_snapshot)
 		PopActiveSnapshot();
+	if (shard_changes_definitions(node))
+	{
+		shard_check_still_temporary(node, u->text);
+		shard_check_temporary_names();
+	}
 	if (IsA(node, ConstraintsSetStmt) && u->context != PROCESS_UTILITY_TOPLEVEL)
 		shard_add_constraints_errand((ConstraintsSetStmt *) node);
 
@@ -522,6 +531,7 @@ shard_run_utility(ProcessUtility_hook_type next, PlannedStmt *pstmt, const char 
 				run(&u);
 		}
 	}
+	shard_check_own_locks(node);
 	if (context == PROCESS_UTILITY_TOPLEVEL)
 	{
 		shard_raise_caught_refusal();

@@ -45,9 +45,11 @@
 #include "utils/guc_tables.h"
 #include "utils/lsyscache.h"
 #include "utils/memutils.h"
+#include "utils/pg_locale.h"
 #include "utils/ruleutils.h"
 #include "utils/snapmgr.h"
 #include "utils/timestamp.h"
+#include "utils/typcache.h"
 #include "utils/wait_event.h"
 #include "varatt.h"
 
@@ -59,7 +61,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_deliver);
 #define QUEUE_BYTES		(64 * 1024)
 #define MOST_TRIES		30
 
-/* The name of the entry that has the text, at the end of a plan's range table */
+/* The entry that has the text, at the end of a plan's range table.  If the query has money, its column is "lc_monetary". */
 #define TEXT_ENTRY		"quorate: its text"
 
 bool		shard_gathers_in_functions = true;
@@ -159,6 +161,37 @@ uses_whole_record(Node *node, void *context)
 	return expression_tree_walker(node, uses_whole_record, context);
 }
 
+static bool
+has_money(Oid type)
+{
+	TupleDesc	fields;
+	bool		has = false;
+
+	check_stack_depth();
+	type = getBaseType(type);
+	if (type_is_array(type))
+		return has_money(get_element_type(type));
+	if (get_typtype(type) != TYPTYPE_COMPOSITE)
+		return type == MONEYOID;
+	fields = lookup_rowtype_tupdesc_copy(type, -1);
+	for (int i = 0; i < fields->natts; i++)
+		has |= !TupleDescAttr(fields, i)->attisdropped && has_money(TupleDescAttr(fields, i)->atttypid);
+	return has;
+}
+
+/* Its text depends on "lc_monetary". */
+static bool
+sends_money(Node *node, void *context)
+{
+	if (node == NULL)
+		return false;
+	if (IsA(node, Const) || (IsA(node, Param) && ((Param *) node)->paramkind == PARAM_EXTERN))
+		return has_money(exprType(node));
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, sends_money, context, 0);
+	return expression_tree_walker(node, sends_money, context);
+}
+
 /* The text makes names unique, see set_relation_column_names() and has_dangerous_join_using() in ruleutils.c. */
 static bool
 may_rename_columns(RangeTblEntry *entry)
@@ -237,7 +270,7 @@ plan_with_text(Query *query, const char *text, int options, ParamListInfo params
 			int			level = write_exactly();
 
 			entry = shard_unused_entry();
-			entry->eref = makeAlias(TEXT_ENTRY, NIL);
+			entry->eref = makeAlias(TEXT_ENTRY, sends_money((Node *) copy, NULL) ? list_make1(makeString(pstrdup(locale_monetary))) : NIL);
 			entry->enrname = pg_get_querydef(copy, false);
 			AtEOXact_GUC(true, level);
 		}
@@ -531,6 +564,26 @@ require_same_columns(PlannedStmt *own, PlannedStmt *rest)
 		elog(ERROR, "the text of a function's query has other columns than the query");
 }
 
+/* The other shards read parameters with the session's value, and the text with the present one. */
+static void
+require_same_money(PlannedStmt *plan)
+{
+	List	   *planned = llast_node(RangeTblEntry, plan->rtable)->eref->colnames;
+	bool		differs;
+
+	if (planned == NIL)
+		return;
+	differs = strcmp(strVal(linitial(planned)), locale_monetary) != 0;
+	for (GucStack *entry = find_option("lc_monetary", false, false, ERROR)->stack; entry != NULL; entry = entry->prev)
+		differs |= strcmp(entry->prior.val.stringval, locale_monetary) != 0;
+	if (differs)
+		ereport(ERROR,
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+				 errmsg("a function cannot send values of type money to other shards after \"lc_monetary\" has changed"),
+				 errhint("Set it for the role or the database, or use numeric."),
+				 shard_note_refusal()));
+}
+
 static void
 start_gathered(QueryDesc *query, int eflags, const char *text)
 {
@@ -540,6 +593,7 @@ start_gathered(QueryDesc *query, int eflags, const char *text)
 	PlannedStmt *rest;
 	List	   *queries;
 
+	require_same_money(query->plannedstmt);
 	for (int i = 0; i < params->numParams; i++)
 		types[i] = params->params[i].ptype;
 	PushActiveSnapshot(query->snapshot);

@@ -78,6 +78,12 @@ static List *unseen = NIL;
 /* The same for functions that are declared for a key */
 static List *keyed = NIL;
 
+/* How many of those were running when one was called with the key of another shard.  0: none was. */
+static int	astray_at = 0;
+
+/* The code of the declared function that is about to be called */
+static PGFunction declared_code = NULL;
+
 /* When the last statement began that writes a reference table */
 static TimestampTz writes_copies_at = 0;
 
@@ -202,7 +208,7 @@ static bool
 may_functions_read(void)
 {
 	return shard_nested == NESTED_ALLOW ||
-		(shard_nested == NESTED_DECLARED && (keyed != NIL || IsParallelWorker()));
+		(shard_nested == NESTED_DECLARED && astray_at == 0 && (keyed != NIL || IsParallelWorker()));
 }
 
 /* The running function is neither declared, nor a trigger's or a policy's. */
@@ -743,6 +749,25 @@ is_keyed(FmgrInfo *function)
 		 (IsA(call, FuncExpr) && ((FuncExpr *) call)->funcformat == COERCE_EXPLICIT_CALL));
 }
 
+/*
+ * Nor does a gateway see a call in a default, a CHECK or another function.  With
+ * the key of another shard it counts as undeclared.  The hook gets no arguments,
+ * so this takes the place of the function's code for one call.
+ */
+static Datum
+call_declared(PG_FUNCTION_ARGS)
+{
+	int			key;
+	Oid			type;
+
+	fcinfo->flinfo->fn_addr = declared_code;
+	key = shard_use_of(fcinfo->flinfo->fn_oid).key;
+	type = get_fn_expr_argtype(fcinfo->flinfo, key);
+	if (OidIsValid(type) && !PG_ARGISNULL(key) && !shard_key_is_here(PG_GETARG_DATUM(key), type))
+		astray_at = list_length(keyed);
+	return FunctionCallInvoke(fcinfo);
+}
+
 static void
 watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 {
@@ -754,6 +779,10 @@ watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 			unseen = list_delete_last(unseen);
 		else if (keyed != NIL && llast_oid(keyed) == function->fn_oid)
 			keyed = list_delete_last(keyed);
+		if (list_length(keyed) < astray_at)
+			astray_at = 0;
+		if (function->fn_addr == call_declared)
+			function->fn_addr = declared_code;
 	}
 	else if (unlikely(shard_known))
 	{
@@ -765,6 +794,11 @@ watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 			calls_same_at = writes_copies_at = GetCurrentStatementStartTimestamp();
 		if (running != NULL)
 			*running = lappend_oid(*running, function->fn_oid);
+		if (running == &keyed && shard_nested == NESTED_DECLARED && astray_at == 0)
+		{
+			declared_code = function->fn_addr;
+			function->fn_addr = call_declared;
+		}
 		MemoryContextSwitchTo(old);
 	}
 }

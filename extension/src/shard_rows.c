@@ -58,7 +58,9 @@ shard_can_travel(Oid type)
 static bool
 has_own_ids(Oid type)
 {
-	return type == REGCONFIGOID || type == REGDICTIONARYOID;
+	return type == REGCONFIGOID || type == REGDICTIONARYOID || type == REGCLASSOID || type == REGNAMESPACEOID ||
+		type == REGROLEOID || type == REGCOLLATIONOID || type == REGPROCOID || type == REGPROCEDUREOID ||
+		type == REGOPEROID || type == REGOPERATOROID;
 }
 
 static bool

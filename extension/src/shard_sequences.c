@@ -58,8 +58,9 @@
 
 #include "shard.h"
 
-#define BUCKETS				128
-#define SUPPLIES_PER_BUCKET	8
+/* Buckets fill unevenly.  The first one is full at about half of all places. */
+#define BUCKETS				256
+#define SUPPLIES_PER_BUCKET	32
 
 /* The size of blocks doubles while one lasts less than this. */
 #define BLOCK_LIFE_US		(2 * 1000 * 1000)
@@ -356,6 +357,9 @@ quorate_sql_wanted_blocks(PG_FUNCTION_ARGS)
 		char	   *name;
 		char	   *schema;
 
+		/* One that is just being taken is found next time. */
+		if (shared->database != MyDatabaseId)
+			continue;
 		SpinLockAcquire(&bucket->mutex);
 		wanted = shared->database == MyDatabaseId && shared->spare.left == 0 &&
 			shared->current.left <= shared->size / 2;

@@ -14,16 +14,22 @@
  */
 #include "quorate.h"
 
+#include "access/xact.h"
 #include "catalog/dependency.h"
 #include "catalog/namespace.h"
 #include "catalog/pg_class.h"
+#include "catalog/pg_authid.h"
+#include "catalog/pg_db_role_setting.h"
 #include "catalog/pg_inherits.h"
 #include "commands/dbcommands.h"
+#include "commands/defrem.h"
 #include "miscadmin.h"
+#include "nodes/makefuncs.h"
 #include "parser/analyze.h"
 #include "parser/parse_relation.h"
 #include "utils/inval.h"
 #include "utils/lsyscache.h"
+#include "utils/syscache.h"
 
 #include "shard.h"
 
@@ -196,6 +202,86 @@ shard_check_temporary_change(ObjectAccessType access, Oid catalog, Oid object, v
 			 errmsg("a statement about temporary objects cannot change a table or view of all shards"),
 			 errhint("Change that table or view in a statement of its own. A temporary table can inherit only from single tables."),
 			 shard_note_refusal()));
+}
+
+/* Afterwards.  These call no hook, and a table that didn't exist may have been committed meanwhile. */
+void
+shard_check_still_temporary(Node *statement, const char *text)
+{
+	if ((IsA(statement, GrantStmt) || IsA(statement, CommentStmt) || IsA(statement, AlterTableStmt)) &&
+		!shard_is_about_temporary(statement, text))
+		shard_require_everywhere(psprintf("run %s", CreateCommandName(statement)));
+}
+
+static Oid
+temporary_schema(void)
+{
+	Oid			schema;
+	Oid			toast;
+
+	GetTempNamespaceState(&schema, &toast);
+	return schema;
+}
+
+/* It would hide the built-in type in a cast of a key, which a gateway takes for the built-in one. */
+void
+shard_check_temporary_names(void)
+{
+	static const char *const names[] = {
+		"int2", "int4", "int8", "text", "varchar", "uuid", "date", "timestamp", "timestamptz"
+	};
+
+	for (int i = 0; OidIsValid(temporary_schema()) && shard_gateway_map[0] != '\0' && i < lengthof(names); i++)
+	{
+		if (SearchSysCacheExists2(TYPENAMENSP, CStringGetDatum(names[i]), ObjectIdGetDatum(temporary_schema())))
+			ereport(ERROR,
+					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
+					 errmsg("a temporary table or type cannot be named \"%s\" in a sharded database", names[i]),
+					 errdetail("It would hide the type of keys that has this name."),
+					 errhint("Give it another name."),
+					 shard_note_refusal()));
+	}
+}
+
+/* After a definition.  Each shard would drop what depends on a temporary object when its own connection ends. */
+void
+shard_check_temporary_uses(void)
+{
+	if (OidIsValid(temporary_schema()))
+		shard_run_own("DO $$ DECLARE r record; BEGIN FOR r IN"
+					  " WITH own AS (SELECT classid, objid FROM pg_depend"
+					  "  WHERE refclassid = 'pg_namespace'::regclass AND refobjid = pg_my_temp_schema())"
+					  " SELECT pg_describe_object(d.classid, d.objid, d.objsubid) AS lasting, pg_describe_object(o.classid, o.objid, 0) AS used"
+					  " FROM (TABLE own UNION ALL SELECT classid, (SELECT typarray FROM pg_type WHERE oid = objid) FROM own"
+					  "  WHERE classid = 'pg_type'::regclass) o,"
+					  " LATERAL (SELECT * FROM pg_depend WHERE refclassid = o.classid AND refobjid = o.objid AND deptype = 'n' OFFSET 0) d"
+					  " WHERE (pg_identify_object_as_address(d.classid, d.objid, d.objsubid)).object_names[1] !~ '^pg_temp(_[0-9]+)?([.]|$)'"
+					  " LOOP RAISE feature_not_supported USING"
+					  "  MESSAGE = format('%s cannot use the temporary %s in a sharded database', r.lasting, r.used),"
+					  "  HINT = 'Create that outside of pg_temp.';"
+					  " END LOOP; END $$", 0, NULL, NULL, NULL);
+}
+
+/* After CREATE DATABASE.  The copy of a shard is one, too, but PostgreSQL doesn't copy settings. */
+void
+shard_mark_copy(CreatedbStmt *statement)
+{
+	foreach_node(DefElem, option, statement->options)
+	{
+		VariableSetStmt mark = {.type = T_VariableSetStmt,.kind = VAR_SET_VALUE,.name = "quorate.sharded"};
+		Oid			user;
+		int			security;
+
+		if (strcmp(option->defname, "template") != 0 || option->arg == NULL ||
+			!shard_is_marked(get_database_oid(defGetString(option), false)))
+			continue;
+		mark.args = list_make1(makeStringConst("on", -1));
+		CommandCounterIncrement();
+		GetUserIdAndSecContext(&user, &security);
+		SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
+		AlterSetting(get_database_oid(statement->dbname, false), InvalidOid, &mark);
+		SetUserIdAndSecContext(user, security);
+	}
 }
 
 bool

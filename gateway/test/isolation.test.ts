@@ -178,13 +178,6 @@ test("anomalies by isolation level", async (t) => {
       found.push(await outcomeOf(database, begin, tried));
     }
     const row = page.split("\n").find((line) => line.startsWith(`| ${name}: `));
-    t.same(
-      found,
-      row
-        ?.replaceAll("\\*", "")
-        .split(/ *\| */)
-        .slice(2, -1),
-      name,
-    );
+    t.same(found, row?.split(/ *\| */).slice(2, -1), name);
   }
 });

@@ -52,7 +52,7 @@ test("effects over shards", async (t) => {
       "select mark()",
       `alter table r add more text default ${own}`,
       `alter table r alter mood type text using ${own}`,
-      "begin; select clock(); update r set note = 'stamp' where id = 1; commit",
+      "begin; select clock(); select clock() from t where id = 2; update r set note = 'stamp' where id = 1; commit",
     ]) {
       t.equal(await outcome(a, text), "0A000", text);
       await a.query("rollback");
@@ -75,7 +75,7 @@ test("effects over shards", async (t) => {
       "alter table r add more timestamptz default now()",
       "begin; create table gone (id int); select quorate.reference_table('gone'); insert into gone values (1); drop table gone; commit",
     ]) {
-      t.equal(await outcome(a, text), "ok", text);
+      await t.resolves(a.query(text), text);
     }
   });
 

@@ -216,7 +216,7 @@ test("decisions stay while a shard or one of its backups may ask for them", asyn
     needing(() => 3 * marginMs),
     nowMs,
   );
-  t.match(changes, [new RegExp(`forget_decisions.* ${2 * marginMs} `)]);
+  t.match(changes, [new RegExp(`forget_decisions.* ${2 * marginMs} `, "s")]);
 
   const unjoined = fakeSql((text) =>
     text.startsWith("select from quorate.shards") ? [] : [{ name: "app" }],
@@ -280,4 +280,10 @@ test("a restored copy keeps its decisions until its map has its identifier", asy
   };
   t.equal(await keptWith("'1'"), 1);
   t.equal(await keptWith("quorate.own_identifier()"), 0, "control");
+
+  await forgetOldDecisions(sessions.sql, unjoined, Date.now() + 10 * marginMs);
+  await t.resolves(
+    app.query("select quorate.decide('2', $1, '{}')", [Date.now()]),
+    "a clock that has been ahead blocks no commit",
+  );
 });

@@ -21,6 +21,41 @@ $$;
 
 GRANT EXECUTE ON FUNCTION quorate.has_blocks, quorate.drop_blocks TO PUBLIC;
 
+CREATE OR REPLACE FUNCTION quorate.describe_columns(relation oid, key smallint) RETURNS jsonb
+LANGUAGE SQL STABLE
+RETURN (
+	SELECT coalesce(jsonb_agg(jsonb_build_object('type', quorate.key_type(a.atttypid, a.attcollation)) ||
+		jsonb_strip_nulls(jsonb_build_object(
+			'name', a.attname,
+			'default', CASE
+				WHEN a.attgenerated <> '' THEN 'generated'
+				WHEN a.attidentity <> '' OR EXISTS (
+					SELECT FROM quorate.ids_in(coalesce(d.adbin, t.typdefaultbin)::text, '(?:op)?funcid') f
+					WHERE (SELECT quorate.varies(p.provolatile, p.pronamespace, p.proname) FROM pg_proc p WHERE p.oid = f)) THEN 'volatile'
+				WHEN coalesce(d.adbin, t.typdefaultbin) IS NOT NULL THEN 'fixed' END,
+			'identity', CASE a.attidentity WHEN 'a' THEN 'always' WHEN 'd' THEN 'default' END,
+			'sequence', CASE
+				WHEN a.attidentity <> '' THEN (
+					SELECT p.objid::regclass::text
+					FROM pg_depend p JOIN pg_attribute o ON (o.attrelid, o.attnum) = (p.refobjid, p.refobjsubid)
+					WHERE (p.classid, p.refclassid, p.deptype) = ('pg_class'::regclass, 'pg_class'::regclass, 'i')
+						AND p.refobjid = coalesce(pg_partition_root(relation)::oid, relation) AND o.attname = a.attname
+						AND EXISTS (SELECT FROM pg_sequence s WHERE s.seqrelid = p.objid))
+				ELSE quorate.serial_sequence(d)::text END,
+			'expression', CASE
+				WHEN a.attnum = key AND a.attidentity <> '' THEN format('quorate.next_key(%L::regclass)', relation::regclass)
+				WHEN a.attidentity <> '' THEN format('quorate.next_value(%L::regclass, %s)', relation::regclass, a.attnum)
+				-- The text of a constant of money depends on the session that reads the map.
+				WHEN coalesce(d.adbin, t.typdefaultbin)::text ~ ':consttype 79[01] ' THEN NULL
+				WHEN a.attnum = key OR (d.adbin IS NOT NULL AND a.attgenerated = ''
+					AND EXISTS (SELECT FROM quorate.tables r WHERE r.relation = a.attrelid AND r.kind = 'reference'))
+					THEN pg_get_expr(coalesce(d.adbin, t.typdefaultbin), 0) END))
+		ORDER BY a.attnum), '[]')
+	FROM pg_attribute a
+	JOIN pg_type t ON t.oid = a.atttypid
+	LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+	WHERE a.attrelid = relation AND a.attnum > 0 AND NOT a.attisdropped);
+
 -- A definition is checked only for what it has changed.  None may be running while its functions are replaced.
 SELECT FROM quorate.shard FOR UPDATE;
 DROP FUNCTION quorate.check_definitions, quorate.check_places, quorate.update_defaults, quorate.update_map,

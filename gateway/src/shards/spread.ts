@@ -24,6 +24,7 @@ import { scramVerifier } from "@quorate/wire/scram.ts";
 import { askPlanner } from "./aside.ts";
 import type { End } from "./context.ts";
 import { copyIn, inOrder, totalOf } from "./copy.ts";
+import { existingIndex } from "./indexes.ts";
 import { aboutOf, isPlannedAside } from "./large.ts";
 import type { Row } from "./leg.ts";
 import type { Guards } from "./legs.ts";
@@ -249,6 +250,7 @@ export async function runEverywhere(
     const [[oid] = []] = await (await transactions.enter(legs.home, guards, true)).ask(leaseSql);
     guards = { ...guards, "quorate.next_oid": oid ?? "" };
   }
+  await existingIndex(reply); // in a transaction it can only refuse
   // With a salt for each shard, the keys of a login at home wouldn't fit the others.
   const password = passwordOf(statement);
   const instead =
@@ -312,12 +314,13 @@ export async function runSteps(reply: Reply, routed: Routed): Promise<End> {
   if (transactions.current !== undefined) {
     return runEverywhere(reply, "definitions", routed);
   }
+  const instead = await existingIndex(reply);
   const done: ShardName[] = [];
   let end: End;
   for (const shard of inOrder(routed.scope.map)) {
     try {
       const leg = await transactions.outside(shard, { ...routed.guards, ...everywhere });
-      end = await reply.run(leg, reply.request(false), end && unheard);
+      end = await reply.run(leg, reply.request(false, instead), end && unheard);
     } catch (error) {
       throw error instanceof Failure
         ? halfDone(error, kindOf(reply.work.statement.node), done, shard)

@@ -8,9 +8,12 @@ export const marginMs = 24 * 3_600_000;
 
 /** The limit is a row. An idle shard shouldn't write it, and archive a segment of WAL, every minute. */
 const stepMs = 3_600_000;
-/** A restored copy keeps all, until "quorate shard join" has finished the original's transactions by them. */
-const forgetSql =
-  "select quorate.forget_decisions($1, $2)::int as removed from quorate.shards join quorate.shard using (name) where identifier = quorate.own_identifier()";
+/**
+ * A restored copy keeps all, until "quorate shard join" has finished the original's transactions by them. The limit never
+ * goes back, and no older transaction can commit. So it only follows the rows that go, and not a clock that has jumped ahead.
+ */
+const forgetSql = `select quorate.forget_decisions((select coalesce(max(begun_ms) + 1, 0) from quorate.decisions where begun_ms < $1), $2)::int as removed
+  from quorate.shards join quorate.shard using (name) where identifier = quorate.own_identifier()`;
 /** When a backup expires, the decisions of many days go at once. Each batch is a short transaction. */
 const batchRows = 10_000;
 const mostBatches = 1_000;
