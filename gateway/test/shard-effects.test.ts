@@ -153,7 +153,7 @@ test("effects over shards", async (t) => {
       [`select defer('all', true); ${twice}`, "23505"],
       [`savepoint s; select defer('all', false); rollback to s; ${twice}`, "23505"],
       [`set constraints all deferred; ${twice}; do 'begin set constraints all immediate; end'`, "23505"],
-    ]) {
+    ] as const) {
       t.equal(await outcome(a, `begin; ${text}`), expected, text);
       await a.query("rollback");
     }
