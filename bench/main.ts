@@ -17,6 +17,7 @@ const benchmarks = new Map([
   ["materializer", "an import, beside pg_dump and a subscription"],
   ["rest", "REST, beside a server written for the purpose"],
   ["shards", "what shards cost"],
+  ["size", "an operator's work on a database of N and of 10 N megabytes"],
   ["tracing", "what traces cost"],
 ]);
 
