@@ -109,7 +109,7 @@ const fixedSettings: Readonly<Record<string, string>> = {
   archive_cleanup_command: "",
 };
 
-const targetNames = [
+export const targetNames = [
   "recovery_target",
   "recovery_target_xid",
   "recovery_target_time",
@@ -266,6 +266,7 @@ function start(options: ReplayOptions, scratch: string, limits: Limits): ReplayS
     unix_socket_directories: socketDirectorySetting(scratch),
     restore_command: `${onlyUpTo(options.noLaterThan)}${commandWord(path.join(scratch, scriptName))} %f %p && echo %f >> ${commandWord(path.join(scratch, fetchedName))}`,
     "quorate.restoring_tablespaces": options.tablespaces ?? "",
+    data_directory: path.resolve(data),
     hba_file: path.join(scratch, "pg_hba.conf"),
   };
   const args = [

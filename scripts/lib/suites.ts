@@ -154,6 +154,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 20,
   },
   {
+    name: "operators-acts",
+    what: "what superusers, guides and tools do to PostgreSQL is harmless, refused or named",
+    needs: clusters,
+    files: ["tests/long/operators-acts.ts"],
+    timeoutMinutes: 30,
+  },
+  {
     name: "lost-peers",
     what: "machines leave the network, and their locks go; needs root",
     needs: servers,

@@ -1,6 +1,7 @@
 /** The configuration of Postgres as text. Pure. */
 
 import { commandWord } from "@quorate/backup/archive-command.ts";
+import { targetNames } from "@quorate/backup/archive-replay.ts";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
 import { socketDirectorySetting } from "@quorate/common";
 import { gatewayKeyHash } from "@quorate/config/gateway-key.ts";
@@ -114,10 +115,29 @@ export function quorateConf(config: SidecarConfig, paths: NodePaths, tuned?: Tun
   ].join("\n");
 }
 
+/**
+ * What guides to backups and other installations' postgresql.conf set. On a node they would end replay, stop archiving
+ * or name other data. On the command line, so only the node's sidecar.json can change them.
+ */
+function shieldedSettings({ postgres, backup }: SidecarConfig, { data }: NodePaths): Settings {
+  const usual: Settings = {
+    ...Object.fromEntries(targetNames.map((name) => [name, ""])),
+    restore_command: "",
+    ...(backup === undefined ? {} : { archive_library: "" }),
+    data_directory: data,
+    hba_file: `${data}/pg_hba.conf`,
+    ident_file: `${data}/pg_ident.conf`,
+  };
+  const all = Object.entries(usual).map(([name, value]) => [name, postgres.settings[name] ?? value] as const);
+  // Postgres takes even an empty target behind another one for a second target.
+  return Object.fromEntries(all.sort(([, a], [, b]) => Number(a !== "") - Number(b !== "")));
+}
+
 /** Arguments for `postgres`. */
 export function postgresArguments(config: SidecarConfig, paths: NodePaths, limits: Settings = {}): string[] {
   const settings: Settings = {
     ...limits,
+    ...shieldedSettings(config, paths),
     ...safetySettings(config, paths),
     shared_preload_libraries: preloadLibraries(config.postgres.settings["shared_preload_libraries"]),
     // For those whose directory this machine lacks (extension/src/restoring.c).

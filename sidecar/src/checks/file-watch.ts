@@ -36,6 +36,17 @@ export async function exists(path: string): Promise<boolean> {
   return typeof (await statOf(path)) !== "string";
 }
 
+/** One of them was written, replaced or removed, or has got other permissions. */
+export async function changedSince(paths: Iterable<string>, sinceMs: number): Promise<boolean> {
+  for (const path of paths) {
+    const found = await statOf(path);
+    if (typeof found === "string" || found.ctimeMs >= sinceMs) {
+      return true;
+    }
+  }
+  return false;
+}
+
 /** It changes when one of the files does, or when a directory gains or loses an entry. */
 export async function signatureOf(paths: Iterable<string>): Promise<string> {
   let signature = "";

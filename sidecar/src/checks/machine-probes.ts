@@ -8,6 +8,7 @@ import { peerAddresses } from "../backup/peers.ts";
 import { exists } from "./file-watch.ts";
 import { type Facts, type Failure, NotYet, type Sql } from "./probe.ts";
 import { refusalOf } from "./sessions.ts";
+import { readSessionLibraries } from "./setting-probes.ts";
 
 const askTimeoutMs = 3_000;
 
@@ -81,6 +82,22 @@ export async function preloadLibraries(facts: Facts): Promise<Failure | null> {
         reason: `its Postgres couldn't start again: ${reason}`,
         mend: `Put ${name} into ${installation.libraries} on ${node} (docs/extensions.md).`,
       };
+    }
+  }
+  for (const setting of await readSessionLibraries(facts)) {
+    const isPlugin = (name: string): boolean => setting.name.startsWith("local") && !name.includes("/");
+    for (const name of libraryNames(setting.value)) {
+      const reason = await whyNoLibrary(
+        facts.sql,
+        installation,
+        isPlugin(name) ? `$libdir/plugins/${name}` : name,
+      );
+      if (reason !== null) {
+        return {
+          reason: `users' logins fail because of ${setting.name}: ${reason}`,
+          mend: `Install ${name} on ${node}, or RESET ${setting.name} where it was set: by ALTER SYSTEM, ALTER DATABASE or ALTER ROLE.`,
+        };
+      }
     }
   }
   const lacking = await lacksLeadersPreloads(facts, running);

@@ -3,10 +3,14 @@
  * that a new check needs: status, explain, health routes, the web page, metrics and leader changes read the list.
  */
 import { collations, extensions, locales } from "./database-probes.ts";
+import { accessRules, privateFiles } from "./file-probes.ts";
 import { gatewayLogin, replicationLogin, sidecarLogin } from "./login-probes.ts";
 import { preloadLibraries, tablespaces } from "./machine-probes.ts";
+import { nextStart } from "./next-start.ts";
+import { preparedTransactions } from "./prepared-probe.ts";
 import type { Probe } from "./probe.ts";
 import { limits, replay, replayDelay } from "./replay-probes.ts";
+import { settings } from "./setting-probes.ts";
 
 export const probes: readonly Probe[] = [
   { name: "replay", stops: ["lead", "read"], look: replay },
@@ -25,4 +29,9 @@ export const probes: readonly Probe[] = [
   { name: "locales", stops: ["lead"], look: locales },
   { name: "collations", stops: ["lead"], look: collations },
   { name: "extensions", stops: ["lead"], look: extensions },
+  { name: "settings", stops: ["lead"], look: settings },
+  { name: "next_start", stops: ["lead"], look: nextStart },
+  { name: "access_rules", stops: ["lead"], look: accessRules },
+  { name: "private_files", stops: ["lead", "follow"], look: privateFiles },
+  { name: "prepared_transactions", stops: [], look: preparedTransactions },
 ];

@@ -75,6 +75,12 @@ export async function askProgram(
   ).stdout.trim();
 }
 
+/** Why the program has refused, in its own words; empty if it hasn't. Mistakes in files have the level LOG. */
+export function postgresSaid(error: unknown): string {
+  const lines = messageOf(error).matchAll(/\b(?:LOG|FATAL|DETAIL|HINT): +(.+)/g);
+  return [...lines].map(([, text]) => text).join("; ");
+}
+
 /** PostgreSQL itself reads them. No server is started. */
 export async function checkSettings(
   config: SidecarConfig,
@@ -87,9 +93,8 @@ export async function checkSettings(
   const values = Object.entries(all).flatMap(([name, value]) => ["-c", `${name}=${value}`]);
   const show = (name: string): Promise<string> =>
     askProgram(config, "postgres", ["-C", name, "-D", "/", ...values]).catch((error: unknown) => {
-      const said = [...messageOf(error).matchAll(/\b(?:FATAL|DETAIL|HINT): +(.+)/g)].map(([, text]) => text);
       throw refuse(
-        `PostgreSQL refuses the settings of ${config.node.id}: ${said.join("; ") || messageOf(error)}`,
+        `PostgreSQL refuses the settings of ${config.node.id}: ${postgresSaid(error) || messageOf(error)}`,
       );
     });
   for (const name of Object.keys(settings)) {

@@ -53,6 +53,8 @@ export async function giveNewIdentity(options: NewIdentityOptions): Promise<NewI
   // pg_resetwal notes wal_level "minimal", from which no standby would start: say once what it really is.
   const settings = [
     ...[
+      // The original's postgresql.conf may name its own.
+      `data_directory=${path.resolve(data)}`,
       "wal_level=logical",
       "archive_mode=off",
       "exit_on_error=on",
