@@ -17,7 +17,14 @@ import {
 } from "@quorate/config/sizing.ts";
 import type { NodeStatus } from "@quorate/proto";
 import t, { type Test } from "tap";
-import { limitsAmong, limitsForStart, loweredLog, settingsIn, whyTooLow } from "../src/tuning/limits.ts";
+import {
+  limitsAmong,
+  limitsForStart,
+  loweredLog,
+  settingsIn,
+  usableLimits,
+  whyTooLow,
+} from "../src/tuning/limits.ts";
 import { neighboursOf } from "../src/tuning/neighbours.ts";
 import { RestartTurns } from "../src/tuning/restart-turns.ts";
 
@@ -161,6 +168,7 @@ t.test("the limits of a start", async (test) => {
   const conf =
     "#max_wal_senders = 3\nMax_Connections = '1e2' # x\nmax_wal_senders 010\nmax_worker_processes = many\n";
   test.same(limitsAmong(settingsIn(conf)), { max_connections: 100, max_wal_senders: 8 });
+  test.same(usableLimits({ max_connections: "60", max_wal_senders: "0" }), { max_connections: 60 });
   const wanted = limits(100, 64);
   test.same(limitsForStart({ wanted, logged: limits(200, 10) }), limits(200, 64));
   test.same(limitsForStart({ wanted, logged: wanted, previous: limits(200, 64) }), wanted);

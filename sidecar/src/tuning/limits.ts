@@ -114,3 +114,12 @@ export function whyTooLow(name: string, limits: Limits, needs: LimitNeeds): stri
   const [least = 0, why] = leasts[name] ?? [];
   return (limits[name] ?? least) < least ? `${name} must be at least ${least}: ${why}` : undefined;
 }
+
+/** Those with which a node can work at all. A restored node has no log that would keep it from taking the others. */
+export function usableLimits(settings: Settings): Limits {
+  const limits = limitsAmong(settings);
+  const least = { nodes: 1, reservedConnections: 0, preparedTransactions: 0, isShard: false };
+  return Object.fromEntries(
+    Object.entries(limits).filter(([name]) => whyTooLow(name, limits, least) === undefined),
+  );
+}

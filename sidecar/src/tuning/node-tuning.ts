@@ -29,6 +29,7 @@ import {
   loweredLog,
   settingsIn,
   stockLimits,
+  usableLimits,
 } from "./limits.ts";
 import { neighboursOf } from "./neighbours.ts";
 
@@ -138,7 +139,7 @@ export class NodeTuning {
 
   async wanted(): Promise<Limits> {
     const { settings } = this.#options.config().postgres;
-    const [edited, altered] = await Promise.all([this.edited(), this.altered()]);
+    const [edited, altered] = (await Promise.all([this.edited(), this.altered()])).map(usableLimits);
     return limitsAmong({ ...stockLimits, ...edited, ...defaultSettings, ...settings, ...altered });
   }
 
