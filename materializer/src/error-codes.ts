@@ -46,6 +46,10 @@ export const materializerErrors = defineErrors({
       "The source no longer has the changes that a stream needs: its slot is gone, invalid, or ahead of the target.",
     todo: "The workflow copies again where that is safe. Otherwise complete or cancel it. Raise max_slot_wal_keep_size at the source.",
   },
+  slot_overrun: {
+    means: "Three copies in a row have lost their slot.",
+    todo: "Raise max_slot_wal_keep_size at the source.",
+  },
   tables_differ: {
     means: "A table has other columns, or another key, than its copy. The stream waits.",
     todo: "Make the same change to the copy, and the stream continues. Or cancel the workflow.",

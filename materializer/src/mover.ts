@@ -32,6 +32,8 @@ export type Forced = Extract<Outcome, { kind: "done" | "needless" | "refused" }>
 export interface Mover {
   /** A completion deletes the rows of the old side. */
   readonly deletesOldSide?: boolean;
+  /** `finishCopy` locks one table at a time, so it can't deadlock with the streams. */
+  readonly followsWhileIndexing?: boolean;
   /** Checks, and makes the empty targets, their ledgers and the publications. Nothing in it is the application's yet. */
   prepare(turn: Turn): Promise<void>;
   /** Says which side serves. From now on no lower turn can change that (M4). It needs only our own cluster. */
@@ -48,6 +50,8 @@ export interface Mover {
   copiesAgain(to: Side): boolean;
   /** For a target that the application reads: false before it is emptied, and true after each copy. No lower turn can change it. */
   setWhole?(isWhole: boolean, turn: Turn): Promise<void>;
+  /** Builds the indexes while the targets are empty. The copy is then slower, but no stream stands still for an index. */
+  indexEmpty?(turn: Turn): Promise<void>;
   /** Adds what would have slowed the copy: indexes, constraints, statistics. `catchUp` lets the streams run in between. */
   finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void>;
   /** If rows can change without a stream, it changes whenever they may have. The last comparison then counts no longer. */

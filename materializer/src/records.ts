@@ -24,6 +24,13 @@ export type StandingOrder = {
   };
 };
 
+export type CopiedAgain = {
+  readonly at: Date | string;
+  readonly why: string;
+  /** How often a source has given up a slot since the last comparison, and how much WAL the sources kept then. */
+  readonly overruns?: { readonly times: number; readonly keptBytes: readonly number[] } | undefined;
+};
+
 /** By the names of the columns. */
 export type RecordChanges = Partial<
   WorkflowRecord & {
@@ -33,7 +40,7 @@ export type RecordChanges = Partial<
     readonly problem: string | null;
     readonly behind_since: null;
     readonly lost: string | null;
-    readonly copied_again: { readonly at: Date; readonly why: string };
+    readonly copied_again: CopiedAgain;
     readonly pause_ms: number | null;
     readonly notes: readonly string[];
     readonly wish: object;
@@ -59,6 +66,7 @@ type Begun = WorkflowRecord & {
   readonly stamp: string | null;
   readonly lost: string | null;
   readonly problem: string | null;
+  readonly copied_again: CopiedAgain | null;
 };
 
 /** A record as one turn has it. */
@@ -69,16 +77,22 @@ export class TurnRecord {
   readonly atFirst: WorkflowRecord;
   readonly comparedStamp: string | undefined;
   readonly lost: string | undefined;
+  readonly copiedAgain: CopiedAgain | undefined;
   /** Its problem is that an earlier process has died. */
   readonly followsCrash: boolean;
 
-  private constructor(session: Session, id: string, { turn, stamp, lost, problem, ...atFirst }: Begun) {
+  private constructor(
+    session: Session,
+    id: string,
+    { turn, stamp, lost, problem, copied_again, ...atFirst }: Begun,
+  ) {
     this.#session = session;
     this.#id = id;
     this.turn = turn;
     this.atFirst = atFirst;
     this.comparedStamp = stamp ?? undefined;
     this.lost = lost ?? undefined;
+    this.copiedAgain = copied_again ?? undefined;
     this.followsCrash = problem?.startsWith(crashPrefix) === true;
   }
 
@@ -86,7 +100,7 @@ export class TurnRecord {
   static async begin(session: Session, id: string): Promise<TurnRecord | undefined> {
     const sql = `update ${table} set turn = turn + 1,
       behind_since = coalesce(behind_since, now() - coalesce((progress->'lagSeconds')::int, 0) * interval '1 s')
-      where id = $1 returning turn, state, compared, lost, problem, comparison->>'stamp' as stamp`;
+      where id = $1 returning turn, state, compared, lost, problem, copied_again, comparison->>'stamp' as stamp`;
     const [row] = (await session.query(sql, [id])).rows;
     return row && new TurnRecord(session, id, row);
   }

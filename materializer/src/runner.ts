@@ -104,7 +104,7 @@ class OneTurn {
     const fail = (error: unknown): void => this.#over.abort(error);
     const turn = { number: this.#stored.turn, signal: this.#signal, doing };
     const untilWork = (serving: Serving): Promise<void> => this.#untilWork(serving);
-    const { comparedStamp, lost } = this.#stored;
+    const { comparedStamp, lost, copiedAgain } = this.#stored;
     const steps = new Steps({
       id,
       mover: this.#options.mover(),
@@ -113,6 +113,7 @@ class OneTurn {
       throttle: this.#throttle,
       comparedStamp,
       lost,
+      copiedAgain,
       fail,
       untilWork,
       logger,

@@ -3,10 +3,10 @@ import { assert, type Logger } from "@quorate/common";
 import { type Outcome, otherSide, type Serving, type Side, type Step } from "@quorate/sharding/workflow.ts";
 import { materializerErrors } from "./error-codes.ts";
 import type { Fence, Mover, Turn } from "./mover.ts";
-import type { RecordChanges, StandingOrder } from "./records.ts";
+import type { CopiedAgain, RecordChanges, StandingOrder } from "./records.ts";
 import { withSession } from "./server.ts";
 import type { CopyLimits } from "./stream/copier.ts";
-import { dropSlots } from "./stream/slots.ts";
+import { dropSlots, outOfWal } from "./stream/slots.ts";
 import { Streams } from "./stream/streams.ts";
 import type { Throttle } from "./stream/throttle.ts";
 
@@ -20,6 +20,7 @@ export type StepsOptions = {
   readonly comparedStamp: string | undefined;
   /** Why a stream of an earlier turn has given up its slot. This turn only sees that it is gone. */
   readonly lost: string | undefined;
+  readonly copiedAgain: CopiedAgain | undefined;
   /** Ends the turn. */
   readonly fail: (error: unknown) => void;
   /** Resolves when "follow" is over. */
@@ -37,7 +38,11 @@ const defaultMostPauseMs = 2_000;
 const mostDecideMs = 10_000;
 /** For a server that may be given up, to drop its slots. */
 const mostForcedMs = 20_000;
+/** A switch changes the catalogs for each table, which takes about 2 ms. */
+const mostDecideMsForTable = 50;
 const mostCatchUps = 10;
+/** The second copy has its indexes from the start, and the third may meet a quieter source. */
+const mostOverruns = 3;
 
 /** From "ready" to "decide". */
 type Switch = {
@@ -51,10 +56,12 @@ export class Steps {
   #streams: Streams | undefined;
   #switch: Switch | undefined;
   #comparedStamp: string | undefined;
+  #copiedAgain: CopiedAgain | undefined;
 
   constructor(options: StepsOptions) {
     this.#options = options;
     this.#comparedStamp = options.comparedStamp;
+    this.#copiedAgain = options.copiedAgain;
     options.turn.signal.addEventListener("abort", () => clearTimeout(this.#switch?.pause?.limit));
   }
 
@@ -82,6 +89,9 @@ export class Steps {
       case "copy":
         return this.#copy(step.serving);
       case "index":
+        if (mover.followsWhileIndexing === true) {
+          this.#opened().follow();
+        }
         await this.#opened().whileRoom(() => mover.finishCopy(turn, () => this.#opened().drain()));
         return done;
       case "compare": {
@@ -91,9 +101,11 @@ export class Steps {
           stamp: this.#comparedStamp,
           obstacle: await mover.obstacle?.(step.serving.side, turn),
         };
+        const again = this.#copiedAgain && { ...this.#copiedAgain, overruns: undefined };
+        this.#copiedAgain = again;
         return {
           outcome: { kind: "compared", equal: comparison.differences.length === 0 },
-          found: { comparison },
+          found: { comparison, ...(again && { copied_again: again }) },
         };
       }
       case "follow":
@@ -163,13 +175,28 @@ export class Steps {
       const advice = serving.side === "new" ? "There is no way back any more: complete" : "Cancel";
       throw materializerErrors.error("stream_lost", `${why}. ${advice} the workflow`);
     }
+    const overruns = why.endsWith(outOfWal) ? await this.#countOverrun(why) : undefined;
     logger.warn({ why }, "a stream is lost, so everything is copied again");
     await mover.setWhole?.(false, turn);
     await this.#streams.empty();
-    return {
-      outcome: { kind: "emptied" },
-      found: { lost: null, copied_again: { at: new Date(), why: lost ?? why } },
-    };
+    await (overruns && mover.indexEmpty?.(turn));
+    this.#copiedAgain = { at: new Date(), why: lost ?? why, overruns };
+    return { outcome: { kind: "emptied" }, found: { lost: null, copied_again: this.#copiedAgain } };
+  }
+
+  /** Throws if one more copy would only load the servers. */
+  async #countOverrun(why: string): Promise<CopiedAgain["overruns"]> {
+    const keptBytes = await this.#opened().keptBytes();
+    const before = this.#copiedAgain?.overruns;
+    const times =
+      before !== undefined && String(before.keptBytes) === String(keptBytes) ? before.times + 1 : 1;
+    if (times >= mostOverruns) {
+      throw materializerErrors.error(
+        "slot_overrun",
+        `${why}. That has ended ${times} copies in a row: raise that setting there, and the copy begins again. Or cancel the workflow`,
+      );
+    }
+    return { times, keptBytes };
   }
 
   async #ready(to: Side, options: Switch["options"]): Promise<void> {
@@ -233,7 +260,7 @@ export class Steps {
     const pause = this.#switch?.pause;
     assert(pause?.fence !== undefined, "the serving side is fenced");
     clearTimeout(pause.limit);
-    pause.limit = this.#limit(mostDecideMs);
+    pause.limit = this.#limit(mostDecideMs + mostDecideMsForTable * this.#opened().tableCount);
     pause.waitsFor = "its last commit";
     await pause.fence.decide();
     clearTimeout(pause.limit);

@@ -28,7 +28,10 @@ test("2 shards become 4, and 2 again", async (t) => {
   };
 
   const split = ["reshard", "split", "s2", "--into", "s2,s3"];
-  t.match(await cluster.run(...split, "--dry-run"), /25 % of the keys of app go from s2 to s3/);
+  t.match(
+    await cluster.run(...split, "--dry-run"),
+    /25 % of the keys of app go from s2 to s3\nthe switch of \d+ tables? will pause the database for less than 1 s/,
+  );
   t.match(await cluster.try("reshard", "split", "s2", "--into", "s1,s3"), {
     code: 1,
     stderr: /s1 has a range/,

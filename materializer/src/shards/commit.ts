@@ -1,5 +1,5 @@
 /** One transaction on all shards, which home decides, by the rules of sharding/src/resolve.ts. */
-import { codeOf } from "@quorate/common";
+import { codeOf, sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding/map.ts";
 import { nameOf, stampSuffix } from "@quorate/sharding/resolve.ts";
 import type pg from "pg";
@@ -17,6 +17,31 @@ export async function finish(session: pg.Client, sql: string): Promise<void> {
   });
 }
 
+/** A switch's session ends if it is idle for long. */
+const keepEveryMs = 1_000;
+
+/** With many tables, one shard may be done long before another. */
+async function onAll(
+  sessions: readonly pg.Client[],
+  work: (session: pg.Client) => Promise<unknown>,
+): Promise<void> {
+  const works = sessions.map(work);
+  const over = new AbortController();
+  const all = Promise.all(works).finally(() => over.abort());
+  const keep = async (session: pg.Client, at: number): Promise<void> => {
+    await works[at];
+    while (
+      await sleep(keepEveryMs, over.signal).then(
+        () => true,
+        () => false,
+      )
+    ) {
+      await session.query("select");
+    }
+  };
+  await Promise.all([all, ...sessions.map(keep)]);
+}
+
 /** `sessions`: one for each shard, home first, with an open transaction. `last` is what each has yet to do in it. */
 export async function commitOverShards(
   sessions: readonly pg.Client[],
@@ -29,17 +54,17 @@ export async function commitOverShards(
     [shards],
   );
   const [decider = "", ...identifiers] = rows.map(({ identifier }) => identifier);
+  // A resolver aborts a prepared transaction that waits long for its decision.
+  await (last && onAll(sessions, last));
   const doubt = { id, begunMs: Date.now(), decider };
   const names = identifiers.map((participant) => nameOf({ ...doubt, participant }));
 
-  const [, ...bounds] = await Promise.all([
-    last?.(home),
-    ...others.map(async (session, at) => {
-      await last?.(session);
+  const bounds = await Promise.all(
+    others.map(async (session, at) => {
       await session.query(`prepare transaction '${names[at]}'`);
       return clockOf(session);
     }),
-  ]);
+  );
   const bound = bounds.reduce((one, other) => (one > other ? one : other), 0n);
   await home.query("select quorate.decide($1, $2, $3)", [id, doubt.begunMs, shards.slice(1)]);
   await home.query(`set local quorate.stamp = 'decide ${bound}'; commit`);

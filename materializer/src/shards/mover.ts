@@ -10,7 +10,14 @@ import type { StreamPlan } from "../stream/plan.ts";
 import { isSharded, shardsOf } from "./catalog.ts";
 import { changesRanges, lanesOf, ledgerOf, type Move, type PlannedMove, publicationOf } from "./move.ts";
 import { obstaclesOn } from "./pause.ts";
-import { beginSql, indexShadows, makeShadows } from "./shadows.ts";
+import {
+  analyzeShadows,
+  beginSql,
+  describeAgain,
+  indexShadows,
+  largeIndexes,
+  makeShadows,
+} from "./shadows.ts";
 import { decideSwitch, endEarlierSwitches, lockTables, resolveEarlierSwitches, turnOver } from "./switch.ts";
 
 /** Runs at home, in a transaction in which no definition can change. */
@@ -31,8 +38,11 @@ function asRefusal(error: unknown): unknown {
     : error;
 }
 
+const building = (turn: Turn) => (index: string) => turn.doing(`building a copy of the index ${index}`);
+
 class ShardMover implements Mover {
   readonly deletesOldSide = true;
+  readonly followsWhileIndexing = true;
   readonly #around: Surroundings;
   readonly #database: string;
   readonly #planner: Planner;
@@ -138,6 +148,12 @@ class ShardMover implements Mover {
     await this.#onEach(move.shards.slice(1), turn, (session, shard) =>
       this.#change(session, turn, () => makeShadows(session, move, shard, turn.number)),
     );
+    const large = (await this.#onEach(move.shards, turn, (session) => largeIndexes(session, move.id))).flat();
+    if (large.length > 0) {
+      await this.#onEach(move.shards, turn, (session) =>
+        indexShadows(session, move.id, building(turn), large),
+      );
+    }
   }
 
   settle(turn: Turn): Promise<Serving> {
@@ -189,11 +205,17 @@ class ShardMover implements Mover {
     return true;
   }
 
+  async indexEmpty(turn: Turn): Promise<void> {
+    const { id, shards } = await this.#move(turn);
+    await this.#onEach(shards, turn, (session) => indexShadows(session, id, building(turn)));
+  }
+
   async finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void> {
     const { id, shards } = await this.#move(turn);
-    await this.#onEach(shards, turn, (session) =>
-      indexShadows(session, id, (index) => turn.doing(`building a copy of the index ${index}`)),
-    );
+    await this.#onEach(shards, turn, async (session) => {
+      await indexShadows(session, id, building(turn));
+      await analyzeShadows(session, id);
+    });
     await catchUp();
   }
 
@@ -203,9 +225,10 @@ class ShardMover implements Mover {
       throw materializerErrors.error("move_refused", "this workflow goes one way. Complete it.");
     }
     await this.#atHome(turn, (home) =>
-      this.#change(home, turn, () =>
-        home.query("select quorate.try_places($1, $2)", [JSON.stringify(tables), to]),
-      ),
+      this.#change(home, turn, async () => {
+        await home.query("select quorate.try_places($1, $2)", [JSON.stringify(tables), to]);
+        await describeAgain(home);
+      }),
     );
     for (let looks = 1; ; looks++) {
       const found = await this.#onEach(shards, turn, async (session, shard) =>

@@ -58,22 +58,50 @@ export async function makeShadows(
   }
 }
 
-/** Adds the indexes that the copy didn't need, and statistics. */
+/**
+ * In a transaction of `beginSql`. Making shadows outdates the stored descriptions of relations, and without them each
+ * gateway would have the whole map built in the pause of the switch.
+ */
+export async function describeAgain(home: pg.Client): Promise<void> {
+  const isKept =
+    (await home.query("select from to_regclass('quorate.described_sums') t where t is not null")).rowCount ===
+    1;
+  if (isKept && (await home.query("select from quorate.described_sums")).rowCount === 0) {
+    await define(home, "select quorate.check_definitions('{}')");
+  }
+}
+
+/** To build one of these would write so much WAL that this shard might give up a stream's slot. */
+export async function largeIndexes(session: pg.Client, id: string): Promise<string[]> {
+  const { rows } = await session.query<{ index: string }>(
+    `select i.indexrelid::regclass as index
+     from quorate.held h join pg_index i on i.indrelid = h.relation, pg_size_bytes(current_setting('max_slot_wal_keep_size')) kept
+     where h.move = $1 and kept >= 0 and pg_relation_size(i.indexrelid) > kept / 4`,
+    [id],
+  );
+  return rows.map(({ index }) => index);
+}
+
+/** Adds the indexes that the copy doesn't need: those that are named, or all. */
 export async function indexShadows(
   session: pg.Client,
   id: string,
   building: (index: string) => void,
+  only?: readonly string[],
 ): Promise<void> {
-  await useOwnSettings(session);
   const indexes = await session.query<{ index: string; shadow: string }>(
     "select i.indexrelid::regclass as index, h.shadow from quorate.held h join pg_index i on i.indrelid = h.relation " +
       "where h.move = $1 and h.shadow is not null and h.spare is null order by i.indexrelid",
     [id],
   );
-  for (const { index, shadow } of indexes.rows) {
+  await useOwnSettings(session);
+  for (const { index, shadow } of indexes.rows.filter(({ index }) => only?.includes(index) ?? true)) {
     building(index);
     await session.query("select quorate.index_shadow($1, $2, false)", [index, shadow]);
   }
+}
+
+export async function analyzeShadows(session: pg.Client, id: string): Promise<void> {
   const shadows = await session.query<{ shadow: string }>(
     "select shadow from quorate.held where move = $1 and shadow is not null",
     [id],

@@ -2,6 +2,7 @@
  * The switch of a move: one transaction on all shards, which home decides, by the rules of sharding/src/resolve.ts. Whatever
  * is cut off, the shards' resolvers or the next turn finish it.
  */
+import { isDeepStrictEqual } from "node:util";
 import { parseName, stampSuffix } from "@quorate/sharding/resolve.ts";
 import type { Serving, Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
@@ -78,9 +79,11 @@ export async function decideSwitch(
     throw turnOver(turn);
   }
   const transaction = { id: transactionOf(move.id, turn.number), shards: move.shards };
+  // Each definition has been checked against the places that a reshard keeps.
+  const changesPlaces = move.tables.some((table) => !isDeepStrictEqual(table.old, table.new));
   await commitOverShards(sessions, transaction, async (session) => {
     await switchOn(session, move, to);
-    if (session === home) {
+    if (session === home && changesPlaces) {
       await home.query("select quorate.check_places()");
     }
   });

@@ -2,7 +2,7 @@
 import { randomInt } from "node:crypto";
 import pg from "pg";
 import type { Server } from "../server.ts";
-import { chunkColumn } from "./receiver.ts";
+import { chunkColumn } from "./bound.ts";
 import type { Lane } from "./stream.ts";
 import { actAs, isRewritten, type Table } from "./tables.ts";
 import type { Writer } from "./writer.ts";
@@ -78,7 +78,11 @@ export class Chunks {
     const bounds = `select ${key}::text as bound from only ${source.name} t where ${after} order by t.${key} offset ${rowsEach} limit 1`;
     const isCut = column !== undefined && source.bytes > this.#bytesEach;
     const upTo: string | undefined = isCut ? (await reader.query(bounds)).rows[0]?.bound : undefined;
-    const conditions = [after, upTo && `${key} <= ${pg.escapeLiteral(upTo)}`, filter && `(${filter.sql})`];
+    const conditions = [
+      after,
+      upTo !== undefined && `${key} <= ${pg.escapeLiteral(upTo)}`,
+      filter && `(${filter.sql})`,
+    ];
     const committed = Promise.withResolvers<void>();
     await writer.enter(table);
     await writer.lock(table);

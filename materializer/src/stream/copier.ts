@@ -13,10 +13,11 @@ import { type Chunk, Chunks, type Job, rowsOf } from "./chunks.ts";
 import { Follower } from "./follower.ts";
 import { describeLargeRow, isTooLarge } from "./large-rows.ts";
 import type { Copied } from "./ledger.ts";
+import type { Lsn } from "./lsn.ts";
 import { sqlName } from "./plan.ts";
 import { checkRoom, type Uncopied } from "./room.ts";
-import { commitTimeMs, mark, type Snapshot, takeSnapshot } from "./slots.ts";
-import { type Lane, type Stream, tablesOf } from "./stream.ts";
+import { commitTimeMs, holdsMore, mark, releaseLog, type Snapshot, takeSnapshot } from "./slots.ts";
+import { type Lane, positionOf, type Stream, tablesOf } from "./stream.ts";
 import { nameList, type Table } from "./tables.ts";
 import type { Throttle } from "./throttle.ts";
 import { Writer } from "./writer.ts";
@@ -34,6 +35,9 @@ export const defaultCopyLimits: CopyLimits = { chunkBytes: 64 << 20, snapshotMs:
 const commitEveryMs = 10;
 /** A throttle can change during the copy. */
 const lookAgainMs = 500;
+
+/** Of the WAL that a source keeps for a slot. The copy itself writes some, if a target is on the same server. */
+const mostHeldShare = 1 / 3;
 
 const isComplete = (copied: Copied | undefined): boolean => copied !== undefined && copied.upTo === undefined;
 
@@ -139,7 +143,7 @@ export class Copier {
       await scoped(signal, async (signal) => {
         doing(`taking a snapshot of ${this.#stream.plan.source.name}, which waits for its open transactions`);
         const { readers } = await followToSnapshot(this.#stream, this.#limits.sessions, signal);
-        const untilMs = performance.now() + this.#limits.snapshotMs;
+        const goesOn = await this.#beginRound(signal);
         this.#jobs = [...(await tablesOf(this.#stream))]
           .flatMap(([lane, tables]) => tables.map((table) => ({ lane, table })))
           .sort((a, b) => b.table.source.bytes - a.table.source.bytes);
@@ -150,10 +154,20 @@ export class Copier {
         const chunks = new Chunks(this.#stream.plan.source, waiting, this.#limits.chunkBytes);
         await Promise.race([
           this.#feedBrake(signal),
-          Promise.all(readers.map((reader) => this.#work(reader, chunks, untilMs, signal, doing))),
+          Promise.all(readers.map((reader) => this.#work(reader, chunks, goesOn, signal, doing))),
         ]);
       });
     }
+  }
+
+  /** The stream stands still while chunks are copied. The result says whether it may do so for one more. */
+  async #beginRound(signal: AbortSignal): Promise<() => Promise<boolean>> {
+    const { source, name } = this.#stream;
+    if (await holdsMore(source, name, mostHeldShare / 2)) {
+      await releaseLog(source, name, positionOf(this.#stream) as Lsn, signal);
+    }
+    const untilMs = performance.now() + this.#limits.snapshotMs;
+    return async () => performance.now() <= untilMs && !(await holdsMore(source, name, mostHeldShare));
   }
 
   /** Until the signal. */
@@ -169,7 +183,7 @@ export class Copier {
   async #work(
     reader: pg.Client,
     chunks: Chunks,
-    untilMs: number,
+    goesOn: () => Promise<boolean>,
     signal: AbortSignal,
     doing: (text: string) => void,
   ): Promise<void> {
@@ -192,7 +206,7 @@ export class Copier {
       await this.#copy(reader, chunk, signal);
       this.#sending.delete(chunk);
       tell();
-    } while (performance.now() <= untilMs);
+    } while (await goesOn());
   }
 
   async #copy(reader: pg.Client, chunk: Chunk, signal: AbortSignal): Promise<void> {

@@ -1,7 +1,7 @@
 /** Takes the changes of one table for a lane that derives its target: new rows count once, and old rows minus once. Pure. */
 import pg from "pg";
+import type { Bound } from "./bound.ts";
 import { type Derivation, timesColumn } from "./derivation.ts";
-import type { Copied } from "./ledger.ts";
 import { type Change, identityOf, type Relation, type Row } from "./pgoutput.ts";
 import { identifying, laneTest } from "./receiver.ts";
 import { Given, type Statement } from "./statements.ts";
@@ -15,11 +15,11 @@ export class Deltas {
   readonly #has: (row: Row) => boolean;
   readonly #rows = new Map<string, { readonly values: Row; times: number }>();
 
-  constructor(table: Table, derivation: Derivation, relation: Relation, copied: Copied) {
+  constructor(table: Table, derivation: Derivation, relation: Relation, bound?: Bound) {
     this.table = table;
     this.#derivation = derivation;
     this.#read = derivation.reads.map(({ name }) => identifying(table, relation, name));
-    this.#has = laneTest(table, relation, copied);
+    this.#has = laneTest(table, relation, bound);
   }
 
   #count(row: Row, times: number): void {

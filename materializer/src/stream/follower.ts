@@ -2,13 +2,14 @@
 import { sleep } from "@quorate/common";
 import { materializerErrors } from "../error-codes.ts";
 import { scoped } from "../server.ts";
+import { Bound } from "./bound.ts";
 import { Changes, type News } from "./changes.ts";
 import { Deltas } from "./deltas.ts";
 import { describeLargeRow, isTooLarge } from "./large-rows.ts";
 import type { Lsn } from "./lsn.ts";
 import type { Change, Relation } from "./pgoutput.ts";
 import { sqlName } from "./plan.ts";
-import { lost, Receiver } from "./receiver.ts";
+import { identifying, lost, Receiver } from "./receiver.ts";
 import { freeSlot } from "./slots.ts";
 import { endOfLog, type Lane, positionOf, type Stream, tablesOf } from "./stream.ts";
 import type { Table } from "./tables.ts";
@@ -30,7 +31,12 @@ type Following = {
   readonly receivers: Map<number, Receiver | Deltas>;
   /** Those that hold changes. */
   readonly holding: Set<Receiver | Deltas>;
+  /** Of the tables whose copy has a bound that only the source can compare with. */
+  readonly undecided: Map<Receiver | Deltas, Undecided>;
 };
+
+/** `at`: the place of the bound's column in a row. */
+type Undecided = { readonly bound: Bound; readonly at: number; readonly changes: Change[] };
 
 export class Follower {
   readonly #stream: Stream;
@@ -99,6 +105,7 @@ export class Follower {
       byId: new Map(tables.map((table) => [table.source.id, table])),
       receivers: new Map(),
       holding: new Set(),
+      undecided: new Map(),
     }));
   }
 
@@ -168,10 +175,15 @@ export class Follower {
   }
 
   #change(change: Change): void {
-    for (const { receivers, holding } of this.#open?.lanes ?? []) {
+    for (const { receivers, holding, undecided } of this.#open?.lanes ?? []) {
       const receiver = receivers.get(change.relation);
       if (receiver !== undefined) {
-        receiver.take(change);
+        const waiting = undecided.get(receiver)?.changes;
+        if (waiting === undefined) {
+          receiver.take(change);
+        } else {
+          waiting.push(change);
+        }
         holding.add(receiver);
       }
     }
@@ -184,7 +196,7 @@ export class Follower {
       await this.#writeAll();
     }
     this.#relations.set(relation.id, JSON.stringify(relation));
-    for (const { lane, tables, byId, receivers } of this.#lanes) {
+    for (const { lane, tables, byId, receivers, undecided } of this.#lanes) {
       // By its id, because it may have had another name for a while.
       const table = byId.get(relation.id);
       const copied = lane.ledger.copied.get(table?.source.name ?? "");
@@ -197,12 +209,15 @@ export class Follower {
       if (table !== undefined && copied !== undefined) {
         this.#requireKnown(table, relation);
         const { derivation } = table;
-        receivers.set(
-          relation.id,
+        const bound = copied.upTo === undefined ? undefined : new Bound(table, copied.upTo);
+        const receiver =
           derivation === undefined
-            ? new Receiver(table, relation, copied)
-            : new Deltas(table, derivation, relation, copied),
-        );
+            ? new Receiver(table, relation, bound)
+            : new Deltas(table, derivation, relation, bound);
+        receivers.set(relation.id, receiver);
+        if (bound?.asksSource === true) {
+          undecided.set(receiver, { bound, at: identifying(table, relation, bound.column), changes: [] });
+        }
       }
     }
   }
@@ -234,11 +249,27 @@ export class Follower {
     }
   }
 
+  async #decide(receiver: Receiver | Deltas, { bound, at, changes }: Undecided): Promise<void> {
+    const keys = changes.flatMap((change) => [
+      change.kind === "insert" ? undefined : change.old?.[at],
+      change.kind === "delete" ? undefined : change.row[at],
+    ]);
+    await bound.learn(
+      this.#stream.source,
+      [...new Set(keys)].filter((key) => key !== undefined),
+    );
+    for (const change of changes.splice(0)) {
+      receiver.take(change);
+    }
+  }
+
   async #writeAll(): Promise<void> {
     this.#heldBytes = 0;
     await Promise.all(
-      this.#lanes.map(async ({ lane, holding }) => {
+      this.#lanes.map(async ({ lane, holding, undecided }) => {
         for (const receiver of holding) {
+          const waiting = undecided.get(receiver);
+          await (waiting && this.#decide(receiver, waiting));
           await lane.writer.write(receiver);
         }
         holding.clear();

@@ -1,27 +1,10 @@
 /** Takes the changes of one table for one lane, and keeps those whose rows the target has or should have. Pure. */
 import { materializerErrors } from "../error-codes.ts";
+import type { Bound } from "./bound.ts";
 import { Fold, type NetEffect } from "./fold.ts";
-import type { Copied } from "./ledger.ts";
 import { type Change, type Relation, type Row, readable } from "./pgoutput.ts";
 import { Statements } from "./statements.ts";
 import type { Table } from "./tables.ts";
-
-const integers = new Set([20, 21, 23]);
-const uuid = 2950;
-
-/**
- * The column by which a table is copied in chunks. Changes are compared with the last chunk's bound here, so its order
- * must not depend on a collation.
- */
-export function chunkColumn({
-  source,
-}: Table): { readonly name: string; readonly isInteger: boolean } | undefined {
-  const column = source.columns.find(({ name }) => name === source.key[0]?.name);
-  const isInteger = integers.has(column?.typeId ?? 0);
-  return column !== undefined && (isInteger || column.typeId === uuid)
-    ? { name: column.name, isInteger }
-    : undefined;
-}
 
 export const lost = ({ source }: Table, what: string): Error =>
   materializerErrors.error("stream_lost", `${source.label} ${what}`);
@@ -36,20 +19,16 @@ export function identifying(table: Table, { columns }: Relation, name: string): 
 }
 
 /** Whether a row belongs to the lane, and the copy has reached it. */
-export function laneTest(table: Table, relation: Relation, { upTo }: Copied): (row: Row) => boolean {
+export function laneTest(table: Table, relation: Relation, bound: Bound | undefined): (row: Row) => boolean {
   const tests: ((row: Row) => boolean)[] = [];
   const { filter } = table;
   if (filter !== undefined) {
     const at = identifying(table, relation, filter.column);
     tests.push((row) => row[at] !== null && filter.has(readable(row[at] as string | Buffer)));
   }
-  if (upTo !== undefined) {
-    const chunked = chunkColumn(table);
-    const at = identifying(table, relation, chunked?.name ?? "");
-    const highest = chunked?.isInteger === true ? BigInt(upTo) : undefined;
-    tests.push((row) =>
-      highest === undefined ? (row[at] as string) <= upTo : BigInt(row[at] as string) <= highest,
-    );
+  if (bound !== undefined) {
+    const at = identifying(table, relation, bound.column);
+    tests.push((row) => bound.covers(row[at]));
   }
   return (row) => tests.every((test) => test(row));
 }
@@ -63,7 +42,7 @@ export class Receiver {
   #fold: Fold;
 
   /** `relation`: how the source sends its rows. Its columns may be those before a change of definitions. */
-  constructor(table: Table, relation: Relation, copied: Copied) {
+  constructor(table: Table, relation: Relation, bound?: Bound) {
     const names = relation.columns.map(({ name }) => name);
     const { columns, generated, key } = table.source;
     this.table = table;
@@ -78,7 +57,7 @@ export class Receiver {
     if (known < columns.length && known < names.filter((name) => !generated.includes(name)).length) {
       throw lost(table, "has renamed or replaced a column while older changes were waiting");
     }
-    this.#has = laneTest(table, relation, copied);
+    this.#has = laneTest(table, relation, bound);
   }
 
   take(change: Change): void {

@@ -40,19 +40,57 @@ export async function spreadSlot(
   return true;
 }
 
+export const outOfWal = "is invalid: it fell more than max_slot_wal_keep_size behind";
+
 /** Where the slot would begin at the earliest, or why it can't. */
-export async function slotStart(source: Session, name: string): Promise<Lsn | "is gone" | "is invalid"> {
+export async function slotStart(
+  source: Session,
+  name: string,
+): Promise<Lsn | "is gone" | "is invalid" | typeof outOfWal> {
   const { rows } = await source.query(
-    `select confirmed_flush_lsn as lsn, wal_status = 'lost' or to_jsonb(s)->>'invalidation_reason' is not null as invalid
+    `select confirmed_flush_lsn as lsn, wal_status = 'lost' or to_jsonb(s)->>'invalidation_reason' is not null as invalid,
+       coalesce(to_jsonb(s)->>'invalidation_reason' = 'wal_removed', wal_status = 'lost') as "lacksWal"
      from pg_replication_slots s where slot_name = $1 and not temporary`,
     [name],
   );
   const [slot] = rows;
-  return slot === undefined
-    ? "is gone"
-    : slot.invalid || slot.lsn === null
-      ? "is invalid"
-      : parseLsn(slot.lsn);
+  if (slot === undefined) {
+    return "is gone";
+  }
+  return slot.lacksWal ? outOfWal : slot.invalid || slot.lsn === null ? "is invalid" : parseLsn(slot.lsn);
+}
+
+const keptSql = "pg_size_bytes(current_setting('max_slot_wal_keep_size'))";
+
+/** How much WAL the source keeps for a slot. Negative: all. */
+export async function keptBytes(source: Session): Promise<number> {
+  return (await source.query(`select ${keptSql}::float8 as bytes`)).rows[0].bytes;
+}
+
+/** Whether the slot holds more than this share of the WAL that the source would keep for it. */
+export async function holdsMore(source: Session, name: string, share: number): Promise<boolean> {
+  const { rowCount } = await source.query(
+    `select from pg_replication_slots, ${keptSql} kept
+     where slot_name = $1 and kept >= 0 and pg_current_wal_lsn() - restart_lsn > kept * $2::numeric`,
+    [name, share],
+  );
+  return rowCount === 1;
+}
+
+/**
+ * Lets the source forget its log before `position`, which all targets must have. Twice, because one reading of the log
+ * moves `restart_lsn` only to the first place after the old position.
+ */
+export async function releaseLog(
+  source: Session,
+  name: string,
+  position: Lsn,
+  signal: AbortSignal,
+): Promise<void> {
+  await freeSlot(source, name, signal);
+  for (let readings = 0; readings < 2; readings++) {
+    await source.query("select pg_replication_slot_advance($1, $2)", [name, formatLsn(position)]);
+  }
 }
 
 /** The source may not have noticed yet that its last reader is gone. */

@@ -7,6 +7,8 @@ import { type Column, carried, nameList, type Table } from "./tables.ts";
 export type Statement = { readonly text: string; readonly values: Buffer[] };
 
 const textType = 25;
+/** Types whose values are equal if their texts are: bool, integers, strings, floats, dates and times, numeric, uuid. */
+const comparable = new Set([16, 20, 21, 23, 25, 700, 701, 1042, 1043, 1082, 1083, 1114, 1184, 1700, 2950]);
 
 /** In binary form, so nothing is escaped. */
 function textArray(values: readonly Value[]): Buffer {
@@ -116,7 +118,7 @@ export class Statements {
   }
 
   delete(rows: readonly Row[]): Statement {
-    const { source, target } = this.#table;
+    const { source, target, conversions } = this.#table;
     const given = new Given(rows);
     if (source.key.length > 0) {
       const same = this.#sameKey(given, (row) => row);
@@ -124,11 +126,19 @@ export class Statements {
     }
     // As text, because not every type has an equality. Of equal rows, as many go as were named.
     const values = this.#sent.map((column) => this.#oldValue(given, column, (row) => row[column.at]));
+    // Only rows that agree in these columns are turned into text. An index on one of them spares the scan.
+    const sieve = this.#sent.filter(
+      ({ name, typeId, at }) =>
+        comparable.has(typeId) && !conversions?.has(name) && rows.every((row) => row[at] !== null),
+    );
+    const sieved = sieve.map((column) => values[this.#sent.indexOf(column)]);
+    const mayBe = (u: string): string =>
+      sieve.length === 0 ? "" : `where (${sieve.map(stored)}) in (select ${sieved} from ${u}) offset 0`;
     return given.statement(
       (u) => `delete from only ${target.name} where ctid = any (array(
         select place from (
           select t.ctid as place, g.times, row_number() over (partition by g.whole) as n
-          from only ${target.name} t
+          from (select ${["t.ctid", ...this.#sent.map(stored)]} from only ${target.name} t ${mayBe(u)}) t
           join (select row(${values})::text collate "C" as whole, count(*) as times from ${u} group by 1) g
             on row(${this.#sent.map(stored)})::text collate "C" = g.whole) found
         where n <= times))`,

@@ -1,5 +1,5 @@
 /** All streams of one direction of a workflow, for one turn. */
-import { codeOf } from "@quorate/common";
+import { codeOf, sleep } from "@quorate/common";
 import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { scoped } from "../server.ts";
@@ -10,7 +10,7 @@ import { logPumps } from "./log-pump.ts";
 import type { Lsn } from "./lsn.ts";
 import { type StreamPlan, sqlName } from "./plan.ts";
 import { whileRoom } from "./room.ts";
-import { createSlot, dropSlot, mark, slotStart, spreadSlot, streamName } from "./slots.ts";
+import { createSlot, dropSlot, keptBytes, mark, slotStart, spreadSlot, streamName } from "./slots.ts";
 import { endOfLog, openStream, positionOf, type Stream, tablesOf, whyLost } from "./stream.ts";
 import type { Throttle } from "./throttle.ts";
 
@@ -48,6 +48,7 @@ const mostLooks = 3_600;
 /** For followers to copy a slot. A copy begins without them then, and a switch is refused. */
 const firstSpreadMs = 2_000;
 const mostSpreadMs = 20_000;
+const mostStandingMs = 2_000;
 
 export class Streams {
   readonly #streams: readonly Stream[];
@@ -142,13 +143,42 @@ export class Streams {
   async copy(): Promise<void> {
     const { signal, doing } = this.#options.turn;
     await this.#each(async (stream) => positionOf(stream) === undefined && this.#createSlot(stream));
-    await this.whileRoom(() =>
-      Promise.all(
-        this.#copiers.map((copier, at) =>
-          this.#giveUpIfLost(this.#streams[at] as Stream, copier.run(signal, doing)),
-        ),
-      ),
+    await this.whileRoom(() => {
+      const copies = this.#copiers.map((copier, at) =>
+        this.#giveUpIfLost(this.#streams[at] as Stream, copier.run(signal, doing)),
+      );
+      const all = Promise.all(copies);
+      const waits = this.#streams.map(async (stream, at) => {
+        await copies[at];
+        await this.#followUntil(stream, all);
+      });
+      return Promise.all([all, ...waits]);
+    });
+  }
+
+  /** A stream whose copy is done would lose its slot while another one copies for hours. */
+  async #followUntil(stream: Stream, others: Promise<unknown>): Promise<void> {
+    const { signal } = this.#options.turn;
+    const isSoon = await scoped(signal, (signal) =>
+      Promise.race([others.then(() => true), sleep(mostStandingMs, signal).then(() => false)]),
     );
+    if (!isSoon) {
+      const follower = new Follower(stream);
+      const ended = this.#giveUpIfLost(stream, follower.run(signal));
+      await Promise.race([others, ended]);
+      follower.stopAt(await mark(stream.source));
+      await ended;
+    }
+  }
+
+  get tableCount(): number {
+    const lanes = this.#streams.flatMap(({ lanes }) => lanes);
+    return new Set(lanes.flatMap(({ plan }) => plan.tables.map(({ source }) => sqlName(source)))).size;
+  }
+
+  /** How much WAL each source keeps for a slot. */
+  keptBytes(): Promise<number[]> {
+    return Promise.all(this.#streams.map(({ source }) => keptBytes(source)));
   }
 
   /** For work that makes the targets larger. */

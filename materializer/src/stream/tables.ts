@@ -18,8 +18,13 @@ export type Column = {
   readonly isPortable: boolean;
 };
 
-/** `equals`: the operator of its index. */
-export type KeyColumn = { readonly name: string; readonly equals: string };
+export type KeyColumn = {
+  readonly name: string;
+  /** The operator of its index. */
+  readonly equals: string;
+  /** The column's COLLATE clause, or nothing. Null: the index has another order than the column. */
+  readonly order: string | null;
+};
 
 type Described = {
   /** As SQL writes it. */
@@ -77,7 +82,9 @@ const describeSql = `
         select b.typoutput from pg_cast k join pg_type b on b.oid = k.casttarget
         where k.oid >= 16384 and k.castmethod = 'f' and k.castsource = case b.typcategory when 'S' then 'text'::regtype else 'bpchar' end)) as "withCasts",
     array(
-      select json_build_object('name', a.attname, 'equals', format('operator(%s.%s)', o.oprnamespace::regnamespace, o.oprname))
+      select json_build_object('name', a.attname, 'equals', format('operator(%s.%s)', o.oprnamespace::regnamespace, o.oprname),
+        'order', case when l.opcdefault and i.indcollation[k] = a.attcollation then concat((
+          select format('collate %s.%I', collnamespace::regnamespace, collname) from pg_collation where oid = a.attcollation)) end)
       from pg_index i cross join generate_series(0, i.indnkeyatts - 1) k
       join pg_attribute a on a.attrelid = i.indrelid and a.attnum = i.indkey[k]
       join pg_opclass l on l.oid = i.indclass[k]

@@ -24,6 +24,7 @@ import { checkName } from "./add-files.ts";
 import { addShard } from "./grow.ts";
 import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
 import { leaderOf } from "./points.ts";
+import { pauseLines, predictPause } from "./predict-pause.ts";
 
 /** As quorate.start_reshard() makes it. */
 const workflowName = (database: string): string => `reshard-${database.replace(/[^\w.-]/gu, "_")}`;
@@ -42,7 +43,8 @@ async function isUnderWay(home: OpenCluster, name: string, wish: string): Promis
 
 /** Says what will happen. Refuses before anything has changed. */
 async function plan(home: OpenCluster, database: string, change: Reshard) {
-  const layouts = await layoutsAt((await leaderOf(home))[1]);
+  const [, leader] = await leaderOf(home);
+  const layouts = await layoutsAt(leader);
   const layout = layouts.find((each) => each.database === database);
   if (layout === undefined) {
     const known = layouts.map((each) => each.database).join(", ");
@@ -76,7 +78,9 @@ async function plan(home: OpenCluster, database: string, change: Reshard) {
   for (const { from, to, share } of moves) {
     say(`${percent(share)} of the keys of ${database} go from ${from} to ${to}`);
   }
-  return { database, adds, ranges, moves };
+  const pause = await predictPause(leader, database);
+  pauseLines(pause).forEach(say);
+  return { database, adds, ranges, moves, pause };
 }
 
 export async function reshard(home: OpenCluster, change: Reshard, options: StartOptions): Promise<void> {

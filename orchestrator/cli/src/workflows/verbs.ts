@@ -3,6 +3,8 @@ import { codeOf, sleep } from "@quorate/common";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import type { OpenCluster } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
+import { leaderOf } from "../shards/points.ts";
+import { type PredictedPause, pauseLines, predictPause } from "../shards/predict-pause.ts";
 import { answer, say } from "../voice.ts";
 import {
   type Answered,
@@ -159,6 +161,16 @@ export async function carryOut(
   return seen;
 }
 
+/** Of a workflow that moves rows between shards. */
+async function pauseOf(cluster: OpenCluster, { name, kind }: Workflow): Promise<PredictedPause | undefined> {
+  if (!["reshard", "move", "alter"].includes(kind)) {
+    return undefined;
+  }
+  const sql = "select id, wish->>'database' as database from quorate.workflow_records where name = $1";
+  const [move] = await askLeader<{ id: string; database: string }>(cluster, sql, name);
+  return move && predictPause((await leaderOf(cluster))[1], move.database, move.id);
+}
+
 export async function order(
   cluster: OpenCluster,
   wanted: string | undefined,
@@ -199,7 +211,9 @@ export async function order(
     }
     const steps = stepsOf(before, kind);
     [`${kind} ${name} would:`, ...steps.map((step, at) => `  ${at + 1}. ${step}`)].forEach(say);
-    answer({ steps });
+    const pause = kind === "switch" || kind === "reverse" ? await pauseOf(cluster, before) : undefined;
+    (pause === undefined ? [] : pauseLines(pause)).forEach(say);
+    answer({ steps, ...(pause && { pause }) });
     return;
   }
   const seen = await carryOut(cluster, name, kind, options);

@@ -1,0 +1,150 @@
+/** A copy that takes long keeps its slot, or says why it can't. And what gets slow with a large table or many tables. */
+import { poll, sleep } from "@quorate/common";
+import type pg from "pg";
+import tap, { type Test, test } from "tap";
+import type { Mover } from "../src/mover.ts";
+import { shared } from "../src/server.ts";
+import { commitOverShards } from "../src/shards/commit.ts";
+import type { CopyLimits } from "../src/stream/copier.ts";
+import { Statements } from "../src/stream/statements.ts";
+import { describeTables, type Table } from "../src/stream/tables.ts";
+import { tablesMover } from "./lib/tables-mover.ts";
+import { ownServer, startLeader, Workbench } from "./lib/workbench.ts";
+
+const leader = await startLeader(tap, ["autovacuum = off"]);
+
+async function keepWal(size: string): Promise<void> {
+  await leader.sql(`alter system set max_slot_wal_keep_size = '${size}'`);
+  await leader.sql("select pg_reload_conf()");
+  await poll(async () => (await leader.value("show max_slot_wal_keep_size")) === size, {
+    what: "the setting",
+    timeoutMs: 60_000,
+  });
+}
+
+/** The table "t" goes from one database of the server to another. */
+async function moving(t: Test, name: string, columns: string, limits: CopyLimits, own: Partial<Mover> = {}) {
+  const open = async (database: string): Promise<pg.Client> => {
+    await leader.sql(`create database ${database}`);
+    const client = await leader.connect("", database);
+    await client.query(`create table t (${columns})`);
+    return client;
+  };
+  const [source, target] = [await open(`${name}_old`), await open(`${name}_new`)];
+  const sides = { old: [ownServer(leader, `${name}_old`)], new: [ownServer(leader, `${name}_new`)] };
+  const mover = { ...tablesMover({ sides, tables: ["t"], hold: async () => {}, open: () => {} }), ...own };
+  const bench = await Workbench.open(t, leader, { moverOf: () => mover, limits });
+  return { source, target, bench };
+}
+
+/** Repeats `work` until `end` settles. */
+async function during<T>(end: Promise<T>, work: (round: number) => Promise<unknown>): Promise<T> {
+  const over = end.then(() => true);
+  for (let round = 0; (await Promise.race([over, sleep(20)])) !== true; round++) {
+    await work(round);
+  }
+  return end;
+}
+
+test("a key whose order only the source knows is copied in chunks, under writes", async (t) => {
+  // As text, 10 comes before 9.
+  const limits = { chunkBytes: 16_000, snapshotMs: 0, sessions: 1 };
+  const { source, target, bench } = await moving(t, "keys", "k numeric primary key, v int", limits);
+  await source.query("insert into t select generate_series(1, 2000), 0; analyze t");
+  await bench.start("keys", "tables", {});
+  const bounds = new Set<string>();
+  const seen = await during(bench.untilFollowing("keys"), async (round) => {
+    await source.query(`update t set v = v + 1 where k % 100 = ${round % 100};
+      update t set k = 2000.5 - k where k = ${1 + ((round * 37) % 2000)}; delete from t where k = ${(round * 91) % 2000}`);
+    const sql = "select jsonb_path_query(copied, '$.*.upTo') as bound from ledger";
+    for (const { bound } of (await target.query(sql).catch(() => ({ rows: [] }))).rows) {
+      bounds.add(bound);
+    }
+  });
+  t.has(seen, { compared: "equal", problem: null, copied_again: null });
+  t.ok(bounds.size > 0, `bounds: ${[...bounds]}`);
+  await bench.order("keys", "cancel");
+});
+
+test("a copy that writes more WAL than its source keeps doesn't lose its slot", async (t) => {
+  const limits = { chunkBytes: 2 << 20, snapshotMs: 3_600_000, sessions: 2 };
+  const { source, bench } = await moving(t, "large", "k int primary key, v text", limits);
+  await source.query("insert into t select generate_series(1, 50000), repeat('x', 1900); analyze t");
+  await keepWal("48MB");
+  await bench.start("large", "tables", {});
+  const seen = await during(bench.untilFollowing("large"), () => source.query("checkpoint"));
+  t.has(seen, { compared: "equal", copied_again: null });
+  await bench.order("large", "cancel");
+});
+
+test("after a lost slot the indexes come first, and the third loss waits for a higher limit", async (t) => {
+  const calls: string[] = [];
+  const limits = { chunkBytes: 1 << 20, snapshotMs: 60_000, sessions: 1 };
+  const { source, bench } = await moving(t, "lost", "k int primary key", limits, {
+    indexEmpty: async () => void calls.push("empty"),
+    async finishCopy(_, catchUp) {
+      const isKept = "select from pg_replication_slots where wal_status <> 'lost' and not temporary";
+      while (calls.length < 5 && (await source.query(isKept)).rowCount === 1) {
+        await source.query(
+          "select pg_logical_emit_message(true, '', ''); select pg_switch_wal(); checkpoint",
+        );
+      }
+      calls.push("full");
+      await catchUp();
+    },
+  });
+  await keepWal("16MB");
+  await bench.start("lost", "tables", {});
+  await bench.until("lost", "to give up", ({ problem }) => /ended 3 copies in a row/.test(problem));
+  t.same(calls, ["full", "empty", "full", "empty", "full"]);
+  await keepWal("1GB");
+  const seen = await bench.untilFollowing("lost");
+  t.match(seen, { compared: "equal", copied_again: { why: /max_slot_wal_keep_size/ } });
+  t.equal(seen["copied_again"].overruns, undefined, "a later loss is the first again");
+  await bench.order("lost", "cancel");
+});
+
+test("a delete in a table without a key reads only rows that may be meant", async (t) => {
+  const client = await leader.connect("", "postgres");
+  await client.query(`create table plain (k int, v text, j json); create index on plain (k);
+    insert into plain select n % 10000, nullif(n % 2, 0), '{}' from generate_series(1, 30000) n; analyze plain`);
+  const [server, name] = [ownServer(leader, "postgres"), { schema: "public", name: "plain" }];
+  const lane = { target: server, ledger: name, tables: [{ source: name, target: name }] };
+  const [table] = await describeTables(
+    { server, client: shared(client) },
+    await leader.connect("", "postgres"),
+    lane,
+  );
+  const readSql = "select seq_tup_read::int as read from pg_stat_xact_user_tables where relname = 'plain'";
+  await client.query("begin");
+  const before = (await client.query(readSql)).rows[0].read;
+  const rows = [
+    ["1", "1", "{}"],
+    ["1", "1", "{}"],
+    ["2", null, "{}"],
+    ["3", "1", "{ }"],
+  ];
+  const { rowCount } = await client.query(new Statements(table as Table, ["k", "v", "j"]).delete(rows));
+  t.equal(rowCount, 3, "two of three equal rows, one with a null, and none with another text");
+  t.equal((await client.query(readSql)).rows[0].read, before);
+  await client.query("rollback");
+});
+
+test("no shard prepares a switch while another one still works on it", async (t) => {
+  const heard: string[] = [];
+  const kept = Promise.withResolvers<void>();
+  const session = (shard: string) => ({
+    async query(sql: string) {
+      heard.push(`${shard} ${sql}`);
+      if (sql === "select") {
+        kept.resolve();
+      }
+      return { rows: [{ identifier: "1", clock: "1" }, { identifier: "2" }] };
+    },
+  });
+  const sessions = [session("s1"), session("s2")] as unknown as pg.Client[];
+  await commitOverShards(sessions, { id: "x", shards: ["s1", "s2"] }, async (each) => {
+    await (each === sessions[0] && kept.promise);
+  });
+  t.match(heard.filter((line) => line.startsWith("s2")).join("\n"), /^s2 select\ns2 prepare transaction/);
+});

@@ -1,0 +1,98 @@
+/** How long the switch of a move or reshard will hold the application. Each table adds to it, however few rows it has. */
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { codeOf } from "@quorate/common";
+import type pg from "pg";
+import { column, Sessions } from "./sessions.ts";
+
+export type PredictedPause = {
+  readonly tables: number;
+  readonly ms: number;
+  /** What a shard needs for the switch, and what its settings promise. */
+  readonly locks: number;
+  readonly mostLocks: number;
+};
+
+const fixedMs = 100;
+const usualMsForTable = 2;
+/** With fewer tables the pause is short on any machine. */
+const leastTablesForTrial = 100;
+const tablesInTrial = 10;
+/** A switch also locks the tables, exchanges their statistics, and commits. */
+const wholeToTrial = 2;
+
+/** Does to empty copies of some tables what a switch does to all, and takes that back. */
+async function tryExchanges(home: pg.Client, tables: readonly string[]): Promise<number> {
+  const sample = tables.filter((_, at) => at % Math.ceil(tables.length / tablesInTrial) === 0);
+  const copy = (side: string): string =>
+    `quorate.add_shadow(t::regclass, format('shadow_trial_%s_%s_${side}', pg_backend_pid(), t)::name, true)::oid as ${side}`;
+  await home.query("begin");
+  try {
+    const { rows } = await home.query(`select ${copy("one")}, ${copy("other")} from unnest($1::oid[]) t`, [
+      sample,
+    ]);
+    const exchange = async (): Promise<number> => {
+      const [ms] = await column(
+        home,
+        `select 1000 * extract(epoch from max(at) - statement_timestamp()) from (
+           select quorate.exchange(one, other), quorate.guard_shadow(other, '{}'), clock_timestamp() as at
+           from json_to_recordset('${JSON.stringify(rows)}') as pairs (one oid, other oid)) done`,
+      );
+      return Number(ms);
+    };
+    // The first one fills caches.
+    await exchange();
+    return (wholeToTrial * (await exchange())) / sample.length;
+  } finally {
+    await home.query("rollback");
+  }
+}
+
+/** `move`: the id of a workflow that has begun. Without it, all sharded tables count. */
+export async function predictPause(
+  server: LocalServer,
+  database: string,
+  move?: string,
+): Promise<PredictedPause> {
+  await using sessions = new Sessions();
+  const home = await sessions.open(server, database);
+  // A table and its shadow, each with its indexes and its TOAST table. And the shadow's old and new constraint.
+  const { rows } = await home.query<{ id: string; locks: number }>(
+    `select c.oid::text as id,
+       2 * (2 + (select count(*)::int from pg_index where indrelid = c.oid) + 2 * (c.reltoastrelid <> 0)::int) as locks
+     from pg_class c where c.relkind = 'r' and c.relpersistence = 'p' and c.oid in (
+       select relation from quorate.held where move = $1
+       union all select relation from quorate.tables where $1 is null and kind = 'sharded')`,
+    [move ?? null],
+  );
+  const [mostLocks] = await column(
+    home,
+    `select current_setting('max_locks_per_transaction')::int *
+       (current_setting('max_connections')::int + current_setting('max_prepared_transactions')::int)`,
+  );
+  const tables = rows.map(({ id }) => id);
+  const msForTable =
+    tables.length < leastTablesForTrial
+      ? usualMsForTable
+      : await tryExchanges(home, tables).catch((error: unknown) =>
+          codeOf(error) === "55P03" ? usualMsForTable : Promise.reject(error),
+        );
+  return {
+    tables: tables.length,
+    ms: Math.round(fixedMs + msForTable * tables.length),
+    locks: rows.reduce((sum, { locks }) => sum + locks, 0),
+    mostLocks: Number(mostLocks),
+  };
+}
+
+export function pauseLines({ tables, ms, locks, mostLocks }: PredictedPause): string[] {
+  const time = ms < 1000 ? "less than 1 s" : `about ${(ms / 1000).toFixed(1)} s`;
+  const lines = [
+    `the switch of ${tables} ${tables === 1 ? "table" : "tables"} will pause the database for ${time}`,
+  ];
+  if (locks > mostLocks) {
+    lines.push(
+      `it takes about ${locks} locks, and only ${mostLocks} are certain to fit: if it fails with "out of shared memory", raise max_locks_per_transaction on all shards`,
+    );
+  }
+  return lines;
+}
