@@ -107,17 +107,19 @@ test("the rows that a definition reads don't grow with the tables", async (t) =>
   // These two are scanned for domains and deferrable triggers, which takes about 0.1 µs for each row.
   const counted = await admin.value(`select array_agg(c.oid) from pg_class c
     where relnamespace::regnamespace::text in ('pg_catalog', 'quorate') and relname !~ '^pg_(type|trigger)'`);
-  const readSql = `select sum(pg_stat_get_xact_tuples_returned(id)) from unnest('${counted}'::oid[]) id`;
-  const rowsRead = async (step: string): Promise<number> => {
+  const readSql = `select id::regclass, pg_stat_get_xact_tuples_returned(id) from unnest('${counted}'::oid[]) id`;
+  /** By table or index. */
+  const rowsRead = async (step: string): Promise<Map<string, number>> => {
     const since = await admin.value("select quorate.change_number()");
     const work = forAll(`${step}; select quorate.quick_digest(), quorate.map_since(${since})`);
     await s1.attempt(work); // fills the caches
     await s1.run("begin");
-    const before = Number(await s1.value(readSql));
+    await s1.run(readSql);
+    const before = await s1.run(readSql);
     await s1.run(work);
-    const after = Number(await s1.value(readSql));
+    const after = await s1.run(readSql);
     await s1.run("rollback");
-    return after - before;
+    return new Map(after.map(([name = "", count], at) => [name, Number(count) - Number(before[at]?.[1])]));
   };
   const steps = [
     "create table one (k int primary key, id serial)",
@@ -133,8 +135,8 @@ test("the rows that a definition reads don't grow with the tables", async (t) =>
     "grant select on many1 to stranger",
     "select quorate.definitions_digest()",
   ];
-  const measure = async (): Promise<number[]> => {
-    const counts: number[] = [];
+  const measure = async (): Promise<Map<string, number>[]> => {
+    const counts: Map<string, number>[] = [];
     for (const step of steps) {
       counts.push(await rowsRead(step));
     }
@@ -144,8 +146,12 @@ test("the rows that a definition reads don't grow with the tables", async (t) =>
   await add(1, 5);
   const few = await measure();
   await add(6, 5 + added);
-  for (const [at, count] of (await measure()).entries()) {
+  for (const [at, counts] of (await measure()).entries()) {
+    const grown = [...counts].flatMap(([name, count]) => {
+      const more = count - (few[at]?.get(name) ?? 0);
+      return more > added / 2 ? [`${more} more of ${name}`] : [];
+    });
     const isControl = at === steps.length - 1;
-    t.equal(count - (few[at] ?? 0) > added, isControl, `${steps[at]}: ${few[at]} rows, then ${count}`);
+    t.equal(grown.length > 0, isControl, `${steps[at]}: ${grown.join(", ") || "no more"}`);
   }
 });

@@ -75,7 +75,7 @@ CREATE INDEX ON quorate.described (written_in);
 CREATE INDEX described_dropped ON quorate.described (written_in) WHERE lines_hash IS NULL;
 
 -- One row: the XOR of those hashes.  Without it "described" is out of date, and the next definition fills it again.
-CREATE TABLE quorate.described_sums (entry_hash integer PRIMARY KEY, lines_hash bit(256) NOT NULL);
+CREATE TABLE quorate.described_sums (entry_hash integer NOT NULL, lines_hash bit(256) NOT NULL, is_only boolean PRIMARY KEY DEFAULT true);
 
 CREATE TABLE quorate.schemas (
 	schema regnamespace PRIMARY KEY,

@@ -70,7 +70,7 @@ CREATE TABLE quorate.described (
 	lines_hash bit(256));
 CREATE INDEX ON quorate.described (written_in);
 CREATE INDEX described_dropped ON quorate.described (written_in) WHERE lines_hash IS NULL;
-CREATE TABLE quorate.described_sums (entry_hash integer PRIMARY KEY, lines_hash bit(256) NOT NULL);
+CREATE TABLE quorate.described_sums (entry_hash integer NOT NULL, lines_hash bit(256) NOT NULL, is_only boolean PRIMARY KEY DEFAULT true);
 
 CREATE VIEW quorate.map_entries AS
 	SELECT r.oid, r.nspname, r.relname, jsonb_build_object('columns', quorate.describe_columns(r.oid, r.key)) ||
