@@ -3,12 +3,12 @@
  * same followers. Each work runs on both in turns. Beside the ratios of the times stand the leaders' syncs, which a busy
  * machine doesn't change much. QUORATE_STOCK_BIN names the stock installation; without it, one is built.
  */
-import { watch } from "node:fs";
 import { rm } from "node:fs/promises";
 import path from "node:path";
 import { makePostgresTempDirectory, runAsPostgres } from "@quorate/common";
 import { defaultSettings } from "@quorate/config/postgres-settings.ts";
 import type { Server } from "@quorate/lab/servers/cluster.ts";
+import { countControlSyncs } from "@quorate/lab/servers/control-syncs.ts";
 import { formatRatio, median } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";
 import { ensurePostgres } from "../scripts/build-postgres.ts";
@@ -87,21 +87,10 @@ async function walSyncsOf(server: Server): Promise<number> {
 
 async function measure(server: Server, work: Step): Promise<Run> {
   const walSyncsBefore = await walSyncsOf(server);
-  // Each write of pg_control is synced. inotify merges equal events in a row, so a second watch keeps them apart.
-  let controlSyncs = 0;
-  const control = path.join(server.data, "global", "pg_control");
-  const watchers = [watch(control, () => controlSyncs++), watch(path.dirname(control))];
-  try {
-    const startedMs = performance.now();
-    await work(server);
-    const ms = performance.now() - startedMs;
-    const walSyncs = (await walSyncsOf(server)) - walSyncsBefore;
-    return { ms, controlSyncs, walSyncs };
-  } finally {
-    for (const watcher of watchers) {
-      watcher.close();
-    }
-  }
+  const startedMs = performance.now();
+  const controlSyncs = await countControlSyncs(server, () => work(server));
+  const ms = performance.now() - startedMs;
+  return { ms, controlSyncs, walSyncs: (await walSyncsOf(server)) - walSyncsBefore };
 }
 
 async function runOnBoth(all: Contestants, { prepare, timed }: Work, isOursFirst: boolean): Promise<Pair> {

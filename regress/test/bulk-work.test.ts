@@ -1,6 +1,7 @@
 /** Bulk work while nobody else commits: pg_control is synced once per ring of buffers, not once per page. */
 import { readFileSync } from "node:fs";
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";
+import { countControlSyncs } from "@quorate/lab/servers/control-syncs.ts";
 import { test } from "tap";
 
 test("bulk work syncs pg_control rarely, and only for ends of committed records", async (t) => {
@@ -38,8 +39,7 @@ test("bulk work syncs pg_control rarely, and only for ends of committed records"
   const pid = (await client.query<{ pid: number }>("select pg_backend_pid() as pid")).rows[0]?.pid;
   const writes = (): number => Number(/syscw: (\d+)/.exec(readFileSync(`/proc/${pid}/io`, "utf8"))?.[1]);
   const before = writes();
-  await client.query("vacuum (buffer_usage_limit '2MB') bulk");
-  const count = writes() - before;
-  t.ok(count > pages / 2, "it wrote the pages itself");
-  t.ok(count < pages * 1.2, `${count} writes of any file for ${pages} vacuumed pages`);
+  const count = await countControlSyncs(n1, () => client.query("vacuum (buffer_usage_limit '2MB') bulk"));
+  t.ok(writes() - before > pages / 2, "it wrote the pages itself");
+  t.ok(count > 0 && count < pages / 10, `${count} syncs for ${pages} vacuumed pages`);
 });
