@@ -8,6 +8,10 @@ const name = z
   .min(1)
   .refine((text) => Buffer.byteLength(text) <= 63, "a name in PostgreSQL has at most 63 bytes");
 
+const patterns = z
+  .array(z.string().regex(/^[^\0]{1,200}$/, "a name to exclude has 1 to 200 characters"))
+  .default([]);
+
 export const importWishSchema = z.object({
   /** Certificates are given as text, because any node may lead. */
   source: z.object({
@@ -31,6 +35,8 @@ export const importWishSchema = z.object({
   address: z.string().optional(),
   /** The old server isn't kept up to date after the switch. */
   oneWay: z.boolean().default(false),
+  /** Names, in which `*` stands for any text. A table is SCHEMA.NAME, or in `public`. */
+  leftOut: z.object({ schemas: patterns, tables: patterns, extensions: patterns }).optional(),
   /** For a major upgrade: the old server is the leader of these nodes. The roles and the empty database are here already. */
   upgradeOf: z.array(z.object({ host: z.string(), port: z.int(), grpcPort: z.int() })).optional(),
 });

@@ -11,6 +11,8 @@ export type Server = {
   readonly isFormer?: true;
   /** Asked for each connection, because leaders change. */
   readonly address: () => Promise<pg.ClientConfig>;
+  /** Each session runs it after `sessionSettings`. */
+  readonly sessionSql?: string;
   /** For a server that remembers its address: a connection to it has failed. */
   readonly unreached?: () => void;
   /** Tells its followers to copy the slot, and says whether one has yet to. */
@@ -113,7 +115,7 @@ async function connectAt(
   signal.addEventListener("abort", end, { once: true });
   try {
     await client.connect();
-    await client.query(kind === "writer" ? writerSettings : sessionSettings);
+    await client.query((kind === "writer" ? writerSettings : sessionSettings) + (server.sessionSql ?? ""));
     return client;
   } catch (error) {
     end();

@@ -15,7 +15,7 @@ const { escapeIdentifier: quoted, escapeLiteral: literal } = pg;
 /** Not the name of the schema on each side: the old database may be this cluster's postgres. */
 const listOf = ({ schema }: Import): string => `${schema}_made`;
 
-function localeSql({ encoding, collate, ctype, provider, locale, icuRules }: Locale): string {
+export function localeSql({ encoding, collate, ctype, provider, locale, icuRules }: Locale): string {
   const options = {
     encoding,
     lc_collate: collate,

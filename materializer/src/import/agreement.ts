@@ -5,13 +5,12 @@ import { materializerErrors } from "../error-codes.ts";
 import type { Turn } from "../mover.ts";
 import { sqlName } from "../stream/plan.ts";
 import { column, copiedTables, listed, namesWhere } from "./catalog.ts";
-import { differences, readDefinitions, readStamp } from "./definitions.ts";
+import { checkAccounts, checkDefinitions } from "./compare-definitions.ts";
 import { readLineage, readList } from "./facts.ts";
 import { unpublishedTables } from "./publication.ts";
 import { changeRecordSql, readRecord } from "./record.ts";
-import type { Import } from "./sides.ts";
-
-export type Sessions = Readonly<Record<Side, pg.Client>>;
+import type { Import, Sessions } from "./sides.ts";
+import { readStamp } from "./stamps.ts";
 
 const sides = ["old", "new"] as const;
 const refusal = (text: string): Error => materializerErrors.error("sides_disagree", text);
@@ -38,16 +37,6 @@ async function checkTables(it: Import, sessions: Sessions, from: Side): Promise<
   refuseIfAny(
     await readList(sessions[from], "largeObjects"),
     () => `the ${from} side has large objects now, which no stream follows: move them into bytea columns`,
-  );
-}
-
-async function checkDefinitions(it: Import, sessions: Sessions): Promise<void> {
-  const record = await readRecord(it, sessions.new, "old_definitions", "new_definitions");
-  const [old, ours] = await Promise.all([readDefinitions(sessions.old), readDefinitions(sessions.new)]);
-  const imported = { old: record.old_definitions, new: record.new_definitions ?? {} };
-  refuseIfAny(
-    differences(imported, { old, new: ours }),
-    (names) => `definitions have changed: ${names}. Make the same change on the other side, or undo it`,
   );
 }
 
@@ -92,17 +81,18 @@ async function checkLogins(sessions: Sessions): Promise<void> {
   );
 }
 
-/** It changes nothing. */
-export async function checkReadiness(it: Import, sessions: Sessions, from: Side): Promise<void> {
+/** It changes nothing of the application's. */
+export async function checkReadiness(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
   await checkTables(it, sessions, from);
-  await checkDefinitions(it, sessions);
+  await checkDefinitions(it, sessions, turn);
+  await checkAccounts(it, sessions, from);
   await (from === "old" && checkLogins(sessions));
 }
 
 /** Before anything is made for a switch. */
 export async function checkAgreement(it: Import, sessions: Sessions, from: Side, turn: Turn): Promise<void> {
   await checkServers(it, sessions, from, turn);
-  await checkReadiness(it, sessions, from);
+  await checkReadiness(it, sessions, from, turn);
 }
 
 /** Returns a stamp of both catalogs. While it stays `agreed`, they needn't be read again, which keeps the pause short. */
@@ -110,13 +100,14 @@ export async function checkCatalogs(
   it: Import,
   sessions: Sessions,
   from: Side,
+  turn: Turn,
   agreed?: string,
 ): Promise<string> {
   const stamps = await Promise.all(sides.map((side) => readStamp(sessions[side], it[side].gate.view)));
   const stamp = [from, ...stamps].join(" ");
   if (stamp !== agreed) {
     await checkTables(it, sessions, from);
-    await checkDefinitions(it, sessions);
+    await checkDefinitions(it, sessions, turn);
     for (const side of sides) {
       refuseIfAny(
         await it[side].gate.unguardedTables(sessions[side]),
@@ -143,5 +134,5 @@ export async function checkBehindGate(
     (names) => `a transaction is changing the definition of ${names}: try again when it has ended`,
   );
   await checkServers(it, sessions, from, turn);
-  await checkCatalogs(it, sessions, from, agreed);
+  await checkCatalogs(it, sessions, from, turn, agreed);
 }

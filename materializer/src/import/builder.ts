@@ -3,7 +3,11 @@
  * the database's owners, and no others. It exists only inside the transaction of a step.
  */
 import pg from "pg";
+import { materializerErrors } from "../error-codes.ts";
 import { column } from "./catalog.ts";
+import { readList, readMightyRoles, readOwners } from "./facts.ts";
+import { judgeMixedOwners, judgeOwners } from "./findings.ts";
+import { ownersHere } from "./role-plan.ts";
 import type { Import } from "./sides.ts";
 
 const { escapeIdentifier: quoted, escapeLiteral: literal } = pg;
@@ -12,7 +16,7 @@ const { escapeIdentifier: quoted, escapeLiteral: literal } = pg;
 export type BuilderRights = { readonly owners: readonly string[]; readonly settings: readonly string[] };
 
 /** Of the functions that the builder makes. */
-export const readFunctionSettings = (session: pg.Client): Promise<string[]> =>
+const readFunctionSettings = (session: pg.Client): Promise<string[]> =>
   column(
     session,
     `select distinct split_part(each, '=', 1) from pg_proc, unnest(proconfig) each
@@ -31,4 +35,24 @@ export function buildSql({ schema }: Import, { owners, settings }: BuilderRights
     ...settings.map((name) => `revoke set on parameter ${quoted(name)} from ${builder}`),
     `drop role ${builder}`,
   ].join(";\n");
+}
+
+/** The owners may have changed since the check. */
+export async function readBuilderRights(
+  it: Import,
+  there: pg.Client,
+  here: pg.Client,
+): Promise<BuilderRights> {
+  const [all, mighty] = [await readOwners(there), await readMightyRoles(here)];
+  // In an upgrade every role stays what it was.
+  const owners = it.wish.upgradeOf
+    ? all.map(({ name }) => name).filter((name) => name !== "pg_database_owner")
+    : ownersHere(all, it.wish.database);
+  const finding = it.wish.upgradeOf
+    ? judgeMixedOwners(all, await readList(there, "codeOwners"), mighty)
+    : judgeOwners(owners, mighty);
+  if (finding !== false) {
+    throw materializerErrors.error("import_blocked", finding.text);
+  }
+  return { owners, settings: await readFunctionSettings(there) };
 }

@@ -5,15 +5,36 @@ import type { TableName } from "../stream/plan.ts";
 /** Of the schema, the publication, the triggers and the unfinished database of an import. The workflow's id follows. */
 export const ownPrefix = "quorate_import_";
 
+/** Only sessions on the old server have these settings (left-out.ts). */
+const patternOf = (kind: string): string => `nullif(current_setting('quorate_left_out.${kind}', true), '')`;
+
+export const isLeftOut = (kind: "schemas" | "tables" | "extensions", name: string): string =>
+  `(${name} ~ ${patternOf(kind)} is true)`;
+
+/** About a row of pg_extension. */
+export const isLeftOutExtension = `(${isLeftOut("extensions", "extname")}
+  or extnamespace in (select oid from pg_namespace where ${isLeftOut("schemas", "nspname")}))`;
+
+/** With their partitions and sequences. */
+export const leftOutRelations = `(with recursive left_out (oid) as (
+    select l.oid from pg_class l join pg_namespace n on n.oid = l.relnamespace
+    where coalesce(${patternOf("schemas")}, ${patternOf("tables")}) is not null and l.relkind in ('r', 'p', 'v', 'm', 'f', 'S')
+      and (${isLeftOut("schemas", "nspname")} or ${isLeftOut("tables", "(nspname || '.' || l.relname)")})
+    union select objid from left_out join pg_depend on refclassid = 'pg_class'::regclass and refobjid = left_out.oid
+    where classid = refclassid and deptype in ('a', 'i'))
+  table left_out)`;
+
 export const isUserSchema = (oid: string): string =>
-  `${oid} in (select oid from pg_namespace where nspname !~ '^(pg_|information_schema$|quorate$|${ownPrefix})')`;
+  `${oid} in (select oid from pg_namespace where nspname !~ '^(pg_|information_schema$|quorate$|${ownPrefix})'
+    and not ${isLeftOut("schemas", "nspname")})`;
 
 export const isNotOfExtension = (catalog: string, oid: string): string =>
   `not exists (select from pg_depend e where e.classid = '${catalog}'::regclass and e.objid = ${oid} and e.deptype = 'e')`;
 
 /** Rows of pg_class, with `name` for SQL and for people. */
 export const relations = `(select c.*, c.oid::regclass::text as name from pg_class c
-  where ${isUserSchema("c.relnamespace")} and ${isNotOfExtension("pg_class", "c.oid")})`;
+  where ${isUserSchema("c.relnamespace")} and ${isNotOfExtension("pg_class", "c.oid")}
+    and c.oid not in ${leftOutRelations})`;
 
 /** About `c` of `relations`. Only such tables can be published. */
 export const isCopied = "(c.relkind = 'r' and c.relpersistence = 'p')";

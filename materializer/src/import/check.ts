@@ -5,7 +5,8 @@ import type pg from "pg";
 import type { Surroundings } from "../mover.ts";
 import { connect, scoped } from "../server.ts";
 import { type OldFacts, type OurFacts, readOldFacts, readOurFacts, readVersion } from "./facts.ts";
-import { blocks, judge, judgeVersion } from "./findings.ts";
+import { blocks } from "./finding.ts";
+import { judge, judgeVersion } from "./findings.ts";
 import { oldServer } from "./source.ts";
 
 export type Checked = {
@@ -54,7 +55,7 @@ export function checkImport(
       return { report: { source: null, findings: [wrongVersion] } };
     }
     await there.query("set default_transaction_read_only = on");
-    const old = await readOldFacts(there, server, signal);
+    const old = await readOldFacts(there, server, wish, signal);
     const ours = await readOurFacts(here, { name: wish.database, server: own(wish.database) }, old, signal);
     const source = { version: old.version.text, tables: old.lists.tables.length, size: old.size };
     const needs = await readNeeds(here, old, ours);

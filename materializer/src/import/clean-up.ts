@@ -7,13 +7,12 @@ import type { Turn } from "../mover.ts";
 import { connect, scoped, withSession } from "../server.ts";
 import { sqlName } from "../stream/plan.ts";
 import { dropRoles, forgetAccounts, hasAccounts, madeDatabase } from "./accounts.ts";
-import type { Sessions } from "./agreement.ts";
 import { column, copiedTables, hasDatabase, hasSchema, isCopied, listed, namesWhere } from "./catalog.ts";
 import { whyOldIsAway } from "./force.ts";
 import { readRecord } from "./record.ts";
 import { endRouteSql, hasRoute } from "./route.ts";
 import { catchUpSequences, sequencesOf, sequenceValuesSql } from "./sequences.ts";
-import type { Import } from "./sides.ts";
+import type { Import, Sessions } from "./sides.ts";
 
 /** The database is then as if it had never been part of an import. */
 async function release(it: Import, side: Side, session: pg.Client, turn: Turn): Promise<void> {

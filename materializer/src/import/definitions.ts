@@ -1,147 +1,126 @@
-/** Definitions are in no stream, and nothing keeps them from changing. So they are compared before a switch. */
-import type pg from "pg";
-import { isCopied, isNotOfExtension, isUserSchema, onlyRow, ownPrefix, relations } from "./catalog.ts";
+/** Definitions are in no stream, so the dumps of both sides are compared before a switch. This reads and compares them. Pure. */
+import { createHash } from "node:crypto";
+import type { Side } from "@quorate/sharding/workflow.ts";
 
-/** From "column public.orders.total" to a hash of its definition. */
+/** From a name for people, like "column public.orders.total", to a hash of the statements. */
 export type Definitions = Readonly<Record<string, string>>;
-export type BothDefinitions = { readonly old: Definitions; readonly new: Definitions };
+export type BothDefinitions = Readonly<Record<Side, Definitions>>;
 
-/** Major versions print these differently, or they name the role postgres. */
-const isPrintedDifferently = (name: string): boolean => /^(query of|rights on) /.test(name);
+type Entry = { readonly type: string; readonly schema: string; readonly name: string; readonly sql: string };
 
-const definitionsSql = `
-  with c as materialized ${relations},
-  t as (select t.*, format_type(t.oid, null) as name from pg_type t
-    where typtype in ('d', 'e') and ${isUserSchema("typnamespace")} and ${isNotOfExtension("pg_type", "t.oid")}),
-  p as (select * from pg_proc p where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}),
-  n as (select * from pg_namespace n where ${isUserSchema("n.oid")} and ${isNotOfExtension("pg_namespace", "n.oid")}),
-  definitions (name, definition) as (
-    select case relkind when 'S' then 'sequence ' when 'v' then 'view ' when 'm' then 'materialized view '
-        when 'c' then 'type ' else 'table ' end || name,
-      concat_ws(' ', relkind, relpersistence, relreplident, relrowsecurity, relforcerowsecurity,
-        pg_get_expr(relpartbound, oid), (select string_agg(inhparent::regclass::text, ' ' order by inhseqno)
-          from pg_inherits where inhrelid = c.oid),
-        (select (seqtypid, seqincrement, seqmin, seqmax, seqcycle) from pg_sequence where seqrelid = c.oid))
-    from c where relkind in ('r', 'p', 'f', 'S', 'v', 'm', 'c')
-    union all select 'rights on ' || name, concat_ws(' ', relowner::regrole, relacl,
-      (select array_agg((attname, attacl) order by attname) from pg_attribute
-        where attrelid = c.oid and attacl is not null and not attisdropped))
-    from c where relkind in ('r', 'p', 'f', 'S', 'v', 'm')
-    union all select format('column %s.%I', name, attname),
-      concat_ws(' ', format_type(atttypid, atttypmod), attcollation::regcollation, attnotnull, attidentity,
-        attgenerated, pg_get_expr(adbin, adrelid))
-    from c join pg_attribute on attrelid = c.oid left join pg_attrdef on (adrelid, adnum) = (attrelid, attnum)
-    where relkind in ('r', 'p', 'f', 'c') and attnum > 0 and not attisdropped
-    union all select 'index ' || indexrelid::regclass, concat_ws(' ', pg_get_indexdef(indexrelid), indisreplident)
-    from c join pg_index on indrelid = c.oid where indisvalid or relkind = 'p'
-    union all select format('constraint %I of %s', conname, name), pg_get_constraintdef(k.oid)
-    from c join pg_constraint k on conrelid = c.oid where contype not in ('n', 't') and conparentid = 0
-    union all select format('trigger %I of %s', tgname, name), concat_ws(' ', pg_get_triggerdef(g.oid), tgenabled)
-    from c join pg_trigger g on tgrelid = c.oid where not tgisinternal and tgname !~ '^${ownPrefix}'
-    union all select format('policy %I of %s', polname, name), concat_ws(' ', polcmd, polpermissive,
-      polroles::regrole[], pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))
-    from c join pg_policy on polrelid = c.oid
-    union all select 'query of ' || case rulename when '_RETURN' then '' else format('rule %I of ', rulename) end || name,
-      concat_ws(' ', pg_get_ruledef(r.oid), ev_enabled)
-    from c join pg_rewrite r on ev_class = c.oid
-    union all select 'type ' || name, concat_ws(' ', format_type(typbasetype, typtypmod), typnotnull, typdefault,
-      (select array_agg(enumlabel order by enumsortorder) from pg_enum where enumtypid = t.oid),
-      (select array_agg(pg_get_constraintdef(oid) order by conname) from pg_constraint
-        where contypid = t.oid and contype = 'c'))
-    from t
-    union all select case when prosqlbody is null then '' else 'query of ' end || 'function ' || p.oid::regprocedure,
-      concat_ws(' ', prosrc, pg_get_function_sqlbody(p.oid), prorettype::regtype, prosecdef, provolatile, proconfig)
-    from p
-    union all select 'rights on function ' || oid::regprocedure, concat_ws(' ', proowner::regrole, proacl) from p
-    union all select format('schema %I', nspname), '' from n
-    union all select format('rights on schema %I', nspname), concat_ws(' ', nspowner::regrole, nspacl) from n
-    union all select format('extension %I', extname), '' from pg_extension where extname !~ '^quorate')
-  select name, left(encode(sha256(convert_to(definition, 'UTF8')), 'hex'), 16) as hash from definitions`;
+export const hashOf = (text: string): string => createHash("sha256").update(text).digest("hex").slice(0, 16);
 
-export async function readDefinitions(session: pg.Client): Promise<Definitions> {
-  const { rows } = await session.query<{ name: string; hash: string }>(definitionsSql);
-  return Object.fromEntries(rows.map(({ name, hash }) => [name, hash]));
+const header = /^--\n-- Name: (.*); Type: ([A-Z ]+); Schema: (.*); Owner: .*\n--\n/m;
+const accessMethod = /^SET default_table_access_method = .*;$/m;
+
+/** pg_restore says which access method tables have only when that changes, in front of an entry. */
+function entriesOf(script: string): Entry[] {
+  const [start = "", ...parts] = script
+    .replace(/--\n-- PostgreSQL database dump complete\n--\s*$/, "")
+    .split(header);
+  const entries: Entry[] = [];
+  let method = accessMethod.exec(start)?.[0] ?? "";
+  for (let at = 0; at < parts.length; at += 4) {
+    const [name = "", type = "", schema = "", text = ""] = parts.slice(at, at + 4);
+    const sql = text.replace(accessMethod, "").trim();
+    entries.push({
+      type,
+      schema,
+      name,
+      sql: /^(TABLE|MATERIALIZED VIEW)$/.test(type) ? `${sql}\n${method}` : sql,
+    });
+    method = accessMethod.exec(text)?.[0] ?? method;
+  }
+  return entries;
 }
 
-/** The catalogs that are checked before a switch. Those of relations have the column that names one. */
-const catalogs = {
-  pg_class: "oid",
-  pg_attribute: "attrelid",
-  pg_attrdef: "adrelid",
-  pg_index: "indrelid",
-  pg_inherits: "inhrelid",
-  pg_sequence: "seqrelid",
-  pg_constraint: "conrelid",
-  pg_trigger: "tgrelid",
-  pg_policy: "polrelid",
-  pg_rewrite: "ev_class",
-  pg_type: "0",
-  pg_enum: "0",
-  pg_proc: "0",
-  pg_namespace: "0",
-  pg_extension: "0",
-  pg_publication_rel: "0",
-  pg_largeobject_metadata: "0",
+function nameOf({ type, schema, name }: Entry): string {
+  const within = schema === "-" ? "" : `${schema}.`;
+  if (type === "ACL" || type === "COMMENT") {
+    const [, kind = "", object = name] = /^((?:[A-Z]+ )+)(.*)$/s.exec(name) ?? [];
+    if (type === "ACL" && (kind === "TABLE " || kind === "COLUMN ")) {
+      return `rights on ${within}${kind === "TABLE " ? object : object.replace(/\.("[^"]*"|[^."]*)$/, "")}`;
+    }
+    return `${type === "ACL" ? "rights" : "comment"} on ${kind.toLowerCase()}${within}${object}`;
+  }
+  return `${type.toLowerCase()} ${within}${name}`;
+}
+
+/** Each column gets a name of its own. The table keeps their order. Only PostgreSQL 18 has names for NOT NULL. */
+function withColumns(entry: Entry): [string, string][] {
+  const columns: [string, string][] = [];
+  const sql = entry.sql
+    .replace(/\n+(?=ALTER |SET )/g, "\n")
+    .replace(/\bCONSTRAINT (?:"(?:[^"]|"")*"|\S+) NOT NULL\b/g, "NOT NULL")
+    .replace(
+      /^ {4}((?:"(?:[^"]|"")*")|[a-z_][a-z_0-9]*) (.*?),?$/gm,
+      (_, column: string, definition: string) => {
+        columns.push([`column ${entry.schema}.${entry.name}.${column}`, definition]);
+        return column;
+      },
+    );
+  return [[nameOf(entry), sql], ...columns];
+}
+
+/** A new order of grants, or of a policy's roles, is no change. */
+function textsOf(entry: Entry): [string, string][] {
+  const sorted = (text: string, separator: string): string => text.split(separator).sort().join(separator);
+  switch (entry.type) {
+    case "TABLE":
+      return withColumns(entry);
+    case "ACL":
+    case "DEFAULT ACL":
+      return [[nameOf(entry), sorted(entry.sql, "\n")]];
+    case "POLICY":
+      return [
+        [
+          nameOf(entry),
+          entry.sql.replace(/(?<= TO ).*?(?= USING \(| WITH CHECK \(|;$)/, (roles) => sorted(roles, ", ")),
+        ],
+      ];
+    default:
+      return [[nameOf(entry), entry.sql]];
+  }
+}
+
+/** `script`: from pg_restore. `isLeftOut` gets the beginning of an entry's line in its list. */
+export function definitionsIn(script: string, isLeftOut: (title: string) => boolean): Definitions {
+  const texts = new Map<string, string[]>();
+  for (const entry of entriesOf(script)) {
+    const title = `${entry.type} ${entry.schema} ${entry.name} `;
+    // A server hides the options of others' user mappings. The schema quorate is the cluster's own.
+    const isCompared =
+      !/^(MATERIALIZED VIEW DATA |USER MAPPING |SCHEMA - quorate $|\w+ - SCHEMA quorate $)/.test(title) &&
+      entry.schema !== "quorate";
+    for (const [name, text] of isCompared && !isLeftOut(title) ? textsOf(entry) : []) {
+      texts.set(name, [...(texts.get(name) ?? []), text]);
+    }
+  }
+  return Object.fromEntries([...texts].map(([name, all]) => [name, hashOf(all.sort().join("\n"))]));
+}
+
+export type Differences = {
+  /** Their texts were equal, and one side has changed. */
+  readonly certain: readonly string[];
+  /** They may be the same in other words: each major version has its own, and a restore changes some. */
+  readonly possible: readonly string[];
 };
 
-const stampSql = `with left_out as materialized (select oid from pg_class where relpersistence = 't' or oid = $1::regclass)
-  select concat_ws(' ', ${Object.entries(catalogs).map(
-    ([catalog, relation]) => `(select (count(*), sum(hashtext(xmin::text))) from ${catalog}
-      where ${relation} not in (select oid from left_out) ${catalog === "pg_type" ? "and typtype in ('d', 'e')" : ""})`,
-  )}) as stamp`;
-
-/**
- * It changes whenever a definition does, apart from that of `view`, and is much quicker to read. It is made of the
- * transactions that have written the catalogs' rows.
- */
-export async function readStamp(session: pg.Client, view: string): Promise<string> {
-  return (await onlyRow<{ stamp: string }>(session, stampSql, [view])).stamp;
+/** `agreed`: both sides when they last were known to agree. Undefined: an earlier release has begun the import. */
+export function differences(agreed: BothDefinitions | undefined, now: BothDefinitions): Differences {
+  const changes = (name: string): number =>
+    Number(now.old[name] !== agreed?.old[name]) + Number(now.new[name] !== agreed?.new[name]);
+  const names = Object.keys({ ...now.old, ...now.new })
+    .filter((name) => now.old[name] !== now.new[name] && changes(name) > 0)
+    .sort();
+  const isCertain = (name: string): boolean =>
+    agreed !== undefined && agreed.old[name] === agreed.new[name] && changes(name) === 1;
+  return { certain: names.filter(isCertain), possible: names.filter((name) => !isCertain(name)) };
 }
 
-/**
- * It changes with each statement that can change rows and publish nothing: one that rewrites, adds or replaces a column,
- * exchanges the names of tables, or takes a table out of `publication` for a while.
- */
-export async function readColumnsStamp(session: pg.Client, publication = ""): Promise<string> {
-  const sql = `select concat(sum(hashtextextended(concat_ws(' ', c.name, c.oid, a.attnum, a.xmin, r.oid), 0))) as stamp
-    from ${relations} c join pg_attribute a on a.attrelid = c.oid and a.attnum > 0
-    left join (pg_publication_rel r join pg_publication p on p.oid = r.prpubid and p.pubname = $1) on r.prrelid = c.oid
-    where ${isCopied}`;
-  return (await onlyRow<{ stamp: string }>(session, sql, [publication])).stamp;
-}
-
-/** What belongs to a relation that only one side has needs no line of its own. */
-function withoutParts(names: readonly string[], now: BothDefinitions): string[] {
-  const wholes = names
-    .filter((name) => !(name in now.old && name in now.new))
-    .flatMap((name) => /^(?:table|sequence|view|materialized view|type) (.*)$/s.exec(name)?.[1] ?? []);
-  const isPart = (name: string): boolean =>
-    wholes.some(
-      (whole) =>
-        name.startsWith(`column ${whole}.`) || name.endsWith(` of ${whole}`) || name === `rights on ${whole}`,
-    );
-  const isRightsOfListed = (name: string): boolean =>
-    !(name in now.old && name in now.new) && /^rights on (function|schema) /.test(name);
-  return names.filter((name) => !isPart(name) && !isRightsOfListed(name));
-}
-
-/** Pure. `imported`: the old side when its schema was read, and the new side when that schema was complete. */
-export function differences(imported: BothDefinitions, now: BothDefinitions): string[] {
-  const differs = (name: string): boolean => {
-    const changedOld = now.old[name] !== imported.old[name];
-    const changedNew = now.new[name] !== imported.new[name];
-    const isMirrored = changedOld && changedNew && name in now.old && name in now.new;
-    return (
-      now.old[name] !== now.new[name] &&
-      (changedOld || changedNew) &&
-      !(isMirrored && isPrintedDifferently(name))
-    );
-  };
-  const names = Object.keys({ ...now.old, ...now.new }).filter(differs);
-  return withoutParts(names.sort(), now).map((name) => {
-    if (name in now.old && name in now.new) {
-      return `${name} differs`;
-    }
-    return `${name} is only on the ${name in now.old ? "old" : "new"} side`;
-  });
+/** The usual rights and settings are in no dump. */
+export function describe(name: string, now: BothDefinitions): string {
+  return (name in now.old && name in now.new) || /^(rights on|setting) /.test(name)
+    ? `${name} differs`
+    : `${name} is only on the ${name in now.old ? "old" : "new"} side`;
 }

@@ -1,14 +1,17 @@
-/** The old server's schema, as steps that each run in one transaction. pg_dump reads it, and pg_restore writes the SQL. */
+/** A side's schema: as steps that each run in one transaction, or to be compared. pg_dump reads it, and pg_restore writes the SQL. */
 import { randomBytes } from "node:crypto";
-import { mkdtemp, rm, writeFile } from "node:fs/promises";
+import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
-import type { ImportWish } from "@quorate/config/import-wish.ts";
-import pg from "pg";
+import type pg from "pg";
+import type { Server } from "../server.ts";
 import { column, isCopied, ownPrefix, relations } from "./catalog.ts";
+import { type Definitions, definitionsIn } from "./definitions.ts";
+import { readDanglingTitles, readExclusions } from "./left-out.ts";
 import { heirOfPostgres } from "./role-plan.ts";
-import { libpqEnvironment, wishAt } from "./source.ts";
+import type { Import } from "./sides.ts";
+import { libpqEnvironment, ownEnvironment, wishAt } from "./source.ts";
 
 export type SchemaStep = { readonly isBeforeCopy: boolean; readonly title: string; readonly sql: string };
 
@@ -18,7 +21,9 @@ type Item = { readonly line: string; readonly object: string; readonly title: st
 /** A transaction has room for only so many locks. */
 const mostItemsInStep = 100;
 /** Event triggers would run in our superuser's sessions. Rights on the catalog reach beyond the database. */
-const isLeftOut = /^(EVENT TRIGGER |COMMENT - EVENT TRIGGER |ACL pg_catalog )/;
+const neverImported = new RegExp(
+  `^(EVENT TRIGGER |COMMENT - EVENT TRIGGER |ACL pg_catalog |TRIGGER .* ${ownPrefix}\\w+ )`,
+);
 
 /** Where pg_restore names a role. Each pattern ends in front of the name. */
 const beforePostgres = [
@@ -28,11 +33,9 @@ const beforePostgres = [
   /^CREATE POLICY .*? TO (?:\S+, )*(?=postgres[ ,;])/,
 ].map(({ source }) => new RegExp(`(${source})postgres`, "gm"));
 
+/** `heir`: as pg_dump would write it. */
 const withHeir = (script: string, heir: string): string =>
-  beforePostgres.reduce(
-    (sql, pattern) => sql.replace(pattern, (_, start) => start + pg.escapeIdentifier(heir)),
-    script,
-  );
+  beforePostgres.reduce((sql, pattern) => sql.replace(pattern, (_, start) => start + heir), script);
 
 /** 17.12 keeps a version of each column among its options. The pg_dump of 18.6 takes it for one that can be set. */
 export const withoutColumnVersions = (script: string): string =>
@@ -56,12 +59,6 @@ const slowSql = `
   union all select 'pg_constraint'::regclass::oid || ' ' || k.oid from c join pg_constraint k on conrelid = c.oid
   union all select '0 ' || oid from c where relkind = 'm'`;
 
-function itemsOf(list: string): Item[] {
-  return [...list.matchAll(/^\d+; (\d+ \d+) (.*)$/gm)]
-    .map(([line, object = "", title = ""]) => ({ line, object, title }))
-    .filter(({ title }) => !isLeftOut.test(title));
-}
-
 function grouped(items: readonly Item[], standsAlone: (item: Item) => boolean): Item[][] {
   const groups: Item[][] = [];
   for (const item of items) {
@@ -75,68 +72,130 @@ function grouped(items: readonly Item[], standsAlone: (item: Item) => boolean): 
   return groups;
 }
 
-/** `session` is in a REPEATABLE READ transaction, and the steps make what it sees. */
-export async function schemaSteps(
-  session: pg.Client,
-  wish: ImportWish,
-  binDir: string,
-  signal: AbortSignal,
-): Promise<SchemaStep[]> {
-  const directory = await mkdtemp(path.join(tmpdir(), "quorate-import-"));
-  const [dump, list] = [path.join(directory, "schema"), path.join(directory, "list")];
-  const options = { signal, cwd: directory };
-  const restore = async (...args: string[]): Promise<string> =>
-    (await run(path.join(binDir, "pg_restore"), [...args, dump], options)).stdout;
-  const key = randomBytes(16).toString("hex");
-  const stepOf = async (items: readonly Item[], isBeforeCopy: boolean): Promise<SchemaStep> => {
-    await writeFile(list, items.map(({ line }) => `${line}\n`).join(""));
-    const script = await restore(
-      `--use-list=${list}`,
+/** An archive in a private directory, until it is disposed of. */
+export class Dump implements AsyncDisposable {
+  readonly #binDir: string;
+  readonly #directory: string;
+  readonly #signal: AbortSignal;
+  #danglingTitles: readonly string[] = [];
+  /** Undefined: postgres stays postgres. */
+  #heir: string | undefined;
+
+  private constructor(binDir: string, directory: string, signal: AbortSignal) {
+    this.#binDir = binDir;
+    this.#directory = directory;
+    this.#signal = signal;
+  }
+
+  /** `session` is on `server`. On our side postgres becomes its heir, too: whoever repeats a change here is postgres. */
+  static async of(
+    it: Import,
+    server: Server,
+    session: pg.Client,
+    signal: AbortSignal,
+    snapshot?: string,
+  ): Promise<Dump> {
+    const { wish } = it;
+    const directory = await mkdtemp(path.join(tmpdir(), "quorate-import-"));
+    const dump = new Dump(it.binDir, directory, signal);
+    try {
+      const leavesOut = !server.isOurs && wish.leftOut !== undefined;
+      dump.#danglingTitles = leavesOut ? await readDanglingTitles(session) : [];
+      if (wish.upgradeOf === undefined) {
+        [dump.#heir] = await column(session, "select quote_ident($1)", [heirOfPostgres(wish.database)]);
+      }
+      const args = [
+        ...(snapshot === undefined ? [] : [`--snapshot=${snapshot}`]),
+        ...["--section=pre-data", "--section=post-data", "--lock-wait-timeout=10s"],
+        ...["--no-publications", "--no-subscriptions", "--no-security-labels", "--no-large-objects"],
+        ...[`--exclude-schema=${ownPrefix}*`, "--exclude-extension=quorate*"],
+        ...(server.isOurs ? ["--exclude-schema=quorate"] : []),
+        ...(leavesOut ? await readExclusions(session) : []),
+        ...["--no-password", "--encoding=UTF8", "--format=custom", "--file=archive"],
+      ];
+      const env =
+        server === it.old.server
+          ? await libpqEnvironment(wishAt(wish, session), directory)
+          : await ownEnvironment(server);
+      await run(path.join(it.binDir, "pg_dump"), args, { signal, cwd: directory, env });
+      return dump;
+    } catch (error) {
+      await dump[Symbol.asyncDispose]();
+      throw error;
+    }
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return rm(this.#directory, { recursive: true, force: true });
+  }
+
+  async #restore(...args: string[]): Promise<string> {
+    const options = { signal: this.#signal, cwd: this.#directory };
+    await run(path.join(this.#binDir, "pg_restore"), [...args, "--file=output", "archive"], options);
+    return readFile(path.join(this.#directory, "output"), "utf8");
+  }
+
+  #isLeftOut(title: string): boolean {
+    return neverImported.test(title) || this.#danglingTitles.some((start) => title.startsWith(start));
+  }
+
+  async #items(...args: string[]): Promise<Item[]> {
+    return [...(await this.#restore("--list", ...args)).matchAll(/^\d+; (\d+ \d+) (.*)$/gm)]
+      .map(([line, object = "", title = ""]) => ({ line, object, title }))
+      .filter(({ title }) => !this.#isLeftOut(title));
+  }
+
+  /** Without `items`, of all. */
+  async #script(items?: readonly Item[]): Promise<string> {
+    const key = randomBytes(16).toString("hex");
+    if (items !== undefined) {
+      await writeFile(path.join(this.#directory, "list"), items.map(({ line }) => `${line}\n`).join(""));
+    }
+    const script = await this.#restore(
+      ...(items ? ["--use-list=list"] : []),
       `--restrict-key=${key}`,
       "--no-tablespaces",
-      "--file=-",
     );
     const sql = withoutColumnVersions(script)
       .replace(`\\restrict ${key}`, "")
       .replace(`\\unrestrict ${key}`, "");
-    return {
-      isBeforeCopy,
-      title: items[0]?.title ?? "",
-      sql: wish.upgradeOf ? sql : withHeir(sql, heirOfPostgres(wish.database)),
-    };
-  };
-  try {
-    const [snapshot] = await column(session, "select pg_export_snapshot()");
-    const args = [
-      ...[`--snapshot=${snapshot}`, "--section=pre-data", "--section=post-data", "--lock-wait-timeout=10s"],
-      ...["--no-publications", "--no-subscriptions", "--no-security-labels", "--no-large-objects"],
-      ...[
-        `--exclude-schema=${ownPrefix}*`,
-        "--exclude-extension=quorate*",
-        "--no-password",
-        "--encoding=UTF8",
-      ],
-      ...(wish.upgradeOf ? ["--exclude-schema=quorate"] : []),
-      ...["--format=custom", `--file=${dump}`],
-    ];
-    await run(path.join(binDir, "pg_dump"), args, {
-      ...options,
-      env: await libpqEnvironment(wishAt(wish, session), directory),
-    });
+    return this.#heir === undefined ? sql : withHeir(sql, this.#heir);
+  }
+
+  async definitions(): Promise<Definitions> {
+    return definitionsIn(await this.#script(), (title) => this.#isLeftOut(title));
+  }
+
+  /** They make the definitions, and compute nothing. */
+  async scripts(): Promise<string[]> {
+    const items = (await this.#items()).filter(({ title }) => !title.startsWith("MATERIALIZED VIEW DATA "));
+    const scripts: string[] = [];
+    for (const group of grouped(items, () => false)) {
+      scripts.push(await this.#script(group));
+    }
+    return scripts;
+  }
+
+  /** `session` has the dump's snapshot. */
+  async steps(session: pg.Client): Promise<SchemaStep[]> {
     const keys = new Set(await column(session, keysSql));
     const slow = new Set(await column(session, slowSql));
-    const early = itemsOf(await restore("--list", "--section=pre-data"));
-    const late = itemsOf(await restore("--list", "--section=post-data"));
+    const early = await this.#items("--section=pre-data");
+    const late = await this.#items("--section=post-data");
+    const isKey = ({ object }: Item): boolean => keys.has(object);
+    const before = grouped([...early, ...late.filter(isKey)], () => false);
+    const after = grouped(
+      late.filter((item) => !isKey(item)),
+      ({ object }) => slow.has(object),
+    );
     const steps: SchemaStep[] = [];
-    for (const items of grouped([...early, ...late.filter(({ object }) => keys.has(object))], () => false)) {
-      steps.push(await stepOf(items, true));
-    }
-    const rest = late.filter(({ object }) => !keys.has(object));
-    for (const items of grouped(rest, ({ object }) => slow.has(object))) {
-      steps.push(await stepOf(items, false));
+    for (const [at, items] of [...before, ...after].entries()) {
+      steps.push({
+        isBeforeCopy: at < before.length,
+        title: items[0]?.title ?? "",
+        sql: await this.#script(items),
+      });
     }
     return steps;
-  } finally {
-    await rm(directory, { recursive: true, force: true });
   }
 }

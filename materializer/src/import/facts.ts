@@ -1,5 +1,6 @@
 /** What the check of an import needs to know about the old server and about this cluster. It only reads. */
 import { messageOf } from "@quorate/common";
+import type { ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
 import { connect, type Server, scoped, withSession } from "../server.ts";
 import { applyingSql } from "../stream/plan.ts";
@@ -8,13 +9,16 @@ import {
   hasDatabase,
   isCopied,
   isIdentityIndex,
+  isLeftOutExtension,
   isNotOfExtension,
   isUserSchema,
   lacksIdentity,
+  leftOutRelations,
   onlyRow,
   ownPrefix,
   relations,
 } from "./catalog.ts";
+import { danglingKeysSql, dependantsSql, readUnmatched } from "./left-out.ts";
 import type { Membership, OldRoles, OurRoles, Owner, Role, Setting } from "./role-plan.ts";
 import {
   maySet,
@@ -30,13 +34,18 @@ const tablesWhere = (condition: string): string => `select c.name from ${relatio
 const lacks = (owner: string, acl: string, rights: string): string =>
   `(${acl} is not null and not array(select privilege_type from aclexplode(${acl}) where grantee = ${owner}) @> '{${rights}}')`;
 
+/** Those in which an extension keeps its users' rows, with the WHERE clause that finds these rows. */
+export const extensionTables = `(select c.oid::regclass::text as name, condition, c.oid
+  from pg_extension, unnest(extconfig, extcondition) config (id, condition) join pg_class c on c.oid = id
+  where extname !~ '^quorate' and not ${isLeftOutExtension} and relkind in ('r', 'p') and id not in ${leftOutRelations})`;
+
 /** Each gives names, or the start of a command, as SQL needs them. */
 const listSql = {
   tables: tablesWhere(isCopied),
   foreignOwners: `select distinct relowner::regrole::text from ${relations} c
     where relkind in ('r', 'p', 'S') and not pg_has_role(relowner, 'usage')`,
   closedSchemas: `select distinct relnamespace::regnamespace::text from ${relations} c
-    where not has_schema_privilege(relnamespace, 'usage')`,
+    where relkind not in ('i', 'I') and not has_schema_privilege(relnamespace, 'usage')`,
   revoked: `select format('ALL ON %s TO %s', name, relowner::regrole) from ${relations} c
       where relkind in ('r', 'p') and ${lacks("relowner", "relacl", "SELECT,INSERT,UPDATE,DELETE,TRUNCATE,REFERENCES,TRIGGER")}
       or relkind = 'S' and ${lacks("relowner", "relacl", "SELECT,UPDATE")}
@@ -67,8 +76,17 @@ const listSql = {
       where ${isUserSchema("pronamespace")} and ${isNotOfExtension("pg_proc", "p.oid")}
     union select pg_get_userbyid(typowner) from pg_type t
       where typtype = 'd' and ${isUserSchema("typnamespace")} and ${isNotOfExtension("pg_type", "t.oid")}`,
-  extensions: "select extname from pg_extension where extname !~ '^quorate'",
-  extensionTables: "select unnest(extconfig)::regclass::text from pg_extension where extname !~ '^quorate'",
+  extensions: `select extname from pg_extension where extname !~ '^quorate' and not ${isLeftOutExtension}`,
+  extensionTables: `select name from ${extensionTables} t`,
+  dependants: dependantsSql,
+  danglingKeys: danglingKeysSql,
+  securityLabels: "select distinct provider from pg_seclabel",
+  catalogRights: `select p.oid::regprocedure::text from pg_proc p
+      left join pg_init_privs on (classoid, objoid, objsubid) = (p.tableoid, p.oid, 0)
+      where pronamespace = 'pg_catalog'::regnamespace and not proacl @> coalesce(initprivs, acldefault('f', proowner))
+    union all select c.oid::regclass::text from pg_class c
+      join pg_init_privs on (classoid, objoid, objsubid) = (c.tableoid, c.oid, 0)
+      where relnamespace = 'pg_catalog'::regnamespace and not relacl @> initprivs`,
   collations: `select distinct collname from pg_depend join pg_collation o on o.oid = refobjid
     where refclassid = 'pg_collation'::regclass and collnamespace = 'pg_catalog'::regnamespace`,
   collationLocales: `select distinct unnest(array[collcollate, collctype]::text[]) from pg_collation
@@ -102,6 +120,8 @@ const localeSql = `select pg_encoding_to_char(encoding) as encoding, datcollate 
     coalesce(j ->> 'datlocale', j ->> 'daticulocale') as locale, j ->> 'daticurules' as "icuRules"
   from pg_database d, to_jsonb(d) j where datname = current_database()`;
 
+export const readLocale = (session: pg.Client): Promise<Locale> => onlyRow(session, localeSql);
+
 export type Version = { readonly major: number; readonly text: string };
 
 export const readVersion = (session: pg.Client): Promise<Version> =>
@@ -122,6 +142,13 @@ type OldServer = {
   /** -1: no limit. */
   readonly slotKeepMb: number;
   readonly mayCreate: boolean;
+  /** A provider's administrator may not. */
+  readonly mayAlterSystem: boolean;
+  /** Functions that the import calls there, and that its role may not. */
+  readonly deniedFunctions: readonly string[];
+};
+
+type DatabaseRights = {
   readonly owner: string;
   readonly grants: readonly {
     readonly role: string | null;
@@ -135,20 +162,34 @@ const serverSql = `select pg_size_pretty(pg_database_size(oid)) as size, pg_is_i
     slots - (select count(*)::int from pg_replication_slots) as "freeSlots",
     senders - (select count(*)::int from pg_stat_replication) as "freeSenders",
     (select setting::int from pg_settings where name = 'max_slot_wal_keep_size') as "slotKeepMb",
-    has_database_privilege(oid, 'create') as "mayCreate", pg_get_userbyid(datdba) as owner,
-    (select coalesce(json_agg(json_build_object('role', pg_get_userbyid(nullif(grantee, 0)), 'right', privilege_type,
-      'mayGrant', is_grantable)), '[]') from aclexplode(coalesce(datacl, acldefault('d', datdba)))) as grants
+    has_database_privilege(oid, 'create') as "mayCreate",
+    is_superuser and current_setting('allow_alter_system', true) is distinct from 'off' as "mayAlterSystem",
+    array(select p.oid::regprocedure::text from pg_proc p where pronamespace = 'pg_catalog'::regnamespace
+      and proname ~ '^pg_(logical_emit_message|(create_logical|drop)_replication_slot|export_snapshot|current_wal_flush_lsn|sequence_last_value)$'
+      and not has_function_privilege(p.oid, 'execute') order by 1) as "deniedFunctions"
   from pg_database, cast(current_setting('max_replication_slots') as int) slots,
-    cast(current_setting('max_wal_senders') as int) senders
+    cast(current_setting('max_wal_senders') as int) senders, cast(current_setting('is_superuser') as boolean) is_superuser
   where datname = current_database()`;
 
+export const readDatabaseRights = (session: pg.Client): Promise<DatabaseRights> =>
+  onlyRow(
+    session,
+    `select pg_get_userbyid(datdba) as owner,
+       (select coalesce(json_agg(json_build_object('role', pg_get_userbyid(nullif(grantee, 0)), 'right', privilege_type,
+         'mayGrant', is_grantable)), '[]') from aclexplode(coalesce(datacl, acldefault('d', datdba)))) as grants
+     from pg_database where datname = current_database()`,
+  );
+
 export type OldFacts = OldServer &
+  DatabaseRights &
   OldRoles & {
     readonly version: Version;
     readonly locale: Locale;
     readonly lists: Readonly<Record<ListName, readonly string[]>>;
     readonly resultSettings: ResultSettings;
     readonly maySetReplicaRole: boolean;
+    /** Options that leave out nothing. */
+    readonly unmatched: readonly string[];
     /** Why a replication connection fails. */
     readonly replicationProblem: string | null;
   };
@@ -194,7 +235,7 @@ export const readMightyRoles = (session: pg.Client): Promise<string[]> =>
        where (g.rolsuper or g.rolname ~ '^pg_.*_server_') and pg_has_role(r.oid, g.oid, 'member'))`,
   );
 
-async function readRoles(session: pg.Client): Promise<OldRoles> {
+export async function readRoles(session: pg.Client): Promise<OldRoles> {
   const { readable } = await onlyRow<{ readable: boolean }>(
     session,
     "select has_table_privilege('pg_authid', 'select') as readable",
@@ -237,6 +278,7 @@ export function readLineage(server: Server, outer: AbortSignal): Promise<Lineage
 export async function readOldFacts(
   session: pg.Client,
   server: Server,
+  wish: ImportWish,
   signal: AbortSignal,
 ): Promise<OldFacts> {
   const lists = {} as Record<ListName, string[]>;
@@ -245,9 +287,11 @@ export async function readOldFacts(
   }
   return {
     ...(await onlyRow<OldServer>(session, serverSql)),
+    ...(await readDatabaseRights(session)),
     ...(await readRoles(session)),
+    unmatched: await readUnmatched(session, wish),
     version: await readVersion(session),
-    locale: await onlyRow<Locale>(session, localeSql),
+    locale: await readLocale(session),
     maySetReplicaRole: await maySet(session, applyingSql),
     resultSettings: await readResultSettings(session),
     replicationProblem: await readLineage(server, signal).then(
@@ -286,7 +330,7 @@ export async function readOurFacts(
     objects: await column(inTarget, objectsSql),
     isShard:
       (await column(inTarget, "select from pg_extension where extname = 'quorate_sharding'")).length > 0,
-    locale: await onlyRow<Locale>(inTarget, localeSql),
+    locale: await readLocale(inTarget),
   });
   const exists = await hasDatabase(session, target.name);
   const plan = (ours: pg.Client): Promise<SettingsPlan> => planSettings(ours, target.name, resultSettings);

@@ -5,6 +5,7 @@ import type { Finding, ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
 import { listed } from "./catalog.ts";
 import type { Locale, OldFacts, OurFacts, Version } from "./facts.ts";
+import { about, blocks, type Maybe, warns } from "./finding.ts";
 import {
   hasScram,
   heirOfPostgres,
@@ -17,39 +18,13 @@ import {
 } from "./role-plan.ts";
 import { forUpgrade } from "./upgrade-findings.ts";
 
-type Maybe = Finding | false;
-type Mend = readonly string[] | ((name: string) => string);
-
 const oldestMajor = 14;
 /** The stream, and the snapshot of a copy or a comparison. One more walsender says which server it is. */
 const neededSlots = 2;
 const neededSenders = 3;
+const orLeaveOut = "Or leave out what is the provider's, with --exclude-schema or --exclude-table.";
+const restart = "and restart";
 const quoted = pg.escapeIdentifier;
-
-export const blocks = (topic: string, text: string, ...mend: string[]): Finding => ({
-  level: "blocks",
-  topic,
-  text,
-  mend,
-});
-const warns = (topic: string, text: string, ...mend: string[]): Finding => ({
-  level: "warns",
-  topic,
-  text,
-  mend,
-});
-
-/** A finding about these names, if there are any. */
-function about(
-  level: typeof blocks,
-  topic: string,
-  names: readonly string[],
-  text: string,
-  mend: Mend = [],
-): Maybe {
-  const commands = typeof mend === "function" ? names.map(mend) : mend;
-  return names.length > 0 && { ...level(topic, `${text}: ${listed(names)}.`), mend: [...commands] };
-}
 
 /** Nothing else is read from a server of another version. */
 export function judgeVersion(old: Version, ours: Version): Finding | undefined {
@@ -63,22 +38,25 @@ export function judgeVersion(old: Version, ours: Version): Finding | undefined {
 }
 
 function ofServer(old: OldFacts): Maybe[] {
+  const set = (name: string, value: string | number, remark: string): string =>
+    old.mayAlterSystem
+      ? `ALTER SYSTEM SET ${name} = ${value}; ${remark === restart ? "" : "SELECT pg_reload_conf(); "}-- ${remark}`
+      : `Set ${name} = ${value} in the provider's parameters, or in postgresql.conf, ${remark}.`;
   const raise = (name: string, has: number, free: number, needed: number): Maybe =>
     free < needed &&
     blocks(
       name,
       `${name} leaves ${free} free, and an import needs ${needed}.`,
-      `ALTER SYSTEM SET ${name} = ${has - free + needed}; -- and restart`,
+      set(name, has - free + needed, restart),
     );
-  const keep =
-    "ALTER SYSTEM SET max_slot_wal_keep_size = '50GB'; SELECT pg_reload_conf(); -- what its disk can spare";
+  const keep = set("max_slot_wal_keep_size", "'50GB'", "or what its disk can spare");
   return [
     old.isStandby && blocks("standby", "It is a standby.", "Name the primary in the URL."),
     old.walLevel !== "logical" &&
       blocks(
         "wal_level",
         `Its wal_level is ${old.walLevel}, so its changes can't be followed.`,
-        "ALTER SYSTEM SET wal_level = logical; -- and restart",
+        set("wal_level", "logical", restart),
         "On RDS and Aurora set rds.logical_replication = 1, on Cloud SQL cloudsql.logical_decoding = on.",
       ),
     raise("max_replication_slots", old.slots, old.freeSlots, neededSlots),
@@ -126,6 +104,13 @@ function ofRights(old: OldFacts, { source, oneWay }: ImportWish): Maybe[] {
         `${source.user} gets no replication connection: ${old.replicationProblem}`,
         isRds ? `GRANT rds_replication TO ${user};` : `ALTER ROLE ${user} REPLICATION;`,
       ),
+    about(
+      blocks,
+      "functions",
+      old.deniedFunctions,
+      `${source.user} may not call these functions`,
+      (name) => `GRANT EXECUTE ON FUNCTION ${name} TO ${user};`,
+    ),
     !old.mayCreate &&
       blocks(
         "create",
@@ -137,15 +122,12 @@ function ofRights(old: OldFacts, { source, oneWay }: ImportWish): Maybe[] {
       "owners",
       lists.foreignOwners,
       `Only owners can publish and close tables, and ${source.user} lacks the rights of`,
-      (owner) => `GRANT ${owner} TO ${user};`,
+      [...lists.foreignOwners.map((owner) => `GRANT ${owner} TO ${user};`), orLeaveOut],
     ),
-    about(
-      blocks,
-      "schemas",
-      lists.closedSchemas,
-      `${source.user} may not use these schemas`,
-      (schema) => `GRANT USAGE ON SCHEMA ${schema} TO ${user};`,
-    ),
+    about(blocks, "schemas", lists.closedSchemas, `${source.user} may not use these schemas`, [
+      ...lists.closedSchemas.map((schema) => `GRANT USAGE ON SCHEMA ${schema} TO ${user};`),
+      orLeaveOut,
+    ]),
     about(
       blocks,
       "revoked",
@@ -158,13 +140,17 @@ function ofRights(old: OldFacts, { source, oneWay }: ImportWish): Maybe[] {
       "row_security",
       lists.forcedRowSecurity,
       `Row security would hide rows from ${source.user} in`,
-      [`ALTER ROLE ${user} BYPASSRLS;`],
+      [
+        `ALTER ROLE ${user} BYPASSRLS;`,
+        "If your provider forbids that, run ALTER TABLE … NO FORCE ROW LEVEL SECURITY until the import is complete.",
+      ],
     ),
     !(oneWay || old.maySetReplicaRole) &&
       blocks(
         "way_back",
         `${source.user} may not set session_replication_role, so the old server can't be kept up to date after the switch.`,
         ...(old.version.major >= 15 ? [`GRANT SET ON PARAMETER session_replication_role TO ${user};`] : []),
+        ...(isRds ? [`On RDS and Aurora, members of rds_superuser may.`] : []),
         "Or do without the way back: --one-way.",
       ),
     isSuperuser(source.user) &&
@@ -178,8 +164,32 @@ function ofRights(old: OldFacts, { source, oneWay }: ImportWish): Maybe[] {
   ];
 }
 
-function ofContents({ lists }: OldFacts): Maybe[] {
+function ofContents({ lists, unmatched }: OldFacts): Maybe[] {
   return [
+    about(blocks, "unmatched", unmatched, "The old server has nothing of these names", [
+      "Write names as the catalog has them, without double quotes.",
+    ]),
+    about(blocks, "dependants", lists.dependants, "What is imported needs what is left out", [
+      "Leave out those, too, or drop them. To keep a schema's functions and types, use --exclude-table 'SCHEMA.*'.",
+    ]),
+    about(
+      warns,
+      "dangling_keys",
+      lists.danglingKeys,
+      "These foreign keys are left out with the tables that they refer to",
+    ),
+    about(
+      warns,
+      "security_labels",
+      lists.securityLabels,
+      "Security labels aren't imported. They are used by",
+    ),
+    about(
+      warns,
+      "catalog_rights",
+      lists.catalogRights,
+      "Rights on pg_catalog aren't imported. Revoke them here again on",
+    ),
     about(
       blocks,
       "identity",
@@ -308,7 +318,7 @@ function ofTarget(old: OldFacts, ours: OurFacts, { database }: ImportWish): Mayb
       "extensions",
       missing(old.lists.extensions, ours.extensions),
       "This cluster lacks the extensions",
-      ["Install them on every node (docs/extensions.md), or drop them on the old server."],
+      ["Install them on every node (docs/extensions.md), or leave them out with --exclude-extension."],
     ),
     about(
       blocks,

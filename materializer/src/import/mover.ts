@@ -8,17 +8,12 @@ import type { Fence, Forced, Mover, Settled, SwitchOptions, Turn } from "../move
 import { useOwnSettings } from "../own-settings.ts";
 import { connect, type Server, withSession } from "../server.ts";
 import type { StreamPlan } from "../stream/plan.ts";
+import { hashesOf, readAccounts } from "./account-changes.ts";
 import { hasAccounts } from "./accounts.ts";
-import {
-  checkAgreement,
-  checkBehindGate,
-  checkCatalogs,
-  checkReadiness,
-  type Sessions,
-} from "./agreement.ts";
+import { checkAgreement, checkBehindGate, checkCatalogs, checkReadiness } from "./agreement.ts";
 import { hasDatabase, hasSchema } from "./catalog.ts";
 import { cancel, complete } from "./clean-up.ts";
-import { readColumnsStamp, readDefinitions } from "./definitions.ts";
+import { Dump } from "./dump.ts";
 import { readLineage } from "./facts.ts";
 import { forceSwitch } from "./force.ts";
 import { awaitGateways, Hold } from "./hold.ts";
@@ -27,7 +22,8 @@ import { publish } from "./publication.ts";
 import { changeRecordSql, type ImportRecord, readRecord, runSteps } from "./record.ts";
 import { closingSql, openedSql, routeSql } from "./route.ts";
 import { SequenceFollower, sequenceValuesSql } from "./sequences.ts";
-import { type Import, type ImportSurroundings, importOf } from "./sides.ts";
+import { type Import, type ImportSurroundings, importOf, type Sessions } from "./sides.ts";
+import { readColumnsStamp } from "./stamps.ts";
 
 /** While indexes are made, the old server keeps WAL for us. */
 const catchUpEveryMs = 5_000;
@@ -166,7 +162,7 @@ class ImportMover implements Mover {
     await this.#on("new", turn, (here) => runSteps(it, here, { isBeforeCopy: false, between }, turn));
     await this.#on("new", turn, async (here) => {
       const record = await readRecord(it, here, "new_definitions", "lineage");
-      const new_definitions = record.new_definitions ?? (await readDefinitions(here));
+      const new_definitions = record.new_definitions ?? (await this.#readNewSide(here, turn));
       // A comparison follows, so a failover until now does no harm.
       const lineage = {
         ...(await readLineage(it.old.server, turn.signal)),
@@ -177,6 +173,12 @@ class ImportMover implements Mover {
       await useOwnSettings(here);
       await here.query("analyze");
     });
+  }
+
+  async #readNewSide(here: pg.Client, turn: Turn): Promise<ImportRecord["new_definitions"]> {
+    const it = this.#it;
+    await using dump = await Dump.of(it, it.new.server, here, turn.signal);
+    return { schema: await dump.definitions(), accounts: hashesOf(await readAccounts(it, "new", here)) };
   }
 
   /** Our publication is left out, because `ready` makes it. */
@@ -192,7 +194,7 @@ class ImportMover implements Mover {
 
   obstacle(from: Side, turn: Turn): Promise<string | undefined> {
     return this.#on("new", turn, (here) =>
-      this.#on("old", turn, (there) => checkReadiness(this.#it, { old: there, new: here }, from)),
+      this.#on("old", turn, (there) => checkReadiness(this.#it, { old: there, new: here }, from, turn)),
     ).then(
       () => undefined,
       (error: unknown) => (codeOf(error) === "sides_disagree" ? messageOf(error) : Promise.reject(error)),
@@ -225,7 +227,7 @@ class ImportMover implements Mover {
         await it[to].gate.emptyUnlogged(sessions[to], turn, options);
         await awaitGateways(it, sessions[from], turn, options);
         await it[from].gate.awaitWriters(sessions[from], turn, options);
-        this.#agreed = await checkCatalogs(it, sessions, from);
+        this.#agreed = await checkCatalogs(it, sessions, from, turn);
       }),
     );
     await this.#sequences?.stop();

@@ -4,17 +4,15 @@ import { materializerErrors } from "../error-codes.ts";
 import { changing, ownersOnlySql, revocationsSql } from "../grants.ts";
 import type { Turn } from "../mover.ts";
 import { connect, scoped, withSession } from "../server.ts";
+import { hashesOf, readAccounts } from "./account-changes.ts";
 import { hasAccounts, makeAccounts } from "./accounts.ts";
-import { type BuilderRights, buildSql, readFunctionSettings } from "./builder.ts";
+import { buildSql, readBuilderRights } from "./builder.ts";
 import { column, copiedTables, hasSchema } from "./catalog.ts";
 import { checkImport } from "./check.ts";
-import { readDefinitions } from "./definitions.ts";
-import { schemaSteps } from "./dump.ts";
-import { readLineage, readList, readMightyRoles, readOwners } from "./facts.ts";
-import { judgeMixedOwners, judgeOwners } from "./findings.ts";
+import { Dump } from "./dump.ts";
+import { readLineage } from "./facts.ts";
 import { publish } from "./publication.ts";
 import { createRecordSql, readRecord, runSteps } from "./record.ts";
-import { ownersHere } from "./role-plan.ts";
 import { beginRoute } from "./route.ts";
 import { createSideSql, type Import } from "./sides.ts";
 
@@ -29,36 +27,23 @@ async function checkAndMakeAccounts(it: Import, session: pg.Client, turn: Turn):
   await makeAccounts(it, session, facts.old, facts.ours);
 }
 
-/** The owners may have changed since the check. */
-async function readBuilderRights(it: Import, there: pg.Client, here: pg.Client): Promise<BuilderRights> {
-  const [all, mighty] = [await readOwners(there), await readMightyRoles(here)];
-  // In an upgrade every role stays what it was.
-  const owners = it.wish.upgradeOf
-    ? all.map(({ name }) => name).filter((name) => name !== "pg_database_owner")
-    : ownersHere(all, it.wish.database);
-  const finding = it.wish.upgradeOf
-    ? judgeMixedOwners(all, await readList(there, "codeOwners"), mighty)
-    : judgeOwners(owners, mighty);
-  if (finding !== false) {
-    throw materializerErrors.error("import_blocked", finding.text);
-  }
-  return { owners, settings: await readFunctionSettings(there) };
-}
-
 /** The tables, their definitions and the steps that make them are of one snapshot. */
 async function readSchemaSql(it: Import, here: pg.Client, signal: AbortSignal): Promise<string> {
   const lineage = await readLineage(it.old.server, signal);
   return withSession(it.old.server, signal, async (session) => {
+    const accounts = hashesOf(await readAccounts(it, "old", session));
     await session.query("begin isolation level repeatable read, read only");
+    const [snapshot] = await column(session, "select pg_export_snapshot()");
+    await using dump = await Dump.of(it, it.old.server, session, signal, snapshot);
     const record = {
       serving: { side: "old", since: 0 },
       tables: await copiedTables(session),
       lineage,
-      old_definitions: await readDefinitions(session),
+      old_definitions: { schema: await dump.definitions(), accounts },
       new_definitions: null,
     } as const;
     const rights = await readBuilderRights(it, session, here);
-    const steps = await schemaSteps(session, it.wish, it.binDir, signal);
+    const steps = await dump.steps(session);
     return createRecordSql(
       it,
       record,

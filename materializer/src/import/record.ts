@@ -5,19 +5,22 @@ import type { Turn } from "../mover.ts";
 import { useOwnSettings } from "../own-settings.ts";
 import type { TableName } from "../stream/plan.ts";
 import { onlyRow } from "./catalog.ts";
-import type { Definitions } from "./definitions.ts";
+import type { BothDefinitions, Definitions } from "./definitions.ts";
 import type { SchemaStep } from "./dump.ts";
 import type { Lineage } from "./facts.ts";
 import type { Import } from "./sides.ts";
+
+/** A side when both last agreed. An import that an earlier release has begun lacks the parts. */
+type Agreed = { readonly schema?: Definitions; readonly accounts?: Definitions };
 
 export type ImportRecord = {
   /** `forced`: the notes of a switch without the old server. */
   readonly serving: Serving & { readonly forced?: readonly string[] };
   readonly tables: readonly TableName[];
   readonly lineage: Lineage;
-  readonly old_definitions: Definitions;
+  readonly old_definitions: Agreed;
   /** Null until the last step is done. */
-  readonly new_definitions: Definitions | null;
+  readonly new_definitions: Agreed | null;
 };
 
 const json = (value: unknown): string => pg.escapeLiteral(JSON.stringify(value));
@@ -45,6 +48,29 @@ export const readRecord = <Field extends keyof ImportRecord>(
 export function changeRecordSql({ schema }: Import, changes: Partial<ImportRecord>): string {
   const assignments = Object.entries(changes).map(([name, value]) => `${name} = ${json(value)}`);
   return `update ${schema}.import set ${assignments.join(", ")}`;
+}
+
+export async function readAgreed(
+  it: Import,
+  here: pg.Client,
+  part: keyof Agreed,
+): Promise<BothDefinitions | undefined> {
+  const record = await readRecord(it, here, "old_definitions", "new_definitions");
+  const [old, ours] = [record.old_definitions[part], record.new_definitions?.[part]];
+  return old && ours && { old, new: ours };
+}
+
+/** Any turn may do it: the two have agreed. */
+export async function rememberAgreed(
+  { schema }: Import,
+  here: pg.Client,
+  part: keyof Agreed,
+  now: BothDefinitions,
+): Promise<void> {
+  await here.query(
+    `update ${schema}.import set old_definitions = old_definitions || $1, new_definitions = new_definitions || $2`,
+    [{ [part]: now.old }, { [part]: now.new }],
+  );
 }
 
 /** Each step commits together with its removal. The steps change the settings of `session`. */

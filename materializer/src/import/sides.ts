@@ -1,6 +1,7 @@
 /** The two sides of an import. Each has a schema of the import's own, with its gate and its ledger. */
 import type { ImportWish } from "@quorate/config/import-wish.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
+import type pg from "pg";
 import type { Surroundings } from "../mover.ts";
 import type { Server } from "../server.ts";
 import { ledgerColumns } from "../stream/plan.ts";
@@ -17,6 +18,8 @@ export type Import = ImportSurroundings &
     /** Also the name of its publications and triggers. It needs no quotes. */
     readonly schema: string;
   };
+
+export type Sessions = Readonly<Record<Side, pg.Client>>;
 
 export function importOf(wish: ImportWish, surroundings: ImportSurroundings): Import {
   const schema = `${ownPrefix}${surroundings.id}`;

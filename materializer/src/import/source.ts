@@ -9,6 +9,7 @@ import pg from "pg";
 import { formerLeader } from "../leaders.ts";
 import { clientConfig, type Server } from "../server.ts";
 import { requireChannelBinding } from "./channel-binding.ts";
+import { leftOutSessionSql } from "./left-out.ts";
 
 export function tlsChecks({ source: { sslmode, rootCert } }: ImportWish): "nothing" | "authority" | "name" {
   if (sslmode === "verify-full") {
@@ -76,10 +77,33 @@ export function oldServer(wish: ImportWish): Server {
   return {
     name,
     isOurs: false,
+    sessionSql: leftOutSessionSql(wish),
     async address() {
       usesTls ??= (await admits(name, configOf(wish, triesTls))) ? triesTls : !triesTls;
       return configOf(wish, usesTls);
     },
+  };
+}
+
+/** pg_dump sets the other settings that decide how a constant is written. */
+const dumpOptions =
+  "-c standard_conforming_strings=on -c timezone=UTC -c bytea_output=hex -c quote_all_identifiers=off";
+
+const withoutInherited = (): Record<string, undefined> =>
+  Object.fromEntries(
+    Object.keys(process.env).flatMap((name) => (name.startsWith("PG") ? [[name, undefined]] : [])),
+  );
+
+/** For a database of this node. */
+export async function ownEnvironment(server: Server): Promise<Record<string, string | undefined>> {
+  const { host, port, user, database, options = "" } = await server.address();
+  return {
+    ...withoutInherited(),
+    PGHOST: host,
+    PGPORT: String(port),
+    PGUSER: user,
+    PGDATABASE: database,
+    PGOPTIONS: `${options} ${dumpOptions}`.trim(),
   };
 }
 
@@ -96,16 +120,15 @@ export async function libpqEnvironment(
     return path.join(directory, name);
   };
   const system = source.sslmode.startsWith("verify") ? rootCertificates.join("\n") : undefined;
-  const inherited = Object.keys(process.env).filter((name) => name.startsWith("PG"));
   return {
-    ...Object.fromEntries(inherited.map((name) => [name, undefined])),
+    ...withoutInherited(),
     PGHOST: source.host,
     PGPORT: String(source.port),
     PGUSER: source.user,
     PGDATABASE: source.database,
     PGPASSWORD: secret.password,
     PGCONNECT_TIMEOUT: "10",
-    PGOPTIONS: `${source.options ?? ""} -c standard_conforming_strings=on`.trim(),
+    PGOPTIONS: `${source.options ?? ""} ${dumpOptions}`.trim(),
     PGCHANNELBINDING: source.needsChannelBinding === true ? "require" : undefined,
     PGSSLMODE: source.sslmode,
     PGSSLROOTCERT: await file("root.crt", source.rootCert ?? system),

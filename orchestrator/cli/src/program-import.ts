@@ -3,12 +3,18 @@ import type { Command } from "commander";
 import { findWhole } from "./cluster/target.ts";
 import { jsonOption, throttleOption, verb } from "./program-parts.ts";
 
+const pattern = '; repeat it, or write "*" for any text';
+const collect = (name: string, earlier: string[] = []): string[] => [...earlier, name];
+
 function aboutOldServer(command: Command): Command {
   return command
     .argument("<url>", "the old database, like postgresql://USER@HOST:5432/DATABASE?sslmode=require")
     .option("--password-file <file>", 'its password; "-" is the input (default: in the URL, or $PGPASSWORD)')
     .option("--database <name>", "its name here (default: the same)")
     .option("--one-way", "don't keep the old server up to date after the switch")
+    .option("--exclude-schema <name>", `leave it on the old server${pattern}`, collect)
+    .option("--exclude-table <name>", `or a view or sequence, as SCHEMA.NAME${pattern}`, collect)
+    .option("--exclude-extension <name>", `don't make it here${pattern}`, collect)
     .addOption(jsonOption())
     .hook("preAction", () => {
       process.title = "quorate import"; // as in bin/quorate.js, which may be another process

@@ -13,6 +13,9 @@ export type SourceOptions = {
   readonly database?: string;
   readonly passwordFile?: string;
   readonly oneWay?: boolean;
+  readonly excludeSchema?: readonly string[];
+  readonly excludeTable?: readonly string[];
+  readonly excludeExtension?: readonly string[];
 };
 
 const checkTimeoutMs = 300_000;
@@ -23,12 +26,14 @@ function wishOf(
   options: SourceOptions,
 ): ImportWish {
   const { database = source.database, oneWay } = options;
+  const { excludeSchema: schemas, excludeTable: tables, excludeExtension: extensions } = options;
   const wish = importWishSchema.safeParse({
     source,
     secret,
     database,
     address: clientAddresses(cluster),
     oneWay,
+    ...((schemas ?? tables ?? extensions) && { leftOut: { schemas, tables, extensions } }),
   });
   if (!wish.success) {
     throw bad(z.prettifyError(wish.error));
