@@ -16,6 +16,8 @@ export type Turn = {
 export type SwitchOptions = {
   /** Transactions that are older when the pause begins are cancelled. Without it they only are named. */
   readonly cancelAfterMs?: number | undefined;
+  /** The user accepts that rows differ. */
+  readonly uncompared?: boolean | undefined;
 };
 
 /** The serving side takes no writes. */
@@ -61,7 +63,7 @@ export interface Mover {
   /** Somebody has put a new password into the wish. */
   renew?(wish: unknown): void;
   /** All that can be checked and made before the pause, also publications and ledgers for the streams from `to`. */
-  ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void>;
+  ready(to: Side, options: SwitchOptions, turn: Turn, catchUp?: () => Promise<void>): Promise<void>;
   /** Waits for the open writers of the serving side. The turn's signal ends it if the pause gets too long. */
   fence(from: Side, options: SwitchOptions, turn: Turn): Promise<Fence>;
   /** Where the workflow may have slots. */

@@ -203,7 +203,7 @@ export class Steps {
     const { mover, turn } = this.#options;
     const streams = this.#opened();
     streams.follow();
-    await mover.ready(to, options, turn);
+    await mover.ready(to, options, turn, () => streams.catchUp());
     if (options.uncompared !== true && (await mover.stamp?.(turn)) !== this.#comparedStamp) {
       throw materializerErrors.error(
         "tables_differ",

@@ -335,8 +335,8 @@ test("a switch is refused if more than rows has changed", async (t) => {
     await mover.open((await mover.settle(turn(++number))).side, turn(number));
     await there.query(undo);
   }
-  const migration = `alter type sales.mood add value 'new'; alter table sales.books add isbn text; create index on sales.books (isbn);
-    create view sales.names as select name from sales.goods`;
+  const migration = `set role shopkeeper; alter type sales.mood add value 'new'; alter table sales.books add isbn text; create index on sales.books (isbn);
+    create view sales.names as select name from sales.goods; reset role`;
   await there.query(migration);
   await t.rejects(mover.ready("new", {}, turn(number)), /type sales\.mood differs/, "before the pause, too");
   await here.query(migration);

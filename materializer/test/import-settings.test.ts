@@ -1,6 +1,6 @@
 /** An imported database behaves as it did, and what it computes is computed under its own settings. */
 import type pg from "pg";
-import tap, { test } from "tap";
+import tap, { type Test, test } from "tap";
 import { checkImport } from "../src/import/check.ts";
 import { rowsOf, startImports } from "./lib/imports.ts";
 import { wishFor } from "./lib/shop.ts";
@@ -22,7 +22,12 @@ const { old, leader, importing } = await startImports(
   Object.fromEntries(Object.entries(settings).map(([name, value]) => [name, `'${value}'`])),
 );
 
-test("settings of the server arrive, and indexes, generated columns and views are computed under them", async (t) => {
+const variants = {
+  zoned: "",
+  latin: "template template0 encoding 'LATIN9' locale 'C' locale_provider icu icu_locale 'sv-SE'",
+};
+
+async function behavesAsItDid(t: Test, name: keyof typeof variants): Promise<void> {
   const schema = `
     create function day_of(timestamptz) returns date immutable language plpgsql as 'begin return $1::date; end';
     create function shown(anyelement) returns text immutable language plpgsql as 'begin return $1::text; end';
@@ -34,15 +39,25 @@ test("settings of the server arrive, and indexes, generated columns and views ar
     create materialized view days as select at::date, count(*) from t group by 1;
     create table keyless (f float8); alter table keyless replica identity full;
     insert into keyless values (1.00000000000001), (1.00000000000002);
-    create unlogged table scratch as select 1 as n`;
-  const { there, compared, order, sessionHere } = await importing(t, "zoned", schema);
+    create unlogged table scratch as select 1 as n;
+    create table words (w text primary key, big text generated always as (upper(w)) stored, seen int default 0);
+    create function count_up() returns trigger language plpgsql as 'begin new.seen = new.seen + 1; return new; end';
+    create function spell() returns trigger language plpgsql as
+      $$ begin insert into public.words values ('ö€ ' || new.at || new.k); return null; end $$;
+    create trigger count_up before insert on words for each row execute function count_up();
+    create trigger spell after insert on t for each row execute function spell();
+    insert into words values ('ärlig'), ('Zebra'), ('apa')`;
+  const { there, compared, order, sessionHere } = await importing(t, name, schema, {
+    creation: variants[name],
+  });
   const here = await sessionHere();
-  await here.query("set search_path = public; set enable_seqscan = off");
+  await here.query("set client_encoding = 'UTF8'; set search_path = public; set enable_seqscan = off");
   const seen = async (side: pg.Client): Promise<string[][]> => [
-    await rowsOf(side, "(select '03/04/2027'::date - '2027-01-01'::date, currency(), to_tsvector('Häuser'))"),
+    await rowsOf(side, "(select '03/04/2027'::date - '2027-01-01'::date, currency(), to_tsvector('Kinder'))"),
     await rowsOf(side, "(select count(*), sum(k) from t where day_of(at) = '2026-03-01')"),
     await rowsOf(side, "t"),
     await rowsOf(side, "days"),
+    await rowsOf(side, "(select array_agg(words order by w), sum(octet_length(w)) from words)"),
     await rowsOf(side, "(select f > 1.000000000000015 from keyless)"),
   ];
   const add = (k: number): string => `insert into t values (${k}, '2026-03-01 00:30')`;
@@ -50,7 +65,7 @@ test("settings of the server arrive, and indexes, generated columns and views ar
   await there.query(`${add(100)}; delete from keyless where f > 1.000000000000015`);
   await order("switch");
   t.same(await seen(here), await seen(there));
-  t.same((await seen(here)).slice(0, 2), [["(92,EUR,'haus':1)"], ["(25,376)"]]);
+  t.same((await seen(here)).slice(0, 2), [["(92,EUR,'kind':1)"], ["(25,376)"]]);
   t.match(await rowsOf(here, "current_setting('transaction_isolation')"), ["serializable"]);
   t.match(
     await leader.sql("select s.setconfig::text from pg_db_role_setting s"),
@@ -61,8 +76,13 @@ test("settings of the server arrive, and indexes, generated columns and views ar
   await order("reverse");
   await there.query("set enable_seqscan = off");
   t.same(await seen(there), await seen(here), "on the way back");
-  t.same(await rowsOf(there, "scratch"), [], "an unlogged table doesn't get its old rows again");
-});
+  t.same(await rowsOf(there, "scratch"), ["(1)", "(2)"], "an unlogged table comes along, both ways");
+}
+
+for (const name of Object.keys(variants) as (keyof typeof variants)[]) {
+  test(`${name}: settings and locale arrive, all is computed under them, and triggers fire once`, (t) =>
+    behavesAsItDid(t, name));
+}
 
 test("a generated column that comes out differently is a difference", async (t) => {
   const vat = (rate: number): string =>

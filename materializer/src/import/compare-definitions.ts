@@ -23,7 +23,7 @@ function refusal(what: string, names: readonly string[], now: BothDefinitions, m
   const list = listed(names.map((name) => describe(name, now)));
   return materializerErrors.error(
     "sides_disagree",
-    `${what} have changed: ${list}. Make the same change on the other side, or undo it${more}`,
+    `${what} have changed: ${list}. Make the same change on the other side, as the same role, or undo it${more}`,
   );
 }
 

@@ -234,14 +234,14 @@ function ofContents({ lists, unmatched }: OldFacts): Maybe[] {
       warns,
       "unlogged",
       lists.unlogged,
-      "Unlogged tables arrive empty",
+      "Unlogged tables are copied in the pause of a switch, if they are small. Here a change of the leader empties them",
       (table) => `ALTER TABLE ${table} SET LOGGED;`,
     ),
     about(
       warns,
       "extension_tables",
       lists.extensionTables,
-      "Rows that were added to tables of extensions aren't copied",
+      "Rows that were added to tables of extensions aren't copied. A switch is refused until you have copied them",
     ),
     about(
       warns,
@@ -253,7 +253,7 @@ function ofContents({ lists, unmatched }: OldFacts): Maybe[] {
       warns,
       "materialized_views",
       lists.materializedViews,
-      "Materialized views are computed once, after the copy. Refresh them after a switch",
+      "Materialized views are computed anew, so they may be fresher than there",
     ),
     about(
       warns,

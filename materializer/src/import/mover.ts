@@ -24,6 +24,7 @@ import { closingSql, openedSql, routeSql } from "./route.ts";
 import { SequenceFollower, sequenceValuesSql } from "./sequences.ts";
 import { type Import, type ImportSurroundings, importOf, type Sessions } from "./sides.ts";
 import { readColumnsStamp } from "./stamps.ts";
+import { checkUnstreamed, copyUnlogged, readRefreshes, repeatRefreshes } from "./unstreamed.ts";
 
 /** While indexes are made, the old server keeps WAL for us. */
 const catchUpEveryMs = 5_000;
@@ -178,7 +179,11 @@ class ImportMover implements Mover {
   async #readNewSide(here: pg.Client, turn: Turn): Promise<ImportRecord["new_definitions"]> {
     const it = this.#it;
     await using dump = await Dump.of(it, it.new.server, here, turn.signal);
-    return { schema: await dump.definitions(), accounts: hashesOf(await readAccounts(it, "new", here)) };
+    return {
+      schema: await dump.definitions(),
+      accounts: hashesOf(await readAccounts(it, "new", here)),
+      refreshes: await readRefreshes(here),
+    };
   }
 
   /** Our publication is left out, because `ready` makes it. */
@@ -194,7 +199,10 @@ class ImportMover implements Mover {
 
   obstacle(from: Side, turn: Turn): Promise<string | undefined> {
     return this.#on("new", turn, (here) =>
-      this.#on("old", turn, (there) => checkReadiness(this.#it, { old: there, new: here }, from, turn)),
+      this.#on("old", turn, async (there) => {
+        await checkReadiness(this.#it, { old: there, new: here }, from, turn);
+        await checkUnstreamed(this.#it, { old: there, new: here }, from);
+      }),
     ).then(
       () => undefined,
       (error: unknown) => (codeOf(error) === "sides_disagree" ? messageOf(error) : Promise.reject(error)),
@@ -205,7 +213,7 @@ class ImportMover implements Mover {
     this.#it = importOf(importWishSchema.parse(wish), this.#it);
   }
 
-  async ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void> {
+  async ready(to: Side, options: SwitchOptions, turn: Turn, catchUp?: () => Promise<void>): Promise<void> {
     const it = this.#it;
     const from = otherSide(to);
     if (to === "old" && it.wish.oneWay) {
@@ -218,6 +226,8 @@ class ImportMover implements Mover {
         const sessions = { old: there, new: here };
         turn.doing("comparing the definitions");
         await checkAgreement(it, sessions, from, turn);
+        await (options.uncompared === true || checkUnstreamed(it, sessions, from));
+        await repeatRefreshes(it, sessions, from, turn, catchUp);
         if (to === "new" && !it.wish.oneWay) {
           await publish(here, it.schema, (await readRecord(it, here, "tables")).tables, turn);
         }
@@ -247,14 +257,15 @@ class ImportMover implements Mover {
     await this.#hold.begin(it, sessions[from], turn, options);
     await it.new.gate.inTurn(here, turn, closingSql);
     await it[from].gate.close(sessions[from], turn, options);
-    return { decide: () => this.#decide(sessions, from, turn) };
+    return { decide: () => this.#decide(sessions, from, options, turn) };
   }
 
   /** No rollback undoes setval(). So it comes behind the claim, or a late turn would set back the sequences that serve. */
-  async #decide(sessions: Sessions, from: Side, turn: Turn): Promise<void> {
+  async #decide(sessions: Sessions, from: Side, options: SwitchOptions, turn: Turn): Promise<void> {
     const it = this.#it;
     const to = otherSide(from);
     await checkBehindGate(it, sessions, { from, agreed: this.#agreed }, turn);
+    await copyUnlogged(it, sessions, { from, uncompared: options.uncompared === true }, turn);
     await it[to].gate.inTurn(sessions[to], turn, await sequenceValuesSql(it[from].server, sessions[from]));
     await it.new.gate.inTurn(
       sessions.new,

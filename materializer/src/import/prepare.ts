@@ -15,6 +15,7 @@ import { publish } from "./publication.ts";
 import { createRecordSql, readRecord, runSteps } from "./record.ts";
 import { beginRoute } from "./route.ts";
 import { createSideSql, type Import } from "./sides.ts";
+import { readRefreshes } from "./unstreamed.ts";
 
 async function checkAndMakeAccounts(it: Import, session: pg.Client, turn: Turn): Promise<void> {
   turn.doing("checking the old server");
@@ -39,7 +40,11 @@ async function readSchemaSql(it: Import, here: pg.Client, signal: AbortSignal): 
       serving: { side: "old", since: 0 },
       tables: await copiedTables(session),
       lineage,
-      old_definitions: { schema: await dump.definitions(), accounts },
+      old_definitions: {
+        schema: await dump.definitions(),
+        accounts,
+        refreshes: await readRefreshes(session),
+      },
       new_definitions: null,
     } as const;
     const rights = await readBuilderRights(it, session, here);

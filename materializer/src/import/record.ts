@@ -11,7 +11,11 @@ import type { Lineage } from "./facts.ts";
 import type { Import } from "./sides.ts";
 
 /** A side when both last agreed. An import that an earlier release has begun lacks the parts. */
-type Agreed = { readonly schema?: Definitions; readonly accounts?: Definitions };
+type Agreed = {
+  readonly schema?: Definitions;
+  readonly accounts?: Definitions;
+  readonly refreshes?: Definitions;
+};
 
 export type ImportRecord = {
   /** `forced`: the notes of a switch without the old server. */

@@ -1,0 +1,87 @@
+/** A switch must not undo what was changed beside the streams, and must accept what was changed on both sides. */
+import tap, { test } from "tap";
+import { rowsOf, startImports } from "./lib/imports.ts";
+
+const { old, leader, importing } = await startImports(tap);
+
+const fee = (rate: number): string =>
+  `create or replace function fee(x numeric, rate numeric default ${rate}) returns numeric language plpgsql as 'begin return x * rate; end'`;
+/** A restore puts its condition into other words. */
+const view = (more: number): string =>
+  `create or replace view v as select sum(net) + ${more} s from p where state in ('a', 'b')`;
+const asOwner = (sql: string): string => `set role shopkeeper; ${sql}; reset role`;
+
+test("every kind of definition is compared", async (t) => {
+  const schema = `${fee(0.02)};
+    create table p (id int primary key, net numeric not null, state varchar(5) default 'a' check (state in ('a', 'b')));
+    insert into p values (1, 100), (2, 200); ${view(0)}; create view vc as select * from p where net > 0;
+    create function twice(int) returns int return 2 * $1;
+    create aggregate total (int) (sfunc = int4pl, stype = int, initcond = 0);
+    create text search configuration words (copy = english)`;
+  const { there, here, order, own } = await importing(t, "drifting", schema);
+  const obstacle = async (): Promise<string | undefined> => (await order("compare"))["comparison"].obstacle;
+  const changes =
+    asOwner(`${fee(0.03)}; alter view vc set (check_option = local); alter function twice strict;
+    create or replace aggregate total (int) (sfunc = int4pl, stype = int, initcond = 1);
+    alter text search configuration words drop mapping for email;
+    create operator ! (rightarg = int, function = twice); alter default privileges grant select on tables to web`);
+  await there.query(changes);
+  await t.rejects(
+    order("switch"),
+    /aggregate .*default acl .*function public.fee.*function public.twice.*operator .*configuration public.words .*view public.vc differs/,
+  );
+  const both = asOwner(`${view(1)}; alter table p add check (id > 0); alter table p rename net to amount`);
+  await here.query(`${changes}; ${both}`);
+  await there.query(both);
+  t.equal(await obstacle(), undefined, "the same change in other words");
+
+  const again = (more: number): string => asOwner(view(more).replace("net", "amount"));
+  await there.query(again(2));
+  await here.query(again(3));
+  t.match(await obstacle(), /changed: view public.v differs\. Make .* undo it$/, "two different changes");
+  await here.query(again(2));
+  await here.query(
+    `update ${own}.import set old_definitions = '{"table public.p": "0"}', new_definitions = '{}'`,
+  );
+  await t.resolves(order("switch"), "also with the record of an earlier release");
+  t.same(await rowsOf(here, "(select fee(100), (table v))"), ["(3.00,302)"]);
+  t.same(await leader.sql("select datname from pg_database where datname ~ '^quorate_import'"), []);
+});
+
+test("settings and roles are compared", async (t) => {
+  await old.sql("create role staff; create role anna login in role staff");
+  const { there, here, order } = await importing(t, "tuned", "create table t (k int primary key)");
+  const changes = `alter database tuned set datestyle = 'German'; alter role web set search_path = other;
+    revoke staff from anna; alter role anna nologin; revoke temporary on database tuned from public`;
+  await there.query(changes);
+  await t.rejects(
+    order("switch"),
+    /membership of anna in staff is only on the new side, rights on the database differs, role anna differs, setting datestyle of the database differs, setting search_path of web differs\./,
+  );
+  await here.query(`${changes}; alter database tuned set work_mem = '9MB'`);
+  await t.resolves(order("switch"), "the copy may have settings of its own");
+});
+
+test("rows that no stream carries come along, or stop the switch", async (t) => {
+  const schema = `create table t (k int primary key); create materialized view z as select count(*) from t;
+    create materialized view a as table z; create materialized view unused as table t;
+    create unlogged table cache (k int generated always as identity, t text, g int generated always as (k + 1) stored);
+    insert into cache (t) values ('"kept"'), (null); create unlogged table big (b char(1000));
+    reset role; create extension seg; create table config (n int); grant select on config to importer;
+    alter extension seg add table config`;
+  const { there, here, bench, order } = await importing(t, "beside", schema);
+  const configure = `update pg_extension set extconfig = array['config'::regclass::oid], extcondition = '{"where n > 0"}'
+    where extname = 'seg'`;
+  await there.query(`insert into t values (1); refresh materialized view z; refresh materialized view a;
+    insert into big select '' from generate_series(1, 17000); ${configure}; insert into config values (0), (1)`);
+  await t.rejects(order("switch"), /unlogged tables have more than the 16 MB .*: public.big, public.cache/);
+  await there.query("truncate big");
+  await t.rejects(order("switch"), /tables of extensions have other rows .*: public.config/);
+  await bench.order("beside", "switch", { uncompared: true, mostPauseMs: 60_000 });
+  t.same([await rowsOf(here, "a"), await rowsOf(here, "unused")], [["(1)"], []]);
+  t.same(await rowsOf(here, "(select k, g, t as text from cache)"), ['(1,2,"""kept""")', "(2,3,)"]);
+  await here.query(`create table config (n int); alter extension seg add table config; ${configure}; insert into config values (1);
+    grant select on config to importer; insert into t values (2); refresh materialized view z`);
+  await order("reverse");
+  t.same(await rowsOf(there, "z"), ["(2)"]);
+});
