@@ -80,8 +80,8 @@ test("rows that no stream carries come along, or stop the switch", async (t) => 
   await bench.order("beside", "switch", { uncompared: true, mostPauseMs: 60_000 });
   t.same([await rowsOf(here, "a"), await rowsOf(here, "unused")], [["(1)"], []]);
   t.same(await rowsOf(here, "(select k, g, t as text from cache)"), ['(1,2,"""kept""")', "(2,3,)"]);
-  await here.query(`create table config (n int); alter extension seg add table config; ${configure}; insert into config values (1);
-    grant select on config to importer; insert into t values (2); refresh materialized view z`);
+  await here.query(`create table config (n int); grant select on config to importer; alter extension seg add table config; ${configure}; insert into config values (1);
+    insert into t values (2); refresh materialized view z`);
   await order("reverse");
   t.same(await rowsOf(there, "z"), ["(2)"]);
 });

@@ -57,8 +57,18 @@ function restated(it: Import, sessions: Sessions, side: Side, dump: Dump, turn: 
 }
 
 export async function checkDefinitions(it: Import, sessions: Sessions, turn: Turn): Promise<void> {
-  await using old = await Dump.of(it, it.old.server, sessions.old, turn.signal);
-  await using ours = await Dump.of(it, it.new.server, sessions.new, turn.signal);
+  // A locked table must not make a comparison of all rows begin again.
+  const dumpOf = (side: Side): Promise<Dump> =>
+    Dump.of(it, it[side].server, sessions[side], turn.signal).catch((error: unknown) => {
+      turn.signal.throwIfAborted();
+      const why = /pg_dump: error: (.*)/.exec(messageOf(error))?.[1] ?? messageOf(error);
+      throw materializerErrors.error(
+        "sides_disagree",
+        `the ${side} side's definitions can't be dumped: ${why}`,
+      );
+    });
+  await using old = await dumpOf("old");
+  await using ours = await dumpOf("new");
   const now = { old: await old.definitions(), new: await ours.definitions() };
   const agreed = await readAgreed(it, sessions.new, "schema");
   const { certain, possible } = differences(agreed, now);

@@ -105,8 +105,11 @@ export class Dump implements AsyncDisposable {
         [dump.#heir] = await column(session, "select quote_ident($1)", [heirOfPostgres(wish.database)]);
       }
       const args = [
-        ...(snapshot === undefined ? [] : [`--snapshot=${snapshot}`]),
-        ...["--section=pre-data", "--section=post-data", "--lock-wait-timeout=10s"],
+        // Only the sections say which materialized views are filled. They need the right to read all sequences.
+        ...(snapshot === undefined
+          ? ["--schema-only"]
+          : [`--snapshot=${snapshot}`, "--section=pre-data", "--section=post-data"]),
+        "--lock-wait-timeout=10s",
         ...["--no-publications", "--no-subscriptions", "--no-security-labels", "--no-large-objects"],
         ...[`--exclude-schema=${ownPrefix}*`, "--exclude-extension=quorate*"],
         ...(server.isOurs ? ["--exclude-schema=quorate"] : []),
@@ -166,9 +169,9 @@ export class Dump implements AsyncDisposable {
     return definitionsIn(await this.#script(), (title) => this.#isLeftOut(title));
   }
 
-  /** They make the definitions, and compute nothing. */
+  /** Of a dump without a snapshot. They make the definitions, and compute nothing. */
   async scripts(): Promise<string[]> {
-    const items = (await this.#items()).filter(({ title }) => !title.startsWith("MATERIALIZED VIEW DATA "));
+    const items = await this.#items();
     const scripts: string[] = [];
     for (const group of grouped(items, () => false)) {
       scripts.push(await this.#script(group));
