@@ -23,6 +23,7 @@
 #include "catalog/namespace.h"
 #include "catalog/partition.h"
 #include "catalog/pg_trigger.h"
+#include "commands/dbcommands.h"
 #include "commands/extension.h"
 #include "executor/executor.h"
 #include "miscadmin.h"
@@ -37,6 +38,7 @@
 #define COLUMN_SOURCE	3
 #define COLUMN_TARGET	4
 #define COLUMN_IS_WHOLE	7
+#define COLUMN_DATABASE	9
 
 static ExecutorCheckPerms_hook_type next_check;
 static ProcessUtility_hook_type next_utility;
@@ -46,6 +48,23 @@ static Oid
 own_schema(void)
 {
 	return OidIsValid(get_extension_oid("quorate_materialized", true)) ? get_namespace_oid("quorate", false) : InvalidOid;
+}
+
+/* A database that was made from a template has no workflow.  Version 1.0 doesn't tell. */
+static void
+check_database(TupleTableSlot *row, Oid table)
+{
+	const char *followed;
+
+	if (row->tts_tupleDescriptor->natts < COLUMN_DATABASE)
+		return;
+	slot_getsomeattrs(row, COLUMN_DATABASE);
+	followed = NameStr(*DatumGetName(row->tts_values[COLUMN_DATABASE - 1]));
+	if (strcmp(followed, get_database_name(MyDatabaseId)) != 0)
+		ereport(ERROR,
+				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
+				 errmsg("the materialised table \"%s\" is kept up to date only in database \"%s\"", get_rel_name(table), followed),
+				 errhint("If this database was renamed, give it that name again. In a copy, query the table's source.")));
 }
 
 /* Whether a row of quorate.materialized has this table in that column. */
@@ -67,6 +86,8 @@ is_listed(Oid schema, int column, Oid table, bool only_whole, Snapshot snapshot)
 		found = DatumGetObjectId(row->tts_values[column - 1]) == table &&
 			(!only_whole || DatumGetBool(row->tts_values[COLUMN_IS_WHOLE - 1]));
 	}
+	if (found && only_whole)
+		check_database(row, table);
 	table_endscan(scan);
 	ExecDropSingleTupleTableSlot(row);
 	table_close(list, AccessShareLock);

@@ -57,7 +57,7 @@ export interface Mover {
   /** Adds what would have slowed the copy: indexes, constraints, statistics. `catchUp` lets the streams run in between. */
   finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void>;
   /** If rows can change without a stream, it changes whenever they may have. The last comparison then counts no longer. */
-  stamp?(turn: Turn): Promise<string>;
+  stamp?(turn: Turn): Promise<string | undefined>;
   /** Why a switch would be refused now, although all rows are equal. Each comparison asks. */
   obstacle?(from: Side, turn: Turn): Promise<string | undefined>;
   /** Somebody has put a new password into the wish. */

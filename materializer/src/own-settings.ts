@@ -104,3 +104,13 @@ export async function readComputing(session: Session): Promise<Computing> {
 export async function useOwnSettings(session: Session): Promise<void> {
   await session.query(setSql(await plainValues(session, [...computingNames, "lc_monetary"])));
 }
+
+/** For `work` that reads a user's constants, in an open transaction: dates mean what they mean to the application. */
+export async function readingConstants<T>(session: Session, work: () => Promise<T>): Promise<T> {
+  await session.query("set local timezone to default; set local datestyle to default");
+  const result = await work();
+  await session.query(
+    `set local timezone = '${textSettings.timezone}'; set local datestyle = '${textSettings.datestyle}'`,
+  );
+  return result;
+}

@@ -207,7 +207,7 @@ export class Steps {
     if (options.uncompared !== true && (await mover.stamp?.(turn)) !== this.#comparedStamp) {
       throw materializerErrors.error(
         "tables_differ",
-        "a table was altered or a server has failed over since the last comparison. The sides are compared again now: then try again",
+        "a definition has changed or a server has failed over since the last comparison. The sides are compared again now: then try again",
       );
     }
     const next = await this.#open({ side: to, since: turn.number });

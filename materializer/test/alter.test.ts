@@ -406,3 +406,29 @@ test("an exact way back keeps spaces, and any error of a conversion ends with it
   await untilEqual();
   await order("cancel");
 });
+
+test("constants are read in the database's zone; a changed function of a conversion ends the last comparison", async (t) => {
+  const { both, start, untilEqual, order } = twins("called");
+  const inner = (value: number): string =>
+    `create or replace function public.inner_one() returns int immutable language plpgsql as 'begin return ${value}; end'`;
+  await app.query(inner(1));
+  for (const shard of ["s1", "s2"]) {
+    await (await shards.direct(shard)).query(`set quorate.everywhere = on;
+      create function public.outer_one(int) returns timestamptz immutable language plpgsql
+        as 'begin return to_timestamp($1 + public.inner_one()); end'`);
+  }
+  await both("create table @ (id int primary key, n int)", "insert into @ values (1, 1), (2, null)");
+  await bench.client.query("alter role postgres in database app set timezone = 'Asia/Tokyo'");
+  t.teardown(() => bench.client.query("alter role postgres in database app reset timezone"));
+  await start(["alter n type timestamptz using coalesce(outer_one(n), '2027-01-01')"], { isOneWay: true });
+  await untilEqual();
+  await app.query(inner(2));
+  await t.rejects(bench.order("called", "switch", patient), /since the last comparison/);
+  await t.rejects(bench.order("called", "switch", patient), /found differences/);
+  await app.query(inner(1));
+  await order("compare");
+  await bench.order("called", "switch", patient);
+  const sql = "select string_agg((n at time zone 'UTC')::text, ', ' order by id) from called";
+  t.equal(await firstValue(app, sql), "1970-01-01 00:00:02, 2026-12-31 15:00:00");
+  await order("complete");
+});

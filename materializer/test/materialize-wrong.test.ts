@@ -172,3 +172,26 @@ test("a dump can be restored, and has ordinary tables", async (t) => {
   await t.resolves(session.query("truncate sales, taxes"));
   await t.resolves(session.query("begin isolation level repeatable read; create table mine (); commit"));
 });
+
+test("constants mean what they mean to the application; a copy of the database has no stale table", async (t) => {
+  await admin.query("create database zoned");
+  await admin.query(
+    "alter database zoned set timezone = 'Asia/Tokyo'; alter database zoned set datestyle = 'SQL, DMY'",
+  );
+  const zoned = await sessionAs(t, leader, "postgres", "zoned");
+  await zoned.query(`create table events (at timestamptz primary key);
+    insert into events values ('2027-04-02 14:00+00'), ('2027-04-02 16:00+00')`);
+  const query = "select at from events where at >= '03/04/2027'";
+  await bench.client.query("select quorate.materialize('zoned', 'late', $1)", [query]);
+  bench.restart();
+  await bench.untilFollowing("materialize-late");
+  t.equal(await firstValue(zoned, "select string_agg(at::text, ' ') from late"), "2027-04-02 16:00:00+00");
+  bench.kill();
+  await zoned.end();
+  await poll(() => admin.query("create database copied template zoned").catch(() => false), {
+    what: "the copy",
+    timeoutMs: 60_000,
+  });
+  const copied = await sessionAs(t, leader, "postgres", "copied");
+  await t.rejects(copied.query("table late"), { code: "55000", message: /only in database "zoned"/ });
+});

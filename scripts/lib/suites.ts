@@ -161,6 +161,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 30,
   },
   {
+    name: "import-leaders",
+    what: "an import across leader changes, a user's slot, a restore and the loss of the old server",
+    needs: clusters,
+    files: ["tests/long/import-leaders.ts"],
+    timeoutMinutes: 20,
+  },
+  {
     name: "lost-peers",
     what: "machines leave the network, and their locks go; needs root",
     needs: servers,

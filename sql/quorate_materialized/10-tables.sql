@@ -3,6 +3,7 @@
 -- 10 is the first superuser.  "is_superuser" would stay on while ANALYZE runs a function as a table's owner.
 -- "query": a view that nobody reads.  PostgreSQL notes what it depends on.
 -- "is_whole": it may be read, as the workflow's "turn" has said.  extension/src/materialized_guards.c knows the columns' places.
+-- "database": the one that the workflow follows.  In a copy, or under another name, nothing keeps the table up to date.
 CREATE TABLE quorate.materialized (
 	id text PRIMARY KEY CHECK (pg_has_role(10::oid, 'USAGE')),
 	definition jsonb NOT NULL,
@@ -11,7 +12,8 @@ CREATE TABLE quorate.materialized (
 	query regclass NOT NULL,
 	facts text[] NOT NULL DEFAULT '{}',
 	is_whole boolean NOT NULL DEFAULT false,
-	turn bigint NOT NULL DEFAULT 0);
+	turn bigint NOT NULL DEFAULT 0,
+	database name NOT NULL DEFAULT current_database());
 ALTER TABLE quorate.materialized ENABLE ROW LEVEL SECURITY;
 
 -- One row, which each new materialised table updates: see quorate.check_facts().

@@ -103,8 +103,9 @@ RETURN coalesce(
 	CASE (c).relreplident WHEN 'f' THEN 'FULL' WHEN 'd' THEN 'DEFAULT' ELSE 'NOTHING' END);
 
 -- Checks a wish, and gives its Definition.  The source's definition can't change until the transaction ends.
+-- Constants are read in the caller's time zone and order of dates, and written so that any session reads them alike.
 CREATE FUNCTION quorate.plan_materialized("table" text, query text, key text, shard text) RETURNS jsonb
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET TimeZone = UTC SET DateStyle = 'ISO, YMD' SET IntervalStyle = postgres
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET DateStyle = ISO SET IntervalStyle = postgres
 AS $$
 DECLARE
 	names name[] := CASE cardinality(parse_ident("table")) WHEN 1 THEN '{public}'::text[] END || parse_ident("table");

@@ -133,10 +133,10 @@ END
 $$;
 
 -- Gives MovedTable[].  It tries the switches with empty shadows, and takes that back.  Clients queue behind its locks.
--- Constants are read and written with the settings of materializer/src/server.ts.
+-- Constants are read in the caller's time zone and order of dates, and written so that any session reads them alike.
 CREATE FUNCTION quorate.plan_alter("table" text, changes text[], back text[], one_way boolean) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = '200ms' SET deadlock_timeout = '10ms'
-SET TimeZone = 'UTC' SET DateStyle = 'ISO, YMD' SET IntervalStyle = postgres
+SET DateStyle = ISO SET IntervalStyle = postgres
 AS $$
 DECLARE
 	target regclass := quorate.table_named("table");

@@ -1,3 +1,5 @@
+ALTER FUNCTION quorate.plan_alter RESET TimeZone SET DateStyle = ISO;
+
 CREATE FUNCTION quorate.has_blocks(regclass) RETURNS boolean
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_has_blocks';
 

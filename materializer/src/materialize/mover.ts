@@ -6,6 +6,7 @@ import pg from "pg";
 import { z } from "zod";
 import { materializerErrors } from "../error-codes.ts";
 import type { Mover, Surroundings, Turn } from "../mover.ts";
+import { readingConstants } from "../own-settings.ts";
 import { type Server, withSession } from "../server.ts";
 import { isSharded, rangesOf, shardsOf } from "../shards/catalog.ts";
 import { ledgerOf, type Place, rowsBetween } from "../shards/move.ts";
@@ -70,7 +71,9 @@ class MaterializeMover implements Mover {
       }
       await onEach(addExtension);
       const sql = "select quorate.plan_materialized($1, $2, $3, $4) as definition";
-      const [{ definition }] = (await home.query(sql, [table, query, key, shard])).rows;
+      const [{ definition }] = (
+        await readingConstants(home, () => home.query(sql, [table, query, key, shard]))
+      ).rows;
       await onEach((session) => makeObjects(session, id, definition));
       await onEach((session) => holdSource(session, id, definition));
       return true;

@@ -28,6 +28,11 @@ const betweenLockTriesMs = 500;
 const mostLooksForObstacles = 10;
 const betweenLooksMs = 200;
 
+const calledSql = `select sum(hashtextextended(text, 0))::text as stamp from (
+  select (p.oid, prosrc, prosqlbody, proargdefaults, proconfig, proisstrict)::text from pg_proc p
+    where p.oid >= 16384 and pronamespace::regnamespace::text !~ '^(pg_temp_|quorate$)'
+  union all select m::text from pg_ts_config_map m union all select d::text from pg_ts_dict d) texts (text)`;
+
 /** What the checks of a shard raise: features, names, values and states that don't fit. */
 function asRefusal(error: unknown): unknown {
   return error instanceof pg.DatabaseError && /^(0A|22|3F|42|55000)/.test(error.code ?? "")
@@ -217,6 +222,14 @@ class ShardMover implements Mover {
       await analyzeShadows(session, id);
     });
     await catchUp();
+  }
+
+  /** Nothing holds what a conversion's functions call, or a text search configuration. */
+  async stamp(turn: Turn): Promise<string | undefined> {
+    const { tables } = await this.#move(turn);
+    return tables.some((table) => table.new.conversions !== undefined)
+      ? this.#atHome(turn, async (home) => (await home.query(calledSql)).rows[0].stamp)
+      : undefined;
   }
 
   async ready(to: Side, options: SwitchOptions, turn: Turn): Promise<void> {

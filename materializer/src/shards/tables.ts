@@ -1,6 +1,7 @@
 /** The workflows "move" and "alter": tables get another kind, key or place, or columns of other types (docs/moving.md, docs/alter.md). */
 import { z } from "zod";
 import type { Mover, Surroundings } from "../mover.ts";
+import { readingConstants } from "../own-settings.ts";
 import { rangesOf } from "./catalog.ts";
 import { type Planner, shardMover } from "./mover.ts";
 
@@ -17,7 +18,7 @@ const alterSchema = z.object({
 const planBy =
   (call: string, ...values: unknown[]): Planner =>
   async (home) => {
-    const { rows } = await home.query(`select ${call} as tables`, values);
+    const { rows } = await readingConstants(home, () => home.query(`select ${call} as tables`, values));
     const ranges = await rangesOf(home);
     return { tables: rows[0].tables, ranges: { old: ranges, new: ranges } };
   };
