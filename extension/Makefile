@@ -54,6 +54,7 @@ OBJS = \
 	src/shard_guards.o \
 	src/shard_direct.o \
 	src/shard_replication.o \
+	src/shard_callers.o \
 	src/shard_refusals.o \
 	src/shard_statements.o \
 	src/shard_definitions.o \

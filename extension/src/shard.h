@@ -8,6 +8,7 @@
  *	  shard_guards.c		refuses statements whose answer would be wrong here
  *	  shard_direct.c		refuses sessions that bypass the gateways
  *	  shard_replication.c	the guards of logical decoding and subscriptions
+ *	  shard_callers.c		refuses what would work only for this shard's keys
  *	  shard_refusals.c		lets no EXCEPTION block hide a refusal
  *	  shard_session.c		helps a gateway to keep one session on all shards
  *	  shard_errands.c		tells a gateway what only a shard sees of a statement
@@ -172,6 +173,7 @@ extern const char *shard_executed_text;
 extern void shard_install_guards(void);
 extern bool shard_is_clients_text(const char *text);
 extern bool shard_needs_all_rows(void);
+extern bool shard_is_in_keyed_function(void);
 extern void shard_check_plan(QueryDesc *query, int eflags);
 extern void shard_prepare_constraints(EState *estate);
 extern Oid	shard_check_copy(CopyStmt *copy, const char *text);
@@ -192,6 +194,16 @@ extern void shard_check_unlink(void);
 /* shard_replication.c */
 extern void shard_install_replication(void);
 extern void shard_check_subscription(Node *statement);
+
+/* shard_callers.c */
+extern QueryDesc *shard_running_query;
+extern void shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function);
+extern bool shard_trigger_can_be_declared(void);
+extern void shard_refuse_for_key(const char *what, bool is_nested);
+extern void shard_check_nested_insert(Oid relation);
+
+/* shard_staged.c */
+extern bool shard_is_rest(const char *text);
 
 /* shard_refusals.c */
 extern void shard_install_refusals(void);

@@ -53,6 +53,7 @@
 PG_FUNCTION_INFO_V1(quorate_sql_shard_table);
 PG_FUNCTION_INFO_V1(quorate_sql_reference_table);
 PG_FUNCTION_INFO_V1(quorate_sql_shard_function);
+PG_FUNCTION_INFO_V1(quorate_sql_unshard_function);
 PG_FUNCTION_INFO_V1(quorate_sql_place_schema);
 
 /* The arguments of ProcessUtility(), and whom to pass them to */
@@ -605,6 +606,13 @@ quorate_sql_shard_function(PG_FUNCTION_ARGS)
 		PG_RETURN_NULL();
 	return declare("SELECT quorate.set_argument($1, $2)",
 				   ProcedureRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
+}
+
+Datum
+quorate_sql_unshard_function(PG_FUNCTION_ARGS)
+{
+	return declare("DELETE FROM quorate.functions WHERE function = $1",
+				   ProcedureRelationId, PG_GETARG_OID(0), NULL);
 }
 
 Datum

@@ -182,6 +182,8 @@ shard_require_home(const char *what)
 						NameStr(this_shard.home), NameStr(this_shard.name)),
 				 errhint("Use them in a statement of its own, not in a trigger or a function."),
 				 shard_note_refusal()));
+	/* The client's own statement makes large objects while it runs, and names the rest when it starts. */
+	shard_refuse_for_key(what, strcmp(what, "large objects") != 0);
 }
 
 /* Nobody listens on other shards. */
@@ -201,6 +203,15 @@ require_here(Oid relation, Rows *rows)
 						NameStr(rows->place), NameStr(this_shard.name)),
 				 errhint("Use it in a statement of its own. A small table can become a reference table."),
 				 shard_note_refusal()));
+	if (get_rel_relkind(relation) != RELKIND_SEQUENCE && (unseen != NIL || keyed != NIL || shard_running_query != NULL))
+		shard_refuse_for_key(psprintf("the single table \"%s\"", get_rel_name(relation)), true);
+}
+
+/* A gateway has sent the running function here for its argument. */
+bool
+shard_is_in_keyed_function(void)
+{
+	return shard_nested == NESTED_DECLARED && keyed != NIL;
 }
 
 /* Operators, casts and constraints call functions that a gateway doesn't see. */
@@ -225,6 +236,14 @@ check_nested_read(Oid relation)
 	{
 		Oid			function = llast_oid(unseen);
 
+		if (get_func_rettype(function) == TRIGGEROID && !shard_trigger_can_be_declared())
+			ereport(ERROR,
+					(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+					 errmsg("function %s() would see only one shard's rows of \"%s\"",
+							get_func_name(function), get_rel_name(relation)),
+					 errdetail("The table of its trigger has no key."),
+					 errhint("Shard that table by the same key, and declare the function. Or let the application do this."),
+					 shard_note_refusal()));
 		/* Nobody has sent a policy's call to the shard of its argument. */
 		if (!shard_use_of(function).declared || get_func_rettype(function) != TRIGGEROID)
 			ereport(ERROR,
@@ -301,6 +320,8 @@ check_use(Oid relation, Use use)
 	}
 	else if (rows.kind == ROWS_SHARDED && use.reads && use.nested)
 		check_nested_read(relation);
+	else if (rows.kind == ROWS_SHARDED && use.writes && use.nested && keyed == NIL)
+		shard_check_nested_insert(relation);
 	else if (rows.kind == ROWS_SHARDED && use.reads && (shard_nested == NESTED_NONE || shard_nested == NESTED_SAME))
 		ereport(ERROR,
 				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
@@ -773,6 +794,7 @@ watch_call(FmgrHookEventType event, FmgrInfo *function, Datum *private)
 {
 	if (next_fmgr)
 		next_fmgr(event, function, private);
+	shard_watch_trigger(event, function);
 	if (event != FHET_START)
 	{
 		if (unseen != NIL && llast_oid(unseen) == function->fn_oid)

@@ -141,22 +141,29 @@ run_query(RUN_PARAMETERS)
 {
 	ExecutorRun_hook_type next = next_ExecutorRun ? next_ExecutorRun : standard_ExecutorRun;
 
-	if (likely(!shard_known) || !query->plannedstmt->parallelModeNeeded)
+	if (likely(!shard_known))
 		next(RUN_ARGUMENTS);
 	else
 	{
+		QueryDesc  *outer = shard_running_query;
+
+		if (shard_is_clients_text(query->sourceText))
+			shard_running_query = query;
 		PG_TRY();
 		{
 			next(RUN_ARGUMENTS);
 		}
 		PG_CATCH();
 		{
+			shard_running_query = outer;
 			/* A parallel worker's own note has ended with it. */
-			if (geterrcode() == ERRCODE_QUORATE_NOT_HERE || geterrcode() == ERRCODE_QUORATE_ONLY_A_PART)
+			if (query->plannedstmt->parallelModeNeeded &&
+				(geterrcode() == ERRCODE_QUORATE_NOT_HERE || geterrcode() == ERRCODE_QUORATE_ONLY_A_PART))
 				shard_note_refusal();
 			PG_RE_THROW();
 		}
 		PG_END_TRY();
+		shard_running_query = outer;
 	}
 	end_query(query);
 }

@@ -164,6 +164,12 @@ make_store(Piece *piece)
 	return store;
 }
 
+bool
+shard_is_rest(const char *text)
+{
+	return strstr(text, REST_MARK) != NULL;
+}
+
 char *
 shard_text_of_rest(const char *text, Split split)
 {

@@ -87,7 +87,7 @@ test("types of keys", async (t) => {
         ),
         `select at, count(*) from ${table} group by 1 order by 1`,
       ]);
-      t.match(await errorsOf(`insert into ${table} values (now(), 0)`), /0A000.*DateStyle/);
+      await same(t, [`insert into ${table} values ('01/03/2026'::date + 1, 0)`, ...lookups]);
       await same(t, [copy(`${table} (at, n)`, ["01/02/2026\t40"]), ...lookups]);
       t.match(await whereIs(`select from ${table} where at = '${plain[1]}'`), /^Runs on s\d$/);
       t.match(await whereIs(`select from ${table} where at = $1`, new Date()), /^Runs on s\d$/);

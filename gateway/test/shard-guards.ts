@@ -237,12 +237,12 @@ test("guards of a sharded database", async (t) => {
     t.equal(one, scramVerifier("secret", salt), "it is the verifier of that password");
   });
 
-  await t.test("a function makes temporary tables only at home", async (t) => {
+  await t.test("a function for a key makes temporary tables only for its transaction", async (t) => {
     await a.query(`create function scratch(k int, ending text) returns void language plpgsql as
         'begin execute ''create temp table s () '' || ending; end'; select quorate.shard_function('scratch(int, text)', 'k')`);
     const calls = ["2, ''", "2, 'on commit drop'", "1, ''"];
     for (const [at, call] of calls.entries()) {
-      t.equal(await attempt(`begin; select scratch(${call})`), at === 0 ? "QR011" : "ok", call);
+      t.equal(await attempt(`begin; select scratch(${call})`), at === 1 ? "ok" : "QR011", call);
     }
   });
 

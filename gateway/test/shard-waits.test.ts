@@ -67,9 +67,10 @@ test("waits over shards", async (t) => {
   await t.test(
     "deferred triggers run before any shard is prepared, so no reader waits for them",
     async (t) => {
-      await a.query(`create function late() returns trigger language plpgsql as $$ begin
+      await a.query(`create table gate (id int primary key); select quorate.shard_table('gate', 'id');
+      create function late() returns trigger language plpgsql as $$ begin
         if new.id = 2 then raise check_violation; end if;
-        perform pg_advisory_xact_lock_shared(7); raise notice 'late %', new.id;
+        insert into gate values (new.id) on conflict do nothing; raise notice 'late %', new.id;
         return null;
       end $$;
       create constraint trigger late after insert on u initially deferred for each row execute function late()`);
@@ -77,7 +78,7 @@ test("waits over shards", async (t) => {
       a.on("notice", ({ message }) => notices.push(message));
       await reader.query("set lock_timeout = '2s'");
       for (const savepoints of ["", 'savepoint s; savepoint "S"; savepoint s;']) {
-        await b.query("begin; select pg_advisory_xact_lock(7)");
+        await b.query("begin; delete from gate where id = 1; insert into gate values (1)");
         const before = await sum(reader);
         await a.query(`begin; ${add(1)}; ${add(2)}; ${savepoints} insert into u values (1)`);
         const commit = a.query("commit");

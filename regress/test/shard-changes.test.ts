@@ -74,7 +74,10 @@ test("a change is refused for what it does to other relations", async (t) => {
     ["select quorate.shard_table('plain', 'k')", /policy "only_known"/],
     ["create or replace view lower as select k from hidden", /policy "only_known"/],
     ["alter function stamp() volatile", /could make the copies/],
-    ["select quorate.shard_function('stamp()', null)", /guarded has no key/],
+    [
+      "select quorate.shard_function('stamp()', null); alter function stamp() volatile; select quorate.unshard_function('stamp()')",
+      /could make the copies/,
+    ],
   ] as const) {
     await t.rejects(s1.run(forAll(step)), { message }, step);
   }

@@ -54,7 +54,8 @@ test("functions and blocks on a shard", async (t) => {
     for (const [text, sqlstate] of cases) {
       t.equal(await s2.attempt(await planned(text)), sqlstate, text);
     }
-    t.equal(await s1.attempt(await planned(insert(keyOn.s1, "now"))), "ok", "control: the log is at home");
+    t.equal(await s1.attempt(await planned(insert(keyOn.s1, "now"))), "QR011", "also for a key at home");
+    t.equal(await s1.attempt(insert(keyOn.s1, "now")), "ok", "control: without a gateway");
   });
 
   await t.test("nor does a commit", async (t) => {

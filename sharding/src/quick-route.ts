@@ -25,6 +25,8 @@ export type QuickPlan = {
   /** Undefined without keys: any shard will do. */
   readonly at: ShardName | undefined;
   readonly keys: readonly { readonly group: Group; readonly index: number }[];
+  /** Different keys would be refused, also on one shard. */
+  readonly needsOneKey?: true;
 };
 
 /** `oids`: the types of the parameters; undefined: they are a template's holes. Undefined: it takes route.ts. */
@@ -33,6 +35,14 @@ export function quickPlan(plan: ShardPlan, oids: readonly number[] | undefined):
     return { at: plan.kind === "place" ? plan.at : undefined, keys: [] };
   }
   if (plan.kind !== "one") {
+    return undefined;
+  }
+  const needsOneKey = plan.otherwise.kind === "refused";
+  const [only, ...more] = plan.keys.flatMap<KeyHash | "given">((key) =>
+    key.kind === "literal" ? key.hashes : ["given"],
+  );
+  const areAllGiven = only === "given" && more.every((each) => each === only);
+  if (needsOneKey && (plan.at !== undefined || (more.length > 0 && !areAllGiven))) {
     return undefined;
   }
   const shards = new Set(plan.at === undefined ? [] : [plan.at]);
@@ -53,7 +63,7 @@ export function quickPlan(plan: ShardPlan, oids: readonly number[] | undefined):
     }
   }
   const [at, other] = shards;
-  return other === undefined ? { at, keys } : undefined;
+  return other === undefined ? { at, keys, ...(needsOneKey && { needsOneKey }) } : undefined;
 }
 
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
@@ -152,10 +162,12 @@ function hashAt(type: KeyType, bytes: Uint8Array, values: Spans, index: number):
 /** The shard. Undefined: any. False: the keys are unknown, NULL, or on several shards. */
 export function quickRoute(plan: QuickPlan, bytes: Uint8Array, values: Spans): ShardName | undefined | false {
   let { at } = plan;
+  let first: KeyHash | undefined;
   for (const { group, index } of plan.keys) {
     const hash = hashAt(group.type, bytes, values, index);
     const shard = hash !== undefined && shardOf(group, hash);
-    if (shard === false || (at ?? shard) !== shard) {
+    first ??= hash;
+    if (shard === false || (at ?? shard) !== shard || (plan.needsOneKey === true && hash !== first)) {
       return false;
     }
     at = shard;

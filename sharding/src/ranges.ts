@@ -137,3 +137,7 @@ export function describeRange(ranges: readonly KeyRange[], shard: ShardName): st
     ? "none"
     : `${hex(span.low)}-${hex(span.high - 1)} (${percent((span.high - span.low) / hashes)})`;
 }
+
+/** The one shard that has all keys, as quorate.check_reshard() takes it. */
+export const soleShard = ([first, second]: readonly KeyRange[]): ShardName | undefined =>
+  second === undefined ? first?.shard : undefined;

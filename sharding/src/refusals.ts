@@ -11,6 +11,10 @@ const refusals = {
     message: (name) => `${name} is on another shard than the rest of this statement`,
     hint: "Use it in a statement of its own. A small table can become a reference table.",
   },
+  locks_apart: {
+    message: (name) => `can't lock rows of a sharded table together with ${name}`,
+    hint: "Lock only the sharded table, with FOR UPDATE OF, and join it only to reference tables. Use the rest in a statement of its own.",
+  },
   key_unknown: {
     message: (name) => `the key for ${name} is not known before the statement runs`,
     hint: "Give the key as a literal or a parameter of the key's type.",

@@ -4,6 +4,8 @@ import { type ShardName, shardOf, shardsOf } from "./map.ts";
 import type { Computed, FixedPlan, Gather, KeyInput, Reach, ShardPlan } from "./plans.ts";
 import { refused } from "./refusals.ts";
 
+type One = Extract<ShardPlan, { kind: "one" }>;
+
 export type Gathering = Gather & {
   /** All that take part. */
   readonly shards: readonly ShardName[];
@@ -59,6 +61,15 @@ function shardsFor(keys: readonly KeyInput[], parameters: readonly Parameter[]):
   return shards;
 }
 
+/**
+ * Its keys, and its place if it has one, are on one shard only because of their hashes. If it could not run otherwise, it is
+ * refused: else it would work for some tenants, and until the next reshard.
+ */
+function fitsByChance({ keys, at }: One, parameters: readonly Parameter[]): boolean {
+  const hashes = new Set(keys.flatMap((key) => hashesOf(key, parameters) ?? []));
+  return hashes.size + Number(at !== undefined) > 1 && keys.some(({ group }) => group.ranges.length > 1);
+}
+
 /** Without any key no row matters, but a shard must still say so. */
 function reached({ groups, keys }: Reach, parameters: readonly Parameter[]): ShardName[] {
   const all = groups.flatMap(shardsOf);
@@ -75,7 +86,10 @@ export function route(plan: ShardPlan, parameters: readonly Parameter[]): Route 
     case "one": {
       const shards = shardsFor(plan.keys, parameters);
       const at = plan.at ?? shards?.[0];
-      return shards?.every((shard) => shard === at) === true ? onOne(at) : route(plan.otherwise, parameters);
+      const fits =
+        shards?.every((shard) => shard === at) === true &&
+        !(plan.otherwise.kind === "refused" && fitsByChance(plan, parameters));
+      return fits ? onOne(at) : route(plan.otherwise, parameters);
     }
     case "each": {
       const shards = (plan.keys && shardsFor(plan.keys, parameters)) ?? shardsOf(plan.group);

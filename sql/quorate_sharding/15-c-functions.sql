@@ -11,6 +11,9 @@ LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_reference_table';
 CREATE FUNCTION quorate.shard_function(function regprocedure, argument text) RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_shard_function';
 
+CREATE FUNCTION quorate.unshard_function(function regprocedure) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_unshard_function';
+
 CREATE FUNCTION quorate.place_schema(name text, shard text) RETURNS void
 LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_place_schema';
 

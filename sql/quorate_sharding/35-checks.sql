@@ -1,4 +1,4 @@
-CREATE FUNCTION quorate.check_keys(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+CREATE FUNCTION quorate.key_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -11,18 +11,19 @@ BEGIN
 			-- A gateway would hash the value before it is rounded.
 			AND (t.key_type NOT LIKE 'timestamp%' OR greatest(a.atttypmod, (quorate.base_of(a.atttypid)).modifier) IN (-1, 6))) IS NOT TRUE
 	LOOP
-		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s would have no valid key', r.relation),
-			HINT = 'A key is a NOT NULL column that is not generated. Its type is an integer, uuid, date, a timestamp '
-				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.';
+		RETURN NEXT ROW('42P16', format('the sharded table %s would have no valid key', r.relation),
+			NULL,
+			'A key is a NOT NULL column that is not generated. Its type is an integer, uuid, date, a timestamp '
+				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.')::quorate.obstacle;
 	END LOOP;
 
 	FOR r IN
 		SELECT t.relation FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation
 		WHERE t.relation = ANY (scope) AND t.kind = 'reference' AND c.relpersistence <> 'p'
 	LOOP
-		RAISE feature_not_supported USING MESSAGE = format('the reference table %s cannot be unlogged', r.relation),
-			DETAIL = 'A failover would empty the copy of one shard.',
-			HINT = 'Use ALTER TABLE ... SET LOGGED.';
+		RETURN NEXT ROW('0A000', format('the reference table %s cannot be unlogged', r.relation),
+			'A failover would empty the copy of one shard.',
+			'Use ALTER TABLE ... SET LOGGED.')::quorate.obstacle;
 	END LOOP;
 
 	-- It could be chosen before PostgreSQL's own, and hold for keys with different hashes.
@@ -33,8 +34,9 @@ BEGIN
 			AND (quorate.key_type(o.oprleft, 0) IS NOT NULL AND quorate.key_type(o.oprright, 0) IS NOT NULL
 				OR 'varchar'::regtype IN (o.oprleft, o.oprright))
 	LOOP
-		RAISE feature_not_supported USING MESSAGE = format('operator %s would change which keys are equal', r.operator),
-			HINT = 'Give it another name.';
+		RETURN NEXT ROW('0A000', format('operator %s would change which keys are equal', r.operator),
+			NULL,
+			'Give it another name.')::quorate.obstacle;
 	END LOOP;
 
 	FOR r IN
@@ -51,10 +53,9 @@ BEGIN
 						WHERE c.conrelid = i.indrelid AND c.conindid = i.indexrelid)
 					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END)
 	LOOP
-		RAISE invalid_table_definition
-		USING MESSAGE = format('%s of the sharded table %s must contain its key', r.index, r.relation),
-			DETAIL = 'A shard can compare only its own rows.',
-			HINT = format('Add the column "%s" to the constraint or index.', r.key_name);
+		RETURN NEXT ROW('42P16', format('%s of the sharded table %s must contain its key', r.index, r.relation),
+			'A shard can compare only its own rows.',
+			format('Add the column "%s" to the constraint or index.', r.key_name))::quorate.obstacle;
 	END LOOP;
 
 	FOR r IN
@@ -62,9 +63,18 @@ BEGIN
 		FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
 		WHERE i.inhrelid = ANY (scope) AND (p.kind, p.place, p.key_name) IS DISTINCT FROM (c.kind, c.place, c.key_name)
 	LOOP
-		RAISE invalid_table_definition USING MESSAGE = format('the rows of %s must be placed like those of %s', r.child, r.parent),
-			HINT = 'Declare the parent table. Its partitions follow it.';
+		RETURN NEXT ROW('42P16', format('the rows of %s must be placed like those of %s', r.child, r.parent),
+			NULL,
+			'Declare the parent table. Its partitions follow it.')::quorate.obstacle;
 	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.check_keys(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.key_obstacles(scope) o));
 END
 $$;
 
@@ -85,7 +95,7 @@ BEGIN
 END
 $$;
 
-CREATE FUNCTION quorate.check_foreign_keys(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+CREATE FUNCTION quorate.foreign_key_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -98,17 +108,24 @@ BEGIN
 			AND (f.place = t.place OR (f.key_type = t.key_type AND array_position(c.conkey, f.key) = array_position(c.confkey, t.key))) IS NOT TRUE
 		ORDER BY c.conparentid <> 0
 	LOOP
-		RAISE invalid_table_definition
-		USING MESSAGE = format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
-			DETAIL = format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
-			HINT = format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
-				'Otherwise shard both tables together, by columns that this foreign key joins.', r.target);
+		RETURN NEXT ROW('42P16', format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
+			format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
+			format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
+				'Otherwise shard both tables together, by columns that this foreign key joins.', r.target))::quorate.obstacle;
 	END LOOP;
 END
 $$;
 
+CREATE FUNCTION quorate.check_foreign_keys(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.foreign_key_obstacles(scope) o));
+END
+$$;
+
 -- What the server adds to a statement after the gateway has planned it.
-CREATE FUNCTION quorate.check_hidden_queries(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+CREATE FUNCTION quorate.hidden_query_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
 LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -132,29 +149,30 @@ BEGIN
 		FROM uses u, quorate.user_relation(u.relation) t, quorate.user_relation(u.owner) o
 		WHERE t.kind = 'sharded' OR (t.kind = 'reference' AND u.what LIKE 'rule%' AND u.relation = u.owner)
 	LOOP
-		RAISE feature_not_supported USING MESSAGE = format('%s on %s cannot use the %s table %s', r.what, r.owner, r.kind, r.relation),
-			DETAIL = 'It would see only what one shard has.',
-			HINT = 'A policy can read the row itself, settings and reference tables. Use a trigger instead of a rule.';
+		RETURN NEXT ROW('0A000', format('%s on %s cannot use the %s table %s', r.what, r.owner, r.kind, r.relation),
+			'It would see only what one shard has.',
+			'A policy can read the row itself, settings and reference tables. Use a trigger instead of a rule.')::quorate.obstacle;
 	END LOOP;
 
 	FOR r IN
-		SELECT g.tgname, u.oid::regclass AS relation, u.kind
+		SELECT g.tgname, u.oid::regclass AS relation, p.oid::regprocedure AS function
 		FROM pg_trigger g CROSS JOIN quorate.user_relation(g.tgrelid) u JOIN pg_proc p ON p.oid = g.tgfoid
 		LEFT JOIN quorate.functions f ON f.function = g.tgfoid
-		WHERE g.tgrelid = ANY (scope) AND NOT g.tgisinternal AND CASE u.kind
-			WHEN 'sharded' THEN false
-			WHEN 'reference' THEN p.provolatile <> 'i' AND f.function IS NULL
-			ELSE f.function IS NOT NULL END
+		WHERE g.tgrelid = ANY (scope) AND NOT g.tgisinternal AND u.kind = 'reference'
+			AND p.provolatile <> 'i' AND f.function IS NULL AND NOT quorate.is_plain_trigger(p.oid)
 	LOOP
-		IF r.kind = 'reference' THEN
-			RAISE feature_not_supported
-			USING MESSAGE = format('trigger "%s" could make the copies of the reference table %s differ', r.tgname, r.relation),
-				HINT = 'If its function does the same on all shards, declare it with quorate.shard_function(function, NULL).';
-		END IF;
-		RAISE feature_not_supported
-		USING MESSAGE = format('trigger "%s" has a function that is declared for a key, but %s has no key', r.tgname, r.relation),
-			HINT = 'Shard the table first, or give this trigger a function of its own.';
+		RETURN NEXT ROW('0A000', format('trigger "%s" could make the copies of the reference table %s differ', r.tgname, r.relation),
+			NULL,
+			format('If its function does the same on all shards, run SELECT quorate.shard_function(%L, NULL).', r.function))::quorate.obstacle;
 	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.check_hidden_queries(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.hidden_query_obstacles(scope) o));
 END
 $$;
 

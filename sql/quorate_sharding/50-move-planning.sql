@@ -29,36 +29,42 @@ BEGIN ATOMIC
 END;
 
 -- Logical replication stays with this shard's files.  The message says why, because a switch that fails shows no detail.
-CREATE FUNCTION quorate.check_not_replicated(targets regclass[]) RETURNS void
-LANGUAGE plpgsql
-AS $$
-DECLARE
-	r record;
-BEGIN
-	FOR r IN
+CREATE FUNCTION quorate.replication_obstacles(targets regclass[]) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT '55000', format('cannot move %s while it is in %s, which would not follow its rows', r.target, r.what), NULL, 'Take it out of there.'
+	FROM (
 		SELECT t.relid::regclass AS target, format('the publication "%s"', p.pubname) AS what
 		FROM pg_publication p, pg_get_publication_tables(p.pubname) t
 		WHERE t.relid = ANY (targets) AND NOT EXISTS (SELECT FROM quorate.moves m WHERE starts_with(p.pubname, 'quorate_' || m.id))
 		UNION ALL
 		SELECT t.srrelid, format('the subscription "%s"', s.subname)
-		FROM pg_subscription_rel t JOIN pg_subscription s ON s.oid = t.srsubid WHERE t.srrelid = ANY (targets)
-	LOOP
-		RAISE object_not_in_prerequisite_state
-		USING MESSAGE = format('cannot move %s while it is in %s, which would not follow its rows', r.target, r.what),
-			HINT = 'Take it out of there.';
-	END LOOP;
+		FROM pg_subscription_rel t JOIN pg_subscription s ON s.oid = t.srsubid WHERE t.srrelid = ANY (targets)) r;
+END;
+
+CREATE FUNCTION quorate.check_not_replicated(targets regclass[]) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.replication_obstacles(targets) o));
 END
 $$;
 
 -- What keeps the rows of a table from being streamed.
-CREATE FUNCTION quorate.check_movable(target regclass) RETURNS void
+CREATE FUNCTION quorate.table_obstacles(target regclass) RETURNS SETOF quorate.obstacle
 LANGUAGE plpgsql
 AS $$
 DECLARE
 	c pg_class := (SELECT p FROM pg_class p WHERE p.oid = target);
 	r record;
+	o quorate.obstacle;
 BEGIN
-	PERFORM quorate.check_not_materialized(target);
+	BEGIN
+		PERFORM quorate.check_not_materialized(target);
+	EXCEPTION WHEN object_in_use THEN
+		GET STACKED DIAGNOSTICS o.code = RETURNED_SQLSTATE, o.message = MESSAGE_TEXT, o.detail = PG_EXCEPTION_DETAIL, o.hint = PG_EXCEPTION_HINT;
+		RETURN NEXT o;
+	END;
 	FOR r IN
 		SELECT 'Another workflow moves it.' AS why, 'Complete or cancel that workflow first.' AS hint
 		FROM quorate.held h WHERE h.relation = target
@@ -81,22 +87,78 @@ BEGIN
 		FROM pg_attribute a
 		WHERE a.attrelid = target AND a.attgenerated = 'v' AND c.relkind = 'r' AND pg_get_replica_identity_index(target) IS NULL
 	LOOP
-		RAISE object_not_in_prerequisite_state USING MESSAGE = format('cannot move %s', target), DETAIL = r.why, HINT = r.hint;
+		RETURN NEXT ROW('55000', format('cannot move %s', target), r.why, r.hint)::quorate.obstacle;
 	END LOOP;
-	PERFORM quorate.check_not_replicated(ARRAY[target]);
 END
 $$;
 
--- "tables": MovedTable[].  It gives them their places of that side, checks the map, and takes that back.
+CREATE FUNCTION quorate.check_movable(target regclass) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.refuse(ARRAY(
+		SELECT o FROM quorate.table_obstacles(target) o UNION ALL SELECT o FROM quorate.replication_obstacles(ARRAY[target]) o));
+END
+$$;
+
+-- With or without the types of its arguments.  Null: there is none, or more than one.
+CREATE FUNCTION quorate.function_named(name text) RETURNS regprocedure
+LANGUAGE SQL STABLE SET search_path = pg_catalog, public, pg_temp
+RETURN CASE WHEN strpos(name, '(') > 0 THEN to_regprocedure(name)::oid ELSE to_regproc(name)::oid END;
+
+-- "declarations": for each function its argument, null if it has none, or false if it is not declared.
+CREATE FUNCTION quorate.set_declarations(declarations jsonb) RETURNS void
+LANGUAGE SQL
+BEGIN ATOMIC
+	DELETE FROM quorate.functions f USING jsonb_object_keys(declarations) name WHERE f.function = to_regprocedure(name);
+	SELECT quorate.set_argument(to_regprocedure(d.key), d.value #>> '{}') FROM jsonb_each(declarations) d
+	WHERE d.value <> 'false' AND to_regprocedure(d.key) IS NOT NULL;
+END;
+
+-- The shard that has all keys, if there is one.
+CREATE FUNCTION quorate.keys_at() RETURNS name
+LANGUAGE SQL STABLE
+RETURN (SELECT min(s.name::text) FROM quorate.shards s WHERE s.low IS NOT NULL HAVING count(*) = 1);
+
+-- Code that fails with the present map is no reason against a change.
+CREATE FUNCTION quorate.new_code_obstacles(afterwards quorate.obstacle[]) RETURNS quorate.obstacle[]
+LANGUAGE SQL STABLE
+RETURN CASE WHEN cardinality(afterwards) > 0 THEN ARRAY(
+	SELECT a FROM unnest(afterwards) a WHERE a.message NOT IN (SELECT b.message FROM quorate.code_obstacles(quorate.keys_at(), '{}', '{}', '{}') b)) END;
+
+-- "tables": MovedTable[].  It gives them their places of that side, checks the map, and takes that back.  No trigger or
+-- function closes the way back.
+CREATE FUNCTION quorate.place_obstacles(tables jsonb, side text) RETURNS quorate.obstacle[]
+LANGUAGE plpgsql SET jit = off
+AS $$
+DECLARE
+	of_map quorate.obstacle[];
+	of_code quorate.obstacle[];
+BEGIN
+	PERFORM quorate.set_table_place(format('%I.%I', t->>'schema', t->>'name')::regclass, t->side) FROM jsonb_array_elements(tables) t;
+	PERFORM quorate.set_declarations(tables->0->side->'declarations');
+	of_map := ARRAY(
+		SELECT o FROM quorate.key_obstacles() o
+		UNION ALL SELECT o FROM quorate.foreign_key_obstacles() o
+		UNION ALL SELECT o FROM quorate.hidden_query_obstacles() o);
+	IF side = 'new' AND EXISTS (SELECT FROM jsonb_array_elements(tables) t WHERE t->'old' <> t->'new' AND NOT t->'new' ? 'alter') THEN
+		of_code := ARRAY(SELECT o FROM quorate.code_obstacles(quorate.keys_at(),
+			ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass::oid FROM jsonb_array_elements(tables) t
+				WHERE t->'old'->'key' <> t->'new'->'key'),
+			ARRAY(SELECT to_regprocedure(name)::oid FROM jsonb_object_keys(tables->0->'new'->'declarations') name),
+			ARRAY(SELECT f FROM jsonb_array_elements_text(tables->0->'despite') name, to_regprocedure(name) f WHERE f IS NOT NULL)::oid[]) o);
+	END IF;
+	RAISE assert_failure;
+EXCEPTION WHEN assert_failure THEN
+	RETURN of_map || quorate.new_code_obstacles(of_code);
+END
+$$;
+
 CREATE FUNCTION quorate.try_places(tables jsonb, side text) RETURNS void
 LANGUAGE plpgsql
 AS $$
 BEGIN
-	PERFORM quorate.set_table_place(format('%I.%I', t->>'schema', t->>'name')::regclass, t->side) FROM jsonb_array_elements(tables) t;
-	PERFORM quorate.check_places();
-	RAISE assert_failure;
-EXCEPTION WHEN assert_failure THEN
-	RETURN;
+	PERFORM quorate.refuse(quorate.place_obstacles(tables, side));
 END
 $$;
 
@@ -120,10 +182,6 @@ BEGIN
 			HINT = 'Give {"key": COLUMN}, {"to": SHARD} or {"reference": true}.';
 	ELSIF k.attnum IS NULL THEN
 		RAISE undefined_column USING MESSAGE = format('%s has no column "%s"', target, wish->>'key');
-	ELSIF NOT k.attnotnull OR EXISTS (
-		SELECT FROM pg_constraint c WHERE c.conrelid = target AND c.contype = 'n' AND c.conkey[1] = k.attnum AND NOT c.convalidated) THEN
-		RAISE invalid_table_definition USING MESSAGE = format('the key "%s" of %s may be null', k.attname, target),
-			HINT = format('First run ALTER TABLE %s ALTER %I SET NOT NULL.', target, k.attname);
 	END IF;
 	RETURN jsonb_build_object('kind', 'sharded', 'key', k.attname, 'type', quorate.key_type(k.atttypid, k.attcollation));
 END
@@ -153,7 +211,9 @@ BEGIN ATOMIC
 	FROM family f JOIN quorate.user_relations u ON u.oid = f.id ORDER BY u.nspname, u.relname;
 END;
 
--- "wishes": for each table's name, where it is to go.  Gives MovedTable[], with partitions and children, and changes nothing.
+-- "wishes": for each table's name, where it is to go.  Any of them may also have "declare", with the argument of each
+-- function that the switch is to declare, and "despite", a list of functions that are not to be checked.
+-- Gives MovedTable[], with partitions and children, and changes nothing.
 CREATE FUNCTION quorate.plan_move(wishes jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$
@@ -161,21 +221,93 @@ DECLARE
 	tables jsonb := '[]';
 	r record;
 	target regclass;
+	targets regclass[];
+	o quorate.obstacle;
+	obstacles quorate.obstacle[] := '{}';
+	nullable text[] := '{}';
+	before jsonb := '{}';
+	afterwards jsonb := '{}';
+	despite jsonb := '[]';
 BEGIN
-	FOR r IN SELECT w.key AS name, w.value AS wish FROM jsonb_each(wishes) w LOOP
-		target := quorate.table_named(r.name);
-		IF quorate.place_of(target) = quorate.wished_place(target, r.wish) THEN
-			RAISE object_not_in_prerequisite_state USING MESSAGE = format('%s has this place already', target), HINT = 'Leave it out.';
-		END IF;
-		SELECT tables || jsonb_agg(f.moved || jsonb_build_object('old', quorate.place_of(f.member), 'new', quorate.wished_place(f.member, r.wish)))
-		INTO tables FROM quorate.family_of(target) f;
+	FOR r IN SELECT w.key AS name, CASE jsonb_typeof(w.value) WHEN 'object' THEN w.value - '{declare,despite}'::text[] ELSE w.value END AS wish
+		FROM jsonb_each(wishes) w
+	LOOP
+		BEGIN
+			target := quorate.table_named(r.name);
+			IF quorate.place_of(target) = quorate.wished_place(target, r.wish) THEN
+				RAISE object_not_in_prerequisite_state USING MESSAGE = format('%s has this place already', target), HINT = 'Leave it out.';
+			END IF;
+			SELECT tables || jsonb_agg(f.moved || jsonb_build_object('old', quorate.place_of(f.member), 'new', quorate.wished_place(f.member, r.wish)))
+			INTO tables FROM quorate.family_of(target) f;
+		EXCEPTION WHEN undefined_table OR undefined_column OR undefined_object OR invalid_parameter_value OR object_not_in_prerequisite_state THEN
+			GET STACKED DIAGNOSTICS o.code = RETURNED_SQLSTATE, o.message = MESSAGE_TEXT, o.hint = PG_EXCEPTION_HINT;
+			obstacles := obstacles || ROW(o.code, o.message, NULL, nullif(o.hint, ''))::quorate.obstacle;
+		END;
 	END LOOP;
-	IF (SELECT count(*) = 0 OR count(*) > count(DISTINCT (t->'schema', t->'name')) FROM jsonb_array_elements(tables) t) THEN
+	IF (SELECT count(*) + cardinality(obstacles) = 0 OR count(*) > count(DISTINCT (t->'schema', t->'name')) FROM jsonb_array_elements(tables) t) THEN
 		RAISE invalid_parameter_value USING MESSAGE = 'a move needs at least one table, and each only once',
 			HINT = 'Partitions follow their table.';
 	END IF;
-	PERFORM quorate.check_movable(format('%I.%I', t->>'schema', t->>'name')::regclass) FROM jsonb_array_elements(tables) t;
-	PERFORM quorate.try_places(tables, 'new');
+
+	FOR r IN
+		SELECT n.*, quorate.function_named(n.name) AS function FROM jsonb_each(wishes) w, LATERAL (
+			SELECT d.key, d.value FROM jsonb_each(w.value->'declare') d
+			UNION ALL SELECT d, NULL FROM jsonb_array_elements_text(w.value->'despite') d) n (name, argument)
+	LOOP
+		IF r.function IS NULL THEN
+			obstacles := obstacles || ROW('42883', format('there is no function %s, or more than one', r.name), NULL,
+				'Name its schema, unless that is "public", and the types of its arguments.')::quorate.obstacle;
+		ELSIF r.argument IS NULL THEN
+			despite := despite || to_jsonb(r.function::text);
+		ELSE
+			afterwards := afterwards || jsonb_build_object(r.function::text, r.argument);
+			before := before || jsonb_build_object(r.function::text, coalesce(
+				(SELECT coalesce(to_jsonb('$' || f.position + 1), 'null') FROM quorate.functions f WHERE f.function = r.function), 'false'));
+		END IF;
+	END LOOP;
+	IF afterwards <> '{}' THEN
+		tables := jsonb_set(jsonb_set(tables, '{0,old,declarations}', before), '{0,new,declarations}', afterwards);
+	END IF;
+	IF despite <> '[]' THEN
+		tables := jsonb_set(tables, '{0,despite}', despite);
+	END IF;
+
+	FOR r IN
+		SELECT a.attrelid::regclass AS relation, a.attname
+		FROM jsonb_array_elements(tables) t
+		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = t->'new'->>'key'
+		WHERE NOT a.attnotnull OR EXISTS (
+			SELECT FROM pg_constraint c WHERE c.conrelid = a.attrelid AND c.contype = 'n' AND c.conkey[1] = a.attnum AND NOT c.convalidated)
+	LOOP
+		obstacles := obstacles || ROW('42P16', format('the key "%s" of %s may be null', r.attname, r.relation), NULL,
+			format('First run ALTER TABLE %s ALTER %I SET NOT NULL.', r.relation, r.attname))::quorate.obstacle;
+		nullable := nullable || format('the sharded table %s would have no valid key', r.relation);
+	END LOOP;
+	targets := ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass FROM jsonb_array_elements(tables) t);
+	PERFORM quorate.refuse(obstacles || ARRAY(
+		SELECT ROW('55000', 'ranges can''t change while another workflow moves rows', NULL, 'Complete or cancel the reshard first.')::quorate.obstacle
+		FROM quorate.moves m WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new'
+		UNION ALL SELECT x FROM unnest(targets) t, quorate.table_obstacles(t) x
+		UNION ALL SELECT x FROM quorate.replication_obstacles(targets) x
+		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)));
 	RETURN tables;
+END
+$$;
+
+-- "keys_at": the shard that will have all keys, if there is one.  "despite": names of functions that are not to be checked.
+CREATE FUNCTION quorate.check_reshard(keys_at name, despite text[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	targets regclass[] := ARRAY(SELECT t.relation FROM quorate.tables t WHERE t.kind = 'sharded' ORDER BY t.relation::text);
+	of_code quorate.obstacle[];
+BEGIN
+	IF keys_at IS DISTINCT FROM quorate.keys_at() THEN
+		of_code := ARRAY(SELECT o FROM quorate.code_obstacles(keys_at, '{}', '{}',
+			ARRAY(SELECT f FROM unnest(despite) name, quorate.function_named(name) f WHERE f IS NOT NULL)::oid[]) o);
+	END IF;
+	PERFORM quorate.refuse(ARRAY(
+		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets) o)
+		|| quorate.new_code_obstacles(of_code));
 END
 $$;

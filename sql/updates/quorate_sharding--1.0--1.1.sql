@@ -207,70 +207,8 @@ END;
 CREATE FUNCTION quorate.check_keys(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
-DECLARE
-	r record;
 BEGIN
-	FOR r IN
-		SELECT t.relation FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.key
-		WHERE t.relation = ANY (scope) AND (a.attnotnull AND a.attgenerated = ''
-			AND quorate.key_type(a.atttypid, a.attcollation) = t.key_type
-			-- A gateway would hash the value before it is rounded.
-			AND (t.key_type NOT LIKE 'timestamp%' OR greatest(a.atttypmod, (quorate.base_of(a.atttypid)).modifier) IN (-1, 6))) IS NOT TRUE
-	LOOP
-		RAISE invalid_table_definition USING MESSAGE = format('the sharded table %s would have no valid key', r.relation),
-			HINT = 'A key is a NOT NULL column that is not generated. Its type is an integer, uuid, date, a timestamp '
-				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.';
-	END LOOP;
-
-	FOR r IN
-		SELECT t.relation FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation
-		WHERE t.relation = ANY (scope) AND t.kind = 'reference' AND c.relpersistence <> 'p'
-	LOOP
-		RAISE feature_not_supported USING MESSAGE = format('the reference table %s cannot be unlogged', r.relation),
-			DETAIL = 'A failover would empty the copy of one shard.',
-			HINT = 'Use ALTER TABLE ... SET LOGGED.';
-	END LOOP;
-
-	-- It could be chosen before PostgreSQL's own, and hold for keys with different hashes.
-	-- varchar has none of its own, so beside a literal any operator for varchar wins.
-	FOR r IN
-		SELECT o.oid::regoperator AS operator FROM pg_operator o
-		WHERE o.oprname = '=' AND o.oprnamespace <> 'pg_catalog'::regnamespace
-			AND (quorate.key_type(o.oprleft, 0) IS NOT NULL AND quorate.key_type(o.oprright, 0) IS NOT NULL
-				OR 'varchar'::regtype IN (o.oprleft, o.oprright))
-	LOOP
-		RAISE feature_not_supported USING MESSAGE = format('operator %s would change which keys are equal', r.operator),
-			HINT = 'Give it another name.';
-	END LOOP;
-
-	FOR r IN
-		SELECT i.indexrelid::regclass AS index, u.relation,
-			(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = u.relation AND a.attnum = u.key) AS key_name
-		FROM quorate.tables u
-		JOIN pg_index i ON i.indrelid = u.relation AND (i.indisunique OR i.indisexclusion)
-		WHERE u.relation = ANY (scope) AND u.kind = 'sharded' AND NOT EXISTS (
-			SELECT FROM generate_series(0, i.indnkeyatts - 1) n
-			WHERE i.indkey[n] = u.key AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
-				AND CASE WHEN i.indisexclusion
-					THEN (SELECT (o.oprname, o.oprnamespace) = ('=', 'pg_catalog'::regnamespace)
-						FROM pg_constraint c JOIN pg_operator o ON o.oid = c.conexclop[n + 1]
-						WHERE c.conrelid = i.indrelid AND c.conindid = i.indexrelid)
-					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END)
-	LOOP
-		RAISE invalid_table_definition
-		USING MESSAGE = format('%s of the sharded table %s must contain its key', r.index, r.relation),
-			DETAIL = 'A shard can compare only its own rows.',
-			HINT = format('Add the column "%s" to the constraint or index.', r.key_name);
-	END LOOP;
-
-	FOR r IN
-		SELECT c.oid::regclass AS child, p.oid::regclass AS parent
-		FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
-		WHERE i.inhrelid = ANY (scope) AND (p.kind, p.place, p.key_name) IS DISTINCT FROM (c.kind, c.place, c.key_name)
-	LOOP
-		RAISE invalid_table_definition USING MESSAGE = format('the rows of %s must be placed like those of %s', r.child, r.parent),
-			HINT = 'Declare the parent table. Its partitions follow it.';
-	END LOOP;
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.key_obstacles(scope) o));
 END
 $$;
 
@@ -294,72 +232,16 @@ $$;
 CREATE FUNCTION quorate.check_foreign_keys(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
-DECLARE
-	r record;
 BEGIN
-	FOR r IN
-		SELECT c.conname, f.oid::regclass AS source, f.kind AS source_kind, t.oid::regclass AS target, t.kind AS target_kind
-		FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
-		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference'
-			AND (f.place = t.place OR (f.key_type = t.key_type AND array_position(c.conkey, f.key) = array_position(c.confkey, t.key))) IS NOT TRUE
-		ORDER BY c.conparentid <> 0
-	LOOP
-		RAISE invalid_table_definition
-		USING MESSAGE = format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
-			DETAIL = format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
-			HINT = format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
-				'Otherwise shard both tables together, by columns that this foreign key joins.', r.target);
-	END LOOP;
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.foreign_key_obstacles(scope) o));
 END
 $$;
 
 CREATE FUNCTION quorate.check_hidden_queries(scope oid[] DEFAULT quorate.all_relations()) RETURNS void
 LANGUAGE plpgsql
 AS $$
-DECLARE
-	r record;
 BEGIN
-	FOR r IN
-		WITH RECURSIVE uses (what, owner, relation) AS (
-			SELECT format('policy "%s"', p.polname), p.polrelid, x
-			FROM pg_policy p, quorate.ids_in(concat(p.polqual, p.polwithcheck), 'relid') x
-			WHERE p.polrelid = ANY (scope)
-			UNION
-			SELECT format('rule "%s"', w.rulename), w.ev_class, x
-			FROM pg_rewrite w, quorate.user_relation(w.ev_class) u,
-				quorate.ids_in(concat(w.ev_qual, w.ev_action, ':relid ', w.ev_class), 'relid') x
-			WHERE w.ev_class = ANY (scope) AND w.ev_type <> '1'
-			UNION
-			SELECT u.what, u.owner, x
-			FROM uses u JOIN pg_rewrite w ON w.ev_class = u.relation AND w.ev_type = '1', quorate.ids_in(w.ev_action::text, 'relid') x
-			WHERE (SELECT c.relkind = 'v' FROM pg_class c WHERE c.oid = u.relation))
-		SELECT u.what, u.owner::regclass, u.relation::regclass, t.kind
-		FROM uses u, quorate.user_relation(u.relation) t, quorate.user_relation(u.owner) o
-		WHERE t.kind = 'sharded' OR (t.kind = 'reference' AND u.what LIKE 'rule%' AND u.relation = u.owner)
-	LOOP
-		RAISE feature_not_supported USING MESSAGE = format('%s on %s cannot use the %s table %s', r.what, r.owner, r.kind, r.relation),
-			DETAIL = 'It would see only what one shard has.',
-			HINT = 'A policy can read the row itself, settings and reference tables. Use a trigger instead of a rule.';
-	END LOOP;
-
-	FOR r IN
-		SELECT g.tgname, u.oid::regclass AS relation, u.kind
-		FROM pg_trigger g CROSS JOIN quorate.user_relation(g.tgrelid) u JOIN pg_proc p ON p.oid = g.tgfoid
-		LEFT JOIN quorate.functions f ON f.function = g.tgfoid
-		WHERE g.tgrelid = ANY (scope) AND NOT g.tgisinternal AND CASE u.kind
-			WHEN 'sharded' THEN false
-			WHEN 'reference' THEN p.provolatile <> 'i' AND f.function IS NULL
-			ELSE f.function IS NOT NULL END
-	LOOP
-		IF r.kind = 'reference' THEN
-			RAISE feature_not_supported
-			USING MESSAGE = format('trigger "%s" could make the copies of the reference table %s differ', r.tgname, r.relation),
-				HINT = 'If its function does the same on all shards, declare it with quorate.shard_function(function, NULL).';
-		END IF;
-		RAISE feature_not_supported
-		USING MESSAGE = format('trigger "%s" has a function that is declared for a key, but %s has no key', r.tgname, r.relation),
-			HINT = 'Shard the table first, or give this trigger a function of its own.';
-	END LOOP;
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.hidden_query_obstacles(scope) o));
 END
 $$;
 
@@ -708,3 +590,707 @@ END
 $$;
 
 GRANT EXECUTE ON FUNCTION quorate.quick_digest, quorate.map_since TO PUBLIC;
+
+-- All obstacles of a move at once, declarations that can be taken back, and transactions that change their shard.
+
+CREATE FUNCTION quorate.unshard_function(function regprocedure) RETURNS void
+LANGUAGE C STRICT AS 'MODULE_PATHNAME', 'quorate_sql_unshard_function';
+
+CREATE FUNCTION quorate.read_copies() RETURNS oid[]
+LANGUAGE SQL SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+RETURN CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN ARRAY(
+	SELECT c.reltype FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation
+	WHERE t.kind = 'reference' AND c.relkind = 'r'
+		AND c.oid IN (SELECT l.relation FROM pg_locks l WHERE l.pid = pg_backend_pid())) END;
+
+CREATE FUNCTION quorate.digest_copies(row_types oid[]) RETURNS text
+LANGUAGE plpgsql STABLE STRICT SET search_path = pg_catalog, pg_temp SET extra_float_digits = 3
+AS $$
+DECLARE
+	target regclass;
+	part text;
+	digest text := '';
+BEGIN
+	FOR target IN SELECT t.typrelid FROM pg_type t WHERE t.oid = ANY (row_types) ORDER BY t.oid LOOP
+		EXECUTE format('SELECT (count(*), sum(hashtextextended((r.*)::text, 0)))::text FROM ONLY %s r', target) INTO part;
+		digest := digest || part;
+	END LOOP;
+	RETURN digest;
+EXCEPTION WHEN insufficient_privilege THEN
+	RETURN NULL;
+END
+$$;
+
+CREATE FUNCTION quorate.exact_text(value anyelement) RETURNS text
+LANGUAGE SQL STABLE STRICT SET DateStyle = ISO SET extra_float_digits = 3
+AS $$
+	SELECT pg_catalog.concat(value)
+$$;
+
+CREATE TYPE quorate.obstacle AS (code text, message text, detail text, hint text);
+
+CREATE FUNCTION quorate.refuse(obstacles quorate.obstacle[]) RETURNS void
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	o quorate.obstacle := obstacles[1];
+BEGIN
+	IF cardinality(obstacles) > 1 THEN
+		RAISE USING ERRCODE = o.code, MESSAGE = format('%s (the first of %s obstacles)', o.message, cardinality(obstacles)),
+			DETAIL = (
+				SELECT string_agg(concat_ws(' ', format('%s. %s.', e.ordinality, e.message), e.detail, e.hint), E'\n' ORDER BY e.ordinality)
+				FROM unnest(obstacles) WITH ORDINALITY e);
+	ELSIF o.detail IS NOT NULL THEN
+		RAISE USING ERRCODE = o.code, MESSAGE = o.message, DETAIL = o.detail, HINT = coalesce(o.hint, '');
+	ELSIF o.hint IS NOT NULL THEN
+		RAISE USING ERRCODE = o.code, MESSAGE = o.message, HINT = o.hint;
+	ELSIF o.code IS NOT NULL THEN
+		RAISE USING ERRCODE = o.code, MESSAGE = o.message;
+	END IF;
+END
+$$;
+
+CREATE FUNCTION quorate.is_plain_trigger(function oid) RETURNS boolean
+LANGUAGE SQL STABLE
+RETURN EXISTS (
+	SELECT FROM pg_proc p WHERE p.oid = function AND (
+		(p.oid < 10000 AND p.proname IN ('tsvector_update_trigger', 'tsvector_update_trigger_column', 'suppress_redundant_updates_trigger'))
+		OR (p.probin, p.prosrc) = ('$libdir/moddatetime', 'moddatetime')));
+
+CREATE FUNCTION quorate.key_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.key
+		WHERE t.relation = ANY (scope) AND (a.attnotnull AND a.attgenerated = ''
+			AND quorate.key_type(a.atttypid, a.attcollation) = t.key_type
+			-- A gateway would hash the value before it is rounded.
+			AND (t.key_type NOT LIKE 'timestamp%' OR greatest(a.atttypmod, (quorate.base_of(a.atttypid)).modifier) IN (-1, 6))) IS NOT TRUE
+	LOOP
+		RETURN NEXT ROW('42P16', format('the sharded table %s would have no valid key', r.relation),
+			NULL,
+			'A key is a NOT NULL column that is not generated. Its type is an integer, uuid, date, a timestamp '
+				'with all six decimals, text or varchar with a deterministic collation, or a domain over one of these. It can change only within its kind.')::quorate.obstacle;
+	END LOOP;
+
+	FOR r IN
+		SELECT t.relation FROM quorate.tables t JOIN pg_class c ON c.oid = t.relation
+		WHERE t.relation = ANY (scope) AND t.kind = 'reference' AND c.relpersistence <> 'p'
+	LOOP
+		RETURN NEXT ROW('0A000', format('the reference table %s cannot be unlogged', r.relation),
+			'A failover would empty the copy of one shard.',
+			'Use ALTER TABLE ... SET LOGGED.')::quorate.obstacle;
+	END LOOP;
+
+	-- It could be chosen before PostgreSQL's own, and hold for keys with different hashes.
+	-- varchar has none of its own, so beside a literal any operator for varchar wins.
+	FOR r IN
+		SELECT o.oid::regoperator AS operator FROM pg_operator o
+		WHERE o.oprname = '=' AND o.oprnamespace <> 'pg_catalog'::regnamespace
+			AND (quorate.key_type(o.oprleft, 0) IS NOT NULL AND quorate.key_type(o.oprright, 0) IS NOT NULL
+				OR 'varchar'::regtype IN (o.oprleft, o.oprright))
+	LOOP
+		RETURN NEXT ROW('0A000', format('operator %s would change which keys are equal', r.operator),
+			NULL,
+			'Give it another name.')::quorate.obstacle;
+	END LOOP;
+
+	FOR r IN
+		SELECT i.indexrelid::regclass AS index, u.relation,
+			(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = u.relation AND a.attnum = u.key) AS key_name
+		FROM quorate.tables u
+		JOIN pg_index i ON i.indrelid = u.relation AND (i.indisunique OR i.indisexclusion)
+		WHERE u.relation = ANY (scope) AND u.kind = 'sharded' AND NOT EXISTS (
+			SELECT FROM generate_series(0, i.indnkeyatts - 1) n
+			WHERE i.indkey[n] = u.key AND quorate.key_type('text'::regtype, i.indcollation[n]) IS NOT NULL
+				AND CASE WHEN i.indisexclusion
+					THEN (SELECT (o.oprname, o.oprnamespace) = ('=', 'pg_catalog'::regnamespace)
+						FROM pg_constraint c JOIN pg_operator o ON o.oid = c.conexclop[n + 1]
+						WHERE c.conrelid = i.indrelid AND c.conindid = i.indexrelid)
+					ELSE (SELECT o.opcnamespace = 'pg_catalog'::regnamespace AND o.opcintype <> 'bpchar'::regtype FROM pg_opclass o WHERE o.oid = i.indclass[n]) END)
+	LOOP
+		RETURN NEXT ROW('42P16', format('%s of the sharded table %s must contain its key', r.index, r.relation),
+			'A shard can compare only its own rows.',
+			format('Add the column "%s" to the constraint or index.', r.key_name))::quorate.obstacle;
+	END LOOP;
+
+	FOR r IN
+		SELECT c.oid::regclass AS child, p.oid::regclass AS parent
+		FROM pg_inherits i, quorate.user_relation(i.inhparent) p, quorate.user_relation(i.inhrelid) c
+		WHERE i.inhrelid = ANY (scope) AND (p.kind, p.place, p.key_name) IS DISTINCT FROM (c.kind, c.place, c.key_name)
+	LOOP
+		RETURN NEXT ROW('42P16', format('the rows of %s must be placed like those of %s', r.child, r.parent),
+			NULL,
+			'Declare the parent table. Its partitions follow it.')::quorate.obstacle;
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.foreign_key_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT c.conname, f.oid::regclass AS source, f.kind AS source_kind, t.oid::regclass AS target, t.kind AS target_kind
+		FROM pg_constraint c, quorate.user_relation(c.conrelid) f, quorate.user_relation(c.confrelid) t
+		WHERE c.conrelid = ANY (scope) AND c.contype = 'f' AND t.kind <> 'reference'
+			AND (f.place = t.place OR (f.key_type = t.key_type AND array_position(c.conkey, f.key) = array_position(c.confkey, t.key))) IS NOT TRUE
+		ORDER BY c.conparentid <> 0
+	LOOP
+		RETURN NEXT ROW('42P16', format('foreign key "%s" of %s could refer to a row on another shard', r.conname, r.source),
+			format('%s is a %s table, and %s is a %s table.', r.source, r.source_kind, r.target, r.target_kind),
+			format('If %1$s is small and seldom written, make it a reference table first: "quorate move %1$s --reference". '
+				'Otherwise shard both tables together, by columns that this foreign key joins.', r.target))::quorate.obstacle;
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.hidden_query_obstacles(scope oid[] DEFAULT quorate.all_relations()) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		WITH RECURSIVE uses (what, owner, relation) AS (
+			SELECT format('policy "%s"', p.polname), p.polrelid, x
+			FROM pg_policy p, quorate.ids_in(concat(p.polqual, p.polwithcheck), 'relid') x
+			WHERE p.polrelid = ANY (scope)
+			UNION
+			SELECT format('rule "%s"', w.rulename), w.ev_class, x
+			FROM pg_rewrite w, quorate.user_relation(w.ev_class) u,
+				quorate.ids_in(concat(w.ev_qual, w.ev_action, ':relid ', w.ev_class), 'relid') x
+			WHERE w.ev_class = ANY (scope) AND w.ev_type <> '1'
+			UNION
+			SELECT u.what, u.owner, x
+			FROM uses u JOIN pg_rewrite w ON w.ev_class = u.relation AND w.ev_type = '1', quorate.ids_in(w.ev_action::text, 'relid') x
+			WHERE (SELECT c.relkind = 'v' FROM pg_class c WHERE c.oid = u.relation))
+		SELECT u.what, u.owner::regclass, u.relation::regclass, t.kind
+		FROM uses u, quorate.user_relation(u.relation) t, quorate.user_relation(u.owner) o
+		WHERE t.kind = 'sharded' OR (t.kind = 'reference' AND u.what LIKE 'rule%' AND u.relation = u.owner)
+	LOOP
+		RETURN NEXT ROW('0A000', format('%s on %s cannot use the %s table %s', r.what, r.owner, r.kind, r.relation),
+			'It would see only what one shard has.',
+			'A policy can read the row itself, settings and reference tables. Use a trigger instead of a rule.')::quorate.obstacle;
+	END LOOP;
+
+	FOR r IN
+		SELECT g.tgname, u.oid::regclass AS relation, p.oid::regprocedure AS function
+		FROM pg_trigger g CROSS JOIN quorate.user_relation(g.tgrelid) u JOIN pg_proc p ON p.oid = g.tgfoid
+		LEFT JOIN quorate.functions f ON f.function = g.tgfoid
+		WHERE g.tgrelid = ANY (scope) AND NOT g.tgisinternal AND u.kind = 'reference'
+			AND p.provolatile <> 'i' AND f.function IS NULL AND NOT quorate.is_plain_trigger(p.oid)
+	LOOP
+		RETURN NEXT ROW('0A000', format('trigger "%s" could make the copies of the reference table %s differ', r.tgname, r.relation),
+			NULL,
+			format('If its function does the same on all shards, run SELECT quorate.shard_function(%L, NULL).', r.function))::quorate.obstacle;
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.words_of(source text) RETURNS text[]
+LANGUAGE SQL IMMUTABLE STRICT
+RETURN ARRAY(
+	SELECT CASE WHEN m.word[1] ~ '["'']' THEN m.word[1] ELSE lower(m.word[1]) END
+	FROM regexp_matches(source COLLATE "C", replace(
+		$r$--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/|[eE]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|\$\w*\$|NAME(?:\.NAME)*|\S$r$,
+		'NAME', $r$(?:"(?:[^"]|"")+"|[A-Za-z_\u0080-\U0010ffff][\w$\u0080-\U0010ffff]*)$r$), 'g') WITH ORDINALITY m (word, n)
+	WHERE m.word[1] !~ '^(--|/\*|\$\w*\$)' AND lower(m.word[1]) <> 'only'
+	ORDER BY m.n);
+
+CREATE FUNCTION quorate.words_with_strings(words text[]) RETURNS text[]
+LANGUAGE plpgsql IMMUTABLE
+AS $$
+DECLARE
+	word text;
+	is_message boolean := false;
+	result text[] := '{}';
+BEGIN
+	FOREACH word IN ARRAY words LOOP
+		is_message := word = 'raise' OR (is_message AND word <> ';');
+		IF word ~ '^[eE]?''.' AND NOT is_message THEN
+			result := result || quorate.words_of(replace(substring(word FROM '''(.*)'''), '''''', ''''));
+		ELSE
+			result := array_append(result, word);
+		END IF;
+	END LOOP;
+	RETURN result;
+END
+$$;
+
+CREATE FUNCTION quorate.names_in(words text[]) RETURNS TABLE (act text, name text)
+LANGUAGE plpgsql IMMUTABLE
+AS $$
+DECLARE
+	word text;
+	last text := ';';
+	before text := ';';
+	next text;
+	-- For each open parenthesis: "from" in a list of tables, "call" if FROM is a part of a function's syntax.
+	clauses text[] := '{""}';
+	depth integer := 1;
+	writes boolean := false;
+	reads text[] := '{}';
+	queries text[] := '{}';
+BEGIN
+	FOR i IN 1..cardinality(words) LOOP
+		word := words[i];
+		next := coalesce(words[i + 1], ';');
+		act := CASE
+			WHEN last = 'into' AND before = 'insert' THEN 'insert'
+			WHEN (last, before) IN (('into', 'merge'), ('from', 'delete')) THEN 'change'
+			WHEN last = 'update' AND before NOT IN ('for', 'key') AND word <> 'set' THEN 'change'
+			WHEN last = 'truncate' OR (last = 'table' AND before = 'truncate') THEN 'truncate'
+			WHEN next = '(' THEN 'call'
+			WHEN last = 'table' OR (clauses[depth] = 'from' AND last IN ('from', 'join', 'using', ',', '(') AND before <> 'distinct')
+				THEN CASE WHEN writes THEN 'read here' ELSE 'read' END END;
+		IF word = 'notify' AND last IN (';', 'begin', 'then', 'else', 'loop', 'execute') THEN
+			act := 'call';
+			name := 'pg_notify';
+			RETURN NEXT;
+		ELSIF last IN ('with', 'recursive', ',') AND next = 'as' AND words[i + 2] IN ('(', 'materialized', 'not') THEN
+			queries := queries || word;
+		ELSIF act IS NOT NULL AND word COLLATE "C" ~ '^([A-Za-z_\u0080-\U0010ffff]|".)[^'']*$'
+			AND (word <> ALL (queries) OR act NOT LIKE 'read%') THEN
+			name := word;
+			RETURN NEXT;
+			writes := writes OR act IN ('insert', 'change');
+			reads := reads || CASE act WHEN 'read' THEN ARRAY[word] END;
+		END IF;
+
+		IF word = '(' THEN
+			clauses[depth + 1] := CASE
+				WHEN last IN ('extract', 'substring', 'trim', 'overlay') THEN 'call'
+				WHEN clauses[depth] = 'from' AND last IN ('from', 'join', ',', '(') THEN 'from' ELSE '' END;
+			depth := depth + 1;
+		ELSIF word = ')' THEN
+			depth := greatest(depth - 1, 1);
+		ELSIF word = ';' THEN
+			depth := 1;
+			clauses[1] := '';
+			writes := false;
+			reads := '{}';
+			queries := '{}';
+		ELSIF word = 'for' AND next IN ('update', 'share', 'no', 'key') THEN
+			clauses[depth] := '';
+			RETURN QUERY SELECT 'read here', r FROM unnest(reads) r;
+		ELSIF (word = 'from' AND last <> 'distinct' AND clauses[depth] <> 'call') OR word = 'join' OR (word = 'using' AND writes) THEN
+			clauses[depth] := 'from';
+		ELSIF word IN ('select', 'where', 'group', 'order', 'window', 'limit', 'returning', 'set', 'values', 'into', 'loop') THEN
+			clauses[depth] := '';
+		END IF;
+		before := last;
+		last := word;
+	END LOOP;
+END
+$$;
+
+CREATE FUNCTION quorate.uses_of(function oid) RETURNS TABLE (act text, relation oid, callee oid, name text)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH source AS MATERIALIZED (
+		SELECT p.pronamespace, w.words, l.lanname NOT IN ('sql', 'plpgsql') OR 'execute' = ANY (w.words) AS runs_strings,
+			quorate.words_of((SELECT substr(c, 13) FROM unnest(p.proconfig) c WHERE starts_with(c, 'search_path='))) AS path
+		FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang,
+			quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc)) w (words)
+		WHERE p.oid = function),
+	names AS MATERIALIZED (
+		SELECT DISTINCT n.act, parts[cardinality(parts)]::name AS name, parts[cardinality(parts) - 1]::name AS schema
+		FROM source s, quorate.names_in(CASE WHEN s.runs_strings THEN quorate.words_with_strings(s.words) ELSE s.words END) n,
+			parse_ident(n.name, false) parts),
+	schemas AS MATERIALIZED (
+		SELECT u.oid, u.nspname, row_number() OVER (ORDER BY
+			array_position(s.path, quote_ident(u.nspname)), u.oid <> s.pronamespace, u.nspname <> 'public', u.nspname) AS rank
+		FROM source s, quorate.user_schemas u)
+	SELECT n.act, t.oid, NULL::oid, NULL::text
+	FROM names n, LATERAL (
+		SELECT c.oid FROM pg_class c JOIN schemas s ON s.oid = c.relnamespace
+		WHERE c.relname = n.name AND s.nspname = coalesce(n.schema, s.nspname) AND c.relkind IN ('r', 'p', 'f', 'm', 'v')
+		ORDER BY s.rank LIMIT 1) t
+	WHERE n.act <> 'call'
+	UNION ALL
+	SELECT n.act, NULL, f.oid, NULL
+	FROM names n, LATERAL (
+		SELECT p.oid FROM pg_proc p JOIN schemas s ON s.oid = p.pronamespace
+		WHERE p.proname = n.name AND s.nspname = coalesce(n.schema, s.nspname)
+		ORDER BY s.rank FETCH FIRST ROW WITH TIES) f
+	WHERE n.act = 'call'
+	UNION ALL
+	SELECT CASE WHEN n.name ~ '^(pg_notify|pg_(try_)?advisory_.*lock.*|lo_(creat|create|from_bytea|import))$' THEN 'home' ELSE 'varies' END,
+		NULL, NULL, n.name
+	FROM names n
+	WHERE n.act = 'call' AND n.name <> 'set_config' AND EXISTS (
+		SELECT FROM pg_proc p WHERE p.proname = n.name AND p.prolang IN (SELECT l.oid FROM pg_language l WHERE l.lanname IN ('c', 'internal'))
+			AND quorate.varies(p.provolatile, p.pronamespace, p.proname))
+	UNION ALL
+	SELECT 'unknown', NULL, NULL, NULL FROM source s WHERE s.runs_strings;
+END;
+
+CREATE FUNCTION quorate.code_entries()
+RETURNS TABLE (what text, role text, function oid, relation oid, owner oid, kind text, place name, key_type text, key_name name)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH attached (what, role, function, relation, owner) AS (
+		SELECT format('trigger "%s"', g.tgname), 'trigger', g.tgfoid, NULL::oid, g.tgrelid
+		FROM pg_trigger g WHERE NOT g.tgisinternal AND g.tgparentid = 0 AND g.tgenabled IN ('O', 'A') AND NOT quorate.is_plain_trigger(g.tgfoid)
+		UNION
+		SELECT o.what, o.role, CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid END,
+			CASE d.refclassid WHEN 'pg_class'::regclass THEN d.refobjid END, o.owner
+		FROM (
+			SELECT format('policy "%s"', p.polname), 'policy', p.tableoid, p.oid, p.polrelid FROM pg_policy p
+			UNION ALL
+			SELECT format('constraint "%s"', c.conname), 'value', c.tableoid, c.oid, c.conrelid FROM pg_constraint c WHERE c.contype = 'c' AND c.conislocal
+			UNION ALL
+			-- A gateway has home compute those of a reference table.
+			SELECT 'a default', 'value', a.tableoid, a.oid, a.adrelid FROM pg_attrdef a
+			WHERE NOT EXISTS (SELECT FROM quorate.tables t WHERE t.relation = a.adrelid AND t.kind = 'reference')) o (what, role, catalog, id, owner)
+		JOIN pg_depend d ON (d.classid, d.objid) = (o.catalog, o.id)
+		WHERE d.refclassid = 'pg_proc'::regclass OR (d.refclassid = 'pg_class'::regclass AND o.role = 'policy' AND d.refobjid <> o.owner))
+	SELECT format('%s on %s', a.what, a.owner::regclass), a.role, a.function, a.relation, a.owner,
+		replace(u.kind, 'view', 'single'), CASE u.kind WHEN 'view' THEN h.home ELSE u.place END, u.key_type, u.key_name
+	FROM attached a JOIN quorate.user_relations u ON u.oid = a.owner, quorate.shard h
+	UNION ALL
+	SELECT format('function %s', p.oid::regprocedure), 'function', p.oid, NULL, NULL,
+		CASE WHEN f.function IS NULL THEN 'single' WHEN f.position IS NULL THEN 'reference' ELSE 'sharded' END,
+		CASE WHEN f.function IS NULL THEN h.home END, f.key_type, NULL
+	FROM quorate.shard h, pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace LEFT JOIN quorate.functions f ON f.function = p.oid
+	WHERE p.prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype) AND p.prokind IN ('f', 'p')
+		AND NOT EXISTS (SELECT FROM pg_depend d WHERE (d.classid, d.objid, d.deptype) = ('pg_proc'::regclass, p.oid, 'e'));
+END;
+
+CREATE FUNCTION quorate.code_obstacles(keys_at name, rekeyed oid[], redeclared oid[], despite oid[]) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL STABLE SET jit = off
+BEGIN ATOMIC
+	WITH RECURSIVE entries AS MATERIALIZED (
+		SELECT row_number() OVER () AS id, e.*, EXISTS (SELECT FROM quorate.functions f WHERE f.function = e.function) AS is_declared,
+			CASE e.kind WHEN 'sharded' THEN keys_at ELSE e.place END AS runs_at
+		FROM quorate.code_entries() e),
+	-- A view uses what its query does.
+	uses AS MATERIALIZED (
+		SELECT f.function AS caller, u.* FROM (SELECT DISTINCT e.function FROM entries e) f, quorate.uses_of(f.function) u
+		WHERE f.function <> ALL (despite)
+		UNION
+		SELECT w.ev_class, CASE d.refclassid WHEN 'pg_proc'::regclass THEN 'call' END, CASE d.refclassid WHEN 'pg_class'::regclass THEN d.refobjid END,
+			CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid END, NULL
+		FROM quorate.user_relations v JOIN pg_rewrite w ON w.ev_class = v.oid AND w.ev_type = '1'
+		JOIN pg_depend d ON (d.classid, d.objid) = ('pg_rewrite'::regclass, w.oid)
+		WHERE v.relkind = 'v' AND d.refclassid IN ('pg_proc'::regclass, 'pg_class'::regclass) AND d.refobjid <> v.oid),
+	reached (id, act, relation, callee, name, is_definer) AS (
+		SELECT e.id, CASE WHEN e.function IS NULL THEN 'read' ELSE 'call' END COLLATE "C", e.relation, e.function, NULL::text COLLATE "C", false
+		FROM entries e
+		-- A function that only helps others runs where they do.
+		WHERE e.role <> 'function' OR e.is_declared OR e.function NOT IN (SELECT u.callee FROM uses u WHERE u.callee <> u.caller AND u.caller IN (SELECT x.function FROM entries x))
+		UNION
+		SELECT r.id, coalesce(u.act, r.act) COLLATE "C", u.relation, u.callee, u.name COLLATE "C",
+			r.is_definer OR EXISTS (SELECT FROM pg_proc p WHERE p.oid = r.callee AND p.prosecdef)
+		FROM reached r JOIN uses u ON u.caller = coalesce(r.callee, r.relation)),
+	verdicts AS (
+		SELECT e.what, e.function, r.act, r.name, t.oid::regclass AS relation, t.place, CASE
+			WHEN r.act = 'unknown' THEN CASE WHEN e.role = 'trigger' AND e.runs_at IS DISTINCT FROM h.home THEN 'unknown' END
+			WHEN r.act = 'home' THEN CASE WHEN e.runs_at IS DISTINCT FROM h.home AND (e.kind <> 'reference' OR r.name !~ 'advisory') THEN 'home' END
+			WHEN r.act = 'varies' THEN CASE WHEN e.kind = 'reference' THEN 'varies' END
+			WHEN t.kind = 'single' THEN CASE WHEN t.place IS DISTINCT FROM e.runs_at THEN 'elsewhere' END
+			WHEN t.kind = 'reference' THEN CASE WHEN r.act NOT LIKE 'read%' AND (e.role, e.kind) <> ('function', 'reference') THEN 'copies' END
+			WHEN t.kind IS DISTINCT FROM 'sharded' OR e.function IS NULL THEN NULL
+			WHEN r.act = 'truncate' OR (e.role, e.kind) = ('function', 'reference') OR e.role = 'policy' THEN 'keyless'
+			WHEN e.kind = 'sharded' AND keys_at IS NULL AND e.key_type <> t.key_type AND (e.is_declared OR r.act = 'insert') THEN 'other key'
+			WHEN e.is_declared AND e.kind = 'sharded' THEN CASE
+				WHEN rekeyed && ARRAY[t.oid, e.owner] AND e.function <> ALL (redeclared) THEN 'old key' END
+			WHEN r.act = 'insert' AND e.runs_at = keys_at THEN NULL
+			WHEN r.act = 'insert' AND e.kind = 'sharded' THEN CASE WHEN NOT EXISTS (
+				SELECT FROM pg_proc p, unnest(quorate.words_of(p.prosrc)) w
+				WHERE p.oid = e.function AND lower(translate(w, '"', '')) IN ('new.' || lower(e.key_name), 'old.' || lower(e.key_name))) THEN 'undeclared' END
+			WHEN e.role = 'trigger' THEN CASE
+				WHEN e.kind = 'single' OR r.act = 'insert' THEN 'keyless' WHEN NOT e.is_declared THEN 'undeclared' END
+			WHEN r.act <> 'read' OR r.is_definer THEN CASE e.role WHEN 'function' THEN 'no argument' ELSE 'keyless' END END AS verdict
+		FROM quorate.shard h, reached r JOIN entries e ON e.id = r.id LEFT JOIN quorate.user_relations t ON t.oid = r.relation)
+	SELECT DISTINCT '0A000', v.what || ' ' || format(w.message, v.relation, v.place, v.name), NULL::text,
+		format(w.hint, v.function::regprocedure)
+			|| CASE WHEN v.function IS NULL THEN '' ELSE format(' If it does no harm, add --despite %L.', v.function::regprocedure) END
+	FROM verdicts v JOIN (VALUES
+		('unknown', 'runs statements that cannot be checked', 'See that it uses only reference tables, and rows with the key of its own row.'),
+		('home', 'would call %3$s away from home', 'Let the application do that in a statement of its own.'),
+		('varies', 'would call %3$s, which gives each copy of a reference table another value', 'Use now(), or compute the value first.'),
+		('elsewhere', 'would use %1$s, which is only on shard %2$s', 'Move that table, too: by the same key, or as a reference table if it is only read.'),
+		('copies', 'would write the reference table %1$s on only one shard',
+			'Write it in a statement of its own, or in a function that is declared to do the same on all shards.'),
+		('keyless', 'would use the sharded table %1$s without a key', 'Shard both tables by the same key, or let the application do that.'),
+		('other key', 'would use %1$s, which has another kind of key', 'Shard the tables by the same key.'),
+		('old key', 'is declared for an old key, and could miss rows of %1$s', 'If it needs only rows with one value of the new key, say so with --declare.'),
+		('undeclared', 'would use the sharded table %1$s, but is not declared', 'If it needs only rows with the key of its own row, add --declare %L.'),
+		('no argument', 'would use the sharded table %1$s, but is not declared',
+			'If it needs only rows with one key, name that argument: --declare ''%s=ARGUMENT''.')) w (verdict, message, hint) USING (verdict)
+	ORDER BY 2;
+END;
+
+CREATE FUNCTION quorate.replication_obstacles(targets regclass[]) RETURNS SETOF quorate.obstacle
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT '55000', format('cannot move %s while it is in %s, which would not follow its rows', r.target, r.what), NULL, 'Take it out of there.'
+	FROM (
+		SELECT t.relid::regclass AS target, format('the publication "%s"', p.pubname) AS what
+		FROM pg_publication p, pg_get_publication_tables(p.pubname) t
+		WHERE t.relid = ANY (targets) AND NOT EXISTS (SELECT FROM quorate.moves m WHERE starts_with(p.pubname, 'quorate_' || m.id))
+		UNION ALL
+		SELECT t.srrelid, format('the subscription "%s"', s.subname)
+		FROM pg_subscription_rel t JOIN pg_subscription s ON s.oid = t.srsubid WHERE t.srrelid = ANY (targets)) r;
+END;
+
+CREATE OR REPLACE FUNCTION quorate.check_not_replicated(targets regclass[]) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.replication_obstacles(targets) o));
+END
+$$;
+
+CREATE FUNCTION quorate.table_obstacles(target regclass) RETURNS SETOF quorate.obstacle
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	c pg_class := (SELECT p FROM pg_class p WHERE p.oid = target);
+	r record;
+	o quorate.obstacle;
+BEGIN
+	BEGIN
+		PERFORM quorate.check_not_materialized(target);
+	EXCEPTION WHEN object_in_use THEN
+		GET STACKED DIAGNOSTICS o.code = RETURNED_SQLSTATE, o.message = MESSAGE_TEXT, o.detail = PG_EXCEPTION_DETAIL, o.hint = PG_EXCEPTION_HINT;
+		RETURN NEXT o;
+	END;
+	FOR r IN
+		SELECT 'Another workflow moves it.' AS why, 'Complete or cancel that workflow first.' AS hint
+		FROM quorate.held h WHERE h.relation = target
+		UNION ALL
+		SELECT 'It is not an ordinary or partitioned table.', 'Leave it where it is.' WHERE c.relkind NOT IN ('r', 'p')
+		UNION ALL
+		SELECT 'It is unlogged, so its changes cannot be followed.', 'Use ALTER TABLE ... SET LOGGED.' WHERE c.relpersistence <> 'p'
+		UNION ALL
+		SELECT format('Its index %s is invalid.', i.indexrelid::regclass), 'Drop that index, or wait until it is built.'
+		FROM pg_index i WHERE i.indrelid = target AND NOT i.indisvalid AND c.relkind = 'r'
+		UNION ALL
+		SELECT 'Its replica identity has a generated column.', 'Use ALTER TABLE ... REPLICA IDENTITY FULL.'
+		FROM pg_index i JOIN pg_attribute a ON a.attrelid = target AND a.attnum = ANY (i.indkey)
+		WHERE i.indexrelid = pg_get_replica_identity_index(target) AND a.attgenerated <> ''
+		UNION ALL
+		SELECT 'Its replica identity is a key WITHOUT OVERLAPS.', 'Use ALTER TABLE ... REPLICA IDENTITY FULL.'
+		FROM pg_index i WHERE i.indexrelid = pg_get_replica_identity_index(target) AND i.indisexclusion
+		UNION ALL
+		SELECT 'It has a virtual column and no primary key, so PostgreSQL cannot publish its changes.', 'Add a primary key.'
+		FROM pg_attribute a
+		WHERE a.attrelid = target AND a.attgenerated = 'v' AND c.relkind = 'r' AND pg_get_replica_identity_index(target) IS NULL
+	LOOP
+		RETURN NEXT ROW('55000', format('cannot move %s', target), r.why, r.hint)::quorate.obstacle;
+	END LOOP;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.check_movable(target regclass) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.refuse(ARRAY(
+		SELECT o FROM quorate.table_obstacles(target) o UNION ALL SELECT o FROM quorate.replication_obstacles(ARRAY[target]) o));
+END
+$$;
+
+CREATE FUNCTION quorate.function_named(name text) RETURNS regprocedure
+LANGUAGE SQL STABLE SET search_path = pg_catalog, public, pg_temp
+RETURN CASE WHEN strpos(name, '(') > 0 THEN to_regprocedure(name)::oid ELSE to_regproc(name)::oid END;
+
+CREATE FUNCTION quorate.set_declarations(declarations jsonb) RETURNS void
+LANGUAGE SQL
+BEGIN ATOMIC
+	DELETE FROM quorate.functions f USING jsonb_object_keys(declarations) name WHERE f.function = to_regprocedure(name);
+	SELECT quorate.set_argument(to_regprocedure(d.key), d.value #>> '{}') FROM jsonb_each(declarations) d
+	WHERE d.value <> 'false' AND to_regprocedure(d.key) IS NOT NULL;
+END;
+
+CREATE FUNCTION quorate.keys_at() RETURNS name
+LANGUAGE SQL STABLE
+RETURN (SELECT min(s.name::text) FROM quorate.shards s WHERE s.low IS NOT NULL HAVING count(*) = 1);
+
+CREATE FUNCTION quorate.new_code_obstacles(afterwards quorate.obstacle[]) RETURNS quorate.obstacle[]
+LANGUAGE SQL STABLE
+RETURN CASE WHEN cardinality(afterwards) > 0 THEN ARRAY(
+	SELECT a FROM unnest(afterwards) a WHERE a.message NOT IN (SELECT b.message FROM quorate.code_obstacles(quorate.keys_at(), '{}', '{}', '{}') b)) END;
+
+CREATE FUNCTION quorate.place_obstacles(tables jsonb, side text) RETURNS quorate.obstacle[]
+LANGUAGE plpgsql SET jit = off
+AS $$
+DECLARE
+	of_map quorate.obstacle[];
+	of_code quorate.obstacle[];
+BEGIN
+	PERFORM quorate.set_table_place(format('%I.%I', t->>'schema', t->>'name')::regclass, t->side) FROM jsonb_array_elements(tables) t;
+	PERFORM quorate.set_declarations(tables->0->side->'declarations');
+	of_map := ARRAY(
+		SELECT o FROM quorate.key_obstacles() o
+		UNION ALL SELECT o FROM quorate.foreign_key_obstacles() o
+		UNION ALL SELECT o FROM quorate.hidden_query_obstacles() o);
+	IF side = 'new' AND EXISTS (SELECT FROM jsonb_array_elements(tables) t WHERE t->'old' <> t->'new' AND NOT t->'new' ? 'alter') THEN
+		of_code := ARRAY(SELECT o FROM quorate.code_obstacles(quorate.keys_at(),
+			ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass::oid FROM jsonb_array_elements(tables) t
+				WHERE t->'old'->'key' <> t->'new'->'key'),
+			ARRAY(SELECT to_regprocedure(name)::oid FROM jsonb_object_keys(tables->0->'new'->'declarations') name),
+			ARRAY(SELECT f FROM jsonb_array_elements_text(tables->0->'despite') name, to_regprocedure(name) f WHERE f IS NOT NULL)::oid[]) o);
+	END IF;
+	RAISE assert_failure;
+EXCEPTION WHEN assert_failure THEN
+	RETURN of_map || quorate.new_code_obstacles(of_code);
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.try_places(tables jsonb, side text) RETURNS void
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.refuse(quorate.place_obstacles(tables, side));
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.wished_place(target regclass, wish jsonb) RETURNS jsonb
+LANGUAGE plpgsql STABLE
+AS $$
+DECLARE
+	k pg_attribute := (SELECT a FROM pg_attribute a WHERE a.attrelid = target AND a.attname = wish->>'key' AND a.attnum > 0);
+BEGIN
+	IF wish = '{"reference": true}' THEN
+		RETURN '{"kind": "reference"}';
+	ELSIF wish = jsonb_build_object('to', wish->>'to') THEN
+		IF NOT EXISTS (SELECT FROM quorate.shards s WHERE s.name = wish->>'to') THEN
+			RAISE undefined_object USING MESSAGE = format('there is no shard "%s"', wish->>'to'),
+				HINT = (SELECT format('The shards are %s.', string_agg(s.name, ', ' ORDER BY s.name)) FROM quorate.shards s);
+		END IF;
+		RETURN jsonb_build_object('kind', 'single', 'shard', wish->>'to');
+	ELSIF wish <> jsonb_build_object('key', wish->>'key') THEN
+		RAISE invalid_parameter_value USING MESSAGE = format('%s is no place for %s', wish, target),
+			HINT = 'Give {"key": COLUMN}, {"to": SHARD} or {"reference": true}.';
+	ELSIF k.attnum IS NULL THEN
+		RAISE undefined_column USING MESSAGE = format('%s has no column "%s"', target, wish->>'key');
+	END IF;
+	RETURN jsonb_build_object('kind', 'sharded', 'key', k.attname, 'type', quorate.key_type(k.atttypid, k.attcollation));
+END
+$$;
+
+CREATE OR REPLACE FUNCTION quorate.plan_move(wishes jsonb) RETURNS jsonb
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	tables jsonb := '[]';
+	r record;
+	target regclass;
+	targets regclass[];
+	o quorate.obstacle;
+	obstacles quorate.obstacle[] := '{}';
+	nullable text[] := '{}';
+	before jsonb := '{}';
+	afterwards jsonb := '{}';
+	despite jsonb := '[]';
+BEGIN
+	FOR r IN SELECT w.key AS name, CASE jsonb_typeof(w.value) WHEN 'object' THEN w.value - '{declare,despite}'::text[] ELSE w.value END AS wish
+		FROM jsonb_each(wishes) w
+	LOOP
+		BEGIN
+			target := quorate.table_named(r.name);
+			IF quorate.place_of(target) = quorate.wished_place(target, r.wish) THEN
+				RAISE object_not_in_prerequisite_state USING MESSAGE = format('%s has this place already', target), HINT = 'Leave it out.';
+			END IF;
+			SELECT tables || jsonb_agg(f.moved || jsonb_build_object('old', quorate.place_of(f.member), 'new', quorate.wished_place(f.member, r.wish)))
+			INTO tables FROM quorate.family_of(target) f;
+		EXCEPTION WHEN undefined_table OR undefined_column OR undefined_object OR invalid_parameter_value OR object_not_in_prerequisite_state THEN
+			GET STACKED DIAGNOSTICS o.code = RETURNED_SQLSTATE, o.message = MESSAGE_TEXT, o.hint = PG_EXCEPTION_HINT;
+			obstacles := obstacles || ROW(o.code, o.message, NULL, nullif(o.hint, ''))::quorate.obstacle;
+		END;
+	END LOOP;
+	IF (SELECT count(*) + cardinality(obstacles) = 0 OR count(*) > count(DISTINCT (t->'schema', t->'name')) FROM jsonb_array_elements(tables) t) THEN
+		RAISE invalid_parameter_value USING MESSAGE = 'a move needs at least one table, and each only once',
+			HINT = 'Partitions follow their table.';
+	END IF;
+
+	FOR r IN
+		SELECT n.*, quorate.function_named(n.name) AS function FROM jsonb_each(wishes) w, LATERAL (
+			SELECT d.key, d.value FROM jsonb_each(w.value->'declare') d
+			UNION ALL SELECT d, NULL FROM jsonb_array_elements_text(w.value->'despite') d) n (name, argument)
+	LOOP
+		IF r.function IS NULL THEN
+			obstacles := obstacles || ROW('42883', format('there is no function %s, or more than one', r.name), NULL,
+				'Name its schema, unless that is "public", and the types of its arguments.')::quorate.obstacle;
+		ELSIF r.argument IS NULL THEN
+			despite := despite || to_jsonb(r.function::text);
+		ELSE
+			afterwards := afterwards || jsonb_build_object(r.function::text, r.argument);
+			before := before || jsonb_build_object(r.function::text, coalesce(
+				(SELECT coalesce(to_jsonb('$' || f.position + 1), 'null') FROM quorate.functions f WHERE f.function = r.function), 'false'));
+		END IF;
+	END LOOP;
+	IF afterwards <> '{}' THEN
+		tables := jsonb_set(jsonb_set(tables, '{0,old,declarations}', before), '{0,new,declarations}', afterwards);
+	END IF;
+	IF despite <> '[]' THEN
+		tables := jsonb_set(tables, '{0,despite}', despite);
+	END IF;
+
+	FOR r IN
+		SELECT a.attrelid::regclass AS relation, a.attname
+		FROM jsonb_array_elements(tables) t
+		JOIN pg_attribute a ON a.attrelid = format('%I.%I', t->>'schema', t->>'name')::regclass AND a.attname = t->'new'->>'key'
+		WHERE NOT a.attnotnull OR EXISTS (
+			SELECT FROM pg_constraint c WHERE c.conrelid = a.attrelid AND c.contype = 'n' AND c.conkey[1] = a.attnum AND NOT c.convalidated)
+	LOOP
+		obstacles := obstacles || ROW('42P16', format('the key "%s" of %s may be null', r.attname, r.relation), NULL,
+			format('First run ALTER TABLE %s ALTER %I SET NOT NULL.', r.relation, r.attname))::quorate.obstacle;
+		nullable := nullable || format('the sharded table %s would have no valid key', r.relation);
+	END LOOP;
+	targets := ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass FROM jsonb_array_elements(tables) t);
+	PERFORM quorate.refuse(obstacles || ARRAY(
+		SELECT ROW('55000', 'ranges can''t change while another workflow moves rows', NULL, 'Complete or cancel the reshard first.')::quorate.obstacle
+		FROM quorate.moves m WHERE m.plan->'ranges'->'old' <> m.plan->'ranges'->'new'
+		UNION ALL SELECT x FROM unnest(targets) t, quorate.table_obstacles(t) x
+		UNION ALL SELECT x FROM quorate.replication_obstacles(targets) x
+		UNION ALL SELECT x FROM unnest(quorate.place_obstacles(tables, 'new')) x WHERE x.message <> ALL (nullable)));
+	RETURN tables;
+END
+$$;
+
+CREATE FUNCTION quorate.check_reshard(keys_at name, despite text[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
+AS $$
+DECLARE
+	targets regclass[] := ARRAY(SELECT t.relation FROM quorate.tables t WHERE t.kind = 'sharded' ORDER BY t.relation::text);
+	of_code quorate.obstacle[];
+BEGIN
+	IF keys_at IS DISTINCT FROM quorate.keys_at() THEN
+		of_code := ARRAY(SELECT o FROM quorate.code_obstacles(keys_at, '{}', '{}',
+			ARRAY(SELECT f FROM unnest(despite) name, quorate.function_named(name) f WHERE f IS NOT NULL)::oid[]) o);
+	END IF;
+	PERFORM quorate.refuse(ARRAY(
+		SELECT o FROM unnest(targets) t, quorate.table_obstacles(t) o UNION ALL SELECT o FROM quorate.replication_obstacles(targets) o)
+		|| quorate.new_code_obstacles(of_code));
+END
+$$;
+
+DO $$
+DECLARE
+	r record;
+BEGIN
+	FOR r IN
+		SELECT DISTINCT p.oid::regprocedure AS function, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS grantee
+		FROM pg_proc p, aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) a
+		WHERE p.pronamespace = 'quorate'::regnamespace AND a.grantee <> a.grantor AND p.proname IN (
+			'unshard_function', 'read_copies', 'digest_copies', 'exact_text', 'refuse', 'is_plain_trigger',
+			'key_obstacles', 'foreign_key_obstacles', 'hidden_query_obstacles', 'words_of', 'words_with_strings', 'names_in',
+			'uses_of', 'code_entries', 'code_obstacles', 'replication_obstacles', 'table_obstacles', 'function_named',
+			'set_declarations', 'keys_at', 'new_code_obstacles', 'place_obstacles', 'check_reshard')
+	LOOP
+		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
+	END LOOP;
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION quorate.unshard_function, quorate.read_copies, quorate.digest_copies, quorate.exact_text TO PUBLIC;

@@ -52,15 +52,15 @@ const tooMany = failure({
   hint: "Insert the rows in several statements, or use COPY.",
 });
 
-/** True if every value is read back from its text as it was. */
+/** True if every value is read back from its text as it was. Otherwise quorate.exact_text() must write it. */
 const exactSql =
   "pg_catalog.current_setting('extra_float_digits')::pg_catalog.int4 OPERATOR(pg_catalog.>) 0 AND " +
-  "pg_catalog.starts_with(pg_catalog.current_setting('DateStyle'), 'ISO') AND pg_catalog.current_setting('array_nulls')::pg_catalog.bool";
+  "pg_catalog.starts_with(pg_catalog.current_setting('DateStyle'), 'ISO')";
 
-const inexact = unsupported(
-  "moving values between shards with these settings",
-  "Set DateStyle to ISO, extra_float_digits to 1, and array_nulls to on.",
-);
+/** Values travel in arrays. */
+const arrayNullsSql = "pg_catalog.current_setting('array_nulls')::pg_catalog.bool";
+
+const inexact = unsupported("moving values between shards with these settings", "Set array_nulls to on.");
 
 const request = (
   text: string,
@@ -106,7 +106,10 @@ async function fromValues(
   routed: Routed,
 ): Promise<Found> {
   const { count, cells } = insert.written();
-  const sql = insert.keysQuery(cells);
+  const sql = insert.keysQuery(
+    cells,
+    source.leg.session.settings.told.get("DateStyle")?.startsWith("ISO") === true,
+  );
   const rows = sql === undefined ? [] : await fetch(reply, source, sql, routed);
   const keys = rows.map(([key]) => key ?? null);
   if (!insert.canRead(keys)) {
@@ -128,25 +131,37 @@ async function fromQuery(
     fields.text();
     return `pg_catalog.format_type(${fields.take(18).readUInt32BE(6)}, -1)`;
   });
-  const [[exact, ...types] = []] = await leg.ask(`SELECT ${[exactSql, ...names].join(", ")}`);
-  if (exact !== "t") {
+  const [[arrayNulls, exact, ...types] = []] = await leg.ask(
+    `SELECT ${[arrayNullsSql, exactSql, ...names].join(", ")}`,
+  );
+  if (arrayNulls !== "t") {
     throw inexact;
   }
-  const rows = await fetch(reply, source, insert.query(types.length), routed);
+  const rows = await fetch(reply, source, insert.query(types.length, exact === "t"), routed);
   return { count: rows.length, cells: insert.cellsOf(types.map(String), rows), keys: [] };
 }
 
-async function drawValues(reply: Reply, expression: string, count: number, routed: Routed): Promise<Values> {
+async function drawValues(
+  reply: Reply,
+  expression: string,
+  count: number,
+  routed: Routed,
+  shown = "value",
+): Promise<Values> {
   const values = `SELECT ${expression} AS value FROM pg_catalog.generate_series(1, ${count}) OFFSET 0`;
   const type = "pg_catalog.format_type(pg_catalog.pg_typeof(value), -1)";
   const rows = await draw(
     reply,
-    `SELECT value, ${type}, (SELECT ${exactSql}) FROM (${values}) drawn`,
+    `SELECT ${shown}, ${type}, (SELECT ${exactSql}), ${arrayNullsSql} FROM (${values}) drawn`,
     routed,
   );
-  const [, name, exact] = rows[0] ?? [];
-  if (exact !== "t" && !/^(smallint|integer|bigint|uuid|text)$/.test(name ?? "")) {
+  const [, name, exact, arrayNulls] = rows[0] ?? [];
+  const isPlain = /^(smallint|integer|bigint|uuid|text)$/.test(name ?? "");
+  if (arrayNulls !== "t" && !isPlain) {
     throw inexact;
+  }
+  if (exact !== "t" && !isPlain && shown === "value") {
+    return drawValues(reply, expression, count, routed, "quorate.exact_text(value)");
   }
   return { type: name ?? "", values: rows.map(([value]) => value ?? null) };
 }

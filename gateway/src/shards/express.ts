@@ -208,6 +208,9 @@ export class Express implements TripOwner {
     if (member !== undefined) {
       member.worked = true;
       member.snapshot ??= "own";
+      if (reading.shard !== undefined) {
+        member.isBound = true;
+      }
     }
     if (shortcut.runsCode) {
       transaction?.ranCode(leg);

@@ -203,6 +203,8 @@ async function attempt(reply: Reply): Promise<End> {
       reply,
       shard,
       alsoElsewhere ? { ...routed, guards: { ...guards, ...everywhere } } : routed,
+      undefined,
+      way.kind === "any" && signalled === undefined,
     );
     if (plan.runsCode) {
       transactions.current?.ranCode(context.legs.last);
@@ -339,7 +341,14 @@ async function runGathered(reply: Reply, way: Gathering, routed: Routed, plan: P
 
 const neverDefines = /^(Insert|Update|Delete|Merge|Explain|DeclareCursor|Notify|Listen|Unlisten)Stmt$/;
 
-async function runOne(reply: Reply, shard: ShardName, { guards }: Routed, instead?: Instead): Promise<End> {
+/** `isAnywhere`: every shard would give the same answer. */
+async function runOne(
+  reply: Reply,
+  shard: ShardName,
+  { guards }: Routed,
+  instead?: Instead,
+  isAnywhere = false,
+): Promise<End> {
   const { context, work } = reply;
   const { transactions, names, legs, portals } = context;
   const { node, text } = work.statement;
@@ -347,7 +356,8 @@ async function runOne(reply: Reply, shard: ShardName, { guards }: Routed, instea
   for (const name of [work.binding?.portal, cursor?.portalname && cursorName(cursor.portalname)]) {
     await (name && refuseIfOpen(context, name, shard));
   }
-  const leg = await transactions.enter(shard, guards, kindOf(node) === "LockStmt");
+  const isOver = cursor === undefined && (work.binding === undefined || work.binding.limit === 0);
+  const leg = await transactions.enter(shard, guards, kindOf(node) === "LockStmt", !(isAnywhere && isOver));
   const transaction = transactions.current;
   if (shard === legs.home) {
     const select = as(node, "SelectStmt");

@@ -21,6 +21,8 @@ export type Member = {
   worked: boolean;
   /** The client has seen rows there. "shared": by the snapshot that a REPEATABLE READ transaction has on all shards. */
   snapshot?: "own" | "shared";
+  /** It has run a statement that not every shard could have answered, or that has left something behind. */
+  isBound?: true;
   /** Its shard has said that a function or trigger changes settings. Each later statement there may do so, too. */
   sets?: true;
   /** It has declared a cursor WITH HOLD. */
@@ -41,6 +43,8 @@ export type Mark =
   | "sets"
   /** A function has made a temporary table away from home, which ends with the transaction. */
   | "temporary away"
+  /** It has left the shard where it read reference tables, and no other one has shown the same rows. */
+  | "uncompared"
   /** The log lacks entries. */
   | "overflows";
 
@@ -251,6 +255,11 @@ export class Transaction {
     this.#phase = "open";
     this.#setter = undefined; // settings are shared before each savepoint
     this.reports.dropErrands();
+    for (const member of this.members.values()) {
+      if (member.worked) {
+        member.isBound = true; // its locks no longer tell what it has read
+      }
+    }
     this.forgetGuards();
   }
 

@@ -6,6 +6,7 @@ import { literal, quoteName } from "../session/settings.ts";
 import type { Leg } from "./leg.ts";
 import { type Guards, isGuard, type Legs } from "./legs.ts";
 import { unsupported } from "./messages.ts";
+import { copiesHaveChanged, copiesReadOn, type ReadCopies, requireSameCopies } from "./resettle.ts";
 import { allOf, shareSnapshot } from "./snapshots.ts";
 import { type Entry, idleTimeout, type Member, type Spread, Transaction } from "./transaction.ts";
 
@@ -159,16 +160,21 @@ export class Transactions {
       : this.outside(shard);
   }
 
-  /** For a statement of the client. `defines`: it needs no snapshot that holds on all shards. */
-  async enter(shard: ShardName, guards: Guards, defines = false): Promise<Leg> {
+  /** For a statement of the client. `defines`: it needs no snapshot that holds on all shards. `binds`: see `Member`. */
+  async enter(shard: ShardName, guards: Guards, defines = false, binds = true): Promise<Leg> {
     const transaction = this.#current;
     if (transaction === undefined) {
       return this.outside(shard, guards);
     }
+    if (transaction.marks.has("uncompared")) {
+      throw copiesHaveChanged;
+    }
     await this.#leave(transaction, (leg) => leg.shard !== shard && !transaction.workers.includes(leg));
     await this.shareSettings(transaction, shard);
-    const other = transaction.workers.find((leg) => leg.shard !== shard);
-    await (other && this.#spread(transaction, other));
+    const first = transaction.workers.find((leg) => leg.shard !== shard);
+    await (first && this.#spread(transaction, first));
+    const copies = first && !defines ? await this.#leaveUnbound(transaction, first) : undefined;
+    const other = copies === undefined ? first : undefined;
     const opens = ({ sharing }: Leg): boolean =>
       (sharing === "at once" || (sharing === "if needed" && (transaction.isWide || other !== undefined))) &&
       !defines &&
@@ -176,8 +182,13 @@ export class Transactions {
     if (other !== undefined && !defines && !opens(other)) {
       checkSnapshotOn(transaction, shard);
     }
-    const leg = await this.#work(transaction, shard, guards);
+    const leg = await this.#work(transaction, shard, guards, binds);
     await (opens(other ?? leg) && this.#open(transaction, leg));
+    if (copies !== undefined) {
+      transaction.touched.set(leg, true); // a second attempt wouldn't compare them
+      await requireSameCopies(leg, copies);
+      transaction.marks.delete("uncompared");
+    }
     if (!defines) {
       (transaction.members.get(leg) as Member).snapshot ??= "own";
     }
@@ -219,7 +230,19 @@ export class Transactions {
     }
   }
 
-  async #work(transaction: Transaction, shard: ShardName, guards: Guards): Promise<Leg> {
+  /** Gives what that worker has read, if it has left. */
+  async #leaveUnbound(transaction: Transaction, leg: Leg): Promise<ReadCopies | undefined> {
+    const { isBound, snapshot } = transaction.members.get(leg) as Member;
+    const mayLeave = transaction.spread?.oneSnapshot && snapshot === "own" && isBound === undefined;
+    const copies = mayLeave ? await copiesReadOn(leg) : undefined;
+    if (copies !== undefined) {
+      transaction.marks.add("uncompared");
+      await this.#leave(transaction, (each) => each === leg);
+    }
+    return copies;
+  }
+
+  async #work(transaction: Transaction, shard: ShardName, guards: Guards, binds = true): Promise<Leg> {
     const leg = await this.join(transaction, shard, {
       ...notEverywhere,
       ...transaction.spreadGuards,
@@ -228,6 +251,9 @@ export class Transactions {
     const member = transaction.members.get(leg) as Member;
     transaction.touched.set(leg, transaction.touched.get(leg) ?? member.worked);
     member.worked = true;
+    if (binds) {
+      member.isBound = true;
+    }
     return leg;
   }
 

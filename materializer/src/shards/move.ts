@@ -23,6 +23,8 @@ type Layout = Place & {
   readonly names?: readonly string[];
   /** For values of the other side. */
   readonly conversions?: Readonly<Record<string, Conversion>>;
+  /** Only with a move's first table: what quorate.set_declarations() gets at the switch to this side. */
+  readonly declarations?: Readonly<Record<string, string | null | false>>;
   /** Once this side has served. Without it, the side keeps its rows and gets the changes. */
   readonly filling?: "anew" | "never";
 };

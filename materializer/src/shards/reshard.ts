@@ -1,5 +1,5 @@
 /** The workflow "reshard": all sharded tables of a database keep their keys, and the shards get other ranges (docs/resharding.md). */
-import { chooseRanges } from "@quorate/sharding/ranges.ts";
+import { chooseRanges, soleShard } from "@quorate/sharding/ranges.ts";
 import { z } from "zod";
 import { materializerErrors } from "../error-codes.ts";
 import type { Mover, Surroundings } from "../mover.ts";
@@ -8,12 +8,15 @@ import { shardMover } from "./mover.ts";
 
 const names = z.array(z.string());
 
+/** Functions that are not to be checked. */
+const despite = names.optional();
+
 const wishSchema = z.strictObject({
   database: z.string(),
   change: z.discriminatedUnion("action", [
-    z.strictObject({ action: z.literal("split"), shard: z.string(), into: names }),
-    z.strictObject({ action: z.literal("merge"), shards: names, into: z.string() }),
-    z.strictObject({ action: z.literal("balance"), into: names.optional() }),
+    z.strictObject({ action: z.literal("split"), shard: z.string(), into: names, despite }),
+    z.strictObject({ action: z.literal("merge"), shards: names, into: z.string(), despite }),
+    z.strictObject({ action: z.literal("balance"), into: names.optional(), despite }),
   ]),
 });
 
@@ -24,6 +27,13 @@ export function reshardMover(wish: unknown, surroundings: Surroundings): Mover {
     const chosen = chooseRanges(before, await shardsOf(home), change);
     if ("problem" in chosen) {
       throw materializerErrors.error("move_refused", `${chosen.problem}. Cancel this workflow first.`);
+    }
+    // Version 1.0 of the extension lacks it, and refuses the first table that can't move later.
+    if ((await home.query("select where to_regproc('quorate.check_reshard') is not null")).rowCount === 1) {
+      await home.query("select quorate.check_reshard($1, $2)", [
+        soleShard(chosen.ranges),
+        change.despite ?? [],
+      ]);
     }
     const tables = (await tablesOf(home))
       .filter(({ place }) => place.kind === "sharded")

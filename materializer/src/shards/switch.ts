@@ -53,6 +53,10 @@ export async function lockTables(
 async function switchOn(session: pg.Client, move: PlannedMove, to: Side): Promise<void> {
   // The locks of TOAST tables, and of tables with foreign keys to altered ones, are taken only now.
   await session.query("set local lock_timeout = '1s'");
+  const declarations = move.tables[0]?.[to].declarations;
+  if (declarations !== undefined) {
+    await session.query("select quorate.set_declarations($1)", [JSON.stringify(declarations)]);
+  }
   await session.query("select quorate.switch_tables($1, $2)", [move.id, to]);
   if (changesRanges(move)) {
     const ranges = move.ranges[to];

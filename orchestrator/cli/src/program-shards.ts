@@ -26,6 +26,7 @@ function addResharding(program: Command): void {
   const change = (name: string, summary: string, example: string): Command =>
     wholeVerb(reshard, name, summary, `quorate reshard ${name} ${example}`)
       .option("--database <name>", "default: the cluster's first one")
+      .option("--despite <function...>", "don't check these")
       .option("--dry-run", "only show the new ranges, and change nothing")
       .addOption(throttleOption())
       .option("--no-wait", "end when the workflow has started")

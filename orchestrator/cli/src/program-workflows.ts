@@ -37,6 +37,8 @@ function addMoves(program: Command): void {
     .addOption(new Option("--key <column>", "shard them by this column").conflicts(["to", "reference"]))
     .addOption(new Option("--to <shard>", "put all their rows on this shard").conflicts("reference"))
     .option("--reference", "put all their rows on every shard")
+    .option("--declare <function...>", "from the switch on; FUNCTION=ARGUMENT names its key")
+    .option("--despite <function...>", "don't check these")
     .action(async (tables: string[], options) =>
       (await moves()).move(await findWhole(options), tables, options),
     );

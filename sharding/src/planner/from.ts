@@ -54,11 +54,13 @@ export function readRelation(needs: Needs, name: string, relation: Relation, loc
   if (relation.kind === "sharded") {
     const column = fieldNamed(shape, relation.key)?.column ?? needs.flows.column(null);
     needs.keys.push({ group: relation.group, column, otherwise: { id: "several_shards", name } });
+    needs.tables.locked += Number(locked);
   } else if (relation.kind === "single") {
     needs.places.set(relation.place, name);
+    needs.tables.placed += 1;
   } else if (locked) {
-    // Two sessions that lock different copies of a row wouldn't wait for each other.
-    needs.atHome(`FOR UPDATE of ${name}`);
+    needs.lockedCopy = name;
+    needs.tables.placed += 1;
   } else {
     needs.traits.add("reads reference");
   }

@@ -1,7 +1,7 @@
 /** The functions of the schema `quorate` that concern the shards. */
 import { type Needs, Refused } from "./needs.ts";
 
-const changesMap = /^(shard_table|reference_table|shard_function|place_schema)$/;
+const changesMap = /^(shard_table|reference_table|(un)?shard_function|place_schema)$/;
 
 /** Gateways and sidecars call these, each on the right shard. */
 const internal =

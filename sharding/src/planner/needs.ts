@@ -46,6 +46,8 @@ export type Trait =
   /** It uses something that only home has, and that is no single table. */
   | "at home"
   | "locks"
+  /** It locks rows of a sharded table in a join with rows that only one shard has, or may lock. */
+  | "locks apart"
   | "sets"
   | "changes map"
   | "reads reference"
@@ -62,6 +64,10 @@ export class Needs {
   readonly traits = new Set<Trait>();
   /** Calls whose results only the client gets. */
   readonly onlyShown = new Set<unknown>();
+  /** How many tables have been read that are sharded and under FOR UPDATE, and how many that need a place. */
+  readonly tables = { locked: 0, placed: 0 };
+  /** A reference table under FOR UPDATE. */
+  lockedCopy: string | undefined;
   #steps = 0;
   #effects = 0;
 

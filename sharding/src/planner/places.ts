@@ -137,6 +137,7 @@ function gatherPlan(needs: Needs, spread: Write["spread"], limits: Limits): Shar
   const isUnreadable = onEach && traits.has("reads temporary");
   if (
     traits.has("declared code") ||
+    traits.has("locks apart") ||
     throughView ||
     isUnreadable ||
     bound.length > 1 ||
@@ -162,9 +163,12 @@ function gatherPlan(needs: Needs, spread: Write["spread"], limits: Limits): Shar
 }
 
 /** Names what the writer of the statement should change first. */
-function refusalOf({ keys, places }: Needs, limits: Limits): Refusal {
+function refusalOf({ keys, places, traits }: Needs, limits: Limits): Refusal {
   const unknown = keys.find(({ column }) => !limits.has(column));
   const [place] = places.values();
+  if (traits.has("locks apart") && place !== undefined) {
+    return { id: "locks_apart", name: place };
+  }
   if (unknown === undefined && place !== undefined) {
     return { id: "several_places", name: place };
   }
@@ -177,7 +181,21 @@ function referencePlan({ keys, places, traits }: Needs, name: string): ShardPlan
     : { kind: "everywhere", changes: "rows" };
 }
 
+/**
+ * Rows of reference tables are locked at home first, so that rivals queue there. A statement for one key's shard locks the
+ * copy there, and the gateway then locks the others.
+ */
 export function planOf(needs: Needs, spread?: Write["spread"]): ShardPlan {
+  if (needs.lockedCopy === undefined) {
+    return planWithPlaces(needs, spread);
+  }
+  const hasPlace = needs.places.size > 0;
+  needs.atHome(`FOR UPDATE of ${needs.lockedCopy}`);
+  const plan = planWithPlaces(needs, spread);
+  return plan.kind === "one" && !hasPlace ? { ...plan, at: undefined } : plan;
+}
+
+function planWithPlaces(needs: Needs, spread?: Write["spread"]): ShardPlan {
   const { keys, places, traits, written, setting } = needs;
   if (traits.has("changes map")) {
     const alone =

@@ -244,10 +244,16 @@ function readLevel(needs: Needs, query: SelectStmt, outer: Scope, locked: boolea
     return shape;
   }
   const first = needs.flows.next;
+  const before = { ...needs.tables, keys: needs.keys.length };
   const scope = within(
     level,
     readFrom(needs, query.fromClause, { scope: level, locks: locked ? () => true : locksOf(query) }),
   );
+  const locksAll = query.lockingClause?.some((node) => as(node, "LockingClause")?.lockedRels === undefined);
+  const locksSharded = needs.tables.locked > before.locked || (locksAll && needs.keys.length > before.keys);
+  if (locksSharded && needs.tables.placed > before.placed) {
+    needs.traits.add("locks apart");
+  }
   const span = [first, needs.flows.next] as const;
   readCondition(needs, query.whereClause, scope, span);
   const { targetList, groupClause, havingClause, windowClause, sortClause, distinctClause } = query;

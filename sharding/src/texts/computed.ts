@@ -1,5 +1,6 @@
 /** The texts for an INSERT whose plan is "computed". Values travel between shards as text, with the name of their type. */
 import type { InsertStmt, Node } from "libpg-query";
+import { isTimeType } from "../key-times.ts";
 import { hashOfText, type Parameter } from "../key-values.ts";
 import { type Relation, type ShardName, shardOf, type TableColumn } from "../map.ts";
 import { Needs, type Setting } from "../planner/needs.ts";
@@ -63,6 +64,9 @@ const arrayOf = (values: readonly (string | null | undefined)[]): Parameter => {
   );
   return { typeOid: textArrayOid, binary: false, bytes: encoder.encode(`{${elements.join(",")}}`) };
 };
+
+/** `isExact`: the session's own settings write values so that they are read back as they were. */
+const shown = (sql: string, isExact: boolean): string => (isExact ? sql : `quorate.exact_text(${sql})`);
 
 export class ComputedInsert {
   readonly table: Relation;
@@ -129,10 +133,11 @@ export class ComputedInsert {
   }
 
   /** For the form "values": a query for the keys that are written, in their order. */
-  keysQuery(cells: readonly Cells[]): string | undefined {
+  keysQuery(cells: readonly Cells[], isIso = true): string | undefined {
+    const isExact = isIso || this.table.kind !== "sharded" || !isTimeType(this.table.group.type);
     const key = cells.find(({ name }) => this.#keyType(name) !== undefined);
     const given = key?.kind === "written" ? key.sql.filter((sql) => sql !== undefined) : [];
-    const rows = given.map((sql) => `((${sql})::${this.#keyType(key?.name)})`);
+    const rows = given.map((sql) => `(${shown(`(${sql})::${this.#keyType(key?.name)}`, isExact)})`);
     return rows.length === 0 ? undefined : `VALUES ${rows.join(", ")}`;
   }
 
@@ -162,10 +167,12 @@ export class ComputedInsert {
   }
 
   /** `width`: how many columns it has. Without that it can only be described. */
-  query(width?: number): string {
+  query(width?: number, isExact = true): string {
     const { sql, names } = this.#source;
     const aliases = Array.from({ length: width ?? 0 }, (_, at) => `c${at}`);
-    const list = aliases.map((alias, at) => [alias, this.#keyType(names[at]) ?? []].flat().join("::"));
+    const list = aliases.map((alias, at) =>
+      shown([alias, this.#keyType(names[at]) ?? []].flat().join("::"), isExact),
+    );
     const prefix = this.#slice(0, this.#at.verb);
     return list.length === 0
       ? `${prefix} SELECT * FROM (${sql}) source`

@@ -1,10 +1,12 @@
 /** quorate reshard split | merge | balance: adds the shards that are missing, and starts the workflow. */
+import type { KeyRange } from "@quorate/sharding/map.ts";
 import {
   chooseRanges,
   describeRange,
   movesBetween,
   percent,
   type Reshard,
+  soleShard,
 } from "@quorate/sharding/ranges.ts";
 import { type OpenCluster, openCluster } from "../cluster/files.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -13,6 +15,7 @@ import { formatTable } from "../view.ts";
 import { answer, say } from "../voice.ts";
 import {
   allWorkflows,
+  askHome,
   askLeader,
   beginWorkflow,
   hasEnded,
@@ -41,8 +44,29 @@ async function isUnderWay(home: OpenCluster, name: string, wish: string): Promis
   return true;
 }
 
+/** `despite`: functions that are not to be checked. */
+type Change = Reshard & { readonly despite?: readonly string[] };
+
+/** Version 1.0 of the extension checks only the tables, and names the first obstacle. */
+async function checkObstacles(
+  home: OpenCluster,
+  database: string,
+  ranges: readonly KeyRange[],
+  { despite = [] }: Change,
+): Promise<void> {
+  const has = await askHome(home, database, "select where to_regproc('quorate.check_reshard') is not null");
+  const sql = "select quorate.check_reshard(nullif($1, ''), array(select json_array_elements_text($2)))";
+  await (has.length === 0
+    ? askHome(
+        home,
+        database,
+        "select quorate.check_movable(relation) from quorate.tables where kind = 'sharded'",
+      )
+    : askHome(home, database, sql, soleShard(ranges) ?? "", JSON.stringify(despite)));
+}
+
 /** Says what will happen. Refuses before anything has changed. */
-async function plan(home: OpenCluster, database: string, change: Reshard) {
+async function plan(home: OpenCluster, database: string, change: Change) {
   const [, leader] = await leaderOf(home);
   const layouts = await layoutsAt(leader);
   const layout = layouts.find((each) => each.database === database);
@@ -68,6 +92,7 @@ async function plan(home: OpenCluster, database: string, change: Reshard) {
     throw bad(chosen.problem);
   }
   const { ranges } = chosen;
+  await checkObstacles(home, database, ranges, change);
   const rows = [...new Set([...ranges.map(({ shard }) => shard), ...layout.shards])].map((shard) => [
     shard,
     adds.includes(shard) ? "a new shard" : describeRange(layout.ranges, shard),
@@ -83,8 +108,13 @@ async function plan(home: OpenCluster, database: string, change: Reshard) {
   return { database, adds, ranges, moves, pause };
 }
 
-export async function reshard(home: OpenCluster, change: Reshard, options: StartOptions): Promise<void> {
+export async function reshard(
+  home: OpenCluster,
+  wanted: Reshard,
+  options: StartOptions & Pick<Change, "despite">,
+): Promise<void> {
   namesOf(home);
+  const change: Change = { ...wanted, ...(options.despite && { despite: options.despite }) };
   const { database = home.file.app.database, dryRun = false } = options;
   const name = workflowName(database);
   const begun = await isUnderWay(home, name, JSON.stringify({ database, change }));

@@ -12,6 +12,9 @@ export type MoveOptions = TableOptions & {
   readonly key?: string;
   readonly to?: string;
   readonly reference?: true;
+  /** FUNCTION, or FUNCTION=ARGUMENT. */
+  readonly declare?: readonly string[];
+  readonly despite?: readonly string[];
 };
 
 export type AlterOptions = TableOptions & { readonly back?: readonly string[]; readonly oneWay?: true };
@@ -38,9 +41,20 @@ function describe({ key, shard, conversions }: Place): string {
   return key !== undefined ? `sharded by ${key}` : shard !== undefined ? `single, on ${shard}` : "reference";
 }
 
+function splitAtEquals(text: string): [string, string | undefined] {
+  const [, name = text, value] = /^((?:"[^"]*"|[^"=])+)=(.+)$/.exec(text) ?? [];
+  return [name, value];
+}
+
+/** What the wish of any one table says about functions. */
+function functionsOf({ declare, despite }: MoveOptions): object {
+  const declared = declare?.map(splitAtEquals).map(([name, argument]) => [name, argument ?? null]);
+  return { declare: declared && Object.fromEntries(declared), despite };
+}
+
 /** `argument`: TABLE, or TABLE=KEY. */
 function wishOf(argument: string, { key, to, reference }: MoveOptions): [string, object] {
-  const [, table = argument, own] = /^((?:"[^"]*"|[^"=])+)=(.+)$/.exec(argument) ?? [];
+  const [table, own] = splitAtEquals(argument);
   if ((own ?? key ?? to ?? reference) === undefined) {
     throw cliErrors.error(
       "refused",
@@ -98,7 +112,10 @@ async function start(
 }
 
 export function move(cluster: OpenCluster, tables: readonly string[], options: MoveOptions): Promise<void> {
-  const wish = [JSON.stringify(Object.fromEntries(tables.map((each) => wishOf(each, options))))];
+  const places = tables
+    .map((each) => wishOf(each, options))
+    .map(([table, place], at) => [table, { ...place, ...(at === 0 && functionsOf(options)) }]);
+  const wish = [JSON.stringify(Object.fromEntries(places))];
   return start(
     cluster,
     { plan: "quorate.plan_move($1)", begin: "quorate.move_tables($1, $3, nullif($2, ''))", wish },

@@ -1,0 +1,140 @@
+/*-------------------------------------------------------------------------
+ *
+ * shard_callers.c
+ *	  Refuse for all keys what would work only for the keys of this shard.
+ *
+ * Code runs "for a key" if that key has chosen the shard: a trigger of a sharded
+ * table, a function that is declared for a key, and whatever a statement calls
+ * that uses no single table.  If such code uses what only this shard has, it
+ * fails for the keys of other shards.  So it is refused here, too.  Otherwise a
+ * test with one tenant would pass, and a reshard would break the application.
+ *
+ * Other code runs at a fixed place, and could insert only the rows of that
+ * place.  Neither rule applies while one shard has all keys.
+ *
+ * Runs in all backends of a shard.  No locks.
+ *
+ *-------------------------------------------------------------------------
+ */
+#include "quorate.h"
+
+#include "catalog/pg_type.h"
+#include "commands/trigger.h"
+#include "utils/lsyscache.h"
+#include "utils/rel.h"
+
+#include "shard.h"
+
+/* The client's statement, while its executor runs */
+QueryDesc  *shard_running_query = NULL;
+
+/* The table of the innermost running trigger.  ROWS_LOCAL also without one. */
+static RowsKind fired_on = ROWS_LOCAL;
+
+/* That trigger or an outer one has fired for a sharded table. */
+static bool in_sharded_trigger = false;
+
+/* The code of the trigger function that is about to be called */
+static PGFunction trigger_code = NULL;
+
+static Datum
+run_trigger(PG_FUNCTION_ARGS)
+{
+	RowsKind	outer = fired_on;
+	bool		was_in_sharded_trigger = in_sharded_trigger;
+	Datum		result = (Datum) 0;
+
+	fcinfo->flinfo->fn_addr = trigger_code;
+	if (CALLED_AS_TRIGGER(fcinfo))
+		fired_on = shard_rows_of(RelationGetRelid(((TriggerData *) fcinfo->context)->tg_relation)).kind;
+	in_sharded_trigger |= fired_on == ROWS_SHARDED;
+	PG_TRY();
+	{
+		result = FunctionCallInvoke(fcinfo);
+	}
+	PG_FINALLY();
+	{
+		fired_on = outer;
+		in_sharded_trigger = was_in_sharded_trigger;
+	}
+	PG_END_TRY();
+	return result;
+}
+
+/* The hook of fmgr doesn't get the trigger's table.  So we step in between it and the function, for this one call. */
+void
+shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function)
+{
+	if (function->fn_addr == run_trigger)
+		function->fn_addr = trigger_code;
+	if (event == FHET_START && shard_known && get_func_rettype(function->fn_oid) == TRIGGEROID)
+	{
+		trigger_code = function->fn_addr;
+		function->fn_addr = run_trigger;
+	}
+}
+
+/* A declaration says nothing about a trigger of a single table or a view. */
+bool
+shard_trigger_can_be_declared(void)
+{
+	return fired_on == ROWS_SHARDED || fired_on == ROWS_REFERENCE;
+}
+
+/* With SET quorate.shard the client has chosen the shard. */
+static bool
+has_only_some_keys(void)
+{
+	return shard_gateway_map[0] != '\0' && shard_nested != NESTED_ALLOW &&
+		!shard_has_all_keys();
+}
+
+/* The rest of a statement over shards runs at a fixed place. */
+static bool
+is_statement_for_key(void)
+{
+	bool		found = false;
+
+	if (shard_running_query == NULL || shard_everywhere || shard_is_rest(shard_running_query->sourceText))
+		return false;
+	foreach_node(RTEPermissionInfo, table, shard_running_query->plannedstmt->permInfos)
+	{
+		RowsKind	kind = shard_rows_of(table->relid).kind;
+
+		if (kind == ROWS_SINGLE || kind == ROWS_LOCAL)
+			return false;
+		found |= kind == ROWS_SHARDED;
+	}
+	return found;
+}
+
+/*
+ * "what" is on this shard, and on no other.  "is_nested": a function uses it,
+ * and not the client's own statement, which the gateway has sent here for it.
+ */
+void
+shard_refuse_for_key(const char *what, bool is_nested)
+{
+	if (has_only_some_keys() &&
+		(in_sharded_trigger || shard_is_in_keyed_function() || (is_nested && is_statement_for_key())))
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("a trigger or function that runs on the shard of a key cannot use %s", what),
+				 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
+				 errhint("Use a statement of its own. A table can also be sharded by the same key, or become a reference table."),
+				 shard_note_refusal()));
+}
+
+/* A function or trigger inserts into this sharded table.  Gateways send undeclared functions home. */
+void
+shard_check_nested_insert(Oid relation)
+{
+	if (has_only_some_keys() && !in_sharded_trigger && !shard_everywhere &&
+		(fired_on == ROWS_SINGLE || (this_shard.is_home && !is_statement_for_key())))
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_ONLY_A_PART),
+				 errmsg("a trigger or function without a key cannot insert into the sharded table \"%s\"", get_rel_name(relation)),
+				 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
+				 errhint("Insert the rows in a statement of their own. Or pass the key, and declare the function with quorate.shard_function()."),
+				 shard_note_refusal()));
+}

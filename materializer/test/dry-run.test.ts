@@ -1,0 +1,215 @@
+/** A move that passes its checks leaves triggers and functions working, after the switch and after the way back. */
+import { codeOf, messageOf } from "@quorate/common";
+import type pg from "pg";
+import tap, { test } from "tap";
+import { workflowByHand } from "./lib/by-hand.ts";
+import { firstValue, startShards } from "./lib/shards.ts";
+
+const shards = await startShards(tap, 2);
+const [app, home] = [await shards.client(), await shards.direct("s1")];
+const outcome = (sql: string): Promise<string | undefined> => app.query(sql).then(() => "ok", codeOf);
+const moveOf = (tables: object) => workflowByHand(shards, "move", { database: "app", tables });
+const code = (body: string, returns = "trigger"): string =>
+  `returns ${returns} language plpgsql as $f$ begin ${body}; return ${returns === "trigger" ? "new" : "null"}; end $f$`;
+const trigger = (name: string, table: string, body: string): string =>
+  `create function ${name}() ${code(body)}; create trigger ${name} before insert or update on ${table} for each row execute function ${name}()`;
+
+/** One line for each. */
+const obstaclesOf = (call: string, ...values: unknown[]): Promise<string[]> =>
+  home.query(`select quorate.${call}`, values).then(
+    () => [],
+    ({ message, detail = "", hint }: pg.DatabaseError) =>
+      /\d+ obstacles/.test(message) ? detail.split("\n") : [`${message}. ${detail} ${hint}`],
+  );
+const dryRun = (tables: object): Promise<string[]> => obstaclesOf("plan_move($1)", JSON.stringify(tables));
+
+test("a dry run lists all obstacles at once", async (t) => {
+  await app.query(`
+    create table users (id int primary key); create table log (what text); create unlogged table drafts (org int not null);
+    create table docs (id int primary key, org int not null, slug text unique, author int references users);
+    create table tags (org int); create table keyless (id int);
+    ${trigger("logged", "docs", "insert into log values (new.slug)")}; ${trigger("told", "docs", "notify docs")}`);
+  await shards.onEach("select quorate.unguarded('create publication feed for table public.docs')");
+  const byOrg = { key: "org" };
+  const found = await dryRun({ docs: byOrg, drafts: byOrg, tags: byOrg, keyless: byOrg });
+  t.equal(found.length, 9);
+  t.match(found, [
+    /keyless has no column "org"/,
+    /"org" of public.tags may be null/,
+    /drafts. It is unlogged/,
+    /docs while it is in the publication "feed"/,
+    /docs_(pkey|slug_key) .* must contain its key/,
+    /docs_(pkey|slug_key) .* must contain its key/,
+    /foreign key "docs_author_fkey"/,
+    /trigger "logged" on public.docs would use public.log, which is only on shard s1/,
+    /trigger "told" on public.docs would call pg_notify away from home/,
+  ]);
+  await shards.onEach("select quorate.unguarded('drop publication feed')");
+});
+
+test("it refuses a trigger exactly if the shards would", async (t) => {
+  await app.query(`
+    create table settings (n int); create table rates (n int); create table "Odd Name" (n int); create view shown as table settings;
+    create table totals (k int, totals int); create table items (k int not null, settings int, at date default now());
+    select quorate.reference_table('rates'), quorate.shard_table('totals', 'k');
+    create table placed (like items including all); select quorate.shard_table('placed', 'k');
+    create function helper() returns int language sql return (select count(*) from settings);
+    ${trigger("probe", "items", "null")}; create trigger probe before insert on placed for each row execute function probe()`);
+  const bodies = [
+    "new.settings := 1 -- from settings\n /* update settings */",
+    "raise debug 'delete from settings'",
+    "perform n, new.settings from rates r where n is distinct from new.settings order by n, new.settings",
+    "perform extract(year from settings) from (select now() as settings) s",
+    "perform (with settings as (select 1) select count(*) from settings)",
+    "insert into totals values (new.k, 1)",
+    "perform from rates, settings",
+    "perform from rates join (settings s cross join rates r) on true",
+    'perform from only public."Odd Name"',
+    "perform from shown",
+    "perform helper()",
+    "IF NOT EXISTS (TABLE Settings) THEN NULL; END IF",
+    "update settings set n = 1",
+    "update totals set totals = totals + 1 where k = new.k",
+    "perform from totals",
+    "perform pg_advisory_xact_lock(1)",
+    "perform pg_catalog.pg_notify('a', 'b')",
+    "execute 'truncate ' || 'settings'",
+  ];
+  for (const [at, body] of bodies.entries()) {
+    await app.query(`create or replace function probe() ${code(body)}`);
+    const refused = (await dryRun({ items: { key: "k" } })).length > 0;
+    const outcomes = [
+      await outcome("insert into placed values (1)"),
+      await outcome("insert into placed values (2)"),
+    ];
+    t.same([refused, ...outcomes.map((each) => each !== "ok")], Array(3).fill(at >= 6), body);
+  }
+  t.same(await dryRun({ items: { key: "k", despite: ["probe"] } }), []);
+  t.match(await dryRun({ items: { key: "k", despite: ["probe", "nobody"] } }), [/no function nobody/]);
+  await app.query("drop function probe cascade");
+});
+
+test("it looks at all code that a new place breaks", async (t) => {
+  await app.query(`
+    create table bills (k int not null, n int default helper()); create table inbox (k int);
+    create policy own on bills using (n in (table settings));
+    ${trigger("forward", "inbox", "insert into bills values (new.k)")};
+    create function report() ${code("perform from bills", "int")};
+    create function locking() ${code("perform from bills for update", "int")};
+    create function built() ${code("execute 'insert into log select ''x'' from bills'", "int")};
+    create function definer() returns bigint security definer language sql as 'select count(*) from bills'`);
+  const names = async (wish: object) =>
+    (await dryRun({ bills: wish })).map((line) => /(\S+ \S+) (on|would|runs)/.exec(line)?.[1]);
+  t.same(await names({ key: "k" }), [
+    "a default",
+    "function public.built()",
+    "function public.definer()",
+    "function public.locking()",
+    'policy "own"',
+    'trigger "forward"',
+  ]);
+  t.same(await names({ reference: true }), ['policy "own"', 'trigger "forward"']);
+  t.match(await names({ to: "s2" }), { length: 7 });
+  await app.query("drop table bills, inbox; drop function report, locking, built, definer");
+});
+
+test("declared triggers and functions work on both sides", async (t) => {
+  await app.query(`
+    create table posts (blog int primary key, comments int not null default 0);
+    create table comments (blog int not null, author int not null default 0);
+    ${trigger("counted", "comments", "update posts set comments = comments + 1 where blog = new.blog")};
+    create function reset(b int) ${code("update posts set comments = 0 where blog = b", "int")};
+    insert into posts values (1), (2)`);
+  const tables = { posts: { key: "blog" }, comments: { key: "blog" } };
+  t.match(await dryRun(tables), [
+    /--declare 'public.reset\(integer\)=ARGUMENT'/,
+    /--declare 'public.counted\(\)'/,
+  ]);
+  await app.query("select quorate.shard_function('counted()', null)");
+  const works = async (when: string): Promise<void> => {
+    await app.query("select reset(1); select reset(2); insert into comments values (1), (2), (2)");
+    t.equal(
+      await firstValue(app, "select string_agg(comments::text, ' ' order by blog) from posts"),
+      "1 2",
+      when,
+    );
+  };
+  const move = moveOf({ ...tables, posts: { key: "blog", declare: { reset: "b" } } });
+  await move.mover.prepare(move.next());
+  await works("before");
+
+  await app.query(`create function late() ${code("delete from posts", "int")}`);
+  t.match(await move.switch().catch(messageOf), /function public.late/, "the switch checks again");
+  await app.query("drop function late");
+  for (const side of ["new", "old", "new"]) {
+    await move.copy();
+    await move.switch();
+    await works(side);
+    t.equal(new Set(await shards.onEach("select quorate.definitions_digest()")).size, 1);
+    await app.query(
+      `${side === "new" ? "create" : "drop"} function if_late() ${side === "new" ? code("delete from posts", "int") : ""}`,
+    );
+  }
+  await move.end();
+  t.match(await dryRun({ comments: { key: "author" } }), [/"counted" .* is declared for an old key/]);
+  t.match(await dryRun({ comments: { to: "s1" } }), [
+    /"counted" .* sharded table public.posts without a key/,
+  ]);
+
+  await app.query(
+    "create table letters (blog int); create trigger c after insert on letters for each row execute function counted()",
+  );
+  t.equal(
+    await outcome("insert into letters values (1)"),
+    "QR012",
+    "a declaration doesn't count on a single table",
+  );
+});
+
+test("a table with triggers becomes a reference table, and single again", async (t) => {
+  await app.query(`
+    create table towns (id int primary key, name text, words tsvector, updated_at timestamptz); insert into towns values (1);
+    ${trigger("touch", "towns", "new.updated_at := clock_timestamp()")};
+    create trigger words before update on towns for each row execute function tsvector_update_trigger(words, 'pg_catalog.simple', name)`);
+  const tables = { towns: { reference: true } };
+  t.match(await dryRun(tables), [
+    /run SELECT quorate.shard_function\('public.touch\(\)', NULL\)/,
+    /would call clock_timestamp/,
+  ]);
+  await app.query(
+    `create or replace function touch() ${code("new.updated_at := now()")}; select quorate.shard_function('touch()', null)`,
+  );
+  const move = moveOf(tables);
+  await move.start();
+  await move.switch();
+  await app.query("update towns set name = 'Ulm'");
+  t.equal(
+    await outcome("select quorate.unshard_function('touch()')"),
+    "0A000",
+    "its trigger needs the declaration",
+  );
+  const [one, other] = await shards.onEach("select towns::text from towns");
+  t.same([one, /'ulm':1,"\d/.test(String(one))], [other, true]);
+  await move.copy();
+  await move.switch();
+  await move.end();
+  t.equal(await outcome("update towns set name = 'Bonn'"), "ok");
+});
+
+test("a reshard is checked, too", async (t) => {
+  const check = (at: string | null, despite: string[] = []) =>
+    obstaclesOf("check_reshard($1, $2)", at, despite);
+  t.same(await check(null), []);
+  await home.query(
+    `begin; select quorate.unguarded('create publication feed for table public.posts, public.comments')`,
+  );
+  t.match(await check(null), { length: 2, 0: /publication "feed"/ });
+  await home.query("rollback");
+
+  await app.query(trigger("audited", "totals", "insert into log values ('x')"));
+  t.same(await check(null), [], "what fails already is no obstacle");
+  await home.query("begin; update quorate.shards set low = null where name = 's2'");
+  t.same([await check("s1"), await check(null, ["audited"])], [[], []]);
+  t.match(await check(null), [/"audited" on public.totals would use public.log/]);
+  await home.query("rollback");
+});
