@@ -11,6 +11,7 @@ import { firstDifference } from "./lib/compare.ts";
 import { fuzz } from "./lib/fuzz.ts";
 import { simple } from "./lib/random-requests.ts";
 import { describeTally, newTally } from "./lib/tally.ts";
+import { refusalsByTenant } from "./lib/tenants.ts";
 
 const setting = (name: string, usual: number): number => Number(process.env[`QUORATE_${name}`] ?? usual);
 const statements = setting("STATEMENTS", 4_000);
@@ -33,6 +34,9 @@ test("shards answer as one PostgreSQL does", async (t) => {
   const { succeeded = 0, refused = 0 } = tally.counts;
   t.ok(succeeded > statements / 2 && refused < statements / 10, "most statements ran");
   t.same(await cluster.prepared(), [], "nothing is left prepared");
+  const tenants = await refusalsByTenant(databases, setting("SEED", 1), statements / 16);
+  t.same(tenants.differences, [], "no refusal depends on the tenant's shard");
+  t.ok(tenants.refused > 0, "control: some statements are refused");
   const random = simple("UPDATE customers SET n = 1e9 * random()");
   const control = await firstDifference(
     databases,

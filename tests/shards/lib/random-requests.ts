@@ -1,11 +1,21 @@
 /** Random requests for a sharded database. A seed gives the same ones, whatever the answers are. */
 import type { Random } from "@quorate/lab/random.ts";
+import { formatted, randomSetting } from "./formats.ts";
 import { changes, keys } from "./shop.ts";
 
 /** `typeOid`: 0 leaves the type to the server. */
 export type Value = { readonly typeOid: number; readonly binary: boolean; readonly bytes: Buffer | null };
 
-export type Kind = "read" | "write" | "copy" | "session" | "prepared" | "definition" | "doubtful" | "control";
+export type Kind =
+  | "read"
+  | "write"
+  | "copy"
+  | "session"
+  | "prepared"
+  | "formats"
+  | "definition"
+  | "doubtful"
+  | "control";
 
 export type Command = {
   readonly kind: Kind;
@@ -61,9 +71,12 @@ class CommandMaker {
   readonly #random: Random;
   readonly #style: Style;
   readonly #values: Value[] = [];
+  readonly #keys: readonly number[];
   #data: Buffer[] | undefined;
 
-  constructor(random: Random, style: Style) {
+  /** `own`: the keys that its statements compare and insert. */
+  constructor(random: Random, style: Style, own: readonly number[] = keys) {
+    this.#keys = own;
     this.#random = random;
     this.#style = style;
   }
@@ -95,7 +108,7 @@ class CommandMaker {
     return this.#value(literal, `${value}`, typeOid, int(bytes, value));
   }
 
-  #key = (): string => this.#number(this.#random.pick(keys));
+  #key = (): string => this.#number(this.#random.pick(this.#keys));
   #small = (): string => this.#number(this.#random.below(6));
 
   #text(): string {
@@ -254,6 +267,20 @@ class CommandMaker {
     ];
   }
 
+  formats(): (() => string)[] {
+    return formatted({
+      random: this.#random,
+      key: this.#key,
+      given: (text) =>
+        this.#style === "simple" || (!hasNames(this.#style) && this.#random.chance(0.3))
+          ? `'${text}'`
+          : `$${this.#values.push({ typeOid: 0, binary: false, bytes: Buffer.from(text) })}`,
+      copies: (bytes) => {
+        this.#data = [bytes];
+      },
+    });
+  }
+
   prepared(): (() => string)[] {
     const random = this.#random;
     const [k, n] = [random.pick(keys), random.below(6)];
@@ -284,6 +311,11 @@ class CommandMaker {
         ),
       () => `SELECT pay(${key()}, 0), everybody()`,
       () => `SELECT everybody() FROM customers WHERE k = ${key()}`,
+      () => `SELECT setting() FROM customers WHERE k = ${key()}`,
+      () => `INSERT INTO audited VALUES (${key()}, 1)`,
+      () =>
+        `SELECT c.n FROM customers c, ${this.#one("countries", "settings")} o WHERE c.k = ${key()} FOR UPDATE`,
+      () => `SELECT pay(${key()}, 0) FROM settings WHERE id = 1`,
       () => `UPDATE seats SET k = ${key()} WHERE k = ${key()}`,
       () =>
         `MERGE INTO seats s USING customers c ON s.k = c.k AND s.n = c.n WHEN MATCHED THEN DELETE WHEN NOT MATCHED AND c.n < ${this.#small()} THEN INSERT VALUES (c.k, c.n)`,
@@ -302,7 +334,7 @@ const preparable: Readonly<Record<string, string>> = {
 const listOf = <Item extends string>(shares: Readonly<Record<Item, number>>): Item[] =>
   (Object.entries(shares) as [Item, number][]).flatMap(([item, share]) => Array<Item>(share).fill(item));
 
-const kinds = listOf({ read: 25, write: 43, copy: 7, session: 14, prepared: 6, doubtful: 5 });
+const kinds = listOf({ read: 25, write: 43, copy: 7, session: 14, prepared: 6, formats: 25, doubtful: 5 });
 const styles = listOf({
   simple: 5,
   unnamed: 3,
@@ -339,8 +371,16 @@ const openings = [
   ...Object.entries(preparable).map(([name, rest]) => `PREPARE ${name} ${rest}`),
 ];
 
+/** With equal seeds it is the same statement, for another tenant. */
+export function randomRequestOf(random: Random, tenant: number): Request {
+  const style = random.pick(["simple", "unnamed"] as const);
+  const kind = random.pick(["read", "write", "formats", "doubtful"] as const);
+  return { style, binary: false, commands: [new CommandMaker(random, style, [tenant]).make(kind)] };
+}
+
 export function randomRequests(random: Random, statements: number): Request[] {
-  const requests = openings.filter(() => random.chance(0.7)).map(simple);
+  const settings = Array.from({ length: random.below(8) }, () => `SET ${randomSetting(random)}`);
+  const requests = [...openings.filter(() => random.chance(0.7)), ...settings].map(simple);
   // Definitions cost as much as a hundred other statements, so only some rounds have them.
   const defining = random.chance(0.3) ? [random.pick(changes), random.pick(changes)] : [];
   const usesTemporary = random.chance(0.3);

@@ -27,20 +27,53 @@ export const definitions = `
   CREATE TRIGGER note BEFORE INSERT ON shop.visits FOR EACH ROW EXECUTE FUNCTION shop.note_visit();
   CREATE FUNCTION shop.hide(yes boolean) RETURNS void LANGUAGE plpgsql SET client_min_messages = error AS
     'BEGIN IF yes THEN CREATE TEMP TABLE IF NOT EXISTS logins (k text PRIMARY KEY, n int); ELSE DROP TABLE IF EXISTS pg_temp.logins; END IF; END';
+  DO 'BEGIN CREATE COLLATION shop.words FROM "und-x-icu";
+    EXCEPTION WHEN undefined_object THEN CREATE COLLATION shop.words FROM pg_c_utf8; END';
+  CREATE TABLE shop.days (k date NOT NULL, n int);
+  CREATE TABLE shop.moments (k timestamptz NOT NULL, n int);
+  CREATE TABLE shop.words (k text COLLATE shop.words NOT NULL, n int);
+  CREATE TABLE shop.events (k int NOT NULL, at timestamptz, span interval, ratio float8, price money, shown text COLLATE shop.words);
+  CREATE TABLE shop.holidays (id int PRIMARY KEY, at timestamptz, shown text);
+  CREATE FUNCTION shop.show() RETURNS trigger LANGUAGE plpgsql
+    AS 'BEGIN NEW.shown := concat_ws('' '', NEW.shown, NEW.at, to_char(NEW.at, ''TMMonth'')); RETURN NEW; END';
+  CREATE FUNCTION shop.count_event() RETURNS trigger LANGUAGE plpgsql
+    AS 'BEGIN UPDATE shop.customers SET n = n + 1 WHERE k = coalesce(NEW.k, OLD.k); RETURN NULL; END';
+  CREATE TRIGGER counts AFTER INSERT OR DELETE ON shop.events FOR EACH ROW EXECUTE FUNCTION shop.count_event();
+  CREATE TRIGGER shows BEFORE INSERT ON shop.events FOR EACH ROW EXECUTE FUNCTION shop.show();
+  CREATE TABLE shop.audited (k int NOT NULL, n int);
+  CREATE FUNCTION shop.audit() RETURNS trigger LANGUAGE plpgsql
+    AS 'BEGIN UPDATE shop.settings SET n = NEW.n; RETURN NULL; END';
+  CREATE TRIGGER audit AFTER INSERT ON shop.audited FOR EACH ROW EXECUTE FUNCTION shop.audit();
+  CREATE FUNCTION shop.setting() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM shop.settings';
   CREATE FUNCTION shop.everybody() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM shop.customers'`;
 
-const sharded = ["customers", "orders", "seats", "logins", "devices", "tickets", "visits"];
+const sharded = [
+  "customers",
+  "orders",
+  "seats",
+  "logins",
+  "devices",
+  "tickets",
+  "visits",
+  "days",
+  "moments",
+  "words",
+  "events",
+  "audited",
+];
 
 export const placements = `SELECT quorate.reference_table('shop.countries'), quorate.shard_function('shop.pay(bigint, int)', 'who'),
   quorate.shard_function('shop.refund(bigint, int)', 'who'), quorate.shard_function('shop.remember_at(bigint, int, boolean)', 'who'),
+  quorate.reference_table('shop.holidays'), quorate.shard_function('shop.show()', NULL), quorate.shard_function('shop.count_event()', NULL),
   ${sharded.map((table) => `quorate.shard_table('shop.${table}', 'k')`).join(", ")}`;
 
-export const constraints =
-  "ALTER TABLE shop.orders ADD FOREIGN KEY (k) REFERENCES shop.customers ON DELETE CASCADE";
+export const constraints = `ALTER TABLE shop.orders ADD FOREIGN KEY (k) REFERENCES shop.customers ON DELETE CASCADE;
+  CREATE TRIGGER shows BEFORE INSERT OR UPDATE ON shop.holidays FOR EACH ROW EXECUTE FUNCTION shop.show()`;
 
 export const emptying = [
   ...sharded.map((table) => `shop.${table}`),
   "shop.countries",
+  "shop.holidays",
   "shop.settings",
   "other.customers",
 ]
@@ -61,9 +94,15 @@ export const contents = [
     "devices",
     "tickets (n)",
     "visits",
+    "days",
+    "moments",
+    "words",
+    "events",
+    "holidays",
   ].map((table) => `COPY shop.${table} TO STDOUT`),
   "TABLE other.customers",
   ...keys.map((k) => `SELECT c, ARRAY(SELECT n FROM shop.customers WHERE k = ${k}) FROM shop.countries c`),
+  ...keys.map((k) => `SELECT h, ARRAY(SELECT n FROM shop.customers WHERE k = ${k}) FROM shop.holidays h`),
 ];
 
 type Change = { readonly statements: readonly string[]; readonly undo?: string };
