@@ -64,6 +64,14 @@ t.test("wrong settings are refused, taken back, or repaired", async (test) => {
     sub.equal(await cluster.leader(), leader, "the leader was not touched");
   });
 
+  await test.test("a library that would stop users' logins is taken back", async (sub) => {
+    const run = await set("session_preload_libraries=nosuch");
+    sub.match(run, { code: 1, stderr: /logins fail on n\d: .*nosuch.*The old settings are back on all/s });
+    for (const id of cluster.ids) {
+      sub.equal(await show(cluster, id, "session_preload_libraries"), "");
+    }
+  });
+
   await test.test("a setting can be unset", async (sub) => {
     const [first = ""] = cluster.ids;
     const usual = await show(cluster, first, "work_mem");

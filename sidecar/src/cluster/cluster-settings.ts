@@ -140,6 +140,15 @@ export function askPostgres({ dir, ports }: SidecarConfig, sql: string, ...value
   });
 }
 
+/** The cluster's own sessions load no libraries, and are known by their names (extension/src/own_logins.c). */
+async function tryUsersLogin({ dir, ports, node }: SidecarConfig): Promise<void> {
+  const server = { socketDirectory: nodePaths(dir).run, port: ports.postgres };
+  const options = "-c default_transaction_isolation=read\\ committed";
+  await localQuery(server, "select", { applicationName: "trial of settings", options }).catch(
+    (error: unknown) => Promise.reject(refuse(`users' logins fail on ${node.id}: ${messageOf(error)}`)),
+  );
+}
+
 /** A few settings of the asking session are its own. For those, the line that Postgres has accepted is shown. */
 const shownSql = `
   select n.name, coalesce(s.pending_restart, false) as pending, f.error, f.sourcefile like '%.auto.conf' as altered,
@@ -160,6 +169,9 @@ export async function showSettings(
     what: `Postgres of ${config.node.id} to read its settings`,
     timeoutMs,
   });
+  if (names.some((name) => /^(session|local)_preload_libraries$/.test(name))) {
+    await tryUsersLogin(config);
+  }
   const rows = await askPostgres(config, shownSql, JSON.stringify(names));
   return rows.map(({ name, value, pending, error, altered }) => {
     if (altered === true) {
