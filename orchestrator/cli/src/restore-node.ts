@@ -18,6 +18,7 @@ import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import type { BackupSource } from "./cluster/backup-source.ts";
 import { giveNewIdentity, writeFirstPromise } from "./cluster/new-identity.ts";
+import { dropFormerSql } from "./secrets/former-roles.ts";
 
 export type FirstNodeRestore = {
   readonly source: BackupSource;
@@ -202,6 +203,7 @@ async function becomeOther(
   const logins = [app, replication, monitor, gateway].filter((each) => each !== undefined);
   // The role of applications may have been renamed or dropped.
   for (const { user, passwordFile } of logins.filter((each) => roles.includes(each.user))) {
+    await client.query(dropFormerSql(user));
     await client.query(
       `alter role ${pg.escapeIdentifier(user)} password '${scramVerifier(readSecret(passwordFile, user))}'`,
     );

@@ -18,6 +18,7 @@ import { betweenSteps } from "../interrupt.ts";
 import { bad } from "../machine/places.ts";
 import { withSocketOf } from "../superuser.ts";
 import { answer, say } from "../voice.ts";
+import { dropFormerSql } from "./former-roles.ts";
 import { SharedSecret, withLeader } from "./spread.ts";
 
 export type RotateOptions = {
@@ -89,9 +90,6 @@ async function verifierOf(home: SharedSecret, role: string): Promise<string> {
   }
   return String(row["rolpassword"] ?? "");
 }
-
-const dropFormerSql = (role: string): string =>
-  `drop role if exists ${[formerRoleOf(role), rotatingGroupOf(role)].map(pg.escapeIdentifier).join()}`;
 
 /** SCRAM names the salt before a client shows which password it has, so both passwords need the same one. */
 async function addPassword(all: readonly SharedSecret[], role: string, old: string, password: string) {
