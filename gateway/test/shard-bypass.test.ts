@@ -19,7 +19,8 @@ const patiently = { timeoutMs: 120_000 };
 const outcome = (client: pg.Client, text: string): Promise<string> =>
   client.query({ text, rowMode: "array" }).then(
     (result) => String([result].flat().at(-1)?.rows[0]?.[0]),
-    (error: pg.DatabaseError) => error.code ?? error.message,
+    // A server sends its error before it lets go of a slot.
+    (error: pg.DatabaseError) => client.query("select").then(() => error.code ?? error.message),
   );
 
 test("past the gateway", async (t) => {
@@ -107,8 +108,12 @@ test("past the gateway", async (t) => {
       t.equal(await outcome(direct, peek), wanted, names);
     }
     const end = `--endpos=${await outcome(direct, "select pg_current_wal_flush_lsn()")}`;
-    const receive = (at: string, ...more: string[]) =>
-      tool("pg_recvlogical", "-d", at, "--start", "--no-loop", "-f-", ...more);
+    const isIdle = async () =>
+      (await outcome(direct, "select count(*) from pg_replication_slots where active")) === "0";
+    const receive = async (at: string, ...more: string[]) => {
+      await poll(isIdle, { what: "the last reader to end", ...patiently });
+      return tool("pg_recvlogical", "-d", at, "--start", "--no-loop", "-f-", ...more);
+    };
     const refused = { code: 1, stderr: /only one shard's changes of/ };
     t.match(await receive(atHome, "--slot=test_decoding", end), refused);
     t.match(await receive(atGateway, "--slot=test_decoding", end), refused);
@@ -118,7 +123,8 @@ test("past the gateway", async (t) => {
     });
 
     const running = receive(atHome, "--slot=pgoutput", "-oproto_version=1", "-opublication_names=whole");
-    const streams = "select count(*) from pg_stat_replication where state = 'streaming'";
+    const streams = `select count(*) from pg_stat_replication join pg_replication_slots on active_pid = pid
+      where state = 'streaming' and slot_name = 'pgoutput'`;
     await poll(async () => (await outcome(direct, streams)) === "1", { what: "the stream", ...patiently });
     await app.query("alter publication whole add table halves");
     await app.query("insert into single values (2)");
