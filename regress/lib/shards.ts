@@ -48,7 +48,7 @@ export const outdatedSql = `set search_path = pg_catalog;
   with now as (
     select d.relation, (select e.entry from quorate.map_entries e where e.oid = d.relation),
       ('x' || encode(sha256(textsend(string_agg(d.line, ' ' order by d.line collate "C"))), 'hex'))::bit(256) as lines_hash
-    from quorate.definitions_of(quorate.all_relations()) d group by 1)
+    from quorate.definitions_of((select quorate.all_relations())) d group by 1)
   select string_agg(what, ', ') from (
     select relation::regclass::text as what from now full join quorate.described was using (relation)
     where (now.entry, now.lines_hash) is distinct from (was.entry, was.lines_hash)

@@ -1,4 +1,5 @@
 /** A definition is checked only for what it changes. That must miss nothing, and cost the same among many tables. */
+import { readFileSync } from "node:fs";
 import tap, { test } from "tap";
 import { connectTo, forAll, outdatedSql, startShards } from "../lib/shards.ts";
 
@@ -25,7 +26,15 @@ test("a change reaches all that uses the changed object", async (t) => {
     create table typed of lib.pair;
     create view near as select n, lib.pick(), (null::lib.pair).a, 'lib.by_n'::regclass from lib.moods;
     create view far as select * from near;
+    create type lib.span as range (subtype = int); create type lib.shell; alter domain lib.inner add check (value <> 0);
     select quorate.reference_table('lib.moods')`);
+  const released = readFileSync(new URL("../../sql/quorate_sharding--1.0.sql", import.meta.url), "utf8");
+  const [, linesSql] = /FUNCTION quorate\.definitions\(\).*?BEGIN ATOMIC(.*?);\nEND;/s.exec(released) ?? [];
+  t.same(
+    (await admin.run("select quorate.definitions()")).flat().sort(),
+    (await admin.run(linesSql ?? "")).flat().sort(),
+    "the digest is still that of version 1.0, which other shards may have",
+  );
   for (const step of [
     "select quorate.shard_table('parts', 'k'), quorate.shard_table('refers', 'k')",
     "alter table parts attach partition loose for values with (modulus 2, remainder 1)",

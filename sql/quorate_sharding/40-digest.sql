@@ -39,7 +39,7 @@ END;
 CREATE FUNCTION quorate.definitions() RETURNS SETOF text
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
-	SELECT quorate.other_definitions() UNION ALL SELECT d.line FROM quorate.definitions_of(quorate.all_relations()) d;
+	SELECT quorate.other_definitions() UNION ALL SELECT d.line FROM quorate.definitions_of((SELECT quorate.all_relations())) d;
 END;
 
 CREATE FUNCTION quorate.definitions_digest() RETURNS text

@@ -526,7 +526,7 @@ RETURN quorate.describe_database() || jsonb_build_object('relations', (
 CREATE OR REPLACE FUNCTION quorate.definitions() RETURNS SETOF text
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
-	SELECT quorate.other_definitions() UNION ALL SELECT d.line FROM quorate.definitions_of(quorate.all_relations()) d;
+	SELECT quorate.other_definitions() UNION ALL SELECT d.line FROM quorate.definitions_of((SELECT quorate.all_relations())) d;
 END;
 
 CREATE OR REPLACE FUNCTION quorate.switch_tables(id text, side text) RETURNS void
