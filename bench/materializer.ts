@@ -4,9 +4,10 @@
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { cpus, loadavg } from "node:os";
 import path from "node:path";
-import { poll, run, sleep } from "@quorate/common";
+import { descendants, poll, processFacts, run, sleep } from "@quorate/common";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { formatRow, median, percentile } from "@quorate/lab/statistics.ts";
@@ -19,6 +20,7 @@ const given = new Command("bench:materializer")
   .option("--text <bytes>", "in each of its rows, which have about 60 bytes more", "192")
   .option("--rounds <count>", "rounds in turn", "3")
   .option("--nodes <count>", "of the cluster", "3")
+  .option("--copy-only", "only the copy, and only beside a subscription")
   .option("--throttle <size>", 'what the import may copy in a second, or "auto"')
   .option(
     "--apart",
@@ -29,6 +31,7 @@ const given = new Command("bench:materializer")
 
 const rows = Number(given["rows"]);
 const throttle = given["throttle"] === undefined ? [] : ["--throttle", given["throttle"]];
+const copyOnly = given["copyOnly"] !== undefined;
 const cpuCount = cpus().length;
 const changes = Math.ceil(rows / 10);
 const transfers = Math.ceil(changes / 30);
@@ -75,6 +78,20 @@ async function secondsOf(work: () => Promise<unknown>): Promise<number> {
   const sinceMs = performance.now();
   await work();
   return (performance.now() - sinceMs) / 1000;
+}
+
+/** Of a process, its descendants, and those of them that have ended. */
+function processorSeconds(root: number): number {
+  let ticks = 0;
+  for (const { pid } of [{ pid: root }, ...descendants(root)]) {
+    try {
+      const fields = readFileSync(`/proc/${pid}/stat`, "utf8").split(") ")[1]?.split(" ") ?? [];
+      ticks += fields.slice(11, 15).reduce((sum, field) => sum + Number(field), 0);
+    } catch {
+      // It has just ended.
+    }
+  }
+  return ticks / 100;
 }
 
 /** Of a client at the source that commits a hundred times a second meanwhile. */
@@ -134,12 +151,40 @@ async function measure(): Promise<void> {
   const until = (client: pg.Client, sql: string) =>
     poll(async () => (await client.query(sql)).rowCount === 1, { what: sql, ...patiently });
 
+  const sourcePid =
+    processFacts((await source.query("select pg_backend_pid() as pid")).rows[0].pid)?.parentPid ?? 0;
+  const ids = Array.from({ length: Number(given["nodes"]) }, (_, at) => `n${at + 1}`);
+  const sumOf = (pids: readonly number[]): number =>
+    pids.reduce((sum, pid) => sum + processorSeconds(pid), 0);
+  const used = (): Record<string, number> => {
+    const servers = sumOf(ids.map((id) => cluster.postmasterPid(id)));
+    const nodes = sumOf(ids.map((id) => cluster.sidecarPid(id)));
+    const [from, to] = [processorSeconds(sourcePid), processorSeconds(cluster.postmasterPid(leader))];
+    return {
+      "in all": from + nodes,
+      "of the source": from,
+      "of the leader": to,
+      "of the followers": servers - to,
+      "of sidecars and materializer": nodes - servers,
+    };
+  };
+  const isReplayed = `select from pg_current_wal_flush_lsn() flushed
+    where not exists (select from pg_stat_replication where flushed - replay_lsn > 1e6)`;
+
   const copying = async (way: string, work: () => Promise<unknown>): Promise<void> => {
+    const before = used();
     const seconds = secondsOf(work);
     note("source's commits, p99 in ms", way, await commitP99Ms(source, seconds));
     note("copy, MB/s", way, megabytes / (await seconds));
+    await until(admin, isReplayed);
+    for (const [part, now] of Object.entries(used())) {
+      note(`copy, processor seconds ${part}`, way, now - (before[part] ?? 0));
+    }
   };
   const applying = async (way: string): Promise<void> => {
+    if (copyOnly) {
+      return;
+    }
     const target = await open(cluster.superuser(leader, "copy"));
     for (const [title, [count, write]] of Object.entries(backlogs)) {
       await target.query("begin; lock ends");
@@ -162,6 +207,9 @@ async function measure(): Promise<void> {
       await verb("import", url, "--database", "copy", "--name", "bench", "--no-wait", ...throttle);
       await until(admin, "select from quorate.workflows where state = 'copying'");
       await copying(way, () => until(admin, "select from quorate.workflows where state <> 'copying'"));
+      if (copyOnly) {
+        return verb("workflow", "cancel");
+      }
       const seconds = await secondsOf(() =>
         until(admin, "select from quorate.workflows where compared = 'equal'"),
       );
@@ -207,9 +255,10 @@ async function measure(): Promise<void> {
   console.log(
     `${megabytes.toFixed(0)} MB into ${given["nodes"]} nodes on one machine; load before: ${loadavg()[0]?.toFixed(1)}`,
   );
+  const chosen = Object.entries(ways).filter(([name]) => !(copyOnly && name.startsWith("pg_dump")));
   for (let round = 0; round < Number(given["rounds"]); round++) {
     note("source's commits, p99 in ms", "nothing", await commitP99Ms(source, sleep(5_000)));
-    for (const [name, way] of round % 2 === 0 ? Object.entries(ways) : Object.entries(ways).toReversed()) {
+    for (const [name, way] of round % 2 === 0 ? chosen : chosen.toReversed()) {
       await Promise.all([admin.query("checkpoint"), source.query("checkpoint")]);
       await way(name);
       await admin.query("drop database if exists copy with (force)");

@@ -52,6 +52,11 @@ export interface Mover {
   copiesAgain(to: Side): boolean;
   /** For a target that the application reads: false before it is emptied, and true after each copy. No lower turn can change it. */
   setWhole?(isWhole: boolean, turn: Turn): Promise<void>;
+  /**
+   * Builds the indexes by which streams find rows, if `prepare` has left some out. It comes after the rows of the first
+   * snapshot, and before any change: one build is faster than an insert for each row.
+   */
+  addKeys?(turn: Turn): Promise<void>;
   /** Builds the indexes while the targets are empty. The copy is then slower, but no stream stands still for an index. */
   indexEmpty?(turn: Turn): Promise<void>;
   /** Adds what would have slowed the copy: indexes, constraints, statistics. `catchUp` lets the streams run in between. */

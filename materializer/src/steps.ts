@@ -167,7 +167,7 @@ export class Steps {
     }
     const why = await this.#streams.whyLost();
     if (why === undefined) {
-      await this.#streams.copy();
+      await this.#streams.copy(async () => serving.since === 0 && mover.addKeys?.(turn));
       await mover.setWhole?.(true, turn);
       return done;
     }

@@ -44,7 +44,10 @@ export const withoutColumnVersions = (script: string): string =>
     return rest.length === 0 ? "" : `${start}(${rest.join(", ")});`;
   });
 
-/** Streams find rows by these indexes, so they come before the copy. */
+/** Begins the titles of the first steps after the copy has begun: the keys of large tables. */
+export const keyTitle = "the key ";
+
+/** Streams find rows by these indexes, so they come before any change. */
 const keysSql = `
   select coalesce('pg_constraint'::regclass::oid || ' ' || k.oid, 'pg_class'::regclass::oid || ' ' || i.indexrelid)
   from ${relations} c join pg_index i on i.indrelid = c.oid
@@ -186,13 +189,17 @@ export class Dump implements AsyncDisposable {
     const early = await this.#items("--section=pre-data");
     const late = await this.#items("--section=post-data");
     const isKey = ({ object }: Item): boolean => keys.has(object);
-    const before = grouped([...early, ...late.filter(isKey)], () => false);
+    const isSlow = ({ object }: Item): boolean => slow.has(object);
+    const before = grouped([...early, ...late.filter((item) => isKey(item) && !isSlow(item))], () => false);
+    const slowKeys = late
+      .filter((item) => isKey(item) && isSlow(item))
+      .map((item) => [{ ...item, title: keyTitle + item.title }]);
     const after = grouped(
       late.filter((item) => !isKey(item)),
-      ({ object }) => slow.has(object),
+      isSlow,
     );
     const steps: SchemaStep[] = [];
-    for (const [at, items] of [...before, ...after].entries()) {
+    for (const [at, items] of [...before, ...slowKeys, ...after].entries()) {
       steps.push({
         isBeforeCopy: at < before.length,
         title: items[0]?.title ?? "",

@@ -13,7 +13,7 @@ import { hasAccounts } from "./accounts.ts";
 import { checkAgreement, checkBehindGate, checkCatalogs, checkReadiness } from "./agreement.ts";
 import { hasDatabase, hasSchema } from "./catalog.ts";
 import { cancel, complete } from "./clean-up.ts";
-import { Dump } from "./dump.ts";
+import { Dump, keyTitle } from "./dump.ts";
 import { readLineage } from "./facts.ts";
 import { forceSwitch } from "./force.ts";
 import { awaitGateways, Hold } from "./hold.ts";
@@ -149,6 +149,17 @@ class ImportMover implements Mover {
   /** The old server is never emptied: it is the way back. */
   copiesAgain(to: Side): boolean {
     return to === "new";
+  }
+
+  addKeys(turn: Turn): Promise<void> {
+    const until = (title: string): boolean => !title.startsWith(keyTitle);
+    return this.#on("new", turn, (here) => runSteps(this.#it, here, { isBeforeCopy: false, until }, turn));
+  }
+
+  /** Materialized views come last, and need the rows. */
+  indexEmpty(turn: Turn): Promise<void> {
+    const until = (title: string): boolean => title.startsWith("MATERIALIZED VIEW DATA ");
+    return this.#on("new", turn, (here) => runSteps(this.#it, here, { isBeforeCopy: false, until }, turn));
   }
 
   async finishCopy(turn: Turn, catchUp: () => Promise<void>): Promise<void> {

@@ -77,11 +77,18 @@ export async function rememberAgreed(
   );
 }
 
+/** Which of the steps are run. `until`: this one and all later ones are left. */
+type Choice = {
+  readonly isBeforeCopy: boolean;
+  readonly until?: (title: string) => boolean;
+  readonly between?: () => Promise<void>;
+};
+
 /** Each step commits together with its removal. The steps change the settings of `session`. */
 export async function runSteps(
   it: Import,
   session: pg.Client,
-  { isBeforeCopy, between }: { isBeforeCopy: boolean; between?: () => Promise<void> },
+  { isBeforeCopy, until, between }: Choice,
   turn: Turn,
 ): Promise<void> {
   // A step of a lower turn may be committing.
@@ -92,6 +99,9 @@ export async function runSteps(
     [isBeforeCopy],
   );
   for (const [done, { number, title, sql }] of rows.entries()) {
+    if (until?.(title) === true) {
+      return;
+    }
     await between?.();
     turn.doing(`making ${isBeforeCopy ? "the schema" : title} (${done + 1} of ${rows.length})`);
     await it.new.gate.inTurn(

@@ -138,8 +138,17 @@ export class Copier {
     ];
   }
 
-  async run(signal: AbortSignal, doing: (text: string) => void): Promise<void> {
-    while (!isCopied(this.#stream)) {
+  /** `addKeys` comes before any change is applied to copied rows. */
+  async run(
+    signal: AbortSignal,
+    doing: (text: string) => void,
+    addKeys: () => Promise<unknown>,
+  ): Promise<void> {
+    for (;;) {
+      await (this.#stream.lanes.some(({ ledger }) => ledger.copied.size > 0) && addKeys());
+      if (isCopied(this.#stream)) {
+        return;
+      }
       await scoped(signal, async (signal) => {
         doing(`taking a snapshot of ${this.#stream.plan.source.name}, which waits for its open transactions`);
         const { readers } = await followToSnapshot(this.#stream, this.#limits.sessions, signal);

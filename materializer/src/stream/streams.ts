@@ -140,12 +140,12 @@ export class Streams {
   }
 
   /** They must not be lost. */
-  async copy(): Promise<void> {
+  async copy(addKeys: () => Promise<unknown>): Promise<void> {
     const { signal, doing } = this.#options.turn;
     await this.#each(async (stream) => positionOf(stream) === undefined && this.#createSlot(stream));
     await this.whileRoom(() => {
       const copies = this.#copiers.map((copier, at) =>
-        this.#giveUpIfLost(this.#streams[at] as Stream, copier.run(signal, doing)),
+        this.#giveUpIfLost(this.#streams[at] as Stream, copier.run(signal, doing, addKeys)),
       );
       const all = Promise.all(copies);
       const waits = this.#streams.map(async (stream, at) => {

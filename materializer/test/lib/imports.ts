@@ -6,7 +6,7 @@ import { importMover } from "../../src/import/mover.ts";
 import { makeRoles, serverOf, sessionOf, startOldServer, wishFor } from "./shop.ts";
 import { ownServer, startLeader, Workbench, type WorkbenchOptions } from "./workbench.ts";
 
-export type ImportOptions = Pick<WorkbenchOptions, "beforeStep"> & {
+export type ImportOptions = Pick<WorkbenchOptions, "beforeStep" | "limits"> & {
   /** For CREATE DATABASE on the old server. */
   readonly creation?: string;
   readonly wish?: Partial<ImportWish>;
