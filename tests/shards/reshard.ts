@@ -48,6 +48,7 @@ test("2 shards become 4, and 2 again", async (t) => {
   t.match(await cluster.try("shard", "add"), { code: 1, stderr: /a workflow moves rows/ });
   await cluster.run("switchover", "--to", "s2n2", "--shard", "s2");
   await cluster.run("workflow", "compare");
+  t.match(await cluster.run("workflow", "switch", "--dry-run"), /the switch of [1-9]\d* tables? will pause/);
   await order("switch");
   await order("complete");
   t.same(await withRows(), ["s1", "s2", "s3"]);
