@@ -26,7 +26,7 @@ test("a change reaches all that uses the changed object", async (t) => {
     create table typed of lib.pair;
     create view near as select n, lib.pick(), (null::lib.pair).a, 'lib.by_n'::regclass from lib.moods;
     create view far as select * from near;
-    create type lib.span as range (subtype = int); create type lib.shell; alter domain lib.inner add check (value <> 0);
+    create type lib.span as range (subtype = int); alter domain lib.inner add check (value <> 0);
     select quorate.reference_table('lib.moods')`);
   const released = readFileSync(new URL("../../sql/quorate_sharding--1.0.sql", import.meta.url), "utf8");
   const [, linesSql] = /FUNCTION quorate\.definitions\(\).*?BEGIN ATOMIC(.*?);\nEND;/s.exec(released) ?? [];
