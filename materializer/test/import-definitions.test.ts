@@ -1,6 +1,6 @@
 /** A switch must not undo what was changed beside the streams, and must accept what was changed on both sides. */
 import tap, { test } from "tap";
-import { rowsOf, startImports } from "./lib/imports.ts";
+import { longTest, rowsOf, startImports } from "./lib/imports.ts";
 
 const { old, leader, importing } = await startImports(tap);
 
@@ -62,7 +62,7 @@ test("settings and roles are compared", async (t) => {
   await t.resolves(order("switch"), "the copy may have settings of its own");
 });
 
-test("rows that no stream carries come along, or stop the switch", async (t) => {
+longTest("rows that no stream carries come along, or stop the switch", async (t) => {
   const schema = `create table t (k int primary key); create materialized view z as select count(*) from t;
     create materialized view a as table z; create materialized view unused as table t;
     create unlogged table cache (k int generated always as identity, t text, g int generated always as (k + 1) stored);

@@ -2,7 +2,7 @@
 import { codeOf, poll } from "@quorate/common";
 import type pg from "pg";
 import tap, { test } from "tap";
-import { rowsOf, startImports } from "./lib/imports.ts";
+import { longTest, rowsOf, startImports } from "./lib/imports.ts";
 
 const { old, importing } = await startImports(tap);
 
@@ -22,17 +22,20 @@ const setReachable = (name: string, is: boolean): Promise<string> =>
   old.sql(`alter database ${name} allow_connections ${is};
     select pg_terminate_backend(pid) from pg_stat_activity where usename = 'importer' and not ${is}`);
 
-test("sequences follow in both directions; a forced switch is an ordinary one while the old server answers", async (t) => {
-  const { there, here, bench, order } = await importing(t, "alive", schema);
-  await next(there);
-  await until(here, lastLabel, "(101)");
-  const switched = await bench.order("alive", "switch", { force: true, mostPauseMs: 60_000 });
-  t.match(switched, { serving: "new", one_way: false, notes: { length: 0 } });
-  t.same(await next(here), ["(102,102,L102,-102)"]);
-  await until(there, lastLabel, "(102)");
-  await order("reverse");
-  t.same(await rowsOf(there, "nextval('unused')"), ["1"]);
-});
+longTest(
+  "sequences follow in both directions; a forced switch is an ordinary one while the old server answers",
+  async (t) => {
+    const { there, here, bench, order } = await importing(t, "alive", schema);
+    await next(there);
+    await until(here, lastLabel, "(101)");
+    const switched = await bench.order("alive", "switch", { force: true, mostPauseMs: 60_000 });
+    t.match(switched, { serving: "new", one_way: false, notes: { length: 0 } });
+    t.same(await next(here), ["(102,102,L102,-102)"]);
+    await until(there, lastLabel, "(102)");
+    await order("reverse");
+    t.same(await rowsOf(there, "nextval('unused')"), ["1"]);
+  },
+);
 
 test("a forced switch serves without the old server, which is closed when it comes back", async (t) => {
   const { there, here, bench, own } = await importing(t, "dead", schema);
@@ -72,20 +75,20 @@ test("a forced switch serves without the old server, which is closed when it com
   t.equal(await old.sql("select count(*) from pg_replication_slots where database = 'dead'"), "0");
 });
 
-test("the copy that a forced cancellation keeps gives out no number twice", async (t) => {
+longTest("the copy that a forced cancellation keeps gives out no number twice", async (t) => {
   const { here, bench } = await importing(t, "kept", schema);
   await setReachable("kept", false);
   await bench.order("kept", "cancel", { force: true });
   t.match(await next(here), [/^\(101,101,L1\d{4},-101\)$/]);
 });
 
-test("a one-way import doesn't call its sides equal after the switch", async (t) => {
+longTest("a one-way import doesn't call its sides equal after the switch", async (t) => {
   const { order } = await importing(t, "one_way", schema, { wish: { oneWay: true } });
   await order("switch");
   await t.rejects(order("compare"), /goes one way/);
 });
 
-test("an old server that reads, but never commits, counts as lost", async (t) => {
+longTest("an old server that reads, but never commits, counts as lost", async (t) => {
   const { here, bench } = await importing(t, "hanging", schema);
   await old.sql("alter system set synchronous_standby_names = 'gone'; select pg_reload_conf()");
   await poll(async () => (await old.sql("show synchronous_standby_names")) === "gone", {

@@ -2,7 +2,7 @@
 import type { ImportWish } from "@quorate/config/import-wish.ts";
 import tap, { test } from "tap";
 import { checkImport } from "../src/import/check.ts";
-import { rowsOf, startImports } from "./lib/imports.ts";
+import { longTest, rowsOf, startImports } from "./lib/imports.ts";
 import { wishFor } from "./lib/shop.ts";
 import { ownServer } from "./lib/workbench.ts";
 
@@ -50,7 +50,7 @@ test("the check says what to leave out, and what needs it", async (t) => {
   t.match(await found({}, "warns"), { catalog_rights: /pg_export_snapshot/ });
 });
 
-test("what is left out doesn't arrive, may change, and goes on working there", async (t) => {
+longTest("what is left out doesn't arrive, may change, and goes on working there", async (t) => {
   const { there, here, compared, order } = await importing(t, "hosted", schema, { wish: { leftOut } });
   t.equal(compared, "equal");
   await there.query("create table auth.sessions (n int); alter table vault.secrets add more int");

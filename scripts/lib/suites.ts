@@ -161,6 +161,14 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 30,
   },
   {
+    name: "imports",
+    what: "all cases of forced switches, changed definitions and hosted services",
+    needs: servers,
+    files: ["materializer/test/import-{force,definitions,hosted}.test.ts"],
+    env: { QUORATE_ALL_IMPORTS: "1" },
+    timeoutMinutes: 10,
+  },
+  {
     name: "import-leaders",
     what: "an import across leader changes, a user's slot, a restore and the loss of the old server",
     needs: clusters,

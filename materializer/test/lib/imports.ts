@@ -1,7 +1,7 @@
 /** An old server and a leader of ours, and small imports between them, with the runner in this process. */
 import type { ImportWish } from "@quorate/config/import-wish.ts";
 import type pg from "pg";
-import type { Test } from "tap";
+import { type Test, test } from "tap";
 import { importMover } from "../../src/import/mover.ts";
 import { makeRoles, serverOf, sessionOf, startOldServer, wishFor } from "./shop.ts";
 import { ownServer, startLeader, Workbench, type WorkbenchOptions } from "./workbench.ts";
@@ -11,6 +11,13 @@ export type ImportOptions = Pick<WorkbenchOptions, "beforeStep" | "limits"> & {
   readonly creation?: string;
   readonly wish?: Partial<ImportWish>;
 };
+
+/** Only the suite "imports" has time for it. */
+export function longTest(name: string, work: (t: Test) => Promise<void>): void {
+  if (process.env["QUORATE_ALL_IMPORTS"] !== undefined) {
+    void test(name, work);
+  }
+}
 
 export const rowsOf = async (client: pg.Client, relation = "t"): Promise<string[]> =>
   (await client.query(`select t::text from ${relation} t order by 1`)).rows.map((row) => row.t);

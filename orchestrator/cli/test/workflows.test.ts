@@ -21,6 +21,7 @@ test("an import that can't end names --force", async (t) => {
   const problem = "can't connect to old:5432/shop";
   t.match(adviceOf(workflow("a", "completing", { problem })), [/"quorate workflow complete a --force"/]);
   t.match(adviceOf(workflow("a", "cancelling", { problem })), [/"quorate workflow cancel a --force"/]);
+  t.match(adviceOf(workflow("a", "following", { problem })), [/"quorate workflow switch a --force"/]);
   t.same(adviceOf(workflow("a", "completing")), []);
   t.same(adviceOf(workflow("a", "switched", { problem })), []);
   t.same(adviceOf(workflow("a", "completing", { problem, kind: "move" })), []);

@@ -84,9 +84,12 @@ export function adviceOf(workflow: Workflow): string[] {
       `if the old server is gone for good: ${verb(state === "completing" ? "complete" : "cancel", " --force")}`,
     ];
   }
-  if (workflow.kind === "import" && /can't connect|doesn't answer/.test(problem ?? "")) {
-    const next = state === "following" ? "switch" : state === "switched" ? "complete" : "cancel";
-    return [`if the old server is gone for good: ${verb(next, " --force")}`];
+  if (
+    workflow.kind === "import" &&
+    state === "following" &&
+    /can't connect|doesn't answer/.test(problem ?? "")
+  ) {
+    return [`if the old server is gone for good: ${verb("switch", " --force")}`];
   }
   if (problem !== null || compared === null) {
     return [];
