@@ -334,6 +334,13 @@ export const longSuites: readonly FileSuite[] = [
     timeoutMinutes: 15,
   },
   {
+    name: "shards-workflows",
+    what: "move, alter, materialize and reshard across leader changes, with a user's slot and restores",
+    needs: clusters,
+    files: ["tests/long/shard-workflows.ts"],
+    timeoutMinutes: 30,
+  },
+  {
     name: "shards-machines",
     what: "shards on machines",
     needs: clusters,
