@@ -141,3 +141,23 @@ t.test("what a machine lacks, and logins that would fail", async (t) => {
   await untilFailing({});
   t.equal(await cluster.leader(), leader);
 });
+
+t.test("the application is locked out", async (t) => {
+  const named = async (act: string, pattern: RegExp): Promise<void> => {
+    await sql(leader, act);
+    await poll(async () => pattern.test(await said("status")), { what: `status to name ${act}`, ...limits });
+  };
+  await named(
+    "revoke connect on database app from public, app",
+    /client_logins: .*\n.*GRANT CONNECT ON DATABASE/,
+  );
+  await named(
+    "grant connect on database app to app; alter role app password 'changed by hand'",
+    /client_logins: the password .*\n.*secret rotate app --now --password-file/,
+  );
+  const file = join(t.testdir(), "password");
+  writeFileSync(file, "changed by hand\n");
+  await said("secret", "rotate", "app", "--now", "--password-file", file);
+  await untilFailing({});
+  t.match(await said("secret", "app"), /changed by hand/);
+});

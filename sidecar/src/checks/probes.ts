@@ -2,6 +2,7 @@
  * The checks of a node (docs/monitoring.md, "Checks"), in the order in which they are made. One more entry here is all
  * that a new check needs: status, explain, health routes, the web page, metrics and leader changes read the list.
  */
+import { clientLogins } from "./client-logins.ts";
 import { collations, extensions, locales } from "./database-probes.ts";
 import { accessRules, privateFiles } from "./file-probes.ts";
 import { gatewayLogin, replicationLogin, sidecarLogin } from "./login-probes.ts";
@@ -33,5 +34,6 @@ export const probes: readonly Probe[] = [
   { name: "next_start", stops: ["lead"], look: nextStart },
   { name: "access_rules", stops: ["lead"], look: accessRules },
   { name: "private_files", stops: ["lead", "follow"], look: privateFiles },
+  { name: "client_logins", stops: [], look: clientLogins },
   { name: "prepared_transactions", stops: [], look: preparedTransactions },
 ];

@@ -14,15 +14,6 @@ export function idleLimitMs(wish: SleepWish | undefined, configuredSeconds: numb
   return 1_000 * (seconds > 0 ? seconds : wish?.ordered === true ? orderedIdleSeconds : Infinity);
 }
 
-/** Postgres reads its whole history many times in a leader change (docs/evidence/suspend.md). */
-const manyTerms = 100_000;
-
-export function ageWarnings(term: number): string[] {
-  return term < manyTerms
-    ? []
-    : [`after ${manyTerms} terms, wakes and failovers become slow: see "Many wakes" in docs/suspend.md`];
-}
-
 /** Nothing is repaired in a suspended cluster, so it must be whole before. */
 export function cohortObstacles(status: NodeStatus): string[] {
   const ruleset = rulesetOf(status);

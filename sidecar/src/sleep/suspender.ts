@@ -3,20 +3,15 @@
  * transactions, and that ends by itself. The last step suspends this node. Orchestrators do the rest.
  */
 import { messageOf, sleep } from "@quorate/common";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/management.ts";
 import { type RecordKeeper, refuse } from "../cluster/record-keeper.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
-import {
-  ageWarnings,
-  archiveObstacles,
-  cohortObstacles,
-  idleLimitMs,
-  laggards,
-  observersOf,
-} from "./obstacles.ts";
+import { HistoryLength } from "./history-length.ts";
+import { archiveObstacles, cohortObstacles, idleLimitMs, laggards, observersOf } from "./obstacles.ts";
 import type { Questions } from "./questions.ts";
 
 export type SuspenderOptions = {
@@ -59,6 +54,7 @@ async function untilNone(
 
 export class Suspender {
   readonly #options: SuspenderOptions;
+  readonly #history = new HistoryLength();
   readonly #ended = new AbortController();
   #attempts: Promise<unknown> = Promise.resolve();
   #timer: NodeJS.Timeout | undefined;
@@ -97,10 +93,11 @@ export class Suspender {
 
   /** For `quorate status`. */
   get warnings(): string[] {
+    const { node } = this.#options;
     const shown = this.#timer === undefined ? [] : this.#obstacles;
     return [
       ...shown.map((each) => `the cluster is idle, but stays awake: ${each}`),
-      ...ageWarnings(this.#options.node.promise?.term ?? 0),
+      ...this.#history.warnings(nodePaths(node.config.dir).data, node.promise?.term ?? 0),
     ];
   }
 
