@@ -57,7 +57,7 @@ const databasesSql = `select datname from pg_database
 const closedInUseSql = `select datname from pg_database d where not datallowconn
   and exists (select from pg_db_role_setting where setdatabase = d.oid and 'quorate.sharded=on' = any (setconfig))
   and (exists (select from pg_stat_activity where datid = d.oid and backend_type = 'client backend' and usename <> 'postgres')
-    or exists (select from pg_prepared_xacts where database = d.datname))`;
+    or exists (select from pg_prepared_xact() where dbid = d.oid))`;
 const isShardedSql = "select from pg_extension where extname = 'quorate_sharding'";
 
 const refuse = (message: string): Error => backupErrors.error("no_restore_point", message);
