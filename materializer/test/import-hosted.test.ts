@@ -50,6 +50,15 @@ test("the check says what to leave out, and what needs it", async (t) => {
   t.match(await found({}, "warns"), { catalog_rights: /pg_export_snapshot/ });
 });
 
+test("a pattern doesn't take a sequence from a table that is imported", async (t) => {
+  const tables = `create table t (k int generated always as identity primary key);
+    create table t_2019 (n serial); insert into t default values; insert into t default values`;
+  const wish = { leftOut: { schemas: [], tables: ["t_*"], extensions: [] } };
+  const { here, order } = await importing(t, "patterns", tables, { wish });
+  await order("switch");
+  t.same((await here.query("insert into t default values returning k")).rows, [{ k: 3 }]);
+});
+
 longTest("what is left out doesn't arrive, may change, and goes on working there", async (t) => {
   const { there, here, compared, order } = await importing(t, "hosted", schema, { wish: { leftOut } });
   t.equal(compared, "equal");

@@ -15,10 +15,14 @@ export const isLeftOut = (kind: "schemas" | "tables" | "extensions", name: strin
 export const isLeftOutExtension = `(${isLeftOut("extensions", "extname")}
   or extnamespace in (select oid from pg_namespace where ${isLeftOut("schemas", "nspname")}))`;
 
+/** About `l` of pg_class. A sequence that a table owns goes with it, as in pg_dump, whatever its name is. */
+export const mayBeLeftOut = `l.relkind in ('r', 'p', 'v', 'm', 'f', 'S') and not exists (select from pg_depend
+  where l.relkind = 'S' and (classid, objid, refclassid) = (l.tableoid, l.oid, l.tableoid) and deptype in ('a', 'i'))`;
+
 /** With their partitions and sequences. */
 export const leftOutRelations = `(with recursive left_out (oid) as (
     select l.oid from pg_class l join pg_namespace n on n.oid = l.relnamespace
-    where coalesce(${patternOf("schemas")}, ${patternOf("tables")}) is not null and l.relkind in ('r', 'p', 'v', 'm', 'f', 'S')
+    where coalesce(${patternOf("schemas")}, ${patternOf("tables")}) is not null and ${mayBeLeftOut}
       and (${isLeftOut("schemas", "nspname")} or ${isLeftOut("tables", "(nspname || '.' || l.relname)")})
     union select objid from left_out join pg_depend on refclassid = 'pg_class'::regclass and refobjid = left_out.oid
     where classid = refclassid and deptype in ('a', 'i'))

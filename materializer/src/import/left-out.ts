@@ -1,15 +1,22 @@
 /** What the user leaves on the old server. Sessions there carry the patterns in settings, which catalog.ts reads. */
 import type { ImportWish } from "@quorate/config/import-wish.ts";
 import pg from "pg";
-import { column, isLeftOut, isLeftOutExtension, isNotOfExtension, leftOutRelations } from "./catalog.ts";
+import {
+  column,
+  isLeftOut,
+  isLeftOutExtension,
+  isNotOfExtension,
+  leftOutRelations,
+  mayBeLeftOut,
+} from "./catalog.ts";
 
 type Kind = keyof NonNullable<ImportWish["leftOut"]>;
 
 /** Each gives the names that a pattern of its kind is matched against. */
 const namesSql: Readonly<Record<Kind, string>> = {
   schemas: "select nspname from pg_namespace",
-  tables: `select nspname || '.' || relname from pg_class join pg_namespace n on n.oid = relnamespace
-    where relkind in ('r', 'p', 'v', 'm', 'f', 'S')`,
+  tables: `select nspname || '.' || relname from pg_class l join pg_namespace n on n.oid = relnamespace
+    where ${mayBeLeftOut}`,
   extensions: "select extname from pg_extension",
 };
 const kinds = Object.keys(namesSql) as Kind[];
