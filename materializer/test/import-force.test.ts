@@ -38,7 +38,11 @@ longTest(
 );
 
 test("a forced switch serves without the old server, which is closed when it comes back", async (t) => {
-  const { there, here, bench, own } = await importing(t, "dead", schema);
+  const { there, here, bench, own } = await importing(
+    t,
+    "dead",
+    `${schema}; create materialized view m as table t`,
+  );
   await until(here, lastLabel, "(100)");
 
   await there.query("insert into t select from generate_series(1, 5)");
@@ -62,7 +66,13 @@ test("a forced switch serves without the old server, which is closed when it com
   t.match(await bench.until("dead", "to warn", ({ problem }) => /isn't closed/.test(problem)), {
     state: "switched",
     one_way: true,
-    notes: [/was forced/, /is missing here/, /behind the integer/, /skip .*: public.label_no, public.unused/],
+    notes: [
+      /was forced/,
+      /is missing here/,
+      /behind the integer/,
+      /skip .*: public.label_no, public.unused/,
+      /Refresh .*: public.m\./,
+    ],
   });
   await t.rejects(bench.order("dead", "reverse"), /goes one way/);
   await t.rejects(bench.order("dead", "compare"), /goes one way/);

@@ -7,6 +7,7 @@ import { Ledger } from "../stream/ledger.ts";
 import { formatLsn } from "../stream/lsn.ts";
 import { sqlName } from "../stream/plan.ts";
 import { mark, streamName } from "../stream/slots.ts";
+import { listed, namesWhere } from "./catalog.ts";
 import { changeRecordSql, readRecord } from "./record.ts";
 import { routeSql } from "./route.ts";
 import { catchUpSequences } from "./sequences.ts";
@@ -51,10 +52,14 @@ export async function forceSwitch(it: Import, turn: Turn): Promise<Forced> {
       return { kind: "refused", text: "the copy had to begin again, and is incomplete" };
     }
     await it.new.gate.emptyUnlogged(here, turn, {});
+    const views = await namesWhere(here, "c.relkind = 'm'");
     const notes = [
       `The switch was forced, because ${why}. There is no way back.`,
       `What it has committed after the WAL position ${position} is missing here. So are its unlogged rows, and changes of its definitions.`,
       ...(await catchUpSequences(here, turn)),
+      ...(views.length > 0
+        ? [`Refresh these materialized views, which may be as old as the copy: ${listed(views)}.`]
+        : []),
     ];
     const serving = { side: "new", since: turn.number, forced: notes } as const;
     await it.new.gate.inTurn(here, turn, `${changeRecordSql(it, { serving })}; ${routeSql(it, "new")}`);
