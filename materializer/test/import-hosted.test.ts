@@ -39,6 +39,8 @@ test("the check says what to leave out, and what needs it", async (t) => {
   t.same(await found({}), {});
   const warnings = await found({}, "warns");
   t.match(warnings, { dangling_keys: /"By" of public\.t\./, wal_unbounded: /provider's parameters/ });
+  t.match(warnings, { left_out: /auth\.users.*extension cube.*schema vault/, partitions: undefined });
+  t.match(await found({ tables: ["auth.*", "pa*"] }, "warns"), { partitions: /public.part of public."Log/ });
   t.notMatch(Object.values(warnings).join(), /ALTER SYSTEM/);
   t.match(await found({ schemas: ["auth", "vault", "valut"], tables: ["Log (1)"] }), {
     unmatched: /: --exclude-schema valut\./,

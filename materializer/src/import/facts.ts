@@ -18,7 +18,7 @@ import {
   ownPrefix,
   relations,
 } from "./catalog.ts";
-import { danglingKeysSql, dependantsSql, readUnmatched } from "./left-out.ts";
+import { danglingKeysSql, dependantsSql, leftOutSql, lonePartitionsSql, readUnmatched } from "./left-out.ts";
 import type { Membership, OldRoles, OurRoles, Owner, Role, Setting } from "./role-plan.ts";
 import {
   maySet,
@@ -78,6 +78,8 @@ const listSql = {
       where typtype = 'd' and ${isUserSchema("typnamespace")} and ${isNotOfExtension("pg_type", "t.oid")}`,
   extensions: `select extname from pg_extension where extname !~ '^quorate' and not ${isLeftOutExtension}`,
   extensionTables: `select name from ${extensionTables} t`,
+  leftOut: leftOutSql,
+  lonePartitions: lonePartitionsSql,
   dependants: dependantsSql,
   danglingKeys: danglingKeysSql,
   securityLabels: "select distinct provider from pg_seclabel",

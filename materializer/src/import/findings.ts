@@ -172,6 +172,8 @@ function ofContents({ lists, unmatched }: OldFacts): Maybe[] {
     about(blocks, "dependants", lists.dependants, "What is imported needs what is left out", [
       "Leave out those, too, or drop them. To keep a schema's functions and types, use --exclude-table 'SCHEMA.*'.",
     ]),
+    about(warns, "left_out", lists.leftOut, "These stay on the old server"),
+    about(warns, "partitions", lists.lonePartitions, "Tables arrive without the rows of these partitions"),
     about(
       warns,
       "dangling_keys",

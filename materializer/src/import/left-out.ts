@@ -49,6 +49,17 @@ export async function readUnmatched(session: pg.Client, { leftOut }: ImportWish)
   return unmatched;
 }
 
+/** What the patterns have matched. */
+export const leftOutSql = `select format('schema %I', nspname) from pg_namespace where ${isLeftOut("schemas", "nspname")}
+  union all select format('extension %I', extname) from pg_extension where ${isLeftOutExtension}
+  union all select l.oid::regclass::text from ${leftOutRelations} o join pg_class l using (oid)
+    join pg_namespace n on n.oid = relnamespace where ${mayBeLeftOut} and not ${isLeftOut("schemas", "nspname")}`;
+
+/** A pattern for old tables easily matches these, too. */
+export const lonePartitionsSql = `select format('%s of %s', inhrelid::regclass, inhparent::regclass)
+  from pg_inherits join pg_class p on p.oid = inhparent
+  where relkind in ('r', 'p') and inhrelid in ${leftOutRelations} and inhparent not in ${leftOutRelations}`;
+
 /** The rows of pg_depend in which something that is imported needs something that isn't. */
 const needs = `(with recursive gone (catalog, id) as (
     select 'pg_class'::regclass::oid, o.oid from ${leftOutRelations} o where ${isNotOfExtension("pg_class", "o.oid")}
