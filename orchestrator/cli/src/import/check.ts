@@ -44,6 +44,15 @@ function wishOf(
 export const isBlocked = ({ findings }: ImportReport): boolean =>
   findings.some(({ level }) => level === "blocks");
 
+/** A leader that knows them says what they match, or that they match nothing. */
+export const ignoresExclusions = (
+  wish: Pick<ImportWish, "leftOut">,
+  { source, findings }: ImportReport,
+): boolean =>
+  wish.leftOut !== undefined &&
+  source !== null &&
+  !findings.some(({ topic }) => /^(left_out|unmatched)$/.test(topic));
+
 type Examined = { readonly wish: ImportWish; readonly report: ImportReport };
 
 /** Of several hosts, the first one that answers and is no standby counts. */
@@ -66,6 +75,9 @@ async function findPrimary(cluster: OpenCluster, url: string, options: SourceOpt
 /** Says what it finds. */
 export async function examine(cluster: OpenCluster, url: string, options: SourceOptions): Promise<Examined> {
   const { wish, report } = await findPrimary(cluster, url, options);
+  if (ignoresExclusions(wish, report)) {
+    throw bad("the leader runs an earlier release, which would leave nothing out: finish the upgrade first");
+  }
   const { host, port, database } = wish.source;
   if (report.source !== null) {
     const { version, tables, size } = report.source;
