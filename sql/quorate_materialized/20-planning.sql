@@ -89,6 +89,12 @@ BEGIN
 	PERFORM quorate.refuse_materialized(format('a key cannot have the type %s', format_type(k.type, k.modifier)), 'Choose another column.')
 	WHERE quorate.key_type(k.type, k."collation") IS NULL OR quorate.key_type(k.type, 0) LIKE 'timestamp%' AND k.modifier NOT IN (-1, 6);
 	PERFORM quorate.wished_place(t, jsonb_build_object('key', k.name)) FROM quorate.with_children(source) t;
+	PERFORM quorate.refuse(ARRAY(
+		SELECT ROW('42P16', format('the key "%s" of %s may be null', a.attname, a.attrelid::regclass), NULL,
+			format('First run ALTER TABLE %s ALTER %I SET NOT NULL.', a.attrelid::regclass, a.attname))::quorate.obstacle
+		FROM quorate.with_children(source) t JOIN pg_attribute a ON a.attrelid = t AND a.attname = k.name
+		WHERE NOT a.attnotnull OR EXISTS (
+			SELECT FROM pg_constraint c WHERE c.conrelid = a.attrelid AND c.contype = 'n' AND c.conkey[1] = a.attnum AND NOT c.convalidated)));
 	RETURN k.name;
 END
 $$;
