@@ -2,18 +2,23 @@
 import { test } from "tap";
 import { type OperationParts, operationHandlers } from "../src/cluster/operations.ts";
 
+/** Parts that aren't given have no handlers. */
+const withOtherParts = (given: Record<string | symbol, unknown>) =>
+  new Proxy(given, { get: (parts, name) => parts[name] ?? { handlers: {} } }) as unknown as OperationParts;
+
 test("a major upgrade is refused before it begins", async (t) => {
   const dir = t.testdir();
   const handlersFor = (file: string) =>
-    operationHandlers({
-      file,
-      config: { dir, node: { id: "n1" }, ports: {} },
-      node: {},
-      suspender: { handlers: {} },
-      membership: { trust: { handlers: {} }, recovery: { handlers: {} } },
-      inPlace: { handlers: { inPlaceCheck: async () => ({}) } },
-      twin: { begin: async () => undefined },
-    } as unknown as OperationParts);
+    operationHandlers(
+      withOtherParts({
+        file,
+        config: { dir, node: { id: "n1" }, ports: {} },
+        node: {},
+        membership: { trust: { handlers: {} }, recovery: { handlers: {} } },
+        inPlace: { handlers: { inPlaceCheck: async () => ({}) } },
+        twin: { begin: async () => undefined },
+      }),
+    );
   const { signal } = new AbortController();
   for (const name of ["beginTwin", "inPlaceCheck"] as const) {
     const ask = async (file: string) => handlersFor(file)[name]({} as never, signal);
