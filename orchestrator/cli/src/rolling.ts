@@ -28,7 +28,7 @@ const streamTimeoutMs = 120_000;
 const restartDeadlineMs = 86_400_000;
 const tell = (line: string): void => say(`  ${line}`);
 
-/** Everybody streams: only then may one go down. */
+/** Everybody streams, and has replayed enough to be elected: only then may one go down. */
 export async function whole(session: CohortSession, why: string): Promise<void> {
   const missing = (): string[] => {
     const leader = leaderAmong(session.statuses());
@@ -41,7 +41,10 @@ export async function whole(session: CohortSession, why: string): Promise<void> 
       .statuses()
       .filter(({ node, postgres }) => cohort.includes(node) || postgres === "running")
       .filter(
-        (status) => !status.operatorStopped && !isStreaming(status, leader) && status.node !== leader.node,
+        (status) =>
+          !status.operatorStopped &&
+          !(isStreaming(status, leader) && status.consistent) &&
+          status.node !== leader.node,
       )
       .map(({ node }) => node);
   };

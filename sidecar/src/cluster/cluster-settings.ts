@@ -5,7 +5,7 @@ import path from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { limitNames, limitsIn } from "@quorate/backup/control-file.ts";
 import { localQuery } from "@quorate/backup/local-sql.ts";
-import { messageOf, poll, runAsPostgres } from "@quorate/common";
+import { codeOf, messageOf, poll, runAsPostgres } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { defaultSettings, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
@@ -165,7 +165,10 @@ export async function showSettings(
 ): Promise<ReplyOf<"showSettings">> {
   const { mtimeMs } = await stat(path.join(nodePaths(config.dir).data, "quorate.conf"));
   const loaded = "select 1 where extract(epoch from pg_conf_load_time()) * 1000 >= $1";
-  await poll(async () => (await askPostgres(config, loaded, String(mtimeMs))).length > 0, {
+  const whileStarting = (error: unknown) => (codeOf(error) === "57P03" ? [] : Promise.reject(error));
+  const hasRead = async () =>
+    (await askPostgres(config, loaded, String(mtimeMs)).catch(whileStarting)).length > 0;
+  await poll(hasRead, {
     what: `Postgres of ${config.node.id} to read its settings`,
     timeoutMs,
   });
