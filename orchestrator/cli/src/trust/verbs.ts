@@ -206,7 +206,7 @@ export async function revoke(home: OpenCluster, name: string): Promise<void> {
   ].map(({ id }) => id);
   await note(home, `revoked the certificates of ${name}`);
   say(`All present certificates and web logins of ${name} are revoked, and their connections end.`);
-  say("Check the spelling: the cluster keeps no list of the names that have one.");
+  say("Check the name's spelling: the cluster keeps no list of issued certificates.");
   if (unaware.length > 0) {
     say(`Not yet on ${unaware.join(", ")}: a node learns of it when it is back.`);
   }
