@@ -14,10 +14,10 @@ import { loadavg, tmpdir } from "node:os";
 import path from "node:path";
 import { promisify } from "node:util";
 import { lookForRestore, restoreFiles } from "@quorate/backup/restore-data.ts";
-import { backupNow } from "@quorate/cli/backup.ts";
-import { type BackupSource, withBackupSource } from "@quorate/cli/cluster/backup-source.ts";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { messageOf, poll } from "@quorate/common";
+import { backupNow } from "@quorate/control/backups/backup.ts";
+import { type BackupSource, withBackupSource } from "@quorate/control/backups/backup-source.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { waitForEqualPositions } from "@quorate/lab/checkers/cluster.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {

@@ -6,10 +6,10 @@
  * With --patroni the same kills follow for Patroni.
  */
 import { setTimeout as delay } from "node:timers/promises";
-import { gatewayUrl } from "@quorate/cli/cluster/files.ts";
-import { followPicture } from "@quorate/cli/status.ts";
-import type { ClusterPicture } from "@quorate/cli/view.ts";
 import { messageOf } from "@quorate/common";
+import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
+import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
+import { followPicture } from "@quorate/control/status/status.ts";
 import { createAppendLog, judgeCluster } from "@quorate/lab/checkers/cluster.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";

@@ -3,8 +3,8 @@
  * The nodes are made as on real machines: one service each, with certificates and backups.
  */
 import { setTimeout as delay } from "node:timers/promises";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { commandLine, descendants, livePid, messageOf, poll, run } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { quorate, quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { formatRow, median } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";

@@ -4,8 +4,8 @@
  */
 
 import path from "node:path";
-import { gatewayUrl } from "@quorate/cli/cluster/files.ts";
 import { freePortRange, messageOf, run } from "@quorate/common";
+import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";

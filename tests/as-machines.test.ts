@@ -2,11 +2,11 @@
 
 import { spawn } from "node:child_process";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
-import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
 import { asPostgres } from "@quorate/common";
 import { renewCertificates } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { gatewayUrl, paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { major } from "@quorate/lab/version.ts";

@@ -2,9 +2,10 @@
  * Nodes that were away until nobody has the WAL any more that they would need: nobody kept it for them. When they are back
  * they are brought up to date from the archive, or, where there is none, made anew, by themselves.
  */
-import { paths } from "@quorate/cli/cluster/files.ts";
-import { livePid } from "@quorate/cli/cluster/processes.ts";
+
 import { poll } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
+import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { amcheck, contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
 import { archiveNow, eventsOf, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";

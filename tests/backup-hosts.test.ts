@@ -7,8 +7,8 @@ import { readFileSync } from "node:fs";
 import { rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { connect } from "node:tls";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { findOsUser, freePort, makePostgresTempDirectory, poll, run, runAsPostgres } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   archiveNow,

@@ -5,8 +5,8 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { freePort, isAlive, poll, run } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   archiveNow,

@@ -4,9 +4,9 @@
  */
 import { chmodSync, existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
-import type { ClusterPicture } from "@quorate/cli/view.ts";
 import { isAlive, killTree, poll, sendSignal } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
+import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   always,

@@ -4,8 +4,8 @@
  */
 import { readdirSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { poll } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   archiveNow,

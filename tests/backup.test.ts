@@ -4,8 +4,8 @@
  */
 import { readdirSync, readFileSync, rmSync } from "node:fs";
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { freePortRange, poll } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
 import { metricsOf, restored, waitForBackups, waitForEvent } from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";

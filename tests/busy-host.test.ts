@@ -5,7 +5,7 @@
 import { spawn } from "node:child_process";
 import { availableParallelism } from "node:os";
 import { setTimeout as delay } from "node:timers/promises";
-import { formatPicture } from "@quorate/cli/view.ts";
+import { formatPicture } from "@quorate/control/status/cluster-status.ts";
 import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
 import { Random } from "@quorate/lab/random.ts";

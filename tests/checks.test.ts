@@ -1,9 +1,9 @@
 /** Nodes that are alive but wrong: each cause is named, has its consequences, and goes when it is mended. */
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { grpcAddress } from "@quorate/cli/sightings.ts";
 import { poll, runAsPostgres } from "@quorate/common";
 import { failedChecks, isChecked } from "@quorate/consensus";
+import { grpcAddress } from "@quorate/control/deployment/observe.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { metricsOf } from "@quorate/lab/clusters/backup-cluster.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";

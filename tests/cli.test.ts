@@ -13,8 +13,8 @@ import {
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { isAlive, poll } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { quorate, quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import t from "tap";

@@ -2,8 +2,8 @@
 import { open } from "node:fs/promises";
 import path from "node:path";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { poll } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   changeSidecarConfig,

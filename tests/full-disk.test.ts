@@ -16,9 +16,9 @@ import {
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { promisify } from "node:util";
-import { paths } from "@quorate/cli/cluster/files.ts";
-import { livePid } from "@quorate/cli/cluster/processes.ts";
 import { codeOf, freePortRange, poll } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
+import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { makeDisk } from "@quorate/lab/servers/disk.ts";

@@ -2,9 +2,9 @@
 import { execFileSync, spawn } from "node:child_process";
 import { chmodSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
-import { gatewayMain } from "@quorate/cli/cluster/programs.ts";
 import { commandLine, livePid, poll } from "@quorate/common";
+import { gatewayUrl, paths } from "@quorate/control/providers/local/files.ts";
+import { gatewayMain } from "@quorate/control/providers/local/programs.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import t from "tap";

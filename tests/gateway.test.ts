@@ -5,9 +5,9 @@
 import { execFile, spawn } from "node:child_process";
 import path from "node:path";
 import { promisify } from "node:util";
-import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
-import { gatewayMain } from "@quorate/cli/cluster/programs.ts";
 import { livePid, poll, runAsPostgres, sendSignal } from "@quorate/common";
+import { gatewayUrl, paths } from "@quorate/control/providers/local/files.ts";
+import { gatewayMain } from "@quorate/control/providers/local/programs.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import t, { type Test } from "tap";

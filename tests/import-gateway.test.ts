@@ -5,9 +5,9 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import path from "node:path";
-import { gatewayUrl } from "@quorate/cli/cluster/files.ts";
 import { codeOf, poll, run, sendSignal, sleep } from "@quorate/common";
 import { importLocks } from "@quorate/config/import-route.ts";
+import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";

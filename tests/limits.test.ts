@@ -1,7 +1,7 @@
 /** Followers take the limits of their leader by themselves, and "cluster set" lowers them. Text works outside ASCII. */
 import { readFileSync } from "node:fs";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { poll } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";

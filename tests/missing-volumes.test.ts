@@ -4,9 +4,9 @@
  */
 import { existsSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
-import type { ClusterPicture, NodePicture } from "@quorate/cli/view.ts";
 import { poll, run } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
+import type { ClusterPicture, NodePicture } from "@quorate/control/status/cluster-status.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t, { type Test } from "tap";

@@ -1,5 +1,5 @@
 /** The cluster's own roles and second passwords, on one node. tests/long/{superuser,secrets}.ts change the leader, too. */
-import { gatewayUrl } from "@quorate/cli/cluster/files.ts";
+import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { readVerifier, scramVerifier } from "@quorate/wire/scram.ts";

@@ -2,8 +2,8 @@
 import * as fs from "node:fs";
 import { isBuiltin } from "node:module";
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { readJsonFile, run, runningRelease } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { installPackage, packClone } from "@quorate/lab/machines/npm-package.ts";
 import { test } from "tap";
 import { ensurePostgres } from "../scripts/build-postgres.ts";

@@ -4,8 +4,8 @@
  */
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { descendants, isAlive, livePid, poll, SecretFile, sendSignal } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { connectSidecar } from "@quorate/proto";
 import pg from "pg";

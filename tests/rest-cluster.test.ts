@@ -1,9 +1,9 @@
 /** REST on a real cluster, switched on as docs/rest.md says, while leaders change. */
 import { readFileSync } from "node:fs";
-import { detailsOf } from "@quorate/cli/web/details.ts";
 import { freePort, poll, run } from "@quorate/common";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ask } from "@quorate/lab/servers/rest.ts";
+import { detailsOf } from "@quorate/web-server/details.ts";
 import { test } from "tap";
 
 const switchovers = Number(process.env["QUORATE_SWITCHOVERS"] ?? 1);

@@ -34,7 +34,7 @@ const isBeside = (file: string): boolean => /^[^/]+\/(cli\/)?(test|scripts)\//.t
 
 /** They lead the names of earlier releases to where these are now, in whichever package. */
 const isForwarder = (file: string): boolean =>
-  file.includes("/src/compat/") || file === "orchestrator/bin/quorate.js";
+  file.includes("/src/compat/") || /^orchestrator\/(bin\/quorate\.js|cli\/src\/(web|fleet)\/)/.test(file);
 
 /** Every import, also a dynamic one, and every program that is looked up to be started. */
 const importPattern =
@@ -67,7 +67,7 @@ function rowsOf(architecture: string): ReadonlyMap<string, Row> {
         .map((item) => item.trim());
       const programs = items.flatMap((item) => /^(\S+) as a program$/.exec(item)?.[1] ?? []);
       const row = { imports: items.filter((item) => /^\S+$/.test(item)), programs };
-      return [...rooms.matchAll(/`(?:[a-z]+\/)?([a-z]+)\/`/g)].map(([, room = ""]) => [room, row] as const);
+      return [...rooms.matchAll(/`(?:[a-z]+\/)?([a-z-]+)\/`/g)].map(([, room = ""]) => [room, row] as const);
     }),
   );
 }
@@ -148,7 +148,7 @@ test("a package explains itself, and names what others import", async (t) => {
     );
     const around = new RegExp(`from "(\\.\\./)+${room}/src/`);
     t.same(
-      others.filter(({ text }) => around.test(text)).map(({ file }) => file),
+      others.filter(({ file, text }) => !isForwarder(file) && around.test(text)).map(({ file }) => file),
       [],
       `${name} is imported by its name`,
     );

@@ -3,7 +3,7 @@
  * files all the same can be removed with the same command, also when no node leads any more.
  */
 import { readFileSync, writeFileSync } from "node:fs";
-import { paths } from "@quorate/cli/cluster/files.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";

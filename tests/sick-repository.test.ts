@@ -1,8 +1,8 @@
 /** A repository on a mount that hangs holds up nothing but archiving. */
 import { readdirSync } from "node:fs";
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { poll } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   archiveNow,

@@ -9,10 +9,10 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
-import { openCluster, paths } from "@quorate/cli/cluster/files.ts";
-import { livePid } from "@quorate/cli/cluster/processes.ts";
-import { takePicture } from "@quorate/cli/sightings.ts";
 import { freePortRange, isAlive, killTree, poll, sendSignal } from "@quorate/common";
+import { takePicture } from "@quorate/control/deployment/observe.ts";
+import { openCluster, paths } from "@quorate/control/providers/local/files.ts";
+import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { writeFakePrograms } from "@quorate/lab/sidecars/harness.ts";
 import t from "tap";
 

@@ -1,7 +1,7 @@
 import { readdirSync } from "node:fs";
-import { paths } from "@quorate/cli/cluster/files.ts";
-import { grpcAddress } from "@quorate/cli/sightings.ts";
 import { coordinatorId, term } from "@quorate/consensus";
+import { grpcAddress } from "@quorate/control/deployment/observe.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import {
   askOnce,

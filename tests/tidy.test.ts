@@ -278,7 +278,7 @@ test("the papers are there", async (t) => {
   t.match(read("LICENSE"), /Apache License\s+Version 2\.0/);
   t.match(read("extension/patches/LICENSE"), /PostgreSQL Licence/);
   t.equal(read("extension/core/LICENSE"), read("extension/patches/LICENSE"));
-  for (const file of files.filter((each) => /^([a-z]+\/)?package\.json$/.test(each))) {
+  for (const file of files.filter((each) => /^([a-z-]+\/)?package\.json$/.test(each))) {
     t.equal(JSON.parse(read(file)).license, "Apache-2.0", file);
   }
 });

@@ -1,6 +1,6 @@
 /** The page of what `npm start` makes. `npm test -- --suite web` has all actions, lost quorums, shards and machines. */
 import { existsSync } from "node:fs";
-import { paths } from "@quorate/cli/cluster/files.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { test } from "tap";
 import {

@@ -2,7 +2,6 @@
 import { chownSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { livePid } from "@quorate/cli/cluster/processes.ts";
 import {
   dropSharedMemory,
   freePortRange,
@@ -12,6 +11,7 @@ import {
   sendSignal,
   spawnAsPostgres,
 } from "@quorate/common";
+import { livePid } from "@quorate/control/providers/local/processes.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import type { PatroniPrograms } from "./patroni-programs.ts";
 

@@ -23,7 +23,7 @@ const programs: Readonly<Record<string, Program>> = {
   "orchestrator.pid": { script: /\/orchestrator-main\.[jt]s$/, option: "--config", directory: path.dirname },
   "sidecar.pid": { script: /\/sidecar\/src\/main\.[jt]s$/, option: "--config", directory: nodeDirectory },
   "gateway.pid": { script: /\/gateway\/src\/main\.[jt]s$/, option: "--config", directory: path.dirname },
-  "agent.pid": { script: /\/fleet\/agent-main\.[jt]s$/, directory: (dir) => dir },
+  "agent.pid": { script: /\/fleet\/(src\/)?agent-main\.[jt]s$/, directory: (dir) => dir },
   "sidecars.pid": { script: /\/sidecar\/src\/shared\/main\.[jt]s$/, directory: (dir) => dir },
   "orchestrators.pid": { script: /\/orchestrator\/src\/fleet\/main\.[jt]s$/, directory: (dir) => dir },
   "postmaster.pid": { script: /\/postgres$/, option: "-D", directory: (dir) => dir },

@@ -3,17 +3,6 @@
 import { chmodSync, existsSync, readdirSync, readFileSync } from "node:fs";
 import { flushCompileCache } from "node:module";
 import path from "node:path";
-import { backupOption } from "@quorate/cli/machine/backup-option.ts";
-import { type InitRequest, writeFirstNode } from "@quorate/cli/machine/init.ts";
-import {
-  checkEmpty,
-  configText,
-  inNewDirectory,
-  type Machine,
-  writeNode,
-} from "@quorate/cli/machine/node-files.ts";
-import { runInForeground } from "@quorate/cli/machine/service.ts";
-import { readShardsSecret } from "@quorate/cli/shards/secret.ts";
 import {
   diskRoom,
   formats,
@@ -28,6 +17,17 @@ import type { Welcome } from "@quorate/config/joining.ts";
 import { machineFiles, type Shared, secretFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
+import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
+import { type InitRequest, writeFirstNode } from "@quorate/control/providers/machines/init.ts";
+import {
+  checkEmpty,
+  configText,
+  inNewDirectory,
+  type Machine,
+  writeNode,
+} from "@quorate/control/providers/machines/node-files.ts";
+import { runInForeground } from "@quorate/control/providers/machines/service.ts";
+import { readShardsSecret } from "@quorate/control/shards/secret.ts";
 import { fullWords } from "./decide/sights.ts";
 import { backupKey, mounts, ports } from "./names.ts";
 import type { PodPlan } from "./objects/nodes.ts";

@@ -1,4 +1,4 @@
-import { localHint } from "@quorate/cli/advice.ts";
+import { localHint } from "@quorate/control/status/advice.ts";
 import t from "tap";
 import { Announcer } from "../src/decide/news.ts";
 import { type ClusterStatus, forKubectl, statusOf } from "../src/decide/report.ts";

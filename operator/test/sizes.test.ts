@@ -1,5 +1,5 @@
-import { pictureOf } from "@quorate/cli/view.ts";
 import { nodeId } from "@quorate/consensus";
+import { pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { leaderStatus } from "@quorate/lab/samples/statuses.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import t from "tap";

@@ -42,7 +42,7 @@ const isPrivate = ({ socket, headers }: IncomingMessage): boolean =>
 /** It outlives this process while it carries out an action. The next door finds it at the same socket. */
 function startServer({ dir, id }: DoorOptions, socketFile: string): Promise<void> {
   return new Promise((resolve, reject) => {
-    const main = fileURLToPath(import.meta.resolve("@quorate/cli/web/main.ts"));
+    const main = fileURLToPath(import.meta.resolve("@quorate/web-server/main.ts"));
     const child = spawn(
       process.execPath,
       ["--max-old-space-size=256", "--disable-warning=ExperimentalWarning", main, dir, id, socketFile],

@@ -1,11 +1,11 @@
 /** A dropped database comes back with every acknowledged row, and its kept data goes only when backups can replace it. */
 import { existsSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
-import type { Described } from "@quorate/cli/fleet/databases.ts";
-import { openFleet } from "@quorate/cli/fleet/fleet-file.ts";
-import type { Kept } from "@quorate/cli/fleet/kept.ts";
-import { withRegister } from "@quorate/cli/fleet/register.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import type { Described } from "@quorate/fleet/databases.ts";
+import { openFleet } from "@quorate/fleet/fleet-file.ts";
+import type { Kept } from "@quorate/fleet/kept.ts";
+import { withRegister } from "@quorate/fleet/register.ts";
 import t from "tap";
 import { clientOf, hosts, query, testFleet, until } from "./lib.ts";
 

@@ -7,9 +7,9 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
-import type { Described } from "@quorate/cli/fleet/databases.ts";
 import { livePid, poll } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
+import type { Described } from "@quorate/fleet/databases.ts";
 import pg from "pg";
 import type { Test } from "tap";
 

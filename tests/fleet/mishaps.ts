@@ -2,14 +2,14 @@
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, globSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
-import { makeNodeAt } from "@quorate/cli/fleet/clusters.ts";
-import { changeFleet, clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/cli/fleet/fleet-file.ts";
-import { configureHosts } from "@quorate/cli/fleet/hosts.ts";
-import { greet, order } from "@quorate/cli/fleet/orders.ts";
-import { archiveNow } from "@quorate/cli/restore.ts";
 import { livePid, sendSignal } from "@quorate/common";
 import { loadHostConfig } from "@quorate/config/host-config.ts";
 import { nodeId } from "@quorate/consensus";
+import { archiveNow } from "@quorate/control/backups/restore.ts";
+import { makeNodeAt } from "@quorate/fleet/clusters.ts";
+import { changeFleet, clusterIn, keeperOf, openFleet, saveFleet } from "@quorate/fleet/fleet-file.ts";
+import { configureHosts } from "@quorate/fleet/hosts.ts";
+import { greet, order } from "@quorate/fleet/orders.ts";
 import t from "tap";
 import { query, testFleet, until } from "./lib.ts";
 

@@ -6,9 +6,9 @@
 import { spawnSync } from "node:child_process";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import type { Described } from "@quorate/cli/fleet/databases.ts";
 import { codeOf, hasText, livePid, messageOf, poll, sendSignal, sleep } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import type { Described } from "@quorate/fleet/databases.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { percentile } from "@quorate/lab/statistics.ts";
 import type pg from "pg";

@@ -1,8 +1,8 @@
 /** The second half of `npm test -- --suite fleet-verbs`: what a fleet needs over the years. */
 import { readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import type { Described } from "@quorate/cli/fleet/databases.ts";
 import { certify, guardedGet, livePid, sendSignal, sleep, waitForExit } from "@quorate/common";
+import type { Described } from "@quorate/fleet/databases.ts";
 import t from "tap";
 import { clientOf, hosts, query, testFleet, until } from "./lib.ts";
 

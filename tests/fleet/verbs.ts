@@ -1,8 +1,8 @@
 /** `npm test -- --suite fleet-verbs`: a real fleet, through its commands and its gateway. */
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import type { Described } from "@quorate/cli/fleet/databases.ts";
 import { guardedGet, livePid, sendSignal } from "@quorate/common";
+import type { Described } from "@quorate/fleet/databases.ts";
 import t from "tap";
 import { hosts, query, testFleet, until } from "./lib.ts";
 

@@ -1,9 +1,9 @@
 /** An upgrade in place in which processes die at each step, while a client writes. Nobody helps the cluster afterwards. */
 import { existsSync } from "node:fs";
-import { paths } from "@quorate/cli/cluster/files.ts";
-import { grpcAddress } from "@quorate/cli/sightings.ts";
 import { killTree, poll, sendSignal } from "@quorate/common";
 import { majorOfNode } from "@quorate/config/majors.ts";
+import { grpcAddress } from "@quorate/control/deployment/observe.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { manage } from "@quorate/proto/management.ts";
 import pg from "pg";

@@ -1,12 +1,12 @@
 /** An upgrade in place by address and certificate: what is refused, a client of the gateway, and backups of both versions. */
 import { readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
-import { postgresPrograms } from "@quorate/cli/cluster/installation.ts";
 import { freePortRange, sendSignal } from "@quorate/common";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { gatewayUrl, paths } from "@quorate/control/providers/local/files.ts";
+import { postgresPrograms } from "@quorate/control/upgrades/installation.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t, { type Test } from "tap";

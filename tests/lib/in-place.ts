@@ -2,9 +2,9 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync } from "node:fs";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { killTree, livePid } from "@quorate/common";
 import { majorOfNode } from "@quorate/config/majors.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { createAppendLog, forEach, judgeCluster } from "@quorate/lab/checkers/cluster.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorateBin, type TestCluster } from "@quorate/lab/clusters/cluster.ts";

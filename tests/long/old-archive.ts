@@ -3,10 +3,10 @@ import { chownSync, globSync, linkSync, mkdirSync, readdirSync, statSync, writeF
 import path from "node:path";
 import { runRestoreTest, runScheduledVerify } from "@quorate/backup/backup-work.ts";
 import { defaultSegmentBytes, segmentName } from "@quorate/backup/wal-archive.ts";
-import { withBackupSource } from "@quorate/cli/cluster/backup-source.ts";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { poll } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { withBackupSource } from "@quorate/control/backups/backup-source.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   archiveNow,

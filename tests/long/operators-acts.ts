@@ -5,10 +5,10 @@
  */
 import { join } from "node:path";
 import { ownSession } from "@quorate/backup/local-sql.ts";
-import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
-import { formatPicture, isWhole } from "@quorate/cli/view.ts";
 import { messageOf, poll, runAsPostgres } from "@quorate/common";
 import { failedChecks, isChecked } from "@quorate/consensus";
+import { gatewayUrl, paths } from "@quorate/control/providers/local/files.ts";
+import { formatPicture, isWhole } from "@quorate/control/status/cluster-status.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { restored } from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";

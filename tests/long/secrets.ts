@@ -1,8 +1,8 @@
 /** Secrets are rotated while clients log in, a node is away, the command is interrupted, and the leader changes. */
 import { readFileSync } from "node:fs";
 import path from "node:path";
-import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
 import { guardedGet, poll, sendSignal } from "@quorate/common";
+import { gatewayUrl, paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t, { type Test } from "tap";

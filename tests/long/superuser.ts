@@ -2,9 +2,9 @@
 
 import { readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { poll, run } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";

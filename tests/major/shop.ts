@@ -1,6 +1,7 @@
 /** An application on PostgreSQL 17 that never connects again and never repeats a request, while its cluster is upgraded. */
-import { gatewayUrl } from "@quorate/cli/cluster/files.ts";
+
 import { messageOf, poll, sleep } from "@quorate/common";
+import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import type { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import type { Test } from "tap";

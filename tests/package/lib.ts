@@ -2,8 +2,8 @@
 import * as fs from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { descendants, freePortRange, livePid, type OsUser, type RunResult, run } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { machinePath } from "@quorate/lab/machines/npm-package.ts";
 import type { Test } from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";

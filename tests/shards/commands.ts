@@ -1,8 +1,8 @@
 /** The command line on real shards, from `up` to `down --purge`. */
 import { existsSync } from "node:fs";
-import { paths } from "@quorate/cli/cluster/files.ts";
-import { livePid } from "@quorate/cli/cluster/processes.ts";
 import { killTree, poll } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
+import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { test } from "tap";

@@ -8,8 +8,8 @@
  */
 import { mkdirSync } from "node:fs";
 import path from "node:path";
-import { writeJson } from "@quorate/cli/cluster/files.ts";
 import { poll, sleep } from "@quorate/common";
+import { writeJson } from "@quorate/control/providers/local/files.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";

@@ -1,8 +1,8 @@
 /** Shards on machines, managed from afar: they join, grow, shrink, and are restored. `npm test -- --suite shards-machines` runs it. */
 import { writeFileSync } from "node:fs";
 import path from "node:path";
-import { postgresPrograms } from "@quorate/cli/cluster/installation.ts";
 import { poll } from "@quorate/common";
+import { postgresPrograms } from "@quorate/control/upgrades/installation.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { test } from "tap";

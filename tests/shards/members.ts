@@ -1,7 +1,7 @@
 /** Shards join and leave while the application runs, on raw servers behind a gateway with two workers. */
 import path from "node:path";
-import { dismiss, enlist, untilUnused } from "@quorate/cli/shards/members.ts";
 import { poll, run } from "@quorate/common";
+import { dismiss, enlist, untilUnused } from "@quorate/control/shards/members.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { Random } from "@quorate/lab/random.ts";
 import pg from "pg";

@@ -2,8 +2,8 @@
 import { chmodSync, mkdtempSync, readFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { paths, writeJson } from "@quorate/cli/cluster/files.ts";
 import { freePortRange, poll } from "@quorate/common";
+import { paths, writeJson } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { metricsOf } from "@quorate/lab/clusters/backup-cluster.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";

@@ -4,8 +4,8 @@
  * there are, QUORATE_NODES how many nodes a cluster has, and QUORATE_SEED in which order victims and steps come.
  */
 import path from "node:path";
-import { beginWorkflow } from "@quorate/cli/workflows/records.ts";
 import { messageOf, poll, run, sendSignal, sleep } from "@quorate/common";
+import { beginWorkflow } from "@quorate/control/workflows/records.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";

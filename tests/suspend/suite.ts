@@ -3,9 +3,9 @@ import { execFile } from "node:child_process";
 import { readFileSync, rmSync } from "node:fs";
 import path from "node:path";
 import { promisify } from "node:util";
-import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
-import { isWhole } from "@quorate/cli/view.ts";
 import { codeOf, messageOf, sendSignal, sleep } from "@quorate/common";
+import { gatewayUrl, paths } from "@quorate/control/providers/local/files.ts";
+import { isWhole } from "@quorate/control/status/cluster-status.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import {
   askOnce,

@@ -1,8 +1,8 @@
 /** Part of npm test -- --suite suspend: a suspended cluster and the other features. */
 import { execFileSync } from "node:child_process";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { freePortRange, sendSignal } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import {

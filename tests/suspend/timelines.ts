@@ -2,9 +2,9 @@
 import { readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { historyFileName, timelineOf } from "@quorate/backup/wal-archive.ts";
-import { paths } from "@quorate/cli/cluster/files.ts";
-import { grpcAddress } from "@quorate/cli/sightings.ts";
 import { coordinatorId, term } from "@quorate/consensus";
+import { grpcAddress } from "@quorate/control/deployment/observe.ts";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { restored, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";

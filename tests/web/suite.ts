@@ -1,10 +1,10 @@
 /** npm test -- --suite web: every action through the page, and the page when things fail. It measures, so run it alone. */
 import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync, renameSync } from "node:fs";
-import { gatewayUrl, paths } from "@quorate/cli/cluster/files.ts";
-import { takePicture } from "@quorate/cli/sightings.ts";
-import type { ClusterPicture } from "@quorate/cli/view.ts";
 import { isAlive, livePid, poll, sendSignal } from "@quorate/common";
+import { takePicture } from "@quorate/control/deployment/observe.ts";
+import { gatewayUrl, paths } from "@quorate/control/providers/local/files.ts";
+import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
@@ -24,7 +24,7 @@ import {
 
 const isDone = /^done$/m;
 const serverOf = (cluster: TestCluster, id: string): number =>
-  Number(execFileSync("pgrep", ["-P", String(cluster.sidecarPid(id)), "-f", "web/main.ts"]));
+  Number(execFileSync("pgrep", ["-P", String(cluster.sidecarPid(id)), "-f", "web-server/src/main.ts"]));
 
 test("every action, failovers, and a lost quorum", needsBrowser, async (t) => {
   const cluster = await TestCluster.prepare(t);

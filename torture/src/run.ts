@@ -1,9 +1,9 @@
 /** One cluster, many faults: strikes, waits, heals, waits, judges. */
 import { loadavg } from "node:os";
 import { setTimeout as delay } from "node:timers/promises";
-import { type ClusterPicture, formatPicture } from "@quorate/cli/view.ts";
 import { poll } from "@quorate/common";
 import { parseLsn } from "@quorate/consensus/types.ts";
+import { type ClusterPicture, formatPicture } from "@quorate/control/status/cluster-status.ts";
 import { amcheck, contentsOf, withClient } from "@quorate/lab/checkers/contents.ts";
 import {
   type Claim,

@@ -1,7 +1,7 @@
 /** Bytes that go wrong on a disk, and a repository that hangs. */
 import path from "node:path";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { poll } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { replaceSetBack } from "@quorate/lab/clusters/disks.ts";
 import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";

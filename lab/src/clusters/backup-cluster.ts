@@ -9,12 +9,18 @@ import {
   formatBackupPicture,
   readReport,
 } from "@quorate/backup/backup-report.ts";
-import { accessOf, localBackup, openDirToPostgres, paths, writeCluster } from "@quorate/cli/cluster/files.ts";
-import { planCluster } from "@quorate/cli/cluster/plan.ts";
-import { collectEvents } from "@quorate/cli/events.ts";
-import { takeSightings } from "@quorate/cli/sightings.ts";
 import { freePortRange, guardedGet, poll, SecretFile } from "@quorate/common";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
+import { takeSightings } from "@quorate/control/deployment/observe.ts";
+import {
+  accessOf,
+  localBackup,
+  openDirToPostgres,
+  paths,
+  writeCluster,
+} from "@quorate/control/providers/local/files.ts";
+import { planCluster } from "@quorate/control/providers/local/plan.ts";
+import { collectEvents } from "@quorate/control/status/events.ts";
 import type { AuditEvent } from "@quorate/orchestrator/events.ts";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import { ensurePgbackrest } from "../../../scripts/pgbackrest.ts";

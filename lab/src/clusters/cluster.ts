@@ -10,17 +10,6 @@ import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import {
-  appUrl,
-  type ClusterNode,
-  findNode,
-  type OpenCluster,
-  openCluster,
-  paths,
-} from "@quorate/cli/cluster/files.ts";
-import { livePid } from "@quorate/cli/cluster/processes.ts";
-import { takePicture } from "@quorate/cli/sightings.ts";
-import { type ClusterPicture, formatPicture, isWhole, type NodePicture } from "@quorate/cli/view.ts";
-import {
   dropSharedMemory,
   freePortRange,
   isAlive,
@@ -29,6 +18,22 @@ import {
   poll,
   sendSignal,
 } from "@quorate/common";
+import { takePicture } from "@quorate/control/deployment/observe.ts";
+import {
+  appUrl,
+  type ClusterNode,
+  findNode,
+  type OpenCluster,
+  openCluster,
+  paths,
+} from "@quorate/control/providers/local/files.ts";
+import { livePid } from "@quorate/control/providers/local/processes.ts";
+import {
+  type ClusterPicture,
+  formatPicture,
+  isWhole,
+  type NodePicture,
+} from "@quorate/control/status/cluster-status.ts";
 import type { ClientConfig } from "pg";
 import type { Test } from "tap";
 import { type Teardown, tellIfFailed } from "../told.ts";

@@ -6,8 +6,8 @@ import { execFile } from "node:child_process";
 import { existsSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
 import { promisify } from "node:util";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { poll } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import { mountImage } from "../servers/disk.ts";
 import type { LabCluster } from "./lab-cluster.ts";
 

@@ -17,25 +17,6 @@ import {
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { promisify } from "node:util";
-import { bringUp } from "@quorate/cli/bring-up.ts";
-import { certsInit } from "@quorate/cli/certs.ts";
-import {
-  accessOf,
-  appUrl,
-  findNode,
-  localBackup,
-  type OpenCluster,
-  openCluster,
-  paths,
-  writeCluster,
-  writeJson,
-} from "@quorate/cli/cluster/files.ts";
-import { planCluster } from "@quorate/cli/cluster/plan.ts";
-import { livePid } from "@quorate/cli/cluster/processes.ts";
-import { orchestratorMain, sidecarMain } from "@quorate/cli/cluster/programs.ts";
-import { takePicture } from "@quorate/cli/sightings.ts";
-import { followPicture } from "@quorate/cli/status.ts";
-import { type ClusterPicture, formatPicture, isWhole } from "@quorate/cli/view.ts";
 import {
   createLogger,
   dropSharedMemory,
@@ -46,6 +27,25 @@ import {
   Supervised,
   sendSignal,
 } from "@quorate/common";
+import { takePicture } from "@quorate/control/deployment/observe.ts";
+import { bringUp } from "@quorate/control/nodes/bring-up.ts";
+import { certsInit } from "@quorate/control/providers/local/certs.ts";
+import {
+  accessOf,
+  appUrl,
+  findNode,
+  localBackup,
+  type OpenCluster,
+  openCluster,
+  paths,
+  writeCluster,
+  writeJson,
+} from "@quorate/control/providers/local/files.ts";
+import { planCluster } from "@quorate/control/providers/local/plan.ts";
+import { livePid } from "@quorate/control/providers/local/processes.ts";
+import { orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
+import { type ClusterPicture, formatPicture, isWhole } from "@quorate/control/status/cluster-status.ts";
+import { followPicture } from "@quorate/control/status/status.ts";
 import { processesIn } from "@quorate/sidecar/postgres-process.ts";
 import type { ClientConfig } from "pg";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";

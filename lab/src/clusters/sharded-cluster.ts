@@ -2,10 +2,16 @@
 import { chmodSync, mkdtempSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { clusterExists, gatewayUrl, openCluster, paths, shardDir } from "@quorate/cli/cluster/files.ts";
-import { shardStride } from "@quorate/cli/cluster/plan.ts";
 import { freePortRange } from "@quorate/common";
 import { loadClusterFile } from "@quorate/config/cluster-file.ts";
+import {
+  clusterExists,
+  gatewayUrl,
+  openCluster,
+  paths,
+  shardDir,
+} from "@quorate/control/providers/local/files.ts";
+import { shardStride } from "@quorate/control/providers/local/plan.ts";
 import { withClient } from "../checkers/contents.ts";
 import { oneShard } from "../servers/shards.ts";
 import { type Teardown, tellIfFailed } from "../told.ts";

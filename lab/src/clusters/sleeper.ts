@@ -1,6 +1,7 @@
 /** A real cluster that is suspended and woken, without the start of a command for each step. */
-import { gatewayUrl } from "@quorate/cli/cluster/files.ts";
-import { grpcAddress } from "@quorate/cli/sightings.ts";
+
+import { grpcAddress } from "@quorate/control/deployment/observe.ts";
+import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { manage } from "@quorate/proto/management.ts";
 import pg from "pg";
 import type { TestCluster } from "./cluster.ts";

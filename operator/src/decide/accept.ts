@@ -1,12 +1,12 @@
 /** What the API server can't check of a spec. A cluster goes on with the last spec that was accepted. */
 import { isDeepStrictEqual } from "node:util";
-import { shardSettings } from "@quorate/cli/shards/plan.ts";
 import { messageOf } from "@quorate/common";
 import { backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { settingsSchema } from "@quorate/config/cluster-record.ts";
 import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
 import { protectedSettings } from "@quorate/config/postgres-settings.ts";
 import type { CohortNode } from "@quorate/consensus";
+import { shardSettings } from "@quorate/control/shards/plan.ts";
 import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
 import { z } from "zod";
 import { backupKey } from "../names.ts";

@@ -1,7 +1,7 @@
 /** What `kubectl get clusters` shows. */
 import type { V1Deployment, V2HorizontalPodAutoscaler } from "@kubernetes/client-node";
-import { alarmsOn, localHint } from "@quorate/cli/advice.ts";
-import type { ClusterPicture } from "@quorate/cli/view.ts";
+import { alarmsOn, localHint } from "@quorate/control/status/advice.ts";
+import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { type Facts, factsOf, isWell } from "./facts.ts";
 import { spareNodes } from "./pods.ts";
 import { bytesOf, isFilling } from "./volumes.ts";

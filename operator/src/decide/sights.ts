@@ -1,6 +1,6 @@
 /** What objects of Kubernetes and answers of sidecars mean. */
 import type { V1Node, V1PersistentVolumeClaim, V1Pod, V1Toleration } from "@kubernetes/client-node";
-import type { NodePicture } from "@quorate/cli/view.ts";
+import type { NodePicture } from "@quorate/control/status/cluster-status.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { annotations, labels } from "../names.ts";
 import type { PodOptions } from "../spec.ts";

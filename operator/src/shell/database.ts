@@ -3,7 +3,6 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
-import { type ClusterPicture, pictureOf } from "@quorate/cli/view.ts";
 import {
   type Authority,
   compareAuthorities,
@@ -15,6 +14,7 @@ import {
   writeDurable,
 } from "@quorate/common";
 import { parseRuleset } from "@quorate/consensus";
+import { type ClusterPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { CohortWatcher } from "@quorate/orchestrator/shell/cohort-watcher.ts";
 import { type ConnectOptions, clientCredentials, connectSidecar, type NodeStatus } from "@quorate/proto";
 import {

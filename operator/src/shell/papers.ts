@@ -1,9 +1,9 @@
 /** What can't be made again: a cluster's roster and its keys. If somebody deletes them, they come back from memory. */
 import { isDeepStrictEqual } from "node:util";
-import { backupOption } from "@quorate/cli/machine/backup-option.ts";
-import { newSecrets } from "@quorate/cli/machine/init.ts";
 import { type Authority, messageOf } from "@quorate/common";
 import { defaultMajor } from "@quorate/config/majors.ts";
+import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
+import { newSecrets } from "@quorate/control/providers/machines/init.ts";
 import {
   whyNotBackupClaim,
   whyNotBucket,

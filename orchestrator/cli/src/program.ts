@@ -2,9 +2,14 @@
 
 import { runningRelease } from "@quorate/common";
 import { defaultMajor } from "@quorate/config/majors.ts";
-import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
-import { Argument, Command, Option } from "commander";
-import { resolveDir } from "./cluster/files.ts";
+import {
+  findCluster,
+  findShardOrHome,
+  isForAllShards,
+  type Target,
+} from "@quorate/control/deployment/target.ts";
+import type { OperatorAction } from "@quorate/control/nodes/node-control.ts";
+import { resolveDir } from "@quorate/control/providers/local/files.ts";
 import {
   defaultBasePort,
   defaultNodes,
@@ -14,16 +19,16 @@ import {
   parseNodeCount,
   parseShardCount,
   parseZones,
-} from "./cluster/plan.ts";
-import { findCluster, findShardOrHome, isForAllShards, type Target } from "./cluster/target.ts";
-import { whyNotForTenant } from "./fleet/tenant-verbs.ts";
-import { bad } from "./machine/places.ts";
-import type { OperatorAction } from "./node-control.ts";
-import { addFleet } from "./program-fleet.ts";
-import { groupByJob } from "./program-help.ts";
-import { addImport } from "./program-import.ts";
-import { addMachines } from "./program-machines.ts";
-import { addOperations } from "./program-operations.ts";
+} from "@quorate/control/providers/local/plan.ts";
+import { bad } from "@quorate/control/providers/machines/places.ts";
+import { speakTo } from "@quorate/control/report.ts";
+import { absolutePolicy } from "@quorate/orchestrator/policy-module.ts";
+import { Argument, Command, Option } from "commander";
+import { addFleet } from "./commands/fleet.ts";
+import { groupByJob } from "./commands/help.ts";
+import { addImport } from "./commands/import.ts";
+import { addMachines } from "./commands/machines.ts";
+import { addOperations } from "./commands/operations.ts";
 import {
   jsonOption,
   localeOption,
@@ -36,13 +41,13 @@ import {
   verb,
   waitOption,
   withAddress,
-} from "./program-parts.ts";
-import { addRest } from "./program-rest.ts";
-import { addShards } from "./program-shards.ts";
-import { addTracing } from "./program-tracing.ts";
-import { addWeb } from "./program-web.ts";
-import { addWorkflows } from "./program-workflows.ts";
-import { speakTo } from "./voice.ts";
+} from "./commands/parts.ts";
+import { addRest } from "./commands/rest.ts";
+import { addShards } from "./commands/shards.ts";
+import { whyNotForTenant } from "./commands/tenant-verbs.ts";
+import { addTracing } from "./commands/tracing.ts";
+import { addWeb } from "./commands/web.ts";
+import { addWorkflows } from "./commands/workflows.ts";
 
 /** Sets the exit code; a verb that throws ends with 1. */
 export type Exit = (code: number) => void;
@@ -69,6 +74,10 @@ export function buildProgram(exit: Exit): Command {
       const refusal = tenant === undefined ? undefined : whyNotForTenant(words, tenant);
       if (refusal !== undefined) {
         throw bad(refusal);
+      }
+      if (tenant !== undefined) {
+        const open = async () => (await import("@quorate/fleet/tenant.ts")).findTenant(tenant, action.opts());
+        action.setOptionValue("open", open);
       }
       // --at and --cert may stand before the verb.
       for (const [name, value] of Object.entries(top.opts())) {
@@ -106,7 +115,7 @@ function addRunning(program: Command): void {
     )
     .addOption(jsonOption())
     .addHelpText("after", "\nExample:\n  $ quorate prepare")
-    .action(async ({ major }) => (await import("./prepare.ts")).prepare(major));
+    .action(async ({ major }) => (await import("@quorate/control/upgrades/prepare.ts")).prepare(major));
   localVerb(
     program,
     "up",
@@ -165,7 +174,7 @@ function addRunning(program: Command): void {
     .option("--detach", "return when the cluster is up, and keep it running in the background")
     .addOption(jsonOption())
     .action(async ({ dir, set, detach, ...options }) => {
-      const { up } = await import("./up.ts");
+      const { up } = await import("@quorate/control/providers/local/up.ts");
       await up({
         ...options,
         dir: resolveDir(dir),
@@ -177,7 +186,7 @@ function addRunning(program: Command): void {
     .option("--purge", "also remove all its data")
     .addOption(jsonOption())
     .action(async ({ dir, ...options }: Target & { purge?: boolean }) => {
-      const { down } = await import("./down.ts");
+      const { down } = await import("@quorate/control/providers/local/down.ts");
       await down(resolveDir(dir), options);
     });
 }
@@ -187,7 +196,7 @@ function addLooking(program: Command, exit: Exit): void {
     .option("--json", "for programs: one JSON object (with --watch one per line and change)")
     .option("--watch", "keep running, and show each change")
     .action(async (options: Target & { json?: boolean; watch?: boolean }) => {
-      const { status } = await import("./status.ts");
+      const { status } = await import("@quorate/control/status/status.ts");
       exit(await status(options));
     });
   verb(
@@ -206,7 +215,7 @@ function addLooking(program: Command, exit: Exit): void {
     .option("--no-postgres", "without the log of Postgres")
     .option("--json", "for programs: one JSON object per line")
     .action(async (id: string | undefined, options) => {
-      const { logs } = await import("./logs.ts");
+      const { logs } = await import("@quorate/control/status/logs.ts");
       await logs(await findShardOrHome(options), id, options);
     });
 }
@@ -216,7 +225,7 @@ function addExplaining(program: Command): void {
     .option("--table", "show all known situations, and the decision for each")
     .option("--json", "for programs: one JSON array")
     .action(async (options: Target & { table?: boolean; json?: boolean }) => {
-      const { explain } = await import("./explain.ts");
+      const { explain } = await import("@quorate/control/status/explain.ts");
       await explain(options);
     });
   const policy = program
@@ -226,7 +235,7 @@ function addExplaining(program: Command): void {
   verb(policy, "list", "list the policies", "quorate policy list")
     .option("--json", "for programs: one JSON array")
     .action(async ({ json }: { json?: boolean }) => {
-      const { policyList } = await import("./explain.ts");
+      const { policyList } = await import("@quorate/control/status/explain.ts");
       policyList({ json: json === true });
     });
   verb(
@@ -245,7 +254,7 @@ function addExplaining(program: Command): void {
     .option("--cohort <nodes>", "the nodes, as id=zone or id=region/zone: n1=eu/a,n2=eu/b,n3=us/c")
     .option("--json", "for programs: one JSON object")
     .action(async (name: string | undefined, { cohort, ...options }) => {
-      const { parseCohort, policyExplain } = await import("./explain.ts");
+      const { parseCohort, policyExplain } = await import("@quorate/control/status/explain.ts");
       const nodes = cohort === undefined ? {} : { cohort: parseCohort(cohort) };
       await policyExplain(name, { ...options, ...nodes });
     });
@@ -264,7 +273,7 @@ function addConnecting(program: Command, exit: Exit): void {
     .option("--all", "all nodes in one string; libpq finds the leader by itself")
     .addOption(jsonOption())
     .action(async (options) => {
-      const { url } = await import("./connect.ts");
+      const { url } = await import("@quorate/control/access/connect.ts");
       await url(await findShardOrHome(options), options);
     });
   verb(program, "psql", "open psql on the leader", "quorate psql -- -c 'select pg_is_in_recovery()'")
@@ -275,7 +284,7 @@ function addConnecting(program: Command, exit: Exit): void {
     .allowUnknownOption()
     .passThroughOptions()
     .action(async (args: string[], options) => {
-      const { psql } = await import("./connect.ts");
+      const { psql } = await import("@quorate/control/access/connect.ts");
       exit(await psql(await findShardOrHome(options), options, args));
     });
 }
@@ -303,7 +312,7 @@ function addLeaderVerbs(parent: Command, words: string): void {
     .option("--dry-run", "only show the steps")
     .addOption(jsonOption())
     .action(async (options) => {
-      const { switchover } = await import("./change-leader.ts");
+      const { switchover } = await import("@quorate/control/leader/change-leader.ts");
       await switchover(await findCluster(options), options);
     });
   verb(
@@ -316,7 +325,7 @@ function addLeaderVerbs(parent: Command, words: string): void {
     .option("--dry-run", "only show the steps")
     .addOption(jsonOption())
     .action(async (options) => {
-      const { failover } = await import("./change-leader.ts");
+      const { failover } = await import("@quorate/control/leader/change-leader.ts");
       await failover(await findCluster(options), options);
     });
 }
@@ -339,7 +348,7 @@ function addNodes(program: Command): void {
       .addArgument(new Argument("<id>", "the node"))
       .addOption(jsonOption())
       .action(async (id: string, options: Target & { force?: boolean }) => {
-        const { nodeControl } = await import("./node-control.ts");
+        const { nodeControl } = await import("@quorate/control/nodes/node-control.ts");
         await nodeControl(await findCluster(options), action, id, options);
       });
     if (action === "stop") {
@@ -383,12 +392,16 @@ function addBackups(program: Command): void {
     .option("--json", "for programs: one JSON object")
     .action(async (target: string | undefined, options) => {
       if (options.fromBackup !== undefined) {
-        return (await import("./shards/restore.ts")).restoreShardsFrom(options.fromBackup, target, options);
+        return (await import("@quorate/control/shards/restore.ts")).restoreShardsFrom(
+          options.fromBackup,
+          target,
+          options,
+        );
       }
       const cluster = await findShardOrHome(options);
       await (isForAllShards(cluster, options)
-        ? (await import("./shards/restore.ts")).restoreShards(cluster, target, options)
-        : (await import("./restore.ts")).restore(cluster, target, options));
+        ? (await import("@quorate/control/shards/restore.ts")).restoreShards(cluster, target, options)
+        : (await import("@quorate/control/backups/restore.ts")).restore(cluster, target, options));
     });
   const backup = program
     .command("backup")
@@ -399,8 +412,8 @@ function addBackups(program: Command): void {
     .action(async (options) => {
       const cluster = await findShardOrHome(options);
       await (isForAllShards(cluster, options)
-        ? (await import("./shards/backup.ts")).listPoints(cluster, options)
-        : (await import("./backup.ts")).backupList(cluster, options));
+        ? (await import("@quorate/control/shards/backup.ts")).listPoints(cluster, options)
+        : (await import("@quorate/control/backups/backup.ts")).backupList(cluster, options));
     });
   verb(backup, "now", "make a backup now, from a follower", "quorate backup now --type full")
     .addOption(new Option("--type <type>", "default: incr").choices(["full", "diff", "incr"]))
@@ -408,13 +421,13 @@ function addBackups(program: Command): void {
     .action(async (options) => {
       const cluster = await findShardOrHome(options);
       await (isForAllShards(cluster, options)
-        ? (await import("./shards/backup.ts")).backUpShards(cluster, options)
-        : (await import("./backup.ts")).backupNow(cluster, options));
+        ? (await import("@quorate/control/shards/backup.ts")).backUpShards(cluster, options)
+        : (await import("@quorate/control/backups/backup.ts")).backupNow(cluster, options));
     });
   verb(backup, "verify", "check all checksums in the repository", "quorate backup verify")
     .option("--json", "for programs: one JSON object")
     .action(async (options) => {
-      const { backupVerify } = await import("./backup.ts");
+      const { backupVerify } = await import("@quorate/control/backups/backup.ts");
       await backupVerify(await findCluster(options), options);
     });
 }

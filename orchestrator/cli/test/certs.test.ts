@@ -3,10 +3,10 @@ import { X509Certificate } from "node:crypto";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import { certsInit, certsRenew } from "@quorate/control/providers/local/certs.ts";
+import { openCluster, paths, writeCluster, writeJson } from "@quorate/control/providers/local/files.ts";
+import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import t from "tap";
-import { certsInit, certsRenew } from "../src/certs.ts";
-import { openCluster, paths, writeCluster, writeJson } from "../src/cluster/files.ts";
-import { planCluster } from "../src/cluster/plan.ts";
 import { buildProgram } from "../src/program.ts";
 
 t.test("certificates have the names by which clients reach the gateway", async (test) => {

@@ -6,11 +6,11 @@ import { mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "nod
 import path from "node:path";
 import { isAlive, livePid, takePidFile } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
+import { stopCluster, supervisorPid } from "@quorate/control/providers/local/down.ts";
+import { type OpenCluster, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
+import { planCluster } from "@quorate/control/providers/local/plan.ts";
+import { stopHost } from "@quorate/fleet/stop-host.ts";
 import t, { type Test } from "tap";
-import { type OpenCluster, paths, writeCluster } from "../src/cluster/files.ts";
-import { planCluster } from "../src/cluster/plan.ts";
-import { stopCluster, supervisorPid } from "../src/down.ts";
-import { stopHost } from "../src/fleet/stop-host.ts";
 
 const idle = 'console.log("runs"); setInterval(() => {}, 1000);';
 

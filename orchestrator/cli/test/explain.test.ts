@@ -3,8 +3,8 @@ import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import { parseCohort } from "@quorate/control/status/explain.ts";
 import t from "tap";
-import { parseCohort } from "../src/explain.ts";
 
 t.test("--cohort", (t) => {
   t.same(parseCohort("n1=a"), [{ id: "n1", zone: "a", region: "" }]);

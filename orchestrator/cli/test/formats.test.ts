@@ -9,13 +9,13 @@ import { parseMapChanges } from "@quorate/config/fleet-map.ts";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { nextHostConfig, sentHostConfigSchema } from "@quorate/config/host-config.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { openCluster, paths, updateBinDir, writeCluster } from "@quorate/control/providers/local/files.ts";
+import { setPolicy } from "@quorate/control/providers/local/membership.ts";
+import { planCluster } from "@quorate/control/providers/local/plan.ts";
+import { up } from "@quorate/control/providers/local/up.ts";
+import { programsForBackup } from "@quorate/control/upgrades/installation.ts";
 import { loadOrchestratorConfig } from "@quorate/orchestrator/orchestrator-config.ts";
 import t, { type Test } from "tap";
-import { openCluster, paths, updateBinDir, writeCluster } from "../src/cluster/files.ts";
-import { programsForBackup } from "../src/cluster/installation.ts";
-import { setPolicy } from "../src/cluster/membership.ts";
-import { planCluster } from "../src/cluster/plan.ts";
-import { up } from "../src/up.ts";
 
 /** A short path, because sockets would lie below it. */
 function newCluster(t: Test): string {

@@ -4,8 +4,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { asUser, canRead, findOsUser, type OsUser } from "@quorate/common";
 import { handOverNode } from "@quorate/config/node-owner.ts";
-import { type Test, test } from "tap";
-import { withBackupSource } from "../src/cluster/backup-source.ts";
+import { withBackupSource } from "@quorate/control/backups/backup-source.ts";
 import {
   localBackup,
   openCluster,
@@ -13,11 +12,12 @@ import {
   updateBinDir,
   writeCluster,
   writeJson,
-} from "../src/cluster/files.ts";
-import { addNodeFiles, planNode } from "../src/cluster/membership.ts";
-import { planCluster } from "../src/cluster/plan.ts";
-import { adoptBinDir, handOverLike } from "../src/cluster/root.ts";
-import { placeOfServer } from "../src/web/place.ts";
+} from "@quorate/control/providers/local/files.ts";
+import { addNodeFiles, planNode } from "@quorate/control/providers/local/membership.ts";
+import { planCluster } from "@quorate/control/providers/local/plan.ts";
+import { adoptBinDir, handOverLike } from "@quorate/control/providers/local/root.ts";
+import { placeOfServer } from "@quorate/web-server/place.ts";
+import { type Test, test } from "tap";
 
 const forRoot = { skip: process.getuid?.() !== 0 && "needs root" };
 const user = findOsUser("postgres") as OsUser;

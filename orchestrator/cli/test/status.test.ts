@@ -3,10 +3,10 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { freePortRange } from "@quorate/common";
+import { writeCluster } from "@quorate/control/providers/local/files.ts";
+import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";
-import { writeCluster } from "../src/cluster/files.ts";
-import { planCluster } from "../src/cluster/plan.ts";
 
 t.test("a cluster that isn't running says so, and how to start it", async (test) => {
   const dir = mkdtempSync(path.join(tmpdir(), "quorate-status-"));

@@ -1,33 +1,77 @@
 /** The first release's modules below cli/. package.json leads their paths here. */
-import * as backup from "../../cli/src/backup.ts";
-import * as certs from "../../cli/src/certs.ts";
-import * as leader from "../../cli/src/change-leader.ts";
-import { type OpenCluster, openCluster } from "../../cli/src/cluster/files.ts";
-import type { NewNode } from "../../cli/src/cluster/membership.ts";
-import * as cohort from "../../cli/src/cohort.ts";
-import * as connect from "../../cli/src/connect.ts";
-import { events as eventsOf } from "../../cli/src/events.ts";
-import * as explaining from "../../cli/src/explain.ts";
-import { logs as logsOf } from "../../cli/src/logs.ts";
-import { nodeControl as control } from "../../cli/src/node-control.ts";
-import * as rolling from "../../cli/src/rolling.ts";
-import * as settings from "../../cli/src/settings.ts";
-import { status as statusOf } from "../../cli/src/status.ts";
-import { upgrade } from "../../cli/src/upgrade.ts";
+
+import * as connect from "../../../control/src/access/connect.ts";
+import * as backup from "../../../control/src/backups/backup.ts";
+import * as leader from "../../../control/src/leader/change-leader.ts";
+import * as cohort from "../../../control/src/nodes/cohort.ts";
+import { nodeControl as control } from "../../../control/src/nodes/node-control.ts";
+import * as rolling from "../../../control/src/nodes/rolling.ts";
+import * as certs from "../../../control/src/providers/local/certs.ts";
+import { type OpenCluster, openCluster } from "../../../control/src/providers/local/files.ts";
+import type { NewNode } from "../../../control/src/providers/local/membership.ts";
+import * as settings from "../../../control/src/settings/settings.ts";
+import { events as eventsOf } from "../../../control/src/status/events.ts";
+import * as explaining from "../../../control/src/status/explain.ts";
+import { logs as logsOf } from "../../../control/src/status/logs.ts";
+import { status as statusOf } from "../../../control/src/status/status.ts";
+import { upgrade } from "../../../control/src/upgrades/upgrade.ts";
 import type { Settings } from "./cluster.ts";
 
 export { backupClient } from "@quorate/config/machine-files.ts";
-export type { JsonOption } from "../../cli/src/backup.ts";
-export { type BackupHolder, backupHolders, useBackupCertificates } from "../../cli/src/backup-certs.ts";
-export { certsFor, defaultDays, hasCerts } from "../../cli/src/certs.ts";
-export { handOver, type LeaderOptions } from "../../cli/src/change-leader.ts";
-export { type ChangeOptions, withSession } from "../../cli/src/cohort.ts";
-export type { TargetOptions } from "../../cli/src/connect.ts";
-export type { EventsOptions } from "../../cli/src/events.ts";
-export { type PolicyExplainOptions, parseCohort, policyList } from "../../cli/src/explain.ts";
-export type { LogOptions } from "../../cli/src/logs.ts";
-export type { OperatorAction } from "../../cli/src/node-control.ts";
-export { exitNotRunning, followPicture, watchUntilSignal } from "../../cli/src/status.ts";
+export type { TargetOptions } from "../../../control/src/access/connect.ts";
+export type { JsonOption } from "../../../control/src/backups/backup.ts";
+export {
+  type RestoredCluster,
+  type RestoreRequest,
+  restore,
+  targetOf,
+} from "../../../control/src/backups/restore.ts";
+export {
+  grpcAddress,
+  leaderNode,
+  sightingOf,
+  takeLivePicture,
+  takePicture,
+  takeSightings,
+} from "../../../control/src/deployment/observe.ts";
+export { betweenSteps } from "../../../control/src/interrupt.ts";
+export { handOver, type LeaderOptions } from "../../../control/src/leader/change-leader.ts";
+export {
+  type LeaderPlanInput,
+  leaderPlan,
+  type PlannedStep,
+} from "../../../control/src/leader/leader-plan.ts";
+export { type BroughtUp, bringUp, cohortNodes } from "../../../control/src/nodes/bring-up.ts";
+export { type ChangeOptions, withSession } from "../../../control/src/nodes/cohort.ts";
+export type { OperatorAction } from "../../../control/src/nodes/node-control.ts";
+export {
+  type BackupHolder,
+  backupHolders,
+  useBackupCertificates,
+} from "../../../control/src/providers/local/backup-certs.ts";
+export { certsFor, defaultDays, hasCerts } from "../../../control/src/providers/local/certs.ts";
+export {
+  down,
+  type Progress,
+  purge,
+  stopCluster,
+  supervisorPid,
+} from "../../../control/src/providers/local/down.ts";
+export { type UpRequest, up } from "../../../control/src/providers/local/up.ts";
+export { answer, answerDone, say, speakTo } from "../../../control/src/report.ts";
+export type { EventsOptions } from "../../../control/src/status/events.ts";
+export { type PolicyExplainOptions, parseCohort, policyList } from "../../../control/src/status/explain.ts";
+export {
+  formatStoryLine,
+  mergeStories,
+  readComponentLine,
+  readPostgresLine,
+  type StoryLine,
+} from "../../../control/src/status/log-lines.ts";
+export type { LogOptions } from "../../../control/src/status/logs.ts";
+export { exitNotRunning, followPicture, watchUntilSignal } from "../../../control/src/status/status.ts";
+export { addEvents, addOperations } from "../../cli/src/commands/operations.ts";
+export { jsonOption, positiveInteger, setting, verb } from "../../cli/src/commands/parts.ts";
 
 /** A verb that takes the cluster's directory. */
 function inDirectory<Rest extends unknown[], Result>(

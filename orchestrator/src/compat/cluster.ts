@@ -3,8 +3,28 @@ import { existsSync } from "node:fs";
 import { formats, readJsonFile, readToEdit } from "@quorate/common";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
-import { type OpenCluster, paths, writeJson } from "../../cli/src/cluster/files.ts";
+import { type OpenCluster, paths, writeJson } from "../../../control/src/providers/local/files.ts";
 
+export { backupSection, hasOwnKey, isUsual } from "../../../control/src/backups/backup-section.ts";
+export {
+  type BackupSource,
+  backupConfigOf,
+  withBackupSource,
+} from "../../../control/src/backups/backup-source.ts";
+export {
+  giveNewIdentity,
+  type NewIdentity,
+  type NewIdentityOptions,
+  writeFirstPromise,
+} from "../../../control/src/backups/new-identity.ts";
+export { chooseSuccessor, type SuccessorInput } from "../../../control/src/leader/successor.ts";
+export {
+  type BringUpInput,
+  type BringUpStep,
+  bringUpStep,
+  leaderAmong,
+} from "../../../control/src/nodes/bring-up-step.ts";
+export { begunNode, type Seen } from "../../../control/src/providers/local/begun-node.ts";
 export {
   accessOf,
   appUrl,
@@ -29,7 +49,7 @@ export {
   writeClusterFile,
   writeJson,
   writeOrchestratorConfigs,
-} from "../../cli/src/cluster/files.ts";
+} from "../../../control/src/providers/local/files.ts";
 export {
   addNodeFiles,
   markAdded,
@@ -43,7 +63,40 @@ export {
   setPolicy,
   tellSupervisor,
   writeReplacement,
-} from "../../cli/src/cluster/membership.ts";
+} from "../../../control/src/providers/local/membership.ts";
+export {
+  allPorts,
+  contradiction,
+  defaultBasePort,
+  defaultNodes,
+  defaultPolicy,
+  defaultZones,
+  maxNodes,
+  type PlanInput,
+  parseBasePort,
+  parseNodeCount,
+  parseZones,
+  planCluster,
+  portStride,
+  sidecarConfigFor,
+  type UpOptions,
+} from "../../../control/src/providers/local/plan.ts";
+export { commandLine, isPortFree, livePid } from "../../../control/src/providers/local/processes.ts";
+export {
+  gatewayMain,
+  orchestratorMain,
+  sidecarMain,
+  supervisorMain,
+} from "../../../control/src/providers/local/programs.ts";
+export {
+  type ClusterPicture,
+  formatPicture,
+  isStreaming,
+  isWhole,
+  type NodePicture,
+  pictureOf,
+  type Sighting,
+} from "../../../control/src/status/cluster-status.ts";
 
 export type { Settings };
 

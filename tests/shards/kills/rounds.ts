@@ -1,7 +1,8 @@
 /** A round holds transfers at their steps, checks on the shards that they are there, kills, and lets them go. */
-import { paths } from "@quorate/cli/cluster/files.ts";
-import { livePid } from "@quorate/cli/cluster/processes.ts";
+
 import { messageOf, poll, sendSignal, sleep } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
+import { livePid } from "@quorate/control/providers/local/processes.ts";
 import type { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import type { Random } from "@quorate/lab/random.ts";
 import type pg from "pg";

@@ -1,8 +1,8 @@
 /** For tests that kill many leaders. */
 import { readFileSync } from "node:fs";
-import { paths, writeJson } from "@quorate/cli/cluster/files.ts";
-import { livePid } from "@quorate/cli/cluster/processes.ts";
 import { sendSignal } from "@quorate/common";
+import { paths, writeJson } from "@quorate/control/providers/local/files.ts";
+import { livePid } from "@quorate/control/providers/local/processes.ts";
 import type { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 
 /** Else each change of a leader would wait longer than the one before. */

@@ -3,8 +3,8 @@
  * They can't be databases of one server, because the names of prepared transactions tell clusters apart, not databases.
  */
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Members } from "@quorate/cli/shards/members.ts";
 import { createLogger } from "@quorate/common";
+import type { Members } from "@quorate/control/shards/members.ts";
 import { parseConfig, startGateway } from "@quorate/gateway";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { binDirectory, type Cluster, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";

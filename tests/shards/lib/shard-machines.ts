@@ -14,11 +14,11 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { type InitRequest, initNode } from "@quorate/cli/machine/init.ts";
-import { shardSettings } from "@quorate/cli/shards/plan.ts";
 import { freePortRange, poll, writeCheckedJson } from "@quorate/common";
 import { machineFiles, type Secrets, secretFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { type InitRequest, initNode } from "@quorate/control/providers/machines/init.ts";
+import { shardSettings } from "@quorate/control/shards/plan.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, quorateBin, type Run } from "@quorate/lab/clusters/cluster.ts";
 import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";

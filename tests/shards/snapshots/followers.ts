@@ -1,6 +1,7 @@
 /** Followers have no clock, so a read there stays on one shard, or does without a shared snapshot. */
-import { gatewayUrl, openCluster } from "@quorate/cli/cluster/files.ts";
+
 import { codeOf, poll } from "@quorate/common";
+import { gatewayUrl, openCluster } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import type { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import type { Test } from "tap";

@@ -4,8 +4,8 @@ import { once } from "node:events";
 import { appendFileSync, mkdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { createInterface } from "node:readline";
-import { paths, writeJson } from "@quorate/cli/cluster/files.ts";
 import { freePort, poll } from "@quorate/common";
+import { paths, writeJson } from "@quorate/control/providers/local/files.ts";
 import type { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { patiently } from "../kills/watch.ts";
 

@@ -1,7 +1,7 @@
 /** Kills a process when the materializer logs that it begins a step. */
 import { statSync } from "node:fs";
-import { paths } from "@quorate/cli/cluster/files.ts";
 import { readLog, sleep } from "@quorate/common";
+import { paths } from "@quorate/control/providers/local/files.ts";
 import type { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 
 export const steps = [

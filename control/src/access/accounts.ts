@@ -1,0 +1,178 @@
+/** quorate database, quorate role, quorate secret, quorate certs operator: who gets in, and where. */
+
+import { randomBytes } from "node:crypto";
+import { existsSync, writeFileSync } from "node:fs";
+import { localQuery } from "@quorate/backup/local-sql.ts";
+import { isPassword, passwordRule, readPasswordFile } from "@quorate/common";
+import { checkLocaleName, createDatabaseLocale } from "@quorate/config/locale.ts";
+import { manage, type RequestOf } from "@quorate/proto/management.ts";
+import { scramVerifier } from "@quorate/wire/scram.ts";
+import pg from "pg";
+import { anyNode, grpcAddress, leaderNode } from "../deployment/observe.ts";
+import { listedShards } from "../deployment/shard-set.ts";
+import { withSocketOf } from "../deployment/superuser.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+import { bad, formatAddress } from "../providers/machines/places.ts";
+import { answer, say, shellWord } from "../report.ts";
+
+const withShards = () => import("../shards/accounts.ts");
+
+export async function onLeader(
+  cluster: OpenCluster,
+  sql: string,
+  database = "postgres",
+  more = "",
+): ReturnType<typeof localQuery> {
+  return withSocketOf(await leaderNode(cluster), (server) =>
+    localQuery(server, sql, {
+      database,
+      applicationName: "quorate",
+      options: `-c log_min_error_statement=panic -c log_statement=none ${more}`,
+    }),
+  );
+}
+
+export function quoted(name: string): string {
+  if (name === "" || Buffer.byteLength(name) > 63) {
+    throw bad(`"${name}" can't be a name in PostgreSQL: use 1 to 63 bytes`);
+  }
+  return pg.escapeIdentifier(name);
+}
+
+const lists = {
+  database:
+    "select datname as name, pg_get_userbyid(datdba) as owner, pg_size_pretty(pg_database_size(oid)) as size from pg_database where not datistemplate order by 1",
+  role: "select rolname as name from pg_roles where rolcanlogin and rolname !~ '^(postgres$|quorate_)' order by 1",
+};
+
+export async function list(cluster: OpenCluster, what: keyof typeof lists): Promise<void> {
+  const rows = await onLeader(cluster, lists[what]);
+  for (const row of rows) {
+    say(
+      Object.values(row)
+        .map((value) => String(value).padEnd(24))
+        .join(" ")
+        .trimEnd(),
+    );
+  }
+  answer(rows);
+}
+
+export async function createDatabase(
+  cluster: OpenCluster,
+  name: string,
+  owner = cluster.file.app.user,
+  locale?: string,
+): Promise<void> {
+  if (locale !== undefined) {
+    checkLocaleName(locale);
+    // A node that lacks it couldn't open the database, whether it leads or follows.
+    for (const node of (await listedShards(cluster)).flatMap(({ file }) => file.nodes)) {
+      await manage(grpcAddress(node), "checkLocale", { locale });
+    }
+  }
+  const sql = `create database ${quoted(name)} owner ${quoted(owner)} ${locale === undefined ? "" : createDatabaseLocale(locale)}`;
+  await (cluster.file.shards === undefined
+    ? onLeader(cluster, sql)
+    : (await withShards()).createDatabase(cluster, name, owner, sql));
+  say(`made the database ${name}, owned by ${owner}`);
+  answer({ database: name, owner });
+}
+
+/** The password never leaves this process: the server gets its verifier. */
+async function setPassword(
+  cluster: OpenCluster,
+  how: "create" | "alter",
+  name: string,
+  file: string | undefined,
+): Promise<string> {
+  const password = file === undefined ? randomBytes(24).toString("base64url") : readPasswordFile(file);
+  if (!isPassword(password)) {
+    throw bad(`the password ${passwordRule}`);
+  }
+  const verifier = scramVerifier(password);
+  const sqlTo = (what: typeof how): string =>
+    `${what} role ${quoted(name)} ${what === "create" ? "login" : ""} password '${verifier}'`;
+  await (cluster.file.shards === undefined
+    ? onLeader(cluster, sqlTo(how))
+    : (await withShards()).setRole(cluster, how, name, sqlTo));
+  return password;
+}
+
+export async function setRole(
+  cluster: OpenCluster,
+  how: "create" | "alter",
+  name: string,
+  options: { passwordFile?: string; json?: boolean },
+): Promise<void> {
+  const { passwordFile: file } = options;
+  const own = { [cluster.file.app.user]: "app", quorate_monitor: "monitor" };
+  const secret = how === "alter" && Object.hasOwn(own, name) ? own[name] : undefined;
+  if (secret === undefined && (/^(postgres$|quorate_)/.test(name) || name === cluster.file.app.user)) {
+    const todo = how === "create" ? "choose another name" : 'see "quorate secret rotate --help"';
+    throw bad(`${name} is one of the cluster's own roles, whose passwords are in the nodes' files: ${todo}`);
+  }
+  const password =
+    secret === undefined
+      ? await setPassword(cluster, how, name, file)
+      : (
+          await (
+            await import("./rotate-secrets.ts")
+          ).rotateSecret(cluster, secret, { passwordFile: file, now: true })
+        ).value;
+  const shown = file === undefined && options.json !== true ? `. It is shown only now: ${password}` : "";
+  say(`${how === "create" ? `made the role ${name} with` : `the role ${name} has`} a new password${shown}`);
+  answer({ role: name, ...(file === undefined && { password }) });
+}
+
+export async function printSecret(
+  cluster: OpenCluster,
+  name: RequestOf<"secret">["name"],
+  json: boolean,
+  isForAllShards = false,
+): Promise<void> {
+  const value =
+    isForAllShards && name === "backup"
+      ? await (await import("../shards/secret.ts")).secretOfShards(cluster)
+      : await manage(grpcAddress(await anyNode(cluster)), "secret", { name });
+  console.log(json ? JSON.stringify({ name, value }, undefined, 2) : value);
+}
+
+export async function issueOperator(
+  cluster: OpenCluster,
+  name: string,
+  { days = 365, out = `${name}.pem` }: { days?: number; out?: string },
+): Promise<void> {
+  if (existsSync(out)) {
+    throw bad(`${out} exists: choose another file with --out`);
+  }
+  const node = await anyNode(cluster);
+  const text = await manage(grpcAddress(node), "issueOperator", { name, days });
+  if (out === "-") {
+    process.stdout.write(text);
+    return;
+  }
+  writeFileSync(out, text, { mode: 0o600, flag: "wx" });
+  say(
+    `${out} gives full control of the cluster for ${days} days. Move it to the operator's machine, and run there:`,
+  );
+  say(`  quorate context --at ${formatAddress(node)} --cert ${shellWord(out)}`);
+  answer({ file: out, days });
+}
+
+export async function renewOnNodes(
+  cluster: OpenCluster,
+  options: { days?: number; gatewayNames?: unknown },
+): Promise<void> {
+  if ((options.days ?? options.gatewayNames) !== undefined) {
+    throw bad(
+      "these nodes make their own certificates, for a year: put more names into machine.names of each sidecar.json",
+    );
+  }
+  const nodes = (await listedShards(cluster)).flatMap(({ file }) => file.nodes);
+  for (const node of nodes) {
+    await manage(grpcAddress(node), "renewCertificates", {});
+    say(`${node.id} has new certificates`);
+  }
+  answer({ nodes: nodes.map(({ id }) => id) });
+}

@@ -1,0 +1,236 @@
+/** quorate url, quorate psql */
+
+import { spawn } from "node:child_process";
+import { hash } from "node:crypto";
+import { existsSync, mkdirSync } from "node:fs";
+import path from "node:path";
+import { libpqHost, readPasswordFile, writeDurable } from "@quorate/common";
+import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { manage } from "@quorate/proto/management.ts";
+import { anyNode, grpcAddress, leaderNode, takeAwakePicture } from "../deployment/observe.ts";
+import { withSocketOf } from "../deployment/superuser.ts";
+import { configHome } from "../deployment/target.ts";
+import { cliErrors } from "../error-codes.ts";
+import {
+  accessOf,
+  appUrl,
+  type ClusterNode,
+  findNode,
+  gatewayUrl,
+  type OpenCluster,
+  paths,
+} from "../providers/local/files.ts";
+import { answer } from "../report.ts";
+import { packaged } from "../upgrades/installation.ts";
+
+export type TargetOptions = {
+  readonly role?: string;
+  readonly node?: string;
+  readonly shard?: string;
+};
+
+/** Without it a shard refuses its sharded tables to all but gateways. */
+const oneShard = "-c quorate_sharding.one_shard=on";
+
+/** Only the gateway reaches all shards. What can't go through it must name its shard. */
+function isForAllShards(
+  { file }: OpenCluster,
+  options: TargetOptions & { all?: boolean; superuser?: boolean },
+): boolean {
+  if (file.shards === undefined || options.shard !== undefined) {
+    return false;
+  }
+  const direct = (["role", "node", "all", "superuser"] as const).find((name) => options[name] !== undefined);
+  if (direct !== undefined) {
+    throw cliErrors.error(
+      "wrong_shard",
+      `--${direct} connects to one shard, which has only its own rows: add --shard with one of ${file.shards.join(", ")}`,
+    );
+  }
+  return true;
+}
+
+async function chooseNode(cluster: OpenCluster, { role, node }: TargetOptions): Promise<ClusterNode> {
+  if (node !== undefined && role !== undefined) {
+    throw orchestratorErrors.error("bad_option", "use either --role or --node, not both");
+  }
+  if (node !== undefined) {
+    return findNode(cluster, node);
+  }
+  if (role === undefined || role === "leader") {
+    return leaderNode(cluster);
+  }
+  const { nodes } = await takeAwakePicture(cluster);
+  const follower =
+    nodes.find((each) => each.role === "follower" && each.streaming) ??
+    nodes.find((each) => each.role === "follower");
+  if (follower === undefined) {
+    throw cliErrors.error("no_leader", 'no follower runs at the moment: see "quorate status"');
+  }
+  return findNode(cluster, follower.id);
+}
+
+/** Every node in one URL, for clients of libpq, which find the one that accepts writes. */
+function urlOfAll(cluster: OpenCluster): string {
+  const first = cluster.file.nodes[0];
+  if (first === undefined) {
+    throw cliErrors.error("no_cluster", "the cluster has no nodes");
+  }
+  const hosts = cluster.file.nodes.map((node) => `${node.host}:${node.ports.postgres}`).join(",");
+  const single = `${first.host}:${first.ports.postgres}`;
+  const one = appUrl(cluster, first).replace(`@${single}/`, `@${hosts}/`);
+  return `${one}${one.includes("?") ? "&" : "?"}target_session_attrs=read-write`;
+}
+
+/** The application's password, and a file with the cluster's authority. */
+async function loginOf(cluster: OpenCluster): Promise<{ password: string; ca: string | undefined }> {
+  if (cluster.remote !== true) {
+    const password = readPasswordFile(path.resolve(cluster.dir, cluster.file.app.passwordFile));
+    return { password, ca: accessOf(cluster).tls?.ca };
+  }
+  const address = grpcAddress(await anyNode(cluster));
+  const authority = await manage(address, "secret", { name: "authority" });
+  const ca = path.join(
+    configHome(),
+    `${cluster.file.cluster}-${hash("sha256", authority).slice(0, 8)}-ca.pem`,
+  );
+  mkdirSync(configHome(), { recursive: true, mode: 0o700 });
+  await writeDurable(ca, `${authority}\n`, { mode: 0o644 });
+  return { password: await manage(address, "secret", { name: "app" }), ca };
+}
+
+/** Of machines that have none of their own. */
+function namedGateway({ file }: OpenCluster): string {
+  const address = process.env["QUORATE_GATEWAY"] ?? "";
+  if (!/^[\w.-]+:\d+$/.test(address)) {
+    const direct =
+      file.shards === undefined ? "--role leader" : `--shard with one of ${file.shards.join(", ")}`;
+    throw orchestratorErrors.error(
+      "bad_option",
+      `the nodes don't know the address of your gateway: set QUORATE_GATEWAY=host:port, or add ${direct}`,
+    );
+  }
+  return address;
+}
+
+/** Each gateway leads to the leader, and a client takes the first one that answers. */
+async function urlOfMachines(
+  cluster: OpenCluster,
+  options: TargetOptions & { all?: boolean },
+): Promise<string> {
+  const { shards, app } = cluster.file;
+  const direct = (options.role ?? options.node ?? options.shard) !== undefined;
+  const own = shards === undefined ? clientAddresses(cluster) : undefined;
+  const node = direct ? await chooseNode(cluster, options) : undefined;
+  const hosts = node === undefined ? (own ?? namedGateway(cluster)) : `${node.host}:${node.ports.postgres}`;
+  const { password, ca = "" } = await loginOf(cluster);
+  const query = `sslmode=verify-full&sslrootcert=${encodeURIComponent(ca).replaceAll("%2F", "/")}&connect_timeout=5`;
+  return `postgresql://${app.user}:${encodeURIComponent(password)}@${hosts}/${app.database}?${query}`;
+}
+
+/** Those of the gateways, as in a URL. */
+export function clientAddresses({ file }: OpenCluster): string | undefined {
+  const ofNodes =
+    file.joined === true
+      ? file.nodes.flatMap(({ host, ports }) => (ports.pooler === undefined ? [] : `${host}:${ports.pooler}`))
+      : [];
+  const own = file.gateways.map(({ host, ports }) => `${host}:${ports.any}`);
+  return (own.length > 0 ? own : ofNodes).join(",") || undefined;
+}
+
+async function wantedUrl(cluster: OpenCluster, options: TargetOptions & { all?: boolean }): Promise<string> {
+  const isForAll = isForAllShards(cluster, options);
+  if (cluster.remote === true) {
+    return urlOfMachines(cluster, options);
+  }
+  if (!isForAll && options.all === true) {
+    return urlOfAll(cluster);
+  }
+  if ((options.role ?? options.node ?? options.shard) === undefined) {
+    return gatewayUrl(cluster) ?? appUrl(cluster, await leaderNode(cluster));
+  }
+  return appUrl(cluster, await chooseNode(cluster, options));
+}
+
+export async function url(
+  cluster: OpenCluster,
+  options: TargetOptions & { all?: boolean; json?: boolean },
+): Promise<void> {
+  const plain = await wantedUrl(cluster, options);
+  const wanted =
+    options.shard === undefined
+      ? plain
+      : `${plain}${plain.includes("?") ? "&" : "?"}options=${encodeURIComponent(oneShard)}`;
+  if (options.json === true) {
+    answer({ url: wanted });
+  } else {
+    console.log(wanted);
+  }
+}
+
+function runPsql(
+  { file }: OpenCluster,
+  args: readonly string[],
+  variables: Record<string, string>,
+): Promise<number> {
+  const directories = [file.binDir, process.env["QUORATE_BIN_DIR"], packaged("postgres/bin")];
+  const program = directories.flatMap((each) => (each ? [path.join(each, "psql")] : [])).find(existsSync);
+  const env = { ...process.env, PGDATABASE: file.app.database, ...variables };
+  const child = spawn(program ?? "psql", args, { stdio: "inherit", env });
+  process.on("SIGINT", () => undefined); // psql's own business: it cancels the query
+  return new Promise((resolve, reject) => {
+    child.once("error", (error) => reject(new Error(`could not start psql: ${error.message}`)));
+    child.once("exit", (code) => resolve(code ?? 1));
+  });
+}
+
+export async function psql(
+  cluster: OpenCluster,
+  options: TargetOptions & { superuser?: boolean },
+  args: readonly string[],
+): Promise<number> {
+  if (isForAllShards(cluster, options)) {
+    const { hostname, port, searchParams } = new URL(await wantedUrl(cluster, {}));
+    const place = { PGHOST: hostname, PGPORT: port };
+    // The gateway then proves that it has the password's verifier, so any authority may sign its certificate.
+    return process.env["QUORATE_GATEWAY_PROOF"] === "password"
+      ? psqlAsApp(cluster, args, { ...place, PGSSLMODE: "require", PGCHANNELBINDING: "require" }, false)
+      : psqlAsApp(cluster, args, place, searchParams.has("sslmode"));
+  }
+  const node = await chooseNode(cluster, options);
+  const port = { PGPORT: String(node.ports.postgres) };
+  const settings = `${options.shard === undefined ? "" : oneShard} ${process.env["PGOPTIONS"] ?? ""}`.trim();
+  if (options.superuser === true) {
+    // Not the search path of the database's owner, whose functions could hide PostgreSQL's own.
+    // In `public` they still win where their types fit better, and a fleet's superuser reaches other tenants.
+    const searchPath = cluster.inFleet === true ? "" : "public";
+    const at = (sockets: string) =>
+      runPsql(cluster, args, {
+        ...port,
+        PGHOST: libpqHost(sockets),
+        PGUSER: "postgres",
+        PGOPTIONS: `-c search_path=${searchPath} ${settings}`,
+      });
+    const here = path.join(paths.node(cluster.dir, node.id), "run");
+    return cluster.remote !== true && existsSync(here)
+      ? at(here)
+      : withSocketOf(node, ({ socketDirectory }) => at(socketDirectory));
+  }
+  return psqlAsApp(cluster, args, { ...port, PGHOST: node.host, PGOPTIONS: settings });
+}
+
+async function psqlAsApp(
+  cluster: OpenCluster,
+  args: readonly string[],
+  place: Record<string, string>,
+  checksAuthority = true,
+): Promise<number> {
+  const { password, ca } = await loginOf(cluster);
+  return runPsql(cluster, args, {
+    ...place,
+    PGUSER: cluster.file.app.user,
+    // Arguments are visible to every user of the machine.
+    PGPASSWORD: password,
+    ...(ca === undefined || !checksAuthority ? {} : { PGSSLMODE: "verify-full", PGSSLROOTCERT: ca }),
+  });
+}

@@ -1,0 +1,174 @@
+/** One secret on the nodes of one cluster: what they have, and a new state for all of them. */
+import path from "node:path";
+import { codeOf, messageOf, poll, writeDurable } from "@quorate/common";
+import {
+  fileOfSecret,
+  type Rotatable,
+  type SecretState,
+  type SecretStates,
+  writeSecretState,
+} from "@quorate/config/secret-rotation.ts";
+import { manage } from "@quorate/proto/management.ts";
+import { grpcAddress, leaderNode } from "../deployment/observe.ts";
+import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
+import { accessOf, type ClusterNode, type OpenCluster, paths } from "../providers/local/files.ts";
+
+const askTimeoutMs = 5_000;
+const leaderTimeoutMs = 60_000;
+
+/** `work` may be repeated: the leader may change meanwhile. */
+export function withLeader<T>(cluster: OpenCluster, work: (leader: ClusterNode) => Promise<T>): Promise<T> {
+  let problem: unknown;
+  const attempt = async (): Promise<[T] | undefined> => {
+    try {
+      return [await work(await leaderNode(cluster))];
+    } catch (error) {
+      problem = error;
+      // SQL's refusals have the classes 0A, 22, 2B and 42.
+      if (
+        /somebody else|major upgrade/.test(messageOf(error)) ||
+        /^(0A|22|2B|42)/.test(codeOf(error) ?? "")
+      ) {
+        throw error;
+      }
+      return undefined;
+    }
+  };
+  const seen = (): string => messageOf(problem);
+  const what = `a leader of ${cluster.file.cluster} that can commit`;
+  return poll(attempt, { what, timeoutMs: leaderTimeoutMs, intervalMs: 300, seen }).then(
+    ([result]) => result,
+  );
+}
+
+/** For each secret the newest state among the nodes that answer. Empty if none does. */
+export async function newestSecrets({ file }: OpenCluster): Promise<SecretStates> {
+  const replies = await Promise.all(
+    file.nodes.map((node) => manage(grpcAddress(node), "secrets", {}, askTimeoutMs).catch(() => undefined)),
+  );
+  const all = replies.flatMap((reply) => Object.entries(reply?.states ?? {}));
+  return Object.fromEntries(all.toSorted(([, a], [, b]) => a.version - b.version));
+}
+
+/** A node of an earlier release accepts only one value, so it would lose the others. */
+export async function needCurrentNodes({ file }: OpenCluster): Promise<void> {
+  const check = async (node: ClusterNode): Promise<void> => {
+    const isOld = await manage(grpcAddress(node), "ownRoles", {}, askTimeoutMs).then(
+      ({ needsRestart }) => needsRestart,
+      (error: unknown) => /has no operation|first release/.test(messageOf(error)),
+    );
+    if (isOld) {
+      const todo = 'run "quorate cluster upgrade" first. Nothing was changed';
+      throw cliErrors.error("refused", `${node.id} of ${file.cluster} runs an earlier release: ${todo}`);
+    }
+  };
+  await Promise.all(file.nodes.map(check));
+}
+
+/** The nodes of a local cluster share their files, and may not write them. */
+async function writeLocally(cluster: OpenCluster, name: Rotatable, state: SecretState): Promise<void> {
+  const { dir, file, remote } = cluster;
+  const app = { ...file.app, passwordFile: path.resolve(dir, file.app.passwordFile) };
+  if (remote === true) {
+    return;
+  }
+  if (file.joined === true) {
+    return name === "app" ? writeDurable(app.passwordFile, `${state.value}\n`) : undefined;
+  }
+  const own = (user: string) => ({ user, passwordFile: path.join(paths.secrets(dir), `${user}.password`) });
+  const [monitor, replication, gateway] = [own("monitor"), own("replication"), own("gateway")];
+  const target = fileOfSecret(
+    { app, monitor, replication, gateway, tokenFile: accessOf(cluster).tokenFile },
+    name,
+  );
+  await (target && writeSecretState(target, state));
+}
+
+export class SharedSecret {
+  readonly cluster: OpenCluster;
+  readonly #name: Rotatable;
+  #state: SecretState;
+  /** The version in the cluster's record. */
+  #noted: number;
+  #away: readonly string[] = [];
+
+  private constructor(cluster: OpenCluster, name: Rotatable, state: SecretState, noted: number) {
+    this.cluster = cluster;
+    this.#name = name;
+    this.#state = state;
+    this.#noted = noted;
+  }
+
+  static async open(cluster: OpenCluster, name: Rotatable): Promise<SharedSecret> {
+    await leaderNode(cluster);
+    await needCurrentNodes(cluster);
+    const record = await withLeader(cluster, (leader) => manage(grpcAddress(leader), "record", {}));
+    const state = (await newestSecrets(cluster))[name];
+    if (state === undefined) {
+      throw cliErrors.error("refused", `${cluster.file.cluster} has no secret ${name}`);
+    }
+    return new SharedSecret(cluster, name, state, record.secrets?.[name]?.version ?? 0);
+  }
+
+  get state(): SecretState {
+    return this.#state;
+  }
+
+  /** An interrupted command has announced a state that no node got. */
+  get isAnnounced(): boolean {
+    return this.#noted > this.#state.version;
+  }
+
+  /** Nodes that the last change hasn't reached. They ask the others. */
+  get away(): readonly string[] {
+    return this.#away;
+  }
+
+  /** Returns when most nodes have it. The record comes first, so commands take turns, and absent nodes learn of it. */
+  async change(to: Omit<SecretState, "version">): Promise<void> {
+    const [{ cluster }, name, from] = [this, this.#name, this.#noted];
+    // By the clock, so that two commands at once don't choose the same one.
+    const state = { ...to, version: Math.max(from + 1, this.#state.version + 1, Date.now()) };
+    await withLeader(cluster, (leader) => manage(grpcAddress(leader), "noteSecret", { name, from, state }));
+    betweenSteps();
+    await writeLocally(cluster, name, state);
+    const put = (node: ClusterNode): Promise<{ id: string; why: string }[]> =>
+      manage(grpcAddress(node), "putSecret", { name, state }, askTimeoutMs).then(
+        () => [],
+        async (error: unknown) => {
+          const problem = { id: node.id, why: messageOf(error) };
+          // One that answers, but can't take it, wouldn't catch up either.
+          if (codeOf(error) === "rpc_internal" && /\bE[A-Z]{4,}\b/.test(problem.why)) {
+            throw cliErrors.error(
+              "refused",
+              `${node.id} can't store the secret: ${problem.why}. Mend that, and repeat the command`,
+            );
+          }
+          return [problem];
+        },
+      );
+    const failed = (await Promise.all(cluster.file.nodes.map(put))).flat();
+    if (failed.length > cluster.file.nodes.length / 2) {
+      const why = failed.map(({ id, why }) => `${id}: ${why}`).join("; ");
+      throw cliErrors.error("refused", `too few nodes have taken the secret (${why}): repeat the command`);
+    }
+    [this.#state, this.#noted, this.#away] = [state, state.version, failed.map(({ id }) => id)];
+    betweenSteps();
+  }
+}
+
+/** Gateways use home's password and token on all shards, so a shard that joins gets those that were rotated. */
+export async function shareSecrets(home: OpenCluster, shards: readonly OpenCluster[]): Promise<void> {
+  const rotated = Object.entries(await newestSecrets(home)).filter(([, { version }]) => version > 0);
+  for (const shard of rotated.length === 0 ? [] : shards) {
+    const has = await newestSecrets(shard);
+    for (const [name, { value, next, former }] of rotated) {
+      const own = has[name];
+      // Each shard has its own replication. One that takes part in a rotation is left to that command.
+      if (name !== "replication" && own?.version === 0) {
+        await (await SharedSecret.open(shard, name as Rotatable)).change({ value, next, former });
+      }
+    }
+  }
+}

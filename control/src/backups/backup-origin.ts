@@ -1,0 +1,28 @@
+/** The backups of a cluster that may be gone, by what `quorate secret backup` has printed. */
+import { chmodSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { absoluteBackupConfig, backupConfigSchema } from "@quorate/config/backup-config.ts";
+import type { Shared } from "@quorate/config/machine-files.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { writeSecrets } from "../providers/machines/node-files.ts";
+import { pgbackrestProgram } from "../upgrades/installation.ts";
+import { type BackupSource, withRepository } from "./backup-source.ts";
+
+/** `config`: of the node that is made. The secrets are in a temporary directory while `work` runs. */
+export async function withOrigin<T>(
+  origin: Shared,
+  config: SidecarConfig,
+  work: (source: BackupSource) => Promise<T>,
+): Promise<T> {
+  const scratch = mkdtempSync(path.join(tmpdir(), "quorate-restore-"));
+  try {
+    chmodSync(scratch, 0o755);
+    await writeSecrets(scratch, origin.secrets);
+    const section = backupConfigSchema.parse({ ...origin.backup, pgbackrest: await pgbackrestProgram() });
+    const backup = absoluteBackupConfig(section, (file) => path.resolve(scratch, file));
+    return await withRepository({ ...config, cluster: origin.cluster, backup }, work);
+  } finally {
+    rmSync(scratch, { recursive: true, force: true });
+  }
+}

@@ -1,0 +1,225 @@
+/** quorate backup list | now | verify */
+
+import path from "node:path";
+import { formatBytes } from "@quorate/backup/backup-report.ts";
+import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
+import { describeDamage } from "@quorate/backup/bad-pages.ts";
+import { type LocalServer, nameTimeline } from "@quorate/backup/local-sql.ts";
+import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
+import { placeOf } from "@quorate/backup/place.ts";
+import { allBackups } from "@quorate/backup/repository-info.ts";
+import { codeOf, messageOf, QuorateError, sleep } from "@quorate/common";
+import type { BackupType } from "@quorate/config/backup-config.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { anyNode, grpcAddress, takeAwakePicture, takeSightings } from "../deployment/observe.ts";
+import { withSocketOf } from "../deployment/superuser.ts";
+import { cliErrors } from "../error-codes.ts";
+import { findNode, type OpenCluster, paths } from "../providers/local/files.ts";
+import { recordEvent } from "../status/events.ts";
+import { type BackupNodes, backupNodes } from "./backup-nodes.ts";
+import { type BackupSource, backupConfigOf, withBackupSource } from "./backup-source.ts";
+
+export type JsonOption = {
+  readonly json?: boolean;
+};
+
+type Outcome = ReplyOf<"backUp">;
+
+/** Failures after which the backup is there. */
+const madeDespite: readonly unknown[] = ["backup_damaged", "verify_failed", "expiry_failed"];
+const lockPatienceMs = 120_000;
+const lockRetryMs = 3_000;
+
+/** As long as a timer can run. The node ends work that makes no progress. */
+const workTimeoutMs = 24 * 86_400_000;
+
+/** A local cluster's backups can be read while it is stopped. */
+export async function backupsOf(cluster: OpenCluster): Promise<Readonly<ReplyOf<"listBackups">>> {
+  if (cluster.remote === true) {
+    return manage(grpcAddress(await anyNode(cluster)), "listBackups", {});
+  }
+  const info = await withBackupSource(cluster, ({ pgbackrest }) => pgbackrest.info());
+  return allBackups(info);
+}
+
+export async function backupList(cluster: OpenCluster, { json }: JsonOption): Promise<void> {
+  const backups = await backupsOf(cluster);
+  if (json === true) {
+    console.log(JSON.stringify(backups, undefined, 2));
+    return;
+  }
+  if (backups.length === 0) {
+    console.log("no backup yet");
+  }
+  const areMixed = new Set(backups.map(({ major }) => major)).size > 1;
+  for (const backup of backups) {
+    const { label, major, type, stoppedAtMs, databaseBytes, repositoryBytes, lsnStop, damaged } = backup;
+    console.log(
+      `${label.padEnd(34)} ${type.padEnd(4)} ${new Date(stoppedAtMs).toISOString().slice(0, 19)}Z ` +
+        `${formatBytes(databaseBytes).padStart(8)} ${formatBytes(repositoryBytes).padStart(8)} ${lsnStop}` +
+        (areMixed ? ` PostgreSQL ${major}` : "") +
+        (damaged ? (backup.broken === undefined ? " DAMAGED PAGES" : " BROKEN") : ""),
+    );
+    if (damaged) {
+      console.log(`  it ${describeDamage(backup)}`);
+    }
+  }
+}
+
+function workOf(source: BackupSource): BackupWork {
+  return {
+    pgbackrest: source.pgbackrest,
+    config: source.config,
+    stanza: source.stanza,
+    paths: source.paths,
+    nodePaths: nodePaths(source.config.dir),
+    owner: source.owner,
+    signal: new AbortController().signal,
+    onPercent: () => undefined,
+  };
+}
+
+/** Into the audit trail of every node in reach: an operator's backup counts like one of the schedule. */
+async function tell(
+  cluster: OpenCluster,
+  row: "backup" | "verify",
+  work: () => Promise<Outcome>,
+): Promise<Outcome> {
+  const startedMs = performance.now();
+  const outcome = await work();
+  const { run, problem } = outcome;
+  await recordEvent(cluster, {
+    by: "operator",
+    kind: "backup",
+    row,
+    reason: "requested by an operator",
+    outcome: run.message,
+    ok: run.ok,
+    durationMs: Math.round(performance.now() - startedMs),
+    ...(problem === null ? {} : { code: problem.code }),
+  });
+  return outcome;
+}
+
+function runOf({ run, problem }: Outcome): Outcome["run"] {
+  if (problem !== null) {
+    throw new QuorateError(problem.code, `${run.what}: ${problem.message}; ${problem.todo}`);
+  }
+  return run;
+}
+
+function report(run: Outcome["run"], json: boolean): void {
+  console.log(json ? JSON.stringify(run, undefined, 2) : run.message);
+}
+
+export async function backupVerify(cluster: OpenCluster, { json }: JsonOption): Promise<void> {
+  const verify = async (): Promise<Outcome> =>
+    cluster.remote === true
+      ? manage(grpcAddress(await anyNode(cluster)), "verifyBackups", {}, workTimeoutMs)
+      : withBackupSource(cluster, (source) => runVerify(workOf(source)));
+  report(runOf(await tell(cluster, "verify", verify)), json === true);
+}
+
+export async function backupNow(
+  cluster: OpenCluster,
+  options: JsonOption & { readonly type?: BackupType },
+): Promise<void> {
+  report(await makeBackup(cluster, options.type), options.json === true);
+}
+
+/** The schedule's backups, their expiry and their checks take pgBackRest's lock, too. */
+async function whenFree(make: () => Promise<Outcome>, patienceMs: number): Promise<Outcome> {
+  const untilMs = performance.now() + patienceMs;
+  let outcome = await make();
+  if (outcome.problem?.code === "backup_running") {
+    console.error("waiting for another backup to end");
+  }
+  while (outcome.problem?.code === "backup_running" && performance.now() < untilMs) {
+    await sleep(lockRetryMs);
+    outcome = await make();
+  }
+  return outcome;
+}
+
+/** By the node that has the repository, if only one has. A node may stop meanwhile, or cease to lead: then others try once. */
+export async function makeBackup(
+  cluster: OpenCluster,
+  type: BackupType = "incr",
+  patienceMs = lockPatienceMs,
+): Promise<Outcome["run"]> {
+  const choose = async () => backupNodes(await takeAwakePicture(cluster), cluster.inFleet === true);
+  const first = await choose();
+  try {
+    return await makeBackupWith(cluster, first, type, patienceMs);
+  } catch (error) {
+    const second = madeDespite.includes(codeOf(error)) ? first : await choose().catch(() => first);
+    if (second.term === first.term && second.follower === first.follower) {
+      throw error;
+    }
+    const [before, now] = [first, second].map(({ follower, leader }) => follower ?? leader);
+    console.error(`The backup from ${before} has failed (${messageOf(error)}). Trying ${now}.`);
+    return makeBackupWith(cluster, second, type, patienceMs);
+  }
+}
+
+async function makeBackupWith(
+  cluster: OpenCluster,
+  { leader, follower, term, isSound }: BackupNodes,
+  type: BackupType,
+  patienceMs: number,
+): Promise<Outcome["run"]> {
+  if (cluster.remote === true) {
+    const maker = findNode(cluster, follower ?? leader);
+    await withSocketOf(findNode(cluster, leader), (server) => nameTimeline(server, term));
+    const place =
+      follower === undefined ? null : await placeIn(cluster, leader, { host: maker.host, tls: true });
+    console.error(`${maker.id} makes the backup`);
+    const make = () => manage(grpcAddress(maker), "backUp", { type, other: place }, workTimeoutMs);
+    return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
+  }
+  const { backup, host, node } = backupConfigOf(cluster);
+  const exclusive = backup.repository.type === "posix" && backup.repository.host !== undefined;
+  const maker = exclusive ? node.id : (follower ?? leader);
+  const other = maker === leader ? (exclusive ? follower : undefined) : leader;
+  const fromLeader = maker !== leader && !isSound(maker) && isSound(leader);
+  const from = maker === leader ? (other ?? leader) : fromLeader ? leader : maker;
+  const reach = { host, tls: backup.tls !== undefined };
+  await nameTimeline(localServer(cluster, leader), term);
+  return withBackupSource(reordered(cluster, maker), async (source) => {
+    const place = other === undefined ? "self" : await placeIn(cluster, other, reach);
+    const due = { type, from, fromLeader, reason: `requested by an operator, taken from ${from}` };
+    const make = () => runBackup(workOf(source), due, place);
+    return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
+  });
+}
+
+/** The same cluster with this node first. */
+function reordered(cluster: OpenCluster, first: string): OpenCluster {
+  const nodes = [...cluster.file.nodes].sort((a, b) => Number(b.id === first) - Number(a.id === first));
+  return { ...cluster, file: { ...cluster.file, nodes } };
+}
+
+export function localServer(cluster: OpenCluster, id: string): LocalServer {
+  return {
+    socketDirectory: path.join(paths.node(cluster.dir, id), "run"),
+    port: findNode(cluster, id).ports.postgres,
+  };
+}
+
+async function placeIn(
+  cluster: OpenCluster,
+  id: string,
+  reach: { readonly host: string; readonly tls: boolean },
+): Promise<RemotePostgres> {
+  const sighting = (await takeSightings(cluster)).find((each) => each.id === id);
+  const place = sighting?.status === undefined ? null : placeOf(sighting.status, reach);
+  if (place !== null) {
+    return place;
+  }
+  throw cliErrors.error(
+    "no_backups",
+    `the data of ${id} can't be read: its sidecar doesn't answer or makes no backups, or the node is on another machine ` +
+      "and has no backup.tls (docs/backup.md)",
+  );
+}

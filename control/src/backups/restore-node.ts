@@ -1,0 +1,221 @@
+/** A backup becomes the data of the first node of another cluster. */
+
+import { randomInt } from "node:crypto";
+import { mkdirSync, renameSync } from "node:fs";
+import path from "node:path";
+import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
+import { formatBytes } from "@quorate/backup/backup-report.ts";
+import { checkContents } from "@quorate/backup/backup-work.ts";
+import { describeDamage } from "@quorate/backup/bad-pages.ts";
+import { backupErrors } from "@quorate/backup/error-codes.ts";
+import { type RestoreDataOptions, type RestoreSource, restoreData } from "@quorate/backup/restore-data.ts";
+import { messageOf, run, syncDirectory } from "@quorate/common";
+import { clusterRecordSchema, emptyRecord, recordTable } from "@quorate/config/cluster-record.ts";
+import { readSecret } from "@quorate/config/config-file.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { scramVerifier } from "@quorate/wire/scram.ts";
+import pg from "pg";
+import { dropFormerSql } from "../access/former-roles.ts";
+import type { BackupSource } from "./backup-source.ts";
+import { giveNewIdentity, writeFirstPromise } from "./new-identity.ts";
+
+export type FirstNodeRestore = {
+  readonly source: BackupSource;
+  readonly found: RestoreSource;
+  /** The new node. */
+  readonly into: SidecarConfig;
+  readonly check: boolean;
+  /** In the replayed copy, before it gets its own passwords. */
+  readonly prepare?: ((client: ReplayClient) => Promise<void>) | undefined;
+  readonly say: (line: string) => void;
+  readonly room?: RestoreDataOptions["room"];
+  readonly warn?: (line: string) => void;
+  /** If all shards are restored: what its system identifier is made of, and what makes it one of the new shards. */
+  readonly shard?: {
+    readonly born: { readonly nowMs: number; readonly random: number };
+    readonly join: (client: ReplayClient) => Promise<void>;
+  };
+};
+
+/** Other transactions may commit while a DROP waits for its checkpoint. */
+const halfDroppedSql = `select 'database ' || quote_ident(datname) as what from pg_database where datconnlimit = -2
+  union all select 'tablespace ' || quote_ident(spcname) from pg_tablespace
+  where spcname not in ('pg_default', 'pg_global') and pg_stat_file('pg_tblspc/' || oid, true) is null`;
+
+const checkFailure = (label: string, error: unknown): Error =>
+  backupErrors.error(
+    "restore_test_failed",
+    `the copy of backup ${label} fails its check, and is not kept. Choose another backup with --backup-set, or leave out --check to get this one as it is. ${messageOf(error)}`,
+  );
+
+/** Returns the new identity, and the settings that the old cluster had at that moment. */
+export async function restoreFirstNode({
+  source,
+  found,
+  into,
+  check,
+  say,
+  shard,
+  prepare,
+  warn = console.error,
+  room = { what: "the restore" },
+}: FirstNodeRestore) {
+  const { config, owner } = source;
+  const node = into.dir;
+  const data = path.join(node, "data");
+  const unfinished = `${data}.new`;
+  let settings: Settings = {};
+  let shown = 0;
+  let lastCommit = "unknown";
+  if (found.plan.backup.damaged) {
+    console.error(
+      `WARNING: backup ${found.plan.backup.label} ${describeDamage(found.plan.backup)}. It is restored as it is.`,
+    );
+  }
+  if (found.isFormer === true) {
+    console.error(
+      `This backup is from before a major upgrade. The new cluster has PostgreSQL ${found.plan.backup.major}, and no commit from after the upgrade.`,
+    );
+  }
+  const endedAt = await restoreData({
+    pgbackrest: source.pgbackrest,
+    config: config.backup,
+    stanza: source.stanza,
+    conf: source.paths.conf,
+    binDir: into.postgres.binDir,
+    osUser: config.postgres.osUser,
+    owner,
+    source: found,
+    data: unfinished,
+    tablespaces: path.join(node, "tablespaces"),
+    logFile: path.join(node, "log/restore.log"),
+    signal: new AbortController().signal,
+    room,
+    onProgress: (progress) => {
+      if (progress.kind !== "files" || Date.now() - shown < 1000) {
+        return;
+      }
+      shown = Date.now();
+      say(`restored ${formatBytes(progress.doneBytes)} of ${formatBytes(progress.totalBytes)}`);
+    },
+    work: async (client) => {
+      const [row] = await client.query("select pg_last_xact_replay_timestamp() as at");
+      lastCommit = row?.["at"] instanceof Date ? row["at"].toISOString() : lastCommit;
+      for (const { what } of found.plan.target.kind === "time" ? await client.query(halfDroppedSql) : []) {
+        warn(
+          `The ${what} can't be used: its DROP had begun at that moment. To get it back, restore to a moment before that statement began.`,
+        );
+      }
+      await shard?.join(client);
+      if (into.machine !== undefined && into.cluster === config.cluster) {
+        const { closeRestored } = await import("../shards/copies.ts");
+        await closeRestored(
+          client.query,
+          found.plan.target.kind === "name" ? found.plan.target.name : undefined,
+        );
+      }
+      await prepare?.(client);
+      settings = await leaveOriginal(client, into);
+      if (check) {
+        await checkContents(into.postgres.binDir, client, owner, new AbortController().signal).catch(
+          (error: unknown) => Promise.reject(checkFailure(found.plan.backup.label, error)),
+        );
+        say("amcheck finds nothing");
+      }
+    },
+  });
+  if (endedAt === "archive") {
+    console.error(
+      `The archive has no commit after the asked moment, so all its commits were restored. Its last commit: ${lastCommit}. Later ones, if any, were never archived.`,
+    );
+  } else if (lastCommit !== "unknown") {
+    say(`the last restored commit: ${lastCommit}`);
+  }
+  return { identity: await finishFirstNode(into, owner, shard?.born), settings };
+}
+
+/** In a copy that has been replayed. Returns the settings that the original had. */
+export async function leaveOriginal(client: ReplayClient, into: SidecarConfig): Promise<Settings> {
+  await leavePublishers(client);
+  return withoutJobs(await becomeOther(client, into), into);
+}
+
+/** data.new gets its own identity, and becomes the node's data. */
+export async function finishFirstNode(
+  into: SidecarConfig,
+  owner: BackupSource["owner"],
+  born?: { readonly nowMs: number; readonly random: number },
+) {
+  const node = into.dir;
+  const data = path.join(node, "data");
+  const unfinished = `${data}.new`;
+  const identity = await giveNewIdentity({
+    data: unfinished,
+    binDir: into.postgres.binDir,
+    owner,
+    nowMs: Date.now(),
+    random: randomInt(4096),
+    ...born,
+  });
+  const state = path.join(node, "state");
+  mkdirSync(state, { recursive: true, mode: 0o700 });
+  await writeFirstPromise(state, identity.timeline);
+  const sync = ["--sync-only", "--sync-method=syncfs", `--pgdata=${unfinished}`];
+  await run(path.join(into.postgres.binDir, "initdb"), sync, {
+    cwd: "/",
+    ...(owner === undefined ? {} : { user: owner }),
+  });
+  renameSync(unfinished, data);
+  await syncDirectory(node);
+  return identity;
+}
+
+/** A subscription's slot is the original's. With its name, even DROP SUBSCRIPTION in the copy would remove it. */
+async function leavePublishers(client: ReplayClient): Promise<void> {
+  const subscriptions = await client.query(
+    "select datname, quote_ident(subname) as name, subslotname as slot from pg_subscription join pg_database d on d.oid = subdbid",
+  );
+  // Not ALTER SUBSCRIPTION: its database may refuse connections.
+  await client.query("update pg_subscription set subenabled = false, subslotname = null");
+  for (const { datname, name, slot } of subscriptions) {
+    console.error(`The subscription ${name} in ${datname} is disabled, and no longer uses the slot ${slot}.`);
+  }
+}
+
+/** Jobs may write to other systems, beside those of the original. */
+function withoutJobs(settings: Settings, { postgres }: SidecarConfig): Settings {
+  if (!String({ ...postgres.settings, ...settings }["shared_preload_libraries"]).includes("pg_cron")) {
+    return settings;
+  }
+  console.error(
+    'pg_cron starts no jobs until you run "quorate cluster set --unset cron.launch_active_jobs".',
+  );
+  return { ...settings, "cron.launch_active_jobs": "off" };
+}
+
+/** The new cluster's passwords, and none of the old one's nodes. */
+async function becomeOther(
+  client: ReplayClient,
+  { app, replication, monitor, gateway }: SidecarConfig,
+): Promise<Settings> {
+  const roles = (await client.query("select rolname from pg_roles")).map(({ rolname }) => rolname);
+  const logins = [app, replication, monitor, gateway].filter((each) => each !== undefined);
+  // The role of applications may have been renamed or dropped.
+  for (const { user, passwordFile } of logins.filter((each) => roles.includes(each.user))) {
+    await client.query(dropFormerSql(user));
+    await client.query(
+      `alter role ${pg.escapeIdentifier(user)} password '${scramVerifier(readSecret(passwordFile, user))}'`,
+    );
+  }
+  const [table] = await client.query(`select to_regclass('${recordTable}') as name`);
+  const [row] = table?.["name"] === null ? [] : await client.query(`select record from ${recordTable}`);
+  if (row === undefined) {
+    return {};
+  }
+  // The settings stay, for backups of the new cluster. Its first record has a higher version than this one.
+  const { settings } = clusterRecordSchema.parse(row["record"]);
+  const record = pg.escapeLiteral(JSON.stringify({ ...emptyRecord, settings }));
+  await client.query(`update ${recordTable} set record = ${record}, invitations = '[]'`);
+  return settings;
+}

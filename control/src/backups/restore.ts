@@ -1,0 +1,402 @@
+/** quorate restore: a new cluster from the backups of another one. The original is only read. */
+
+import { existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";
+import path from "node:path";
+import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import { formatBytes } from "@quorate/backup/backup-report.ts";
+import { localQuery } from "@quorate/backup/local-sql.ts";
+import { shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
+import { lookForRestore, type RestoreSource } from "@quorate/backup/restore-data.ts";
+import type { RunningCluster } from "@quorate/backup/restore-plan.ts";
+import { defaultSegmentBytes, lsnOf, segmentNumber } from "@quorate/backup/wal-archive.ts";
+import {
+  formatMoment,
+  messageOf,
+  momentExamples,
+  parseMoment,
+  poll,
+  removeDurable,
+  writeCheckedJson,
+  writeDurable,
+} from "@quorate/common";
+import type { ClusterFile } from "@quorate/config/cluster-file.ts";
+import { emptyRecord } from "@quorate/config/cluster-record.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { manage } from "@quorate/proto/management.ts";
+import { anyNode, grpcAddress, needsWake, takeAwakePicture, takePicture } from "../deployment/observe.ts";
+import { withSocketOf } from "../deployment/superuser.ts";
+import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
+import {
+  checkReachable,
+  localBackup,
+  type OpenCluster,
+  openDirToPostgres,
+  paths,
+  writeCluster,
+} from "../providers/local/files.ts";
+import { allPorts, basePortOf, planCluster, shardStride } from "../providers/local/plan.ts";
+import { isPortFree } from "../providers/local/processes.ts";
+import { shellWord } from "../report.ts";
+import { programsForBackup } from "../upgrades/installation.ts";
+import { type BackupSource, withBackupSource } from "./backup-source.ts";
+import { restoreFirstNode } from "./restore-node.ts";
+
+export type RestoreRequest = {
+  readonly into?: string;
+  readonly toTime?: string | undefined;
+  readonly toLsn?: string | undefined;
+  readonly toName?: string | undefined;
+  /** This backup and no other. */
+  readonly backupSet?: string | undefined;
+  readonly nodes?: number;
+  readonly basePort?: number;
+  readonly name?: string;
+  readonly check?: boolean;
+  readonly dryRun?: boolean;
+  readonly json?: boolean;
+};
+
+const archiveWaitMs = 30_000;
+const portDistance = 100;
+
+function bad(message: string): Error {
+  return orchestratorErrors.error("bad_option", message);
+}
+
+/** "2 hours ago" counts from the start of the command, however often it is read. */
+export function targetOf(
+  word: string | undefined,
+  request: RestoreRequest,
+  nowMs = Math.floor(performance.timeOrigin),
+): ReplayTarget {
+  const { toTime, toLsn, toName } = request;
+  const given = [word, toTime, toLsn, toName].filter((each) => each !== undefined);
+  if (given.length !== 1) {
+    throw bad(
+      'the target is missing: use "latest", --to-time, --to-lsn or --to-name, like: quorate restore latest --into DIR',
+    );
+  }
+  if (word !== undefined && word !== "latest") {
+    throw bad(`"${word}" is not a target: write "latest", or use --to-time, --to-lsn or --to-name`);
+  }
+  if (toTime !== undefined) {
+    const moment = parseMoment(toTime, nowMs);
+    if (moment === undefined) {
+      throw bad(
+        `--to-time ${toTime} is no moment: check that the day exists, and write it like ${momentExamples}`,
+      );
+    }
+    return { kind: "time", time: formatMoment(moment) };
+  }
+  if (toLsn !== undefined) {
+    try {
+      lsnOf(toLsn);
+    } catch {
+      throw bad(`--to-lsn ${toLsn}: write it like 0/16B3740`);
+    }
+    return { kind: "lsn", lsn: toLsn };
+  }
+  if (toName !== undefined) {
+    return { kind: "name", name: toName };
+  }
+  return { kind: "latest" };
+}
+
+function describe(target: ReplayTarget): string {
+  switch (target.kind) {
+    case "standby":
+    case "latest":
+      return "the end of the archive";
+    case "time":
+      return `the moment ${target.time}`;
+    case "lsn":
+      return `position ${target.lsn}`;
+    case "name":
+      return `restore point "${target.name}"`;
+  }
+}
+
+export async function restore(
+  original: OpenCluster,
+  word: string | undefined,
+  request: RestoreRequest,
+): Promise<void> {
+  const target = targetOf(word, request);
+  const say = request.json === true ? () => undefined : (line: string) => console.log(line);
+  if (original.remote === true) {
+    return prepareForMachines(original, target, request, say);
+  }
+  if (request.dryRun !== true) {
+    await checkInto(request, [newPlan(original, request)]);
+  }
+  await withBackupSource(original, async (source) => {
+    const closed = request.dryRun === true ? undefined : await archiveNow(original);
+    const running = request.dryRun === true ? await runningCluster(original) : undefined;
+    const found = await lookForRestore(source.pgbackrest, target, request.backupSet, running);
+    if (target.kind === "latest" && endsBefore(found.plan.lastSegment, closed)) {
+      console.error(
+        `The archive ends before the cluster's last WAL (${closed}), so the newest commits may be missing: see "quorate status".`,
+      );
+    }
+    showPlan(found, request, say);
+    if (request.dryRun === true) {
+      if (running !== undefined) {
+        say("Before the restore, the running cluster archives the WAL that is not there yet.");
+      }
+      return;
+    }
+    const made = await restoreInto(original, source, found, request, say);
+    if (request.json === true) {
+      console.log(JSON.stringify(made, undefined, 2));
+    }
+  });
+}
+
+/** The data goes from the repository to the new machine. From here: the last WAL, the plan, and the command. */
+async function prepareForMachines(
+  original: OpenCluster,
+  target: ReplayTarget,
+  request: RestoreRequest,
+  say: (line: string) => void,
+): Promise<void> {
+  if ((request.into ?? request.nodes ?? request.basePort ?? request.check) !== undefined) {
+    throw bad("--into, --nodes, --base-port and --check are for local clusters: leave them out");
+  }
+  await archiveNow(original);
+  const plan = await manage(grpcAddress(await anyNode(original)), "planRestore", {
+    target,
+    set: request.backupSet,
+  });
+  const flags = {
+    "to-time": request.toTime,
+    "to-lsn": request.toLsn,
+    "to-name": request.toName,
+    "backup-set": request.backupSet,
+    cluster: request.name,
+  };
+  const given = Object.entries(flags).flatMap(([name, value]) =>
+    value === undefined ? [] : [`--${name} ${shellQuote(value)}`],
+  );
+  const command = [
+    "quorate node init --address ADDRESS --backup PLACE --from-backup backup.json",
+    ...given,
+  ].join(" ");
+  say(
+    `Backup ${plan.backup} and up to ${plan.segments} segments of WAL lead to ${describe(target)}. Nothing is restored yet.`,
+  );
+  say('Save "quorate secret backup" as backup.json on the first new machine, and run there:');
+  say(`  ${command}`);
+  say(
+    "ADDRESS is that machine's. PLACE is for the new cluster's backups, and may be the old one. Add --systemd if it has the package.",
+  );
+  if (request.json === true) {
+    console.log(JSON.stringify({ ...plan, command }, undefined, 2));
+  }
+}
+
+/** Returns the directory. */
+export async function checkInto(request: RestoreRequest, plans: readonly ClusterFile[]): Promise<string> {
+  const { into } = request;
+  if (into === undefined) {
+    throw bad("the directory of the new cluster is missing: add --into DIR");
+  }
+  const dir = path.resolve(into);
+  if (existsSync(dir) && readdirSync(dir).length > 0) {
+    throw cliErrors.error(
+      "directory_in_use",
+      `${dir} is not empty: choose an empty or new directory with --into`,
+    );
+  }
+  checkReachable(dir);
+  for (const { port, purpose } of plans.flatMap(allPorts)) {
+    if (await isPortFree("127.0.0.1", port)) {
+      continue;
+    }
+    throw cliErrors.error(
+      "port_taken",
+      `port ${port} (${purpose}) is used by another program: choose other ports with --base-port`,
+    );
+  }
+  return dir;
+}
+
+export function newPlan(original: OpenCluster, request: RestoreRequest): ClusterFile {
+  const { file } = original;
+  const oldBase = basePortOf(file);
+  const plan = planCluster({
+    cluster: request.name ?? `${file.cluster}-restored`,
+    binDir: file.binDir,
+    nodes: request.nodes ?? file.nodes.length,
+    zones: [...new Set(file.nodes.map(({ zone }) => zone))],
+    policy: file.policy,
+    basePort:
+      request.basePort ??
+      oldBase + portDistance + (file.shards?.length ?? 0) * shardStride(file.nodes.length),
+    gateway: file.shards === undefined && (file.gateways.length > 0 || file.joined === true),
+  });
+  return { ...plan, app: { ...plan.app, user: file.app.user, database: file.app.database } };
+}
+
+/** The archive of a suspended cluster ends before its sleep. Only a leader can show that nothing has happened since. */
+async function pictureAfterWake(original: OpenCluster): ReturnType<typeof takePicture> {
+  const picture = await takePicture(original);
+  return needsWake(picture) ? takeAwakePicture(original).catch(() => picture) : picture;
+}
+
+async function runningCluster(original: OpenCluster): Promise<RunningCluster | undefined> {
+  const { leader, commitLsn } = await pictureAfterWake(original);
+  return leader === null || commitLsn === null ? undefined : { nowMs: Date.now(), lsn: commitLsn };
+}
+
+/** Postgres also calls a segment archived that was damaged or dropped. Pure. */
+export const endsBefore = (lastSegment: string, closed: string | undefined): boolean =>
+  closed !== undefined &&
+  segmentNumber(lastSegment, defaultSegmentBytes) < segmentNumber(closed, defaultSegmentBytes);
+
+/** If the original runs, its last WAL is archived first, so that "latest" is what it says. Returns that segment. */
+export async function archiveNow(original: OpenCluster): Promise<string | undefined> {
+  const picture = await pictureAfterWake(original);
+  const leader = original.file.nodes.find(({ id }) => id === picture.leader);
+  if (leader === undefined) {
+    console.error(
+      "The cluster has no leader that could archive its last WAL, so the newest commits may be missing.",
+    );
+    return undefined;
+  }
+  return await withSocketOf(leader, async (postgres) => {
+    const [row] = await localQuery(
+      postgres,
+      // A switch right behind another one does nothing and names a segment that is never complete.
+      "select pg_walfile_name(pg_create_restore_point('quorate restore')) as file, pg_switch_wal()",
+    );
+    const file = String(row?.["file"]);
+    await poll(
+      async () => {
+        const [stat] = await localQuery(postgres, "select last_archived_wal as wal from pg_stat_archiver");
+        // Null until a new leader has archived anything.
+        return String(stat?.["wal"] ?? "") >= file || undefined;
+      },
+      { what: `${file} to be archived`, timeoutMs: archiveWaitMs, intervalMs: 200 },
+    );
+    return file;
+  }).catch((error: unknown) => {
+    console.error(
+      `The cluster could not archive its last WAL (${messageOf(error)}), so the newest commits may be missing.`,
+    );
+    return undefined;
+  });
+}
+
+function showPlan({ plan }: RestoreSource, request: RestoreRequest, say: (line: string) => void): void {
+  const { backup } = plan;
+  if (request.json === true && request.dryRun === true) {
+    console.log(
+      JSON.stringify(
+        {
+          backup: backup.label,
+          type: backup.type,
+          databaseBytes: backup.databaseBytes,
+          timeline: plan.timeline,
+          firstSegment: plan.firstSegment,
+          lastSegment: plan.lastSegment,
+          segments: plan.segments,
+          archivedUntil: new Date(plan.archivedUntilMs).toISOString(),
+          target: plan.target,
+          into: request.into ?? null,
+        },
+        undefined,
+        2,
+      ),
+    );
+  }
+  say(
+    `backup ${backup.label} (${backup.type}, ${formatBytes(backup.databaseBytes)}) of ${new Date(backup.stoppedAtMs).toISOString()}${backup.damaged ? ", DAMAGED" : ""}`,
+  );
+  say(
+    `WAL ${plan.firstSegment} … ${plan.lastSegment} (${plan.segments} segments), timeline ${plan.timeline}`,
+  );
+  say(`to ${describe(plan.target)}; the archive reaches ${new Date(plan.archivedUntilMs).toISOString()}`);
+}
+
+export async function writeRecords(dir: string, { nodes }: ClusterFile, settings: Settings): Promise<void> {
+  for (const { id } of nodes) {
+    const { state, record } = nodePaths(paths.node(dir, id));
+    mkdirSync(state, { recursive: true, mode: 0o700 });
+    await writeCheckedJson(record, { ...emptyRecord, version: 1, settings });
+  }
+}
+
+/** A failure removes what `work` has made. After a signal the mark stays, or `up` would make empty nodes there. */
+export async function fillDirectory<T>(dir: string, work: () => Promise<T>): Promise<T> {
+  const fresh = !existsSync(dir);
+  try {
+    mkdirSync(dir, { recursive: true, mode: 0o755 });
+    await writeDurable(paths.restoring(dir), "");
+    const made = await work();
+    await removeDurable(paths.restoring(dir));
+    return made;
+  } catch (error) {
+    if (process.env["QUORATE_KEEP"] === undefined) {
+      for (const name of fresh ? ["."] : readdirSync(dir)) {
+        rmSync(path.join(dir, name), { recursive: true, force: true });
+      }
+    }
+    throw error;
+  }
+}
+
+export type RestoredCluster = {
+  readonly cluster: string;
+  readonly dir: string;
+  readonly systemIdentifier: string;
+  readonly timeline: number;
+  readonly backup: string;
+};
+
+async function restoreInto(
+  original: OpenCluster,
+  source: BackupSource,
+  found: RestoreSource,
+  request: RestoreRequest,
+  say: (line: string) => void,
+): Promise<RestoredCluster> {
+  const dir = path.resolve(request.into ?? "");
+  const { config } = source;
+  // Not the node's binDir: root would run what that node's user has chosen.
+  const binDir = await programsForBackup(original.file.binDir, found.plan.backup.major);
+  const plan = { ...newPlan(original, request), binDir };
+  const identity = await fillDirectory(dir, async () => {
+    writeCluster(dir, plan, config.postgres.settings, localBackup(config.backup.pgbackrest));
+    openDirToPostgres(dir);
+    betweenSteps();
+    const first = plan.nodes[0]?.id ?? "n1";
+    const into = loadSidecarConfig(paths.sidecarConfig(dir, first));
+    const { identity, settings } = await restoreFirstNode({
+      source,
+      found,
+      into,
+      check: request.check === true,
+      say,
+    });
+    // Who restores one shard has asked for its rows.
+    const ofShard = original.file.shards === undefined ? {} : { "quorate_sharding.one_shard": "on" };
+    await writeRecords(dir, plan, { ...settings, ...ofShard });
+    return identity;
+  });
+  say("");
+  say(
+    `The new cluster ${plan.cluster} (system identifier ${identity.systemIdentifier}) is ready. Start it with`,
+  );
+  say(`  quorate up --dir ${shellWord(dir)}`);
+  if (original.file.shards !== undefined) {
+    say(
+      `It has only the rows of ${original.file.cluster}, and can't take that shard's place. Without --shard, all shards are restored.`,
+    );
+  }
+  const { label } = found.plan.backup;
+  return { cluster: plan.cluster, dir, backup: label, ...identity };
+}

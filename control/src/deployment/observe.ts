@@ -1,0 +1,149 @@
+/** Asks every sidecar of the cluster once, all at the same time. */
+
+import { fullDirectory, messageOf } from "@quorate/common";
+import type { NodeStatus } from "@quorate/proto";
+import {
+  type Description,
+  manage,
+  type Operation,
+  type ReplyOf,
+  type RequestOf,
+} from "@quorate/proto/management.ts";
+import { cliErrors } from "../error-codes.ts";
+import { type ClusterNode, findNode, type OpenCluster, paths } from "../providers/local/files.ts";
+import { type ClusterPicture, pictureOf, type Sighting } from "../status/cluster-status.ts";
+import { askStatus } from "./client-cache.ts";
+
+const askTimeoutMs = 3_000;
+const slowTries = 4;
+
+export function grpcAddress(node: Pick<ClusterNode, "host" | "ports">): string {
+  return `${node.host}:${node.ports.grpc}`;
+}
+
+export function sightingOf(node: ClusterNode, status: NodeStatus | undefined, problem?: string): Sighting {
+  const { id, zone, host, ports } = node;
+  return {
+    id,
+    zone,
+    host,
+    port: ports.postgres,
+    ...(ports.pooler === undefined ? {} : { poolerPort: ports.pooler }),
+    status,
+    ...(problem === undefined ? {} : { problem }),
+  };
+}
+
+async function ask({ dir, remote }: OpenCluster, node: ClusterNode): Promise<Sighting> {
+  try {
+    return sightingOf(node, await askStatus(grpcAddress(node), askTimeoutMs));
+  } catch (error) {
+    const sighting = sightingOf(node, undefined, `its sidecar doesn't answer: ${messageOf(error)}`);
+    return remote === true
+      ? sighting
+      : { ...sighting, diskFull: await fullDirectory([paths.node(dir, node.id)]).catch(() => null) };
+  }
+}
+
+export async function takeSightings(cluster: OpenCluster): Promise<Sighting[]> {
+  return Promise.all(cluster.file.nodes.map((node) => ask(cluster, node)));
+}
+
+export async function takePicture(cluster: OpenCluster): Promise<ClusterPicture> {
+  return pictureOf(cluster.file.cluster, await takeSightings(cluster), cluster.remote);
+}
+
+/** No program listens there, or it refuses us. Asking again changes nothing. */
+export function isDown({ nodes }: ClusterPicture): boolean {
+  return nodes.every(({ problem }) =>
+    /No connection established|ECONNREFUSED|cluster's token/.test(problem ?? ""),
+  );
+}
+
+/** The leader has answered, or most nodes have and none of them hears one. */
+export function isLeaderKnown(statuses: readonly NodeStatus[], nodeCount: number): boolean {
+  const hearsOne = ({ receiver }: NodeStatus): boolean =>
+    receiver?.state === "streaming" && receiver.lastMessageAgeMs < askTimeoutMs;
+  return (
+    statuses.some(({ state }) => state === "leader") ||
+    (statuses.length > nodeCount / 2 && !statuses.some(hearsOne))
+  );
+}
+
+/** The picture of a cluster of which at least one sidecar answers. */
+export async function takeLivePicture(cluster: OpenCluster): Promise<ClusterPicture> {
+  const answers = ({ nodes }: ClusterPicture): boolean => nodes.some(({ problem }) => problem === null);
+  let picture = await takePicture(cluster);
+  // Slow is not the same as down.
+  for (let more = 0; more < slowTries && !answers(picture) && !isDown(picture); more++) {
+    picture = await takePicture(cluster);
+  }
+  if (!answers(picture)) {
+    const strange = picture.nodes.find(({ problem }) => problem?.includes("cluster's token") === true);
+    if (strange !== undefined) {
+      throw cliErrors.error("refused", `${strange.id}: ${strange.problem}: check tokenFile in cluster.json`);
+    }
+    throw notRunning(cluster);
+  }
+  return picture;
+}
+
+export const needsWake = ({ leader, nodes }: ClusterPicture): boolean =>
+  leader === null && nodes.some(({ role }) => role === "suspended" || role === "waking");
+
+/** A suspended cluster is woken first. */
+export async function takeAwakePicture(cluster: OpenCluster): Promise<ClusterPicture> {
+  const picture = await takeLivePicture(cluster);
+  if (!needsWake(picture)) {
+    return picture;
+  }
+  const { withSession } = await import("../nodes/cohort.ts");
+  return withSession(cluster, () => takeLivePicture(cluster));
+}
+
+export async function leaderNode(cluster: OpenCluster): Promise<ClusterNode> {
+  const isOnlySlow = ({ leader, nodes }: ClusterPicture): boolean =>
+    leader === null && nodes.some(({ hearsLeader }) => hearsLeader);
+  let picture = await takeAwakePicture(cluster);
+  for (let more = 0; more < slowTries && isOnlySlow(picture); more++) {
+    picture = await takeLivePicture(cluster);
+  }
+  if (picture.leader === null) {
+    throw cliErrors.error(
+      "no_leader",
+      `no node leads ${cluster.file.shards === undefined ? "the cluster" : cluster.file.cluster} at the moment: see "quorate status", and "quorate logs" for the reason`,
+    );
+  }
+  return findNode(cluster, picture.leader);
+}
+
+export function notRunning({ dir, remote, file }: OpenCluster): Error {
+  const none = file.shards === undefined ? "no node" : `no node of ${file.cluster}`;
+  return remote === true
+    ? cliErrors.error("node_unreachable", `${none} answers at its own address: see "quorate status"`)
+    : cliErrors.error("not_running", `the cluster in ${dir} is not running: start it with "quorate up"`);
+}
+
+/** The first one that answers. */
+export function anyNode(cluster: OpenCluster): Promise<ClusterNode> {
+  const asked = cluster.file.nodes.map((node) =>
+    manage(grpcAddress(node), "describe", {}, slowTries * askTimeoutMs).then(() => node),
+  );
+  return Promise.any(asked).catch(() => Promise.reject(notRunning(cluster)));
+}
+
+export async function askLeader<Name extends Operation>(
+  cluster: OpenCluster,
+  operation: Name,
+  request: RequestOf<Name>,
+): Promise<ReplyOf<Name>> {
+  return manage(grpcAddress(await leaderNode(cluster)), operation, request);
+}
+
+/** Of the nodes that answer. */
+export async function describeAll({ file }: OpenCluster): Promise<Description[]> {
+  const asked = file.nodes.map((node) =>
+    manage(grpcAddress(node), "describe", { recheck: true }, askTimeoutMs).catch(() => []),
+  );
+  return (await Promise.all(asked)).flat();
+}

@@ -1,0 +1,113 @@
+/**
+ * The shards of a cluster, in a directory or on machines. Machines list where shards are, and home's record says which
+ * of them are members. In a directory, all are.
+ */
+import { existsSync } from "node:fs";
+import type { JoinedShards } from "@quorate/config/cluster-record.ts";
+import { sidecarAddress } from "@quorate/config/shard-list.ts";
+import { useClientAccess } from "@quorate/proto";
+import { type Description, manage } from "@quorate/proto/management.ts";
+import { cliErrors } from "../error-codes.ts";
+import {
+  homeDirOf,
+  type OpenCluster,
+  openCluster,
+  paths,
+  shardDir,
+  shardsOf,
+} from "../providers/local/files.ts";
+import { askLeader } from "./observe.ts";
+
+export const describeTimeoutMs = 10_000;
+
+export function describedCluster(
+  { cluster, app, record, shards }: Description,
+  tls: OpenCluster["file"]["tls"],
+): OpenCluster {
+  const nodes = record.nodes.map(({ machine: _, ...node }) => node);
+  const local = { host: "", binDir: "", policy: "", orchestrators: [], gateways: [] };
+  const names = shards && { shards: shards.map(({ name }) => name) };
+  return {
+    dir: "/",
+    remote: true,
+    ...(shards && { places: shards }),
+    file: {
+      version: 1,
+      cluster,
+      joined: true,
+      tls,
+      nodes,
+      app: { ...app, passwordFile: "" },
+      ...local,
+      ...names,
+    },
+  };
+}
+
+export const notListed = (by: string, shard: string): Error =>
+  cliErrors.error(
+    "wrong_shard",
+    `${by} doesn't list the shard ${shard}: add it to the shardsFile of each node, and try again`,
+  );
+
+/** As it is now. No other shard is asked. If no node answers, it has the listed ones, without what only they know. */
+export async function openShard(cluster: OpenCluster, name: string): Promise<OpenCluster> {
+  const { places, file } = cluster;
+  if (places === undefined) {
+    return openCluster(shardDir(homeDirOf(cluster), file.shards ?? [name], name));
+  }
+  const sidecars = places.find((each) => each.name === name)?.sidecars;
+  if (sidecars === undefined) {
+    throw notListed(file.cluster, name);
+  }
+  const addresses = sidecars.map(sidecarAddress);
+  useClientAccess({ tls: file.tls, cluster: name }, addresses);
+  const asked = addresses.map((address) => manage(address, "describe", {}, describeTimeoutMs));
+  const described = await Promise.any(asked).catch(() => undefined);
+  if (described !== undefined) {
+    return describedCluster(
+      { ...described, shards: described.shards?.length ? described.shards : [...places] },
+      file.tls,
+    );
+  }
+  const nodes = sidecars.map(({ id, host, grpcPort: grpc }) => ({
+    id,
+    host,
+    zone: "?",
+    region: "?",
+    ports: { postgres: 0, grpc, http: 0 },
+  }));
+  return { ...cluster, file: { ...file, cluster: name, nodes } };
+}
+
+export const openShards = (home: OpenCluster, names: readonly string[]): Promise<OpenCluster[]> =>
+  Promise.all(names.map((name) => (name === home.file.cluster ? home : openShard(home, name))));
+
+/** Home first. Also those that are no members, so it needs no leader. A cluster without shards is the only one. */
+export const listedShards = (home: OpenCluster): Promise<OpenCluster[]> =>
+  openShards(home, home.file.shards ?? [home.file.cluster]);
+
+/** As they are now. Undefined: there are no shards, or none has joined yet. */
+export async function joinedShards(home: OpenCluster): Promise<JoinedShards | undefined> {
+  if (home.file.shards === undefined) {
+    return undefined;
+  }
+  if (home.remote === true) {
+    return (await askLeader(home, "record", {})).shards;
+  }
+  const all = shardsOf(openCluster(home.dir));
+  const names = (shards: OpenCluster[]) => shards.map(({ file }) => file.cluster);
+  return { names: names(all), adding: names(all.filter(({ dir }) => existsSync(paths.adding(dir)))) };
+}
+
+export async function needJoined(home: OpenCluster): Promise<JoinedShards> {
+  const joined = await joinedShards(home);
+  if (joined === undefined) {
+    throw cliErrors.error("refused", 'the shards have not joined yet: run "quorate shard join" first');
+  }
+  return joined;
+}
+
+/** Home first. */
+export const memberShards = async (home: OpenCluster): Promise<OpenCluster[]> =>
+  openShards(home, (await needJoined(home)).names);

@@ -1,0 +1,43 @@
+/** The superuser logs in only at a node's local socket. An operator gets there through the node's sidecar. */
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { tunnel } from "@quorate/proto/management.ts";
+import { Tunnels } from "@quorate/proto/tunnels.ts";
+import type { ClusterNode } from "../providers/local/files.ts";
+import { grpcAddress } from "./observe.ts";
+
+/** While `work` runs, a socket in a private directory of this machine leads there. */
+export async function withSocketOf<T>(
+  node: { readonly host: string; readonly ports: Pick<ClusterNode["ports"], "grpc" | "postgres"> },
+  work: (server: LocalServer) => Promise<T>,
+): Promise<T> {
+  const socketDirectory = mkdtempSync(path.join(tmpdir(), "quorate-"));
+  const port = node.ports.postgres;
+  const server = createServer((socket) => {
+    socket.on("error", (error) => console.error(`quorate: ${error.message}`));
+    tunnel(`${node.host}:${node.ports.grpc}`, socket);
+  });
+  try {
+    await once(server.listen(path.join(socketDirectory, `.s.PGSQL.${port}`)), "listening");
+    return await work({ socketDirectory, port });
+  } finally {
+    server.close();
+    rmSync(socketDirectory, { recursive: true, force: true });
+  }
+}
+
+let tunnels: Tunnels | undefined;
+
+/** The same until this process ends, for commands that work on many nodes at once. */
+export function lastingSocketOf(cluster: string, node: ClusterNode): Promise<LocalServer> {
+  if (tunnels === undefined) {
+    const directory = mkdtempSync(path.join(tmpdir(), "quorate-"));
+    process.once("exit", () => rmSync(directory, { recursive: true, force: true }));
+    tunnels = new Tunnels(directory, (error) => console.error(`quorate: ${error.message}`));
+  }
+  return tunnels.to(cluster, grpcAddress(node));
+}

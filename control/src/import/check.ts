@@ -1,0 +1,102 @@
+/** quorate import check. The leader does the checking, because it is the one that must reach the old server. */
+import { type ImportReport, type ImportWish, importWishSchema } from "@quorate/config/import-wish.ts";
+import { manage } from "@quorate/proto/management.ts";
+import { z } from "zod";
+import { clientAddresses } from "../access/connect.ts";
+import { grpcAddress, leaderNode } from "../deployment/observe.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+import { bad } from "../providers/machines/places.ts";
+import { answer, counted, say } from "../report.ts";
+import { parseSources } from "./url.ts";
+
+export type SourceOptions = {
+  readonly database?: string;
+  readonly passwordFile?: string;
+  readonly oneWay?: boolean;
+  readonly excludeSchema?: readonly string[];
+  readonly excludeTable?: readonly string[];
+  readonly excludeExtension?: readonly string[];
+};
+
+const checkTimeoutMs = 300_000;
+
+function wishOf(
+  cluster: OpenCluster,
+  { source, secret }: Pick<ImportWish, "source" | "secret">,
+  options: SourceOptions,
+): ImportWish {
+  const { database = source.database, oneWay } = options;
+  const { excludeSchema: schemas, excludeTable: tables, excludeExtension: extensions } = options;
+  const wish = importWishSchema.safeParse({
+    source,
+    secret,
+    database,
+    address: clientAddresses(cluster),
+    oneWay,
+    ...((schemas ?? tables ?? extensions) && { leftOut: { schemas, tables, extensions } }),
+  });
+  if (!wish.success) {
+    throw bad(z.prettifyError(wish.error));
+  }
+  return wish.data;
+}
+
+export const isBlocked = ({ findings }: ImportReport): boolean =>
+  findings.some(({ level }) => level === "blocks");
+
+/** A leader that knows them says what they match, or that they match nothing. */
+export const ignoresExclusions = (
+  wish: Pick<ImportWish, "leftOut">,
+  { source, findings }: ImportReport,
+): boolean =>
+  wish.leftOut !== undefined &&
+  source !== null &&
+  !findings.some(({ topic }) => /^(left_out|unmatched)$/.test(topic));
+
+type Examined = { readonly wish: ImportWish; readonly report: ImportReport };
+
+/** Of several hosts, the first one that answers and is no standby counts. */
+async function findPrimary(cluster: OpenCluster, url: string, options: SourceOptions): Promise<Examined> {
+  const wishes = parseSources(url, options.passwordFile, process.env).map((each) =>
+    wishOf(cluster, each, options),
+  );
+  const leader = grpcAddress(await leaderNode(cluster));
+  const tried: Examined[] = [];
+  for (const wish of wishes) {
+    const report = await manage(leader, "checkImport", wish, checkTimeoutMs);
+    if (report.source !== null && !report.findings.some(({ topic }) => topic === "standby")) {
+      return { wish, report };
+    }
+    tried.push({ wish, report });
+  }
+  return (tried.find(({ report }) => report.source !== null) ?? tried[0]) as Examined;
+}
+
+/** Says what it finds. */
+export async function examine(cluster: OpenCluster, url: string, options: SourceOptions): Promise<Examined> {
+  const { wish, report } = await findPrimary(cluster, url, options);
+  if (ignoresExclusions(wish, report)) {
+    throw bad("the leader runs an earlier release, which would leave nothing out: finish the upgrade first");
+  }
+  const { host, port, database } = wish.source;
+  if (report.source !== null) {
+    const { version, tables, size } = report.source;
+    say(`${host}:${port}/${database}: PostgreSQL ${version}, ${counted(tables, "table")}, ${size}`);
+  }
+  for (const { level, text, mend } of report.findings) {
+    say(`${level.padEnd(7)} ${text}`);
+    for (const line of mend) {
+      say(`          ${line}`);
+    }
+  }
+  return { wish, report };
+}
+
+/** False if anything blocks. */
+export async function check(cluster: OpenCluster, url: string, options: SourceOptions): Promise<boolean> {
+  const { report } = await examine(cluster, url, options);
+  const ok = !isBlocked(report);
+  say(ok ? "Nothing blocks the import." : "Mend what blocks the import, and check again.");
+  answer({ ok, ...report });
+  return ok;
+}

@@ -1,0 +1,36 @@
+/** quorate import */
+
+import { cliErrors } from "../error-codes.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+import { answer, say } from "../report.ts";
+import { beginWorkflow, type StartOptions } from "../workflows/records.ts";
+import { watchUntilFollowing } from "../workflows/verbs.ts";
+import { examine, isBlocked, type SourceOptions } from "./check.ts";
+
+export type ImportOptions = SourceOptions & StartOptions & { readonly name?: string };
+
+export async function startImport(cluster: OpenCluster, url: string, options: ImportOptions): Promise<void> {
+  const { wish, report } = await examine(cluster, url, options);
+  const { source, database } = wish;
+  if (isBlocked(report)) {
+    throw cliErrors.error("refused", "nothing was changed: mend what blocks the import, and try again");
+  }
+  const { name = `import-${database.replace(/[^\w.-]/g, "_")}` } = options;
+  if (options.dryRun === true) {
+    const steps = [
+      `make the roles, the database ${database} and its schema here`,
+      "make a schema, a publication and a replication slot on the old server",
+      "copy the rows, and follow their changes",
+      "make the indexes and constraints",
+      "compare all rows of both sides",
+      `follow until "quorate workflow switch ${name}"`,
+    ];
+    [`${name} would:`, ...steps.map((step, at) => `  ${at + 1}. ${step}`)].forEach(say);
+    answer({ steps, ...report });
+    return;
+  }
+  const summary = `${source.host}:${source.port}/${source.database} into ${database}${wish.oneWay ? ", one way" : ""}`;
+  const call = "quorate.start_workflow($1, 'import', $2, $3)";
+  await beginWorkflow(cluster, options, call, name, summary, JSON.stringify(wish));
+  answer(await watchUntilFollowing(cluster, name, options));
+}

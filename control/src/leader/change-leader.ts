@@ -1,0 +1,216 @@
+/**
+ * quorate switchover, quorate failover: this process is a coordinator like the orchestrators, and runs the same core.
+ */
+
+import { createLogger } from "@quorate/common";
+import {
+  backlogOf,
+  defaultPlannedChangeOptions,
+  defaultReadinessOptions,
+  type NodeId,
+  noLsn,
+} from "@quorate/consensus";
+import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { askLeader, changeAsPlanned } from "@quorate/orchestrator/shell/hand-over.ts";
+import { wakeIfAsleep } from "@quorate/orchestrator/shell/sleep.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { grpcAddress, notRunning } from "../deployment/observe.ts";
+import { cliErrors } from "../error-codes.ts";
+import { leaderAmong } from "../nodes/bring-up-step.ts";
+import { findNode, type OpenCluster } from "../providers/local/files.ts";
+import { answer, say } from "../report.ts";
+import { isStreaming } from "../status/cluster-status.ts";
+import { waitForSlots, warnOfKnownSlots, warnOfSlots } from "./lacking-slots.ts";
+import { type LeaderPlanInput, leaderPlan } from "./leader-plan.ts";
+import { chooseSuccessor, unfitness } from "./successor.ts";
+
+const changeTimeoutMs = 30_000;
+const regroupTimeoutMs = 15_000;
+
+type Situation = {
+  readonly session: CohortSession;
+  readonly leader: NodeStatus | undefined;
+  readonly to: NodeId;
+  readonly startedMs: number;
+};
+
+async function withSituation(
+  verb: LeaderPlanInput["verb"],
+  cluster: OpenCluster,
+  wished: string | undefined,
+  act: (situation: Situation) => Promise<void>,
+): Promise<void> {
+  if (wished !== undefined) {
+    findNode(cluster, wished);
+  }
+  const session = new CohortSession({
+    addresses: cluster.file.nodes.map(grpcAddress),
+    log: createLogger({ name: "cli", level: "silent" }),
+    onNote: (text) => say(`  ${text}`),
+  });
+  try {
+    await session.hear(
+      (statuses) =>
+        (verb === "failover" ? statuses.length > 0 : leaderAmong(statuses) !== undefined) &&
+        (wished === undefined || statuses.some(({ node }) => node === wished)),
+    );
+    if (session.statuses().length === 0) {
+      throw notRunning(cluster);
+    }
+    await wakeIfAsleep(session);
+    const leader = leaderAmong(session.statuses());
+    const flushed = new Map(session.statuses().map((status) => [status.node, status.flushedLsn ?? noLsn]));
+    const to = chooseSuccessor({
+      observation: session.observation(),
+      leader: leader?.node,
+      flushed,
+      ...(wished === undefined ? {} : { to: wished }),
+    });
+    await act({ session, leader, to, startedMs: performance.now() });
+  } finally {
+    session.close();
+  }
+}
+
+/** The leader changed; wait until all in reach stream from it, so that the next errand finds a whole cluster. */
+async function regroup({ session, to, startedMs }: Situation): Promise<void> {
+  const tookMs = Math.round(performance.now() - startedMs);
+  const waiting = (): NodeId[] => {
+    const leader = leaderAmong(session.statuses());
+    return session
+      .statuses()
+      .filter(
+        (status) => status.node !== leader?.node && !status.operatorStopped && status.postgres !== "absent",
+      )
+      .filter((status) => !isStreaming(status, leader))
+      .map((status) => status.node);
+  };
+  await session.waitFor(() => waiting().length === 0 || undefined, regroupTimeoutMs);
+  const term = leaderAmong(session.statuses())?.term;
+  say(`${to} leads term ${term} after ${tookMs} ms`);
+  const late = waiting();
+  answer({ leader: to, term: term ?? null, durationMs: tookMs, late });
+  if (late.length > 0) {
+    say(`${late.join(", ")} did not follow yet; the orchestrators take care of that`);
+  }
+}
+
+export type HandOverOptions = {
+  /** In seconds. */
+  readonly wait?: number;
+  readonly force?: boolean;
+};
+
+export type LeaderOptions = HandOverOptions & {
+  readonly to?: string;
+  readonly dryRun?: boolean;
+};
+
+function warnOfChecks(session: CohortSession, to: NodeId): void {
+  const why = unfitness(session.observation(), to);
+  if (why !== undefined) {
+    say(`warning: ${why}`);
+  }
+}
+
+/** Changes nothing. */
+async function showPlan(verb: LeaderPlanInput["verb"], { session, leader, to }: Situation): Promise<void> {
+  const end = leader?.flushedLsn ?? noLsn;
+  const has = session.status(to)?.flushedLsn ?? noLsn;
+  const steps = leaderPlan({
+    verb,
+    leader: leader === undefined ? null : { id: leader.node, term: leader.term },
+    to,
+    others: session.statuses().flatMap(({ node }) => (node === to ? [] : [node])),
+    lacksBytes: end > has ? end - has : 0n,
+    unreplayedBytes: backlogOf({ appliedLsn: session.status(to)?.appliedLsn }, has) ?? 0n,
+    facts: verb === "switchover" && leader !== undefined ? await askLeader(leader, false) : null,
+  });
+  for (const [index, { what }] of steps.entries()) {
+    say(`${index + 1}. ${what}`);
+  }
+  warnOfChecks(session, to);
+  const lostSlots =
+    verb === "switchover" && leader !== undefined
+      ? await warnOfSlots(session, leader, to)
+      : warnOfKnownSlots(session, leader, to);
+  say("Then it is done. Nothing has been changed.");
+  answer({ steps, lostSlots });
+}
+
+export async function failover(cluster: OpenCluster, options: LeaderOptions): Promise<void> {
+  await withSituation("failover", cluster, options.to, async (situation) => {
+    const { session, leader, to } = situation;
+    if (options.dryRun === true) {
+      return showPlan("failover", situation);
+    }
+    say(`failing over ${leader === undefined ? "" : `from ${leader.node} `}to ${to}`);
+    warnOfChecks(session, to);
+    warnOfKnownSlots(session, leader, to);
+    const outcome = await session.changeLeader(
+      { reason: "failover requested by an operator", candidate: to },
+      changeTimeoutMs,
+    );
+    await session.record({
+      kind: "planned",
+      row: "failover",
+      reason: "failover requested by an operator",
+      outcome: outcome.kind === "failed" ? outcome.reason : `${outcome.leader} leads term ${outcome.term}`,
+      ok: outcome.kind === "established",
+      durationMs: Math.round(performance.now() - situation.startedMs),
+      node: to,
+    });
+    if (outcome.kind === "failed") {
+      throw cliErrors.error("leader_change_failed", outcome.reason);
+    }
+    await regroup(situation);
+  });
+}
+
+export async function switchover(cluster: OpenCluster, options: LeaderOptions): Promise<void> {
+  await withSituation("switchover", cluster, options.to, async (situation) => {
+    const { session, leader, to } = situation;
+    if (leader === undefined) {
+      throw cliErrors.error(
+        "no_leader",
+        'no node leads at the moment, so there is nothing to hand over; use "quorate failover"',
+      );
+    }
+    const unfit = unfitness(session.observation(), to);
+    if (unfit !== undefined && options.to !== undefined && options.force !== true) {
+      throw cliErrors.error(
+        "leader_change_failed",
+        `${unfit}\nNothing was changed. To hand over to ${to} all the same, add --force`,
+      );
+    }
+    if (options.dryRun === true) {
+      return showPlan("switchover", situation);
+    }
+    say(`handing the leadership over from ${leader.node} to ${to}`);
+    const problem = await handOver(session, leader, to, options);
+    if (problem !== undefined) {
+      throw cliErrors.error("leader_change_failed", problem);
+    }
+    await regroup(situation);
+  });
+}
+
+/** A planned change. Undefined if it worked, otherwise the reason (then the old leader continues). */
+export async function handOver(
+  session: CohortSession,
+  leader: NodeStatus,
+  to: NodeId,
+  { wait = defaultReadinessOptions.waitMs / 1_000, force = false }: HandOverOptions = {},
+): Promise<string | undefined> {
+  warnOfChecks(session, to);
+  await waitForSlots(session, leader, to);
+  const reason = `an operator hands the leadership over from ${leader.node}`;
+  const request = {
+    leader: leader.node,
+    term: leader.term,
+    to,
+    reason,
+    options: { ...defaultPlannedChangeOptions, ...(force && { mostUnreplayedBytes: undefined }) },
+  };
+  return changeAsPlanned(session, request, (line) => say(`  ${line}`), { waitMs: wait * 1_000, force });
+}

@@ -1,0 +1,84 @@
+/** Before an operator's leader change: names the slots that the next leader lacks, and waits a little for copies. */
+import { sleep } from "@quorate/common";
+import {
+  describeSlotLoss,
+  lostSlots,
+  type NodeId,
+  noLsn,
+  type SlotLoss,
+  type SlotOfLeader,
+  slotsInStatus,
+  successors,
+} from "@quorate/consensus";
+import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { listSlots } from "@quorate/orchestrator/shell/slot-list.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { manage } from "@quorate/proto/management.ts";
+import { withSocketOf } from "../deployment/superuser.ts";
+import { leaderAmong } from "../nodes/bring-up-step.ts";
+import { say } from "../report.ts";
+
+const askMs = 3_000;
+const waitMs = 5_000;
+const againMs = 500;
+
+/** Its status lacks a slot that was made a moment ago, and that of an older release has only failover slots. */
+async function slotsOf(leader: NodeStatus): Promise<readonly SlotOfLeader[]> {
+  const place = { host: leader.host, ports: { grpc: leader.grpcPort, postgres: leader.pgPort } };
+  const asked = await withSocketOf(place, (server) => listSlots(server, askMs)).catch(() => undefined);
+  return asked ?? slotsInStatus(leader);
+}
+
+function warn(losses: readonly SlotLoss[], to: NodeId): readonly SlotLoss[] {
+  for (const loss of losses) {
+    say(`warning: ${describeSlotLoss(loss, to)}`);
+  }
+  return losses;
+}
+
+/** For a failover, which doesn't ask the leader. */
+export function warnOfKnownSlots(
+  session: CohortSession,
+  leader: NodeStatus | undefined,
+  to: NodeId,
+): readonly SlotLoss[] {
+  return warn(lostSlots(slotsInStatus(leader ?? {}), session.status(to) ?? {}), to);
+}
+
+/** For a dry run. */
+export async function warnOfSlots(
+  session: CohortSession,
+  leader: NodeStatus,
+  to: NodeId,
+): Promise<readonly SlotLoss[]> {
+  return warn(lostSlots(await slotsOf(leader), session.status(to) ?? {}), to);
+}
+
+/** Before these nodes restart one after the other, and the leader among them hands over. */
+export async function warnBeforeRestarts(session: CohortSession, ids: readonly string[]): Promise<void> {
+  const leader = leaderAmong(session.statuses());
+  const flushed = new Map(session.statuses().map((status) => [status.node, status.flushedLsn ?? noLsn]));
+  const [to] = successors(session.observation(), leader?.node, flushed);
+  if (leader !== undefined && to !== undefined && ids.includes(leader.node)) {
+    await warnOfSlots(session, leader, to);
+  }
+}
+
+/** Nothing is held meanwhile. The wait is short, because a copy may need traffic that never comes. */
+export async function waitForSlots(session: CohortSession, leader: NodeStatus, to: NodeId): Promise<void> {
+  const slots = await slotsOf(leader);
+  const losses = (): SlotLoss[] => lostSlots(slots, session.status(to) ?? {});
+  const awaited = (): SlotLoss | undefined => losses().find(({ why }) => why === "not_copied");
+  const next = session.status(to);
+  if (awaited() !== undefined) {
+    say(`  waiting up to ${waitMs / 1_000} s until ${to} has copies of the logical slots`);
+  }
+  const untilMs = performance.now() + waitMs;
+  for (let loss = awaited(); loss && next && performance.now() < untilMs; loss = awaited()) {
+    // The question wakes PostgreSQL's copier, which may sleep for 30 s.
+    const asked = manage(`${next.host}:${next.grpcPort}`, "lacksSlot", { name: loss.name }, againMs);
+    await asked.catch(() => undefined);
+    await sleep(againMs);
+  }
+  warn(losses(), to);
+}

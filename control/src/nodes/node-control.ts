@@ -1,0 +1,118 @@
+/** quorate node stop|start|restart|kill */
+import { messageOf } from "@quorate/common";
+import { defaultDetectorOptions, whyNotStopped } from "@quorate/consensus";
+import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { type ControlAction, connectSidecar } from "@quorate/proto";
+import { grpcAddress } from "../deployment/observe.ts";
+import { cliErrors } from "../error-codes.ts";
+import { type ClusterNode, findNode, type OpenCluster } from "../providers/local/files.ts";
+import { answer, say } from "../report.ts";
+import { withSession } from "./cohort.ts";
+import { failureOf } from "./rolling.ts";
+
+/** Of time in which no node advances: a stop may take as long as its checkpoint. */
+const idleTimeoutMs = 60_000;
+const requestDeadlineMs = 86_400_000;
+
+export type OperatorAction = Extract<ControlAction, "start" | "stop" | "restart" | "kill">;
+
+const done: Record<OperatorAction, string> = {
+  start: "started",
+  stop: "stopped",
+  restart: "restarted",
+  kill: "killed",
+};
+
+/** Returns the process that runs then. */
+async function ask(node: ClusterNode, action: OperatorAction, signal: AbortSignal): Promise<number | null> {
+  const client = connectSidecar(grpcAddress(node));
+  try {
+    const reply = await client
+      .control({ action }, { deadlineMs: requestDeadlineMs, signal })
+      .catch((error: unknown) => {
+        throw cliErrors.error(
+          "node_unreachable",
+          `the sidecar of ${node.id} doesn't answer (${messageOf(error)}): start its service, or a local cluster with "quorate up"`,
+        );
+      });
+    if (!reply.ok) {
+      throw cliErrors.error("refused", `${node.id} refused to ${action}: ${reply.refusal.message}`);
+    }
+    const { pid, postgres } = reply.status;
+    const hasData = postgres !== "absent" && postgres !== "cloning";
+    const what = hasData ? done[action] : "has no data yet, and starts after it has been copied";
+    say(`${node.id}: ${what}${pid === null ? "" : `, process ${pid}`}`);
+    return pid;
+  } finally {
+    client.close();
+  }
+}
+
+/** A Postgres that can't start is seen in its status, long before the request ends. */
+async function askAndWatch(
+  session: CohortSession,
+  node: ClusterNode,
+  action: OperatorAction,
+): Promise<number | null> {
+  const giveUp = new AbortController();
+  const asked = ask(node, action, giveUp.signal);
+  const failure = action === "start" || action === "restart" ? failureOf(session, node.id) : () => undefined;
+  let answered = false;
+  const settled = asked
+    .catch(() => undefined)
+    .then(() => {
+      answered = true;
+      return "";
+    });
+  const watched = session.waitWhileAdvancing(() => (answered ? "" : failure()), idleTimeoutMs, say);
+  const problem = await Promise.race([settled, watched]);
+  giveUp.abort();
+  if (problem) {
+    throw cliErrors.error("refused", `${problem}. Its sidecar keeps trying`);
+  }
+  return asked;
+}
+
+function refuseToEndWrites(session: CohortSession, { id }: ClusterNode): void {
+  const why = whyNotStopped(session.observation(), id, defaultDetectorOptions.silentMs);
+  if (why !== null) {
+    throw cliErrors.error(
+      "refused",
+      `without ${id}, NO WRITE IS POSSIBLE (${why}). Nothing was changed. To stop it all the same, add --force`,
+    );
+  }
+}
+
+export async function nodeControl(
+  cluster: OpenCluster,
+  action: OperatorAction,
+  id: string,
+  { force = false }: { force?: boolean } = {},
+): Promise<void> {
+  const node = findNode(cluster, id);
+  const pid = await withSession(cluster, async (session) => {
+    if (action === "stop" && !force) {
+      refuseToEndWrites(session, node);
+    }
+    const startedMs = performance.now();
+    const record = (outcome: string, ok: boolean): Promise<void> =>
+      session.record({
+        kind: "planned",
+        row: `node_${action}`,
+        reason: `an operator ran "quorate node ${action} ${id}"`,
+        outcome,
+        ok,
+        durationMs: Math.round(performance.now() - startedMs),
+        node: id,
+      });
+    try {
+      const running = await askAndWatch(session, node, action);
+      await record(`${id}: ${done[action]}`, true);
+      return running;
+    } catch (error) {
+      await record(messageOf(error), false);
+      throw error;
+    }
+  });
+  answer({ node: id, action, pid });
+}

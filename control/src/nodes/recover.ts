@@ -1,0 +1,228 @@
+/** quorate cluster recover: shows what may be lost without the missing machines, asks, and waits for the sidecars. */
+import { createInterface } from "node:readline/promises";
+import { poll } from "@quorate/common";
+import { connectSidecar } from "@quorate/proto";
+import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { grpcAddress, needsWake, takeLivePicture, takeSightings } from "../deployment/observe.ts";
+import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
+import { revokeInFiles } from "../providers/local/certs.ts";
+import { type ClusterNode, findNode, type OpenCluster, openCluster } from "../providers/local/files.ts";
+import { needSupervisor, removeNodeFiles, setPolicy, tellSupervisor } from "../providers/local/membership.ts";
+import { answer, say } from "../report.ts";
+import { changePolicy, tellOtherShards } from "./cohort.ts";
+
+export type RecoverOptions = { readonly acceptLoss?: boolean; readonly dryRun?: boolean };
+type Plan = ReplyOf<"planRecovery">;
+
+/** A survivor may have much to replay. */
+const leadTimeoutMs = 3_600_000;
+const wakeTimeoutMs = 60_000;
+
+const moment = (iso: string): string => `${iso.slice(0, 19).replace("T", " ")} UTC`;
+
+function lossLines({ survivors, loss }: Plan): string[] {
+  if (loss === undefined) {
+    return [];
+  }
+  const names = survivors.join(", ");
+  if (loss.isNone) {
+    return [`No acknowledged commit is lost: none was possible without ${names}.`];
+  }
+  const last =
+    loss.lastCommitAt === null
+      ? ""
+      : ` The last commit that was replayed is of ${moment(loss.lastCommitAt)}.`;
+  const archive = {
+    none: "There is no archive to compare with.",
+    unknown: "The archive can't be read, so it is unknown whether it has more.",
+    behind: "The archive has nothing newer.",
+    ahead: `THE ARCHIVE HAS MORE, up to ${moment(loss.archivedAt ?? "")}. A restore keeps that, and this command doesn't: see "All machines are lost" in docs/recover.md.`,
+  };
+  return [
+    `MAY BE LOST: every commit after ${loss.endLsn}, where the log of ${names} ends.${last}`,
+    ...(loss.hasLed
+      ? [
+          "That log is the last known leader's. Commits are lost only if the others elected a leader without it.",
+        ]
+      : []),
+    ...(loss.dependsOnRules === true
+      ? [
+          `Commits are lost only if the nodes or the policy have changed in WAL that ${names} has not replayed.`,
+        ]
+      : []),
+    archive[loss.archive],
+  ];
+}
+
+/** Pure. */
+export function planLines(plan: Plan, isShard: boolean): string[] {
+  const { survivors, empty, lost, loss } = plan;
+  return [
+    `The cluster would go on with ${survivors.join(", ")}, under the policy majority.`,
+    ...(lost.length === 0
+      ? []
+      : [
+          `No answer from ${lost.join(", ")}: removed for good. Make sure that these machines are off, and not only cut off.`,
+        ]),
+    ...(empty.length === 0
+      ? []
+      : [`No data on ${empty.join(", ")}: copied again. If a volume is only not mounted, mount it instead.`]),
+    ...lossLines(plan),
+    ...(isShard && loss?.isNone !== true
+      ? ["Other shards keep their parts of transactions that this one loses."]
+      : []),
+  ];
+}
+
+async function confirm(cluster: string): Promise<void> {
+  if (!process.stdin.isTTY) {
+    throw cliErrors.error(
+      "refused",
+      "there is no terminal to ask. To agree to this, add --accept-loss. Nothing was changed",
+    );
+  }
+  const terminal = createInterface({ input: process.stdin, output: process.stderr });
+  const typed = await terminal.question(`To go on, type the cluster's name (${cluster}): `).catch(() => "");
+  terminal.close();
+  if (typed.trim() !== cluster) {
+    throw cliErrors.error("refused", "that is not the cluster's name. Nothing was changed");
+  }
+}
+
+/** A suspended Postgres can't say what it has. */
+async function wake(cluster: OpenCluster): Promise<void> {
+  const picture = await takeLivePicture(cluster);
+  const asleep = needsWake(picture)
+    ? picture.nodes.filter(({ role }) => role === "suspended" || role === "waking")
+    : [];
+  for (const { id } of asleep) {
+    const client = connectSidecar(grpcAddress(findNode(cluster, id)));
+    try {
+      await client.control({ action: "wake" });
+      await poll(async () => (await client.getStatus()).consistent, {
+        what: `${id} to wake`,
+        timeoutMs: wakeTimeoutMs,
+      });
+    } finally {
+      client.close();
+    }
+  }
+}
+
+/** The node with the newest rules. A leader comes first, because it takes no record from others. */
+async function coordinatorOf(cluster: OpenCluster): Promise<ClusterNode> {
+  const heard = (await takeSightings(cluster)).flatMap(({ status }) => status ?? []);
+  // Such a node could win the election. It would never finish the recovery, nor shut the lost machines out.
+  const old = heard.filter(({ sidecarVersion }) => sidecarVersion.startsWith("0.1."));
+  if (old.length > 0) {
+    throw cliErrors.error(
+      "refused",
+      `Quorate 0.1 can't recover a cluster, and runs on ${old.map(({ node }) => node).join(", ")}. ` +
+        "Install this release there, restart the service, and run the command again. Nothing was changed",
+    );
+  }
+  const [best] = heard.toSorted(
+    (a, b) =>
+      (b.ruleset?.version ?? 0) - (a.ruleset?.version ?? 0) ||
+      Number(b.state === "leader") - Number(a.state === "leader") ||
+      b.term - a.term ||
+      Number((b.flushedLsn ?? 0n) - (a.flushedLsn ?? 0n)),
+  );
+  if (best === undefined) {
+    throw cliErrors.error("node_unreachable", 'no node answers: see "quorate status"');
+  }
+  return findNode(cluster, best.node);
+}
+
+/** In a local cluster: the lost nodes are never started again. Their directories stay. */
+async function forget(before: OpenCluster, { lost }: Plan): Promise<OpenCluster> {
+  let cluster = setPolicy(before, "majority");
+  for (const id of lost.filter((each) => before.file.nodes.some((node) => node.id === each))) {
+    revokeInFiles(cluster, id);
+    cluster = removeNodeFiles(cluster, id);
+  }
+  await tellOtherShards(cluster);
+  tellSupervisor(cluster.dir);
+  return cluster;
+}
+
+async function awaitLeader(address: string): Promise<void> {
+  const said = new Set<string>();
+  const isDone = async (): Promise<boolean> => {
+    const described = await manage(address, "describe", {}).catch(() => undefined);
+    const news = described?.warnings.filter((line) => line.startsWith("the recovery")) ?? [
+      `${address} doesn't answer`,
+    ];
+    for (const line of news.filter((each) => !said.has(each))) {
+      said.add(line);
+      say(`waiting: ${line}`);
+    }
+    return described?.record.recovery?.isDone === true;
+  };
+  await poll(isDone, { what: 'a leader: see "quorate logs"', timeoutMs: leadTimeoutMs, intervalMs: 500 });
+}
+
+function nextSteps({ survivors, empty, lost, policy }: Plan, isRemote: boolean): string[] {
+  const missing = 3 - survivors.length - empty.length;
+  const add = `"quorate node add"${isRemote ? ", and the command that it prints on an empty machine" : ""}`;
+  return [
+    `The cluster commits again, with ${survivors.join(", ")}. If it has backups, a full one begins by itself.`,
+    ...(empty.length === 0 ? [] : [`${empty.join(", ")}: counted again when the data is copied.`]),
+    missing > 0
+      ? `It can't lose a machine now. Add ${missing}: for each, run ${add}.`
+      : `To add a machine, run ${add}.`,
+    ...(policy === "majority" ? [] : [`Then go back to the policy ${policy}, with "quorate policy set".`]),
+    ...(isRemote && lost.length > 0
+      ? [
+          'Revocations and new machines that only the lost ones knew are forgotten. To shut all of those out, run "quorate certs rotate", then the same with --retire.',
+        ]
+      : []),
+  ];
+}
+
+export async function recover(cluster: OpenCluster, options: RecoverOptions): Promise<void> {
+  const { file, remote } = cluster;
+  if (cluster.inFleet === true) {
+    throw cliErrors.error(
+      "refused",
+      'a fleet gives its hosts their nodes again with "quorate fleet tend": see docs/fleet.md',
+    );
+  }
+  if (remote !== true) {
+    needSupervisor(cluster);
+  }
+  await wake(cluster);
+  const address = grpcAddress(await coordinatorOf(cluster));
+  const plan = await manage(address, "planRecovery", {});
+  if (plan.stage === "possible") {
+    for (const line of planLines(plan, file.shards !== undefined)) {
+      say(line);
+    }
+  } else {
+    say(
+      `The recovery without ${[...plan.lost, ...plan.empty].join(", ")} ${plan.stage === "done" ? "is done" : "has begun"}.`,
+    );
+  }
+  if (options.dryRun === true) {
+    say("Nothing has been changed.");
+    return answer(plan);
+  }
+  if (plan.stage === "possible") {
+    if (options.acceptLoss !== true) {
+      await confirm(file.cluster);
+    }
+    await manage(address, "beginRecovery", { lost: plan.lost });
+    say("It has begun, and continues without this command.");
+    betweenSteps();
+  }
+  const after = remote === true ? cluster : await forget(cluster, plan);
+  await awaitLeader(address);
+  if (file.joined !== true && plan.empty.length > 0) {
+    await changePolicy(openCluster(after.dir), "majority", {}); // no record brings them back into the cohort
+  }
+  for (const line of nextSteps(plan, remote === true)) {
+    say(line);
+  }
+  answer({ ...plan, stage: "done" });
+}

@@ -1,0 +1,30 @@
+/** A change of the cohort doesn't wait for hours for a node that has no room for its data. */
+import { commonErrors } from "@quorate/common";
+import { describeAll } from "../deployment/observe.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+
+/** The node tries again meanwhile, so space that was just freed counts. */
+const lookEveryMs = 15_000;
+
+export class RoomWatch {
+  readonly #cluster: OpenCluster;
+  #lookedMs = performance.now();
+
+  constructor(cluster: OpenCluster) {
+    this.#cluster = cluster;
+  }
+
+  /** Throws if a node that `reason` names has no room. */
+  async check(reason: string): Promise<void> {
+    if (performance.now() - this.#lookedMs < lookEveryMs) {
+      return;
+    }
+    this.#lookedMs = performance.now();
+    for (const { node, warnings } of await describeAll(this.#cluster)) {
+      const lack = warnings.find((warning) => warning.startsWith("no room for "));
+      if (lack !== undefined && reason.split(/[\s,:;()']+/).includes(node)) {
+        throw commonErrors.error("no_room", `${node} has ${lack}. Then run the same command again`);
+      }
+    }
+  }
+}

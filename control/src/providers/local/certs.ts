@@ -1,0 +1,403 @@
+/**
+ * quorate certs init | renew | rotate | revoke, for a cluster in a directory: an authority of the cluster's own, and a certificate for each node,
+ * orchestrator and the CLI. Keys never leave their files (0600; a gateway's may be read by its user) and are no argument of any program.
+ */
+
+import { X509Certificate } from "node:crypto";
+import {
+  chmodSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
+import { isIP } from "node:net";
+import path from "node:path";
+
+import {
+  type Authority,
+  asOwnerOf,
+  bridgesOf,
+  formats,
+  formatTrust,
+  holderOf,
+  isRotating,
+  parseTrust,
+  readJsonFile,
+  readToEdit,
+  retired,
+  rotated,
+  run,
+  settled,
+  signerOf,
+  sleep,
+  validGeneration,
+  withRevoked,
+  writeDurable,
+} from "@quorate/common";
+import { isLoopback } from "@quorate/config/config-file.ts";
+import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { answer, say } from "../../report.ts";
+import { backupHolders, useBackupCertificates } from "./backup-certs.ts";
+import { supervisorPid } from "./down.ts";
+import {
+  homeDirOf,
+  letPostgresRead,
+  type OpenCluster,
+  openWhole,
+  paths,
+  shardsOf,
+  writeClusterFile,
+  writeJson,
+} from "./files.ts";
+export const defaultDays = 365;
+const authorityDays = 3_650;
+const timeoutMs = 30_000;
+
+type Holder = {
+  readonly name: string;
+  /** Where it is reached; undefined: it only calls others. */
+  readonly host: string | undefined;
+  /** Other names and addresses by which it is reached. */
+  readonly names?: readonly string[] | undefined;
+  /** Its directory tls/ is beside its configuration. */
+  readonly dir: string;
+  /** To which it belongs, if that isn't its name. */
+  readonly node?: string;
+  /** The directory of its node, which a user other than root may own. */
+  readonly nodeDir?: string;
+  /** It runs as the user that Postgres runs as. */
+  readonly postgresReads?: boolean;
+};
+
+function holders(cluster: OpenCluster): Holder[] {
+  const { dir, file } = cluster;
+  return [
+    ...file.nodes.map(({ id, host }) => ({
+      name: id,
+      host,
+      dir: path.join(paths.node(dir, id), "tls"),
+      nodeDir: paths.node(dir, id),
+    })),
+    ...file.orchestrators.map(({ id, host }) => ({
+      name: id,
+      host,
+      dir: path.join(paths.orchestrator(dir, id), "tls"),
+    })),
+    ...file.gateways.map(({ id, host, names }) => ({
+      name: id,
+      host,
+      names,
+      dir: path.join(paths.gateway(dir, id), "tls"),
+      postgresReads: true,
+    })),
+    { name: "cli", host: undefined, dir: path.join(dir, "tls", "cli") },
+    ...backupHolders(cluster).map((each) => ({ ...each, nodeDir: paths.node(dir, each.node) })),
+  ];
+}
+
+async function openssl(...args: string[]): Promise<void> {
+  await run("openssl", args, { timeoutMs });
+}
+
+const newKey = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
+
+/** Under other names first: a certificate and its key appear together. */
+function install(holder: Holder, texts: readonly (readonly [file: string, text: Buffer])[]): void {
+  mkdirSync(holder.dir, { recursive: true, mode: 0o700 });
+  for (const [file, text] of texts) {
+    rmSync(`${file}.new`, { force: true });
+    writeFileSync(`${file}.new`, text, { mode: file.endsWith("key.pem") ? 0o600 : 0o644 });
+    if (holder.postgresReads === true) {
+      letPostgresRead(holder.dir, 0o710);
+      letPostgresRead(`${file}.new`);
+    }
+  }
+  for (const [file] of texts) {
+    renameSync(`${file}.new`, file);
+  }
+}
+
+function readAuthority(directory: string): Authority {
+  const read = (name: string): string => readFileSync(path.join(directory, name), "utf8");
+  return settled({ cert: read("ca.pem"), key: read("ca.key") });
+}
+
+async function issue(authority: string, holder: Holder, days: number): Promise<void> {
+  const work = mkdtempSync(path.join(authority, "new-"));
+  const at = (name: string): string => path.join(work, name);
+  try {
+    const signing = readAuthority(authority);
+    const generation = validGeneration(holder.name, parseTrust(signing.cert).revoked);
+    writeFileSync(at("signer.pem"), signerOf(signing));
+    writeFileSync(at("key.pem"), "", { mode: 0o600 });
+    await openssl(
+      "req",
+      ...newKey,
+      "-keyout",
+      at("key.pem"),
+      "-out",
+      at("csr.pem"),
+      "-subj",
+      `${generation === 0 ? "" : `/dnQualifier=${generation}`}/CN=${holder.name}`,
+    );
+    const reached = [
+      holder.name,
+      ...(holder.host === undefined ? [] : [holder.host]),
+      ...(holder.names ?? []),
+    ];
+    const names = [...new Set(reached)].map((name) => `${isIP(name) === 0 ? "DNS" : "IP"}:${name}`);
+    const extensions = ["extendedKeyUsage=serverAuth,clientAuth", `subjectAltName=${names.join(",")}`, ""];
+    writeFileSync(at("extensions"), extensions.join("\n"));
+    const ca = ["-CA", at("signer.pem"), "-CAkey", path.join(authority, "ca.key"), "-CAcreateserial"];
+    const out = ["-days", String(days), "-extfile", at("extensions"), "-out", at("cert.pem")];
+    await openssl("x509", "-req", "-in", at("csr.pem"), ...ca, ...out);
+    writeFileSync(at("cert.pem"), bridgesOf(signing).join(""), { flag: "a" });
+    const texts = [path.join(authority, "ca.pem"), at("key.pem"), at("cert.pem")].map(
+      (file) => [path.join(holder.dir, path.basename(file)), readFileSync(file)] as const,
+    );
+    asOwnerOf(holder.nodeDir ?? holder.dir, () => install(holder, texts));
+  } finally {
+    rmSync(work, { recursive: true, force: true });
+  }
+}
+
+function use(file: string, tls: object): void {
+  const config = readJsonFile<object>(file);
+  writeJson(file, { ...config, tls });
+}
+
+/** A gateway shows it to sidecars and to its clients, unless an operator has given it another one for those. */
+function useForGateway(file: string, names: readonly string[]): void {
+  const config = readToEdit<{ listen?: { host?: string } }>(formats.gatewayConfig, file);
+  const required = ![config.listen?.host ?? "127.0.0.1", ...names].every(isLoopback);
+  const tls = { certFile: beside.cert, keyFile: beside.key, required };
+  writeJson(file, { tls, ...config, sidecarTls: beside });
+}
+
+const beside = { ca: "tls/ca.pem", cert: "tls/cert.pem", key: "tls/key.pem" };
+
+export type CertsOptions = {
+  readonly days?: number;
+  /** For the certificates of gateways; without them the former ones stay. */
+  readonly gatewayNames?: readonly string[];
+};
+
+function withNames(cluster: OpenCluster, names: readonly string[] | undefined): OpenCluster {
+  if (names === undefined) {
+    return cluster;
+  }
+  const gateways = cluster.file.gateways.map((gateway) => ({ ...gateway, names: [...names] }));
+  return { ...cluster, file: { ...cluster.file, gateways } };
+}
+
+export async function certsInit(
+  dir: string,
+  { days = defaultDays, gatewayNames }: CertsOptions = {},
+): Promise<void> {
+  const cluster = openWhole(dir);
+  const shards = shardsOf(cluster).map((each) => withNames(each, gatewayNames));
+  if (cluster.file.joined === true) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      "this cluster already has certificates, and its nodes renew them by themselves",
+    );
+  }
+  if (shards.some((each) => supervisorPid(each.dir) !== undefined)) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      'the cluster is running, but all its parts must start with certificates together: run "quorate down", then this command, then "quorate up"',
+    );
+  }
+  const authority = path.join(dir, "tls");
+  if (existsSync(path.join(authority, "ca.key"))) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `there is already an authority in ${authority}: "quorate certs renew" makes new certificates`,
+    );
+  }
+  mkdirSync(authority, { recursive: true, mode: 0o700 });
+  const key = path.join(authority, "ca.key");
+  writeFileSync(key, "", { mode: 0o600 });
+  const subject = ["-subj", `/CN=quorate ${cluster.file.cluster}`, "-days", String(authorityDays)];
+  await openssl(
+    "req",
+    "-x509",
+    ...newKey,
+    "-keyout",
+    key,
+    "-out",
+    path.join(authority, "ca.pem"),
+    ...subject,
+  );
+  chmodSync(key, 0o600);
+  for (const shard of shards) {
+    await giveCertificates(shard, authority, days);
+  }
+  say(
+    `made certificates for ${days} days. Keep ${key} safe. "quorate up" starts the cluster with the certificates`,
+  );
+  answer({ authority, days });
+}
+
+export async function giveCertificates(cluster: OpenCluster, authority: string, days: number): Promise<void> {
+  const { dir } = cluster;
+  for (const holder of holders(cluster)) {
+    await issue(authority, holder, days);
+  }
+  for (const { id } of cluster.file.nodes) {
+    use(paths.sidecarConfig(dir, id), beside);
+  }
+  useBackupCertificates(cluster);
+  for (const { id } of cluster.file.orchestrators) {
+    use(paths.orchestratorConfig(dir, id), beside);
+  }
+  for (const { id, host, names = [] } of cluster.file.gateways) {
+    useForGateway(paths.gatewayConfig(dir, id), [host, ...names]);
+  }
+  const cli = { ca: "tls/cli/ca.pem", cert: "tls/cli/cert.pem", key: "tls/cli/key.pem" };
+  writeClusterFile(dir, { ...cluster.file, tls: cli });
+}
+
+/** True also in a cluster without certificates: it needs none. */
+export function hasCerts(cluster: OpenCluster, id: string): boolean {
+  if (cluster.file.tls === undefined) {
+    return true;
+  }
+  const file = path.join(paths.node(cluster.dir, id), "tls", "cert.pem");
+  const trusted = path.resolve(cluster.dir, cluster.file.tls.ca);
+  // A node that was removed without its directory has left a revoked one.
+  return (
+    existsSync(file) &&
+    holderOf(new X509Certificate(readFileSync(file)).subject).generation >=
+      validGeneration(id, parseTrust(readFileSync(trusted, "utf8")).revoked)
+  );
+}
+
+/** For a node that is added; nothing to do in a cluster without certificates. */
+export async function certsFor(cluster: OpenCluster, id: string): Promise<void> {
+  if (cluster.file.tls === undefined) {
+    return;
+  }
+  for (const holder of holders(cluster)) {
+    if (holder.name === id || holder.node === id) {
+      await issue(path.join(homeDirOf(cluster), "tls"), holder, defaultDays);
+    }
+  }
+}
+
+/** The running processes take the new ones by themselves. */
+export async function certsRenew(
+  dir: string,
+  { days = defaultDays, gatewayNames }: CertsOptions = {},
+): Promise<void> {
+  const cluster = withNames(openWhole(dir), gatewayNames);
+  const authority = needAuthority(dir);
+  for (const holder of [cluster, ...shardsOf(cluster).slice(1)].flatMap(holders)) {
+    await issue(authority, holder, days);
+  }
+  if (gatewayNames !== undefined) {
+    writeClusterFile(dir, cluster.file);
+  }
+  say(`made new certificates for ${days} days; running processes use them within seconds`);
+  answer({ authority, days });
+}
+
+function needAuthority(dir: string): string {
+  const authority = path.join(dir, "tls");
+  if (!existsSync(path.join(authority, "ca.key"))) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `there is no authority in ${authority}: run "quorate certs init" first`,
+    );
+  }
+  return authority;
+}
+
+/** Every part of every shard gets this ca.pem. The authority's own copy comes first, so a repeated command finds it. */
+function spreadTrust(cluster: OpenCluster, text: string): void {
+  const own: Holder = { name: "", host: undefined, dir: path.join(homeDirOf(cluster), "tls") };
+  for (const holder of [own, ...shardsOf(cluster).flatMap(holders)].filter(({ dir }) => existsSync(dir))) {
+    asOwnerOf(holder.nodeDir ?? holder.dir, () =>
+      install(holder, [[path.join(holder.dir, "ca.pem"), Buffer.from(text)]]),
+    );
+  }
+}
+
+/** Nothing to do without certificates, or where the nodes keep the authority. */
+export function revokeInFiles(cluster: OpenCluster, name: string): void {
+  const authority = path.join(homeDirOf(cluster), "tls");
+  if (cluster.file.joined !== true && existsSync(path.join(authority, "ca.key"))) {
+    const trust = parseTrust(readAuthority(authority).cert);
+    spreadTrust(cluster, formatTrust({ ...trust, revoked: withRevoked(trust.revoked, name) }));
+  }
+}
+
+export function certsRevoke(cluster: OpenCluster, name: string): void {
+  needAuthority(cluster.dir);
+  if (
+    shardsOf(cluster)
+      .flatMap(holders)
+      .some((holder) => holder.name === name)
+  ) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `${name} is a part of this cluster. "quorate node remove" revokes a node's certificate, and "quorate certs rotate" replaces all`,
+    );
+  }
+  revokeInFiles(cluster, name);
+  say(`All present certificates of ${name} are revoked. Running processes refuse them within seconds.`);
+  answer({ name });
+}
+
+/** `source`: where clients get the authority. */
+export function sayRotated(isRetired: boolean, source: string, ...more: readonly string[]): void {
+  const lines = isRetired
+    ? [
+        "The old authority is retired: the cluster refuses its certificates.",
+        `Clients that know only the old one still connect, but also trust whoever has its key. Give them ${source}.`,
+      ]
+    : [
+        "A new authority signs now, and both are trusted. Clients that know only the old one still connect.",
+        ...more,
+        'Then run "quorate certs rotate --retire".',
+      ];
+  say(lines.join("\n"));
+}
+
+/** Longer than running processes take to read new files. */
+const readAgainMs = 5_000;
+
+export async function certsRotate(dir: string, retire: boolean): Promise<void> {
+  const cluster = openWhole(dir);
+  const authority = needAuthority(dir);
+  const before = readAuthority(authority);
+  const trust = parseTrust(before.cert);
+  if (retire && trust.version === 0) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      'there is no old authority: begin with "quorate certs rotate"',
+    );
+  }
+  if (!retire || isRotating(trust)) {
+    const { cert, key } = await rotated(before, cluster.file.cluster);
+    await writeDurable(path.join(authority, "ca.pem"), cert, { mode: 0o644 });
+    await writeDurable(path.join(authority, "ca.key"), key);
+    const signer = new X509Certificate(signerOf({ cert, key })).publicKey;
+    const isOld = (holder: Holder): boolean =>
+      !existsSync(path.join(holder.dir, "cert.pem")) ||
+      !new X509Certificate(readFileSync(path.join(holder.dir, "cert.pem"))).verify(signer);
+    for (const holder of shardsOf(cluster).flatMap(holders).filter(isOld)) {
+      await issue(authority, holder, defaultDays);
+    }
+  }
+  if (retire) {
+    await sleep(isRotating(trust) && supervisorPid(dir) !== undefined ? readAgainMs : 0);
+    spreadTrust(cluster, retired(readAuthority(authority)).cert);
+  }
+  sayRotated(retire, path.join(authority, "ca.pem"));
+  answer({ version: parseTrust(readAuthority(authority).cert).version, retired: retire });
+}

@@ -1,0 +1,415 @@
+/** The directory of a local cluster (docs/data-root.md): where it is, what the CLI writes into it. */
+
+import { spawnSync } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { chmodSync, chownSync, existsSync, mkdirSync, statSync, writeFileSync } from "node:fs";
+import { homedir } from "node:os";
+import path from "node:path";
+import {
+  findOsUser,
+  formats,
+  type OsUser,
+  readJsonFile,
+  readPasswordFile,
+  readToEdit,
+  writeAsOwnerOf,
+} from "@quorate/common";
+import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
+import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
+import type { ShardPlace } from "@quorate/config/shard-list.ts";
+import type { OrchestratorConfigInput } from "@quorate/orchestrator/orchestrator-config.ts";
+import { type ClientAccess, useClientAccess } from "@quorate/proto";
+import { cliErrors } from "../../error-codes.ts";
+import { shellWord } from "../../report.ts";
+import type { Opinion } from "../../status/explain.ts";
+import { packaged } from "../../upgrades/installation.ts";
+import { sidecarConfigFor } from "./plan.ts";
+export type OpenCluster = {
+  readonly dir: string;
+  /** It was found at an address. `file` is what a node has told, and there is no directory. */
+  readonly remote?: true;
+  /** If that node is of a shard: all shards that it lists. */
+  readonly places?: readonly ShardPlace[];
+  /** The new cluster of a major upgrade. */
+  readonly isTwin?: true;
+  /** It is of the fleet in `dir`. */
+  readonly inFleet?: true;
+  /** If its orchestrators serve many clusters, and so are not in `file`. */
+  readonly askOrchestrators?: () => Promise<Opinion[]>;
+  readonly file: ClusterFile;
+};
+
+export type ClusterNode = ClusterFile["nodes"][number];
+export type ClusterOrchestrator = ClusterFile["orchestrators"][number];
+
+export function isRoot(): boolean {
+  return process.getuid?.() === 0;
+}
+
+/** --dir, else $QUORATE_DIR, else a place that fits the user: root's must be reachable by user postgres. */
+export function resolveDir(option: string | undefined): string {
+  const chosen = option ?? process.env["QUORATE_DIR"];
+  if (chosen !== undefined && chosen !== "") {
+    return path.resolve(chosen);
+  }
+  if (isRoot()) {
+    return "/var/lib/quorate/cluster";
+  }
+  const dataHome = process.env["XDG_DATA_HOME"] ?? path.join(homedir(), ".local", "share");
+  return path.join(dataHome, "quorate", "cluster");
+}
+
+export const paths = {
+  clusterFile: (dir: string): string => path.join(dir, "cluster.json"),
+  /** Of the shards besides home. Each is the directory of a cluster. */
+  shards: (dir: string): string => path.join(dir, "shards"),
+  secrets: (dir: string): string => path.join(dir, "secrets"),
+  node: (dir: string, id: string): string => path.join(dir, "nodes", id),
+  sidecarConfig: (dir: string, id: string): string => path.join(dir, "nodes", id, "sidecar.json"),
+  sidecarPid: (dir: string, id: string): string => path.join(dir, "nodes", id, "sidecar.pid"),
+  sidecarLog: (dir: string, id: string): string => path.join(dir, "nodes", id, "log", "sidecar.log"),
+  postgresLog: (dir: string, id: string): string => path.join(dir, "nodes", id, "log", "postgres.log"),
+  postmasterPid: (dir: string, id: string): string => path.join(dir, "nodes", id, "data", "postmaster.pid"),
+  poolerPid: (dir: string, id: string): string => path.join(dir, "nodes", id, "pooler", "gateway.pid"),
+  orchestrator: (dir: string, id: string): string => path.join(dir, "orchestrators", id),
+  orchestratorConfig: (dir: string, id: string): string =>
+    path.join(dir, "orchestrators", id, "orchestrator.json"),
+  orchestratorPid: (dir: string, id: string): string =>
+    path.join(dir, "orchestrators", id, "orchestrator.pid"),
+  orchestratorLog: (dir: string, id: string): string =>
+    path.join(dir, "orchestrators", id, "log", "orchestrator.log"),
+  gateway: (dir: string, id: string): string => path.join(dir, "gateways", id),
+  gatewayConfig: (dir: string, id: string): string => path.join(dir, "gateways", id, "gateway.json"),
+  gatewayPid: (dir: string, id: string): string => path.join(dir, "gateways", id, "gateway.pid"),
+  /** Where it hands over to the next one (docs/gateway.md). */
+  gatewaySocket: (dir: string, id: string): string => path.join(dir, "gateways", id, "gateway.sock"),
+  gatewayLog: (dir: string, id: string): string => path.join(dir, "gateways", id, "log", "gateway.log"),
+  repository: (dir: string): string => path.join(dir, "backup"),
+  repositoryKey: (dir: string): string => path.join(dir, "secrets", "repository.key"),
+  /** It is there until a restore into the directory has ended. */
+  restoring: (dir: string): string => path.join(dir, "restoring"),
+  /** It is there until `quorate shard add` has ended for this shard. */
+  adding: (dir: string): string => path.join(dir, "adding"),
+  supervisorPid: (dir: string): string => path.join(dir, "supervisor.pid"),
+  supervisorLog: (dir: string): string => path.join(dir, "supervisor.log"),
+};
+
+export function clusterExists(dir: string): boolean {
+  return existsSync(paths.clusterFile(dir));
+}
+
+export function openCluster(dir: string): OpenCluster {
+  if (!clusterExists(dir)) {
+    throw cliErrors.error(
+      "no_cluster",
+      `there is no cluster in ${dir} (no cluster.json): start one with "quorate up", ` +
+        "name its directory with --dir or QUORATE_DIR, or name a node with --at and --cert",
+    );
+  }
+  // The file names programs and secrets.
+  if (isRoot() && [dir, paths.clusterFile(dir)].some((name) => statSync(name).uid !== 0)) {
+    throw cliErrors.error(
+      "directory_in_use",
+      `the cluster in ${dir} belongs to another user: run the command as that user`,
+    );
+  }
+  const file = loadClusterFile(paths.clusterFile(dir));
+  return known({ dir, file });
+}
+
+/** Home's directory, which holds those of the other shards. Without shards, the cluster's own. */
+export function homeDirOf({ dir, file: { cluster, shards } }: OpenCluster): string {
+  return shards === undefined || shards[0] === cluster ? dir : path.resolve(dir, "../..");
+}
+
+export function shardDir(homeDir: string, shards: readonly string[], name: string): string {
+  return name === shards[0] ? homeDir : path.join(paths.shards(homeDir), name);
+}
+
+/** All shards of a local cluster, home first; shard-set.ts is for any cluster. One without shards is the only one. */
+export function shardsOf(cluster: OpenCluster): OpenCluster[] {
+  const { shards } = cluster.file;
+  return shards?.map((name) => openCluster(shardDir(homeDirOf(cluster), shards, name))) ?? [cluster];
+}
+
+/** For commands that start or stop all shards. */
+export function openWhole(dir: string): OpenCluster {
+  const cluster = openCluster(dir);
+  if (homeDirOf(cluster) !== dir) {
+    throw cliErrors.error(
+      "wrong_shard",
+      `${dir} is only the shard ${cluster.file.cluster}, but this command is for all: use --dir ${shellWord(homeDirOf(cluster))}`,
+    );
+  }
+  return cluster;
+}
+
+/** This process may talk to the cluster's nodes. */
+function known(cluster: OpenCluster): OpenCluster {
+  const addresses = cluster.file.nodes.map(({ host, ports }) => `${host}:${ports.grpc}`);
+  useClientAccess(accessOf(cluster), addresses);
+  return cluster;
+}
+
+/** What the CLI shows to the parts of this cluster. */
+export function accessOf({ dir, file: { cluster, tls, tokenFile } }: OpenCluster): ClientAccess {
+  const at = (name: string): string => path.resolve(dir, name);
+  return {
+    cluster,
+    tls: tls === undefined ? undefined : { ca: at(tls.ca), cert: at(tls.cert), key: at(tls.key) },
+    tokenFile: tokenFile === undefined ? undefined : at(tokenFile),
+  };
+}
+
+export function findNode(cluster: OpenCluster, id: string): ClusterNode {
+  const node = cluster.file.nodes.find((candidate) => candidate.id === id);
+  if (node === undefined) {
+    const known = cluster.file.nodes.map((candidate) => candidate.id).join(", ");
+    throw cliErrors.error("unknown_node", `there is no node "${id}": the nodes are ${known}`);
+  }
+  return node;
+}
+
+/** Write everything that a new cluster needs before its first process starts. */
+export function writeCluster(
+  dir: string,
+  file: ClusterFile,
+  settings: Readonly<Record<string, string | number | boolean>> = {},
+  backup?: BackupConfigInput,
+): OpenCluster {
+  mkdirSync(dir, { recursive: true, mode: 0o755 });
+  mkdirSync(paths.secrets(dir), { recursive: true, mode: 0o700 });
+  writeSecret(path.join(paths.secrets(dir), "replication.password"));
+  writeSecret(path.join(paths.secrets(dir), "app.password"));
+  writeSecret(path.join(paths.secrets(dir), "monitor.password"));
+  if (file.tokenFile !== undefined) {
+    writeSecret(path.resolve(dir, file.tokenFile));
+  }
+  if (backup !== undefined) {
+    writeSecret(paths.repositoryKey(dir));
+    makeRepository(paths.repository(dir));
+  }
+  for (const node of file.nodes) {
+    mkdirSync(path.join(paths.node(dir, node.id), "log"), { recursive: true, mode: 0o755 });
+    writeJson(paths.sidecarConfig(dir, node.id), sidecarConfigFor(file, node, settings, backup));
+  }
+  writeOrchestratorConfigs(dir, file);
+  if (file.gateways.length > 0 || file.shards !== undefined) {
+    const password = path.join(paths.secrets(dir), "gateway.password");
+    writeSecret(password);
+    letPostgresRead(paths.secrets(dir), 0o710);
+    for (const name of [
+      password,
+      ...(file.tokenFile === undefined ? [] : [path.resolve(dir, file.tokenFile)]),
+    ]) {
+      letPostgresRead(name);
+    }
+  }
+  for (const gateway of file.gateways) {
+    writeGatewayConfig(dir, file, gateway);
+  }
+  writeJson(paths.clusterFile(dir), file);
+  return known({ dir, file });
+}
+
+/** Another build of Postgres than last time: both files name its bin directory. */
+export function updateBinDir(cluster: OpenCluster, binDir: string): OpenCluster {
+  if (cluster.file.binDir === binDir) {
+    return cluster;
+  }
+  const file = { ...cluster.file, binDir };
+  // A machine that has not joined yet has none.
+  for (const name of file.nodes.map(({ id }) => paths.sidecarConfig(cluster.dir, id)).filter(existsSync)) {
+    const old = readToEdit<{ postgres: object }>(formats.sidecarConfig, name);
+    writeJson(name, { ...old, postgres: { ...old.postgres, binDir } });
+  }
+  writeJson(paths.clusterFile(cluster.dir), file);
+  return { dir: cluster.dir, file };
+}
+
+export function writeClusterFile(dir: string, file: ClusterFile): void {
+  writeJson(paths.clusterFile(dir), file);
+}
+
+/** What the operator has added to them stays. */
+export function writeOrchestratorConfigs(dir: string, file: ClusterFile): void {
+  for (const { id, zone, host, httpPort } of file.orchestrators) {
+    mkdirSync(path.join(paths.orchestrator(dir, id), "log"), { recursive: true, mode: 0o755 });
+    const name = paths.orchestratorConfig(dir, id);
+    const config: OrchestratorConfigInput = {
+      ...(existsSync(name) ? readToEdit<object>(formats.orchestratorConfig, name) : { logLevel: "info" }),
+      cluster: file.cluster,
+      id,
+      zone,
+      host,
+      httpPort,
+      ...(file.tokenFile === undefined ? {} : { tokenFile: `../../${file.tokenFile}` }),
+      nodes: file.nodes.map((node) => `${node.host}:${node.ports.grpc}`),
+      policies: [file.policy],
+    };
+    writeJson(name, config);
+  }
+}
+
+const sidecarsOf = ({ nodes }: ClusterFile) =>
+  nodes.map(({ host, ports }) => ({ host, grpcPort: ports.grpc }));
+
+/** The first one of a gateway. From then on it belongs to the operator. */
+function writeGatewayConfig(
+  dir: string,
+  file: ClusterFile,
+  { id, zone, host, ports }: ClusterFile["gateways"][number],
+): void {
+  mkdirSync(path.join(paths.gateway(dir, id), "log"), { recursive: true, mode: 0o755 });
+  writeJson(paths.gatewayConfig(dir, id), {
+    authentication: { user: "quorate_gateway", passwordFile: "../../secrets/gateway.password" },
+    admin: { users: [], viewers: [file.app.user] },
+    ...(postgresOwner() === undefined ? {} : { runAs: postgresOwner()?.name }),
+    zone,
+    ...(file.tokenFile === undefined ? {} : { sidecarTokenFile: `../../${file.tokenFile}` }),
+    listen: { host, port: ports.any, readPort: ports.read },
+    metrics: { host, port: ports.http },
+    sidecars: sidecarsOf(file),
+  });
+}
+
+/** Nodes have come or gone. All else in a gateway's configuration stays as the operator has it. */
+export function tellGateways(dir: string, file: ClusterFile): void {
+  for (const gateway of file.gateways) {
+    const name = paths.gatewayConfig(dir, gateway.id);
+    if (existsSync(name)) {
+      const before = readToEdit(formats.gatewayConfig, name);
+      writeJson(name, { ...before, sidecars: sidecarsOf(file) });
+    } else {
+      writeGatewayConfig(dir, file, gateway);
+    }
+  }
+}
+
+/** The default: a directory of the cluster, encrypted. Relative to a node's directory, like all in sidecar.json. */
+export function localBackup(pgbackrest: string): BackupConfigInput {
+  return {
+    pgbackrest,
+    repository: { type: "posix", path: "../../backup" },
+    cipherKeyFile: "../../secrets/repository.key",
+  };
+}
+
+/** It belongs to the user that Postgres runs as, which writes into it. */
+function makeRepository(directory: string): void {
+  mkdirSync(directory, { recursive: true, mode: 0o700 });
+  const owner = postgresOwner();
+  if (owner !== undefined) {
+    chownSync(directory, owner.uid, owner.gid);
+  }
+}
+
+/** The user that Postgres and gateways run as if root starts them. */
+function postgresOwner(): OsUser | undefined {
+  return isRoot() ? findOsUser("postgres") : undefined;
+}
+
+/**
+ * It stays root's, so that the user that reads it can't change it. That user may enter a directory but not list it
+ * (0710).
+ */
+export function letPostgresRead(name: string, mode = 0o640): void {
+  const owner = postgresOwner();
+  if (owner === undefined) {
+    return;
+  }
+  chownSync(name, 0, owner.gid);
+  chmodSync(name, mode);
+}
+
+function writeSecret(name: string): void {
+  if (!existsSync(name)) {
+    writeFileSync(name, `${randomBytes(24).toString("base64url")}\n`, { mode: 0o600 });
+  }
+}
+
+export function writeJson(name: string, value: unknown): void {
+  writeAsOwnerOf(path.dirname(name), name, `${JSON.stringify(value, undefined, 2)}\n`);
+}
+
+/** The first directory on the way to `dir` that postgres may not enter; undefined when all are open or we aren't root. */
+export function closedParent(dir: string): string | undefined {
+  if (!isRoot()) {
+    return undefined;
+  }
+  const parts = path.resolve(dir).split(path.sep);
+  for (let i = 1; i <= parts.length; i++) {
+    const parent = parts.slice(0, i).join(path.sep) || path.sep;
+    const found = statSync(parent, { throwIfNoEntry: false });
+    if (found !== undefined && (found.mode & (found.uid === postgresOwner()?.uid ? 0o100 : 0o001)) === 0) {
+      return parent;
+    }
+  }
+  return undefined;
+}
+
+export function checkReachable(dir: string): void {
+  const closed = closedParent(dir);
+  if (closed === undefined) {
+    return;
+  }
+  throw cliErrors.error(
+    "directory_closed",
+    `Postgres runs as user postgres, who can't enter ${closed}: choose another directory with --dir ` +
+      `(for example /var/lib/quorate/cluster), or run: chmod o+x ${closed}`,
+  );
+}
+
+/** Without that user, sidecars would wait for it without end. */
+export function checkPostgresUser(): void {
+  const setUp = packaged("scripts/bootstrap.js");
+  if (isRoot() && findOsUser("postgres") === undefined && setUp !== undefined) {
+    spawnSync(process.execPath, [setUp, "system"], { stdio: ["ignore", 2, 2] });
+  }
+  if (isRoot() && findOsUser("postgres") === undefined) {
+    throw cliErrors.error(
+      "no_postgres_user",
+      "Postgres can't run as root, and there is no user postgres. Make it, then try again:\n" +
+        "  useradd --system --user-group --home-dir /var/lib/postgresql --create-home --shell /bin/bash postgres",
+    );
+  }
+}
+
+/** Open the cluster's own directory to user postgres (a umask may have closed it). */
+export function openDirToPostgres(dir: string): void {
+  if (isRoot()) {
+    chownSync(dir, 0, -1); // root opens no cluster in the directory of another user
+    chmodSync(dir, statSync(dir).mode | 0o001);
+  }
+}
+
+export function appUrl(cluster: OpenCluster, node: ClusterNode): string {
+  return `${appUrlAt(cluster, node.host, node.ports.postgres)}${tlsQuery(cluster)}`;
+}
+
+/** With certificates, clients check the server's. They need none of their own. */
+function tlsQuery(cluster: OpenCluster): string {
+  const { tls } = accessOf(cluster);
+  return tls === undefined ? "" : `?sslmode=verify-full&sslrootcert=${encodeURIComponent(tls.ca)}`;
+}
+
+/** The connection string that holds for the cluster's life, if it has a gateway. */
+export function gatewayUrl(cluster: OpenCluster, port: "any" | "read" = "any"): string | undefined {
+  const gateway = cluster.file.gateways[0];
+  if (gateway === undefined) {
+    const [node] = cluster.file.joined === true ? cluster.file.nodes : [];
+    const own = port === "any" ? node?.ports.pooler : node?.ports.poolerRead;
+    return node === undefined || own === undefined
+      ? undefined
+      : appUrlAt(cluster, node.host, own) + tlsQuery(cluster);
+  }
+  const config = readJsonFile<object>(paths.gatewayConfig(cluster.dir, gateway.id));
+  const query = "tls" in config ? tlsQuery(cluster) : "";
+  return `${appUrlAt(cluster, gateway.host, gateway.ports[port])}${query}`;
+}
+
+function appUrlAt(cluster: OpenCluster, host: string, port: number): string {
+  const { user, database, passwordFile } = cluster.file.app;
+  const password = readPasswordFile(path.resolve(cluster.dir, passwordFile));
+  return `postgresql://${user}:${encodeURIComponent(password)}@${host}:${port}/${database}`;
+}

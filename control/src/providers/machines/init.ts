@@ -1,0 +1,278 @@
+/** quorate node init: the files of a cluster's first node. Its sidecar founds the cluster when it starts. */
+
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { mkdirSync } from "node:fs";
+import { createServer } from "node:https";
+import { connect } from "node:net";
+import path from "node:path";
+import { lookForRestore } from "@quorate/backup/restore-data.ts";
+import {
+  certify,
+  formats,
+  isPassword,
+  messageOf,
+  newAuthority,
+  newKey,
+  passwordRule,
+  poll,
+  run,
+  writeCheckedJson,
+} from "@quorate/common";
+import { emptyRecord, recordedNodeSchema, settingsSchema } from "@quorate/config/cluster-record.ts";
+import { labelSchema, parseConfigFile } from "@quorate/config/config-file.ts";
+import {
+  handleOf,
+  keyOf,
+  machineOf,
+  type NodeWish,
+  shortestToken,
+  tokenLifeMs,
+  type Welcome,
+} from "@quorate/config/joining.ts";
+import { checkLocale } from "@quorate/config/locale.ts";
+import { type Secrets, type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { type Setting, type Settings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { withOrigin } from "../../backups/backup-origin.ts";
+import { withRepository } from "../../backups/backup-source.ts";
+import { type RestoreRequest, targetOf } from "../../backups/restore.ts";
+import { restoreFirstNode } from "../../backups/restore-node.ts";
+import { say } from "../../report.ts";
+import { originOfNode } from "../../shards/node-origin.ts";
+import { readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
+import { postgresPrograms } from "../../upgrades/installation.ts";
+import {
+  checkMachine,
+  inNewDirectory,
+  listenOf,
+  type Machine,
+  type WithMajor,
+  writeNode,
+} from "./node-files.ts";
+import { bad, parseAddresses, portsFrom } from "./places.ts";
+
+export type InitRequest = Pick<RestoreRequest, "toTime" | "toLsn" | "toName" | "backupSet"> & {
+  readonly machine: Machine;
+  readonly wish: NodeWish;
+  readonly cluster?: string | undefined;
+  /** What isn't as usual. */
+  readonly shared: Partial<Shared>;
+  readonly settings: Settings;
+  readonly tokens: readonly string[];
+  /** The tokens were chosen in advance, so the same command may run again after a lost disk. */
+  readonly awaitsOthers?: boolean;
+  /** Machines that will join. If one of them already runs a node, the cluster exists. */
+  readonly peers?: string | undefined;
+  /** What `quorate secret backup` has printed. */
+  readonly fromBackup?: string | undefined;
+  /** From the operator: the names of all shards that are restored, and the way to their backups. */
+  readonly ofShards?: { readonly names: readonly string[]; readonly secret: ShardsSecret } | undefined;
+};
+
+const peerTimeoutMs = 3_000;
+const newSecret = (): string => randomBytes(24).toString("base64url");
+
+const originOf = ({ fromBackup }: InitRequest): Shared | undefined =>
+  fromBackup === undefined ? undefined : parseConfigFile(fromBackup, sharedSchema, formats.backupSecrets);
+
+const majorOf = (request: InitRequest): number | undefined =>
+  request.shared.major ?? originOf(request)?.major;
+
+export async function newSecrets(cluster: string): Promise<Secrets> {
+  const { cert: authority, key: authorityKey } = await newAuthority(cluster);
+  const names = ["app", "replication", "monitor", "gateway", "monitoring", "cipherKey"];
+  return { ...Object.fromEntries(names.map((name) => [name, newSecret()])), authority, authorityKey };
+}
+
+/** Changes nothing. */
+export async function planFirstNode(request: InitRequest): Promise<Welcome> {
+  const { machine, wish, shared, settings } = request;
+  const origin = originOf(request);
+  const cluster = request.cluster ?? (origin === undefined ? "main" : `${origin.cluster}-restored`);
+  if (!labelSchema.safeParse(cluster).success) {
+    throw bad(`--cluster ${cluster}: use a short name of letters, digits, _, . and -`);
+  }
+  const { id = "n1", zone = id, region = "local" } = wish;
+  const place = { host: machine.address, ports: portsFrom(machine.port), machine: machineOf(newSecret()) };
+  const node = recordedNodeSchema.parse({ id, zone, region, ...place });
+  const secrets = { ...(await newSecrets(cluster)), ...shared.secrets };
+  return {
+    shared: {
+      ...shared,
+      cluster,
+      major: majorOf(request),
+      resourceManagerId: origin === undefined ? shared.resourceManagerId : origin.resourceManagerId,
+      locale: origin === undefined ? shared.locale : origin.locale,
+      app: origin?.app ?? { user: "app", database: "app" },
+      secrets,
+    },
+    node,
+    record: { ...emptyRecord, version: 1, settings, nodes: [node] },
+  };
+}
+
+export async function checkSetting(name: string, value: Setting, major: number | undefined): Promise<void> {
+  if (!settingsSchema.safeParse({ [name]: value }).success) {
+    throw bad(`--set ${name}: this is not the name of a setting`);
+  }
+  const args = ["-C", name, "-D", "/", "-c", "config_file=/dev/null", "-c", `${name}=${value}`];
+  const show = async (): Promise<string> => {
+    const shown = await run(path.join(await postgresPrograms(major), "postgres"), args).catch(
+      (error: unknown) => {
+        throw bad(`--set ${name}: ${/FATAL: +(.+)/.exec(messageOf(error))?.[1] ?? messageOf(error)}`);
+      },
+    );
+    return shown.stdout.trim();
+  };
+  const why = await whyNotForAll(name, show);
+  if (why !== undefined) {
+    throw bad(`--set: ${why}`);
+  }
+  await show();
+}
+
+async function checkRequest(request: InitRequest): Promise<void> {
+  const { settings, tokens, peers, shared, fromBackup, toTime, toLsn, toName, backupSet } = request;
+  if (fromBackup === undefined && (toTime ?? toLsn ?? toName ?? backupSet) !== undefined) {
+    throw bad("--to-time, --to-lsn, --to-name and --backup-set need --from-backup");
+  }
+  if (fromBackup !== undefined && shared.resourceManagerId !== undefined) {
+    throw bad("a restored cluster keeps the id that its WAL has: leave out --resource-manager-id");
+  }
+  if (
+    fromBackup !== undefined &&
+    shared.locale !== undefined &&
+    shared.locale !== originOf(request)?.locale
+  ) {
+    throw bad("restored databases keep their locales: leave out --locale");
+  }
+  await checkLocale(shared.locale);
+  if (tokens.some((token) => token.length < shortestToken) || new Set(tokens).size < tokens.length) {
+    throw bad(
+      `tokens must differ, and have at least ${shortestToken} characters: "openssl rand -hex 16" makes one`,
+    );
+  }
+  if (shared.secrets?.app && !isPassword(shared.secrets.app)) {
+    throw bad(`QUORATE_APP_PASSWORD ${passwordRule}`);
+  }
+  for (const [name, value] of Object.entries(settings)) {
+    await checkSetting(name, value, majorOf(request));
+  }
+  for (const { host, ports } of peers === undefined ? [] : parseAddresses(peers)) {
+    const socket = connect(ports.grpc, host);
+    const runs = await once(socket, "connect", { signal: AbortSignal.timeout(peerTimeoutMs) }).then(
+      () => true,
+      () => false,
+    );
+    socket.on("error", () => undefined).destroy();
+    if (runs) {
+      throw bad(
+        `${host} already runs a node, so this would be a second cluster. If this machine has lost its disk, run "quorate node replace ID" there, and join with that token`,
+      );
+    }
+  }
+}
+
+/** Only a machine without a node asks to join. So if all of them ask, there is no cluster yet. */
+async function awaitOthers(
+  { machine, tokens }: InitRequest,
+  { shared: { secrets } }: Welcome,
+): Promise<void> {
+  const missing = new Set(tokens.map((token) => handleOf(keyOf(token))));
+  const key = newKey();
+  const authority = { cert: secrets.authority ?? "", key: secrets.authorityKey ?? "" };
+  const cert = await certify(
+    { name: "waiting", unit: "node", hosts: [machine.address], days: 1 },
+    key,
+    authority,
+  );
+  const server = createServer({ key, cert }, (request, response) => {
+    request.on("data", (body: Buffer) => missing.delete(/"(\w{64})"/.exec(String(body))?.[1] ?? ""));
+    request.on("end", () => response.writeHead(503).end('{"problem": "it waits for all other machines"}'));
+  });
+  await once(server.listen(portsFrom(machine.port).http, listenOf(machine)), "listening");
+  say(`waiting until ${tokens.length} empty machines ask to join`);
+  const what = `a machine for each token. If the cluster exists and this machine has lost its disk, use "quorate node replace"`;
+  try {
+    await poll(() => missing.size === 0, { what, timeoutMs: tokenLifeMs });
+  } finally {
+    server.close().closeAllConnections();
+  }
+}
+
+/** A wrong key or bucket shows now, and not as an alarm tonight. */
+async function checkRepository({ backup, ...config }: SidecarConfig): Promise<void> {
+  if (backup === undefined) {
+    return;
+  }
+  const info = await withRepository({ ...config, backup }, ({ pgbackrest }) => pgbackrest.info()).catch(
+    (error: unknown) => {
+      throw bad(
+        `--backup: ${messageOf(error)}. If another cluster named ${config.cluster} uses this place, choose another place or --cluster`,
+      );
+    },
+  );
+  if (info.kind !== "absent") {
+    throw bad(
+      `--backup: another cluster named ${config.cluster} uses this place: choose another place or --cluster`,
+    );
+  }
+}
+
+/** Returns the settings that the cluster had at that moment. */
+async function restoreFrom(
+  own: Shared,
+  config: SidecarConfig,
+  request: InitRequest,
+  withMajor: WithMajor,
+): Promise<Settings> {
+  const asked = {
+    target: targetOf(
+      (request.toTime ?? request.toLsn ?? request.toName) === undefined ? "latest" : undefined,
+      request,
+    ),
+    backupSet: request.backupSet,
+  };
+  const secret = request.ofShards?.secret ?? readShardsSecret(request.fromBackup ?? "");
+  const { origin, target, backupSet } =
+    secret.shards === undefined
+      ? { origin: own, ...asked }
+      : await originOfNode(secret, config, asked, request.ofShards?.names);
+  mkdirSync(nodePaths(config.dir).log, { recursive: true });
+  return withOrigin(origin, config, async (source) => {
+    const found = await lookForRestore(source.pgbackrest, target, backupSet);
+    const { backup: used, segments, archivedUntilMs } = found.plan;
+    say(
+      `restoring backup ${used.label} and up to ${segments} segments of WAL; the archive reaches ${new Date(archivedUntilMs).toISOString()}`,
+    );
+    // After an upgrade in place, the repository has backups of two versions.
+    const into = await withMajor(used.major);
+    return (await restoreFirstNode({ source, found, into, check: false, say })).settings;
+  });
+}
+
+export async function writeFirstNode(request: InitRequest, welcome: Welcome): Promise<void> {
+  const { machine, tokens } = request;
+  await checkRequest(request);
+  if (request.awaitsOthers === true) {
+    await awaitOthers(request, welcome);
+  }
+  const origin = originOf(request);
+  await inNewDirectory(machine.dir, () =>
+    writeNode(machine, welcome, async (config, withMajor) => {
+      await checkRepository(config);
+      const restored = origin && (await restoreFrom(origin, config, request, withMajor));
+      await writeCheckedJson(nodePaths(machine.dir).founding, tokens.map(keyOf));
+      return { ...welcome.record, settings: { ...restored, ...request.settings } };
+    }),
+  );
+}
+
+export async function initNode(request: InitRequest): Promise<Welcome> {
+  await checkMachine(request.machine);
+  const welcome = await planFirstNode(request);
+  await writeFirstNode(request, welcome);
+  return welcome;
+}

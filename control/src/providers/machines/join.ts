@@ -1,0 +1,198 @@
+/** quorate node join: the new machine's half of a join (config/src/joining.ts). */
+
+import { once } from "node:events";
+import { existsSync, readFileSync } from "node:fs";
+import type { IncomingMessage } from "node:http";
+import { type RequestOptions, request } from "node:https";
+import path from "node:path";
+import {
+  messageOf,
+  postgresUser,
+  QuorateError,
+  removeDurable,
+  run,
+  runAsPostgres,
+  sleep,
+  writeDurable,
+} from "@quorate/common";
+import {
+  handleOf,
+  type JoinRequest,
+  keyOf,
+  type NodeWish,
+  newToken,
+  proofOf,
+  proofSchema,
+  refusalSchema,
+  type Welcome,
+  welcomeSchema,
+} from "@quorate/config/joining.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { cliErrors } from "../../error-codes.ts";
+import { say } from "../../report.ts";
+import { printable } from "../../status/log-lines.ts";
+import {
+  checkEmpty,
+  checkMachine,
+  configText,
+  inNewDirectory,
+  type Machine,
+  writeNode,
+} from "./node-files.ts";
+import { bad, parseAddresses, portsFrom } from "./places.ts";
+
+export type JoinOptions = {
+  /** Nodes of the cluster. */
+  readonly through: string;
+  readonly token: string;
+  readonly wish: NodeWish;
+  /** Without an address: the one from which this machine reaches the leader. */
+  readonly machine: Omit<Machine, "address"> & { readonly address?: string | undefined };
+};
+
+type Server = { readonly host: string; readonly port: number };
+
+const patienceMs = 180_000;
+const answerMs = 20_000;
+const mostBytes = 4 << 20;
+
+async function post(options: RequestOptions, body: object) {
+  const sent = request({ ...options, method: "POST", agent: false, signal: AbortSignal.timeout(answerMs) });
+  const [response] = (await once(sent.end(JSON.stringify(body)), "response")) as [IncomingMessage];
+  sent.on("error", () => undefined); // the response fails, too
+  const ownAddress = response.socket.localAddress ?? "";
+  let text = "";
+  for await (const chunk of response.setEncoding("utf8")) {
+    text += chunk;
+    if (text.length > mostBytes) {
+      throw new Error("its answer is too long");
+    }
+  }
+  const json: unknown = JSON.parse(text);
+  const refusal = response.statusCode === 200 ? undefined : refusalSchema.parse(json);
+  if (response.statusCode === 403) {
+    throw cliErrors.error("refused", `${options.host} refuses: ${printable(refusal?.problem ?? "")}`);
+  }
+  return { json, refusal, ownAddress };
+}
+
+async function askAt(
+  first: Server,
+  options: JoinOptions,
+  own: Pick<JoinRequest, "claim" | "dryRun">,
+): Promise<Welcome> {
+  const { token, wish, machine } = options;
+  const key = keyOf(token);
+  // Nothing secret is sent, and nothing is believed without the proof.
+  const greet = (server: Server) =>
+    post({ ...server, path: "/authority", rejectUnauthorized: false }, { handle: handleOf(key) });
+  const greeted = await greet(first);
+  const leader = greeted.refusal?.leader ?? first;
+  const { json, refusal, ownAddress } = leader === first ? greeted : await greet(leader);
+  if (refusal !== undefined) {
+    throw new Error(refusal.problem);
+  }
+  const { authority, proof } = proofSchema.parse(json);
+  if (proof !== proofOf(key, authority)) {
+    throw cliErrors.error(
+      "refused",
+      `${leader.host} can't prove that it knows the token. Somebody may be intercepting the connection`,
+    );
+  }
+  // Any name may lead there. Only nodes have certificates for servers.
+  const trusted = { ...leader, path: "/join", ca: authority, checkServerIdentity: () => undefined };
+  const asked: JoinRequest = {
+    ...own,
+    token,
+    wish,
+    host: machine.address ?? ownAddress,
+    ports: portsFrom(machine.port),
+    hasGenerations: true,
+  };
+  const answered = await post(trusted, asked);
+  if (answered.refusal !== undefined) {
+    throw new Error(answered.refusal.problem);
+  }
+  return welcomeSchema.parse(answered.json);
+}
+
+/** The first node may still be starting. */
+async function ask(options: JoinOptions, own: Pick<JoinRequest, "claim" | "dryRun">): Promise<Welcome> {
+  const deadlineMs = performance.now() + patienceMs;
+  const said = new Set<string>();
+  while (performance.now() < deadlineMs) {
+    for (const { host, ports } of parseAddresses(options.through)) {
+      try {
+        return await askAt({ host, port: ports.http }, options, own);
+      } catch (error) {
+        if (error instanceof QuorateError) {
+          throw error;
+        }
+        const line = `waiting for ${host}:${ports.http}: ${messageOf(error)}`;
+        if (!said.has(line)) {
+          console.error(printable(line));
+        }
+        said.add(line);
+      }
+    }
+    await sleep(500);
+  }
+  throw cliErrors.error(
+    "node_unreachable",
+    `could not join in ${patienceMs / 1_000} s. Check the address and the firewall, then run the same command again`,
+  );
+}
+
+const claimFile = (dir: string): string => path.join(nodePaths(dir).state, "claim");
+
+/** Changes nothing, and the token stays valid. */
+export async function planJoin(options: JoinOptions) {
+  const file = claimFile(options.machine.dir);
+  const claim = existsSync(file) ? readFileSync(file, "utf8") : newToken();
+  const planned = await ask(options, { claim, dryRun: true });
+  const machine = { ...options.machine, address: planned.node.host };
+  return { claim, machine, planned, text: await configText(machine, planned) };
+}
+
+/** A leader that can't write there archives nothing. */
+export async function checkShared(directory: string): Promise<void> {
+  const repository = path.join(directory, "repository");
+  const hangs = (): never => {
+    throw bad(`the backups in ${directory} don't answer: check the mount, then run the same command again`);
+  };
+  const probe = { cwd: "/", okCodes: [0, 1], timeoutMs: 15_000, onKilled: () => undefined };
+  const found = await run("stat", ["--format=%u", "--", repository], probe).catch(hangs);
+  if (found.code !== 0) {
+    throw bad(
+      `the cluster's backups are in ${directory}, which all machines must share: mount it here, then run the same command again`,
+    );
+  }
+  if ((await runAsPostgres("test", ["-w", repository], probe).catch(hangs)).code !== 0) {
+    const own = postgresUser()?.uid ?? process.getuid?.();
+    throw bad(
+      `this node would run as user ${own}, who can't write the backups in ${directory}: they belong to user ${found.stdout.trim()}. ` +
+        'Give the user postgres the same number on all machines ("usermod --uid"), then run the same command again',
+    );
+  }
+}
+
+export async function joinNode(options: JoinOptions): Promise<Welcome> {
+  checkEmpty(options.machine.dir);
+  const { claim, machine, planned } = await planJoin(options);
+  await checkMachine(machine);
+  const repository = planned.shared.backup?.["repository"] as { type: string; path: string } | undefined;
+  if (repository?.type === "posix") {
+    await checkShared(repository.path);
+  }
+  return inNewDirectory(machine.dir, async () => {
+    await writeDurable(claimFile(machine.dir), claim);
+    const welcome = await ask({ ...options, machine }, { claim, dryRun: false });
+    await writeNode(machine, welcome, async () => welcome.record);
+    await removeDurable(claimFile(machine.dir));
+    const { id, zone, host } = welcome.node;
+    say(
+      `This machine is node ${id} of the cluster ${welcome.shared.cluster}: ${host}, zone ${zone}. It counts when it has copied the data.`,
+    );
+    return welcome;
+  });
+}

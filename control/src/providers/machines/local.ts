@@ -1,0 +1,94 @@
+/** `quorate up --as-machines`: a local cluster whose nodes are made by init and join, each with its own ports. */
+import { existsSync, mkdirSync, writeFileSync } from "node:fs";
+import path from "node:path";
+import { operatorCredential, poll } from "@quorate/common";
+import type { ClusterFile } from "@quorate/config/cluster-file.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { manage } from "@quorate/proto/management.ts";
+import { grpcAddress, takePicture } from "../../deployment/observe.ts";
+import { say } from "../../report.ts";
+import {
+  type ClusterNode,
+  findNode,
+  type OpenCluster,
+  openCluster,
+  openDirToPostgres,
+  paths,
+  writeClusterFile,
+} from "../local/files.ts";
+import { tellSupervisor } from "../local/membership.ts";
+import type { UpRequest } from "../local/up.ts";
+import { backupOption } from "./backup-option.ts";
+import { initNode } from "./init.ts";
+import { joinNode } from "./join.ts";
+import { defaultPort, formatAddress } from "./places.ts";
+
+const limits = { timeoutMs: 300_000, intervalMs: 300 };
+
+function placeOf(dir: string, { id, zone, region, observer, host, ports }: ClusterNode) {
+  const machine = { dir: paths.node(dir, id), address: host, port: ports.pooler ?? defaultPort };
+  return { machine, wish: { id, zone, region, observer } };
+}
+
+/** The first node, and what the command line needs. */
+export async function initLocally(
+  { dir, backup, major, resourceManagerId, locale, settings = {} }: UpRequest,
+  plan: ClusterFile,
+): Promise<OpenCluster> {
+  const repository = paths.repository(dir);
+  const { shared } = await initNode({
+    ...placeOf(dir, findNode({ dir, file: plan }, "n1")),
+    cluster: plan.cluster,
+    shared: {
+      ...(backup !== false &&
+        backupOption(typeof backup === "string" ? backup : repository, process.env, repository)),
+      major,
+      resourceManagerId,
+      locale,
+      orchestrator: { policies: [plan.policy] },
+    },
+    settings,
+    tokens: [],
+  });
+  const { authority = "", authorityKey = "", app = "" } = shared.secrets;
+  const tls = { ca: "ca.pem", cert: "tls/operator.pem", key: "tls/operator.pem" };
+  const credential = await operatorCredential({ cert: authority, key: authorityKey }, "local", 3_650);
+  writeFileSync(path.join(dir, tls.ca), authority);
+  for (const [name, text] of [
+    [tls.cert, credential],
+    [plan.app.passwordFile, app],
+  ] as const) {
+    mkdirSync(path.dirname(path.join(dir, name)), { recursive: true, mode: 0o700 });
+    writeFileSync(path.join(dir, name), text, { mode: 0o600 });
+  }
+  openDirToPostgres(dir);
+  writeClusterFile(dir, { ...plan, tls });
+  return openCluster(dir);
+}
+
+/** Nodes of cluster.json that have no files yet join. Returns the leader, when the new ones stream and count. */
+export async function joinLocally(cluster: OpenCluster): Promise<string> {
+  const { dir, file } = cluster;
+  say("waiting for a leader");
+  const founded = (): boolean => !existsSync(nodePaths(paths.node(dir, "n1")).founding);
+  const leading = await poll(async () => founded() && (await takePicture(cluster)).leader, {
+    what: 'a leader: see "quorate logs"',
+    ...limits,
+  });
+  const leader = findNode(cluster, leading);
+  const fresh = file.nodes.filter(({ id }) => !existsSync(paths.sidecarConfig(dir, id)));
+  for (const node of fresh) {
+    const token = await manage(grpcAddress(leader), "invite", { wish: {} });
+    await joinNode({ ...placeOf(dir, node), through: formatAddress(leader), token });
+  }
+  tellSupervisor(dir);
+  const complete = async (): Promise<string | null | false> => {
+    const picture = await takePicture(cluster);
+    const isThere = ({ id, observer }: ClusterNode): boolean =>
+      observer === true
+        ? picture.nodes.some((each) => each.id === id && each.streaming)
+        : picture.ruleset?.cohort.includes(id) === true;
+    return fresh.every(isThere) && picture.leader;
+  };
+  return poll(complete, { what: 'the new nodes to copy the data: see "quorate status"', ...limits });
+}

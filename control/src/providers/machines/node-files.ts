@@ -1,0 +1,219 @@
+/** What `node init` and `node join` have in common: the checks of the machine, and the node's files. */
+
+import { once } from "node:events";
+import { chmodSync, chownSync, existsSync, lstatSync, readdirSync } from "node:fs";
+import { rename } from "node:fs/promises";
+import { connect, createServer } from "node:net";
+import path from "node:path";
+import {
+  makeDirectoryDurable,
+  messageOf,
+  removeDurable,
+  syncDirectory,
+  takePidFile,
+  writeCheckedJson,
+  writeDurable,
+} from "@quorate/common";
+import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
+import { isLoopback } from "@quorate/config/config-file.ts";
+import type { Welcome } from "@quorate/config/joining.ts";
+import { checkLocale } from "@quorate/config/locale.ts";
+import {
+  backupClient,
+  machineFiles,
+  renewCertificates,
+  type Secrets,
+  secretFiles,
+} from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { budgetIn } from "@quorate/config/sizing.ts";
+import { cliErrors } from "../../error-codes.ts";
+import { pgbackrestProgram, postgresPrograms } from "../../upgrades/installation.ts";
+import { checkPostgresUser, checkReachable, isRoot } from "../local/files.ts";
+import { isPortFree } from "../local/processes.ts";
+import { backupPortFrom, bad, portsFrom } from "./places.ts";
+
+export type Machine = {
+  readonly dir: string;
+  readonly address: string;
+  readonly port: number;
+  readonly listen?: string | undefined;
+  readonly names?: readonly string[] | undefined;
+};
+
+const reachTimeoutMs = 5_000;
+const draftName = `${machineFiles.config}.new`;
+/** Of an attempt that has failed, and of a new file system. */
+const harmless = new Set([
+  "lost+found",
+  "secrets",
+  "tls",
+  "state",
+  "log",
+  "sidecar.pid",
+  "ca.pem",
+  "s3-ca.pem",
+  "data.new",
+  "data.new.replay",
+  "tablespaces",
+  draftName,
+]);
+
+export const listenOf = ({ address, listen }: Machine): string =>
+  listen ?? (isLoopback(address) ? address : "0.0.0.0");
+
+export function checkEmpty(dir: string): void {
+  if (existsSync(path.join(dir, machineFiles.config))) {
+    throw cliErrors.error(
+      "directory_in_use",
+      `${dir} already has a node. Start it with "quorate node run", or choose another --dir`,
+    );
+  }
+  const other = existsSync(dir) ? readdirSync(dir).find((name) => !harmless.has(name)) : undefined;
+  if (other !== undefined) {
+    throw cliErrors.error(
+      "directory_in_use",
+      `${dir} is not empty (it has ${other}): choose an empty or new directory with --dir`,
+    );
+  }
+}
+
+/** The node's orchestrator and gateway reach it at its address, like those of the others. */
+async function checkAddress(machine: Machine): Promise<void> {
+  const { grpc: port } = portsFrom(machine.port);
+  const server = createServer((socket) => socket.destroy());
+  await once(server.listen(port, listenOf(machine)), "listening");
+  const socket = connect(port, machine.address);
+  try {
+    const signal = AbortSignal.timeout(reachTimeoutMs);
+    await Promise.all([once(server, "connection", { signal }), once(socket, "connect", { signal })]);
+  } catch (error) {
+    throw bad(
+      `${machine.address}:${port} doesn't lead to this machine (${messageOf(error)}): a node needs an address of its own machine`,
+    );
+  } finally {
+    socket.on("error", () => undefined).destroy();
+    await once(server.close(), "close");
+  }
+}
+
+export async function checkMachine(machine: Machine): Promise<void> {
+  checkPostgresUser();
+  budgetIn(process.env);
+  checkEmpty(machine.dir);
+  checkReachable(path.dirname(machine.dir));
+  const [listen, last] = [listenOf(machine), backupPortFrom(machine.port)];
+  for (let port = machine.port; port <= last; port++) {
+    if (!(await isPortFree(listen, port))) {
+      throw cliErrors.error(
+        "port_taken",
+        `can't listen on ${listen}:${port}. A node needs the ports ${machine.port} to ${last}: stop the program that has it, or use --port or --listen`,
+      );
+    }
+  }
+  await checkAddress(machine);
+}
+
+/** The text of sidecar.json. */
+export async function configText(machine: Machine, { shared, node }: Welcome): Promise<string> {
+  const { tls, backupCert } = machineFiles;
+  const backupTls = {
+    port: backupPortFrom(machine.port),
+    certFile: backupCert,
+    keyFile: tls.key,
+    caFile: tls.ca,
+    clients: [backupClient],
+  };
+  const config = {
+    cluster: shared.cluster,
+    node: { id: node.id, zone: node.zone, region: node.region },
+    machine: { id: node.machine, names: machine.names ?? [] },
+    host: node.host,
+    listen: listenOf(machine),
+    ports: node.ports,
+    tls,
+    tokenFile: secretFiles.monitoring,
+    postgres: {
+      binDir: await postgresPrograms(shared.major),
+      settings: {},
+      resourceManagerId: shared.resourceManagerId,
+      locale: shared.locale,
+    },
+    app: { ...shared.app, passwordFile: secretFiles.app },
+    replication: { passwordFile: secretFiles.replication },
+    monitor: { passwordFile: secretFiles.monitor },
+    gateway: { passwordFile: secretFiles.gateway },
+    pooler: shared.pooler ?? {},
+    orchestrator: shared.orchestrator ?? {},
+    backup: shared.backup && { ...shared.backup, pgbackrest: await pgbackrestProgram(), tls: backupTls },
+  };
+  return `${JSON.stringify(config, undefined, 2)}\n`;
+}
+
+export async function writeSecrets(dir: string, secrets: Secrets): Promise<void> {
+  await makeDirectoryDurable(path.join(dir, "secrets"));
+  for (const [name, file] of Object.entries(secretFiles)) {
+    const text = secrets[name as keyof Secrets];
+    if (text !== undefined) {
+      await writeDurable(path.join(dir, file), text, { mode: file.startsWith("secrets/") ? 0o600 : 0o644 });
+    }
+  }
+}
+
+/** No other command makes a node there meanwhile. */
+export async function inNewDirectory<T>(dir: string, work: () => Promise<T>): Promise<T> {
+  process.umask(0o022); // Postgres's user must be able to enter
+  await makeDirectoryDurable(dir, 0o755);
+  // Another user may have prepared the directory, or an attempt has failed.
+  if (isRoot()) {
+    chownSync(dir, 0, 0);
+  }
+  chmodSync(dir, 0o755);
+  for (const file of [...harmless]
+    .filter((name) => name !== "lost+found")
+    .map((name) => path.join(dir, name))) {
+    if ((lstatSync(file, { throwIfNoEntry: false })?.uid ?? process.getuid?.()) !== process.getuid?.()) {
+      throw cliErrors.error("directory_in_use", `${file} belongs to another user: remove it`);
+    }
+  }
+  const unlock = takePidFile(nodePaths(dir).pidFile);
+  if (unlock === undefined) {
+    throw cliErrors.error("directory_in_use", `another command is making a node in ${dir}`);
+  }
+  try {
+    checkEmpty(dir);
+    for (const name of ["state", "tls"]) {
+      await makeDirectoryDurable(path.join(dir, name));
+    }
+    await removeDurable(nodePaths(dir).founding); // of a `node init` that was interrupted
+    return await work();
+  } finally {
+    unlock();
+  }
+}
+
+/** Gives the new node the programs of this major version. */
+export type WithMajor = (major?: number) => Promise<SidecarConfig>;
+
+/** sidecar.json appears last: without it, the directory has no node. `prepare` returns the node's first record. */
+export async function writeNode(
+  machine: Machine,
+  welcome: Welcome,
+  prepare: (config: SidecarConfig, withMajor: WithMajor) => Promise<ClusterRecord>,
+): Promise<void> {
+  const { dir } = machine;
+  const draft = path.join(dir, draftName);
+  await checkLocale(welcome.shared.locale);
+  await writeSecrets(dir, welcome.shared.secrets);
+  const withMajor: WithMajor = async (major = welcome.shared.major) => {
+    const text = await configText(machine, { ...welcome, shared: { ...welcome.shared, major } });
+    await writeDurable(draft, text, { mode: 0o644 });
+    return loadSidecarConfig(draft);
+  };
+  const config = await withMajor();
+  await renewCertificates(config, Number.POSITIVE_INFINITY, welcome.record);
+  await writeCheckedJson(nodePaths(dir).record, await prepare(config, withMajor));
+  await rename(draft, path.join(dir, machineFiles.config));
+  await syncDirectory(dir);
+}

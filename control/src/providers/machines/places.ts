@@ -1,0 +1,69 @@
+/** Where a machine's node is: its directory, and its six ports in a row. */
+
+import { homedir } from "node:os";
+import path from "node:path";
+import { hostSchema } from "@quorate/config/config-file.ts";
+import { type NodeWish, nodeWishSchema } from "@quorate/config/joining.ts";
+import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+
+export const defaultPort = 5432;
+/** The systemd unit of the package runs this one. */
+export const systemNodeDir = "/var/lib/quorate/node";
+
+export const bad = (message: string): Error => orchestratorErrors.error("bad_option", message);
+
+export function nodeDir(option: string | undefined): string {
+  const dataHome = process.env["XDG_DATA_HOME"] ?? path.join(homedir(), ".local", "share");
+  const usual = process.getuid?.() === 0 ? systemNodeDir : path.join(dataHome, "quorate", "node");
+  return path.resolve(option || process.env["QUORATE_DIR"] || usual);
+}
+
+export function portsFrom(first: number) {
+  return { pooler: first, poolerRead: first + 1, postgres: first + 2, grpc: first + 3, http: first + 4 };
+}
+
+export const backupPortFrom = (first: number): number => first + 5;
+
+export function parsePort(text: string): number {
+  const port = Number(text);
+  if (!Number.isInteger(port) || port < 1024 || backupPortFrom(port) > 65_535) {
+    throw bad(`${text} can't be a node's first port: use a whole number from 1024 to 65530`);
+  }
+  return port;
+}
+
+export function parseHost(text: string): string {
+  if (!hostSchema.safeParse(text).success || text === "0.0.0.0") {
+    throw bad(
+      `"${text}" is no address of a machine: write it like 10.0.1.1 or db1.example.com (for IPv6, use a name)`,
+    );
+  }
+  return text;
+}
+
+/** "10.0.1.1,db2:6432": the port is the node's first one. */
+export function parseAddresses(text: string) {
+  return text.split(",").map((each) => {
+    const [, host = each, port = String(defaultPort)] = /^([^:]*):(\d+)$/.exec(each) ?? [];
+    return { host: parseHost(host), ports: portsFrom(parsePort(port)) };
+  });
+}
+
+export function formatAddress({
+  host,
+  ports,
+}: {
+  host: string;
+  ports: { grpc: number; pooler?: number | undefined };
+}): string {
+  const first = ports.pooler ?? ports.grpc - portsFrom(0).grpc;
+  return first === defaultPort ? host : `${host}:${first}`;
+}
+
+export function nodeSpecOf(options: object): NodeWish {
+  const parsed = nodeWishSchema.safeParse(options);
+  if (!parsed.success) {
+    throw bad(parsed.error.issues.map((issue) => `--${issue.path.join()} ${issue.message}`).join("; "));
+  }
+  return parsed.data;
+}

@@ -1,0 +1,95 @@
+/** Where the settings of REST are kept: in a gateway's files, or in the record for the gateways of all nodes. */
+import { chownSync, existsSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
+import path from "node:path";
+import { findOsUser, formats, livePid, readTextFile, readToEdit, sendSignal } from "@quorate/common";
+import { type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
+import { askLeader } from "../deployment/observe.ts";
+import { type OpenCluster, paths } from "../providers/local/files.ts";
+import { bad } from "../providers/machines/places.ts";
+
+export type Settings = Record<string, unknown>;
+
+export interface Place {
+  /** Null: REST is off. */
+  readonly settings: Settings | null;
+  readonly secrets: { readonly [Name in keyof RestSecrets]?: string | undefined };
+  readonly hosts: readonly string[];
+  readonly hasTls: boolean;
+  /** False: no running gateway was found. */
+  put(settings: Settings | null, secrets?: RestSecrets): Promise<boolean>;
+}
+
+export function replace(
+  file: string,
+  text: string,
+  { mode, uid, gid }: { mode: number; uid: number; gid: number },
+): void {
+  rmSync(`${file}.new`, { force: true });
+  writeFileSync(`${file}.new`, text, { mode, flag: "wx", flush: true });
+  if (process.getuid?.() === 0) {
+    chownSync(`${file}.new`, uid, gid);
+  }
+  renameSync(`${file}.new`, file);
+}
+
+type GatewayFile = {
+  readonly rest?: Partial<typeof restFiles>;
+  readonly runAs?: string;
+  readonly listen?: { readonly host?: string; readonly port?: number };
+  readonly tls?: object;
+};
+
+export function inFile(file: string): Place {
+  if (!existsSync(file)) {
+    throw bad(`${file} does not exist: name the configuration of a gateway`);
+  }
+  const config = readToEdit<GatewayFile>(formats.gatewayConfig, file);
+  const beside = (name: string) => path.resolve(path.dirname(file), name);
+  const { passwordFile, jwtSecretFile } = { ...restFiles, ...config.rest };
+  const read = (name: string) => (existsSync(beside(name)) ? readTextFile(beside(name)).trim() : undefined);
+  const owner = statSync(file);
+  const reader =
+    process.getuid?.() === 0 && config.runAs !== undefined ? findOsUser(config.runAs) : undefined;
+  const guarded = { uid: owner.uid, gid: reader?.gid ?? owner.gid, mode: reader ? 0o640 : 0o600 };
+  return {
+    settings: config.rest ?? null,
+    secrets: { password: read(passwordFile), jwtSecret: read(jwtSecretFile) },
+    hosts: [config.listen?.host ?? "127.0.0.1"],
+    hasTls: config.tls !== undefined,
+    async put(settings, secrets) {
+      for (const [name, text] of [
+        [passwordFile, secrets?.password],
+        [jwtSecretFile, secrets?.jwtSecret],
+      ] as const) {
+        if (text !== undefined && text !== read(name)) {
+          replace(beside(name), `${text}\n`, guarded);
+        }
+      }
+      const rest = settings === null ? undefined : { ...restFiles, ...settings };
+      replace(file, `${JSON.stringify({ ...config, rest }, undefined, 2)}\n`, owner);
+      const pid = livePid(beside("gateway.pid"), path.basename(file));
+      if (pid !== undefined) {
+        sendSignal(pid, "SIGHUP");
+      }
+      return pid !== undefined;
+    },
+  };
+}
+
+export async function placeOf(cluster: OpenCluster): Promise<Place> {
+  const [gateway] = cluster.file.gateways;
+  if (cluster.remote !== true && gateway !== undefined) {
+    return inFile(paths.gatewayConfig(cluster.dir, gateway.id));
+  }
+  const hosts = cluster.file.nodes.filter(({ ports }) => ports.pooler !== undefined).map(({ host }) => host);
+  if (hosts.length === 0) {
+    throw bad("this cluster runs no gateway itself: name the file of yours with --config gateway.json");
+  }
+  const { secrets = {}, ...found } = await askLeader(cluster, "rest", {});
+  return {
+    ...found,
+    secrets,
+    hosts,
+    put: (settings, fresh) => askLeader(cluster, "putRest", { settings, secrets: fresh }).then(() => true),
+  };
+}

@@ -1,0 +1,287 @@
+/** quorate rest on, off, show and token. */
+import { randomBytes } from "node:crypto";
+import * as http from "node:http";
+import * as https from "node:https";
+import { isIPv6 } from "node:net";
+import { isPassword, messageOf, passwordRule, poll, readPasswordFile } from "@quorate/common";
+import {
+  jwtKeysOf,
+  type RestConfig,
+  restConfigSchema,
+  restFiles,
+  revisionOf,
+  revisionPath,
+  storedJwtSecret,
+} from "@quorate/config/rest-config.ts";
+import { scramVerifier } from "@quorate/wire/scram.ts";
+import { SignJWT } from "jose";
+import pg from "pg";
+import { onLeader, quoted } from "../access/accounts.ts";
+import { memberShards } from "../deployment/shard-set.ts";
+import { findWhole, type Target } from "../deployment/target.ts";
+import { cliErrors } from "../error-codes.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+import { bad } from "../providers/machines/places.ts";
+import { answer, say } from "../report.ts";
+import { inFile, type Place, placeOf, type Settings } from "./gateway-settings.ts";
+
+type Where = Target & { config?: string };
+type Wishes = {
+  role?: string[];
+  set?: string[];
+  unset?: string[];
+  passwordFile?: string;
+  jwtSecretFile?: string;
+};
+
+const find = async (where: Where): Promise<Place> =>
+  where.config === undefined ? placeOf(await findWhole(where)) : inFile(where.config);
+const given = (file: string | undefined) => file && readPasswordFile(file).trim();
+const newSecret = (): string => randomBytes(32).toString("base64url");
+
+function settingsOf(before: Settings, { set = [], unset = [] }: Wishes): Settings {
+  const settings = { ...before };
+  const { shape } = restConfigSchema;
+  for (const each of [...unset, ...set]) {
+    const name = each.split("=", 1)[0] as keyof typeof shape;
+    if (!Object.hasOwn(shape, name) || name in restFiles) {
+      throw bad(
+        `${name} can't be set: use one of ${Object.keys(shape)
+          .filter((key) => !(key in restFiles))
+          .join(", ")}`,
+      );
+    }
+    const text = each.slice(name.length + 1);
+    const readings = [
+      text,
+      text.split(",").filter(Boolean),
+      /^(\d+|true|false)$/.test(text) ? JSON.parse(text) : text,
+    ];
+    settings[name] = unset.includes(each)
+      ? undefined
+      : (readings.find((value) => shape[name].safeParse(value).success) ?? readings[2]);
+  }
+  const issue = restConfigSchema.safeParse(settings).error?.issues[0];
+  if (issue !== undefined) {
+    throw bad(`${issue.path.join(".")}: ${issue.message}. Nothing was changed`);
+  }
+  return settings;
+}
+
+const urlsOf = ({ hosts, hasTls }: Place, { host, port, plainHttp, pathPrefix = "" }: RestConfig): string[] =>
+  (host === undefined || hosts.length > 1 ? hosts : [host]).map(
+    (each) =>
+      `${hasTls && !plainHttp ? "https" : "http"}://${isIPv6(each) ? `[${each}]` : each}:${port}${pathPrefix}`,
+  );
+
+/** It sends no secret, so it needn't check the certificate. */
+const revisionAt = (url: string): Promise<string | undefined> =>
+  new Promise((resolve) => {
+    const options = { agent: false, rejectUnauthorized: false, signal: AbortSignal.timeout(2_000) };
+    (url.startsWith("https") ? https : http)
+      .get(new URL(revisionPath, url), options, (response) => resolve(response.resume().headers.etag))
+      .on("error", () => resolve(undefined));
+  });
+
+async function waitFor(urls: readonly string[], revision: string | undefined): Promise<void> {
+  for (const url of urls) {
+    await poll(async () => (await revisionAt(url)) === revision, { what: url, timeoutMs: 20_000 }).catch(
+      () => {
+        throw cliErrors.error(
+          "node_unreachable",
+          `the settings are stored, but ${url} doesn't show them. A machine that is down takes them when it is back. Otherwise check that you can reach that port, and look for REST in the gateway's log. If the port is taken, add --set port=NUMBER`,
+        );
+      },
+    );
+  }
+}
+
+async function checkRoles(
+  cluster: OpenCluster,
+  { user, database }: RestConfig,
+  roles: string[],
+  knowsPassword: boolean,
+): Promise<void> {
+  const names = [user, ...roles];
+  names.forEach(quoted);
+  const found = await onLeader(
+    cluster,
+    `select rolname::text as name,
+    exists (select from pg_roles s where s.rolsuper and pg_has_role(r.oid, s.oid, 'member'))::text as mighty
+    from pg_roles r where rolname in (${names.map(pg.escapeLiteral).join(", ")})`,
+  );
+  const mighty =
+    names.find((name) => /^(pg_|quorate_)/.test(name)) ??
+    found.find((row) => row["mighty"] === "true")?.["name"];
+  if (mighty !== undefined || user === cluster.file.app.user) {
+    throw bad(`${mighty ?? user} is a superuser or one of the cluster's own roles: choose another one`);
+  }
+  if (!knowsPassword && found.some((row) => row["name"] === user)) {
+    throw bad(
+      `the role ${user} exists, and others may use it: give its password with --password-file, or choose another with --set user=NAME`,
+    );
+  }
+  if (
+    (await onLeader(cluster, `select 1 from pg_database where datname = ${pg.escapeLiteral(database)}`))
+      .length === 0
+  ) {
+    throw bad(`the database ${database} does not exist: make it with "quorate database create"`);
+  }
+}
+
+/** What the settings name, and the database lacks. */
+async function missingOf(
+  cluster: OpenCluster,
+  { database, schemas, preRequest }: RestConfig,
+): Promise<string[]> {
+  const asked = schemas.map((name) => ({
+    what: `schema ${name}`,
+    rows: `pg_namespace where nspname = ${pg.escapeLiteral(name)}`,
+  }));
+  if (preRequest !== undefined) {
+    asked.push({
+      what: `function ${preRequest}()`,
+      rows: `pg_proc join pg_namespace n on n.oid = pronamespace where pronargs = pronargdefaults
+        and ${pg.escapeLiteral(preRequest)} in (proname::text, nspname || '.' || proname)`,
+    });
+  }
+  const sql = asked
+    .map(
+      ({ what, rows }) => `select ${pg.escapeLiteral(what)} as what where not exists (select from ${rows})`,
+    )
+    .join(" union all ");
+  return (await onLeader(cluster, sql, database)).map((row) => String(row["what"]));
+}
+
+/** Home comes last, so a role that is there is everywhere. A role that exists keeps its password. */
+async function makeRoles(
+  cluster: OpenCluster,
+  user: string,
+  password: string,
+  roles: string[],
+): Promise<void> {
+  const namesAt = async (shard: OpenCluster) =>
+    (await onLeader(shard, "select rolname from pg_roles")).map((row) => row["rolname"]);
+  const isNew = !(await namesAt(cluster)).includes(user);
+  const login = `alter role ${quoted(user)} login noinherit password '${scramVerifier(password)}'`;
+  for (const shard of cluster.file.shards === undefined
+    ? [cluster]
+    : (await memberShards(cluster)).reverse()) {
+    const known = await namesAt(shard);
+    const steps = [
+      ...[...new Set([user, ...roles])]
+        .filter((name) => !known.includes(name))
+        .map((name) => `create role ${quoted(name)};`),
+      isNew ? `${login};` : "",
+      ...roles.map((name) => `grant ${quoted(name)} to ${quoted(user)};`),
+    ];
+    await onLeader(shard, `do ${pg.escapeLiteral(`begin ${steps.join(" ")} end`)}`);
+  }
+}
+
+export async function switchOn(options: Where & Wishes): Promise<void> {
+  const cluster = await findWhole(options);
+  const place = await find(options);
+  const settings = settingsOf({ database: cluster.file.app.database, ...place.settings }, options);
+  const config = restConfigSchema.parse(settings);
+  const password = given(options.passwordFile) ?? place.secrets.password;
+  const secrets = {
+    password: password ?? newSecret(),
+    jwtSecret: given(options.jwtSecretFile) ?? place.secrets.jwtSecret ?? newSecret(),
+  };
+  try {
+    jwtKeysOf(secrets.jwtSecret);
+    secrets.jwtSecret = storedJwtSecret(secrets.jwtSecret);
+  } catch (error) {
+    throw bad(`--jwt-secret-file: ${messageOf(error)}`);
+  }
+  if (!isPassword(secrets.password)) {
+    throw bad(`the password ${passwordRule}`);
+  }
+  const roles = [options.role ?? [], config.anonRole ?? []].flat();
+  if (roles.length === 0 && password === undefined) {
+    throw bad(
+      "say who may ask: --role NAME for requests with a token, --set anonRole=NAME for those without",
+    );
+  }
+  await checkRoles(cluster, config, roles, password !== undefined);
+  // At first they may be missing: the migrations that make them need the roles.
+  const missing = await missingOf(cluster, config);
+  const lack = `database ${config.database} has no ${missing.join(" and no ")}`;
+  const isChange =
+    place.settings !== null &&
+    (["database", "schemas", "preRequest"] as const).some(
+      (name) => String(settings[name]) !== String(place.settings?.[name]),
+    );
+  if (missing.length > 0 && isChange) {
+    throw bad(`the ${lack}: make that first, or correct the name. Nothing was changed`);
+  }
+  if (password === undefined) {
+    await place.put(place.settings, secrets); // first, so that an interrupted command can be repeated
+  }
+  await makeRoles(cluster, config.user, secrets.password, roles);
+  const urls = urlsOf(place, config);
+  if (await place.put(settings, secrets)) {
+    await waitFor(urls, revisionOf(config, secrets));
+    say(`REST serves the database ${config.database} at ${urls.join(", ")}`);
+  } else {
+    say(`The settings are stored. Start or reload the gateway, and it serves REST at ${urls.join(", ")}`);
+  }
+  if (roles.length > 0) {
+    say(
+      `Requests may use what you GRANT to ${roles.join(", ")} or to PUBLIC in the schema ${config.schemas.join(", ")}.`,
+    );
+  }
+  if (missing.length > 0) {
+    say(`The ${lack}. Requests that need it fail until you make it.`);
+  }
+  answer({ urls, settings: config });
+}
+
+export async function switchOff(where: Where): Promise<void> {
+  const place = await find(where);
+  const isTold = await place.put(null);
+  if (isTold && place.settings !== null) {
+    await waitFor(urlsOf(place, restConfigSchema.parse(place.settings)), undefined);
+  }
+  say(
+    `REST is off${isTold ? "" : " once the gateway has read its file again"}. Its roles and secrets are kept.`,
+  );
+  answer({ urls: [], settings: null });
+}
+
+export async function show(where: Where): Promise<void> {
+  const place = await find(where);
+  const settings = place.settings && restConfigSchema.parse(place.settings);
+  const urls = settings === null ? [] : urlsOf(place, settings);
+  const lines = Object.entries(settings ?? {}).map(([name, value]) => `${name} = ${value}`);
+  say([...urls, ...lines].join("\n") || 'REST is off. "quorate rest on" switches it on.');
+  answer({ urls, settings });
+}
+
+export async function printToken(
+  role: string,
+  options: Where & { claim?: string[]; minutes?: number },
+): Promise<void> {
+  const { settings, secrets } = await find(options);
+  const key = secrets.jwtSecret && jwtKeysOf(secrets.jwtSecret).find(({ kty }) => kty === "oct");
+  if (settings === null || !key) {
+    throw bad(
+      settings === null
+        ? 'REST is off: run "quorate rest on"'
+        : "REST has no secret that signs: ask the owner of its keys for a token",
+    );
+  }
+  const { jwtAudience, jwtRoleClaim } = restConfigSchema.parse(settings);
+  const claims = {
+    aud: jwtAudience,
+    ...Object.fromEntries((options.claim ?? []).map((each) => each.split(/=(.*)/s, 2))),
+    ...(jwtRoleClaim.reduceRight<unknown>((inner, name) => ({ [name]: inner }), role) as object),
+  };
+  const token = new SignJWT(claims)
+    .setProtectedHeader({ alg: key.alg ?? "HS256" })
+    .setExpirationTime(`${options.minutes ?? 60}m`);
+  const signed = await token.sign(Buffer.from(key.k ?? "", "base64url"));
+  say(signed);
+  answer({ token: signed });
+}

@@ -1,0 +1,233 @@
+/**
+ * quorate cluster set: PostgreSQL reads the new values on each node, then the leader commits them to the cluster's
+ * record. Each node loads them, restarts if it must, and shows them. If one can't, the old values come back everywhere.
+ */
+
+import { isDeepStrictEqual } from "node:util";
+import { messageOf } from "@quorate/common";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
+import type { NodeId } from "@quorate/consensus";
+import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import type { NodeStatus } from "@quorate/proto";
+import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { askLeader, leaderNode } from "../deployment/observe.ts";
+import { joinedShards, listedShards, openShards } from "../deployment/shard-set.ts";
+import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
+import { leaderAmong } from "../nodes/bring-up-step.ts";
+import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
+import { restartAll, startAgain, whole } from "../nodes/rolling.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+import { unsetInFiles } from "../providers/local/membership.ts";
+import { bad } from "../providers/machines/places.ts";
+import { answer, say } from "../report.ts";
+import { formatTable } from "../status/cluster-status.ts";
+import { lowerLimits } from "./lower-limits.ts";
+
+export type SettingsChange = { readonly value: Settings; readonly unset: readonly string[] };
+
+type Rollout = { readonly session: CohortSession; readonly cluster: OpenCluster; readonly names: string[] };
+
+const addressOf = ({ host, grpcPort }: NodeStatus): string => `${host}:${grpcPort}`;
+
+/** It has data, should run, and can't. */
+const isDown = ({ operatorStopped, postgres }: NodeStatus): boolean =>
+  !operatorStopped && (postgres === "failed" || postgres === "crashed");
+
+async function check(session: CohortSession, settings: Settings, without: string[] = []): Promise<void> {
+  for (const status of session.statuses()) {
+    await manage(addressOf(status), "checkSettings", { settings, without });
+  }
+}
+
+/** The newest copy; without a leader, too. */
+async function recordOf(session: CohortSession) {
+  const all = await Promise.all(session.statuses().map((status) => manage(addressOf(status), "record", {})));
+  return all.reduce((newest, each) => (each.version > newest.version ? each : newest));
+}
+
+/** Returns the nodes that couldn't be asked. */
+async function rollOut(
+  { session, cluster, names }: Rollout,
+  version: number,
+  settings: Settings,
+): Promise<NodeId[]> {
+  const leader = leaderAmong(session.statuses())?.node;
+  const running = session
+    .statuses()
+    .filter(({ postgres, consistent }) => postgres === "running" && consistent);
+  const show = (status: NodeStatus) => manage(addressOf(status), "showSettings", { version, names });
+  const tell = (node: NodeId, shown: ReplyOf<"showSettings">): void =>
+    say(`${node} shows ${shown.map(({ name, value }) => `${name} = ${value ?? "nothing"}`).join(", ")}`);
+  const high = new Map<NodeId, string[]>();
+  for (const status of running.sort((a, b) => Number(a.node === leader) - Number(b.node === leader))) {
+    let shown = await show(status);
+    if (shown.some(({ needsRestart }) => needsRestart)) {
+      await restartAll(session, cluster, [status.node], {});
+      shown = await show(status);
+    }
+    if (shown.some(({ needsRestart }) => needsRestart)) {
+      throw cliErrors.error("refused", `${status.node} has restarted, but still has an old value`);
+    }
+    const limits = shown.filter(({ isHigh }) => isHigh).map(({ name }) => name);
+    if (limits.length > 0) {
+      high.set(status.node, limits);
+    } else {
+      tell(status.node, shown);
+    }
+  }
+  if (high.size > 0) {
+    await lowerLimits(session, cluster, high);
+  }
+  for (const status of running.filter(({ node }) => high.has(node))) {
+    const shown = await show(status);
+    const stays = shown.find(({ isHigh }) => isHigh);
+    if (stays !== undefined) {
+      throw cliErrors.error(
+        "refused",
+        `${status.node} still needs ${stays.name} = ${stays.value}. "quorate cluster settings" shows whether the leader has a value of its own`,
+      );
+    }
+    tell(status.node, shown);
+  }
+  const missed = cluster.file.nodes
+    .map(({ id }) => id)
+    .filter((id) => !running.some(({ node }) => node === id));
+  await askLeader(cluster, "putSettings", { from: settings, to: settings, missed });
+  return missed;
+}
+
+/** Returns what became of it, in words. */
+async function takeBack(rollout: Rollout, from: Settings, to: Settings): Promise<string> {
+  let version: number;
+  try {
+    await check(rollout.session, to);
+    ({ version } = await askLeader(rollout.cluster, "putSettings", { from, to }));
+  } catch (error) {
+    return `The new settings stay (${messageOf(error)}): fix the reason, and run the command again`;
+  }
+  return rollOut(rollout, version, to).then(
+    (missed) =>
+      missed.length === 0
+        ? "The old settings are back on all nodes, and every node runs with them"
+        : `The old settings are back, but ${missed.join(", ")} can't show them`,
+    (error: unknown) => `The old settings are back, but ${messageOf(error)}`,
+  );
+}
+
+async function change(
+  session: CohortSession,
+  cluster: OpenCluster,
+  { value, unset }: SettingsChange,
+  options: ChangeOptions,
+): Promise<void> {
+  const { settings: from, previousSettings } = await recordOf(session);
+  const to = Object.fromEntries(
+    Object.entries({ ...from, ...value }).filter(([name]) => !unset.includes(name)),
+  );
+  await check(session, to, cluster.remote === true ? [] : [...unset]).catch((error: unknown) => {
+    throw bad(`${messageOf(error)}. Nothing was changed`);
+  });
+  // An interrupted rollout is finished, too.
+  const old = previousSettings ?? from;
+  const differing = Object.keys({ ...old, ...from }).filter(
+    (name) => !isDeepStrictEqual(old[name], from[name]),
+  );
+  const names = [...new Set([...Object.keys(value), ...unset, ...differing])];
+  if (options.dryRun === true) {
+    const steps = [
+      ...names.map((name) => (name in to ? `set ${name} = ${to[name]}` : `unset ${name}`)),
+      "reload each node; restart those that need it, the leader last and after it has handed over",
+    ];
+    say(`${steps.map((step, at) => `${at + 1}. ${step}`).join("\n")}\nNothing has been changed.`);
+    return answer({ steps });
+  }
+  if (cluster.remote !== true && unsetInFiles(cluster, unset)) {
+    // Nodes that can't start may need just that.
+    await Promise.all(
+      session
+        .statuses()
+        .filter(isDown)
+        .map(({ node }) => startAgain(session, node)),
+    );
+    await whole(session, "the nodes' own settings were changed");
+  }
+  const { version } = await askLeader(cluster, "putSettings", { from, to });
+  say("the cluster has stored the settings");
+  betweenSteps();
+  const rollout = { session, cluster, names };
+  const missed = await rollOut(rollout, version, to).catch(async (error: unknown) => {
+    say(`${messageOf(error)}; putting the old settings back`);
+    throw cliErrors.error("refused", `${messageOf(error)}. ${await takeBack(rollout, to, old)}`);
+  });
+  if (missed.length > 0) {
+    throw cliErrors.error(
+      "node_unreachable",
+      `the settings are stored, but ${missed.join(", ")} can't show them now. A node that comes back takes them by itself`,
+    );
+  }
+}
+
+export async function changeSettings(
+  cluster: OpenCluster,
+  { value, unset }: SettingsChange,
+  options: ChangeOptions,
+): Promise<void> {
+  if (Object.keys(value).length + unset.length === 0) {
+    throw bad("say what to change: --value name=value, or --unset name");
+  }
+  const lower = { value, unset: unset.map((name) => name.toLowerCase()) };
+  const joined = await joinedShards(cluster);
+  const shards = await (joined === undefined ? listedShards(cluster) : openShards(cluster, joined.names));
+  const many = shards.length > 1;
+  // Nothing is changed unless all shards can take part.
+  await Promise.all(many ? shards.map(leaderNode) : []);
+  for (const shard of options.dryRun === true ? [cluster] : shards) {
+    await withSession(shard, (session) => change(session, shard, lower, options)).catch((error: unknown) => {
+      if (shard !== shards[0] && shard !== cluster) {
+        say(
+          `The shards before ${shard.file.cluster} have the new settings. Run the command again, so that all have the same.`,
+        );
+      }
+      throw error;
+    });
+  }
+}
+
+type Sources = Readonly<Record<string, ReplyOf<"settingSources">>>;
+
+/** One row for the nodes that agree. */
+function sourceLines(sources: Sources): string[] {
+  const cells = Object.entries(sources).flatMap(([node, all]) =>
+    all.map(({ name, value, source, basis, running }) => {
+      const shown = running === undefined ? value : `${value} (${running} until a restart)`;
+      return { node, row: [name, shown, source], basis };
+    }),
+  );
+  const rows = [...Map.groupBy(cells, ({ row }) => row.join("\n"))]
+    .sort(([a], [b]) => (a < b ? -1 : 1))
+    .map(([, same]) => {
+      const [name = "", value = "", source = ""] = same[0]?.row ?? [];
+      const basis = same[0]?.basis;
+      return [name, value, same.map(({ node }) => node).join(","), basis ? `${source}: ${basis}` : source];
+    });
+  return rows.length === 0 ? [] : ["", ...formatTable([["SETTING", "VALUE", "NODES", "FROM"], ...rows])];
+}
+
+/** quorate cluster settings. A node of an earlier release tells no sources. */
+export async function listSettings(cluster: OpenCluster, options: { sources?: boolean } = {}): Promise<void> {
+  const { settings, nodes } = await withSession(cluster, async (session) => {
+    const asked = session.statuses().map((status) =>
+      manage(addressOf(status), "settingSources", {}).then(
+        (all) => [[status.node, all] as const],
+        () => [],
+      ),
+    );
+    const sources = (await Promise.all(asked)).flat().sort(([a], [b]) => (a < b ? -1 : 1));
+    return { settings: (await recordOf(session)).settings, nodes: Object.fromEntries(sources) };
+  });
+  const lines = Object.entries(settings).map(([name, value]) => `${name} = ${value}`);
+  const stored = lines.sort().join("\n") || 'Nothing has been set with "quorate cluster set".';
+  say([stored, ...sourceLines(nodes)].join("\n"));
+  answer(options.sources === true ? { settings, nodes } : settings);
+}

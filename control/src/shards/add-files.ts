@@ -1,0 +1,97 @@
+/** The directory of a shard that is added to a running cluster. It is made like home's. */
+
+import { existsSync, writeFileSync } from "node:fs";
+import path from "node:path";
+import { formats, readToEdit } from "@quorate/common";
+import type { ClusterFile } from "@quorate/config/cluster-file.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
+import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
+import { manage } from "@quorate/proto/management.ts";
+import { writeRecords } from "../backups/restore.ts";
+import { grpcAddress, leaderNode } from "../deployment/observe.ts";
+import { defaultDays, giveCertificates } from "../providers/local/certs.ts";
+import { purge } from "../providers/local/down.ts";
+import { type OpenCluster, openCluster, paths, shardsOf, writeJson } from "../providers/local/files.ts";
+import { allPorts, basePortOf, maxShards } from "../providers/local/plan.ts";
+import { isPortFree } from "../providers/local/processes.ts";
+import { handOverLike } from "../providers/local/root.ts";
+import { bad } from "../providers/machines/places.ts";
+import { dirOf, writeShard } from "./files.ts";
+import { namesOf } from "./layout.ts";
+import { planShard } from "./plan.ts";
+
+/** It has run, so it may have backups. An attempt that was interrupted earlier has left only files of ours. */
+function hasData(dir: string): boolean {
+  return (
+    existsSync(paths.clusterFile(dir)) &&
+    openCluster(dir).file.nodes.some(({ id }) => existsSync(nodePaths(paths.node(dir, id)).data))
+  );
+}
+
+export function nextName(home: OpenCluster): string {
+  for (let number = 2; ; number++) {
+    if (!namesOf(home).includes(`s${number}`) && !hasData(dirOf(home, `s${number}`))) {
+      return `s${number}`;
+    }
+  }
+}
+
+/** For a shard that the cluster doesn't list. */
+export function checkName(home: OpenCluster, name: string): void {
+  const problem =
+    (!/^s[1-9]\d{0,5}$/.test(name) && `"${name}" is not the name of a shard: write s and a number`) ||
+    (namesOf(home).length >= maxShards && `a cluster has at most ${maxShards} shards: remove one first`) ||
+    (hasData(dirOf(home, name)) &&
+      `${dirOf(home, name)} has the data of a removed shard: delete that directory, or choose another name`);
+  if (problem !== false) {
+    throw bad(problem);
+  }
+}
+
+/** With the first ports that no shard has, and no other program. */
+async function planAdded(home: OpenCluster, name: string): Promise<ClusterFile> {
+  const { policy, binDir, app } = home.file;
+  const voters = home.file.nodes.filter(({ observer }) => observer !== true);
+  const zones = [...new Set(voters.map(({ zone }) => zone))];
+  const size = { nodes: voters.length, zones, policy, basePort: basePortOf(home.file) };
+  const taken = new Set(shardsOf(home).flatMap(({ file }) => allPorts(file).map(({ port }) => port)));
+  for (let place = 1; ; place++) {
+    const plan = planShard(size, binDir, [...namesOf(home), name], name, place);
+    const free = allPorts(plan).map(({ port }) => !taken.has(port) && isPortFree(plan.host, port));
+    if (!(await Promise.all(free)).includes(false)) {
+      return { ...plan, app };
+    }
+  }
+}
+
+const readConfig = (file: string): SidecarConfigInput => readToEdit(formats.sidecarConfig, file);
+
+export async function writeAdded(home: OpenCluster, name: string): Promise<void> {
+  const dir = dirOf(home, name);
+  const leader = await leaderNode(home);
+  const { settings } = await manage(grpcAddress(leader), "record", {});
+  const model = readConfig(paths.sidecarConfig(home.dir, leader.id));
+  const { backup } = model;
+  const postgres = {
+    ...model.postgres,
+    ...resourceManagerLike(nodePaths(paths.node(home.dir, leader.id)).data),
+  };
+  const stanza = backup?.stanza?.replace(new RegExp(`-${home.file.cluster}$`), "");
+  const plan = await planAdded(home, name);
+  purge(dir);
+  const added = writeShard(dir, plan, home.dir, {}, backup && { ...backup, ...(stanza && { stanza }) });
+  for (const file of plan.nodes.map(({ id }) => paths.sidecarConfig(dir, id))) {
+    writeJson(file, { ...model, ...readConfig(file), postgres });
+  }
+  await writeRecords(dir, plan, settings);
+  handOverLike(
+    paths.node(home.dir, leader.id),
+    dir,
+    plan.nodes.map(({ id }) => id),
+  );
+  writeFileSync(paths.adding(dir), "");
+  if (home.file.tls !== undefined) {
+    await giveCertificates(added, path.join(home.dir, "tls"), defaultDays);
+  }
+}

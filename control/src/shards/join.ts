@@ -1,0 +1,122 @@
+/** quorate shard join: running shards become members. Each step looks at what is there, so the command can be repeated. */
+import { isDeepStrictEqual } from "node:util";
+import type { JoinedShards } from "@quorate/config/cluster-record.ts";
+import { askLeader } from "../deployment/observe.ts";
+import { joinedShards, needJoined, notListed, openShard, openShards } from "../deployment/shard-set.ts";
+import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+import { bad } from "../providers/machines/places.ts";
+import { say } from "../report.ts";
+import { joinShards } from "./accounts.ts";
+import { joinRestored } from "./copies.ts";
+import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
+import { enlist } from "./members.ts";
+import { leaderOf } from "./points.ts";
+import { column, databasesOf, Sessions } from "./sessions.ts";
+import { lockMembers, takeTurn, withPrograms } from "./turn.ts";
+
+/** A leader answers only the shards that it lists. */
+async function checkListed(home: OpenCluster, names: readonly string[]): Promise<void> {
+  const leaders = await Promise.all(
+    (await openShards(home, names)).map((shard) => askLeader(shard, "describe", {})),
+  );
+  for (const { node, cluster, record, shards = [] } of leaders) {
+    const missing = names.find((name) => !shards.some((each) => each.name === name));
+    if (missing !== undefined) {
+      throw notListed(node, missing);
+    }
+    if (
+      shards[0]?.name !== home.file.cluster ||
+      (cluster !== home.file.cluster && record.shards !== undefined)
+    ) {
+      throw bad(`${node} has another home than ${home.file.cluster}: each shardsFile must begin with home`);
+    }
+    if (!isDeepStrictEqual(record.settings, leaders[0]?.record.settings)) {
+      say(`${cluster} has other settings than home: make them equal with "quorate cluster set"`);
+    }
+  }
+}
+
+/** Its databases will be replaced. */
+async function checkEmpty(shard: OpenCluster): Promise<void> {
+  await using sessions = new Sessions();
+  const [name, leader] = await leaderOf(shard);
+  const ownSql =
+    "select datname from pg_database where datname not in ('postgres', 'template0', 'template1')";
+  for (const database of await column(await sessions.open(leader, "postgres"), ownSql)) {
+    if (
+      (await column(await sessions.open(leader, database), "select from pg_stat_user_tables limit 1"))
+        .length > 0
+    ) {
+      throw cliErrors.error(
+        "refused",
+        `${name} has tables in the database ${database}, but only an empty shard can join: make it again, or name the shards without it`,
+      );
+    }
+  }
+}
+
+/** The first members share the ranges. Restored ones have theirs already. */
+async function found(home: OpenCluster, wanted: readonly string[]): Promise<void> {
+  await using sessions = new Sessions();
+  const leader = await lockMembers(home, sessions, "change");
+  const joined = await joinedShards(home);
+  const mapped: string[] = [];
+  for (const database of joined === undefined ? await databasesOf(leader) : []) {
+    const sql = "select name from quorate.shards order by length(name), name";
+    mapped.push(...(await column(await sessions.open(leader, database), sql)));
+  }
+  const names = joined?.names ?? [...new Set([home.file.cluster, ...(mapped.length > 0 ? mapped : wanted)])];
+  await checkListed(home, [...new Set([...names, ...wanted])]);
+  if (joined === undefined) {
+    const shards = await openShards(home, names);
+    await (mapped.length > 0 ? joinRestored(shards) : Promise.all(shards.map(checkEmpty)));
+    await askLeader(home, "putShards", { to: { names, adding: [] } });
+    betweenSteps();
+  }
+  await joinShards(home);
+}
+
+async function add(home: OpenCluster, name: string): Promise<void> {
+  await using sessions = new Sessions();
+  const members = await withPrograms((await takeTurn(home, sessions))[1]);
+  let joined = await needJoined(home);
+  const change = async (to: JoinedShards): Promise<void> => {
+    await askLeader(home, "putShards", { from: joined, to });
+    joined = to;
+  };
+  if (!joined.names.includes(name)) {
+    checkNoneMoves(await layoutsAt(members.home));
+    await checkEmpty(await openShard(home, name));
+    await change({ names: [...joined.names, name], adding: [...joined.adding, name] });
+    betweenSteps();
+  }
+  await enlist(members, name, !joined.adding.includes(name));
+  await change({ ...joined, adding: joined.adding.filter((each) => each !== name) });
+  say(`${name} is a shard now`);
+}
+
+/** Without names: all that are listed. Returns all members. */
+export async function joinListed(home: OpenCluster, named: readonly string[]): Promise<readonly string[]> {
+  const listed = namesOf(home);
+  if (home.remote !== true) {
+    throw bad('this command is for shards on machines: use "quorate shard add" for a local cluster');
+  }
+  const wanted = named.length > 0 ? named : listed;
+  await found(home, wanted);
+  const { names, adding } = await needJoined(home);
+  const layouts = await layoutsAt((await leaderOf(home))[1]);
+  for (const name of wanted) {
+    if (
+      !names.includes(name) ||
+      adding.includes(name) ||
+      layouts.some(({ shards }) => !shards.includes(name))
+    ) {
+      await add(home, name);
+    }
+  }
+  const members = [...new Set([...names, ...wanted])];
+  say(`the shards are ${members.join(", ")}`);
+  return members;
+}

@@ -1,0 +1,92 @@
+/** Which shards a database has, and their ranges: quorate shard list. */
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import type { KeyRange } from "@quorate/sharding/map.ts";
+import { describeRange } from "@quorate/sharding/ranges.ts";
+import { joinedShards } from "../deployment/shard-set.ts";
+import { cliErrors } from "../error-codes.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+import { bad } from "../providers/machines/places.ts";
+import { answer, say } from "../report.ts";
+import { formatTable } from "../status/cluster-status.ts";
+import { leaderOf } from "./points.ts";
+import { column, databasesOf, Sessions } from "./sessions.ts";
+
+export type Layout = {
+  readonly database: string;
+  readonly shards: string[];
+  readonly ranges: KeyRange[];
+  /** A workflow moves some of its rows. */
+  readonly isMoving: boolean;
+  readonly hasMaterialized: boolean;
+};
+
+/** Home's comes first. */
+export function namesOf({ file: { shards } }: OpenCluster): readonly string[] {
+  if (shards === undefined) {
+    throw bad('this cluster has no shards: make one with "quorate up --shards 2"');
+  }
+  return shards;
+}
+
+export const addVerb = ({ remote }: OpenCluster): string => (remote === true ? "join" : "add");
+
+export async function layoutsAt(home: LocalServer): Promise<Layout[]> {
+  await using sessions = new Sessions();
+  const layouts: Layout[] = [];
+  for (const database of (await databasesOf(home)).sort()) {
+    const client = await sessions.open(home, database);
+    const shards = await column(client, "select name from quorate.shards order by length(name), name");
+    const { rows: ranges } = await client.query<KeyRange>(
+      "select low::float8, name as shard from quorate.shards where low is not null order by 1",
+    );
+    const isMoving = (await column(client, "select id from quorate.moves")).length > 0;
+    const materialized = await column(
+      client,
+      "select from pg_extension where extname = 'quorate_materialized'",
+    );
+    layouts.push({ database, shards, ranges, isMoving, hasMaterialized: materialized.length > 0 });
+  }
+  return layouts;
+}
+
+/** The shards check it, too. This is for what has work to do before that. */
+export function checkNoneMoves(layouts: readonly Layout[]): void {
+  const moving = layouts.find(({ isMoving }) => isMoving);
+  if (moving !== undefined) {
+    throw cliErrors.error(
+      "refused",
+      `a workflow moves rows of the database ${moving.database}: complete or cancel it first, see "quorate workflow list"`,
+    );
+  }
+  const held = layouts.find(({ hasMaterialized }) => hasMaterialized);
+  if (held !== undefined) {
+    throw cliErrors.error(
+      "refused",
+      `the database ${held.database} has materialised tables: cancel their workflows first, and start them again afterwards, see "quorate workflow list"`,
+    );
+  }
+}
+
+export async function listShards(home: OpenCluster): Promise<void> {
+  const listed = namesOf(home);
+  const { names = [], adding = [] } = (await joinedShards(home)) ?? {};
+  const unjoined = listed.filter((name) => !names.includes(name) || adding.includes(name));
+  const layouts = await layoutsAt((await leaderOf(home))[1]);
+  const rows = layouts.flatMap(({ database, shards, ranges }) =>
+    [...new Set([...ranges.map(({ shard }) => shard), ...names])].map((shard) => [
+      database,
+      shard,
+      describeRange(ranges, shard),
+      shard === names[0]
+        ? "home"
+        : shards.includes(shard)
+          ? ""
+          : `unfinished: repeat "shard ${addVerb(home)}" or "shard remove"`,
+    ]),
+  );
+  say(formatTable([["DATABASE", "SHARD", "RANGE", "NOTE"], ...rows]).join("\n"));
+  if (unjoined.length > 0) {
+    say(`not joined: ${unjoined.join(", ")}`);
+  }
+  answer({ shards: names, unjoined, databases: layouts });
+}

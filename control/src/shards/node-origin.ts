@@ -1,0 +1,49 @@
+/** quorate node init --from-backup for one of several shards: all of them must get the same restore point. */
+import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import type { Shared } from "@quorate/config/machine-files.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { bad } from "../providers/machines/places.ts";
+import { choosePoint } from "./point-choice.ts";
+import { backupsInSecret, originOfShard, type ShardsSecret } from "./secret.ts";
+
+export type NodeOrigin = {
+  readonly origin: Shared;
+  readonly target: ReplayTarget;
+  readonly backupSet: string | undefined;
+};
+
+/** `config`: of the new node, whose cluster has the shard's name. `all`: the shards that are restored, if known. */
+export async function originOfNode(
+  secret: ShardsSecret,
+  config: SidecarConfig,
+  { target, backupSet }: Omit<NodeOrigin, "origin">,
+  all?: readonly string[],
+): Promise<NodeOrigin> {
+  const shard = config.cluster;
+  // The repository doesn't list the points of earlier releases.
+  if (
+    target.kind === "name" &&
+    backupSet !== undefined &&
+    (shard === secret.cluster || secret.shards?.[shard])
+  ) {
+    return { origin: originOfShard(secret, shard), target, backupSet };
+  }
+  const point = await choosePoint(backupsInSecret(secret, config), target);
+  const names = Object.keys(point.backups);
+  if (all !== undefined && String(all.toSorted()) !== String(names.toSorted())) {
+    const needed = JSON.stringify({ toName: point.name, backupSets: point.backups });
+    throw bad(
+      `the restore point has the shards ${names.join(", ")}: set shards to ${names.length}, and add ${needed} to restore`,
+    );
+  }
+  if (!names.includes(shard)) {
+    throw bad(
+      `--from-backup: the file is for all shards. Add --cluster with one of ${names.join(", ")}. For one shard's rows alone, use "quorate secret backup --shard NAME"`,
+    );
+  }
+  return {
+    origin: originOfShard(secret, shard, point),
+    target: { kind: "name", name: point.name },
+    backupSet: backupSet ?? point.backups[shard],
+  };
+}

@@ -1,0 +1,59 @@
+/** Pure: the options of `quorate up --shards` become one cluster.json for each shard. */
+import type { ClusterFile } from "@quorate/config/cluster-file.ts";
+import { defaultSettings, type Settings } from "@quorate/config/postgres-settings.ts";
+import { nodeId } from "@quorate/consensus/types.ts";
+import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import {
+  defaultBasePort,
+  defaultNodes,
+  planCluster,
+  shardStride,
+  type UpOptions,
+} from "../providers/local/plan.ts";
+
+/**
+ * Home has the place 0, and the only gateway. A place has its own ports. One orchestrator per shard is enough, because
+ * all nodes are on this machine.
+ */
+export function planShard(
+  options: UpOptions,
+  binDir: string,
+  shards: readonly string[],
+  cluster: string,
+  place: number,
+): ClusterFile {
+  const { nodes = defaultNodes, basePort = defaultBasePort } = options;
+  const stride = shardStride(nodes);
+  const count = Math.max(shards.length, place + 1);
+  if (basePort + count * stride > 65_536) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      `${count} shards need ${count * stride} ports from ${basePort} on: choose a lower --base-port`,
+    );
+  }
+  const input = { ...options, cluster, binDir, basePort: basePort + place * stride };
+  const plan = planCluster({ ...input, gateway: false });
+  const named = <Part extends { id: string }>(part: Part) => ({ ...part, id: nodeId(cluster + part.id) });
+  return {
+    ...plan,
+    shards: [...shards],
+    nodes: plan.nodes.map(named),
+    orchestrators: plan.orchestrators.slice(0, 1).map(named),
+    gateways: place === 0 ? planCluster(input).gateways : [],
+  };
+}
+
+/** Without `names`: s1, s2, … */
+export type ShardsOptions = UpOptions & { readonly names?: readonly string[] };
+
+/** Home comes first. */
+export function planShards(options: ShardsOptions, binDir: string): ClusterFile[] {
+  const { shards = 0, names = Array.from({ length: shards }, (_, at) => `s${at + 1}`) } = options;
+  return names.map((name, at) => planShard(options, binDir, names, name, at));
+}
+
+/** A prepared transaction may outlast its connection, and that connection's successor may prepare another one. */
+export function shardSettings(given: Settings): Settings {
+  const connections = Number(given["max_connections"] ?? defaultSettings["max_connections"]);
+  return { max_prepared_transactions: 2 * connections, ...given };
+}

@@ -1,0 +1,64 @@
+/** A common restore point on request. backup/src/common-point.ts makes it. */
+import { makeCommonPoint, type ShardLeader } from "@quorate/backup/common-point.ts";
+import type { LocalServer } from "@quorate/backup/local-sql.ts";
+import { codeOf, poll } from "@quorate/common";
+import type { Point } from "@quorate/config/restore-points.ts";
+import { backupsOf, localServer } from "../backups/backup.ts";
+import { askLeader, leaderNode } from "../deployment/observe.ts";
+import { needJoined, openShards } from "../deployment/shard-set.ts";
+import { lastingSocketOf } from "../deployment/superuser.ts";
+import { cliErrors } from "../error-codes.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+import { keepRequested } from "./point-list.ts";
+
+const maxTries = 10;
+const archiveWaitMs = 60_000;
+/** A new leader first has to find out that it leads home. */
+const keeperWaitMs = 10_000;
+
+export async function leaderOf(shard: OpenCluster): Promise<[string, LocalServer]> {
+  const [{ cluster }, node] = [shard.file, await leaderNode(shard)];
+  return [
+    cluster,
+    shard.remote === true ? await lastingSocketOf(cluster, node) : localServer(shard, node.id),
+  ];
+}
+
+async function reach(home: OpenCluster, name: string): Promise<ShardLeader> {
+  const [shard = home] = await openShards(home, [name]);
+  const [, server] = await leaderOf(shard);
+  const backup = (await backupsOf(shard)).findLast(({ damaged }) => !damaged)?.label;
+  if (backup === undefined) {
+    throw cliErrors.error("no_backups", `the shard ${name} has no backup yet: run "quorate backup now"`);
+  }
+  return { server, backup };
+}
+
+async function listInRepository(home: OpenCluster, point: Point): Promise<void> {
+  const attempt = (): Promise<unknown> =>
+    askLeader(home, "keepPoint", point).catch((error: unknown) => {
+      if (codeOf(error) !== "rpc_protocol") {
+        return codeOf(error) === "refused" ? undefined : Promise.reject(error);
+      }
+      console.error(
+        "Home's leader runs an earlier release, so the backups don't list this point. Keep its name and backups.",
+      );
+      return true;
+    });
+  await poll(attempt, { what: "home's leader to list the restore point", timeoutMs: keeperWaitMs });
+}
+
+/** It is listed in the repository only. */
+export async function makeUnrequestedPoint(home: OpenCluster, signal?: AbortSignal): Promise<Point> {
+  await needJoined(home);
+  const leaderOf = (name: string): Promise<ShardLeader> => reach(home, name);
+  const point = await makeCommonPoint({ home: home.file.cluster, leaderOf, maxTries, archiveWaitMs, signal });
+  await listInRepository(home, point);
+  return point;
+}
+
+export async function makePoint(home: OpenCluster): Promise<Point> {
+  const point = await makeUnrequestedPoint(home);
+  await keepRequested(home, point);
+  return point;
+}

@@ -1,0 +1,138 @@
+/** quorate reshard split | merge | balance: adds the shards that are missing, and starts the workflow. */
+import type { KeyRange } from "@quorate/sharding/map.ts";
+import {
+  chooseRanges,
+  describeRange,
+  movesBetween,
+  percent,
+  type Reshard,
+  soleShard,
+} from "@quorate/sharding/ranges.ts";
+import { cliErrors } from "../error-codes.ts";
+import { type OpenCluster, openCluster } from "../providers/local/files.ts";
+import { bad } from "../providers/machines/places.ts";
+import { answer, say } from "../report.ts";
+import { formatTable } from "../status/cluster-status.ts";
+import {
+  allWorkflows,
+  askHome,
+  askLeader,
+  beginWorkflow,
+  hasEnded,
+  type StartOptions,
+  setThrottle,
+} from "../workflows/records.ts";
+import { watchUntilFollowing } from "../workflows/verbs.ts";
+import { checkName } from "./add-files.ts";
+import { addShard } from "./grow.ts";
+import { checkNoneMoves, layoutsAt, namesOf } from "./layout.ts";
+import { leaderOf } from "./points.ts";
+import { pauseLines, predictPause } from "./predict-pause.ts";
+
+/** As quorate.start_reshard() makes it. */
+const workflowName = (database: string): string => `reshard-${database.replace(/[^\w.-]/gu, "_")}`;
+
+/** The same command again only watches. True if it is under way. */
+async function isUnderWay(home: OpenCluster, name: string, wish: string): Promise<boolean> {
+  if (!(await allWorkflows(home)).some((each) => each.name === name && !hasEnded(each))) {
+    return false;
+  }
+  const sql = "select from quorate.workflow_records where name = $1 and wish = $2";
+  if ((await askLeader(home, sql, name, wish)).length === 0) {
+    throw cliErrors.error("refused", `the workflow ${name} is under way: complete or cancel it first`);
+  }
+  return true;
+}
+
+/** `despite`: functions that are not to be checked. */
+type Change = Reshard & { readonly despite?: readonly string[] };
+
+/** Version 1.0 of the extension checks only the tables, and names the first obstacle. */
+async function checkObstacles(
+  home: OpenCluster,
+  database: string,
+  ranges: readonly KeyRange[],
+  { despite = [] }: Change,
+): Promise<void> {
+  const has = await askHome(home, database, "select where to_regproc('quorate.check_reshard') is not null");
+  const sql = "select quorate.check_reshard(nullif($1, ''), array(select json_array_elements_text($2)))";
+  await (has.length === 0
+    ? askHome(
+        home,
+        database,
+        "select quorate.check_movable(relation) from quorate.tables where kind = 'sharded'",
+      )
+    : askHome(home, database, sql, soleShard(ranges) ?? "", JSON.stringify(despite)));
+}
+
+/** Says what will happen. Refuses before anything has changed. */
+async function plan(home: OpenCluster, database: string, change: Change) {
+  const [, leader] = await leaderOf(home);
+  const layouts = await layoutsAt(leader);
+  const layout = layouts.find((each) => each.database === database);
+  if (layout === undefined) {
+    const known = layouts.map((each) => each.database).join(", ");
+    throw cliErrors.error(
+      "refused",
+      `there is no sharded database ${database}: name one of ${known} with --database`,
+    );
+  }
+  const adds = [...new Set([change.into ?? []].flat())].filter((name) => !layout.shards.includes(name));
+  if (home.remote === true && adds.length > 0) {
+    throw bad(
+      `${adds[0]} is not a shard of ${database}: start it, and run "quorate shard join ${adds[0]}" first`,
+    );
+  }
+  for (const name of adds.filter((each) => !namesOf(home).includes(each))) {
+    checkName(home, name);
+  }
+  checkNoneMoves(adds.length > 0 ? layouts : [layout]);
+  const chosen = chooseRanges(layout.ranges, [...layout.shards, ...adds], change);
+  if ("problem" in chosen) {
+    throw bad(chosen.problem);
+  }
+  const { ranges } = chosen;
+  await checkObstacles(home, database, ranges, change);
+  const rows = [...new Set([...ranges.map(({ shard }) => shard), ...layout.shards])].map((shard) => [
+    shard,
+    adds.includes(shard) ? "a new shard" : describeRange(layout.ranges, shard),
+    describeRange(ranges, shard),
+  ]);
+  const moves = movesBetween(layout.ranges, ranges);
+  formatTable([["SHARD", "NOW", "AFTER THE SWITCH"], ...rows]).forEach(say);
+  for (const { from, to, share } of moves) {
+    say(`${percent(share)} of the keys of ${database} go from ${from} to ${to}`);
+  }
+  const pause = await predictPause(leader, database);
+  pauseLines(pause).forEach(say);
+  return { database, adds, ranges, moves, pause };
+}
+
+export async function reshard(
+  home: OpenCluster,
+  wanted: Reshard,
+  options: StartOptions & Pick<Change, "despite">,
+): Promise<void> {
+  namesOf(home);
+  const change: Change = { ...wanted, ...(options.despite && { despite: options.despite }) };
+  const { database = home.file.app.database, dryRun = false } = options;
+  const name = workflowName(database);
+  const begun = await isUnderWay(home, name, JSON.stringify({ database, change }));
+  if (begun && dryRun) {
+    throw cliErrors.error("refused", `${name} does that already: see "quorate workflow show ${name}"`);
+  }
+  if (!begun) {
+    const planned = await plan(home, database, change);
+    if (dryRun) {
+      say("Nothing has been changed.");
+      return answer(planned);
+    }
+    for (const shard of planned.adds) {
+      await addShard(openCluster(home.dir), shard);
+    }
+    await beginWorkflow(home, options, "quorate.start_reshard($1, $2)", database, JSON.stringify(change));
+  } else if (options.throttle !== undefined) {
+    await setThrottle(home, name, options.throttle);
+  }
+  answer(await watchUntilFollowing(home, name, options));
+}

@@ -1,0 +1,251 @@
+/** quorate restore for all shards together: of a cluster, or by the output of `quorate secret backup`. */
+
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
+import { lookForRestore } from "@quorate/backup/restore-data.ts";
+import type { ClusterFile } from "@quorate/config/cluster-file.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
+import type { Point } from "@quorate/config/restore-points.ts";
+import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { withOrigin } from "../backups/backup-origin.ts";
+import { type BackupSource, backupConfigOf, withBackupSource } from "../backups/backup-source.ts";
+import {
+  checkInto,
+  fillDirectory,
+  newPlan,
+  type RestoreRequest,
+  targetOf,
+  writeRecords,
+} from "../backups/restore.ts";
+import { restoreFirstNode } from "../backups/restore-node.ts";
+import { takePicture } from "../deployment/observe.ts";
+import { joinedShards, openShards } from "../deployment/shard-set.ts";
+import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
+import {
+  localBackup,
+  type OpenCluster,
+  openCluster,
+  paths,
+  shardsOf,
+  writeJson,
+} from "../providers/local/files.ts";
+import { basePortOf, planCluster, sidecarConfigFor } from "../providers/local/plan.ts";
+import { bad } from "../providers/machines/places.ts";
+import { shellWord } from "../report.ts";
+import { pgbackrestProgram, postgresPrograms } from "../upgrades/installation.ts";
+import { howToRestore, shown, speaker } from "./backup.ts";
+import { finishPrepared, leaveOriginal } from "./copies.ts";
+import { dirOf, writeShards } from "./files.ts";
+import { planShards, type ShardsOptions } from "./plan.ts";
+import { choosePoint } from "./point-choice.ts";
+import { backupsOfShards, type ShardBackups } from "./point-list.ts";
+import { makePoint } from "./points.ts";
+import { backupsInSecret, originOfShard, readShardsSecret } from "./secret.ts";
+
+/** What the new cluster is made from. */
+type Original = {
+  /** Each new shard is like this. */
+  readonly model: ClusterFile;
+  readonly settings: Settings;
+  readonly pgbackrest: string;
+  readonly withSource: (shard: string, work: (source: BackupSource) => Promise<void>) => Promise<void>;
+};
+
+function checkRequest({ name, backupSet }: RestoreRequest): void {
+  if ((name ?? backupSet) !== undefined) {
+    throw cliErrors.error(
+      "wrong_shard",
+      "--name and --backup-set are for one shard: add --shard, or leave them out",
+    );
+  }
+}
+
+/** Only then can a point be made now. */
+async function allLead(home: OpenCluster): Promise<boolean> {
+  const leads = async (shard: OpenCluster): Promise<boolean> => (await takePicture(shard)).leader !== null;
+  if (!(await leads(home))) {
+    return false;
+  }
+  const shards = await openShards(home, (await joinedShards(home))?.names ?? []);
+  return !(await Promise.all(shards.map(leads))).includes(false);
+}
+
+/** Undefined: the present. */
+async function pointOf(home: OpenCluster, target: ReplayTarget): Promise<Point | undefined> {
+  return target.kind === "latest" && (await allLead(home))
+    ? undefined
+    : choosePoint(backupsOfShards(home), target);
+}
+
+/** A dry run makes no point, so it shows the newest one that is there. */
+async function showPoint(from: ShardBackups, target: ReplayTarget, request: RestoreRequest): Promise<void> {
+  const point = await choosePoint(from, target);
+  const lines = Object.entries(point.backups).map(([shard, label]) => `${shard}: backup ${label}`);
+  console.log(
+    request.json === true
+      ? JSON.stringify(shown(point), undefined, 2)
+      : [...lines, `to the restore point ${point.name} of ${point.at}`].join("\n"),
+  );
+}
+
+/** The data goes from the repository to the new machines. From here: the point, and the commands. */
+function targetOnMachines(word: string | undefined, request: RestoreRequest, why: string): ReplayTarget {
+  const { into, nodes, basePort, check, toLsn, toTime, toName } = request;
+  if ((into ?? nodes ?? basePort ?? check ?? toLsn) !== undefined) {
+    throw bad(why);
+  }
+  return targetOf(word ?? ((toTime ?? toName) === undefined ? "latest" : undefined), request);
+}
+
+function tellMachines(point: Point, { json }: RestoreRequest): void {
+  console.log(json === true ? JSON.stringify(shown(point), undefined, 2) : howToRestore(point));
+}
+
+function sizeOf(model: ClusterFile, names: readonly string[]): ShardsOptions {
+  const { policy, nodes } = model;
+  const zones = [...new Set(nodes.map(({ zone }) => zone))];
+  return { names, nodes: nodes.length, zones, policy, basePort: basePortOf(model) };
+}
+
+async function restoreAll(original: Original, point: Point, request: RestoreRequest): Promise<void> {
+  const { model, settings, pgbackrest } = original;
+  const say = speaker(request);
+  const names = Object.keys(point.backups);
+  const size = sizeOf(model, names);
+  const dir = await checkInto(request, planShards(size, model.binDir));
+  const nowMs = Date.now();
+  const identifiers = new Map(names.map((name, at) => [name, String(newSystemIdentifier(nowMs, at))]));
+  await fillDirectory(dir, async () => {
+    const copies = shardsOf(writeShards({ ...size, dir, settings }, model.binDir, localBackup(pgbackrest)));
+    for (const [at, copy] of copies.entries()) {
+      betweenSteps();
+      const {
+        cluster,
+        nodes: [first],
+      } = copy.file;
+      await original.withSource(cluster, async (source) => {
+        const { settings } = await restoreFirstNode({
+          source,
+          found: await lookForRestore(
+            source.pgbackrest,
+            { kind: "name", name: point.name },
+            point.backups[cluster],
+          ),
+          into: loadSidecarConfig(paths.sidecarConfig(copy.dir, first?.id ?? "")),
+          check: request.check === true,
+          say: (line) => say(`${cluster}: ${line}`),
+          shard: {
+            born: { nowMs, random: at },
+            join: ({ query }) =>
+              finishPrepared(query, (gid) => point.decided.includes(gid)).then(() =>
+                leaveOriginal(query, identifiers),
+              ),
+          },
+        });
+        await writeRecords(copy.dir, copy.file, settings);
+      });
+    }
+  });
+  say(
+    `\nAll ${names.length} shards are restored to ${point.at}. Start them with\n  quorate up --dir ${shellWord(dir)}`,
+  );
+  if (request.json === true) {
+    console.log(JSON.stringify({ dir, ...shown(point) }, undefined, 2));
+  }
+}
+
+export async function restoreShards(
+  home: OpenCluster,
+  word: string | undefined,
+  request: RestoreRequest,
+): Promise<void> {
+  checkRequest(request);
+  if (request.dryRun === true) {
+    const target = targetOf(word, request);
+    if (target.kind === "latest" && (await allLead(home))) {
+      console.error("All shards have a leader, so the restore itself would make a new point first.");
+    }
+    return showPoint(backupsOfShards(home), target, request);
+  }
+  if (home.remote === true) {
+    const why =
+      "--into, --nodes, --base-port, --check and --to-lsn are not for all shards on machines: leave them out";
+    const point = await pointOf(home, targetOnMachines(word, request, why));
+    return tellMachines(point ?? (await makePoint(home)), request);
+  }
+  const model = newPlan(home, request);
+  let point = await pointOf(home, targetOf(word, request));
+  if (point === undefined) {
+    await checkInto(request, planShards(sizeOf(model, home.file.shards ?? []), model.binDir));
+    point = await makePoint(home);
+  }
+  const { postgres, backup } = backupConfigOf(home);
+  const withSource: Original["withSource"] = (shard, work) =>
+    withBackupSource(openCluster(dirOf(home, shard)), work);
+  await restoreAll(
+    { model, settings: postgres.settings, pgbackrest: backup.pgbackrest, withSource },
+    point,
+    request,
+  );
+}
+
+/** pgBackRest wants to know a node, even to read a repository. */
+function anyNodeConfig(): SidecarConfig {
+  const scratch = mkdtempSync(path.join(tmpdir(), "quorate-"));
+  try {
+    const plan = planCluster({ cluster: "any", binDir: "/", nodes: 1 });
+    const file = path.join(scratch, "sidecar.json");
+    writeJson(file, sidecarConfigFor(plan, plan.nodes[0] as ClusterFile["nodes"][number], {}));
+    return loadSidecarConfig(file);
+  } finally {
+    rmSync(scratch, { recursive: true, force: true });
+  }
+}
+
+/** Nothing is needed of the original but its repositories. Without --into it prints the commands for machines. */
+export async function restoreShardsFrom(
+  file: string,
+  word: string | undefined,
+  request: RestoreRequest & { readonly shard?: string },
+): Promise<void> {
+  if (request.shard !== undefined) {
+    throw bad(
+      '--from-backup restores all shards: leave out --shard, or use "quorate node init --from-backup"',
+    );
+  }
+  checkRequest(request);
+  const [secret, config] = [readShardsSecret(file), anyNodeConfig()];
+  const from = backupsInSecret(secret, config);
+  // Earlier releases print home's secret without the others.
+  if (secret.shards === undefined && (await from.points({ count: 1 })).length === 0) {
+    throw bad(
+      `--from-backup ${file} is of one cluster, not of all shards: restore it with "quorate node init --from-backup"`,
+    );
+  }
+  if (request.dryRun === true) {
+    return showPoint(from, targetOf(word, request), request);
+  }
+  if (request.into === undefined) {
+    const why = "--nodes, --base-port and --check are for a new cluster on this machine: add --into DIR";
+    return tellMachines(await choosePoint(from, targetOnMachines(word, request, why)), request);
+  }
+  const point = await choosePoint(from, targetOf(word, request));
+  const { nodes, basePort } = request;
+  const model = planCluster({
+    cluster: secret.cluster,
+    binDir: await postgresPrograms(secret.major),
+    ...(nodes !== undefined && { nodes }),
+    ...(basePort !== undefined && { basePort }),
+  });
+  const withSource: Original["withSource"] = (shard, work) =>
+    withOrigin(originOfShard(secret, shard, point), config, work);
+  await restoreAll(
+    { model, settings: {}, pgbackrest: await pgbackrestProgram(), withSource },
+    point,
+    request,
+  );
+}

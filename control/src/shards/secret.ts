@@ -1,0 +1,71 @@
+/** What `quorate secret backup` prints for all shards, and how it leads to their backups when no node is left. */
+import { findPoints } from "@quorate/backup/point-files.ts";
+import { allBackups } from "@quorate/backup/repository-info.ts";
+import { formats, messageOf } from "@quorate/common";
+import { parseConfigFile } from "@quorate/config/config-file.ts";
+import { type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
+import type { Point } from "@quorate/config/restore-points.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { manage } from "@quorate/proto/management.ts";
+import { z } from "zod";
+import { withOrigin } from "../backups/backup-origin.ts";
+import { anyNode, grpcAddress } from "../deployment/observe.ts";
+import { listedShards } from "../deployment/shard-set.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+import { bad } from "../providers/machines/places.ts";
+import { archiveReaches, type ShardBackups } from "./point-list.ts";
+
+/** Home's, with those of the other shards. */
+const secretSchema = sharedSchema.extend({ shards: z.record(z.string(), sharedSchema).optional() });
+export type ShardsSecret = z.infer<typeof secretSchema>;
+
+export const readShardsSecret = (file: string): ShardsSecret =>
+  parseConfigFile(file, secretSchema, formats.backupSecrets);
+
+export async function secretOfShards(home: OpenCluster): Promise<string> {
+  const ask = async (shard: OpenCluster): Promise<object> =>
+    JSON.parse(await manage(grpcAddress(await anyNode(shard)), "secret", { name: "backup" }));
+  const own = await ask(home);
+  const others = (await listedShards(home)).slice(1).map((shard) =>
+    ask(shard).then(
+      (secret) => [[shard.file.cluster, secret] as const],
+      (error: unknown) => {
+        console.error(
+          `${shard.file.cluster} is left out (${messageOf(error)}). A restore will use home's keys for it.`,
+        );
+        return [];
+      },
+    ),
+  );
+  return JSON.stringify(
+    { ...own, shards: Object.fromEntries((await Promise.all(others)).flat()) },
+    undefined,
+    2,
+  );
+}
+
+/** The point says where the backups are of a shard that was added after the secret had been printed. Pure. */
+export function originOfShard({ shards, ...home }: ShardsSecret, shard: string, point?: Point): Shared {
+  const known = shard === home.cluster ? home : shards?.[shard];
+  const backup = point?.places?.[shard];
+  if (known === undefined && backup === undefined) {
+    throw bad(`--from-backup: the file doesn't say where the backups of ${shard} are: use a newer one`);
+  }
+  return known ?? { ...home, cluster: shard, backup };
+}
+
+/** `config`: of any node on this machine. It needn't exist. */
+export function backupsInSecret(secret: ShardsSecret, config: SidecarConfig): ShardBackups {
+  return {
+    requested: async () => [],
+    points: (query) => withOrigin(secret, config, (source) => findPoints(source, query)),
+    backupsOf: (shard, point) =>
+      withOrigin(originOfShard(secret, shard, point), config, async ({ pgbackrest }) =>
+        allBackups(await pgbackrest.info()),
+      ),
+    hasWal: (shard, point) =>
+      withOrigin(originOfShard(secret, shard, point), config, ({ pgbackrest }) =>
+        archiveReaches(pgbackrest, shard, point),
+      ),
+  };
+}

@@ -1,0 +1,115 @@
+/** Pure: all shards on one page, for people and for --json. */
+
+import { ago } from "@quorate/backup/backup-report.ts";
+import type { PointState } from "@quorate/config/restore-points.ts";
+import type { Doubt } from "@quorate/proto/shards.ts";
+import { alarmsOn, isLeaderUnknown } from "../status/advice.ts";
+import { type ClusterPicture, formatTable, isWhole, pictureJson } from "../status/cluster-status.ts";
+
+export type ShardPicture = {
+  readonly picture: ClusterPicture;
+  /** Null: its leader doesn't say. */
+  readonly inDoubt: readonly Doubt[] | null;
+  readonly warnings: readonly string[];
+  /** Only the leader of home knows it. */
+  readonly restorePoint?: PointState | undefined;
+};
+
+const mostShown = 20;
+/** As in the alert QuorateRestorePointOld. */
+const oldPointSeconds = 300;
+
+const answers = ({ picture }: ShardPicture): boolean => picture.nodes.some(({ problem }) => problem === null);
+
+function rowOf(shard: ShardPicture, at: number): string[] {
+  const { picture, inDoubt } = shard;
+  const { cluster, leader, term, nodes, commitLsn, backup } = picture;
+  const working = nodes.filter(({ id, streaming }) => id === leader || streaming);
+  const none = isLeaderUnknown(picture) ? "LEADER UNKNOWN" : "NO LEADER";
+  const trouble = leader === null ? none : isWhole(picture) ? [] : "nodes are missing";
+  return [
+    cluster,
+    leader ?? "-",
+    answers(shard) ? String(term) : "-",
+    `${working.length} of ${nodes.length}`,
+    commitLsn ?? "-",
+    String(inDoubt?.length ?? "?"),
+    [
+      at === 0 ? "home" : [],
+      answers(shard) ? trouble : "NO NODE ANSWERS",
+      backup === null && answers(shard) ? "no backups" : [],
+    ]
+      .flat()
+      .join(", "),
+  ];
+}
+
+function doubtLines(shards: readonly ShardPicture[]): string[] {
+  const all = shards
+    .flatMap(({ picture, inDoubt }) => (inDoubt ?? []).map((doubt) => ({ shard: picture.cluster, ...doubt })))
+    .sort((a, b) => b.ageMs - a.ageMs);
+  const lines = all
+    .slice(0, mostShown)
+    .map(
+      ({ shard, database, name, ageMs, why }) =>
+        `  ${shard}, ${database}, for ${Math.floor(ageMs / 1_000)} s: ${why}\n    ${name}`,
+    );
+  const more = all.length > mostShown ? [`  and ${all.length - mostShown} more`] : [];
+  return all.length === 0
+    ? []
+    : ["Transactions in doubt keep their locks (docs/scale-out.md):", ...lines, ...more, ""];
+}
+
+function pointLines(home: ShardPicture | undefined, nowMs: number): string[] {
+  if (home?.restorePoint === undefined) {
+    return home?.picture.backup ? ["newest restore point: unknown until home's leader has looked", ""] : [];
+  }
+  const { newest, completeUntil, ageSeconds, problem } = home.restorePoint;
+  const idle =
+    newest !== null && completeUntil !== null && completeUntil > newest.at
+      ? `; it has all commits until ${ago(completeUntil, nowMs)}`
+      : "";
+  const lost = newest === null ? "only separate copies of the shards" : "no later commit";
+  return [
+    `newest restore point: ${newest === null ? "none yet" : `${newest.name}, ${ago(newest.at, nowMs)}${idle}`}`,
+    ...(problem === null ? [] : [`  the next one waits: ${problem}`]),
+    ...(ageSeconds > oldPointSeconds
+      ? [`ALARM restore_point_old: if the cluster is lost now, ${lost} can be restored`]
+      : []),
+    "",
+  ];
+}
+
+export function formatShards(shards: readonly ShardPicture[], nowMs = Date.now()): string {
+  const named = (lines: (shard: ShardPicture) => readonly string[]): string[] => {
+    const all = shards.flatMap((shard) => lines(shard).map((line) => `${shard.picture.cluster}: ${line}`));
+    return all.length === 0 ? [] : [...all, ""];
+  };
+  const led = shards.filter(({ picture }) => picture.leader !== null).length;
+  return [
+    ...named(({ picture }) => alarmsOn(picture)),
+    `${shards.length} shards (preview): ${led === shards.length ? "each has a leader" : `${shards.length - led} WITHOUT A KNOWN LEADER`}`,
+    "",
+    ...formatTable([
+      ["SHARD", "LEADER", "TERM", "NODES", "COMMIT LSN", "IN DOUBT", "NOTE"],
+      ...shards.map(rowOf),
+    ]),
+    "",
+    ...pointLines(shards[0], nowMs),
+    ...doubtLines(shards),
+    ...named(({ warnings }) => warnings),
+    '"quorate status --shard NAME" shows the nodes and backups of a shard.',
+  ].join("\n");
+}
+
+/** Each shard as `quorate status --json` shows a cluster. */
+export function shardsJson(shards: readonly ShardPicture[], indent?: number): string {
+  const each = shards.map(({ picture, restorePoint: _, ...more }): unknown =>
+    JSON.parse(pictureJson(picture, undefined, more)),
+  );
+  return JSON.stringify(
+    { home: shards[0]?.picture.cluster, restorePoint: shards[0]?.restorePoint ?? null, shards: each },
+    undefined,
+    indent,
+  );
+}

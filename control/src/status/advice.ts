@@ -1,0 +1,266 @@
+/** Pure: what an operator must know when the cluster can't go on, and what he should not do. */
+import { formatBytes } from "@quorate/backup/backup-report.ts";
+import { canFulfil, parseRule, type Rule, ruleNodes, sayRule, strainOf } from "@quorate/consensus";
+import { type NodeId, nodeId, parseLsn } from "@quorate/consensus/types.ts";
+import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
+import type { ClusterPicture, NodePicture } from "./cluster-status.ts";
+import { contenders } from "./no-leader.ts";
+import { badPages } from "./page-advice.ts";
+import { slotAlarms } from "./slot-advice.ts";
+
+/** Its leader counts nothing that comes from there; of an old machine beside the right one that isn't said. */
+function isDoubted({ ignored }: NodePicture): boolean {
+  return ignored !== null && ignored !== "other_life";
+}
+
+/** No data, or none yet. */
+function isEmpty({ postgres }: NodePicture): boolean {
+  return postgres === "absent" || postgres === "cloning";
+}
+
+/** Those that count and take part now. */
+export function ableNodes({ leader, nodes }: ClusterPicture): Set<NodeId> {
+  const takesPart = (node: NodePicture): boolean =>
+    leader === null
+      ? node.state !== null || node.role === "suspended" || node.role === "waking"
+      : node.streaming || node.id === leader;
+  return new Set(
+    nodes.filter((node) => node.counts && !isDoubted(node) && takesPart(node)).map(({ id }) => nodeId(id)),
+  );
+}
+
+/** Of the leader; without one, of each node that may lead. */
+function rulesOf({ leader, ruleset }: ClusterPicture): { id: NodeId; rule: Rule }[] {
+  return Object.entries(ruleset?.leaders ?? {}).flatMap(([id, text]) => {
+    const parsed = parseRule(text);
+    return parsed.ok && (leader === null || id === leader) ? [{ id: nodeId(id), rule: parsed.rule }] : [];
+  });
+}
+
+/**
+ * True if the leader can complete a write with the nodes that count and take part now. Without a leader: if one of
+ * them could lead.
+ */
+function canGoOn(picture: ClusterPicture): boolean {
+  const able = ableNodes(picture);
+  return rulesOf(picture).some(
+    ({ id, rule }) => (picture.leader !== null || able.has(id)) && canFulfil(rule, new Set(able).add(id)),
+  );
+}
+
+/** It takes part, and the others that do can't write without it. A leader would hand over first. */
+export function isNeeded(picture: ClusterPicture, id: string): boolean {
+  const able = ableNodes(picture);
+  const nodes = picture.nodes.filter((node) => node.id !== id && able.has(nodeId(node.id)));
+  return (
+    able.has(nodeId(id)) &&
+    !canGoOn({ ...picture, nodes, leader: picture.leader === id ? null : picture.leader })
+  );
+}
+
+/** Why nothing that was put aside may be removed now; null: the cluster has everything without it. */
+export function whyKeepAside(picture: ClusterPicture): string | null {
+  const { leader } = picture;
+  if (leader === null) {
+    return "no node leads, so the data that was put aside may be the last copy";
+  }
+  return canGoOn(picture) ? null : `${leader} can't continue alone, and may need the data that was put aside`;
+}
+
+/** Null: what was put aside may be worth more than what the node has. */
+export function whyNotPutBack(
+  { ruleset }: ClusterPicture,
+  { id, incarnation, counts }: NodePicture,
+): string | null {
+  return incarnation !== null && counts && ruleset?.cohort.includes(id) === true
+    ? `${id} already has the data that counts; the data that was put aside is older`
+    : null;
+}
+
+/** How much this node lacks of what was acknowledged, as the leader knows it. */
+export function lacksBytes({ leader, commitLsn }: ClusterPicture, { flushedLsn }: NodePicture): number {
+  const end = parseLsn(commitLsn ?? "");
+  if (leader === null || end === null) {
+    return 0;
+  }
+  const has = parseLsn(flushedLsn ?? "") ?? 0n;
+  return end > has ? Number(end - has) : 0;
+}
+
+function wayOut(picture: ClusterPicture): string[] {
+  const { leader, ruleset, nodes } = picture;
+  const names = (those: readonly NodePicture[]): string => those.map(({ id }) => id).join(", ");
+  const uncounted = nodes.filter((node) => !node.counts && !isEmpty(node));
+  const [first] = uncounted;
+  if (first !== undefined) {
+    return [
+      `NO WRITE IS POSSIBLE: ${names(uncounted)} can't count, because the ruleset names other data there.`,
+      `Run "quorate node lives" to see the data of each node. Then "quorate node put-back ${first.id}" or "quorate node accept ${first.id}" helps.`,
+    ];
+  }
+  const setBack = nodes.find(({ ignored, streaming }) => streaming && ignored === "set_back");
+  if (setBack !== undefined) {
+    return [
+      `NO WRITE IS POSSIBLE: ${leader} can't continue without ${setBack.id}, which doesn't count in this term because it lacked what it had acknowledged.`,
+      lacksBytes(picture, setBack) > 0
+        ? `It is copying that from ${leader}. Remove nothing, and check again soon.`
+        : `Now it has everything. Run "quorate failover": it begins a new term, in which the node counts.`,
+    ];
+  }
+  const empty = nodes.filter((node) => isEmpty(node) && ruleset?.cohort.includes(node.id) === true);
+  if (empty.length === 0) {
+    return missingNodes(picture);
+  }
+  return [
+    `NO WRITE IS POSSIBLE: ${names(empty)} ${empty.length === 1 ? "has" : "have"} no data, and ${leader === null ? "no node can lead" : `${leader} can't continue`} without ${empty.length === 1 ? "it" : "them"}.`,
+    'Are all volumes mounted? If disks are lost for good, see "A cluster that can\'t go on" in docs/repairs.md.',
+  ];
+}
+
+/** The others have data, but they are down, frozen or cut off. */
+function missingNodes(picture: ClusterPicture): string[] {
+  const { leader, nodes } = picture;
+  const [first] = rulesOf(picture);
+  if (first === undefined) {
+    return [];
+  }
+  const able = ableNodes(picture);
+  const wanted = new Set<string>(ruleNodes(first.rule).filter((id) => !able.has(id)));
+  const missing = nodes.filter(({ id }) => wanted.has(id));
+  if (missing.length === 0 || (leader === null && missing.every(({ postgres }) => postgres === "starting"))) {
+    return [];
+  }
+  const who = leader === null ? "no node leads, and the next leader" : leader;
+  return [
+    `NO WRITE IS POSSIBLE: ${who} needs ${sayRule(first.rule)}. Missing: ${missing.map(({ id }) => id).join(", ")}.`,
+    ...missing.map((node) => howToBringBack(node, picture.remote === true)),
+    ...(missing.some(({ problem }) => problem !== null)
+      ? [
+          'If machines are lost for good: "quorate cluster recover". See "Too many machines are gone" in docs/recover.md.',
+        ]
+      : []),
+  ];
+}
+
+export const localHint = `In a local cluster, "quorate up" starts what isn't running.`;
+
+function howToBringBack({ id, operatorStopped, postgres, problem }: NodePicture, isRemote: boolean): string {
+  if (problem !== null) {
+    return `  ${id}: its sidecar doesn't answer. Check its machine${isRemote ? ", its service," : ""} and the network.${isRemote ? "" : ` ${localHint}`}`;
+  }
+  if (operatorStopped) {
+    return `  ${id} was stopped by an operator: "quorate node start ${id}"`;
+  }
+  return postgres === "running"
+    ? `  ${id} runs, but doesn't stream. "quorate explain" and "quorate logs ${id}" say why.`
+    : `  ${id}: Postgres is ${postgres}. "quorate logs ${id}" says why.`;
+}
+
+function wrongSettings({ nodes }: ClusterPicture): string[] {
+  return nodes.flatMap(({ id, lastExit, postgres }) => {
+    const [, name] =
+      /(?:invalid value for|unrecognized configuration) parameter "([^"]+)"/.exec(lastExit ?? "") ?? [];
+    return name === undefined || postgres === "running"
+      ? []
+      : [`WRONG SETTING: ${id} can't start because of ${name}. Run "quorate cluster set --unset ${name}".`];
+  });
+}
+
+function frozenNodes({ nodes }: ClusterPicture): string[] {
+  return nodes
+    .filter(({ frozen }) => frozen)
+    .map(
+      ({ id, pid }) =>
+        `FROZEN: Postgres of ${id} (process ${pid}) doesn't answer its sidecar. Check its disk, and whether it was paused. If this lasts and the other nodes are healthy, run "quorate node kill ${id}".`,
+    );
+}
+
+/** Writes are refused on a leader without room, but other nodes may have some. */
+function handOverFrom({ leader, nodes, ruleset }: ClusterPicture, { id }: NodePicture): string[] {
+  const next = nodes.find(
+    (node) => node.streaming && node.diskFull === null && ruleset?.leaders[node.id] !== undefined,
+  );
+  return id !== leader || next === undefined
+    ? []
+    : [`  ${id} leads, so WRITES FAIL. ${next.id} has room: "quorate switchover --to ${next.id}"`];
+}
+
+export function isSuspended({ leader, nodes }: ClusterPicture): boolean {
+  return leader === null && nodes.some(({ role }) => role === "suspended");
+}
+
+/** No leader has answered, but one may work: among the nodes that don't answer, or heard by those that do. */
+export function isLeaderUnknown(picture: ClusterPicture): boolean {
+  const { leader, nodes } = picture;
+  const silent = new Set(nodes.filter(({ problem }) => problem !== null).map(({ id }) => nodeId(id)));
+  const behind = (id: NodeId): NodeId[] =>
+    nodes.filter((node) => node.hearsLeader && node.leader === id).map((node) => nodeId(node.id));
+  const mayWork = rulesOf(picture).some(
+    ({ id, rule }) => silent.has(id) && canFulfil(rule, new Set([...silent, ...behind(id)])),
+  );
+  return leader === null && (silent.size === nodes.length || mayWork);
+}
+
+/** They are shown first. */
+export function alarmsOn(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
+  return [...hindrancesOf(picture, goesOn), ...slotAlarms(picture)];
+}
+
+/** What stops the cluster or a node, and the way out. */
+export function hindrancesOf(picture: ClusterPicture, goesOn = canGoOn(picture)): string[] {
+  const stuck = goesOn ? [] : wayOut(picture);
+  const full = picture.nodes.flatMap((node) =>
+    node.diskFull === null
+      ? []
+      : [
+          `DISK FULL: ${node.id} has no room in ${node.diskFull}. Free some space, then the node continues by itself.`,
+          ...handOverFrom(picture, node),
+        ],
+  );
+  return [
+    ...stuck,
+    ...(stuck.length > 0 && isLeaderUnknown(picture)
+      ? ["That is how it looks from here. The nodes that don't answer may still work together."]
+      : []),
+    ...full,
+    ...badPages(picture),
+    ...failedCheckLines(picture),
+    ...frozenNodes(picture),
+    ...wrongSettings(picture),
+  ];
+}
+
+/** From here on a failover is noticeably slower. */
+const busyMs = 1_000;
+
+function busyHosts({ nodes }: ClusterPicture): string[] {
+  const busy = nodes.flatMap(({ id, delays }) =>
+    delays === null || strainOf(delays) < busyMs
+      ? []
+      : [
+          `HOST TOO BUSY: in the last minute, ${id} waited up to ${delays.processorMs} ms for a processor and ${delays.diskMs} ms for its disk.`,
+        ],
+  );
+  return busy.length === 0
+    ? []
+    : [
+        "",
+        ...busy,
+        "A silent leader is replaced later than usual. Look for other work on these hosts, or for paused processes.",
+      ];
+}
+
+/** What slows the cluster down, and what takes room. */
+export function adviceOn(picture: ClusterPicture): string[] {
+  const needed = whyKeepAside(picture) !== null;
+  const kept = picture.nodes.flatMap((node) => {
+    const back = whyNotPutBack(picture, node) === null ? [`"quorate node put-back ${node.id}"`] : [];
+    const verbs = [...back, ...(needed ? [] : [`"quorate node clear ${node.id}"`])].join(" or ");
+    return node.aside.map(
+      ({ directory, bytes }) =>
+        `${node.id} keeps ${directory} (${formatBytes(bytes)}), which was put aside${verbs === "" ? "" : `: ${verbs}`}`,
+    );
+  });
+  const notes = [...unknownCheckLines(picture), ...kept];
+  return [...contenders(picture), ...busyHosts(picture), ...(notes.length === 0 ? [] : ["", ...notes])];
+}

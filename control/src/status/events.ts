@@ -1,0 +1,112 @@
+/** quorate events: the audit trail, put together from all nodes in reach. */
+import { randomBytes } from "node:crypto";
+import { messageOf } from "@quorate/common";
+import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import {
+  type AuditEvent,
+  AuditTrail,
+  explainEvent,
+  formatEvent,
+  mergeEvents,
+} from "@quorate/orchestrator/events.ts";
+import { connectSidecar } from "@quorate/proto";
+import { grpcAddress } from "../deployment/observe.ts";
+import { cliErrors } from "../error-codes.ts";
+import type { ClusterNode, OpenCluster } from "../providers/local/files.ts";
+
+const maxEvents = 100_000;
+
+type Kept = {
+  readonly node: string;
+  readonly lines: readonly string[];
+  readonly problem?: string;
+};
+
+async function ask(node: ClusterNode, limit: number): Promise<Kept> {
+  const client = connectSidecar(grpcAddress(node));
+  try {
+    const reply = await client.events({ limit });
+    return reply.ok
+      ? { node: node.id, lines: reply.events }
+      : { node: node.id, lines: [], problem: reply.refusal.message };
+  } catch (error) {
+    return { node: node.id, lines: [], problem: messageOf(error) };
+  } finally {
+    client.close();
+  }
+}
+
+/** `silent`: the nodes that have not answered. */
+export async function collectEvents(
+  { file }: OpenCluster,
+  limit = maxEvents,
+): Promise<{ all: AuditEvent[]; silent: string[] }> {
+  const kept = await Promise.all(file.nodes.map((node) => ask(node, limit)));
+  const silent = kept.filter(({ problem }) => problem !== undefined).map(({ node }) => node);
+  if (silent.length === kept.length) {
+    throw cliErrors.error("not_running", `no node answers: start the cluster with "quorate up"`);
+  }
+  return { all: mergeEvents(kept.map(({ lines }) => lines)), silent };
+}
+
+/** Into the audit trail of every node in reach. Returns how many have it. */
+export async function recordEvent(
+  { file }: OpenCluster,
+  event: Omit<AuditEvent, "id" | "at">,
+): Promise<number> {
+  const clients = new Map(file.nodes.map((node) => [node.id, connectSidecar(grpcAddress(node))]));
+  const count = await new AuditTrail({
+    by: event.by,
+    coordinator: `${event.kind}-${randomBytes(6).toString("hex")}`,
+    nodes: () => [...clients.keys()],
+    client: (id) => clients.get(id),
+  }).record(event);
+  for (const client of clients.values()) {
+    client.close();
+  }
+  return count;
+}
+
+export type EventsOptions = {
+  readonly json?: boolean;
+  readonly lines?: number;
+};
+
+const defaultLines = 50;
+
+export async function events(
+  cluster: OpenCluster,
+  id: string | undefined,
+  options: EventsOptions,
+): Promise<void> {
+  const { all, silent } = await collectEvents(cluster);
+  if (id !== undefined) {
+    return show(find(all, id), options.json === true);
+  }
+  const newest = all.slice(-(options.lines ?? defaultLines));
+  if (options.json === true) {
+    console.log(JSON.stringify(newest, undefined, 2));
+  } else {
+    for (const event of newest) {
+      console.log(formatEvent(event));
+    }
+  }
+  for (const node of silent) {
+    console.error(`${node} doesn't answer; what only it has is missing here`);
+  }
+}
+
+function find(all: readonly AuditEvent[], id: string): AuditEvent {
+  const found = all.find((event) => event.id === id);
+  if (found !== undefined) {
+    return found;
+  }
+  throw orchestratorErrors.error(
+    "bad_option",
+    `there is no event ${id}: "quorate events" lists them, with their ids last`,
+  );
+}
+
+function show(event: AuditEvent, json: boolean): void {
+  console.log(json ? JSON.stringify(event, undefined, 2) : explainEvent(event));
+}

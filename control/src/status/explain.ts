@@ -1,0 +1,222 @@
+/**
+ * quorate explain: why is done what is done, in words. quorate policy: what a policy is good for, before it is chosen.
+ */
+
+import { codeOf, guardedGet, messageOf, SecretFile } from "@quorate/common";
+import {
+  builtInPolicies,
+  type CohortNode,
+  explainRuleset,
+  failureTable,
+  formatExplanation,
+  isNodeId,
+  type Ruleset,
+} from "@quorate/consensus";
+import { orchestratorErrors } from "@quorate/orchestrator/error-codes.ts";
+import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
+import { readRuleset } from "@quorate/orchestrator/shell/coordinator-shell.ts";
+import type { Description } from "@quorate/proto/management.ts";
+import { describeAll, takePicture, takeSightings } from "../deployment/observe.ts";
+import { findCluster, type Target } from "../deployment/target.ts";
+import { cliErrors } from "../error-codes.ts";
+import { cohortNodes } from "../nodes/bring-up.ts";
+import { accessOf, type ClusterOrchestrator, type OpenCluster } from "../providers/local/files.ts";
+import { planCluster, type UpOptions } from "../providers/local/plan.ts";
+import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
+
+const askTimeoutMs = 5_000;
+
+/** The part of an orchestrator's /status that is shown. */
+type OrchestratorStatus = {
+  readonly decisions: readonly { readonly kind: string; readonly row: string; readonly reason: string }[];
+};
+
+async function decisionsOf(
+  { file, dir }: OpenCluster,
+  { id, host, httpPort }: ClusterOrchestrator,
+): Promise<OrchestratorStatus["decisions"]> {
+  const { tls, tokenFile } = accessOf({ dir, file });
+  const token = tokenFile === undefined ? undefined : new SecretFile(tokenFile).value;
+  const asked = {
+    host,
+    port: httpPort,
+    path: "/status",
+    serverName: id,
+    tls,
+    token,
+    timeoutMs: askTimeoutMs,
+  };
+  const { code, body } = await guardedGet(asked);
+  if (code !== 200) {
+    throw new Error(`HTTP ${code}: ${body.trim()}`);
+  }
+  return (JSON.parse(body) as OrchestratorStatus).decisions;
+}
+
+export type Opinion = OrchestratorStatus & {
+  readonly orchestrator: string;
+  readonly zone: string;
+  readonly answers: boolean;
+  readonly problem?: string;
+};
+
+async function ask(cluster: OpenCluster, orchestrator: ClusterOrchestrator): Promise<Opinion> {
+  const { id, zone } = orchestrator;
+  try {
+    return { orchestrator: id, zone, answers: true, decisions: await decisionsOf(cluster, orchestrator) };
+  } catch (error) {
+    return { orchestrator: id, zone, answers: false, problem: messageOf(error), decisions: [] };
+  }
+}
+
+export async function opinions(cluster: OpenCluster, known?: readonly Description[]): Promise<Opinion[]> {
+  if (cluster.askOrchestrators !== undefined) {
+    return cluster.askOrchestrators();
+  }
+  const { joined, nodes, orchestrators } = cluster.file;
+  if (joined !== true) {
+    return Promise.all(orchestrators.map((each) => ask(cluster, each)));
+  }
+  const described = known ?? (await describeAll(cluster));
+  return nodes.flatMap(({ id, zone }): Opinion[] => {
+    const decisions = described.find(({ node }) => node === id)?.decisions;
+    if (decisions === undefined) {
+      return [{ orchestrator: id, zone, answers: false, problem: 'see "quorate status"', decisions: [] }];
+    }
+    return decisions === null ? [] : [{ orchestrator: id, zone, answers: true, decisions }];
+  });
+}
+
+function printJson(value: unknown): void {
+  console.log(JSON.stringify(value, null, 2));
+}
+
+/** What each orchestrator decides at this moment, with its reasons; or all that it could decide. */
+export async function explain(options: Target & { table?: boolean; json?: boolean }): Promise<void> {
+  if (options.json === true) {
+    if (options.table === true) {
+      printJson(failureTable);
+    } else {
+      printJson(await opinions(await findCluster(options)));
+    }
+    return;
+  }
+  if (options.table === true) {
+    for (const { name, situation, decision, patience } of failureTable) {
+      console.log(`${name}\n  when:     ${situation}\n  decision: ${decision}`);
+      if (patience !== "") {
+        console.log(`  patience: ${patience}`);
+      }
+    }
+    return;
+  }
+  const cluster = await findCluster(options);
+  const [all, picture] = await Promise.all([opinions(cluster), takePicture(cluster)]);
+  for (const line of [...failedCheckLines(picture), ...unknownCheckLines(picture)]) {
+    console.log(line);
+  }
+  for (const { orchestrator, zone, problem, decisions } of all) {
+    console.log(
+      `${orchestrator} (zone ${zone})${problem === undefined ? "" : `: doesn't answer: ${problem}`}`,
+    );
+    for (const { kind, row, reason } of decisions) {
+      console.log(`  ${kind.padEnd(12)} ${row.padEnd(26)} ${reason}`);
+    }
+  }
+}
+
+export function policyList(options: { json?: boolean }): void {
+  if (options.json === true) {
+    printJson(builtInPolicies.map(({ name, summary }) => ({ name, summary })));
+    return;
+  }
+  for (const { name, summary } of builtInPolicies) {
+    console.log(`${name.padEnd(14)} ${summary}`);
+  }
+}
+
+/** Of the running cluster. */
+async function rulesetInForce(target: Target): Promise<Ruleset> {
+  const sightings = await takeSightings(await findCluster(target));
+  const newest = sightings
+    .flatMap(({ status }) => (status?.ruleset == null ? [] : [status.ruleset]))
+    .sort((a, b) => b.version - a.version)[0];
+  if (newest !== undefined) {
+    return readRuleset(newest);
+  }
+  throw cliErrors.error("not_running", `no node tells its ruleset: start the cluster with "quorate up"`);
+}
+
+export type PolicyExplainOptions = UpOptions &
+  Target & {
+    readonly cohort?: readonly CohortNode[];
+    readonly json?: boolean;
+  };
+
+/** `n1=eu/a,n2=eu/b`: nodes with their region and zone, or with a zone alone. */
+export function parseCohort(text: string): CohortNode[] {
+  const nodes = text.split(",").map((part): CohortNode => {
+    const [id = "", place = ""] = part.split("=");
+    const [first = "", second] = place.split("/");
+    const zone = second ?? first;
+    if (!isNodeId(id) || zone === "") {
+      throw orchestratorErrors.error(
+        "bad_option",
+        `--cohort ${text}: "${part}" is no node: write id=zone or id=region/zone, like n1=eu/a,n2=eu/b,n3=us/c`,
+      );
+    }
+    return { id, zone, region: second === undefined ? "" : first };
+  });
+  const twice = nodes.find(({ id }, at) => nodes.findIndex((each) => each.id === id) !== at);
+  if (twice === undefined) {
+    return nodes;
+  }
+  throw orchestratorErrors.error("bad_option", `--cohort ${text}: ${twice.id} is named twice`);
+}
+
+/** Of a policy for some nodes: those asked for, else those of the cluster, else three in three zones. */
+async function rulesetOf(policy: string, options: PolicyExplainOptions): Promise<Ruleset> {
+  if (options.cohort !== undefined) {
+    if (options.nodes === undefined && options.zones === undefined) {
+      return rulesetFor(policy, options.cohort, 1);
+    }
+    throw orchestratorErrors.error(
+      "bad_option",
+      "--cohort already has the nodes and their zones: remove --nodes and --zones",
+    );
+  }
+  const asked = options.nodes !== undefined || options.zones !== undefined;
+  const unlessNone = (error: unknown) => (codeOf(error) === "no_cluster" ? undefined : Promise.reject(error));
+  const found = asked ? undefined : await findCluster(options).catch(unlessNone);
+  const file = found?.file ?? planCluster({ ...options, policy, cluster: "main", binDir: "/" });
+  return rulesetFor(policy, cohortNodes(file), 1);
+}
+
+export async function policyExplain(
+  policy: string | undefined,
+  options: PolicyExplainOptions,
+): Promise<void> {
+  if (policy === undefined && (options.cohort ?? options.nodes ?? options.zones) !== undefined) {
+    throw orchestratorErrors.error(
+      "bad_option",
+      "--cohort, --nodes and --zones need a policy, as in: quorate policy explain majority --nodes 5",
+    );
+  }
+  const ruleset = policy === undefined ? await rulesetInForce(options) : await rulesetOf(policy, options);
+  const explanation = explainRuleset(ruleset);
+  if (options.json !== true) {
+    console.log(formatExplanation(explanation).join("\n"));
+    return;
+  }
+  const { leaders, failover, zones, warnings } = explanation;
+  const { name, cohort, options: given = {} } = ruleset;
+  printJson({
+    policy: name,
+    options: given,
+    cohort: cohort.map(({ id, zone, region }) => ({ id, zone, region })),
+    leaders,
+    failover,
+    zones,
+    warnings,
+  });
+}

@@ -1,0 +1,63 @@
+/** Pure: the lines of `quorate status` that come from the nodes' descriptions of themselves. */
+
+import type { Description } from "@quorate/proto/management.ts";
+import { shellWord } from "../report.ts";
+import type { ClusterPicture } from "./cluster-status.ts";
+import { securityWarnings } from "./postgres-security.ts";
+
+export function versionLines(described: readonly Description[]): string[] {
+  const parts = (["sidecar", "gateway", "orchestrator", "postgres"] as const).flatMap((part) => {
+    const groups = Map.groupBy(
+      described.filter(({ versions }) => versions[part] !== null),
+      ({ versions }) => versions[part],
+    );
+    const texts = [...groups].map(([version, nodes]) =>
+      nodes.length === described.length
+        ? version
+        : `${version} (${nodes.map(({ node }) => node).join(", ")})`,
+    );
+    return texts.length === 0 ? [] : [`${part} ${texts.join(" and ")}`];
+  });
+  return parts.length === 0 ? [] : [`versions: ${parts.join(", ")}`];
+}
+
+export function warningsOf(
+  { ruleset, backup }: ClusterPicture,
+  described: readonly Description[],
+  upgraded = "cluster",
+): string[] {
+  const record = described.map((each) => each.record).sort((a, b) => b.version - a.version)[0];
+  if (record === undefined) {
+    return [];
+  }
+  const joined = record.nodes.length > 0;
+  const size = ruleset?.cohort.length;
+  const upgradable = described.filter(({ versions }) => versions.installed !== versions.sidecar);
+  return [
+    joined &&
+      size === 1 &&
+      'ONE COPY: only one node counts, so there is no failover. "quorate node add" lets a machine join.',
+    joined &&
+      size === 2 &&
+      'TWO NODES: writes stop if either of them fails. "quorate node add" lets a third machine join.',
+    joined && backup === null && "NO BACKUPS: docs/production.md says how to add them.",
+    record.previousSettings !== null &&
+      'New settings are being rolled out. If "quorate cluster set" was interrupted, run it again.',
+    ...record.nodes.map(
+      ({ id, leaving }) =>
+        leaving === true && `${id} is leaving. If "quorate node remove" was interrupted, run it again.`,
+    ),
+    ...upgradable.map(
+      ({ node, versions }) =>
+        `${node} has ${versions.installed} installed: "quorate ${upgraded} upgrade" starts it.`,
+    ),
+    ...described
+      .flatMap(({ asciiDatabases = [] }) => asciiDatabases)
+      .map(
+        (name) =>
+          `In the database ${name}, text search and pg_trgm know only ASCII letters. To change that: quorate database fix-ctype ${shellWord(name)}`,
+      ),
+    ...securityWarnings(described.map(({ versions }) => versions.postgres)),
+    ...described.flatMap(({ node, warnings }) => warnings.map((warning) => `${node}: ${warning}`)),
+  ].filter((line) => line !== false);
+}

@@ -1,0 +1,110 @@
+/** The checks before a major upgrade, and the start of the new cluster. */
+import { randomBytes } from "node:crypto";
+import type { TwinPlan } from "@quorate/config/twin.ts";
+import { manage } from "@quorate/proto/management.ts";
+import {
+  askLeader as askSidecar,
+  grpcAddress,
+  leaderNode,
+  takeAwakePicture,
+} from "../../deployment/observe.ts";
+import { betweenSteps } from "../../interrupt.ts";
+import { withSession } from "../../nodes/cohort.ts";
+import { findNode, type OpenCluster } from "../../providers/local/files.ts";
+import { counted, say } from "../../report.ts";
+import { isWhole } from "../../status/cluster-status.ts";
+import { askLeader } from "../../workflows/records.ts";
+import { postgresPrograms } from "../installation.ts";
+import { checkMajor, findPrograms, heed, type MajorOptions } from "./check.ts";
+import { persist, refusal, type Upgrade } from "./clusters.ts";
+import { wishFor } from "./contents.ts";
+import { findLosses, findShortages, isOwnDatabase } from "./obstacles.ts";
+import { settleRules } from "./rules.ts";
+
+export type BeginOptions = MajorOptions & { readonly portOffset?: number };
+
+const checkTimeoutMs = 300_000;
+const foundTimeoutMs = 180_000;
+const sizeSql = `select pg_size_pretty(sum(pg_database_size(oid))) as size,
+  (sum(pg_database_size(oid)) + pg_size_bytes(current_setting('max_wal_size')))::float8 as bytes from pg_database`;
+
+async function planOf(cluster: OpenCluster, { major, portOffset = 100 }: BeginOptions): Promise<TwinPlan> {
+  const { nodes, joined, policy } = cluster.file;
+  const record = await askSidecar(cluster, "record", {});
+  const isChanging =
+    record.previousSettings !== null ||
+    record.nodes.some(({ leaving }) => leaving) ||
+    nodes.some(({ adding }) => adding);
+  if (isChanging) {
+    throw refusal('a change of the settings or the nodes is unfinished: see "quorate status"');
+  }
+  return {
+    id: `pg${major}-${new Date().toISOString().replace(/[-:]|\..*/g, "")}`,
+    major,
+    portOffset,
+    founder: (await leaderNode(cluster)).id,
+    record:
+      joined === true ? record : { ...record, nodes: nodes.map((node) => ({ ...node, machine: node.id })) },
+    policies: joined === true ? [] : [policy],
+    password: randomBytes(24).toString("base64url"),
+  };
+}
+
+/** Everything that can be refused is refused here. It changes nothing. */
+export async function planUpgrade(cluster: OpenCluster, options: BeginOptions): Promise<TwinPlan> {
+  if (!isWhole(await takeAwakePicture(cluster))) {
+    throw refusal('an upgrade needs a complete cluster: see "quorate status"');
+  }
+  if (
+    cluster.file.gateways.length === 0 &&
+    cluster.file.nodes.every(({ ports }) => ports.pooler === undefined)
+  ) {
+    throw refusal(
+      "this cluster has no gateway that could lead its clients to the new one: upgrade with --in-place",
+    );
+  }
+  const { from, databases, programs, findings } = await checkMajor(cluster, options);
+  await postgresPrograms(options.major); // its pg_dumpall copies the roles
+  const plan = await planOf(cluster, options);
+  const copied = databases.filter((name) => !isOwnDatabase(name));
+  const [{ size = "", bytes = 0 } = {}] = await askLeader<{ size?: string; bytes?: number }>(
+    cluster,
+    sizeSql,
+  );
+  say(
+    `PostgreSQL ${from} to ${programs.get(plan.founder)?.version}: ${counted(programs.size, "node")}, ${counted(copied.length, "database")}, ${size}`,
+  );
+  findings.push(...(await findLosses(cluster, databases)), ...(await findShortages(cluster, copied.length)));
+  for (const database of copied) {
+    const wish = await wishFor(cluster, plan, database);
+    const report = await manage(grpcAddress(await leaderNode(cluster)), "checkImport", wish, checkTimeoutMs);
+    findings.push(...report.findings.map((each) => ({ ...each, text: `${database}: ${each.text}` })));
+  }
+  heed(findings);
+  for (const [id, { binDir }] of programs) {
+    await manage(grpcAddress(findNode(cluster, id)), "beginTwin", { plan, binDir, bytes, dryRun: true });
+  }
+  return plan;
+}
+
+/** The first twin founds the cluster, and takes the others in. */
+export async function startTwins({ plan, old, next, states }: Upgrade, options: BeginOptions): Promise<void> {
+  const lacking = old.file.nodes.filter(({ id }) => states.get(id) === null);
+  const programs = lacking.length === 0 ? undefined : await findPrograms(old, options);
+  const start = async (id: string): Promise<void> => {
+    const binDir = programs?.get(id)?.binDir;
+    if (binDir !== undefined && states.get(id) === null) {
+      say(`${id}: starting PostgreSQL ${plan.major} on port ${findNode(next, id).ports.postgres}`);
+      await manage(grpcAddress(findNode(old, id)), "beginTwin", { plan, binDir, bytes: 0, dryRun: false });
+      betweenSteps();
+    }
+  };
+  await start(plan.founder);
+  const what = `the new cluster at ${grpcAddress(findNode(next, plan.founder))}. Check the firewall, and twin/log/ in that node's directory`;
+  await persist(what, () => leaderNode(next), foundTimeoutMs);
+  for (const { id } of lacking.filter((each) => each.id !== plan.founder)) {
+    await start(id);
+  }
+  const rules = () => withSession(old, async (session) => session.observation().rulesets.at(-1) ?? false);
+  await settleRules(next, await persist("the old cluster's rules", rules));
+}

@@ -1,0 +1,124 @@
+/** Before an upgrade to another major version: every node must have its programs, and the extensions that are in use. */
+import path from "node:path";
+import type { Finding } from "@quorate/config/import-wish.ts";
+import { compareSqlVersions, ownExtensions } from "@quorate/config/sql-versions.ts";
+import { manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { grpcAddress } from "../../deployment/observe.ts";
+import { cliErrors } from "../../error-codes.ts";
+import type { OpenCluster } from "../../providers/local/files.ts";
+import { say } from "../../report.ts";
+import { securityWarning, securityWarnings } from "../../status/postgres-security.ts";
+import { askHome, askLeader } from "../../workflows/records.ts";
+import { postgresPrograms } from "../installation.ts";
+
+export type MajorOptions = { readonly major: number; readonly binDir?: string; readonly dryRun?: boolean };
+
+/** By node. */
+export type Programs = ReadonlyMap<string, ReplyOf<"findPostgres">>;
+
+/** An extension has a version, a library has none. `by`: a database or a setting. */
+export type Need = { readonly name: string; readonly version: string | null; readonly by: string };
+
+const databaseNeedsSql = `
+  select extname as name, extversion as version, 'the database ' || current_database() as by from pg_extension
+  union select probin, null, 'the database ' || current_database() from pg_proc p
+  where probin is not null and oid >= 16384
+    and not exists (select from pg_depend where (classid, objid, deptype) = (p.tableoid, p.oid, 'e'))`;
+
+const settingNeedsSql = `
+  select distinct btrim(library, ' "') as name, null as version, setting as by
+  from (select name, setting from pg_file_settings
+    union select split_part(each, '=', 1), split_part(each, '=', 2) from pg_db_role_setting, unnest(setconfig) each
+  ) s (setting, value), string_to_table(value, ',') library
+  where setting ~ '^(shared|session)_preload_libraries$' and btrim(library, ' "') <> ''`;
+
+/** Pure. */
+export function judgeNeeds(needs: readonly Need[], programs: Programs, major: number): Finding[] {
+  return needs.flatMap(({ name, version, by }): Finding[] => {
+    const library = name.replace(/^\$libdir\/|\.so$/g, "");
+    const lacking = [...programs]
+      .filter(([, has]) => (version === null ? !has.libraries.includes(library) : !has.extensions[name]))
+      .map(([id]) => id);
+    const offered = [...new Set([...programs.values()].map(({ extensions }) => extensions[name]))];
+    const mend = ["Install the same version on every node (docs/extensions.md), or stop using it."];
+    const uses = `The ${version === null ? `library ${library}` : `extension ${name}`} of ${by}`;
+    if (lacking.length > 0) {
+      const text = `${uses} is missing in PostgreSQL ${major} on ${lacking.join(", ")}.`;
+      return [{ level: "blocks", topic: "extensions", text, mend }];
+    }
+    if (version !== null && offered.length > 1) {
+      const text = `${uses} differs between the nodes in PostgreSQL ${major}: ${offered.join(", ")}.`;
+      return [{ level: "blocks", topic: "extensions", text, mend }];
+    }
+    const text = `${uses} has version ${version}. PostgreSQL ${major} brings ${offered[0]}.`;
+    // The new leader updates our own, but nothing takes them back.
+    if (version !== null && ownExtensions.includes(name)) {
+      return compareSqlVersions(version, offered[0] ?? "") > 0
+        ? [{ level: "blocks", topic: "extensions", text, mend: ["Use the programs of the newer release."] }]
+        : [];
+    }
+    return version === null || offered[0] === version
+      ? []
+      : [{ level: "warns", topic: "extension versions", text, mend: [] }];
+  });
+}
+
+/** Pure. `to`: of each node. Minor versions differ in whether they know column versions, and only the leader's is asked. */
+export function judgeVersions(from: string, to: readonly string[]): Finding[] {
+  if (new Set(to).size > 1) {
+    const text = `The new PostgreSQL differs between the nodes: ${to.join(", ")}.`;
+    return [{ level: "blocks", topic: "versions", text, mend: ["Install the same version on every node."] }];
+  }
+  const text = "Text search of PostgreSQL 18 also lowers letters outside ASCII.";
+  const mend = ["If you store tsvector values, compute them again afterwards (docs/upgrade-in-place.md)."];
+  return from.startsWith("17.") ? [{ level: "warns", topic: "text search", text, mend }] : [];
+}
+
+/** Pure. */
+export function judgeSecurity(from: string, to: readonly string[]): Finding[] {
+  const mend =
+    securityWarning(from) === undefined ? [`Until then you can stay on ${from}, which has them.`] : [];
+  return securityWarnings(to).map((text) => ({ level: "warns", topic: "security", text, mend }));
+}
+
+/** Says them, and throws if one blocks. */
+export function heed(findings: readonly Finding[]): void {
+  for (const { level, text, mend } of findings) {
+    [`${level.padEnd(7)} ${text}`, ...mend.map((line) => `          ${line}`)].forEach(say);
+  }
+  if (findings.some(({ level }) => level === "blocks")) {
+    throw cliErrors.error("refused", "nothing was changed: mend what blocks the upgrade, and try again");
+  }
+}
+
+/** A machine knows where its package has them. For a local cluster they are found or built here. */
+export async function findPrograms(cluster: OpenCluster, options: MajorOptions): Promise<Programs> {
+  const { major } = options;
+  const given = options.binDir ?? (cluster.remote === true ? undefined : await postgresPrograms(major));
+  const request = { major, binDir: given && path.resolve(given) };
+  const asked = cluster.file.nodes.map(
+    async (node) => [node.id, await manage(grpcAddress(node), "findPostgres", request)] as const,
+  );
+  return new Map(await Promise.all(asked));
+}
+
+/** It only reads. `from`: the version that the leader runs. `databases`: all that take connections. */
+export async function checkMajor(cluster: OpenCluster, options: MajorOptions) {
+  const [{ from = "", databases = [] } = {}] = await askLeader<{ from?: string; databases?: string[] }>(
+    cluster,
+    `select split_part(current_setting('server_version'), ' ', 1) as from,
+       array(select datname::text from pg_database where datallowconn and datconnlimit <> -2 order by 1) as databases`,
+  );
+  const programs = await findPrograms(cluster, options);
+  const needs = await askLeader<Need>(cluster, settingNeedsSql);
+  for (const database of databases) {
+    needs.push(...(await askHome<Need>(cluster, database, databaseNeedsSql)));
+  }
+  const versions = [...programs.values()].map(({ version }) => version);
+  const findings = [
+    ...judgeNeeds(needs, programs, options.major),
+    ...judgeVersions(from, versions),
+    ...judgeSecurity(from, versions),
+  ];
+  return { from, databases, programs, findings };
+}

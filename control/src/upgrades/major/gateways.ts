@@ -1,0 +1,84 @@
+/** Gateways change their cluster by a takeover. The old cluster serves before and after it, so clients move one by one. */
+
+import { isDeepStrictEqual } from "node:util";
+import { formats, readToEdit } from "@quorate/common";
+import { manage } from "@quorate/proto/management.ts";
+import { grpcAddress } from "../../deployment/observe.ts";
+import { betweenSteps } from "../../interrupt.ts";
+import { type OpenCluster, paths, writeJson } from "../../providers/local/files.ts";
+import { tellSupervisor } from "../../providers/local/membership.ts";
+import { say } from "../../report.ts";
+import { askLeader } from "../../workflows/records.ts";
+import { persist, presentNodes, refusal, type Upgrade } from "./clusters.ts";
+
+const turnMs = 10_000;
+
+/** Those of a local cluster that belong to no node. Returns how many will restart. */
+export function tellOwnGateways({ dir, file }: OpenCluster, upgrade: object | undefined): number {
+  let changed = 0;
+  for (const { id } of file.gateways) {
+    const before = readToEdit<{ upgrade?: object }>(formats.gatewayConfig, paths.gatewayConfig(dir, id));
+    if (!isDeepStrictEqual(before.upgrade, upgrade)) {
+      writeJson(paths.gatewayConfig(dir, id), { ...before, upgrade });
+      changed++;
+    }
+  }
+  if (file.gateways.length > 0) {
+    tellSupervisor(dir);
+  }
+  return changed;
+}
+
+/** A gateway keeps its leases until its last client has moved. */
+async function gatewaysOf({ file }: OpenCluster): Promise<string[]> {
+  const asked = file.nodes.map((node) =>
+    manage(grpcAddress(node), "twin", {}, 5_000).then(
+      ({ gateways }) => gateways,
+      () => [],
+    ),
+  );
+  return [...new Set((await Promise.all(asked)).flat())];
+}
+
+/** Gateways take turns, because their clients wait while the new processes connect. A slow one holds nobody up. */
+async function awaitFewer(left: OpenCluster, most: number): Promise<void> {
+  const areFewer = async () => (await gatewaysOf(left)).length <= Math.max(most, 0);
+  await persist("a gateway", areFewer, turnMs).catch(() => undefined);
+}
+
+export async function identifierOf(cluster: OpenCluster): Promise<string> {
+  const sql = "select system_identifier::text as id from pg_control_system()";
+  return persist("a leader", async () => (await askLeader<{ id: string }>(cluster, sql))[0]?.id ?? false);
+}
+
+export async function moveGateways(upgrade: Upgrade, to: "old" | "new", force = false): Promise<void> {
+  const { plan, old, next, states } = upgrade;
+  const left = to === "new" ? old : next;
+  const setting =
+    to === "new" ? { portOffset: plan.portOffset, systemIdentifier: await identifierOf(next) } : undefined;
+  const stage = setting
+    ? ({ name: "in front", systemIdentifier: setting.systemIdentifier } as const)
+    : ({ name: "beside" } as const);
+  const nodes = presentNodes(upgrade, force).filter(
+    ({ id }) => (states.get(id)?.stage.name ?? stage.name) !== stage.name,
+  );
+  if (nodes.length === 0 && (await gatewaysOf(left)).length === 0) {
+    return;
+  }
+  say(`the gateways restart for the ${to} cluster; their clients stay connected`);
+  const all = (await gatewaysOf(left)).length;
+  await awaitFewer(left, all - tellOwnGateways(old, setting));
+  for (const node of nodes) {
+    const before = (await gatewaysOf(left)).length;
+    await manage(grpcAddress(node), "stageTwin", stage);
+    betweenSteps();
+    await awaitFewer(left, before - Number(node.ports.pooler !== undefined));
+  }
+  await persist("the gateways", async () => (await gatewaysOf(left)).length === 0).catch(async () => {
+    const change = setting ? `add "upgrade": ${JSON.stringify(setting)} to` : 'remove "upgrade" from';
+    throw refusal(
+      `these gateways (host-process-run) haven't changed: ${(await gatewaysOf(left)).join(", ")}. ` +
+        `If you run them yourself, ${change} their gateway.json, and restart them with --take-over. Then run this command again`,
+    );
+  });
+}

@@ -1,0 +1,219 @@
+/** quorate cluster upgrade --major N --in-place (docs/upgrade-in-place.md) */
+import { localQuery, ownSession } from "@quorate/backup/local-sql.ts";
+import { messageOf, poll } from "@quorate/common";
+import type { Finding } from "@quorate/config/import-wish.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { cohortIds } from "@quorate/consensus";
+import type { NodeStatus } from "@quorate/proto";
+import { manage } from "@quorate/proto/management.ts";
+import { backupsOf, makeBackup } from "../../backups/backup.ts";
+import { grpcAddress, takePicture } from "../../deployment/observe.ts";
+import { withSocketOf } from "../../deployment/superuser.ts";
+import { cliErrors } from "../../error-codes.ts";
+import { betweenSteps } from "../../interrupt.ts";
+import { leaderAmong } from "../../nodes/bring-up-step.ts";
+import { withSession } from "../../nodes/cohort.ts";
+import { whole } from "../../nodes/rolling.ts";
+import { findNode, type OpenCluster, paths } from "../../providers/local/files.ts";
+import { adoptBinDir } from "../../providers/local/root.ts";
+import { bad } from "../../providers/machines/places.ts";
+import { addToAnswer, answer, say } from "../../report.ts";
+import { checkMajor, heed, type MajorOptions } from "./check.ts";
+import { reachDecision, workTimeoutMs } from "./in-place-steps.ts";
+
+type InPlaceOptions = MajorOptions & { readonly inPlace?: boolean; readonly withoutBackup?: boolean };
+
+const settleTimeoutMs = 120_000;
+
+/** The oldest major version that a node has, when no upgrade is under way. `restarting`: silence is expected. */
+async function settledMajor({ file }: OpenCluster, restarting: boolean): Promise<number> {
+  let seen = "";
+  let waits = restarting;
+  const look = async (): Promise<number | undefined> => {
+    const asked = await Promise.allSettled(
+      file.nodes.map((node) => manage(grpcAddress(node), "inPlaceState", {})),
+    );
+    const states = asked.flatMap((each) => (each.status === "fulfilled" ? [each.value] : []));
+    const problems = asked.flatMap((each, at) =>
+      each.status === "rejected" ? [`${file.nodes[at]?.id}: ${messageOf(each.reason)}`] : [],
+    );
+    const isUnderWay = states.some((each) => each.isUnderWay);
+    if (isUnderWay && !waits) {
+      say("An earlier upgrade is under way. Waiting until the nodes finish it or give it up.");
+      waits = true;
+    }
+    seen = problems.join("; ") || 'it is still under way: see "quorate status"';
+    if (problems.length > 0 && !waits) {
+      throw cliErrors.error("node_unreachable", `an upgrade in place needs every node. ${seen}`);
+    }
+    return isUnderWay || problems.length > 0
+      ? undefined
+      : Math.min(...states.flatMap(({ major }) => major ?? []));
+  };
+  return poll(look, {
+    what: "every node to end the upgrade",
+    timeoutMs: settleTimeoutMs,
+    intervalMs: 300,
+    seen: () => seen,
+  });
+}
+
+/** The leader of a cluster in which all running nodes stream, and what keeps nodes from taking part. */
+function survey(cluster: OpenCluster): Promise<{ leader: NodeStatus; obstacles: string[] }> {
+  return withSession(cluster, async (session) => {
+    await whole(session, "an upgrade needs a complete cluster");
+    const leader = await session.require("a leader", () => leaderAmong(session.statuses()), settleTimeoutMs);
+    const known = cluster.file.nodes.map(({ id }) => id);
+    const ids = new Set([...known, ...session.observation().rulesets.flatMap(cohortIds)]);
+    const obstacles = [...ids].flatMap((id) => {
+      const status = session.status(id);
+      if (status?.postgres !== "running" || !known.includes(id)) {
+        return [`${id} doesn't take part in the cluster. Start it, or remove it.`];
+      }
+      return status.aside.length > 0
+        ? [`${id} has data that was put aside. Remove it with "quorate node clear ${id}".`]
+        : [];
+    });
+    return { leader, obstacles };
+  });
+}
+
+function blocking(obstacle: string): Finding {
+  const [text = "", ...mend] = obstacle.split("\n");
+  return { level: "blocks", topic: "in place", text, mend };
+}
+
+/** All that can be refused is refused here. */
+async function check(cluster: OpenCluster, options: InPlaceOptions) {
+  const { leader, obstacles } = await survey(cluster);
+  if (leader.backup === undefined && options.withoutBackup !== true) {
+    obstacles.push(
+      "The cluster makes no backups, so there would be no way back. Add them (docs/backup.md), or use --without-backup.",
+    );
+  }
+  heed(obstacles.map(blocking));
+  const { from, programs, findings } = await checkMajor(cluster, options);
+  say(
+    `${[...programs.keys()].join(", ")}: PostgreSQL ${from} to ${programs.get(leader.node)?.version}, in place`,
+  );
+  heed(findings);
+  const asked = [...programs].map(async ([id, { binDir }]) => {
+    const address = grpcAddress(findNode(cluster, id));
+    await manage(address, "restartSidecar", { dryRun: true });
+    return manage(address, "inPlaceCheck", { major: options.major, binDir }, workTimeoutMs);
+  });
+  heed((await Promise.all(asked)).flat().map(blocking));
+  say("Extensions, settings and free space are in order, and pg_upgrade --check has passed.");
+  return { programs, findings };
+}
+
+async function backUpBefore(cluster: OpenCluster): Promise<void> {
+  say("making a backup");
+  await makeBackup(cluster, "incr", workTimeoutMs);
+  const label = (await backupsOf(cluster)).at(-1)?.label;
+  say(`The backup from before the upgrade is ${label}.`);
+  addToAnswer({ backupBefore: label });
+}
+
+/** The nodes make it by themselves, as they make the first backup of a new cluster. */
+async function awaitBackup(cluster: OpenCluster, major: number): Promise<void> {
+  say(`waiting for the first backup of PostgreSQL ${major}`);
+  let activeAtMs = performance.now();
+  const look = async () => {
+    const made = (await backupsOf(cluster)).find((each) => each.major === major);
+    if (made !== undefined || (await takePicture(cluster)).backup?.running) {
+      activeAtMs = performance.now();
+    }
+    if (performance.now() - activeAtMs > settleTimeoutMs) {
+      throw cliErrors.error(
+        "no_backups",
+        `the cluster runs PostgreSQL ${major}, but no node makes its first backup: see "quorate status"`,
+      );
+    }
+    return made;
+  };
+  const { label } = await poll(look, {
+    what: "the first backup",
+    timeoutMs: workTimeoutMs,
+    intervalMs: 1_000,
+  });
+  say(`The first backup after the upgrade is ${label}.`);
+  addToAnswer({ backupAfter: label });
+}
+
+/** It can be repeated. pg_upgrade keeps neither extended statistics nor the counters that autovacuum uses. */
+async function finish(cluster: OpenCluster, leader: NodeStatus, major: number): Promise<void> {
+  if (cluster.remote !== true) {
+    const { binDir } = loadSidecarConfig(paths.sidecarConfig(cluster.dir, leader.node)).postgres;
+    adoptBinDir(cluster, binDir);
+  }
+  say("collecting statistics");
+  await withSocketOf(findNode(cluster, leader.node), async (server) => {
+    const session = { options: ownSession, applicationName: "quorate upgrade", statementTimeoutMs: 0 };
+    for (const { datname } of await localQuery(
+      server,
+      "select datname from pg_database where datallowconn and datconnlimit <> -2",
+      session,
+    )) {
+      await localQuery(server, "analyze", { ...session, database: String(datname) });
+    }
+  });
+  if (leader.backup !== undefined) {
+    await awaitBackup(cluster, major);
+  }
+  say(`The cluster runs PostgreSQL ${major}. "quorate node clear ID" removes the old data of a node.`);
+}
+
+export async function upgradeInPlace(cluster: OpenCluster, options: InPlaceOptions): Promise<void> {
+  const { major, dryRun = false } = options;
+  if (major === undefined || options.inPlace !== true) {
+    throw bad("an upgrade in place needs both --major and --in-place");
+  }
+  if (cluster.file.shards !== undefined) {
+    throw bad(
+      "a cluster with shards can't be upgraded in place, because pg_upgrade changes the identifiers by which shards know each other",
+    );
+  }
+  const has = await settledMajor(cluster, false);
+  if (has > major) {
+    throw bad(
+      `the cluster has PostgreSQL ${has}, and pg_upgrade can't go back: restore a backup of ${major} (docs/upgrade-in-place.md)`,
+    );
+  }
+  if (has === major) {
+    say(`Every node already has PostgreSQL ${major}.`);
+    return dryRun
+      ? answer({ from: has, to: major, findings: [] })
+      : finish(cluster, (await survey(cluster)).leader, major);
+  }
+  const { programs, findings } = await check(cluster, options);
+  if (dryRun) {
+    say(
+      "The cluster would stop while the leader upgrades a copy of its data, and the others fetch it. Nothing has been changed.",
+    );
+    return answer({ from: has, to: major, findings });
+  }
+  if (options.withoutBackup !== true) {
+    await backUpBefore(cluster);
+  }
+  const before = await survey(cluster);
+  heed(before.obstacles.map(blocking));
+  const startedMs = performance.now();
+  await reachDecision(
+    cluster,
+    before.leader,
+    { major, needsArchive: options.withoutBackup !== true },
+    programs,
+  );
+  await settledMajor(cluster, true);
+  const { leader } = await survey(cluster);
+  const durationMs = Math.round(performance.now() - startedMs);
+  const outcome = `${leader.node} leads term ${leader.term}`;
+  say(`${outcome}. The cluster is complete again after ${(durationMs / 1_000).toFixed(1)} s.`);
+  const reason = `PostgreSQL ${has} to ${major}, in place`;
+  await withSession(cluster, (session) =>
+    session.record({ kind: "planned", row: "upgrade", reason, outcome, ok: true, durationMs }),
+  );
+  betweenSteps();
+  await finish(cluster, leader, major);
+}

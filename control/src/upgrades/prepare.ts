@@ -1,0 +1,70 @@
+/** Gets this machine ready for the installed release: quorate prepare, and the start of a node that is older. */
+import { existsSync, statSync } from "node:fs";
+import path from "node:path";
+import { formats, messageOf, postgresUser, readToEdit, writeAsOwnerOf } from "@quorate/common";
+import { readableProgram } from "@quorate/common/drop-root.ts";
+import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
+import { checkPostgresUser } from "../providers/local/files.ts";
+import { answer, say } from "../report.ts";
+import {
+  nativeTransport,
+  pgbackrestProgram,
+  postgresPrograms,
+  withInstalledPgbackrest,
+} from "./installation.ts";
+
+/** Returns PostgreSQL's bin directory. */
+export async function prepareMachine(major: number | undefined): Promise<string> {
+  checkPostgresUser();
+  const binDir = await postgresPrograms(major);
+  const user = postgresUser();
+  if (user !== undefined) {
+    readableProgram(user); // running nodes may start again from a copy of the installation
+  }
+  return binDir;
+}
+
+export async function prepare(major: number | undefined): Promise<void> {
+  const binDir = await prepareMachine(major);
+  const pgbackrest = await pgbackrestProgram();
+  say(`PostgreSQL is ready in ${binDir}`);
+  answer({ binDir, pgbackrest, nativeTransport: nativeTransport() });
+}
+
+type Written = { postgres?: { binDir?: string }; backup?: { pgbackrest?: string } };
+
+/** If the new programs can't be had, the node starts with those that it has. */
+async function programsFor(binDir: string): Promise<string> {
+  const build = cachedBuild(binDir);
+  if (build === undefined) {
+    return binDir;
+  }
+  try {
+    return (await findInstalledBuild(build)) ?? (await postgresPrograms(build.major));
+  } catch (error) {
+    if (!existsSync(binDir)) {
+      throw error;
+    }
+    console.error(`The node keeps the PostgreSQL of an earlier release: ${messageOf(error)}`);
+    return binDir;
+  }
+}
+
+/** Before a node starts: its configuration gets the programs of this release, as `up` does for a local cluster. */
+export async function followInstallation(configFile: string): Promise<void> {
+  const written = readToEdit<Written>(formats.sidecarConfig, configFile);
+  const { postgres, backup } = written;
+  if (typeof postgres?.binDir !== "string") {
+    return; // the sidecar says what is wrong
+  }
+  nativeTransport();
+  const next = {
+    ...written,
+    postgres: { ...postgres, binDir: await programsFor(postgres.binDir) },
+    ...(backup && { backup: await withInstalledPgbackrest(backup).catch(() => backup) }),
+  };
+  if (JSON.stringify(next) !== JSON.stringify(written)) {
+    const text = `${JSON.stringify(next, undefined, 2)}\n`;
+    writeAsOwnerOf(path.dirname(configFile), configFile, text, statSync(configFile).mode & 0o777);
+  }
+}

@@ -1,0 +1,189 @@
+/** quorate cluster upgrade: one node after the other changes to the programs that are installed on its machine. */
+
+import path from "node:path";
+import { ownSession } from "@quorate/backup/local-sql.ts";
+import { messageOf, poll, refreshProgramCopy } from "@quorate/common";
+import { cachedBuild } from "@quorate/config/builds.ts";
+import type { NodeId } from "@quorate/consensus";
+import type { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { type Description, manage } from "@quorate/proto/management.ts";
+import { onLeader } from "../access/accounts.ts";
+import { grpcAddress } from "../deployment/observe.ts";
+import { cliErrors } from "../error-codes.ts";
+import { betweenSteps } from "../interrupt.ts";
+import { warnBeforeRestarts } from "../leader/lacking-slots.ts";
+import { leaderAmong } from "../nodes/bring-up-step.ts";
+import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
+import { leave, restartAll, startAgain, whole } from "../nodes/rolling.ts";
+import { type ClusterNode, type OpenCluster, writeClusterFile } from "../providers/local/files.ts";
+import { bad } from "../providers/machines/places.ts";
+import { answer, say } from "../report.ts";
+import { prepareMachine } from "./prepare.ts";
+
+const restartTimeoutMs = 120_000;
+const updatesTimeoutMs = 20_000;
+
+/** Releases work together if they are at most one minor version apart. Pure. */
+export function workTogether(releases: readonly string[]): boolean {
+  const numbers = releases.map((release) => release.split(".").map(Number));
+  const minors = numbers.map(([, minor = 0]) => minor);
+  return (
+    new Set(numbers.map(([major]) => major)).size === 1 && Math.max(...minors) - Math.min(...minors) <= 1
+  );
+}
+
+type Step = { readonly node: ClusterNode; readonly before: Description; readonly postgres: string };
+
+/** Its Postgres can't start, perhaps because of the last upgrade. */
+const isBroken = (session: CohortSession, id: NodeId): boolean =>
+  ["failed", "crashed", "starting"].includes(session.status(id)?.postgres ?? "");
+
+async function needAll(session: CohortSession, nodes: readonly ClusterNode[]): Promise<void> {
+  const missing = () =>
+    nodes.find(({ id }) => session.status(id)?.postgres !== "running" && !isBroken(session, id));
+  if ((await session.waitFor(() => missing() === undefined || undefined, 10_000)) === undefined) {
+    throw cliErrors.error(
+      "refused",
+      `an upgrade needs a complete cluster, but ${missing()?.id} doesn't run: see "quorate status"`,
+    );
+  }
+}
+
+/** Everything that can be refused is refused here. */
+async function plan(
+  session: CohortSession,
+  { file }: OpenCluster,
+  binDir: string | undefined,
+): Promise<Step[]> {
+  const leader = leaderAmong(session.statuses())?.node;
+  await needAll(session, file.nodes);
+  const turn = ({ id }: ClusterNode): number => (isBroken(session, id) ? -1 : Number(id === leader));
+  const steps: Step[] = [];
+  for (const node of file.nodes.toSorted((a, b) => turn(a) - turn(b))) {
+    const address = grpcAddress(node);
+    const postgres = await manage(address, "usePostgres", { binDir, dryRun: true });
+    if (binDir === undefined) {
+      await manage(address, "restartSidecar", { dryRun: true });
+    }
+    steps.push({ node, postgres, before: await manage(address, "describe", {}) });
+  }
+  const versions = steps.map(({ before }) => before.versions);
+  const listed = steps
+    .map(({ node, before: { versions: has } }) => `${node.id} runs ${has.sidecar} and has ${has.installed}`)
+    .join("; ");
+  if (new Set(versions.map(({ installed }) => installed)).size > 1) {
+    throw bad(`first install the same release on every machine: ${listed}`);
+  }
+  if (!workTogether(versions.flatMap(({ installed, sidecar }) => [installed, sidecar]))) {
+    throw bad(`an upgrade goes one minor version at a time: ${listed}`);
+  }
+  return steps;
+}
+
+async function restartSidecar(session: CohortSession, { node, before }: Step): Promise<void> {
+  const address = grpcAddress(node);
+  await manage(address, "restartSidecar", { dryRun: false });
+  const isBack = async (): Promise<boolean> => {
+    const now = await manage(address, "describe", {}).catch(() => before);
+    const serves = now.ports.pooler === undefined || now.versions.gateway === now.versions.installed;
+    return now.run !== before.run && serves && session.status(node.id) !== undefined;
+  };
+  await poll(isBack, {
+    what: `the sidecar and the gateway of ${node.id} to restart`,
+    timeoutMs: restartTimeoutMs,
+    intervalMs: 300,
+  });
+}
+
+/** An earlier release let SQL break the replication login. A node that restarts would then lose its leader. */
+async function mendOwnRoles(cluster: OpenCluster, { node }: Step): Promise<void> {
+  const own = await manage(grpcAddress(node), "ownRoles", {}).catch(() => undefined);
+  if (own?.needsRestart === true) {
+    await onLeader(
+      cluster,
+      own.script,
+      "postgres",
+      `${ownSession} -c event_triggers=off -c quorate.control=on`,
+    ).catch((error: unknown) => say(`the built-in roles can't be checked: ${messageOf(error)}`));
+  }
+}
+
+const aboutUpdates =
+  "When all nodes run the release, the leader updates Quorate's extensions in every database. Going back one release leaves them as they are, and works with them.";
+
+/** The nodes are upgraded either way, so an update that takes longer is no failure. */
+async function tellOfUpdates(session: CohortSession, { file }: OpenCluster): Promise<void> {
+  let said: Description | undefined;
+  const isSettled = async (): Promise<boolean> => {
+    const leader = file.nodes.find(({ id }) => id === leaderAmong(session.statuses())?.node);
+    said = leader && (await manage(grpcAddress(leader), "describe", {}).catch(() => undefined));
+    // A leader that has gone back to the first releases updates nothing.
+    return said !== undefined && (said.updates === "done" || said.versions.sql === undefined);
+  };
+  await poll(isSettled, { what: "the updates", timeoutMs: updatesTimeoutMs, intervalMs: 300 }).catch(
+    () => undefined,
+  );
+  if (said?.versions.sql === undefined && said !== undefined) {
+    return;
+  }
+  say(aboutUpdates);
+  say(
+    said?.updates === "done"
+      ? `No database has an older version than ${said.versions.sql}.`
+      : 'That is not finished yet. The leader goes on by itself, and "quorate status" shows what it waits for.',
+  );
+  said?.warnings.forEach(say);
+}
+
+/** With `given`, only PostgreSQL changes: to the one in that directory. */
+export async function upgrade(
+  cluster: OpenCluster,
+  given: string | undefined,
+  options: ChangeOptions,
+): Promise<void> {
+  refreshProgramCopy();
+  const binDir = given === undefined ? undefined : path.resolve(given);
+  const build = cluster.remote === true ? undefined : cachedBuild(cluster.file.binDir);
+  if (binDir === undefined && build !== undefined) {
+    await prepareMachine(build.major);
+  }
+  await withSession(cluster, async (session) => {
+    const steps = await plan(session, cluster, binDir);
+    const lines = steps.map(({ node, before: { versions }, postgres }) => {
+      const own = binDir === undefined ? `Quorate ${versions.sidecar} to ${versions.installed}, ` : "";
+      return `${node.id}: ${own}PostgreSQL ${versions.postgres} to ${postgres}`;
+    });
+    say(lines.join("\n"));
+    await warnBeforeRestarts(
+      session,
+      steps.map(({ node }) => node.id),
+    );
+    if (options.dryRun === true) {
+      say(aboutUpdates);
+      say("One node after the other; the leader hands over first. Nothing has been changed.");
+      return answer({ steps: lines });
+    }
+    if (binDir !== undefined && cluster.remote !== true) {
+      writeClusterFile(cluster.dir, { ...cluster.file, binDir });
+    }
+    for (const step of steps) {
+      const { id } = step.node;
+      await needAll(session, cluster.file.nodes);
+      const broken = isBroken(session, id);
+      if (!broken) {
+        await whole(session, "an upgrade needs a complete cluster");
+        await leave(session, id);
+      }
+      if (binDir === undefined) {
+        await restartSidecar(session, step);
+        await mendOwnRoles(cluster, step);
+      }
+      await manage(grpcAddress(step.node), "usePostgres", { binDir, dryRun: false });
+      betweenSteps();
+      await (broken ? startAgain(session, id) : restartAll(session, cluster, [id], {}));
+      const { versions } = await manage(grpcAddress(step.node), "describe", {});
+      say(`${id} runs Quorate ${versions.sidecar} and PostgreSQL ${versions.postgres ?? "(no answer yet)"}`);
+    }
+    await tellOfUpdates(session, cluster);
+  });
+}

@@ -1,0 +1,139 @@
+/** quorate move and alter: tables of a sharded database get another key, place or type, while they are used (docs/moving.md). */
+
+import { cliErrors } from "../error-codes.ts";
+import type { OpenCluster } from "../providers/local/files.ts";
+import { answer, say } from "../report.ts";
+import { formatTable } from "../status/cluster-status.ts";
+import { askHome, beginWorkflow, type StartOptions } from "./records.ts";
+import { watchUntilFollowing } from "./verbs.ts";
+
+export type TableOptions = StartOptions & { readonly name?: string };
+
+export type MoveOptions = TableOptions & {
+  readonly key?: string;
+  readonly to?: string;
+  readonly reference?: true;
+  /** FUNCTION, or FUNCTION=ARGUMENT. */
+  readonly declare?: readonly string[];
+  readonly despite?: readonly string[];
+};
+
+export type AlterOptions = TableOptions & { readonly back?: readonly string[]; readonly oneWay?: true };
+
+/** As quorate.plan_move() and quorate.plan_alter() give them. */
+type Place = {
+  readonly key?: string;
+  readonly shard?: string;
+  readonly conversions?: Readonly<Record<string, { readonly to: string }>>;
+};
+type MovedTable = {
+  readonly schema: string;
+  readonly name: string;
+  readonly old: Place;
+  readonly new: Place;
+};
+
+function describe({ key, shard, conversions }: Place): string {
+  if (conversions !== undefined) {
+    return Object.entries(conversions)
+      .map(([name, { to }]) => `${name} ${to}`)
+      .join(", ");
+  }
+  return key !== undefined ? `sharded by ${key}` : shard !== undefined ? `single, on ${shard}` : "reference";
+}
+
+function splitAtEquals(text: string): [string, string | undefined] {
+  const [, name = text, value] = /^((?:"[^"]*"|[^"=])+)=(.+)$/.exec(text) ?? [];
+  return [name, value];
+}
+
+/** What the wish of any one table says about functions. */
+function functionsOf({ declare, despite }: MoveOptions): object {
+  const declared = declare?.map(splitAtEquals).map(([name, argument]) => [name, argument ?? null]);
+  return { declare: declared && Object.fromEntries(declared), despite };
+}
+
+/** `argument`: TABLE, or TABLE=KEY. */
+function wishOf(argument: string, { key, to, reference }: MoveOptions): [string, object] {
+  const [table, own] = splitAtEquals(argument);
+  if ((own ?? key ?? to ?? reference) === undefined) {
+    throw cliErrors.error(
+      "refused",
+      `where is ${table} to go? Add --key, --to or --reference, or write ${table}=KEY`,
+    );
+  }
+  return [table, own === undefined ? { key, to, reference } : { key: own }];
+}
+
+function wayToShards({ file }: OpenCluster, database: string): string {
+  return file.shards === undefined
+    ? 'This cluster cannot get shards. To have them, make one with "quorate up --shards 2", "quorate import" the database there, and run "quorate database shard".'
+    : `To give it shards, run "quorate database shard ${database}", which can't be undone. Or name another one with --database.`;
+}
+
+type Start = {
+  /** A call that checks the wish in its database. */
+  readonly plan: string;
+  /** A call that gets that database, a name and the wish. */
+  readonly begin: string;
+  readonly wish: readonly string[];
+  /** What a database without shards can do instead. */
+  readonly without?: readonly string[];
+};
+
+async function start(
+  cluster: OpenCluster,
+  { plan, begin, wish, without = [] }: Start,
+  options: TableOptions,
+): Promise<void> {
+  const { database = cluster.file.app.database, name = "", dryRun } = options;
+  const isSharded = "select from pg_extension where extname = 'quorate_sharding'";
+  if ((await askHome(cluster, database, isSharded)).length === 0) {
+    const ways = [...without, wayToShards(cluster, database)];
+    throw cliErrors.error(
+      "refused",
+      [`database "${database}" has no shards, and this command needs them.`, ...ways].join("\n  "),
+    );
+  }
+  const [{ tables = [] } = {}] = await askHome<{ tables?: MovedTable[] }>(
+    cluster,
+    database,
+    `select ${plan} as tables`,
+    ...wish,
+  );
+  const rows = tables.map((each) => [`${each.schema}.${each.name}`, describe(each.old), describe(each.new)]);
+  formatTable([["TABLE", "NOW", "AFTER THE SWITCH"], ...rows]).forEach(say);
+  if (dryRun === true) {
+    say("nothing stands in the way, and nothing was changed");
+    answer({ tables });
+    return;
+  }
+  const begun = await beginWorkflow(cluster, options, begin, database, name, ...wish);
+  answer(await watchUntilFollowing(cluster, begun, options));
+}
+
+export function move(cluster: OpenCluster, tables: readonly string[], options: MoveOptions): Promise<void> {
+  const places = tables
+    .map((each) => wishOf(each, options))
+    .map(([table, place], at) => [table, { ...place, ...(at === 0 && functionsOf(options)) }]);
+  const wish = [JSON.stringify(Object.fromEntries(places))];
+  return start(
+    cluster,
+    { plan: "quorate.plan_move($1)", begin: "quorate.move_tables($1, $3, nullif($2, ''))", wish },
+    options,
+  );
+}
+
+export function alter(
+  cluster: OpenCluster,
+  table: string,
+  changes: readonly string[],
+  { back = [], oneWay, ...options }: AlterOptions,
+): Promise<void> {
+  const list = (parameter: string): string => `array(select json_array_elements_text(${parameter}))`;
+  const plan = `quorate.plan_alter($1, ${list("$2")}, ${list("$3")}, $4)`;
+  const begin = `quorate.alter_table($1, $3, ${list("$4")}, nullif($2, ''), ${list("$5")}, $6)`;
+  const wish = [table, JSON.stringify(changes), JSON.stringify(back), String(oneWay === true)];
+  const without = ["Without shards, use ALTER TABLE. It locks the table while it writes all rows again."];
+  return start(cluster, { plan, begin, wish, without }, options);
+}

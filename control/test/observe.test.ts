@@ -1,0 +1,31 @@
+import { followerStatus, leaderStatus, statusOf } from "@quorate/lab/samples/statuses.ts";
+import { type NodeStatus, type SidecarHandlers, startSidecarServer } from "@quorate/proto";
+import t from "tap";
+import { isLeaderKnown, leaderNode } from "../src/deployment/observe.ts";
+
+t.test("a command waits for a silent node only if it may be the leader", async (t) => {
+  t.ok(isLeaderKnown([leaderStatus("n1")], 3));
+  t.ok(isLeaderKnown([statusOf("n2"), statusOf("n3")], 3), "nobody streams from it");
+  t.notOk(isLeaderKnown([statusOf("n2"), followerStatus("n3", "n1")], 3), "one node does");
+  t.notOk(isLeaderKnown([statusOf("n2")], 3), "too few have answered");
+});
+
+t.test("a leader whose sidecar is slow is asked again, while a follower hears it", async (t) => {
+  const leaderOf = async (second: NodeStatus): Promise<string> => {
+    let asked = 0;
+    const atFirstSilent = async () => (asked++ === 0 ? new Promise<never>(() => {}) : leaderStatus("n1"));
+    const nodes = await Promise.all(
+      [atFirstSilent, async () => second].map(async (getStatus, at) => {
+        const handlers = { getStatus } as Partial<SidecarHandlers> as SidecarHandlers;
+        const server = await startSidecarServer({ host: "127.0.0.1", port: 0, onError: () => {} }, handlers);
+        t.teardown(() => server.stop());
+        return { id: `n${at + 1}`, zone: "a", host: "127.0.0.1", ports: { grpc: server.port } };
+      }),
+    );
+    return (await leaderNode({ remote: true, file: { cluster: "main", nodes } } as never)).id;
+  };
+  await Promise.all([
+    t.resolveMatch(leaderOf(followerStatus("n2", "n1")), "n1"),
+    t.rejects(leaderOf(statusOf("n2")), { code: "no_leader" }, "control: nobody hears it"),
+  ]);
+});

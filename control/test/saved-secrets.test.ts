@@ -1,0 +1,17 @@
+/** Secrets as editors save them are the same for every reader. */
+import { writeFileSync } from "node:fs";
+import path from "node:path";
+import { SecretFile } from "@quorate/common";
+import { test } from "tap";
+import { appUrl, findNode, writeCluster } from "../src/providers/local/files.ts";
+import { planCluster } from "../src/providers/local/plan.ts";
+
+for (const encoding of ["utf8", "utf16le"] as const) {
+  test(`a password with a byte-order mark, in ${encoding}`, async (t) => {
+    const cluster = writeCluster(t.testdir(), planCluster({ cluster: "main", binDir: "/", nodes: 1 }));
+    const file = path.resolve(cluster.dir, cluster.file.app.passwordFile);
+    writeFileSync(file, "\ufeffpäss\r\n", encoding);
+    t.equal(decodeURIComponent(new URL(appUrl(cluster, findNode(cluster, "n1"))).password), "päss");
+    t.equal(new SecretFile(file).value, "päss");
+  });
+}

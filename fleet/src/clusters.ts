@@ -1,0 +1,286 @@
+/** Makes and removes a fleet's clusters. No client has seen a half-made one, so it is removed, never continued. */
+
+import { randomBytes, randomInt } from "node:crypto";
+import { createLogger, messageOf } from "@quorate/common";
+import { keeperCluster, type Seat } from "@quorate/config/host-config.ts";
+import { cohortIds } from "@quorate/consensus";
+import { newestSecrets } from "@quorate/control/access/spread-secret.ts";
+import { archiveNow } from "@quorate/control/backups/restore.ts";
+import { askLeader, grpcAddress, leaderNode } from "@quorate/control/deployment/observe.ts";
+import { cliErrors } from "@quorate/control/error-codes.ts";
+import { betweenSteps } from "@quorate/control/interrupt.ts";
+import { bringUp } from "@quorate/control/nodes/bring-up.ts";
+import type { OpenCluster } from "@quorate/control/providers/local/files.ts";
+import { say } from "@quorate/control/report.ts";
+import { CohortSession } from "@quorate/orchestrator/shell/cohort-session.ts";
+import { suspendCluster, wakeCluster } from "@quorate/orchestrator/shell/sleep.ts";
+import { titleOf } from "./chores.ts";
+import { clusterIn, type Fleet, openFleet, type Seated, secretsOf } from "./fleet-file.ts";
+import type { Kept } from "./kept.ts";
+import { momentOf } from "./moment.ts";
+import { callHosts, complaintsOf, type Order, order } from "./orders.ts";
+import { place, type Wish } from "./placement.ts";
+import type { Entry, Register } from "./register.ts";
+import { seal, stopSingleNode } from "./seal.ts";
+
+/** Says why, if such a host is alive. */
+async function unfitHosts(fleet: Fleet, ids?: readonly string[]) {
+  const { greetings, hindrances } = await callHosts(fleet, ids);
+  const full = [...greetings].flatMap(([id, { cannotWrite }]) => (cannotWrite === true ? [id] : []));
+  complaintsOf(hindrances).forEach(say);
+  for (const id of full) {
+    say(`${id} gets no new nodes until "quorate fleet tend" has seen that it can write`);
+  }
+  return { away: hindrances.map(({ id }) => id), full };
+}
+
+async function inSession(
+  { file }: OpenCluster,
+  work: (session: CohortSession) => Promise<unknown>,
+): Promise<void> {
+  const log = createLogger({ name: "cli", level: "silent" });
+  const session = new CohortSession({ addresses: file.nodes.map(grpcAddress), log });
+  try {
+    await session.hear((statuses) => statuses.length > file.nodes.length / 2);
+    await work(session);
+  } finally {
+    session.close();
+  }
+}
+
+export const wake = (cluster: OpenCluster) => inSession(cluster, (session) => wakeCluster(session));
+export const suspend = (cluster: OpenCluster) =>
+  inSession(cluster, (session) => suspendCluster(session, false));
+
+/** An operator's request counts as use, and wakes a cluster that was faster. */
+export async function whileAwake<T>(cluster: OpenCluster, work: () => Promise<T>): Promise<T> {
+  let isAsking = false;
+  const timer = setInterval(async () => {
+    if (!isAsking) {
+      isAsking = true;
+      await askLeader(cluster, "tracing", {}).catch(() => undefined); // it only reads, but needs an operator
+      isAsking = false;
+    }
+  }, 1_000);
+  return work().finally(() => clearInterval(timer));
+}
+
+type Contents = Pick<Order<"make">, "origin" | "settings">;
+
+/** A cluster begins with those that follow from the fleet's secret. Only its nodes know those that were rotated. */
+export async function presentSecrets(fleet: Fleet, seated: Seated) {
+  const first = secretsOf(fleet, seated.cluster);
+  const { app, monitor, replication } = await newestSecrets(clusterIn(fleet, seated));
+  const secrets = {
+    ...first,
+    app: app?.value ?? first.app,
+    monitor: monitor?.value ?? first.monitor,
+    replication: replication?.value ?? first.replication,
+  };
+  return { secrets, isKnown: app !== undefined };
+}
+
+/** A node that is there stays as it is. `others`: the seats of a cluster that runs already. */
+export async function makeNodeAt(
+  fleet: Fleet,
+  cluster: string,
+  { host, slot }: Seat,
+  contents: Contents,
+  others: readonly Seat[] = [],
+): Promise<void> {
+  const repository = cluster === keeperCluster ? fleet.keeperRepository : cluster;
+  const said = await order(fleet, host, "make", {
+    ...contents,
+    cluster,
+    slot,
+    repository,
+    secrets:
+      others.length === 0
+        ? secretsOf(fleet, cluster)
+        : (await presentSecrets(fleet, { cluster, seats: others })).secrets,
+  });
+  if (said !== "") {
+    say(said);
+  }
+}
+
+/** A host that is drained may fail at it: its slots are never used again. */
+export async function removeNodeAt(
+  fleet: Fleet,
+  cluster: string,
+  host: string,
+  keepsData = false,
+): Promise<void> {
+  await order(fleet, host, "remove", { cluster, keepsData, isDropped: keepsData }).catch((error: unknown) => {
+    if (!fleet.draining.includes(host)) {
+      throw error;
+    }
+    say(`${host} keeps the data of ${cluster} (${messageOf(error)}): erase the host after its removal`);
+  });
+}
+
+/** Returns when all nodes count. The first seat gets the data of `origin`. */
+export async function found(fleet: Fleet, seated: Seated, { origin, ...rest }: Contents): Promise<void> {
+  const { cluster, seats } = seated;
+  for (const [at, seat] of seats.entries()) {
+    await makeNodeAt(fleet, cluster, seat, { ...rest, ...(at === 0 && { origin }) });
+    betweenSteps();
+  }
+  const open = clusterIn(fleet, seated);
+  await bringUp(open, () => undefined);
+  // It also returns when a node is late. Then the first node alone would acknowledge commits.
+  await inSession(open, (session) => {
+    const allCount = () =>
+      session.observation().rulesets.every((each) => cohortIds(each).length >= seats.length);
+    return session.require(
+      `all nodes of ${cluster} to count`,
+      () => (session.observation().rulesets.length > 0 && allCount()) || undefined,
+      30_000,
+    );
+  });
+  betweenSteps();
+}
+
+/** A dropped one has no seats. `copy`: the data that a host keeps of it, instead of its backups. */
+export type Original = Seated & {
+  /** The asked moment lies behind its drop, where its archive ends. */
+  readonly hasEnded?: boolean;
+  readonly copy?: { readonly host: string; readonly lsn?: string | undefined };
+};
+
+async function originOf(fleet: Fleet, original: Original, at: string | undefined) {
+  const { cluster, copy } = original;
+  if (copy !== undefined) {
+    return { first: copy.host, origin: { kind: "kept", cluster, lsn: copy.lsn } as const };
+  }
+  const open = clusterIn(fleet, original);
+  const exists = original.seats.length > 0;
+  if (at === undefined && exists) {
+    await wake(open);
+    return { first: (await leaderNode(open)).id, origin: { kind: "leader", cluster } as const };
+  }
+  const time = at === undefined || original.hasEnded === true ? undefined : momentOf(at, Date.now());
+  if (exists) {
+    await wake(open).catch(() => undefined); // a broken original is a good reason for a branch
+    await archiveNow(open);
+  }
+  return {
+    origin: {
+      kind: "backup",
+      cluster,
+      repository: cluster,
+      time,
+      isBranch: exists,
+      cipherKey: secretsOf(fleet, cluster).cipherKey,
+    } as const,
+  };
+}
+
+/** In a transaction of the register. A drain may have begun since this command did. */
+export async function seatsFor(register: Register, wish: Wish): Promise<Seat[]> {
+  const { draining, former } = openFleet(register.fleet);
+  const seats = place(register.fleet.hosts, await register.taken(), {
+    ...wish,
+    away: [...(wish.away ?? []), ...draining, ...former],
+  });
+  if (typeof seats === "string") {
+    const away = wish.away?.length ? `start ${wish.away.join(", ")}, ` : "";
+    throw cliErrors.error("refused", `${seats}: ${away}add a host, or drop a database`);
+  }
+  return seats;
+}
+
+export async function makeCluster(
+  register: Register,
+  wanted: Pick<Entry, "name" | "recipe" | "digest"> & Partial<Pick<Entry, "limits">>,
+  original?: Original,
+): Promise<Entry> {
+  const { recipe } = wanted;
+  const { fleet } = register;
+  for (const [name, value] of Object.entries(recipe.settings)) {
+    await (await import("@quorate/control/providers/machines/init.ts")).checkSetting(name, value, undefined);
+  }
+  const { away, full } = await unfitHosts(fleet);
+  const source = original && (await originOf(fleet, original, recipe.at));
+  const wish = {
+    nodes: recipe.nodes,
+    first: source?.first,
+    away: [...away, ...full],
+    spin: randomInt(recipe.nodes),
+  };
+  const cluster = `c${randomBytes(8).toString("hex")}`;
+  await register.hold(cluster);
+  const entry = await register.write<Entry>(async () => ({
+    cluster,
+    stage: "making",
+    limits: {},
+    ...wanted,
+    seats: await seatsFor(register, wish),
+  }));
+  try {
+    await found(fleet, entry, {
+      settings: recipe.settings,
+      origin: source?.origin,
+    });
+    // Not earlier: the first node would be suspended while the others copy it.
+    if (recipe.idleSeconds > 0) {
+      await askLeader(clusterIn(fleet, entry), "putSleep", { afterSeconds: recipe.idleSeconds });
+    }
+  } catch (error) {
+    await removeCluster(register, entry).catch(() => undefined); // the next command about this name does it
+    throw error;
+  }
+  return register.write<Entry>(() => ({ ...entry, stage: "ready" }));
+}
+
+/** Whoever finishes a drop does this first. Undefined: no client has ever had the cluster. */
+async function sealIfUsed(register: Register, entry: Entry): Promise<Kept | undefined> {
+  const dropped = await register.droppedCluster(entry.cluster);
+  if (dropped === undefined) {
+    return undefined;
+  }
+  const kept = await seal(register.fleet, entry, dropped.kept);
+  await register.putKept(entry.cluster, kept);
+  await stopSingleNode(register.fleet, entry);
+  return kept;
+}
+
+/** First it leaves the map. Its seats are free only when every host has removed its node, or has been given up. */
+export async function removeCluster(register: Register, { cluster }: Entry): Promise<void> {
+  const { fleet } = register;
+  const entry = await register.hold(cluster);
+  if (entry === undefined) {
+    return;
+  }
+  await register.write(() => ({ ...entry, stage: "dropping" }));
+  const kept = await sealIfUsed(register, entry);
+  const hosts = entry.seats.map(({ host }) => host);
+  const { away } = await unfitHosts(fleet, hosts);
+  // The leader holds transactions, and goes last. Otherwise another node could take over, and commit.
+  const last = kept?.hosts[0];
+  for (const group of [hosts.filter((host) => host !== last), hosts.filter((host) => host === last)]) {
+    const removals = group
+      .filter((host) => !away.includes(host))
+      .map((host) => removeNodeAt(fleet, cluster, host, kept?.hosts.includes(host)));
+    await Promise.allSettled(removals);
+    await Promise.all(removals);
+  }
+  const awaited = away.find((host) => !fleet.draining.includes(host));
+  if (awaited !== undefined) {
+    throw cliErrors.error(
+      "node_unreachable",
+      `no client reaches ${titleOf(entry)} now, but its host ${awaited} doesn't answer: start that and run the command again, or run "quorate fleet remove ${awaited}"`,
+    );
+  }
+  betweenSteps();
+  await register.forget(entry);
+}
+
+/** Only if the command that made or dropped it is gone. */
+export async function removeUnfinished(register: Register, { cluster }: Entry): Promise<void> {
+  const entry = await register.holdIfFree(cluster);
+  if (entry !== undefined && entry.stage !== "ready") {
+    await removeCluster(register, entry);
+    say(`removed what an interrupted command had left of ${titleOf(entry)}`);
+  }
+}

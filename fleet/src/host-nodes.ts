@@ -1,0 +1,257 @@
+/** On a host: makes and removes the directories of nodes. The shared sidecar serves a node only when it is complete. */
+import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
+import { rm } from "node:fs/promises";
+import path from "node:path";
+import { lookForRestore } from "@quorate/backup/restore-data.ts";
+import {
+  livePid,
+  makeDirectoryDurable,
+  parseCheckedJson,
+  poll,
+  removeDurable,
+  sendSignal,
+  takePidFile,
+  waitForExit,
+  writeCheckedJson,
+  writeDurable,
+} from "@quorate/common";
+import {
+  absoluteBackupConfig,
+  type BackupConfig,
+  backupConfigSchema,
+} from "@quorate/config/backup-config.ts";
+import { emptyRecord } from "@quorate/config/cluster-record.ts";
+import { hostNamed, hostPaths, loadHostConfig, slotAt, slotPorts } from "@quorate/config/host-config.ts";
+import { secretFiles } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import type { Settings } from "@quorate/config/postgres-settings.ts";
+import {
+  loadSidecarConfig,
+  type SidecarConfig,
+  type SidecarConfigInput,
+} from "@quorate/config/sidecar-config.ts";
+import { withRepository } from "@quorate/control/backups/backup-source.ts";
+import { type FirstNodeRestore, restoreFirstNode } from "@quorate/control/backups/restore-node.ts";
+import { isPortFree } from "@quorate/control/providers/local/processes.ts";
+import { z } from "zod";
+import { keepNode, keptData, putNodeAside } from "./host-kept.ts";
+import { copyKept } from "./kept-copy.ts";
+import { copyLeader, forgetPasswords } from "./live-copy.ts";
+import type { Inventory, Order, Sleep } from "./orders.ts";
+
+export type Host = { readonly dir: string; readonly binDir: string; readonly pgbackrest: string | undefined };
+
+const timeoutMs = 120_000;
+
+/** Each cluster has its own repository and key, and its own minute, so that not all backups begin at once. */
+function backupOf(
+  { dir, pgbackrest }: Host,
+  cluster: string,
+  cipherKeyFile: string,
+): BackupConfig | undefined {
+  const { backup } = loadHostConfig(dir);
+  if (backup === undefined) {
+    return undefined;
+  }
+  const spread = Number.parseInt(cluster.slice(-6), 36);
+  const at = (hoursLater: number, days: string) =>
+    `${spread % 60} ${(Math.floor(spread / 60) + hoursLater) % 24} * * ${days}`;
+  const times = {
+    schedule: { full: at(0, "0"), diff: at(0, "1-6") },
+    restoreTest: at(2, "6"),
+    verify: at(3, "*"),
+  };
+  const section = backupConfigSchema.parse({ ...times, processes: 1, ...backup, pgbackrest, cipherKeyFile });
+  const repository = { ...section.repository, path: path.join(section.repository.path, cluster) };
+  return absoluteBackupConfig({ ...section, repository }, (name) => path.resolve(dir, name));
+}
+
+export function configOf(
+  host: Host,
+  { cluster, slot, settings, repository }: Omit<Order<"make">, "secrets">,
+): SidecarConfigInput {
+  const { id, hosts } = loadHostConfig(host.dir);
+  const [own, paths] = [hostNamed(hosts, id), hostPaths(host.dir)];
+  return {
+    cluster,
+    node: { id, zone: own.zone },
+    host: own.address,
+    ports: slotPorts(own, slot),
+    tls: paths.tls,
+    postgres: { binDir: host.binDir, settings },
+    app: { passwordFile: secretFiles.app },
+    replication: { passwordFile: secretFiles.replication },
+    monitor: { passwordFile: secretFiles.monitor },
+    gateway: { passwordFile: secretFiles.gateway },
+    backup: backupOf(host, repository, path.join(paths.node(cluster), secretFiles.cipherKey)),
+  };
+}
+
+async function writeNodeFiles(host: Host, order: Order<"make">, directory: string): Promise<SidecarConfig> {
+  const { secrets } = order;
+  const paths = hostPaths(host.dir);
+  const root = paths.node(directory);
+  await makeDirectoryDurable(root, 0o755);
+  await makeDirectoryDurable(path.join(root, "secrets"));
+  const names = Object.keys(secrets) as (keyof typeof secrets)[];
+  await Promise.all(
+    names.map((name) => writeDurable(path.join(root, secretFiles[name]), `${secrets[name]}\n`)),
+  );
+  await writeDurable(paths.nodeConfig(directory), JSON.stringify(configOf(host, order), undefined, 2));
+  return loadSidecarConfig(paths.nodeConfig(directory));
+}
+
+/** Only a whole restore reads every file and segment. It uses no port, and no sidecar serves it. */
+export async function rehearse(host: Host, order: Order<"rehearse">): Promise<void> {
+  const { cluster, repository, secrets, segment, onlyPlans } = order;
+  const trial = { cluster: `${cluster}.trial` };
+  await removeNode(host, trial);
+  try {
+    const into = await writeNodeFiles(host, { ...order, slot: 0, settings: {} }, trial.cluster);
+    const origin = { kind: "backup", cluster, repository, cipherKey: secrets.cipherKey } as const;
+    const room = { what: "the trial restore", isOptional: true };
+    await fromBackup(host, origin, into, () => undefined, { room, segment, onlyPlans });
+  } finally {
+    await removeNode(host, trial);
+  }
+}
+
+/** Returns lines for the operator. */
+export async function makeNode(host: Host, order: Order<"make">): Promise<string> {
+  const { cluster, origin } = order;
+  const paths = hostPaths(host.dir);
+  const [mark, node] = [path.join(paths.served, cluster), nodePaths(paths.node(cluster))];
+  if (existsSync(mark)) {
+    if (existsSync(paths.nodeConfig(cluster))) {
+      return "";
+    }
+    await removeDurable(mark);
+  }
+  const into = await writeNodeFiles(host, order, cluster);
+  for (const port of Object.values(into.ports)) {
+    if (port !== undefined && !(await isPortFree(into.host, port))) {
+      throw new Error(`port ${port} is used by another program: a host's ports must be free (docs/fleet.md)`);
+    }
+  }
+  const lines: string[] = [];
+  if (origin !== undefined) {
+    const settings = await fill(host, origin, into, (line) => lines.push(line));
+    await writeCheckedJson(node.record, { ...emptyRecord, version: 1, settings });
+  }
+  await writeDurable(mark, "");
+  return lines.filter((line) => !line.startsWith("restored ")).join("\n");
+}
+
+function fill(
+  host: Host,
+  origin: NonNullable<Order<"make">["origin"]>,
+  into: SidecarConfig,
+  say: (line: string) => void,
+): Promise<Settings> {
+  switch (origin.kind) {
+    case "leader":
+      return copyLeader(loadSidecarConfig(hostPaths(host.dir).nodeConfig(origin.cluster)), into);
+    case "kept":
+      return copyKept(keptData(host.dir, origin.cluster), origin.lsn, into);
+    case "backup":
+      return fromBackup(host, origin, into, say);
+  }
+}
+
+type Trial = Pick<Order<"rehearse">, "segment" | "onlyPlans"> & Pick<FirstNodeRestore, "room">;
+
+async function fromBackup(
+  host: Host,
+  { cluster, repository, cipherKey, time, isBranch }: Order<"make">["origin"] & { kind: "backup" },
+  into: SidecarConfig,
+  say: (line: string) => void,
+  { room, segment = "", onlyPlans }: Trial = {},
+): Promise<Settings> {
+  const keyFile = path.join(into.dir, "secrets/original.key");
+  const backup = backupOf(host, repository, keyFile);
+  if (backup === undefined) {
+    throw new Error("this fleet makes no backups: leave out --at");
+  }
+  await writeDurable(keyFile, cipherKey);
+  return withRepository({ ...into, cluster, backup }, async (source) => {
+    const found = await lookForRestore(
+      source.pgbackrest,
+      time === undefined ? { kind: "latest" } : { kind: "time", time },
+    );
+    if (found.plan.lastSegment < segment) {
+      throw new Error(`a restore would end with the segment ${found.plan.lastSegment}, before ${segment}`);
+    }
+    if (onlyPlans === true) {
+      return {};
+    }
+    const prepare = isBranch === true ? forgetPasswords : undefined;
+    return (await restoreFirstNode({ source, found, into, check: false, say, warn: say, room, prepare }))
+      .settings;
+  }).finally(() => rm(keyFile));
+}
+
+export async function removeNode(
+  { dir }: Host,
+  { cluster, keepsData, isDropped }: Order<"remove">,
+): Promise<void> {
+  const paths = hostPaths(dir);
+  const node = nodePaths(paths.node(cluster));
+  await removeDurable(path.join(paths.served, cluster));
+  if (!existsSync(node.root)) {
+    return;
+  }
+  const unlock = await poll(() => takePidFile(node.pidFile), {
+    what: "the sidecar to leave the node",
+    timeoutMs,
+  });
+  try {
+    for (const data of [node.data, node.dataNew]) {
+      const pid = livePid(path.join(data, "postmaster.pid"));
+      if (pid !== undefined) {
+        sendSignal(pid, "SIGQUIT");
+        await waitForExit(pid, { timeoutMs });
+      }
+    }
+    if (keepsData === true) {
+      await (isDropped === true ? keepNode : putNodeAside)(dir, cluster);
+    } else {
+      await rm(node.root, { recursive: true, force: true, maxRetries: 5 });
+    }
+  } finally {
+    unlock();
+  }
+}
+
+/** A mark outlives its node if the nodes had a disk of their own. */
+export function servedOn({ dir }: Host): string[] {
+  const { served, nodeConfig } = hostPaths(dir);
+  return readdirSync(served).filter((name) => existsSync(nodeConfig(name)));
+}
+
+const suspendedSchema = z.object({ sleep: z.object({ phase: z.literal("suspended") }) });
+
+/** From the file that each sidecar keeps, so no node is asked. A node whose file can't be read is left out. */
+export function sleepOn({ dir }: Host): Sleep {
+  const { served, node } = hostPaths(dir);
+  const known = readdirSync(served).flatMap((cluster) => {
+    try {
+      const read = parseCheckedJson(readFileSync(nodePaths(node(cluster)).memory, "utf8"));
+      return read.kind === "ok" ? [[cluster, suspendedSchema.safeParse(read.value).success]] : [];
+    } catch {
+      return [];
+    }
+  });
+  return Object.fromEntries(known);
+}
+
+export function inventoryOf(host: Host): Inventory {
+  const { id, hosts } = loadHostConfig(host.dir);
+  const { map, nodeConfig } = hostPaths(host.dir);
+  return {
+    nodes: servedOn(host).map((cluster) => ({
+      cluster,
+      slot: slotAt(hostNamed(hosts, id), loadSidecarConfig(nodeConfig(cluster)).ports.grpc),
+    })),
+    map: existsSync(map) ? { savedAtMs: statSync(map).mtimeMs, text: readFileSync(map, "utf8") } : null,
+  };
+}

@@ -1,0 +1,12 @@
+/** Pure: the moment of a branch. */
+import { formatMoment, momentExamples, parseMoment } from "@quorate/common";
+import { bad } from "@quorate/control/providers/machines/places.ts";
+
+/** As Postgres takes it for the target of a recovery. */
+export function momentOf(text: string, nowMs: number): string {
+  const moment = parseMoment(text, nowMs);
+  if (moment === undefined || moment > nowMs * 1000) {
+    throw bad(`--at ${text}: name a past moment, like yesterday, ${momentExamples}`);
+  }
+  return formatMoment(moment);
+}

@@ -1,0 +1,121 @@
+/** quorate fleet tend: all that a fleet needs from time to time. It never decides that a host is dead. */
+import { keeperCluster } from "@quorate/config/host-config.ts";
+import { cliErrors } from "@quorate/control/error-codes.ts";
+import { answerDone, say } from "@quorate/control/report.ts";
+import { Chores, titleOf } from "./chores.ts";
+import { makeNodeAt, removeUnfinished } from "./clusters.ts";
+import { moveNodes } from "./drain.ts";
+import { expireKept } from "./dropped.ts";
+import { alone, type Fleet, type FleetOption, keeperOf, openFleet } from "./fleet-file.ts";
+import { configureHosts, giveBucket, prepare } from "./hosts.ts";
+import { greetHosts, type Inventory, order } from "./orders.ts";
+import { reconcile } from "./reconcile.ts";
+import { type Register, sparesLock, withRegister } from "./register.ts";
+import { refill, removeSpares } from "./spares.ts";
+
+/**
+ * Nodes that the register lacks: their host was away at its restore, or a `create` continued without its lock. They hold
+ * the ports of a slot that seems free, and may have somebody's data.
+ */
+async function adoptStrays(register: Register): Promise<void> {
+  const { fleet } = register;
+  // Hosts are asked before and after the register, because clusters are made and dropped meanwhile.
+  const greetings = await greetHosts(fleet);
+  const entries = await register.all();
+  for (const { id: host } of fleet.hosts.filter(({ id }) => !fleet.draining.includes(id))) {
+    const here = entries.filter(({ seats }) => seats.some((seat) => seat.host === host));
+    const known = new Set([keeperCluster, ...here.map(({ cluster }) => cluster)]);
+    const strays = new Set(greetings.get(host)?.served.filter((cluster) => !known.has(cluster)));
+    if (strays.size === 0) {
+      continue;
+    }
+    const { nodes }: Inventory = JSON.parse(await order(fleet, host, "inventory", {}));
+    for (const { cluster, slot } of nodes.filter((node) => strays.has(node.cluster))) {
+      const entry = await register.write(async () => {
+        const before = await register.ofCluster(cluster);
+        const seats = [...(before?.seats ?? []), { host, slot }];
+        const nodes = Math.max(seats.length, before?.recipe.nodes ?? 0);
+        return before === undefined
+          ? reconcile([], [], [{ cluster, seats }])[0]
+          : {
+              ...before,
+              seats,
+              ...(before.name === `found-${cluster}` && { recipe: { ...before.recipe, nodes } }),
+            };
+      });
+      say(`${host} has a node that the register lacked. It belongs to ${entry?.name ?? cluster} now`);
+    }
+  }
+}
+
+/** Empty nodes would have nobody to copy, and would hide the loss. */
+async function noteLoss(register: Register, cluster: string): Promise<void> {
+  await removeSpares(register, async () => {
+    const entry = await register.ofCluster(cluster);
+    return entry?.name === null ? entry : undefined;
+  });
+  if ((await register.ofCluster(cluster))?.stage === "ready") {
+    throw cliErrors.error(
+      "no_leader",
+      'all its nodes are lost: bring their disks back, or drop it and use "quorate fleet restore"',
+    );
+  }
+}
+
+/** A host that has lost its disk gets empty nodes. The orchestrators repair them like any node without data. */
+async function replaceMissing(fleet: Fleet, chores: Chores): Promise<void> {
+  const entries = await withRegister(fleet, (register) => register.all());
+  const greetings = await greetHosts(fleet);
+  for (const { cluster, seats, name } of [
+    { ...keeperOf(fleet), name: "fleet" },
+    ...entries.filter(({ stage }) => stage === "ready"),
+  ]) {
+    const lacks = (host: string) =>
+      !fleet.draining.includes(host) && greetings.get(host)?.served.includes(cluster) === false;
+    if (seats.every(({ host }) => lacks(host))) {
+      await chores.attempt(titleOf({ name, cluster }), () =>
+        withRegister(fleet, (register) => noteLoss(register, cluster)),
+      );
+      continue;
+    }
+    for (const seat of seats.filter(({ host }) => lacks(host))) {
+      await chores.attempt(titleOf({ name, cluster }), () =>
+        withRegister(fleet, async (register) => {
+          const entry = await register.hold(cluster);
+          if (entry?.stage === "ready" || seats === fleet.keeper) {
+            await makeNodeAt(fleet, cluster, seat, { settings: entry?.recipe.settings ?? {} }, seats);
+            say(`${seat.host} had lost its node of ${titleOf({ name, cluster })}, and has an empty one now`);
+          }
+        }),
+      );
+    }
+  }
+}
+
+export function tend(options: FleetOption): Promise<void> {
+  return alone(options, async ({ dir }) => {
+    const chores = new Chores();
+    const before = await prepare({ dir });
+    const hindrances = await configureHosts(before);
+    chores.noteHosts(before, hindrances);
+    await chores.attempt("backups", () => giveBucket(before, hindrances));
+    await chores.attempt("the register", () => withRegister(before, adoptStrays));
+    await moveNodes(before, hindrances, chores);
+    const fleet = openFleet(options);
+    await replaceMissing(fleet, chores);
+    await withRegister(fleet, async (register) => {
+      await register.lock(sparesLock);
+      for (const entry of (await register.all()).filter(({ stage }) => stage !== "ready")) {
+        await chores.attempt(titleOf(entry), () => removeUnfinished(register, entry));
+      }
+      for (const stock of await register.stocks()) {
+        await chores.attempt("spares", () => refill(register, stock));
+      }
+    });
+    await expireKept(fleet, chores);
+    chores.finish();
+    await Promise.allSettled(fleet.hosts.map(({ id }) => order(fleet, id, "tended", {})));
+    say("Nothing is left to do.");
+    answerDone();
+  });
+}

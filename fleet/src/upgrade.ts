@@ -1,0 +1,130 @@
+/**
+ * quorate fleet upgrade. First the shared processes restart, host by host, while every Postgres continues. Then each
+ * cluster that is awake restarts node by node. A sleeper starts the installed Postgres when it wakes.
+ */
+import { poll, refreshProgramCopy } from "@quorate/common";
+import { keeperCluster } from "@quorate/config/host-config.ts";
+import { takeSightings } from "@quorate/control/deployment/observe.ts";
+import { cliErrors } from "@quorate/control/error-codes.ts";
+import { betweenSteps } from "@quorate/control/interrupt.ts";
+import { rollingRestart } from "@quorate/control/nodes/rolling.ts";
+import { bad } from "@quorate/control/providers/machines/places.ts";
+import { answerDone, counted, say } from "@quorate/control/report.ts";
+import { workTogether } from "@quorate/control/upgrades/upgrade.ts";
+import { Chores, titleOf } from "./chores.ts";
+import { whileAwake } from "./clusters.ts";
+import { alone, clusterIn, type Fleet, type FleetOption, keeperOf, type Seated } from "./fleet-file.ts";
+import { callHosts, greet, order } from "./orders.ts";
+import { withRegister } from "./register.ts";
+
+const limits = { timeoutMs: 180_000, intervalMs: 300 };
+
+async function check(fleet: Fleet): Promise<void> {
+  const { greetings, hindrances } = await callHosts(fleet);
+  const [away] = hindrances;
+  if (away !== undefined) {
+    throw cliErrors.error("node_unreachable", `an upgrade needs all hosts, but ${away.text}`);
+  }
+  const all = [...greetings.values()];
+  const listed = [...greetings].map(
+    ([id, { running, installed }]) => `${id} runs ${running} and has ${installed}`,
+  );
+  if (new Set(all.map(({ installed }) => installed)).size > 1) {
+    throw bad(`first install the same release on every host: ${listed.join("; ")}`);
+  }
+  if (!workTogether(all.flatMap(({ running, installed }) => [running, installed]))) {
+    throw bad(`an upgrade goes one minor version at a time: ${listed.join("; ")}`);
+  }
+  await Promise.all(fleet.hosts.map(({ id }) => order(fleet, id, "restart", { dryRun: true })));
+  say(listed.join("\n"));
+}
+
+/** Returns when every node that answered before answers again. */
+async function restartHost(fleet: Fleet, id: string, clusters: readonly Seated[]): Promise<void> {
+  const answers = async ({ cluster, seats }: Seated): Promise<boolean> => {
+    const here = seats.filter(({ host }) => host === id);
+    return (
+      here.length > 0 &&
+      (await takeSightings(clusterIn(fleet, { cluster, seats: here })))[0]?.status !== undefined
+    );
+  };
+  const served: Seated[] = [];
+  for (const each of clusters) {
+    if (await answers(each)) {
+      served.push(each);
+    }
+  }
+  const before = await greet(fleet, id);
+  await order(fleet, id, "restart", { dryRun: false });
+  const isBack = async () => {
+    const now = await greet(fleet, id).catch(() => before);
+    return now.run !== before.run && now.isReady && now;
+  };
+  const { running, keptOld = [] } = await poll(isBack, {
+    ...limits,
+    what: `the processes of ${id} to restart (see log/ there)`,
+  });
+  if (keptOld.length > 0) {
+    throw cliErrors.error(
+      "refused",
+      `${id} couldn't give its PostgreSQL to ${counted(keptOld.length, "node")}: see log/agent.log there, then run the command again`,
+    );
+  }
+  for (const each of served) {
+    const isDone = async () =>
+      (await answers(each)) || !(await greet(fleet, id)).served.includes(each.cluster);
+    await poll(isDone, { ...limits, what: `${id} to serve ${each.cluster} (see log/sidecars.log there)` });
+  }
+  say(`${id} runs Quorate ${running}`);
+  betweenSteps();
+}
+
+/** False: no Postgres of it runs. */
+async function restartCluster(fleet: Fleet, seated: Seated, title: string): Promise<boolean> {
+  const cluster = clusterIn(fleet, seated);
+  const sightings = await takeSightings(cluster);
+  if (sightings.every(({ status }) => status?.postgres === "stopped")) {
+    return false;
+  }
+  say(`restarting ${title}`);
+  const ids = sightings.filter(({ status }) => status?.operatorStopped !== true).map(({ id }) => id);
+  await whileAwake(cluster, () => rollingRestart(cluster, ids, {}));
+  return true;
+}
+
+export function upgrade(options: FleetOption & { readonly dryRun?: boolean }): Promise<void> {
+  return alone(options, async (fleet) => {
+    refreshProgramCopy();
+    await check(fleet);
+    if (options.dryRun === true) {
+      say("One host after the other, then each database that is awake. Nothing has been changed.");
+      return answerDone();
+    }
+    const entries = await withRegister(fleet, (register) =>
+      register.createTables().then(() => register.all()),
+    );
+    for (const { id } of fleet.hosts) {
+      await restartHost(fleet, id, [keeperOf(fleet), ...entries]);
+    }
+    // If the new Postgres can't start, it ends here, before any tenant is touched.
+    await restartCluster(fleet, keeperOf(fleet), keeperCluster);
+    const chores = new Chores();
+    let sleepers = 0;
+    for (const { cluster, name } of entries) {
+      const title = titleOf({ cluster, name });
+      await chores.attempt(title, () =>
+        withRegister(fleet, async (register) => {
+          const entry = await register.hold(cluster);
+          if (entry?.stage === "ready" && !(await restartCluster(fleet, entry, title))) {
+            sleepers++;
+          }
+        }),
+      );
+    }
+    chores.finish();
+    say(
+      `The fleet is upgraded. ${counted(sleepers, "database")} stayed suspended, and will wake with the new programs.`,
+    );
+    answerDone();
+  });
+}

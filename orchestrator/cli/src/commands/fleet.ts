@@ -1,0 +1,148 @@
+/** The verbs of a fleet. */
+import { type Command, InvalidArgumentError } from "commander";
+import { group, hostNames, jsonOption, localVerb, positiveInteger, setting } from "./parts.ts";
+import { idleSeconds } from "./sleep.ts";
+
+const hosts = () => import("@quorate/fleet/hosts.ts");
+const databases = () => import("@quorate/fleet/databases.ts");
+const several = (text: string, before: string[] = []): string[] => [...before, text];
+const dir = "the fleet's directory (default: $QUORATE_FLEET, /etc/quorate/fleet, or one per user)";
+
+function count(text: string): number {
+  if (!/^\d{1,7}$/.test(text)) {
+    throw new InvalidArgumentError("Use a whole number.");
+  }
+  return Number(text);
+}
+
+const idleTime = (text: string): number => (/^\d+$/.test(text) ? count(text) : idleSeconds(text));
+
+const withPlan = (command: Command): Command =>
+  command
+    .option("--host <name=address/zone>", "a machine (repeatable; default: three hosts on this one)", several)
+    .option("--base-port <port>", "the first port of a new host (default: 7000)", positiveInteger)
+    .option("--slots <count>", "how many nodes a new host takes (default: 300)", positiveInteger)
+    .option("--names <names>", "by which clients reach the gateways; *.DOMAIN switches SNI on", hostNames)
+    .option("--backup <place>", "s3://bucket/path, a directory that all machines share, or a .json file")
+    .option("--no-backup", "make no backups");
+
+const withRecipe = (command: Command, nodes: number): Command =>
+  command
+    .option("--nodes <count>", `how many nodes it has (default: ${nodes})`, positiveInteger)
+    .option("--idle <time>", 'suspend it after this time without use, or "never" (default: 5m)', idleTime)
+    .option("--set <name=value>", "a setting of PostgreSQL (repeatable)", setting);
+
+export function addFleet(program: Command, exit: (code: number) => void): void {
+  const fleet = group(program, "fleet", "run many small databases on shared machines", "quorate fleet up");
+  const verb = (name: string, summary: string, example = ""): Command =>
+    localVerb(fleet, name, summary, `quorate fleet ${name}${example}`, dir).addOption(jsonOption());
+  const named = (name: string, summary: string, example = ""): Command =>
+    verb(name, summary, ` shop${example}`).argument("<database>", "its name");
+  const template = ["--template <database>", "begin as a copy of this database"] as const;
+
+  withPlan(verb("up", "make or start a fleet, and renew its certificates")).action(async (options) =>
+    (await hosts()).up(options),
+  );
+  verb("down", "stop a local fleet").action(async (options) => (await hosts()).down(options));
+  withPlan(verb("init", "write the directories of new machines", " --host h4=10.0.1.8/a")).action(
+    async (options) => (await hosts()).init(options),
+  );
+  group(
+    fleet,
+    "run",
+    "run this machine's part of a fleet, in the foreground",
+    "quorate fleet run /var/lib/quorate/host",
+  )
+    .argument("<directory>", 'the directory that "quorate fleet init" wrote for it')
+    .option("--json", "for programs: its log is JSON lines in any case")
+    .action(async (directory: string) => (await hosts()).runHost(directory));
+  verb("hosts", "list the machines").action(async (options) => (await hosts()).listHosts(options));
+  for (const [name, summary] of [
+    ["drain", "move all nodes of a host, dead or alive, to other hosts"],
+    ["remove", "drain a host, and take it out of the fleet"],
+  ] as const) {
+    verb(name, summary, " h2")
+      .argument("<host>", "its name")
+      .action(async (id: string, options) => (await import("@quorate/fleet/drain.ts"))[name](id, options));
+  }
+  verb("tend", "for a timer: renew certificates, refill spares, finish interrupted work").action(
+    async (options) => (await import("@quorate/fleet/tend.ts")).tend(options),
+  );
+  verb("upgrade", "start the installed release, host by host and database by database")
+    .option("--dry-run", "only check it, and change nothing")
+    .action(async (options) => (await import("@quorate/fleet/upgrade.ts")).upgrade(options));
+  named("restore", `bring a dropped database back; "fleet": the fleet's own cluster`)
+    .argument("[name]", "its new name (default: the old one)")
+    .option("--at <moment>", "as for branch (default: as it was dropped)")
+    .option("--nodes <count>", "how many nodes it has (default: as before)", positiveInteger)
+    .option("--yes", "really replace the fleet's own cluster")
+    .action(async (from: string, name: string | undefined, options) =>
+      (await databases()).restore(from, name, options),
+    );
+  withRecipe(named("create", "make a database, as a cluster of its own"), 3)
+    .option(...template)
+    .action(async (name: string, options) => (await databases()).create(name, options));
+  withRecipe(verb("spares", "make databases in advance, so that create takes no time", " 5"), 3)
+    .argument("<count>", "how many there shall be with these options", count)
+    .option(...template)
+    .action(async (wanted: number, options) => (await databases()).spares(wanted, options));
+  verb("list", "list the databases")
+    .option("--dropped", "those that were dropped")
+    .action(async (options) => (await databases())[options.dropped ? "listDropped" : "list"](options));
+  named("show", "show a database's nodes").action(async (name: string, options) =>
+    (await databases()).show(name, options),
+  );
+  named("url", "print a database's connection string")
+    .option("--all", "with all gateways; libpq takes the first one that answers")
+    .action(async (name: string, options) => (await databases()).url(name, options));
+  localVerb(
+    fleet,
+    "psql",
+    "run psql in a database as its superuser",
+    "quorate fleet psql shop -- -c 'select 1'",
+    dir,
+  )
+    .argument("<database>", "its name")
+    .argument("[arguments...]", "for psql, after --")
+    .action(async (name: string, args: string[], options) =>
+      exit(await (await databases()).psql(name, args, options)),
+    );
+  named("limit", "set a database's limits at each gateway", " --clients 50")
+    .option("--clients <count>", "connections of clients", count)
+    .option("--servers <count>", "connections to its nodes", count)
+    .option("--weight <count>", "its part of a busy gateway's time", count)
+    .option("--reset", "give the other limits their defaults")
+    .action(async (name: string, options) => (await databases()).limit(name, options));
+  named("suspend", "stop a database's servers until a client comes").action(async (name: string, options) =>
+    (await databases()).change("suspend", name, options),
+  );
+  named("resume", "wake a database").action(async (name: string, options) =>
+    (await databases()).change("wake", name, options),
+  );
+  named("drop", "stop a database for good; its data is kept for a week", " --yes")
+    .option("--yes", "really")
+    .action(async (name: string, options) => (await databases()).drop(name, options));
+  named("purge", "delete the data that is kept of a dropped database", " --yes")
+    .option("--yes", "really")
+    .action(async (name: string, options) =>
+      (await import("@quorate/fleet/dropped.ts")).purge(name, options),
+    );
+
+  withRecipe(
+    localVerb(
+      program,
+      "branch",
+      "copy a fleet's database, as it is or was",
+      "quorate branch shop --at yesterday",
+      dir,
+    ),
+    1,
+  )
+    .argument("<database>", "the original")
+    .argument("[name]", "of the branch (default: DATABASE-branch)")
+    .option("--at <moment>", 'from the backups: yesterday, "2 hours ago", or "2026-11-21 13:05" (UTC)')
+    .addOption(jsonOption())
+    .action(async (original: string, name: string | undefined, options) =>
+      (await databases()).branch(original, name, options),
+    );
+}

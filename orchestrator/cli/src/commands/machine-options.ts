@@ -1,0 +1,256 @@
+/** quorate node init | join | rebuild | run: from options or variables to a running node. */
+
+import { existsSync } from "node:fs";
+import path from "node:path";
+import { formats, messageOf, stamped, writeCheckedJson } from "@quorate/common";
+import { newToken, type Welcome } from "@quorate/config/joining.ts";
+import { machineFiles } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
+import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { anyNode, grpcAddress } from "@quorate/control/deployment/observe.ts";
+import { findCluster, leaveContext, type Target } from "@quorate/control/deployment/target.ts";
+import { cliErrors } from "@quorate/control/error-codes.ts";
+import { findNode, isRoot } from "@quorate/control/providers/local/files.ts";
+import { backupOption } from "@quorate/control/providers/machines/backup-option.ts";
+import { type InitRequest, initNode, planFirstNode } from "@quorate/control/providers/machines/init.ts";
+import { joinNode, planJoin } from "@quorate/control/providers/machines/join.ts";
+import {
+  checkMachine,
+  configText,
+  inNewDirectory,
+  writeNode,
+} from "@quorate/control/providers/machines/node-files.ts";
+import {
+  bad,
+  defaultPort,
+  formatAddress,
+  nodeDir,
+  nodeSpecOf,
+  parseHost,
+  parsePort,
+} from "@quorate/control/providers/machines/places.ts";
+import {
+  checkSystemd,
+  giveToPostgres,
+  runInForeground,
+  startBySystemd,
+} from "@quorate/control/providers/machines/service.ts";
+import { answer, say, shellWord } from "@quorate/control/report.ts";
+import { followInstallation } from "@quorate/control/upgrades/prepare.ts";
+import { manage } from "@quorate/proto/management.ts";
+import { hostNames, parseMajor, parseResourceManagerId } from "./parts.ts";
+
+type Texts = { readonly [name in (typeof variables)[number]]?: string | undefined };
+export type MachineOptions = Texts & {
+  readonly dir?: string;
+  readonly single?: boolean;
+  readonly observer?: boolean;
+  readonly set?: Readonly<Record<string, string>>;
+  readonly printConfig?: boolean;
+  readonly systemd?: boolean;
+  readonly start?: boolean;
+};
+
+/** Options that may also come from a variable: fromBackup is QUORATE_FROM_BACKUP. */
+const variables = [
+  "address",
+  "listen",
+  "port",
+  "names",
+  "id",
+  "zone",
+  "region",
+  "cluster",
+  "major",
+  "resourceManagerId",
+  "locale",
+  "backup",
+  "token",
+  "tokens",
+  "peers",
+  "appPassword",
+  "fromBackup",
+  "toTime",
+  "toLsn",
+  "toName",
+  "backupSet",
+] as const;
+
+/** Takes them out of the environment, so that Postgres doesn't inherit secrets. */
+function withVariables(options: MachineOptions): MachineOptions {
+  const found = variables.flatMap((name) => {
+    const variable = `QUORATE_${name.replace(/[A-Z]/g, "_$&").toUpperCase()}`;
+    const value = process.env[variable];
+    delete process.env[variable];
+    return value ? [[name, value]] : [];
+  });
+  return { ...Object.fromEntries(found), ...options };
+}
+
+/** The value may come from a variable, so the command line's parser hasn't checked it. */
+function parseOption<T>(option: string, text: string, parse: (text: string) => T): T {
+  try {
+    return parse(text);
+  } catch (error) {
+    throw bad(`${option} "${text}" is invalid. ${messageOf(error)}`);
+  }
+}
+
+async function machineFor({ dir, address, listen, port, names, systemd }: MachineOptions) {
+  if (systemd === true) {
+    await checkSystemd(nodeDir(dir));
+  }
+  return {
+    dir: nodeDir(dir),
+    address: address === undefined ? undefined : parseHost(address),
+    listen,
+    port: port === undefined ? defaultPort : parsePort(port),
+    names: names === undefined ? [] : parseOption("--names", names, hostNames),
+  };
+}
+
+async function start(
+  { node, shared }: Welcome,
+  options: MachineOptions,
+  tokens: readonly string[],
+): Promise<void> {
+  const dir = nodeDir(options.dir);
+  if (isRoot()) {
+    await giveToPostgres(dir);
+  }
+  if (leaveContext(dir)) {
+    say(`Your commands now go to this node's cluster. "quorate context" shows and changes that.`);
+  }
+  if (options.systemd === true) {
+    await startBySystemd(dir, node.id);
+  }
+  answer({ cluster: shared.cluster, node: node.id, address: formatAddress(node), dir, tokens });
+  if (options.start === false) {
+    say(`Start it with: quorate node run --dir ${shellWord(dir)}`);
+  } else if (options.systemd !== true) {
+    await runInForeground(dir);
+  }
+}
+
+export async function init(given: MachineOptions): Promise<void> {
+  const options = withVariables(given);
+  const { address, ...rest } = await machineFor(options);
+  const { backup, appPassword, single, resourceManagerId: id } = options;
+  if (address === undefined) {
+    throw bad(
+      "the address at which other machines reach this one is missing: add --address, or set QUORATE_ADDRESS",
+    );
+  }
+  const part = backup === undefined ? undefined : backupOption(backup, process.env);
+  const printed = single === true || options.tokens !== undefined ? [] : [newToken(), newToken()];
+  const request: InitRequest = {
+    ...options,
+    machine: { ...rest, address },
+    wish: nodeSpecOf(options),
+    shared: {
+      ...part,
+      major: options.major === undefined ? undefined : parseOption("--major", options.major, parseMajor),
+      resourceManagerId:
+        id === undefined ? undefined : parseOption("--resource-manager-id", id, parseResourceManagerId),
+      locale: options.locale,
+      secrets: { ...part?.secrets, ...(appPassword && { app: appPassword }) },
+    },
+    settings: options.set ?? {},
+    awaitsOthers: options.tokens !== undefined,
+    tokens: options.tokens?.split(",") ?? printed,
+  };
+  if (options.printConfig === true) {
+    process.stdout.write(await configText(request.machine, await planFirstNode(request)));
+    return;
+  }
+  const welcome = await initNode(request);
+  say(
+    `This machine is node ${welcome.node.id} of the new cluster ${welcome.shared.cluster}. "quorate url" prints its connection string.`,
+  );
+  say(
+    backup === undefined
+      ? "It makes NO BACKUPS, because --backup is missing."
+      : 'Backups are encrypted. Keep the output of "quorate secret backup" in a safe place: no restore works without it.',
+  );
+  say(
+    printed.length === 0
+      ? '"quorate node add" lets another machine join.'
+      : "Within an hour, run one of these on each other machine:",
+  );
+  for (const token of printed) {
+    say(
+      `  quorate node join ${formatAddress(welcome.node)} --token ${token}${options.systemd === true ? " --systemd" : ""}`,
+    );
+  }
+  await start(welcome, options, printed);
+}
+
+export async function join(through: string, given: MachineOptions): Promise<void> {
+  const options = withVariables(given);
+  const { token } = options;
+  if (token === undefined) {
+    throw bad('the token is missing: add --token, or set QUORATE_TOKEN. "quorate node add" makes one');
+  }
+  const request = { through, token, wish: nodeSpecOf(options), machine: await machineFor(options) };
+  if (options.printConfig === true) {
+    process.stdout.write((await planJoin(request)).text);
+  } else {
+    await start(await joinNode(request), options, []);
+  }
+}
+
+/** The files of a node that has lost its disk, at its old address. The cluster needs to commit nothing for that. */
+export async function rebuild(id: string, options: MachineOptions & Target): Promise<void> {
+  const { dir: _, ...target } = options;
+  const cluster = await findCluster(target);
+  const { host: address, ports } = findNode(cluster, id);
+  const machine = { ...(await machineFor(options)), address, port: ports.pooler ?? defaultPort };
+  await checkMachine(machine);
+  const welcome = await manage(grpcAddress(await anyNode(cluster)), "welcome", { id });
+  await inNewDirectory(machine.dir, async () => {
+    // As at a sidecar's first start. Data that is put here before that start is then a new life, like later.
+    const { promise } = nodePaths(machine.dir);
+    if (!existsSync(promise)) {
+      await writeCheckedJson(
+        promise,
+        stamped(formats.promise, { term: 0, coordinator: null, name: newToken() }),
+      );
+    }
+    await writeNode(machine, welcome, async () => welcome.record);
+  });
+  say(
+    `This machine is node ${id} again, without data. It copies the data as soon as the cluster can commit.`,
+  );
+  await start(welcome, options, []);
+}
+
+/** An empty directory becomes a node only if a variable says so: its volume may be missing. */
+export async function runNode(given: MachineOptions): Promise<void> {
+  const options = withVariables(given);
+  const dir = nodeDir(options.dir);
+  const file = path.join(dir, machineFiles.config);
+  const { QUORATE_JOIN: through, QUORATE_INIT: kind } = process.env;
+  // The sidecar sees the variable only if nothing would stop a second cluster on an empty volume.
+  if (through || options.tokens || options.peers || options.backup) {
+    delete process.env["QUORATE_INIT"];
+  }
+  if (existsSync(file)) {
+    await followInstallation(file);
+  }
+  if (existsSync(file) && options.systemd === true) {
+    await checkSystemd(dir);
+    await startBySystemd(dir, loadSidecarConfig(file).node.id);
+  } else if (existsSync(file)) {
+    await runInForeground(dir);
+  } else if (through) {
+    await join(through, options);
+  } else if (kind === "cluster" || kind === "single") {
+    await init({ ...options, single: true }); // no token gets into the log
+  } else {
+    throw cliErrors.error(
+      "no_cluster",
+      `there is no node in ${dir}. Is its volume mounted? To make one, run "quorate node init" or "quorate node join", ` +
+        "or set QUORATE_ADDRESS and either QUORATE_INIT=single, QUORATE_INIT=cluster, or QUORATE_JOIN and QUORATE_TOKEN",
+    );
+  }
+}

@@ -1,0 +1,47 @@
+/** The verbs of REST. */
+import { type Command, InvalidArgumentError } from "commander";
+import { group, jsonOption, localVerb, positiveInteger, withAddress } from "./parts.ts";
+
+const verbs = () => import("@quorate/control/settings/rest.ts");
+const several = (text: string, before: string[] = []): string[] => [...before, text];
+
+function pairs(text: string, before?: string[]): string[] {
+  if (text.indexOf("=") < 1) {
+    throw new InvalidArgumentError("Write name=value.");
+  }
+  return several(text, before);
+}
+
+export function addRest(program: Command): void {
+  const rest = group(
+    program,
+    "rest",
+    "serve a database over HTTP, as PostgREST does",
+    "quorate rest on --role member",
+  );
+  const verb = (name: string, summary: string, example = ""): Command =>
+    withAddress(localVerb(rest, name, summary, `quorate rest ${name}${example}`)).option(
+      "--config <file>",
+      "the configuration of a gateway that you run yourself",
+    );
+  verb("on", "switch REST on, or change its settings", " --role member --set anonRole=anon")
+    .option("--role <name>", "a role that tokens may name; made if it is missing (repeatable)", several)
+    .option("--set <name=value>", "a setting, such as port=3000 or schemas=api,v2 (repeatable)", pairs)
+    .option("--unset <name>", "give a setting its default (repeatable)", several)
+    .option("--jwt-secret-file <file>", "a secret, a JWK, a JWK set or its URL (default: make a secret)")
+    .option("--password-file <file>", "of the authenticator (default: make one)")
+    .addOption(jsonOption())
+    .action(async (options) => (await verbs()).switchOn(options));
+  verb("off", "switch REST off, and forget its settings")
+    .addOption(jsonOption())
+    .action(async (options) => (await verbs()).switchOff(options));
+  verb("show", "print the addresses and settings of REST")
+    .addOption(jsonOption())
+    .action(async (options) => (await verbs()).show(options));
+  verb("token", "print a JWT for a role", " member --claim sub=ada")
+    .argument("<role>", "the role")
+    .option("--claim <name=value>", "a further claim (repeatable)", pairs)
+    .option("--minutes <count>", "how long it is valid (default: 60)", positiveInteger)
+    .addOption(jsonOption())
+    .action(async (role: string, options) => (await verbs()).printToken(role, options));
+}

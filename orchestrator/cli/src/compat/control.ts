@@ -1,0 +1,196 @@
+/** The modules of c1ecebb3 that are now in control/ and web-server/. package.json leads their paths here. */
+import { status as statusOf } from "../../../../control/src/status/status.ts";
+import { findTenant } from "../../../../fleet/src/tenant.ts";
+
+export {
+  backupList,
+  backupNow,
+  backupsOf,
+  backupVerify,
+  type JsonOption,
+  localServer,
+  makeBackup,
+} from "../../../../control/src/backups/backup.ts";
+export {
+  type BackupSource,
+  backupConfigOf,
+  withBackupSource,
+  withRepository,
+} from "../../../../control/src/backups/backup-source.ts";
+export {
+  archiveNow,
+  checkInto,
+  fillDirectory,
+  newPlan,
+  type RestoredCluster,
+  type RestoreRequest,
+  restore,
+  targetOf,
+  writeRecords,
+} from "../../../../control/src/backups/restore.ts";
+export {
+  anyNode,
+  askLeader,
+  describeAll,
+  grpcAddress,
+  isDown,
+  isLeaderKnown,
+  leaderNode,
+  needsWake,
+  notRunning,
+  sightingOf,
+  takeAwakePicture,
+  takeLivePicture,
+  takePicture,
+  takeSightings,
+} from "../../../../control/src/deployment/observe.ts";
+export { type BroughtUp, bringUp, cohortNodes } from "../../../../control/src/nodes/bring-up.ts";
+export {
+  type CertsOptions,
+  certsFor,
+  certsInit,
+  certsRenew,
+  defaultDays,
+  giveCertificates,
+  hasCerts,
+} from "../../../../control/src/providers/local/certs.ts";
+export {
+  accessOf,
+  appUrl,
+  type ClusterNode,
+  type ClusterOrchestrator,
+  checkPostgresUser,
+  checkReachable,
+  closedParent,
+  clusterExists,
+  findNode,
+  gatewayUrl,
+  homeDirOf,
+  isRoot,
+  letPostgresRead,
+  localBackup,
+  type OpenCluster,
+  openCluster,
+  openDirToPostgres,
+  openWhole,
+  paths,
+  resolveDir,
+  shardDir,
+  shardsOf,
+  tellGateways,
+  updateBinDir,
+  writeCluster,
+  writeClusterFile,
+  writeJson,
+  writeOrchestratorConfigs,
+} from "../../../../control/src/providers/local/files.ts";
+export {
+  allPorts,
+  basePortOf,
+  contradiction,
+  defaultBasePort,
+  defaultNodes,
+  defaultPolicy,
+  defaultZones,
+  maxNodes,
+  maxShards,
+  type PlanInput,
+  parseBasePort,
+  parseNodeCount,
+  parseShardCount,
+  parseZones,
+  planCluster,
+  portStride,
+  shardStride,
+  sidecarConfigFor,
+  type UpOptions,
+} from "../../../../control/src/providers/local/plan.ts";
+export { commandLine, isPortFree, livePid } from "../../../../control/src/providers/local/processes.ts";
+export {
+  gatewayMain,
+  orchestratorMain,
+  sidecarMain,
+  supervisorMain,
+} from "../../../../control/src/providers/local/programs.ts";
+export { backupOption } from "../../../../control/src/providers/machines/backup-option.ts";
+export {
+  checkSetting,
+  type InitRequest,
+  initNode,
+  newSecrets,
+  planFirstNode,
+  writeFirstNode,
+} from "../../../../control/src/providers/machines/init.ts";
+export {
+  checkEmpty,
+  checkMachine,
+  configText,
+  inNewDirectory,
+  listenOf,
+  type Machine,
+  type WithMajor,
+  writeNode,
+  writeSecrets,
+} from "../../../../control/src/providers/machines/node-files.ts";
+export {
+  checkSystemd,
+  giveToPostgres,
+  runInForeground,
+  startBySystemd,
+} from "../../../../control/src/providers/machines/service.ts";
+export {
+  dismiss,
+  enlist,
+  type Members,
+  shareRanges,
+  untilUnused,
+} from "../../../../control/src/shards/members.ts";
+export {
+  planShard,
+  planShards,
+  type ShardsOptions,
+  shardSettings,
+} from "../../../../control/src/shards/plan.ts";
+export {
+  ableNodes,
+  adviceOn,
+  alarmsOn,
+  isLeaderUnknown,
+  isNeeded,
+  isSuspended,
+  lacksBytes,
+  localHint,
+  whyKeepAside,
+  whyNotPutBack,
+} from "../../../../control/src/status/advice.ts";
+export {
+  type ClusterPicture,
+  formatPicture,
+  formatTable,
+  isStreaming,
+  isWhole,
+  type NodePicture,
+  noteOf,
+  pictureJson,
+  pictureOf,
+  type Sighting,
+} from "../../../../control/src/status/cluster-status.ts";
+export {
+  collectEvents,
+  type EventsOptions,
+  events,
+  recordEvent,
+} from "../../../../control/src/status/events.ts";
+export { exitNotRunning, followPicture, watchUntilSignal } from "../../../../control/src/status/status.ts";
+export {
+  packaged,
+  pgbackrestProgram,
+  postgresPrograms,
+  programsForBackup,
+} from "../../../../control/src/upgrades/installation.ts";
+export { detailsOf } from "../../../../web-server/src/details.ts";
+
+export function status(options: Parameters<typeof statusOf>[0] & { tenant?: string }): Promise<number> {
+  const { tenant } = options;
+  return statusOf(tenant === undefined ? options : { ...options, open: () => findTenant(tenant, options) });
+}

@@ -1,0 +1,215 @@
+/** Previews and carries out actions, by running the command line. One action at a time. */
+import { spawn } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { createInterface } from "node:readline";
+import { fileURLToPath } from "node:url";
+import { type Logger, messageOf } from "@quorate/common";
+import { explainRuleset } from "@quorate/consensus";
+import { takePicture } from "@quorate/control/deployment/observe.ts";
+import { cliErrors } from "@quorate/control/error-codes.ts";
+import { cohortNodes } from "@quorate/control/nodes/bring-up.ts";
+import { findNode, type OpenCluster } from "@quorate/control/providers/local/files.ts";
+import { counted } from "@quorate/control/report.ts";
+import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
+import { recordEvent } from "@quorate/control/status/events.ts";
+import { rulesetFor } from "@quorate/orchestrator/policy-text.ts";
+import type { Action, Job, Preview } from "@quorate/web/api.ts";
+import { fingerprintOf, outageOf, type Plan, wordsOf } from "./actions.ts";
+
+export type JobsOptions = {
+  readonly dir: string;
+  readonly server: string;
+  readonly find: () => Promise<readonly OpenCluster[]>;
+  readonly changed: () => void;
+  readonly log: Logger;
+};
+
+const commandLine = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
+const previewTimeoutMs = 60_000;
+const jobTimeoutMs = 86_400_000;
+const mostPreviews = 2;
+const mostJobs = 10;
+const mostLines = 200;
+
+/** What the steps alone don't say. */
+function risksOf(action: Action, { file }: OpenCluster, picture: ClusterPicture): readonly string[] {
+  if (action.verb === "policy") {
+    return explainRuleset(rulesetFor(action.policy, cohortNodes(file), 1)).warnings;
+  }
+  const cohort = picture.ruleset?.cohort ?? [];
+  const left = action.verb === "remove" ? cohort.filter((id) => id !== action.node) : cohort;
+  return left.length < Math.min(3, cohort.length)
+    ? [`Afterwards, writes can stop if ${left.join(" or ")} fails.`]
+    : [];
+}
+
+export class Jobs {
+  readonly #options: JobsOptions;
+  #all: readonly Job[] = [];
+  #previews = 0;
+  #isBusy = false;
+
+  constructor(options: JobsOptions) {
+    this.#options = options;
+  }
+
+  /** Newest first. */
+  get all(): readonly Job[] {
+    return this.#all;
+  }
+
+  get isBusy(): boolean {
+    return this.#isBusy;
+  }
+
+  async #command(
+    words: readonly string[],
+    timeout: number,
+    out: (line: string) => void,
+    err = out,
+  ): Promise<boolean> {
+    const child = spawn(process.execPath, [commandLine, ...words, "--dir", this.#options.dir], {
+      stdio: ["ignore", "pipe", "pipe"],
+      timeout,
+    });
+    createInterface(child.stdout).on("line", out);
+    createInterface(child.stderr).on("line", err);
+    return (await once(child, "close"))[0] === 0;
+  }
+
+  async #dryRun(words: readonly string[]): Promise<{ plan: Plan; said: string[] }> {
+    if (this.#previews >= mostPreviews) {
+      throw cliErrors.error("web_busy", "other previews are being made: try again");
+    }
+    const json: string[] = [];
+    const said: string[] = [];
+    this.#previews += 1;
+    const ok = await this.#command(
+      [...words, "--dry-run", "--json"],
+      previewTimeoutMs,
+      (line) => json.push(line),
+      (line) => said.push(line),
+    ).finally(() => {
+      this.#previews -= 1;
+    });
+    if (!ok) {
+      throw cliErrors.error(
+        "refused",
+        said.join("\n").replace(/^quorate: /m, "") || "the preview took too long: try again",
+      );
+    }
+    return { plan: JSON.parse(json.join("")), said };
+  }
+
+  async #plan(action: Action): Promise<{ shard: OpenCluster; words: string[]; preview: Preview }> {
+    const shards = await this.#options.find();
+    const shard = shards.find(({ file }) => file.cluster === action.shard);
+    if (shard === undefined) {
+      throw cliErrors.error(
+        "wrong_shard",
+        `there is no shard "${action.shard}": use ${shards.map(({ file }) => file.cluster).join(", ")}`,
+      );
+    }
+    if ("node" in action && action.node !== undefined) {
+      findNode(shard, action.node);
+    }
+    const words = [...wordsOf(action), ...(shard.file.shards === undefined ? [] : ["--shard", action.shard])];
+    const { plan, said }: { plan: Plan; said: string[] } =
+      action.verb === "start"
+        ? { plan: { steps: [`start Postgres of ${action.node}`] }, said: [] }
+        : await this.#dryRun(words);
+    if (plan.end?.kind === "refused") {
+      throw cliErrors.error("refused", plan.end.reason);
+    }
+    const picture = await takePicture(shard);
+    const warnings = [
+      ...said.filter((line) => line.startsWith("warning: ")),
+      ...outageOf(action, picture),
+      ...risksOf(action, shard, picture),
+    ];
+    const steps = plan.steps.map((step) => (typeof step === "string" ? step : step.what));
+    if (plan.end !== undefined && plan.end.kind !== "done") {
+      steps.push(`wait: ${plan.end.reason}`);
+    }
+    if (action.verb === "policy") {
+      const { leaders } = explainRuleset(rulesetFor(action.policy, cohortNodes(shard.file), 1));
+      steps.push(
+        `from then on, each commit is on at least ${counted(Math.min(...leaders.map(({ copies }) => copies)), "node")}`,
+      );
+    }
+    const fingerprint = fingerprintOf(words, plan, warnings, picture);
+    return { shard, words, preview: { command: `quorate ${words.join(" ")}`, steps, warnings, fingerprint } };
+  }
+
+  async preview(action: Action): Promise<Preview> {
+    return (await this.#plan(action)).preview;
+  }
+
+  /** Returns when the action has begun. */
+  async start(action: Action, fingerprint: string, by: string): Promise<Job> {
+    if (this.#isBusy) {
+      throw cliErrors.error("web_busy", "another action is under way: wait until it has ended");
+    }
+    this.#isBusy = true;
+    try {
+      const { shard, words, preview } = await this.#plan(action);
+      if (preview.fingerprint !== fingerprint) {
+        throw cliErrors.error(
+          "web_outdated",
+          "the cluster has changed since the preview, so nothing was done: look at a new one",
+        );
+      }
+      const job: Job = {
+        id: randomUUID(),
+        by,
+        command: preview.command,
+        startedAt: new Date().toISOString(),
+        state: "running",
+        lines: [],
+      };
+      if ((await this.#record(shard, job)) === 0) {
+        throw cliErrors.error(
+          "refused",
+          "no node could record the action, so nothing was done: use the command line",
+        );
+      }
+      void this.#run(shard, words, job);
+      return job;
+    } catch (error) {
+      this.#isBusy = false;
+      throw error;
+    }
+  }
+
+  #record(shard: OpenCluster, { by, command, state }: Job): Promise<number> {
+    const { log, server } = this.#options;
+    const outcome = `${state === "running" ? "asked for" : `${state}:`} "${command}"`;
+    log.info({ by }, outcome);
+    return recordEvent(shard, {
+      by,
+      kind: "planned",
+      row: "web",
+      reason: `requested at the web page of ${server}`,
+      outcome,
+      ok: state !== "failed",
+      durationMs: 0,
+    });
+  }
+
+  async #run(shard: OpenCluster, words: readonly string[], begun: Job): Promise<void> {
+    let job = begun;
+    const update = (change: Partial<Job>): void => {
+      job = { ...job, ...change };
+      this.#all = [job, ...this.#all.filter(({ id }) => id !== job.id)].slice(0, mostJobs);
+      this.#options.changed();
+    };
+    const say = (line: string): void => update({ lines: [...job.lines, line].slice(-mostLines) });
+    update({});
+    const ok = await this.#command(words, jobTimeoutMs, say).catch((error: unknown) => say(messageOf(error)));
+    const state = ok ? "done" : "failed";
+    await this.#record(shard, { ...job, state });
+    this.#isBusy = false;
+    update({ state });
+  }
+}
