@@ -29,7 +29,9 @@ test("Node finds each released module, and the forwarders load", async (t) => {
     specifiers.filter((each) => !existsSync(fileOf(each)) || fileOf(each) !== packages.resolve(each)),
     [],
   );
-  for (const specifier of specifiers.filter((each) => /\/src\/compat\/|\/index\.ts$/.test(fileOf(each)))) {
+  // A main file runs when it is imported.
+  const isForwarder = (file: string): boolean => /\/src\/compat\/(?!.*main\.ts$)|\/index\.ts$/.test(file);
+  for (const specifier of specifiers.filter((each) => isForwarder(fileOf(each)))) {
     const module = await import(specifier);
     const values = packages.namesIn(fileOf(specifier)).filter((name) => !name.startsWith("type "));
     t.same(

@@ -16,8 +16,8 @@ import {
 import { addNodeFiles, planNode } from "@quorate/control/providers/local/membership.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { adoptBinDir, handOverLike } from "@quorate/control/providers/local/root.ts";
-import { placeOfServer } from "@quorate/web-server/place.ts";
 import { type Test, test } from "tap";
+import { placeOfServer } from "../src/place.ts";
 
 const forRoot = { skip: process.getuid?.() !== 0 && "needs root" };
 const user = findOsUser("postgres") as OsUser;
