@@ -3,7 +3,11 @@
  * that copies the data should take at most ten times as long, and a failover no longer at all.
  */
 
+import { spawn } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
 import path from "node:path";
+import { pipeline } from "node:stream/promises";
 import { freePortRange, messageOf, run } from "@quorate/common";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
@@ -13,14 +17,17 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { formatRow } from "@quorate/lab/statistics.ts";
 import { Command } from "commander";
 
-type Options = { readonly megabytes: number; readonly factor: number; readonly json: boolean };
-/** `scale`: pgbench's. */
-type Site = { readonly cluster: TestCluster; readonly scale: number };
+type Options = {
+  readonly megabytes: number;
+  readonly factor: number;
+  readonly smallDisk: boolean;
+  readonly json: boolean;
+};
+type Site = { readonly cluster: TestCluster; readonly rows: number; readonly smallDisk: boolean };
 /** Measures `work`, which is only a part of its step. */
 type Timed = (work: () => Promise<unknown>) => Promise<void>;
 
-const megabytesPerScale = 15;
-const rowsPerScale = 100_000;
+const rowsPerMegabyte = 1_000;
 const limits = { timeoutMs: 24 * 3_600_000 };
 
 const cli = (dir: string, ...words: string[]): Promise<unknown> =>
@@ -37,16 +44,40 @@ function urlOf(cluster: TestCluster): string {
   return url;
 }
 
-async function fill({ cluster, scale }: Site, url: string): Promise<void> {
-  await run(path.join(cluster.bin, "pgbench"), ["-i", "-q", "-s", String(scale), url], limits);
-  await ask(url, "alter table pgbench_history replica identity full");
+/** Rows of 1 kB, in pieces of a megabyte. */
+function* csvOf(rows: number): Generator<string> {
+  for (let first = 0; first < rows; first += rowsPerMegabyte) {
+    const note = randomBytes(24).toString("base64").repeat(30);
+    yield Array.from({ length: rowsPerMegabyte }, (_, at) => `${first + at},${at},${note}\n`).join("");
+  }
 }
 
-async function checkRows({ scale }: Site, url: string): Promise<void> {
-  const [row] = await ask(url, "select count(*) from pgbench_accounts");
-  if (Number(row?.["count"]) !== scale * rowsPerScale) {
-    throw new Error(`${row?.["count"]} of ${scale * rowsPerScale} rows are there`);
+async function fill({ cluster, rows }: Site, url: string): Promise<void> {
+  await ask(url, "create table accounts (id bigint primary key, balance int, note text)");
+  const psql = spawn(path.join(cluster.bin, "psql"), ["-Xq", url, "-c", "copy accounts from stdin csv"], {
+    stdio: ["pipe", "inherit", "inherit"],
+  });
+  const [[code]] = await Promise.all([once(psql, "close"), pipeline(csvOf(rows), psql.stdin)]);
+  if (code !== 0) {
+    throw new Error("the load failed");
   }
+  await ask(url, "vacuum analyze accounts");
+}
+
+async function checkRows({ rows }: Site, url: string): Promise<void> {
+  const [row] = await ask(url, "select count(*) from accounts");
+  if (Number(row?.["count"]) !== rows) {
+    throw new Error(`${row?.["count"]} of ${rows} rows are there`);
+  }
+}
+
+/** The steps that follow need a second and a third copy on each node. */
+async function keepOnlyLeader(cluster: TestCluster): Promise<void> {
+  const leader = await cluster.leader();
+  for (const { id } of cluster.open.file.nodes.filter((node) => node.id !== leader)) {
+    await cli(cluster.dir, "node", "remove", id, "--purge");
+  }
+  cluster.reopen();
 }
 
 async function failOver({ cluster }: Site, timed: Timed): Promise<void> {
@@ -110,9 +141,12 @@ const steps: Readonly<Record<string, (site: Site, timed: Timed) => Promise<void>
   load: (site, timed) => timed(() => fill(site, urlOf(site.cluster))),
   failover: failOver,
   backup: ({ cluster }, timed) => timed(() => cli(cluster.dir, "backup", "now", "--type", "full")),
-  async "new node"({ cluster }, timed) {
+  async "new node"({ cluster, smallDisk }, timed) {
     await timed(() => cli(cluster.dir, "node", "add", "--id", "n4"));
     await cli(cluster.dir, "node", "remove", "n4", "--purge");
+    if (smallDisk) {
+      await keepOnlyLeader(cluster);
+    }
   },
   restore,
   "major upgrade": upgrade,
@@ -120,13 +154,13 @@ const steps: Readonly<Record<string, (site: Site, timed: Timed) => Promise<void>
 };
 
 /** Seconds by step. */
-async function measure(megabytes: number): Promise<Record<string, number>> {
+async function measure(megabytes: number, smallDisk: boolean): Promise<Record<string, number>> {
   await using cleanups = new AsyncDisposableStack();
   const cluster = await TestCluster.start(
     { teardown: (clean) => cleanups.defer(clean) },
     { major: 17, backup: true, gateway: true },
   );
-  const site = { cluster, scale: Math.ceil(megabytes / megabytesPerScale) };
+  const site = { cluster, rows: Math.ceil(megabytes) * rowsPerMegabyte, smallDisk };
   const seconds: Record<string, number> = {};
   for (const [name, step] of Object.entries(steps)) {
     await step(site, async (work) => {
@@ -139,13 +173,16 @@ async function measure(megabytes: number): Promise<Record<string, number>> {
   return seconds;
 }
 
-async function main({ megabytes, factor, json }: Options): Promise<void> {
+async function main({ megabytes, factor, smallDisk, json }: Options): Promise<void> {
   // The nodes of tests are small. Here they follow the machine.
   for (const size of ["MEMORY", "CORES", "DISK"]) {
     delete process.env[`QUORATE_NODE_${size}`];
   }
-  const small = await measure(megabytes);
-  const large = factor === 1 ? small : await measure(megabytes * factor);
+  if (smallDisk) {
+    process.env["QUORATE_NODE_DISK"] = `${2 * Math.ceil(megabytes * factor)}MB`;
+  }
+  const small = await measure(megabytes, smallDisk);
+  const large = factor === 1 ? small : await measure(megabytes * factor, smallDisk);
   if (json) {
     console.log(JSON.stringify({ megabytes, factor, small, large }));
     return;
@@ -166,6 +203,7 @@ const command = new Command("bench size")
   .description("load, failover, backup, new node, restore, major upgrade and import, at two sizes")
   .option("--megabytes <count>", "the first size; the disk needs 12 times the larger one", Number, 150)
   .option("--factor <count>", "from there to the second; 1: only the first", Number, 10)
+  .option("--small-disk", "6 times is enough: restore, upgrade and import with one node", false)
   .option("--json", "one line for programs", false)
   .parse();
 
