@@ -500,6 +500,7 @@ quorate_sql_currval(PG_FUNCTION_ARGS)
 				 errmsg("currval() is not supported for a sequence that other shards draw from"),
 				 errhint("Use INSERT ... RETURNING."),
 				 shard_note_refusal()));
+	shard_refuse_for_key("currval()", false);
 	quorate_note_function(F_CURRVAL);
 	return currval_oid(fcinfo);
 }
@@ -518,6 +519,7 @@ quorate_sql_setval(PG_FUNCTION_ARGS)
 {
 	Datum		value;
 
+	shard_refuse_for_key("setval()", false);
 	/* quorate.take_block() may be taking the first one. */
 	LockDatabaseObject(RelationRelationId, PG_GETARG_OID(0), 0, ShareLock);
 	if (has_given_blocks(PG_GETARG_OID(0)))

@@ -89,6 +89,110 @@ test("it refuses a trigger exactly if the shards would", async (t) => {
   await app.query("drop function probe cascade");
 });
 
+test("it knows the other refusals of a trigger", async (t) => {
+  await app.query(`
+    create sequence tickets; create materialized view frozen as select 1 as n; create table spare (n int);
+    ${trigger("probe", "items", "null")}; create trigger probe before insert on placed for each row execute function probe()`);
+  const passing = [
+    "perform from rates for share",
+    "create temp table if not exists scratch (n int) on commit drop",
+    "if new.k = 0 then new.settings := new.k; end if",
+  ];
+  const failing = [
+    "perform lastval()",
+    "perform setval('tickets', 5)",
+    "perform pg_catalog.currval('tickets')",
+    "perform from rates for update",
+    "perform from rates as r for no key update of r",
+    "create temporary table kept (n int)",
+    "refresh materialized view frozen",
+    "perform lo_unlink(1)",
+    "new.k := 3 - new.k",
+    "select 3 - new.k into new.k",
+  ];
+  for (const body of [...passing, ...failing]) {
+    await app.query(`create or replace function probe() ${code(body)}`);
+    const refused = (await dryRun({ items: { key: "k" } })).length > 0;
+    const outcomes = [
+      await outcome("insert into placed values (1)"),
+      await outcome("insert into placed values (2)"),
+    ];
+    const isRefusal = (each = ""): boolean => /^(0A000|QR01.|23514|42704)$/.test(each);
+    t.same([refused, ...outcomes.map(isRefusal)], Array(3).fill(failing.includes(body)), body);
+  }
+
+  await app.query(`drop function probe cascade; create function probe() ${code("null")};
+    create trigger probe after insert on items execute function probe();
+    create trigger probe after insert on placed execute function probe()`);
+  const wide = "insert into placed values (1), (2)";
+  t.equal(await outcome(wide), "0A000");
+  t.match(await dryRun({ items: { key: "k" } }), [/"probe" on public.items would fire once .* --declare/]);
+  t.same(await dryRun({ items: { key: "k", declare: { probe: null } } }), []);
+  t.same(await dryRun({ items: { key: "k", despite: ["probe"] } }), []);
+  t.same(await dryRun({ items: { to: "s2" } }), []);
+  await app.query("drop function probe cascade");
+});
+
+test("it knows the refusals of functions, defaults, rules and sequences", async (t) => {
+  await app.query(`
+    create table cards (k int not null, id serial, no int generated always as identity, weight float8);
+    create table own (id serial); create function unrelated() ${code("perform lastval(), currval('own_id_seq')", "int")}`);
+  const [byKey, away, copied] = [{ key: "k" }, { to: "s2" }, { reference: true }];
+  const same = { ...copied, declare: { f: null } };
+  const f = (body: string): string => `create function f() ${code(body, "int")}`;
+  const cases: [string, object, RegExp | undefined][] = [
+    [f("perform currval('cards_id_seq')"), byKey, /f\(\) would call currval for public.cards_id_seq/],
+    [f("perform setval('public.cards_no_seq'::regclass, 1)"), away, /setval for public.cards_no_seq/],
+    [f("perform setval(pg_get_serial_sequence('cards', 'id'), 1)"), byKey, /setval for public.cards_id_seq/],
+    [f("execute format('select setval(%L, 1)', current_user)"), byKey, /setval for public.cards_id_seq/],
+    [f("perform setval(pg_get_serial_sequence('own', 'id'), 1)"), byKey, undefined],
+    [f("perform currval('cards_id_seq')"), copied, undefined],
+    [f("perform lastval() from cards"), byKey, /would call lastval/],
+    [
+      `${f("perform currval('tickets')")}; ${trigger("g", "cards", "perform nextval('tickets')")}`,
+      byKey,
+      /f\(\) would call currval for public.tickets/,
+    ],
+    ["alter table spare alter n set default currval('cards_id_seq')", byKey, /default on public.spare/],
+    ["create view v as select currval('cards_id_seq')", byKey, /view public.v would call currval/],
+    ["alter table cards add check (pg_try_advisory_xact_lock(k))", byKey, /constraint .* away from home/],
+    ["alter sequence cards_no_seq set unlogged", byKey, /public.cards_no_seq is unlogged/],
+    [
+      `create trigger w before update on cards for each row when (helper() > 0)
+        execute function suppress_redundant_updates_trigger()`,
+      byKey,
+      /condition of trigger "w" .* public.settings/,
+    ],
+    ["create rule r as on insert to spare do also delete from cards", away, /rule "r" .* only on shard s2/],
+    ["create rule r as on insert to spare do also delete from cards", copied, /rule "r" .* would write/],
+    [f("truncate spare, cards"), byKey, /sharded table public.cards/],
+    [f("set local role app; perform from cards"), byKey, /sharded table public.cards/],
+    [
+      `create materialized view m as select k from cards; ${f("refresh materialized view m")}`,
+      byKey,
+      /sharded table public.cards/,
+    ],
+    [f("truncate cards"), same, /would truncate/],
+    [f("insert into cards (k) values (1)"), same, /default of "id"/],
+    [f("update cards set k = (select sum(c.weight) from cards c)"), same, /would call sum/],
+    [f("update cards set k = (select sum(k) from cards)"), same, undefined],
+    [f("create temp table x () on commit drop"), same, /temporary table/],
+    ["create procedure f() language plpgsql as 'begin delete from cards; commit; end'", same, /COMMIT/],
+  ];
+  for (const [definition, wish, wanted] of cases) {
+    await home.query("begin; set local role app; set local quorate.everywhere = on");
+    await home.query(definition);
+    await home.query("reset role; set local quorate.everywhere = off");
+    t.match((await dryRun({ cards: wish })).join("\n"), wanted ?? /^$/, definition);
+    await home.query("rollback");
+  }
+  await app.query(`create materialized view counted as select count(*) from placed;
+    create function refreshes() ${code("refresh materialized view counted", "int")}`);
+  t.equal(await outcome("select refreshes()"), "QR012", "control: a function's refresh can't ask other shards");
+  await app.query("drop materialized view counted; drop function refreshes");
+  await app.query("drop table cards, own; drop function unrelated");
+});
+
 test("it looks at all code that a new place breaks", async (t) => {
   await app.query(`
     create table bills (k int not null, n int default helper()); create table inbox (k int);

@@ -823,7 +823,7 @@ BEGIN
 END
 $$;
 
-CREATE FUNCTION quorate.names_in(words text[]) RETURNS TABLE (act text, name text)
+CREATE FUNCTION quorate.names_in(words text[]) RETURNS TABLE (act text, name text, columns text)
 LANGUAGE plpgsql IMMUTABLE
 AS $$
 DECLARE
@@ -837,6 +837,7 @@ DECLARE
 	writes boolean := false;
 	reads text[] := '{}';
 	queries text[] := '{}';
+	locked text[];
 BEGIN
 	FOR i IN 1..cardinality(words) LOOP
 		word := words[i];
@@ -845,19 +846,23 @@ BEGIN
 			WHEN last = 'into' AND before = 'insert' THEN 'insert'
 			WHEN (last, before) IN (('into', 'merge'), ('from', 'delete')) THEN 'change'
 			WHEN last = 'update' AND before NOT IN ('for', 'key') AND word <> 'set' THEN 'change'
-			WHEN last = 'truncate' OR (last = 'table' AND before = 'truncate') THEN 'truncate'
+			WHEN last = 'truncate' OR (clauses[depth] = 'truncate' AND last IN ('table', ',')) THEN 'truncate'
+			WHEN clauses[depth] = 'refresh' AND last IN ('view', 'concurrently') THEN 'refresh'
+			WHEN last = 'copy' AND next IN ('to', 'from') THEN CASE next WHEN 'to' THEN 'read here' ELSE 'change' END
 			WHEN next = '(' THEN 'call'
 			WHEN last = 'table' OR (clauses[depth] = 'from' AND last IN ('from', 'join', 'using', ',', '(') AND before <> 'distinct')
 				THEN CASE WHEN writes THEN 'read here' ELSE 'read' END END;
 		IF word = 'notify' AND last IN (';', 'begin', 'then', 'else', 'loop', 'execute') THEN
-			act := 'call';
-			name := 'pg_notify';
-			RETURN NEXT;
+			RETURN QUERY VALUES ('call', 'pg_notify', NULL);
+		ELSIF word IN ('truncate', 'refresh') THEN
+			clauses[depth] := CASE WHEN last IN (';', 'begin', 'then', 'else', 'loop', 'execute', '(') THEN word ELSE clauses[depth] END;
 		ELSIF last IN ('with', 'recursive', ',') AND next = 'as' AND words[i + 2] IN ('(', 'materialized', 'not') THEN
 			queries := queries || word;
 		ELSIF act IS NOT NULL AND word COLLATE "C" ~ '^([A-Za-z_\u0080-\U0010ffff]|".)[^'']*$'
 			AND (word <> ALL (queries) OR act NOT LIKE 'read%') THEN
 			name := word;
+			columns := CASE WHEN act <> 'insert' THEN NULL WHEN next = 'default' THEN ''
+				WHEN next = '(' THEN array_to_string(words[i + 2:array_position(words, ')', i) - 1], ' ') END;
 			RETURN NEXT;
 			writes := writes OR act IN ('insert', 'change');
 			reads := reads || CASE act WHEN 'read' THEN ARRAY[word] END;
@@ -878,7 +883,12 @@ BEGIN
 			queries := '{}';
 		ELSIF word = 'for' AND next IN ('update', 'share', 'no', 'key') THEN
 			clauses[depth] := '';
-			RETURN QUERY SELECT 'read here', r FROM unnest(reads) r;
+			-- OF names a table, or the alias behind it.
+			locked := string_to_array(substring(array_to_string(words[i:i + 40], ' ') FROM $r$^for (?:no key )?update of (\S+(?: , \S+)*)$r$), ' , ');
+			RETURN QUERY SELECT 'read here', r, NULL FROM unnest(reads) r;
+			RETURN QUERY SELECT 'read locked', r, NULL FROM unnest(reads) r
+			WHERE next IN ('update', 'no') AND (locked IS NULL OR EXISTS (
+				SELECT FROM unnest(array_positions(words[:i], r)) p WHERE locked && (words[p + 1:p + 2] || split_part(r, '.', -1))));
 		ELSIF (word = 'from' AND last <> 'distinct' AND clauses[depth] <> 'call') OR word = 'join' OR (word = 'using' AND writes) THEN
 			clauses[depth] := 'from';
 		ELSIF word IN ('select', 'where', 'group', 'order', 'window', 'limit', 'returning', 'set', 'values', 'into', 'loop') THEN
@@ -890,72 +900,155 @@ BEGIN
 END
 $$;
 
-CREATE FUNCTION quorate.uses_of(function oid) RETURNS TABLE (act text, relation oid, callee oid, name text)
+CREATE FUNCTION quorate.phrases_in(words text[]) RETURNS TABLE (act text, name text, detail text)
+LANGUAGE SQL IMMUTABLE
+BEGIN ATOMIC
+	WITH lines (whole, bare, start, id) AS MATERIALIZED (
+		SELECT ' ' || array_to_string(words, ' ') COLLATE "C",
+			'; ' || (SELECT string_agg(CASE WHEN w ~ '^[eE]?''' THEN '''' ELSE w END, ' ') FROM unnest(words) w) COLLATE "C" || ' ;',
+			'(?:;| begin| then| else| loop| execute) '::text, $r$(?:"(?:[^"]|"")+"|[A-Za-z_\u0080-\U0010ffff][\w$\u0080-\U0010ffff]*)$r$::text)
+	SELECT CASE m[1] WHEN 'nextval' THEN 'draw' ELSE 'sequence' END, m[2], m[1]
+	FROM lines l, regexp_matches(l.whole, replace(
+		$r$[ .](nextval|currval|setval) (?:\( )+(?:(?:pg_catalog\.)?pg_get_serial_sequence \( )?(?:'?(ID(?:\.ID)*)'? [,):])?$r$, 'ID', l.id), 'g') m
+	UNION ALL
+	SELECT CASE WHEN m[1] LIKE '% on commit drop %' THEN 'alone' ELSE 'temporary' END, NULL, 'a temporary table'
+	FROM lines l, regexp_matches(l.bare, ' create (?:or replace |global |local )*temp(?:orary)? (?:recursive )?(?:table|view)( [^;]*)', 'g') m
+	UNION ALL
+	SELECT 'alone', NULL, upper(m[1]) FROM lines l, regexp_matches(l.bare, l.start || '(commit|rollback) (?=;|and )', 'g') m
+	UNION ALL
+	SELECT 'role', NULL, NULL FROM lines l
+	WHERE l.bare ~ (l.start || 'set (local |session )?(role|session authorization) ') OR l.whole ~ $r$set_config \( '?role\M$r$
+	UNION ALL
+	SELECT 'assign', m[1], NULL FROM lines l, regexp_matches(l.bare, format($r$%snew\.(%s) (?:: )?=$r$, l.start, l.id), 'gi') m
+	UNION ALL
+	SELECT 'assign', m[1], NULL
+	FROM lines l, regexp_matches(l.bare, $r$ into (?:strict )?(\S+(?: , \S+)*)$r$, 'g') targets, regexp_matches(targets[1], format($r$\mnew\.(%s)$r$, l.id), 'gi') m
+	UNION ALL
+	SELECT 'total', m[2], m[1]
+	FROM lines l, regexp_matches(l.bare, format($r$[ .](sum|avg|stddev\w*|variance|var_pop|var_samp) \( (?:%1$s\.)*(%1$s) $r$, l.id), 'g') m;
+END;
+
+CREATE FUNCTION quorate.uses_in(source text, is_sql boolean, path text[], own_schema oid)
+RETURNS TABLE (act text, relation oid, callee oid, name text)
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
-	WITH source AS MATERIALIZED (
-		SELECT p.pronamespace, w.words, l.lanname NOT IN ('sql', 'plpgsql') OR 'execute' = ANY (w.words) AS runs_strings,
-			quorate.words_of((SELECT substr(c, 13) FROM unnest(p.proconfig) c WHERE starts_with(c, 'search_path='))) AS path
-		FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang,
-			quorate.words_of(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc)) w (words)
-		WHERE p.oid = function),
-	names AS MATERIALIZED (
-		SELECT DISTINCT n.act, parts[cardinality(parts)]::name AS name, parts[cardinality(parts) - 1]::name AS schema
-		FROM source s, quorate.names_in(CASE WHEN s.runs_strings THEN quorate.words_with_strings(s.words) ELSE s.words END) n,
-			parse_ident(n.name, false) parts),
+	WITH code AS MATERIALIZED (
+		SELECT r.runs_strings, CASE WHEN r.runs_strings THEN quorate.words_with_strings(w.words) ELSE w.words END AS words
+		FROM quorate.words_of(source) w (words), LATERAL (SELECT NOT is_sql OR 'execute' = ANY (w.words)) r (runs_strings)),
 	schemas AS MATERIALIZED (
 		SELECT u.oid, u.nspname, row_number() OVER (ORDER BY
-			array_position(s.path, quote_ident(u.nspname)), u.oid <> s.pronamespace, u.nspname <> 'public', u.nspname) AS rank
-		FROM source s, quorate.user_schemas u)
-	SELECT n.act, t.oid, NULL::oid, NULL::text
-	FROM names n, LATERAL (
-		SELECT c.oid FROM pg_class c JOIN schemas s ON s.oid = c.relnamespace
-		WHERE c.relname = n.name AND s.nspname = coalesce(n.schema, s.nspname) AND c.relkind IN ('r', 'p', 'f', 'm', 'v')
-		ORDER BY s.rank LIMIT 1) t
-	WHERE n.act <> 'call'
+			array_position(path, quote_ident(u.nspname)), u.oid <> own_schema, u.nspname <> 'public', u.nspname) AS rank
+		FROM quorate.user_schemas u),
+	names AS MATERIALIZED (
+		SELECT n.*, CASE WHEN n.act NOT IN ('call', 'assign', 'total') THEN (
+			SELECT c.oid FROM pg_class c JOIN schemas s ON s.oid = c.relnamespace
+			WHERE c.relname = n.name AND s.nspname = coalesce(n.schema, s.nspname)
+				AND (c.relkind IN ('r', 'p', 'f', 'm', 'v') OR (c.relkind = 'S' AND n.act IN ('sequence', 'draw')))
+			ORDER BY s.rank LIMIT 1) END AS relation
+		FROM (
+			SELECT DISTINCT n.act, parts[cardinality(parts)]::name AS name, parts[cardinality(parts) - 1]::name AS schema, n.detail
+			FROM code c, LATERAL (SELECT * FROM quorate.names_in(c.words) UNION ALL SELECT * FROM quorate.phrases_in(c.words)) n (act, name, detail),
+				parse_ident(n.name, false) parts) n),
+	callees AS MATERIALIZED (
+		SELECT f.oid, n.name FROM names n, LATERAL (
+			SELECT p.oid FROM pg_proc p JOIN schemas s ON s.oid = p.pronamespace
+			WHERE p.proname = n.name AND s.nspname = coalesce(n.schema, s.nspname)
+			ORDER BY s.rank FETCH FIRST ROW WITH TIES) f
+		WHERE n.act = 'call')
+	SELECT n.act, n.relation, NULL::oid, n.detail COLLATE "C" FROM names n
+	WHERE n.act IN ('temporary', 'alone', 'role') OR (n.relation IS NOT NULL AND n.act NOT IN ('sequence', 'draw'))
 	UNION ALL
-	SELECT n.act, NULL, f.oid, NULL
-	FROM names n, LATERAL (
-		SELECT p.oid FROM pg_proc p JOIN schemas s ON s.oid = p.pronamespace
-		WHERE p.proname = n.name AND s.nspname = coalesce(n.schema, s.nspname)
-		ORDER BY s.rank FETCH FIRST ROW WITH TIES) f
-	WHERE n.act = 'call'
+	SELECT n.act, coalesce(o.oid, n.relation), NULL, n.detail
+	FROM names n LEFT JOIN LATERAL (
+		SELECT c.oid FROM pg_depend d JOIN pg_class c ON c.oid = d.objid AND c.relkind = 'S'
+		WHERE (d.classid, d.refclassid, d.refobjid) = ('pg_class'::regclass, 'pg_class'::regclass, n.relation)) o ON true
+	WHERE n.act IN ('sequence', 'draw')
 	UNION ALL
-	SELECT CASE WHEN n.name ~ '^(pg_notify|pg_(try_)?advisory_.*lock.*|lo_(creat|create|from_bytea|import))$' THEN 'home' ELSE 'varies' END,
+	SELECT n.act, NULL, NULL, n.name FROM names n WHERE n.act = 'assign'
+	UNION ALL
+	SELECT 'call', NULL, f.oid, NULL FROM callees f
+	UNION ALL
+	-- Each copy of a reference table has its own order of rows.
+	SELECT 'varies', NULL, NULL, f.name FROM callees f JOIN pg_aggregate a ON a.aggfnoid = f.oid WHERE a.aggsortop = 0
+	UNION ALL
+	SELECT 'varies', NULL, NULL, n.detail FROM names n, names t JOIN pg_attribute a ON a.attrelid = t.relation
+	WHERE n.act = 'total' AND a.attname = n.name AND a.atttypid IN ('float4'::regtype, 'float8'::regtype)
+	UNION ALL
+	SELECT CASE
+		WHEN n.name = 'lastval' THEN 'lastval'
+		WHEN n.name ~ '^(pg_notify|pg_(try_)?advisory_.*lock.*|lo_.*|loread|lowrite|currval|setval)$' THEN 'home' ELSE 'varies' END,
 		NULL, NULL, n.name
 	FROM names n
 	WHERE n.act = 'call' AND n.name <> 'set_config' AND EXISTS (
 		SELECT FROM pg_proc p WHERE p.proname = n.name AND p.prolang IN (SELECT l.oid FROM pg_language l WHERE l.lanname IN ('c', 'internal'))
 			AND quorate.varies(p.provolatile, p.pronamespace, p.proname))
 	UNION ALL
-	SELECT 'unknown', NULL, NULL, NULL FROM source s WHERE s.runs_strings;
+	SELECT 'unknown', NULL, NULL, NULL FROM code c WHERE c.runs_strings;
 END;
 
-CREATE FUNCTION quorate.code_entries()
-RETURNS TABLE (what text, role text, function oid, relation oid, owner oid, kind text, place name, key_type text, key_name name)
+CREATE FUNCTION quorate.uses_of(function oid) RETURNS TABLE (act text, relation oid, callee oid, name text)
 LANGUAGE SQL STABLE
 BEGIN ATOMIC
-	WITH attached (what, role, function, relation, owner) AS (
-		SELECT format('trigger "%s"', g.tgname), 'trigger', g.tgfoid, NULL::oid, g.tgrelid
+	SELECT u.* FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang,
+		quorate.uses_in(coalesce(pg_get_function_sqlbody(p.oid), p.prosrc), l.lanname IN ('sql', 'plpgsql'),
+			quorate.words_of((SELECT substr(c, 13) FROM unnest(p.proconfig) c WHERE starts_with(c, 'search_path='))), p.pronamespace) u
+	WHERE p.oid = function
+	UNION ALL
+	SELECT 'role', NULL, NULL, NULL FROM pg_proc p
+	WHERE p.oid = function AND (p.prosecdef OR EXISTS (SELECT FROM unnest(p.proconfig) c WHERE starts_with(c, 'role=')));
+END;
+
+CREATE FUNCTION quorate.stored_expressions() RETURNS TABLE (what text, role text, catalog oid, id oid, owner oid, source text)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	SELECT o.what, o.role, o.catalog, o.id, o.owner, CASE WHEN o.role = 'rule' OR EXISTS (
+		SELECT FROM quorate.ids_in(concat(o.one, o.other), 'funcid') f JOIN pg_proc p ON p.oid = f
+		WHERE p.pronamespace = 'pg_catalog'::regnamespace AND p.proname <> 'nextval' AND quorate.varies(p.provolatile, p.pronamespace, p.proname))
+		THEN CASE o.catalog
+			WHEN 'pg_rewrite'::regclass THEN pg_get_ruledef(o.id)
+			WHEN 'pg_trigger'::regclass THEN pg_get_triggerdef(o.id)
+			ELSE concat_ws(' ', pg_get_expr(o.one, o.owner), pg_get_expr(o.other, o.owner)) END END
+	FROM (
+		SELECT format('policy "%s" on', p.polname), 'policy', p.tableoid, p.oid, p.polrelid, p.polqual, p.polwithcheck FROM pg_policy p
+		UNION ALL
+		SELECT format('constraint "%s" on', c.conname), 'value', c.tableoid, c.oid, c.conrelid, c.conbin, NULL
+		FROM pg_constraint c WHERE c.contype = 'c' AND c.conislocal AND c.conrelid <> 0
+		UNION ALL
+		-- A gateway has home compute those of a reference table.
+		SELECT 'a default on', 'value', a.tableoid, a.oid, a.adrelid, a.adbin, NULL FROM pg_attrdef a
+		WHERE NOT EXISTS (SELECT FROM quorate.tables t WHERE t.relation = a.adrelid AND t.kind = 'reference')
+		UNION ALL
+		SELECT format('the condition of trigger "%s" on', g.tgname), 'value', g.tableoid, g.oid, g.tgrelid, g.tgqual, NULL
+		FROM pg_trigger g WHERE g.tgqual IS NOT NULL AND g.tgparentid = 0 AND g.tgenabled IN ('O', 'A')
+		UNION ALL
+		SELECT CASE WHEN w.ev_type <> '1' THEN format('rule "%s" on', w.rulename) ELSE 'view' END,
+			CASE WHEN w.ev_type <> '1' THEN 'rule' WHEN u.relkind = 'm' THEN 'stored' ELSE 'view' END,
+			w.tableoid, w.oid, w.ev_class, w.ev_action, w.ev_qual
+		FROM pg_rewrite w JOIN quorate.user_relations u ON u.oid = w.ev_class WHERE w.ev_enabled IN ('O', 'A')) o (what, role, catalog, id, owner, one, other);
+END;
+
+CREATE FUNCTION quorate.code_entries() RETURNS TABLE (what text, role text, function oid, relation oid, expression oid, source text,
+	owner oid, kind text, place name, key_type text, key_name name)
+LANGUAGE SQL STABLE
+BEGIN ATOMIC
+	WITH expressions AS MATERIALIZED (SELECT * FROM quorate.stored_expressions()),
+	attached (what, role, function, relation, expression, source, owner) AS (
+		SELECT format('trigger "%s" on', g.tgname), 'trigger', g.tgfoid, NULL::oid, NULL::oid, NULL::text, g.tgrelid
 		FROM pg_trigger g WHERE NOT g.tgisinternal AND g.tgparentid = 0 AND g.tgenabled IN ('O', 'A') AND NOT quorate.is_plain_trigger(g.tgfoid)
 		UNION
-		SELECT o.what, o.role, CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid END,
-			CASE d.refclassid WHEN 'pg_class'::regclass THEN d.refobjid END, o.owner
-		FROM (
-			SELECT format('policy "%s"', p.polname), 'policy', p.tableoid, p.oid, p.polrelid FROM pg_policy p
-			UNION ALL
-			SELECT format('constraint "%s"', c.conname), 'value', c.tableoid, c.oid, c.conrelid FROM pg_constraint c WHERE c.contype = 'c' AND c.conislocal
-			UNION ALL
-			-- A gateway has home compute those of a reference table.
-			SELECT 'a default', 'value', a.tableoid, a.oid, a.adrelid FROM pg_attrdef a
-			WHERE NOT EXISTS (SELECT FROM quorate.tables t WHERE t.relation = a.adrelid AND t.kind = 'reference')) o (what, role, catalog, id, owner)
-		JOIN pg_depend d ON (d.classid, d.objid) = (o.catalog, o.id)
-		WHERE d.refclassid = 'pg_proc'::regclass OR (d.refclassid = 'pg_class'::regclass AND o.role = 'policy' AND d.refobjid <> o.owner))
-	SELECT format('%s on %s', a.what, a.owner::regclass), a.role, a.function, a.relation, a.owner,
+		SELECT o.what, o.role, NULL, NULL, o.id, o.source, o.owner FROM expressions o WHERE o.source IS NOT NULL
+		UNION
+		SELECT o.what, o.role, p.oid, CASE d.refclassid WHEN 'pg_class'::regclass THEN d.refobjid END, NULL, NULL, o.owner
+		FROM expressions o JOIN pg_depend d ON (d.classid, d.objid) = (o.catalog, o.id)
+		LEFT JOIN pg_proc p ON p.oid = CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid
+			WHEN 'pg_operator'::regclass THEN (SELECT x.oprcode::oid FROM pg_operator x WHERE x.oid = d.refobjid) END
+		WHERE (p.prorettype <> 'trigger'::regtype AND o.role <> 'view')
+			OR (d.refclassid = 'pg_class'::regclass AND o.role = 'policy' AND d.refobjid <> o.owner))
+	SELECT format('%s %s', a.what, a.owner::regclass), a.role, a.function, a.relation, a.expression, a.source, a.owner,
 		replace(u.kind, 'view', 'single'), CASE u.kind WHEN 'view' THEN h.home ELSE u.place END, u.key_type, u.key_name
 	FROM attached a JOIN quorate.user_relations u ON u.oid = a.owner, quorate.shard h
 	UNION ALL
-	SELECT format('function %s', p.oid::regprocedure), 'function', p.oid, NULL, NULL,
+	SELECT format('function %s', p.oid::regprocedure), 'function', p.oid, NULL, NULL, NULL, NULL,
 		CASE WHEN f.function IS NULL THEN 'single' WHEN f.position IS NULL THEN 'reference' ELSE 'sharded' END,
 		CASE WHEN f.function IS NULL THEN h.home END, f.key_type, NULL
 	FROM quorate.shard h, pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace LEFT JOIN quorate.functions f ON f.function = p.oid
@@ -970,32 +1063,65 @@ BEGIN ATOMIC
 		SELECT row_number() OVER () AS id, e.*, EXISTS (SELECT FROM quorate.functions f WHERE f.function = e.function) AS is_declared,
 			CASE e.kind WHEN 'sharded' THEN keys_at ELSE e.place END AS runs_at
 		FROM quorate.code_entries() e),
-	-- A view uses what its query does.
+	-- A view uses what its query does, and so does the refresh of a materialized one.
 	uses AS MATERIALIZED (
 		SELECT f.function AS caller, u.* FROM (SELECT DISTINCT e.function FROM entries e) f, quorate.uses_of(f.function) u
 		WHERE f.function <> ALL (despite)
 		UNION
-		SELECT w.ev_class, CASE d.refclassid WHEN 'pg_proc'::regclass THEN 'call' END, CASE d.refclassid WHEN 'pg_class'::regclass THEN d.refobjid END,
-			CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid END, NULL
+		SELECT e.expression, u.* FROM entries e, quorate.uses_in(e.source, true, '{}', 0) u
+		WHERE e.source IS NOT NULL AND u.callee IS NULL AND (u.relation IS NULL OR u.act IN ('sequence', 'draw') OR e.role = 'rule')
+		UNION
+		SELECT e.owner, 'call', NULL, e.expression, NULL FROM entries e WHERE e.role = 'view'
+		UNION
+		SELECT w.ev_class, CASE WHEN d.refclassid = 'pg_proc'::regclass THEN 'call' WHEN v.relkind = 'm' THEN 'read here' END,
+			CASE d.refclassid WHEN 'pg_class'::regclass THEN d.refobjid END, CASE d.refclassid WHEN 'pg_proc'::regclass THEN d.refobjid END, NULL
 		FROM quorate.user_relations v JOIN pg_rewrite w ON w.ev_class = v.oid AND w.ev_type = '1'
 		JOIN pg_depend d ON (d.classid, d.objid) = ('pg_rewrite'::regclass, w.oid)
-		WHERE v.relkind = 'v' AND d.refclassid IN ('pg_proc'::regclass, 'pg_class'::regclass) AND d.refobjid <> v.oid),
-	reached (id, act, relation, callee, name, is_definer) AS (
-		SELECT e.id, CASE WHEN e.function IS NULL THEN 'read' ELSE 'call' END COLLATE "C", e.relation, e.function, NULL::text COLLATE "C", false
+		WHERE d.refclassid IN ('pg_proc'::regclass, 'pg_class'::regclass) AND d.refobjid <> v.oid),
+	-- "is_local": it cannot ask other shards.
+	reached (id, act, relation, callee, name, is_local) AS (
+		SELECT e.id, CASE WHEN e.relation IS NULL THEN 'call' ELSE 'read' END COLLATE "C", e.relation, coalesce(e.function, e.expression),
+			NULL::text COLLATE "C", e.role = 'stored'
 		FROM entries e
 		-- A function that only helps others runs where they do.
 		WHERE e.role <> 'function' OR e.is_declared OR e.function NOT IN (SELECT u.callee FROM uses u WHERE u.callee <> u.caller AND u.caller IN (SELECT x.function FROM entries x))
 		UNION
 		SELECT r.id, coalesce(u.act, r.act) COLLATE "C", u.relation, u.callee, u.name COLLATE "C",
-			r.is_definer OR EXISTS (SELECT FROM pg_proc p WHERE p.oid = r.callee AND p.prosecdef)
-		FROM reached r JOIN uses u ON u.caller = coalesce(r.callee, r.relation)),
+			r.is_local OR u.caller IN (SELECT x.caller FROM uses x WHERE x.act = 'role')
+		FROM reached r JOIN uses u ON u.caller = coalesce(r.callee, r.relation)
+		WHERE r.act = 'refresh' OR u.caller NOT IN (SELECT c.oid FROM pg_class c WHERE c.relkind = 'm')),
+	-- The sequences of what is not single at home.  "is_drawn": other shards take blocks of it.
+	sequences AS MATERIALIZED (
+		SELECT c.oid::regclass AS sequence, c.relpersistence, bool_or(s.drawn_at IS DISTINCT FROM h.home) AS is_drawn
+		FROM quorate.shard h, pg_class c JOIN (
+			SELECT x.id, coalesce(t.place, keys_at) FROM quorate.shard h, quorate.tables t, LATERAL (
+				SELECT d.objid FROM pg_depend d
+				WHERE (d.classid, d.refclassid, d.refobjid) = ('pg_class'::regclass, 'pg_class'::regclass, t.relation)
+				UNION ALL
+				SELECT d.refobjid FROM pg_attrdef a JOIN pg_depend d ON (d.classid, d.objid, d.refclassid) = (a.tableoid, a.oid, 'pg_class'::regclass)
+				WHERE a.adrelid = t.relation) x (id)
+			WHERE t.kind = 'sharded' OR t.place <> h.home
+			UNION ALL
+			SELECT r.relation, e.runs_at FROM quorate.shard h, reached r JOIN entries e ON e.id = r.id
+			WHERE r.act = 'draw' AND e.kind <> 'reference' AND e.runs_at IS DISTINCT FROM h.home) s (id, drawn_at) ON s.id = c.oid
+		WHERE c.relkind = 'S' GROUP BY c.oid, c.relpersistence),
 	verdicts AS (
-		SELECT e.what, e.function, r.act, r.name, t.oid::regclass AS relation, t.place, CASE
+		SELECT e.what, e.function, r.name, t.oid::regclass AS relation, t.place, CASE
 			WHEN r.act = 'unknown' THEN CASE WHEN e.role = 'trigger' AND e.runs_at IS DISTINCT FROM h.home THEN 'unknown' END
 			WHEN r.act = 'home' THEN CASE WHEN e.runs_at IS DISTINCT FROM h.home AND (e.kind <> 'reference' OR r.name !~ 'advisory') THEN 'home' END
 			WHEN r.act = 'varies' THEN CASE WHEN e.kind = 'reference' THEN 'varies' END
+			-- Gateways refuse it everywhere.  It is this change's obstacle in code that has to do with other shards.
+			WHEN r.act = 'lastval' THEN CASE WHEN (e.kind, e.place) IS DISTINCT FROM ('single', h.home) OR e.id IN (
+				SELECT x.id FROM quorate.shard s, reached x JOIN quorate.tables y ON y.relation = x.relation WHERE y.place IS DISTINCT FROM s.home) THEN 'lastval' END
+			WHEN r.act = 'temporary' THEN CASE WHEN e.runs_at IS DISTINCT FROM h.home THEN 'temporary' END
+			WHEN r.act = 'alone' THEN CASE WHEN (e.role, e.kind) = ('function', 'reference') THEN 'alone' END
+			WHEN r.act = 'assign' THEN CASE WHEN e.role = 'trigger' AND r.name = e.key_name AND keys_at IS NULL THEN 'assign' END
+			WHEN r.act IN ('sequence', 'draw') THEN NULL
 			WHEN t.kind = 'single' THEN CASE WHEN t.place IS DISTINCT FROM e.runs_at THEN 'elsewhere' END
-			WHEN t.kind = 'reference' THEN CASE WHEN r.act NOT LIKE 'read%' AND (e.role, e.kind) <> ('function', 'reference') THEN 'copies' END
+			WHEN t.kind = 'reference' THEN CASE
+				WHEN r.act = 'truncate' THEN 'truncate'
+				WHEN r.act = 'read locked' THEN CASE WHEN e.kind <> 'reference' AND e.runs_at IS DISTINCT FROM h.home THEN 'lock' END
+				WHEN r.act NOT LIKE 'read%' AND (e.role, e.kind) <> ('function', 'reference') THEN 'copies' END
 			WHEN t.kind IS DISTINCT FROM 'sharded' OR e.function IS NULL THEN NULL
 			WHEN r.act = 'truncate' OR (e.role, e.kind) = ('function', 'reference') OR e.role = 'policy' THEN 'keyless'
 			WHEN e.kind = 'sharded' AND keys_at IS NULL AND e.key_type <> t.key_type AND (e.is_declared OR r.act = 'insert') THEN 'other key'
@@ -1007,8 +1133,27 @@ BEGIN ATOMIC
 				WHERE p.oid = e.function AND lower(translate(w, '"', '')) IN ('new.' || lower(e.key_name), 'old.' || lower(e.key_name))) THEN 'undeclared' END
 			WHEN e.role = 'trigger' THEN CASE
 				WHEN e.kind = 'single' OR r.act = 'insert' THEN 'keyless' WHEN NOT e.is_declared THEN 'undeclared' END
-			WHEN r.act <> 'read' OR r.is_definer THEN CASE e.role WHEN 'function' THEN 'no argument' ELSE 'keyless' END END AS verdict
-		FROM quorate.shard h, reached r JOIN entries e ON e.id = r.id LEFT JOIN quorate.user_relations t ON t.oid = r.relation)
+			WHEN r.act <> 'read' OR r.is_local THEN CASE e.role WHEN 'function' THEN 'no argument' ELSE 'keyless' END END AS verdict
+		FROM quorate.shard h, reached r JOIN entries e ON e.id = r.id LEFT JOIN quorate.user_relations t ON t.oid = r.relation
+		UNION ALL
+		SELECT e.what, e.function, r.name, s.sequence, NULL, 'sequence'
+		FROM quorate.shard h, reached r JOIN entries e ON e.id = r.id JOIN sequences s ON s.sequence = coalesce(r.relation, s.sequence)
+		WHERE r.act = 'sequence' AND e.runs_at = h.home AND (s.is_drawn OR r.name = 'currval')
+		UNION ALL
+		SELECT format('sequence %s', s.sequence), NULL, NULL, NULL, NULL, 'unlogged' FROM sequences s WHERE s.is_drawn AND s.relpersistence = 'u'
+		UNION ALL
+		SELECT e.what, e.function, a.attname, t.relation, NULL, 'default'
+		FROM reached r JOIN entries e ON e.id = r.id JOIN quorate.tables t ON t.relation = r.relation JOIN pg_attribute a ON a.attrelid = t.relation
+		WHERE (r.act, e.role, e.kind, t.kind) = ('insert', 'function', 'reference', 'reference') AND NOT a.attisdropped
+			AND NOT string_to_array(r.name, ' ') && ARRAY[a.attname::text, format('"%s"', a.attname)]
+			AND (a.attidentity <> '' OR EXISTS (
+				SELECT FROM pg_attrdef d, quorate.ids_in(d.adbin::text, 'funcid') f JOIN pg_proc p ON p.oid = f
+				WHERE (d.adrelid, d.adnum) = (a.attrelid, a.attnum) AND quorate.varies(p.provolatile, p.pronamespace, p.proname)))
+		UNION ALL
+		SELECT format('trigger "%s" on %s', g.tgname, t.relation), g.tgfoid, NULL, NULL, NULL, 'statement'
+		FROM quorate.tables t JOIN pg_trigger g ON g.tgrelid = t.relation JOIN pg_proc p ON p.oid = g.tgfoid
+		WHERE t.kind = 'sharded' AND keys_at IS NULL AND g.tgtype & 1 = 0 AND g.tgenabled IN ('O', 'A') AND p.oid <> ALL (despite)
+			AND NOT starts_with(p.pronamespace::regnamespace::text, 'quorate_') AND NOT EXISTS (SELECT FROM quorate.functions f WHERE f.function = p.oid))
 	SELECT DISTINCT '0A000', v.what || ' ' || format(w.message, v.relation, v.place, v.name), NULL::text,
 		format(w.hint, v.function::regprocedure)
 			|| CASE WHEN v.function IS NULL THEN '' ELSE format(' If it does no harm, add --despite %L.', v.function::regprocedure) END
@@ -1016,6 +1161,18 @@ BEGIN ATOMIC
 		('unknown', 'runs statements that cannot be checked', 'See that it uses only reference tables, and rows with the key of its own row.'),
 		('home', 'would call %3$s away from home', 'Let the application do that in a statement of its own.'),
 		('varies', 'would call %3$s, which gives each copy of a reference table another value', 'Use now(), or compute the value first.'),
+		('lastval', 'would call lastval, which a sharded database refuses', 'Use INSERT ... RETURNING.'),
+		('sequence', 'would call %3$s for %1$s, which other shards draw from',
+			'Use INSERT ... RETURNING instead of currval(). Instead of setval(), let the application run ALTER SEQUENCE ... RESTART WITH.'),
+		('unlogged', 'is unlogged, so other shards could not draw from it', 'Use ALTER SEQUENCE ... SET LOGGED.'),
+		('temporary', 'would make a temporary table or view away from home', 'Give a table ON COMMIT DROP.'),
+		('alone', 'would use %3$s, but runs on all shards', 'Let the application do that in a statement of its own.'),
+		('assign', 'would set the key "%3$s" after the shard of the row is chosen', 'Let the application or a default give the key.'),
+		('statement', 'would fire once on each shard that a statement writes, but is not declared',
+			'If it may run for the rows of each shard by themselves, add --declare %L.'),
+		('lock', 'would lock rows of the reference table %1$s away from home', 'Use FOR SHARE, or lock them in a statement of its own.'),
+		('truncate', 'would truncate the reference table %1$s', 'Use DELETE, or let the application do that in a statement of its own.'),
+		('default', 'would leave it to each copy of %1$s to compute the default of "%3$s"', 'Compute the value first, and pass it as an argument.'),
 		('elsewhere', 'would use %1$s, which is only on shard %2$s', 'Move that table, too: by the same key, or as a reference table if it is only read.'),
 		('copies', 'would write the reference table %1$s on only one shard',
 			'Write it in a statement of its own, or in a function that is declared to do the same on all shards.'),
@@ -1286,7 +1443,8 @@ BEGIN
 			'unshard_function', 'read_copies', 'digest_copies', 'exact_text', 'refuse', 'is_plain_trigger',
 			'key_obstacles', 'foreign_key_obstacles', 'hidden_query_obstacles', 'words_of', 'words_with_strings', 'names_in',
 			'uses_of', 'code_entries', 'code_obstacles', 'replication_obstacles', 'table_obstacles', 'function_named',
-			'set_declarations', 'keys_at', 'new_code_obstacles', 'place_obstacles', 'check_reshard')
+			'set_declarations', 'keys_at', 'new_code_obstacles', 'place_obstacles', 'check_reshard',
+			'phrases_in', 'uses_in', 'stored_expressions')
 	LOOP
 		EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s', r.function, r.grantee);
 	END LOOP;
