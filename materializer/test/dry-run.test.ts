@@ -188,7 +188,11 @@ test("it knows the refusals of functions, defaults, rules and sequences", async 
   }
   await app.query(`create materialized view counted as select count(*) from placed;
     create function refreshes() ${code("refresh materialized view counted", "int")}`);
-  t.equal(await outcome("select refreshes()"), "QR012", "control: a function's refresh can't ask other shards");
+  t.equal(
+    await outcome("select refreshes()"),
+    "QR012",
+    "control: a function's refresh can't ask other shards",
+  );
   await app.query("drop materialized view counted; drop function refreshes");
   await app.query("drop table cards, own; drop function unrelated");
 });
@@ -298,6 +302,26 @@ test("a table with triggers becomes a reference table, and single again", async 
   await move.switch();
   await move.end();
   t.equal(await outcome("update towns set name = 'Bonn'"), "ok");
+});
+
+test("a move keeps its own way back open, and that of others", async (t) => {
+  await app.query(`
+    create table owners (id int primary key); create table pets (k int not null, owner int references owners);
+    create table lands (id int); select quorate.reference_table('lands')`);
+  await home.query(`begin; select quorate.unguarded(
+    'create trigger late before insert on public.lands for each row execute function public.logged()')`);
+  t.match(await dryRun({ lands: { to: "s1" } }), [/the way back would be closed: trigger "late"/]);
+  await home.query("rollback");
+
+  const first = moveOf({ owners: { reference: true } });
+  await first.start();
+  await first.switch();
+  t.match(await dryRun({ pets: { key: "k" } }), [
+    /the way back of the move of public.owners would be closed: foreign key .* Complete that workflow/,
+  ]);
+  t.same(await dryRun({ lands: { to: "s2" } }), [], "other moves are free");
+  await first.end();
+  t.same(await dryRun({ pets: { key: "k" } }), []);
 });
 
 test("a reshard is checked, too", async (t) => {

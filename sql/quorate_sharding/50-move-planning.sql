@@ -126,22 +126,58 @@ LANGUAGE SQL STABLE
 RETURN CASE WHEN cardinality(afterwards) > 0 THEN ARRAY(
 	SELECT a FROM unnest(afterwards) a WHERE a.message NOT IN (SELECT b.message FROM quorate.code_obstacles(quorate.keys_at(), '{}', '{}', '{}') b)) END;
 
--- "tables": MovedTable[].  It gives them their places of that side, checks the map, and takes that back.  No trigger or
--- function closes the way back.
+-- "tables": MovedTable[].  It gives them their places of that side, and checks the map.  The caller takes that back.
+CREATE FUNCTION quorate.take_side(tables jsonb, side text) RETURNS quorate.obstacle[]
+LANGUAGE plpgsql
+AS $$
+BEGIN
+	PERFORM quorate.set_table_place(format('%I.%I', t->>'schema', t->>'name')::regclass, t->side) FROM jsonb_array_elements(tables) t;
+	PERFORM quorate.set_declarations(tables->0->side->'declarations');
+	RETURN ARRAY(
+		SELECT o FROM quorate.key_obstacles() o
+		UNION ALL SELECT o FROM quorate.foreign_key_obstacles() o
+		UNION ALL SELECT o FROM quorate.hidden_query_obstacles() o);
+END
+$$;
+
+-- What "reverse" would be refused for.  It changes nothing.
+CREATE FUNCTION quorate.reverse_obstacles(tables jsonb) RETURNS quorate.obstacle[]
+LANGUAGE plpgsql
+AS $$
+DECLARE
+	obstacles quorate.obstacle[];
+BEGIN
+	obstacles := quorate.take_side(tables, 'old');
+	RAISE assert_failure;
+EXCEPTION WHEN assert_failure THEN
+	RETURN obstacles;
+END
+$$;
+
+-- What stands in the way of that side.  The new side must leave the way back open, also for the moves that have switched
+-- before.  No trigger or function closes it.
 CREATE FUNCTION quorate.place_obstacles(tables jsonb, side text) RETURNS quorate.obstacle[]
 LANGUAGE plpgsql SET jit = off
 AS $$
 DECLARE
 	of_map quorate.obstacle[];
+	of_reverse quorate.obstacle[];
 	of_code quorate.obstacle[];
 BEGIN
-	PERFORM quorate.set_table_place(format('%I.%I', t->>'schema', t->>'name')::regclass, t->side) FROM jsonb_array_elements(tables) t;
-	PERFORM quorate.set_declarations(tables->0->side->'declarations');
-	of_map := ARRAY(
-		SELECT o FROM quorate.key_obstacles() o
-		UNION ALL SELECT o FROM quorate.foreign_key_obstacles() o
-		UNION ALL SELECT o FROM quorate.hidden_query_obstacles() o);
+	of_map := quorate.take_side(tables, side);
 	IF side = 'new' AND EXISTS (SELECT FROM jsonb_array_elements(tables) t WHERE t->'old' <> t->'new' AND NOT t->'new' ? 'alter') THEN
+		of_reverse := ARRAY(
+			SELECT ROW(o.code, format('the way back%s would be closed: %s', w.whose, o.message), o.detail, coalesce(w.hint, o.hint))::quorate.obstacle
+			FROM (
+				SELECT tables, NULL, NULL
+				UNION ALL
+				SELECT m.plan->'tables', format(' of the move of %I.%I', m.plan #>> '{tables,0,schema}', m.plan #>> '{tables,0,name}'),
+					'Complete that workflow first. "quorate workflow list" shows it.'
+				FROM quorate.moves m
+				WHERE m.side = 'new' AND EXISTS (
+					SELECT FROM jsonb_array_elements(m.plan->'tables') t WHERE t->'old' <> t->'new' AND NOT t->'new' ? 'alter')) w (moved, whose, hint),
+				unnest(quorate.reverse_obstacles(w.moved)) o
+			WHERE o.message NOT IN (SELECT x.message FROM unnest(of_map) x));
 		of_code := ARRAY(SELECT o FROM quorate.code_obstacles(quorate.keys_at(),
 			ARRAY(SELECT format('%I.%I', t->>'schema', t->>'name')::regclass::oid FROM jsonb_array_elements(tables) t
 				WHERE t->'old'->'key' <> t->'new'->'key'),
@@ -150,7 +186,7 @@ BEGIN
 	END IF;
 	RAISE assert_failure;
 EXCEPTION WHEN assert_failure THEN
-	RETURN of_map || quorate.new_code_obstacles(of_code);
+	RETURN of_map || of_reverse || quorate.new_code_obstacles(of_code);
 END
 $$;
 
