@@ -13,6 +13,7 @@ import { type OpenCluster, openCluster } from "../providers/local/files.ts";
 import { bad } from "../providers/machines/places.ts";
 import { answer, say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
+import { tellOfUncheckedCode } from "../workflows/code-check.ts";
 import {
   allWorkflows,
   askHome,
@@ -66,7 +67,7 @@ async function checkObstacles(
 }
 
 /** Says what will happen. Refuses before anything has changed. */
-async function plan(home: OpenCluster, database: string, change: Change) {
+async function plan(home: OpenCluster, database: string, change: Change, isDryRun: boolean) {
   const [, leader] = await leaderOf(home);
   const layouts = await layoutsAt(leader);
   const layout = layouts.find((each) => each.database === database);
@@ -93,6 +94,9 @@ async function plan(home: OpenCluster, database: string, change: Change) {
   }
   const { ranges } = chosen;
   await checkObstacles(home, database, ranges, change);
+  if (soleShard(ranges) !== soleShard(layout.ranges)) {
+    await tellOfUncheckedCode((sql) => askHome(home, database, sql), database, isDryRun);
+  }
   const rows = [...new Set([...ranges.map(({ shard }) => shard), ...layout.shards])].map((shard) => [
     shard,
     adds.includes(shard) ? "a new shard" : describeRange(layout.ranges, shard),
@@ -122,7 +126,7 @@ export async function reshard(
     throw cliErrors.error("refused", `${name} does that already: see "quorate workflow show ${name}"`);
   }
   if (!begun) {
-    const planned = await plan(home, database, change);
+    const planned = await plan(home, database, change, dryRun);
     if (dryRun) {
       say("Nothing has been changed.");
       return answer(planned);

@@ -4,6 +4,7 @@ import { cliErrors } from "../error-codes.ts";
 import type { OpenCluster } from "../providers/local/files.ts";
 import { answer, say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
+import { tellOfUncheckedCode } from "./code-check.ts";
 import { askHome, beginWorkflow, type StartOptions } from "./records.ts";
 import { watchUntilFollowing } from "./verbs.ts";
 
@@ -79,11 +80,13 @@ type Start = {
   readonly wish: readonly string[];
   /** What a database without shards can do instead. */
   readonly without?: readonly string[];
+  /** Stored code may run elsewhere afterwards. */
+  readonly movesCode?: true;
 };
 
 async function start(
   cluster: OpenCluster,
-  { plan, begin, wish, without = [] }: Start,
+  { plan, begin, wish, without = [], movesCode }: Start,
   options: TableOptions,
 ): Promise<void> {
   const { database = cluster.file.app.database, name = "", dryRun } = options;
@@ -103,6 +106,9 @@ async function start(
   );
   const rows = tables.map((each) => [`${each.schema}.${each.name}`, describe(each.old), describe(each.new)]);
   formatTable([["TABLE", "NOW", "AFTER THE SWITCH"], ...rows]).forEach(say);
+  if (movesCode) {
+    await tellOfUncheckedCode((sql) => askHome(cluster, database, sql), database, dryRun === true);
+  }
   if (dryRun === true) {
     say("nothing stands in the way, and nothing was changed");
     answer({ tables });
@@ -119,7 +125,12 @@ export function move(cluster: OpenCluster, tables: readonly string[], options: M
   const wish = [JSON.stringify(Object.fromEntries(places))];
   return start(
     cluster,
-    { plan: "quorate.plan_move($1)", begin: "quorate.move_tables($1, $3, nullif($2, ''))", wish },
+    {
+      plan: "quorate.plan_move($1)",
+      begin: "quorate.move_tables($1, $3, nullif($2, ''))",
+      wish,
+      movesCode: true,
+    },
     options,
   );
 }
