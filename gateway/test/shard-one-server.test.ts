@@ -204,6 +204,24 @@ test("a session on shards", async (t) => {
       all,
       "ORDER BY holds over shards",
     );
+
+    const fetches: [string, ...string[]][] = [
+      ["select nextval('notes_id_seq')"],
+      ["select nextval('public.\"notes_id_seq\"'::regclass)"],
+      ["select nextval(pg_get_serial_sequence('notes', 'id'))"],
+      ["select nextval($1)", "notes_id_seq"],
+      ["select nextval(oid) from pg_class where relname = 'notes_id_seq'"],
+    ];
+    for (const [text, ...values] of fetches) {
+      for (const k of all) {
+        await app.query(k % 2 ? "begin" : "select");
+        const fetched = Number((await app.query(text, values)).rows[0].nextval);
+        await app.query("insert into notes (k, id) values ($1, $2)", [k, fetched]);
+        const next = Number(await value(app, `insert into notes (k) values (${k}) returning id`));
+        await app.query(k % 2 ? "commit" : "select");
+        t.ok(next > fetched, `${text}, then key ${k}`);
+      }
+    }
   });
 
   await t.test("a commit that a shard has missed is finished before its next statement", async (t) => {

@@ -4,6 +4,7 @@ import type { Tally } from "../admin/tally.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Catalog } from "./catalog.ts";
 import type { Client } from "./client.ts";
+import type { FetchedIds } from "./fetched-ids.ts";
 import type { Leg, Row } from "./leg.ts";
 import type { Legs } from "./legs.ts";
 import type { Names } from "./names.ts";
@@ -20,6 +21,7 @@ export type Context = {
   readonly catalog: Catalog;
   readonly texts: Texts;
   readonly tally: Tally;
+  readonly fetchedIds: FetchedIds;
   /** The session's own, at home. */
   readonly pool: Pool;
   readonly prepared: Map<string, Prepared>;

@@ -174,6 +174,9 @@ export class Express implements TripOwner {
     if (leg === undefined || leg.session.settings.told !== this.#plainTold || leg.misreading !== undefined) {
       return false;
     }
+    if (this.context.fetchedIds.isOwedBy(leg.shard)) {
+      return false;
+    }
     const member = transaction?.members.get(leg);
     const [mode, more] = joins ? transaction.log : noEntries;
     if (

@@ -27,6 +27,7 @@ import { type Binding, type Context, type End, portalOf, type Work } from "./con
 import { copyIn, copyLines, copyOut } from "./copy.ts";
 import { cursorName, describeAny, describeQuery, isQuery } from "./descriptions.ts";
 import { checkTriggers, runErrands } from "./errands.ts";
+import { mayDraw } from "./fetched-ids.ts";
 import { runFilled } from "./filled.ts";
 import { copyFilled } from "./filled-copy.ts";
 import { gather, onlyExplains, writeGathered } from "./gather.ts";
@@ -190,6 +191,8 @@ async function attempt(reply: Reply): Promise<End> {
   if (isGatewaysCall(work.text)) {
     throw unsupported("this call", "Only a gateway makes it.");
   }
+  await (context.fetchedIds.areOwed && mayDraw(statement, plan) && context.fetchedIds.settle(context, way));
+  context.fetchedIds.note(context, statement, values?.parameters ?? []);
   if (!explains && way.kind === "gather" && !way.onEach && (executes || !writesInWith(node))) {
     await beginUnlessLast(reply);
     return runGathered(reply, way, routed, plan);

@@ -21,6 +21,7 @@ import { unlessDeadlocked } from "./deadlocks.ts";
 import { aimSetting } from "./descriptions.ts";
 import { runErrands } from "./errands.ts";
 import { Express } from "./express.ts";
+import { FetchedIds } from "./fetched-ids.ts";
 import { answerFunction } from "./functions.ts";
 import { type Answer, Leg, type LegOwner } from "./leg.ts";
 import { isGuard, Legs } from "./legs.ts";
@@ -129,6 +130,7 @@ export class ShardedSession implements LinkOwner, LegOwner {
       catalog,
       texts: shards.texts,
       tally: shared.tally,
+      fetchedIds: new FetchedIds(),
       pool,
       prepared: new Map(),
       portals: new Map(),

@@ -14,6 +14,7 @@ import { commandComplete } from "@quorate/wire/build.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
 import { longestHarmless } from "../facts/parser.ts";
 import type { Prepared } from "./context.ts";
+import { fetchesIds } from "./fetched-ids.ts";
 import type { Guards } from "./legs.ts";
 import { noTypes, oidsOf, parse } from "./messages.ts";
 import { readersOf } from "./run.ts";
@@ -90,7 +91,11 @@ function shortcutOf({ template, types }: KnownText, statement: Parsed, scope: Sc
   const quick = quickPlan(plan, oids);
   const mayBeHome = quick !== undefined && (quick.at ?? scope.map.home) === scope.map.home;
   const makesTable = kindOf(node) === "SelectStmt" && /\binto\b/i.test(text);
-  if (quick === undefined || doubtful || (mayBeHome && (makesTable || needsCare.test(text)))) {
+  if (
+    quick === undefined ||
+    doubtful ||
+    (mayBeHome && (makesTable || needsCare.test(text) || fetchesIds(text)))
+  ) {
     return none;
   }
   const guards = guardsFor(scope.map.version, readersOf(found));
