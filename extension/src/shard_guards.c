@@ -471,16 +471,20 @@ shard_prepare_constraints(EState *estate)
 	}
 }
 
-/* COPY draws these values past the planner, so from this shard's own sequence. */
+/*
+ * COPY draws these values past the planner, so from this shard's own sequence.
+ * "is_filled": a gateway has put values in the place of the marker of DEFAULT.
+ * One of an older release refuses such a statement itself.
+ */
 static void
-check_copied_identities(CopyStmt *copy, Relation table)
+check_copied_identities(CopyStmt *copy, Relation table, bool is_filled)
 {
 	TupleDesc	columns = RelationGetDescr(table);
 	List	   *given = CopyGetAttnums(columns, table, copy->attlist);
 
 	foreach_node(DefElem, option, copy->options)
 	{
-		if (strcmp(option->defname, "default") == 0)
+		if (strcmp(option->defname, "default") == 0 && !is_filled)
 			given = NIL;
 	}
 	for (int i = 0; i < columns->natts; i++)
@@ -514,7 +518,8 @@ shard_check_copy(CopyStmt *copy, const char *text)
 	if (!copy->is_from)
 		shard_check_not_moved(GetActiveSnapshot(), relation);
 	if (copy->is_from && kind != ROWS_LOCAL && (kind != ROWS_SINGLE || !this_shard.is_home))
-		check_copied_identities(copy, table);
+		check_copied_identities(copy, table,
+								kind != ROWS_SINGLE && !use.nested && has_gateway() && shard_nested != NESTED_ALLOW);
 	table_close(table, NoLock);
 	return relation;
 }

@@ -9,6 +9,14 @@ export type KeyInput = { readonly group: Group } & (
   | { readonly kind: "parameter"; readonly number: number; readonly list: boolean; readonly cast: boolean }
 );
 
+/** The columns of COPY FROM whose defaults home computes. */
+export type FilledColumns = {
+  /** They are left out, and become the first fields. */
+  readonly columns: readonly TableColumn[];
+  /** The option DEFAULT may stand for them, in these fields of the client's data. In the order of the fields. */
+  readonly marked: readonly { readonly column: TableColumn; readonly field: number }[];
+};
+
 /** Plans that need no key. */
 export type FixedPlan =
   /** Unchanged, on this shard. */
@@ -28,12 +36,12 @@ export type FixedPlan =
   | { readonly kind: "session" }
   /** COPY FROM: each line goes to the shard of this field. The first field is 0. */
   | { readonly kind: "lines"; readonly group: Group; readonly field: number }
-  /** COPY FROM: home first computes these columns, which become the first fields. Without a key all shards get all lines. */
-  | {
+  /** COPY FROM: home first computes some columns. Without a key all shards get all lines. `width`: the client's fields. */
+  | (FilledColumns & {
       readonly kind: "filled lines";
-      readonly columns: readonly TableColumn[];
+      readonly width: number;
       readonly key: { readonly group: Group; readonly field: number } | undefined;
-    }
+    })
   /** COPY TO of a whole table: the lines of one shard after the other. */
   | { readonly kind: "all lines"; readonly group: Group }
   | { readonly kind: "refused"; readonly refusal: Refusal };
@@ -116,7 +124,7 @@ export function describePlan(plan: ShardPlan): string {
     case "lines":
       return `lines by field ${plan.field + 1}`;
     case "filled lines":
-      return `lines filled with ${plan.columns.map(({ name }) => name).join(", ")}`;
+      return `lines filled with ${[...plan.columns, ...plan.marked.map(({ column }) => column)].map(({ name }) => name).join(", ")}`;
     case "computed":
       return `${plan.form === "values" ? "keys" : "rows"} from (${describePlan(plan.source)})`;
     case "filled":

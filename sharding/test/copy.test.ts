@@ -209,11 +209,12 @@ t.test("a drawn value isn't read as NULL", async (test) => {
     const statement = statementOf(`COPY filled (a) FROM STDIN (${options})`);
     const filler = copyFiller(
       statement,
-      [{ name: "id", type: "integer", sequence: "s" }],
+      { columns: [{ name: "id", type: "integer", sequence: "s" }], marked: [] },
       reported("UTF8"),
     ) as CopyFiller;
     const rows = filler.rowsOf([Buffer.from("a\nb\n")], true) as Uint8Array[];
-    await ask("whole", filler.text, { data: [filler.dataOf(rows, [{ bytes: 4, values: ["7", "-7"] }])] });
+    const data = filler.dataOf(rows, [[Buffer.from("7"), Buffer.from("-7")]]) as Uint8Array;
+    await ask("whole", filler.text, { data: [data] });
     test.same((await ask("whole", "DELETE FROM filled RETURNING id")).rows.flat(), ["7", "-7"], options);
   }
 });

@@ -5,7 +5,6 @@
 import {
   type CopyFiller,
   copyFiller,
-  defaultSql,
   errorOf,
   type Filling,
   keyOfCopy,
@@ -23,19 +22,11 @@ import { copyDone, Failure, failure } from "./messages.ts";
 import type { Reply } from "./reply.ts";
 import { homeHasDrawn } from "./rising-ids.ts";
 import { draw, lockReferences, type Routed } from "./spread.ts";
-import { as } from "./statements.ts";
 import { everywhere } from "./transactions.ts";
 
 type Filled = Extract<Route, { kind: "filled lines" }>;
 
 const batchBytes = 4 * 1024 * 1024;
-
-const typeNames = new Map([
-  [2, "int2"],
-  [4, "int4"],
-  [8, "int8"],
-  [16, "uuid"],
-]);
 
 /** The map doesn't tell the sizes of integers apart. */
 async function lengthsOf(reply: Reply, { columns }: CopyFiller, { guards }: Routed): Promise<number[]> {
@@ -132,7 +123,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   const { transactions, client, legs } = reply.context;
   const { statement } = reply.work;
   const { told } = legs.last.session.settings;
-  const filler = copyFiller(statement, way.columns, told);
+  const filler = copyFiller(statement, way, told);
   if (filler.kind === "refused") {
     throw failure(errorOf(filler.refusal));
   }
@@ -145,7 +136,7 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
   const key = keyOfCopy(statement.node, routed.scope);
   const dealer = new CopyDealer(reply, split(0), key);
   await dealer.prepare(await transactions.enter(legs.home, routed.guards));
-  const [format, width] = [Number(filler.isBinary), as(statement.node, "CopyStmt")?.attlist?.length ?? 0];
+  const [format, width] = [Number(filler.isBinary), way.width];
   const formats = Array.from({ length: width }, () => Buffer.of(0, format));
   reply.opens();
   client.send(message(be.copyIn, Buffer.of(format, width >> 8, width & 255), ...formats));
@@ -158,20 +149,21 @@ export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Pro
       throw dataFailure(reply, rows);
     }
     const fillings: Filling[] = [];
+    const counts = filler.countsFor(rows);
     for (const [at, column] of filler.columns.entries()) {
-      const bytes = lengths[at] ?? 0;
-      const value = `(${defaultSql(column)})::pg_catalog.${typeNames.get(bytes)}`;
-      const drawn = await draw(
-        reply,
-        `SELECT ${value} FROM pg_catalog.generate_series(1, ${rows.length})`,
-        routed,
-      );
+      const count = counts[at] ?? 0;
+      const drawn =
+        count === 0 ? [] : await draw(reply, filler.valuesSql(column, lengths[at] ?? 0, count), routed);
       if (drawn.some(([each]) => each === null)) {
         throw failure({ code: "23502", message: `the default of column "${column.name}" has given NULL` });
       }
-      fillings.push({ bytes, values: drawn.map(([each]) => each ?? "") });
+      fillings.push(drawn.map(([each]) => Buffer.from(each ?? "", "hex")));
     }
-    ends.push(...(await load(reply, dealer, filler.text, filler.dataOf(rows, fillings), toAll, routed)));
+    const data = filler.dataOf(rows, fillings);
+    if ("refusal" in data) {
+      throw failure(errorOf(data.refusal));
+    }
+    ends.push(...(await load(reply, dealer, filler.text, data, toAll, routed)));
     dealer.goOnWith(split);
     last = batch.last;
   }

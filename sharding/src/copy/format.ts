@@ -10,6 +10,8 @@ export type CopyFormat = {
   readonly escape: number;
   /** The option NULL. */
   readonly nullText: string | undefined;
+  /** The option DEFAULT. */
+  readonly defaultText: string | undefined;
   /** Of the data. Binary texts always have the client's. */
   readonly encoding: string;
   /** The server converts nothing. */
@@ -71,6 +73,7 @@ export function formatOf(statement: Node, reported?: Reported): CopyFormat {
     quote: quote.charCodeAt(0),
     escape: (options.get("escape") ?? quote).charCodeAt(0),
     nullText: options.get("null"),
+    defaultText: options.get("default"),
     encoding,
     isUtf8: /^(utf8|unicode|sqlascii)$/.test(plainName),
     leads: leadsIn(plainName),

@@ -11,7 +11,7 @@ const letterEscapes = new Map([..."bfnrtv"].map((letter, at) => [letter, "\b\f\n
 const oneLine = { first: 1, later: 1 };
 
 /** No second byte is below "0". PostgreSQL refuses such data, but its lines still end where they seem to. */
-const isPair = (bytes: Uint8Array, at: number, leads: CopyFormat["leads"]): boolean =>
+export const isPair = (bytes: Uint8Array, at: number, leads: CopyFormat["leads"]): boolean =>
   leads?.(bytes[at] as number) === true && (bytes[at + 1] ?? 0) >= 0x30;
 
 function unescaped(field: Uint8Array, { leads }: CopyFormat): Uint8Array {

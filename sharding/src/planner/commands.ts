@@ -130,13 +130,19 @@ export function planCopy(
   const name = table.relname ?? "";
   const relation = needs.relation(table, searchPath)?.relation;
   const stored = relation?.columns.filter((column) => column.default !== "generated");
-  const listed = attlist === undefined ? stored?.map((column) => column.name) : namesOf(attlist);
+  const listed = (attlist === undefined ? stored?.map((column) => column.name) : namesOf(attlist)) ?? [];
   // With the option DEFAULT, any field may stand for its column's default.
-  const given =
-    options?.some((option) => as(option, "DefElem")?.defname === "default") === true ? [] : listed;
-  const leftOut = stored?.filter((column) => !given?.includes(column.name)) ?? [];
-  const canFill = (columns: readonly TableColumn[]): boolean =>
-    given === listed && columns.every(({ type }) => type === "integer" || type === "uuid");
+  const hasMarker = options?.some((option) => as(option, "DefElem")?.defname === "default") === true;
+  const defaulted = stored?.filter((column) => hasMarker || !listed.includes(column.name)) ?? [];
+  const filled = (wanted: readonly TableColumn[]) =>
+    ({
+      kind: "filled lines",
+      width: listed.length,
+      columns: wanted.filter((column) => !listed.includes(column.name)),
+      marked: listed.flatMap((each, field) =>
+        wanted.filter((column) => column.name === each).map((column) => ({ column, field })),
+      ),
+    }) as const;
   switch (relation?.kind) {
     case undefined:
       return { kind: "place", at: map.home };
@@ -146,15 +152,15 @@ export function planCopy(
       return is_from === true ? refused("through_view", name) : { kind: "place", at: map.home };
     case "reference": {
       readExpressions(needs, whereClause, { items: [], searchPath });
-      const columns = leftOut.filter((column) => column.default === "volatile");
+      const columns = defaulted.filter((column) => column.default === "volatile");
       if (is_from !== true) {
         return { kind: "any" };
       }
-      if (needs.traits.has("varies") || (columns.length > 0 && !canFill(columns))) {
+      if (needs.traits.has("varies") || columns.some(({ type }) => type === null)) {
         return refused("reference_differs", name);
       }
       return columns.length > 0
-        ? { kind: "filled lines", columns, key: undefined }
+        ? { ...filled(columns), key: undefined }
         : { kind: "everywhere", changes: "rows" };
     }
     case "sharded": {
@@ -163,18 +169,15 @@ export function planCopy(
         return { kind: "all lines", group };
       }
       // A shard draws the values of other serial columns from its blocks.
-      const wanted = leftOut.filter((column) =>
+      const wanted = defaulted.filter((column) =>
         column.name === relation.key ? column.default : column.identity,
       );
-      const columns = canFill(wanted) ? wanted : [];
-      const fields = wanted.length === 0 ? listed : given;
-      const field = [...columns.map((column) => column.name), ...(fields ?? [])].indexOf(relation.key);
+      const plan = filled(wanted);
+      const field = [...plan.columns.map((column) => column.name), ...listed].indexOf(relation.key);
       if (field < 0) {
         return refused("key_unknown", name);
       }
-      return columns.length > 0
-        ? { kind: "filled lines", columns, key: { group, field } }
-        : { kind: "lines", group, field };
+      return wanted.length > 0 ? { ...plan, key: { group, field } } : { kind: "lines", group, field };
     }
     default:
       return relation satisfies never;
