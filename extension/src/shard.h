@@ -201,6 +201,7 @@ extern void shard_watch_trigger(FmgrHookEventType event, FmgrInfo *function);
 extern bool shard_trigger_can_be_declared(void);
 extern void shard_refuse_for_key(const char *what, bool is_nested);
 extern void shard_check_nested_insert(Oid relation);
+extern void shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table);
 
 /* shard_staged.c */
 extern bool shard_is_rest(const char *text);

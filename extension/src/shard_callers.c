@@ -18,10 +18,15 @@
  */
 #include "quorate.h"
 
+#include "access/relation.h"
 #include "catalog/pg_type.h"
 #include "commands/trigger.h"
+#include "nodes/nodeFuncs.h"
+#include "rewrite/rewriteHandler.h"
+#include "rewrite/rowsecurity.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
+#include "utils/rls.h"
 
 #include "shard.h"
 
@@ -136,5 +141,83 @@ shard_check_nested_insert(Oid relation)
 				 errmsg("a trigger or function without a key cannot insert into the sharded table \"%s\"", get_rel_name(relation)),
 				 errdetail("That would work only for the keys on shard \"%s\".", NameStr(this_shard.name)),
 				 errhint("Insert the rows in a statement of their own. Or pass the key, and declare the function with quorate.shard_function()."),
+				 shard_note_refusal()));
+}
+
+typedef struct PolicySearch
+{
+	PlannedStmt *plan;
+	Oid			found;			/* a single table */
+} PolicySearch;
+
+/* A policy for another role or command is not in the plan, and its tables aren't locked. */
+static bool
+is_in_plan(PlannedStmt *plan, Oid relation)
+{
+	foreach_node(RTEPermissionInfo, table, plan->permInfos)
+	{
+		if (table->relid == relation)
+			return true;
+	}
+	return false;
+}
+
+static bool
+finds_single_table(Node *node, PolicySearch *search)
+{
+	RangeTblEntry *entry = (RangeTblEntry *) node;
+	Relation	view;
+	Query	   *query;
+
+	if (node == NULL)
+		return false;
+	if (IsA(node, Query))
+		return query_tree_walker((Query *) node, finds_single_table, search, QTW_EXAMINE_RTES_BEFORE);
+	if (!IsA(node, RangeTblEntry))
+		return expression_tree_walker(node, finds_single_table, search);
+	if (entry->rtekind != RTE_RELATION || !is_in_plan(search->plan, entry->relid))
+		return false;
+	if (entry->relkind != RELKIND_VIEW)
+	{
+		search->found = entry->relid;
+		return shard_rows_of(entry->relid).kind == ROWS_SINGLE;
+	}
+	view = relation_open(entry->relid, NoLock);
+	query = copyObject(get_view_query(view));
+	relation_close(view, NoLock);
+	return finds_single_table((Node *) query, search);
+}
+
+/* A gateway doesn't see the tables of a policy, so it sends the statement to shards that lack them. */
+void
+shard_check_policies(PlannedStmt *plan, RTEPermissionInfo *table)
+{
+	PolicySearch search = {plan, InvalidOid};
+	RowsKind	kind;
+	Relation	relation;
+	List	   *conditions = NIL;
+
+	if (list_length(plan->permInfos) < 2 || !has_only_some_keys())
+		return;
+	kind = shard_rows_of(table->relid).kind;
+	if ((kind != ROWS_SHARDED && kind != ROWS_REFERENCE) ||
+		check_enable_rls(table->relid, table->checkAsUser, true) != RLS_ENABLED)
+		return;
+	relation = RelationIdGetRelation(table->relid);
+	if (!RelationIsValid(relation))
+		return;
+	foreach_ptr(RowSecurityPolicy, policy, relation->rd_rsdesc != NULL ? relation->rd_rsdesc->policies : NIL)
+	{
+		if (policy->hassublinks)
+			conditions = lappend(lappend(conditions, copyObject(policy->qual)), copyObject(policy->with_check_qual));
+	}
+	RelationClose(relation);
+	if (finds_single_table((Node *) conditions, &search))
+		ereport(ERROR,
+				(errcode(ERRCODE_QUORATE_NOT_HERE),
+				 errmsg("a policy of \"%s\" cannot use the single table \"%s\"",
+						get_rel_name(table->relid), get_rel_name(search.found)),
+				 errdetail("That would work only on shard \"%s\".", NameStr(this_shard.name)),
+				 errhint("Make that table a reference table."),
 				 shard_note_refusal()));
 }

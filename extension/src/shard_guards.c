@@ -398,6 +398,7 @@ shard_check_plan(QueryDesc *query, int eflags)
 			((table->requiredPerms & (ACL_INSERT | ACL_DELETE)) != 0 ||
 			 !bms_is_empty(table->updatedCols));
 		check_use(table->relid, use);
+		shard_check_policies(plan, table);
 		if (use.writes)
 			shard_note_written(table->relid);
 		if (use.writes && !use.nested)

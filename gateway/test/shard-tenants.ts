@@ -88,6 +88,58 @@ test("tenants at home and away", async (t) => {
     t.same([await save(key), await save(key), await save(neighbour)], ["ok", "ok", "0A000"]);
   }
 
+  await t.test("two tenants, also if they are neighbours", async () => {
+    const serializable = "set transaction isolation level serializable";
+    const read = (key: string) => `select from shops where id = ${key}`;
+    await expect(`${serializable}; ${read("KEY")}; update shops set n = 1 where id = KEY; table plans`, "ok");
+    await expect(`${serializable}; ${read("KEY")}; ${read("NEIGHBOUR")}`, "0A000");
+    await expect(`${serializable}; select from shops where id in (KEY, NEIGHBOUR)`, "0A000");
+    await expect(
+      `${serializable}; insert into events values (KEY, 'select'), (NEIGHBOUR, 'select')`,
+      "0A000",
+    );
+    await expect(`${read("KEY")}; ${read("NEIGHBOUR")}`, "ok");
+    await expect(
+      `${serializable}, read only; set local quorate.snapshot = local; ${read("KEY")}; ${read("NEIGHBOUR")}`,
+      "ok",
+    );
+    await app.query("set default_transaction_isolation = serializable");
+    for (const { key, neighbour } of [...tenants, ...tenants]) {
+      await app.query("begin");
+      const found = [];
+      for (const id of [key, key, neighbour]) {
+        found.push(await outcome(app.query(read("$1"), [id])));
+      }
+      t.same(found, ["ok", "ok", "0A000"], "by default, and with known statements");
+      await app.query("rollback");
+    }
+    await app.query("reset default_transaction_isolation");
+
+    const both = "select id from shops where id in (KEY, NEIGHBOUR)";
+    await expect(`${both} limit 1 for update skip locked`, "0A000");
+    await expect(`${both} limit 1 for share`, "0A000");
+    await expect(`select from (${both} for update) s`, "0A000");
+    await expect(`${both} order by id for update`, "ok");
+    await expect(`${both} limit 1`, "ok");
+    await expect(`${read("KEY")} limit 1 for update`, "ok");
+  });
+
+  await t.test("a policy that reads a single table", async () => {
+    await app.query(`create table secrets (shop int); select quorate.shard_table('secrets', 'shop');
+      alter table secrets enable row level security, force row level security; create view audited as table audit;
+      create policy own on secrets using (true)`);
+    for (const [table, wanted] of [
+      ["audit", "QR011"],
+      ["audited", "QR011"],
+      ["plans", "ok"],
+    ] as const) {
+      await app.query(`alter policy own on secrets using (exists (table ${table}))`);
+      await expect("select from secrets where shop = KEY", wanted);
+      await expect("insert into secrets values (KEY)", wanted);
+    }
+    await expect("select from secrets, audit where shop = KEY", "ok");
+  });
+
   await t.test("a declaration can be taken back", async (t) => {
     await app.query(
       "create trigger count_up after insert on events for each row execute function count_up()",

@@ -7,11 +7,19 @@ import type { ShardPlan } from "./plans.ts";
 /** "quoted": a string constant of SQL, with its quotes. */
 type Form = "text" | "binary" | "quoted" | "null";
 
+/** The one key of some statements. Undefined: they have none. False: they have several. */
+export type SoleKey = KeyHash | undefined | false;
+
+export const withKey = (sole: SoleKey, key: SoleKey): SoleKey =>
+  sole === undefined || key === undefined || sole === key ? (sole ?? key) : false;
+
 /** Where the values of one statement are in its message. The next statement overwrites them. */
 export class Spans {
   readonly forms: Form[] = [];
   readonly starts: number[] = [];
   readonly ends: number[] = [];
+  /** As `quickRoute` has last found it. */
+  key: SoleKey;
 
   /** In the order of their indexes. */
   set(index: number, form: Form, start: number, end: number): void {
@@ -25,6 +33,8 @@ export type QuickPlan = {
   /** Undefined without keys: any shard will do. */
   readonly at: ShardName | undefined;
   readonly keys: readonly { readonly group: Group; readonly index: number }[];
+  /** Of those that are written in its text. */
+  readonly literal?: SoleKey;
   /** Different keys would be refused, also on one shard. */
   readonly needsOneKey?: true;
 };
@@ -47,11 +57,13 @@ export function quickPlan(plan: ShardPlan, oids: readonly number[] | undefined):
   }
   const shards = new Set(plan.at === undefined ? [] : [plan.at]);
   const keys: { group: Group; index: number }[] = [];
+  let literal: SoleKey;
   for (const key of plan.keys) {
     const { group } = key;
     if (key.kind === "literal") {
       for (const hash of key.hashes) {
         shards.add(shardOf(group, hash));
+        literal = withKey(literal, hash);
       }
     } else if (
       key.list ||
@@ -63,7 +75,7 @@ export function quickPlan(plan: ShardPlan, oids: readonly number[] | undefined):
     }
   }
   const [at, other] = shards;
-  return other === undefined ? { at, keys, ...(needsOneKey && { needsOneKey }) } : undefined;
+  return other === undefined ? { at, keys, literal, ...(needsOneKey && { needsOneKey }) } : undefined;
 }
 
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
@@ -163,6 +175,7 @@ function hashAt(type: KeyType, bytes: Uint8Array, values: Spans, index: number):
 export function quickRoute(plan: QuickPlan, bytes: Uint8Array, values: Spans): ShardName | undefined | false {
   let { at } = plan;
   let first: KeyHash | undefined;
+  values.key = plan.literal;
   for (const { group, index } of plan.keys) {
     const hash = hashAt(group.type, bytes, values, index);
     const shard = hash !== undefined && shardOf(group, hash);
@@ -171,6 +184,7 @@ export function quickRoute(plan: QuickPlan, bytes: Uint8Array, values: Spans): S
       return false;
     }
     at = shard;
+    values.key = withKey(values.key, hash);
   }
   return at;
 }

@@ -1,4 +1,5 @@
 /** A plan and its parameters give the shards. */
+import type { KeyHash } from "./key-hash.ts";
 import { type Hashes, hashesOfParameter, type Parameter } from "./key-values.ts";
 import { type ShardName, shardOf, shardsOf } from "./map.ts";
 import type { Computed, FixedPlan, Gather, KeyInput, Reach, ShardPlan } from "./plans.ts";
@@ -68,6 +69,14 @@ function shardsFor(keys: readonly KeyInput[], parameters: readonly Parameter[]):
 function fitsByChance({ keys, at }: One, parameters: readonly Parameter[]): boolean {
   const hashes = new Set(keys.flatMap((key) => hashesOf(key, parameters) ?? []));
   return hashes.size + Number(at !== undefined) > 1 && keys.some(({ group }) => group.ranges.length > 1);
+}
+
+/** The keys that a statement names, as far as they can be read. None if one shard has all keys. */
+export function keysOf(plan: ShardPlan, parameters: readonly Parameter[]): KeyHash[] {
+  const keys = plan.kind === "one" || plan.kind === "each" || plan.kind === "rows" ? (plan.keys ?? []) : [];
+  return keys.flatMap((key) =>
+    key === "default" || key.group.ranges.length === 1 ? [] : (hashesOf(key, parameters) ?? []),
+  );
 }
 
 /** Without any key no row matters, but a shard must still say so. */

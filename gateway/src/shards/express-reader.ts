@@ -1,5 +1,5 @@
 /** Reads a client's request where it lies, and finds out whether the express can take it. Nothing is done yet. */
-import { quickRoute, type ShardName, type Spans } from "@quorate/sharding";
+import { quickRoute, type ShardName, type SoleKey, type Spans, withKey } from "@quorate/sharding";
 import { copyBytes, nameIn } from "@quorate/wire/buffer.ts";
 import { fe, int16, int32, putInt32, zeroAt } from "@quorate/wire/codec.ts";
 import type { Prepared } from "./context.ts";
@@ -26,6 +26,7 @@ export type Statements = {
   readonly end: number;
   /** Undefined: any. */
   readonly shard: ShardName | undefined;
+  readonly key: SoleKey;
   /** For each statement what its Parse makes; undefined: it had none. Empty in a simple query. */
   readonly parsed: readonly (Prepared | undefined)[];
   /** So much of `rewritten` goes to the shard. 0: the request goes as it is. */
@@ -117,7 +118,15 @@ export class ExpressReader {
     const shard = quickRoute(shortcut.plan, bytes, shortcuts.values);
     return shard === false
       ? "no"
-      : { kind: "statements", shortcut, end, shard, parsed: noneParsed, length: 0 };
+      : {
+          kind: "statements",
+          shortcut,
+          end,
+          shard,
+          key: shortcuts.values.key,
+          parsed: noneParsed,
+          length: 0,
+        };
   }
 
   #parse(bytes: Buffer, start: number, end: number): KnownText | undefined {
@@ -133,6 +142,7 @@ export class ExpressReader {
     let onShard: KnownText | undefined;
     let before: StatementShortcut | undefined;
     let shard: ShardName | undefined;
+    let key: SoleKey;
     let copied = start;
     let length = 0;
     for (let at = start; ; ) {
@@ -196,6 +206,7 @@ export class ExpressReader {
         prepared.shape = shortcut.shape; // as it will be in any case
       }
       shard ??= own;
+      key = withKey(key, values.key);
       before = shortcut;
       all.push(parsed);
       if (parsed === undefined) {
@@ -210,7 +221,7 @@ export class ExpressReader {
       onShard = known;
       if (synced) {
         length = length === 0 ? 0 : add(bytes, copied, at + 5, length);
-        return { kind: "statements", shortcut, end: at + 5, shard, parsed: all, length };
+        return { kind: "statements", shortcut, end: at + 5, shard, key, parsed: all, length };
       }
     }
   }

@@ -3,7 +3,7 @@
  * around them. It leaves the session and its legs as the ordinary way would, but waits for no promise and passes answers
  * on where they lie. The ordinary way gets all other requests, and finishes those that meet an error.
  */
-import type { ShardName } from "@quorate/sharding";
+import { type ShardName, withKey } from "@quorate/sharding";
 import { copyBytes, giveBuffer, takeBuffer } from "@quorate/wire/buffer.ts";
 import { commandComplete, parseCompleteBytes, query, readyForQuery, syncBytes } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
@@ -190,6 +190,13 @@ export class Express implements TripOwner {
     }
     if (member !== undefined && member.snapshot === undefined && leg.sharing === "at once") {
       return false;
+    }
+    if (transaction !== undefined && leg.keepsToOneKey) {
+      const key = withKey(transaction.key, reading.key);
+      if (key === false) {
+        return false;
+      }
+      transaction.key = key;
     }
     this.#keep(bytes, start, end);
     client.lend();

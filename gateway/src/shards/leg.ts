@@ -102,7 +102,8 @@ export class Leg implements Link {
   /** While a function's question is being answered: the messages since the function has stopped waiting for that. */
   #asking: { readonly kept: Buffer[]; bytes: number; readonly fail: () => void } | undefined;
   #wrote = false;
-  #sharing: (typeof sharings)[number] = "never";
+  /** The number of a Wish in extension/src/shard_stamps.c. */
+  #wish = 0;
   #whenRoom: (() => void) | undefined;
   /** Settings with which its shard reads texts as the gateway does. */
   #plain: ReadonlyMap<string, string> | undefined;
@@ -138,7 +139,12 @@ export class Leg implements Link {
 
   /** Of its open transaction. */
   get sharing(): (typeof sharings)[number] {
-    return this.#sharing;
+    return sharings[this.#wish] ?? "never";
+  }
+
+  /** Its open transaction is SERIALIZABLE, and can't reach a second shard. */
+  get keepsToOneKey(): boolean {
+    return this.#wish === sharings.length;
   }
 
   /** What the client was told may be of another leg, or older than what a trigger has set. */
@@ -159,7 +165,7 @@ export class Leg implements Link {
     this.#status = status;
     if (status === txIdle) {
       this.#wrote = false;
-      this.#sharing = "never";
+      this.#wish = 0;
     }
   }
 
@@ -339,7 +345,7 @@ export class Leg implements Link {
     } else if (routine !== stampsRoutine) {
       this.whole.codeHasRun(this, text);
     } else if (word === "wish") {
-      this.#sharing = sharings[Number(number)] ?? "never";
+      this.#wish = Number(number);
     } else if (this.#pending !== undefined) {
       this.#pending.told = { clock: BigInt(number), late: word === "late" };
       heardClock(this.#pending.told.clock);

@@ -44,6 +44,7 @@ import {
   withFormats,
   withoutPosition,
 } from "./messages.ts";
+import { checkOneKey } from "./one-key.ts";
 import { isGatewaysCall } from "./pieces.ts";
 import { workToExecute } from "./prepared.ts";
 import { type Instead, Reply } from "./reply.ts";
@@ -348,7 +349,7 @@ const neverDefines = /^(Insert|Update|Delete|Merge|Explain|DeclareCursor|Notify|
 async function runOne(
   reply: Reply,
   shard: ShardName,
-  { guards }: Routed,
+  routed: Routed,
   instead?: Instead,
   isAnywhere = false,
 ): Promise<End> {
@@ -360,7 +361,15 @@ async function runOne(
     await (name && refuseIfOpen(context, name, shard));
   }
   const isOver = cursor === undefined && (work.binding === undefined || work.binding.limit === 0);
-  const leg = await transactions.enter(shard, guards, kindOf(node) === "LockStmt", !(isAnywhere && isOver));
+  const leg = await transactions.enter(
+    shard,
+    routed.guards,
+    kindOf(node) === "LockStmt",
+    !(isAnywhere && isOver),
+  );
+  if (leg.keepsToOneKey) {
+    checkOneKey(reply, routed);
+  }
   const transaction = transactions.current;
   if (shard === legs.home) {
     const select = as(node, "SelectStmt");

@@ -1,5 +1,5 @@
 /** A transaction of a sharded session: the legs that take part, and what one that joins late must do first. */
-import type { ShardName } from "@quorate/sharding";
+import type { KeyHash, ShardName } from "@quorate/sharding";
 import type { Leg } from "./leg.ts";
 import type { Guards } from "./legs.ts";
 import { Reports } from "./reports.ts";
@@ -68,6 +68,8 @@ export class Transaction {
   readonly touched = new Map<Leg, boolean>();
   readonly marks = new Set<Mark>();
   readonly reports = new Reports();
+  /** The one key of a SERIALIZABLE transaction, once it has used that. */
+  key: KeyHash | undefined;
   /** PostgreSQL would have taken a snapshot, for something that the gateway has answered without its members. */
   #hasQueried = false;
   #isWide = false;

@@ -234,7 +234,14 @@ function planWithPlaces(needs: Needs, spread?: Write["spread"]): ShardPlan {
         });
   const inputs = inputsOf(keys, limits);
   const nested = traits.has("declared code") && !traits.has("own code");
-  return inputs === undefined
-    ? otherwise
-    : { kind: "one", keys: inputs, at, otherwise, ...(nested && { nested }) };
+  if (inputs === undefined) {
+    return otherwise;
+  }
+  // The shards would refuse to gather it. Said here, that also holds for keys that share a shard.
+  const locked = otherwise.kind === "gather" && traits.has("locks in part") ? keys[0] : undefined;
+  const wide =
+    locked !== undefined && locked.group.ranges.length > 1
+      ? refused("locks_in_part", locked.otherwise.name)
+      : otherwise;
+  return { kind: "one", keys: inputs, at, otherwise: wide, ...(nested && { nested }) };
 }
